@@ -34,6 +34,11 @@ use crate::{
 const TICK: Duration = Duration::from_secs(1);
 /// How long to wait before trying again what failed.
 const RETRY: Duration = Duration::from_millis(50);
+/// Once changes have come for [`BUSY`] without a [`PAUSE`], they are sent only this often, or when a query waits
+/// for them. A round costs each partition of the index a commit, however little it carries.
+const GATHER: Duration = Duration::from_millis(100);
+const BUSY: Duration = Duration::from_secs(2);
+const PAUSE: Duration = Duration::from_millis(20);
 /// How many entries are sent at once, about: a whole log entry is never divided.
 const ENTRIES: usize = 512;
 /// How many bytes of them.
@@ -174,11 +179,12 @@ impl<'a> Feeder<'a> {
         let followed = self.targets.iter().map(|target| target.index().max(since));
         self.seen = followed.min().unwrap_or(since);
         let mut published = self.replica.published.clone();
-        let mut was_whole = false;
+        let (mut was_whole, mut busy_since) = (false, Instant::now());
         loop {
             if self.is_over(&self.node.catalog()) {
                 return Ok(());
             }
+            let (begun, wanted) = (Instant::now(), self.node.indexes_wanted());
             let applied = published.borrow_and_update().applied.map_or(0, |applied| applied.index);
             self.follow(applied).await?;
             let is_whole = self.targets.iter().all(Target::is_whole);
@@ -190,7 +196,22 @@ impl<'a> Feeder<'a> {
                 self.tell_whole().await?;
                 was_whole = true;
             }
+            if self
+                .targets
+                .iter()
+                .any(|target| target.idle.elapsed() > self.idle && target.index() < self.seen)
+            {
+                self.touch().await?;
+            }
             self.tell();
+            if timeout(PAUSE, published.changed()).await.is_ok()
+                && busy_since.elapsed() > BUSY
+                && begun.elapsed() < GATHER
+            {
+                // All feeders send at the same moments, so that their entries share syncs and messages.
+                let past = Duration::from_millis(self.node.now_ms() % GATHER.as_millis() as u64);
+                let _ = timeout(GATHER - past, wanted).await;
+            }
             if self.seen < published.borrow().applied.map_or(0, |applied| applied.index) {
                 continue;
             }
@@ -199,13 +220,7 @@ impl<'a> Feeder<'a> {
                 Ok(Err(_)) => return Ok(()),
                 Err(_) => {} // some target may have been idle for too long
             }
-            if self
-                .targets
-                .iter()
-                .any(|target| target.idle.elapsed() > self.idle && target.index() < self.seen)
-            {
-                self.touch().await?;
-            }
+            busy_since = Instant::now();
         }
     }
 

@@ -41,6 +41,8 @@ pub(super) struct Following {
     by_source: Mutex<BTreeMap<(GroupId, TableId), Progress>>,
     /// Signals that an index has followed further.
     moved: Notify,
+    /// Notified when a query waits for an index.
+    wanted: Notify,
     /// Signals that a partition led here may have new indexes.
     pub begun: Notify,
 }
@@ -129,6 +131,11 @@ impl Node {
         stored.min().unwrap_or(Some(u64::MAX))
     }
 
+    /// Returns once a query waits for a global index, at any time after this call.
+    pub(crate) fn indexes_wanted(&self) -> impl Future<Output = ()> {
+        self.shared.following.wanted.notified()
+    }
+
     /// Waits for a global index to follow the changes that the partitions led here have applied, but not long. The client
     /// of a single node so reads what it has written.
     pub async fn index_settles(&self, index: TableId) {
@@ -141,6 +148,7 @@ impl Node {
             (replica.group.id(), published.applied.map_or(0, |applied| applied.index))
         });
         let wanted: Vec<(GroupId, u64)> = applied.collect();
+        self.shared.following.wanted.notify_waiters();
         let settled = async {
             loop {
                 let mut moved = std::pin::pin!(self.shared.following.moved.notified());
