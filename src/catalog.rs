@@ -23,6 +23,7 @@
 
 #![cfg_attr(not(test), warn(clippy::wildcard_enum_match_arm))] // a new variant is decided on wherever it matters
 
+mod access;
 mod command;
 mod consumer;
 mod index;
@@ -35,6 +36,10 @@ mod stored;
 mod stream;
 mod trigger;
 
+pub use access::{
+    AccessCommand, AccessKey, AuditEvent, AuditOutcome, Authority, KeyChange, Private, ResourcePolicy,
+    Rotation,
+};
 pub use command::{Command, Outcome, Refusal, Report};
 pub use consumer::{
     CONSUMERS_PER_TABLE_MAX, Consumed, ConsumedReport, Consumer, ConsumerCommand, ConsumerKey, ConsumerStart,
@@ -45,7 +50,7 @@ pub use map::Map;
 pub use membership::{MOVES_MAX, MemberCommand};
 pub use options::{Billing, Encryption, Maximum, Options, OptionsChange, TAGS_MAX, TableClass, Throughput};
 pub use placement::{CATALOG_VOTERS_MAX, grown};
-pub use state::{AccessKey, Catalog, Node, Partition, Table, TableStatus};
+pub use state::{Catalog, Node, Partition, Table, TableStatus};
 pub use stored::Writes;
 pub use stream::{Shard, Stream, StreamStatus};
 pub use trigger::{

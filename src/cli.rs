@@ -57,7 +57,7 @@ struct Arguments {
 #[derive(Debug, clap::Subcommand)]
 enum Command {
     /// Run a node.
-    Serve(serve::Arguments),
+    Serve(Box<serve::Arguments>),
     /// Run a demonstration: three nodes, a live stream, and the loss of a node.
     Demo(demo::Arguments),
     /// Create, list, describe and delete tables and their indexes.
@@ -81,7 +81,7 @@ enum Command {
     Consumer(consumer::Command),
     /// Check that a table matches the replay of its stream.
     Verify(verify::Arguments),
-    /// Create, list and delete access keys.
+    /// Manage access keys, and what each may do.
     Key(access_key::Arguments),
     /// Show the health of the cluster, and remove nodes.
     #[command(subcommand)]
@@ -131,7 +131,7 @@ pub fn main() -> ExitCode {
 fn run(arguments: Arguments) -> LocalBoxFuture<'static, Result<(), Error>> {
     let Arguments { global, command } = arguments;
     match command {
-        Command::Serve(arguments) => Box::pin(serve::run(arguments)),
+        Command::Serve(arguments) => Box::pin(serve::run(*arguments)),
         Command::Demo(arguments) => Box::pin(demo::run(arguments)),
         Command::Table(command) => Box::pin(async move { table::run(&global, command).await }),
         Command::Item(command) => Box::pin(async move { item::run(&global, command).await }),

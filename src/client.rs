@@ -1,6 +1,7 @@
 //! The Rust client: sends each call to the leader of its partition, and repeats only what is safe to repeat.
 //!
 //! ```no_run
+//! # use watertable_wire as watertable;
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 //! use watertable::client::{Client, Options, WriteOptions};
 //! use watertable::model::{AttributeName, AttributeValue, Item, TableName};
@@ -28,13 +29,13 @@
 //!
 //! Deliberately absent: TLS, splitting of large batches, caches of items.
 
+mod access;
 mod call;
 mod consumers;
 mod error;
 mod expression;
 mod indexes;
 mod items;
-mod keys;
 mod map;
 mod method;
 mod options;
@@ -56,6 +57,7 @@ mod triggers;
 use std::collections::BTreeMap;
 use std::sync::{Arc, RwLock, atomic::AtomicU64};
 
+pub use access::*;
 pub use consumers::{
     Consumed, ConsumedBatch, Consumer, ConsumerMember, ConsumerPhase, ConsumerShard, ConsumerStart,
     Consumption, OpenConsumer,
@@ -64,7 +66,6 @@ pub use error::{Answer, Error, Kind};
 pub use expression::Expression;
 pub use indexes::{Index, TableIndex};
 pub use items::{BatchGet, BatchWrite, Got, ReadOptions, WriteOptions, Written};
-pub use keys::AccessKey;
 pub use method::Method;
 pub use options::Options;
 pub use prepared::Prepared;
@@ -77,11 +78,11 @@ pub use table::{NewTable, Partition, Table};
 pub use transactions::Transaction;
 pub use triggers::*;
 
-pub use crate::access::Credentials;
 pub use crate::rpc::wire::v1::{
     ConsumedCapacity, EventName, GetClusterStatusResponse as ClusterStatus, IndexKind, IndexStatus,
     ReturnConsumedCapacity, ReturnValues, Select, StreamStatus, StreamViewType, TableStatus,
 };
+pub use crate::{access::Credentials, rpc::Authorities};
 
 use crate::model::TableName;
 use crate::rpc::{Connector, TcpConnector};
@@ -100,12 +101,14 @@ struct Shared {
     maps: RwLock<BTreeMap<TableName, Arc<PartitionMap<Arc<Node>>>>>,
     /// Held while asking for a map, so that only one of many concurrent calls asks.
     refresh: tokio::sync::Mutex<()>,
+    /// When a map was last denied: a key need not be allowed to describe its tables.
+    denied: RwLock<BTreeMap<TableName, tokio::time::Instant>>,
     jitter: AtomicU64,
     keys: retry::Keys,
 }
 
 impl Client {
-    /// Creates a client of the cluster with these nodes, each "http://host:port" or "host:port". One is enough: the
+    /// Creates a client of the cluster with these nodes, each "http[s]://host:port" or "host:port". One is enough: the
     /// client learns the others. Connects on first use. Must be called within a tokio runtime. Errors: `Invalid`.
     pub fn connect(endpoints: Vec<String>, options: Options) -> Result<Self, Error> {
         Self::connect_over(Arc::new(TcpConnector), endpoints, options)
@@ -119,8 +122,8 @@ impl Client {
     ) -> Result<Self, Error> {
         let pool = Pool::new(&endpoints, &options, connector)?;
         let jitter = AtomicU64::new(options.seed.unwrap_or_else(retry::entropy));
-        let (maps, refresh, keys) = Default::default();
-        Ok(Self { shared: Arc::new(Shared { options, pool, maps, refresh, jitter, keys }) })
+        let (maps, denied, refresh, keys) = Default::default();
+        Ok(Self { shared: Arc::new(Shared { options, pool, maps, denied, refresh, jitter, keys }) })
     }
 
     /// The addresses of all known nodes, those given to `connect` first.

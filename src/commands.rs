@@ -7,5 +7,7 @@ pub mod terminal;
 
 pub use watertable_apis::{console, dynamodb, grpc, server};
 pub use watertable_core::{access, catalog, delivery, expression, health, model, partiql, partition, stream};
-pub use watertable_engine::{controller, feeds, log, node, operations, raft, recovery, runtime, storage};
+pub use watertable_engine::{
+    controller, encryption, feeds, guard, log, node, operations, raft, recovery, runtime, storage, tls,
+};
 pub use watertable_wire::{client, rpc};

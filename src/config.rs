@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{rpc::Secret, storage::Engine};
+use crate::{rpc::Secret, runtime::KeySource, tls::Invitation};
 
 /// A node's configuration. Flags override the file; unknown keys of the file are refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,8 +21,8 @@ pub struct Config {
     pub join: Vec<String>,
     /// The zone of this node. Replicas of a partition go to different zones if there are enough.
     pub zone: String,
-    /// The storage engine for items: fjall, sled or memory.
-    pub engine: String,
+    /// The storage engine for items: fjall, redb, sled or memory. If absent: fjall, or redb if they are encrypted.
+    pub engine: Option<String>,
     /// Memory for cached items, MiB.
     pub cache_mib: u64,
     /// Memory for recent log entries, which followers and stream readers read, MiB.
@@ -31,8 +31,21 @@ pub struct Config {
     pub partitions: u32,
     /// Endpoint for functions that are given by an AWS name or ARN: "http://host:port".
     pub function_endpoint: Option<String>,
+    /// Addresses that triggers must not call: ranges, `private`, `loopback`, `metadata`.
+    pub function_deny: Vec<String>,
+    /// A PEM file with the certificate for clients, or `self` to have the node make one. If absent: no TLS.
+    pub tls: Option<PathBuf>,
+    /// A PEM file with the certificate's private key, if that is not in the same file.
+    pub tls_key: Option<PathBuf>,
+    /// The invitation with which this node joins a cluster with TLS.
+    pub token: Option<Invitation>,
     /// The secret by which the cluster's nodes authenticate to each other. If absent: the one in the data directory.
     pub cluster_secret: Option<Secret>,
+    /// Where the master key that encrypts the data directory comes from: file:PATH, env:NAME, command:PROGRAM or
+    /// kms:URL#KEY.
+    pub encryption_key: Option<KeySource>,
+    /// The same for the master key used until now, to replace it.
+    pub former_encryption_key: Option<KeySource>,
     /// Whether everyone may use gRPC without an access key.
     pub insecure_grpc: bool,
     /// Origins of web pages that may use this node while it has no access keys (`https://app.example`); `*`: any.
@@ -51,12 +64,18 @@ impl Default for Config {
             data: PathBuf::from("./watertable-data"),
             join: Vec::new(),
             zone: String::new(),
-            engine: Engine::default().to_string(),
+            engine: None,
             cache_mib: 128,
             tail_mib: 128,
             partitions: 4,
             function_endpoint: None,
+            function_deny: Vec::new(),
+            tls: None,
+            tls_key: None,
+            token: None,
             cluster_secret: None,
+            encryption_key: None,
+            former_encryption_key: None,
             insecure_grpc: false,
             cors: Vec::new(),
             log: "info".to_owned(),
@@ -117,17 +136,14 @@ mod tests {
             .filter_map(|line| line.strip_prefix('#').filter(|key| !key.starts_with(' ')))
             .collect();
         let shown: Config = toml::from_str(&keys.join("\n")).expect("the keys parse");
-        let (advertise, join) = (shown.advertise.clone(), shown.join.clone());
-        let function_endpoint = shown.function_endpoint.clone();
-        assert!(advertise.is_some() && !join.is_empty(), "an example of what has no default");
-        let (cluster_secret, cors) = (shown.cluster_secret.clone(), shown.cors.clone());
-        assert!(function_endpoint.is_some(), "an example of what has no default");
-        assert!(cluster_secret.is_some() && !cors.is_empty(), "an example of what has no default");
-        let expected =
-            Config { advertise, join, function_endpoint, cluster_secret, cors, ..Config::default() };
-        assert_eq!(shown, expected);
-        let all = toml::Table::try_from(&expected).expect("it is a table");
+        let shown = toml::Table::try_from(&shown).expect("it is a table");
+        let defaults = serde_json::to_value(Config::default()).expect("it is an object");
         let named: toml::Table = toml::from_str(&keys.join("\n")).expect("the keys parse");
-        assert_eq!(named.keys().collect::<Vec<_>>(), all.keys().collect::<Vec<_>>());
+        for (key, default) in defaults.as_object().expect("it is an object") {
+            assert!(named.contains_key(key), "{key} is missing");
+            let needs_example = default.is_null() || *default == serde_json::json!([]);
+            let value = serde_json::to_value(&shown[key]).expect("TOML fits into JSON");
+            assert_eq!(value != *default, needs_example, "{key}");
+        }
     }
 }

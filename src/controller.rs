@@ -12,12 +12,14 @@
 //! - A leader that does not serve stands down (`watchdog`).
 //! - Expired items are deleted (`expiry`).
 //! - Transactions whose coordinator is gone are finished (`locks`).
+//! - The secret of the cluster is rotated, and certificates are renewed (`credentials`).
 //! - Each step depends only on the current state. So any node can continue what another has begun.
 //!
 //! Above `node`, which works without this room, only not for ever.
 
 mod care;
 mod cluster;
+mod credentials;
 mod disk;
 mod expiry;
 mod groups;
@@ -32,6 +34,8 @@ use crate::{node::Node, raft};
 /// Starts the tasks that care for a node's groups. They run until the node stops.
 pub fn start(node: &Node, timing: raft::Options) {
     node.spawn("disk", disk::run(node.clone(), timing.heartbeat * 5 / 2));
+    node.spawn("rotation", credentials::rotate(node.clone()));
+    node.spawn("certificate", credentials::certify(node.clone()));
     node.spawn("expiry", expiry::run(node.clone()));
     node.spawn("groups", groups::run(node.clone(), timing.heartbeat));
     node.spawn("cluster", cluster::run(node.clone(), timing.heartbeat));

@@ -1,9 +1,9 @@
 //! The DynamoDB protocol, for AWS's unchanged SDKs and tools. The operations themselves are in `operations`.
 //!
-//! - `http` receives requests and sends answers, `auth` verifies signatures, `dispatch` lists the operations.
+//! - `http` receives requests and sends answers, `dispatch` lists the operations.
 //! - `requests` and `shapes` define the members of requests, `shape` checks them, and `violations` words what it finds;
 //!   `json`, `kind`, `value` parse them.
-//! - `items`, `tables` (with `options` and `tags`) and `streams` connect requests and answers to the operations.
+//! - `items`, `tables` (with `options`, `policies` and `tags`) and `streams` connect requests and answers to the operations.
 //! - `lambda` is AWS Lambda's API for event source mappings.
 //! - Watertable's own operations (`grpc::Json`) are at the same endpoint: `X-Amz-Target: watertable.v1.<service>.<operation>`.
 //!
@@ -25,6 +25,7 @@ mod kind;
 mod lambda;
 mod options;
 mod pages;
+mod policies;
 mod requests;
 mod shape;
 mod shapes;
@@ -37,5 +38,6 @@ mod value;
 mod violations;
 
 pub use http::routes;
-pub(crate) use http::{health, lets_in};
+pub(crate) use http::{health, lets_in, not_found};
+pub(crate) use lambda::is_its_path as is_lambda_path;
 pub use lambda::routes as lambda_routes;

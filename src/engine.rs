@@ -1,7 +1,9 @@
 //! The rooms of a node: log, storage, consensus, and the operations on them.
 
 pub mod controller;
+pub mod encryption;
 pub mod feeds;
+pub mod guard;
 pub mod log;
 pub mod node;
 pub mod operations;
@@ -9,6 +11,7 @@ pub mod raft;
 pub mod recovery;
 pub mod runtime;
 pub mod storage;
+pub mod tls;
 
 pub use watertable_core::{access, catalog, delivery, expression, health, model, partiql, partition, stream};
 pub use watertable_wire::{client, rpc};

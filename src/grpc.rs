@@ -4,7 +4,7 @@
 //! - `error` is the only place that maps errors.
 //! - `json` offers the same operations in JSON.
 //! - Items are sent as they are stored: their bytes are spliced into the answer (`rpc::item`).
-//! - Access keys are managed here (`keys`), from the node's own machine only. Who may call what is decided in `server`.
+//! - `server` authenticates each call, and `guard` decides what it may do.
 
 #![cfg_attr(not(test), warn(clippy::wildcard_enum_match_arm))] // each match that matters must handle a new variant
 
@@ -23,5 +23,6 @@ mod tables;
 mod transactions;
 mod triggers;
 
+pub(crate) use error::status;
 pub use face::routes;
 pub use json::{Json, operation};

@@ -6,12 +6,14 @@
 //! - [`partiql`]: statements: parsed, and written as expressions.
 //! - [`partition`]: the effect of a write: evaluate, entries, apply.
 //! - [`stream`]: streams: shards, records, iterators, retention.
-//! - [`access`]: access keys and signatures.
+//! - [`access`]: signatures and policies.
 //! - [`delivery`]: which records are delivered: filter patterns.
 //! - [`catalog`]: the cluster state machine: nodes, tables, placement.
+//! - [`encryption`]: encryption at rest: ciphers and keys.
 //! - [`log`]: the segmented log that all groups of a node share.
 //! - [`storage`]: the stores for items and for the catalog.
 //! - [`rpc`]: communication between nodes: generated messages, connections.
+//! - [`tls`]: certificates for nodes and for clients; invitations.
 //! - [`raft`]: consensus: groups on top of log, storage and rpc.
 //! - [`runtime`]: what a node needs to run: the outside world, tasks, time.
 //! - [`health`]: judges the health of a cluster.
@@ -19,6 +21,7 @@
 //! - [`controller`]: cares for a node's groups: members, leaders, sleep; and for the cluster.
 //! - [`recovery`]: brings a stopped node back that has outlived its cluster.
 //! - [`feeds`]: reads the logs and acts on the records: triggers, consumers.
+//! - [`guard`]: decides what a caller may do, and records what it did.
 //! - [`operations`]: the operations a node offers to clients.
 //! - [`grpc`], [`dynamodb`]: the APIs: encodings of the operations. [`console`]: the web page.
 //! - [`server`]: a node with its APIs.
@@ -39,5 +42,7 @@ pub use watertable_apis::{console, dynamodb, grpc, server};
 pub use watertable_commands::{bench, cli, config, terminal};
 pub use watertable_core::{access, catalog, delivery, expression, health, model, partiql, partition, stream};
 #[cfg(feature = "server")]
-pub use watertable_engine::{controller, feeds, log, node, operations, raft, recovery, runtime, storage};
+pub use watertable_engine::{
+    controller, encryption, feeds, guard, log, node, operations, raft, recovery, runtime, storage, tls,
+};
 pub use watertable_wire::{client, rpc};

@@ -4,6 +4,7 @@
 //! and legacy parameters into what partitions evaluate, for all operations. The faces (`grpc`, `dynamodb`) decode
 //! requests and encode answers.
 //!
+//! - Each operation authorizes what it uses (`guard`) before it changes or reveals anything.
 //! - Nothing here decides semantics: `partition` defines what a write means, `node` where it goes.
 //! - Items are not decoded on their way out: a face splices the stored bytes into its answer.
 //!
@@ -12,6 +13,7 @@
 #![cfg_attr(not(test), warn(clippy::wildcard_enum_match_arm))] // each match that matters must handle a new variant
 #![allow(missing_docs, reason = "members that are what their names say need no sentence")]
 
+pub mod access;
 pub mod batch;
 pub mod collections;
 pub mod consumers;
@@ -19,6 +21,7 @@ mod coordinator;
 pub mod indexes;
 pub mod items;
 pub mod parameters;
+pub mod policies;
 pub mod query;
 mod selects;
 mod source;
@@ -27,3 +30,4 @@ pub mod streams;
 pub mod tables;
 pub mod transactions;
 pub mod triggers;
+mod usage;

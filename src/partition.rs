@@ -56,6 +56,7 @@
 mod apply;
 mod calls;
 mod capacity;
+mod collection;
 mod decision;
 pub mod entry;
 mod error;
@@ -75,11 +76,12 @@ pub use crate::model::index::{Expiry, Index, Indexes, Place};
 pub use apply::{Applied, ShardState, State, note_calls};
 pub use calls::Calls;
 pub use capacity::{Units, read_units, write_units};
+pub use collection::{Resized, collection_bytes, collection_key};
 pub use decision::{Decision, KEPT_MS as TRANSACTION_KEPT_MS, old_decisions};
 pub use entry::{Change, Control, Entry};
 pub use error::Error;
 pub use evaluate::{Answer, Evaluated, Rejected, answer_again, evaluate};
-pub use expiry::{Surveyed, expired_item, left_before};
+pub use expiry::{Surveyed, expired_item, left_before, survey};
 pub use index::{Feed, Followed, Indexing, Origin, Size, are_too_large, check_put, moves};
 pub use overlay::Overlay;
 pub use range::{

@@ -64,14 +64,18 @@ pub struct TableSurvey {
 impl Recovery {
     /// Opens a data directory. Errors: a node is running on it, it belongs to no node, or it is damaged.
     pub fn open(data: &Path, environment: &Environment) -> Result<Self, StartError> {
-        let identity =
-            Identity::load(&*environment.files, data).map_err(failed("the identity cannot be read"))?;
+        let identity = Identity::load(environment, data).map_err(failed("the identity cannot be read"))?;
         let nobody =
             || StartError::Foreign(format!("{} is not the data directory of a node", data.display()));
         let identity = identity.ok_or_else(nobody)?;
-        let options = log::Options { writing: environment.writing.clone(), ..log::Options::default() };
+        let encryption = &environment.encryption;
+        let options = log::Options {
+            writing: environment.writing.clone(),
+            encryption: encryption.clone(),
+            ..log::Options::default()
+        };
         let log = Log::open(environment.files.clone(), data.join("log"), options)?;
-        let stores = (environment.stores)(data)?;
+        let stores = (environment.stores)(data, encryption.as_ref())?;
         let (machine, _) =
             CatalogMachine::open(stores.catalog).map_err(failed("the catalog does not open"))?;
         let catalog = machine.expected(&log).map_err(failed("the catalog's log cannot be read"))?;
@@ -116,9 +120,8 @@ impl Recovery {
     pub async fn recover(mut self, data: &Path, environment: &Environment) -> Result<String, StartError> {
         let node = self.identity.node;
         let cluster_id = format!("{:016x}", (environment.random)());
-        let secret = self.identity.secret.take();
-        let identity = Identity { cluster_id: cluster_id.clone(), node, secret };
-        identity.save(&*environment.files, data).map_err(failed("the identity cannot be written"))?;
+        let identity = Identity { cluster_id: cluster_id.clone(), ..self.identity.clone() };
+        identity.save(environment, data).map_err(failed("the identity cannot be written"))?;
         let io = || failed("the log cannot be written");
         for group in &self.held {
             LogStore::new(self.log.clone(), *group).0.seize(node, Vec::new()).await.map_err(io())?;

@@ -8,6 +8,7 @@
 //!   on the same stream, matched by id. Pings on it show which nodes are alive and how far their clocks are apart.
 //! - [`answer`] is the other end of such a stream.
 //! - [`Secret`] authenticates nodes to each other: every call between them carries it.
+//! - [`SecureConnector`] adds TLS to a connector.
 //! - [`HttpClient`] calls programs that are not nodes: the functions of triggers.
 //!
 //! Every request has a deadline, chosen by the caller. The queue to a node is bounded (`peers`): when it is full, a
@@ -19,6 +20,8 @@
 
 mod address;
 mod connect;
+#[cfg(feature = "server")]
+mod denied;
 mod error;
 mod exchange;
 #[cfg(feature = "server")]
@@ -26,13 +29,17 @@ mod http_client;
 pub mod item;
 mod peers;
 mod secret;
+mod secure;
 pub mod wire;
 
-pub use address::{is_one_machine, stands_for_all};
+pub use address::{host_of, is_one_machine, stands_for_all};
 pub use connect::{Connector, Io, Remote, TcpConnector, channel};
+#[cfg(feature = "server")]
+pub use denied::{DeniedAddresses, UnknownAddresses};
 pub use error::Error;
 pub use exchange::{Answer, answer};
 #[cfg(feature = "server")]
 pub use http_client::{HttpAnswer, HttpClient, HttpError};
 pub use peers::{NodeClient, Peers, Self_};
-pub use secret::{Presenting, Secret, SecretError};
+pub use secret::{Presenting, Secret, SecretError, Secrets};
+pub use secure::{Authorities, SecureConnector, is_of_tls};

@@ -2,22 +2,31 @@
 //!
 //! - [`Environment`] is everything a node uses of the outside world: clocks, random numbers, files, stores, the network,
 //!   threads. There is one for production; the simulator has its own.
+//! - What a node stores is encrypted if its operator gives it a master key (`master_key`, `data_key`).
+//! - A new node gets its identity from the cluster that it joins (`join`, `identity`).
 //! - The node's time is not that of the machine's clock, which may jump (`clock`, `time`).
 //! - Every task has a name and an owner, which notices when one of them panics (`tasks`).
 
 mod clock;
+mod data_key;
 mod environment;
 mod identity;
+mod join;
+mod master_key;
 mod pulse;
 mod tasks;
 mod time;
 mod waits;
 
+pub use data_key::{DataKeyError, Envelope, MasterKeys, encryption_of};
 pub use environment::{Environment, Listen, Listening, Milliseconds, OpenStores, Stores, Work};
-pub use identity::cluster_secret;
+pub use identity::Identity;
+pub use master_key::{KeySource, KeySourceError};
 
 pub(crate) use clock::Clock;
-pub(crate) use identity::{Identity, nonce};
+pub(crate) use data_key::prune_keys;
+pub(crate) use identity::{nonce, write_bytes};
+pub(crate) use join::Joining;
 pub(crate) use pulse::Pulse;
 pub(crate) use tasks::Tasks;
 pub(crate) use time::Other;

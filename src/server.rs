@@ -2,19 +2,22 @@
 //! start it here.
 //!
 //! - Connections and requests are limited in number, size and time (`connections`, `deadline`).
-//! - `/health` and `/metrics` (`probes`) and the console are plain HTTP on that port.
+//! - Every request is authenticated before it is routed (`access`). [`OPEN`] lists what needs no key.
+//! - `/health` and `/metrics` (`probes`) and the console are HTTP on that port.
 
 mod access;
 mod connections;
 mod deadline;
 mod probes;
 
+pub use access::OPEN;
 use futures::future::BoxFuture;
 
 use crate::{
     console, controller, dynamodb,
     feeds::Feeds,
     grpc,
+    guard::Guard,
     node::{self, Node, Settings, StartError, Starting},
     runtime::Environment,
 };
@@ -30,10 +33,11 @@ async fn run(settings: Settings, environment: Environment) -> Result<Node, Start
     controller::start(&node, timing);
     let feeds = Feeds::start(node.clone());
     let services = grpc::routes(feeds.clone()).await;
-    let own = grpc::Json::new(services.clone(), node.clone());
+    let own = grpc::Json::new(services.clone());
     let services = services.add_service(node.peer_service()).into_axum_router();
     let router = probes::routes(services, feeds.clone()).merge(console::routes());
-    let router = dynamodb::routes(dynamodb::lambda_routes(router, feeds.clone()), feeds, own);
-    node.spawn("server", connections::run(node.clone(), connections, router));
+    let guard = Guard::start(feeds);
+    let router = dynamodb::routes(dynamodb::lambda_routes(router, guard.clone()), guard.clone(), own);
+    node.spawn("server", connections::run(guard, connections, router));
     Ok(node)
 }

@@ -19,9 +19,10 @@
 //! - *One process.* We lock the directory ourselves, in the same way for both engines.
 //!
 //! # The parts
-//! `items` is the interface. `store` implements it once, on `disk`, the closed set of engines: `fjall` (with `recent`
-//! before it), `sled` (whose views are made by `undo`) and `memory` (for simulation: no threads, deterministic, and
-//! `crash` makes it forget what was not flushed). `keys` defines the layout of keys, `open` that of the directory.
+//! `items` is the interface. `store` implements it once, on `disk`, the closed set of engines: `fjall` and `redb` (with
+//! `rounds` and `recent` before them), `sled` (whose views are made by `undo`) and `memory` (for simulation: no threads,
+//! deterministic, and `crash` makes it forget what was not flushed). `keys` defines the layout of keys, `open` that of
+//! the directory.
 //! `catalog` is the control plane's small store. `contract` and `store_test` test that all engines behave the same.
 //!
 //! # The engine: fjall
@@ -39,12 +40,18 @@
 //!
 //! fjall is the default: it writes an order of magnitude faster, takes half the disk, stays fast when the data outgrow
 //! the cache, and has views of its own. The log makes commits durable, so fjall's journal and memtable hold no items:
-//! commits collect in our own memory and become tables (`recent`, `fjall`). With journal and memtable, three nodes on
+//! commits collect in our own memory and become tables (`rounds`). With journal and memtable, three nodes on
 //! two cores took 15-17 k writes/s from 64 clients, at 0.08 CPU-seconds of the servers per 1,000 writes; without,
 //! 21-22 k at 0.058. The price: up to 128 MiB of memory under heavy writes, gets and pages from memory at twice sled's
 //! cost, and after a crash the log replays what was in memory. Larger or smaller blocks, hash indexes and no
 //! compression made no notable difference. sled stays for the catalog (small, read-mostly, one file) and for users who
 //! read far more than they write.
+//!
+//! # With encryption: redb
+//! fjall has no place to encrypt its blocks. Its fork `coordinode-lsm-tree` has, but that is a tree without fjall's
+//! workers and snapshots, which we would have to write, and its format changes: four major versions in 2026, one with an
+//! offline conversion. redb takes any `StorageBackend`, so the encryption is a page of code (`sealed`), and losses of power
+//! can be tested through the same seam (`redb_test`). The price: a B+ tree writes a page for each scattered item.
 //!
 //! Deliberately absent: secondary indexes, expiry, counters of items, a keyspace for each table or group (its
 //! write buffers would cost memory by the thousand, and a split would move data).
@@ -60,6 +67,9 @@ mod keys;
 mod memory;
 mod open;
 mod recent;
+mod redb;
+mod rounds;
+mod sealed;
 mod sled;
 mod store;
 mod undo;

@@ -21,136 +21,58 @@ mod source;
 
 /// The rooms from the lowest layer to the highest, and what each may import besides itself. Imports go strictly
 /// downward; rooms of the same layer do not import each other.
-const ROOMS: &[(&str, &[&str])] = &[
-    ("model", &[]),
-    ("expression", &["model"]),
-    ("partiql", &["model"]),
-    ("partition", &["model", "expression"]),
-    ("stream", &["model"]),
-    ("access", &["stream"]), // one layer above `stream`, which knows times as texts
-    ("delivery", &["model", "stream"]), // one layer above `stream`, whose records it filters
-    ("catalog", &["model", "stream", "delivery"]),
-    ("log", &["model::id"]),
-    ("storage", &["model", "expression", "partition", "stream", "catalog"]),
-    ("rpc", &["model", "expression", "partition", "stream", "catalog"]),
-    ("raft", &["model", "expression", "partition", "stream", "catalog", "log", "storage", "rpc"]),
-    ("runtime", &["model", "log", "storage", "rpc"]),
-    ("health", &["model", "stream", "catalog"]),
+const ROOMS: &[(&str, &str)] = &[
+    ("model", ""),
+    ("expression", "model"),
+    ("partiql", "model"),
+    ("partition", "model expression"),
+    ("stream", "model"),
+    ("access", "stream"),
+    ("delivery", "model stream"),
+    ("catalog", "model stream delivery access"),
+    ("encryption", "model"),
+    ("log", "model::id encryption"),
+    ("storage", "model partition encryption"),
+    ("rpc", "model expression partition stream catalog"),
+    ("tls", "catalog rpc"),
+    ("raft", "model expression partition stream catalog encryption log storage rpc"),
+    ("runtime", "model encryption log storage rpc access tls"),
+    ("health", "model stream catalog"),
     (
         "node",
-        &[
-            "model",
-            "expression",
-            "partition",
-            "stream",
-            "delivery",
-            "catalog",
-            "log",
-            "storage",
-            "rpc",
-            "raft",
-            "runtime",
-            "health",
-        ],
+        "model expression partition stream delivery catalog log storage rpc raft runtime health access encryption tls",
     ),
-    ("controller", &["model", "catalog", "rpc", "partition", "raft", "health", "node"]),
-    ("recovery", &["model", "catalog", "log", "raft", "runtime", "storage", "node"]),
-    (
-        "feeds",
-        &["model", "expression", "partition", "stream", "delivery", "catalog", "rpc", "runtime", "node"],
-    ),
+    ("controller", "model catalog rpc partition raft health node runtime tls"),
+    ("recovery", "model catalog log raft runtime storage node"),
+    ("feeds", "model expression partition stream delivery catalog rpc runtime node"),
+    ("guard", "model stream access catalog rpc tls node feeds"),
     (
         "operations",
-        &[
-            "model",
-            "expression",
-            "partiql",
-            "partition",
-            "stream",
-            "delivery",
-            "catalog",
-            "health",
-            "node",
-            "feeds",
-        ],
+        "model expression partiql partition stream delivery catalog health node feeds access rpc tls guard",
     ),
     (
         "grpc",
-        &[
-            "model",
-            "expression",
-            "partition",
-            "stream",
-            "delivery",
-            "catalog",
-            "health",
-            "rpc",
-            "node",
-            "feeds",
-            "operations",
-        ],
+        "model expression partition stream delivery catalog health rpc node feeds operations access guard",
     ),
     (
         "dynamodb",
-        &[
-            "model",
-            "access",
-            "expression",
-            "partition",
-            "stream",
-            "delivery",
-            "catalog",
-            "rpc",
-            "node",
-            "feeds",
-            "operations",
-            "grpc",
-        ],
+        "model access expression partition stream delivery catalog rpc node feeds operations grpc guard",
     ),
-    ("console", &[]),
+    ("console", ""),
     (
         "server",
-        &[
-            "access",
-            "catalog",
-            "rpc",
-            "runtime",
-            "health",
-            "node",
-            "controller",
-            "feeds",
-            "operations",
-            "dynamodb",
-            "grpc",
-            "console",
-        ],
+        "model access catalog rpc runtime health node controller feeds operations dynamodb grpc console tls guard",
     ),
-    ("client", &["model", "stream", "access", "rpc"]),
-    ("config", &["model", "storage", "rpc"]),
-    ("terminal", &["model", "stream", "client"]),
-    ("bench", &["model", "rpc", "client", "terminal"]),
+    ("client", "model stream access rpc"),
+    ("config", "rpc runtime tls"),
+    ("terminal", "model stream client"),
+    ("bench", "model rpc client terminal"),
     (
         "cli",
-        &[
-            "model",
-            "partiql",
-            "partition",
-            "stream",
-            "delivery",
-            "rpc",
-            "runtime",
-            "node",
-            "recovery",
-            "feeds",
-            "server",
-            "client",
-            "config",
-            "terminal",
-            "bench",
-        ],
+        "model partiql partition stream delivery rpc runtime node recovery feeds server client config terminal bench tls",
     ),
-    ("lib", &[]),
-    ("main", &[]),
+    ("lib", ""),
+    ("main", ""),
 ];
 
 /// Roots of packages: lists of rooms.
@@ -158,7 +80,7 @@ const PACKAGES: &[&str] = &["core", "wire", "engine", "apis", "commands"];
 
 /// Exceptions from the table above: file, import, reason.
 const IMPORTS_ALLOWED: &[(&str, &str, &str)] = &[
-    ("src/cli/serve.rs", "storage::Engine", "`serve` puts a node together, and the engine is configured"),
+    ("src/cli/serve.rs", "storage", "`serve` puts a node together, and the engine is configured"),
     ("src/cli/serve.rs", "raft", "`serve` puts a node together, and its timing is the default"),
 ];
 
@@ -208,7 +130,7 @@ const FOREIGN: &[&str] = &[
 
 /// Rooms whose code runs on the threads that also carry Raft's heartbeats.
 const ON_THE_RUNTIME: &[&str] =
-    &["raft", "node", "controller", "feeds", "operations", "grpc", "dynamodb", "server"];
+    &["raft", "node", "controller", "feeds", "guard", "operations", "grpc", "dynamodb", "server"];
 /// Calls that wait for the disk or for another thread.
 const BLOCKING: &[&str] = &[
     ".import_begin(",
@@ -225,8 +147,7 @@ const BLOCKING: &[&str] = &[
 ];
 
 /// What has got new members, but is not in data of version 0.1.
-const NEWER: &str =
-    "Answer Hidden IndexCommand Indexes Indexing Kept LoggedChange NewIndex Page Select TableIndex";
+const NEWER: &str = "Answer Condition Identity Hidden IndexCommand Indexes Indexing Kept LoggedChange NewIndex Page Select TableIndex";
 
 /// The registry of all dependencies. The address of a mirror does not belong in the lock file.
 const REGISTRY: &str = "registry+https://github.com/rust-lang/crates.io-index";
@@ -412,7 +333,7 @@ fn imports(source: &Source<'_>, findings: &mut Vec<Finding>) {
     };
     let up = if source.is_door() { "super" } else { "super::super" };
     for (line, path) in source.paths("crate").into_iter().chain(source.paths(up)) {
-        let mut places = below.iter().copied().chain([room]);
+        let mut places = below.split_whitespace().chain([room]);
         let allowed =
             IMPORTS_ALLOWED.iter().any(|(file, place, _)| *file == source.path && is_within(&path, place));
         if !allowed && !places.any(|place| is_within(&path, place)) {

@@ -20,7 +20,7 @@ use watertable::{
     node::{self, Node, Settings},
     raft,
     rpc::Secret,
-    runtime::{Environment, Stores},
+    runtime::{Environment, MasterKeys, Stores},
     server,
     storage::{CatalogStore, MemoryItems},
 };
@@ -160,6 +160,15 @@ impl Machine {
             function_endpoint: None,
             cluster_secret: Some(Secret::of([0; 4])),
             insecure_grpc: true,
+            token: None,
+            tls: None,
+            function_deny: Default::default(),
+            // Half of all plans, so that what fails only with encryption, or only without, shows in neighbouring seeds.
+            master_keys: plan.seed.is_multiple_of(2).then(|| MasterKeys {
+                current: "7".repeat(64).parse().expect("64 digits"),
+                former: None,
+                envelope: None,
+            }),
             cors: Vec::new(),
             tail_bytes: 1 << 20,
             segment_bytes: Some(plan.segment_bytes),
@@ -234,7 +243,8 @@ impl Machine {
             random: Arc::new(move || Random::new(random.fetch_add(1, Ordering::Relaxed), "random").next()),
             files: Arc::new(self.files.clone()),
             writing,
-            stores: Arc::new(move |_| {
+            encryption: None,
+            stores: Arc::new(move |_, _| {
                 Ok(Stores { items: items.clone(), catalog: catalog.clone(), quarantined: None })
             }),
             connector: Arc::new(Network),

@@ -15,7 +15,7 @@ use crate::switches::Changed;
 
 /// The simulator's own profile, but with a faster product: one build runs thousands of seeds.
 const PROFILE: &str = "simulation";
-const OPTIMIZED: &str = "profile.simulation.package.watertable.opt-level=2";
+const OPTIMIZED: &str = "profile.simulation.package.watertable-engine.opt-level=2";
 /// Lines kept of a compiler's output.
 const LINES: usize = 12;
 

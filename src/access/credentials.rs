@@ -2,7 +2,9 @@
 
 use std::{fmt, str::FromStr};
 
-use super::signature;
+use sha2::{Digest, Sha256};
+
+use super::{signature, timestamp::Timestamp};
 
 /// An access key with its secret. As text: `ID:SECRET`.
 #[derive(Clone, PartialEq, Eq)]
@@ -16,11 +18,59 @@ pub struct Credentials {
 #[error("an access key is given as ID:SECRET, in letters, digits and signs of ASCII")]
 pub struct CredentialsError;
 
+/// A request to be signed.
+pub struct Unsigned<'a> {
+    /// The region of its service.
+    pub region: &'a str,
+    /// Its service.
+    pub service: &'a str,
+    /// Its HTTP method.
+    pub method: &'a str,
+    /// Its path, in canonical form.
+    pub path: &'a str,
+    /// The value of its header `host`.
+    pub host: &'a str,
+    /// Further headers to sign: in lower case, sorted, and after `x-amz-date` in the alphabet.
+    pub headers: &'a [(&'a str, &'a str)],
+    /// Its body; `None`: that is not signed.
+    pub body: Option<&'a [u8]>,
+}
+
 impl Credentials {
     /// Signs a gRPC call. Returns the values of the headers `x-amz-date` and `authorization`. `host`: the address of the
     /// node, as "host:port". A signature is valid for 15 minutes, for this path and host.
     pub fn sign(&self, path: &str, host: &str, now_ms: u64) -> (String, String) {
-        signature::sign_call((&self.id, &self.secret), path, host, now_ms)
+        let request = Unsigned {
+            region: "any",
+            service: signature::GRPC,
+            method: "POST",
+            path,
+            host,
+            headers: &[],
+            body: None,
+        };
+        self.sign_request(&request, now_ms)
+    }
+
+    /// Signs any request without a query; returns the same as [`sign`](Self::sign).
+    pub fn sign_request(&self, request: &Unsigned<'_>, now_ms: u64) -> (String, String) {
+        let Unsigned { region, service, method, path, host, headers, body } = request;
+        let date = Timestamp::of_ms(now_ms);
+        let (mut lines, mut names) =
+            (format!("host:{host}\nx-amz-date:{date}\n"), "host;x-amz-date".to_owned());
+        for (name, value) in *headers {
+            lines.extend([name, ":", value, "\n"]);
+            names.extend([";", name]);
+        }
+        let hash = body.map(|body| format!("{:x}", Sha256::digest(body)));
+        let hash = hash.as_deref().unwrap_or(signature::UNSIGNED);
+        let canonical = format!("{method}\n{path}\n\n{lines}\n{names}\n{hash}");
+        let signed = signature::authorization(
+            (&self.id, &self.secret),
+            (&date, region, service),
+            (&canonical, &names),
+        );
+        (date.to_string(), signed)
     }
 }
 

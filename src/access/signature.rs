@@ -23,9 +23,9 @@ const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 /// The service in credentials for tables and streams.
 pub const DYNAMODB: &str = "dynamodb";
 /// The service in credentials for gRPC calls.
-const GRPC: &str = "watertable";
+pub const GRPC: &str = "watertable";
 /// Stands for the hash of a body that is not signed.
-const UNSIGNED: &str = "UNSIGNED-PAYLOAD";
+pub(super) const UNSIGNED: &str = "UNSIGNED-PAYLOAD";
 const TERMINATOR: &str = "aws4_request";
 const CONTENT_HASH: &str = "x-amz-content-sha256";
 /// Largest difference between the clocks of client and node; also how long a signature is valid.
@@ -130,20 +130,19 @@ pub fn accept_any(request: &Request<'_>) -> Result<(), Fault> {
     Claim::find(request, &parameters(request.query))?.check_algorithm()
 }
 
-/// Signs a gRPC call; returns the values of the headers `x-amz-date` and `authorization`.
-pub(super) fn sign_call((id, secret): (&str, &str), path: &str, host: &str, now_ms: u64) -> (String, String) {
-    const HEADERS: &str = "host;x-amz-date";
-    let date = Timestamp::of_ms(now_ms);
+/// Signs a canonical request with these signed headers; returns the value of the header `authorization`.
+pub(super) fn authorization(
+    (id, secret): (&str, &str),
+    (date, region, service): (&Timestamp, &str, &str),
+    (canonical, headers): (&str, &str),
+) -> String {
     let day = date.day();
-    let scope = Scope { key_id: id, date: day, region: "any", service: GRPC, terminator: TERMINATOR };
-    let canonical = format!("POST\n{path}\n\nhost:{host}\nx-amz-date:{date}\n\n{HEADERS}\n{UNSIGNED}");
-    let signature = sign(secret, &scope, &date, canonical.as_bytes()).finalize().into_bytes();
-    let Scope { region, service, terminator, .. } = scope;
-    let authorization = format!(
-        "{ALGORITHM} Credential={id}/{day}/{region}/{service}/{terminator}, SignedHeaders={HEADERS}, \
+    let scope = Scope { key_id: id, date: day, region, service, terminator: TERMINATOR };
+    let signature = sign(secret, &scope, date, canonical.as_bytes()).finalize().into_bytes();
+    format!(
+        "{ALGORITHM} Credential={id}/{day}/{region}/{service}/{TERMINATOR}, SignedHeaders={headers}, \
          Signature={signature:x}"
-    );
-    (date.to_string(), authorization)
+    )
 }
 
 /// The key that signs the requests of one day, in one region, for one service. `date` is `yyyymmdd`.

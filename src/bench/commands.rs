@@ -232,7 +232,7 @@ impl Command {
 pub(crate) async fn run(global: &Global, command: Command) -> Result<(), Error> {
     let arguments = command.parts().1;
     command.check()?;
-    let options = Options { channels_per_node: arguments.channels.into(), ..global.options() };
+    let options = Options { channels_per_node: arguments.channels.into(), ..global.options()? };
     let client = Client::connect(global.endpoint.clone(), options)?;
     let dialer = match arguments.protocol {
         Protocol::Grpc => None,

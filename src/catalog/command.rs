@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AccessKey, Claim, ConsumerCommand, IndexCommand, MemberCommand, Options, OptionsChange, TriggerCommand,
+    AccessCommand, AccessKey, Claim, ConsumerCommand, IndexCommand, MemberCommand, Options, OptionsChange,
+    TriggerCommand,
 };
 use crate::model::{
     KeySchema, StreamViewType, TableName,
@@ -152,6 +153,8 @@ pub enum Command {
     },
     /// A command about indexes. Since format 4.
     Index(IndexCommand),
+    /// A command about access. Since format 7.
+    Access(AccessCommand),
 }
 
 impl Command {
@@ -305,6 +308,11 @@ pub enum Refusal {
     /// The command makes no sense.
     #[error("{0}")]
     Invalid(String),
+    /// The resource has no policy, or one of another revision.
+    #[error(
+        "Resource-based policy not found for the provided ResourceArn, or its revision is not the expected one"
+    )]
+    NoPolicy,
 }
 
 impl Refusal {

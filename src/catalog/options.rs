@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::Refusal;
+use super::{Refusal, ResourcePolicy};
 
 /// Most tags of one table. Source: Amazon DynamoDB Developer Guide, "Tagging restrictions in DynamoDB".
 pub const TAGS_MAX: usize = 50;
@@ -38,9 +38,13 @@ pub struct Options {
     /// Its encryption, if it was ever chosen.
     #[serde(default)]
     pub encryption: Option<Encryption>,
+    /// Its resource policy (under `None`), and those of its streams (under their times).
+    #[serde(default)]
+    pub policies: BTreeMap<Option<u64>, ResourcePolicy>,
 }
 
-/// The encryption that a table asks for. It is stored and shown; files are encrypted by what is below them, if at all.
+/// The encryption that a table asks for. A node with a master key encrypts all tables, whatever they ask for; `health` reports
+/// nodes without one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Encryption {
     /// As the service does by itself.

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Billing, Command, Consumer, ConsumerKey, Options, OptionsChange, Outcome, Refusal, Stream, StreamStatus,
-    TableIndex, Trigger, map::Map,
+    AccessKey, AuditEvent, Authority, Billing, Command, Consumer, ConsumerKey, Options, OptionsChange,
+    Outcome, Refusal, Rotation, Stream, StreamStatus, TableIndex, Trigger, map::Map,
 };
 use crate::model::{
     AttributeName, HashRange, KeySchema, Place, StreamViewType, TableName,
@@ -37,8 +37,8 @@ pub struct Catalog {
     /// The newest time given to a table or a stream, ms since 1970. The next one is later, so stream labels never
     /// repeat.
     pub last_ms: u64,
-    /// The keys that may use the DynamoDB endpoint, by access key id; if there are none, see `dynamodb::auth`.
-    pub access_keys: BTreeMap<String, AccessKey>,
+    /// The access keys, by id. While there are none, nodes serve their own machines only (`guard`).
+    pub access_keys: Map<String, AccessKey>,
     /// The triggers.
     pub triggers: Map<TriggerId, Trigger>,
     /// The consumers.
@@ -51,21 +51,18 @@ pub struct Catalog {
     /// The format in use (`model::format`): all members know it. It never falls, because stored entries may need it.
     #[serde(default)]
     pub format: u8,
-}
-
-/// An access key. The secret is stored in plain text, because checking a signature means computing it again.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AccessKey {
-    /// The secret that its holder signs with.
-    pub secret: String,
-    /// When it was made, ms since 1970.
-    pub created_ms: u64,
-}
-
-impl std::fmt::Debug for AccessKey {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("AccessKey").field("created_ms", &self.created_ms).finish_non_exhaustive()
-    }
+    /// When each access key was last used, ms since 1970; up to a few minutes too early.
+    #[serde(default)]
+    pub used_ms: Map<String, u64>,
+    /// The latest audit events, numbered in the order in which they were stored.
+    #[serde(default)]
+    pub audit: Map<u64, AuditEvent>,
+    /// The latest rotation of the secret by which nodes authenticate to each other.
+    #[serde(default)]
+    pub rotation: Option<Rotation>,
+    /// Signs the certificates of nodes that make their own for clients.
+    #[serde(default)]
+    pub authority: Option<Authority>,
 }
 
 /// A member of the cluster.
@@ -114,6 +111,13 @@ pub struct Table {
     /// If this table holds the entries of a global index: the table of that index.
     #[serde(default)]
     pub index_of: Option<TableId>,
+}
+
+impl Table {
+    /// What logs and metrics call it: its name, or its number (`#7`) where names are secret.
+    pub fn label(&self, hides_name: bool) -> String {
+        if hides_name { format!("#{}", self.id.0) } else { self.name.to_string() }
+    }
 }
 
 /// The status of a table. Derived, never stored, so that there is only one source of truth.
@@ -193,7 +197,8 @@ impl Catalog {
         if absent.is_some() && self.cluster_id.is_empty() && !matches!(command, Command::Found { .. }) {
             return Outcome::Refused(Refusal::NotFounded);
         }
-        let is_of_tables = !matches!(command, Command::Trigger(_) | Command::Consumer(_));
+        let is_of_tables =
+            !matches!(command, Command::Trigger(_) | Command::Consumer(_) | Command::Access(_));
         let mut next = self.clone(); // shares its data until it is changed
         let outcome = match next.decide(command, absent.as_ref()) {
             Ok(outcome) => outcome,
@@ -204,6 +209,7 @@ impl Catalog {
             self.follow_tables();
             self.raise_format();
         }
+        self.advance_rotation();
         outcome
     }
 
@@ -237,13 +243,9 @@ impl Catalog {
             }
             Command::UpdateOptions { name, change, now_ms } => self.update_options(&name, change, now_ms),
             Command::Tag { name, set, remove } => self.tag(&name, set, &remove),
-            Command::PutAccessKey { id, key } => {
-                self.access_keys.insert(id, key);
-                Ok(Outcome::Done)
-            }
-            Command::DeleteAccessKey { id } => {
-                self.access_keys.remove(&id).ok_or(Refusal::NoAccessKey(id)).map(|_| Outcome::Done)
-            }
+            Command::PutAccessKey { id, key } => self.put_access_key(id, key),
+            Command::DeleteAccessKey { id } => self.delete_access_key(id),
+            Command::Access(command) => self.change_access(command),
             Command::UpdateStream { name, stream, now_ms } => self.update_stream(name, stream, now_ms),
             Command::DeleteTable { name, now_ms } => self.delete_table(name, now_ms, absent.is_some()),
             Command::Report(reports) => {

@@ -269,7 +269,7 @@ fn replicas(catalog: &Catalog) -> Vec<Vec<u64>> {
 
 #[test]
 fn nothing_is_done_before_the_cluster_is_founded() {
-    let key = AccessKey { secret: String::new(), created_ms: 5 };
+    let key = AccessKey { created_ms: 5, ..AccessKey::default() };
     for command in [
         Command::Join { address: "n2:1".to_owned(), zone: String::new(), nonce: 2, format: 2 },
         create_command("airports", 1),
@@ -433,11 +433,15 @@ fn options_and_tags_are_changed_within_their_limits() {
 #[test]
 fn access_keys_are_kept_and_forgotten_and_never_shown() {
     let mut catalog = founded(1);
-    let key = AccessKey { secret: "sesame".to_owned(), created_ms: 5 };
+    let key = AccessKey {
+        secret: crate::catalog::Private("sesame".to_owned()),
+        created_ms: 5,
+        ..AccessKey::default()
+    };
     let put = Command::PutAccessKey { id: "WT1".to_owned(), key };
     assert!(!format!("{put:?}").contains("sesame"), "{put:?}");
     assert_eq!(catalog.apply(put), Outcome::Done);
-    assert_eq!(catalog.access_keys["WT1"].secret, "sesame");
+    assert_eq!(catalog.access_keys["WT1"].secret.0, "sesame");
     let delete = || Command::DeleteAccessKey { id: "WT1".to_owned() };
     assert_eq!(catalog.apply(delete()), Outcome::Done);
     assert_eq!(catalog.apply(delete()), Outcome::Refused(Refusal::NoAccessKey("WT1".to_owned())));

@@ -3,7 +3,7 @@
 //! | key | value (`model::format`) |
 //! |---|---|
 //! | `cluster` | everything that is not in the maps below |
-//! | `name/`, `table/`, `partition/`, `trigger/`, `consumer/`, each followed by a key of that map | the map's value for the key |
+//! | `name/`, `table/`, `partition/`, `trigger/`, `consumer/`, `used/`, `audit/`, each followed by a key of that map | the map's value for the key |
 //!
 //! Other keys in the same store are ignored.
 
@@ -33,6 +33,8 @@ impl Catalog {
         compare("partition/", &self.partitions, &before.partitions, &mut writes);
         compare("trigger/", &self.triggers, &before.triggers, &mut writes);
         compare("consumer/", &self.consumers, &before.consumers, &mut writes);
+        compare("used/", &self.used_ms, &before.used_ms, &mut writes);
+        compare("audit/", &self.audit, &before.audit, &mut writes);
         writes
     }
 
@@ -45,6 +47,8 @@ impl Catalog {
             partitions: read("partition/", stored)?,
             triggers: read("trigger/", stored)?,
             consumers: read("consumer/", stored)?,
+            used_ms: read("used/", stored)?,
+            audit: read("audit/", stored)?,
             ..cluster.unwrap_or_default()
         })
     }
@@ -56,6 +60,8 @@ impl Catalog {
             partitions: Map::default(),
             triggers: Map::default(),
             consumers: Map::default(),
+            used_ms: Map::default(),
+            audit: Map::default(),
             ..self.clone()
         }
     }

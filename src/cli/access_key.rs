@@ -1,15 +1,27 @@
 //! `key`: access keys, with which clients sign their requests to any API.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::output::{Output, print_json, print_line, print_pairs, print_table};
-use super::{Error, Global, time};
+use super::{Error, Global, serve, time};
 use crate::{
-    client::{Client, Options},
-    runtime,
+    client::{AccessKey, AccessKeyChange, AccessKeySecret, Client, NewAccessKey, Options},
+    config::Config,
+    model::TableName,
+    runtime::{Identity, KeySource},
+    stream::table_arn,
 };
+
+/// The actions of `--read-only`.
+const READS: &str = "dynamodb:GetItem dynamodb:BatchGetItem dynamodb:Query dynamodb:Scan dynamodb:PartiQLSelect \
+                     dynamodb:Describe* dynamodb:List* dynamodb:GetShardIterator dynamodb:GetRecords \
+                     lambda:GetEventSourceMapping lambda:List* watertable:GetConsumer watertable:ListConsumers \
+                     watertable:GetClusterStatus watertable:GetMetrics watertable:DescribeApi";
+/// The further actions of `--table`. A member of a consumer moves it, so that is no read.
+const WRITES: &str = "dynamodb:PutItem dynamodb:UpdateItem dynamodb:DeleteItem dynamodb:BatchWriteItem \
+                      dynamodb:ConditionCheckItem dynamodb:PartiQL* watertable:Consume";
 
 /// A command, and how to prove that the cluster is yours.
 #[derive(Debug, clap::Args)]
@@ -17,6 +29,15 @@ pub(super) struct Arguments {
     /// Data directory of a node on this machine, if no access key is at hand: its files prove that you may do this.
     #[arg(long, value_name = "DIRECTORY", global = true)]
     data: Option<PathBuf>,
+    /// Master key of that directory, if it is encrypted: as for `serve`.
+    #[arg(
+        long,
+        env = "WATERTABLE_ENCRYPTION_KEY",
+        hide_env_values = true,
+        value_name = "SOURCE",
+        global = true
+    )]
+    encryption_key: Option<KeySource>,
     #[command(subcommand)]
     command: Command,
 }
@@ -26,67 +47,206 @@ pub(super) struct Arguments {
 enum Command {
     /// Create an access key and print its secret, which cannot be shown again.
     ///
-    /// With the first key, the cluster is closed: from then on, all requests to all APIs must be signed with one.
-    #[command(after_help = "Example:\n  watertable key create")]
-    Create,
+    /// With the first key, the cluster is closed: from then on, all requests to all APIs must be signed with one. Without
+    /// options, the key may do everything.
+    #[command(after_help = "Examples:
+  export WATERTABLE_ACCESS_KEY=$(watertable key create admin --quiet)
+  watertable key create shop --table orders --table customers
+  watertable key create reports --read-only
+  watertable key create anna --policy policy.json")]
+    Create {
+        /// A name for policies and audit events.
+        name: Option<String>,
+        #[command(flatten)]
+        rights: Rights,
+        /// Print only ID:SECRET.
+        #[arg(long, short)]
+        quiet: bool,
+    },
     /// List all access keys, without their secrets.
     #[command(after_help = "Example:\n  watertable key list --output json")]
     List,
+    /// Show the policy of an access key, or replace it.
+    #[command(
+        after_help = "Examples:\n  watertable key policy shop\n  watertable key policy shop --read-only"
+    )]
+    Policy {
+        /// The id or name of the access key.
+        key: String,
+        #[command(flatten)]
+        rights: Rights,
+    },
+    /// Give an access key a new secret; the present one stays valid for a while.
+    #[command(after_help = "Example:\n  watertable key rotate shop --overlap 10m")]
+    Rotate {
+        /// The id or name of the access key.
+        key: String,
+        /// How long the present secret stays valid.
+        #[arg(long, value_name = "DURATION", value_parser = time::parse_duration, default_value = "24h")]
+        overlap: Duration,
+        /// Print only ID:SECRET.
+        #[arg(long, short)]
+        quiet: bool,
+    },
+    /// Reject requests signed with an access key, until it is enabled again.
+    #[command(after_help = "Example:\n  watertable key disable shop")]
+    Disable {
+        /// The id or name of the access key.
+        key: String,
+    },
+    /// Accept a disabled access key again.
+    #[command(after_help = "Example:\n  watertable key enable shop")]
+    Enable {
+        /// The id or name of the access key.
+        key: String,
+    },
     /// Delete an access key; requests signed with it are rejected from then on.
-    #[command(after_help = "Example:\n  watertable key delete WTABCDEFGHIJKLMNOPQR")]
+    ///
+    /// Without any key, each node serves its own machine again, and no other.
+    #[command(after_help = "Example:\n  watertable key delete shop")]
     Delete {
-        /// The id of the access key.
-        id: String,
+        /// The id or name of the access key.
+        key: String,
     },
 }
 
+/// What a key may do.
+#[derive(Debug, clap::Args)]
+struct Rights {
+    /// Allow what this policy in IAM's JSON allows.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["read_only", "table"])]
+    policy: Option<PathBuf>,
+    /// Allow only reading.
+    #[arg(long)]
+    read_only: bool,
+    /// Allow only the items, indexes and streams of this table; may be given several times.
+    #[arg(long, value_name = "TABLE")]
+    table: Vec<TableName>,
+}
+
+impl Rights {
+    /// The policy; `None` if no option was given.
+    fn policy(self) -> Result<Option<String>, Error> {
+        if let Some(path) = self.policy {
+            let text = std::fs::read_to_string(&path).map_err(|source| Error::File { path, source })?;
+            return Ok(Some(text.trim_start_matches('\u{feff}').to_owned()));
+        }
+        let resources: Vec<String> = match (self.table.is_empty(), self.read_only) {
+            (true, false) => return Ok(None),
+            (true, true) => vec!["*".to_owned()],
+            (false, _) => {
+                self.table.iter().map(table_arn).flat_map(|arn| [arn.clone(), arn + "/*"]).collect()
+            }
+        };
+        let actions: Vec<&str> =
+            READS.split(' ').chain(WRITES.split(' ').filter(|_| !self.read_only)).collect();
+        let statement = json!({ "Effect": "Allow", "Action": actions, "Resource": resources });
+        Ok(Some(format!("{:#}", json!({ "Version": "2012-10-17", "Statement": [statement] }))))
+    }
+}
+
 impl Arguments {
-    fn client(&self, global: &Global) -> Result<Client, Error> {
+    async fn client(&self, global: &Global) -> Result<Client, Error> {
         let Some(data) = &self.data else { return global.client() };
-        let secret = runtime::cluster_secret(data);
-        let secret =
-            secret.map_err(|source| Error::File { path: data.clone(), source })?.ok_or_else(|| {
-                Error::Invalid(format!(
-                    "{} is not the data directory of a node that has started",
-                    data.display()
-                ))
-            })?;
-        let options = Options { cluster_secret: Some(secret), ..global.options() };
+        let config =
+            Config { data: data.clone(), encryption_key: self.encryption_key.clone(), ..Config::default() };
+        let identity = Identity::load(&serve::unlock(&config).await?, data);
+        let identity = identity.map_err(|source| Error::File { path: data.clone(), source })?;
+        let missing = || {
+            Error::Invalid(format!("{} is not the data directory of a node that has started", data.display()))
+        };
+        let options = Options { cluster_secret: identity.ok_or_else(missing)?.secret, ..global.options()? };
         Ok(Client::connect(global.endpoint.clone(), options)?)
     }
 }
 
 pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Error> {
-    let client = arguments.client(global)?;
-    match arguments.command {
-        Command::Create => {
-            let (id, secret) = client.create_access_key().await?;
-            match global.output {
-                Output::Json => print_json(&json!({ "accessKeyId": id, "secretAccessKey": secret }))?,
-                Output::Table => print_pairs(&[("access key id", id), ("secret access key", secret)])?,
-            }
+    let client = arguments.client(global).await?;
+    let (key, change, done) = match arguments.command {
+        Command::Create { name, rights, quiet } => {
+            let created = client.create_access_key(NewAccessKey { name, policy: rights.policy()? }).await?;
+            return print_secret(global, created, quiet);
         }
-        Command::List => {
-            let keys = client.list_access_keys().await?;
-            match global.output {
-                Output::Json => {
-                    let keys =
-                        keys.iter().map(|key| json!({ "accessKeyId": key.id, "createdMs": key.created_ms }));
-                    print_json(&keys.collect())?;
-                }
-                Output::Table => {
-                    let rows = keys.into_iter().map(|key| [key.id, time::format_rfc3339(key.created_ms)]);
-                    print_table(["access key id", "created"], rows)?;
-                }
-            }
+        Command::Rotate { key, overlap, quiet } => {
+            return print_secret(global, client.rotate_access_key(&key, overlap).await?, quiet);
         }
-        Command::Delete { id } => {
-            client.delete_access_key(&id).await?;
-            match global.output {
-                Output::Json => print_json(&json!({ "accessKeyId": id, "deleted": true }))?,
-                Output::Table => print_line(&format!("{id} is forgotten"))?,
+        Command::List => return print_keys(global, client.list_access_keys().await?),
+        Command::Policy { key, rights } => match rights.policy()? {
+            Some(policy) => (key, Some(AccessKeyChange::Policy(policy)), "changed"),
+            None => return print_policy(global, &key, client.list_access_keys().await?),
+        },
+        Command::Disable { key } => (key, Some(AccessKeyChange::Disabled(true)), "disabled"),
+        Command::Enable { key } => (key, Some(AccessKeyChange::Disabled(false)), "enabled"),
+        Command::Delete { key } => {
+            if client.list_access_keys().await.is_ok_and(|keys| keys.len() == 1) {
+                eprintln!(
+                    "warning: without its last key, each node serves everyone on its own machine, also through a proxy there"
+                );
             }
+            (key, None, "deleted")
         }
+    };
+    match change {
+        Some(change) => client.update_access_key(&key, change).await?,
+        None => client.delete_access_key(&key).await?,
     }
-    Ok(())
+    Ok(match global.output {
+        Output::Json => print_json(&json!({ "accessKeyId": key, done: true })),
+        Output::Table => print_line(&format!("{key} is {done}")),
+    }?)
+}
+
+fn print_secret(global: &Global, key: AccessKeySecret, quiet: bool) -> Result<(), Error> {
+    let AccessKeySecret { access_key_id: id, secret_access_key: secret } = key;
+    Ok(match global.output {
+        _ if quiet => print_line(&format!("{id}:{secret}")),
+        Output::Json => print_json(&json!({ "accessKeyId": id, "secretAccessKey": secret })),
+        Output::Table => print_pairs(&[("access key id", id), ("secret access key", secret)]),
+    }?)
+}
+
+fn print_policy(global: &Global, asked: &str, keys: Vec<AccessKey>) -> Result<(), Error> {
+    let key = keys.into_iter().find(|key| key.access_key_id == asked || key.name.as_deref() == Some(asked));
+    let key = key.ok_or_else(|| Error::Negative(format!("there is no access key {asked}")))?;
+    Ok(match (key.policy, global.output) {
+        (Some(policy), _) => print_line(policy.trim()),
+        (None, Output::Json) => print_json(&Value::Null),
+        (None, Output::Table) => print_line(&format!("{asked} has no policy: it may do everything")),
+    }?)
+}
+
+fn print_keys(global: &Global, keys: Vec<AccessKey>) -> Result<(), Error> {
+    let object = |key: AccessKey| {
+        json!({
+            "accessKeyId": key.access_key_id,
+            "name": key.name,
+            "createdMs": key.created_ms,
+            "lastUsedMs": key.last_used_ms,
+            "disabled": key.disabled,
+            "formerSecretExpiresMs": key.former_secret_expires_ms,
+            "policy": key.policy.and_then(|policy| policy.parse::<Value>().ok()),
+        })
+    };
+    let row = |key: AccessKey| {
+        let state = match key.former_secret_expires_ms {
+            _ if key.disabled => "disabled".to_owned(),
+            Some(ms) => format!("two secrets until {}", time::format_rfc3339(ms)),
+            None => "enabled".to_owned(),
+        };
+        let may = if key.policy.is_some() { "by policy" } else { "everything" }.to_owned();
+        let used = key.last_used_ms.map_or("never".to_owned(), time::format_rfc3339);
+        [
+            key.access_key_id,
+            key.name.unwrap_or_default(),
+            may,
+            state,
+            time::format_rfc3339(key.created_ms),
+            used,
+        ]
+    };
+    let heads = ["access key id", "name", "may do", "state", "created", "last used"];
+    Ok(match global.output {
+        Output::Json => print_json(&keys.into_iter().map(object).collect()),
+        Output::Table => print_table(heads, keys.into_iter().map(row)),
+    }?)
 }

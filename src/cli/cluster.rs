@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::output::{Output, print_json, print_line, print_pairs, print_table};
 use super::{Error, Global, time};
-use crate::client::{Client, ClusterStatus};
+use crate::client::{AuditEvent, Client, ClusterStatus};
 use crate::rpc::wire::v1::{Finding, Health, Inventory, Severity};
 
 /// Pause between two checks of the cluster's status.
@@ -28,6 +28,9 @@ pub(super) enum Command {
         #[arg(long, value_name = "DURATION", value_parser = time::parse_duration)]
         #[arg(num_args = 0..=1, require_equals = true)]
         wait: Option<Option<Duration>>,
+        /// With --wait: also wait until at least this many nodes have joined.
+        #[arg(long, value_name = "COUNT", requires = "wait")]
+        nodes: Option<usize>,
     },
     /// Remove a node, alive or lost, from the cluster for good.
     ///
@@ -40,21 +43,95 @@ pub(super) enum Command {
         #[arg(long, value_name = "DURATION", value_parser = time::parse_duration, default_value = "10m")]
         wait: Duration,
     },
+    /// Print a token with which nodes may join a cluster with TLS.
+    ///
+    /// Keep it secret: until it expires, its holder can become a node, and read and write everything.
+    #[command(after_help = "Example:
+  watertable serve --tls self --join 10.0.0.1:8000 --token $(watertable cluster invite)")]
+    Invite {
+        /// How long the token is valid, at most 7 days.
+        #[arg(long, value_name = "DURATION", value_parser = time::parse_duration, default_value = "15m")]
+        valid: Duration,
+    },
+    /// Replace the secret and the certificates by which nodes authenticate to each other, while they serve.
+    ///
+    /// Ends the validity of all tokens. Needs TLS, and all nodes to take part.
+    #[command(after_help = "Example:\n  watertable cluster rotate")]
+    Rotate {
+        /// How long to wait for the rotation; it continues after that.
+        #[arg(long, value_name = "DURATION", value_parser = time::parse_duration, default_value = "30s")]
+        wait: Duration,
+    },
+    /// Show who has lately changed tables, keys, triggers or membership, or tried to.
+    #[command(after_help = "Example:\n  watertable cluster audit --output json")]
+    Audit,
 }
 
 pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> {
     let client = global.client()?;
     match command {
-        Command::Status { wait } => {
+        Command::Status { wait, nodes } => {
             let waited = match wait {
-                Some(patience) => wait_until_level(&client, patience).await,
+                Some(patience) => wait_until_level(&client, nodes.unwrap_or(0), patience).await,
                 None => Ok(()),
             };
             status(global, &client).await?;
             waited
         }
         Command::Remove { node, wait } => remove(global, &client, node, wait).await,
+        Command::Invite { valid } => {
+            let made = client.create_invitation(valid).await?;
+            Ok(match global.output {
+                Output::Json => print_json(&json!({ "token": made.token, "expiresMs": made.expires_ms })),
+                Output::Table => print_line(&made.token),
+            }?)
+        }
+        Command::Rotate { wait } => rotate(global, wait).await,
+        Command::Audit => audit(global, &client).await,
     }
+}
+
+async fn rotate(global: &Global, patience: Duration) -> Result<(), Error> {
+    let deadline = Instant::now() + patience;
+    // Only the node that has begun the rotation is certain to know of it already.
+    let client = Client::connect(global.endpoint[..1].to_vec(), global.options()?)?;
+    client.rotate_secret().await?;
+    loop {
+        let awaited = client.cluster_status().await?.rotation_awaits;
+        if awaited.is_empty() {
+            break;
+        }
+        if Instant::now() >= deadline {
+            let text = format!(
+                "the rotation waits for the nodes {awaited:?}: it goes on when they are back, or removed"
+            );
+            return Err(Error::Negative(text));
+        }
+        tokio::time::sleep(LOOK).await;
+    }
+    Ok(match global.output {
+        Output::Json => print_json(&json!({ "rotated": true })),
+        Output::Table => print_line("all nodes have the new secret; the old one and all tokens are invalid"),
+    }?)
+}
+
+async fn audit(global: &Global, client: &Client) -> Result<(), Error> {
+    let events = client.audit_events().await?.into_iter().rev();
+    let object = |AuditEvent { at_ms, node_id, user, source, operation, resource, outcome }| {
+        json!({
+            "atMs": at_ms, "node": node_id, "user": user, "source": source,
+            "operation": operation, "resource": resource, "outcome": outcome,
+        })
+    };
+    let row = |it: AuditEvent| {
+        [time::format_rfc3339(it.at_ms), it.user, it.source, it.operation, it.resource, it.outcome]
+    };
+    Ok(match global.output {
+        Output::Json => print_json(&events.map(object).collect()),
+        Output::Table => {
+            print_table(["time", "user", "from", "operation", "resource", "outcome"], events.map(row))
+        }
+    }?)
 }
 
 async fn remove(global: &Global, client: &Client, node: u64, patience: Duration) -> Result<(), Error> {
@@ -64,7 +141,7 @@ async fn remove(global: &Global, client: &Client, node: u64, patience: Duration)
     let others: Vec<String> = others.map(|other| other.address.clone()).collect();
     // The removed node does not learn that it has left, and other nodes may answer only on their own machines.
     let witness = if cluster.node_id == node && !others.is_empty() {
-        let others = Client::connect(others, global.options())?;
+        let others = Client::connect(others, global.options()?)?;
         others.cluster_status().await.map_err(|error| {
             Error::Negative(format!(
                 "node {node} cannot confirm its own removal, and no other node answers: \
@@ -106,21 +183,24 @@ async fn remove(global: &Global, client: &Client, node: u64, patience: Duration)
 
 /// Waits until all nodes are alive, every partition has a leader and all replicas have caught up. Prints what is still
 /// missing. Errors: `Negative` after `patience`.
-async fn wait_until_level(client: &Client, patience: Option<Duration>) -> Result<(), Error> {
+async fn wait_until_level(client: &Client, nodes: usize, patience: Option<Duration>) -> Result<(), Error> {
     let started = Instant::now();
     let mut said = String::new();
     loop {
         let asked = client.cluster_status().await;
         let health = asked.as_ref().ok().and_then(|status| status.health.as_ref());
-        if health.is_some_and(|health| health.level) {
+        let joined = asked.as_ref().map_or(0, |status| status.nodes.len());
+        if joined >= nodes && health.is_some_and(|health| health.level) {
             return Ok(());
         }
         if let Some(patience) = patience.filter(|patience| started.elapsed() >= *patience) {
             asked?;
-            return Err(Error::Negative(format!("not all replicas have caught up after {patience:?}")));
+            let what = if joined < nodes { "nodes have joined" } else { "replicas have caught up" };
+            return Err(Error::Negative(format!("not all {what} after {patience:?}")));
         }
         let finding = health.and_then(|health| health.findings.first());
         let waits_for = match (finding, &asked) {
+            (_, Ok(_)) if joined < nodes => format!("{joined} of {nodes} nodes have joined"),
             (Some(finding), _) => finding.text.clone(),
             (None, Err(error)) => error.to_string(),
             (None, Ok(_)) => String::new(),

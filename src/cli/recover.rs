@@ -9,7 +9,7 @@ use super::{Error, Global, serve, time};
 use crate::{
     config::Config,
     recovery::{Recovery, Survey},
-    runtime::Environment,
+    runtime::KeySource,
 };
 
 /// The arguments.
@@ -26,9 +26,12 @@ pub(super) struct Arguments {
     /// Data directory of the node [default: ./watertable-data].
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// Storage engine of the node: fjall or sled [default: fjall].
+    /// Storage engine of the node, if it has one of its own choice.
     #[arg(long)]
     engine: Option<String>,
+    /// Master key of the data directory, if that is encrypted: as for `serve`.
+    #[arg(long, env = "WATERTABLE_ENCRYPTION_KEY", hide_env_values = true, value_name = "SOURCE")]
+    encryption_key: Option<KeySource>,
     /// Carry out the recovery; without this option, only show what would be lost.
     #[arg(long)]
     yes: bool,
@@ -40,9 +43,9 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
         None => Config::default(),
     };
     config.data = arguments.data.unwrap_or(config.data);
-    config.engine = arguments.engine.unwrap_or(config.engine);
-    let engine = config.engine.parse().map_err(|error| Error::Invalid(format!("{error}")))?;
-    let environment = Environment::production(engine, config.cache_mib << 20);
+    config.engine = arguments.engine.or(config.engine);
+    config.encryption_key = arguments.encryption_key.or(config.encryption_key);
+    let environment = serve::unlock(&config).await?;
     let failed = |error| Error::Node(serve::chain(&error));
     let recovery = Recovery::open(&config.data, &environment).map_err(failed)?;
     let survey = recovery.survey();

@@ -16,14 +16,17 @@ use crate::{
     model::format,
     node::{Node, Settings},
     raft,
-    rpc::Secret,
-    runtime::Environment,
+    rpc::{DeniedAddresses, Secret},
+    runtime::{Environment, Identity, KeySource, MasterKeys, encryption_of},
     server,
-    storage::Engine,
+    storage::{self, Engine},
+    tls::{Certificate, CertificateSource, Invitation},
 };
 
 /// The packages of the program. Log lines name the package and the room that they are from.
 const PACKAGES: [&str; 5] = ["core", "wire", "engine", "apis", "commands"];
+/// This file in a data directory says that the node has used TLS. A forgotten flag must not send its secrets in the clear.
+const TLS_MARK: &str = "uses-tls";
 /// How long to wait for the data directory: a process that was killed a moment ago may still have it.
 const PREDECESSOR_PATIENCE: Duration = Duration::from_secs(3);
 
@@ -57,7 +60,7 @@ pub(super) struct Arguments {
     /// Zone of this node; replicas of a partition go to different zones if possible.
     #[arg(long)]
     zone: Option<String>,
-    /// Storage engine for items: fjall, sled or memory [default: fjall].
+    /// Storage engine for items: fjall, redb, sled or memory [default: fjall, or redb if they are encrypted].
     #[arg(long)]
     engine: Option<String>,
     /// Partitions of a new table if its creator gives no number, 1 to 256 [default: 4].
@@ -68,12 +71,35 @@ pub(super) struct Arguments {
     /// AWS Lambda's API of event source mappings uses such names.
     #[arg(long, value_name = "URL")]
     function_endpoint: Option<String>,
+    /// Addresses that triggers must not call: ranges, `private`, `loopback`, `metadata`; separated by commas.
+    #[arg(long, value_name = "ADDRESSES", value_delimiter = ',')]
+    function_deny: Vec<String>,
+    /// Use TLS: a PEM file with the certificate for clients, or `self` to make one.
+    ///
+    /// The file is read again when it changes. With `self`, clients must trust ca.pem in the data directory. Either all
+    /// nodes of a cluster have TLS, or none.
+    #[arg(long, value_name = "FILE|self")]
+    tls: Option<PathBuf>,
+    /// PEM file with the private key of the certificate [default: the file of --tls].
+    #[arg(long, value_name = "FILE")]
+    tls_key: Option<PathBuf>,
+    /// Token from `watertable cluster invite`, to join a cluster with TLS.
+    #[arg(long, env = "WATERTABLE_TOKEN", hide_env_values = true)]
+    token: Option<Invitation>,
     /// Secret shared by the nodes of the cluster, at least 16 characters.
     ///
     /// If the first node gets none, it generates one and keeps it in node.json in its data directory. Nodes that join
-    /// from other machines need it.
+    /// without a token need it, except on the same machine while there are no access keys.
     #[arg(long, env = "WATERTABLE_CLUSTER_SECRET", hide_env_values = true, value_name = "SECRET")]
     cluster_secret: Option<Secret>,
+    /// Master key that encrypts the data directory: file:PATH, env:NAME, command:PROGRAM or kms:URL#KEY.
+    ///
+    /// The key is 64 hexadecimal digits (`openssl rand -hex 32`). Without it, nobody can read the data directory again.
+    #[arg(long, env = "WATERTABLE_ENCRYPTION_KEY", hide_env_values = true, value_name = "SOURCE")]
+    encryption_key: Option<KeySource>,
+    /// Master key used until now, to replace it by the one in --encryption-key.
+    #[arg(long, value_name = "SOURCE")]
+    former_encryption_key: Option<KeySource>,
     /// Let everyone use gRPC without an access key.
     ///
     /// Whoever can reach the port can then read and write everything.
@@ -96,59 +122,66 @@ impl Arguments {
             Some(path) => Config::read(path).map_err(|error| Error::Invalid(error.to_string()))?,
             None => Config::default(),
         };
-        let Self {
-            listen,
-            advertise,
-            data,
-            join,
-            zone,
-            engine,
-            partitions,
-            function_endpoint,
-            cluster_secret,
-            insecure_grpc,
-            cors,
-            log,
-            bootstrap,
-            ..
-        } = self;
-        if let Some(listen) = listen {
-            config.listen = listen;
+        config.listen = self.listen.unwrap_or(config.listen);
+        config.data = self.data.unwrap_or(config.data);
+        config.zone = self.zone.unwrap_or(config.zone);
+        config.partitions = self.partitions.unwrap_or(config.partitions);
+        config.log = self.log.unwrap_or(config.log);
+        config.advertise = self.advertise.or(config.advertise);
+        config.engine = self.engine.or(config.engine);
+        config.function_endpoint = self.function_endpoint.or(config.function_endpoint);
+        config.tls = self.tls.or(config.tls);
+        config.tls_key = self.tls_key.or(config.tls_key);
+        config.token = self.token.or(config.token);
+        config.cluster_secret = self.cluster_secret.or(config.cluster_secret);
+        config.encryption_key = self.encryption_key.or(config.encryption_key);
+        config.former_encryption_key = self.former_encryption_key.or(config.former_encryption_key);
+        config.insecure_grpc |= self.insecure_grpc;
+        if !self.join.is_empty() || self.bootstrap {
+            config.join = self.join;
         }
-        config.advertise = advertise.or(config.advertise);
-        config.data = data.unwrap_or(config.data);
-        if !join.is_empty() || bootstrap {
-            config.join = join;
+        if !self.cors.is_empty() {
+            config.cors = self.cors;
         }
-        config.zone = zone.unwrap_or(config.zone);
-        config.engine = engine.unwrap_or(config.engine);
-        config.partitions = partitions.unwrap_or(config.partitions);
-        config.function_endpoint = function_endpoint.or(config.function_endpoint);
-        config.cluster_secret = cluster_secret.or(config.cluster_secret);
-        config.insecure_grpc |= insecure_grpc;
-        if !cors.is_empty() {
-            config.cors = cors;
+        if !self.function_deny.is_empty() {
+            config.function_deny = self.function_deny;
         }
-        config.log = log.unwrap_or(config.log);
         Ok(config)
     }
 }
 
 /// Starts a node with this configuration.
 pub(super) async fn start(config: &Config) -> Result<Node, Error> {
-    let engine: Engine = config.engine.parse().map_err(|error| Error::Invalid(format!("{error}")))?;
+    let (environment, master_keys) = environment_of(config).await?;
+    if config.token.is_some() && config.join.is_empty() && !Identity::exists(&environment, &config.data) {
+        return Err(invalid("--token needs --join with the address of a node"));
+    }
+    let had_tls = config.data.join(TLS_MARK);
+    if config.tls.is_none() && had_tls.exists() {
+        return Err(invalid(format!(
+            "this node has used TLS: start it with --tls, or delete {} to turn TLS off",
+            had_tls.display()
+        )));
+    }
     close_to_others(&config.data);
-    let environment = Environment::production(engine, config.cache_mib << 20);
     let settings = Settings {
         listen: config.listen.clone(),
         advertise: config.advertise.clone(),
         data: config.data.clone(),
-        join: config.join.iter().map(|address| address.trim_start_matches("http://").to_owned()).collect(),
+        join: config
+            .join
+            .iter()
+            .map(|address| address.trim_start_matches("http://").trim_start_matches("https://").to_owned())
+            .collect(),
         zone: config.zone.clone(),
         partitions: config.partitions,
         function_endpoint: config.function_endpoint.clone(),
         cluster_secret: config.cluster_secret.clone(),
         insecure_grpc: config.insecure_grpc,
+        master_keys,
+        token: config.token.clone(),
+        tls: certificate_of(config)?,
+        function_deny: DeniedAddresses::parse(&config.function_deny).map_err(invalid)?,
         format: format::NEWEST,
         cors: config.cors.clone(),
         tail_bytes: config.tail_mib << 20,
@@ -162,8 +195,59 @@ pub(super) async fn start(config: &Config) -> Result<Node, Error> {
                 tracing::info!("another process still has the data directory");
                 tokio::time::sleep(PREDECESSOR_PATIENCE / 30).await;
             }
+            Ok(node) if config.tls.is_some() => {
+                if let Err(error) = std::fs::write(&had_tls, "") {
+                    tracing::warn!(%error, "a start without --tls would not be refused");
+                }
+                return Ok(node);
+            }
             started => return started.map_err(|error| Error::Node(chain(&error))),
         }
+    }
+}
+
+fn invalid(error: impl ToString) -> Error {
+    Error::Invalid(error.to_string())
+}
+
+/// The environment of a node, and the master keys of its data directory.
+async fn environment_of(config: &Config) -> Result<(Environment, Option<MasterKeys>), Error> {
+    let engine: Option<Engine> = config.engine.as_deref().map(str::parse).transpose().map_err(invalid)?;
+    let environment = Environment::production(engine, config.cache_mib << 20);
+    let former = config.former_encryption_key.as_ref();
+    let keys = match (&config.encryption_key, engine) {
+        (Some(_), Some(engine @ (Engine::Fjall | Engine::Sled))) => {
+            return Err(invalid(storage::Error::Plain { engine }));
+        }
+        (Some(source), _) => Some(source.keys(former, &config.data, &environment).await.map_err(invalid)?),
+        (None, _) if former.is_some() => {
+            return Err(invalid("--former-encryption-key needs --encryption-key"));
+        }
+        (None, _) => None,
+    };
+    Ok((environment, keys))
+}
+
+/// The environment in which the existing data directory of a node can be read.
+pub(super) async fn unlock(config: &Config) -> Result<Environment, Error> {
+    let (mut environment, keys) = environment_of(config).await?;
+    if Identity::exists(&environment, &config.data) {
+        environment.encryption = encryption_of(&config.data, keys.as_ref(), &environment)
+            .map_err(|error| invalid(chain(&error)))?;
+    }
+    Ok(environment)
+}
+
+/// Where the certificate for clients comes from. Files are checked now, before anything is changed.
+fn certificate_of(config: &Config) -> Result<Option<CertificateSource>, Error> {
+    match (&config.tls, &config.tls_key) {
+        (Some(chain), key) if chain != Path::new("self") => {
+            let (chain, key) = (chain.clone(), key.as_ref().unwrap_or(chain).clone());
+            Certificate::read(&chain, &key).map_err(invalid)?;
+            Ok(Some(CertificateSource::Files { chain, key }))
+        }
+        (_, Some(_)) => Err(invalid("--tls-key needs --tls with the file of a certificate")),
+        (own, None) => Ok(own.as_ref().map(|_| CertificateSource::Own)),
     }
 }
 
@@ -201,7 +285,8 @@ pub(super) async fn run(arguments: Arguments) -> Result<(), Error> {
     log_to_stderr(&config.log, &config.log_format)?;
     tracing::info!(version = env!("CARGO_PKG_VERSION"), ?config, "starting");
     let node = start(&config).await?;
-    let console = format!("http://{}/console/", node.address());
+    let console =
+        format!("{}://{}/console/", if node.tls().is_some() { "https" } else { "http" }, node.address());
     tracing::info!(
         node = node.id().0,
         cluster = node.cluster_id(),
@@ -283,7 +368,9 @@ fn shown(filter: &str) -> Result<Targets, Error> {
         Some(room) => PACKAGES.map(|package| format!("watertable_{package}::{room}")).to_vec(),
         None => vec![(*word).to_owned()],
     };
-    let mut directives: Vec<String> = words.iter().flat_map(in_any_package).collect();
+    // Audit events are logged at any level, unless the filter says `audit=off`.
+    let mut directives = vec!["audit=info".to_owned()];
+    directives.extend(words.iter().flat_map(in_any_package));
     // Silence openraft: we log what matters ourselves.
     directives.extend(["openraft=off", "sled=warn", "fjall=warn", "lsm_tree=warn"].map(str::to_owned));
     directives.join(",").parse().map_err(|error| Error::Invalid(format!("log filter: {error}")))
@@ -304,6 +391,8 @@ mod tests {
         assert!(!shown.would_enable("openraft::core", &Level::ERROR));
         let own = super::shown("watertable::cli=trace").expect("a good filter");
         assert!(own.would_enable(module_path!(), &Level::TRACE), "{}", module_path!());
+        assert!(own.would_enable("audit", &Level::INFO));
+        assert!(!super::shown("info,audit=off").expect("a good filter").would_enable("audit", &Level::INFO));
         assert!(super::shown("lowd").is_err());
     }
 }

@@ -273,6 +273,10 @@ impl Client {
 
     /// Asks one node after another for the map. The caller must hold the lock `refresh`.
     async fn ask_map(&self, table: &TableName) {
+        let denied = self.shared.denied.read().expect("nothing panics while holding it").get(table).copied();
+        if denied.is_some_and(|at| at.elapsed() < MAP_LIFE) {
+            return;
+        }
         let request: Bytes =
             v1::DescribeTableRequest { table_name: table.to_string(), measure_indexes: false }
                 .encode_to_vec()
@@ -290,6 +294,14 @@ impl Client {
                     return;
                 }
                 Err(failure) if failure.answer.code == tonic::Code::NotFound => return self.forget(table),
+                Err(failure) if failure.answer.code == tonic::Code::PermissionDenied => {
+                    self.shared
+                        .denied
+                        .write()
+                        .expect("nothing panics while holding it")
+                        .insert(table.clone(), asked);
+                    return self.forget(table);
+                }
                 Err(_) => avoid = Some(node),
             }
         }

@@ -12,6 +12,7 @@ use crate::rpc::wire::v1;
 /// All expressions of a request share their placeholders, so a placeholder must mean the same in all of them.
 ///
 /// ```
+/// # use watertable_wire as watertable;
 /// use watertable::client::Expression;
 /// use watertable::model::AttributeValue;
 ///

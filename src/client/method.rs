@@ -61,6 +61,10 @@ methods! {
     CREATE_ACCESS_KEY = "AccessKeys/CreateAccessKey", Write;
     /// Lists all access keys.
     LIST_ACCESS_KEYS = "AccessKeys/ListAccessKeys", Read;
+    /// Changes an access key.
+    UPDATE_ACCESS_KEY = "AccessKeys/UpdateAccessKey", Write;
+    /// Gives an access key a new secret.
+    ROTATE_ACCESS_KEY = "AccessKeys/RotateAccessKey", Write;
     /// Deletes an access key.
     DELETE_ACCESS_KEY = "AccessKeys/DeleteAccessKey", Write;
     /// Creates a table.
@@ -119,6 +123,12 @@ methods! {
     GET_CLUSTER_STATUS = "Cluster/GetClusterStatus", Read;
     /// Removes a node from the cluster for good.
     REMOVE_NODE = "Cluster/RemoveNode", Write;
+    /// Makes a token with which nodes may join.
+    CREATE_INVITATION = "Cluster/CreateInvitation", Read;
+    /// Begins to replace the secret of the nodes.
+    ROTATE_SECRET = "Cluster/RotateSecret", Write;
+    /// Lists the latest audit events.
+    LIST_AUDIT_EVENTS = "Cluster/ListAuditEvents", Read;
 }
 
 impl Method {
@@ -140,6 +150,6 @@ mod tests {
             assert!(text.contains(name), "{} is not a method of the API", method.path);
             assert_eq!(method.path().as_str(), method.path);
         }
-        assert_eq!(Method::ALL.len(), 43, "one for each rpc of proto/watertable/v1");
+        assert_eq!(Method::ALL.len(), 48, "one for each rpc of proto/watertable/v1");
     }
 }

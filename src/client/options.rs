@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use crate::{access::Credentials, rpc::Secret};
+use crate::{
+    access::Credentials,
+    rpc::{Authorities, Secret},
+};
 
 /// Options of a client.
 #[derive(Clone, Debug)]
@@ -17,6 +20,8 @@ pub struct Options {
     pub credentials: Option<Credentials>,
     /// The secret of the cluster, sent instead of a signature: for an operator who has lost all access keys.
     pub cluster_secret: Option<Secret>,
+    /// Use TLS, and trust these authorities. Without them, an `https` endpoint means TLS with those of the machine.
+    pub authorities: Option<Authorities>,
     /// Seed of the jitter between attempts; `None`: a random one.
     pub seed: Option<u64>,
 }
@@ -29,6 +34,7 @@ impl Default for Options {
             connect_timeout: Duration::from_secs(1),
             credentials: None,
             cluster_secret: None,
+            authorities: None,
             seed: None,
         }
     }

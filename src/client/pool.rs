@@ -16,7 +16,7 @@ use tower::service_fn;
 
 use super::Options;
 use super::error::{Error, Kind};
-use crate::rpc::Connector;
+use crate::rpc::{Authorities, Connector, SecureConnector};
 
 const DOWN_MIN: Duration = Duration::from_millis(500);
 const DOWN_MAX: Duration = Duration::from_secs(30);
@@ -94,6 +94,12 @@ impl Pool {
         options: &Options,
         connector: Arc<dyn Connector>,
     ) -> Result<Self, Error> {
+        let is_secure = endpoints.iter().any(|endpoint| endpoint.trim().starts_with("https://"));
+        let connector = match options.authorities.clone().or_else(|| is_secure.then(Authorities::of_machine))
+        {
+            Some(authorities) => Arc::new(SecureConnector::new(connector, authorities, "h2")),
+            None => connector,
+        };
         let pool = Self {
             order: Mutex::default(),
             by_address: Mutex::default(),
@@ -194,7 +200,7 @@ impl Pool {
 /// Extracts "host:port" from an endpoint.
 fn parse(endpoint: &str) -> Result<&str, Error> {
     let endpoint = endpoint.trim().trim_end_matches('/');
-    let address = endpoint.strip_prefix("http://").unwrap_or(endpoint);
+    let address = endpoint.strip_prefix("http://").or(endpoint.strip_prefix("https://")).unwrap_or(endpoint);
     let has_port =
         address.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
     if address.contains('/') || !has_port {
@@ -221,7 +227,7 @@ mod tests {
 
     #[tokio::test]
     async fn what_is_no_endpoint_is_refused() {
-        for bad in [vec![], vec!["https://a:1"], vec!["http://a:1/path"], vec![""], vec!["a"], vec!["a:b"]] {
+        for bad in [vec![], vec!["ftp://a:1"], vec!["http://a:1/path"], vec![""], vec!["a"], vec!["a:b"]] {
             assert_eq!(pool(&bad).err().map(|error| error.kind()), Some(Kind::Invalid), "{bad:?}");
         }
     }

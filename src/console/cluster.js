@@ -6,14 +6,12 @@
 
 // ---- what all pages share
 
-const KEY_STORE = "watertable.key";
-
 /** How far back rates and lags are kept and plotted. */
 export const SPAN_MILLIS = 600_000;
 
 export const state = {
     /** The access key requests are signed with; null: they are not, which a cluster without keys accepts. */
-    key: JSON.parse(sessionStorage.getItem(KEY_STORE) ?? "null"),
+    key: null,
     /** Why the node wants a key, while it does. */
     signIn: null,
     /** How far the node's clock is ahead of the browser's, as far as a signature was refused for it. */
@@ -47,12 +45,9 @@ export function change(changes) {
     }
 }
 
-/** Signs in, or out with null: then what was shown is forgotten. The key lives as long as the tab. */
+/** Signs in, or out with null: then what was shown is forgotten. The key is stored nowhere. */
 export function useKey(key) {
-    if (key) {
-        sessionStorage.setItem(KEY_STORE, JSON.stringify(key));
-    } else {
-        sessionStorage.removeItem(KEY_STORE);
+    if (!key) {
         state.counters.clear();
         change({ cluster: null, clusterError: null, samples: [], triggers: [] });
     }
@@ -70,7 +65,7 @@ const SETTLED_MILLIS_MAX = 30_000;
 const STREAM_OPERATIONS = new Set(["ListStreams", "DescribeStream", "GetShardIterator"]);
 const SIGN_IN_ERRORS = new Set([
     "UnrecognizedClientException", "InvalidSignatureException", "MissingAuthenticationTokenException",
-    "IncompleteSignatureException", "AccessDeniedException",
+    "IncompleteSignatureException",
 ]);
 
 /** Operations of DynamoDB have their plain names, Watertable's own those of gRPC with their service: `Triggers.GetTrigger`. */
@@ -176,7 +171,11 @@ export async function call(operation, input = {}, signal = undefined) {
         change({ clockOffsetMillis: offset });
         return call(operation, input, signal);
     }
-    if (SIGN_IN_ERRORS.has(error.name)) {
+    if (SIGN_IN_ERRORS.has(error.name) && !state.key) {
+        error.message = "Sign in with an access key.";
+    }
+    // A key that may not do one thing stays signed in for the others.
+    if (SIGN_IN_ERRORS.has(error.name) || (error.name === "AccessDeniedException" && !state.key)) {
         change({ signIn: error.message });
     }
     throw error;

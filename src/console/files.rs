@@ -25,6 +25,7 @@ macro_rules! files {
 }
 
 files! {
+    "audit.js",
     "cluster.js",
     "console.css",
     "consumers.js",

@@ -23,6 +23,7 @@ const PAGES = [
         one: async () => (await import("./trigger.js")).triggerPage,
     },
     { path: "consumers", title: "Consumers", key: "c", all: async () => (await import("./consumers.js")).consumersPage },
+    { path: "audit", title: "Audit", key: "a", all: async () => (await import("./audit.js")).auditPage },
 ];
 const THEME_STORE = "watertable.theme";
 const THEMES = ["auto", "light", "dark"];
@@ -114,7 +115,7 @@ async function signIn() {
     openForm("Sign in", [
         el("p", "This cluster has access keys: its endpoint takes signed requests only."),
         state.signIn && problem(new Error(state.signIn)),
-        field("Access key id", id), field("Secret", secret, "Kept in this tab until it is closed."),
+        field("Access key id", id), field("Secret", secret, "Forgotten when you leave or reload this page."),
         el("p.muted", "A key is made on a node's machine with ", el("code", "watertable key create"), "."),
     ], {
         submit: "Sign in",
@@ -124,6 +125,11 @@ async function signIn() {
             open();
         },
     });
+}
+
+function signOut() {
+    useKey(null);
+    open();
 }
 
 // ---- theme
@@ -155,7 +161,7 @@ function drawFrame() {
         update(banner);
     }
     update(document.getElementById("tools"),
-        state.key && button(`Sign out ${state.key.id}`, () => { useKey(null); open(); }, "quiet small", { "data-key": "out" }),
+        state.key && button(`Sign out ${state.key.id}`, signOut, "quiet small", { "data-key": "out" }),
         button("Theme", nextTheme, "quiet small", { title: "Light, dark, or as the system", "data-key": "theme" }),
         button("?", showKeys, "quiet small", { "aria-label": "Keys", "data-key": "keys" }));
 }
@@ -165,6 +171,7 @@ const refresh = watchCluster(new AbortController().signal);
 listen(new AbortController().signal, drawFrame);
 drawFrame();
 addEventListener("hashchange", open);
+addEventListener("pagehide", () => state.key && signOut()); // the Back button may bring the page back as it was
 addEventListener("keydown", onKey);
 open();
 // While the first page is looked at, the rest is read, so that it is there even if the node is not.

@@ -12,7 +12,7 @@ const LOOK_BEATS: u32 = 20;
 pub(super) async fn run(node: Node, heartbeat: Duration) {
     let (mut seen, mut logged): (Vec<String>, Vec<String>) = (Vec::new(), Vec::new());
     loop {
-        let health = node.health(true).await;
+        let health = node.health_for_log().await;
         let bad = health.findings.into_iter().filter(|finding| finding.severity > Severity::Note);
         let now: Vec<String> = bad.map(|finding| finding.text).collect();
         if now == seen && now != logged {

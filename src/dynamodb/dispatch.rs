@@ -6,9 +6,9 @@ use futures::future::BoxFuture;
 use super::error::Fault;
 use super::shape::{At, Checked};
 use super::violations::{Violations, Wording};
-use super::{items, json, statements, streams, tables, tags, transactions};
-use crate::feeds::Feeds;
+use super::{items, json, policies, statements, streams, tables, tags, transactions};
 use crate::grpc;
+use crate::guard::Guarded;
 use crate::model::id::CallId;
 use crate::node::Error;
 
@@ -49,7 +49,7 @@ macro_rules! operations {
         /// node. `call`: the id of the call and the number of the attempt, if the client marks attempts that belong
         /// together.
         pub(super) fn run<'a>(
-            (node, own): (&'a Feeds, &'a grpc::Json),
+            (node, own): (&'a Guarded, &'a grpc::Json),
             target: &'a str,
             (host, call): (&'a str, Option<(CallId, u32)>),
             body: &'a [u8],
@@ -71,7 +71,7 @@ macro_rules! operations {
                 }),
                 _ => Box::pin(async move {
                     match grpc::operation(target) {
-                        Some(operation) => Ok(own.call(&operation, body).await?),
+                        Some(operation) => Ok(own.call(node, &operation, body).await?),
                         None => Err(Fault::UnknownOperation(target.to_owned())),
                     }
                 }),
@@ -105,14 +105,17 @@ operations! {
     all others:
     (TABLES, "BatchGetItem", Item) => items::get_batch,
     (TABLES, "CreateTable", CreateTable) => tables::create,
+    (TABLES, "DeleteResourcePolicy", Model) => policies::delete,
     (TABLES, "DeleteTable", Table) => tables::delete,
     (TABLES, "DescribeContinuousBackups", Table) => tables::continuous_backups,
     (TABLES, "DescribeLimits", Model) => tables::limits,
     (TABLES, "DescribeTable", Table) => tables::describe,
     (TABLES, "DescribeTimeToLive", Table) => tables::time_to_live,
     (TABLES, "GetItem", Item) => items::get,
+    (TABLES, "GetResourcePolicy", Model) => policies::get,
     (TABLES, "ListTables", Model) => tables::list,
     (TABLES, "ListTagsOfResource", Model) => tags::list_tags,
+    (TABLES, "PutResourcePolicy", Model) => policies::put,
     (TABLES, "Query", Item) => items::query,
     (TABLES, "Scan", Item) => items::scan,
     (TABLES, "TagResource", Model) => tags::tag,

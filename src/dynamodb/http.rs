@@ -29,8 +29,8 @@ use tokio::time::timeout;
 use super::{dispatch, error::Fault, json, pages};
 use crate::{
     access::signature,
-    feeds::Feeds,
     grpc::Json,
+    guard::{Guard, Guarded, Principal},
     model::{id::CallId, json::Object, limits::REQUEST_BYTES_MAX},
     node::{Error, Node, Share},
     rpc::Remote,
@@ -54,7 +54,7 @@ const REFUSED_BYTES_MAX: usize = 8 * REQUEST_BYTES_MAX;
 const COMPRESSED_BYTES_MIN: usize = 4 * 1024;
 
 /// Adds the endpoint to the routes of the port. `own`: Watertable's own operations.
-pub fn routes(router: Router, node: Feeds, own: Json) -> Router {
+pub fn routes(router: Router, node: Guard, own: Json) -> Router {
     let endpoint = Router::new().route("/", any(root)).route("/ping", any(root)).with_state((node, own));
     router.merge(endpoint).fallback(elsewhere)
 }
@@ -68,6 +68,11 @@ async fn elsewhere(request: Request) -> Response<Body> {
     if is_grpc {
         return tonic::Status::unimplemented("there is no such service").into_http();
     }
+    not_found()
+}
+
+/// DynamoDB's answer to a request that is not for its API.
+pub(crate) fn not_found() -> Response<Body> {
     plain(StatusCode::NOT_FOUND, "<UnknownOperationException/>\n")
 }
 
@@ -88,18 +93,18 @@ pub(crate) fn health(node: &Node, healthy: String) -> Response<Body> {
     )
 }
 
-async fn root(State((node, own)): State<(Feeds, Json)>, request: Request) -> Response<Body> {
+async fn root(State((node, own)): State<(Guard, Json)>, request: Request) -> Response<Body> {
     let is_from_page = request.headers().contains_key(header::ORIGIN) && lets_in(&node, request.headers());
     let is_long = request.uri().query().is_some_and(|query| query.len() > HEADERS_BYTES_MAX);
     let mut response = match *request.method() {
         _ if is_long => plain(StatusCode::BAD_REQUEST, "The request line is too large\n"),
         Method::POST => post(&node, own, request).await,
         Method::GET | Method::HEAD => {
-            let (parts, _) = apart(request);
+            let (parts, _) = request.into_parts();
             health(&node, format!("healthy: {} ", host(&parts)))
         }
         Method::OPTIONS => preflight(request.headers(), is_from_page),
-        _ => plain(StatusCode::NOT_FOUND, "<UnknownOperationException/>\n"),
+        _ => not_found(),
     };
     let headers = response.headers_mut();
     headers.insert("x-amzn-requestid", request_id(&node));
@@ -155,11 +160,11 @@ fn preflight(asked: &HeaderMap, is_let_in: bool) -> Response<Body> {
 }
 
 /// Answers a request for an operation.
-async fn post(node: &Feeds, own: Json, request: Request) -> Response<Body> {
-    let (parts, body) = apart(request);
+async fn post(node: &Guard, own: Json, request: Request) -> Response<Body> {
+    let (parts, body) = request.into_parts();
     if parts.uri.path() != "/" || !has_json(&parts.headers) {
         drain(&parts, body).await;
-        return plain(StatusCode::NOT_FOUND, "<UnknownOperationException/>\n");
+        return not_found();
     }
     let headers = parts.headers.clone();
     let answered = match read(node, signature::DYNAMODB, &parts, body).await {
@@ -178,25 +183,21 @@ async fn post(node: &Feeds, own: Json, request: Request) -> Response<Body> {
 }
 
 /// Verifies the signature of a request and runs its operation.
-async fn work(node: Feeds, own: Json, parts: Parts, received: Bytes) -> Result<Vec<u8>, Fault> {
-    if let Err(fault) = verify(&node, signature::DYNAMODB, &parts, &received) {
-        return Err(judge(signature::DYNAMODB, &parts.headers, &received, fault));
-    }
+async fn work(node: Guard, own: Json, parts: Parts, received: Bytes) -> Result<Vec<u8>, Fault> {
+    let principal = verify(&node, signature::DYNAMODB, &parts, &received)
+        .map_err(|fault| judge(signature::DYNAMODB, &parts.headers, &received, fault))?;
     let call = call_of(&parts.headers, &received);
     let body = unpacked(&parts, received)?;
-    dispatch::run((&node, &own), target(&parts.headers), (host(&parts), call), &body).await
+    let target = target(&parts.headers);
+    let node = node.admit(principal, remote(&parts), target.rsplit('.').next().unwrap_or_default())?;
+    let call = call.map(|(call, attempt)| (node.own_call(call), attempt));
+    let answer = dispatch::run((&node, &own), target, (host(&parts), call), &body).await;
+    node.answered(answer.as_ref().map_or_else(|fault| fault.exception().status, |_| 200));
+    answer
 }
 
-/// Splits a request into head and body. Over HTTP/2, adds the authority as `Host`: it is signed under that name.
-fn apart(request: Request) -> (Parts, Body) {
-    let (mut parts, body) = request.into_parts();
-    if !parts.headers.contains_key(header::HOST)
-        && let Some(authority) = parts.uri.authority()
-        && let Ok(host) = HeaderValue::from_str(authority.as_str())
-    {
-        parts.headers.insert(header::HOST, host);
-    }
-    (parts, body)
+fn remote(parts: &Parts) -> Remote {
+    parts.extensions.get().copied().unwrap_or_default()
 }
 
 fn target(headers: &HeaderMap) -> &str {
@@ -272,27 +273,26 @@ async fn admit(node: &Node, service: &'static str, parts: &Parts) -> Result<(), 
         admit_without_keys(node, parts)?;
         return signature::accept_any(&signed).map_err(Fault::Auth);
     }
-    let is_known = |id: &str| catalog.access_keys.contains_key(id);
+    let is_known = |id: &str| catalog.access_keys.get(id).is_some_and(|key| !key.is_disabled);
     signature::check_head(&signed, is_known, node.machine_ms()).map_err(Fault::Auth)
 }
 
 /// While there are no access keys: allows only clients on this machine, and of web pages only allowed ones.
 fn admit_without_keys(node: &Node, parts: &Parts) -> Result<(), Fault> {
-    if !parts.extensions.get::<Remote>().is_some_and(Remote::is_local) {
+    if !remote(parts).is_local {
         return Err(Fault::NotLocal);
     }
     if lets_in(node, &parts.headers) { Ok(()) } else { Err(Fault::ForeignPage) }
 }
 
 /// Verifies the signature of a request with an accepted head. Without access keys, only checks the client again.
-fn verify(node: &Node, service: &'static str, parts: &Parts, received: &[u8]) -> Result<(), Fault> {
+fn verify(node: &Node, service: &'static str, parts: &Parts, received: &[u8]) -> Result<Principal, Fault> {
     let catalog = node.catalog();
     if catalog.access_keys.is_empty() {
-        return admit_without_keys(node, parts); // the last key may have been deleted since the head was checked
+        // The last key may have been deleted since the head was checked.
+        return admit_without_keys(node, parts).map(|()| Principal::Local);
     }
-    let secret_of = |id: &str| catalog.access_keys.get(id).map(|key| key.secret.as_str());
-    let verified = signature::verify(&signed(service, parts, received), secret_of, node.machine_ms());
-    verified.map(|_| ()).map_err(Fault::Auth)
+    Principal::of_signed(&signed(service, parts, received), &catalog, node.machine_ms()).map_err(Fault::Auth)
 }
 
 fn signed<'a>(service: &'static str, parts: &'a Parts, body: &'a [u8]) -> signature::Request<'a> {
@@ -308,6 +308,7 @@ fn signed<'a>(service: &'static str, parts: &'a Parts, body: &'a [u8]) -> signat
 
 /// A request to another service than DynamoDB; its client is authenticated.
 pub(super) struct Admitted {
+    pub node: Guarded,
     pub method: Method,
     pub path: String,
     /// Still percent-encoded; see [`signature::query_parameter`].
@@ -317,18 +318,18 @@ pub(super) struct Admitted {
 
 /// Reads a request to another service and authenticates its client.
 pub(super) async fn admit_to(
-    node: &Node,
-    service: &'static str,
+    node: &Guard,
+    (service, operation): (&'static str, &'static str),
     request: Request,
 ) -> Result<Admitted, Fault> {
-    let (parts, body) = apart(request);
+    let (parts, body) = request.into_parts();
     let received = read(node, service, &parts, body).await?;
     let own = node.clone();
     let open = async move {
-        verify(&own, service, &parts, &received)?;
+        let node = own.admit(verify(&own, service, &parts, &received)?, remote(&parts), operation)?;
         let body = unpacked(&parts, received)?;
         let (path, query) = (parts.uri.path().to_owned(), parts.uri.query().unwrap_or_default().to_owned());
-        Ok(Admitted { method: parts.method, path, query, body })
+        Ok(Admitted { node, method: parts.method, path, query, body })
     };
     node.aside(open).await?
 }

@@ -15,9 +15,10 @@ use super::shapes::{Select, WriteRequests};
 use super::violations::enveloped;
 
 use crate::expression::legacy;
+use crate::guard::Guarded;
 use crate::model::json::Object;
 use crate::model::{self, AttributeName, AttributeValue, Corrupt, Item, codec, id::CallId};
-use crate::node::{Error, Node};
+use crate::node::Error;
 use crate::operations::{
     batch,
     collections::{self, Collection},
@@ -209,13 +210,13 @@ pub(super) fn summed(all: Vec<Consumed>) -> Vec<Consumed> {
 
 pub(super) fn collection_out(collection: &Collection, object: &mut Object<'_>) -> Result<(), Corrupt> {
     object.item("ItemCollectionKey", &collection.key)?;
-    let size = format!("[0.0,{}.0]", collection.gigabytes_max);
+    let size = format!("[{}.0,{}.0]", collection.gigabytes_max - 1, collection.gigabytes_max);
     object.raw("SizeEstimateRangeGB", |out| out.extend_from_slice(size.as_bytes()));
     Ok(())
 }
 
 /// `item`: the item that was written, or its key, if the client asks for the size of its collection.
-async fn written_out(node: &Node, table: &str, written: Written, item: Option<Item>) -> Answer {
+async fn written_out(node: &Guarded, table: &str, written: Written, item: Option<Item>) -> Answer {
     let collections =
         collections::of_written(node, item.map(|item| (table, item)).into_iter().collect()).await;
     answer(|object| {
@@ -261,7 +262,7 @@ fn read<T>(write: impl FnOnce() -> Result<T, Fault>) -> Result<T, Fault> {
     write().map_err(enveloped)
 }
 
-pub(super) async fn put(node: &Node, request: PutItem, call: Option<CallId>) -> Answer {
+pub(super) async fn put(node: &Guarded, request: PutItem, call: Option<CallId>) -> Answer {
     let table = given(request.table_name).0.0;
     let (item, ask) =
         read(|| Ok((given(request.item).0?, write_ask!(node, request, call).old_or_nothing()?)))?;
@@ -271,14 +272,14 @@ pub(super) async fn put(node: &Node, request: PutItem, call: Option<CallId>) -> 
     written_out(node, &table, written, shown).await
 }
 
-pub(super) async fn delete(node: &Node, request: DeleteItem, call: Option<CallId>) -> Answer {
+pub(super) async fn delete(node: &Guarded, request: DeleteItem, call: Option<CallId>) -> Answer {
     let table = given(request.table_name).0.0;
     let (key, ask) = read(|| Ok((given(request.key).0?, write_ask!(node, request, call).old_or_nothing()?)))?;
     let written = items::delete(node, &table, &key, ask).await?;
     written_out(node, &table, written, Some(key).filter(|_| word(&request.metrics) == "SIZE")).await
 }
 
-pub(super) async fn update(node: &Node, request: UpdateItem, call: Option<CallId>) -> Answer {
+pub(super) async fn update(node: &Guarded, request: UpdateItem, call: Option<CallId>) -> Answer {
     let table = given(request.table_name).0.0;
     let (key, ask) = read(|| {
         let key = given(request.key).0?;
@@ -295,7 +296,7 @@ pub(super) async fn update(node: &Node, request: UpdateItem, call: Option<CallId
     written_out(node, &table, written, Some(key).filter(|_| word(&request.metrics) == "SIZE")).await
 }
 
-pub(super) async fn get(node: &Node, request: GetItem) -> Answer {
+pub(super) async fn get(node: &Guarded, request: GetItem) -> Answer {
     let (table, key) = (given(request.table_name).0.0, given(request.key).0?);
     let parameters = Parameters {
         projection: text(request.projection),
@@ -379,7 +380,7 @@ fn write_shown(request: &WriteRequest) -> String {
     }
 }
 
-pub(super) async fn write_batch(node: &Node, request: BatchWriteItem, call: Option<CallId>) -> Answer {
+pub(super) async fn write_batch(node: &Guarded, request: BatchWriteItem, call: Option<CallId>) -> Answer {
     let tables = given(request.items).0.0;
     let shows_collections = word(&request.metrics) == "SIZE";
     let (mut asked, mut again, mut shown) = (Vec::new(), Vec::new(), Vec::new());
@@ -490,7 +491,7 @@ impl KeysAgain {
     }
 }
 
-pub(super) async fn get_batch(node: &Node, request: BatchGetItem) -> Answer {
+pub(super) async fn get_batch(node: &Guarded, request: BatchGetItem) -> Answer {
     let (mut asked, mut again) = (Vec::new(), Vec::new());
     for (table, keys) in given(request.items).0.0 {
         let (keys, repeat) = keys_asked(table, keys)?;
@@ -564,7 +565,7 @@ fn page_out(page: &query::Answer, counts_only: bool) -> Answer {
     })
 }
 
-pub(super) async fn query(node: &Node, request: Query) -> Answer {
+pub(super) async fn query(node: &Guarded, request: Query) -> Answer {
     let table = given(request.table_name).0.0;
     let forward = request.forward.is_none_or(|forward| forward.0);
     let ask = page_ask!(
@@ -577,7 +578,7 @@ pub(super) async fn query(node: &Node, request: Query) -> Answer {
     page_out(&query::query(node, &table, forward, ask).await?, counts_only)
 }
 
-pub(super) async fn scan(node: &Node, request: Scan) -> Answer {
+pub(super) async fn scan(node: &Guarded, request: Scan) -> Answer {
     let table = given(request.table_name).0.0;
     let segment = (small(&request.segment), small(&request.segments));
     let ask = page_ask!(request, scan_filter: by_attribute(request.scan_filter, filter)?);

@@ -23,11 +23,12 @@ use serde_json::{Map, Value, json};
 use super::http::{Admitted, admit_to, has_json};
 use crate::{
     access::signature::{decode_path, query_parameter, query_parameters},
-    catalog::{Catalog, SettingsChange, StartAsked, Trigger},
+    catalog::{Catalog, StartAsked, Trigger},
     delivery::{Destination, Settings},
-    feeds::{Feeds, StartTrigger},
+    feeds::StartTrigger,
+    guard::{Guard, Guarded},
     node::Error,
-    operations::triggers,
+    operations::triggers::{self, find},
     stream::StreamArn,
 };
 
@@ -38,7 +39,7 @@ const ARN: &str = "arn:aws:lambda:us-east-1:000000000000";
 const LIST_MAX: usize = 100;
 
 /// Adds the endpoint to the routes of the port.
-pub fn routes(router: Router, node: Feeds) -> Router {
+pub fn routes(router: Router, node: Guard) -> Router {
     let handler = any(answer);
     let mappings = Router::new()
         .route(PATH, handler.clone())
@@ -57,10 +58,12 @@ impl From<Error> for Refused {
         let message = error.to_string();
         match error {
             Error::Invalid(_) => Self::invalid(message),
-            Error::NotFound(_) => Self("ResourceNotFoundException", 404, message),
+            Error::Denied(_) => Self("AccessDeniedException", 403, message),
+            Error::NotFound(_) | Error::NoPolicy => Self("ResourceNotFoundException", 404, message),
             Error::LimitExceeded(_) => Self("ResourceConflictException", 409, message),
             Error::Conflict
             | Error::Duplicate
+            | Error::CollectionFull
             | Error::Cancelled(_)
             | Error::InProgress
             | Error::TokenUsed
@@ -80,7 +83,7 @@ impl Refused {
     }
 }
 
-async fn answer(State(node): State<Feeds>, request: Request) -> Response<Body> {
+async fn answer(State(node): State<Guard>, request: Request) -> Response<Body> {
     let (status, body, exception) = match handle(&node, request).await {
         Ok((status, body)) => (status, body, None),
         Err(Refused(name, status, message)) => {
@@ -99,17 +102,47 @@ async fn answer(State(node): State<Feeds>, request: Request) -> Response<Body> {
     response
 }
 
-async fn handle(node: &Feeds, request: Request) -> Result<(u16, Value), Refused> {
+async fn handle(node: &Guard, request: Request) -> Result<(u16, Value), Refused> {
     // Browsers let any page post plain text, but send a preflight request before they post JSON.
     if matches!(*request.method(), Method::POST | Method::PUT) && !has_json(request.headers()) {
         let message = "the body must be application/json".to_owned();
         return Err(Refused("UnsupportedMediaTypeException", 415, message));
     }
-    let Admitted { method, path, query, body } =
-        admit_to(node, "lambda", request).await.map_err(|fault| {
-            let exception = fault.exception();
-            Refused(exception.name, exception.status, exception.message.unwrap_or_default())
-        })?;
+    let operation = operation(request.method(), request.uri().path());
+    let admitted = admit_to(node, ("lambda", operation), request).await.map_err(|fault| {
+        let exception = fault.exception();
+        let status = if exception.name == "AccessDeniedException" { 403 } else { exception.status };
+        Refused(exception.name, status, exception.message.unwrap_or_default())
+    })?;
+    let node = admitted.node.clone();
+    let answer = run(admitted).await;
+    let (Ok((status, _)) | Err(Refused(_, status, _))) = &answer;
+    node.answered(*status);
+    answer
+}
+
+/// Whether a path belongs to this API.
+pub(crate) fn is_its_path(path: &str) -> bool {
+    path.starts_with(PATH) || path.starts_with(TAGS_PATH)
+}
+
+/// The guard's name for the operation of a request; empty if there is no such operation.
+fn operation(method: &Method, path: &str) -> &'static str {
+    match (method.as_str(), path.strip_prefix(PATH).map(|id| id.trim_matches('/'))) {
+        ("POST", Some("")) => "CreateTrigger",
+        ("GET", Some("")) => "ListTriggers",
+        ("GET", Some(_)) => "GetTrigger",
+        ("PUT", Some(_)) => "UpdateTrigger",
+        ("DELETE", Some(_)) => "DeleteTrigger",
+        ("GET", None) => "ListTriggerTags",
+        ("POST", None) => "TagTrigger",
+        ("DELETE", None) => "UntagTrigger",
+        _ => "",
+    }
+}
+
+async fn run(Admitted { node, method, path, query, body }: Admitted) -> Result<(u16, Value), Refused> {
+    let node = &node;
     if let Some(arn) = path.strip_prefix(TAGS_PATH) {
         return tags(node, (method, &decode_path(arn)), &query, &body).await;
     }
@@ -134,7 +167,7 @@ async fn handle(node: &Feeds, request: Request) -> Result<(u16, Value), Refused>
 
 /// Lists, sets or removes the tags of the mapping with this ARN.
 async fn tags(
-    node: &Feeds,
+    node: &Guarded,
     (method, arn): (Method, &str),
     query: &str,
     body: &[u8],
@@ -169,10 +202,6 @@ fn read<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Refused> {
             format!("Could not parse request body into json: {error}"),
         )
     })
-}
-
-async fn find(node: &Feeds, id: &str) -> Result<Trigger, Refused> {
-    Ok(node.trigger(triggers::id(id)?).await?)
 }
 
 /// The parameters of a mapping that are used; `unread` holds all others.
@@ -303,7 +332,7 @@ fn destination(config: &DestinationConfig) -> Result<Option<Destination>, Refuse
 }
 
 /// The address of a function, and its name if it was given by name.
-fn function(node: &Feeds, name: &str) -> Result<(String, Option<String>), Refused> {
+fn function(node: &Guarded, name: &str) -> Result<(String, Option<String>), Refused> {
     if name.starts_with("http://") || name.starts_with("https://") {
         return Ok((name.to_owned(), None));
     }
@@ -325,7 +354,7 @@ fn function(node: &Feeds, name: &str) -> Result<(String, Option<String>), Refuse
     Ok((address, Some(bare.to_owned())))
 }
 
-async fn create(node: &Feeds, ask: Ask) -> Result<Value, Refused> {
+async fn create(node: &Guarded, ask: Ask) -> Result<Value, Refused> {
     let name = ask.function_name.as_deref().ok_or_else(|| Refused::invalid("FunctionName is required"))?;
     let arn =
         ask.event_source_arn.as_deref().ok_or_else(|| Refused::invalid("EventSourceArn is required"))?;
@@ -358,28 +387,27 @@ async fn create(node: &Feeds, ask: Ask) -> Result<Value, Refused> {
         start,
         tags: ask.tags.unwrap_or_default(),
     };
-    let trigger = node.create_trigger(asked).await?;
+    let trigger = triggers::start(node, asked).await?;
     Ok(mapping(&node.catalog(), &trigger, Some("Creating")))
 }
 
-async fn update(node: &Feeds, id: &str, ask: Ask) -> Result<Value, Refused> {
+async fn update(node: &Guarded, id: &str, ask: Ask) -> Result<Value, Refused> {
     let trigger = find(node, id).await?;
     if ask.event_source_arn.is_some() || ask.starting_position.is_some() {
         return Err(Refused::invalid("EventSourceArn and StartingPosition cannot be changed"));
     }
     let target = ask.function_name.as_deref().map(|name| function(node, name)).transpose()?;
     let to = ask.settings(trigger.settings.clone())?;
-    let settings = (to != trigger.settings).then(|| SettingsChange { from: trigger.settings.clone(), to });
     let state = match ask.enabled {
         Some(true) if !trigger.enabled => "Enabling",
         Some(false) if trigger.enabled => "Disabling",
         _ => "Updating",
     };
-    let updated = node.update_trigger(trigger.id, target, settings, ask.enabled).await?;
+    let updated = triggers::change(node, trigger, target, to, ask.enabled).await?;
     Ok(mapping(&node.catalog(), &updated, Some(state)))
 }
 
-async fn list(node: &Feeds, query: &str) -> Result<Value, Refused> {
+async fn list(node: &Guarded, query: &str) -> Result<Value, Refused> {
     let (source, marker) = (query_parameter(query, "EventSourceArn"), query_parameter(query, "Marker"));
     let max = match query_parameter(query, "MaxItems").map(|max| max.parse::<usize>()) {
         None => LIST_MAX,
@@ -395,6 +423,7 @@ async fn list(node: &Feeds, query: &str) -> Result<Value, Refused> {
     let is_asked_for = |trigger: &&Trigger| {
         let arn = triggers::source(&catalog, trigger).map(|(_, arn)| arn.to_string());
         source.as_ref().is_none_or(|asked| arn.as_ref() == Some(asked))
+            && triggers::authorize_source(node, trigger).is_ok()
             && named.as_ref().is_none_or(|asked| trigger.target == *asked)
             && marker.as_ref().is_none_or(|marker| trigger.id.to_string() > *marker)
     };

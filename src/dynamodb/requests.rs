@@ -8,12 +8,12 @@ use super::shapes::{
     AttributeAction, AttributeNameList, BatchGetRequestMap, BatchWriteItemRequestMap, BillingMode,
     ClientRequestToken, ComparisonOperator, ConditionalOperator, IndexName, KeyList, KeySchema,
     KeySchemaAttributeName, KeyType, ListTablesInputLimit, NonKeyAttributeNameList, ParameterizedStatements,
-    PartiQLBatchRequest, PartiQLNextToken, PartiQLStatement, PositiveIntegerObject, PositiveLongObject,
-    PreparedStatementParameters, ProjectionType, ResourceArnString, ReturnConsumedCapacity,
-    ReturnItemCollectionMetrics, ReturnValue, ReturnValuesOnConditionCheckFailure, ScalarAttributeType,
-    ScanSegment, ScanTotalSegments, Select, SequenceNumber, ShardFilterType, ShardId, ShardIterator,
-    ShardIteratorType, StreamArn, StreamViewType, TableArn, TableClass, TableName, TagKeyString,
-    TagValueString, TimeToLiveAttributeName, TransactGetItemList, TransactWriteItemList,
+    PartiQLBatchRequest, PartiQLNextToken, PartiQLStatement, PolicyRevisionId, PositiveIntegerObject,
+    PositiveLongObject, PreparedStatementParameters, ProjectionType, ResourceArnString,
+    ReturnConsumedCapacity, ReturnItemCollectionMetrics, ReturnValue, ReturnValuesOnConditionCheckFailure,
+    ScalarAttributeType, ScanSegment, ScanTotalSegments, Select, SequenceNumber, ShardFilterType, ShardId,
+    ShardIterator, ShardIteratorType, StreamArn, StreamViewType, TableArn, TableClass, TableName,
+    TagKeyString, TagValueString, TimeToLiveAttributeName, TransactGetItemList, TransactWriteItemList,
 };
 
 // ---- tables
@@ -156,6 +156,22 @@ structure! { TimeToLiveSpecification {
 structure! { ListTables {
     start: "ExclusiveStartTableName" optional Shaped<TableName>,
     limit: "Limit" optional Shaped<ListTablesInputLimit>,
+}}
+
+structure! { PutResourcePolicy {
+    resource: "ResourceArn" required Shaped<ResourceArnString>,
+    policy: "Policy" required Text,
+    expected: "ExpectedRevisionId" optional Shaped<PolicyRevisionId>,
+    is_confirmed: "ConfirmRemoveSelfResourceAccess" optional Boolean,
+}}
+
+structure! { GetResourcePolicy {
+    resource: "ResourceArn" required Shaped<ResourceArnString>,
+}}
+
+structure! { DeleteResourcePolicy {
+    resource: "ResourceArn" required Shaped<ResourceArnString>,
+    expected: "ExpectedRevisionId" optional Shaped<PolicyRevisionId>,
 }}
 
 structure! { TagResource {

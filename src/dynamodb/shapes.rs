@@ -29,7 +29,8 @@ shapes! {
     TimeToLiveAttributeName: Text, Length(1, 255);
     TableClass:              Text, OneOf(&["STANDARD", "STANDARD_INFREQUENT_ACCESS"]);
 
-    // tags
+    // tags and policies
+    PolicyRevisionId:        Text, Length(1, 255);
     ResourceArnString:       Text, Length(1, 1283);
     TagKeyString:            Text, Length(1, 128);
     TagValueString:          Text, Length(0, 256);

@@ -8,8 +8,8 @@ use super::{
     shapes::PreparedStatementParameters,
 };
 use crate::{
+    guard::Guarded,
     model::{AttributeValue, codec, id::CallId},
-    node::Node,
     operations::{
         statements::{self, Ask},
         transactions::Options,
@@ -21,7 +21,7 @@ fn parameters(given: Option<Shaped<PreparedStatementParameters>>) -> Result<Vec<
     Ok(values.map(|value| value.0).collect::<Result<_, _>>()?)
 }
 
-pub(super) async fn execute(node: &Node, request: ExecuteStatement, call: Option<CallId>) -> Answer {
+pub(super) async fn execute(node: &Guarded, request: ExecuteStatement, call: Option<CallId>) -> Answer {
     let ask = Ask {
         statement: given(request.statement).0.0,
         parameters: parameters(request.parameters)?,
@@ -56,7 +56,7 @@ fn code(name: &str) -> &str {
 }
 
 pub(super) async fn execute_batch(
-    node: &Node,
+    node: &Guarded,
     request: BatchExecuteStatement,
     call: Option<CallId>,
 ) -> Answer {
@@ -105,7 +105,7 @@ pub(super) async fn execute_batch(
 }
 
 pub(super) async fn execute_together(
-    node: &Node,
+    node: &Guarded,
     request: ExecuteTransaction,
     call: Option<(CallId, u32)>,
 ) -> Answer {

@@ -6,9 +6,10 @@ use super::requests::{DescribeStream, GetRecords, GetShardIterator, ListStreams,
 use super::shape::{Shape, Shaped, given};
 use super::tables::key_schema_out;
 use crate::catalog::StreamStatus;
+use crate::guard::Guarded;
 use crate::model::Corrupt;
 use crate::model::json::Object;
-use crate::node::{Error, Node, ShardView};
+use crate::node::{Error, ShardView};
 use crate::operations::streams::{self, Ask};
 use crate::stream::{identity_out, label_of};
 
@@ -28,7 +29,7 @@ fn limit<S: Shape<Value = super::json::Integer>>(limit: Option<Shaped<S>>, max: 
     }
 }
 
-pub(super) async fn list(node: &Node, request: ListStreams) -> Answer {
+pub(super) async fn list(node: &Guarded, request: ListStreams) -> Answer {
     let limit = limit(request.limit, 100)?;
     let table = request.table_name.map(|name| name.0.0).unwrap_or_default();
     let start = request.start.map(|arn| arn.0.0);
@@ -87,7 +88,7 @@ fn parent(filter: Option<ShardFilter>) -> Result<Option<String>, Error> {
     }
 }
 
-pub(super) async fn describe(node: &Node, request: DescribeStream) -> Answer {
+pub(super) async fn describe(node: &Guarded, request: DescribeStream) -> Answer {
     let limit = limit(request.limit, 100)?;
     let (arn, parent) = (given(request.stream).0.0, parent(request.filter)?);
     let start = request.start.map(|shard| shard.0.0);
@@ -110,7 +111,7 @@ pub(super) async fn describe(node: &Node, request: DescribeStream) -> Answer {
     })
 }
 
-pub(super) async fn iterator(node: &Node, request: GetShardIterator) -> Answer {
+pub(super) async fn iterator(node: &Guarded, request: GetShardIterator) -> Answer {
     let (arn, shard) = (given(request.stream).0.0, given(request.shard).0.0);
     let kind = given(request.kind).0.0;
     let number = request.sequence_number.map(|number| number.0.0);
@@ -146,7 +147,7 @@ pub(super) async fn iterator(node: &Node, request: GetShardIterator) -> Answer {
     })
 }
 
-pub(super) async fn records(node: &Node, request: GetRecords) -> Result<Vec<u8>, Fault> {
+pub(super) async fn records(node: &Guarded, request: GetRecords) -> Result<Vec<u8>, Fault> {
     let limit = limit(request.limit, 1000)?;
     let (page, next) = streams::records(node, &given(request.iterator).0.0, limit).await?;
     answer(|object| {

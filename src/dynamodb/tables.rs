@@ -1,4 +1,4 @@
-//! Operations on tables in the DynamoDB protocol. Vector indexes, global tables and resource policies are not supported
+//! Operations on tables in the DynamoDB protocol. Vector indexes and global tables are not supported
 //! yet: requests for them are rejected as a whole.
 
 use super::error::Fault;
@@ -15,9 +15,11 @@ use super::requests::{
 use super::shape::{Shape, Shaped, given};
 use super::tags::tags;
 use crate::catalog::{Billing, Options, OptionsChange, Table, TableStatus, Throughput};
+use crate::guard::Guarded;
 use crate::model::json::Object;
 use crate::model::{AttributeName, Corrupt, KeySchema};
-use crate::node::{Error, Node};
+use crate::node::Error;
+use crate::operations::policies;
 use crate::operations::tables::{self, NewTable};
 use crate::stream::{StreamArn, label_of, table_arn};
 
@@ -83,13 +85,13 @@ fn stream_out(object: &mut Object<'_>, table: &Table) -> Result<(), Corrupt> {
 }
 
 /// Describes a table with its current status.
-async fn table_out(node: &Node, name: &'static str, table: &Table) -> Answer {
+async fn table_out(node: &Guarded, name: &'static str, table: &Table) -> Answer {
     described(node, name, table, node.catalog().status(table)).await
 }
 
 /// Describes a table with this status. Sizes that are unknown at the moment are 0: the description may be the answer to a
 /// change that is made, whatever becomes of this.
-async fn described(node: &Node, name: &'static str, table: &Table, status: TableStatus) -> Answer {
+async fn described(node: &Guarded, name: &'static str, table: &Table, status: TableStatus) -> Answer {
     let (items, bytes) = match status {
         TableStatus::Active | TableStatus::Updating => node.count(table).await.unwrap_or_default(),
         TableStatus::Creating | TableStatus::Deleting => (0, 0),
@@ -122,11 +124,11 @@ async fn described(node: &Node, name: &'static str, table: &Table, status: Table
 
 // ---- the operations
 
-pub(super) async fn create(node: &Node, request: CreateTable) -> Answer {
+pub(super) async fn create(node: &Guarded, request: CreateTable) -> Answer {
     let name = tables::name(&given(request.table_name).0.0)?.to_string();
     refuse("VectorIndexes", is_given(&request.vector_indexes))?;
     refuse("Global tables", request.global_table_source.is_some() || request.global_table_mode.is_some())?;
-    refuse("Resource policies", request.resource_policy.is_some())?;
+    let policy = request.resource_policy.map(|text| policies::parse(node, &text.0)).transpose()?;
     let billing = billing(word(&request.billing_mode), request.throughput)?;
     let (key_schema, indexes) = indexes::of_new_table(
         request.attribute_definitions,
@@ -149,6 +151,7 @@ pub(super) async fn create(node: &Node, request: CreateTable) -> Answer {
             warm_throughput: request.warm_throughput.as_ref().map(warm).transpose()?,
             encryption: request.encryption.map(encryption).transpose()?,
             tags: request.tags.map(tags).transpose()?.unwrap_or_default(),
+            policies: policy.map(|policy| (None, policy)).into_iter().collect(),
             ..Options::default()
         },
     };
@@ -157,7 +160,7 @@ pub(super) async fn create(node: &Node, request: CreateTable) -> Answer {
     described(node, "TableDescription", &table, TableStatus::Creating).await
 }
 
-pub(super) async fn update(node: &Node, request: UpdateTable) -> Answer {
+pub(super) async fn update(node: &Guarded, request: UpdateTable) -> Answer {
     let name = given(request.table_name).0.0;
     tables::name(&name)?;
     refuse("VectorIndexes", is_given(&request.vector_indexes))?;
@@ -227,7 +230,7 @@ pub(super) async fn update(node: &Node, request: UpdateTable) -> Answer {
     table_out(node, "TableDescription", &table).await
 }
 
-pub(super) async fn delete(node: &Node, request: OfTable) -> Answer {
+pub(super) async fn delete(node: &Guarded, request: OfTable) -> Answer {
     let table = tables::delete(node, &given(request.table_name).0.0).await?;
     answer(|object| {
         object.object("TableDescription", |object| {
@@ -253,17 +256,17 @@ pub(super) async fn delete(node: &Node, request: OfTable) -> Answer {
     })
 }
 
-async fn found(node: &Node, request: OfTable) -> Result<Table, Fault> {
+async fn found(node: &Guarded, request: OfTable) -> Result<Table, Fault> {
     let name = tables::name(&given(request.table_name).0.0)?;
     Ok(tables::find(node, &name).await?)
 }
 
-pub(super) async fn describe(node: &Node, request: OfTable) -> Answer {
+pub(super) async fn describe(node: &Guarded, request: OfTable) -> Answer {
     let table = found(node, request).await?;
     table_out(node, "Table", &table).await
 }
 
-pub(super) async fn list(node: &Node, request: ListTables) -> Answer {
+pub(super) async fn list(node: &Guarded, request: ListTables) -> Answer {
     let limit = request.limit.map_or(0, |limit| u32::try_from(limit.0.0).unwrap_or(0));
     let (names, last) = tables::list(node, word(&request.start), limit).await?;
     answer(|object| {
@@ -275,7 +278,7 @@ pub(super) async fn list(node: &Node, request: ListTables) -> Answer {
     })
 }
 
-pub(super) async fn time_to_live(node: &Node, request: OfTable) -> Answer {
+pub(super) async fn time_to_live(node: &Guarded, request: OfTable) -> Answer {
     let table = found(node, request).await?;
     if node.catalog().status(&table) == TableStatus::Creating {
         return Err(invalid(
@@ -294,7 +297,7 @@ pub(super) async fn time_to_live(node: &Node, request: OfTable) -> Answer {
     })
 }
 
-pub(super) async fn update_time_to_live(node: &Node, request: UpdateTimeToLive) -> Answer {
+pub(super) async fn update_time_to_live(node: &Guarded, request: UpdateTimeToLive) -> Answer {
     let TimeToLiveSpecification { enabled, attribute } = given(request.specification);
     let (enabled, attribute) = (given(enabled).0, AttributeName::parse(&given(attribute).0.0)?);
     tables::expire(node, &given(request.table_name).0.0, attribute.clone(), enabled).await?;
@@ -307,7 +310,7 @@ pub(super) async fn update_time_to_live(node: &Node, request: UpdateTimeToLive) 
     })
 }
 
-pub(super) async fn continuous_backups(node: &Node, request: OfTable) -> Answer {
+pub(super) async fn continuous_backups(node: &Guarded, request: OfTable) -> Answer {
     let name = given(request.table_name).0.0;
     match tables::find(node, &tables::name(&name)?).await {
         Err(Error::NotFound(_)) => return Err(Fault::NoTable(name)),
@@ -324,7 +327,7 @@ pub(super) async fn continuous_backups(node: &Node, request: OfTable) -> Answer 
     })
 }
 
-pub(super) async fn limits(_: &Node, _: Nothing) -> Answer {
+pub(super) async fn limits(_: &Guarded, _: Nothing) -> Answer {
     answer(|object| {
         object.unsigned("AccountMaxReadCapacityUnits", ACCOUNT_UNITS_MAX);
         object.unsigned("AccountMaxWriteCapacityUnits", ACCOUNT_UNITS_MAX);

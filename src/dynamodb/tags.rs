@@ -9,8 +9,9 @@ use super::requests::{ListTagsOfResource, Tag, TagResource, UntagResource};
 use super::shape::given;
 use super::tables::{invalid, wrong};
 use crate::catalog::{TAGS_MAX, Table};
+use crate::guard::Guarded;
 use crate::model::TableName;
-use crate::node::{Error, Node};
+use crate::node::Error;
 use crate::operations::tables;
 use crate::stream::{StreamArn, table_arn};
 
@@ -50,7 +51,7 @@ pub(super) fn tags(tags: List<Tag>) -> Result<BTreeMap<String, String>, Error> {
 }
 
 /// Finds the table for its own ARN or the ARN of one of its streams.
-async fn resource(node: &Node, arn: &str) -> Result<Table, Fault> {
+async fn resource(node: &Guarded, arn: &str) -> Result<Table, Fault> {
     let wrong_arn =
         |why: &str| invalid(format!("Invalid TableArn: Invalid ResourceArn provided as input: {why}: {arn}"));
     if !arn.starts_with("arn:") {
@@ -75,7 +76,7 @@ async fn resource(node: &Node, arn: &str) -> Result<Table, Fault> {
     }
 }
 
-pub(super) async fn tag(node: &Node, request: TagResource) -> Answer {
+pub(super) async fn tag(node: &Guarded, request: TagResource) -> Answer {
     let set = tags(given(request.tags))?;
     let table = resource(node, &given(request.resource).0.0).await?;
     if set.is_empty() {
@@ -85,7 +86,7 @@ pub(super) async fn tag(node: &Node, request: TagResource) -> Answer {
     Ok(Vec::new())
 }
 
-pub(super) async fn untag(node: &Node, request: UntagResource) -> Answer {
+pub(super) async fn untag(node: &Guarded, request: UntagResource) -> Answer {
     let keys: Vec<String> = given(request.keys).0.into_iter().map(|key| key.0.0).collect();
     let table = resource(node, &given(request.resource).0.0).await?;
     if keys.is_empty() {
@@ -95,7 +96,7 @@ pub(super) async fn untag(node: &Node, request: UntagResource) -> Answer {
     Ok(Vec::new())
 }
 
-pub(super) async fn list_tags(node: &Node, request: ListTagsOfResource) -> Answer {
+pub(super) async fn list_tags(node: &Guarded, request: ListTagsOfResource) -> Answer {
     let table = resource(node, &given(request.resource).0.0).await?;
     let next = request.next.map(|next| next.0);
     let tags = table.options.tags.iter();

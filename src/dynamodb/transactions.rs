@@ -7,8 +7,8 @@ use super::{
     shape::given,
 };
 use crate::{
+    guard::Guarded,
     model::{codec, id::CallId, lookup},
-    node::Node,
     operations::{
         parameters::{self, Parameters},
         transactions::{self, Act, Action, Options},
@@ -39,7 +39,7 @@ macro_rules! action {
     }};
 }
 
-fn action(node: &Node, request: TransactWriteItem) -> Result<Action, Fault> {
+fn action(node: &Guarded, request: TransactWriteItem) -> Result<Action, Fault> {
     match (request.check, request.put, request.delete, request.update) {
         (Some(check), None, None, None) => {
             let key = given(check.key).0?;
@@ -63,7 +63,11 @@ fn action(node: &Node, request: TransactWriteItem) -> Result<Action, Fault> {
     }
 }
 
-pub(super) async fn write(node: &Node, request: TransactWriteItems, call: Option<(CallId, u32)>) -> Answer {
+pub(super) async fn write(
+    node: &Guarded,
+    request: TransactWriteItems,
+    call: Option<(CallId, u32)>,
+) -> Answer {
     let actions = given(request.items).0.0.into_iter().map(|item| action(node, item));
     let actions = actions.collect::<Result<Vec<_>, _>>()?;
     let options = Options {
@@ -87,7 +91,7 @@ pub(super) async fn write(node: &Node, request: TransactWriteItems, call: Option
     })
 }
 
-fn get_of(node: &Node, request: TransactGetItem) -> Result<transactions::Get, Fault> {
+fn get_of(node: &Guarded, request: TransactGetItem) -> Result<transactions::Get, Fault> {
     let Get { key, table_name, projection, names: given_names } = given(request.get);
     let parameters =
         Parameters { projection: text(projection), names: names(given_names), ..Parameters::default() };
@@ -95,7 +99,7 @@ fn get_of(node: &Node, request: TransactGetItem) -> Result<transactions::Get, Fa
     Ok(transactions::Get { table: given(table_name).0.0, key: given(key).0?, parsed })
 }
 
-pub(super) async fn get(node: &Node, request: TransactGetItems) -> Answer {
+pub(super) async fn get(node: &Guarded, request: TransactGetItems) -> Answer {
     let gets = given(request.items).0.0.into_iter().map(|item| get_of(node, item));
     let gets = gets.collect::<Result<Vec<_>, _>>()?;
     let got = transactions::get(node, gets, counting(word(&request.counting))).await?;

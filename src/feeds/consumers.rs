@@ -253,7 +253,7 @@ impl Feeds {
         let catalog = self.catalog();
         let behind = self.own.behind();
         let lags = behind.iter().filter_map(|((table, name), behind)| {
-            let table = &catalog.tables.get(table)?.name;
+            let table = catalog.tables.get(table)?.label(self.is_encrypted());
             let name = name.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
             Some((format!("{{consumer=\"{name}\",table=\"{table}\"}}"), behind.oldest_ms))
         });
@@ -343,7 +343,7 @@ async fn look_behind(node: &Feeds, catalog: &Catalog) {
         known.oldest_ms = oldest_ms;
         let at_risk = is_at_risk(oldest_ms, table.retention_ms);
         if at_risk && !known.warned {
-            tracing::warn!(consumer = %key.1, table = %table.name, oldest_ms, "a consumer is behind by half of the retention: it may soon lose records");
+            tracing::warn!(consumer = %key.1, table = %table.label(node.is_encrypted()), oldest_ms, "a consumer is behind by half of the retention: it may soon lose records");
         }
         known.warned = at_risk;
     }

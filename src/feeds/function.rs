@@ -121,7 +121,13 @@ impl Caller {
             Some(Destination::Url(url)) => self.tell(node, url, given_up.document()).await,
             Some(Destination::Table(table)) => {
                 let kept = failures::keep(node, table, self.id, given_up).await;
-                kept.map_err(|error| format!("table {table}: {error}"))
+                kept.map_err(|error| match node.is_encrypted() {
+                    true => format!(
+                        "the failure table: {}",
+                        error.to_string().replace(table.as_str(), "(hidden)")
+                    ), // it is logged
+                    false => format!("table {table}: {error}"),
+                })
             }
         }
     }

@@ -152,7 +152,7 @@ impl Delivery {
         let arn = StreamArn { table: table.name.clone(), stream_ms: shard.0 };
         let id_of_shard = ShardId { created_ms: shard.0, group: shard.1 };
         let caller = Caller::new(id, target, settings, id_of_shard, arn).after(progress.rewinds());
-        tracing::info!(trigger = %id, table = %table.name, group = shard.1.0, epoch = progress.epoch, "delivery started");
+        tracing::info!(trigger = %id, table = %table.label(node.is_encrypted()), group = shard.1.0, epoch = progress.epoch, "delivery started");
         let projection = Projection {
             group: shard.1,
             generation: partition.generation,

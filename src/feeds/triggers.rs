@@ -107,7 +107,7 @@ impl Feeds {
             *lag = oldest_ms.map_or(0, |ms| now_ms.saturating_sub(ms)).max(*lag);
         }
         let named = |(id, lag): (TriggerId, u64)| {
-            let table = &catalog.tables.get(&catalog.triggers.get(&id)?.table)?.name;
+            let table = catalog.tables.get(&catalog.triggers.get(&id)?.table)?.label(self.is_encrypted());
             Some((format!("{{trigger=\"{id}\",table=\"{table}\"}}"), lag))
         };
         lags.into_iter().filter_map(named).collect()

@@ -1,4 +1,4 @@
-//! The cluster's status, and the removal of nodes.
+//! The cluster's status, its members and its audit events.
 
 use std::collections::BTreeMap;
 
@@ -6,22 +6,24 @@ use tonic::{Request, Response};
 
 use super::{
     error::status,
-    face::{Face, Reply, reply},
+    face::{Face, Reply, Services, reply},
 };
 use crate::{
+    catalog::AuditEvent,
     health::{Finding, GroupHealth, Health, Severity},
     model::id::NodeId,
     node::{Inventory, Role, Vitals},
+    operations::access,
     rpc::wire::v1::{self, cluster_server},
 };
 
 #[tonic::async_trait]
-impl cluster_server::Cluster for Face {
+impl cluster_server::Cluster for Services {
     async fn get_cluster_status(
         &self,
         request: Request<v1::GetClusterStatusRequest>,
     ) -> Reply<v1::GetClusterStatusResponse> {
-        let node = &self.node;
+        let node = &Face::of(&request)?.node;
         node.knows_cluster().map_err(|error| status(&error))?;
         let v1::GetClusterStatusRequest { fresh: is_fresh, counters, summary } = request.into_inner();
         let counted = async { if counters { node.vitals().await } else { BTreeMap::new() } };
@@ -51,12 +53,57 @@ impl cluster_server::Cluster for Face {
             others: others.collect(),
             health: Some(health_out(health, summary)),
             now_ms: node.now_ms(),
+            rotation_awaits: node.catalog().rotation_awaits().iter().map(|node| node.0).collect(),
         }))
     }
 
     async fn remove_node(&self, request: Request<v1::RemoveNodeRequest>) -> Reply<v1::RemoveNodeResponse> {
-        let removed = self.node.remove_node(NodeId(request.into_inner().node_id)).await;
+        let node = Face::of(&request)?.node;
+        node.concerns(format!("node/{}", request.get_ref().node_id));
+        let removed = node.remove_node(NodeId(request.into_inner().node_id)).await;
         reply(removed.map(|()| v1::RemoveNodeResponse {}))
+    }
+
+    async fn create_invitation(
+        &self,
+        request: Request<v1::CreateInvitationRequest>,
+    ) -> Reply<v1::CreateInvitationResponse> {
+        let node = Face::of(&request)?.node;
+        let made = access::invite(&node, request.get_ref().valid_ms);
+        reply(
+            made.map(|(token, expires_ms)| v1::CreateInvitationResponse { token: token.into(), expires_ms }),
+        )
+    }
+
+    async fn rotate_secret(
+        &self,
+        request: Request<v1::RotateSecretRequest>,
+    ) -> Reply<v1::RotateSecretResponse> {
+        let node = Face::of(&request)?.node;
+        reply(access::rotate_secret(&node).await.map(|()| v1::RotateSecretResponse {}))
+    }
+
+    async fn list_audit_events(
+        &self,
+        request: Request<v1::ListAuditEventsRequest>,
+    ) -> Reply<v1::ListAuditEventsResponse> {
+        let node = Face::of(&request)?.node;
+        let mut events: Vec<_> = node.catalog().audit.values().rev().cloned().map(event_out).collect();
+        events.sort_by_key(|event| std::cmp::Reverse(event.at_ms));
+        reply(Ok(v1::ListAuditEventsResponse { events }))
+    }
+}
+
+fn event_out(event: AuditEvent) -> v1::AuditEvent {
+    let AuditEvent { at_ms, node, user, source, operation, resource, outcome } = event;
+    v1::AuditEvent {
+        at_ms,
+        node_id: node.0,
+        user,
+        source,
+        operation,
+        resource,
+        outcome: outcome.name().to_owned(),
     }
 }
 

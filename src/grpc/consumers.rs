@@ -9,7 +9,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{
     error::status,
-    face::{Face, Reply, reply},
+    face::{Face, Reply, Services, reply},
     streams::record_out,
 };
 use crate::{
@@ -172,11 +172,20 @@ impl Face {
             return Err(status(&Error::Invalid("the first message must be an open request".to_owned())));
         };
         let open = self.opening(open).map_err(|error| status(&error))?;
+        let (node, table) = (self.node.clone(), open.table.clone());
+        consumers::authorize_member(&node, &table, open.start == ConsumerStart::Snapshot)
+            .map_err(|error| status(&error))?;
         let membership = self.node.open_consumer(open).await.map_err(|error| status(&error))?;
         let (wrong, told_wrong) = mpsc::channel(1);
         self.node.spawn("consumer requests", listen(requests, membership.said, wrong));
         let told = ReceiverStream::new(membership.told);
-        let told = told.map(|told| told.map(told_out).map_err(|error| status(&error)));
+        let told = told.map(move |told| {
+            let copies = matches!(&told, Ok(Delivered::Batch(batch)) if batch.is_copy);
+            consumers::authorize_member(&node, &table, copies)
+                .and(told)
+                .map(told_out)
+                .map_err(|error| status(&error))
+        });
         Ok(Box::pin(futures::stream::select(told, ReceiverStream::new(told_wrong))))
     }
 }
@@ -210,23 +219,26 @@ async fn listen(
 }
 
 #[tonic::async_trait]
-impl consumers_server::Consumers for Face {
+impl consumers_server::Consumers for Services {
     type ConsumeStream = Told;
 
     async fn consume(&self, request: Request<Streaming<v1::ConsumeRequest>>) -> Reply<Self::ConsumeStream> {
-        self.take_part(request.into_inner()).await.map(Response::new)
+        let face = Face::of(&request)?;
+        face.take_part(request.into_inner()).await.map(Response::new)
     }
 
     async fn get_consumer(&self, request: Request<v1::GetConsumerRequest>) -> Reply<v1::Consumer> {
+        let node = Face::of(&request)?.node;
         let v1::GetConsumerRequest { table_name, name } = request.into_inner();
-        reply(consumers::get(&self.node, &table_name, &name).await.map(consumer_out))
+        reply(consumers::get(&node, &table_name, &name).await.map(consumer_out))
     }
 
     async fn list_consumers(
         &self,
         request: Request<v1::ListConsumersRequest>,
     ) -> Reply<v1::ListConsumersResponse> {
-        let listed = consumers::list(&self.node, &request.get_ref().table_name).await;
+        let node = Face::of(&request)?.node;
+        let listed = consumers::list(&node, &request.get_ref().table_name).await;
         reply(listed.map(|listed| {
             let consumers = listed.into_iter().map(consumer_out).collect();
             v1::ListConsumersResponse { consumers }
@@ -237,8 +249,9 @@ impl consumers_server::Consumers for Face {
         &self,
         request: Request<v1::DeleteConsumerRequest>,
     ) -> Reply<v1::DeleteConsumerResponse> {
+        let node = Face::of(&request)?.node;
         let v1::DeleteConsumerRequest { table_name, name } = request.into_inner();
-        let deleted = consumers::delete(&self.node, &table_name, &name).await;
+        let deleted = consumers::delete(&node, &table_name, &name).await;
         reply(deleted.map(|()| v1::DeleteConsumerResponse {}))
     }
 }

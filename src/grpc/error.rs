@@ -12,13 +12,16 @@ const DOMAIN: &str = "watertable";
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 /// The status of an error.
-pub(super) fn status(error: &Error) -> Status {
+pub fn status(error: &Error) -> Status {
     let (code, reason) = match error {
         Error::Invalid(_) => (Code::InvalidArgument, "ValidationException"),
         Error::NotFound(_) => (Code::NotFound, "ResourceNotFoundException"),
         Error::InUse(_) => (Code::AlreadyExists, "ResourceInUseException"),
         Error::LimitExceeded(_) => (Code::FailedPrecondition, "LimitExceededException"),
         Error::ConditionFailed { .. } => (Code::FailedPrecondition, "ConditionalCheckFailedException"),
+        Error::Denied(_) => (Code::PermissionDenied, "AccessDeniedException"),
+        Error::NoPolicy => (Code::NotFound, "PolicyNotFoundException"),
+        Error::CollectionFull => (Code::FailedPrecondition, "ItemCollectionSizeLimitExceededException"),
         Error::Duplicate => (Code::FailedPrecondition, "DuplicateItemException"),
         Error::Conflict => (Code::FailedPrecondition, "TransactionConflictException"),
         Error::Cancelled(_) => (Code::FailedPrecondition, "TransactionCanceledException"),
@@ -44,6 +47,7 @@ pub(super) fn of(status: &Status) -> Error {
     let message = status.message().to_owned();
     match (status.code(), reason.as_str()) {
         (Code::InvalidArgument, _) => Error::Invalid(message),
+        (Code::PermissionDenied, _) => Error::Denied(message),
         (Code::NotFound, _) => Error::NotFound(message),
         (Code::AlreadyExists, _) => Error::InUse(message),
         (Code::FailedPrecondition, "TrimmedDataAccessException") => Error::Trimmed,

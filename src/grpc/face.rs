@@ -1,11 +1,12 @@
 //! The services of `watertable.v1`, with health and reflection.
 
-use tonic::{Response, Status, service::Routes};
+use tonic::{Request, Response, Status, service::Routes};
 use tonic_health::ServingStatus;
 
 use super::error::status;
 use crate::{
     feeds::Feeds,
+    guard::Guarded,
     model::limits::REQUEST_BYTES_MAX,
     node::Error,
     rpc::wire::{
@@ -39,7 +40,6 @@ const SERVICES: [&str; 10] = [
 
 /// All services.
 pub async fn routes(node: Feeds) -> Routes {
-    let face = Face { node: node.clone() };
     let (health, health_service) = tonic_health::server::health_reporter();
     for service in SERVICES {
         health.set_service_status(service, ServingStatus::NotServing).await;
@@ -60,7 +60,7 @@ pub async fn routes(node: Feeds) -> Routes {
     let request_bytes = REQUEST_BYTES_MAX + 64 * 1024;
     macro_rules! service {
         ($server:ty) => {
-            <$server>::new(face.clone())
+            <$server>::new(Services)
                 .max_decoding_message_size(request_bytes)
                 .max_encoding_message_size(RESPONSE_BYTES_MAX)
         };
@@ -68,21 +68,31 @@ pub async fn routes(node: Feeds) -> Routes {
     Routes::new(health_service)
         .add_service(reflection().build_v1().expect(SOUND))
         .add_service(reflection().build_v1alpha().expect(SOUND)) // what many tools still ask for
-        .add_service(service!(items_server::ItemsServer<Face>))
-        .add_service(service!(tables_server::TablesServer<Face>))
-        .add_service(service!(transactions_server::TransactionsServer<Face>))
-        .add_service(service!(statements_server::StatementsServer<Face>))
-        .add_service(service!(streams_server::StreamsServer<Face>))
-        .add_service(service!(triggers_server::TriggersServer<Face>))
-        .add_service(service!(consumers_server::ConsumersServer<Face>))
-        .add_service(service!(access_keys_server::AccessKeysServer<Face>))
-        .add_service(service!(cluster_server::ClusterServer<Face>))
+        .add_service(service!(items_server::ItemsServer<Services>))
+        .add_service(service!(tables_server::TablesServer<Services>))
+        .add_service(service!(transactions_server::TransactionsServer<Services>))
+        .add_service(service!(statements_server::StatementsServer<Services>))
+        .add_service(service!(streams_server::StreamsServer<Services>))
+        .add_service(service!(triggers_server::TriggersServer<Services>))
+        .add_service(service!(consumers_server::ConsumersServer<Services>))
+        .add_service(service!(access_keys_server::AccessKeysServer<Services>))
+        .add_service(service!(cluster_server::ClusterServer<Services>))
 }
 
-/// The services.
-#[derive(Clone)]
+/// The services. They have no node of their own: each call brings the one that the guard has admitted it to.
+pub(super) struct Services;
+
+/// The operations, for one call.
 pub(super) struct Face {
-    pub node: Feeds,
+    pub node: Guarded,
+}
+
+impl Face {
+    pub fn of<T>(request: &Request<T>) -> Result<Self, Status> {
+        let node = request.extensions().get::<Guarded>().cloned();
+        node.map(|node| Self { node })
+            .ok_or_else(|| Status::unauthenticated("the call has not passed the guard"))
+    }
 }
 
 pub(super) type Reply<T> = Result<Response<T>, Status>;

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use tonic::Request;
 
-use super::face::{Face, Reply, reply};
+use super::face::{Face, Reply, Services, reply};
 use crate::{
     expression::{self, MapFault, legacy},
+    guard::Guarded,
     model::{self, AttributeName, AttributeValue, id::CallId},
     node::Error,
     operations::{
@@ -266,7 +267,8 @@ type Called<T> = (T, Option<CallId>);
 
 pub(super) fn called<T>(request: Request<T>) -> Called<T> {
     let key = request.metadata().get(IDEMPOTENCY_KEY).map(|key| CallId::of(key.as_encoded_bytes(), &[]));
-    (request.into_inner(), key)
+    let call = key.zip(request.extensions().get::<Guarded>()).map(|(call, node)| node.own_call(call));
+    (request.into_inner(), call)
 }
 
 /// A write request, the client's id for the call, and the number of this attempt, from 1.
@@ -411,42 +413,42 @@ impl Face {
 }
 
 #[tonic::async_trait]
-impl items_server::Items for Face {
+impl items_server::Items for Services {
     async fn put_item(&self, request: Request<v1::PutItemRequest>) -> Reply<v1::PutItemResponse> {
-        reply(self.put(called(request)).await)
+        reply(Face::of(&request)?.put(called(request)).await)
     }
 
     async fn get_item(&self, request: Request<v1::GetItemRequest>) -> Reply<v1::GetItemResponse> {
-        reply(self.get(request.into_inner()).await)
+        reply(Face::of(&request)?.get(request.into_inner()).await)
     }
 
     async fn update_item(&self, request: Request<v1::UpdateItemRequest>) -> Reply<v1::UpdateItemResponse> {
-        reply(self.update(called(request)).await)
+        reply(Face::of(&request)?.update(called(request)).await)
     }
 
     async fn delete_item(&self, request: Request<v1::DeleteItemRequest>) -> Reply<v1::DeleteItemResponse> {
-        reply(self.delete(called(request)).await)
+        reply(Face::of(&request)?.delete(called(request)).await)
     }
 
     async fn batch_write_item(
         &self,
         request: Request<v1::BatchWriteItemRequest>,
     ) -> Reply<v1::BatchWriteItemResponse> {
-        reply(self.write_batch(called(request)).await)
+        reply(Face::of(&request)?.write_batch(called(request)).await)
     }
 
     async fn batch_get_item(
         &self,
         request: Request<v1::BatchGetItemRequest>,
     ) -> Reply<v1::BatchGetItemResponse> {
-        reply(self.get_batch(request.into_inner()).await)
+        reply(Face::of(&request)?.get_batch(request.into_inner()).await)
     }
 
     async fn query(&self, request: Request<v1::QueryRequest>) -> Reply<v1::QueryResponse> {
-        reply(self.query_page(request.into_inner()).await)
+        reply(Face::of(&request)?.query_page(request.into_inner()).await)
     }
 
     async fn scan(&self, request: Request<v1::ScanRequest>) -> Reply<v1::ScanResponse> {
-        reply(self.scan_page(request.into_inner()).await)
+        reply(Face::of(&request)?.scan_page(request.into_inner()).await)
     }
 }

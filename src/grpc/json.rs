@@ -16,7 +16,8 @@ use tower::ServiceExt;
 
 use super::error;
 use crate::{
-    node::{Error, Node},
+    guard::Guarded,
+    node::Error,
     rpc::wire::{
         DESCRIPTORS,
         v1::{access_keys_server, items_server, statements_server, transactions_server},
@@ -39,11 +40,10 @@ const HEAVY_BYTES_MIN: usize = 64 * 1024;
 #[derive(Clone)]
 pub struct Json {
     services: Router,
-    node: Node,
 }
 
 /// Finds an operation by its name: `watertable.v1.Triggers.CreateTrigger`. Streaming operations are not available in
-/// JSON, nor are items, which DynamoDB's protocol has in its own JSON, nor what only operators on the node's machine may do.
+/// JSON, nor are items, which DynamoDB's protocol has in its own JSON, nor changes of keys and members.
 pub fn operation(name: &str) -> Option<MethodDescriptor> {
     let (service, method) = name.rsplit_once('.')?;
     let is_left_out = [
@@ -53,7 +53,10 @@ pub fn operation(name: &str) -> Option<MethodDescriptor> {
         transactions_server::SERVICE_NAME,
     ]
     .contains(&service);
-    if !service.starts_with(PACKAGE) || is_left_out || method == "RemoveNode" {
+    if !service.starts_with(PACKAGE)
+        || is_left_out
+        || ["RemoveNode", "CreateInvitation", "RotateSecret"].contains(&method)
+    {
         return None;
     }
     let service = DESCRIBED.get_service_by_name(service)?;
@@ -62,12 +65,17 @@ pub fn operation(name: &str) -> Option<MethodDescriptor> {
 
 impl Json {
     /// JSON for these services of a node.
-    pub fn new(services: Routes, node: Node) -> Self {
-        Self { services: services.into_axum_router(), node }
+    pub fn new(services: Routes) -> Self {
+        Self { services: services.into_axum_router() }
     }
 
-    /// Does an operation. The caller is authenticated.
-    pub async fn call(&self, operation: &MethodDescriptor, request: &[u8]) -> Result<Vec<u8>, Error> {
+    /// Does an operation.
+    pub async fn call(
+        &self,
+        node: &Guarded,
+        operation: &MethodDescriptor,
+        request: &[u8],
+    ) -> Result<Vec<u8>, Error> {
         if request.len() > REQUEST_BYTES_MAX {
             return Err(Error::Invalid(format!("the request is longer than {REQUEST_BYTES_MAX} bytes")));
         }
@@ -75,17 +83,18 @@ impl Json {
         let read = DynamicMessage::deserialize(operation.input(), &mut reader);
         let read = read.and_then(|message| reader.end().map(|()| message));
         let request = read.map_err(|error| Error::Invalid(format!("invalid request: {error}")))?;
-        let answer = self.exchange(operation, &request).await.map_err(|status| error::of(&status))?;
+        let answer = self.exchange(node, operation, &request).await.map_err(|status| error::of(&status))?;
         let kind = operation.output();
         if answer.len() < HEAVY_BYTES_MIN {
             return written(kind, answer);
         }
-        self.node.aside(async { written(kind, answer) }).await?
+        node.aside(async { written(kind, answer) }).await?
     }
 
     /// Calls the service as a gRPC client does, within the process.
     async fn exchange(
         &self,
+        node: &Guarded,
         operation: &MethodDescriptor,
         message: &DynamicMessage,
     ) -> Result<Bytes, Status> {
@@ -95,7 +104,8 @@ impl Json {
         body.put_u32(u32::try_from(length).map_err(|_| Status::out_of_range("the request is too large"))?);
         message.encode(&mut body).expect("the buffer grows");
         let path = format!("/{}/{}", operation.parent_service().full_name(), operation.name());
-        let request = Request::post(path).header(header::CONTENT_TYPE, "application/grpc");
+        let request =
+            Request::post(path).extension(node.clone()).header(header::CONTENT_TYPE, "application/grpc");
         let request = request.body(Body::from(body.freeze())).expect("names make a path");
         let Ok(response) = self.services.clone().oneshot(request).await;
         let (head, body) = response.into_parts();

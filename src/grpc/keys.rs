@@ -1,87 +1,86 @@
-//! Access keys: created, listed and deleted by whoever has one, and by clients on a node's own machine.
+//! `watertable.v1.AccessKeys`: converts between proto and model.
 
-use tonic::{Request, Response, Status};
+use tonic::Request;
 
-use super::{
-    error::status,
-    face::{Face, Reply},
-};
+use super::face::{Face, Reply, Services, reply};
 use crate::{
-    catalog::{AccessKey, Command},
-    node::Node,
-    rpc::{
-        Remote,
-        wire::v1::{self, access_keys_server},
-    },
+    access::{Policy, PolicyKind},
+    catalog::{KeyChange, Private},
+    node::Error,
+    operations::access,
+    rpc::wire::v1::{self, access_keys_server, update_access_key_request::Change},
 };
 
-/// Characters of an id after its prefix.
-const ID_LEN: usize = 18;
-/// Marks an id as one of ours.
-const ID_PREFIX: &str = "WT";
-const SECRET_LEN: usize = 40;
-
-/// Random letters and digits, 5 bits each.
-fn random_text(node: &Node, len: usize) -> String {
-    const ALPHABET: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
-    let mut text = String::with_capacity(len);
-    while text.len() < len {
-        let mut random = node.random();
-        for _ in 0..(len - text.len()).min(12) {
-            text.push(char::from(ALPHABET[(random % 32) as usize]));
-            random /= 32;
-        }
-    }
-    text
+fn secret_out((access_key_id, Private(secret_access_key)): (String, Private)) -> v1::CreateAccessKeyResponse {
+    v1::CreateAccessKeyResponse { access_key_id, secret_access_key }
 }
 
-/// With `--insecure-grpc`, clients elsewhere need no key. These calls still do.
-fn check_caller<T>(request: &Request<T>) -> Result<(), Status> {
-    let remote = request.extensions().get::<Remote>();
-    if remote.is_some_and(|remote| remote.is_local() || remote.is_signed()) {
-        return Ok(());
+impl Face {
+    async fn change_key(
+        &self,
+        request: v1::UpdateAccessKeyRequest,
+    ) -> Result<v1::UpdateAccessKeyResponse, Error> {
+        let change = match request.change {
+            Some(Change::Disabled(is_disabled)) => KeyChange::Disabled(is_disabled),
+            Some(Change::Policy(text)) => KeyChange::Policy(Policy::parse(&text, PolicyKind::Identity)?),
+            None => return Err(Error::Invalid("an update needs either disabled or policy".to_owned())),
+        };
+        access::change_key(&self.node, &request.access_key_id, change).await?;
+        Ok(v1::UpdateAccessKeyResponse {})
     }
-    Err(Status::permission_denied(
-        "access keys are managed with an access key, or from the node's own machine",
-    ))
 }
 
 #[tonic::async_trait]
-impl access_keys_server::AccessKeys for Face {
+impl access_keys_server::AccessKeys for Services {
     async fn create_access_key(
         &self,
         request: Request<v1::CreateAccessKeyRequest>,
     ) -> Reply<v1::CreateAccessKeyResponse> {
-        check_caller(&request)?;
-        let id = format!("{ID_PREFIX}{}", random_text(&self.node, ID_LEN));
-        let secret = random_text(&self.node, SECRET_LEN);
-        let key = AccessKey { secret: secret.clone(), created_ms: self.node.now_ms() };
-        let command = Command::PutAccessKey { id: id.clone(), key };
-        self.node.command(command).await.map_err(|error| status(&error))?;
-        Ok(Response::new(v1::CreateAccessKeyResponse { access_key_id: id, secret_access_key: secret }))
+        let node = Face::of(&request)?.node;
+        let v1::CreateAccessKeyRequest { name, policy } = request.into_inner();
+        reply(access::create_key(&node, name, policy.as_deref()).await.map(secret_out))
     }
 
     async fn list_access_keys(
         &self,
         request: Request<v1::ListAccessKeysRequest>,
     ) -> Reply<v1::ListAccessKeysResponse> {
-        check_caller(&request)?;
-        self.node.settled().await.map_err(|error| status(&error))?;
-        let catalog = self.node.catalog();
-        let keys = catalog
-            .access_keys
-            .iter()
-            .map(|(id, key)| v1::AccessKey { access_key_id: id.clone(), created_ms: key.created_ms });
-        Ok(Response::new(v1::ListAccessKeysResponse { access_keys: keys.collect() }))
+        let node = Face::of(&request)?.node;
+        let (catalog, now_ms) = (node.catalog(), node.machine_ms());
+        let keys = catalog.access_keys.iter().map(|(id, key)| v1::AccessKey {
+            access_key_id: id.clone(),
+            created_ms: key.created_ms,
+            name: key.name.clone(),
+            policy: key.policy.clone().map(String::from),
+            disabled: key.is_disabled,
+            last_used_ms: catalog.used_ms.get(id).copied(),
+            former_secret_expires_ms: key.former.as_ref().map(|(_, ms)| *ms).filter(|ms| *ms > now_ms),
+        });
+        reply(Ok(v1::ListAccessKeysResponse { access_keys: keys.collect() }))
+    }
+
+    async fn update_access_key(
+        &self,
+        request: Request<v1::UpdateAccessKeyRequest>,
+    ) -> Reply<v1::UpdateAccessKeyResponse> {
+        reply(Face::of(&request)?.change_key(request.into_inner()).await)
+    }
+
+    async fn rotate_access_key(
+        &self,
+        request: Request<v1::RotateAccessKeyRequest>,
+    ) -> Reply<v1::CreateAccessKeyResponse> {
+        let node = Face::of(&request)?.node;
+        let v1::RotateAccessKeyRequest { access_key_id, overlap_ms } = request.into_inner();
+        reply(access::rotate_key(&node, &access_key_id, overlap_ms).await.map(secret_out))
     }
 
     async fn delete_access_key(
         &self,
         request: Request<v1::DeleteAccessKeyRequest>,
     ) -> Reply<v1::DeleteAccessKeyResponse> {
-        check_caller(&request)?;
-        let command = Command::DeleteAccessKey { id: request.into_inner().access_key_id };
-        self.node.command(command).await.map_err(|error| status(&error))?;
-        Ok(Response::new(v1::DeleteAccessKeyResponse {}))
+        let node = Face::of(&request)?.node;
+        let deleted = access::delete_key(&node, &request.get_ref().access_key_id).await;
+        reply(deleted.map(|()| v1::DeleteAccessKeyResponse {}))
     }
 }

@@ -5,7 +5,7 @@
 use tonic::Request;
 
 use super::{
-    face::{Face, Reply, reply},
+    face::{Face, Reply, Services, reply},
     items::{all_consumed_out, called, called_again, consumed_out, counting_in, items_out},
     transactions::{check_count, reasons_out, token_in},
 };
@@ -80,18 +80,18 @@ impl Face {
 }
 
 #[tonic::async_trait]
-impl statements_server::Statements for Face {
+impl statements_server::Statements for Services {
     async fn execute_statement(
         &self,
         request: Request<v1::ExecuteStatementRequest>,
     ) -> Reply<v1::ExecuteStatementResponse> {
-        reply(self.execute(called(request)).await)
+        reply(Face::of(&request)?.execute(called(request)).await)
     }
 
     async fn execute_transaction(
         &self,
         request: Request<v1::ExecuteTransactionRequest>,
     ) -> Reply<v1::ExecuteTransactionResponse> {
-        reply(self.execute_together(called_again(request)).await)
+        reply(Face::of(&request)?.execute_together(called_again(request)).await)
     }
 }

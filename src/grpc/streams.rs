@@ -8,22 +8,19 @@ use tonic::{Request, Status};
 
 use super::{
     error::status,
-    face::{Face, Reply, reply},
+    face::{Face, Reply, Services, reply},
     subscribe,
     tables::{key_schema_out, view_type_out},
 };
 use crate::{
     catalog::StreamStatus,
     node::Error,
-    operations::{
-        streams::{self, Ask},
-        tables,
-    },
+    operations::streams::{self, Ask},
     rpc::{
         item::Item,
         wire::v1::{self, streams_server},
     },
-    stream::{EventName, Record, StreamArn},
+    stream::{EventName, Record},
 };
 
 /// Converts a record to proto.
@@ -102,15 +99,8 @@ impl Face {
 
     async fn begin(&self, request: v1::SubscribeRequest) -> Result<ReceiverStream<Pushed>, Error> {
         let arn = match (request.stream_arn.as_str(), request.table_name.as_str()) {
-            (arn, "") => streams::arn(arn)?,
-            ("", name) => {
-                let name = crate::model::TableName::parse(name)?;
-                let table = tables::find(&self.node, &name).await?;
-                let none =
-                    || Error::NotFound(format!("Requested resource not found: Table {name} has no stream"));
-                let stream_ms = table.latest_stream().ok_or_else(none)?.stream_ms;
-                StreamArn { table: name, stream_ms }
-            }
+            (arn, "") => streams::authorized(&self.node, arn)?,
+            ("", name) => streams::latest(&self.node, name).await?,
             _ => return Err(Error::Invalid("give either stream_arn or table_name".to_owned())),
         };
         let start = v1::ShardIteratorType::try_from(request.start).unwrap_or_default();
@@ -122,13 +112,13 @@ impl Face {
 type Pushed = Result<v1::SubscribeResponse, Status>;
 
 #[tonic::async_trait]
-impl streams_server::Streams for Face {
+impl streams_server::Streams for Services {
     type SubscribeStream = Pin<Box<dyn Stream<Item = Pushed> + Send>>;
 
     async fn list_streams(&self, request: Request<v1::ListStreamsRequest>) -> Reply<v1::ListStreamsResponse> {
+        let node = Face::of(&request)?.node;
         let v1::ListStreamsRequest { table_name, limit, exclusive_start_stream_arn } = request.into_inner();
-        let listed =
-            streams::list(&self.node, &table_name, limit, exclusive_start_stream_arn.as_deref()).await;
+        let listed = streams::list(&node, &table_name, limit, exclusive_start_stream_arn.as_deref()).await;
         reply(listed.map(|(arns, last_evaluated_stream_arn)| {
             v1::ListStreamsResponse {
                 streams: arns
@@ -148,22 +138,24 @@ impl streams_server::Streams for Face {
         &self,
         request: Request<v1::DescribeStreamRequest>,
     ) -> Reply<v1::DescribeStreamResponse> {
-        reply(self.describe(request.get_ref()).await)
+        reply(Face::of(&request)?.describe(request.get_ref()).await)
     }
 
     async fn get_shard_iterator(
         &self,
         request: Request<v1::GetShardIteratorRequest>,
     ) -> Reply<v1::GetShardIteratorResponse> {
+        let node = Face::of(&request)?.node;
         let request = request.into_inner();
         let ask = ask_in(&request).map_err(|error| status(&error))?;
-        let iterator = streams::iterator(&self.node, &request.stream_arn, &request.shard_id, ask).await;
+        let iterator = streams::iterator(&node, &request.stream_arn, &request.shard_id, ask).await;
         reply(iterator.map(|shard_iterator| v1::GetShardIteratorResponse { shard_iterator }))
     }
 
     async fn get_records(&self, request: Request<v1::GetRecordsRequest>) -> Reply<v1::GetRecordsResponse> {
+        let node = Face::of(&request)?.node;
         let v1::GetRecordsRequest { shard_iterator, limit } = request.into_inner();
-        let page = streams::records(&self.node, &shard_iterator, limit).await;
+        let page = streams::records(&node, &shard_iterator, limit).await;
         reply(page.map(|(page, next_shard_iterator)| v1::GetRecordsResponse {
             records: page.records.iter().map(record_out).collect(),
             next_shard_iterator,
@@ -174,12 +166,14 @@ impl streams_server::Streams for Face {
         &self,
         request: Request<v1::DiscardStreamRequest>,
     ) -> Reply<v1::DiscardStreamResponse> {
-        let discarded = streams::discard(&self.node, &request.get_ref().stream_arn).await;
+        let node = Face::of(&request)?.node;
+        let discarded = streams::discard(&node, &request.get_ref().stream_arn).await;
         reply(discarded.map(|()| v1::DiscardStreamResponse {}))
     }
 
     async fn subscribe(&self, request: Request<v1::SubscribeRequest>) -> Reply<Self::SubscribeStream> {
-        let pushed = self.begin(request.into_inner()).await;
+        let face = Face::of(&request)?;
+        let pushed = face.begin(request.into_inner()).await;
         reply(pushed.map(|pushed| Box::pin(pushed) as Self::SubscribeStream))
     }
 }

@@ -8,8 +8,9 @@ use tonic::Status;
 use super::{error::status, streams::record_out};
 use crate::{
     catalog::StreamStatus,
+    guard::Guarded,
     model::limits::RECORDS_PER_PAGE_MAX,
-    node::{Error, Node},
+    node::Error,
     operations::streams::{Ask, subscribe_at},
     rpc::wire::v1,
     stream::{Cursor, ShardId, StreamArn},
@@ -47,7 +48,7 @@ impl From {
 
 /// Begins a subscription; it ends when the receiver is dropped or all shards are closed and read.
 pub(super) async fn subscribe(
-    node: &Node,
+    node: &Guarded,
     arn: StreamArn,
     from: From,
 ) -> Result<mpsc::Receiver<Result<v1::SubscribeResponse, Status>>, Error> {
@@ -67,7 +68,7 @@ pub(super) async fn subscribe(
 
 /// Pushes the records of one shard.
 async fn follow(
-    node: Node,
+    node: Guarded,
     arn: StreamArn,
     shard: ShardId,
     mut cursor: Option<Cursor>,
@@ -81,7 +82,7 @@ async fn follow(
             read = node.records(&arn, shard, cursor, RECORDS_PER_PAGE_MAX, wait_ms) => read,
             () = pages.closed() => return,
         };
-        match read {
+        match node.authorize_stream(&arn).and(read) {
             Ok(page) => {
                 at_end = page.records.is_empty();
                 let shard_end = page.next.is_none();

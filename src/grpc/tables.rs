@@ -3,18 +3,16 @@
 use tonic::Request;
 
 use super::{
-    face::{Face, Reply, reply},
+    face::{Face, Reply, Services, reply},
     indexes::{indexes_in, indexes_out, measured_out},
 };
 use crate::{
     catalog::{Options, Partition, Table, TableStatus},
-    model::{AttributeName, KeyAttribute, KeySchema, KeyType, StreamViewType, TableName, id::NodeId},
-    node::{Error, Node},
+    guard::Guarded,
+    model::{AttributeName, KeyAttribute, KeySchema, KeyType, StreamViewType, TableName},
+    node::Error,
     operations::{indexes::measure, tables},
-    rpc::{
-        Remote,
-        wire::v1::{self, tables_server},
-    },
+    rpc::wire::v1::{self, tables_server},
     stream::{StreamArn, table_arn},
 };
 
@@ -85,19 +83,21 @@ pub(super) fn key_schema_out(schema: &KeySchema) -> v1::KeySchema {
     }
 }
 
-fn partition_out(node: &Node, partition: &Partition) -> v1::Partition {
+fn partition_out(node: &Guarded, partition: &Partition) -> v1::Partition {
     let leader = node.leader(partition.group);
+    let address_of =
+        |leader| if node.has_key() { node.address_of(leader) } else { node.grpc_address_of(leader) };
     v1::Partition {
         group_id: partition.group.0,
         first_hash: partition.range.first,
         last_hash: partition.range.last,
         replicas: partition.replicas.iter().map(|node| node.0).collect(),
         leader: leader.map_or(0, |leader| leader.0),
-        leader_address: leader.and_then(|leader| node.grpc_address_of(leader)).unwrap_or_default(),
+        leader_address: leader.and_then(address_of).unwrap_or_default(),
     }
 }
 
-pub(super) fn table_out(node: &Node, table: &Table) -> v1::TableDescription {
+pub(super) fn table_out(node: &Guarded, table: &Table) -> v1::TableDescription {
     let catalog = node.catalog();
     let status = match catalog.status(table) {
         TableStatus::Creating => v1::TableStatus::Creating,
@@ -212,38 +212,29 @@ impl Face {
 }
 
 #[tonic::async_trait]
-impl tables_server::Tables for Face {
+impl tables_server::Tables for Services {
     async fn create_table(&self, request: Request<v1::CreateTableRequest>) -> Reply<v1::CreateTableResponse> {
-        reply(self.create(request.into_inner()).await)
+        reply(Face::of(&request)?.create(request.into_inner()).await)
     }
 
     async fn describe_table(
         &self,
         request: Request<v1::DescribeTableRequest>,
     ) -> Reply<v1::DescribeTableResponse> {
-        let is_signed = request.extensions().get::<Remote>().is_some_and(Remote::is_signed);
-        let mut described = self.describe_one(request.into_inner()).await;
-        if let Ok(v1::DescribeTableResponse { table: Some(table), .. }) = &mut described
-            && is_signed
-        {
-            for partition in &mut table.partitions {
-                // Every node serves this client, wherever it is.
-                partition.leader_address = self.node.address_of(NodeId(partition.leader)).unwrap_or_default();
-            }
-        }
-        reply(described)
+        reply(Face::of(&request)?.describe_one(request.into_inner()).await)
     }
 
     async fn describe_partitions(
         &self,
         request: Request<v1::DescribePartitionsRequest>,
     ) -> Reply<v1::DescribePartitionsResponse> {
-        reply(self.partitions(&request.get_ref().table_name).await)
+        reply(Face::of(&request)?.partitions(&request.get_ref().table_name).await)
     }
 
     async fn list_tables(&self, request: Request<v1::ListTablesRequest>) -> Reply<v1::ListTablesResponse> {
+        let node = Face::of(&request)?.node;
         let v1::ListTablesRequest { exclusive_start_table_name, limit } = request.into_inner();
-        let listed = tables::list(&self.node, exclusive_start_table_name.as_deref(), limit).await;
+        let listed = tables::list(&node, exclusive_start_table_name.as_deref(), limit).await;
         reply(listed.map(|(table_names, last_evaluated_table_name)| v1::ListTablesResponse {
             table_names,
             last_evaluated_table_name,
@@ -251,24 +242,23 @@ impl tables_server::Tables for Face {
     }
 
     async fn update_table(&self, request: Request<v1::UpdateTableRequest>) -> Reply<v1::UpdateTableResponse> {
-        reply(self.change(request.into_inner()).await)
+        reply(Face::of(&request)?.change(request.into_inner()).await)
     }
 
     async fn create_index(&self, request: Request<v1::CreateIndexRequest>) -> Reply<v1::CreateIndexResponse> {
-        reply(self.add_index(request.into_inner()).await)
+        reply(Face::of(&request)?.add_index(request.into_inner()).await)
     }
 
     async fn delete_index(&self, request: Request<v1::DeleteIndexRequest>) -> Reply<v1::DeleteIndexResponse> {
-        reply(self.remove_index(request.into_inner()).await)
+        reply(Face::of(&request)?.remove_index(request.into_inner()).await)
     }
 
     async fn delete_table(&self, request: Request<v1::DeleteTableRequest>) -> Reply<v1::DeleteTableResponse> {
-        let deleted = tables::delete(&self.node, &request.get_ref().table_name).await;
+        let node = Face::of(&request)?.node;
+        let deleted = tables::delete(&node, &request.get_ref().table_name).await;
         reply(deleted.map(|table| {
-            let table = v1::TableDescription {
-                status: v1::TableStatus::Deleting.into(),
-                ..table_out(&self.node, &table)
-            };
+            let table =
+                v1::TableDescription { status: v1::TableStatus::Deleting.into(), ..table_out(&node, &table) };
             v1::DeleteTableResponse { table: Some(table) }
         }))
     }

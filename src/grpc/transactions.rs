@@ -3,7 +3,7 @@
 use tonic::Request;
 
 use super::{
-    face::{Face, Reply, reply},
+    face::{Face, Reply, Services, reply},
     items::{all_consumed_out, called_again, counting_in, given, key_in, shows_rejected_in, values_in},
 };
 use crate::{
@@ -142,18 +142,18 @@ impl Face {
 }
 
 #[tonic::async_trait]
-impl transactions_server::Transactions for Face {
+impl transactions_server::Transactions for Services {
     async fn transact_write_items(
         &self,
         request: Request<v1::TransactWriteItemsRequest>,
     ) -> Reply<v1::TransactWriteItemsResponse> {
-        reply(self.write_together(called_again(request)).await)
+        reply(Face::of(&request)?.write_together(called_again(request)).await)
     }
 
     async fn transact_get_items(
         &self,
         request: Request<v1::TransactGetItemsRequest>,
     ) -> Reply<v1::TransactGetItemsResponse> {
-        reply(self.read_together(request.into_inner()).await)
+        reply(Face::of(&request)?.read_together(request.into_inner()).await)
     }
 }

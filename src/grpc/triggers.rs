@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use tonic::Request;
 
-use super::face::{Face, Reply, reply};
+use super::face::{Face, Reply, Services, reply};
 use crate::{
     catalog::StartAsked,
     delivery::{Destination, Secret, Settings},
@@ -161,29 +161,32 @@ impl Face {
 }
 
 #[tonic::async_trait]
-impl triggers_server::Triggers for Face {
+impl triggers_server::Triggers for Services {
     async fn create_trigger(&self, request: Request<v1::CreateTriggerRequest>) -> Reply<v1::Trigger> {
-        reply(self.create_one(request.into_inner()).await)
+        reply(Face::of(&request)?.create_one(request.into_inner()).await)
     }
 
     async fn get_trigger(&self, request: Request<v1::GetTriggerRequest>) -> Reply<v1::Trigger> {
-        reply(triggers::get(&self.node, &request.get_ref().trigger_id).await.map(trigger_out))
+        let node = Face::of(&request)?.node;
+        reply(triggers::get(&node, &request.get_ref().trigger_id).await.map(trigger_out))
     }
 
     async fn list_triggers(
         &self,
         request: Request<v1::ListTriggersRequest>,
     ) -> Reply<v1::ListTriggersResponse> {
-        let listed = triggers::list(&self.node, &request.get_ref().table_name).await;
+        let node = Face::of(&request)?.node;
+        let listed = triggers::list(&node, &request.get_ref().table_name).await;
         reply(listed.map(|listed| v1::ListTriggersResponse {
             triggers: listed.into_iter().map(trigger_out).collect(),
         }))
     }
 
     async fn update_trigger(&self, request: Request<v1::UpdateTriggerRequest>) -> Reply<v1::Trigger> {
+        let node = Face::of(&request)?.node;
         let v1::UpdateTriggerRequest { trigger_id, target, settings, enabled } = request.into_inner();
         let settings = |present| settings_in(settings, present);
-        let updated = triggers::update(&self.node, &trigger_id, target, enabled, settings).await;
+        let updated = triggers::update(&node, &trigger_id, target, enabled, settings).await;
         reply(updated.map(trigger_out))
     }
 
@@ -191,21 +194,23 @@ impl triggers_server::Triggers for Face {
         &self,
         request: Request<v1::DeleteTriggerRequest>,
     ) -> Reply<v1::DeleteTriggerResponse> {
-        let deleted = triggers::delete(&self.node, &request.get_ref().trigger_id).await;
+        let node = Face::of(&request)?.node;
+        let deleted = triggers::delete(&node, &request.get_ref().trigger_id).await;
         reply(deleted.map(|()| v1::DeleteTriggerResponse {}))
     }
 
     async fn rewind_trigger(&self, request: Request<v1::RewindTriggerRequest>) -> Reply<v1::Trigger> {
-        reply(self.rewind(request.into_inner()).await)
+        reply(Face::of(&request)?.rewind(request.into_inner()).await)
     }
 
     async fn list_failures(
         &self,
         request: Request<v1::ListFailuresRequest>,
     ) -> Reply<v1::ListFailuresResponse> {
+        let node = Face::of(&request)?.node;
         let v1::ListFailuresRequest { trigger_id, limit, exclusive_start_failure_id } = request.into_inner();
         let behind = exclusive_start_failure_id.as_deref();
-        let listed = triggers::failures(&self.node, &trigger_id, limit, behind).await;
+        let listed = triggers::failures(&node, &trigger_id, limit, behind).await;
         reply(listed.map(|(failed, more)| {
             let last_failure_id = failed.last().filter(|_| more).map(|last| last.failure_id.clone());
             v1::ListFailuresResponse {
@@ -219,10 +224,11 @@ impl triggers_server::Triggers for Face {
         &self,
         request: Request<v1::RedriveTriggerRequest>,
     ) -> Reply<v1::RedriveTriggerResponse> {
+        let node = Face::of(&request)?.node;
         let v1::RedriveTriggerRequest { trigger_id, limit, exclusive_start_failure_id } =
             request.into_inner();
         let behind = exclusive_start_failure_id.as_deref();
-        let redriven = triggers::redrive(&self.node, &trigger_id, limit, behind).await;
+        let redriven = triggers::redrive(&node, &trigger_id, limit, behind).await;
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         reply(redriven.map(|redriven| v1::RedriveTriggerResponse {
             redriven: count(redriven.delivered),
@@ -233,7 +239,8 @@ impl triggers_server::Triggers for Face {
     }
 
     async fn test_trigger(&self, request: Request<v1::TestTriggerRequest>) -> Reply<v1::TestTriggerResponse> {
-        let tested = triggers::test(&self.node, &request.into_inner().trigger_id).await;
+        let node = Face::of(&request)?.node;
+        let tested = triggers::test(&node, &request.into_inner().trigger_id).await;
         reply(tested.map(|error| v1::TestTriggerResponse { error }))
     }
 }

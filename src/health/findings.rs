@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::judge::{Finding, GroupHealth, Known, Severity};
 use crate::{
-    catalog::Catalog,
+    catalog::{Catalog, Encryption},
     model::id::{GroupId, NodeId, TableId},
     stream::CLOCK_OFFSET_MS_MAX,
 };
@@ -22,6 +22,7 @@ pub fn of(catalog: &Catalog, known: &Known, groups: &[GroupHealth]) -> Vec<Findi
     found.extend(scene.of_leaders());
     found.extend(scene.of_nodes());
     found.extend(scene.of_changes());
+    found.extend(scene.of_security());
     found.sort_by_key(|finding| std::cmp::Reverse(finding.severity)); // stable: equally bad ones keep their order
     found
 }
@@ -81,6 +82,32 @@ impl Scene<'_> {
                 };
                 found.push(finding(Severity::Warning, text, advice));
             }
+        }
+        found
+    }
+
+    /// Nodes that hold up a rotation, and nodes that are not encrypted although that is expected.
+    fn of_security(&self) -> Vec<Finding> {
+        let names = |nodes: Vec<NodeId>| listed(nodes.into_iter().map(|node| self.name(node)).collect());
+        let mut found = Vec::new();
+        let awaited = self.catalog.rotation_awaits();
+        if !awaited.is_empty() {
+            let text = format!("The rotation of the cluster's secret waits for {}.", names(awaited));
+            found.push(finding(Severity::Note, text, "Start or remove nodes that are down."));
+        }
+        let conditions = &self.known.conditions;
+        let plain: Vec<NodeId> =
+            conditions.iter().filter(|(_, it)| !it.is_encrypted).map(|(node, _)| *node).collect();
+        let mut tables = self.catalog.tables.values().filter(|table| table.deleted_ms.is_none());
+        let is_asked = tables.any(|table| matches!(table.options.encryption, Some(Encryption::Kms { .. })));
+        if !plain.is_empty() && (is_asked || plain.len() < conditions.len()) {
+            let although = if is_asked { "a table asks for it" } else { "it is on other nodes" };
+            let text = format!("Data is not encrypted on {}, although {although}.", names(plain));
+            found.push(finding(
+                Severity::Warning,
+                text,
+                "Replace each such node by one with --encryption-key.",
+            ));
         }
         found
     }
@@ -227,7 +254,7 @@ impl Scene<'_> {
             let table = self.catalog.tables.get(&id)?;
             let all = table.partitions.len();
             let part = if count == all { String::new() } else { format!(" ({count} of {all} partitions)") };
-            Some(format!("{}{part}", table.name))
+            Some(format!("{}{part}", table.label(self.known.hides_names)))
         };
         let names: Vec<String> = counts.into_iter().filter_map(name).collect();
         let noun = if names.len() == 1 { "table" } else { "tables" };

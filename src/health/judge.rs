@@ -19,6 +19,9 @@ const BEHIND_ENTRIES: u64 = 100;
 pub struct Condition {
     /// Whether its disk is full.
     pub is_full: bool,
+    /// Whether its data directory is encrypted.
+    #[serde(default)]
+    pub is_encrypted: bool,
     /// Its replicas, the catalog's among them.
     pub replicas: BTreeMap<GroupId, Holding>,
 }
@@ -47,6 +50,8 @@ pub struct Known {
     pub clock_offsets_ms: BTreeMap<NodeId, i64>,
     /// Their last reports.
     pub conditions: BTreeMap<NodeId, Condition>,
+    /// Whether findings call tables by their numbers, not their names: for the log of an encrypted node.
+    pub hides_names: bool,
 }
 
 /// How bad a finding is.

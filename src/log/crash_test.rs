@@ -15,7 +15,10 @@ use std::{
 use bytes::Bytes;
 
 use super::{Crash, Done, Error, GroupState, Lane, Log, MemoryFiles, Options, Writing};
-use crate::model::id::{GroupId, Position};
+use crate::{
+    encryption::Encryption,
+    model::id::{GroupId, Position},
+};
 
 /// Options without threads, with tiny segments and tails.
 pub(super) fn small() -> Options {
@@ -27,6 +30,13 @@ pub(super) fn small() -> Options {
         clock: Arc::new(|| Duration::ZERO),
         ..Options::default()
     }
+}
+
+/// A key to encrypt logs with, made from random numbers that begin with this one.
+pub(super) fn encryption(first: u64) -> Encryption {
+    let next = AtomicU64::new(first);
+    let master = "5".repeat(64).parse().expect("64 digits");
+    Encryption::new(&master, Arc::new(move || next.fetch_add(1, Ordering::Relaxed))).0
 }
 
 /// The same options, but the log writes only when `pump` is called.
@@ -83,12 +93,24 @@ pub(super) struct Workload {
     hot: u64,
     failed: Arc<AtomicBool>,
     errors: Arc<Mutex<Vec<Error>>>,
+    /// Encrypts its log.
+    encryption: Option<Encryption>,
 }
 
 impl Workload {
     pub fn new() -> Self {
         let groups = (0..5).map(|group| (GroupId(group), History::of(Group::default()))).collect();
-        Self { groups, term: 1, hot: 0, failed: Arc::default(), errors: Arc::default() }
+        Self { groups, term: 1, hot: 0, failed: Arc::default(), errors: Arc::default(), encryption: None }
+    }
+
+    /// A workload on an encrypted log.
+    fn encrypted() -> Self {
+        Self { encryption: Some(encryption(1)), ..Self::new() }
+    }
+
+    fn open(&self, disk: &MemoryFiles) -> Result<Log, Error> {
+        let options = Options { encryption: self.encryption.clone(), ..told() };
+        Log::open(Arc::new(disk.clone()), "/log", options)
     }
 
     pub fn has_failed(&self) -> bool {
@@ -311,10 +333,6 @@ pub(super) fn observe(log: &Log, id: GroupId) -> Group {
     Group { vote, floor, last, stream: lane == Lane::Stream, entries }
 }
 
-fn open(disk: &MemoryFiles) -> Result<Log, Error> {
-    Log::open(Arc::new(disk.clone()), "/log", told())
-}
-
 /// One life of the node: it works until the sync with this number or for 40 batches, then crashes and recovers.
 fn live(
     disk: &MemoryFiles,
@@ -326,7 +344,7 @@ fn live(
     if let Some(sync) = crash_at {
         disk.crash_at_sync(disk.syncs() + sync);
     }
-    match open(disk) {
+    match workload.open(disk) {
         Ok(log) => {
             workload.check_recovered(&log);
             workload.run(&log, disk, random, 40);
@@ -334,25 +352,25 @@ fn live(
         Err(error) => assert!(disk.has_crashed(), "the log opens: {error}"),
     }
     disk.crash(crash);
-    let log = open(disk).expect("the log recovers");
+    let log = workload.open(disk).expect("the log recovers");
     workload.check_recovered(&log);
 }
 
 /// The number of syncs in a life without an early crash.
-fn syncs_of_a_life(seed: u64) -> u64 {
+fn syncs_of_a_life(seed: u64, workload: fn() -> Workload) -> u64 {
     let disk = MemoryFiles::new();
-    let mut workload = Workload::new();
+    let mut workload = workload();
     live(&disk, &mut workload, &mut Random(seed), None, Crash::Everything);
     disk.syncs()
 }
 
-fn crash_everywhere(seed: u64) {
-    let syncs = syncs_of_a_life(seed);
+fn crash_everywhere(seed: u64, workload: fn() -> Workload) {
+    let syncs = syncs_of_a_life(seed, workload);
     assert!(syncs > 100, "the workload syncs often, not {syncs} times");
     for sync in 0..syncs {
         for crash in [Crash::Nothing, Crash::Everything, Crash::Torn(sync), Crash::Torn(!sync)] {
             let disk = MemoryFiles::new();
-            let mut workload = Workload::new();
+            let mut workload = workload();
             let mut random = Random(seed);
             live(&disk, &mut workload, &mut random, Some(sync), crash);
             let again = random.below(syncs);
@@ -364,19 +382,19 @@ fn crash_everywhere(seed: u64) {
 
 #[test]
 fn nothing_acknowledged_is_lost_and_nothing_invented_at_any_sync() {
-    crash_everywhere(1);
+    crash_everywhere(1, Workload::new);
 }
 
 #[test]
-fn nor_with_another_workload() {
-    crash_everywhere(2);
+fn nor_with_another_workload_and_encryption() {
+    crash_everywhere(2, Workload::encrypted);
 }
 
 /// Checks an assumption of the tests above.
 #[test]
 fn the_workload_rolls_and_recycles_in_both_lanes() {
     let disk = MemoryFiles::new();
-    let log = open(&disk).expect("the log opens");
+    let log = Workload::new().open(&disk).expect("the log opens");
     Workload::new().run(&log, &disk, &mut Random(1), 60);
     let stats = log.stats();
     assert!(stats.rolls > 10 && stats.freed > 5, "{stats:?}");
@@ -388,7 +406,9 @@ fn the_workload_rolls_and_recycles_in_both_lanes() {
 #[test]
 #[ignore = "takes long"]
 fn more_seeds() {
-    (3..60).for_each(crash_everywhere);
+    (3..60).for_each(|seed| {
+        crash_everywhere(seed, if seed % 2 == 0 { Workload::new } else { Workload::encrypted })
+    });
 }
 
 /// Many crashes in a row on one disk, each tearing what was written since the last one.

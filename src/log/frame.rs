@@ -18,7 +18,7 @@
 //!
 //! | kind | index, term | payload |
 //! |------|-------------|---------|
-//! | 1 entries  | of the first entry; one frame holds entries of one term | count x 4 bytes: their lengths; then their bytes |
+//! | 1 entries  | of the first entry; one frame holds entries of one term | count x 4 bytes: their lengths; then their bytes. In an encrypted segment all this is sealed, and bound to the header |
 //! | 2 truncate | index: the first one dropped; term: of the one before it | - |
 //! | 3 vote     | 0 | the vote |
 //! | 4 floor    | the last position trimmed | - |
@@ -28,7 +28,10 @@
 
 use bytes::Bytes;
 
-use crate::model::id::{GroupId, Position};
+use crate::{
+    encryption::Sealer,
+    model::id::{GroupId, Position},
+};
 
 /// Bytes before a frame's payload.
 pub(super) const FRAME_HEADER_BYTES: usize = 56;
@@ -99,10 +102,10 @@ pub(super) fn encode(buffer: &mut Vec<u8>, seed: u32, head: &Head, payload: &[u8
     finish(buffer, seed, start)
 }
 
-/// Appends an entries frame to `buffer`, padded. Returns its length without padding.
+/// Appends an entries frame to `buffer`, padded; sealed if its segment is encrypted. Returns its length without padding.
 pub(super) fn encode_entries(
     buffer: &mut Vec<u8>,
-    seed: u32,
+    (seed, sealer): (u32, Option<&Sealer>),
     head: &Head,
     entries: &[(Position, Bytes)],
 ) -> u32 {
@@ -114,7 +117,21 @@ pub(super) fn encode_entries(
     for (_, bytes) in entries {
         buffer.extend_from_slice(bytes);
     }
+    if let Some(sealer) = sealer {
+        let (before, payload) = buffer.split_at_mut(start + FRAME_HEADER_BYTES);
+        let end = sealer.seal(&before[start + 8..], payload);
+        buffer.extend_from_slice(&end);
+    }
     finish(buffer, seed, start)
+}
+
+/// Decrypts an intact frame of an encrypted segment; `None` if it was not sealed with this header.
+pub(super) fn open(frame: &[u8], sealer: &Sealer) -> Option<Bytes> {
+    let mut frame = frame.to_vec();
+    let (header, payload) = frame.split_at_mut_checked(FRAME_HEADER_BYTES)?;
+    let length = sealer.open(&header[8..], payload)?;
+    frame.truncate(FRAME_HEADER_BYTES + length);
+    Some(frame.into())
 }
 
 fn begin(buffer: &mut Vec<u8>, head: &Head) -> usize {

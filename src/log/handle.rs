@@ -25,7 +25,10 @@ use super::{
     segment::{Lane, lane_dir},
     writer::Writer,
 };
-use crate::model::id::{GroupId, Position};
+use crate::{
+    encryption::Encryption,
+    model::id::{GroupId, Position},
+};
 
 /// Called once with the result, outside any lock, by the thread that writes (see [`Writing`]).
 pub type Done = Box<dyn FnOnce(Result<(), Error>) + Send>;
@@ -68,6 +71,8 @@ pub struct Options {
     pub clock: Clock,
     /// Called after every write.
     pub observer: Option<Observer>,
+    /// Encrypts the entries of all new segments, and decrypts those of old ones.
+    pub encryption: Option<Encryption>,
 }
 
 impl Default for Options {
@@ -81,6 +86,7 @@ impl Default for Options {
             writing: Writing::Threads,
             clock: Arc::new(move || now() - start),
             observer: None,
+            encryption: None,
         }
     }
 }
@@ -235,7 +241,7 @@ impl Log {
         assert!(options.segment_bytes >= 4096, "a segment has at least 4 KiB, not {}", options.segment_bytes);
         let locked = prepare_dirs(&*files, &dir)?;
         let keeper = Keeper::open(&*files, &dir, (options.segment_bytes, options.free_bytes_min))?;
-        let recovered = recover::recover(&*files, &dir)?;
+        let recovered = recover::recover(&*files, &dir, options.encryption.as_ref())?;
         let cells = recovered.groups.iter().map(|(group, durable)| (*group, durable.cell.clone())).collect();
         let shared = Arc::new(Shared {
             files,

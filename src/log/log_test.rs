@@ -12,9 +12,12 @@ use proptest::prelude::*;
 
 use super::{
     Crash, Done, Error, Files, Lane, Log, MemoryFiles, Options, StdFiles, WriteBatch, Writing,
-    crash_test::{Random, Workload, small, told},
+    crash_test::{Random, Workload, encryption, small, told},
 };
-use crate::model::id::{GroupId, Position};
+use crate::{
+    encryption::Encryption,
+    model::id::{GroupId, Position},
+};
 
 pub(super) const G: GroupId = GroupId(7);
 
@@ -515,4 +518,30 @@ fn two_processes_do_not_share_a_directory() {
     assert!(matches!(open(), Err(Error::Locked { .. })));
     log.close();
     open().expect("the log opens again");
+}
+
+#[test]
+fn an_encrypted_log_shows_nothing_and_notices_changes() {
+    let disk = MemoryFiles::new();
+    let key = encryption(1);
+    let open = |encryption: Option<Encryption>| {
+        Log::open(Arc::new(disk.clone()), "/log", Options { encryption, tail_bytes_max: 0, ..small() })
+    };
+    let secret = Bytes::from_static(b"a secret that nobody may read");
+    {
+        let log = open(Some(key.clone())).expect("the log opens");
+        let entries = vec![(Position::new(1, 0), secret.clone())];
+        ask(|done| log.append(G, entries, done)).expect("appended");
+        assert_eq!(log.read(G, 0, 9, 999).expect("it decrypts")[0].1, secret, "from disk");
+    }
+    let [path] = &segments(&disk, "plain")[..] else { panic!("one segment") };
+    let file = disk.open(path).expect("it is there");
+    let mut bytes = vec![0; file.length().expect("a length") as usize];
+    file.read_at(0, &mut bytes).expect("read");
+    assert!(!bytes.windows(6).any(|part| part == b"secret"));
+    assert!(matches!(open(None), Err(Error::WrongDirectory { .. })));
+    let other = open(Some(encryption(2))).expect("what recovery needs is not encrypted");
+    assert!(matches!(other.read(G, 0, 9, 999), Err(Error::Corrupt { .. })), "another key");
+    drop(other);
+    assert_eq!(open(Some(key)).expect("the log opens").read(G, 0, 9, 999).expect("it decrypts")[0].1, secret);
 }

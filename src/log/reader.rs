@@ -196,6 +196,13 @@ impl Reading<'_> {
         if head.index != at.first || head.term != stretch.term || head.count != at.count {
             return corrupt("unexpected entries in a frame");
         }
+        let bytes = match &stretch.segment.sealer(self.group) {
+            None => bytes,
+            Some(sealer) => match frame::open(&bytes, sealer) {
+                Some(opened) => opened,
+                None => return corrupt("the entries of a frame do not decrypt"),
+            },
+        };
         let mut room = true;
         let ranges = frame::entry_ranges(&bytes, head.count, |ordinal, range| {
             let index = head.index + u64::from(ordinal);

@@ -28,7 +28,10 @@ use super::{
     },
     writer::{Active, Durable, Live},
 };
-use crate::model::id::{GroupId, Position};
+use crate::{
+    encryption::Encryption,
+    model::id::{GroupId, Position},
+};
 
 /// What the writer starts from.
 pub(super) struct Recovered {
@@ -62,8 +65,13 @@ struct LaneFound {
 }
 
 /// Recovers the log in `dir`. Writes nothing, so a crash during recovery changes nothing.
-pub(super) fn recover(files: &dyn Files, dir: &Path) -> Result<Recovered, Error> {
-    let lanes = [read_lane(files, dir, Lane::Plain)?, read_lane(files, dir, Lane::Stream)?];
+pub(super) fn recover(
+    files: &dyn Files,
+    dir: &Path,
+    encryption: Option<&Encryption>,
+) -> Result<Recovered, Error> {
+    let lanes =
+        [read_lane(files, dir, Lane::Plain, encryption)?, read_lane(files, dir, Lane::Stream, encryption)?];
     let hard = recover_hard(&lanes)?;
     let mut indexes = recover_indexes(&lanes);
     let mut groups = BTreeMap::new();
@@ -114,7 +122,12 @@ fn numbers(lane: &LaneFound) -> impl Iterator<Item = u64> {
 }
 
 /// Reads the headers, the run tables and the last segment of a lane.
-fn read_lane(files: &dyn Files, dir: &Path, lane: Lane) -> Result<LaneFound, Error> {
+fn read_lane(
+    files: &dyn Files,
+    dir: &Path,
+    lane: Lane,
+    encryption: Option<&Encryption>,
+) -> Result<LaneFound, Error> {
     let dir = lane_dir(dir, lane);
     let mut found = LaneFound::default();
     for name in files.list(&dir).map_err(Error::io("list", &dir))? {
@@ -122,7 +135,7 @@ fn read_lane(files: &dyn Files, dir: &Path, lane: Lane) -> Result<LaneFound, Err
             let what = "unexpected file name";
             return Err(Error::WrongDirectory { file: dir.join(name), what });
         };
-        found.segments.push(read_header(files, dir.join(name), lane, sequence)?);
+        found.segments.push(read_header(files, dir.join(name), (lane, sequence), encryption)?);
     }
     found.segments.sort_by_key(|found| found.segment.sequence);
     let count = found.segments.len();
@@ -155,7 +168,12 @@ fn has_lists(segment: &Segment, runs: &[SealedRun]) -> bool {
     runs.iter().all(|run| segment.sealed_frames(run.group, &run.frames).is_ok())
 }
 
-fn read_header(files: &dyn Files, path: PathBuf, lane: Lane, sequence: u64) -> Result<Found, Error> {
+fn read_header(
+    files: &dyn Files,
+    path: PathBuf,
+    (lane, sequence): (Lane, u64),
+    encryption: Option<&Encryption>,
+) -> Result<Found, Error> {
     let file = files.open(&path).map_err(Error::io("open", &path))?;
     let length = file.length().map_err(Error::io("measure", &path))?;
     let corrupt = |what| Error::Corrupt { file: path.clone(), offset: 0, group: None, what };
@@ -175,8 +193,10 @@ fn read_header(files: &dyn Files, path: PathBuf, lane: Lane, sequence: u64) -> R
     if header.frames_start() > length || header.capacity > segment::CAPACITY_MAX {
         return Err(corrupt("less data than the segment header says"));
     }
-    let segment = Arc::new(Segment::new(file, path, &header, length));
-    Ok(Found { segment, header })
+    match Segment::new((file, path.clone()), &header, length, encryption) {
+        Some(segment) => Ok(Found { segment: Arc::new(segment), header }),
+        None => Err(Error::WrongDirectory { file: path, what: "it is encrypted, and there is no key" }),
+    }
 }
 
 /// Step 3.

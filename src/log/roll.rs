@@ -145,7 +145,9 @@ impl Writer {
         (file, path, filled): (Arc<dyn File>, &PathBuf, u64),
     ) -> Result<(), Error> {
         let sequence = self.sequence;
+        let encryption = self.shared.options.encryption.as_ref();
         let header = Header {
+            is_encrypted: encryption.is_some(),
             lane,
             sequence,
             capacity,
@@ -169,7 +171,8 @@ impl Writer {
         shared.counters.syncs.fetch_add(3, Ordering::Relaxed);
         shared.counters.rolls.fetch_add(1, Ordering::Relaxed);
         let filled = filled.max(header.frames_start());
-        let segment = Arc::new(Segment::new(file, name, &header, filled));
+        let segment = Segment::new((file, name), &header, filled, encryption);
+        let segment = Arc::new(segment.expect("what is encrypted now has a key"));
         self.live.insert(sequence, Live { segment: segment.clone(), runs: 0, sealed: false });
         self.lanes[lane as usize].active = Some(Active::new(segment, header.frames_start(), self.life));
         self.sequence += 1;

@@ -6,7 +6,7 @@
 //! | at | bytes | field |
 //! |---:|------:|-------|
 //! |  0 | 8 | `WTLOGSEG` |
-//! |  8 | 4 | version, 1 |
+//! |  8 | 4 | version: 1, or 2 if entries are encrypted |
 //! | 12 | 4 | lane: 0 plain, 1 stream |
 //! | 16 | 8 | sequence: node-wide, never used twice; it is also the file's name |
 //! | 24 | 8 | capacity: where the file ends |
@@ -71,7 +71,10 @@ use super::{
     group::{Hard, lock},
     run::FrameAt,
 };
-use crate::model::id::{GroupId, Position};
+use crate::{
+    encryption::{Encryption, Sealer},
+    model::id::{GroupId, Position},
+};
 
 /// Bytes before the checkpoint.
 pub(super) const HEADER_BYTES: u64 = 64;
@@ -88,7 +91,8 @@ pub(super) const CAPACITY_MAX: u64 = u32::MAX as u64;
 
 const MAGIC: &[u8; 8] = b"WTLOGSEG";
 const TRAILER_MAGIC: &[u8; 8] = b"WTLOGEND";
-const VERSION: u32 = 1;
+const PLAIN: u32 = 1;
+const ENCRYPTED: u32 = 2;
 
 /// Which of two series of segments a group's entries go to. Groups with a stream keep their entries for a day; in
 /// lanes of their own they do not pin the entries of the other groups. A lane is a directory of segments.
@@ -126,6 +130,7 @@ impl Lane {
 /// The decoded header of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
+    pub is_encrypted: bool,
     pub lane: Lane,
     pub sequence: u64,
     pub capacity: u64,
@@ -144,7 +149,8 @@ impl Header {
     pub fn encode(&self) -> [u8; HEADER_BYTES as usize] {
         let mut bytes = [0; HEADER_BYTES as usize];
         bytes[..8].copy_from_slice(MAGIC);
-        bytes[8..12].copy_from_slice(&VERSION.to_le_bytes());
+        let version = if self.is_encrypted { ENCRYPTED } else { PLAIN };
+        bytes[8..12].copy_from_slice(&version.to_le_bytes());
         bytes[12] = self.lane as u8;
         bytes[16..24].copy_from_slice(&self.sequence.to_le_bytes());
         bytes[24..32].copy_from_slice(&self.capacity.to_le_bytes());
@@ -161,7 +167,8 @@ impl Header {
         if &bytes[..8] != MAGIC {
             return Err(("invalid segment header", true));
         }
-        if u32_at(bytes, 8) != VERSION {
+        let version = u32_at(bytes, 8);
+        if ![PLAIN, ENCRYPTED].contains(&version) {
             return Err(("it has another format version", false));
         }
         if !crc_holds(bytes) {
@@ -169,6 +176,7 @@ impl Header {
         }
         let lane = Lane::from_ordinal(u64::from(bytes[12])).ok_or(("its lane is unknown", false))?;
         Ok(Self {
+            is_encrypted: version == ENCRYPTED,
             lane,
             sequence: u64_at(bytes, 16),
             capacity: u64_at(bytes, 24),
@@ -334,6 +342,8 @@ pub(super) struct Segment {
     pub capacity: u64,
     /// The value that its checksums start from.
     pub seed: u32,
+    /// Encrypts its entries.
+    encryption: Option<Encryption>,
     /// Up to here the file is written, at least with zeros, or is being written by the thread that set this.
     filled: AtomicU64,
     /// Held while zeros are written ahead.
@@ -347,8 +357,15 @@ impl std::fmt::Debug for Segment {
 }
 
 impl Segment {
-    pub fn new(file: Arc<dyn File>, path: PathBuf, header: &Header, filled: u64) -> Self {
-        Self {
+    /// `None`: it is encrypted, and there is no key.
+    pub fn new(
+        (file, path): (Arc<dyn File>, PathBuf),
+        header: &Header,
+        filled: u64,
+        encryption: Option<&Encryption>,
+    ) -> Option<Self> {
+        Some(Self {
+            encryption: if header.is_encrypted { Some(encryption?.clone()) } else { None },
             file,
             path,
             lane: header.lane,
@@ -357,7 +374,12 @@ impl Segment {
             seed: frame::seed(header.sequence),
             filled: AtomicU64::new(filled),
             filling: Mutex::new(()),
-        }
+        })
+    }
+
+    /// The cipher for a group's entries, if the segment is encrypted.
+    pub fn sealer(&self, group: GroupId) -> Option<Sealer> {
+        self.encryption.as_ref().map(|encryption| encryption.of_group(group, "log segment", self.sequence))
     }
 
     /// Writes at `offset`; only for the writer. Grows the file if zeros have not been written that far.

@@ -17,7 +17,10 @@ use super::{
     run::{FrameAt, first_index},
     segment::{FRAME_AT_BYTES, Lane, RUN_BYTES, Segment, TRAILER_BYTES},
 };
-use crate::model::id::{GroupId, Position};
+use crate::{
+    encryption::Sealer,
+    model::id::{GroupId, Position},
+};
 
 /// Most bytes of an entries frame, unless one entry is larger. A read verifies whole frames, so they are kept small.
 const FRAME_BYTES_MAX: u64 = 1 << 20;
@@ -177,7 +180,7 @@ impl Writer {
         let bytes = align((FRAME_HEADER_BYTES + payload.len()) as u64);
         self.make_room(lane, bytes, 0)?;
         let head = Head { number: 0, group: cell.id, index, term, life: 0, batch: 0, count: 0, kind };
-        self.put(lane, head, |buffer, seed, head| frame::encode(buffer, seed, head, payload));
+        self.put(lane, head, |buffer, segment, head| frame::encode(buffer, segment.seed, head, payload));
         // After either of these the group may continue in another lane, which must not be in the same write.
         let ends_batch = matches!(action, Action::Lane(_) | Action::Remove);
         Ok((Some(lane), 0, ends_batch))
@@ -191,15 +194,17 @@ impl Writer {
         entries: &[(Position, bytes::Bytes)],
     ) -> Result<usize, Error> {
         let chunks: Vec<_> = Chunks(entries).collect();
-        let bytes = chunks.iter().map(|chunk| align(frame::entries_frame_bytes(chunk))).sum();
+        let sealed = if self.shared.options.encryption.is_some() { Sealer::OVERHEAD_BYTES as u64 } else { 0 };
+        let bytes = chunks.iter().map(|chunk| align(frame::entries_frame_bytes(chunk) + sealed)).sum();
         self.make_room(lane, bytes, chunks.len() as u64)?;
         for &chunk in &chunks {
             let (first, _) = chunk.first().expect("a chunk has an entry");
             let count = narrow(chunk.len());
             let (index, term) = (first.index, first.term);
             let head = Head { number: 0, group, index, term, life: 0, batch: 0, count, kind: Kind::Entries };
-            let (number, offset, length) =
-                self.put(lane, head, |buffer, seed, head| frame::encode_entries(buffer, seed, head, chunk));
+            let (number, offset, length) = self.put(lane, head, |buffer, segment, head| {
+                frame::encode_entries(buffer, (segment.seed, segment.sealer(group).as_ref()), head, chunk)
+            });
             let frame = FrameAt { first: index, offset, length, count };
             self.placed.push(Placed { term, number, frame });
         }
@@ -211,7 +216,7 @@ impl Writer {
         &mut self,
         lane: Lane,
         mut head: Head,
-        encode: impl FnOnce(&mut Vec<u8>, u32, &Head) -> u32,
+        encode: impl FnOnce(&mut Vec<u8>, &Segment, &Head) -> u32,
     ) -> (u64, u32, u32) {
         let LaneFile { active, buffer, frames } = &mut self.lanes[lane as usize];
         let active = active.as_ref().expect("room was made in a segment");
@@ -220,7 +225,7 @@ impl Writer {
         head.life = active.life;
         head.batch = narrow(active.position as usize);
         let offset = narrow(active.position as usize + buffer.len());
-        let length = encode(buffer, active.segment.seed, &head);
+        let length = encode(buffer, &active.segment, &head);
         self.number += 1;
         *frames += 1;
         (head.number, offset, length)

@@ -20,7 +20,11 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use super::{format1, unpack::Decoder};
 
 /// The newest format that this version knows. It writes all values in this format.
-pub const NEWEST: u8 = ACKNOWLEDGEMENTS;
+pub const NEWEST: u8 = ACCESS;
+/// The first format with policies, audit events and the rotation of secrets.
+pub const ACCESS: u8 = 7;
+/// The first format in which item collections are measured.
+pub const COLLECTIONS: u8 = 7;
 /// The first format in which transactions may acknowledge records.
 pub const ACKNOWLEDGEMENTS: u8 = 6;
 /// The first format with transactions.

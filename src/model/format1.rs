@@ -9,7 +9,8 @@ use serde::{
 };
 
 /// Structs and enum variants (`Enum::Variant`) that have got members since then: how many they had.
-const GROWN: [(&str, usize); 12] = [
+const GROWN: [(&str, usize); 13] = [
+    ("AccessKey", 2),
     ("Catalog", 14),
     ("Command::Join", 3),
     ("ConsumedReport", 5),

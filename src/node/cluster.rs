@@ -153,6 +153,15 @@ impl Node {
     /// Judges the health of the cluster. `is_fresh`: asks all nodes now; otherwise uses their last answers, some
     /// seconds old.
     pub async fn health(&self, is_fresh: bool) -> Health {
+        self.judge(is_fresh, false).await
+    }
+
+    /// Judges it afresh, in words that may be logged.
+    pub(crate) async fn health_for_log(&self) -> Health {
+        self.judge(true, self.is_encrypted()).await
+    }
+
+    async fn judge(&self, is_fresh: bool, hides_names: bool) -> Health {
         if is_fresh {
             let said = self.ask_others(&Operation::Condition).await.into_iter();
             let said = said.filter_map(|(node, done)| match done {
@@ -165,6 +174,7 @@ impl Node {
         let alive = |node: &NodeId| self.shared.peers.is_alive(*node);
         let offset = |node: NodeId| Some((node, self.shared.peers.clock_offset_ms(node)?));
         let mut known = Known {
+            hides_names,
             alive: catalog.nodes.keys().copied().filter(alive).collect(),
             clock_offsets_ms: catalog.nodes.keys().copied().filter_map(offset).collect(),
             conditions: self.shared.conditions.lock().unwrap_or_else(PoisonError::into_inner).clone(),
@@ -188,7 +198,7 @@ impl Node {
             (group, holding)
         };
         let replicas = self.inspect().into_iter().map(holding).collect();
-        Condition { is_full: self.shared.log.is_full(), replicas }
+        Condition { is_full: self.shared.log.is_full(), is_encrypted: self.is_encrypted(), replicas }
     }
 
     /// The counters and sizes of this node.

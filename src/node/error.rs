@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{catalog, delivery, expression, model, partition, partition::Reason, raft, stream};
+use crate::{access, catalog, delivery, expression, model, partition, partition::Reason, raft, stream};
 
 /// Why an operation was not done. The five kinds differ in what the caller does next.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
@@ -21,6 +21,15 @@ pub enum Error {
     /// *Rejected*: there would be too many of something, or too many changes at once.
     #[error("{0}")]
     LimitExceeded(String),
+    /// *Invalid*: the caller may not do this. The message says who, what, and on what.
+    #[error("{0}")]
+    Denied(String),
+    /// *Rejected*: the resource has no policy, or one of another revision.
+    #[error("{}", catalog::Refusal::NoPolicy)]
+    NoPolicy,
+    /// *Rejected*: the item's collection would have more than 10 GB.
+    #[error("Collection size exceeded")]
+    CollectionFull,
     /// *Rejected*: the condition did not hold.
     #[error("The conditional request failed")]
     ConditionFailed {
@@ -76,6 +85,7 @@ pub fn cancellation_code(reason: Option<&Reason>) -> &'static str {
         None => "None",
         Some(Reason::Conflict | Reason::InProgress) => "TransactionConflict",
         Some(Reason::Duplicate) => "DuplicateItem",
+        Some(Reason::Rejected(partition::Rejected::CollectionFull)) => "ItemCollectionSizeLimitExceeded",
         Some(Reason::NotOwned) => "AcknowledgementRefused",
         Some(Reason::Rejected(partition::Rejected::Condition { .. })) => "ConditionalCheckFailed",
         Some(Reason::Rejected(partition::Rejected::Invalid(_))) => "ValidationError",
@@ -111,6 +121,12 @@ impl From<model::Error> for Error {
     }
 }
 
+impl From<access::PolicyError> for Error {
+    fn from(error: access::PolicyError) -> Self {
+        Self::Invalid(error.to_string())
+    }
+}
+
 impl From<expression::Error> for Error {
     fn from(error: expression::Error) -> Self {
         Self::Invalid(error.to_string())
@@ -140,6 +156,7 @@ impl From<partition::Rejected> for Error {
         match rejected {
             partition::Rejected::Condition { item } => Self::ConditionFailed { item },
             partition::Rejected::Invalid(message) => Self::Invalid(message),
+            partition::Rejected::CollectionFull => Self::CollectionFull,
         }
     }
 }
@@ -171,6 +188,7 @@ impl From<catalog::Refusal> for Error {
             | Refusal::TriggerExists { .. }
             | Refusal::MayNotLeave(_) => Self::InUse(refusal.to_string()),
             Refusal::TriggerChanged(_) | Refusal::NotFounded => Self::Unavailable(refusal.to_string()),
+            Refusal::NoPolicy => Self::NoPolicy,
             Refusal::TooMany(_) => Self::LimitExceeded(refusal.to_string()),
             Refusal::NoTable(_)
             | Refusal::NoIndex { .. }

@@ -2,7 +2,8 @@
 
 use std::{
     collections::BTreeMap,
-    path::PathBuf,
+    io,
+    path::{Path, PathBuf},
     sync::{Arc, Mutex, PoisonError, RwLock, atomic::Ordering},
     time::Duration,
 };
@@ -29,9 +30,10 @@ use crate::{
         id::{GroupId, NodeId},
     },
     raft::{Group, Role},
-    rpc::{HttpClient, Peers, Secret},
+    rpc::{HttpClient, Peers, Secrets},
     runtime::{Clock, Environment, Identity, Pulse, Tasks},
     storage::Items,
+    tls::Tls,
 };
 
 /// A running node. Cheap to clone.
@@ -43,8 +45,7 @@ pub struct Node {
 /// The state that the parts of a node share.
 pub(super) struct Shared {
     pub identity: Identity,
-    /// Who may do what on this node.
-    /// Whether clients on other machines may use gRPC, which has no access keys.
+    /// Whether everyone may use gRPC without an access key.
     pub insecure_grpc: bool,
     /// The origins of web pages that may use this node while there are no access keys.
     pub cors: Vec<String>,
@@ -59,6 +60,7 @@ pub(super) struct Shared {
     pub log: Log,
     pub items: Arc<dyn Items>,
     pub peers: Peers,
+    pub tls: Option<Arc<Tls>>,
     pub catalog: watch::Receiver<Arc<Catalog>>,
     pub catalog_group: Group,
     /// Whether this node's catalog has caught up with its leader's since the node started.
@@ -230,12 +232,44 @@ impl Node {
         &self.shared.cors
     }
 
-    /// The secret of the cluster, which its nodes know each other by.
-    pub fn secret(&self) -> &Secret {
-        &self.shared.peers.me().secret
+    /// The secrets by which the nodes of the cluster authenticate to each other.
+    pub fn secrets(&self) -> watch::Receiver<Secrets> {
+        self.shared.peers.me().secrets.subscribe()
     }
 
-    /// Whether clients on other machines may use gRPC, which has no access keys.
+    /// Stores new secrets, and then uses them.
+    pub(crate) async fn keep_secrets(&self, secrets: Secrets) -> io::Result<()> {
+        let (identity, shared) =
+            (Identity::new(self.cluster_id().to_owned(), self.id(), secrets.clone()), self.shared.clone());
+        self.environment().blocking(move || identity.save(&shared.environment, &shared.data)).await??;
+        self.shared.peers.me().secrets.send_replace(secrets);
+        Ok(())
+    }
+
+    /// Its TLS, if its connections have any.
+    pub fn tls(&self) -> Option<&Tls> {
+        self.shared.tls.as_deref()
+    }
+
+    /// Its data directory.
+    pub(crate) fn data(&self) -> &Path {
+        &self.shared.data
+    }
+
+    /// Whether its data directory is encrypted. Then the names of tables are in neither its log nor its metrics.
+    pub fn is_encrypted(&self) -> bool {
+        self.shared.environment.encryption.is_some()
+    }
+
+    /// Errors: `Unavailable` while some node is too old for `what`, which needs this format.
+    pub fn require_format(&self, format: u8, what: &str) -> Result<(), Error> {
+        if self.shared.catalog.borrow().format >= format {
+            return Ok(());
+        }
+        Err(Error::Unavailable(format!("{what} are available once all nodes run this version of Watertable")))
+    }
+
+    /// Whether everyone may use gRPC without an access key.
     pub fn is_grpc_insecure(&self) -> bool {
         self.shared.insecure_grpc
     }

@@ -32,19 +32,6 @@ impl Node {
         partition.map(|partition| partition.group).ok_or(Error::Internal)
     }
 
-    /// The size of the partition of a key, with the entries of its local indexes, in bytes; may be slightly out of date.
-    pub async fn partition_bytes(&self, stored_key: &[u8]) -> Result<u64, Error> {
-        let group = self.partition_of(stored_key)?;
-        let Done::Count(_, items) = self.operate_on_any(group, Operation::Count).await? else {
-            return Err(Error::Internal);
-        };
-        let Done::LocalIndexSizes(indexes) = self.operate_on_any(group, Operation::LocalIndexSizes).await?
-        else {
-            return Err(Error::Internal);
-        };
-        Ok(items + indexes.values().map(|size| size.bytes).sum::<u64>())
-    }
-
     /// Writes one item.
     pub async fn write(&self, write: Write) -> Result<Answer, Error> {
         let started = Instant::now();

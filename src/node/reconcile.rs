@@ -20,6 +20,7 @@ use super::{
 };
 use crate::{
     catalog::{Catalog, Partition},
+    encryption::Needed,
     log::Log,
     model::{
         HashRange,
@@ -27,6 +28,7 @@ use crate::{
     },
     partition,
     raft::{Group, LogStore, Machine, Options, PartitionMachine, Role, Start},
+    runtime::prune_keys,
 };
 
 /// How long the other replicas of a new group leave the election to the one that should lead.
@@ -42,6 +44,8 @@ pub(super) async fn run(node: Node, options: Options) {
     let mut settled = node.shared.settled.subscribe();
     // What is being removed. It may take long, and nothing else waits for it.
     let (mut leaving, mut removals) = (BTreeSet::new(), FuturesUnordered::new());
+    // Whether the disk may have keys of tables that are gone.
+    let mut has_old_keys = true;
     let mut looks = tokio::time::interval(rest::look_every(options.heartbeat));
     loop {
         let is_settled = *settled.borrow_and_update();
@@ -75,6 +79,10 @@ pub(super) async fn run(node: Node, options: Options) {
         if !gone.is_empty() || !stopped.is_empty() {
             leaving.extend(&gone);
             removals.push(remove(node.clone(), stopped, gone).boxed());
+            has_old_keys = true;
+        }
+        if has_old_keys && is_settled && removals.is_empty() && node.is_encrypted() {
+            has_old_keys = !forget_keys(&node, &now).await;
         }
         tokio::select! {
             changed = catalog.changed() => if changed.is_err() {
@@ -145,7 +153,7 @@ async fn begin(node: &Node, catalog: &Catalog, partition: &Partition, options: O
         following: shared.following.clone(),
     };
     let (replica_loop, replica) = ReplicaLoop::new(context, place, member, (published, calls, readers));
-    let name = catalog.tables.get(&partition.table).map(|table| table.name.as_str());
+    let name = catalog.tables.get(&partition.table).map(|table| table.label(node.is_encrypted()));
     tracing::info!(group = group.0, table = name, "replica started");
     shared.replicas.write().unwrap_or_else(PoisonError::into_inner).insert(group, replica.into());
     shared.tasks.spawn("replica", replica_loop.run());
@@ -242,6 +250,22 @@ async fn remove(node: Node, stopped: Vec<Stopped>, gone: Vec<GroupId>) -> Vec<Gr
         tokio::time::sleep(RETRY).await; // it is tried again then
     }
     gone
+}
+
+/// Removes the keys of tables and partitions that no longer exist; returns whether that was done. Their replicas must be
+/// gone from the disk: a replica that is found there after a crash may be started once more.
+async fn forget_keys(node: &Node, catalog: &Catalog) -> bool {
+    let tables = Needed { live: catalog.tables.keys().map(|id| id.0).collect(), last: catalog.last_table };
+    let groups = catalog.partitions.keys().chain([&GroupId::CATALOG]);
+    let groups = Needed { live: groups.map(|id| id.0).collect(), last: catalog.last_group };
+    let shared = node.shared.clone();
+    let prune = move || prune_keys(&shared.data, &shared.environment, &tables, &groups);
+    let pruned = node.environment().blocking(prune).await.flatten();
+    match &pruned {
+        Ok(()) => tracing::debug!("removed the keys of deleted tables"),
+        Err(error) => tracing::warn!(%error, "could not remove the keys of deleted tables"),
+    }
+    pruned.is_ok()
 }
 
 /// Deletes the log of a group. Returns whether that was done.

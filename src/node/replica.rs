@@ -11,7 +11,6 @@
 
 use std::{
     collections::VecDeque,
-    ops::{Bound, ControlFlow},
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -40,13 +39,13 @@ use crate::{
     catalog::{Catalog, Report},
     log::Log,
     model::{
-        HashRange, StreamViewType,
+        HashRange, StreamViewType, format,
         id::{NodeId, Position, TableId},
         limits::{ENTRY_BYTES_MAX, ENTRY_CHANGES_MAX},
     },
     partition::{
-        Control, Evaluated, Here, Indexes, Indexing, Overlay, Readers, Step, Stepped, Surveyed, Write, entry,
-        evaluate, lock_of, stored_item, table_range, take_step,
+        Change, Control, Evaluated, Here, Hidden, Indexes, Indexing, Overlay, Readers, Resized, Step,
+        Stepped, Write, entry, evaluate, lock_of, survey, table_range, take_step,
     },
     raft::{Group, KnownCalls, Leadership, Outcome, ProposeError, Published},
     runtime::{Environment, reached},
@@ -58,8 +57,6 @@ const IN_FLIGHT_MAX: usize = 1;
 const _: () = assert!(IN_FLIGHT_MAX == 1, "a refused entry must not have successors");
 /// Requests taken from the queue at once.
 const DRAIN_MAX: usize = 512;
-/// How many older items are looked at together, after time to live was enabled.
-const SURVEY_ITEMS: usize = 500;
 /// How long writes are evaluated without a break: other tasks of the node have to run, heartbeats among them.
 const EVALUATION: Duration = Duration::from_millis(5);
 
@@ -413,6 +410,11 @@ impl ReplicaLoop {
     ) -> Told {
         match evaluate(&self.overlay.over(&*self.context.items), write, wants_old, indexes) {
             Ok(Evaluated::Changed { change, answer }) => {
+                let resized = self.resized(&change, indexes)?;
+                if resized.as_ref().is_some_and(Resized::is_too_large) {
+                    return Err(Error::CollectionFull);
+                }
+                self.resize(resized, encoder);
                 encoder.push(&change);
                 self.overlay.note(change.key, change.stored);
                 Ok(answer)
@@ -442,7 +444,26 @@ impl ReplicaLoop {
             readers.keep(*reader, Some(kept.clone()));
         }
         encoder.push_step(&effect.changes, effect.hidden);
+        for change in &effect.changes {
+            // The step is in the entry by now, so an error is only logged.
+            self.resize(self.resized(change, here.indexes).unwrap_or(None), encoder);
+        }
         Ok(effect.result)
+    }
+
+    /// What a change does to the size of its item collection.
+    fn resized(&self, change: &Change, indexes: &Indexes) -> Result<Option<Resized>, Error> {
+        let resized = Resized::by(change, indexes, &self.overlay.over(&*self.context.items));
+        let resized =
+            resized.map_err(|error| Error::internal("an item collection could not be measured", &error))?;
+        Ok(resized.filter(|_| self.context.catalog.borrow().format >= format::COLLECTIONS))
+    }
+
+    /// Adds the new size of an item collection to the entry.
+    fn resize(&mut self, resized: Option<Resized>, encoder: &mut entry::Encoder) {
+        let Some((key, size)) = resized.map(Resized::into_write) else { return };
+        self.overlay.note(key.clone(), size.clone());
+        encoder.push_step(&[], Hidden { writes: vec![(key, size)], ..Hidden::default() });
     }
 
     /// Whether a transaction has locked an item.
@@ -569,26 +590,7 @@ impl ReplicaLoop {
         let Indexing { indexes, surveyed, .. } = self.published.borrow().indexing.clone();
         let gone = || Error::Unavailable("items do not expire any more".to_owned());
         let expiry = indexes.expiry.ok_or_else(gone)?;
-        let last = surveyed.last.filter(|_| surveyed.generation == expiry.generation);
-        let (first, end) = table_range(self.table, self.range);
-        let from = last.as_ref().map_or(Bound::Included(&first[..]), |last| Bound::Excluded(&last[..]));
-        let to = end.as_ref().map_or(Bound::Unbounded, |end| Bound::Excluded(&end[..]));
-        let (mut added, mut corrupt, mut count, mut newest) = (Vec::new(), None, 0, last.clone());
-        let read = self.context.items.range(from, to, false, &mut |key, stored| {
-            match expiry.key_of(key, &stored_item(&Bytes::copy_from_slice(stored))) {
-                Ok(key) => added.extend(key),
-                Err(error) => corrupt = Some(error),
-            }
-            (count, newest) = (count + 1, Some(Bytes::copy_from_slice(key)));
-            if count < SURVEY_ITEMS { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-        });
-        read.map_err(|error| Error::internal("items could not be read", &error))?;
-        if let Some(error) = corrupt {
-            return Err(Error::internal("an item does not decode", &error));
-        }
-        let is_whole = count < SURVEY_ITEMS;
-        let surveyed =
-            Surveyed { generation: expiry.generation, last: newest.filter(|_| !is_whole), is_whole };
-        Ok(Control::Survey { added, removed: Vec::new(), surveyed: Some(surveyed) })
+        survey(&*self.context.items, table_range(self.table, self.range), &expiry, surveyed)
+            .map_err(|error| Error::internal("items could not be read", &error))
     }
 }

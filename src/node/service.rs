@@ -17,7 +17,7 @@ use crate::{
         limits::RPC_BYTES_MAX,
     },
     rpc::{
-        Answer, answer, is_one_machine, stands_for_all,
+        Answer, Secrets, answer, is_one_machine, stands_for_all,
         wire::peer::{
             CallRequest, CallResponse, Frame, JoinRequest, JoinResponse, Member, OfferSnapshotRequest,
             OfferSnapshotResponse, Ping, PullSnapshotRequest, Refused, SnapshotChunk,
@@ -181,18 +181,24 @@ impl Peer for PeerService {
             Ok(Outcome::Node(node)) => node,
             Ok(_) => return Err(Status::internal("unexpected answer from the catalog")),
             Err(Error::Invalid(why)) => return Err(Status::failed_precondition(why)),
+            Err(error @ Error::Unknown) => return Err(Status::aborted(error.to_string())),
             Err(error) => return Err(Status::unavailable(error.to_string())),
         };
         let catalog = self.node.catalog();
+        let Secrets { current, other, step } = self.node.secrets().borrow().clone();
         let members = catalog.nodes.values();
         let members = members.map(|member| Member { node: member.id.0, address: member.address.clone() });
-        Ok(Response::new(JoinResponse {
+        let mut response = Response::new(JoinResponse {
             cluster_id: self.node.shared.identity.cluster_id.clone(),
             node: node.0,
             members: members.collect(),
-            cluster_secret: self.node.secret().reveal().to_owned(),
+            cluster_secret: current.into(),
+            other_secret: other.map(String::from),
+            rotation_step: step,
             format: format::NEWEST.into(),
-        }))
+        });
+        response.extensions_mut().insert(node); // for the audit event
+        Ok(response)
     }
 }
 

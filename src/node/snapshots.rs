@@ -14,6 +14,7 @@ use crate::{
     model::id::{GroupId, NodeId},
     raft::{Group, Receive, Spool, send},
     rpc::wire::peer::{OfferSnapshotRequest, PullSnapshotRequest, SnapshotChunk, VoteState},
+    runtime::Environment,
 };
 
 /// How long the log is not cut after a snapshot was sent, so that its receiver can catch up.
@@ -85,9 +86,12 @@ impl Node {
     pub(super) async fn pull_snapshot(&self, group: GroupId, from: NodeId) -> io::Result<Spool> {
         let shared = &self.shared;
         let directory = shared.data.join("snapshots");
-        let path = directory.join(format!("{}-{}", group.0, (shared.environment.random)()));
-        shared.environment.files.create_dir(&directory)?;
-        let mut receive = Receive::new(shared.environment.files.clone(), path)?;
+        let Environment { files, encryption, random, .. } = &shared.environment;
+        let number = random();
+        let path = directory.join(format!("{}-{number}", group.0));
+        files.create_dir(&directory)?;
+        let sealer = encryption.as_ref().map(|encryption| encryption.of_group(group, "snapshot", number));
+        let mut receive = Receive::new(files.clone(), path, sealer)?;
         let mut client = shared.peers.client(from).map_err(io::Error::other)?;
         let request = PullSnapshotRequest { group: group.0 };
         let mut chunks = client.pull_snapshot(request).await.map_err(io::Error::other)?.into_inner();

@@ -11,7 +11,6 @@ use tokio::{
     sync::{mpsc, watch},
     time::timeout,
 };
-use tonic::Code;
 
 use super::{
     Metrics, Node,
@@ -26,17 +25,15 @@ use crate::{
     catalog::{Catalog, Command, Report},
     expression,
     log::{self, Log},
-    model::{
-        format,
-        id::{GroupId, NodeId},
-    },
+    model::id::{GroupId, NodeId},
     raft::{self, CatalogMachine, Group, LogStore, Machine},
-    rpc::{
-        HttpClient, Io, Peers, Presenting, Secret, Self_, channel, stands_for_all,
-        wire::peer::{JoinRequest, peer_client::PeerClient},
+    rpc::{DeniedAddresses, HttpClient, Io, Peers, Secret, Self_, stands_for_all, wire::peer::JoinRequest},
+    runtime::{
+        self, Clock, DataKeyError, Environment, Identity, Joining, MasterKeys, Milliseconds, Other, Pulse,
+        Tasks, encryption_of,
     },
-    runtime::{self, Clock, Environment, Identity, Milliseconds, Other, Pulse, Tasks},
     storage,
+    tls::{CertificateSource, Invitation, SECRET_LEN_MIN, Tls},
 };
 
 /// The settings of a node.
@@ -58,8 +55,16 @@ pub struct Settings {
     pub function_endpoint: Option<String>,
     /// The cluster's secret; absent: the stored one, the one received on joining, or a new one for a new cluster.
     pub cluster_secret: Option<Secret>,
-    /// Whether clients on other machines may use gRPC.
+    /// Proves that it may join, in place of the secret.
+    pub token: Option<Invitation>,
+    /// Where its certificate for clients comes from; absent: its connections have no TLS.
+    pub tls: Option<CertificateSource>,
+    /// The addresses that triggers must not call.
+    pub function_deny: DeniedAddresses,
+    /// Whether everyone may use gRPC without an access key.
     pub insecure_grpc: bool,
+    /// The keys that encrypt the data directory; absent: it is not encrypted.
+    pub master_keys: Option<MasterKeys>,
     /// The origins of web pages that may use this node while there are no access keys.
     pub cors: Vec<String>,
     /// Bytes of recent log entries kept in memory.
@@ -68,7 +73,7 @@ pub struct Settings {
     pub segment_bytes: Option<u64>,
     /// Raft's timing, which pings between nodes follow.
     pub timing: raft::Options,
-    /// The newest format that the node knows (`model::format`): [`format::NEWEST`], except where a simulation plays an
+    /// The newest format that the node knows (`model::format`): `NEWEST`, except where a simulation plays an
     /// older version.
     pub format: u8,
 }
@@ -76,6 +81,9 @@ pub struct Settings {
 /// Why a node does not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
+    /// The data directory cannot be decrypted, or encrypted.
+    #[error(transparent)]
+    DataKey(#[from] DataKeyError),
     /// The log does not open.
     #[error(transparent)]
     Log(#[from] log::Error),
@@ -118,10 +126,6 @@ pub struct Starting {
     pub connections: BoxStream<'static, io::Result<Io>>,
 }
 
-/// How long a node tries to join its cluster.
-const JOIN_PATIENCE: Duration = Duration::from_secs(60);
-/// How often the log reports that the node has not joined yet.
-const JOIN_TELL: Duration = Duration::from_secs(5);
 /// Limits of the cache of parsed expressions: their number and bytes.
 const EXPRESSIONS_MAX: usize = 4096;
 const EXPRESSIONS_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -143,10 +147,11 @@ pub fn start(
     Box::pin(run(settings, environment))
 }
 
-async fn run(settings: Settings, environment: Environment) -> Result<Starting, StartError> {
+async fn run(settings: Settings, mut environment: Environment) -> Result<Starting, StartError> {
     let data = settings.data.clone();
     let at = data.display().to_string();
     environment.files.create_dir(&data).map_err(failed(format!("the data directory {at} cannot be made")))?;
+    environment.encryption = encryption_of(&data, settings.master_keys.as_ref(), &environment)?;
     let clock = Clock::new(&environment, &data);
     let environment = clock.told_to(environment);
     let metrics = Arc::<Metrics>::default();
@@ -156,14 +161,12 @@ async fn run(settings: Settings, environment: Environment) -> Result<Starting, S
     let address = settings.advertise.clone().unwrap_or_else(|| listening.address.clone());
     refuse_unreachable(&settings, &address)?;
     let identity = identify(&settings, &environment, &address).await?;
-    let stores = (environment.stores)(&data)?;
+    let stores = (environment.stores)(&data, environment.encryption.as_ref())?;
     if let Some(aside) = &stores.quarantined {
         tracing::warn!(path = %aside.display(), "the item store was damaged: it is rebuilt from other replicas");
     }
-    let me = introduce(&identity, &address)?;
-    let connector = environment.connector.clone();
-    let http = HttpClient::new(connector.clone());
-    let peers = Peers::new(me, connector, environment.clock.clone(), settings.timing.heartbeat * 2);
+    let (peers, tls) = connect(&settings, &environment, introduce(&identity, &address)?)?;
+    let http = HttpClient::new(settings.function_deny.clone().around(environment.connector.clone()));
     let io = |what: &str| failed(what.to_owned());
     let (machine, catalog) = CatalogMachine::open(stores.catalog).map_err(io("the catalog does not open"))?;
     refuse_foreign(&identity, &catalog.borrow())?;
@@ -191,6 +194,7 @@ async fn run(settings: Settings, environment: Environment) -> Result<Starting, S
         metrics,
         log,
         items: stores.items,
+        tls,
         peers,
         catalog,
         catalog_group,
@@ -248,6 +252,7 @@ fn open_log(
         segment_bytes: settings.segment_bytes.unwrap_or(log::Options::default().segment_bytes),
         writing: environment.writing.clone(),
         observer: Some(Arc::new(move |batch| counted.log_written(batch))),
+        encryption: environment.encryption.clone(),
         ..log::Options::default()
     };
     Ok(Log::open(environment.files.clone(), settings.data.join("log"), options)?)
@@ -259,11 +264,16 @@ async fn identify(
     environment: &Environment,
     address: &str,
 ) -> Result<Identity, StartError> {
-    let files = &*environment.files;
-    let found = Identity::load(files, &settings.data).map_err(failed("the identity cannot be read"))?;
+    let found = Identity::load(environment, &settings.data).map_err(failed("the identity cannot be read"))?;
     let new_secret = || Secret::of(std::array::from_fn(|_| (environment.random)()));
     let given = settings.cluster_secret.clone();
     let identity = match found {
+        Some(identity) if identity.rotated.is_some() => {
+            if given.is_some() && given != identity.secret {
+                tracing::warn!("--cluster-secret is ignored, because the cluster has rotated its secret");
+            }
+            return Ok(identity);
+        }
         Some(mut identity) => {
             let known = identity.secret.clone();
             let made = || (identity.node == NodeId(1)).then(new_secret);
@@ -275,19 +285,18 @@ async fn identify(
         }
         None if settings.join.is_empty() => {
             let random = (environment.random)();
-            let secret = Some(given.unwrap_or_else(new_secret));
-            Identity { cluster_id: format!("{random:016x}"), node: NodeId(1), secret }
+            Identity::new(format!("{random:016x}"), NodeId(1), given.unwrap_or_else(new_secret).into())
         }
         None => join(settings, environment, address).await?,
     };
-    identity.save(files, &settings.data).map_err(failed("the identity cannot be written"))?;
+    identity.save(environment, &settings.data).map_err(failed("the identity cannot be written"))?;
     tracing::info!(cluster = identity.cluster_id, node = identity.node.0, "identity");
     Ok(identity)
 }
 
 /// How this node identifies itself to the others.
 fn introduce(identity: &Identity, address: &str) -> Result<Self_, StartError> {
-    let Identity { cluster_id, node, secret } = identity.clone();
+    let Identity { cluster_id, node, secret, rotated } = identity.clone();
     let secret = secret.ok_or_else(|| {
         StartError::Foreign(
             "the data directory is from a version without cluster secrets: start every node of the cluster with \
@@ -295,7 +304,27 @@ fn introduce(identity: &Identity, address: &str) -> Result<Self_, StartError> {
                 .to_owned(),
         )
     })?;
-    Ok(Self_ { cluster_id, node, address: address.to_owned(), secret })
+    let secrets = watch::Sender::new(rotated.unwrap_or(secret.into()));
+    Ok(Self_ { cluster_id, node, address: address.to_owned(), secrets })
+}
+
+/// The connections to the other nodes, and the TLS of this one.
+fn connect(
+    settings: &Settings,
+    environment: &Environment,
+    me: Self_,
+) -> Result<(Peers, Option<Arc<Tls>>), StartError> {
+    if settings.tls.is_some() && me.secrets.borrow().current.reveal().len() < SECRET_LEN_MIN {
+        return Err(StartError::Foreign(format!(
+            "with TLS, the cluster's secret needs at least {SECRET_LEN_MIN} random characters: start all nodes with a \
+             longer --cluster-secret (`openssl rand -hex 32`)"
+        )));
+    }
+    let below = environment.connector.clone();
+    let tls =
+        settings.tls.clone().map(|source| Arc::new(Tls::new(source, me.secrets.subscribe(), below.clone())));
+    let connector = tls.clone().map_or(below, |tls| tls);
+    Ok((Peers::new(me, connector, environment.clock.clone(), settings.timing.heartbeat * 2), tls))
 }
 
 /// Refuses to join with an unspecified address such as 0.0.0.0: the other nodes could not reach this one.
@@ -311,51 +340,15 @@ fn refuse_unreachable(settings: &Settings, address: &str) -> Result<(), StartErr
 async fn join(settings: &Settings, environment: &Environment, address: &str) -> Result<Identity, StartError> {
     let nonce = runtime::nonce(&*environment.files, &settings.data, (environment.random)() | 1);
     let nonce = nonce.map_err(failed("the data directory cannot be written"))?;
-    let deadline = tokio::time::Instant::now() + JOIN_PATIENCE;
-    let mut last = String::from("no node answered");
-    let mut told = tokio::time::Instant::now();
-    while tokio::time::Instant::now() < deadline {
-        for target in &settings.join {
-            let channel = channel(environment.connector.clone(), target)
-                .map_err(|error| StartError::Join(format!("{target}: {error}")))?;
-            let request = JoinRequest {
-                address: address.to_owned(),
-                zone: settings.zone.clone(),
-                nonce,
-                format: u32::from(settings.format),
-            };
-            let presenting = Presenting(settings.cluster_secret.clone());
-            let mut client = PeerClient::with_interceptor(channel, presenting);
-            match tokio::time::timeout(Duration::from_secs(15), client.join(request)).await {
-                Ok(Ok(response)) => {
-                    let response = response.into_inner();
-                    if response.format < format::OLDEST.into() {
-                        return Err(StartError::Join(format!(
-                            "{target} runs version 0.1 of Watertable: stop all nodes, and start them with this version. This \
-                             node is listed there now; remove it if it will not join"
-                        )));
-                    }
-                    let secret = response.cluster_secret.parse();
-                    let secret = secret.map_err(|error| StartError::Join(format!("{target}: {error}")))?;
-                    let (cluster_id, node) = (response.cluster_id, NodeId(response.node));
-                    return Ok(Identity { cluster_id, node, secret: Some(secret) });
-                }
-                Ok(Err(status))
-                    if matches!(status.code(), Code::PermissionDenied | Code::FailedPrecondition) =>
-                {
-                    return Err(StartError::Join(format!("{target}: {}", status.message())));
-                }
-                Ok(Err(status)) => last = format!("{target}: {}", status.message()),
-                Err(_) => last = format!("{target}: no answer"),
-            }
-        }
-        if told.elapsed() >= JOIN_TELL {
-            told = tokio::time::Instant::now();
-            tracing::warn!(why = last, "not joined yet");
-        }
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
-    Err(StartError::Join(last))
+    let request = JoinRequest {
+        address: address.to_owned(),
+        zone: settings.zone.clone(),
+        nonce,
+        format: settings.format.into(),
+    };
+    let (token, secret) = (settings.token.clone(), settings.cluster_secret.clone());
+    let joining = Joining { request, token, secret, has_tls: settings.tls.is_some() };
+    joining.ask(&settings.join, environment.connector.clone()).await.map_err(StartError::Join)
 }
 
 /// Refuses a data directory whose identity and catalog are of different clusters.

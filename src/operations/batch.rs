@@ -6,16 +6,17 @@ use bytes::Bytes;
 
 use super::{
     items::{Target, check_item},
-    parameters::{self, Consumed, Counting, Parameters},
+    parameters::{self, Consumed, Counting, Meaning, Parameters},
 };
 use crate::{
     expression::ast::Projection,
+    guard::{Guarded, Verb},
     model::{
         self, Item,
         id::CallId,
         limits::{BATCH_GET_ITEMS_MAX, BATCH_WRITE_ITEMS_MAX},
     },
-    node::{Error, Node},
+    node::Error,
     partition::{self, Call, Units, Write, read_units, write_units},
 };
 
@@ -43,7 +44,7 @@ pub struct Written {
 /// unknown. Returned as unprocessed, such a write would be sent again as a new one, and could overwrite later writes of
 /// others. The client can retry the whole call safely, with the same id.
 pub async fn write(
-    node: &Node,
+    node: &Guarded,
     asked: Vec<(&str, Asked)>,
     (counting, call): (Counting, Option<CallId>),
 ) -> Result<Written, Error> {
@@ -59,10 +60,15 @@ pub async fn write(
         }
     }
     let mut targets = BTreeMap::new();
-    for (table, _) in &asked {
+    for (table, asked) in &asked {
+        let write = match asked {
+            Asked::Put(item, _) => (Verb::Put, item),
+            Asked::Delete(key) => (Verb::Delete, key),
+        };
         if !targets.contains_key(table) {
-            targets.insert(*table, Target::find(node, table).await?);
+            targets.insert(*table, Target::find(node, write.0, table).await?);
         }
+        targets[table].authorize_write(node, write, &Meaning::default(), Default::default())?;
     }
     let tables: Vec<&str> = asked.iter().map(|(table, _)| *table).collect();
     let writes = asked.into_iter().map(|(table, asked)| match asked {
@@ -143,7 +149,7 @@ struct Located {
 }
 
 /// Reads a batch of items.
-pub async fn get(node: &Node, mut asked: Vec<Keys>, counting: Counting) -> Result<Got, Error> {
+pub async fn get(node: &Guarded, mut asked: Vec<Keys>, counting: Counting) -> Result<Got, Error> {
     let total: usize = asked.iter().map(|keys| keys.keys.len()).sum();
     if asked.iter().any(|keys| keys.keys.is_empty()) || total == 0 {
         let message = "The batch get request list for a table cannot be null or empty";
@@ -156,13 +162,14 @@ pub async fn get(node: &Node, mut asked: Vec<Keys>, counting: Counting) -> Resul
     let mut tables = BTreeSet::new();
     let mut located = Vec::with_capacity(asked.len());
     for (Keys { table, keys, consistent, .. }, parsed) in asked.into_iter().zip(parsed) {
-        let target = Target::find(node, &table).await?;
-        let projection = parsed.of(target.schema())?.projection;
+        let target = Target::find(node, Verb::Get, &table).await?;
+        let meaning = parsed.of(target.schema())?;
+        keys.iter().try_for_each(|key| target.authorize_get(node, key, &meaning))?;
         let keys = keys.iter().map(|key| target.stored_key(key)).collect::<Result<Vec<_>, _>>()?;
         if keys.iter().collect::<BTreeSet<_>>().len() < keys.len() || !tables.insert(table.clone()) {
             return Err(Error::Invalid("Provided list of item keys contains duplicates".to_owned()));
         }
-        located.push(Located { table, keys, projection, consistent });
+        located.push(Located { table, keys, projection: meaning.projection, consistent });
     }
     let reads = located.iter().flat_map(|asked| asked.keys.iter().map(move |key| (asked, key)));
     let reads = reads.map(|(asked, key)| node.get(key.clone(), asked.projection.clone(), asked.consistent));

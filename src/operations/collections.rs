@@ -1,15 +1,16 @@
 //! Item collections: the items of a table that have the same partition key, with their entries in its local indexes.
 //!
-//! What DynamoDB limits to 10 GB has no limit here: a collection can be as large as its partition.
+//! Partitions measure and limit them (`partition::Resized`); this reports their sizes.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::items::Target;
+use super::{items::Target, tables};
 use crate::{
     model::{Item, codec},
     node::{Error, Node},
+    partition::{collection_bytes, collection_key},
 };
 
 const GIGABYTE: u64 = 1 << 30;
@@ -41,14 +42,17 @@ pub async fn of_written<'a>(
 }
 
 async fn of_item(node: &Node, table: &str, item: Item) -> Result<Option<Collection>, Error> {
-    let target = Target::find(node, table).await?;
+    let target = Target::look_up(node, &tables::name(table)?).await?;
     if target.table().indexes_in_order(true).is_empty() {
         return Ok(None);
     }
     let schema = target.schema();
     let attributes: Vec<_> =
         item.into_iter().filter(|(name, _)| schema.names().any(|key| key == name)).collect();
-    let bytes = node.partition_bytes(&target.stored_key(&attributes.iter().cloned().collect())?).await?;
+    let corrupt = |error| Error::internal("the size of an item collection does not decode", &error);
+    let key = collection_key(&target.stored_key(&attributes.iter().cloned().collect())?).map_err(corrupt)?;
+    let found = node.get(key, None, false).await?;
+    let bytes = found.map_or(Ok(0), |found| collection_bytes(&found.item)).map_err(corrupt)?;
     let partition = attributes.into_iter().filter(|(name, _)| *name == schema.partition.name).collect();
     Ok(Some(Collection { key: codec::encoded(&partition), gigabytes_max: bytes.div_ceil(GIGABYTE).max(1) }))
 }

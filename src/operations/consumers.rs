@@ -4,8 +4,10 @@ use futures::future::join_all;
 
 use super::{tables, triggers::lag_ms};
 use crate::{
+    access::ItemAccess,
     catalog::{Catalog, Consumed, Consumer, ConsumerKey, ConsumerStart, Place, ShardKey},
-    feeds::{Feeds, is_at_risk},
+    feeds::is_at_risk,
+    guard::{Guarded, Verb},
     model::{TableName, id::NodeId},
     node::Error,
     stream::{SequenceNumber, ShardId, StreamArn},
@@ -54,17 +56,29 @@ pub enum Phase {
     Done,
 }
 
+/// Authorizes taking part in a consumer of a table. To be sent a copy of the table is to scan it.
+pub fn authorize_member(node: &Guarded, table: &TableName, copies: bool) -> Result<(), Error> {
+    node.authorize_table(table)?;
+    node.authorize_records(table)?;
+    let scan = || Some(ItemAccess { is_scan: true, select: Some("ALL_ATTRIBUTES"), ..ItemAccess::default() });
+    if copies { node.authorize_items(Verb::Scan, (table, None), &scan) } else { Ok(()) }
+}
+
 /// A consumer of a table.
-pub async fn get(node: &Feeds, table: &str, name: &str) -> Result<Described, Error> {
-    let (consumer, table) = node.consumer(&tables::name(table)?, name).await?;
+pub async fn get(node: &Guarded, table: &str, name: &str) -> Result<Described, Error> {
+    let (consumer, table) = node.consumer(&tables::authorized(node, table)?, name).await?;
     let key = (table.id, name.to_owned());
     describe(node, &node.catalog(), &key, &consumer).await.ok_or_else(Error::no_table)
 }
 
 /// The consumers of a table; of all tables if `table` is empty.
-pub async fn list(node: &Feeds, table: &str) -> Result<Vec<Described>, Error> {
-    let only =
-        if table.is_empty() { None } else { Some(tables::find(node, &tables::name(table)?).await?.id) };
+pub async fn list(node: &Guarded, table: &str) -> Result<Vec<Described>, Error> {
+    let only = if table.is_empty() {
+        node.authorize_cluster()?;
+        None
+    } else {
+        Some(tables::find(node, &tables::name(table)?).await?.id)
+    };
     node.settled().await?;
     let catalog = node.catalog();
     let wanted = catalog.consumers.iter().filter(|((table, _), _)| only.is_none_or(|only| only == *table));
@@ -75,12 +89,13 @@ pub async fn list(node: &Feeds, table: &str) -> Result<Vec<Described>, Error> {
 }
 
 /// Deletes a consumer.
-pub async fn delete(node: &Feeds, table: &str, name: &str) -> Result<(), Error> {
-    node.delete_consumer(&tables::name(table)?, name).await
+pub async fn delete(node: &Guarded, table: &str, name: &str) -> Result<(), Error> {
+    node.concerns(format!("consumer/{name}"));
+    node.delete_consumer(&tables::authorized(node, table)?, name).await
 }
 
 async fn describe(
-    node: &Feeds,
+    node: &Guarded,
     catalog: &Catalog,
     key @ (id, name): &ConsumerKey,
     consumer: &Consumer,
@@ -106,13 +121,17 @@ async fn describe(
         members: members.collect(),
         lag_ms,
         at_risk: is_at_risk(lag_ms, table.retention_ms),
-        position: node.position(*id, consumer),
+        // During a copy, it contains keys of items.
+        position: node
+            .authorize_records(&table.name)
+            .map(|()| node.position(*id, consumer))
+            .unwrap_or_default(),
         shards,
     })
 }
 
 async fn describe_shard(
-    node: &Feeds,
+    node: &Guarded,
     catalog: &Catalog,
     table: &TableName,
     (stream_ms, group): ShardKey,

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{
     indexes::key_attributes,
-    parameters::{self, Consumed, Counting, IndexUnits, Parameters, Parsed},
+    parameters::{self, Consumed, Counting, IndexUnits, Meaning, Parameters, Parsed},
     tables,
 };
 use crate::{
@@ -15,8 +15,9 @@ use crate::{
         Refused,
         ast::{Condition, Path, Update},
     },
+    guard::{Guarded, Verb},
     model::{
-        self, Item, KeySchema, codec,
+        self, Item, KeySchema, TableName, codec,
         id::{CallId, TableId},
         limits::{ITEM_BYTES_MAX, ITEM_ENCODED_BYTES_MAX},
     },
@@ -34,10 +35,26 @@ pub struct Target {
 }
 
 impl Target {
-    /// Finds a table by its name.
-    pub async fn find(node: &Node, name: &str) -> Result<Self, Error> {
+    /// Finds a table by its name, if the caller may do this with some of its items.
+    pub(super) async fn find(node: &Guarded, verb: Verb, name: &str) -> Result<Self, Error> {
+        Self::find_for_index(node, verb, name, None).await
+    }
+
+    /// As [`find`](Self::find), for a read that may be of an index.
+    pub(super) async fn find_for_index(
+        node: &Guarded,
+        verb: Verb,
+        name: &str,
+        index: Option<&str>,
+    ) -> Result<Self, Error> {
         let name = tables::name(name)?;
-        let (catalog, id) = node.table(&name).await?;
+        let found = Self::look_up(node, &name).await;
+        node.authorize_items(verb, (&name, index), &|| None).and(found)
+    }
+
+    /// Finds a table for an operation that is authorized already.
+    pub(super) async fn look_up(node: &Node, name: &TableName) -> Result<Self, Error> {
+        let (catalog, id) = node.table(name).await?;
         Ok(Self { catalog, id })
     }
 
@@ -173,29 +190,26 @@ pub struct Written {
 
 /// Puts an item; the bytes are its encoding.
 pub async fn put(
-    node: &Node,
+    node: &Guarded,
     table: &str,
     (item, encoded): (Item, Bytes),
     mut ask: WriteAsk,
 ) -> Result<Written, Error> {
-    let target = Target::find(node, table).await?;
-    let meaning = std::mem::take(&mut ask.parsed).of(target.schema())?;
+    let (target, meaning) = authorized(node, table, (Verb::Put, &item), &mut ask).await?;
     let write = asking(target.put(&item, encoded)?, meaning.condition, &ask);
     done(node, (table, &target), write, ask.counting).await
 }
 
 /// Deletes an item.
-pub async fn delete(node: &Node, table: &str, key: &Item, mut ask: WriteAsk) -> Result<Written, Error> {
-    let target = Target::find(node, table).await?;
-    let meaning = std::mem::take(&mut ask.parsed).of(target.schema())?;
+pub async fn delete(node: &Guarded, table: &str, key: &Item, mut ask: WriteAsk) -> Result<Written, Error> {
+    let (target, meaning) = authorized(node, table, (Verb::Delete, key), &mut ask).await?;
     let write = asking(target.delete(key)?, meaning.condition, &ask);
     done(node, (table, &target), write, ask.counting).await
 }
 
 /// Updates an item.
-pub async fn update(node: &Node, table: &str, key: &Item, mut ask: WriteAsk) -> Result<Written, Error> {
-    let target = Target::find(node, table).await?;
-    let meaning = std::mem::take(&mut ask.parsed).of(target.schema())?;
+pub async fn update(node: &Guarded, table: &str, key: &Item, mut ask: WriteAsk) -> Result<Written, Error> {
+    let (target, meaning) = authorized(node, table, (Verb::Update, key), &mut ask).await?;
     let (update, legacy) = meaning.update.unwrap_or_default();
     let is_too_large = !legacy && update.set_bytes() > ITEM_BYTES_MAX;
     let write = target.update(key, (update, legacy))?;
@@ -206,6 +220,19 @@ pub async fn update(node: &Node, table: &str, key: &Item, mut ask: WriteAsk) -> 
     done(node, (table, &target), write, ask.counting).await
 }
 
+/// The table of a write and the meaning of its expressions, if the caller may do it.
+async fn authorized(
+    node: &Guarded,
+    table: &str,
+    write: (Verb, &Item),
+    ask: &mut WriteAsk,
+) -> Result<(Target, Meaning), Error> {
+    let target = Target::find(node, write.0, table).await?;
+    let meaning = std::mem::take(&mut ask.parsed).of(target.schema())?;
+    target.authorize_write(node, write, &meaning, (ask.returns, ask.shows_rejected))?;
+    Ok((target, meaning))
+}
+
 /// Adds the condition and the options to a write.
 fn asking(write: Write, condition: Option<Condition>, ask: &WriteAsk) -> Write {
     let measures = ask.counting != Counting::None;
@@ -214,7 +241,7 @@ fn asking(write: Write, condition: Option<Condition>, ask: &WriteAsk) -> Write {
 }
 
 async fn done(
-    node: &Node,
+    node: &Guarded,
     (table, target): (&str, &Target),
     write: Write,
     counting: Counting,
@@ -233,15 +260,16 @@ pub struct Got {
 
 /// Reads one item.
 pub async fn get(
-    node: &Node,
+    node: &Guarded,
     table: &str,
     key: &Item,
     consistent: bool,
     (parameters, counting): (Option<Box<Parameters>>, Counting),
 ) -> Result<Got, Error> {
     let parsed = parameters::parse(parameters, node)?;
-    let target = Target::find(node, table).await?;
+    let target = Target::find(node, Verb::Get, table).await?;
     let meaning = parsed.of(target.schema())?;
+    target.authorize_get(node, key, &meaning)?;
     let found = node.get(target.stored_key(key)?, meaning.projection, consistent).await?;
     let consumed = counting.read(table, found.as_ref().map_or(0, |found| found.bytes), consistent);
     Ok(Got { item: found.map(|found| found.item), consumed })

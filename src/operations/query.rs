@@ -8,8 +8,9 @@ use super::{
     source::Source,
 };
 use crate::{
+    guard::{Guarded, Verb},
     model::{Item, limits::PAGE_BYTES_MAX},
-    node::{Error, Node, Read},
+    node::{Error, Read},
     partition::{Limits, Page, Select, behind, segment_of_hash, table_and_hash},
 };
 
@@ -59,7 +60,7 @@ pub(super) fn invalid(message: impl Into<String>) -> Error {
 }
 
 /// Reads a page of one partition key's items.
-pub async fn query(node: &Node, table: &str, forward: bool, mut ask: PageAsk) -> Result<Answer, Error> {
+pub async fn query(node: &Guarded, table: &str, forward: bool, mut ask: PageAsk) -> Result<Answer, Error> {
     let limits = limits(ask.limit)?;
     let parsed = parameters::parse(ask.parameters.take(), node)?;
     check_select(&parsed, (ask.showing, ask.unknown_select.as_deref()), ask.index.is_some())?;
@@ -68,10 +69,11 @@ pub async fn query(node: &Node, table: &str, forward: bool, mut ask: PageAsk) ->
             "Either the KeyConditions or KeyConditionExpression parameter must be specified in the request.",
         ));
     }
-    let target = Target::find(node, table).await?;
+    let target = Target::find_for_index(node, Verb::Query, table, ask.index.as_deref()).await?;
     let source = Source::of(&target, &ask)?;
     let (meaning, condition) = source.meaning(parsed)?;
     let condition = condition.ok_or(Error::Internal)?;
+    source.authorize(node, Some(&condition), &meaning, ask.showing)?;
     source.check_filter(&meaning, ask.filters_keys)?;
     let select = select(&source, meaning, ask.showing)?;
     let mut range = source.query_range(&condition)?;
@@ -88,7 +90,7 @@ pub async fn query(node: &Node, table: &str, forward: bool, mut ask: PageAsk) ->
 }
 
 /// Reads a page. A global index first gets the chance to follow the last changes of its table.
-async fn read_page(node: &Node, source: &Source<'_>, read: Read) -> Result<Page, Error> {
+async fn read_page(node: &Guarded, source: &Source<'_>, read: Read) -> Result<Page, Error> {
     if let Some(index) = source.global() {
         node.index_settles(index).await;
     }
@@ -97,7 +99,7 @@ async fn read_page(node: &Node, source: &Source<'_>, read: Read) -> Result<Page,
 
 /// Reads a page of a table, or of one of its segments: (segment, total).
 pub async fn scan(
-    node: &Node,
+    node: &Guarded,
     table: &str,
     segment: (Option<u32>, Option<u32>),
     mut ask: PageAsk,
@@ -106,9 +108,11 @@ pub async fn scan(
     let parsed = parameters::parse(ask.parameters.take(), node)?;
     check_select(&parsed, (ask.showing, ask.unknown_select.as_deref()), ask.index.is_some())?;
     let segment = segment_of(segment)?;
-    let target = Target::find(node, table).await?;
+    let target = Target::find_for_index(node, Verb::Scan, table, ask.index.as_deref()).await?;
     let source = Source::of(&target, &ask)?;
-    let select = select(&source, parsed.of(target.schema())?, ask.showing)?;
+    let meaning = parsed.of(target.schema())?;
+    source.authorize(node, None, &meaning, ask.showing)?;
+    let select = select(&source, meaning, ask.showing)?;
     let (segment, total) = segment;
     let mut range = source.segment_range(segment, total)?;
     if let Some(start) = &ask.start {

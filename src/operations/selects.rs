@@ -10,8 +10,9 @@ use super::{
     statements::{Answer, Ask, invalid},
 };
 use crate::{
+    guard::{Guarded, Verb},
     model::{AttributeName, AttributeValue, Item, KeyAttribute, codec, format},
-    node::{Error, Node},
+    node::Error,
     partiql::{Branch, Path, Select, Source, Step, Text, plan},
     partition::Place,
 };
@@ -41,8 +42,10 @@ fn keys_of<'a>(
 }
 
 /// Executes a `SELECT`; `digest` identifies it in its `NextToken`.
-pub(super) async fn read(node: &Node, select: Select, ask: &Ask, digest: u64) -> Result<Answer, Error> {
-    let target = Target::find(node, &select.source.table).await?;
+pub(super) async fn read(node: &Guarded, select: Select, ask: &Ask, digest: u64) -> Result<Answer, Error> {
+    let target =
+        Target::find_for_index(node, Verb::Query, &select.source.table, select.source.index.as_deref())
+            .await?;
     let plan = plan(&select, keys_of(&target, &select.source, ask.consistent)?).map_err(Error::Invalid)?;
     refuse_overlaps(node, &select.columns)?;
     let (branches, forward) = (plan.branches, plan.forward);
@@ -75,7 +78,7 @@ pub(super) async fn read(node: &Node, select: Select, ask: &Ask, digest: u64) ->
 }
 
 /// Refuses columns of which one contains another.
-fn refuse_overlaps(node: &Node, columns: &[Path]) -> Result<(), Error> {
+fn refuse_overlaps(node: &Guarded, columns: &[Path]) -> Result<(), Error> {
     let mut text = Text::default();
     let paths = columns.iter().map(|column| text.path(column)).collect::<Vec<_>>().join(", ");
     let given = Parameters {
@@ -99,7 +102,7 @@ fn position(token: &str, digest: u64) -> Result<(usize, Option<Item>), Error> {
 }
 
 async fn page(
-    node: &Node,
+    node: &Guarded,
     select: &Select,
     (branch, forward): (&Branch, bool),
     start: Option<Item>,

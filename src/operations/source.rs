@@ -11,10 +11,12 @@ use super::{
     items::Target,
     parameters::{Consumed, Counting, IndexUnits, Meaning, Parsed},
     query::{PageAsk, Showing, invalid},
+    usage,
 };
 use crate::{
     catalog::TableIndex,
     expression::ast::{IndexCondition, KeyCondition, SortCondition},
+    guard::{Guarded, Verb},
     model::{IndexSchema, Item, KeyAttribute, KeySchema, Projected, id::TableId},
     node::Error,
     partition::{
@@ -82,6 +84,44 @@ impl<'a> Source<'a> {
                 Ok((meaning, condition.map(Condition::Index)))
             }
         }
+    }
+
+    /// Authorizes a query with this condition, or a scan.
+    pub fn authorize(
+        &self,
+        node: &Guarded,
+        condition: Option<&Condition>,
+        meaning: &Meaning,
+        showing: Showing,
+    ) -> Result<(), Error> {
+        let (target, index, schema) = match self {
+            Self::Table(target) => (target, None, None),
+            Self::Index(target, name, index) => (target, Some(*name), Some(&index.schema)),
+        };
+        let verb = if condition.is_some() { Verb::Query } else { Verb::Scan };
+        node.authorize_items(verb, (&target.table().name, index), &|| {
+            let mut usage = usage::of_expressions(meaning);
+            // Each page shows the keys of its last item.
+            let of_index = schema.into_iter().flat_map(|schema| schema.partition.iter().chain(&schema.sort));
+            usage.attributes.extend(
+                target.schema().names().chain(of_index.map(|key| &key.name)).map(ToString::to_string),
+            );
+            usage.leading_keys.extend(match condition {
+                Some(Condition::Table(condition)) => Some(usage::leading_key(&condition.partition)),
+                Some(Condition::Index(condition)) => condition.equal.first().map(usage::leading_key),
+                None => None,
+            });
+            usage.is_scan = condition.is_none();
+            usage.select = Some(match showing {
+                _ if meaning.projection.is_some() => "SPECIFIC_ATTRIBUTES",
+                Showing::Count => "COUNT",
+                Showing::Default | Showing::AllProjected if index.is_some() => "ALL_PROJECTED_ATTRIBUTES",
+                Showing::Default | Showing::All | Showing::AllProjected | Showing::Specific => {
+                    "ALL_ATTRIBUTES"
+                }
+            });
+            Some(usage)
+        })
     }
 
     /// Checks the filter of a query: it reads nothing that the index does not hold, and no key attributes unless it may.

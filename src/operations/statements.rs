@@ -13,8 +13,9 @@ use super::{
     transactions::{self, Act, Action, Get, Options},
 };
 use crate::{
+    guard::{Guarded, Verb},
     model::{AttributeValue, Item, KeySchema, codec, format, id::CallId},
-    node::{Error, Node},
+    node::Error,
     partiql::{
         Comparison, Condition, Operand, Path, Returning, Source, Statement, Step, Text, check_key,
         is_equality, parse, parts,
@@ -60,7 +61,7 @@ pub(super) fn invalid(why: impl Into<String>) -> Error {
 }
 
 /// Parses a statement, and checks all that can be known without its table.
-fn understand(node: &Node, text: &str, parameters: Vec<AttributeValue>) -> Result<Statement, Error> {
+fn understand(node: &Guarded, text: &str, parameters: Vec<AttributeValue>) -> Result<Statement, Error> {
     if !(1..=LENGTH_MAX).contains(&text.chars().count()) {
         return Err(invalid(format!("a statement has 1 to {LENGTH_MAX} characters")));
     }
@@ -110,19 +111,19 @@ fn without_expression(error: Error) -> Error {
 }
 
 /// Executes a statement.
-pub async fn execute(node: &Node, mut ask: Ask) -> Result<Answer, Error> {
+pub async fn execute(node: &Guarded, mut ask: Ask) -> Result<Answer, Error> {
     let digest = xxh3_64(&format::encode_key(&(&ask.statement, &ask.parameters)));
     let statement = understand(node, &ask.statement, std::mem::take(&mut ask.parameters))?;
     run(node, statement, &ask, digest).await.map_err(without_expression)
 }
 
-async fn run(node: &Node, statement: Statement, ask: &Ask, digest: u64) -> Result<Answer, Error> {
+async fn run(node: &Guarded, statement: Statement, ask: &Ask, digest: u64) -> Result<Answer, Error> {
     match statement {
         Statement::Select(select) => selects::read(node, select, ask, digest).await,
         Statement::Exists(_) => Err(invalid("EXISTS() is only supported in ExecuteTransaction")),
         write @ (Statement::Insert { .. } | Statement::Update { .. } | Statement::Delete { .. }) => {
             let table = write.table().to_owned();
-            let target = Target::find(node, &table).await?;
+            let target = target_of(node, &write).await?;
             let write = Write::of(write, target.schema())?;
             let (parsed, counting) = (parameters::parse(write.parameters.given(), node)?, ask.counting);
             let (shows_rejected, call, returns) = (ask.shows_rejected, ask.call, write.returns);
@@ -143,11 +144,23 @@ async fn run(node: &Node, statement: Statement, ask: &Ask, digest: u64) -> Resul
     }
 }
 
+/// The table of a statement about one item.
+async fn target_of(node: &Guarded, statement: &Statement) -> Result<Target, Error> {
+    let verb = match statement {
+        Statement::Select(_) => Verb::Get,
+        Statement::Exists(_) => Verb::Check,
+        Statement::Insert { .. } => Verb::Put,
+        Statement::Update { .. } => Verb::Update,
+        Statement::Delete { .. } => Verb::Delete,
+    };
+    Target::find(node, verb, statement.table()).await
+}
+
 /// One of several statements: its table, if it was understood, and its result.
 pub type Member = (Option<String>, Result<Answer, Error>);
 
 /// Executes statements, each by itself. Errors: they do not go together.
-pub async fn batch(node: &Node, mut asks: Vec<Ask>) -> Result<Vec<Member>, Error> {
+pub async fn batch(node: &Guarded, mut asks: Vec<Ask>) -> Result<Vec<Member>, Error> {
     let mut understood = Vec::with_capacity(asks.len());
     for ask in &mut asks {
         understood.push(understand(node, &ask.statement, std::mem::take(&mut ask.parameters)));
@@ -157,7 +170,7 @@ pub async fn batch(node: &Node, mut asks: Vec<Ask>) -> Result<Vec<Member>, Error
         let Ok(statement) = known else { continue };
         let is_read = matches!(statement, Statement::Select(_));
         *(if is_read { &mut reads } else { &mut writes }) += 1;
-        let Ok(target) = Target::find(node, statement.table()).await else { continue }; // `run` says why
+        let Ok(target) = target_of(node, statement).await else { continue }; // `run` says why
         match item_of(statement, target.schema()) {
             Ok(key) => {
                 if target.stored_key(&key).is_ok_and(|key| !keys.insert(key)) {
@@ -304,7 +317,7 @@ pub type Found = Option<Bytes>;
 
 /// Executes statements together: all reads or all writes.
 pub async fn transact(
-    node: &Node,
+    node: &Guarded,
     statements: Vec<(String, Vec<AttributeValue>, bool)>,
     options: Options,
 ) -> Result<(Vec<Found>, Vec<Consumed>), Error> {
@@ -329,7 +342,7 @@ pub async fn transact(
     let (mut gets, mut columns, mut actions, mut inserts) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     for (at, (statement, shows_rejected)) in parsed.into_iter().enumerate() {
         let table = statement.table().to_owned();
-        let target = Target::find(node, &table).await?;
+        let target = target_of(node, &statement).await?;
         let told = |error| place(at, error);
         if let Statement::Select(select) = statement {
             let (key, rest) = whole_key(&select.source, select.condition, target.schema())

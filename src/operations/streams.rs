@@ -1,9 +1,11 @@
 //! Operations on streams.
 
+use super::tables;
 use crate::{
     catalog::{Command, StreamStatus},
+    guard::Guarded,
     model::TableName,
-    node::{Error, Node, RecordsPage, ShardView, StreamView},
+    node::{Error, RecordsPage, ShardView, StreamView},
     stream::{Cursor, Position, SequenceNumber, ShardId, Start, StreamArn, Token},
 };
 
@@ -30,13 +32,29 @@ fn page_size(limit: u32, what: &str, max: usize) -> Result<usize, Error> {
 }
 
 /// Parses a stream ARN. Errors: `Invalid`.
-pub fn arn(text: &str) -> Result<StreamArn, Error> {
+fn arn(text: &str) -> Result<StreamArn, Error> {
     StreamArn::parse(text).ok_or_else(|| Error::Invalid(format!("Invalid StreamArn: {text}")))
+}
+
+/// Parses the ARN of a stream on which the caller may do the operation.
+pub fn authorized(node: &Guarded, text: &str) -> Result<StreamArn, Error> {
+    let arn = arn(text)?;
+    node.authorize_stream(&arn)?;
+    Ok(arn)
+}
+
+/// The newest stream of a table whose records the caller may read.
+pub async fn latest(node: &Guarded, table: &str) -> Result<StreamArn, Error> {
+    let table = TableName::parse(table)?;
+    let found = tables::look_up(node, &table).await;
+    let stream_ms = node.authorize_records(&table).and(found)?.latest_stream().map(|stream| stream.stream_ms);
+    let none = || Error::NotFound(format!("Requested resource not found: Table {table} has no stream"));
+    Ok(StreamArn { stream_ms: stream_ms.ok_or_else(none)?, table })
 }
 
 /// A page of streams, and the last of them if there are more.
 pub async fn list(
-    node: &Node,
+    node: &Guarded,
     table: &str,
     limit: u32,
     start: Option<&str>,
@@ -56,14 +74,14 @@ pub async fn list(
 /// A stream with a page of its shards, and the last of them if there are more. `parent`: only the children of this
 /// shard.
 pub async fn describe(
-    node: &Node,
+    node: &Guarded,
     stream_arn: &str,
     limit: u32,
     start: Option<&str>,
     parent: Option<&str>,
 ) -> Result<(StreamView, Option<ShardId>), Error> {
     let limit = page_size(limit, "limit", LIST_MAX)?;
-    let mut stream = node.stream(&arn(stream_arn)?).await?;
+    let mut stream = node.stream(&authorized(node, stream_arn)?).await?;
     if let Some(parent) = parent {
         let is_child = |shard: &ShardView| shard.parent.is_some_and(|known| known.to_string() == parent);
         stream.shards.retain(is_child);
@@ -76,8 +94,8 @@ pub async fn describe(
 }
 
 /// Discards the records of a stream. Errors: `Invalid` if the stream is on.
-pub async fn discard(node: &Node, stream_arn: &str) -> Result<(), Error> {
-    let arn = arn(stream_arn)?;
+pub async fn discard(node: &Guarded, stream_arn: &str) -> Result<(), Error> {
+    let arn = authorized(node, stream_arn)?;
     let status = node.stream(&arn).await?.status;
     if matches!(status, StreamStatus::Enabling | StreamStatus::Enabled) {
         return Err(Error::Invalid(format!(
@@ -88,8 +106,8 @@ pub async fn discard(node: &Node, stream_arn: &str) -> Result<(), Error> {
 }
 
 /// Creates an iterator for a shard.
-pub async fn iterator(node: &Node, stream_arn: &str, shard: &str, ask: Ask<'_>) -> Result<String, Error> {
-    let stream = arn(stream_arn)?;
+pub async fn iterator(node: &Guarded, stream_arn: &str, shard: &str, ask: Ask<'_>) -> Result<String, Error> {
+    let stream = authorized(node, stream_arn)?;
     let shard = shard_id(shard)?;
     let start = start(node, &stream, shard, ask).await?;
     let position = match node.locate(&stream, shard, start).await? {
@@ -109,7 +127,7 @@ fn shard_id(text: &str) -> Result<ShardId, Error> {
 }
 
 /// Checks a client's start. Errors: `Invalid` if it is in the future or outside the shard.
-async fn start(node: &Node, stream: &StreamArn, shard: ShardId, ask: Ask<'_>) -> Result<Start, Error> {
+async fn start(node: &Guarded, stream: &StreamArn, shard: ShardId, ask: Ask<'_>) -> Result<Start, Error> {
     Ok(match ask {
         Ask::TrimHorizon => Start::TrimHorizon,
         Ask::Latest => Start::Latest,
@@ -123,7 +141,7 @@ async fn start(node: &Node, stream: &StreamArn, shard: ShardId, ask: Ask<'_>) ->
 }
 
 /// The cursor of a sequence number, which must lie in the shard.
-async fn cursor(node: &Node, stream: &StreamArn, shard: ShardId, text: &str) -> Result<Cursor, Error> {
+async fn cursor(node: &Guarded, stream: &StreamArn, shard: ShardId, text: &str) -> Result<Cursor, Error> {
     let number = SequenceNumber::parse(text);
     let number = number.ok_or_else(|| Error::Invalid(format!("Invalid SequenceNumber: {text}")))?;
     let view = node.stream(stream).await?.shards.into_iter().find(|view| view.id == shard);
@@ -139,7 +157,7 @@ async fn cursor(node: &Node, stream: &StreamArn, shard: ShardId, text: &str) -> 
 
 /// A page of records, and the iterator for the next page; `None` at the end of the shard.
 pub async fn records(
-    node: &Node,
+    node: &Guarded,
     iterator: &str,
     limit: u32,
 ) -> Result<(RecordsPage, Option<String>), Error> {
@@ -147,6 +165,7 @@ pub async fn records(
     node.settled().await?;
     let secret = node.catalog().secret;
     let token = Token::open(iterator, &secret, node.now_ms())?;
+    node.authorize_stream(&token.stream)?;
     let cursor = match token.position {
         Position::TrimHorizon => None,
         Position::At(cursor) => Some(cursor),
@@ -161,7 +180,7 @@ pub async fn records(
 
 /// Where a subscription to a shard starts; `None`: at the trim horizon.
 pub async fn subscribe_at(
-    node: &Node,
+    node: &Guarded,
     stream: &StreamArn,
     shard: ShardId,
     ask: Ask<'_>,

@@ -12,7 +12,7 @@ use crate::{
         Billing, Command, IndexCapacity, IndexCommand, NewIndex, Options, OptionsChange, Outcome, Partition,
         StreamStatus, Table, TableStatus, Throughput,
     },
-    feeds::Feeds,
+    guard::Guarded,
     model::{
         AttributeName, KeySchema, StreamViewType, TableName, format,
         limits::{KEY_NAME_BYTES_MAX, RETENTION_MS},
@@ -44,8 +44,15 @@ pub struct NewTable {
 }
 
 /// Creates a table.
-pub async fn create(node: &Node, table: NewTable) -> Result<Table, Error> {
+pub async fn create(node: &Guarded, table: NewTable) -> Result<Table, Error> {
     let name = TableName::parse(&table.name)?;
+    node.authorize_table(&name)?;
+    if !table.options.tags.is_empty() {
+        node.authorize_action("dynamodb:TagResource", &name)?;
+    }
+    if !table.options.policies.is_empty() {
+        node.authorize_action("dynamodb:PutResourcePolicy", &name)?;
+    }
     let key_schema = table.key_schema;
     for key in [Some(&key_schema.partition), key_schema.sort.as_ref()].into_iter().flatten() {
         check_key_name(key.name.as_str())?;
@@ -101,7 +108,7 @@ pub(super) fn check_key_name(name: &str) -> Result<(), Error> {
 }
 
 /// Errors: some node of the cluster is too old to know indexes and time to live.
-fn refuse_indexes(node: &Node) -> Result<(), Error> {
+fn refuse_indexes(node: &Guarded) -> Result<(), Error> {
     if node.catalog().format >= format::INDEXES {
         return Ok(());
     }
@@ -139,11 +146,12 @@ impl From<IndexChange> for IndexChanges {
 
 /// Changes the global indexes of a table.
 pub async fn change_indexes(
-    node: &Node,
+    node: &Guarded,
     table: TableName,
     changes: IndexChanges,
     options: OptionsChange,
 ) -> Result<Table, Error> {
+    node.authorize_table(&table)?;
     refuse_indexes(node)?;
     let mut commands = Vec::new();
     if options != OptionsChange::default() {
@@ -170,17 +178,18 @@ pub async fn change_indexes(
     for command in commands {
         node.command(command).await?;
     }
-    find(node, &table).await
+    look_up(node, &table).await
 }
 
 /// Makes the items of a table expire, or no longer. `attribute`: has the time at which an item expires, seconds since 1970.
 pub async fn expire(
-    node: &Node,
+    node: &Guarded,
     name: &str,
     attribute: AttributeName,
     enabled: bool,
 ) -> Result<Table, Error> {
-    let table = self::name(name)?;
+    let table = authorized(node, name)?;
+    node.authorize_action("dynamodb:UpdateTimeToLive", &table)?;
     refuse_indexes(node)?;
     if attribute.as_str().len() > KEY_NAME_BYTES_MAX {
         return Err(Error::Invalid(format!(
@@ -189,7 +198,7 @@ pub async fn expire(
     }
     let command = IndexCommand::Expire { table: table.clone(), attribute, enabled };
     node.command(Command::Index(command)).await?;
-    find(node, &table).await
+    look_up(node, &table).await
 }
 
 /// The sizes of a table's indexes, by name; may be slightly out of date.
@@ -211,41 +220,46 @@ pub async fn index_sizes(node: &Node, table: &Table) -> Result<BTreeMap<String, 
 }
 
 /// Waits until the table is active, at most `CHANGE_PATIENCE`, and returns it.
-async fn changed(node: &Node, name: &TableName) -> Result<Table, Error> {
+async fn changed(node: &Guarded, name: &TableName) -> Result<Table, Error> {
     let is_done = |table: Option<TableStatus>| matches!(table, Some(TableStatus::Active) | None);
     node.wait_for(CHANGE_PATIENCE, |catalog| is_done(catalog.table(name).map(|table| catalog.status(table))))
         .await;
-    find(node, name).await
+    look_up(node, name).await
 }
 
 /// Turns a stream on or off.
-pub async fn update_stream(node: &Node, name: &str, stream: Option<StreamViewType>) -> Result<Table, Error> {
-    let name = self::name(name)?;
+pub async fn update_stream(
+    node: &Guarded,
+    name: &str,
+    stream: Option<StreamViewType>,
+) -> Result<Table, Error> {
+    let name = authorized(node, name)?;
     let command = Command::UpdateStream { name: name.clone(), stream, now_ms: node.now_ms() };
     node.command(command).await?;
     changed(node, &name).await
 }
 
 /// Changes the options of a table.
-pub async fn update_options(node: &Node, name: &str, change: OptionsChange) -> Result<Table, Error> {
-    let name = self::name(name)?;
+pub async fn update_options(node: &Guarded, name: &str, change: OptionsChange) -> Result<Table, Error> {
+    let name = authorized(node, name)?;
     node.command(Command::UpdateOptions { name: name.clone(), change, now_ms: node.now_ms() }).await?;
-    find(node, &name).await
+    look_up(node, &name).await
 }
 
 /// Adds tags to a table, or removes some.
 pub async fn tag(
-    node: &Node,
+    node: &Guarded,
     name: TableName,
     set: BTreeMap<String, String>,
     remove: Vec<String>,
 ) -> Result<(), Error> {
+    node.authorize_table(&name)?;
     node.command(Command::Tag { name, set, remove }).await.map(|_| ())
 }
 
 /// Deletes a table. Returns it as it was before.
-pub async fn delete(node: &Node, name: &str) -> Result<Table, Error> {
-    let name = self::name(name)?;
+pub async fn delete(node: &Guarded, name: &str) -> Result<Table, Error> {
+    let name = authorized(node, name)?;
     let table = find(node, &name).await?;
     match node.command(Command::DeleteTable { name, now_ms: node.now_ms() }).await? {
         Outcome::Refused(refusal) => Err(refusal.into()),
@@ -272,9 +286,22 @@ pub fn uuid(node: &Node, table: &Table) -> String {
     format!("{}-{}-{}-{}-{}", &text[..8], &text[8..12], &text[12..16], &text[16..20], &text[20..])
 }
 
+/// Parses the name of a table on which the caller may do the operation.
+pub(super) fn authorized(node: &Guarded, text: &str) -> Result<TableName, Error> {
+    let name = name(text)?;
+    node.authorize_table(&name)?;
+    Ok(name)
+}
+
+/// Finds a table on which the caller may do the operation.
+pub async fn find(node: &Guarded, name: &TableName) -> Result<Table, Error> {
+    let found = look_up(node, name).await;
+    node.authorize_table(name).and(found)
+}
+
 /// Finds a table that is not deleted, in a catalog as new as the leader's: changes just made through another node are
 /// visible. Without a leader, this node's catalog must do.
-pub async fn find(node: &Node, name: &TableName) -> Result<Table, Error> {
+pub(super) async fn look_up(node: &Guarded, name: &TableName) -> Result<Table, Error> {
     let _ = timeout(LEADER_PATIENCE, node.catch_up()).await;
     let missing = || Error::NotFound(format!("Requested resource not found: Table: {name} not found"));
     node.look_up(|catalog| catalog.table(name).cloned().ok_or_else(missing)).await
@@ -291,10 +318,10 @@ pub struct PartitionShard {
 
 /// A table with its partitions, and the shards of each.
 pub async fn partitions(
-    node: &Feeds,
+    node: &Guarded,
     name: &str,
 ) -> Result<(Table, Vec<(Partition, Vec<PartitionShard>)>), Error> {
-    let (catalog, id) = node.table(&self::name(name)?).await?;
+    let (catalog, id) = node.table(&authorized(node, name)?).await?;
     let table = &catalog.tables[&id];
     let partitions = table.partitions.iter().filter_map(|group| catalog.partitions.get(group));
     let partitions = partitions.map(|partition| async move {
@@ -317,7 +344,7 @@ pub async fn partitions(
 
 /// A page of table names after `start`, and the last of them if there are more.
 pub async fn list(
-    node: &Node,
+    node: &Guarded,
     start: Option<&str>,
     limit: u32,
 ) -> Result<(Vec<String>, Option<String>), Error> {

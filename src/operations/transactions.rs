@@ -18,14 +18,15 @@ use super::{
 };
 use crate::{
     expression::{Refused, ast::Projection},
+    guard::{Guarded, Verb},
     model::{
         Item, format,
         id::{CallId, TransactionId},
         limits::TRANSACTION_BYTES_MAX,
         lookup,
     },
-    node::{Error, Node},
-    partition::{Answer, Reason, Rejected, Returns, Write, read_units, write_units},
+    node::Error,
+    partition::{Answer, Reason, Rejected, Returns, Write, read_units, table_and_hash, write_units},
 };
 
 /// What to do with one item.
@@ -38,6 +39,17 @@ pub enum Act {
     Delete(Item),
     /// Only check the condition on the item with this key.
     Check(Item),
+}
+
+impl Act {
+    fn parts(&self) -> (Verb, &Item) {
+        match self {
+            Self::Put(item, _) => (Verb::Put, item),
+            Self::Update(key) => (Verb::Update, key),
+            Self::Delete(key) => (Verb::Delete, key),
+            Self::Check(key) => (Verb::Check, key),
+        }
+    }
 }
 
 /// One action of a transaction.
@@ -70,14 +82,15 @@ pub struct Written {
 }
 
 /// Does all writes, or none. Errors: `Cancelled`, with the reasons; `TokenUsed`.
-pub async fn write(node: &Node, actions: Vec<Action>, options: Options) -> Result<Written, Error> {
-    refuse_older(node)?;
+pub async fn write(node: &Guarded, actions: Vec<Action>, options: Options) -> Result<Written, Error> {
+    node.require_format(format::TRANSACTIONS, "transactions")?;
     for action in &actions {
         if let Act::Put(item, encoded) = &action.act {
             check_item(item, encoded)?; // DynamoDB checks this before it looks for the table
         }
     }
-    let targets = targets(node, actions.iter().map(|action| &action.table)).await?;
+    let targets =
+        targets(node, actions.iter().map(|action| (action.act.parts().0, &action.table)).collect()).await?;
     let names: Vec<String> = actions.iter().map(|action| action.table.clone()).collect();
     let (mut writes, mut shown) = (Vec::with_capacity(actions.len()), Vec::new());
     let (mut fault, mut bytes) = (None, 0);
@@ -87,14 +100,19 @@ pub async fn write(node: &Node, actions: Vec<Action>, options: Options) -> Resul
         {
             shown.push((names[at].clone(), item.clone()));
         }
-        match write_of(&targets[&action.table], action, options.counting) {
+        match write_of(node, &targets[&action.table], action, options.counting) {
             Ok((write, size)) => {
                 writes.push(write);
                 bytes += size;
             }
-            Err(Fault::EmptyKey(error)) => return Err(error),
+            Err(Fault::Call(error)) => return Err(error),
             Err(Fault::Action(error)) => fault = fault.or(Some((at, error))),
         }
+    }
+    for acknowledgement in &options.acknowledgements {
+        let table = table_and_hash(&acknowledgement.key)
+            .and_then(|(id, _)| Some(node.catalog().tables.get(&id)?.name.clone()));
+        node.authorize_action("watertable:Consume", &table.ok_or_else(Error::no_table)?)?;
     }
     writes.extend(options.acknowledgements);
     refuse_doubles(writes.iter().map(|write| &write.key))?;
@@ -116,7 +134,7 @@ pub async fn write(node: &Node, actions: Vec<Action>, options: Options) -> Resul
     } else if let Some(answers) = done {
         written_units(&names, &targets, answers, options.counting)
     } else {
-        read_again(node, (&names, keys), options.counting).await?
+        read_again(node, (&names, keys), &targets, options.counting).await?
     };
     let shown = shown.iter().map(|(table, item)| (table.as_str(), item.clone())).collect();
     let collections = collections::of_written(node, shown).await;
@@ -145,17 +163,19 @@ pub struct Got {
 }
 
 /// Reads items as they were at one moment. Errors: `Cancelled`, with the reasons.
-pub async fn get(node: &Node, gets: Vec<Get>, counting: Counting) -> Result<Got, Error> {
-    refuse_older(node)?;
-    let targets = targets(node, gets.iter().map(|get| &get.table)).await?;
+pub async fn get(node: &Guarded, gets: Vec<Get>, counting: Counting) -> Result<Got, Error> {
+    node.require_format(format::TRANSACTIONS, "transactions")?;
+    let targets = targets(node, gets.iter().map(|get| (Verb::Get, &get.table)).collect()).await?;
     let names: Vec<String> = gets.iter().map(|get| get.table.clone()).collect();
     let (mut keys, mut projections, mut fault) = (Vec::new(), Vec::<Option<Projection>>::new(), None);
     for (at, Get { table, key, parsed }) in gets.into_iter().enumerate() {
         let target = &targets[&table];
-        projections.push(parsed.of(target.schema())?.projection);
+        let meaning = parsed.of(target.schema())?;
+        target.authorize_get(node, &key, &meaning)?;
+        projections.push(meaning.projection);
         match target.stored_key(&key).map_err(Fault::from) {
             Ok(key) => keys.push(key),
-            Err(Fault::EmptyKey(error)) => return Err(error),
+            Err(Fault::Call(error)) => return Err(error),
             Err(Fault::Action(error)) => fault = fault.or(Some((at, error))),
         }
     }
@@ -186,25 +206,11 @@ fn too_large() -> Error {
     Error::Invalid("Payload in response is too large.".to_owned())
 }
 
-/// Nodes of older versions do not know transactions.
-fn refuse_older(node: &Node) -> Result<(), Error> {
-    match node.catalog().format >= format::TRANSACTIONS {
-        true => Ok(()),
-        false => {
-            let why = "transactions are available once all nodes run this version of Watertable";
-            Err(Error::Unavailable(why.to_owned()))
-        }
-    }
-}
-
-async fn targets<'a>(
-    node: &Node,
-    tables: impl Iterator<Item = &'a String>,
-) -> Result<BTreeMap<String, Target>, Error> {
+async fn targets(node: &Guarded, tables: Vec<(Verb, &String)>) -> Result<BTreeMap<String, Target>, Error> {
     let mut targets = BTreeMap::new();
-    for table in tables {
+    for (verb, table) in tables {
         if !targets.contains_key(table) {
-            targets.insert(table.clone(), Target::find(node, table).await?);
+            targets.insert(table.clone(), Target::find(node, verb, table).await?);
         }
     }
     Ok(targets)
@@ -232,7 +238,7 @@ fn invalid(count: usize, at: usize, error: Error) -> Error {
 /// Why an action does not suit its table.
 enum Fault {
     /// DynamoDB refuses the whole call.
-    EmptyKey(Error),
+    Call(Error),
     /// DynamoDB cancels the transaction because of this action.
     Action(Error),
 }
@@ -241,15 +247,23 @@ impl<E: Into<Error>> From<E> for Fault {
     fn from(error: E) -> Self {
         let error = error.into();
         match matches!(&error, Error::Invalid(why) if is_of_empty_key(why)) {
-            true => Self::EmptyKey(error),
+            true => Self::Call(error),
             false => Self::Action(error),
         }
     }
 }
 
 /// The write for an action, and the bytes it counts for.
-fn write_of(target: &Target, action: Action, counting: Counting) -> Result<(Write, usize), Fault> {
+fn write_of(
+    node: &Guarded,
+    target: &Target,
+    action: Action,
+    counting: Counting,
+) -> Result<(Write, usize), Fault> {
     let meaning = action.parsed.of(target.schema())?;
+    target
+        .authorize_write(node, action.act.parts(), &meaning, (Returns::Nothing, action.shows_rejected))
+        .map_err(Fault::Call)?;
     let (write, bytes) = match action.act {
         Act::Put(item, encoded) => (target.put(&item, encoded)?, item.size()),
         Act::Delete(key) => (target.delete(&key)?, key.size()),
@@ -287,8 +301,9 @@ fn written_units(
 
 /// The capacity of a repeated call: it only reads.
 async fn read_again(
-    node: &Node,
+    node: &Guarded,
     (names, keys): (&[String], Vec<Bytes>),
+    targets: &BTreeMap<String, Target>,
     counting: Counting,
 ) -> Result<Vec<Consumed>, Error> {
     let mut spent = Spent::default();
@@ -297,12 +312,11 @@ async fn read_again(
         let units = read_units(found.map_or(0, |found| found.bytes), true);
         spent.add(name, units + units, BTreeMap::new());
     }
-    let targets = targets(node, names.iter()).await?;
     Ok(spent.told(counting, false, |name| &targets[name]))
 }
 
 /// Reads items as they were at one moment.
-async fn read_together(node: &Node, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, Error> {
+async fn read_together(node: &Guarded, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, Error> {
     let began = Instant::now();
     for round in 0.. {
         let parts = parts(node, keys.iter())?;

@@ -6,9 +6,11 @@ use futures::future::join_all;
 
 use super::tables;
 use crate::{
+    access::ItemAccess,
     catalog::{Catalog, SettingsChange, ShardKey, ShardProgress, StartAsked, Streams, Trigger, Trouble},
-    delivery::Settings,
-    feeds::{Failed, Feeds, Redriven, StartTrigger},
+    delivery::{Destination, Settings},
+    feeds::{Failed, Redriven, StartTrigger},
+    guard::{Guarded, Verb},
     model::id::{NodeId, TriggerId},
     node::Error,
     stream::{SequenceNumber, ShardId, StreamArn},
@@ -20,10 +22,49 @@ const FAILURES_MAX: u32 = 1000;
 /// How long to look for the oldest undelivered record.
 const LAG_PATIENCE: Duration = Duration::from_millis(500);
 
-/// Parses the id of a trigger. Errors: `NotFound`.
-pub fn id(text: &str) -> Result<TriggerId, Error> {
+/// Finds a trigger on which the caller may do the operation. A trigger has no rights of its own, so the caller also needs
+/// those that it uses.
+pub async fn find(node: &Guarded, text: &str) -> Result<Trigger, Error> {
     let missing = || Error::NotFound(format!("The resource you requested does not exist: trigger {text}"));
-    TriggerId::parse(text).ok_or_else(missing)
+    let id = TriggerId::parse(text).ok_or_else(missing)?;
+    node.authorize_trigger(id)?;
+    let trigger = node.trigger(id).await?;
+    authorize_source(node, &trigger)?;
+    Ok(trigger)
+}
+
+/// Authorizes reading the records that feed a trigger.
+pub fn authorize_source(node: &Guarded, trigger: &Trigger) -> Result<(), Error> {
+    node.authorize_records(&node.catalog().tables.get(&trigger.table).ok_or_else(Error::no_table)?.name)
+}
+
+/// Authorizes writing to the table that keeps what a trigger gives up. Its partition key is the trigger's id.
+fn authorize_destination(node: &Guarded, settings: &Settings) -> Result<(), Error> {
+    let Some(Destination::Table(table)) = &settings.on_failure else { return Ok(()) };
+    let put = || Some(ItemAccess { leading_keys: vec![String::new()], ..ItemAccess::default() });
+    node.authorize_items(Verb::Put, (table, None), &put)
+}
+
+/// Creates a trigger.
+pub async fn start(node: &Guarded, new: StartTrigger) -> Result<Trigger, Error> {
+    node.authorize_records(&new.table)?;
+    authorize_destination(node, &new.settings)?;
+    let trigger = node.create_trigger(new).await?;
+    node.concerns(format!("trigger/{}", trigger.id));
+    Ok(trigger)
+}
+
+/// Changes a trigger that was [found](find). `target`: the address of its function, and the name.
+pub async fn change(
+    node: &Guarded,
+    trigger: Trigger,
+    target: Option<(String, Option<String>)>,
+    to: Settings,
+    enabled: Option<bool>,
+) -> Result<Trigger, Error> {
+    authorize_destination(node, &to)?;
+    let change = (to != trigger.settings).then_some(SettingsChange { from: trigger.settings, to });
+    node.update_trigger(trigger.id, target, change, enabled).await
 }
 
 /// A trigger and its current progress.
@@ -68,7 +109,7 @@ pub fn source(catalog: &Catalog, trigger: &Trigger) -> Option<(String, StreamArn
     Some((table.name.to_string(), arn))
 }
 
-async fn describe(node: &Feeds, trigger: Trigger) -> Described {
+async fn describe(node: &Guarded, trigger: Trigger) -> Described {
     let trigger = node.with_progress(trigger).await;
     let catalog = node.catalog();
     let (table_name, arn) =
@@ -87,7 +128,7 @@ async fn describe(node: &Feeds, trigger: Trigger) -> Described {
 }
 
 async fn describe_shard(
-    node: &Feeds,
+    node: &Guarded,
     catalog: &Catalog,
     trigger: &Trigger,
     shard: ShardKey,
@@ -118,7 +159,7 @@ async fn describe_shard(
 /// The age of the oldest record at or after a place in a shard, ms; 0 if there is none, `None` if it cannot be read at
 /// the moment.
 pub async fn lag_ms(
-    node: &Feeds,
+    node: &Guarded,
     arn: &StreamArn,
     shard: ShardId,
     next: Option<crate::stream::Cursor>,
@@ -131,34 +172,32 @@ pub async fn lag_ms(
     Some(page.records.first().map_or(0, |record| node.now_ms().saturating_sub(record.created_ms)))
 }
 
-pub async fn create(node: &Feeds, new: StartTrigger) -> Result<Described, Error> {
-    let trigger = node.create_trigger(new).await?;
+pub async fn create(node: &Guarded, new: StartTrigger) -> Result<Described, Error> {
+    let trigger = start(node, new).await?;
     Ok(describe(node, trigger).await)
 }
 
 /// Changes a trigger. `settings` makes its new settings from the present ones.
 pub async fn update(
-    node: &Feeds,
+    node: &Guarded,
     text: &str,
     target: Option<String>,
     enabled: Option<bool>,
     settings: impl FnOnce(Settings) -> Result<Settings, Error> + Send,
 ) -> Result<Described, Error> {
-    let id = id(text)?;
-    let from = node.trigger(id).await?.settings;
-    let to = settings(from.clone())?;
-    let change = (to != from).then_some(SettingsChange { from, to });
-    let trigger = node.update_trigger(id, target.map(|target| (target, None)), change, enabled).await?;
+    let trigger = find(node, text).await?;
+    let to = settings(trigger.settings.clone())?;
+    let trigger = change(node, trigger, target.map(|target| (target, None)), to, enabled).await?;
     Ok(describe(node, trigger).await)
 }
 
-pub async fn get(node: &Feeds, text: &str) -> Result<Described, Error> {
-    let trigger = node.trigger(id(text)?).await?;
+pub async fn get(node: &Guarded, text: &str) -> Result<Described, Error> {
+    let trigger = find(node, text).await?;
     Ok(describe(node, trigger).await)
 }
 
 /// The triggers of a table, in the order of their creation; of all tables if `table` is empty.
-pub async fn list(node: &Feeds, table: &str) -> Result<Vec<Described>, Error> {
+pub async fn list(node: &Guarded, table: &str) -> Result<Vec<Described>, Error> {
     let table = if table.is_empty() { None } else { Some(tables::name(table)?) };
     node.settled().await?;
     let catalog = node.catalog();
@@ -166,17 +205,22 @@ pub async fn list(node: &Feeds, table: &str) -> Result<Vec<Described>, Error> {
         None => true,
         Some(name) => catalog.tables.get(&trigger.table).is_some_and(|table| table.name == *name),
     };
-    let mut triggers: Vec<&Trigger> = catalog.triggers.values().filter(of).collect();
+    let mut triggers: Vec<&Trigger> = catalog
+        .triggers
+        .values()
+        .filter(of)
+        .filter(|trigger| authorize_source(node, trigger).is_ok())
+        .collect();
     triggers.sort_by_key(|trigger| (trigger.created_ms, trigger.id));
     Ok(join_all(triggers.into_iter().map(|trigger| describe(node, trigger.clone()))).await)
 }
 
-pub async fn delete(node: &Feeds, text: &str) -> Result<(), Error> {
-    node.delete_trigger(id(text)?).await
+pub async fn delete(node: &Guarded, text: &str) -> Result<(), Error> {
+    node.delete_trigger(find(node, text).await?.id).await
 }
 
-pub async fn rewind(node: &Feeds, text: &str, start: StartAsked) -> Result<Described, Error> {
-    let trigger = node.rewind_trigger(id(text)?, start).await?;
+pub async fn rewind(node: &Guarded, text: &str, start: StartAsked) -> Result<Described, Error> {
+    let trigger = node.rewind_trigger(find(node, text).await?.id, start).await?;
     Ok(describe(node, trigger).await)
 }
 
@@ -189,18 +233,23 @@ fn page_size(limit: u32) -> Result<usize, Error> {
 }
 
 pub async fn failures(
-    node: &Feeds,
+    node: &Guarded,
     text: &str,
     limit: u32,
     behind: Option<&str>,
 ) -> Result<(Vec<Failed>, bool), Error> {
-    node.failures(id(text)?, behind, page_size(limit)?).await
+    node.failures(find(node, text).await?.id, behind, page_size(limit)?).await
 }
 
-pub async fn redrive(node: &Feeds, text: &str, limit: u32, behind: Option<&str>) -> Result<Redriven, Error> {
-    node.redrive_trigger(id(text)?, behind, page_size(limit)?).await
+pub async fn redrive(
+    node: &Guarded,
+    text: &str,
+    limit: u32,
+    behind: Option<&str>,
+) -> Result<Redriven, Error> {
+    node.redrive_trigger(find(node, text).await?.id, behind, page_size(limit)?).await
 }
 
-pub async fn test(node: &Feeds, text: &str) -> Result<Option<String>, Error> {
-    node.test_trigger(id(text)?).await
+pub async fn test(node: &Guarded, text: &str) -> Result<Option<String>, Error> {
+    node.test_trigger(find(node, text).await?.id).await
 }

@@ -52,6 +52,8 @@ pub enum Rejected {
     },
     /// The item cannot be updated that way, or would exceed a limit: DynamoDB's message.
     Invalid(String),
+    /// The item's collection would exceed its limit. Since format 7.
+    CollectionFull,
 }
 
 /// Decides what `write` does to the items of `view`. `wants_old`: whether the stream shows old images; `indexes`: those of

@@ -14,13 +14,15 @@
 //!
 //! Source: Amazon DynamoDB Developer Guide, "Using time to live (TTL) in DynamoDB".
 
+use std::ops::{Bound, ControlFlow};
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Action, Returns, Span, Write,
+    Action, Control, Error, Returns, Span, View, Write,
     range::{Space, stored_in, table_and_hash},
-    stored::stored,
+    stored::{split, stored},
 };
 use crate::{
     expression::ast::{Comparator, Condition, Operand, Path},
@@ -115,6 +117,35 @@ pub fn expired_item(table: TableId, key: &[u8]) -> Bytes {
 /// What is stored under a key in the space of expiry: nothing but the fact.
 pub(super) fn mark() -> Bytes {
     stored(0, &[])
+}
+
+/// How many older items are looked at together, after time to live was enabled.
+const SURVEY_ITEMS: usize = 500;
+
+/// The entry that adds the keys of the next page of items that are older than the setting.
+pub fn survey<V: View + ?Sized>(
+    view: &V,
+    (first, end): Span,
+    expiry: &Expiry,
+    surveyed: Surveyed,
+) -> Result<Control, Error<V::Error>> {
+    let last = surveyed.last.filter(|_| surveyed.generation == expiry.generation);
+    let from = last.as_ref().map_or(Bound::Included(&first[..]), |last| Bound::Excluded(&last[..]));
+    let to = end.as_ref().map_or(Bound::Unbounded, |end| Bound::Excluded(&end[..]));
+    let (mut added, mut corrupt, mut count, mut newest) = (Vec::new(), None, 0, last.clone());
+    let read = view.range(from, to, false, &mut |key, stored| {
+        match split(stored).and_then(|(_, item)| expiry.key_of(key, item)) {
+            Ok(key) => added.extend(key),
+            Err(error) => corrupt = Some(error),
+        }
+        (count, newest) = (count + 1, Some(Bytes::copy_from_slice(key)));
+        if count < SURVEY_ITEMS { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    });
+    read.map_err(Error::View)?;
+    corrupt.map_or(Ok(()), Err)?;
+    let is_whole = count < SURVEY_ITEMS;
+    let surveyed = Surveyed { generation: expiry.generation, last: newest.filter(|_| !is_whole), is_whole };
+    Ok(Control::Survey { added, removed: Vec::new(), surveyed: Some(surveyed) })
 }
 
 #[cfg(test)]

@@ -97,7 +97,7 @@ pub struct Feed {
 
 impl Indexes {
     /// The local indexes, with their numbers.
-    fn local(&self) -> impl Iterator<Item = (u8, &IndexSchema)> + Clone {
+    pub(super) fn local(&self) -> impl Iterator<Item = (u8, &IndexSchema)> + Clone {
         self.all.values().filter_map(|index| match index.place {
             Place::Local(number) => Some((number, &index.schema)),
             Place::Global(_) => None,

@@ -35,6 +35,8 @@ pub enum Space {
     Locks,
     /// Decisions about transactions (`transaction`).
     Decisions,
+    /// Sizes of item collections (`collection`).
+    Collections,
 }
 
 /// The number of local indexes that a table may have. Source: Amazon DynamoDB Developer Guide, "Quotas in Amazon
@@ -44,6 +46,7 @@ pub const LOCAL_INDEXES_MAX: u8 = 5;
 const EXPIRY: u8 = 6;
 const LOCKS: u8 = 7;
 const DECISIONS: u8 = 8;
+const COLLECTIONS: u8 = 9;
 const _: () = assert!(EXPIRY > LOCAL_INDEXES_MAX);
 /// Bits of a stored key's first 8 bytes that hold the table's id.
 const TABLE_BITS: u32 = 56;
@@ -51,7 +54,7 @@ const TABLE_BITS: u32 = 56;
 impl Space {
     /// All spaces that a partition may have keys in. Whatever copies, counts or removes a partition goes through it.
     pub fn all() -> impl Iterator<Item = Self> {
-        [Self::Items, Self::Expiry, Self::Locks, Self::Decisions]
+        [Self::Items, Self::Expiry, Self::Locks, Self::Decisions, Self::Collections]
             .into_iter()
             .chain((1..=LOCAL_INDEXES_MAX).map(Self::Local))
     }
@@ -65,6 +68,7 @@ impl Space {
             Self::Expiry => EXPIRY,
             Self::Locks => LOCKS,
             Self::Decisions => DECISIONS,
+            Self::Collections => COLLECTIONS,
         };
         u64::from(number) << TABLE_BITS | table.0
     }

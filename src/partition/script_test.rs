@@ -175,6 +175,7 @@ impl Script {
             Evaluated::Rejected(Rejected::Condition { item: Some(item) }) => {
                 format!("condition failed of {}", show_encoded(&item))
             }
+            Evaluated::Rejected(Rejected::CollectionFull) => unreachable!("the replica measures collections"),
             Evaluated::Rejected(Rejected::Invalid(message)) => format!("refused: {message}"),
         };
         Ok(format!("{} -> {shown}\n", command.name))

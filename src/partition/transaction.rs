@@ -34,7 +34,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Action, Answer, Change, Error, Evaluated, Indexes, Kept, Reader, Readers, Rejected, Returns, View, Write,
+    Action, Answer, Change, Error, Evaluated, Indexes, Kept, Reader, Readers, Rejected, Resized, Returns,
+    View, Write,
     decision::{Decision, decided, decision_key, is_finished},
     evaluate, item_key,
     range::{Space, stored_in, table_and_hash},
@@ -177,6 +178,7 @@ impl std::fmt::Display for Reason {
         f.write_str(match self {
             Self::Rejected(Rejected::Condition { .. }) => "The conditional request failed",
             Self::Rejected(Rejected::Invalid(message)) => message,
+            Self::Rejected(Rejected::CollectionFull) => "Collection size exceeded",
             Self::Duplicate => "Duplicate primary key exists in table",
             Self::NotOwned => {
                 "The records are acknowledged already, or their shard has gone to another member"
@@ -209,7 +211,7 @@ enum Intent {
 /// What an entry does besides its changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hidden {
-    /// Locks and decisions by stored key; absent: deleted.
+    /// Locks, decisions and sizes of item collections, by stored key; absent: deleted.
     pub writes: Vec<(Bytes, Option<Bytes>)>,
     /// By how much the number of locks grows.
     pub locks: i64,
@@ -426,9 +428,10 @@ fn weigh_one<V: View + ?Sized>(
         return Ok(if may_move { Ok(weighed) } else { Err(Reason::NotOwned) });
     }
     Ok(match evaluate(view, write, here.wants_old, here.indexes)? {
-        Evaluated::Changed { change, answer } => {
-            Ok(Weighed { key, answer, change: Some(change), moved: None })
-        }
+        Evaluated::Changed { change, answer } => match Resized::by(&change, here.indexes, view)? {
+            Some(resized) if resized.is_too_large() => Err(Reason::Rejected(Rejected::CollectionFull)),
+            Some(_) | None => Ok(Weighed { key, answer, change: Some(change), moved: None }),
+        },
         Evaluated::Unchanged { answer } => Ok(Weighed { key, answer, change: None, moved: None }),
         Evaluated::Rejected(rejected) => Err(Reason::Rejected(rejected)),
     })

@@ -23,8 +23,8 @@ async fn alone(disk: &MemoryFiles) -> Group {
     let place = (TableId(1), HashRange::FULL);
     let items = MemoryItems::new().items();
     let (machine, _) = PartitionMachine::open(group, place, items, log, durable).expect("a machine");
-    let secret = Secret::of([0; 4]);
-    let me = Self_ { cluster_id: String::new(), node: ME, address: String::new(), secret };
+    let secrets = tokio::sync::watch::Sender::new(Secret::of([0; 4]).into());
+    let me = Self_ { cluster_id: String::new(), node: ME, address: String::new(), secrets };
     let start = Start {
         group,
         peers: Peers::new(me, Arc::new(TcpConnector), Arc::new(|| 0), Duration::from_secs(1)),

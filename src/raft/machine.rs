@@ -43,7 +43,6 @@ pub fn state_in(view: &dyn ItemsView, group: GroupId) -> io::Result<Published> {
 }
 
 /// The state machine of one group.
-#[expect(clippy::large_enum_variant, reason = "a group has one, which is moved once")]
 pub enum Machine {
     /// Group 0.
     Catalog(CatalogMachine),

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::type_config::Members;
 use crate::{
+    encryption::Sealer,
     log::{File, Files},
     model::{
         format,
@@ -41,6 +42,7 @@ pub(super) struct Header {
 }
 
 /// What openraft passes as snapshot data.
+#[expect(clippy::large_enum_variant, reason = "there is one for each snapshot")]
 pub enum Received {
     /// Only a description: a replica that needs the items pulls them.
     Description,
@@ -112,7 +114,8 @@ fn checksum(mut sum: u32, chunk: &SnapshotChunk) -> u32 {
 
 /// A complete snapshot in a file. Dropping it deletes the file.
 ///
-/// Layout of the file: for each chunk its length (4 bytes, little-endian), then its key-value pairs in postcard.
+/// Layout of the file: for each chunk its length (4 bytes, little-endian), then its key-value pairs in postcard, sealed if
+/// the node's data are encrypted.
 pub struct Spool {
     pub(super) header: Header,
     file: SpoolFile,
@@ -123,6 +126,7 @@ struct SpoolFile {
     files: Arc<dyn Files>,
     path: PathBuf,
     file: Arc<dyn File>,
+    sealer: Option<Sealer>,
 }
 
 impl Drop for SpoolFile {
@@ -143,13 +147,14 @@ pub struct Receive {
 }
 
 impl Receive {
-    /// Creates the file at `path`, in place of an old one.
-    pub fn new(files: Arc<dyn Files>, path: PathBuf) -> io::Result<Self> {
+    /// Creates the file at `path`, in place of an old one. `sealer` encrypts it.
+    pub fn new(files: Arc<dyn Files>, path: PathBuf, sealer: Option<Sealer>) -> io::Result<Self> {
         if files.open(&path).is_ok() {
             files.remove(&path)?;
         }
         let file = files.create(&path)?;
-        Ok(Self { header: None, file: SpoolFile { files, path, file }, bytes: 0, checksum: 0, done: false })
+        let file = SpoolFile { files, path, file, sealer };
+        Ok(Self { header: None, file, bytes: 0, checksum: 0, done: false })
     }
 
     /// Checks a chunk and writes it to disk. After an error the transfer must be started anew.
@@ -164,7 +169,12 @@ impl Receive {
         }
         let pairs: Vec<(&[u8], &[u8])> =
             chunk.items.iter().map(|item| (&item.key[..], &item.value[..])).collect();
-        let body = postcard::to_allocvec(&pairs).map_err(|_| invalid("a snapshot chunk does not encode"))?;
+        let mut body =
+            postcard::to_allocvec(&pairs).map_err(|_| invalid("a snapshot chunk does not encode"))?;
+        if let Some(sealer) = &self.file.sealer {
+            let end = sealer.seal(&self.bytes.to_le_bytes(), &mut body);
+            body.extend_from_slice(&end);
+        }
         let length = u32::try_from(body.len()).map_err(|_| invalid("a snapshot chunk is too large"))?;
         self.file.file.write_at(self.bytes, &length.to_le_bytes())?;
         self.file.file.write_at(self.bytes + 4, &body)?;
@@ -195,8 +205,13 @@ impl Spool {
             let length = u32::from_le_bytes(length);
             let mut body = vec![0; length as usize];
             self.file.file.read_at(at + 4, &mut body)?;
-            let pairs: Vec<(&[u8], &[u8])> = postcard::from_bytes(&body)
-                .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+            let invalid = |what: String| io::Error::new(io::ErrorKind::InvalidData, what);
+            if let Some(sealer) = &self.file.sealer {
+                let opened = sealer.open(&at.to_le_bytes(), &mut body);
+                body.truncate(opened.ok_or_else(|| invalid("a snapshot does not decrypt".to_owned()))?);
+            }
+            let pairs: Vec<(&[u8], &[u8])> =
+                postcard::from_bytes(&body).map_err(|error| invalid(error.to_string()))?;
             let owned = pairs
                 .into_iter()
                 .map(|(key, value)| (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)))

@@ -7,13 +7,16 @@ pub fn stands_for_all(address: &str) -> bool {
     address.parse::<SocketAddr>().is_ok_and(|at| at.ip().is_unspecified())
 }
 
+/// The host in "host:port", without the brackets of an IPv6 address.
+pub fn host_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']'])
+}
+
 /// Whether two addresses, "host:port", certainly belong to the same machine.
 pub fn is_one_machine(one: &str, other: &str) -> bool {
-    let [one, other] = [one, other].map(|address| address.rsplit_once(':').map_or(address, |(host, _)| host));
-    let is_loopback = |host: &str| {
-        let host = host.trim_start_matches('[').trim_end_matches(']');
-        host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
-    };
+    let [one, other] = [one, other].map(host_of);
+    let is_loopback =
+        |host: &str| host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
     one == other || (is_loopback(one) && is_loopback(other))
 }
 

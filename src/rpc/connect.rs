@@ -2,7 +2,7 @@
 
 use std::{
     fmt, io,
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
@@ -27,31 +27,22 @@ pub struct Io {
 /// The other end of a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Remote {
-    is_local: bool,
-    is_signed: bool,
+    /// Its IP address, if that is known.
+    pub ip: Option<IpAddr>,
+    /// Whether it is on the same machine.
+    pub is_local: bool,
+    /// Whether the connection has TLS.
+    pub is_secure: bool,
+    /// Whether it has shown a certificate of this cluster's nodes.
+    pub is_certified: bool,
 }
 
 impl Remote {
-    /// The other end, by its address; `own` is the address of this end, if known.
+    /// The other end of a connection without TLS; `own` is the address of this end, if known.
     pub fn new(other: SocketAddr, own: Option<SocketAddr>) -> Self {
         let ip = other.ip().to_canonical();
         let is_local = ip.is_loopback() || own.is_some_and(|own| own.ip().to_canonical() == ip);
-        Self { is_local, is_signed: false }
-    }
-
-    /// The same, after it has signed a request with an access key.
-    pub fn signed(self) -> Self {
-        Self { is_signed: true, ..self }
-    }
-
-    /// Whether it has signed the request with an access key: then every node of the cluster serves it.
-    pub fn is_signed(&self) -> bool {
-        self.is_signed
-    }
-
-    /// Whether the other end is on the same machine.
-    pub fn is_local(&self) -> bool {
-        self.is_local
+        Self { ip: Some(ip), is_local, ..Self::default() }
     }
 }
 

@@ -26,13 +26,9 @@ use hyper_util::{
     },
     rt::{TokioExecutor, TokioIo},
 };
-use tokio_rustls::{
-    TlsConnector,
-    rustls::{ClientConfig, RootCertStore, pki_types::ServerName},
-};
 use tower::Service;
 
-use super::{Connector, Io};
+use super::{Authorities, Connector, Io, SecureConnector};
 
 /// Largest answer accepted, bytes. Source: AWS Lambda Developer Guide, "Lambda quotas" (a synchronous answer).
 const ANSWER_BYTES_MAX: usize = 6 * 1024 * 1024;
@@ -123,7 +119,7 @@ fn innermost(error: &hyper_util::client::legacy::Error) -> String {
 struct Outward {
     connector: Arc<dyn Connector>,
     /// Made on first use: reading the machine's certificates takes a while.
-    tls: Arc<OnceLock<TlsConnector>>,
+    tls: Arc<OnceLock<SecureConnector>>,
 }
 
 impl Service<Uri> for Outward {
@@ -153,32 +149,10 @@ impl Outward {
         let is_tls = uri.scheme_str() == Some("https");
         let host = uri.host().unwrap_or_default().to_owned();
         let port = uri.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
-        let io = self.connector.connect(format!("{host}:{port}")).await?;
-        if !is_tls {
-            return Ok(Outgoing(TokioIo::new(io)));
-        }
-        let name = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-        let name = ServerName::try_from(name).map_err(io::Error::other)?;
-        let stream = self.tls.get_or_init(tls).connect(name, io).await?;
-        Ok(Outgoing(TokioIo::new(Io::new(stream))))
+        let secure = || SecureConnector::new(self.connector.clone(), Authorities::of_machine(), "http/1.1");
+        let connector: &dyn Connector = if is_tls { self.tls.get_or_init(secure) } else { &*self.connector };
+        Ok(Outgoing(TokioIo::new(connector.connect(format!("{host}:{port}")).await?)))
     }
-}
-
-/// TLS that trusts what the machine trusts. Certificates that cannot be read are skipped.
-fn tls() -> TlsConnector {
-    let mut roots = RootCertStore::empty();
-    let found = rustls_native_certs::load_native_certs();
-    for error in &found.errors {
-        tracing::warn!(%error, "certificates of this machine cannot be read");
-    }
-    roots.add_parsable_certificates(found.certs);
-    let provider = Arc::new(tokio_rustls::rustls::crypto::ring::default_provider());
-    let config = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .expect("the provider has the default versions")
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    TlsConnector::from(Arc::new(config))
 }
 
 /// A connection as the pool holds it.

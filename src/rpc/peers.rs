@@ -18,7 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, service::interceptor::InterceptedService, transport::Channel};
 
 use super::{
-    Connector, Error, Presenting, Secret, channel,
+    Connector, Error, Presenting, Secrets, channel, is_of_tls,
     wire::peer::{Frame, Hello, Message, Ping, message::Body, peer_client::PeerClient},
 };
 use crate::model::{
@@ -42,7 +42,7 @@ pub struct Self_ {
     /// Address at which the others reach it.
     pub address: String,
     /// The cluster's secret, which authenticates this node.
-    pub secret: Secret,
+    pub secrets: watch::Sender<Secrets>,
 }
 
 /// A client for another node's internal API.
@@ -355,7 +355,7 @@ impl Peers {
 }
 
 fn client(me: &Self_, channel: Channel) -> NodeClient {
-    PeerClient::with_interceptor(channel, Presenting(Some(me.secret.clone())))
+    PeerClient::with_interceptor(channel, Presenting(Some(me.secrets.borrow().current.clone())))
         .max_decoding_message_size(4 * RPC_BYTES_MAX)
         .max_encoding_message_size(4 * RPC_BYTES_MAX)
 }
@@ -447,7 +447,7 @@ async fn exchange(shared: &Shared, peer: &Peer, address: &str, queued: &mut mpsc
 fn refused(shared: &Shared, peer: &Peer, address: &str, status: &tonic::Status) {
     match status.code() {
         Code::NotFound => drop(shared.expelled.send_replace(Some(status.message().to_owned()))),
-        Code::FailedPrecondition | Code::PermissionDenied => {
+        code if matches!(code, Code::FailedPrecondition | Code::PermissionDenied) || is_of_tls(status) => {
             let reason = status.message();
             let before = lock(&peer.state).refusal.replace(reason.to_owned());
             if before.as_deref() != Some(reason) {
@@ -494,8 +494,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_that_hears_nothing_of_us_is_reached_and_not_alive() {
-        let secret = Secret::of([0; 4]);
-        let me = Self_ { cluster_id: String::new(), node: NodeId(1), address: String::new(), secret };
+        let secrets = tokio::sync::watch::Sender::new(crate::rpc::Secret::of([0; 4]).into());
+        let me = Self_ { cluster_id: String::new(), node: NodeId(1), address: String::new(), secrets };
         let peers = Peers::new(me, Arc::new(TcpConnector), Arc::new(|| 0), Duration::from_secs(1));
         drop(peers.set_address(NodeId(2), "127.0.0.1:1").expect("a new node"));
         let peer = peers.peer(NodeId(2)).expect("it is known");

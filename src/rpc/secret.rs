@@ -9,6 +9,8 @@ use tonic::{
     service::Interceptor,
 };
 
+use crate::catalog::Rotation;
+
 /// The secret of a cluster. Every call from node to node carries it. It is stored in files and never logged.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
@@ -80,6 +82,45 @@ impl fmt::Debug for Secret {
     }
 }
 
+/// The secrets that a node accepts: one, or two during a rotation (`catalog::Rotation`).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Secrets {
+    /// The one that it presents.
+    pub current: Secret,
+    /// The next one, or the one before.
+    pub other: Option<Secret>,
+    /// The last step of a rotation that it has taken; 0: there was no rotation.
+    pub step: u64,
+}
+
+impl From<Secret> for Secrets {
+    fn from(current: Secret) -> Self {
+        Self { current, other: None, step: 0 }
+    }
+}
+
+impl Secrets {
+    /// All of them.
+    pub fn all(&self) -> impl Iterator<Item = &Secret> {
+        std::iter::once(&self.current).chain(&self.other)
+    }
+
+    /// Whether `given` is one of them.
+    pub fn accept(&self, given: &[u8]) -> bool {
+        self.all().any(|secret| secret.is(given))
+    }
+
+    /// The secrets after a step of the rotation to `new`. A step that was taken already changes nothing.
+    pub fn after(self, step: u64, new: Secret) -> Self {
+        match step % Rotation::STEPS {
+            _ if step <= self.step => self,
+            1 => Self { current: self.current, other: Some(new), step },
+            2 => Self { current: new, other: Some(self.current), step },
+            _ => Self { current: new, other: None, step },
+        }
+    }
+}
+
 /// Adds the secret, if there is one, to every call.
 #[derive(Clone, Debug)]
 pub struct Presenting(pub Option<Secret>);
@@ -96,6 +137,20 @@ impl Interceptor for Presenting {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn nodes_one_step_apart_accept_each_other() {
+        let (old, new) = (Secret::of([1; 4]), Secret::of([2; 4]));
+        let accepts = |secrets: &Secrets, secret: &Secret| secrets.accept(secret.reveal().as_bytes());
+        let mut behind = Secrets::from(old.clone());
+        for step in 1..=Rotation::STEPS {
+            let ahead = behind.clone().after(step, new.clone());
+            assert!(accepts(&ahead, &behind.current) && accepts(&behind, &ahead.current), "step {step}");
+            assert_eq!(ahead.clone().after(step, new.clone()), ahead);
+            behind = ahead;
+        }
+        assert!(!accepts(&behind, &old));
+    }
 
     #[test]
     fn a_secret_is_only_itself_and_not_shown() {

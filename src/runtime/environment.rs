@@ -16,6 +16,7 @@ use futures::{
 use tokio::net::TcpListener;
 
 use crate::{
+    encryption::Encryption,
     log::{Files, StdFiles, Writing},
     rpc::{Connector, Io, Remote, TcpConnector},
     storage::{self, CatalogStore, Engine, Items},
@@ -39,8 +40,8 @@ pub struct Listening {
     pub connections: BoxStream<'static, io::Result<Io>>,
 }
 
-/// Opens the stores below a directory.
-pub type OpenStores = Arc<dyn Fn(&Path) -> Result<Stores, storage::Error> + Send + Sync>;
+/// Opens the stores below a directory, which may be encrypted.
+pub type OpenStores = Arc<dyn Fn(&Path, Option<&Encryption>) -> Result<Stores, storage::Error> + Send + Sync>;
 /// Listens at an address.
 pub type Listen = Arc<dyn Fn(String) -> BoxFuture<'static, io::Result<Listening>> + Send + Sync>;
 /// Returns a time in milliseconds.
@@ -61,6 +62,8 @@ pub struct Environment {
     pub random: Arc<dyn Fn() -> u64 + Send + Sync>,
     /// The disk that holds the log and snapshots in transit.
     pub files: Arc<dyn Files>,
+    /// Encrypts what is stored. Known once the data directory is.
+    pub encryption: Option<Encryption>,
     /// Where and when the log is written.
     pub writing: Writing,
     /// The stores.
@@ -76,8 +79,8 @@ pub struct Environment {
 }
 
 impl Environment {
-    /// The real world, with items in `engine`, of which about `cache_bytes` are cached.
-    pub fn production(engine: Engine, cache_bytes: u64) -> Self {
+    /// The real world, with items in `engine` (`None`: the one that suits), of which about `cache_bytes` are cached.
+    pub fn production(engine: Option<Engine>, cache_bytes: u64) -> Self {
         keep_files_private();
         Self {
             clock: Arc::new(unix_ms),
@@ -85,10 +88,11 @@ impl Environment {
             monotonic: Arc::new(monotonic_ms),
             random: Arc::new(random),
             files: Arc::new(StdFiles),
+            encryption: None,
             writing: Writing::Threads,
-            stores: Arc::new(move |path| {
-                let opened = storage::open(engine, &path.join("items"), cache_bytes)?;
-                let catalog = CatalogStore::open(&path.join("catalog"))?;
+            stores: Arc::new(move |path, encryption| {
+                let opened = storage::open(engine, &path.join("items"), cache_bytes, encryption)?;
+                let catalog = CatalogStore::open(&path.join("catalog"), encryption)?;
                 Ok(Stores { items: opened.items, catalog, quarantined: opened.quarantined })
             }),
             connector: Arc::new(TcpConnector),

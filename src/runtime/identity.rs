@@ -5,10 +5,11 @@ use std::{io, path::Path};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
+use super::Environment;
 use crate::{
-    log::{Files, StdFiles},
+    log::Files,
     model::id::NodeId,
-    rpc::Secret,
+    rpc::{Secret, Secrets},
 };
 
 /// A node's identity. Written when the node founds or joins a cluster, and when its secret changes.
@@ -21,26 +22,51 @@ pub struct Identity {
     pub node: NodeId,
     /// The secret by which the nodes of a cluster recognise each other; absent in files of versions that had none.
     pub secret: Option<Secret>,
+    /// All its secrets, once the cluster has begun to rotate them. `secret` is the current one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rotated: Option<Secrets>,
 }
 
 const FILE: &str = "node.json";
 const JOINING: &str = "join.json";
 
 impl Identity {
+    /// The identity of a node with these secrets.
+    pub fn new(cluster_id: String, node: NodeId, secrets: Secrets) -> Self {
+        Self {
+            cluster_id,
+            node,
+            secret: Some(secrets.current.clone()),
+            rotated: (secrets.step > 0).then_some(secrets),
+        }
+    }
+
+    /// Whether a directory is that of a node.
+    pub fn exists(environment: &Environment, data: &Path) -> bool {
+        environment.files.open(&data.join(FILE)).is_ok()
+    }
+
     /// The identity of a data directory, if it has one.
-    pub fn load(files: &dyn Files, data: &Path) -> io::Result<Option<Self>> {
-        read(files, &data.join(FILE))
+    pub fn load(environment: &Environment, data: &Path) -> io::Result<Option<Self>> {
+        let (files, path) = (&*environment.files, data.join(FILE));
+        let Some(encryption) = &environment.encryption else { return read(files, &path) };
+        let Some(sealed) = read::<String>(files, &path)? else { return Ok(None) };
+        let plain =
+            encryption.open_text(FILE, &sealed).ok_or_else(|| io::Error::other("it does not decrypt"))?;
+        Ok(serde_json::from_slice(&plain)?)
     }
 
-    /// Writes the identity, durably and whole or not at all.
-    pub fn save(&self, files: &dyn Files, data: &Path) -> io::Result<()> {
-        write(files, data, FILE, self)
+    /// Writes the identity, durably and whole or not at all. It is encrypted if the data are: a stolen disk must not open
+    /// the running cluster.
+    pub fn save(&self, environment: &Environment, data: &Path) -> io::Result<()> {
+        let files = &*environment.files;
+        match &environment.encryption {
+            Some(encryption) => {
+                write(files, data, FILE, &encryption.seal_text(FILE, &serde_json::to_vec(self)?))
+            }
+            None => write(files, data, FILE, self),
+        }
     }
-}
-
-/// The secret of the cluster to which a node on this machine belongs, from its data directory.
-pub fn cluster_secret(data: &Path) -> io::Result<Option<Secret>> {
-    Ok(Identity::load(&StdFiles, data)?.and_then(|identity| identity.secret))
 }
 
 /// The number that marks all requests to join from this data directory as the same one: a node that dies before it gets
@@ -68,13 +94,17 @@ pub fn read<T: DeserializeOwned>(files: &dyn Files, path: &Path) -> io::Result<O
 }
 
 pub fn write(files: &dyn Files, data: &Path, name: &str, value: &impl Serialize) -> io::Result<()> {
-    let bytes = serde_json::to_vec_pretty(value)?;
+    write_bytes(files, data, name, &serde_json::to_vec_pretty(value)?)
+}
+
+/// Writes a small file, durably and whole or not at all.
+pub fn write_bytes(files: &dyn Files, data: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     let fresh = data.join(format!("{name}.new"));
     if files.open(&fresh).is_ok() {
         files.remove(&fresh)?;
     }
     let file = files.create(&fresh)?;
-    file.write_at(0, &bytes)?;
+    file.write_at(0, bytes)?;
     file.sync_data()?;
     files.rename(&fresh, &data.join(name))?;
     files.sync_dir(data)

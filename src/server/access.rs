@@ -1,67 +1,44 @@
-//! Who may call the gRPC services of this node.
+//! Authenticates the requests that reach the port. `guard` then decides what each caller may do.
 //!
-//! | caller | may call |
+//! | path | who may ask |
 //! |---|---|
-//! | another node, or anyone else who sends the secret of the cluster | everything |
-//! | a client that signs with an access key | the public services |
-//! | another client on this machine, while there are no access keys | the public services, and `Join` |
-//! | any client, if this node was started with `--insecure-grpc` | the public services |
-//! | anyone | the health service |
-//!
-//! All gRPC calls need HTTP/2. Browsers speak it only over TLS, so no web page can make these calls.
-//!
-//! The first node of a cluster makes the secret, unless `--cluster-secret` gives one. A node that joins gets it from
-//! the node it asks. Whoever has lost all access keys proves with the secret, which is in every data directory, that the
-//! cluster is theirs.
+//! | those in [`OPEN`] | anyone |
+//! | the service of the nodes | a caller with the cluster's secret and, if there is TLS, the certificate of a node |
+//! | `Join` | also a caller with an invitation; or one on this machine, while there are neither keys nor TLS |
+//! | `POST /`, Lambda's API | their signatures cover the body, so `dynamodb` authenticates them once it has that |
+//! | other gRPC methods, `/metrics` | a [`Principal`] |
+//! | any other | nobody: it is not routed, so a new route is closed until it is listed here |
 
-use std::sync::Arc;
-
-use axum::http::{
-    HeaderValue, Request, Version,
-    header::{AUTHORIZATION, HOST},
+use axum::{
+    body::Body,
+    http::{
+        HeaderValue, Method, Response, StatusCode, Version,
+        header::{AUTHORIZATION, HOST, ORIGIN, WWW_AUTHENTICATE},
+        request::Parts,
+    },
+    response::IntoResponse,
 };
-use tonic::Status;
+use base64::{Engine, engine::general_purpose::STANDARD};
+use tonic::{Code, Status};
 
 use crate::{
     access::signature,
-    catalog::Catalog,
-    node::Node,
+    catalog::{AuditOutcome, Catalog},
+    dynamodb,
+    grpc::status,
+    guard::{Guard, Guarded, Principal},
+    model::id::NodeId,
     rpc::{Remote, Secret},
+    tls::Invitation,
 };
 
 const PEER: &str = "/watertable.peer.v1.Peer/";
 const JOIN: &str = "/watertable.peer.v1.Peer/Join";
 const HEALTH: &str = "/grpc.health.v1.Health/";
 
-/// Shows the health of the cluster; an operator needs it most when no leader can confirm the access keys.
-const STATUS: &str = "/watertable.v1.Cluster/GetClusterStatus";
-
-/// The rules for this node.
-#[derive(Clone, Copy)]
-pub(super) struct Rules<'a> {
-    secret: &'a Secret,
-    insecure_grpc: bool,
-}
-
-/// What a node knows of the access keys.
-pub(super) struct Keys {
-    pub catalog: Arc<Catalog>,
-    /// Whether the catalog is as new as the leader's has been since this node started.
-    pub is_current: bool,
-    /// The time by this machine's clock, ms since 1970.
-    pub now_ms: u64,
-}
-
-/// The sender of a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Caller {
-    /// Another node of the cluster.
-    Node,
-    /// A client that has signed with an access key, or knows the secret of the cluster.
-    Signed,
-    /// Any other caller, also a node that wants to join.
-    Client,
-}
+/// All that is served without a key: whether the node is ready, and the files of the console, which are the same in every
+/// cluster and ask for the key. A path that ends in `*` stands for all that begin with it.
+pub const OPEN: [&str; 6] = ["/", "/ping", "/health", "/grpc.health.v1.Health/*", "/console", "/console/*"];
 
 /// Whether a path is that of a gRPC method: `/package.Service/Method`.
 pub(super) fn is_grpc(path: &str) -> bool {
@@ -73,172 +50,224 @@ pub(super) fn is_of_health(path: &str) -> bool {
     path.starts_with(HEALTH)
 }
 
-impl<'a> Rules<'a> {
-    pub fn of(node: &'a Node) -> Self {
-        Self { secret: node.secret(), insecure_grpc: node.is_grpc_insecure() }
-    }
-
-    /// Identifies the caller, or refuses the request. Requests other than gRPC always pass: their handlers check them.
-    pub fn judge<B>(
-        self,
-        request: &Request<B>,
-        remote: Remote,
-        keys: impl FnOnce() -> Keys,
-    ) -> Result<Caller, Status> {
-        let path = request.uri().path();
-        if !is_grpc(path) {
-            return Ok(Caller::Client);
-        }
-        if request.version() != Version::HTTP_2 {
-            return Err(Status::unimplemented("gRPC requires HTTP/2"));
-        }
-        let is_peer = path.starts_with(PEER);
-        match request.headers().get(Secret::HEADER) {
-            Some(given) if self.secret.is(given.as_bytes()) => {
-                Ok(if is_peer { Caller::Node } else { Caller::Signed })
-            }
-            Some(_) => Err(Status::permission_denied("this is not the secret of this cluster")),
-            None if path == JOIN && remote.is_local() => Ok(Caller::Client),
-            None if is_peer => Err(Status::permission_denied(
-                "only nodes of this cluster may call this: start the joining node with --cluster-secret",
-            )),
-            None if is_of_health(path) => Ok(Caller::Client),
-            None => self.judge_client(request, remote, &keys()),
-        }
-    }
-
-    fn judge_client<B>(self, request: &Request<B>, remote: Remote, keys: &Keys) -> Result<Caller, Status> {
-        let Keys { catalog, is_current, now_ms } = keys;
-        let has_keys = !catalog.access_keys.is_empty();
-        if request.headers().contains_key(AUTHORIZATION) {
-            if !is_current && request.uri().path() != STATUS {
-                return Err(Status::unavailable("this node does not know the access keys yet: try again"));
-            }
-            // Without access keys, a signature is as good as none.
-            if has_keys {
-                return verify(request, catalog, *now_ms).map(|()| Caller::Signed);
-            }
-        }
-        match remote.is_local() {
-            _ if self.insecure_grpc => Ok(Caller::Client),
-            true if !has_keys => Ok(Caller::Client),
-            true => Err(Status::unauthenticated(
-                "the cluster has access keys: sign the call with one (--access-key ID:SECRET)",
-            )),
-            false => Err(Status::unauthenticated(
-                "calls from another machine must be signed with an access key (--access-key ID:SECRET): `watertable \
-                 key create`, run on a node's machine, makes one",
-            )),
-        }
-    }
+fn is_open(path: &str) -> bool {
+    OPEN.iter().any(|open| open.strip_suffix('*').map_or(path == *open, |start| path.starts_with(start)))
 }
 
-/// Verifies that a gRPC call is signed with one of the access keys.
-fn verify<B>(request: &Request<B>, catalog: &Catalog, now_ms: u64) -> Result<(), Status> {
-    let mut headers = request.headers().clone();
-    if let Some(authority) = request.uri().authority()
-        && let Ok(host) = HeaderValue::from_str(authority.as_str())
+/// The principal of a request that carries the cluster's secret.
+fn owner(guard: &Guard, head: &Parts) -> Option<Principal> {
+    let given = head.headers.get(Secret::HEADER)?;
+    guard.secrets().borrow().accept(given.as_bytes()).then(|| Principal::Owner(given.clone()))
+}
+
+/// Whether a request is a call of another node.
+pub(super) fn is_node(guard: &Guard, head: &Parts, remote: Remote) -> bool {
+    head.uri.path().starts_with(PEER)
+        && (remote.is_certified || guard.tls().is_none())
+        && owner(guard, head).is_some()
+}
+
+/// Admits a request, or returns the answer that refuses it. `None`: it needs no [`Guarded`] node, or gets it later.
+pub(super) async fn admit(
+    guard: &Guard,
+    head: &mut Parts,
+    remote: Remote,
+) -> Result<Option<Guarded>, Box<Response<Body>>> {
+    let is_grpc = is_grpc(head.uri.path());
+    // HTTP/2 has an authority in place of this header. It is signed under this name, and tells web pages apart.
+    if (!is_grpc || head.headers.contains_key(AUTHORIZATION))
+        && let Some(host) = head.uri.authority().and_then(|host| HeaderValue::from_str(host.as_str()).ok())
     {
-        headers.insert(HOST, host); // it is signed under that name
+        head.headers.entry(HOST).or_insert(host);
     }
-    let secret_of = |id: &str| catalog.access_keys.get(id).map(|key| key.secret.as_str());
-    let call = signature::Request::of_call(request.uri().path(), &headers);
-    let verified = signature::verify(&call, secret_of, now_ms);
-    verified.map(drop).map_err(|fault| Status::unauthenticated(fault.to_string()))
+    let admitted = match head.uri.path() {
+        _ if guard.tls().is_some() && !remote.is_secure => Err(match is_grpc {
+            true => {
+                Status::permission_denied("this port needs TLS: use https or --ca; start a node with --tls")
+                    .into_http()
+            }
+            false => (StatusCode::BAD_REQUEST, "This port needs TLS: use https.\n").into_response(),
+        }),
+        _ if is_grpc => admit_call(guard, head, remote).await.map_err(Status::into_http),
+        "/health" => Ok(admit_client(guard, head, remote, "GetClusterStatus").await.ok()),
+        "/metrics" => admit_client(guard, head, remote, "GetMetrics").await.map(Some).map_err(refuse_metrics),
+        path if is_open(path) || dynamodb::is_lambda_path(path) => Ok(None),
+        _ => Err(dynamodb::not_found()),
+    };
+    admitted.map_err(Box::new)
+}
+
+fn refuse_metrics(refusal: Status) -> Response<Body> {
+    if refusal.code() == Code::PermissionDenied {
+        return (StatusCode::FORBIDDEN, format!("{}\n", refusal.message())).into_response();
+    }
+    let why = "the metrics need an access key, by basic authentication: curl --user ID:SECRET\n";
+    (StatusCode::UNAUTHORIZED, [(WWW_AUTHENTICATE, "Basic realm=\"Watertable\"")], why).into_response()
+}
+
+async fn admit_call(guard: &Guard, head: &Parts, remote: Remote) -> Result<Option<Guarded>, Status> {
+    let path = head.uri.path();
+    if head.version != Version::HTTP_2 {
+        return Err(Status::unimplemented("gRPC requires HTTP/2"));
+    }
+    // Over TLS, browsers speak HTTP/2, too. They add this header to every POST.
+    if head.method != Method::POST || head.headers.contains_key(ORIGIN) {
+        return Err(Status::permission_denied("web pages may not use gRPC"));
+    }
+    if is_open(path) {
+        return Ok(None);
+    }
+    if head.headers.contains_key(Secret::HEADER) && owner(guard, head).is_none() {
+        return Err(Status::permission_denied("this is not the secret of this cluster"));
+    }
+    let method = path.rsplit('/').next().unwrap_or_default();
+    if !path.starts_with(PEER) {
+        return admit_client(guard, head, remote, method).await.map(Some);
+    }
+    let stranger = || {
+        Status::permission_denied(
+            "only nodes of this cluster may call this: start the joining node with --cluster-secret, or --token",
+        )
+    };
+    let node = owner(guard, head).filter(|_| is_node(guard, head, remote));
+    let principal = match (node, path == JOIN, head.headers.get(Invitation::HEADER)) {
+        (Some(node), ..) => node,
+        (None, true, Some(token)) => {
+            let verify = |token: Invitation| {
+                token.verify(&guard.secrets().borrow(), guard.machine_ms()).map(|()| token)
+            };
+            let verified = token.to_str().unwrap_or_default().parse().and_then(verify);
+            Principal::Invited(verified.map_err(|error| Status::permission_denied(error.to_string()))?)
+        }
+        (None, true, None) if remote.is_local && !remote.is_secure => {
+            guard.settled().await.map_err(|error| status(&error))?;
+            Principal::Local
+        }
+        (None, ..) => return Err(stranger()),
+    };
+    guard.admit(principal, remote, method).map(Some).map_err(|_| stranger())
+}
+
+async fn admit_client(
+    guard: &Guard,
+    head: &Parts,
+    remote: Remote,
+    operation: &str,
+) -> Result<Guarded, Status> {
+    // The keys that a node finds on its disk may be out of date. But an operator needs these two most when there is no
+    // leader to confirm them.
+    if !matches!(operation, "GetClusterStatus" | "GetMetrics") {
+        guard.settled().await.map_err(|error| status(&error))?;
+    }
+    let principal = match owner(guard, head) {
+        Some(owner) => owner,
+        None => authenticate(head, remote, (&guard.catalog(), guard.machine_ms()), guard.is_grpc_insecure())?,
+    };
+    guard.admit(principal, remote, operation).map_err(|error| status(&error))
+}
+
+fn authenticate(
+    head: &Parts,
+    remote: Remote,
+    (catalog, now_ms): (&Catalog, u64),
+    is_insecure: bool,
+) -> Result<Principal, Status> {
+    let has_keys = !catalog.access_keys.is_empty();
+    let verified = match head.headers.get(AUTHORIZATION) {
+        // Without access keys, a signature is as good as none.
+        Some(given) if has_keys => match given.as_bytes().strip_prefix(b"Basic ") {
+            // For Prometheus, which cannot sign.
+            Some(encoded) if head.method == Method::GET => {
+                let pair =
+                    String::from_utf8(STANDARD.decode(encoded).unwrap_or_default()).unwrap_or_default();
+                let (id, secret) = pair.split_once(':').unwrap_or_default();
+                Principal::of_password(id, secret, catalog, now_ms)
+            }
+            _ => {
+                let call = signature::Request::of_call(head.uri.path(), &head.headers);
+                Principal::of_signed(&call, catalog, now_ms)
+            }
+        },
+        _ if is_insecure => Ok(Principal::Anyone),
+        _ if remote.is_local && !has_keys => Ok(Principal::Local),
+        Some(_) if catalog.nodes.is_empty() => {
+            return Err(Status::unavailable("this node does not know the access keys yet: try again"));
+        }
+        _ if remote.is_local => {
+            return Err(Status::unauthenticated(
+                "the cluster has access keys: sign the call with one (--access-key ID:SECRET)",
+            ));
+        }
+        _ => {
+            return Err(Status::unauthenticated(
+                "calls from another machine must be signed with an access key (--access-key ID:SECRET): `watertable \
+                 key create`, run on a node's machine, makes one",
+            ));
+        }
+    };
+    verified.map_err(|fault| Status::unauthenticated(fault.to_string()))
+}
+
+/// Records how a gRPC call has ended. An error is in the head of its answer.
+pub(super) fn audit<B>(call: &Guarded, response: &Response<B>) {
+    if let Some(joined) = response.extensions().get::<NodeId>() {
+        call.concerns(format!("node/{joined}"));
+    }
+    call.ended(match response.headers().get("grpc-status").map(|code| Code::from_bytes(code.as_bytes())) {
+        None | Some(Code::Ok) => AuditOutcome::Done,
+        Some(Code::Aborted | Code::DeadlineExceeded | Code::Internal) => AuditOutcome::Unknown,
+        Some(_) => AuditOutcome::Rejected,
+    });
 }
 
 #[cfg(test)]
 mod tests {
-    use std::net::{IpAddr, SocketAddr};
-
-    use tonic::Code;
+    use axum::http::Request;
 
     use super::*;
-    use crate::{access::Credentials, catalog::AccessKey};
+    use crate::{
+        access::Credentials,
+        catalog::{AccessKey, Command, Private},
+    };
 
-    const CALL: &str = "/watertable.peer.v1.Peer/Call";
-    const TABLES: &str = "/watertable.v1.Tables/ListTables";
+    const PATH: &str = "/watertable.v1.Tables/ListTables";
     const NOW_MS: u64 = 1_797_000_000_000;
-    const DENIED: Result<Caller, Code> = Err(Code::PermissionDenied);
-    const UNSIGNED: Result<Caller, Code> = Err(Code::Unauthenticated);
-
-    fn at(ip: [u8; 4]) -> Remote {
-        Remote::new(SocketAddr::new(IpAddr::from(ip), 9), None)
-    }
-
-    /// The keys of a cluster with one access key, or none.
-    fn keys(id: Option<&str>) -> Keys {
-        let mut catalog = Catalog::default();
-        let key = AccessKey { secret: "sesame".to_owned(), created_ms: 1 };
-        catalog.access_keys.extend(id.map(|id| (id.to_owned(), key)));
-        Keys { catalog: Arc::new(catalog), is_current: true, now_ms: NOW_MS }
-    }
 
     #[test]
-    fn the_secret_makes_a_node_and_opens_everything() {
-        let (right, wrong) = (Secret::of([1; 4]), Secret::of([2; 4]));
-        let rules = |insecure_grpc| Rules { secret: &right, insecure_grpc };
-        let (near, far) = (at([127, 0, 0, 1]), at([10, 0, 0, 9]));
-        let judge = |rules: Rules<'_>, version, path: &str, secret: Option<&Secret>, remote, key| {
-            let mut request = Request::builder().version(version).uri(path);
-            if let Some(secret) = secret {
-                request = request.header(Secret::HEADER, secret.reveal());
-            }
-            let request = request.body(()).expect("a request");
-            rules.judge(&request, remote, || keys(key)).map_err(|status| status.code())
-        };
-        let (h1, h2) = (Version::HTTP_11, Version::HTTP_2);
-        for (remote, path, secret, key, expected) in [
-            (far, CALL, Some(&right), None, Ok(Caller::Node)),
-            (far, JOIN, Some(&right), None, Ok(Caller::Node)),
-            (near, CALL, None, None, DENIED),
-            (near, CALL, Some(&wrong), None, DENIED),
-            (near, JOIN, None, None, Ok(Caller::Client)),
-            (near, JOIN, Some(&wrong), None, DENIED),
-            (far, JOIN, None, None, DENIED),
-            (near, TABLES, None, None, Ok(Caller::Client)),
-            (near, TABLES, None, Some("WT1"), UNSIGNED),
-            (near, TABLES, Some(&wrong), None, DENIED),
-            (near, TABLES, Some(&right), Some("WT1"), Ok(Caller::Signed)),
-            (far, TABLES, None, None, UNSIGNED),
-            (far, "/grpc.health.v1.Health/Check", None, Some("WT1"), Ok(Caller::Client)),
-            (far, "/", None, None, Ok(Caller::Client)),
-            (far, "/console/main.js", None, None, Ok(Caller::Client)),
+    fn a_client_needs_a_key_unless_it_is_local_and_there_are_none() {
+        let mut open = Catalog::default();
+        open.apply(Command::Found {
+            cluster_id: "c".into(),
+            secret: [0; 32],
+            address: "a".into(),
+            zone: "".into(),
+        });
+        let (mut closed, secret) = (open.clone(), Private("sesame".to_owned()));
+        closed
+            .access_keys
+            .insert("WT1".to_owned(), AccessKey { secret: secret.clone(), ..AccessKey::default() });
+        let refused = || Err(Code::Unauthenticated);
+        for (catalog, is_local, key, is_insecure, expected) in [
+            (&open, true, None, false, Ok(Principal::Local)),
+            (&open, true, Some("any:any"), false, Ok(Principal::Local)),
+            (&open, false, None, false, refused()),
+            (&open, false, Some("any:any"), false, refused()),
+            (&closed, true, None, false, refused()),
+            (&closed, true, Some("WT2:sesame"), false, refused()),
+            (&closed, false, Some("WT1:wrong"), false, refused()),
+            (&closed, false, Some("WT1:sesame"), false, Ok(Principal::Key("WT1".to_owned(), secret))),
+            (&closed, false, None, true, Ok(Principal::Anyone)),
+            (&Catalog::default(), false, Some("WT1:sesame"), false, Err(Code::Unavailable)),
         ] {
-            assert_eq!(
-                judge(rules(false), h2, path, secret, remote, key),
-                expected,
-                "{path} {secret:?} {remote:?} {key:?}"
-            );
+            let mut request = Request::post(PATH).header(HOST, "db:8000");
+            if let Some(key) = key {
+                let (date, authorization) = key.parse::<Credentials>().unwrap().sign(PATH, "db:8000", NOW_MS);
+                request = request.header("x-amz-date", date).header(AUTHORIZATION, authorization);
+            }
+            let (head, remote) =
+                (request.body(()).unwrap().into_parts().0, Remote { is_local, ..Remote::default() });
+            let found = authenticate(&head, remote, (catalog, NOW_MS), is_insecure);
+            assert_eq!(found.map_err(|status| status.code()), expected, "{is_local} {key:?}");
         }
-        assert_eq!(judge(rules(true), h2, TABLES, None, far, Some("WT1")), Ok(Caller::Client));
-        assert_eq!(judge(rules(true), h2, CALL, None, far, None), DENIED, "the flag is for clients");
-        assert_eq!(judge(rules(true), h1, TABLES, None, near, None), Err(Code::Unimplemented), "a web page");
-    }
-
-    #[test]
-    fn a_signature_counts_as_soon_as_there_are_keys() {
-        let secret = Secret::of([1; 4]);
-        let rules = Rules { secret: &secret, insecure_grpc: false };
-        let judge = |credentials: &str, path: &str, remote, keys| {
-            let credentials: Credentials = credentials.parse().expect("good credentials");
-            let (date, authorization) = credentials.sign(path, "db.example:8000", NOW_MS);
-            let request =
-                Request::builder().version(Version::HTTP_2).uri(format!("http://db.example:8000{path}"));
-            let request = request.header("x-amz-date", date).header(AUTHORIZATION, authorization);
-            let request = request.body(()).expect("a request");
-            rules.judge(&request, remote, || keys).map_err(|status| status.code())
-        };
-        let (near, far) = (at([127, 0, 0, 1]), at([10, 0, 0, 9]));
-        assert_eq!(judge("WT1:sesame", TABLES, far, keys(Some("WT1"))), Ok(Caller::Signed));
-        assert_eq!(judge("WT1:wrong", TABLES, far, keys(Some("WT1"))), UNSIGNED);
-        assert_eq!(judge("WT2:sesame", TABLES, near, keys(Some("WT1"))), UNSIGNED, "there is no such key");
-        assert_eq!(judge("WT1:sesame", CALL, far, keys(Some("WT1"))), DENIED, "it makes no node");
-        assert_eq!(judge("any:any", TABLES, near, keys(None)), Ok(Caller::Client));
-        assert_eq!(judge("any:any", TABLES, far, keys(None)), UNSIGNED);
-        let old = |id| Keys { is_current: false, ..keys(id) };
-        assert_eq!(judge("WT1:sesame", TABLES, far, old(Some("WT1"))), Err(Code::Unavailable));
-        assert_eq!(judge("WT1:sesame", TABLES, far, old(None)), Err(Code::Unavailable));
-        assert_eq!(judge("WT1:sesame", STATUS, far, old(Some("WT1"))), Ok(Caller::Signed));
     }
 }

@@ -31,7 +31,7 @@ use std::{
 use axum::{
     Router,
     body::{Body, Bytes, HttpBody},
-    http::{HeaderValue, Request, Response, StatusCode, header},
+    http::{HeaderValue, Request, Response, StatusCode, header, request::Parts},
 };
 use futures::{FutureExt, StreamExt, stream::BoxStream};
 use hyper::{
@@ -50,12 +50,14 @@ use tonic::Status;
 use tower::ServiceExt;
 
 use super::{
-    access::{Caller, Keys, Rules, is_grpc, is_of_health},
+    access::{self, is_grpc, is_of_health},
     deadline,
 };
 use crate::{
-    node::{Error, Node, Share},
-    rpc::Io,
+    grpc::status,
+    guard::{Guard, Guarded},
+    node::Share,
+    rpc::{Io, Remote},
 };
 
 /// How long a connection may take to make its first request.
@@ -88,7 +90,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Accepts and serves connections until the node stops.
-pub(super) async fn run(node: Node, mut connections: BoxStream<'static, io::Result<Io>>, router: Router) {
+pub(super) async fn run(node: Guard, mut connections: BoxStream<'static, io::Result<Io>>, router: Router) {
     let max = node.environment().connections_max;
     let router = router.with_state(()); // once for all requests
     let server = server();
@@ -142,28 +144,25 @@ fn server() -> auto::Builder<TokioExecutor> {
 
 /// Serves one connection until either side closes it.
 async fn attend(
-    node: Node,
+    node: Guard,
     server: auto::Builder<TokioExecutor>,
     guests: Arc<Guests>,
     guest: Arc<Guest>,
     io: Io,
     router: Router,
 ) {
-    let remote = io.remote();
-    let service = service_fn(|mut request: Request<Incoming>| {
-        let keys =
-            || Keys { catalog: node.catalog(), is_current: node.is_ready(), now_ms: node.machine_ms() };
-        let caller = Rules::of(&node).judge(&request, remote, keys);
-        let is_signed = matches!(caller, Ok(Caller::Signed));
-        request.extensions_mut().insert(if is_signed { remote.signed() } else { remote });
-        // Probes are answered even when there is no memory for other requests.
-        let is_probe = matches!(request.uri().path(), "/health" | "/metrics");
-        let head = if is_probe { 0 } else { HEAD_BYTES + request.headers().len() * HEADER_BYTES };
-        let share = || node.share(head);
-        let share = (!matches!(caller, Ok(Caller::Node))).then(share).transpose();
-        answer(guest.clone(), caller, share, router.clone(), request)
-    });
     let served = async {
+        let io = match node.tls() {
+            None => io,
+            Some(tls) => tokio::select! {
+                secured = tls.accept(io) => secured?,
+                () = guest.is_overdue() => return Ok(()),
+                () = guest.leave.notified() => return Ok(()),
+            },
+        };
+        let remote = io.remote();
+        let service =
+            service_fn(|request| answer(node.clone(), (guest.clone(), remote), router.clone(), request));
         let mut connection = pin!(server.serve_connection(TokioIo::new(io), service));
         tokio::select! {
             ended = &mut connection => return ended,
@@ -186,40 +185,36 @@ async fn attend(
 }
 
 async fn answer(
-    guest: Arc<Guest>,
-    caller: Result<Caller, Status>,
-    share: Result<Option<Share>, Error>,
+    node: Guard,
+    (guest, remote): (Arc<Guest>, Remote),
     router: Router,
-    mut request: Request<Incoming>,
+    request: Request<Incoming>,
 ) -> Result<Response<Attended>, Infallible> {
-    let is_node = matches!(caller, Ok(Caller::Node));
+    let (head, body) = request.into_parts();
+    let is_node = access::is_node(&node, &head, remote);
     let busy = guest.begin(is_node);
-    let path = request.uri().path();
-    let is_of_health = is_of_health(path);
-    let response = match (caller, share) {
+    let path = head.uri.path();
+    // Probes are answered even when there is no memory for other requests.
+    let is_probe = matches!(path, "/health" | "/metrics");
+    let bytes = if is_probe { 0 } else { HEAD_BYTES + head.headers.len() * HEADER_BYTES };
+    let response = match (!is_node).then(|| node.share(bytes)).transpose() {
         _ if guest.is_surplus && !is_node => {
             guest.leave.notify_one();
             busy_node(path, "this node has too many connections: use another one, or try again")
         }
-        (Err(refusal), _) => refusal.into_http(),
-        (Ok(_), Err(_)) => {
-            busy_node(path, "this node has too many requests at once: nothing happened, try again")
-        }
-        (Ok(_), Ok(share)) => {
-            // A gRPC call may stream in both directions for any time, so it counts as waiting from its start.
-            if (is_grpc(path) && !is_of_health) || request.body().is_end_stream() {
-                busy.wait();
-            }
-            if let Some(share) = &share {
-                request.extensions_mut().insert(share.clone());
-            }
-            let (counted, waiting) = (share.clone(), (!is_of_health).then(|| busy.clone()));
-            let request = request.map(|body| Body::new(Arriving { body, share: counted, busy: waiting }));
-            let timeout = deadline::of_request(request.headers());
-            let response = match deadline::within(timeout, router.oneshot(request)).await {
-                Some(response) => response?,
-                None => Status::deadline_exceeded("the call took longer than its client waits").into_http(),
+        Err(_) => busy_node(path, "this node has too many requests at once: nothing happened, try again"),
+        Ok(share) => {
+            let (timeout, is_of_health) = (deadline::of_request(&head.headers), is_of_health(path));
+            let body = Arriving {
+                body,
+                share: share.clone(),
+                caller: None,
+                busy: (!is_of_health).then(|| busy.clone()),
             };
+            let late = || Status::deadline_exceeded("the call took longer than its client waits").into_http();
+            let response = deadline::within(timeout, route(&node, remote, router, (head, body)))
+                .await
+                .unwrap_or_else(late);
             if let Some(share) = share {
                 share.release();
             }
@@ -231,6 +226,36 @@ async fn answer(
         }
     };
     Ok(response.map(|body| Attended { body, _busy: busy }))
+}
+
+/// Passes a request through the guard to its handler.
+async fn route(
+    node: &Guard,
+    remote: Remote,
+    router: Router,
+    (mut head, mut body): (Parts, Arriving),
+) -> Response<Body> {
+    let guarded = match access::admit(node, &mut head, remote).await {
+        Ok(guarded) => guarded,
+        Err(refusal) => return *refusal,
+    };
+    // A gRPC call may stream in both directions for any time, so it counts as waiting from its start.
+    if let Some(busy) = body.busy.as_ref().filter(|_| is_grpc(head.uri.path()) || body.is_end_stream()) {
+        busy.wait();
+    }
+    if let Some(share) = &body.share {
+        head.extensions.insert(share.clone());
+    }
+    match &guarded {
+        Some(guarded) => drop(head.extensions.insert(guarded.clone())),
+        None => drop(head.extensions.insert(remote)),
+    }
+    body.caller.clone_from(&guarded);
+    let Ok(response) = router.oneshot(Request::from_parts(head, Body::new(body))).await;
+    if let Some(guarded) = guarded {
+        access::audit(&guarded, &response);
+    }
+    response
 }
 
 /// The answer to a client that there is no room for.
@@ -425,6 +450,8 @@ struct Arriving<B = Incoming> {
     /// `None`: a request from another node, whose bytes are not counted.
     share: Option<Share>,
     busy: Option<Arc<Busy>>,
+    /// Must still be authorized whenever more arrives.
+    caller: Option<Guarded>,
 }
 
 impl<B: HttpBody<Data = Bytes, Error: Into<axum::BoxError>> + Unpin> HttpBody for Arriving<B> {
@@ -436,6 +463,9 @@ impl<B: HttpBody<Data = Bytes, Error: Into<axum::BoxError>> + Unpin> HttpBody fo
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let frame = std::task::ready!(Pin::new(&mut self.body).poll_frame(cx));
+        if let Some(Err(denied)) = self.caller.as_ref().map(Guarded::confirm) {
+            return Poll::Ready(Some(Err(status(&denied))));
+        }
         if (frame.is_none() || self.body.is_end_stream())
             && let Some(busy) = self.busy.take()
         {
@@ -487,106 +517,5 @@ impl HttpBody for Attended {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::node::{BYTES_MAX, Bodies};
-
-    fn guests(max: usize) -> Guests {
-        Guests { max, open: Mutex::default() }
-    }
-
-    /// The ids of the connections that were not closed.
-    fn ids(guests: &Guests) -> Vec<u64> {
-        lock(&guests.open).guests.keys().copied().collect()
-    }
-
-    /// A request that has come whole.
-    fn ask(guest: &Arc<Guest>) -> Arc<Busy> {
-        let busy = guest.begin(false);
-        busy.wait();
-        busy
-    }
-
-    /// A request that is answered successfully.
-    fn serve(guest: &Arc<Guest>) {
-        drop(ask(guest));
-        guest.is_served.store(true, Ordering::Relaxed);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn whoever_sends_half_a_request_or_is_refused_goes_before_those_who_are_served() {
-        let guests = guests(3);
-        let served = guests.enter(Instant::now());
-        serve(&served);
-        let half = guests.enter(Instant::now());
-        let _never_whole = half.begin(false);
-        let refused = guests.enter(Instant::now());
-        drop(ask(&refused));
-        tokio::time::advance(2 * FRESH).await;
-        serve(&guests.enter(Instant::now()));
-        assert_eq!(ids(&guests), [0, 2, 3], "half a request waits for no answer");
-        guests.enter(Instant::now());
-        assert_eq!(ids(&guests), [0, 3, 4]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn the_silent_go_first_then_the_longest_idle_and_nodes_never() {
-        let guests = guests(4);
-        let node = guests.enter(Instant::now());
-        drop(node.begin(true));
-        let idle = guests.enter(Instant::now());
-        serve(&idle);
-        let asking = guests.enter(Instant::now());
-        let answer = ask(&asking);
-        guests.enter(Instant::now());
-        tokio::time::advance(2 * FRESH).await;
-
-        let fifth = guests.enter(Instant::now());
-        assert_eq!(ids(&guests), [0, 1, 2, 4], "the silent one is gone");
-        let sixth = guests.enter(Instant::now());
-        assert_eq!(ids(&guests), [0, 2, 4, 5], "the idle one is gone, the newest may be a node");
-        assert!(!fifth.is_surplus && !sixth.is_surplus);
-        let requests = [ask(&fifth), ask(&sixth)];
-        assert!(guests.enter(Instant::now()).is_surplus, "all others wait for answers");
-        assert!(!guests.enter(Instant::now()).is_surplus, "the one before waits for nothing");
-        assert_eq!(ids(&guests).len(), 5);
-        drop((answer, requests));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn whoever_asks_for_nothing_in_time_is_overdue() {
-        let guests = guests(1);
-        let silent = guests.enter(Instant::now());
-        let asking = guests.enter(Instant::now());
-        drop(ask(&asking));
-        let asks = async |guest: &Guest| tokio::time::timeout(2 * FIRST_REQUEST, guest.is_overdue()).await;
-        assert!(asks(&silent).await.is_ok());
-        assert!(asks(&asking).await.is_err());
-    }
-
-    #[tokio::test]
-    async fn the_bytes_of_a_body_are_taken_from_the_budget_as_they_come() {
-        let bodies = Bodies::default();
-        let others = bodies.share(0).expect("there is room");
-        others.take(BYTES_MAX - 100).expect("there is room");
-        let read = async |bytes: usize| {
-            let share = bodies.share(0).expect("there is room for a head");
-            let body = Arriving { body: Body::from(vec![0; bytes]), share: Some(share), busy: None };
-            axum::body::to_bytes(Body::new(body), usize::MAX).await
-        };
-        assert!(read(101).await.is_err());
-        assert!(read(100).await.is_ok());
-        assert!(read(100).await.is_ok(), "it was given back");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn many_that_come_at_once_and_are_silent_send_nobody_away() {
-        let guests = guests(100);
-        let idle = guests.enter(Instant::now());
-        serve(&idle);
-        for _ in 0..1000 {
-            assert!(!guests.enter(Instant::now()).is_surplus);
-        }
-        assert_eq!(ids(&guests)[0], 0, "it has asked for something");
-    }
-}
+#[path = "connections_test.rs"]
+mod tests;

@@ -1,4 +1,4 @@
-//! `/health` and `/metrics`, over plain HTTP and for everyone: load balancers and Prometheus have no access keys.
+//! `/health` and `/metrics`. Without a key, `/health` says only whether the node is ready.
 //!
 //! The more tables there are, the longer an answer takes to compute, so it is cached for a while ([`Kept`]). While the
 //! cluster has no access keys, web pages from elsewhere (`dynamodb::pages`) must not learn the names of tables here.
@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use axum::{
-    Router,
+    Extension, Router,
     body::Body,
     http::{HeaderMap, Response, StatusCode, header},
     response::IntoResponse,
@@ -18,6 +18,7 @@ use tokio::{sync::Mutex, time::Instant};
 use crate::{
     dynamodb,
     feeds::Feeds,
+    guard::Guarded,
     health::{Health, Severity},
 };
 
@@ -46,7 +47,12 @@ impl<T: Clone> Kept<T> {
 /// Adds `/health` and `/metrics` to the routes of the port.
 pub(super) fn routes(router: Router, node: Feeds) -> Router {
     let (asked, judged) = (node.clone(), Arc::new(Kept(Mutex::default())));
-    let health = move |headers: HeaderMap| async move { health(&asked, &judged, &headers).await };
+    let health = move |caller: Option<Extension<Guarded>>, headers: HeaderMap| async move {
+        match caller {
+            Some(_) => health(&asked, &judged, &headers).await,
+            None => dynamodb::health(&asked, "ready\n".to_owned()),
+        }
+    };
     let rendered = Arc::new(Kept(Mutex::default()));
     let metrics = move |headers: HeaderMap| async move {
         if is_foreign(&node, &headers) {

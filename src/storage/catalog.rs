@@ -1,4 +1,4 @@
-//! A small ordered store for the control plane: on sled, or in memory for simulation.
+//! A small ordered store for the control plane: on sled, if it is encrypted on redb, and in memory for simulation.
 //!
 //! Unlike the item store, this is not a cache that the log can rebuild. So a catalog that does not open is refused,
 //! never quarantined: an operator must decide.
@@ -13,7 +13,10 @@ use super::Error;
 use super::disk::{Disk, Writes};
 use super::memory::Memory;
 use super::open::DirectoryLock;
+use super::redb::Redb;
+use super::rounds::Rounds;
 use super::sled::Sled;
+use crate::encryption::Encryption;
 
 /// The control plane is a few megabytes at most.
 const CACHE_BYTES: u64 = 8 * 1024 * 1024;
@@ -24,10 +27,16 @@ pub struct CatalogStore(Arc<Disk>);
 
 impl CatalogStore {
     /// Opens the store in the directory `path`, which is created if missing.
-    pub fn open(path: &Path) -> Result<Self, Error> {
+    pub fn open(path: &Path, encryption: Option<&Encryption>) -> Result<Self, Error> {
         let lock = Arc::new(DirectoryLock::take(path)?);
-        let sled = Sled::open(&path.join("sled"), CACHE_BYTES, lock)?;
-        Ok(Self(Arc::new(Disk::Sled(sled))))
+        let disk = match encryption {
+            None => Disk::Sled(Sled::open(&path.join("sled"), CACHE_BYTES, lock)?),
+            Some(encryption) => {
+                let redb = Redb::open(&path.join("redb"), CACHE_BYTES, (encryption, "catalog"))?;
+                Disk::Redb(Rounds::new(redb, lock)?)
+            }
+        };
+        Ok(Self(Arc::new(disk)))
     }
 
     /// An empty store in memory.
@@ -88,7 +97,7 @@ impl CatalogStore {
     fn memory_of_simulation(&self) -> &Memory {
         match &*self.0 {
             Disk::Memory(memory) => memory,
-            Disk::Sled(_) | Disk::Fjall(_) => {
+            Disk::Sled(_) | Disk::Redb(_) | Disk::Fjall(_) => {
                 panic!("only a catalog in memory does what it is told by a test")
             }
         }
@@ -98,10 +107,13 @@ impl CatalogStore {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::storage::contract::encryption;
 
-    fn both(check: impl Fn(&CatalogStore)) {
+    fn everywhere(check: impl Fn(&CatalogStore)) {
         let directory = tempfile::tempdir().unwrap();
-        check(&CatalogStore::open(directory.path()).unwrap());
+        check(&CatalogStore::open(directory.path(), None).unwrap());
+        let directory = tempfile::tempdir().unwrap();
+        check(&CatalogStore::open(directory.path(), Some(&encryption())).unwrap());
         check(&CatalogStore::memory());
     }
 
@@ -111,7 +123,7 @@ mod tests {
 
     #[test]
     fn keeps_what_it_is_given() {
-        both(|catalog| {
+        everywhere(|catalog| {
             catalog.put(b"b/2", b"x").unwrap();
             catalog.put(b"a", b"x").unwrap();
             catalog.put(b"b/1", b"y").unwrap();
@@ -133,21 +145,21 @@ mod tests {
     #[test]
     fn on_disk_it_is_found_again_and_locked() {
         let directory = tempfile::tempdir().unwrap();
-        let catalog = CatalogStore::open(directory.path()).unwrap();
+        let catalog = CatalogStore::open(directory.path(), None).unwrap();
         catalog.put(b"a", b"x").unwrap();
-        assert!(matches!(CatalogStore::open(directory.path()), Err(Error::Locked { .. })));
+        assert!(matches!(CatalogStore::open(directory.path(), None), Err(Error::Locked { .. })));
         drop(catalog);
-        let catalog = CatalogStore::open(directory.path()).unwrap();
+        let catalog = CatalogStore::open(directory.path(), None).unwrap();
         assert_eq!(catalog.get(b"a").unwrap(), Some(bytes("x")));
     }
 
     #[test]
     fn on_disk_damage_is_refused_not_put_aside() {
         let directory = tempfile::tempdir().unwrap();
-        drop(CatalogStore::open(directory.path()).unwrap());
+        drop(CatalogStore::open(directory.path(), None).unwrap());
         let conf = directory.path().join("sled").join("conf");
         std::fs::write(&conf, b"nonsense and more of it").unwrap();
-        assert!(matches!(CatalogStore::open(directory.path()), Err(Error::Corrupt { .. })));
+        assert!(matches!(CatalogStore::open(directory.path(), None), Err(Error::Corrupt { .. })));
         assert_eq!(std::fs::read(&conf).unwrap(), b"nonsense and more of it");
     }
 

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use tempfile::TempDir;
 
 use super::{Engine, Error, Items, MemoryItems, Opened, open};
+use crate::encryption::Encryption;
 use crate::model::id::GroupId;
 use crate::partition::{Batch, Span, View};
 
@@ -65,8 +66,19 @@ impl Subject {
     }
 }
 
+/// The key of all encrypted stores.
+pub(super) fn encryption() -> Encryption {
+    let master = "5".repeat(64).parse().expect("64 digits");
+    Encryption::new(&master, Arc::new(|| 7)).0
+}
+
+/// Opens an engine; encrypted if it can be.
+pub(super) fn open_one(engine: Engine, path: &Path) -> Result<Opened, Error> {
+    open(Some(engine), path, CACHE_BYTES, (engine == Engine::Redb).then(encryption).as_ref())
+}
+
 pub(super) fn open_whole(engine: Engine, path: &Path) -> Arc<dyn Items> {
-    let Opened { items, quarantined } = open(engine, path, CACHE_BYTES).expect("the store opens");
+    let Opened { items, quarantined } = open_one(engine, path).expect("the store opens");
     assert_eq!(quarantined, None);
     items
 }
@@ -503,6 +515,7 @@ fn groups_commit_from_several_threads(subject: Subject) {
 macro_rules! contract {
     ($($clause:ident)*) => {
         mod fjall { $(#[test] fn $clause() { super::$clause(super::Subject::new(super::Engine::Fjall)); })* }
+        mod redb { $(#[test] fn $clause() { super::$clause(super::Subject::new(super::Engine::Redb)); })* }
         mod sled { $(#[test] fn $clause() { super::$clause(super::Subject::new(super::Engine::Sled)); })* }
         mod memory { $(#[test] fn $clause() { super::$clause(super::Subject::new(super::Engine::Memory)); })* }
     };

@@ -6,8 +6,10 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use super::Error;
-use super::fjall::{Fjall, FjallView};
+use super::fjall::Fjall;
 use super::memory::{Memory, MemoryView};
+use super::redb::Redb;
+use super::rounds::{Rounds, RoundsView};
 use super::sled::{Sled, SledView};
 use crate::partition::Visit;
 
@@ -23,7 +25,9 @@ pub(super) type Bounds = (Bound<Bytes>, Bound<Bytes>);
 /// An open engine.
 pub(super) enum Disk {
     /// Log-structured merge tree.
-    Fjall(Fjall),
+    Fjall(Rounds<Fjall>),
+    /// Copy-on-write B+ tree; its files can be encrypted.
+    Redb(Rounds<Redb>),
     /// B+ tree on a log.
     Sled(Sled),
     /// A map that knows what was flushed.
@@ -35,6 +39,7 @@ impl Disk {
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         match self {
             Self::Fjall(fjall) => fjall.get(key),
+            Self::Redb(redb) => redb.get(key),
             Self::Sled(sled) => sled.get(key),
             Self::Memory(memory) => Ok(memory.get(key)),
         }
@@ -44,6 +49,7 @@ impl Disk {
     pub fn write(&self, writes: Writes) -> Result<(), Error> {
         match self {
             Self::Fjall(fjall) => fjall.write(writes),
+            Self::Redb(redb) => redb.write(writes),
             Self::Sled(sled) => sled.write(writes),
             Self::Memory(memory) => {
                 memory.write(writes);
@@ -53,9 +59,10 @@ impl Disk {
     }
 
     /// Deletes most of a range at once, if the engine can. Some keys may stay, also with older values.
-    pub fn drop_tables(&self, bounds: Bounds) -> Result<(), Error> {
+    pub fn drop_range(&self, bounds: Bounds) -> Result<(), Error> {
         match self {
-            Self::Fjall(fjall) => fjall.drop_tables(bounds),
+            Self::Fjall(fjall) => fjall.drop_range(bounds),
+            Self::Redb(redb) => redb.drop_range(bounds),
             Self::Sled(_) | Self::Memory(_) => Ok(()),
         }
     }
@@ -64,6 +71,7 @@ impl Disk {
     pub fn flush(&self) -> Result<(), Error> {
         match self {
             Self::Fjall(fjall) => fjall.flush(),
+            Self::Redb(redb) => redb.flush(),
             Self::Sled(sled) => sled.flush(),
             Self::Memory(memory) => {
                 memory.flush();
@@ -76,6 +84,7 @@ impl Disk {
     pub fn view(&self) -> DiskView {
         match self {
             Self::Fjall(fjall) => DiskView::Fjall(fjall.view()),
+            Self::Redb(redb) => DiskView::Redb(redb.view()),
             Self::Sled(sled) => DiskView::Sled(sled.view()),
             Self::Memory(memory) => DiskView::Memory(memory.view()),
         }
@@ -85,6 +94,7 @@ impl Disk {
     pub fn size_bytes(&self) -> u64 {
         match self {
             Self::Fjall(fjall) => fjall.size_bytes(),
+            Self::Redb(redb) => redb.size_bytes(),
             Self::Sled(sled) => sled.size_bytes(),
             Self::Memory(memory) => memory.size_bytes(),
         }
@@ -93,8 +103,10 @@ impl Disk {
 
 /// An engine as of one moment.
 pub(super) enum DiskView {
-    /// A snapshot.
-    Fjall(FjallView),
+    /// Its tables, and what is newer.
+    Fjall(RoundsView<Fjall>),
+    /// Its table, and what is newer.
+    Redb(RoundsView<Redb>),
     /// The live tree and what to undo in it.
     Sled(SledView),
     /// A shared map.
@@ -106,6 +118,7 @@ impl DiskView {
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         match self {
             Self::Fjall(view) => view.get(key),
+            Self::Redb(view) => view.get(key),
             Self::Sled(view) => view.get(key),
             Self::Memory(view) => Ok(view.get(key)),
         }
@@ -118,6 +131,7 @@ impl DiskView {
         }
         match self {
             Self::Fjall(view) => view.range(bounds, reverse, visit),
+            Self::Redb(view) => view.range(bounds, reverse, visit),
             Self::Sled(view) => view.range(bounds, reverse, visit),
             Self::Memory(view) => {
                 view.range(bounds, reverse, visit);

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use super::Engine;
 use crate::model::id::GroupId;
 
 /// Why an operation on the item store failed.
@@ -43,6 +44,17 @@ pub enum Error {
         path: PathBuf,
     },
 
+    /// The directory is to be encrypted, or is encrypted, and this engine cannot do that.
+    #[error("the storage engine {engine} does not encrypt: leave the option out, or choose redb")]
+    Plain {
+        /// The engine.
+        engine: Engine,
+    },
+
+    /// redb was chosen for a directory that is not encrypted.
+    #[error("the storage engine redb is for encrypted data: leave the option out, or add --encryption-key")]
+    NoKey,
+
     /// The view was open for so long that the notes of what changed since took too much memory. Open a new view and
     /// begin the read again.
     #[error("item store: the view has expired")]
@@ -78,10 +90,13 @@ pub enum Damage {
     /// fjall reported it.
     #[error(transparent)]
     Fjall(::fjall::Error),
+    /// redb reported it.
+    #[error(transparent)]
+    Redb(Box<::redb::Error>),
     /// sled reported it.
     #[error(transparent)]
     Sled(::sled::Error),
-    /// The engine panicked while opening its files: both do on some kinds of damage.
+    /// The engine panicked while opening its files: all do on some kinds of damage.
     #[error("the engine panicked")]
     Panicked,
     /// An earlier run of the process condemned the store.
@@ -105,7 +120,12 @@ impl Error {
     /// Whether the process must stop.
     pub fn is_fatal(&self) -> bool {
         match self {
-            Self::Io { .. } | Self::Corrupt { .. } | Self::Locked { .. } | Self::Foreign { .. } => true,
+            Self::Io { .. }
+            | Self::Corrupt { .. }
+            | Self::Locked { .. }
+            | Self::Foreign { .. }
+            | Self::NoKey
+            | Self::Plain { .. } => true,
             Self::ViewExpired | Self::NoImport { .. } | Self::Importing { .. } | Self::Outside { .. } => {
                 false
             }

@@ -3,7 +3,7 @@
 //! | in the directory            | what it is                                             |
 //! |-----------------------------|--------------------------------------------------------|
 //! | `lock`                      | held by the process that has the store open            |
-//! | `fjall`, `sled`             | the engine's files; only one of them                   |
+//! | `fjall`, `redb`, `sled`     | the engine's files; only one of them                   |
 //! | `<engine>.condemned`        | the store was found damaged: quarantine it at next open |
 //! | `<engine>.quarantined-<n>`  | a store that did not open; for a human to look at      |
 
@@ -17,9 +17,12 @@ use std::sync::Arc;
 use super::disk::Disk;
 use super::error::Damage;
 use super::fjall::Fjall;
+use super::redb::Redb;
+use super::rounds::Rounds;
 use super::sled::Sled;
 use super::store::Store;
 use super::{Error, Items, MemoryItems};
+use crate::encryption::Encryption;
 
 /// The storage engine of the items.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -27,6 +30,8 @@ pub enum Engine {
     /// A log-structured merge tree.
     #[default]
     Fjall,
+    /// A copy-on-write B+ tree: the only one that encrypts, and it always does.
+    Redb,
     /// A B+ tree on a log.
     Sled,
     /// A map in memory: for tests and demonstrations, empty at every start.
@@ -37,6 +42,7 @@ impl Engine {
     fn name(self) -> &'static str {
         match self {
             Self::Fjall => "fjall",
+            Self::Redb => "redb",
             Self::Sled => "sled",
             Self::Memory => "memory",
         }
@@ -51,14 +57,14 @@ impl fmt::Display for Engine {
 
 /// The text is not the name of an engine.
 #[derive(Debug, thiserror::Error)]
-#[error("`{0}` is no storage engine: say fjall, sled or memory")]
+#[error("`{0}` is no storage engine: say fjall, redb, sled or memory")]
 pub struct UnknownEngine(String);
 
 impl FromStr for Engine {
     type Err = UnknownEngine;
 
     fn from_str(text: &str) -> Result<Self, UnknownEngine> {
-        [Self::Fjall, Self::Sled, Self::Memory]
+        [Self::Fjall, Self::Redb, Self::Sled, Self::Memory]
             .into_iter()
             .find(|engine| engine.name() == text)
             .ok_or_else(|| UnknownEngine(text.to_owned()))
@@ -75,12 +81,21 @@ pub struct Opened {
 }
 
 /// Opens the items in the directory `path`, which is created if missing. The read cache takes about `cache_bytes`.
+/// Without an `engine`, that is the one that suits `encryption`.
 ///
 /// A damaged store is quarantined, with a warning, and an empty one opened in its place. A store that is in use by
 /// another process, or was written by another engine or version, is refused and left unchanged.
-pub fn open(engine: Engine, path: &Path, cache_bytes: u64) -> Result<Opened, Error> {
-    if engine == Engine::Memory {
-        return Ok(Opened { items: MemoryItems::new().items(), quarantined: None });
+pub fn open(
+    engine: Option<Engine>,
+    path: &Path,
+    cache_bytes: u64,
+    encryption: Option<&Encryption>,
+) -> Result<Opened, Error> {
+    let engine = engine.unwrap_or(if encryption.is_some() { Engine::Redb } else { Engine::default() });
+    match engine {
+        Engine::Memory => return Ok(Opened { items: MemoryItems::new().items(), quarantined: None }),
+        Engine::Fjall | Engine::Sled if encryption.is_some() => return Err(Error::Plain { engine }),
+        Engine::Fjall | Engine::Sled | Engine::Redb => {}
     }
     let lock = Arc::new(DirectoryLock::take(path)?);
     refuse_other(engine, path)?;
@@ -89,7 +104,7 @@ pub fn open(engine: Engine, path: &Path, cache_bytes: u64) -> Result<Opened, Err
     let attempt = if condemned.exists() && directory.exists() {
         Err(Error::Corrupt { doing: "open", source: Damage::Condemned })
     } else {
-        open_engine(engine, &directory, cache_bytes, &lock)
+        open_engine(engine, &directory, (cache_bytes, encryption), &lock)
     };
     let (items, quarantined) = match attempt {
         Ok(items) => (items, None),
@@ -97,7 +112,7 @@ pub fn open(engine: Engine, path: &Path, cache_bytes: u64) -> Result<Opened, Err
             let aside = put_aside(&directory).map_err(io("quarantine"))?;
             let why = &error as &dyn std::error::Error;
             tracing::warn!(error = why, path = %aside.display(), "item store quarantined");
-            (open_engine(engine, &directory, cache_bytes, &lock)?, Some(aside))
+            (open_engine(engine, &directory, (cache_bytes, encryption), &lock)?, Some(aside))
         }
         Err(error) => return Err(error),
     };
@@ -126,7 +141,7 @@ fn condemned(engine: Engine, path: &Path) -> PathBuf {
 
 /// Refuses a directory with items of another engine: switching back and forth would otherwise bring back old items.
 fn refuse_other(engine: Engine, path: &Path) -> Result<(), Error> {
-    for other in [Engine::Fjall, Engine::Sled] {
+    for other in [Engine::Fjall, Engine::Redb, Engine::Sled] {
         let other_path = path.join(other.name());
         if other != engine && other_path.exists() {
             return Err(Error::Foreign { path: other_path });
@@ -135,16 +150,20 @@ fn refuse_other(engine: Engine, path: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// Opens an engine. Both engines panic on some kinds of damage, so a panic counts as damage.
+/// Opens an engine. All engines panic on some kinds of damage, so a panic counts as damage.
 fn open_engine(
     engine: Engine,
     directory: &Path,
-    cache_bytes: u64,
+    (cache_bytes, encryption): (u64, Option<&Encryption>),
     lock: &Arc<DirectoryLock>,
 ) -> Result<Arc<dyn Items>, Error> {
     let open = || {
         let disk = match engine {
-            Engine::Fjall => Disk::Fjall(Fjall::open(directory, cache_bytes, lock.clone())?),
+            Engine::Fjall => Disk::Fjall(Rounds::new(Fjall::open(directory, cache_bytes)?, lock.clone())?),
+            Engine::Redb => Disk::Redb(Rounds::new(
+                Redb::open(directory, cache_bytes, (encryption.ok_or(Error::NoKey)?, "items"))?,
+                lock.clone(),
+            )?),
             Engine::Sled => Disk::Sled(Sled::open(directory, cache_bytes, lock.clone())?),
             Engine::Memory => unreachable!("items in memory have no directory"),
         };

@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use super::contract::{CACHE_BYTES, ONE, Subject, all, batch, get, open_whole, text};
+use super::contract::{CACHE_BYTES, ONE, Subject, all, batch, encryption, get, open_one, open_whole, text};
 use super::{Engine, Error, MemoryItems, condemn, open};
 
 #[test]
 fn a_locked_store_is_refused() {
-    for engine in [Engine::Fjall, Engine::Sled] {
+    for engine in [Engine::Fjall, Engine::Redb, Engine::Sled] {
         let subject = Subject::new(engine);
         subject.items.commit(batch(ONE, "1", &[("a", Some("x"))])).unwrap();
-        let second = open(engine, subject.directory.path(), CACHE_BYTES);
+        let second = open_one(engine, subject.directory.path());
         assert!(matches!(second, Err(Error::Locked { .. })));
         assert_eq!(get(&*subject.items, "a"), text("x"));
     }
@@ -19,18 +19,20 @@ fn a_locked_store_is_refused() {
 
 #[test]
 fn another_engines_store_is_refused() {
-    for (engine, other) in [(Engine::Fjall, Engine::Sled), (Engine::Sled, Engine::Fjall)] {
+    for (engine, other) in
+        [(Engine::Fjall, Engine::Sled), (Engine::Sled, Engine::Redb), (Engine::Redb, Engine::Fjall)]
+    {
         let mut subject = Subject::new(engine);
         subject.items = MemoryItems::new().items();
-        let second = open(other, subject.directory.path(), CACHE_BYTES);
+        let second = open_one(other, subject.directory.path());
         assert!(matches!(second, Err(Error::Foreign { .. })));
-        assert!(open(engine, subject.directory.path(), CACHE_BYTES).is_ok());
+        assert!(open_one(engine, subject.directory.path()).is_ok());
     }
 }
 
 #[test]
 fn a_damaged_or_condemned_store_is_quarantined() {
-    for engine in [Engine::Fjall, Engine::Sled] {
+    for engine in [Engine::Fjall, Engine::Redb, Engine::Sled] {
         let mut subject = Subject::new(engine);
         subject.items.commit(batch(ONE, "1", &[("a", Some("x"))])).unwrap();
         subject.items = MemoryItems::new().items();
@@ -42,7 +44,7 @@ fn a_damaged_or_condemned_store_is_quarantined() {
             } else {
                 damage(&path.join(engine.to_string()), round);
             }
-            let opened = open(engine, path, CACHE_BYTES).expect("an empty store opens");
+            let opened = open_one(engine, path).expect("an empty store opens");
             assert_eq!((all(&*opened.items), opened.items.groups().unwrap()), (vec![], vec![]));
             let aside = opened.quarantined.clone().expect("it was put aside");
             assert!(aside.exists());
@@ -71,8 +73,22 @@ fn damage(path: &Path, round: u64) {
 
 #[test]
 fn engines_have_names() {
-    for engine in [Engine::Fjall, Engine::Sled, Engine::Memory] {
+    for engine in [Engine::Fjall, Engine::Redb, Engine::Sled, Engine::Memory] {
         assert_eq!(engine.to_string().parse::<Engine>().unwrap(), engine);
     }
     assert!("rocksdb".parse::<Engine>().is_err());
+}
+
+#[test]
+fn only_redb_encrypts() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    for engine in [Engine::Fjall, Engine::Sled] {
+        let opened = open(Some(engine), directory.path(), CACHE_BYTES, Some(&encryption()));
+        assert!(matches!(opened, Err(Error::Plain { .. })));
+    }
+    let opened = open(None, directory.path(), CACHE_BYTES, Some(&encryption())).expect("it opens");
+    opened.items.commit(batch(ONE, "secret state", &[("secret key", Some("secret value"))])).unwrap();
+    drop(opened);
+    let stored = std::fs::read(directory.path().join("redb/db")).expect("its file");
+    assert!(stored.len() > 4096 && !stored.windows(6).any(|part| part == b"secret"));
 }

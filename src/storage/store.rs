@@ -144,7 +144,7 @@ impl Store {
                 is_dropped = true;
                 // The mark of the import or removal must be durable first: the tables are gone for good.
                 self.disk.flush()?;
-                if let Err(error) = self.disk.drop_tables(bounds.clone()) {
+                if let Err(error) = self.disk.drop_range(bounds.clone()) {
                     tracing::warn!(%error, "many items are deleted one by one");
                 }
             }

@@ -254,3 +254,8 @@ fn fjall_does_what_a_map_does() {
 fn sled_does_what_a_map_does() {
     history(Engine::Sled, 24, 60);
 }
+
+#[test]
+fn redb_agrees_with_a_map() {
+    history(Engine::Redb, 24, 60);
+}

@@ -1,9 +1,9 @@
 //! The options of all commands that are clients of a cluster.
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 use super::{Error, Output, time};
-use crate::client::{Client, Credentials, Options};
+use crate::client::{Authorities, Client, Credentials, Options};
 
 /// How long to wait for a table to be created or deleted.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
@@ -25,6 +25,10 @@ pub struct Global {
     )]
     #[arg(help_heading = "Global options")]
     pub(crate) access_key: Option<Credentials>,
+    /// Use TLS, and trust the certificate authorities in this PEM file [default for https: those of this machine].
+    #[arg(long, env = "WATERTABLE_CA", value_name = "FILE", global = true)]
+    #[arg(help_heading = "Global options")]
+    pub(crate) ca: Option<PathBuf>,
     /// Output format.
     #[arg(long, value_enum, default_value_t, global = true, help_heading = "Global options")]
     pub(crate) output: Output,
@@ -35,11 +39,24 @@ pub struct Global {
 }
 
 impl Global {
-    pub(crate) fn options(&self) -> Options {
-        Options { deadline: self.timeout, credentials: self.access_key.clone(), ..Options::default() }
+    pub(crate) fn options(&self) -> Result<Options, Error> {
+        let authorities = match &self.ca {
+            Some(path) => {
+                let pem = std::fs::read(path).map_err(|source| Error::File { path: path.clone(), source })?;
+                let wrong = || Error::Invalid(format!("{} has no certificate in PEM", path.display()));
+                Some(Authorities::from_pem(&pem).ok_or_else(wrong)?)
+            }
+            None => self.endpoint.iter().any(|url| url.starts_with("https://")).then(Authorities::of_machine),
+        };
+        Ok(Options {
+            deadline: self.timeout,
+            credentials: self.access_key.clone(),
+            authorities,
+            ..Options::default()
+        })
     }
 
     pub(crate) fn client(&self) -> Result<Client, Error> {
-        Ok(Client::connect(self.endpoint.clone(), self.options())?)
+        Ok(Client::connect(self.endpoint.clone(), self.options()?)?)
     }
 }

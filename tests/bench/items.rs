@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use tempfile::TempDir;
+use watertable::encryption::Encryption;
 use watertable::model::id::GroupId;
 use watertable::partition::Batch;
 use watertable::storage::{Engine, Items, open};
@@ -58,7 +59,12 @@ struct Loaded {
 impl Loaded {
     fn new(engine: Engine, count: u64, cache_bytes: u64) -> Self {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let items = open(engine, directory.path(), cache_bytes).expect("a new store opens").items;
+        let encryption = (engine == Engine::Redb).then(|| {
+            let master = "5".repeat(64).parse().expect("64 digits");
+            Encryption::new(&master, Arc::new(|| 7)).0 // nothing here is secret
+        });
+        let items = open(Some(engine), directory.path(), cache_bytes, encryption.as_ref());
+        let items = items.expect("a new store opens").items;
         let mut loaded = Self { items, count, noise: Noise(0x5DEE_CE66), _directory: directory };
         for first in (0..count).step_by(BATCH_ITEMS as usize) {
             let batch = loaded.batch(|n, _| first + n);
@@ -122,10 +128,10 @@ fn page(items: &dyn Items, from: &[u8]) -> usize {
 }
 
 fn engines(criterion: &mut Criterion) {
-    for engine in [Engine::Fjall, Engine::Sled, Engine::Memory] {
+    for engine in [Engine::Fjall, Engine::Redb, Engine::Sled, Engine::Memory] {
         measure(criterion, engine, "in-cache", 51_200, 128 * MIB);
     }
-    for engine in [Engine::Fjall, Engine::Sled] {
+    for engine in [Engine::Fjall, Engine::Redb, Engine::Sled] {
         measure(criterion, engine, "beyond-cache", 409_600, 32 * MIB);
     }
 }

@@ -43,5 +43,13 @@ test("a cluster with keys shows nothing to whoever has none, and everything to w
     await page.getByRole("button", { name: `Sign out ${accessKeyId}` }).click();
     await page.getByText("The node wants a key").waitFor();
     await page.getByText("Healthy").waitFor({ state: "detached" });
+    await signIn(page, accessKeyId, secretAccessKey);
+    await page.getByRole("link", { name: "Audit" }).click();
+    await page.getByRole("row", { name: `CreateAccessKey key/${accessKeyId} done` }).waitFor();
+    await stage.browser.picture(page, "audit");
+    await page.goto("about:blank");
+    await page.goBack();
+    await page.getByText("The node wants a key").waitFor();
+    assert.equal(await page.getByText("CreateAccessKey").count(), 0);
     assert.deepEqual(stage.browser.faults, []);
 });

@@ -159,7 +159,7 @@ async fn a_node_that_was_away_knows_the_keys_it_missed() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client_of(0);
     cluster.kill(2);
-    until("a key being made", async || client.create_access_key().await.ok()).await;
+    until("a key being made", async || client.create_access_key(Default::default()).await.ok()).await;
     cluster.start_node(2);
     // From its first answer on, the node accepts no signature that it cannot verify.
     let mut refused = 0;

@@ -4,8 +4,9 @@
 //! Each has the table `orders` (key `id`, `at`; 2 partitions) with six writes of `a`, one of which is deleted again,
 //! and two of `b`; its consumer `shipping`, which has acknowledged the first seven records; a paused trigger; and the
 //! table `former`, whose stream is off. Since format 4, `orders` has the global index `by-total` and the local one
-//! `dearest`. Since format 5, a transaction over both partitions was committed. Since format 6,
-//! `shipping` has acknowledged its records in a transaction.
+//! `dearest`. Since format 5, a transaction over both partitions was committed. In format 6,
+//! `shipping` has acknowledged its records in a transaction. Those of format 7 have no such acknowledgement, but audit
+//! events, a resource policy, sizes of item collections and a deleted table; one of them is encrypted.
 
 use std::{fs, path::Path, process::Command};
 
@@ -65,7 +66,10 @@ async fn what_earlier_versions_have_stored_is_read_and_goes_on() {
         unpack.arg("-xzf").arg(&archive).arg("--strip-components=1").arg("-C").arg(&node.data);
         assert!(unpack.status().expect("tar runs").success());
         let root = cluster.root();
-        node.start(&[]);
+        let key = format!("command:echo {}", "5".repeat(64));
+        let is_encrypted = node.data.join("encryption.json").exists();
+        let flags: &[&str] = if is_encrypted { &["--encryption-key", &key] } else { &[] };
+        node.start(flags);
         ready(&node).await;
         shows_all(root, &node, 0);
         let rest = told(root, &node, &["consumer", "read", "orders", "shipping", "--until-idle"]);
@@ -73,7 +77,7 @@ async fn what_earlier_versions_have_stored_is_read_and_goes_on() {
         told(root, &node, &["item", "put", "orders", r#"{"id":"c","at":1,"total":1}"#]);
         // After a restart, the node reads the old data together with what this version has written.
         node.kill();
-        node.start(&[]);
+        node.start(flags);
         ready(&node).await;
         shows_all(root, &node, 1);
         node.kill();

@@ -97,7 +97,11 @@ async fn what_cannot_be_run_is_refused_with_the_reason() {
         ("engine = 3", vec!["serve", "--config", &other_text], "engine"),
         ("", vec!["serve", "--config", "/no/such/file"], "/no/such/file cannot be read"),
         ("", vec!["serve", "--lisen", "127.0.0.1:1"], "unexpected argument '--lisen'"),
-        ("", vec!["serve", "--engine", "rocks"], "`rocks` is no storage engine: say fjall, sled or memory"),
+        (
+            "",
+            vec!["serve", "--engine", "rocks"],
+            "`rocks` is no storage engine: say fjall, redb, sled or memory",
+        ),
         ("", vec!["serve", "--partitions", "257"], "257 is not in 1..=256"),
         ("", vec!["serve", "--bootstrap", "--join", "127.0.0.1:1"], "cannot be used with"),
     ] {

@@ -1,11 +1,13 @@
 //! The entries of a local index always agree with the items of the same replica: a change is applied to both at once.
+//! So do the sizes of item collections.
 //! Judged while the cluster runs, at whatever position each replica is, and at the end.
 
 use std::{collections::BTreeMap, time::Duration};
 
+use bytes::Bytes;
 use watertable::{
-    model::id::GroupId,
-    partition::{Place, Space, all_ranges},
+    model::{format, id::GroupId, lookup},
+    partition::{Place, Space, all_ranges, collection_bytes, collection_key, stored_item},
 };
 
 use super::{
@@ -25,11 +27,18 @@ const PAUSE: Duration = Duration::from_millis(500);
 pub struct Judged {
     at: BTreeMap<(usize, GroupId), u64>,
     next: Duration,
+    /// The newest table that existed before the cluster had the format in which collections are measured.
+    last_unmeasured: u64,
 }
 
 impl Judged {
     /// Judges a look, unless the last one was a moment ago.
     pub fn look(&mut self, sight: &Sight<'_>, marks: &mut Marks) -> Result<(), Violation> {
+        for catalog in sight.world.machines.iter().filter_map(|machine| Some(machine.node()?.catalog())) {
+            if catalog.format < format::COLLECTIONS {
+                self.last_unmeasured = self.last_unmeasured.max(catalog.last_table);
+            }
+        }
         let now = sight.world.sim.elapsed();
         if now < self.next {
             return Ok(());
@@ -53,6 +62,16 @@ impl Judged {
                 dump(sight.world, node, (from, to.as_ref()))
             };
             let items = stored(Space::Items)?;
+            if table.0 > self.last_unmeasured {
+                let spaces = ranges.keys().filter(|space| matches!(space, Space::Items | Space::Local(_)));
+                let members = spaces.map(|space| stored(*space)).collect::<Result<Vec<_>, _>>()?;
+                judge_collections(&members, &stored(Space::Collections)?).map_err(|what| {
+                    Violation::new(
+                        NAME,
+                        format!("group {} on {} at {applied}: {what}", member.group, name(node)),
+                    )
+                })?;
+            }
             for (index_name, index) in &**all {
                 let Place::Local(number) = index.place else { continue };
                 let wrong = |what| {
@@ -66,5 +85,26 @@ impl Judged {
             }
         }
         Ok(())
+    }
+}
+
+/// Compares the stored sizes of item collections with their items and entries.
+fn judge_collections(
+    members: &[BTreeMap<Bytes, Bytes>],
+    sizes: &BTreeMap<Bytes, Bytes>,
+) -> Result<(), String> {
+    const SOUND: &str = "what is stored decodes";
+    let mut expected: BTreeMap<Bytes, u64> = BTreeMap::new();
+    for (key, stored) in members.iter().flatten() {
+        *expected.entry(collection_key(key).expect(SOUND)).or_default() +=
+            lookup::item_size(&stored_item(stored)).expect(SOUND) as u64;
+    }
+    let found =
+        sizes.iter().map(|(key, size)| (key.clone(), collection_bytes(&stored_item(size)).expect(SOUND)));
+    let found: BTreeMap<Bytes, u64> = found.collect();
+    if found == expected {
+        Ok(())
+    } else {
+        Err(format!("item collections have {expected:?} bytes, but are stored as {found:?}"))
     }
 }

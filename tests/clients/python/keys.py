@@ -54,7 +54,7 @@ def main():
     try:
         second = key("create", signed=first)
         listed = key("list", signed=first)
-        assert [set(each) for each in listed] == 2 * [{"accessKeyId", "createdMs"}], "secrets are not listed"
+        assert len(listed) == 2 and not any(it["secretAccessKey"] in str(listed) for it in (first, second)), "secrets are not listed"
         everywhere(None, first["accessKeyId"], first["secretAccessKey"])
         everywhere(None, second["accessKeyId"], second["secretAccessKey"])
         everywhere("UnrecognizedClientException", "anybody", "anything")

@@ -1,0 +1,24 @@
+//! The one guard of all APIs: who asks, what they may do, and a record of what they did.
+//!
+//! ```text
+//! request ─signature─► Principal ─Guard::admit─► Guarded ─► operations ─authorize─► policies (`access`)
+//!                                                   └─ when the last copy is dropped ─► audit event (`audit`)
+//! ```
+//!
+//! - Operations take a [`Guarded`] node, and only [`Guard::admit`] makes one. So no API can go around the guard.
+//! - Each operation has a rule (`rules`). Unless that says that the operation authorizes its own resources, the caller
+//!   needs the action on `*` before anything is decoded. So a new operation is closed until it is opened.
+//! - Permissions are read from the catalog at each check. A stream of records ends when its key loses the right.
+//! - A caller without the right does not learn whether a table exists, or what its key is.
+//! - An audited operation is logged even if its client hangs up: its outcome is then *unknown*.
+//!
+//! A node goes by its own copy of the catalog. One that is cut off accepts a deleted key until it hears of the deletion.
+
+mod audit;
+mod guarded;
+mod principal;
+mod rules;
+
+pub use guarded::{Guard, Guarded};
+pub use principal::Principal;
+pub use rules::Verb;

@@ -1,0 +1,79 @@
+//! Audit events, and when access keys were used.
+//!
+//! An event is logged at once, with the target `audit`: that is the record to keep. For the console, it is also sent to the
+//! catalog, at most one command a second. Events that do not fit into the queue, or whose command fails, are only logged.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use tokio::sync::Notify;
+
+use crate::{
+    catalog::{AccessCommand, AuditEvent, AuditOutcome, Catalog, Command},
+    model::format,
+    node::Node,
+};
+
+/// Most events that wait for the catalog. Failures may take a tenth.
+const QUEUE_MAX: usize = 500;
+/// Pause between two commands.
+const PAUSE: Duration = Duration::from_secs(1);
+/// How old the stored time of a key's last use may get, ms.
+const USE_MS: u64 = 60_000;
+
+/// What is not in the catalog yet.
+#[derive(Default)]
+pub(super) struct Audit {
+    queued: Mutex<Queued>,
+    has_more: Notify,
+}
+
+#[derive(Default)]
+struct Queued {
+    events: Vec<AuditEvent>,
+    used_ms: BTreeMap<String, u64>,
+}
+
+impl Audit {
+    fn queued(&self) -> MutexGuard<'_, Queued> {
+        self.queued.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records an event. `resource`: what the log calls its resource.
+    pub fn record(&self, event: AuditEvent, resource: &str) {
+        let AuditEvent { user, source, operation, outcome, .. } = &event;
+        tracing::info!(target: "audit", user, source, operation, resource, outcome = outcome.name());
+        let room = if *outcome != AuditOutcome::Done { QUEUE_MAX / 10 } else { QUEUE_MAX };
+        let mut queued = self.queued();
+        if queued.events.len() < room {
+            queued.events.push(event);
+            self.has_more.notify_one();
+        }
+    }
+
+    /// Records the use of an access key.
+    pub fn used(&self, id: &str, catalog: &Catalog, now_ms: u64) {
+        if catalog.used_ms.get(id).is_none_or(|used_ms| now_ms > used_ms + USE_MS) {
+            self.queued().used_ms.insert(id.to_owned(), now_ms);
+            self.has_more.notify_one();
+        }
+    }
+
+    /// Sends what is queued to the catalog, until the node stops.
+    pub async fn run(&self, node: &Node) {
+        loop {
+            self.has_more.notified().await;
+            let Queued { events, used_ms } = std::mem::take(&mut *self.queued());
+            if node.catalog().format >= format::ACCESS
+                && let Err(error) =
+                    node.command(Command::Access(AccessCommand::Record { events, used_ms })).await
+            {
+                tracing::debug!(%error, "could not store audit events in the catalog");
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! Resource policies of tables and streams. Source: Amazon DynamoDB API Reference, "PutResourcePolicy".
+
+use std::sync::Arc;
+
+use super::tables;
+use crate::{
+    access::{Policy, PolicyKind},
+    catalog::{AccessCommand, Catalog, Command, ResourcePolicy},
+    guard::Guarded,
+    model::{TableName, format},
+    node::Error,
+    stream::{StreamArn, table_in_arn},
+};
+
+/// A table or a stream on which the caller may do the operation.
+pub struct Resource {
+    arn: String,
+    table: TableName,
+    stream_ms: Option<u64>,
+    pub policy: Option<ResourcePolicy>,
+}
+
+/// Parses the policy of a resource.
+pub fn parse(node: &Guarded, text: &str) -> Result<ResourcePolicy, Error> {
+    node.require_format(format::ACCESS, "resource policies")?;
+    Ok(ResourcePolicy { policy: Policy::parse(text, PolicyKind::Resource)?, revision: node.now_ms() })
+}
+
+impl Resource {
+    /// Finds it by its ARN.
+    pub async fn find(node: &Guarded, arn: String) -> Result<Self, Error> {
+        let missing =
+            || Error::NotFound(format!("Requested resource not found: ResourceArn: {arn} not found"));
+        let (table, stream_ms) = match (StreamArn::parse(&arn), table_in_arn(&arn)) {
+            (Some(stream), _) => {
+                let find = |catalog: &Arc<Catalog>| {
+                    catalog.table_of_stream(&stream.table, stream.stream_ms).cloned().ok_or_else(missing)
+                };
+                let found = node.look_up(find).await;
+                (node.authorize_stream(&stream).and(found)?, Some(stream.stream_ms))
+            }
+            (None, Some(name)) => (tables::find(node, &TableName::parse(name)?).await?, None),
+            (None, None) if arn.starts_with("arn:") => return Err(missing()),
+            (None, None) => {
+                return Err(Error::Invalid(format!(
+                    "One or more parameter values were invalid: ARNs must start with 'arn:': {arn}"
+                )));
+            }
+        };
+        Ok(Self {
+            arn,
+            stream_ms,
+            policy: table.options.policies.get(&stream_ms).cloned(),
+            table: table.name,
+        })
+    }
+
+    /// Replaces its policy; returns the revision. Unless `is_confirmed`, the caller must be able to replace it again.
+    pub async fn put(
+        self,
+        node: &Guarded,
+        text: &str,
+        expected: Option<&str>,
+        is_confirmed: bool,
+    ) -> Result<u64, Error> {
+        let mut new = parse(node, text)?;
+        if !is_confirmed && node.authorize_under(&new.policy, &self.arn).is_err() {
+            let why =
+                "The new resource policy will not allow you to update the resource policy in the future.";
+            return Err(Error::Denied(why.to_owned()));
+        }
+        if let Some(old) = &self.policy {
+            new.revision =
+                if old.policy == new.policy { old.revision } else { new.revision.max(old.revision + 1) };
+        }
+        let revision = new.revision;
+        self.set(node, Some(new), expected).await.map(|()| revision)
+    }
+
+    /// Deletes its policy; returns the revision, if it had one.
+    pub async fn delete(self, node: &Guarded, expected: Option<&str>) -> Result<Option<u64>, Error> {
+        node.require_format(format::ACCESS, "resource policies")?;
+        let revision = self.policy.as_ref().map(|old| old.revision);
+        self.set(node, None, expected).await.map(|()| revision)
+    }
+
+    async fn set(
+        self,
+        node: &Guarded,
+        policy: Option<ResourcePolicy>,
+        expected: Option<&str>,
+    ) -> Result<(), Error> {
+        let expected = expected.map(|text| if text == "NO_POLICY" { Ok(0) } else { text.parse() });
+        let expected = expected.transpose().map_err(|_| Error::NoPolicy)?;
+        let command =
+            AccessCommand::SetPolicy { table: self.table, stream_ms: self.stream_ms, policy, expected };
+        node.command(Command::Access(command)).await.map(drop)
+    }
+}

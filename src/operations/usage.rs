@@ -1,0 +1,73 @@
+//! Describes to policies how a request uses items: which partition keys, which attributes, and what it returns.
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+
+use super::{items::Target, parameters::Meaning};
+use crate::{
+    access::ItemAccess,
+    guard::{Guarded, Verb},
+    model::{AttributeValue, Item},
+    node::Error,
+    partition::Returns,
+};
+
+/// The attributes that the expressions of a request name.
+pub(super) fn of_expressions(meaning: &Meaning) -> ItemAccess {
+    let conditions = [&meaning.condition, &meaning.filter].into_iter().flatten().flat_map(|it| it.paths());
+    let updated = meaning.update.iter().flat_map(|(update, _)| update.paths());
+    let projected = meaning.projection.iter().flat_map(|projection| &projection.paths);
+    let attributes = conditions.chain(updated).chain(projected).map(|path| path.name.to_string()).collect();
+    ItemAccess { attributes, ..ItemAccess::default() }
+}
+
+/// The value of a partition key, as a policy writes it.
+pub(super) fn leading_key(value: &AttributeValue) -> String {
+    if let AttributeValue::S(text) = value {
+        text.clone()
+    } else if let AttributeValue::N(number) = value {
+        number.to_string()
+    } else if let AttributeValue::B(bytes) = value {
+        STANDARD.encode(bytes)
+    } else {
+        String::new() // the request is invalid
+    }
+}
+
+impl Target {
+    /// Authorizes a read of the item with this key.
+    pub(super) fn authorize_get(&self, node: &Guarded, key: &Item, meaning: &Meaning) -> Result<(), Error> {
+        let select =
+            Some(if meaning.projection.is_some() { "SPECIFIC_ATTRIBUTES" } else { "ALL_ATTRIBUTES" });
+        node.authorize_items(Verb::Get, (&self.table().name, None), &|| {
+            Some(ItemAccess { select, ..self.usage(key, meaning) })
+        })
+    }
+
+    /// Authorizes a write of this item, or of the item with this key.
+    pub(super) fn authorize_write(
+        &self,
+        node: &Guarded,
+        (verb, item): (Verb, &Item),
+        meaning: &Meaning,
+        (returns, shows_rejected): (Returns, bool),
+    ) -> Result<(), Error> {
+        let returns = Some(match returns {
+            _ if shows_rejected => "ALL_OLD", // a condition that fails on purpose would show all attributes
+            Returns::Nothing => "NONE",
+            Returns::AllOld => "ALL_OLD",
+            Returns::AllNew => "ALL_NEW",
+            Returns::UpdatedOld => "UPDATED_OLD",
+            Returns::UpdatedNew => "UPDATED_NEW",
+        });
+        node.authorize_items(verb, (&self.table().name, None), &|| {
+            Some(ItemAccess { returns, ..self.usage(item, meaning) })
+        })
+    }
+
+    fn usage(&self, item: &Item, meaning: &Meaning) -> ItemAccess {
+        let mut usage = of_expressions(meaning);
+        usage.leading_keys.extend(item.get(self.schema().partition.name.as_str()).map(leading_key));
+        usage.attributes.extend(item.iter().map(|(name, _)| name.to_string()));
+        usage
+    }
+}

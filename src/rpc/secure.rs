@@ -1,0 +1,93 @@
+//! Connections with TLS, from the side that opens them.
+
+use std::{io, sync::Arc};
+
+use futures::future::BoxFuture;
+use tokio_rustls::{
+    TlsConnector,
+    rustls::{
+        self, CertificateError, ClientConfig, RootCertStore,
+        pki_types::{CertificateDer, ServerName, pem::PemObject},
+    },
+};
+
+use super::{Connector, Io, host_of};
+
+/// The certificate authorities that a client trusts.
+#[derive(Clone, Debug)]
+pub struct Authorities(Arc<RootCertStore>);
+
+impl Authorities {
+    /// Those that this machine trusts, or those in the file that `SSL_CERT_FILE` names. Unreadable ones are skipped.
+    pub fn of_machine() -> Self {
+        let found = rustls_native_certs::load_native_certs();
+        for error in &found.errors {
+            tracing::warn!(%error, "certificates of this machine cannot be read");
+        }
+        Self::of(found.certs)
+    }
+
+    /// Those in a PEM file; `None` if it has no certificate.
+    pub fn from_pem(pem: &[u8]) -> Option<Self> {
+        let found = CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>().ok()?;
+        Some(Self::of(found)).filter(|found| !found.0.is_empty())
+    }
+
+    fn of(certificates: Vec<CertificateDer<'static>>) -> Self {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(certificates);
+        Self(Arc::new(roots))
+    }
+}
+
+/// Adds TLS to the connections of another connector.
+#[derive(Clone)]
+pub struct SecureConnector {
+    /// Makes the connections.
+    pub below: Arc<dyn Connector>,
+    /// Whom to trust, and which certificate to show.
+    pub config: Arc<ClientConfig>,
+    /// The name that the other end must have; `None`: the host in its address.
+    pub name: Option<&'static str>,
+}
+
+impl SecureConnector {
+    /// Trusts these authorities, and asks for this protocol (ALPN).
+    pub fn new(below: Arc<dyn Connector>, authorities: Authorities, protocol: &str) -> Self {
+        let mut config = ClientConfig::builder().with_root_certificates(authorities.0).with_no_client_auth();
+        config.alpn_protocols = vec![protocol.into()];
+        Self { below, config: Arc::new(config), name: None }
+    }
+}
+
+impl Connector for SecureConnector {
+    fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Io>> {
+        let name = ServerName::try_from(self.name.unwrap_or(host_of(&address)).to_owned());
+        let (tls, connecting) = (TlsConnector::from(self.config.clone()), self.below.connect(address));
+        Box::pin(async move {
+            let secured = tls.connect(name.map_err(io::Error::other)?, connecting.await?).await;
+            secured
+                .map(Io::new)
+                .map_err(|error| io::Error::new(error.kind(), format!("TLS failed{}: {error}", hint(&error))))
+        })
+    }
+}
+
+/// The usual cause of a failed handshake, in parentheses.
+fn hint(error: &io::Error) -> &'static str {
+    match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+        Some(rustls::Error::InvalidMessage(_)) => " (the other end seems to have no TLS)",
+        Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
+            " (its authority is not trusted here: see --ca, or SSL_CERT_FILE)"
+        }
+        _ => "",
+    }
+}
+
+/// Whether no connection was made because the other end has no TLS, or a certificate that is not trusted.
+pub fn is_of_tls(status: &tonic::Status) -> bool {
+    let mut causes = std::iter::successors(std::error::Error::source(status), |cause| cause.source());
+    causes.any(|cause| {
+        cause.downcast_ref::<io::Error>().is_some_and(|it| it.kind() == io::ErrorKind::InvalidData)
+    })
+}

@@ -1,0 +1,104 @@
+//! Which connections are closed when there are too many.
+
+use super::*;
+use crate::node::{BYTES_MAX, Bodies};
+
+fn guests(max: usize) -> Guests {
+    Guests { max, open: Mutex::default() }
+}
+
+/// The ids of the connections that were not closed.
+fn ids(guests: &Guests) -> Vec<u64> {
+    lock(&guests.open).guests.keys().copied().collect()
+}
+
+/// A request that has come whole.
+fn ask(guest: &Arc<Guest>) -> Arc<Busy> {
+    let busy = guest.begin(false);
+    busy.wait();
+    busy
+}
+
+/// A request that is answered successfully.
+fn serve(guest: &Arc<Guest>) {
+    drop(ask(guest));
+    guest.is_served.store(true, Ordering::Relaxed);
+}
+
+#[tokio::test(start_paused = true)]
+async fn whoever_sends_half_a_request_or_is_refused_goes_before_those_who_are_served() {
+    let guests = guests(3);
+    let served = guests.enter(Instant::now());
+    serve(&served);
+    let half = guests.enter(Instant::now());
+    let _never_whole = half.begin(false);
+    let refused = guests.enter(Instant::now());
+    drop(ask(&refused));
+    tokio::time::advance(2 * FRESH).await;
+    serve(&guests.enter(Instant::now()));
+    assert_eq!(ids(&guests), [0, 2, 3], "half a request waits for no answer");
+    guests.enter(Instant::now());
+    assert_eq!(ids(&guests), [0, 3, 4]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_silent_go_first_then_the_longest_idle_and_nodes_never() {
+    let guests = guests(4);
+    let node = guests.enter(Instant::now());
+    drop(node.begin(true));
+    let idle = guests.enter(Instant::now());
+    serve(&idle);
+    let asking = guests.enter(Instant::now());
+    let answer = ask(&asking);
+    guests.enter(Instant::now());
+    tokio::time::advance(2 * FRESH).await;
+
+    let fifth = guests.enter(Instant::now());
+    assert_eq!(ids(&guests), [0, 1, 2, 4], "the silent one is gone");
+    let sixth = guests.enter(Instant::now());
+    assert_eq!(ids(&guests), [0, 2, 4, 5], "the idle one is gone, the newest may be a node");
+    assert!(!fifth.is_surplus && !sixth.is_surplus);
+    let requests = [ask(&fifth), ask(&sixth)];
+    assert!(guests.enter(Instant::now()).is_surplus, "all others wait for answers");
+    assert!(!guests.enter(Instant::now()).is_surplus, "the one before waits for nothing");
+    assert_eq!(ids(&guests).len(), 5);
+    drop((answer, requests));
+}
+
+#[tokio::test(start_paused = true)]
+async fn whoever_asks_for_nothing_in_time_is_overdue() {
+    let guests = guests(1);
+    let silent = guests.enter(Instant::now());
+    let asking = guests.enter(Instant::now());
+    drop(ask(&asking));
+    let asks = async |guest: &Guest| tokio::time::timeout(2 * FIRST_REQUEST, guest.is_overdue()).await;
+    assert!(asks(&silent).await.is_ok());
+    assert!(asks(&asking).await.is_err());
+}
+
+#[tokio::test]
+async fn the_bytes_of_a_body_are_taken_from_the_budget_as_they_come() {
+    let bodies = Bodies::default();
+    let others = bodies.share(0).expect("there is room");
+    others.take(BYTES_MAX - 100).expect("there is room");
+    let read = async |bytes: usize| {
+        let share = bodies.share(0).expect("there is room for a head");
+        let body =
+            Arriving { body: Body::from(vec![0; bytes]), share: Some(share), busy: None, caller: None };
+        axum::body::to_bytes(Body::new(body), usize::MAX).await
+    };
+    assert!(read(101).await.is_err());
+    assert!(read(100).await.is_ok());
+    assert!(read(100).await.is_ok(), "it was given back");
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_that_come_at_once_and_are_silent_send_nobody_away() {
+    let guests = guests(100);
+    let idle = guests.enter(Instant::now());
+    serve(&idle);
+    for _ in 0..1000 {
+        assert!(!guests.enter(Instant::now()).is_surplus);
+    }
+    assert_eq!(ids(&guests)[0], 0, "it has asked for something");
+}

@@ -1,0 +1,275 @@
+//! Commits collect in memory and go to an engine's tables in *rounds*: for engines that write much at once far faster
+//! than little at a time.
+//!
+//! The partition's log has already made a commit durable, so writing each one to disk again would only cost time. Commits
+//! collect in memory (`recent`), and a thread gives them to the engine, one round after another. The engine takes all of
+//! a round or none. A crash loses what was in memory: the store is then as of the last round, which is a prefix of the
+//! commits, and the log replays the rest.
+
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::Error;
+use super::aside::{Reads, aside};
+use super::disk::{Bounds, SCALE, Writes};
+use super::open::DirectoryLock;
+use super::recent::{Recent, Runs};
+use crate::partition::Visit;
+
+/// This much collects before it is written to tables. As much again may collect meanwhile; then commits wait.
+const COLLECTED_BYTES: usize = 64 * 1024 * 1024 / SCALE;
+/// Pause before another try after a round has failed.
+const REFUSED_PAUSE: Duration = Duration::from_secs(1);
+
+/// The tables of an engine.
+pub(super) trait Tables: Send + Sync + 'static {
+    /// The tables as of one moment.
+    type View: TablesView;
+
+    /// The value at `key`.
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error>;
+    /// Stores a round, whole and durably or not at all; then it is visible. May wait while `is_stopping` is false.
+    fn store(&self, round: &Runs, is_stopping: &dyn Fn() -> bool) -> Result<(), Error>;
+    /// Deletes most of a range at once, if the engine can. Some keys may stay, also with older values.
+    fn drop_range(&self, bounds: Bounds) -> Result<(), Error>;
+    /// A view of everything stored so far.
+    fn view(&self) -> Self::View;
+    /// Bytes on disk.
+    fn size_bytes(&self) -> u64;
+}
+
+/// The tables of an engine as of one moment.
+pub(super) trait TablesView: Send + Sync {
+    /// The value at `key`.
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error>;
+    /// Visits a range, merged with the newer values in `above`.
+    fn range(&self, above: &Runs, bounds: Bounds, reverse: bool, visit: &mut Visit<'_>) -> Result<(), Error>;
+}
+
+/// An open engine. Dropping it stores what is in memory.
+pub(super) struct Rounds<T: Tables> {
+    shared: Arc<Shared<T>>,
+    writer: Option<JoinHandle<()>>,
+    lock: Arc<DirectoryLock>,
+}
+
+struct Shared<T> {
+    tables: T,
+    recent: RwLock<Recent>,
+    reads: Reads,
+    progress: Mutex<Progress>,
+    /// Signals that `progress` has changed.
+    changed: Condvar,
+}
+
+/// Progress of the rounds. Locked alone or after `recent`, never before it.
+#[derive(Default)]
+struct Progress {
+    /// Rounds requested so far, begun, and ended.
+    asked: u64,
+    begun: u64,
+    ended: u64,
+    /// Why the last round failed, if it did.
+    failed: Option<Error>,
+    stopping: bool,
+}
+
+impl<T: Tables> Rounds<T> {
+    /// Starts the thread that writes.
+    pub fn new(tables: T, lock: Arc<DirectoryLock>) -> Result<Self, Error> {
+        let shared = Arc::new(Shared {
+            reads: Reads::new(tables.size_bytes()),
+            tables,
+            recent: RwLock::default(),
+            progress: Mutex::default(),
+            changed: Condvar::new(),
+        });
+        let writing = shared.clone();
+        let thread = std::thread::Builder::new().name("items-writer".to_owned());
+        let writer = thread.spawn(move || writing.run());
+        let writer = writer.map_err(|source| Error::Io { doing: "start its thread", source })?;
+        Ok(Self { shared, writer: Some(writer), lock })
+    }
+
+    pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        let recent = self.shared.recent().get(key);
+        match recent {
+            Some(known) => Ok(known),
+            // Not in memory, so in the tables: commits leave memory only when their tables are visible.
+            None => self.shared.reads.read(|| self.shared.tables.get(key)),
+        }
+    }
+
+    pub fn write(&self, writes: Writes) -> Result<(), Error> {
+        let waiting = {
+            let mut recent = self.shared.recent_mut();
+            recent.add(writes);
+            recent.waiting_bytes()
+        };
+        if waiting < COLLECTED_BYTES {
+            return Ok(());
+        }
+        let mut progress = self.shared.progress();
+        if progress.asked == progress.begun {
+            progress.asked += 1;
+            self.shared.changed.notify_all();
+        }
+        if waiting < 2 * COLLECTED_BYTES {
+            return Ok(());
+        }
+        let begun = progress.begun;
+        let wait = |progress: &mut Progress| progress.begun == begun && progress.failed.is_none();
+        aside(|| {
+            let waited = self.shared.changed.wait_while(progress, wait);
+            waited.unwrap_or_else(PoisonError::into_inner).outcome()
+        })
+    }
+
+    /// See [`Tables::drop_range`].
+    pub fn drop_range(&self, bounds: Bounds) -> Result<(), Error> {
+        self.shared.tables.drop_range(bounds)
+    }
+
+    pub fn flush(&self) -> Result<(), Error> {
+        if self.shared.recent().bytes() == 0 {
+            return Ok(());
+        }
+        let mut progress = self.shared.progress();
+        // A round that has begun may not hold the newest commit; the next one does.
+        let needed = progress.begun + 1;
+        progress.asked = progress.asked.max(needed);
+        progress.failed = None;
+        self.shared.changed.notify_all();
+        let wait = |progress: &mut Progress| progress.ended < needed && progress.failed.is_none();
+        let waited = self.shared.changed.wait_while(progress, wait);
+        waited.unwrap_or_else(PoisonError::into_inner).outcome()
+    }
+
+    pub fn view(&self) -> RoundsView<T> {
+        let mut recent = self.shared.recent_mut();
+        // In this order and under the lock: otherwise commits that leave memory in between would be in neither.
+        let (runs, tables) = (recent.view(), self.shared.tables.view());
+        drop(recent);
+        RoundsView { runs, tables, shared: self.shared.clone(), _lock: self.lock.clone() }
+    }
+
+    pub fn size_bytes(&self) -> u64 {
+        self.shared.tables.size_bytes() + self.shared.recent().bytes() as u64
+    }
+}
+
+impl<T: Tables> Drop for Rounds<T> {
+    fn drop(&mut self) {
+        self.shared.progress().stopping = true;
+        self.shared.changed.notify_all();
+        if let Some(writer) = self.writer.take()
+            && writer.join().is_err()
+        {
+            tracing::error!("the thread that writes items panicked: the next start replays the log");
+        }
+    }
+}
+
+impl Progress {
+    fn outcome(&mut self) -> Result<(), Error> {
+        match self.failed.take() {
+            None => Ok(()),
+            Some(error) => Err(error),
+        }
+    }
+}
+
+impl<T: Tables> Shared<T> {
+    fn recent(&self) -> RwLockReadGuard<'_, Recent> {
+        self.recent.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn recent_mut(&self) -> RwLockWriteGuard<'_, Recent> {
+        self.recent.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn run(&self) {
+        loop {
+            let idle = |progress: &mut Progress| progress.asked == progress.begun && !progress.stopping;
+            let waited = self.changed.wait_while(self.progress(), idle);
+            let stopping = waited.unwrap_or_else(PoisonError::into_inner).stopping;
+            let written = self.write_out();
+            let refused = written.is_err();
+            let mut progress = self.progress();
+            match written {
+                Ok(()) => {
+                    self.reads.measured(self.tables.size_bytes());
+                    progress.ended = progress.begun;
+                    progress.failed = None;
+                }
+                Err(error) => {
+                    tracing::error!(%error, "could not write items to disk; they stay in memory");
+                    progress.failed = Some(error);
+                    progress.asked += 1;
+                }
+            }
+            drop(progress);
+            self.changed.notify_all();
+            if stopping {
+                return;
+            }
+            if refused {
+                std::thread::sleep(REFUSED_PAUSE);
+            }
+        }
+    }
+
+    /// One round: stores what is in memory.
+    fn write_out(&self) -> Result<(), Error> {
+        let runs = {
+            let mut recent = self.recent_mut();
+            let runs = recent.leave();
+            let mut progress = self.progress();
+            progress.begun += 1;
+            progress.asked = progress.asked.max(progress.begun);
+            runs
+        };
+        self.changed.notify_all();
+        let written = self.tables.store(&runs, &|| self.progress().stopping);
+        let mut recent = self.recent_mut();
+        let left = match written {
+            Ok(()) => Some(recent.left()),
+            Err(_) => {
+                recent.stay();
+                None
+            }
+        };
+        drop(recent);
+        drop((left, runs)); // freeing many commits takes long: not while others wait for the lock
+        written
+    }
+}
+
+/// A consistent view of the store.
+pub(super) struct RoundsView<T: Tables> {
+    runs: Runs,
+    tables: T::View,
+    /// A view may outlive the store it came from, so it keeps the store open and locked.
+    shared: Arc<Shared<T>>,
+    _lock: Arc<DirectoryLock>,
+}
+
+impl<T: Tables> RoundsView<T> {
+    pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        match self.runs.get(key) {
+            Some(known) => Ok(known),
+            None => self.shared.reads.read(|| self.tables.get(key)),
+        }
+    }
+
+    pub fn range(&self, bounds: Bounds, reverse: bool, visit: &mut Visit<'_>) -> Result<(), Error> {
+        self.shared.reads.read(|| self.tables.range(&self.runs, bounds, reverse, visit))
+    }
+}
