@@ -108,7 +108,7 @@ struct Shared {
 }
 
 impl Client {
-    /// Creates a client of the cluster with these nodes, each "http[s]://host:port" or "host:port". One is enough: the
+    /// Creates a client of the cluster with these nodes, each `http[s]://host:port` or `host:port`. One is enough: the
     /// client learns the others. Connects on first use. Must be called within a tokio runtime. Errors: `Invalid`.
     pub fn connect(endpoints: Vec<String>, options: Options) -> Result<Self, Error> {
         Self::connect_over(Arc::new(TcpConnector), endpoints, options)

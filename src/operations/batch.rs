@@ -38,7 +38,8 @@ pub struct Written {
     pub consumed: Vec<Consumed>,
 }
 
-/// Performs a batch of writes, each with the name of its table. Fails as a whole if all of them were unavailable.
+/// Performs a batch of writes, each with the name of its table. Fails as a whole if all of them were unavailable. Also fails
+/// if an item collection is full; its other writes may then be done.
 ///
 /// `call` is the client's id for the call, if it sent one. With it, the batch also fails if the outcome of any write is
 /// unknown. Returned as unprocessed, such a write would be sent again as a new one, and could overwrite later writes of
@@ -91,6 +92,9 @@ pub async fn write(
     refuse_none(&results)?;
     if call.is_some() && results.iter().any(|result| matches!(result, Err(Error::Unknown))) {
         return Err(Error::Unknown);
+    }
+    if results.contains(&Err(Error::CollectionFull)) {
+        return Err(Error::CollectionFull); // as unprocessed, the write would be sent again for ever
     }
     let done = results.iter().map(Result::is_ok).collect();
     let mut spent: BTreeMap<&str, (Units, BTreeMap<String, Units>)> =
