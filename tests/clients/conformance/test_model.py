@@ -80,7 +80,6 @@ def test_3_1_the_models_name_the_same_prefixes(service, prefix):
 
 # Errors of the operations there are that nothing causes here yet. This list may only shrink.
 NEVER_YET = {
-    "ItemCollectionSizeLimitExceededException",
     "ProvisionedThroughputExceededException",
     "ReplicatedWriteConflictException",
     "RequestLimitExceeded",
@@ -98,7 +97,7 @@ COMMON = {
     "UnrecognizedClientException",
     "ValidationException",
 }
-TABLE_OF_ERRORS = [pathlib.Path(__file__).parents[3] / "src" / "dynamodb" / name for name in ("error.rs", "auth.rs")]
+TABLE_OF_ERRORS = [pathlib.Path(__file__).parents[3] / "src" / name for name in ("dynamodb/error.rs", "access/signature.rs")]
 
 
 def answered_errors():
