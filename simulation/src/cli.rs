@@ -103,9 +103,12 @@ impl Children {
 
     fn timeout(self, scenario: Scenario) -> Duration {
         self.timeout.unwrap_or(match scenario {
-            Scenario::Short | Scenario::Trimming | Scenario::Delivery | Scenario::Service => {
-                Duration::from_secs(120)
-            }
+            Scenario::Short
+            | Scenario::Trimming
+            | Scenario::Delivery
+            | Scenario::Service
+            | Scenario::Transactions
+            | Scenario::Leaders => Duration::from_secs(120),
             Scenario::Retention => Duration::from_secs(600),
         })
     }

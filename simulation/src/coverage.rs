@@ -12,6 +12,8 @@ pub fn marks_required(scenario: Scenario) -> &'static [&'static str] {
         Scenario::Short | Scenario::Trimming => SHORT,
         Scenario::Delivery => DELIVERY,
         Scenario::Service => SERVICE,
+        Scenario::Transactions => TRANSACTIONS,
+        Scenario::Leaders => LEADERS,
         Scenario::Retention => RETENTION,
     }
 }
@@ -107,6 +109,26 @@ const SERVICE: &[&str] = &[
     "path: a leadership was handed over",
     "path: a node started on a full disk",
     "path: tables were made while nodes joined",
+];
+
+const TRANSACTIONS: &[&str] = &[
+    "fault: disk_full",
+    "fault: kill",
+    "fault: partition",
+    "fault: power_loss_of_all",
+    "invariant: exactly_one",
+    "invariant: linearizable",
+    "invariant: transactions",
+    "path: a transfer was done",
+];
+
+const LEADERS: &[&str] = &[
+    "invariant: served",
+    "invariant: strong_reads",
+    "path: a follower was started again behind its promise",
+    "path: a leader was answered too late",
+    "path: a leadership was handed over",
+    "path: cut off behind a proposal",
 ];
 
 const RETENTION: &[&str] = &[

@@ -5,8 +5,10 @@
 mod delivery;
 mod faults;
 mod indexes;
+mod leaders;
 mod retention;
 mod service;
+mod transactions;
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -31,6 +33,10 @@ pub enum Scenario {
     Delivery,
     /// A short run that is judged by whether partitions are served all the time, with clients like AWS's SDKs.
     Service,
+    /// A few seconds of nothing but transactions.
+    Transactions,
+    /// One partition whose leader is attacked again and again.
+    Leaders,
     /// A day and a half with a retention of a day.
     Retention,
 }
@@ -77,6 +83,8 @@ pub enum Habit {
     /// It sends updates without changes that return the item, which is as good as a consistent read. It sends nothing
     /// else, because a change would hang at a leader that was replaced, and hold up the client's next calls.
     Touches,
+    /// It writes and reads, half of the time by transactions. Only for clients like AWS's SDKs.
+    Transacts,
 }
 
 /// What an actor does.
@@ -256,6 +264,8 @@ impl Plan {
             }
             Scenario::Delivery => Self::delivery(seed).with_indexes(),
             Scenario::Service => Self::service(seed).with_indexes().with_bank(),
+            Scenario::Transactions => Self::transactions(seed),
+            Scenario::Leaders => Self::leaders(seed),
             Scenario::Retention => Self::retention(seed),
         }
     }

@@ -19,6 +19,9 @@ const PAUSE_MS: u64 = 50;
 /// Percentage of calls for which a client closes a working connection and chooses a new node.
 const MOVES_PERCENT: u64 = 5;
 
+/// The exception of a transaction that has changed nothing.
+pub const CANCELLED: &str = "TransactionCanceledException";
+
 /// A client.
 pub struct Sdk {
     /// Number of nodes.
@@ -47,6 +50,7 @@ pub enum Answer {
 }
 
 /// One call, with what all its attempts share.
+#[derive(Clone)]
 pub struct Call {
     operation: &'static str,
     body: String,
@@ -54,6 +58,16 @@ pub struct Call {
     attempt: u32,
     /// Whether an attempt may have taken effect: it was sent, and was not answered with no.
     perhaps: bool,
+}
+
+impl Call {
+    /// Takes away the next attempt, as a proxy does that holds it up. It can be made later.
+    pub fn hold_up(&mut self) -> Self {
+        let held = self.clone();
+        self.attempt += 1;
+        self.perhaps = true;
+        held
+    }
 }
 
 impl Sdk {
@@ -73,7 +87,12 @@ impl Sdk {
 
     /// Makes a call, with up to `attempts` attempts. Also returns how many it took.
     pub async fn call(&mut self, operation: &'static str, body: &Value) -> (Answer, u32) {
-        let mut call = self.begin(operation, body);
+        let call = self.begin(operation, body);
+        self.complete(call).await
+    }
+
+    /// Makes the attempts that a call has left. Also returns the number of the last.
+    pub async fn complete(&mut self, mut call: Call) -> (Answer, u32) {
         if self.random.percent(MOVES_PERCENT) {
             self.connection = None;
         }
@@ -100,7 +119,7 @@ impl Sdk {
             Ok(Ok((_, answer))) => {
                 let kind = answer["__type"].as_str().unwrap_or_default();
                 match kind.rsplit('#').next().unwrap_or_default() {
-                    "ThrottlingException" | "ServiceUnavailable" => {}
+                    "ThrottlingException" | "ServiceUnavailable" | "TransactionConflictException" => {}
                     "InternalServerError" | "TransactionInProgressException" => call.perhaps = true,
                     other => return Answer::Refused(format!("{other}: {}", answer["message"])),
                 }

@@ -17,7 +17,7 @@ use super::{
 use crate::{
     entropy::Random,
     history::{Settled, Statement, Transfer, name},
-    sdk::{Answer, Sdk},
+    sdk::{Answer, CANCELLED, Call, Sdk},
     stage::{Shared, now},
 };
 
@@ -28,6 +28,8 @@ pub const OPENING: i64 = 100;
 const CLERKS: u32 = 3;
 const BOOKKEEPERS: u32 = 2;
 const DOCTORS: [&str; 2] = ["doctor-0", "doctor-1"];
+/// What the clerks of a bank do, in percent: transfers, a doctor leaves, both return. The rest are looks at all items.
+const MIXES: [[u64; 3]; 4] = [[50, 15, 5], [40, 20, 20], [10, 45, 15], [25, 0, 0]];
 /// The pause before something is tried again.
 const AGAIN: Duration = Duration::from_millis(50);
 /// How long locks may stay once all faults are over.
@@ -41,6 +43,8 @@ struct Clerk {
     table: String,
     sdk: Sdk,
     random: Random,
+    /// The first attempt of an earlier call, which is still on its way.
+    held: Option<Call>,
 }
 
 /// Keeps a bank.
@@ -76,9 +80,9 @@ async fn open_and_close(mut cast: Cast, table: &str, pace_ms: u64, books: (&Clie
     let mut clerks: Vec<Clerk> = (0..=CLERKS).map(|_| Clerk::new(&mut cast, table)).collect();
     let mut first = clerks.pop().expect("there are some");
     first.open().await;
-    let mut working = Vec::new();
+    let (mut working, mix) = (Vec::new(), *cast.random.pick(&MIXES));
     for mut clerk in clerks {
-        working.push(async move { clerk.work(pace_ms).await });
+        working.push(async move { clerk.work(pace_ms, mix).await });
     }
     futures::future::join_all(working).await;
     first.close(books).await;
@@ -117,12 +121,19 @@ impl Clerk {
         let sdk = Sdk {
             nodes: cast.shared.plan().nodes,
             random: Random::new(cast.random.next(), "sdk"),
-            timeout: Duration::from_millis(*cast.random.pick(&[300, 1_000, 4_000])),
+            timeout: Duration::from_millis(*cast.random.pick(&[300, 1_000, 4_000, 12_000])),
             attempts: cast.random.between(1, 4) as u32,
             connection: None,
         };
         let random = Random::new(cast.random.next(), "clerk");
-        Self { shared: cast.shared.clone(), bank: cast.number, table: table.to_owned(), sdk, random }
+        Self {
+            shared: cast.shared.clone(),
+            bank: cast.number,
+            table: table.to_owned(),
+            sdk,
+            random,
+            held: None,
+        }
     }
 
     fn add(&self, id: &str, amount: i64) -> Value {
@@ -138,16 +149,25 @@ impl Clerk {
 
     /// Does writes together.
     async fn transact(&mut self, actions: Vec<Value>) -> Settled {
+        let call = self.begin(&actions);
+        self.complete(call).await
+    }
+
+    fn begin(&mut self, actions: &[Value]) -> Call {
         let token = format!("{:032x}", u128::from(self.random.next()));
         let body = json!({"TransactItems": actions, "ClientRequestToken": token});
-        match self.sdk.call("TransactWriteItems", &body).await.0 {
+        self.sdk.begin("TransactWriteItems", &body)
+    }
+
+    async fn complete(&mut self, call: Call) -> Settled {
+        match self.sdk.complete(call).await.0 {
             Answer::Done(_) => Settled::Done,
             Answer::Failed => Settled::Not,
             Answer::Unknown => {
                 self.shared.note_lingering();
                 Settled::Perhaps
             }
-            Answer::Refused(why) if why.starts_with("TransactionCanceledException") => Settled::Not,
+            Answer::Refused(why) if why.starts_with(CANCELLED) => Settled::Not,
             Answer::Refused(why) => panic!("a good transaction was refused: {why}"),
         }
     }
@@ -161,7 +181,7 @@ impl Clerk {
         }
     }
 
-    async fn work(&mut self, pace_ms: u64) {
+    async fn work(&mut self, pace_ms: u64, [transfers, leaves, returns]: [u64; 3]) {
         const OPERATIONS: u64 = 150;
         for _ in 0..OPERATIONS {
             if self.shared.stage() != crate::stage::Stage::Acting {
@@ -169,11 +189,15 @@ impl Clerk {
             }
             let draw = if self.shared.is_lull() { 99 } else { self.random.below(100) };
             match draw {
-                0..50 => self.transfer().await,
-                50..65 => self.leave().await,
-                65..70 => {
+                _ if draw < transfers => self.transfer().await,
+                _ if draw < transfers + leaves => self.leave().await,
+                _ if draw < transfers + leaves + returns => {
                     let both = DOCTORS.map(|doctor| self.put(doctor, 1)).to_vec();
                     self.transact(both).await;
+                    if let Some(mut held) = self.held.take() {
+                        self.sdk.attempt(&mut held, 0).await;
+                        self.shared.note_lingering();
+                    }
                 }
                 _ => self.look().await,
             }
@@ -194,7 +218,16 @@ impl Clerk {
         ];
         let first = self.random.below(3) as usize;
         actions.swap(0, first);
-        let settled = self.transact(actions).await;
+        let is_held_up = self.held.is_none() && self.random.percent(20);
+        if is_held_up {
+            // So the repeated attempt is often cancelled, and the first would not be when it arrives.
+            actions.push(self.on_call(0));
+        }
+        let mut call = self.begin(&actions);
+        if is_held_up {
+            self.held = Some(call.hold_up());
+        }
+        let settled = self.complete(call).await;
         let transfer = Transfer { bank: self.bank, number, from, to, amount, settled };
         tracing::debug!(?transfer, "a transfer");
         self.shared.history(|history| history.transfers.push(transfer));
@@ -203,12 +236,15 @@ impl Clerk {
     /// One doctor leaves, if the other is on call.
     async fn leave(&mut self) {
         let leaves = self.random.below(2) as usize;
-        let other = json!({"ConditionCheck": {
-            "TableName": self.table, "Key": {"id": {"S": DOCTORS[1 - leaves]}}, "ConditionExpression": "n = :one",
-            "ExpressionAttributeValues": {":one": {"N": "1"}},
-        }});
-        let actions = vec![self.put(DOCTORS[leaves], 0), other];
+        let actions = vec![self.put(DOCTORS[leaves], 0), self.on_call(1 - leaves)];
         self.transact(actions).await;
+    }
+
+    fn on_call(&self, doctor: usize) -> Value {
+        json!({"ConditionCheck": {
+            "TableName": self.table, "Key": {"id": {"S": DOCTORS[doctor]}}, "ConditionExpression": "n = :one",
+            "ExpressionAttributeValues": {":one": {"N": "1"}},
+        }})
     }
 
     /// Reads all accounts and doctors together.

@@ -50,6 +50,7 @@ fn any_start(cast: &mut Cast, arn: &str, shard: &str) -> (Start, Age) {
     });
     let start = match cast.random.below(10) {
         0..2 => Start::Latest,
+        2 if !known.is_empty() => Start::AtTimestamp(cast.random.pick(&known).1),
         2..4 => Start::AtTimestamp(EPOCH_MS + cast.random.between(0, now() / 1_000 + 1_000)),
         chosen @ (4 | 5) if !known.is_empty() => {
             let (number, created_ms) = cast.random.pick(&known).clone();

@@ -10,7 +10,7 @@ use crate::{
     entropy::Random,
     history::{Call, Change, Key, WriteOutcome, name},
     plan::Habit,
-    sdk::{Answer, Sdk, item_in, item_out, value_out},
+    sdk::{Answer, CANCELLED, Sdk, item_in, item_out, value_out},
     stage::{now, table_name},
 };
 
@@ -49,17 +49,21 @@ pub async fn shop(mut cast: Cast, habits: Habits) {
         };
         let ids = cast.shared.plan().tables[cast.table].ids;
         let shared = Key { id: cast.random.below(ids.min(2)), ..own };
-        let writes = habits.habit == Habit::Changes && !cast.shared.is_lull();
+        let writes = matches!(habits.habit, Habit::Changes | Habit::Transacts) && !cast.shared.is_lull();
         let draw = if writes { cast.random.below(100) } else { 99 };
+        // The other item of a transaction. It comes first, so its partition decides.
+        let with = (habits.habit == Habit::Transacts && cast.random.percent(50))
+            .then(|| Key { id: SDK_IDS - cast.random.between(1, 100), ..own });
         match draw {
-            0..20 => write(&cast, &mut sdk, own, Change::Add(1)).await,
+            _ if habits.habit == Habit::Touches => touch(&cast, &mut sdk, shared).await,
+            0..20 => write(&cast, &mut sdk, (own, with), Change::Add(1)).await,
             20..30 => {
                 let pad = Change::Set(String::new());
-                write(&cast, &mut sdk, own, pad).await;
+                write(&cast, &mut sdk, (own, with), pad).await;
             }
-            30..60 => write(&cast, &mut sdk, shared, Change::Set(String::new())).await,
-            60..65 => read(&mut cast, &mut sdk, own).await,
-            _ => read(&mut cast, &mut sdk, shared).await,
+            30..60 => write(&cast, &mut sdk, (shared, with), Change::Set(String::new())).await,
+            60..65 => read(&mut cast, &mut sdk, (own, with)).await,
+            _ => read(&mut cast, &mut sdk, (shared, with)).await,
         }
         cast.pause(habits.pace_ms).await;
     }
@@ -69,13 +73,23 @@ fn sorted(cast: &Cast) -> bool {
     cast.shared.plan().tables[cast.table].sorted
 }
 
-async fn write(cast: &Cast, sdk: &mut Sdk, key: Key, change: Change) {
+/// The members of a request that name an item.
+fn addressed(cast: &Cast, key: Key) -> Value {
+    json!({"TableName": table_name(key.table).to_string(), "Key": item_out(&key.item(sorted(cast)))})
+}
+
+/// Sends an update without changes that returns the item.
+async fn touch(cast: &Cast, sdk: &mut Sdk, key: Key) {
+    let (operation, begun, mut body) = (cast.shared.number(), now(), addressed(cast, key));
+    body["ReturnValues"] = "ALL_NEW".into();
+    let (answer, _) = sdk.call("UpdateItem", &body).await;
+    note(cast, operation, key, begun, Change::Touch, answer);
+}
+
+async fn write(cast: &Cast, sdk: &mut Sdk, (key, with): (Key, Option<Key>), change: Change) {
     let operation = cast.shared.number();
-    let mut body = json!({
-        "TableName": table_name(key.table).to_string(),
-        "Key": item_out(&key.item(sorted(cast))),
-        "ExpressionAttributeValues": {":w": value_out(&number(operation))},
-    });
+    let mut body = addressed(cast, key);
+    body["ExpressionAttributeValues"] = json!({":w": value_out(&number(operation))});
     let (expression, value) = match &change {
         Change::Add(amount) => ("SET w = :w ADD n :v", value_out(&number(amount))),
         Change::Set(pad) => ("SET w = :w, #pad = :v", json!({"S": pad})),
@@ -87,7 +101,16 @@ async fn write(cast: &Cast, sdk: &mut Sdk, key: Key, change: Change) {
         body["ExpressionAttributeNames"] = json!({"#pad": "pad"});
     }
     let begun = now();
-    let (answer, tries) = sdk.call("UpdateItem", &body).await;
+    let (answer, tries) = match with {
+        None => sdk.call("UpdateItem", &body).await,
+        Some(other) => {
+            let mut check = addressed(cast, other);
+            check["ConditionExpression"] = "attribute_not_exists(id)".into();
+            let actions = json!([{"ConditionCheck": check}, {"Update": body}]);
+            let body = json!({"TransactItems": actions, "ClientRequestToken": operation.to_string()});
+            sdk.call("TransactWriteItems", &body).await
+        }
+    };
     cast.shared.history(|history| history.tried_again += u64::from(tries > 1));
     note(cast, operation, key, begun, change, answer);
 }
@@ -102,26 +125,35 @@ fn note(cast: &Cast, operation: u64, key: Key, begun: u64, change: Change, answe
 
 fn outcome_of(answer: Answer) -> WriteOutcome {
     match answer {
-        Answer::Done(_) => WriteOutcome::Done { before: None, after: None },
+        Answer::Done(answer) => {
+            WriteOutcome::Done { before: None, after: answer.get("Attributes").map(item_in) }
+        }
         Answer::Failed => WriteOutcome::Failed,
         Answer::Unknown => WriteOutcome::Unknown,
+        Answer::Refused(why) if why.starts_with(CANCELLED) => WriteOutcome::Failed,
         Answer::Refused(why) => panic!("a good write was refused: {why}"),
     }
 }
 
 /// Reads an item, strongly or eventually consistent.
-async fn read(cast: &mut Cast, sdk: &mut Sdk, key: Key) {
-    let consistent = cast.random.percent(60);
+async fn read(cast: &mut Cast, sdk: &mut Sdk, (key, with): (Key, Option<Key>)) {
+    let consistent = cast.random.percent(60) || with.is_some();
     let operation = cast.shared.number();
-    let body = json!({
-        "TableName": table_name(key.table).to_string(),
-        "Key": item_out(&key.item(sorted(cast))),
-        "ConsistentRead": consistent,
-    });
-    let begun = now();
-    let found = match sdk.call("GetItem", &body).await.0 {
-        Answer::Done(answer) => Some(found(&answer)),
+    let (begun, mut body) = (now(), addressed(cast, key));
+    let (answer, _) = match with {
+        None => {
+            body["ConsistentRead"] = consistent.into();
+            sdk.call("GetItem", &body).await
+        }
+        Some(other) => {
+            let gets = json!([{"Get": addressed(cast, other)}, {"Get": body}]);
+            sdk.call("TransactGetItems", &json!({"TransactItems": gets})).await
+        }
+    };
+    let found = match answer {
+        Answer::Done(answer) => Some(found(answer.pointer("/Responses/1").unwrap_or(&answer))),
         Answer::Failed | Answer::Unknown => None,
+        Answer::Refused(why) if why.starts_with(CANCELLED) => None,
         Answer::Refused(why) => panic!("a good read was refused: {why}"),
     };
     let call = Call::Read { consistent, found };

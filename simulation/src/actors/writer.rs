@@ -36,7 +36,7 @@ pub async fn write(cast: Cast, pace_ms: u64, operations: u64, pad_bytes: u64, ha
             _ if writer.cast.shared.is_lull() => writer.cast.random.between(70, 99),
             Habit::Touches => 100,
             Habit::Reads if writer.cast.random.percent(80) => writer.cast.random.between(70, 99),
-            Habit::Reads | Habit::Changes => writer.cast.random.below(100),
+            Habit::Reads | Habit::Changes | Habit::Transacts => writer.cast.random.below(100),
         };
         match draw {
             0..63 => writer.change(key).await,

@@ -47,6 +47,12 @@ impl Plan {
                 let role = Role::Function(FunctionPlan::any(&mut random));
                 actors.push(Actor { seed: random.next(), table, role });
             }
+            // Readers that are behind then have several shards of a partition before them.
+            let is_switched =
+                |actor: &Actor| actor.table == table && matches!(actor.role, Role::Switcher { .. });
+            if table > 0 && !plan.actors.iter().any(is_switched) && random.percent(50) {
+                actors.push(Actor { seed: random.next(), table, role: Role::Switcher { pace_ms: 2_000 } });
+            }
             for consumer in 0..consumers {
                 for _ in 0..random.between(1, 3) {
                     let credit = *random.pick(&[1, 10, 1_000]);
