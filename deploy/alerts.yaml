@@ -9,60 +9,73 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not answer"
           description: "Its partitions run on the other replicas. A second node that is lost stops those that are on both."
+      - alert: WatertablePartitionsWithoutLeader
+        expr: min(watertable_cluster_partitions_leaderless) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value }} partitions take no writes"
+          description: "`watertable cluster status` says which nodes they lack."
+      - alert: WatertableDiskFilling
+        expr: predict_linear(watertable_disk_free_bytes[1h], 4 * 3600) < 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "the disk of {{ $labels.instance }} will be full within four hours"
       - alert: WatertableDiskFull
-        expr: log_full == 1
+        expr: watertable_log_full == 1
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} refuses writes: its disk is full"
           description: "Reads go on, and nothing acknowledged is lost. See deploy/README.md, A full disk."
       - alert: WatertableWritesUnavailable
-        expr: rate(node_writes_unavailable_total[5m]) > 1
+        expr: rate(watertable_node_writes_unavailable_total[5m]) > 1
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} refuses {{ $value | humanize }} writes a second"
           description: "No leader, overload or a full disk. Short peaks at failovers are normal."
       - alert: WatertableWritesUnknown
-        expr: increase(node_writes_unknown_total[15m]) > 0
+        expr: increase(watertable_node_writes_unknown_total[15m]) > 0
         for: 15m
         labels: { severity: warning }
         annotations:
           summary: "writes at {{ $labels.instance }} end with an unknown outcome"
           description: "Leaders are lost with writes on their way, again and again: look for a node that comes and goes."
       - alert: WatertableSlowDisk
-        expr: histogram_quantile(0.99, sum by (instance, le) (rate(log_fsync_seconds_bucket[5m]))) > 0.1
+        expr: histogram_quantile(0.99, sum by (instance, le) (rate(watertable_log_fsync_seconds_bucket[5m]))) > 0.1
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "one sync in a hundred at {{ $labels.instance }} takes {{ $value | humanizeDuration }}"
           description: "A write waits for the syncs of two nodes."
       - alert: WatertableReplicaBehind
-        expr: max by (instance) (stream_lag_entries) > 10000
+        expr: max by (instance) (watertable_stream_lag_entries) > 10000
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} does not get on with what it has logged"
       - alert: WatertableTriggerBehind
-        expr: max by (trigger, table) (trigger_lag_milliseconds) > 15 * 60 * 1000
+        expr: max by (trigger, table) (watertable_trigger_lag_milliseconds) > 15 * 60 * 1000
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "trigger {{ $labels.trigger }} of {{ $labels.table }} is a quarter of an hour behind"
           description: "`watertable trigger logs {{ $labels.trigger }}` says what its function answers."
       - alert: WatertableTriggerAtRisk
-        expr: max by (trigger, table) (trigger_lag_milliseconds) > 18 * 60 * 60 * 1000
+        expr: max by (trigger, table) (watertable_trigger_lag_milliseconds) > 18 * 60 * 60 * 1000
         labels: { severity: critical }
         annotations:
           summary: "trigger {{ $labels.trigger }} of {{ $labels.table }} is about to lose records"
           description: "Records are kept for 24 hours, unless the table says otherwise."
       - alert: WatertableConsumerAtRisk
-        expr: max by (consumer, table) (consumer_lag_milliseconds) > 12 * 60 * 60 * 1000
+        expr: max by (consumer, table) (watertable_consumer_lag_milliseconds) > 12 * 60 * 60 * 1000
         labels: { severity: critical }
         annotations:
           summary: "consumer {{ $labels.consumer }} of {{ $labels.table }} is about to lose records"
           description: "Records are kept for 24 hours, unless the table says otherwise; `watertable consumer describe` says who reads."
       - alert: WatertableRecordsGivenUp
-        expr: increase(trigger_records_discarded_total[15m]) > 0
+        expr: increase(watertable_trigger_records_discarded_total[15m]) > 0
         labels: { severity: warning }
         annotations:
           summary: "{{ $value | humanize }} records were given up at {{ $labels.instance }}"

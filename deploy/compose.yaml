@@ -4,11 +4,8 @@
 #   docker compose -f deploy/compose.yaml run --rm client cluster status
 #   docker compose -f deploy/compose.yaml run --rm client table create airports --key iata:S --stream NEW_AND_OLD_IMAGES
 #
-# Nodes give clients the addresses below, which exist only inside this network. So run clients there, as above. From the
-# host, use 127.0.0.1:8000: node1 forwards calls to the other nodes. AWS's SDKs need an access key there, because to a
-# container its host is another machine (gRPC works because of `--insecure-grpc`):
-#
-#   docker compose -f deploy/compose.yaml exec node1 watertable key create
+# From the host, use http://127.0.0.1:8000 with the access key `local` and the secret `local`. That is a proxy, so any node
+# may be stopped. The nodes' own addresses exist only inside this network, so run `watertable` there, as above.
 
 name: watertable
 
@@ -21,27 +18,32 @@ x-node: &node
   environment:
     # The secret by which the nodes authenticate to each other. In production: openssl rand -hex 32
     WATERTABLE_CLUSTER_SECRET: ${WATERTABLE_CLUSTER_SECRET:-for-trials-on-one-machine}
+    WATERTABLE_ACCESS_KEY: ${WATERTABLE_ACCESS_KEY:-local:local}
   stop_grace_period: 30s
 
 services:
   node1:
     <<: *node
-    command: serve --listen 0.0.0.0:8000 --advertise node1:8000 --data /var/lib/watertable --insecure-grpc --bootstrap
+    command: serve --listen 0.0.0.0:8000 --advertise node1:8000 --data /var/lib/watertable --bootstrap
     volumes: ["node1:/var/lib/watertable"]
-    ports: ["127.0.0.1:8000:8000"]
   node2:
     <<: *node
-    command: serve --listen 0.0.0.0:8000 --advertise node2:8000 --data /var/lib/watertable --insecure-grpc --join node1:8000
+    command: serve --listen 0.0.0.0:8000 --advertise node2:8000 --data /var/lib/watertable --join node1:8000
     volumes: ["node2:/var/lib/watertable"]
   node3:
     <<: *node
-    command: serve --listen 0.0.0.0:8000 --advertise node3:8000 --data /var/lib/watertable --insecure-grpc --join node1:8000
+    command: serve --listen 0.0.0.0:8000 --advertise node3:8000 --data /var/lib/watertable --join node1:8000
     volumes: ["node3:/var/lib/watertable"]
 
+  proxy:
+    <<: *node
+    command: proxy --listen 0.0.0.0:8000 --endpoint node1:8000,node2:8000,node3:8000
+    ports: ["127.0.0.1:8000:8000"]
   client:
     image: watertable
     profiles: ["client"]
     environment:
+      WATERTABLE_ACCESS_KEY: ${WATERTABLE_ACCESS_KEY:-local:local}
       WATERTABLE_ENDPOINT: http://node1:8000,http://node2:8000,http://node3:8000
 
 volumes:

@@ -55,7 +55,10 @@ mod transactions;
 mod triggers;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, RwLock, atomic::AtomicU64};
+use std::sync::{
+    Arc, RwLock,
+    atomic::{AtomicBool, AtomicU64},
+};
 
 pub use access::*;
 pub use consumers::{
@@ -104,6 +107,8 @@ struct Shared {
     /// When a map was last denied: a key need not be allowed to describe its tables.
     denied: RwLock<BTreeMap<TableName, tokio::time::Instant>>,
     jitter: AtomicU64,
+    /// Whether a node has ever accepted a connection.
+    has_connected: AtomicBool,
     keys: retry::Keys,
 }
 
@@ -123,7 +128,18 @@ impl Client {
         let pool = Pool::new(&endpoints, &options, connector)?;
         let jitter = AtomicU64::new(options.seed.unwrap_or_else(retry::entropy));
         let (maps, denied, refresh, keys) = Default::default();
-        Ok(Self { shared: Arc::new(Shared { options, pool, maps, denied, refresh, jitter, keys }) })
+        Ok(Self {
+            shared: Arc::new(Shared {
+                options,
+                pool,
+                maps,
+                denied,
+                refresh,
+                jitter,
+                keys,
+                has_connected: false.into(),
+            }),
+        })
     }
 
     /// The addresses of all known nodes, those given to `connect` first.

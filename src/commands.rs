@@ -3,6 +3,7 @@
 pub mod bench;
 pub mod cli;
 pub mod config;
+pub mod import;
 pub mod terminal;
 
 pub use watertable_apis::{console, dynamodb, grpc, server};

@@ -11,6 +11,7 @@ pub mod raft;
 pub mod recovery;
 pub mod runtime;
 pub mod storage;
+pub mod telemetry;
 pub mod tls;
 
 pub use watertable_core::{access, catalog, delivery, expression, health, model, partiql, partition, stream};

@@ -41,7 +41,8 @@ pub use triggers::{Redriven, StartTrigger};
 
 use crate::{
     catalog::ConsumerKey,
-    node::{Error, Node, gauge},
+    node::{Error, Node},
+    telemetry::gauge,
 };
 
 /// A node with its feeds. Cheap to clone.

@@ -17,6 +17,7 @@
 //! - [`raft`]: consensus: groups on top of log, storage and rpc.
 //! - [`runtime`]: what a node needs to run: the outside world, tasks, time.
 //! - [`health`]: judges the health of a cluster.
+//! - [`telemetry`]: metrics, and what a node remembers of its recent work.
 //! - [`node`]: a node: replicas, routing, reading, trimming.
 //! - [`controller`]: cares for a node's groups: members, leaders, sleep; and for the cluster.
 //! - [`recovery`]: brings a stopped node back that has outlived its cluster.
@@ -27,7 +28,9 @@
 //! - [`server`]: a node with its APIs.
 //! - [`client`]: the Rust client.
 //! - [`config`]: a node's configuration.
-//! - [`terminal`]: code that the commands share. [`mod@bench`]: measures a running cluster. [`cli`]: the commands.
+//! - [`terminal`]: code that the commands share.
+//! - [`import`]: reads files of items. [`mod@bench`]: measures a running cluster.
+//! - [`cli`]: the commands.
 //!
 //! The rooms are in five packages, so that they build side by side, and a change builds little again: `core`, `wire`,
 //! `engine`, `apis` and `commands`. Each has its list in `src/<package>.rs` and its dependencies in
@@ -39,10 +42,11 @@
 #[cfg(feature = "server")]
 pub use watertable_apis::{console, dynamodb, grpc, server};
 #[cfg(feature = "server")]
-pub use watertable_commands::{bench, cli, config, terminal};
+pub use watertable_commands::{bench, cli, config, import, terminal};
 pub use watertable_core::{access, catalog, delivery, expression, health, model, partiql, partition, stream};
 #[cfg(feature = "server")]
 pub use watertable_engine::{
-    controller, encryption, feeds, guard, log, node, operations, raft, recovery, runtime, storage, tls,
+    controller, encryption, feeds, guard, log, node, operations, raft, recovery, runtime, storage, telemetry,
+    tls,
 };
 pub use watertable_wire::{client, rpc};

@@ -69,7 +69,6 @@ pub use streams::{ShardView, StreamView};
 pub use bodies::{BYTES_MAX, Bodies};
 pub(crate) use copy::{Copied, CopyRequest};
 pub(crate) use follow::Progress;
-pub(crate) use metrics::gauge;
 pub(crate) use operation::{Changes, LoggedChange, RecordsRequest, decode, encode};
 pub(crate) use reader::time_of;
 pub(crate) use requests::Replica;

@@ -33,7 +33,7 @@ mod secure;
 pub mod wire;
 
 pub use address::{host_of, is_one_machine, stands_for_all};
-pub use connect::{Connector, Io, Remote, TcpConnector, channel};
+pub use connect::{Connector, Io, Remote, TcpConnector, channel, connect_error, describe_connect_error};
 #[cfg(feature = "server")]
 pub use denied::{DeniedAddresses, UnknownAddresses};
 pub use error::Error;

@@ -3,7 +3,7 @@
 //!
 //! - Connections and requests are limited in number, size and time (`connections`, `deadline`).
 //! - Every request is authenticated before it is routed (`access`). [`OPEN`] lists what needs no key.
-//! - `/health` and `/metrics` (`probes`) and the console are HTTP on that port.
+//! - `/ready`, `/health` and `/metrics` (`probes`) and the console are HTTP on that port.
 
 mod access;
 mod connections;

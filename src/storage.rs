@@ -52,6 +52,8 @@
 //! workers and snapshots, which we would have to write, and its format changes: four major versions in 2026, one with an
 //! offline conversion. redb takes any `StorageBackend`, so the encryption is a page of code (`sealed`), and losses of power
 //! can be tested through the same seam (`redb_test`). The price: a B+ tree writes a page for each scattered item.
+//! Measured on both alone, encrypted (400 MiB of 1 KiB items at random keys, rounds of 50 MiB, cache 32 MiB): the fork takes
+//! 34 k writes/s, redb 13 k. Both had only whole rounds after each of three kills.
 //!
 //! Deliberately absent: secondary indexes, expiry, counters of items, a keyspace for each table or group (its
 //! write buffers would cost memory by the thousand, and a split would move data).

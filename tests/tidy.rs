@@ -38,21 +38,22 @@ const ROOMS: &[(&str, &str)] = &[
     ("raft", "model expression partition stream catalog encryption log storage rpc"),
     ("runtime", "model encryption log storage rpc access tls"),
     ("health", "model stream catalog"),
+    ("telemetry", "model"),
     (
         "node",
-        "model expression partition stream delivery catalog log storage rpc raft runtime health access encryption tls",
+        "model expression partition stream delivery catalog log storage rpc raft runtime health access encryption tls telemetry",
     ),
     ("controller", "model catalog rpc partition raft health node runtime tls"),
     ("recovery", "model catalog log raft runtime storage node"),
-    ("feeds", "model expression partition stream delivery catalog rpc runtime node"),
+    ("feeds", "model expression partition stream delivery catalog rpc runtime node telemetry"),
     ("guard", "model stream access catalog rpc tls node feeds"),
     (
         "operations",
-        "model expression partiql partition stream delivery catalog health node feeds access rpc tls guard",
+        "model expression partiql partition stream delivery catalog health node feeds access rpc tls guard telemetry",
     ),
     (
         "grpc",
-        "model expression partition stream delivery catalog health rpc node feeds operations access guard",
+        "model expression partition stream delivery catalog health rpc node feeds operations access guard telemetry",
     ),
     (
         "dynamodb",
@@ -61,15 +62,16 @@ const ROOMS: &[(&str, &str)] = &[
     ("console", ""),
     (
         "server",
-        "model access catalog rpc runtime health node controller feeds operations dynamodb grpc console tls guard",
+        "model access catalog rpc runtime health node controller feeds operations dynamodb grpc console tls guard telemetry",
     ),
     ("client", "model stream access rpc"),
     ("config", "rpc runtime tls"),
     ("terminal", "model stream client"),
+    ("import", "model terminal"),
     ("bench", "model rpc client terminal"),
     (
         "cli",
-        "model partiql partition stream delivery rpc runtime node recovery feeds server client config terminal bench tls",
+        "model partiql partition stream delivery rpc runtime node recovery feeds server client config terminal bench tls import catalog",
     ),
     ("lib", ""),
     ("main", ""),
@@ -508,7 +510,7 @@ fn names(path: &str, findings: &mut Vec<Finding>) {
     let depth = inside.split('/').filter(|part| *part != "scripts").count();
     // The fuzzer needs a folder per target, and packages of other languages need their own layout.
     let data = path.starts_with("tests/fuzz/corpus/") || path.starts_with("tests/clients/");
-    if depth > 2 && !data && !path.starts_with("proto/") {
+    if depth > 2 && !data && !path.starts_with("proto/") && !path.starts_with("deploy/helm/") {
         find(findings, path, 1, Rule::Depth, format!("{folder} is a third level"));
     }
 }

@@ -37,6 +37,11 @@ pub struct Unsigned<'a> {
 }
 
 impl Credentials {
+    /// The id and the secret.
+    pub fn reveal(&self) -> (&str, &str) {
+        (&self.id, &self.secret)
+    }
+
     /// Signs a gRPC call. Returns the values of the headers `x-amz-date` and `authorization`. `host`: the address of the
     /// node, as "host:port". A signature is valid for 15 minutes, for this path and host.
     pub fn sign(&self, path: &str, host: &str, now_ms: u64) -> (String, String) {

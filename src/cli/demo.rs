@@ -26,14 +26,21 @@ use crate::node::Node;
 
 /// The arguments.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  watertable demo --duration 1m")]
+#[command(after_help = "Examples:\n  watertable demo --duration 1m\n  watertable demo --keep")]
 pub(super) struct Arguments {
     /// How long to write; a node is killed after a third of it and restarted after two thirds.
     #[arg(long, value_parser = time::parse_duration, default_value = "20s", value_name = "DURATION")]
     duration: Duration,
+    /// Keep the cluster running afterwards, with data that changes, until Ctrl+C; at port 8000 if that is free.
+    #[arg(long)]
+    keep: bool,
 }
 
 const NODES: usize = 3;
+const ANY_PORT: &str = "127.0.0.1:0";
+/// Pause of a writer between two writes: during the demo, and afterwards, when a person wants to follow them.
+const PACE: Duration = Duration::from_millis(10);
+const CALM_PACE: Duration = Duration::from_millis(1500);
 /// Time limit for each step except writing.
 const PATIENCE: Duration = Duration::from_secs(30);
 const LOOK: Duration = Duration::from_millis(10);
@@ -45,8 +52,8 @@ pub(super) async fn run(arguments: Arguments) -> Result<(), Error> {
     let stage = Stage::new();
     let mut cluster = Cluster { folder: folder.0.clone(), nodes: Vec::new() };
     let outcome = tokio::select! {
-        outcome = play(&stage, &mut cluster, arguments.duration) => outcome,
-        _ = tokio::signal::ctrl_c() => Err(Error::Negative("interrupted".to_owned())),
+        outcome = play(&stage, &mut cluster, &arguments) => outcome,
+        () = serve::signalled() => if arguments.keep { Ok(()) } else { Err(Error::Negative("interrupted".to_owned())) },
     };
     stage.bar.finish_and_clear();
     cluster.stop().await;
@@ -54,9 +61,16 @@ pub(super) async fn run(arguments: Arguments) -> Result<(), Error> {
 }
 
 /// Runs the whole demo, from the first node to the verdict.
-async fn play(stage: &Stage, cluster: &mut Cluster, duration: Duration) -> Result<(), Error> {
+async fn play(
+    stage: &Stage,
+    cluster: &mut Cluster,
+    &Arguments { duration, keep }: &Arguments,
+) -> Result<(), Error> {
     stage.say("three nodes start in this process, on 127.0.0.1");
-    cluster.start().await?;
+    let usual = Config::default().listen;
+    cluster
+        .start(if keep && std::net::TcpListener::bind(&usual).is_ok() { &usual } else { ANY_PORT })
+        .await?;
     let client = cluster.client()?;
     stage.say(&format!("they are one cluster: {}", cluster.describe()));
     let table = create(&client).await?;
@@ -69,7 +83,7 @@ async fn play(stage: &Stage, cluster: &mut Cluster, duration: Duration) -> Resul
     };
     let board = Arc::new(Board::new(table.partitions.len()));
     stage.say(&format!("{} weather stations are loaded", fill(&client, &table, &board).await?));
-    let writers = write(&client, &table, &board);
+    let writers = write(&client, &table, &board, PACE);
     stage.say(&format!("{} writers begin; this is the stream, a part of it:", writers.len()));
     let end = Instant::now() + duration;
     let story = story(stage, cluster, &client, &table, &board, duration);
@@ -82,7 +96,17 @@ async fn play(stage: &Stage, cluster: &mut Cluster, duration: Duration) -> Resul
     board.stop.store(true, Ordering::Relaxed);
     writers.join_all().await;
     stage.bar.set_message("checking");
-    judge(stage, &client, &table, &mut tail, &board).await
+    judge(stage, &client, &table, &mut tail, &board).await?;
+    if keep {
+        drop(tail);
+        let address = &cluster.nodes[0].address;
+        stage.shout("the cluster goes on, and so does the weather; Ctrl+C ends it and deletes its data");
+        stage.plain(&format!("    http://{address}/console/#/tables/weather"));
+        stage.plain(&format!("    watertable stream tail weather --endpoint {address}"));
+        board.stop.store(false, Ordering::Relaxed);
+        write(&client, &table, &board, CALM_PACE).join_all().await;
+    }
+    Ok(())
 }
 
 /// What happens during the writes: the node that leads the most partitions is killed and comes back.
@@ -206,11 +230,12 @@ fn config(data: &Path, listen: &str, join: Vec<String>) -> Config {
 }
 
 impl Cluster {
-    async fn start(&mut self) -> Result<(), Error> {
+    async fn start(&mut self, first_address: &str) -> Result<(), Error> {
         for at in 0..NODES {
             let data = self.folder.join(format!("node-{}", at + 1));
             let join = self.nodes.first().map(|first| first.address.clone()).into_iter().collect();
-            let node = serve::start(&config(&data, "127.0.0.1:0", join)).await?;
+            let node =
+                serve::start(&config(&data, if at == 0 { first_address } else { ANY_PORT }, join)).await?;
             self.nodes.push(Member {
                 id: node.id(),
                 address: node.address().to_owned(),

@@ -1,36 +1,51 @@
-//! `load`: writes the items of a file into a table, in batches, several at a time.
+//! `load`: writes the items of files into a table. One thread reads (`import`), another sends batches, several at a time.
 //!
 //! A batch whose outcome is unknown is sent again. That is safe: if it had happened, putting the same items again
 //! changes nothing and adds no records to the stream. This is true as long as nobody else writes these items.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
-use std::io::{BufRead, BufReader};
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::{
+    collections::BTreeSet,
+    fs::File,
+    io::{self, Write},
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
 
+use indicatif::ProgressBar;
 use serde_json::json;
-use tokio::task::JoinSet;
-use tokio::time::Instant;
+use tokio::{sync::mpsc, task::JoinSet, time::Instant};
 
-use super::global::PATIENCE;
-use super::item::FormFlag;
-use super::json::Form;
-use super::output::{Output, print_json, print_line, progress};
-use super::table::Shape;
-use super::{Error, Global, key};
-use crate::client::{self, BatchWrite, Client};
-use crate::model::limits::BATCH_WRITE_ITEMS_MAX;
-use crate::model::{self, Item, ItemKey, KeyAttribute, KeySchema, TableName};
+use super::{
+    Error, Global,
+    global::PATIENCE,
+    key,
+    output::{Output, print_json, print_line, progress},
+    table::Shape,
+};
+use crate::{
+    client::{self, BatchWrite, Client, NewTable},
+    import::{Change, ColumnType, Entry, Origin, Source, Wanted, parse_column},
+    model::{self, ItemKey, KeyAttribute, KeySchema, TableName, limits::BATCH_WRITE_ITEMS_MAX},
+};
 
 /// How often a batch is sent while its outcome is unknown or the cluster is unavailable.
 const ATTEMPTS_MAX: u32 = 5;
+/// Entries that pass between the threads together, and how many such chunks may wait.
+const CHUNK_ENTRIES: usize = 100;
+const CHUNKS_MAX: usize = 4;
 
 /// The arguments.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  watertable load airports.jsonl --table airports --key iata:S")]
+#[command(after_help = "Examples:
+  watertable load airports.csv --table airports --key iata:S
+  watertable load AWSDynamoDB/ --table orders --key id:S --skip-bad bad.jsonl
+  aws dynamodb scan --table-name orders | watertable load - --table orders")]
 pub(super) struct Arguments {
-    /// A file with one JSON object per line; empty lines are skipped.
+    /// A file, a folder, or - for standard input.
+    ///
+    /// JSON (lines or an array, plain or with DynamoDB's types), CSV with a header, AWS's export to S3 (also incremental),
+    /// the output of `aws dynamodb scan`, or a file for `batch-write-item`. Each may be packed with gzip or zstd.
     file: PathBuf,
     /// The name of the table.
     #[arg(long)]
@@ -41,194 +56,236 @@ pub(super) struct Arguments {
     /// Sort key of the new table.
     #[arg(long, value_parser = key::parse_attribute, value_name = "NAME:TYPE", requires = "key")]
     sort: Option<KeyAttribute>,
+    /// Type of a CSV column: S, N, B, BOOL or JSON; repeatable [default: that of the key, or guessed from 1000 rows].
+    #[arg(long = "type", value_parser = parse_column, value_name = "NAME:TYPE")]
+    types: Vec<(String, ColumnType)>,
+    /// Go on after bad items, and write them to this new file, to be corrected and loaded later.
+    #[arg(long, value_name = "FILE")]
+    skip_bad: Option<PathBuf>,
     #[command(flatten)]
     shape: Shape,
     /// Number of batches sent at the same time.
-    #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..))]
     concurrency: u16,
-    #[command(flatten)]
-    form: FormFlag,
+    /// Accept only JSON with DynamoDB's types: {"iata": {"S": "TXL"}}.
+    #[arg(long)]
+    dynamodb_json: bool,
 }
 
 /// The result of loading.
 #[derive(Default)]
 struct Sum {
     items: u64,
-    bytes: u64,
-    batches: u64,
-    doubles: u64,
+    deleted: u64,
+    skipped: u64,
     repeated: u64,
-    /// Items of the batches that were answered.
-    written: u64,
 }
 
 pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Error> {
-    let client = global.client()?;
-    let file = File::open(&arguments.file).map_err(|source| file_error(&arguments.file, source))?;
-    let length = file.metadata().map_or(0, |metadata| metadata.len());
-    let key = table_key(&client, &arguments).await?;
-    let template = "{bar:30} {bytes}/{total_bytes} {msg} {eta}";
-    let bar = progress(global.output, length, template);
-    let started = Instant::now();
-    let mut loader = Loader::new(client, arguments.table.clone(), key, arguments.concurrency.into());
-    let mut lines =
-        Lines { path: &arguments.file, reader: BufReader::new(file), number: 0, text: String::new() };
-    let mut last_shown = started;
-    let outcome = loop {
-        match lines.next(arguments.form.form()) {
-            Ok(Some((number, item, bytes))) => {
-                if let Err(error) = loader.add(item, bytes).await {
-                    break Err(lines.bad(number, error));
-                }
-                bar.inc(bytes);
-                if last_shown.elapsed() > Duration::from_millis(200) {
-                    last_shown = Instant::now();
-                    bar.set_message(format!(
-                        "{:.0} items/s",
-                        loader.sum.items as f64 / started.elapsed().as_secs_f64()
-                    ));
-                }
-            }
-            Ok(None) => break Ok(()),
-            Err(error) => break Err(error),
-        }
+    let (client, source) = (global.client()?, Source::find(&arguments.file)?);
+    if let Some(path) = arguments.skip_bad.as_ref().filter(|path| path.is_file()) {
+        return Err(Error::Invalid(format!("{} exists: --skip-bad needs a new file", path.display())));
+    }
+    let (table, exists) = find_table(&client, &arguments).await?;
+    let of_indexes = table.indexes.iter().flat_map(|index| index.partition.iter().chain(&index.sort));
+    let keys = of_indexes.chain([&table.key.partition]).chain(&table.key.sort);
+    let columns = keys.map(|key| (key.name.to_string(), ColumnType::Scalar(key.kind))).collect();
+    let wanted = Wanted {
+        table: arguments.table,
+        is_typed: arguments.dynamodb_json,
+        keys: columns,
+        told: arguments.types.into_iter().collect(),
+        guessed: Default::default(),
     };
-    // Write everything that was read before an invalid line, so that its line number shows where to continue.
+    let template = match source.bytes() {
+        0 => "{spinner} {bytes}  {msg}",
+        _ => "{bar:24} {percent} % read  {eta} left  {msg}",
+    };
+    let bar = progress(global.output, source.bytes(), template);
+    let chunks = read(source, wanted, bar.clone())?;
+    let mut loader = Loader {
+        client,
+        table,
+        exists,
+        bar,
+        concurrency: arguments.concurrency.into(),
+        skipped: arguments.skip_bad.map(|path| (path, None)),
+        skipped_header: None,
+        batch: Batch::default(),
+        pending: BTreeSet::new(),
+        tasks: JoinSet::new(),
+        sum: Sum::default(),
+    };
+    let started = Instant::now();
+    let outcome = loader.add_all(chunks).await;
+    // Write everything that was read before a bad entry, so that its place shows where to continue.
     let finished = loader.finish().await;
-    bar.finish_and_clear();
+    loader.bar.finish_and_clear();
     if let Err(error) = outcome.and(finished) {
-        eprintln!("Items written: {}. To load the file again does no harm", loader.sum.written);
+        if loader.sum.items > 0 {
+            eprintln!(
+                "Items written: {}. Loading the file again does no harm; --skip-bad FILE goes on after bad items.",
+                loader.sum.items
+            );
+        }
         return Err(error);
     }
-    report(global.output, &arguments.table, &loader.sum, started.elapsed())
-}
-
-fn report(output: Output, table: &TableName, sum: &Sum, elapsed: Duration) -> Result<(), Error> {
-    let seconds = elapsed.as_secs_f64();
-    let rate = sum.items as f64 / seconds;
-    if output == Output::Json {
-        return Ok(print_json(&json!({
-            "tableName": table.as_str(), "items": sum.items, "bytes": sum.bytes, "batches": sum.batches,
-            "doubles": sum.doubles, "repeatedBatches": sum.repeated, "seconds": seconds, "itemsPerSecond": rate,
-        }))?);
+    if !loader.exists {
+        return Err(Error::Invalid("there are no items to load, so the table was not created".to_owned()));
     }
-    let doubles =
-        if sum.doubles > 0 { format!(", {} replaced by later lines", sum.doubles) } else { String::new() };
-    print_line(&format!("{} items into {table} in {seconds:.2} s ({rate:.0} items/s{doubles})", sum.items))?;
-    Ok(())
+    Ok(loader.report(global.output, started.elapsed())?)
 }
 
-/// The key schema of the table. Creates the table if it does not exist and `--key` is given.
-async fn table_key(client: &Client, arguments: &Arguments) -> Result<KeySchema, Error> {
-    match client.describe_table(&arguments.table).await {
-        Ok(table) => Ok(table.key),
-        Err(error) if error.is_not_found() => {
-            let Some(partition) = arguments.key.clone() else {
-                let message = format!("table {} does not exist; --key NAME:TYPE creates it", arguments.table);
-                return Err(Error::Negative(message));
-            };
-            let key = KeySchema { partition, sort: arguments.sort.clone() };
-            client.create_table(&arguments.shape.table(arguments.table.clone(), key)).await?;
-            Ok(client.wait_active(&arguments.table, PATIENCE).await?.key)
+/// The table as it is or will be, and whether it exists.
+async fn find_table(client: &Client, arguments: &Arguments) -> Result<(NewTable, bool), Error> {
+    let name = &arguments.table;
+    let given = arguments.key.clone().map(|partition| KeySchema { partition, sort: arguments.sort.clone() });
+    match (client.describe_table(name).await, given) {
+        (Ok(table), Some(given)) if given != table.key => Err(Error::Invalid(format!(
+            "table {name} exists with the key {}, not {}",
+            key::format(&table.key),
+            key::format(&given)
+        ))),
+        (Ok(table), _) => {
+            let indexes = table.indexes.into_iter().map(|described| described.index).collect();
+            Ok((NewTable { indexes, ..arguments.shape.table(table.name, table.key) }, true))
         }
-        Err(error) => Err(error.into()),
-    }
-}
-
-/// Reads the items of a file.
-struct Lines<'a> {
-    path: &'a Path,
-    reader: BufReader<File>,
-    number: u64,
-    text: String,
-}
-
-impl Lines<'_> {
-    /// The next item, the number of its line and the bytes read for it.
-    fn next(&mut self, form: Form) -> Result<Option<(u64, Item, u64)>, Error> {
-        let mut bytes = 0;
-        loop {
-            self.text.clear();
-            self.number += 1;
-            let read =
-                self.reader.read_line(&mut self.text).map_err(|source| file_error(self.path, source))?;
-            bytes += read as u64;
-            if read == 0 {
-                return Ok(None);
-            }
-            if !self.text.trim().is_empty() {
-                let item = form.parse(&self.text).map_err(|error| self.bad(self.number, error))?;
-                return Ok(Some((self.number, item, bytes)));
-            }
-        }
-    }
-
-    /// Adds the line number to an error about an item. Errors of the cluster are not about one line.
-    fn bad(&self, number: u64, error: Error) -> Error {
-        match error {
-            Error::Invalid(why) => Error::Invalid(format!("{}: line {number}: {why}", self.path.display())),
-            Error::Client(_)
-            | Error::Negative(_)
-            | Error::File { .. }
-            | Error::Output(_)
-            | Error::Node(_) => error,
+        (Err(error), _) if !error.is_not_found() => Err(error.into()),
+        (Err(_), Some(key)) => Ok((arguments.shape.table(name.clone(), key), false)),
+        (Err(_), None) => {
+            Err(Error::Negative(format!("table {name} does not exist; --key NAME:TYPE creates it")))
         }
     }
 }
 
-fn file_error(path: &Path, source: std::io::Error) -> Error {
-    Error::File { path: path.to_owned(), source }
+/// Entries; after the last of them `None`, or an error.
+type Chunks = mpsc::Receiver<Result<Option<Vec<Entry>>, Error>>;
+
+/// Starts the thread that reads. Nobody joins it, because it may wait for standard input for ever.
+fn read(source: Source, mut wanted: Wanted, bar: ProgressBar) -> Result<Chunks, Error> {
+    let (sender, chunks) = mpsc::channel(CHUNKS_MAX);
+    let reading = move || {
+        let send = |message| sender.blocking_send(message).map_err(|_| io::Error::other("loading has ended"));
+        let mut chunk = Vec::new();
+        let ended = source.read(&mut wanted, &bar, &mut |entry| {
+            chunk.push(entry);
+            if chunk.len() < CHUNK_ENTRIES { Ok(()) } else { send(Ok(Some(std::mem::take(&mut chunk)))) }
+        });
+        send(Ok(Some(chunk)))?;
+        send(ended.map(|()| None))
+    };
+    let started = std::thread::Builder::new().name("import".to_owned()).spawn(reading);
+    started.map(|_| chunks).map_err(|error| Error::Node(format!("no thread to read with: {error}")))
 }
 
-/// Builds batches and keeps up to `concurrency` of them in flight. Batches in flight have no key in common, so of two
-/// lines with the same key the later one wins.
+#[derive(Default)]
+struct Batch {
+    keys: Vec<ItemKey>,
+    writes: Vec<BatchWrite>,
+    origins: Vec<Origin>,
+}
+
+/// Builds batches and keeps up to `concurrency` of them in flight. No key is pending twice, so of two entries with the
+/// same key the later one wins.
 struct Loader {
     client: Client,
-    table: TableName,
-    key: KeySchema,
+    table: NewTable,
+    /// The table is created when the first good entry is read.
+    exists: bool,
     concurrency: usize,
-    batch: BTreeMap<ItemKey, BatchWrite>,
-    flying: BTreeSet<ItemKey>,
-    tasks: JoinSet<(Vec<ItemKey>, u32, Result<(), client::Error>)>,
+    /// The file for bad entries. It is created for the first.
+    skipped: Option<(PathBuf, Option<File>)>,
+    /// The header of that file, if it is CSV.
+    skipped_header: Option<Arc<[u8]>>,
+    batch: Batch,
+    pending: BTreeSet<ItemKey>,
+    tasks: JoinSet<(Batch, u32, Result<(), client::Error>)>,
     sum: Sum,
+    bar: ProgressBar,
 }
 
 impl Loader {
-    fn new(client: Client, table: TableName, key: KeySchema, concurrency: usize) -> Self {
-        let (batch, flying) = (BTreeMap::new(), BTreeSet::new());
-        Self { client, table, key, concurrency, batch, flying, tasks: JoinSet::new(), sum: Sum::default() }
-    }
-
-    async fn add(&mut self, item: Item, bytes: u64) -> Result<(), Error> {
-        let wrong = |error: model::Error| Error::Invalid(error.to_string());
-        let item_key = self.key.key_of_item(&item).map_err(wrong)?;
-        item.validate().map_err(wrong)?;
-        while self.flying.contains(&item_key) {
-            self.land().await?;
-        }
-        if self.batch.insert(item_key, BatchWrite::Put(self.table.clone(), item)).is_some() {
-            self.sum.doubles += 1;
-        }
-        self.sum.items += 1;
-        self.sum.bytes += bytes;
-        if self.batch.len() == BATCH_WRITE_ITEMS_MAX {
-            self.send().await?;
+    async fn add_all(&mut self, mut chunks: Chunks) -> Result<(), Error> {
+        while let Some(chunk) = chunks.recv().await.expect("the thread says how reading has ended")? {
+            for Entry { origin, change } in chunk {
+                match change.and_then(|change| self.check(change)) {
+                    Ok((key, write)) => self.add(key, write, origin).await?,
+                    Err(why) => self.skip(&origin, &why)?,
+                }
+            }
+            let rate = self.sum.items as f64 / self.bar.elapsed().as_secs_f64();
+            self.bar.set_message(format!("{} items, {rate:.0}/s", self.sum.items));
         }
         Ok(())
     }
 
+    fn check(&self, change: Change) -> Result<(ItemKey, BatchWrite), String> {
+        let (NewTable { name, key, .. }, wrong) = (&self.table, |error: model::Error| error.to_string());
+        match change {
+            Change::Delete(item) => {
+                Ok((key.key_of_key(&item).map_err(wrong)?, BatchWrite::Delete(name.clone(), item)))
+            }
+            Change::Put(item) => {
+                if let Some(missing) = key.names().find(|name| !item.contains(*name)) {
+                    let names: Vec<_> = item.iter().take(10).map(|(name, _)| name.as_str()).collect();
+                    return Err(format!("the key {missing} is missing; the item has {}", names.join(", ")));
+                }
+                item.validate().map_err(wrong)?;
+                Ok((key.key_of_item(&item).map_err(wrong)?, BatchWrite::Put(name.clone(), item)))
+            }
+        }
+    }
+
+    async fn add(&mut self, key: ItemKey, write: BatchWrite, origin: Origin) -> Result<(), Error> {
+        if !self.exists {
+            self.client.create_table(&self.table).await?;
+            self.client.wait_active(&self.table.name, PATIENCE).await?;
+            self.exists = true;
+        }
+        while !self.pending.insert(key.clone()) {
+            self.send().await?;
+            self.land().await?;
+        }
+        self.batch.keys.push(key);
+        self.batch.writes.push(write);
+        self.batch.origins.push(origin);
+        if self.batch.keys.len() == BATCH_WRITE_ITEMS_MAX { self.send().await } else { Ok(()) }
+    }
+
+    /// Sets a bad entry aside. Without `--skip-bad`, it is an error.
+    fn skip(&mut self, origin: &Origin, why: &str) -> Result<(), Error> {
+        let Some((path, file)) = &mut self.skipped else { return Err(origin.fault(why)) };
+        if file.is_some() && self.skipped_header != origin.header {
+            return Err(origin.fault(&format!(
+                "{why}; {} has other columns, so load this file by itself",
+                path.display()
+            )));
+        }
+        self.skipped_header.clone_from(&origin.header);
+        self.bar.suspend(|| eprintln!("skipped {}", origin.fault(why)));
+        let header = origin.header.as_deref().filter(|_| file.is_none());
+        let file = match file {
+            Some(file) => file,
+            None => file.insert(File::create(&path).map_err(Error::of_file(path))?),
+        };
+        for line in header.into_iter().chain([origin.text.strip_suffix(b"\n").unwrap_or(&origin.text)]) {
+            file.write_all(&[line, b"\n"].concat()).map_err(Error::of_file(path))?;
+        }
+        self.sum.skipped += 1;
+        Ok(())
+    }
+
     async fn send(&mut self) -> Result<(), Error> {
+        if self.batch.keys.is_empty() {
+            return Ok(());
+        }
         while self.tasks.len() >= self.concurrency {
             self.land().await?;
         }
-        let (keys, writes): (Vec<ItemKey>, Vec<BatchWrite>) =
-            std::mem::take(&mut self.batch).into_iter().unzip();
-        self.flying.extend(keys.iter().cloned());
-        self.sum.batches += 1;
-        let client = self.client.clone();
+        let (client, batch) = (self.client.clone(), std::mem::take(&mut self.batch));
         self.tasks.spawn(async move {
-            let (repeated, outcome) = write(&client, &writes).await;
-            (keys, repeated, outcome)
+            let (repeated, outcome) = write(&client, &batch.writes).await;
+            (batch, repeated, outcome)
         });
         Ok(())
     }
@@ -236,24 +293,53 @@ impl Loader {
     /// Waits until a batch in flight has ended.
     async fn land(&mut self) -> Result<(), Error> {
         let Some(landed) = self.tasks.join_next().await else { return Ok(()) };
-        let (keys, repeated, outcome) = landed.expect("a batch's task does not panic and is not cancelled");
-        for key in &keys {
-            self.flying.remove(key);
-        }
+        let (batch, repeated, outcome) = landed.expect("a batch's task does not panic and is not cancelled");
         self.sum.repeated += u64::from(repeated);
-        outcome?;
-        self.sum.written += keys.len() as u64;
+        // Only the cluster knows all rules. Which entry breaks one shows when they are sent one by one.
+        let has_bad = match outcome {
+            Err(error) if is_of_item(&error) => true,
+            outcome => outcome.map(|()| false)?,
+        };
+        for ((key, one), origin) in batch.keys.iter().zip(batch.writes.chunks(1)).zip(&batch.origins) {
+            self.pending.remove(key);
+            match (if has_bad { write(&self.client, one).await.1 } else { Ok(()) }, &one[0]) {
+                (Ok(()), BatchWrite::Put(..)) => self.sum.items += 1,
+                (Ok(()), BatchWrite::Delete(..)) => self.sum.deleted += 1,
+                (Err(error), _) if is_of_item(&error) => self.skip(origin, &error.to_string())?,
+                (Err(error), _) => return Err(error.into()),
+            }
+        }
         Ok(())
     }
 
     async fn finish(&mut self) -> Result<(), Error> {
-        let mut outcome = if self.batch.is_empty() { Ok(()) } else { self.send().await };
+        let mut outcome = self.send().await;
         while !self.tasks.is_empty() {
             let landed = self.land().await;
             outcome = outcome.and(landed);
         }
         outcome
     }
+
+    fn report(&self, output: Output, elapsed: Duration) -> io::Result<()> {
+        let (Sum { items, deleted, skipped, repeated }, table) = (&self.sum, self.table.name.as_str());
+        let (seconds, rate) = (elapsed.as_secs_f64(), *items as f64 / elapsed.as_secs_f64());
+        if output == Output::Json {
+            return print_json(&json!({
+                "tableName": table, "items": items, "deleted": deleted, "skipped": skipped, "bytes": self.bar.position(),
+                "repeatedBatches": repeated, "seconds": seconds, "itemsPerSecond": rate,
+            }));
+        }
+        let others =
+            [(deleted, "deleted"), (skipped, "skipped")].into_iter().filter(|(count, _)| **count > 0);
+        let others: String = others.map(|(count, what)| format!(", {count} {what}")).collect();
+        print_line(&format!("{items} items into {table} in {seconds:.2} s ({rate:.0} items/s){others}"))
+    }
+}
+
+/// Whether the error is about an item, and not about the caller's rights.
+fn is_of_item(error: &client::Error) -> bool {
+    matches!(error, client::Error::Invalid(answer) if answer.reason == "ValidationException")
 }
 
 /// Writes a batch, in several attempts if necessary. Also returns the number of repetitions.

@@ -10,14 +10,16 @@ use std::{
 use tokio::time::Instant;
 use tracing_subscriber::filter::Targets;
 
-use super::Error;
+use super::{Error, founding};
 use crate::{
+    catalog::{AccessKey, Command, Private},
+    client::Credentials,
     config::Config,
     model::format,
-    node::{Node, Settings},
+    node::{Node, Settings, StartError},
     raft,
-    rpc::{DeniedAddresses, Secret},
-    runtime::{Environment, Identity, KeySource, MasterKeys, encryption_of},
+    rpc::{DeniedAddresses, Secret, stands_for_all},
+    runtime::{Environment, Identity, JoinError, KeySource, MasterKeys, encryption_of},
     server,
     storage::{self, Engine},
     tls::{Certificate, CertificateSource, Invitation},
@@ -29,6 +31,8 @@ const PACKAGES: [&str; 5] = ["core", "wire", "engine", "apis", "commands"];
 const TLS_MARK: &str = "uses-tls";
 /// How long to wait for the data directory: a process that was killed a moment ago may still have it.
 const PREDECESSOR_PATIENCE: Duration = Duration::from_secs(3);
+/// How often a node that is not ready says what it waits for.
+const WAITING_REPORT: Duration = Duration::from_secs(5);
 
 /// The arguments. They override the configuration file.
 #[derive(Debug, Default, clap::Args)]
@@ -37,7 +41,8 @@ const PREDECESSOR_PATIENCE: Duration = Duration::from_secs(3);
   watertable serve --bootstrap --listen 10.0.0.1:8000       the first node of a cluster
   watertable serve --join 10.0.0.1:8000 --listen 10.0.0.2:8000   another one
 
-A node that has founded or joined a cluster once goes on in it, whatever --bootstrap and --join say.")]
+A node that has founded or joined a cluster once goes on in it, whatever --bootstrap and --join say.
+With --access-key ID:SECRET, a cluster that has no access keys gets this one.")]
 pub(super) struct Arguments {
     /// Configuration file (TOML; see deploy/watertable.toml); options override it.
     #[arg(long, value_name = "FILE")]
@@ -51,10 +56,15 @@ pub(super) struct Arguments {
     /// Data directory [default: ./watertable-data].
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
+    /// Keep everything in memory, for tests: no file is written, and all data is gone when the node stops.
+    #[arg(long, conflicts_with_all = ["data", "engine"])]
+    memory: bool,
     /// Start a new cluster with this node; the default if there is no cluster to join.
     #[arg(long, conflicts_with = "join")]
     bootstrap: bool,
     /// Join the cluster of these nodes, separated by commas; one that answers is enough.
+    ///
+    /// All nodes may have the same list. Then the first in it founds the cluster, once all others wait for it.
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     join: Vec<String>,
     /// Zone of this node; replicas of a partition go to different zones if possible.
@@ -122,12 +132,12 @@ impl Arguments {
             Some(path) => Config::read(path).map_err(|error| Error::Invalid(error.to_string()))?,
             None => Config::default(),
         };
-        config.listen = self.listen.unwrap_or(config.listen);
+        config.listen = with_port(self.listen.unwrap_or(config.listen));
         config.data = self.data.unwrap_or(config.data);
         config.zone = self.zone.unwrap_or(config.zone);
         config.partitions = self.partitions.unwrap_or(config.partitions);
         config.log = self.log.unwrap_or(config.log);
-        config.advertise = self.advertise.or(config.advertise);
+        config.advertise = self.advertise.or(config.advertise).map(with_port);
         config.engine = self.engine.or(config.engine);
         config.function_endpoint = self.function_endpoint.or(config.function_endpoint);
         config.tls = self.tls.or(config.tls);
@@ -136,10 +146,12 @@ impl Arguments {
         config.cluster_secret = self.cluster_secret.or(config.cluster_secret);
         config.encryption_key = self.encryption_key.or(config.encryption_key);
         config.former_encryption_key = self.former_encryption_key.or(config.former_encryption_key);
+        config.memory |= self.memory;
         config.insecure_grpc |= self.insecure_grpc;
         if !self.join.is_empty() || self.bootstrap {
             config.join = self.join;
         }
+        config.join = config.join.iter().map(|url| with_port(address_in(url).to_owned())).collect();
         if !self.cors.is_empty() {
             config.cors = self.cors;
         }
@@ -150,29 +162,82 @@ impl Arguments {
     }
 }
 
-/// Starts a node with this configuration.
+/// The "host:port" in a URL.
+pub(super) fn address_in(url: &str) -> &str {
+    url.trim_start_matches("http://").trim_start_matches("https://").trim_end_matches('/')
+}
+
+/// Adds the usual port to an address without one.
+fn with_port(address: String) -> String {
+    if address.contains(':') && !address.ends_with(']') { address } else { address + ":8000" }
+}
+
+/// Starts a node with this configuration. If a new node fails, the directories made for it are removed again.
 pub(super) async fn start(config: &Config) -> Result<Node, Error> {
     let (environment, master_keys) = environment_of(config).await?;
     if config.token.is_some() && config.join.is_empty() && !Identity::exists(&environment, &config.data) {
         return Err(invalid("--token needs --join with the address of a node"));
     }
     let had_tls = config.data.join(TLS_MARK);
-    if config.tls.is_none() && had_tls.exists() {
+    if !config.memory && config.tls.is_none() && had_tls.exists() {
         return Err(invalid(format!(
             "this node has used TLS: start it with --tls, or delete {} to turn TLS off",
             had_tls.display()
         )));
     }
-    close_to_others(&config.data);
-    let settings = Settings {
+    if !config.memory {
+        close_to_others(&config.data);
+    }
+    let settings = settings_of(config, master_keys)?;
+    let new_directories = if config.memory { Vec::new() } else { create_directories(&config.data) };
+    let since = Instant::now();
+    loop {
+        match server::start(settings.clone(), environment.clone()).await {
+            Err(error) if error.is_locked() && since.elapsed() < PREDECESSOR_PATIENCE => {
+                tracing::info!("another process still has the data directory");
+                tokio::time::sleep(PREDECESSOR_PATIENCE / 30).await;
+            }
+            Ok(node) if config.tls.is_some() => {
+                if let Err(error) = std::fs::write(&had_tls, "") {
+                    tracing::warn!(%error, "a start without --tls would not be refused");
+                }
+                return Ok(node);
+            }
+            Ok(node) => return Ok(node),
+            Err(error) => {
+                let is_needed = error.is_locked()
+                    || matches!(error, StartError::Join(JoinError::Unknown(_)))
+                    || Identity::exists(&environment, &config.data);
+                if let [parents @ .., data] = &new_directories[..]
+                    && *data == config.data
+                    && !is_needed
+                {
+                    // The error of the start matters more.
+                    let _ = std::fs::remove_dir_all(data)
+                        .and_then(|()| parents.iter().rev().try_for_each(std::fs::remove_dir));
+                }
+                return Err(Error::Node(chain(&error)));
+            }
+        }
+    }
+}
+
+/// Creates a directory and its parents durably, and returns those that were not there. The start reports what fails.
+fn create_directories(path: &Path) -> Vec<&Path> {
+    let mut created: Vec<&Path> = path.ancestors().collect();
+    created.reverse();
+    created.retain(|path| {
+        std::fs::create_dir(path).and_then(|()| std::fs::File::open(path.join(".."))?.sync_all()).is_ok()
+    });
+    created
+}
+
+fn settings_of(config: &Config, master_keys: Option<MasterKeys>) -> Result<Settings, Error> {
+    Ok(Settings {
         listen: config.listen.clone(),
         advertise: config.advertise.clone(),
         data: config.data.clone(),
-        join: config
-            .join
-            .iter()
-            .map(|address| address.trim_start_matches("http://").trim_start_matches("https://").to_owned())
-            .collect(),
+        join: config.join.clone(),
         zone: config.zone.clone(),
         partitions: config.partitions,
         function_endpoint: config.function_endpoint.clone(),
@@ -187,23 +252,7 @@ pub(super) async fn start(config: &Config) -> Result<Node, Error> {
         tail_bytes: config.tail_mib << 20,
         segment_bytes: None,
         timing: raft::Options::default(),
-    };
-    let since = Instant::now();
-    loop {
-        match server::start(settings.clone(), environment.clone()).await {
-            Err(error) if error.is_locked() && since.elapsed() < PREDECESSOR_PATIENCE => {
-                tracing::info!("another process still has the data directory");
-                tokio::time::sleep(PREDECESSOR_PATIENCE / 30).await;
-            }
-            Ok(node) if config.tls.is_some() => {
-                if let Err(error) = std::fs::write(&had_tls, "") {
-                    tracing::warn!(%error, "a start without --tls would not be refused");
-                }
-                return Ok(node);
-            }
-            started => return started.map_err(|error| Error::Node(chain(&error))),
-        }
-    }
+    })
 }
 
 fn invalid(error: impl ToString) -> Error {
@@ -212,6 +261,12 @@ fn invalid(error: impl ToString) -> Error {
 
 /// The environment of a node, and the master keys of its data directory.
 async fn environment_of(config: &Config) -> Result<(Environment, Option<MasterKeys>), Error> {
+    if config.memory {
+        return match config.join.is_empty() && config.tls.is_none() {
+            true => Ok((Environment::in_memory(), None)),
+            false => Err(invalid("--memory is for a single node without TLS")),
+        };
+    }
     let engine: Option<Engine> = config.engine.as_deref().map(str::parse).transpose().map_err(invalid)?;
     let environment = Environment::production(engine, config.cache_mib << 20);
     let former = config.former_encryption_key.as_ref();
@@ -280,10 +335,12 @@ pub(super) fn chain(error: &dyn std::error::Error) -> String {
 }
 
 /// Runs a node until a signal or an error stops it.
-pub(super) async fn run(arguments: Arguments) -> Result<(), Error> {
-    let config = arguments.config()?;
+pub(super) async fn run(arguments: Arguments, first_key: Option<Credentials>) -> Result<(), Error> {
+    let mut config = arguments.config()?;
     log_to_stderr(&config.log, &config.log_format)?;
-    tracing::info!(version = env!("CARGO_PKG_VERSION"), ?config, "starting");
+    tracing::info!(version = env!("CARGO_PKG_VERSION"), "starting");
+    tracing::debug!(?config);
+    founding::agree(&mut config).await?;
     let node = start(&config).await?;
     let console =
         format!("{}://{}/console/", if node.tls().is_some() { "https" } else { "http" }, node.address());
@@ -294,10 +351,15 @@ pub(super) async fn run(arguments: Arguments) -> Result<(), Error> {
         console,
         "ready"
     );
+    if stands_for_all(node.address()) {
+        tracing::warn!(
+            "other machines cannot join this node until --advertise names an address that they can reach"
+        );
+    }
     let failure = tokio::select! {
         reason = node.failed() => Some(reason),
         () = signalled() => None,
-        () = tell_of_keys(&node) => None,
+        () = see_to_keys(&node, first_key) => None,
     };
     match failure {
         Some(reason) => {
@@ -317,9 +379,44 @@ pub(super) async fn run(arguments: Arguments) -> Result<(), Error> {
     }
 }
 
-/// Warns if there are no access keys, once the node knows the catalog. Never returns.
-async fn tell_of_keys(node: &Node) {
-    node.ready().await;
+/// Gives this key to a cluster that has none. One that has keys is left alone, so a deleted key does not come back.
+async fn add_first_key(node: &Node, first: &Credentials) {
+    let (id, secret) = first.reveal();
+    while node.catalog().access_keys.is_empty() {
+        let key = AccessKey {
+            secret: Private(secret.to_owned()),
+            created_ms: node.now_ms(),
+            ..AccessKey::default()
+        };
+        match node.command(Command::PutAccessKey { id: id.to_owned(), key }).await {
+            Ok(_) => {
+                return tracing::info!(target: "audit", key = id, "the first access key was created from --access-key");
+            }
+            Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
+        }
+    }
+    if node.catalog().access_keys.get(id).is_none_or(|key| key.secret.0 != secret) {
+        tracing::warn!("--access-key is ignored, because the cluster has other keys: see `watertable key`");
+    }
+}
+
+/// Adds the first access key, or warns if there is none. Never returns.
+async fn see_to_keys(node: &Node, first: Option<Credentials>) {
+    let prepared = async {
+        while tokio::time::timeout(WAITING_REPORT, node.ready()).await.is_err() {
+            let absent: Vec<String> = node
+                .node_views()
+                .into_iter()
+                .filter(|other| !other.alive)
+                .map(|other| other.address)
+                .collect();
+            tracing::warn!(absent = absent.join(","), "waiting for a majority of the nodes");
+        }
+        if let Some(first) = first {
+            add_first_key(node, &first).await;
+        }
+    };
+    node.readiness().after(prepared).await;
     if node.catalog().access_keys.is_empty() {
         tracing::warn!(
             "no access keys: the DynamoDB endpoint takes any signature, and only from this machine; see `watertable key`"
@@ -328,7 +425,8 @@ async fn tell_of_keys(node: &Node) {
     std::future::pending().await
 }
 
-async fn signalled() {
+/// Waits for a signal to stop.
+pub(super) async fn signalled() {
     use tokio::signal::unix::{SignalKind, signal};
     let mut terminate = signal(SignalKind::terminate()).expect("a handler of SIGTERM can be installed");
     tokio::select! {

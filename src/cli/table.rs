@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::global::PATIENCE;
-use super::output::{Output, print_json, print_line, print_pairs, print_table};
+use super::output::{Output, confirm, print_json, print_line, print_pairs, print_table};
 use super::view::{parse_view, short_name, view_name};
 use super::{Error, Global, index, key, time};
 use crate::client::{Index, NewTable, Partition, StreamViewType, Table};
@@ -53,6 +53,9 @@ pub(super) enum Command {
     Delete {
         /// The name of the table.
         table: TableName,
+        /// Do not ask for confirmation.
+        #[arg(long, short)]
+        yes: bool,
     },
 }
 
@@ -128,7 +131,12 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
         Command::Ttl { table, attribute, off: _ } => {
             show(global.output, &client.update_time_to_live(&table, attribute.as_ref()).await?)
         }
-        Command::Delete { table } => {
+        Command::Delete { table, yes } => {
+            if !yes && !confirm(&format!("Table {table} and all its items will be deleted."))? {
+                return Err(Error::Negative(
+                    "nothing was deleted; use --yes to skip the question".to_owned(),
+                ));
+            }
             client.delete_table(&table).await?;
             client.wait_deleted(&table, PATIENCE).await?;
             match global.output {

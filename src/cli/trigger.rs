@@ -5,13 +5,11 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::output::{Output, print_json, print_line, print_pairs, print_table, progress};
-use super::{Error, Global, dev, tail::parse_start, time};
+use super::{Error, Global, delivery::Settings, dev, tail::parse_start, time};
 use crate::client::{
-    self, Client, FailedRecord, NewTable, NewTrigger, Start, StartingPosition, Trigger, TriggerChange,
-    TriggerFilters, TriggerSettings, TriggerShard,
+    Client, FailedRecord, NewTrigger, Start, StartingPosition, Trigger, TriggerChange, TriggerShard,
 };
-use crate::feeds::{FAILURES_PARTITION_KEY, FAILURES_SORT_KEY};
-use crate::model::{AttributeName, KeyAttribute, KeySchema, KeyType, TableName};
+use crate::model::{TableName, id::TriggerId};
 
 /// Records that one call delivers again or lists.
 const REDRIVE_PAGE: u32 = 100;
@@ -25,9 +23,9 @@ pub(super) enum Command {
     ///
     /// The stream of the table must be on. The function is an http(s) address. An address with the path of Lambda's
     /// Invoke API is called through that API, so any Lambda container works. Any other address is called as a webhook,
-    /// with the same JSON.
+    /// with the same JSON. It is called once without records, to check that it answers.
     #[command(after_help = "Examples:
-  watertable trigger create airports http://localhost:8080/hook
+  watertable trigger create airports http://localhost:8080/hook --name mailer
   watertable trigger create airports http://localhost:9000/2015-03-31/functions/function/invocations \\
       --from trim-horizon --batch-size 10 --retries 3 --bisect --on-failure table:failures")]
     Create {
@@ -35,6 +33,12 @@ pub(super) enum Command {
         table: TableName,
         /// The http(s) address of the function.
         target: String,
+        /// A name for the other commands.
+        #[arg(long)]
+        name: Option<String>,
+        /// Do not call the function to check that it answers.
+        #[arg(long)]
+        no_test: bool,
         /// Where to start: latest, trim-horizon, or a time like 2026-01-31T12:00:00Z.
         #[arg(long, value_parser = parse_start, default_value = "latest")]
         from: Start,
@@ -51,17 +55,17 @@ pub(super) enum Command {
         table: Option<TableName>,
     },
     /// Show the settings of a trigger and its position in each shard.
-    #[command(after_help = "Example:\n  watertable trigger describe 939e3164-2806-4696-9987-618db552e7d9")]
+    #[command(after_help = "Example:\n  watertable trigger describe mailer")]
     Describe {
-        /// The id of the trigger.
+        /// The name of the trigger, or the beginning of its id.
+        #[arg(value_name = "TRIGGER")]
         id: String,
     },
     /// Change settings of a trigger; all others stay the same.
-    #[command(
-        after_help = "Example:\n  watertable trigger update 939e3164-2806-4696-9987-618db552e7d9 --batch-size 500"
-    )]
+    #[command(after_help = "Example:\n  watertable trigger update mailer --batch-size 500")]
     Update {
-        /// The id of the trigger.
+        /// The name of the trigger, or the beginning of its id.
+        #[arg(value_name = "TRIGGER")]
         id: String,
         /// New address of the function.
         #[arg(long, value_name = "URL")]
@@ -70,65 +74,67 @@ pub(super) enum Command {
         settings: Box<Settings>,
     },
     /// Pause deliveries; the trigger keeps its position.
-    #[command(after_help = "Example:\n  watertable trigger pause 939e3164-2806-4696-9987-618db552e7d9")]
+    #[command(after_help = "Example:\n  watertable trigger pause mailer")]
     Pause {
-        /// The id of the trigger.
+        /// The name of the trigger, or the beginning of its id.
+        #[arg(value_name = "TRIGGER")]
         id: String,
     },
     /// Resume deliveries where they were paused.
-    #[command(after_help = "Example:\n  watertable trigger resume 939e3164-2806-4696-9987-618db552e7d9")]
+    #[command(after_help = "Example:\n  watertable trigger resume mailer")]
     Resume {
-        /// The id of the trigger.
+        /// The name of the trigger, or the beginning of its id.
+        #[arg(value_name = "TRIGGER")]
         id: String,
     },
     /// Deliver again from an earlier position, or skip to a later one.
-    #[command(
-        after_help = "Example:\n  watertable trigger rewind 939e3164-2806-4696-9987-618db552e7d9 --to 2026-01-31T12:00:00Z"
-    )]
+    #[command(after_help = "Example:\n  watertable trigger rewind mailer --to 2026-01-31T12:00:00Z")]
     Rewind {
-        /// The id of the trigger.
+        /// The name of the trigger, or the beginning of its id.
+        #[arg(value_name = "TRIGGER")]
         id: String,
         /// New position: latest, trim-horizon, or a time like 2026-01-31T12:00:00Z.
         #[arg(long, value_parser = parse_start)]
         to: Start,
     },
     /// List the records that were given up and saved in the `--on-failure` table.
-    #[command(
-        after_help = "Example:\n  watertable trigger failures 939e3164-2806-4696-9987-618db552e7d9 --output json"
-    )]
+    #[command(after_help = "Example:\n  watertable trigger failures mailer --output json")]
     Failures {
-        /// The id of the trigger.
+        /// The name of the trigger, or the beginning of its id.
+        #[arg(value_name = "TRIGGER")]
         id: String,
     },
     /// Deliver the records in the `--on-failure` table again.
     ///
     /// Records that succeed are deleted from the table.
-    #[command(after_help = "Example:\n  watertable trigger redrive 939e3164-2806-4696-9987-618db552e7d9")]
+    #[command(after_help = "Example:\n  watertable trigger redrive mailer")]
     Redrive {
-        /// The id of the trigger.
+        /// The name of the trigger, or the beginning of its id.
+        #[arg(value_name = "TRIGGER")]
         id: String,
     },
     /// Call the function once without records, to check that it answers.
-    #[command(after_help = "Example:\n  watertable trigger test 939e3164-2806-4696-9987-618db552e7d9")]
+    #[command(after_help = "Example:\n  watertable trigger test mailer")]
     Test {
-        /// The id of the trigger.
+        /// The name of the trigger, or the beginning of its id.
+        #[arg(value_name = "TRIGGER")]
         id: String,
     },
     /// Show the last error of each shard.
-    #[command(
-        after_help = "Example:\n  watertable trigger logs 939e3164-2806-4696-9987-618db552e7d9 --follow"
-    )]
+    #[command(after_help = "Example:\n  watertable trigger logs mailer --follow")]
     Logs {
-        /// The id of the trigger.
+        /// The name of the trigger, or the beginning of its id.
+        #[arg(value_name = "TRIGGER")]
         id: String,
         /// Keep running and print new errors as they occur.
         #[arg(long)]
         follow: bool,
     },
     /// Delete a trigger and its position.
-    #[command(after_help = "Example:\n  watertable trigger delete 939e3164-2806-4696-9987-618db552e7d9")]
+    #[command(after_help = "Example:\n  watertable trigger delete mailer")]
     Delete {
-        /// The id of the trigger.
+        /// The name of the trigger, or the beginning of its id.
+        #[arg(value_name = "TRIGGER")]
         id: String,
     },
     /// Send the changes of a table to a local program, to develop a function.
@@ -139,134 +145,6 @@ pub(super) enum Command {
     Dev(dev::Arguments),
 }
 
-/// The settings of a trigger.
-#[derive(Debug, Default, clap::Args)]
-pub(super) struct Settings {
-    /// Maximum number of records per call, 1 to 10000 [default: 100].
-    #[arg(long, value_name = "N")]
-    batch_size: Option<u32>,
-    /// How long to collect records for a batch, up to 5m [default: 0s].
-    #[arg(long, value_name = "DURATION", value_parser = time::parse_duration)]
-    window: Option<Duration>,
-    /// Concurrent calls per shard, 1 to 10; each partition key stays in order [default: 1].
-    #[arg(long, value_name = "N")]
-    parallel: Option<u32>,
-    /// How often to retry a failed batch; -1: until its records are too old [default: -1].
-    #[arg(long, value_name = "N", allow_negative_numbers = true)]
-    retries: Option<i32>,
-    /// Age at which to give up a record, 1m to 7d; none: the stream's retention [default: none].
-    #[arg(long, value_name = "DURATION", value_parser = parse_age)]
-    max_age: Option<i32>,
-    /// Retry a failed batch in two halves [default: false].
-    #[arg(long, num_args = 0..=1, default_missing_value = "true", value_name = "BOOL")]
-    bisect: Option<bool>,
-    /// Let the function report which records failed, in batchItemFailures [default: false].
-    #[arg(long, num_args = 0..=1, default_missing_value = "true", value_name = "BOOL")]
-    report_failures: Option<bool>,
-    /// Length of tumbling windows, up to 15m; 0s: no windows [default: 0s].
-    #[arg(long, value_name = "DURATION", value_parser = time::parse_duration)]
-    tumbling: Option<Duration>,
-    /// Deliver only records that match this EventBridge pattern; empty: all.
-    ///
-    /// Repeat the option to deliver records that match any of several patterns.
-    #[arg(long, value_name = "PATTERN")]
-    filter: Option<Vec<String>>,
-    /// Where to send records that are given up: table:NAME or an address; empty: nowhere.
-    ///
-    /// The table is created if it does not exist.
-    #[arg(long, value_name = "DESTINATION")]
-    on_failure: Option<String>,
-    /// Time limit of a call, up to 15m [default: 1m].
-    #[arg(long = "call-timeout", value_name = "DURATION", value_parser = time::parse_duration)]
-    call_timeout: Option<Duration>,
-    /// Secret that signs calls, in the header X-Watertable-Signature; empty: no signature.
-    #[arg(long)]
-    secret: Option<String>,
-}
-
-fn parse_age(text: &str) -> Result<i32, String> {
-    if text == "none" {
-        return Ok(-1);
-    }
-    i32::try_from(time::parse_duration(text)?.as_secs()).map_err(|_| format!("{text} is too long"))
-}
-
-impl Settings {
-    fn wire(&self) -> TriggerSettings {
-        let ms = |duration: Duration| duration.as_millis() as u64;
-        let filters = self.filter.as_ref().map(|patterns| {
-            let patterns = patterns.iter().filter(|pattern| !pattern.is_empty());
-            TriggerFilters { patterns: patterns.cloned().collect() }
-        });
-        TriggerSettings {
-            batch_size: self.batch_size,
-            maximum_batching_window_millis: self.window.map(ms),
-            parallelization_factor: self.parallel,
-            maximum_retry_attempts: self.retries,
-            maximum_record_age_seconds: self.max_age,
-            bisect_batch_on_function_error: self.bisect,
-            report_batch_item_failures: self.report_failures,
-            tumbling_window_seconds: self.tumbling.map(|length| length.as_secs() as u32),
-            filters,
-            on_failure: self.on_failure.clone(),
-            timeout_millis: self.call_timeout.map(ms),
-            secret: self.secret.clone(),
-        }
-    }
-
-    /// Creates the table for records that are given up, unless it exists. Returns its name if it was created.
-    async fn make_failures_table(&self, client: &Client) -> Result<Option<TableName>, Error> {
-        let Some(name) = self.on_failure.as_deref().and_then(|text| text.strip_prefix("table:")) else {
-            return Ok(None);
-        };
-        let name = TableName::parse(name).map_err(|error| Error::Invalid(error.to_string()))?;
-        match client.describe_table(&name).await {
-            Err(error) if error.is_not_found() => {}
-            found => return Ok(found.map(|_| None)?),
-        }
-        let attribute = |name| {
-            let name = AttributeName::parse(name).expect("these names are names");
-            KeyAttribute { name, kind: KeyType::S }
-        };
-        let key = KeySchema {
-            partition: attribute(FAILURES_PARTITION_KEY),
-            sort: Some(attribute(FAILURES_SORT_KEY)),
-        };
-        client
-            .create_table(&NewTable {
-                name: name.clone(),
-                key,
-                indexes: Vec::new(),
-                stream: None,
-                partitions: 1,
-                retention_ms: 0,
-            })
-            .await?;
-        client.wait_active(&name, super::global::PATIENCE).await?;
-        eprintln!("table {name} is made, for records that are given up");
-        Ok(Some(name))
-    }
-
-    /// Creates that table if necessary and runs `act`. Deletes the table again if `act` certainly failed.
-    async fn with_failures_table<T>(
-        &self,
-        client: &Client,
-        act: impl Future<Output = Result<T, client::Error>>,
-    ) -> Result<T, Error> {
-        let made = self.make_failures_table(client).await?;
-        let done = act.await;
-        if let (Some(name), Err(error)) = (made, &done)
-            && !matches!(error, client::Error::Unknown(_))
-        {
-            match client.delete_table(&name).await {
-                Ok(_) => eprintln!("table {name} is deleted again"),
-                Err(error) => eprintln!("table {name} is left: {error}"),
-            }
-        }
-        Ok(done?)
-    }
-}
-
 fn position(start: &Start) -> (StartingPosition, Option<u64>) {
     match start {
         Start::TrimHorizon => (StartingPosition::TrimHorizon, None),
@@ -275,15 +153,62 @@ fn position(start: &Start) -> (StartingPosition, Option<u64>) {
     }
 }
 
-pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> {
+impl Command {
+    /// The trigger that it is about.
+    fn trigger(&mut self) -> Option<&mut String> {
+        match self {
+            Self::Create { .. } | Self::List { .. } | Self::Dev(_) => None,
+            Self::Describe { id }
+            | Self::Update { id, .. }
+            | Self::Pause { id }
+            | Self::Resume { id }
+            | Self::Rewind { id, .. }
+            | Self::Failures { id }
+            | Self::Redrive { id }
+            | Self::Test { id }
+            | Self::Logs { id, .. }
+            | Self::Delete { id } => Some(id),
+        }
+    }
+}
+
+/// The id of the only trigger that has this name, or else whose id begins so.
+fn choose(triggers: &[Trigger], text: &str) -> Result<String, Error> {
+    let is_name = triggers.iter().any(|trigger| trigger.name == text);
+    let fits = |trigger: &&Trigger| {
+        !text.is_empty() && if is_name { trigger.name == text } else { trigger.trigger_id.starts_with(text) }
+    };
+    let ids: Vec<&str> = triggers.iter().filter(fits).map(|trigger| trigger.trigger_id.as_str()).collect();
+    match ids[..] {
+        [id] => Ok(id.to_owned()),
+        [] => Err(Error::Negative(format!("there is no trigger {text}; see `watertable trigger list`"))),
+        _ => Err(Error::Invalid(format!("{text} fits several triggers: {}", ids.join(", ")))),
+    }
+}
+
+/// Says whether the function of a new trigger answers. It is no error if not: it may be started later.
+async fn try_function(client: &Client, trigger: &Trigger) {
+    match client.test_trigger(&trigger.trigger_id).await {
+        Ok(None) => eprintln!("The function answers."),
+        Ok(Some(error)) => {
+            eprintln!("warning: the trigger is created, but a call without records failed: {error}")
+        }
+        Err(error) => eprintln!("warning: the trigger is created, but its function was not tried: {error}"),
+    }
+}
+
+pub(super) async fn run(global: &Global, mut command: Command) -> Result<(), Error> {
     let client = global.client()?;
+    if let Some(text) = command.trigger().filter(|text| TriggerId::parse(text).is_none()) {
+        *text = choose(&client.list_triggers(None).await?, text)?;
+    }
     let change = |id: String, enabled| TriggerChange {
         trigger_id: id,
         enabled: Some(enabled),
         ..TriggerChange::default()
     };
     match command {
-        Command::Create { table, target, from, paused, settings } => {
+        Command::Create { table, target, name, no_test, from, paused, settings } => {
             let (position, timestamp) = position(&from);
             let new = NewTrigger {
                 table_name: table.to_string(),
@@ -292,8 +217,14 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
                 starting_timestamp_millis: timestamp,
                 settings: Some(settings.wire()),
                 enabled: Some(!paused),
+                name: name.unwrap_or_default(),
             };
-            show(global.output, &settings.with_failures_table(&client, client.create_trigger(&new)).await?)
+            let trigger = settings.with_failures_table(&client, client.create_trigger(&new)).await?;
+            show(global.output, &trigger)?;
+            if !no_test && !paused {
+                try_function(&client, &trigger).await;
+            }
+            Ok(())
         }
         Command::List { table } => list(global.output, &client.list_triggers(table.as_ref()).await?),
         Command::Describe { id } => show(global.output, &client.trigger(&id).await?),
@@ -341,9 +272,20 @@ fn list(output: Output, triggers: &[Trigger]) -> Result<(), Error> {
     let row = |trigger: &Trigger| {
         let (id, table, target) =
             (trigger.trigger_id.clone(), trigger.table_name.clone(), trigger.target.clone());
-        [id, table, state(trigger).to_owned(), lag(trigger), trigger.last_result.clone(), target]
+        [
+            id,
+            trigger.name.clone(),
+            table,
+            state(trigger).to_owned(),
+            lag(trigger),
+            trigger.last_result.clone(),
+            target,
+        ]
     };
-    Ok(print_table(["trigger", "table", "state", "lag", "last result", "target"], triggers.iter().map(row))?)
+    Ok(print_table(
+        ["trigger", "name", "table", "state", "lag", "last result", "target"],
+        triggers.iter().map(row),
+    )?)
 }
 
 fn show(output: Output, trigger: &Trigger) -> Result<(), Error> {
@@ -360,6 +302,7 @@ fn show(output: Output, trigger: &Trigger) -> Result<(), Error> {
     let none = |text: String| if text.is_empty() { "-".to_owned() } else { text };
     print_pairs(&[
         ("trigger", trigger.trigger_id.clone()),
+        ("name", none(trigger.name.clone())),
         ("table", trigger.table_name.clone()),
         ("stream", trigger.stream_arn.clone().unwrap_or_else(|| "all of the table".to_owned())),
         ("target", trigger.target.clone()),
@@ -421,6 +364,7 @@ fn to_json(trigger: &Trigger) -> Value {
     };
     json!({
         "triggerId": trigger.trigger_id,
+        "name": trigger.name,
         "tableName": trigger.table_name,
         "streamArn": trigger.stream_arn,
         "target": trigger.target,
@@ -556,5 +500,29 @@ async fn logs(output: Output, client: &Client, id: &str, follow: bool) -> Result
             return Ok(());
         }
         tokio::time::sleep(LOOK).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_or_the_beginning_of_one_id_chooses_a_trigger() {
+        let triggers = [("abc1", ""), ("abd2", "mail"), ("f003", "abc")].map(|(id, name)| Trigger {
+            trigger_id: id.into(),
+            name: name.into(),
+            ..Trigger::default()
+        });
+        for (text, expected) in [
+            ("mail", Ok("abd2")),
+            ("f", Ok("f003")),
+            ("abc", Ok("f003")),
+            ("ab", Err(2)),
+            ("ma", Err(1)),
+            ("", Err(1)),
+        ] {
+            assert_eq!(choose(&triggers, text).as_deref().map_err(Error::exit_code), expected, "{text}");
+        }
     }
 }

@@ -64,9 +64,6 @@ pub(super) const PLACES: [&str; 48] = [
     "zurich",
 ];
 
-/// Pause of a writer between two writes.
-const PACE: Duration = Duration::from_millis(10);
-
 /// Writers per partition.
 const WRITERS: usize = 2;
 
@@ -87,7 +84,7 @@ pub(super) async fn fill(client: &Client, table: &Table, board: &Board) -> Resul
 }
 
 /// Starts the writers. Each has its own stations, all in one partition.
-pub(super) fn write(client: &Client, table: &Table, board: &Arc<Board>) -> JoinSet<()> {
+pub(super) fn write(client: &Client, table: &Table, board: &Arc<Board>, pace: Duration) -> JoinSet<()> {
     let mut stations: BTreeMap<(usize, usize), Vec<&'static str>> = BTreeMap::new();
     for (number, place) in PLACES.into_iter().enumerate() {
         let hash = table.key.key_of_key(&key(place)).expect("a key of this table").hash();
@@ -97,7 +94,14 @@ pub(super) fn write(client: &Client, table: &Table, board: &Arc<Board>) -> JoinS
     }
     let mut writers = JoinSet::new();
     for ((partition, _), mine) in stations {
-        writers.spawn(report_weather(client.clone(), table.name.clone(), board.clone(), partition, mine));
+        writers.spawn(report_weather(
+            client.clone(),
+            table.name.clone(),
+            board.clone(),
+            partition,
+            mine,
+            pace,
+        ));
     }
     writers
 }
@@ -109,6 +113,7 @@ async fn report_weather(
     board: Arc<Board>,
     partition: usize,
     mine: Vec<&'static str>,
+    pace: Duration,
 ) {
     let mut count = partition as u64;
     let mut reports: BTreeMap<&str, u64> = BTreeMap::new();
@@ -136,7 +141,7 @@ async fn report_weather(
                 present.remove(place);
             }
         }
-        sleep(PACE).await;
+        sleep(pace).await;
     }
 }
 
@@ -156,7 +161,7 @@ pub(super) fn weather(place: &str, report: u64) -> Item {
     let mut item = key(place);
     item.insert(attribute("report"), number(report.to_string()));
     item.insert(attribute("celsius"), number(format!("{:.1}", (swing + 120.0) / 10.0)));
-    let wind = ["calm", "breeze", "wind", "gale", "storm"][(seed >> 3) as usize % 5];
+    let wind = ["calm", "breeze", "strong", "gale", "storm"][(seed >> 3) as usize % 5];
     item.insert(attribute("wind"), AttributeValue::S(wind.to_owned()));
     item
 }

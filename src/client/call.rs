@@ -1,6 +1,6 @@
 //! One call: choose a node, send, and after a failure decide whether to repeat. All calls of all kinds go through here.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
@@ -17,16 +17,19 @@ use super::error::Error;
 use super::map::{MAP_AGE_MIN, MAP_LIFE, PartitionMap};
 use super::method::{Intent, Method};
 use super::pool::{MESSAGE_BYTES_MAX, Node};
-use super::retry::{self, Decision, Failure};
+use super::retry::{self, Decision, Failure, Sent};
 use super::subscribe::wall_ms;
 use crate::model::{Item, ItemKey, KeySchema, TableName};
-use crate::rpc::wire::v1;
+use crate::rpc::{connect_error, describe_connect_error, wire::v1};
 
 /// Longest wait for a partition map. Short, because the map is only a hint.
 const MAP_WAIT: Duration = Duration::from_secs(1);
 
 /// Shortest time limit of an attempt, except of the first.
 const ATTEMPT_MIN: Duration = Duration::from_millis(100);
+
+/// Repetitions of a client that fails fast. They take up to 0.6 s, enough for a node that was started together with it.
+const FIRST_ATTEMPTS: usize = 6;
 
 /// Which node a call should go to.
 #[derive(Clone, Copy)]
@@ -86,7 +89,7 @@ impl Client {
             // What has certainly not happened would become unknown if the last attempt got no answer in time.
             let is_certain = method.intent != Intent::Read && !may_have_happened;
             let needed = if is_certain { pause + ATTEMPT_MIN } else { pause };
-            if Instant::now() + needed >= deadline {
+            if Instant::now() + needed >= deadline || self.finds_nobody(attempt) {
                 return Err(tell(failure, may_have_happened));
             }
             tokio::time::sleep(pause).await;
@@ -101,6 +104,13 @@ impl Client {
             }
             attempt += 1;
         }
+    }
+
+    /// Whether to give up after this attempt, because no node has ever accepted a connection.
+    fn finds_nobody(&self, attempt: u32) -> bool {
+        self.shared.options.fails_fast
+            && !self.shared.has_connected.load(Ordering::Relaxed)
+            && attempt as usize >= FIRST_ATTEMPTS.max(self.shared.pool.addresses().len())
     }
 
     /// Makes one attempt at one node. `key`: the idempotency key of the call, and the number of the attempt.
@@ -128,9 +138,12 @@ impl Client {
         };
         let outcome = match timeout(limit, answer).await {
             Ok(Ok(answer)) => Ok(answer.into_inner()),
-            Ok(Err(status)) => Err(Failure::from(status)),
+            Ok(Err(status)) => Err(failure_at(node, status)),
             Err(_) => Err(Failure::timed_out(limit)),
         };
+        if !matches!(&outcome, Err(failure) if failure.sent == Sent::No) {
+            self.shared.has_connected.store(true, Ordering::Relaxed);
+        }
         match &outcome {
             Err(failure) if failure.is_silence() => self.shared.pool.was_silent(node),
             Ok(_) | Err(_) => self.shared.pool.has_answered(node),
@@ -156,7 +169,7 @@ impl Client {
         };
         match timeout(limit, answer).await {
             Ok(Ok(answer)) => Ok(answer.into_inner()),
-            Ok(Err(status)) => Err(Failure::from(status)),
+            Ok(Err(status)) => Err(failure_at(node, status)),
             Err(_) => Err(Failure::timed_out(limit)),
         }
     }
@@ -179,7 +192,7 @@ impl Client {
         };
         match timeout(limit, answer).await {
             Ok(Ok(answer)) => Ok(answer.into_inner()),
-            Ok(Err(status)) => Err(Failure::from(status)),
+            Ok(Err(status)) => Err(failure_at(node, status)),
             Err(_) => Err(Failure::timed_out(limit)),
         }
     }
@@ -316,6 +329,13 @@ impl Client {
             ranges.map(|each| (each.range.first, each.leader_address.as_ref().and_then(node))).collect();
         Some(PartitionMap::new(table.key, ranges, asked))
     }
+}
+
+fn failure_at(node: &Node, status: Status) -> Failure {
+    let unreached = connect_error(&status).map(|cause| describe_connect_error(&node.address, cause));
+    let mut failure = Failure::from(status);
+    failure.answer.message = unreached.unwrap_or(failure.answer.message);
+    failure
 }
 
 /// The time limit of one attempt. An attempt that may be repeated leaves time for another node.

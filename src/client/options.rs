@@ -16,6 +16,9 @@ pub struct Options {
     pub deadline: Duration,
     /// The longest time to establish a connection.
     pub connect_timeout: Duration,
+    /// Whether calls fail long before the deadline while no node has ever accepted a connection: the address is probably
+    /// wrong.
+    pub fails_fast: bool,
     /// The access key that signs all calls. A cluster with access keys demands one, and so do nodes on other machines.
     pub credentials: Option<Credentials>,
     /// The secret of the cluster, sent instead of a signature: for an operator who has lost all access keys.
@@ -32,6 +35,7 @@ impl Default for Options {
             channels_per_node: 1,
             deadline: Duration::from_secs(5),
             connect_timeout: Duration::from_secs(1),
+            fails_fast: false,
             credentials: None,
             cluster_secret: None,
             authorities: None,

@@ -27,6 +27,8 @@ export const state = {
     counters: new Map(),
     /** The triggers. */
     triggers: [],
+    /** While this page writes example data: the function that stops it. */
+    stopExample: null,
 };
 
 const listeners = new Set();
@@ -53,6 +55,9 @@ export function useKey(key) {
     }
     change({ key, signIn: null });
 }
+
+/** The node's time, as of its last status. */
+export const nodeMillis = () => state.cluster?.nowMs ?? Date.now() + state.clockOffsetMillis;
 
 /** Whether nothing should be asked for now: nobody looks, or the node first wants a key. */
 const isIdle = () => document.hidden || state.signIn !== null;

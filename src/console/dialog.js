@@ -6,15 +6,13 @@ import { el, problem } from "./dom.js";
 export function openDialog(title, body, { wide = false, mayClose = () => true } = {}) {
     const heading = el("h2", { id: `dialog-${document.querySelectorAll("dialog").length}` }, title);
     const close = el("button.quiet.close", {
-        type: "button", "aria-label": "Close", onclick: () => mayClose() && dialog.close(),
+        type: "button", "aria-label": "Close", onclick: () => dialog.close(),
     }, "×");
     const dialog = el("dialog", { class: wide ? "wide" : "", "aria-labelledby": heading.id },
         el("header", heading, close), body);
-    dialog.addEventListener("cancel", (event) => {
-        if (!mayClose()) {
-            event.preventDefault();
-        }
-    });
+    dialog.addEventListener("cancel", (event) => mayClose() || event.preventDefault());
+    // Browsers let a page refuse `cancel` only once in a row.
+    dialog.addEventListener("keydown", (event) => event.key !== "Escape" || mayClose() || event.preventDefault());
     dialog.addEventListener("close", () => dialog.remove());
     document.body.append(dialog);
     dialog.showModal();
@@ -42,9 +40,16 @@ export function openForm(title, fields, { submit, kind = "primary", run, extra =
         }
         action.disabled = false;
     };
-    const form = el("form", { onsubmit: onSubmit }, fields, message,
+    const unsaved = el("p.caution", { hidden: true, role: "status" }, "What you typed is not saved. Cancel discards it.");
+    const form = el("form", { onsubmit: onSubmit }, fields, message, unsaved,
         el("footer", extra, el("span.grow"), cancel, action));
-    const dialog = openDialog(title, form, options);
+    let isTyped = false;
+    form.addEventListener("input", ({ target }) => { isTyped ||= !/^(radio|checkbox|select)/.test(target.type); });
+    const mayClose = () => {
+        unsaved.hidden = !isTyped;
+        return !isTyped;
+    };
+    const dialog = openDialog(title, form, { mayClose, ...options });
     return { dialog, form, action, message };
 }
 

@@ -86,6 +86,9 @@ function morph(old, fresh) {
 
 function morphChildren(parent, fresh) {
     const keyed = new Map([...parent.children].filter(keyOf).map((child) => [keyOf(child), child]));
+    // Removed first, so that the others need not move: moving takes the focus away.
+    const kept = new Set(fresh.map(keyOf));
+    keyed.forEach((child, key) => kept.has(key) || child.remove());
     let place = parent.firstChild;
     for (const node of fresh) {
         const old = partner(place, node, keyed);
@@ -128,6 +131,9 @@ export function button(text, onClick, kind = "", properties = {}) {
 }
 
 export const link = (href, text, properties = {}) => el("a", { href, ...properties }, text);
+
+/** Changes what follows the `?` in the address, without opening the page again. */
+export const setQuery = (query) => history.replaceState(null, "", [location.hash.split("?")[0], `${query}`].filter(Boolean).join("?"));
 
 /** A small label of a state: `ok`, `warn`, `bad` or nothing. */
 export const badge = (text, kind = "", title = undefined) => el("span.badge", { class: kind, title }, text);

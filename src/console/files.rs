@@ -31,17 +31,25 @@ files! {
     "consumers.js",
     "dialog.js",
     "dom.js",
+    "example.js",
     "expiry.js",
+    "grid.js",
+    "history.js",
     "index.html",
     "indexes.js",
     "item.js",
     "items.js",
     "json.js",
+    "logo.svg",
     "main.js",
     "merge.js",
     "overview.js",
+    "palette.js",
     "plot.js",
+    "search.js",
     "sign.js",
+    "signin.js",
+    "snippets.js",
     "statement.js",
     "stream.js",
     "streams.js",
@@ -49,6 +57,7 @@ files! {
     "table.js",
     "tables.js",
     "tail.js",
+    "transfer.js",
     "trigger.js",
     "triggers.js",
     "value.js",
@@ -82,6 +91,7 @@ fn file(name: &str, asked: &HeaderMap) -> Response<Body> {
     let text = FILES[at].1;
     let kind = match name.rsplit_once('.') {
         Some((_, "html")) => "text/html; charset=utf-8",
+        Some((_, "svg")) => "image/svg+xml",
         Some((_, "css")) => "text/css; charset=utf-8",
         _ => "text/javascript; charset=utf-8",
     };
@@ -135,7 +145,7 @@ mod tests {
         let bytes: usize = first.map(|(_, text)| text.len()).sum();
         assert!(bytes < 64 * 1024, "{bytes} bytes are too many for a first page");
         let bytes: usize = FILES.iter().map(|(_, text)| text.len()).sum();
-        assert!(bytes < 200 * 1024, "{bytes} bytes are too many for all pages");
+        assert!(bytes < 300 * 1024, "{bytes} bytes are too many for all pages");
     }
 
     #[test]

@@ -4,6 +4,7 @@
 import { call } from "./cluster.js";
 import { field, openForm, segmented } from "./dialog.js";
 import { button, el, problem, tell } from "./dom.js";
+import { historyOf } from "./history.js";
 import { changeOf, expectShown, merge } from "./merge.js";
 import { compare, isEqual, keyFault, keyOf, keyText, line, parseItem, writeItem } from "./value.js";
 
@@ -38,14 +39,15 @@ function obstacle(text, heads, rows, ...more) {
         el("tbody", rows.map(([path, ...values]) => el("tr", el("th", { scope: "row" }, path), values.map(cell)))))), more);
 }
 
-/** The form that changes an item, or makes one if none is shown. `table` is `{name, keys}`. */
-function editItem(table, opened, onDone) {
+/** The form that changes an item, or makes one like `model` if none is shown. `table` is `{name, keys, createdMs}`. */
+function editItem(table, opened, onDone, model = null) {
     const { name: tableName, keys } = table;
     let shown = opened; // what the text was made from, and the item has to be still
     let form = "plain";
     const example = Object.fromEntries(keys.map(({ name, type }) => [name, { [type]: type === "N" ? "1" : "" }]));
-    const text = el("textarea.mono", { id: "item-text", rows: 16, spellcheck: "false", autofocus: true });
-    text.value = writeItem(shown ?? example, form);
+    const text = el("textarea.mono", { id: "item-text", spellcheck: "false", autofocus: true });
+    text.value = writeItem({ ...example, ...shown ?? model }, form); // the key first
+    text.rows = Math.min(16, Math.max(8, text.value.split("\n").length + 1));
     const turn = (next) => {
         try {
             text.value = writeItem(parseItem(text.value, form), next);
@@ -138,11 +140,23 @@ function editItem(table, opened, onDone) {
         dialog.close();
         deleteItem(table, shown ?? opened, onDone);
     }, "danger");
+    const duplicate = shown && button("Duplicate", () => {
+        const { name } = keys.at(-1);
+        const item = parseItem(text.value, form);
+        dialog.close();
+        editItem(table, null, onDone, { ...item, [name]: opened[name].S ? { S: `${opened[name].S}-copy` } : example[name] });
+    });
     const { dialog, message, action } = openForm(shown ? titleOf(shown) : "New item", [
         segmented("item-form", "Form", [["plain", "Plain JSON"], ["typed", "DynamoDB JSON"]], form, turn),
-        field("Item", text, shown ? `Another ${keys.map(({ name }) => name).join(" or ")} creates a new item; this one stays.`
+        field("Item", text, shown ? `As it was when you opened it. Another ${keys.map(({ name }) => name).join(" or ")} creates a new item; this one stays.`
             : "Sets and binaries keep their type: {\"SS\": [\"a\"]}."),
-    ], { submit: shown ? "Save" : "Make the item", run, wide: true, extra: remove || [] });
+    ], { submit: shown ? "Save" : "Make the item", run, wide: true, extra: [remove, duplicate] });
+    if (opened) {
+        const closed = new AbortController();
+        dialog.addEventListener("close", () => closed.abort());
+        dialog.classList.add("with-history");
+        dialog.append(historyOf(table, keyOf(opened, keys), closed.signal));
+    }
 }
 
 /** Asks, then deletes an item, if it still is what was shown. */

@@ -1,183 +1,240 @@
-// The items of a table: found by key or read page by page.
+// The items of a table: found by key or read page by page, and kept up to date by the table's stream.
+//
+// A record with a new image replaces its row at once. Whatever may change which items belong on the page makes the browser
+// read that again, at most once a second.
 
 import { call } from "./cluster.js";
-import { input, select } from "./dialog.js";
-import { button, dataTable, el, plural, problem, tellError, update } from "./dom.js";
-import { keyFrom } from "./indexes.js";
-import { newItem, openItem } from "./item.js";
-import { brief, isBase64, keyOf, numberFault } from "./value.js";
+import { checkbox, confirm, openForm } from "./dialog.js";
+import { button, count, el, plural, problem, setQuery, tell, tellError, update } from "./dom.js";
+import { createGrid, namesOf } from "./grid.js";
+import { newItem } from "./item.js";
+import { memberOf } from "./merge.js";
+import { askedIn, isSortedByNode, queryOf, requestOf, searchForm, sourceOf } from "./search.js";
+import { showSnippets } from "./snippets.js";
+import { manageStream } from "./streamswitch.js";
+import { followStream } from "./tail.js";
+import { exportItems, importFile, writeAll } from "./transfer.js";
+import { idOf, keyOf, order } from "./value.js";
 
 const PAGE = 50;
-const COLUMNS_MAX = 8;
-const CONDITIONS = [
-    ["", "any"], ["=", "="], ["<", "<"], ["<=", "≤"], [">", ">"], [">=", "≥"], ["begins_with", "begins with"],
-    ["between", "between"],
-];
+const COLUMNS_MAX = 12;
+/** Most items that the browser sorts itself, and most requests for one page. */
+const SORTED_MAX = 5000;
+const REQUESTS_MAX = 10;
+const AGAIN_MILLIS = 1000;
+const DRAW_MILLIS = 100;
 
-/** An attribute value of a key, from what was typed. */
-function keyValue({ name, type }, text) {
-    if (type === "N") {
-        const fault = numberFault(text.trim());
-        if (fault) {
-            throw new Error(`${name}: ${fault}`);
-        }
-        return { N: text.trim() };
+/** Reads a page: its `items`, where the `next` begins, and a `note` on what it lacks. */
+async function readPage(tableName, source, asked, signal) {
+    const [operation, request] = requestOf(tableName, source, asked);
+    const sortsHere = !isSortedByNode(source, asked);
+    const wanted = sortsHere ? SORTED_MAX : PAGE;
+    const items = [];
+    let [last, searched] = [asked.after && !sortsHere ? JSON.parse(asked.after) : undefined, 0];
+    for (let i = 0; i === 0 || (last && items.length < wanted && i < REQUESTS_MAX); i += 1) {
+        const page = await call(operation, {
+            ...request, ExclusiveStartKey: last, ConsistentRead: !source.index,
+            Limit: request.FilterExpression ? Math.min(wanted * 4 ** i, 20_000) : wanted - items.length,
+        }, signal);
+        items.push(...page.Items);
+        [last, searched] = [page.LastEvaluatedKey, searched + page.ScannedCount];
     }
-    if (type === "B" && !isBase64(text)) {
-        throw new Error(`${name}: base64 text is expected`);
+    if (sortsHere) {
+        const from = Number(asked.after) || 0;
+        items.sort((one, other) => order(memberOf(one, asked.sort), memberOf(other, asked.sort), asked.isDescending));
+        return {
+            items: items.slice(from, from + PAGE), next: items.length > from + PAGE && String(from + PAGE),
+            note: last && `Only the first ${count(items.length)} items are sorted. An index sorts all.`,
+        };
     }
-    return { [type]: text };
-}
-
-/** An index as something to read from: its name, its partition key, the first attribute of its sort key, and all keys. */
-function sourceOf({ index }, tableKeys) {
-    const [hashes, ranges] = [index.partitionKey, index.sortKey].map((keys) => keys.map(keyFrom));
-    const own = [...hashes, ...ranges];
-    const others = tableKeys.filter(({ name }) => own.every((key) => key.name !== name));
-    return { index: index.indexName, hashes, range: ranges[0], keys: [...own, ...others] };
-}
-
-/** What is asked for, as a request of Query or Scan. */
-function requestOf(tableName, { index, hashes, range }, asked) {
-    const request = { TableName: tableName, IndexName: index, Limit: PAGE };
-    if (asked.hashes.every((text) => text === "")) {
-        return ["Scan", request];
-    }
-    const names = Object.fromEntries(hashes.map(({ name }, i) => [`#h${i}`, name]));
-    const values = Object.fromEntries(hashes.map((hash, i) => [`:h${i}`, keyValue(hash, asked.hashes[i])]));
-    let condition = hashes.map((_, i) => `#h${i} = :h${i}`).join(" AND ");
-    if (range && asked.operator !== "") {
-        names["#r"] = range.name;
-        values[":r"] = keyValue(range, asked.range);
-        if (asked.operator === "between") {
-            values[":s"] = keyValue(range, asked.upTo);
-        }
-        condition += {
-            begins_with: " AND begins_with(#r, :r)", between: " AND #r BETWEEN :r AND :s",
-        }[asked.operator] ?? ` AND #r ${asked.operator} :r`;
-    }
-    return ["Query", {
-        ...request, KeyConditionExpression: condition, ExpressionAttributeNames: names,
-        ExpressionAttributeValues: values,
-    }];
-}
-
-/** The attributes that become columns: the key, then those most items have. */
-export function columnsOf(items, keys) {
-    const counts = new Map();
-    items.flatMap(Object.keys).forEach((name) => counts.set(name, (counts.get(name) ?? 0) + 1));
-    const rest = [...counts.keys()].filter((name) => keys.every((key) => key.name !== name));
-    rest.sort((one, other) => counts.get(other) - counts.get(one));
-    return [...keys.map(({ name }) => name), ...rest.slice(0, Math.max(0, COLUMNS_MAX - keys.length))];
-}
-
-/** What finds items: where to read, the key, and the condition on the sort key. */
-function searchForm(sources, { index, hashes, range }, onSource, onAsk) {
-    const source = select("find-source", sources.map((one) => [one.index ?? "", one.index ?? "Table"]), index ?? "",
-        { "aria-label": "Table or index to read" });
-    source.addEventListener("change", () => onSource(sources[source.selectedIndex]));
-    const hashInputs = hashes.map((_, i) =>
-        input(i === 0 ? "find-hash" : `find-hash-${i}`, { placeholder: "all items", "data-filter": i === 0 }));
-    const operator = select("find-operator", CONDITIONS, "", { "aria-label": "Condition on the sort key" });
-    const [from, to] = ["find-range", "find-range-to"].map((id) =>
-        input(id, { "aria-label": id === "find-range" ? "Sort key" : "Up to", hidden: true }));
-    operator.addEventListener("change", () => {
-        from.hidden = operator.value === "";
-        to.hidden = operator.value !== "between";
-    });
-    const asked = () => ({
-        hashes: hashInputs.map(({ value }) => value), operator: operator.value, range: from.value, upTo: to.value,
-    });
-    const onsubmit = (event) => {
-        event.preventDefault();
-        onAsk(asked());
+    return {
+        items: items.slice(0, PAGE), next: JSON.stringify(items.length > PAGE ? keyOf(items[PAGE - 1], source.keys) : last),
+        note: last && items.length < PAGE && `${count(searched)} items were searched. Next searches on.`,
     };
-    return el("form.toolbar", { onsubmit, role: "search" }, sources.length > 1 && source,
-        hashes.map(({ name }, i) =>
-            [el("label", { for: hashInputs[i].id }, name, el("span.muted", " =")), hashInputs[i]]),
-        range && [el("label", { for: "find-operator" }, range.name), operator, from, to],
-        el("button", { type: "submit" }, "Find"));
 }
 
-const all = ({ hashes }) => ({ hashes: hashes.map(() => ""), operator: "", range: "", upTo: "" });
+function chooseColumns(names, shown, onChoice) {
+    const boxes = names.map((name, i) => checkbox(`column-${i}`, name, shown.includes(name)));
+    openForm("Columns", el("div.fields", boxes.map(({ element }) => element)),
+        { submit: "Show these", run: () => onChoice(names.filter((_, i) => boxes[i].box.checked)) });
+}
 
-/** The browser of a table's items. `offer` names the indexes that can be read, too. */
-export function itemsBrowser({ name, keys, signal, onChange }) {
-    const area = el("div", el("p.muted", "Reading…"));
-    const search = el("div");
-    const table = { hashes: [keys[0]], range: keys[1], keys };
-    let sources = [table];
-    let source = table;
-    let asked = all(source);
-    let starts = [undefined]; // where the pages before this one, and it, begin
+/** Lets an element take files that are dropped on it. */
+function takeFiles(element, onFile) {
+    for (const type of ["dragover", "dragleave", "drop"]) {
+        element.addEventListener(type, (event) => {
+            if (event.dataTransfer.types.includes("Files")) {
+                event.preventDefault();
+                element.classList.toggle("dropping", type === "dragover");
+                if (type === "drop") {
+                    onFile(event.dataTransfer.files[0]);
+                }
+            }
+        });
+    }
+}
+
+/** The browser of a table's items. `offer` names the indexes that can be read, too, and `follow` the stream. */
+export function itemsBrowser(table, query, signal, onChange) {
+    const { name, keys } = table;
+    const [search, live, foot] = [el("div"), el("span"), el("div", el("p.muted", "Reading…"))];
+    const known = el("datalist", { id: "attribute-names" });
+    let sources = [];
+    let asked = askedIn(query);
+    let earlier = []; // where the pages before this one begin
+    let page = { items: [] };
+    let names = []; // of the attributes seen, in an order that stays while items change
+    let reading = null; // while a page is read: the records that have come since
+    let following = { arn: null, stop: new AbortController() };
+    let [drawTimer, readTimer, readMillis] = [0, 0, 0];
+
+    const source = () => sources.find(({ index }) => index === asked.index);
+    const keyNames = () => source().keys.map((key) => key.name);
+    const columns = () => (asked.columns.length > 0 ? [...new Set([...keyNames(), ...asked.columns])] : names.slice(0, COLUMNS_MAX));
     const changed = () => {
         onChange();
-        return show();
+        return read(true);
     };
-    const row = (item, columns) => {
-        const open = () => openItem({ name, keys }, keyOf(item, keys), changed);
-        const cells = columns.map((column) => {
-            const text = Object.hasOwn(item, column) ? brief(item[column], 60) : "";
-            return column === keys[0].name ? button(text, open, "link") : text;
+    const onSort = (sort) => ask(sort !== asked.sort ? { sort, isDescending: false }
+        : { sort: asked.isDescending ? "" : sort, isDescending: !asked.isDescending });
+    const grid = createGrid(table, { onSort, onSelect: drawFoot, onChange: changed });
+
+    function deleteSelected() {
+        const chosen = grid.selection().map((item) => ({ DeleteRequest: { Key: keyOf(item, keys) } }));
+        const what = plural(chosen.length, "item");
+        confirm("Delete items", `${what} will be gone, also if they have changed since you chose them.`, `Delete ${what}`, async () => {
+            await writeAll(name, chosen).finally(changed);
+            tell(`${what} deleted`);
         });
-        const onclick = ({ target }) => target.closest("button") || open().catch(tellError);
-        return { key: JSON.stringify(item), class: "opens", onclick, cells };
-    };
-    const draw = ({ Items: items, LastEvaluatedKey: last }) => {
-        const columns = columnsOf(items, source.keys);
-        const heads = columns.map((text, i) => ({ text, class: i < source.keys.length ? "key-column" : "" }));
-        const turn = (pages) => { starts = pages; return show(); };
-        update(area, items.length === 0 ? el("p.muted", "No items here.")
-            : dataTable("Items", heads, items.map((item) => row(item, columns))),
-        el("div.toolbar", { "data-key": `pages-${starts.length}-${last ? JSON.stringify(last) : ""}` },
-            el("span.muted", plural(items.length, "item"), last ? " on this page" : ""), el("span.grow"),
-            starts.length > 1 && button("Previous", () => turn(starts.slice(0, -1)), "small"),
-            last && button("Next", () => turn([...starts, last]), "small")));
-    };
-    async function show() {
-        const wanted = asked;
-        try {
-            const [operation, request] = requestOf(name, source, asked);
-            const page = await call(operation, { ...request, ExclusiveStartKey: starts.at(-1) }, signal);
-            if (wanted === asked) {
-                draw(page);
+    }
+
+    function drawFoot() {
+        const { items, next, note } = page;
+        const chosen = grid.selection().length;
+        const action = (text, run, kind = "") => button(text, run, `small ${kind}`, { "data-key": text });
+        update(foot, el("div.toolbar",
+            el("span.muted", items.length === 0 ? "No items here." : plural(items.length, "item") + (next ? " on this page" : "")),
+            chosen > 0 && action(`Delete ${chosen} selected…`, deleteSelected, "danger"),
+            el("span.grow"),
+            note ? el("span.caution", note) : el("span.hint.wide-only", "Double-click a value to edit it. Drop a file to import it."),
+            asked.after && action(earlier.length > 0 ? "Previous" : "First page", () => ask({ after: earlier.at(-1) ?? "" }, earlier.slice(0, -1))),
+            next && action("Next", () => ask({ after: page.next }, [...earlier, asked.after]))));
+    }
+
+    function draw(isNews) {
+        names = [...new Set([...(isNews || page.items.length === 0 ? names : []), ...namesOf(page.items, source().keys)])];
+        update(known, names.map((value) => el("option", { value })));
+        grid.draw({ ...asked, items: page.items, columns: columns() }, isNews);
+        drawFoot();
+    }
+
+    async function read(isNews) {
+        const [mine, began] = [[], performance.now()];
+        reading = mine;
+        const found = await readPage(name, source(), asked, signal).catch((error) => ({ error }));
+        if (reading !== mine || signal.aborted) {
+            return;
+        }
+        [reading, readMillis] = [null, performance.now() - began];
+        if (found.error) {
+            if (isNews) {
+                readSoon();
+            } else {
+                page = { items: [] };
+                draw(false);
             }
-        } catch (error) {
-            if (error.name !== "Aborted" && wanted === asked) {
-                update(area, problem(error));
+            update(foot, problem(found.error));
+            return;
+        }
+        page = found;
+        apply(mine);
+        draw(isNews);
+    }
+
+    function readSoon() {
+        readTimer ||= setTimeout(() => {
+            readTimer = 0;
+            return reading ? readSoon() : read(true);
+        }, Math.max(AGAIN_MILLIS, 5 * readMillis));
+    }
+
+    /** Changes the page by records. Returns whether a row is affected. */
+    function apply(records) {
+        const rows = new Map(page.items.map((item) => [idOf(item, keys), item]));
+        const dependsOnValues = asked.index || asked.sort || asked.filters.length > 0;
+        let isAffected = false;
+        for (const { eventName, keys: key, newImage } of records) {
+            const id = idOf(key, keys);
+            if (rows.has(id) && newImage && !asked.index) {
+                rows.set(id, newImage);
+                isAffected = true;
             }
+            if (dependsOnValues || eventName === "INSERT" || (rows.has(id) && !newImage)) {
+                readSoon();
+            }
+        }
+        page.items = [...rows.values()];
+        return isAffected;
+    }
+
+    function onRecords(records) {
+        reading?.push(...records);
+        if (apply(records)) {
+            drawTimer ||= setTimeout(() => { drawTimer = 0; draw(true); }, DRAW_MILLIS);
         }
     }
-    const onAsk = (next) => {
-        asked = next;
-        starts = [undefined];
-        show();
-    };
-    const onSource = (next) => {
-        source = next;
-        drawSearch();
-        onAsk(all(source));
-    };
-    const drawSearch = () => search.replaceChildren(searchForm(sources, source, onSource, onAsk));
-    const offer = (indexes) => {
-        const fresh = [table, ...indexes.map((index) => sourceOf(index, keys))];
-        if (JSON.stringify(fresh) === JSON.stringify(sources)) {
-            return; // what is being typed stays
-        }
-        sources = fresh;
-        const chosen = sources.find(({ index }) => index === source.index);
-        if (chosen) {
-            source = chosen;
+
+    const drawSearch = () => search.replaceChildren(searchForm(sources, source(), asked, ask));
+
+    function ask(changes, pages = []) {
+        [asked, earlier] = [{ ...asked, after: "", ...changes }, pages];
+        setQuery(queryOf(asked));
+        if ("index" in changes) {
             drawSearch();
-        } else {
-            onSource(table);
         }
+        return read(false);
+    }
+
+    function offer(indexes) {
+        const fresh = [{ index: "", hashes: [keys[0]], range: keys[1], keys }, ...indexes.map((index) => sourceOf(index, keys))];
+        if (JSON.stringify(fresh) !== JSON.stringify(sources)) { // otherwise what is being typed stays
+            sources = fresh;
+            ask(source() ? asked : askedIn(new URLSearchParams()), earlier);
+        }
+    }
+
+    function follow(arn) {
+        if (arn === following.arn) {
+            return;
+        }
+        following.stop.abort();
+        following = { arn, stop: new AbortController() };
+        const say = (text, kind, title) => update(live, el("span.status", { class: kind, title }, text));
+        if (arn) {
+            followStream(arn, 0, AbortSignal.any([signal, following.stop.signal]), {
+                onRecords, onGap: readSoon, onError: (error) => say("not live", "warn", error.message),
+                onStream: () => say("live", "live", "Rows change as items change"),
+            });
+        } else {
+            update(live, button("Make it live…", () => manageStream(name, onChange), "small quiet"));
+        }
+    }
+
+    const onFile = (file) => importFile(table, file, changed).catch(tellError);
+    const picker = el("input", { type: "file", hidden: true, onchange: () => { onFile(picker.files[0]); picker.value = ""; } });
+    const tools = {
+        Refresh: () => read(true),
+        Columns: () => chooseColumns(names.filter((one) => !keyNames().includes(one)), columns(),
+            (chosen) => ask({ columns: chosen.length > 0 ? chosen : keyNames(), after: asked.after }, earlier)),
+        Code: () => showSnippets(...requestOf(name, source(), asked), isSortedByNode(source(), asked)),
+        Import: () => picker.click(),
+        Export: () => exportItems(name, page.items, columns(), Boolean(asked.index)),
     };
-    drawSearch();
-    show();
-    const element = el("section.card", el("div.card-head", el("h2", "Items"), el("span.grow"),
-        button("Refresh", show, "small quiet"),
-        button("New item", () => newItem({ name, keys }, changed), "small primary", { "data-new": true })),
-    search, area);
-    return { element, offer, refresh: show };
+    const element = el("section.card.items",
+        el("div.card-head", el("h2", "Items"), live, el("span.grow"),
+            el("div.tools", Object.entries(tools).map(([text, run]) => button(text, run, "small quiet"))),
+            button("New item", () => newItem(table, changed), "small primary", { "data-new": true })),
+        search, grid.element, foot, known, picker);
+    takeFiles(element, onFile);
+    return { element, offer, follow, refresh: () => read(true) };
 }

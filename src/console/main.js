@@ -1,8 +1,8 @@
-// The frame around the pages: which one is open, the keys, the sign-in form, the theme, and the banner that says that the
+// The frame around the pages: which one is open, the keys, the theme, and the banner that says that the
 // node does not answer. A page gets `{root, signal, query, parts}`; the signal tells it that it was left.
 
 import { isFailing, listen, state, useKey, watchCluster, watchTriggers } from "./cluster.js";
-import { badge, button, clockText, el, link, problem, tell, tellError, update } from "./dom.js";
+import { badge, button, clockText, el, link, problem, setQuery, tell, tellError, update } from "./dom.js";
 import { overviewPage } from "./overview.js";
 
 /** The pages, each read when it is first opened, as dialogs and signing are: the first page is there sooner. */
@@ -28,11 +28,13 @@ const PAGES = [
 const THEME_STORE = "watertable.theme";
 const THEMES = ["auto", "light", "dark"];
 const KEYS = [
+    ["Ctrl K", "go to a table, an item or an action"],
     ["/", "filter what the page shows"], ["n", "create something new on this page"], ["?", "show these keys"],
     ["Escape", "close a dialog"], ...PAGES.map(({ key, title }) => [`g ${key}`, `go to ${title}`]),
 ];
 
 let left = new AbortController();
+let refreshTriggers = () => {};
 
 /** Takes `#/tables/airports?new` apart. */
 function placeOf(hash) {
@@ -59,11 +61,14 @@ function open() {
     const root = el("div.page");
     document.getElementById("page").replaceChildren(root);
     drawPages();
-    const load = parts.length > 0 ? found?.one : found?.all;
+    const load = state.signIn ? loadSignIn : parts.length > 0 ? found?.one : found?.all;
     document.title = [parts[0]?.split(":table/").at(-1), found?.title, "Watertable"].filter(Boolean).join(" · ");
     if (!load) {
         root.append(problem(new Error(`There is no page ${location.hash}`)));
         return;
+    }
+    if (query.has("new") && !state.signIn) {
+        setQuery(""); // it opens a dialog, which a reload must not do again
     }
     const { signal } = left;
     scrollTo(0, 0);
@@ -82,7 +87,13 @@ async function showKeys() {
 
 const isTyping = (element) => /^(input|textarea|select)$/i.test(element.nodeName) && element.type !== "radio";
 
+const search = async () => (await import("./palette.js")).openPalette(PAGES);
+
 function onKey(event) {
+    if ((event.ctrlKey || event.metaKey) && event.key === "k" && !state.signIn && !document.querySelector("dialog[open]")) {
+        event.preventDefault();
+        search().catch(tellError);
+    }
     const isElsewhere = isTyping(event.target) || document.querySelector("dialog[open]");
     if (event.ctrlKey || event.metaKey || event.altKey || isElsewhere) {
         return;
@@ -108,26 +119,19 @@ function onKey(event) {
 
 // ---- who is signed in
 
-async function signIn() {
-    const { field, input, openForm } = await import("./dialog.js");
-    const id = input("sign-in-id", { required: true, autofocus: true });
-    const secret = input("sign-in-secret", { required: true, type: "password" });
-    openForm("Sign in", [
-        el("p", "This cluster has access keys: its endpoint takes signed requests only."),
-        state.signIn && problem(new Error(state.signIn)),
-        field("Access key id", id), field("Secret", secret, "Forgotten when you leave or reload this page."),
-        el("p.muted", "A key is made on a node's machine with ", el("code", "watertable key create"), "."),
-    ], {
-        submit: "Sign in",
-        run: () => {
-            useKey({ id: id.value.trim(), secret: secret.value.trim() });
-            refresh();
-            open();
-        },
-    });
+function signIn(key) {
+    useKey(key);
+    refresh();
+    refreshTriggers();
+}
+
+async function loadSignIn() {
+    const { signInPage } = await import("./signin.js");
+    return ({ root }) => signInPage({ root, onKey: signIn });
 }
 
 function signOut() {
+    state.stopExample?.();
     useKey(null);
     open();
 }
@@ -147,23 +151,38 @@ function nextTheme() {
 
 // ---- what is said above all pages
 
+/** A dot for the health of the cluster. */
+function healthDot() {
+    const has = (wanted) => state.cluster.health.findings.some(({ severity }) => severity === wanted);
+    const kind = state.lost || has("CRITICAL") ? "bad" : has("WARNING") ? "warn" : "ok";
+    const alive = state.cluster.nodes.filter((node) => node.alive).length;
+    const title = { ok: "All is well", warn: "The cluster needs attention", bad: "The cluster has a problem" }[kind];
+    return link("#/", state.lost ? "offline" : `${alive}/${state.cluster.nodes.length} up`, { class: `status ${kind}`, title });
+}
+
 function drawFrame() {
+    if (document.body.classList.contains("signed-out") !== Boolean(state.signIn)) {
+        document.body.classList.toggle("signed-out");
+        open();
+    }
     drawPages();
     const banner = document.getElementById("banner");
-    if (state.signIn) {
-        update(banner, el("div.notice.warn", { "data-key": "key" }, "The node wants a key. ",
-            button("Sign in", signIn, "primary small")));
-    } else if (state.lost) {
+    if (state.lost) {
         update(banner, el("div.notice.bad", { "data-key": "lost" },
             `The node has not answered since ${clockText(state.lost.since)}: ${state.lost.message}. `
             + "The data shown may be outdated. The console keeps trying to reconnect."));
+    } else if (state.stopExample) {
+        update(banner, el("p.hint", { "data-key": "example" }, "This tab keeps changing the example orders. Open one to see its history. ",
+            button("Stop", () => state.stopExample(), "link")));
     } else {
         update(banner);
     }
     update(document.getElementById("tools"),
-        state.key && button(`Sign out ${state.key.id}`, signOut, "quiet small", { "data-key": "out" }),
-        button("Theme", nextTheme, "quiet small", { title: "Light, dark, or as the system", "data-key": "theme" }),
-        button("?", showKeys, "quiet small", { "aria-label": "Keys", "data-key": "keys" }));
+        state.cluster && healthDot(),
+        button(["Search", el("kbd.wide-only", "Ctrl K")], search, "small finder", { "data-key": "search" }),
+        state.key && button("Sign out", signOut, "quiet small", { "data-key": "out", "aria-label": `Sign out ${state.key.id}` }),
+        button("Theme", nextTheme, "quiet small wide-only", { title: "Light, dark, or as the system", "data-key": "theme" }),
+        button("?", showKeys, "quiet small wide-only", { "aria-label": "Keys", "data-key": "keys" }));
 }
 
 applyTheme(localStorage.getItem(THEME_STORE) ?? "auto");
@@ -175,9 +194,9 @@ addEventListener("pagehide", () => state.key && signOut()); // the Back button m
 addEventListener("keydown", onKey);
 open();
 // While the first page is looked at, the rest is read, so that it is there even if the node is not.
-const rest = [...PAGES.flatMap(({ all, one }) => [all, one]), () => import("./sign.js")];
+const rest = [...PAGES.flatMap(({ all, one }) => [all, one]), () => import("./sign.js"), () => import("./palette.js")];
 const readRest = () => {
     rest.forEach((load) => load?.().catch(() => {}));
-    watchTriggers(new AbortController().signal);
+    refreshTriggers = watchTriggers(new AbortController().signal);
 };
 addEventListener("load", () => (globalThis.requestIdleCallback ?? setTimeout)(readRest));

@@ -3,7 +3,7 @@
 
 import { isEqual, typed } from "./value.js";
 
-const memberOf = (map, name) => (Object.hasOwn(map, name) ? map[name] : undefined);
+export const memberOf = (map, name) => (Object.hasOwn(map, name) ? map[name] : undefined);
 const namesOf = (...maps) => [...new Set(maps.flatMap(Object.keys))];
 const isMap = (value) => value !== undefined && typed(value)[0] === "M";
 

@@ -1,15 +1,13 @@
-// The overview: whether the cluster is well, what it does now and did in the last ten minutes, and its nodes.
+// The overview: whether the cluster is well, what it does now and did in the last hours, and its nodes.
 
 import { call, isFailing, listen, poll, state } from "./cluster.js";
 import {
-    badge, bytes, commandLine, count, dataTable, duration, el, empty, facts, link, pageHead, plural, problem, rate,
+    badge, button, bytes, commandLine, count, dataTable, duration, el, empty, facts, link, pageHead, plural, problem, rate,
     tellError, update,
 } from "./dom.js";
 
 /** Followers are a few entries behind at any moment of load; this many is worth a look. */
 const LAG_ENTRIES_MAX = 10_000;
-
-const plural3 = (sample, name, words) => (sample?.[name] > 0 ? `${rate(sample[name])}/s ${words}` : null);
 
 /** What a person should know: `[kind, text, what to do]`. The cluster's own judgement first, the worst of it at the top. */
 function findings(cluster, sample) {
@@ -32,7 +30,7 @@ function health(cluster, sample) {
     const found = findings(cluster, sample);
     if (found.length === 0) {
         const nodes = cluster.nodes.length;
-        return el("div.notice.ok", nodes === 1 ? "Healthy: the node answers." : `Healthy: all ${nodes} nodes answer.`);
+        return el("p.status.ok", nodes === 1 ? "Healthy: the node answers." : `Healthy: all ${nodes} nodes answer.`);
     }
     return found.map(([kind, text, advice]) =>
         el("div.notice", { class: kind }, text, advice ? el("div.muted", advice) : null));
@@ -76,46 +74,20 @@ function nodeTable(cluster, sample) {
     return dataTable("Nodes", heads, cluster.nodes.map((node) => nodeRow(node, cluster, sample)));
 }
 
-const PLOTS = [
-    { name: "writes", title: "Writes", unit: "per second", format: rate },
-    { name: "reads", title: "Reads", unit: "per second", format: rate },
-    { name: "records", title: "Stream records read", unit: "per second", format: rate },
-    { name: "lag", title: "Stream lag", unit: "entries", format: count },
-];
-
-/** The plots; their places are empty until what draws them was read. */
-function createPlots() {
-    const element = el("div.plots", PLOTS.map(() => el("figure.plot")));
-    let plots = [];
-    const draw = () => {
-        const last = state.samples.at(-1);
-        const notes = [
-            plural3(last, "rejected", "rejected"), plural3(last, "unavailable", "unavailable"),
-            plural3(last, "unknown", "unknown"),
-        ].filter(Boolean).join(", ");
-        for (const { name, plot } of plots) {
-            const points = state.samples.map((sample) => ({ at: sample.at, value: sample[name] }));
-            plot.draw(points, last?.at ?? Date.now(), name === "writes" ? notes : "");
-        }
-    };
-    import("./plot.js").then(({ createPlot }) => {
-        plots = PLOTS.map(({ name, title, unit, format }) => ({ name, plot: createPlot(title, unit, format) }));
-        element.replaceChildren(...plots.map(({ plot }) => plot.element));
-        draw();
-    }).catch(tellError);
-    return { element, draw };
-}
+const loadExample = async () => (await import("./example.js")).loadExample();
 
 const firstSteps = () => empty("There is no table yet",
     "A table holds items; turn its stream on, and every change of an item can be watched and delivered.",
-    el("p", link("#/tables?new", "Create a table", { class: "button primary" })),
+    el("div.actions", button("Load example data", loadExample, "primary"), link("#/tables?new", "Create a table", { class: "button" })),
     el("p.muted", "Or from a terminal:"),
     commandLine("table create airports --key iata:S --stream NEW_AND_OLD_IMAGES"));
 
 export function overviewPage({ root, signal }) {
-    const plots = createPlots();
+    // Their places are empty until what draws them has been read.
+    const plots = el("div", el("div.card-head.spans"), el("div.plots", [0, 1, 2, 3].map(() => el("figure.plot"))));
+    import("./plot.js").then(({ showLoad }) => signal.aborted || showLoad(plots, signal)).catch(tellError);
     const [head, status, steps, nodes] = [0, 1, 2, 3].map(() => el("div"));
-    root.append(head, status, steps, plots.element, nodes);
+    root.append(head, status, steps, plots, nodes);
     const draw = () => {
         const { cluster, clusterError } = state;
         const details = cluster ? facts(
@@ -131,7 +103,6 @@ export function overviewPage({ root, signal }) {
         const sample = state.samples.at(-1);
         update(status, clusterError && clusterError.name !== "NoAnswer" ? problem(clusterError) : null,
             health(cluster, sample), failures());
-        plots.draw();
         update(nodes, el("section.card", el("h2", "Nodes"), nodeTable(cluster, sample)));
     };
     listen(signal, draw);

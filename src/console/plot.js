@@ -1,11 +1,20 @@
-// A line over time as SVG: the last ten minutes of one number, with the value under the pointer.
+// The load as lines over time, with the value under the pointer. The past comes from the nodes, the present from this page.
 
-import { SPAN_MILLIS } from "./cluster.js";
-import { clockText, el, svg } from "./dom.js";
+import { call, listen, nodeMillis, poll, state } from "./cluster.js";
+import { segmented } from "./dialog.js";
+import { clockText, count, duration, el, rate, svg } from "./dom.js";
 
 const WIDTH = 600;
 const HEIGHT = 96;
 const GAP_MILLIS = 15_000;
+const MINUTE = 60_000;
+const SPANS = [[10 * MINUTE, "10 min"], [60 * MINUTE, "1 h"], [360 * MINUTE, "6 h"]];
+const PLOTS = [
+    { name: "writes", title: "Writes", unit: "per second", format: rate },
+    { name: "reads", title: "Reads", unit: "per second", format: rate },
+    { name: "records", title: "Stream records read", unit: "per second", format: rate },
+    { name: "lag", title: "Stream lag", unit: "entries", format: count },
+];
 
 /** The next of 1, 2, 5, 10, 20, ...: scales people read easily. */
 function niceCeiling(value) {
@@ -32,14 +41,14 @@ function runs(points) {
 }
 
 /**
- * Makes a plot. `format` writes a value. `draw` takes points `{at, value}`, oldest first, value null if unknown, and a
- * note to be shown below.
+ * Makes a plot. `format` writes a value. `draw` takes points `{at, value}`, oldest first, value null if unknown, the end and
+ * the length of the time shown, and a note to be shown below.
  */
-export function createPlot(title, unit, format) {
+function createPlot(title, unit, format) {
     const current = el("strong.plot-value", "–");
     const when = el("span.muted");
     const top = el("span.plot-top");
-    const note = el("span");
+    const [ago, note] = [el("span"), el("span")];
     const area = svg("path.plot-area");
     const line = svg("path.plot-line");
     const mark = svg("line.plot-mark", { y1: 0, y2: HEIGHT, x1: -1, x2: -1 });
@@ -52,11 +61,11 @@ export function createPlot(title, unit, format) {
     const element = el("figure.plot",
         el("figcaption", el("span.plot-title", title), when, el("span.grow"), current, el("span.muted", ` ${unit}`)),
         el("div.plot-frame", top, picture),
-        el("div.plot-foot", el("span", "10 min ago"), note, el("span", "now")));
+        el("div.plot-foot", ago, note, el("span", "now")));
     let shown = [];
-    let end = 0;
+    let [end, span] = [0, 1];
 
-    const x = (at) => WIDTH * (1 - (end - at) / SPAN_MILLIS);
+    const x = (at) => WIDTH * (1 - (end - at) / span);
 
     function rest() {
         const last = shown.at(-1);
@@ -68,7 +77,7 @@ export function createPlot(title, unit, format) {
 
     function point(event) {
         const box = picture.getBoundingClientRect();
-        const at = end - SPAN_MILLIS * (1 - (event.clientX - box.left) / box.width);
+        const at = end - span * (1 - (event.clientX - box.left) / box.width);
         const nearest = shown.reduce(
             (best, candidate) => (Math.abs(candidate.at - at) < Math.abs(best.at - at) ? candidate : best), shown[0]);
         if (nearest) {
@@ -79,9 +88,10 @@ export function createPlot(title, unit, format) {
         }
     }
 
-    function draw(points, now, text) {
+    function draw(points, now, millis, text) {
         shown = points;
-        end = now;
+        [end, span] = [now, millis];
+        ago.textContent = `${duration(span)} ago`;
         const values = points.map(({ value }) => value ?? 0);
         const highest = Math.max(0, ...values);
         const scale = niceCeiling(Math.max(highest, 1));
@@ -94,10 +104,40 @@ export function createPlot(title, unit, format) {
         top.textContent = format(scale);
         note.textContent = text;
         const summary = `now ${format(points.at(-1)?.value ?? null)}, highest ${format(highest)}`;
-        picture.setAttribute("aria-label", `${title}: ${summary} in the last ten minutes`);
+        picture.setAttribute("aria-label", `${title}: ${summary} in the last ${duration(span)}`);
         if (!picture.matches(":hover")) {
             rest();
         }
     }
     return { element, draw };
+}
+
+/** Fills an element with the plots, and keeps them up to date until the signal. */
+export function showLoad(element, signal) {
+    const plots = PLOTS.map(({ name, title, unit, format }) => ({ name, ...createPlot(title, unit, format) }));
+    let [[span]] = SPANS;
+    let past = [];
+    const draw = () => {
+        const [now, last] = [Date.now(), state.samples.at(-1)];
+        const own = state.samples.filter(({ at, writes }) => writes !== null && at > (past.at(-1)?.at ?? 0));
+        const samples = [...past, ...own].filter(({ at }) => at >= now - span);
+        // A young cluster fills the width, too.
+        const shown = Math.min(span, Math.max(MINUTE / 2, now - (samples[0]?.at ?? now)));
+        const failed = ["rejected", "unavailable", "unknown"].filter((kind) => last?.[kind] > 0);
+        for (const plot of plots) {
+            plot.draw(samples.map((sample) => ({ at: sample.at, value: sample[plot.name] })), now, shown,
+                plot.name === "writes" ? failed.map((kind) => `${rate(last[kind])}/s ${kind}`).join(", ") : "");
+        }
+    };
+    const read = poll(signal, MINUTE / 2, async () => {
+        const { samples } = await call("Cluster.GetLoadHistory", { spanMs: span }, signal);
+        const ahead = nodeMillis() - (state.samples.at(-1)?.at ?? Date.now());
+        past = samples.map((sample) => ({ ...sample, at: sample.atMs - ahead }));
+        draw();
+    });
+    element.replaceChildren(
+        el("div.card-head.spans", el("h2.grow", "Load"), segmented("span", "Time shown", SPANS, span, (next) => { span = next; read(); })),
+        el("div.plots", plots.map((plot) => plot.element)));
+    listen(signal, draw);
+    draw();
 }

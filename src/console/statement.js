@@ -2,8 +2,8 @@
 
 import { call } from "./cluster.js";
 import { button, dataTable, el, plural, problem, update } from "./dom.js";
-import { columnsOf } from "./items.js";
-import { brief } from "./value.js";
+import { namesOf, valueView } from "./grid.js";
+import { memberOf } from "./merge.js";
 
 const PAGE = 50;
 
@@ -18,10 +18,10 @@ export function statementCard({ name, keys, signal, onWrite }) {
     text.value = `SELECT * FROM ${quoted(name)} WHERE ${quoted(keys[0].name)} = ${keys[0].type === "N" ? "1" : "''"}`;
     const area = el("div");
     const draw = ({ Items: items, NextToken: next }, statement, before) => {
-        const columns = columnsOf(items, keys.filter((key) => items.some((item) => Object.hasOwn(item, key.name))));
+        const columns = namesOf(items, keys.filter((key) => items.some((item) => Object.hasOwn(item, key.name))));
         const rows = items.map((item) => ({
             key: JSON.stringify(item),
-            cells: columns.map((column) => (Object.hasOwn(item, column) ? brief(item[column], 60) : "")),
+            cells: columns.map((column) => valueView(memberOf(item, column))),
         }));
         update(area, items.length === 0 ? el("p.muted", next ? "Nothing on this page." : "Done: no items.")
             : dataTable("Result", columns, rows),

@@ -20,16 +20,15 @@ const EVENT_KINDS = { INSERT: "ok", MODIFY: "warn", REMOVE: "bad" };
 const textOf = (record) => JSON.stringify(record).toLowerCase();
 
 /** What a person wants to know of a change, on one line. */
-function summary({ eventName, newImage: fresh, oldImage: old }) {
+function summary({ keys, newImage: fresh, oldImage: old }) {
     if (fresh && old) {
         const rows = compare(old, fresh).filter(({ change }) => change !== "same");
         return rows.slice(0, 6).map(({ path, old: before, new: after }) => el("span.change",
             el("span.muted", `${path} `), before && el("del", brief(before, 30)), before && after && " → ",
             after && el("ins", brief(after, 30))));
     }
-    const image = fresh ?? old;
-    const text = image ? Object.entries(image).map(([name, value]) => `${name}: ${brief(value, 30)}`).join("  ") : "";
-    return el("span", { class: eventName === "REMOVE" ? "muted" : "" }, text.slice(0, 200));
+    const attributes = Object.entries(fresh ?? old ?? {}).filter(([name]) => !Object.hasOwn(keys, name));
+    return attributes.slice(0, 6).map(([name, value]) => el("span.change", el("span.muted", `${name} `), brief(value, 30)));
 }
 
 /** Both images, side by side, with what differs marked. */
@@ -51,7 +50,7 @@ function images({ newImage: fresh, oldImage: old }, viewType) {
 }
 
 /** A record: a line that opens. It is made once, so that what was opened stays open whatever comes. */
-function recordLine({ record, shard }) {
+export function recordLine({ record, shard }) {
     const { eventName } = record;
     const body = el("div.record-body");
     const onToggle = ({ target }) => {
@@ -59,7 +58,7 @@ function recordLine({ record, shard }) {
             body.append(facts(
                 ["Sequence number", el("span.mono", record.sequenceNumber)],
                 ["Event id", el("span.mono", record.eventId)],
-                ["Shard", el("span.mono", { title: shard.ShardId }, shardName(shard.ShardId))],
+                shard.ShardId && ["Shard", el("span.mono", { title: shard.ShardId }, shardName(shard.ShardId))],
                 ["Size", `${count(record.sizeBytes)} bytes`],
                 record.transaction && ["Transaction", el("span", el("span.mono", record.transaction.id),
                     `, ${plural(record.transaction.changes, "change")}`)]), images(record, shard.viewType));

@@ -1,4 +1,4 @@
-// One table: what it is, its stream, its indexes, where its partitions are, and its items.
+// One table: its items first, then its stream, its indexes, and where its partitions are.
 
 import { call, nodeLabel, poll } from "./cluster.js";
 import {
@@ -65,22 +65,24 @@ function partitionsCard({ partitions, retentionMs: retention }) {
         dataTable("Partitions", heads, partitions.map(partitionRow)));
 }
 
-export function tablePage({ root, signal, parts: [name] }) {
-    const [head, stream, expiry, indexes, partitions, items] = [0, 1, 2, 3, 4, 5].map(() => el("div"));
-    root.append(head, stream, expiry, indexes, partitions, items);
+export function tablePage({ root, signal, query, parts: [name] }) {
+    const [head, stream, expiry, indexes, partitions, items, statement, end] = Array.from({ length: 8 }, () => el("div"));
+    root.append(head, items, stream, statement, indexes, expiry, partitions, end);
     update(head, pageHead(name));
     let browser = null;
     const draw = (table) => {
         update(head, pageHead(name, facts(
             ["Status", statusBadge(table.TableStatus)], ["Key", keyChips(table)],
-            ["Items", count(table.ItemCount)], ["Size", bytes(table.TableSizeBytes)],
-            ["Created", moment(table.CreationDateTime * 1000)]),
-        button("Delete table", () => deleteTable(name, () => { location.hash = "#/tables"; }), "quiet")));
+            ["Items", count(table.ItemCount)], ["Size", bytes(table.TableSizeBytes)])));
+        update(end, el("section.switch-panel", el("div.grow.muted", "Created ", moment(table.CreationDateTime * 1000)),
+            button("Delete table", () => deleteTable(name, () => { location.hash = "#/tables"; }), "danger")));
         update(stream, streamPanel(table, refresh));
         if (!browser && table.TableStatus !== "CREATING") {
-            browser = itemsBrowser({ name, keys: keysOf(table), signal, onChange: () => refresh() });
-            const onWrite = () => browser.refresh();
-            items.append(browser.element, statementCard({ name, keys: keysOf(table), signal, onWrite }));
+            const types = new Map(table.AttributeDefinitions.map((one) => [one.AttributeName, one.AttributeType]));
+            const known = { name, keys: keysOf(table), types, createdMs: table.CreationDateTime * 1000 };
+            browser = itemsBrowser(known, query, signal, () => refresh());
+            items.append(browser.element);
+            statement.append(statementCard({ ...known, signal, onWrite: browser.refresh }));
         }
     };
     const drawMore = ({ indexes: described, timeToLive }) => {
@@ -92,12 +94,17 @@ export function tablePage({ root, signal, parts: [name] }) {
         const { Table: table } = await call("DescribeTable", { TableName: name }, signal);
         draw(table);
         drawMore((await call("Tables.DescribeTable", { tableName: name, measureIndexes: true }, signal)).table);
+        browser?.follow(Boolean(table.StreamSpecification?.StreamEnabled) && table.LatestStreamArn);
         update(partitions, partitionsCard(await call("Tables.DescribePartitions", { tableName: name }, signal)));
     }, (error) => {
         if (error.name === "ResourceNotFoundException") {
             update(head, pageHead(name));
             update(stream, problem(new Error(`There is no table ${name}.`)), el("p", link("#/tables", "All tables")));
-            [expiry, indexes, partitions, items].forEach((area) => area.replaceChildren());
+            [expiry, indexes, partitions, items, statement, end].forEach((area) => area.replaceChildren());
+            browser?.follow(false);
+            browser = null;
+        } else if (!browser) {
+            update(stream, problem(error));
         }
     });
 }

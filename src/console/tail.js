@@ -4,7 +4,9 @@ import { call, describeStream, state } from "./cluster.js";
 import { itemFrom } from "./value.js";
 
 const HORIZON = { ShardIteratorType: "TRIM_HORIZON" };
+const LATEST = { ShardIteratorType: "LATEST" };
 const IDLE_MILLIS = 250;
+const IDLE_MILLIS_PER_SHARD = 25;
 const SHARDS_MILLIS = 3000;
 const RETRY_MILLIS = 2000;
 const PAGE = 500;
@@ -25,20 +27,24 @@ async function seen(signal) {
     }
 }
 
+const isFull = (records) => records.length === PAGE || records.reduce((sum, { sizeBytes }) => sum + sizeBytes, 0) >= PAGE_BYTES;
+
 const iteratorAt = async (arn, { ShardId }, place, signal) =>
     (await call("GetShardIterator", { StreamArn: arn, ShardId, ...place }, signal)).ShardIterator;
 
-/** The records at an iterator, with items in DynamoDB's JSON, and the next iterator. */
+/** A record of gRPC's messages, with items in DynamoDB's JSON. */
+export const recordFrom = (record) => ({
+    ...record,
+    eventName: record.eventName.replace("EVENT_NAME_", ""),
+    keys: itemFrom(record.keys),
+    newImage: record.newImage && itemFrom(record.newImage),
+    oldImage: record.oldImage && itemFrom(record.oldImage),
+});
+
+/** The records at an iterator, and the next iterator. */
 async function recordsAt(shardIterator, signal) {
     const page = await call("Streams.GetRecords", { shardIterator, limit: PAGE }, signal);
-    const records = page.records.map((record) => ({
-        ...record,
-        eventName: record.eventName.replace("EVENT_NAME_", ""),
-        keys: itemFrom(record.keys),
-        newImage: record.newImage && itemFrom(record.newImage),
-        oldImage: record.oldImage && itemFrom(record.oldImage),
-    }));
-    return { records, next: page.nextShardIterator };
+    return { records: page.records.map(recordFrom), next: page.nextShardIterator };
 }
 
 /**
@@ -51,8 +57,7 @@ async function beginning(arn, shard, spanMillis, signal, onRecords) {
     for (const millis of SPANS_MILLIS.filter((span) => span < spanMillis)) {
         const iterator = await iteratorAt(arn, shard, at(millis), signal);
         const { records } = await recordsAt(iterator, signal);
-        const bytes = records.reduce((sum, { sizeBytes }) => sum + sizeBytes, 0);
-        if (records.length === PAGE || bytes >= PAGE_BYTES) {
+        if (isFull(records)) {
             return at(millis);
         }
         if (records.length > 0) {
@@ -62,14 +67,17 @@ async function beginning(arn, shard, spanMillis, signal, onRecords) {
     return spanMillis === Infinity ? HORIZON : at(spanMillis);
 }
 
-async function followShard(arn, shard, spanMillis, signal, { onRecords, onError }) {
+async function followShard(arn, shard, spanMillis, signal, { onRecords, onError, onGap }, idleMillis) {
     let place = spanMillis === null ? HORIZON : null;
     let iterator = null;
     while (!signal.aborted) {
         await seen(signal);
         try {
-            place ??= await beginning(arn, shard, spanMillis, signal, onRecords);
-            iterator ??= await iteratorAt(arn, shard, place, signal);
+            if (!iterator) {
+                place = onGap ? LATEST : place ?? await beginning(arn, shard, spanMillis, signal, onRecords);
+                iterator = await iteratorAt(arn, shard, place, signal);
+                onGap?.();
+            }
             const { records, next } = await recordsAt(iterator, signal);
             iterator = next;
             if (records.length > 0) {
@@ -80,8 +88,11 @@ async function followShard(arn, shard, spanMillis, signal, { onRecords, onError 
             if (!iterator) {
                 return;
             }
-            if (records.length === 0) {
-                await pause(IDLE_MILLIS, signal);
+            if (onGap && isFull(records)) {
+                iterator = null;
+            }
+            if (records.length === 0 || onGap) {
+                await pause(idleMillis, signal);
             }
         } catch (error) {
             if (signal.aborted) {
@@ -102,6 +113,9 @@ async function followShard(arn, shard, spanMillis, signal, { onRecords, onError 
  * Follows a stream until the signal, with the newest records of at most so long ago. `onStream` hears of its description,
  * `onRecords` of records with their shard, some of them twice, `onError` of what went wrong. Shards that come later are read
  * from their beginnings.
+ *
+ * A listener with `onGap` wants only the present: it begins after the newest record, skips what it cannot keep up with, and
+ * is told so each time.
  */
 export async function followStream(arn, spanMillis, signal, listener) {
     const followed = new Set();
@@ -113,7 +127,8 @@ export async function followStream(arn, spanMillis, signal, listener) {
             const isFirst = followed.size === 0;
             for (const shard of stream.Shards.filter(({ ShardId }) => !followed.has(ShardId))) {
                 followed.add(shard.ShardId);
-                followShard(arn, { ...shard, viewType: stream.StreamViewType }, isFirst ? spanMillis : null, signal, listener);
+                followShard(arn, { ...shard, viewType: stream.StreamViewType }, isFirst ? spanMillis : null, signal, listener,
+                    Math.max(IDLE_MILLIS, stream.Shards.length * IDLE_MILLIS_PER_SHARD));
             }
         } catch (error) {
             if (!signal.aborted) {

@@ -3,9 +3,10 @@
 import { call, isFailing, poll } from "./cluster.js";
 import { confirm, field, openForm, select } from "./dialog.js";
 import {
-    badge, button, count, dataTable, duration, el, facts, lag, link, moment, pageHead, plural, problem, shardName, tell,
-    update,
+    badge, button, count, dataTable, duration, el, facts, lag, link, moment, pageHead, plural, problem, rate, shardName,
+    tell, update,
 } from "./dom.js";
+import { toNumbers, write } from "./json.js";
 import { changeTrigger, lagOf, resultBadge, stateBadge, TABLE_DESTINATION, testTrigger } from "./triggers.js";
 import { keyText } from "./value.js";
 
@@ -56,8 +57,29 @@ function shardRow(shard, trigger) {
 }
 
 const shardsCard = (trigger) => el("section.card", el("h2", "Shards"), dataTable("Shards", [
-    "Shard", "Delivered by", { text: "Lag", title: "Age of the oldest record that is not delivered" }, "Trying", "Last error",
+    "Shard", "Delivered by", { text: "Lag", title: "Age of the oldest record that is not delivered" }, "Trying",
+    { text: "Last error", class: "prose" },
 ], trigger.shards.map((shard) => shardRow(shard, trigger))));
+
+/** JSON over several lines. Other text, and JSON that is cut off, stays as it is. */
+function pretty(text) {
+    try {
+        return write(toNumbers(text));
+    } catch {
+        return text || "(empty)";
+    }
+}
+
+function callLine({ atMillis, tookMicros, records, payload, status, answer, error }) {
+    const body = (title, text) => el("div", el("h3", title), el("pre.example", { tabindex: "0" }, pretty(text)));
+    return el("details.record", { "data-key": `${atMillis} ${tookMicros}` },
+        el("summary", badge(status ?? "none", error ? "bad" : "ok"), el("span.when", moment(atMillis)),
+            el("span", `${plural(records, "record")} in ${rate(tookMicros / 1000)} ms`), el("span.summary.muted", error ?? answer)),
+        el("div.record-body.halves", body("Payload", payload), body("Answer", answer)));
+}
+
+const callsCard = (calls) => el("section.card", el("h2", "Last calls"),
+    calls.length > 0 ? el("div", calls.map(callLine)) : el("p.muted", "None since the nodes started."));
 
 function rewind(id, onDone) {
     const place = select("rewind-to", [
@@ -101,7 +123,7 @@ async function failuresCard(trigger, signal, onDone) {
     }
     const { failures, lastFailureId: last } =
         await call("Triggers.ListFailures", { triggerId: trigger.triggerId, limit: FAILURES }, signal);
-    const heads = ["Record", "Given up", "Why", { text: "Calls", class: "num" }, "Error"];
+    const heads = ["Record", "Given up", "Why", { text: "Calls", class: "num" }, { text: "Error", class: "prose" }];
     const title = `${last ? `${count(failures.length)} records or more` : plural(failures.length, "record")} given up`;
     return el("section.card", el("div.card-head", el("h2", title), el("span.grow"),
         failures.length > 0 && button("Deliver again", () => redrive(trigger.triggerId, onDone), "primary small",
@@ -111,8 +133,8 @@ async function failuresCard(trigger, signal, onDone) {
 }
 
 export function triggerPage({ root, signal, parts: [id] }) {
-    const [head, shards, failures] = [0, 1, 2].map(() => el("div"));
-    root.append(head, shards, failures);
+    const [head, calls, shards, failures] = [0, 1, 2, 3].map(() => el("div"));
+    root.append(head, calls, shards, failures);
     const remove = () => confirm("Delete the trigger", "Its progress is deleted.", "Delete the trigger", async () => {
         await call("Triggers.DeleteTrigger", { triggerId: id });
         location.hash = "#/triggers";
@@ -123,8 +145,9 @@ export function triggerPage({ root, signal, parts: [id] }) {
     };
     const draw = (trigger) => {
         const isOn = trigger.enabled;
-        update(head, pageHead(el("span.mono", trigger.target),
-            [facts(["State", stateBadge(trigger)], ["Lag", lag(lagOf(trigger))], ["Last result", resultBadge(trigger)]),
+        update(head, pageHead(trigger.name || el("span.mono", trigger.target),
+            [trigger.name && el("p.mono.muted", trigger.target),
+                facts(["State", stateBadge(trigger)], ["Lag", lag(lagOf(trigger))], ["Last result", resultBadge(trigger)]),
                 settingsFacts(trigger)],
             [button(isOn ? "Pause" : "Resume", () => toggle(!isOn), isOn ? "" : "primary", { "data-key": `toggle-${isOn}` }),
                 button("Test", () => testTrigger(id), "", { "data-key": "test", title: "Calls the function without records" }),
@@ -136,6 +159,10 @@ export function triggerPage({ root, signal, parts: [id] }) {
     const refresh = poll(signal, EVERY_MILLIS, async () => {
         const trigger = await call("Triggers.GetTrigger", { triggerId: id }, signal);
         draw(trigger);
+        const last = await call("Triggers.ListTriggerCalls", { triggerId: id }, signal);
+        if (!calls.querySelector("details[open]")) { // what somebody reads stays
+            update(calls, callsCard(last.calls));
+        }
         update(failures, await failuresCard(trigger, signal, () => refresh()));
     }, (error) => update(failures, problem(error)));
 }

@@ -142,10 +142,12 @@ async function createTrigger(chosen, onDone) {
     const tables = await listTables();
     const table = select("trigger-table", tables.map((name) => [name, name]), chosen, { autofocus: !chosen });
     const target = targetField();
+    const name = input("trigger-name", { placeholder: "mailer" });
     const start = select("trigger-start", STARTS);
     const settings = settingsFields();
     openForm("Create a trigger", [
         field("Table", table, "Its stream has to be on."), field("URL to call", target, TARGET_HINT), field("Begin with", start),
+        field("Name (optional)", name),
         el("details", el("summary", "More settings"), settings.elements),
     ], {
         submit: "Create trigger",
@@ -154,7 +156,7 @@ async function createTrigger(chosen, onDone) {
             const values = settings.read();
             await makeFailuresTable(values);
             const { triggerId } = await call("Triggers.CreateTrigger", {
-                tableName: table.value, target: target.value, settings: values,
+                tableName: table.value, target: target.value, settings: values, name: name.value.trim(),
                 startingPosition: `STARTING_POSITION_${start.value}`,
             });
             onDone();
@@ -207,7 +209,8 @@ function row(trigger) {
     return {
         key: trigger.triggerId,
         cells: [
-            link(href, trigger.target, { class: "strong mono" }), link(`#/tables/${trigger.tableName}`, trigger.tableName),
+            [link(href, trigger.name || trigger.target, { class: "strong" }), trigger.name && el("div.mono.muted", trigger.target)],
+            link(`#/tables/${trigger.tableName}`, trigger.tableName),
             stateBadge(trigger), lag(lagOf(trigger)), resultBadge(trigger),
         ],
     };

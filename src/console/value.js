@@ -105,9 +105,11 @@ export const keyText = (key, names = Object.keys(key)) =>
     names.filter((name) => key[name]).map((name) => brief(key[name], 60)).join(" · ");
 
 /** Reads the text of an item in one of the two forms. Throws an error that names line and column. */
-export function parseItem(text, form) {
-    const reader = readerOf(text);
-    const node = parse(text);
+export const parseItem = (text, form) => itemAt(text, parse(text), form);
+
+/** The same for a node of a text. In the form "untyped", `{"S": "a"}` is a map like any other. */
+export function itemAt(text, node, form) {
+    const reader = readerOf(text, form);
     if (node.kind !== "object") {
         throw errorAt(text, node.at, "An item is a JSON object");
     }
@@ -115,13 +117,13 @@ export function parseItem(text, form) {
         if (name === "" || utf8Bytes(name) > 65_535) {
             throw errorAt(text, at, "An attribute needs a name");
         }
-        return [name, form === "plain" ? reader.plain(member, 1) : reader.typed(member, 1)];
+        return [name, form !== "typed" ? reader.plain(member, 1) : reader.typed(member, 1)];
     });
     return Object.fromEntries(members);
 }
 
 /** What reads values out of the nodes of a text. */
-function readerOf(text) {
+function readerOf(text, form) {
     const fail = (node, message) => { throw errorAt(text, node.at, message); };
     const number = (node) => {
         const written = node.kind === "number" ? node.text : node.value;
@@ -188,7 +190,7 @@ function readerOf(text) {
             case "array":
                 return { L: list(node, plainValue, depth) };
             default:
-                return isTyped(node) ? typedValue(node, depth) : { M: map(node, plainValue, depth) };
+                return form === "plain" && isTyped(node) ? typedValue(node, depth) : { M: map(node, plainValue, depth) };
         }
     }
     return { plain: plainValue, typed: typedValue };
@@ -215,6 +217,20 @@ export function keyFault(item, keys) {
 
 /** The key of an item. */
 export const keyOf = (item, keys) => Object.fromEntries(keys.map(({ name }) => [name, item[name]]));
+
+/** A text that is the same for all versions of an item, and for no other. */
+export const idOf = (item, keys) => keys.map(({ name }) => canonical(item[name])).join();
+
+/** Compares two values for sorting. Absent ones come last in both directions. */
+export function order(one, other, isDescending) {
+    if (!one || !other) {
+        return Number(!one) - Number(!other);
+    }
+    const byText = () => brief(one, 200).localeCompare(brief(other, 200));
+    const byNumber = () => one.N - other.N || Math.sign(one.N) * (one.N < other.N ? -1 : Number(one.N > other.N));
+    const byType = typed(one)[0].localeCompare(typed(other)[0]);
+    return (isDescending ? -1 : 1) * (byType || ("N" in one ? byNumber() : byText()));
+}
 
 function valueBytes(value) {
     const [type, content] = typed(value);

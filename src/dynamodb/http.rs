@@ -16,6 +16,7 @@ use axum::{
     body::Body,
     extract::{Request, State},
     http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header, request::Parts},
+    response::{IntoResponse, Redirect},
     routing::any,
 };
 use bytes::{Bytes, BytesMut};
@@ -99,6 +100,9 @@ async fn root(State((node, own)): State<(Guard, Json)>, request: Request) -> Res
     let mut response = match *request.method() {
         _ if is_long => plain(StatusCode::BAD_REQUEST, "The request line is too large\n"),
         Method::POST => post(&node, own, request).await,
+        Method::GET if request.uri().path() == "/" && wants_page(request.headers()) => {
+            Redirect::temporary("/console/").into_response()
+        }
         Method::GET | Method::HEAD => {
             let (parts, _) = request.into_parts();
             health(&node, format!("healthy: {} ", host(&parts)))
@@ -120,6 +124,12 @@ async fn root(State((node, own)): State<(Guard, Json)>, request: Request) -> Res
 /// Whether a request may use this node as far as web pages are concerned. If there are access keys, they alone decide.
 pub(crate) fn lets_in(node: &Node, headers: &HeaderMap) -> bool {
     !node.catalog().access_keys.is_empty() || pages::is_welcome(headers, node.address(), node.cors())
+}
+
+/// Whether a person has opened the address in a browser. Java's HTTP client lists HTML among other types, but not XHTML.
+fn wants_page(headers: &HeaderMap) -> bool {
+    let accepted = headers.get(header::ACCEPT).and_then(|kinds| kinds.to_str().ok());
+    accepted.is_some_and(|kinds| kinds == "text/html" || kinds.contains("application/xhtml+xml"))
 }
 
 /// The address at which the client reached this node.

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use hmac::{Hmac, Mac};
 use hyper::header::{HeaderName, HeaderValue};
 use sha2::Sha256;
+use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::failures;
@@ -16,6 +17,7 @@ use crate::{
     node::Node,
     rpc::HttpError,
     stream::{ShardId, StreamArn},
+    telemetry::FunctionCall,
 };
 
 /// The header with a call's signature: `t=<ms since 1970>,v1=<HMAC-SHA-256 of "t.body" in hex>`.
@@ -63,8 +65,13 @@ impl Caller {
         let timeout = Duration::from_millis(self.settings.timeout_ms);
         let mut headers = self.headers(node, &body);
         headers.extend(self.name(batch));
-        match node.http().post(&self.target, &headers, body, timeout).await {
+        let payload = FunctionCall::excerpt(&body, FunctionCall::PAYLOAD_BYTES_MAX);
+        let (began, records) = (Instant::now(), batch.parcels.len() as u32);
+        let mut call = FunctionCall { at_ms: node.now_ms(), records, payload, ..FunctionCall::default() };
+        let verdict = match node.http().post(&self.target, &headers, body, timeout).await {
             Ok(answer) => {
+                call.status = Some(answer.status);
+                call.answer = FunctionCall::excerpt(&answer.body, FunctionCall::ANSWER_BYTES_MAX);
                 let function_error = answer.headers.get(FUNCTION_ERROR).and_then(|kind| kind.to_str().ok());
                 let function_error = function_error.map(str::to_owned);
                 let answer = Answer { status: answer.status, function_error, body: answer.body };
@@ -78,7 +85,15 @@ impl Caller {
             }
             Err(error @ HttpError::Unreachable(_)) => Verdict::Busy(failure(&error)),
             Err(error @ (HttpError::TimedOut(_) | HttpError::Broken(_))) => Verdict::Failed(failure(&error)),
-        }
+        };
+        call.took_us = began.elapsed().as_micros() as u64;
+        call.error = match &verdict {
+            Verdict::Delivered { .. } => None,
+            Verdict::FailedFrom { number, .. } => Some(format!("the function has failed at record {number}")),
+            Verdict::Failed(failure) | Verdict::Busy(failure) => Some(failure.error.clone()),
+        };
+        node.metrics().function_calls.add(self.id, call);
+        verdict
     }
 
     /// The headers that name a batch; none if it has no records.

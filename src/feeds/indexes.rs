@@ -34,11 +34,12 @@ use crate::{
 const TICK: Duration = Duration::from_secs(1);
 /// How long to wait before trying again what failed.
 const RETRY: Duration = Duration::from_millis(50);
-/// Once changes have come for [`BUSY`] without a [`PAUSE`], they are sent only this often, or when a query waits
-/// for them. A round costs each partition of the index a commit, however little it carries.
-const GATHER: Duration = Duration::from_millis(100);
+/// While a partition is busy, its changes are sent only this often, or when a query waits for them. A round costs each
+/// partition of the index a commit, however little it carries.
+const GATHER: Duration = Duration::from_millis(250);
+/// It is busy if it has logged this many entries a second, in the last [`BUSY`].
+const BUSY_RATE: f64 = 40.0;
 const BUSY: Duration = Duration::from_secs(2);
-const PAUSE: Duration = Duration::from_millis(20);
 /// How many entries are sent at once, about: a whole log entry is never divided.
 const ENTRIES: usize = 512;
 /// How many bytes of them.
@@ -179,7 +180,7 @@ impl<'a> Feeder<'a> {
         let followed = self.targets.iter().map(|target| target.index().max(since));
         self.seen = followed.min().unwrap_or(since);
         let mut published = self.replica.published.clone();
-        let (mut was_whole, mut busy_since) = (false, Instant::now());
+        let (mut was_whole, mut is_busy, mut counted) = (false, false, (Instant::now(), self.seen));
         loop {
             if self.is_over(&self.node.catalog()) {
                 return Ok(());
@@ -204,10 +205,12 @@ impl<'a> Feeder<'a> {
                 self.touch().await?;
             }
             self.tell();
-            if timeout(PAUSE, published.changed()).await.is_ok()
-                && busy_since.elapsed() > BUSY
-                && begun.elapsed() < GATHER
-            {
+            if counted.0.elapsed() >= BUSY {
+                is_busy = self.seen.saturating_sub(counted.1) as f64
+                    >= BUSY_RATE * counted.0.elapsed().as_secs_f64();
+                counted = (Instant::now(), self.seen);
+            }
+            if is_busy && begun.elapsed() < GATHER {
                 // All feeders send at the same moments, so that their entries share syncs and messages.
                 let past = Duration::from_millis(self.node.now_ms() % GATHER.as_millis() as u64);
                 let _ = timeout(GATHER - past, wanted).await;
@@ -220,7 +223,6 @@ impl<'a> Feeder<'a> {
                 Ok(Err(_)) => return Ok(()),
                 Err(_) => {} // some target may have been idle for too long
             }
-            busy_since = Instant::now();
         }
     }
 

@@ -15,6 +15,7 @@ use crate::{
     node::{Inventory, Role, Vitals},
     operations::access,
     rpc::wire::v1::{self, cluster_server},
+    telemetry::LoadSample,
 };
 
 #[tonic::async_trait]
@@ -55,6 +56,22 @@ impl cluster_server::Cluster for Services {
             now_ms: node.now_ms(),
             rotation_awaits: node.catalog().rotation_awaits().iter().map(|node| node.0).collect(),
         }))
+    }
+
+    async fn get_load_history(
+        &self,
+        request: Request<v1::GetLoadHistoryRequest>,
+    ) -> Reply<v1::GetLoadHistoryResponse> {
+        let node = Face::of(&request)?.node;
+        let samples = node.load_since(node.now_ms().saturating_sub(request.get_ref().span_ms)).await;
+        let sample = |LoadSample { at_ms, writes, reads, records, lag }| v1::LoadSample {
+            at_ms,
+            writes,
+            reads,
+            records,
+            lag,
+        };
+        reply(Ok(v1::GetLoadHistoryResponse { samples: samples.into_iter().map(sample).collect() }))
     }
 
     async fn remove_node(&self, request: Request<v1::RemoveNodeRequest>) -> Reply<v1::RemoveNodeResponse> {

@@ -9,6 +9,7 @@ use tonic::{Request, Status};
 use super::{
     error::status,
     face::{Face, Reply, Services, reply},
+    items::key_in,
     subscribe,
     tables::{key_schema_out, view_type_out},
 };
@@ -97,6 +98,20 @@ impl Face {
         })
     }
 
+    async fn changes(
+        &self,
+        request: v1::ListItemChangesRequest,
+    ) -> Result<v1::ListItemChangesResponse, Error> {
+        let (key, time_ms) = (key_in(request.key)?, request.since_ms..request.before_ms.unwrap_or(u64::MAX));
+        let after = request.exclusive_start_sequence_number.as_deref();
+        let (records, last) =
+            streams::changes_of_item(&self.node, &request.stream_arn, &key, time_ms, after).await?;
+        Ok(v1::ListItemChangesResponse {
+            records: records.iter().map(record_out).collect(),
+            last_evaluated_sequence_number: last.map(|number| number.to_string()),
+        })
+    }
+
     async fn begin(&self, request: v1::SubscribeRequest) -> Result<ReceiverStream<Pushed>, Error> {
         let arn = match (request.stream_arn.as_str(), request.table_name.as_str()) {
             (arn, "") => streams::authorized(&self.node, arn)?,
@@ -114,6 +129,13 @@ type Pushed = Result<v1::SubscribeResponse, Status>;
 #[tonic::async_trait]
 impl streams_server::Streams for Services {
     type SubscribeStream = Pin<Box<dyn Stream<Item = Pushed> + Send>>;
+
+    async fn list_item_changes(
+        &self,
+        request: Request<v1::ListItemChangesRequest>,
+    ) -> Reply<v1::ListItemChangesResponse> {
+        reply(Face::of(&request)?.changes(request.into_inner()).await)
+    }
 
     async fn list_streams(&self, request: Request<v1::ListStreamsRequest>) -> Reply<v1::ListStreamsResponse> {
         let node = Face::of(&request)?.node;

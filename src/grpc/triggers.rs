@@ -1,7 +1,5 @@
 //! `watertable.v1.Triggers`: converts between proto and the triggers of the catalog.
 
-use std::collections::BTreeMap;
-
 use tonic::Request;
 
 use super::face::{Face, Reply, Services, reply};
@@ -15,6 +13,7 @@ use crate::{
         triggers::{self, Described, DescribedShard},
     },
     rpc::wire::v1::{self, triggers_server},
+    telemetry::FunctionCall,
 };
 
 /// Applies the requested settings to existing ones. What is absent stays the same.
@@ -96,6 +95,7 @@ fn trigger_out(described: Described) -> v1::Trigger {
     let trigger = described.trigger;
     v1::Trigger {
         trigger_id: trigger.id.to_string(),
+        name: trigger.tags.get(triggers::NAME_TAG).cloned().unwrap_or_default(),
         table_name: described.table_name,
         stream_arn: described.only.map(|arn| arn.to_string()),
         enabled: trigger.enabled,
@@ -105,6 +105,19 @@ fn trigger_out(described: Described) -> v1::Trigger {
         updated_millis: trigger.updated_ms,
         last_result: described.last_result,
         shards: described.shards.into_iter().map(shard_out).collect(),
+    }
+}
+
+fn call_out(call: FunctionCall) -> v1::TriggerCall {
+    let FunctionCall { at_ms, took_us, records, payload, status, answer, error } = call;
+    v1::TriggerCall {
+        at_millis: at_ms,
+        took_micros: took_us,
+        records,
+        payload,
+        status: status.map(u32::from),
+        answer,
+        error,
     }
 }
 
@@ -149,7 +162,7 @@ impl Face {
             settings: settings_in(request.settings, Settings::default())?,
             enabled: request.enabled.unwrap_or(true),
             start: start_in(request.starting_position, request.starting_timestamp_millis)?,
-            tags: BTreeMap::new(),
+            tags: triggers::tags_of_name(request.name)?,
         };
         triggers::create(&self.node, new).await.map(trigger_out)
     }
@@ -236,6 +249,19 @@ impl triggers_server::Triggers for Services {
             last_failure_id: redriven.last,
             error: redriven.error,
         }))
+    }
+
+    async fn list_trigger_calls(
+        &self,
+        request: Request<v1::ListTriggerCallsRequest>,
+    ) -> Reply<v1::ListTriggerCallsResponse> {
+        let node = Face::of(&request)?.node;
+        let calls = triggers::calls(&node, &request.get_ref().trigger_id).await;
+        reply(
+            calls.map(|calls| v1::ListTriggerCallsResponse {
+                calls: calls.into_iter().map(call_out).collect(),
+            }),
+        )
     }
 
     async fn test_trigger(&self, request: Request<v1::TestTriggerRequest>) -> Reply<v1::TestTriggerResponse> {

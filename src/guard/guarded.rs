@@ -2,7 +2,7 @@
 
 use std::{
     ops::Deref,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
 };
 
 use super::{
@@ -16,7 +16,7 @@ use crate::{
     feeds::Feeds,
     model::{
         TableName,
-        id::{CallId, TriggerId},
+        id::{CallId, TableId, TriggerId},
     },
     node::Error,
     rpc::Remote,
@@ -58,7 +58,14 @@ impl Guard {
         }
         let user = || principal.name(&self.catalog()).to_owned();
         let trail = rule.is_audited.then(|| Mutex::new(Trail { user: user(), ..Trail::default() }));
-        let guarded = Guarded(Arc::new(Call { guard: self.clone(), principal, remote, rule, trail }));
+        let guarded = Guarded(Arc::new(Call {
+            guard: self.clone(),
+            principal,
+            remote,
+            rule,
+            table: OnceLock::new(),
+            trail,
+        }));
         guarded.confirm().map(|()| guarded)
     }
 }
@@ -72,6 +79,8 @@ struct Call {
     principal: Principal,
     remote: Remote,
     rule: &'static Rule,
+    /// The first existing table that was named, for the metrics.
+    table: OnceLock<TableId>,
     /// Of an audited operation.
     trail: Option<Mutex<Trail>>,
 }
@@ -129,9 +138,12 @@ impl Guarded {
     pub fn authorize_action(&self, action: &str, table: &TableName) -> Result<(), Error> {
         let catalog = self.catalog();
         self.concerns_table(table);
-        self.check(&catalog, action, catalog.table(table).and_then(|it| policy_of(it, None)), &|| {
-            table_arn(table)
-        })
+        self.check(
+            &catalog,
+            action,
+            self.note(catalog.table(table)).and_then(|it| policy_of(it, None)),
+            &|| table_arn(table),
+        )
     }
 
     /// Authorizes the operation on a resource, as if that had this policy.
@@ -148,7 +160,7 @@ impl Guarded {
         access: &dyn Fn() -> Option<ItemAccess>,
     ) -> Result<(), Error> {
         let (catalog, rule) = (self.catalog(), self.0.rule);
-        let of_table = catalog.table(table).and_then(|table| policy_of(table, None));
+        let of_table = self.note(catalog.table(table)).and_then(|table| policy_of(table, None));
         let Some(restricted) = self.restricted(&catalog, of_table)? else { return Ok(()) };
         let arn =
             index.map_or_else(|| table_arn(table), |index| format!("{}/index/{index}", table_arn(table)));
@@ -191,7 +203,7 @@ impl Guarded {
 
     fn check_stream(&self, catalog: &Catalog, action: &str, arn: &StreamArn) -> Result<(), Error> {
         self.concerns_table(&arn.table);
-        let table = catalog.table_of_stream(&arn.table, arn.stream_ms);
+        let table = self.note(catalog.table_of_stream(&arn.table, arn.stream_ms));
         self.check(catalog, action, table.and_then(|table| policy_of(table, Some(arn.stream_ms))), &|| {
             arn.to_string()
         })
@@ -263,6 +275,10 @@ impl Guarded {
         self.0.trail.as_ref().map(|trail| trail.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
+    fn note<'a>(&self, table: Option<&'a Table>) -> Option<&'a Table> {
+        table.inspect(|table| _ = self.0.table.set(table.id))
+    }
+
     fn concerns_table(&self, table: &TableName) {
         if let Some(mut trail) = self.trail() {
             trail.table.get_or_insert_with(|| (table.clone(), self.0.label(table)));
@@ -311,6 +327,7 @@ impl Call {
 
 impl Drop for Call {
     fn drop(&mut self) {
+        self.guard.metrics().operations.count(self.rule.operation, self.table.get().copied());
         let Some(trail) = self.trail.take() else { return };
         let Trail { user, table, other, outcome } =
             trail.into_inner().unwrap_or_else(PoisonError::into_inner);

@@ -49,14 +49,15 @@ rules! {
         TransactGetItems, TransactWriteItems, ExecuteStatement, BatchExecuteStatement, ExecuteTransaction,
         DescribeTable, DescribePartitions as DescribeTable, DescribeTimeToLive, DescribeContinuousBackups,
         ListTagsOfResource, GetResourcePolicy,
-        DescribeStream, GetShardIterator, GetRecords, Subscribe as GetRecords;
+        DescribeStream, GetShardIterator, GetRecords, Subscribe as GetRecords, ListItemChanges as GetRecords;
     "dynamodb", Resources, audited: true =>
         CreateTable, UpdateTable, CreateIndex as UpdateTable, DeleteIndex as UpdateTable, DeleteTable,
         UpdateTimeToLive, TagResource, UntagResource, PutResourcePolicy, DeleteResourcePolicy;
     "dynamodb", Cluster, audited: false => ListTables, ListStreams, DescribeLimits, DescribeEndpoints;
 
     "lambda", Resources, audited: false =>
-        GetTrigger as GetEventSourceMapping, ListFailures as GetEventSourceMapping, ListTriggerTags as ListTags;
+        GetTrigger as GetEventSourceMapping, ListFailures as GetEventSourceMapping, ListTriggerTags as ListTags,
+        ListTriggerCalls as GetEventSourceMapping;
     "lambda", Resources, audited: true =>
         UpdateTrigger as UpdateEventSourceMapping, RewindTrigger as UpdateEventSourceMapping,
         RedriveTrigger as UpdateEventSourceMapping, TestTrigger as UpdateEventSourceMapping,
@@ -66,7 +67,8 @@ rules! {
 
     "watertable", Resources, audited: false => Consume, GetConsumer, ListConsumers;
     "watertable", Resources, audited: true => DeleteConsumer, DiscardStream;
-    "watertable", Cluster, audited: false => GetClusterStatus, GetMetrics, ServerReflectionInfo as DescribeApi;
+    "watertable", Cluster, audited: false =>
+        GetClusterStatus, GetLoadHistory as GetClusterStatus, GetMetrics, ServerReflectionInfo as DescribeApi;
     "watertable", Cluster, audited: true => RemoveNode, Join;
     "watertable", Access, audited: false => ListAccessKeys, ListAuditEvents;
     "watertable", Access, audited: true =>

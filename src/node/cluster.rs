@@ -4,14 +4,15 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::PoisonError,
+    time::Duration,
 };
 
 use bytes::Bytes;
+use tokio::time::Instant;
 
 use super::{
     Error, Node, Role,
     handle::{Inventory, NodeView, ReplicaView},
-    metrics::gauge,
     operation::{Done, Operation, Vitals},
     requests::Replica,
 };
@@ -19,9 +20,10 @@ use crate::{
     catalog::{Catalog, Command, MemberCommand},
     health::{Condition, Health, Holding, Known, judge},
     log,
-    model::id::{GroupId, NodeId, Position, TableId},
+    model::id::{GroupId, NodeId, Position, TableId, TriggerId},
     raft::{Group, Published, Status},
     rpc::is_one_machine,
+    telemetry::{FunctionCall, LoadSample, SAMPLE_MS, gauge, render_process, unlabelled},
 };
 
 impl Node {
@@ -213,6 +215,63 @@ impl Node {
         }
     }
 
+    /// The load of all nodes that answer, from this time on, ms since 1970.
+    pub async fn load_since(&self, since_ms: u64) -> Vec<LoadSample> {
+        let said = self.ask_others(&Operation::Load(since_ms)).await.into_iter();
+        let others =
+            said.flat_map(|(_, done)| if let Done::Load(samples) = done { samples } else { Vec::new() });
+        LoadSample::sum(others.chain(self.metrics().load.since(since_ms)))
+    }
+
+    /// The last calls of a trigger's function by all nodes that answer, newest first.
+    pub async fn function_calls(&self, trigger: TriggerId) -> Vec<FunctionCall> {
+        let mut calls = self.metrics().function_calls.of(trigger);
+        for (_, done) in self.ask_others(&Operation::FunctionCalls(trigger)).await {
+            if let Done::FunctionCalls(more) = done {
+                calls.extend(more);
+            }
+        }
+        calls.sort_by_key(|call| std::cmp::Reverse(call.at_ms));
+        calls.truncate(FunctionCall::KEPT_MAX);
+        calls
+    }
+
+    /// Takes samples of the load, and forgets the telemetry of what is deleted, until the node stops.
+    pub(super) async fn sample(self) {
+        let (mut before, mut since) = (Vitals::default(), Instant::now());
+        loop {
+            let now_ms = self.now_ms();
+            let at_ms = (now_ms + SAMPLE_MS / 10).next_multiple_of(SAMPLE_MS);
+            tokio::time::sleep(Duration::from_millis(at_ms - now_ms)).await;
+            let (metrics, catalog) = (self.metrics(), self.catalog());
+            let now = metrics.vitals();
+            let rate = |count: u64| count as f32 / since.elapsed().as_secs_f32();
+            metrics.load.add(LoadSample {
+                at_ms,
+                writes: rate(now.writes - before.writes),
+                reads: rate(now.reads - before.reads),
+                records: rate(now.stream_records - before.stream_records),
+                lag: self.lags().into_iter().map(|(_, lag)| lag).max().unwrap_or(0) as f32,
+            });
+            (before, since) = (now, Instant::now());
+            metrics.operations.retain(|table| catalog.tables.contains_key(&table));
+            metrics.function_calls.retain(|trigger| catalog.triggers.contains_key(&trigger));
+        }
+    }
+
+    /// The metrics of the process and of its disk, in Prometheus' text format.
+    pub async fn render_machine(&self) -> String {
+        let (files, data) = (self.environment().files.clone(), self.shared.data.clone());
+        let rendered = self.environment().blocking(move || {
+            let mut out = render_process();
+            if let Ok(free) = files.free_bytes(&data) {
+                gauge(&mut out, "disk_free_bytes", "Free space for the data directory.", &unlabelled(free));
+            }
+            out
+        });
+        rendered.await.unwrap_or_default()
+    }
+
     /// Entries logged here and not yet readable, by partition. Sleeping partitions are left out.
     fn lags(&self) -> Vec<(GroupId, u64)> {
         let replicas = self.replicas().into_iter().filter(|replica| !replica.group.is_asleep());
@@ -240,37 +299,39 @@ impl Node {
         let segments: Vec<_> =
             lanes.iter().map(|(labels, lane)| ((*labels).to_owned(), lane.segments)).collect();
         gauge(&mut out, "log_segments", "Segments of a lane.", &segments);
-        let plain = |value| vec![(String::new(), value)];
-        gauge(&mut out, "log_tail_bytes", "Recent entries kept in memory.", &plain(stats.tail_bytes));
+        let catalog = self.catalog();
+        let existing = |table| catalog.tables.get(&table).filter(|table| table.deleted_ms.is_none());
+        self.metrics().operations.render(&mut out, |table| Some(existing(table)?.label(self.is_encrypted())));
+        gauge(&mut out, "log_tail_bytes", "Recent entries kept in memory.", &unlabelled(stats.tail_bytes));
         gauge(
             &mut out,
             "log_full",
             "1 while the disk is full and writes are refused.",
-            &plain(u64::from(stats.full)),
+            &unlabelled(u64::from(stats.full)),
         );
         gauge(
             &mut out,
             "storage_items_bytes",
             "Disk taken by the items.",
-            &plain(self.shared.items.size_bytes()),
+            &unlabelled(self.shared.items.size_bytes()),
         );
         gauge(
             &mut out,
             "clock_jump_milliseconds",
             "How far the machine's clock has jumped, ahead or back, while the node does not follow it.",
-            &plain(self.shared.clock.jump_ms().unsigned_abs()),
+            &unlabelled(self.shared.clock.jump_ms().unsigned_abs()),
         );
         let serving = self.replicas().iter().filter(|replica| replica.serves()).count() as u64;
-        gauge(&mut out, "raft_leaderships", "Partitions this node leads.", &plain(serving));
+        gauge(&mut out, "raft_leaderships", "Partitions this node leads.", &unlabelled(serving));
         let serving = self.replicas().into_iter().filter(|replica| replica.serves());
-        let locked = serving.map(|replica| replica.published.borrow().locks).sum();
+        let locked: u64 = serving.map(|replica| replica.published.borrow().locks).sum();
         let help = "Items locked by transactions, in the partitions this node leads.";
-        gauge(&mut out, "transactions_locked_items", help, &plain(locked));
+        gauge(&mut out, "transactions_locked_items", help, &unlabelled(locked));
         gauge(
             &mut out,
             "raft_replicas_resting",
             "Replicas of deleted tables that have stopped until somebody needs them.",
-            &plain(self.shared.resting.count()),
+            &unlabelled(self.shared.resting.count()),
         );
         let lag = |(group, lag): (GroupId, u64)| (format!("{{partition=\"{group}\"}}"), lag);
         let lag: Vec<_> = self.lags().into_iter().map(lag).collect();

@@ -31,6 +31,7 @@ use crate::{
     },
     raft::{Group, Role},
     rpc::{HttpClient, Peers, Secrets},
+    runtime::Readiness,
     runtime::{Clock, Environment, Identity, Pulse, Tasks},
     storage::Items,
     tls::Tls,
@@ -78,6 +79,8 @@ pub(super) struct Shared {
     pub tokens: Tokens,
     /// The last condition that each node reported.
     pub conditions: Mutex<BTreeMap<NodeId, Condition>>,
+    /// What load balancers are told.
+    pub readiness: Readiness,
 }
 
 /// The version, disk use and replicas of a node, as the status shows them.

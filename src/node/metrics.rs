@@ -1,62 +1,28 @@
-//! The metrics of a node, in Prometheus' text format. Names are `<room>_<noun>_<unit>`.
+//! What a node counts.
 
 use std::{
-    fmt::Write,
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
 
 use super::{Error, operation::Vitals};
-use crate::{delivery::Verdict, log::WriteBatch, partition::Answer, stream::Record};
-
-/// Upper bounds of the buckets, microseconds; one more holds the rest.
-const BOUNDS_US: [u64; 16] = [
-    100, 200, 400, 800, 1_500, 3_000, 6_000, 12_500, 25_000, 50_000, 100_000, 200_000, 400_000, 800_000,
-    1_600_000, 5_000_000,
-];
-
-/// Durations, counted by size.
-#[derive(Default)]
-struct Histogram {
-    buckets: [AtomicU64; BOUNDS_US.len() + 1],
-    sum_us: AtomicU64,
-}
-
-impl Histogram {
-    fn record(&self, duration: Duration) {
-        let us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
-        let bucket = BOUNDS_US.partition_point(|bound| *bound < us);
-        self.buckets[bucket].fetch_add(1, Ordering::Relaxed);
-        self.sum_us.fetch_add(us, Ordering::Relaxed);
-    }
-
-    fn count(&self) -> u64 {
-        self.buckets.iter().map(|bucket| bucket.load(Ordering::Relaxed)).sum()
-    }
-
-    fn write(&self, out: &mut String, name: &str, help: &str) {
-        let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} histogram");
-        let mut count = 0;
-        for (at, bucket) in self.buckets.iter().enumerate() {
-            count += bucket.load(Ordering::Relaxed);
-            let _ = match BOUNDS_US.get(at) {
-                Some(bound) => writeln!(out, "{name}_bucket{{le=\"{}\"}} {count}", seconds(*bound)),
-                None => writeln!(out, "{name}_bucket{{le=\"+Inf\"}} {count}"),
-            };
-        }
-        let sum = seconds(self.sum_us.load(Ordering::Relaxed));
-        let _ = writeln!(out, "{name}_sum {sum}\n{name}_count {count}");
-    }
-}
-
-#[expect(clippy::cast_precision_loss, reason = "shown, not computed with")]
-fn seconds(us: u64) -> f64 {
-    us as f64 / 1e6
-}
+use crate::{
+    delivery::Verdict,
+    log::WriteBatch,
+    partition::Answer,
+    stream::Record,
+    telemetry::{FunctionCalls, Histogram, LoadHistory, OperationCounts, counter, unlabelled},
+};
 
 /// A node's counters.
 #[derive(Default)]
 pub struct Metrics {
+    /// Operations by kind and table.
+    pub(crate) operations: OperationCounts,
+    /// The last calls of each trigger's function.
+    pub(crate) function_calls: FunctionCalls,
+    /// The load of the last hours.
+    pub(super) load: LoadHistory,
     writes: Histogram,
     reads: Histogram,
     fsyncs: Histogram,
@@ -165,7 +131,7 @@ impl Metrics {
         self.reads.write(out, "node_read_seconds", "Time of a read of items.");
         self.fsyncs.write(out, "log_fsync_seconds", "Time of one sync of one lane of the log.");
         self.trigger_calls.write(out, "trigger_call_seconds", "Time from a function's call to its answer.");
-        for (name, help, counter) in [
+        for (name, help, count) in [
             ("node_writes_rejected_total", "Writes answered no.", &self.writes_rejected),
             ("node_writes_unavailable_total", "Writes that did not happen.", &self.writes_unavailable),
             ("node_writes_unknown_total", "Writes whose outcome is unknown.", &self.writes_unknown),
@@ -183,19 +149,7 @@ impl Metrics {
             ("trigger_records_discarded_total", "Records given up.", &self.trigger_records_discarded),
             ("consumer_records_total", "Records sent to members of consumers.", &self.consumer_records),
         ] {
-            counter_line(out, name, help, counter.load(Ordering::Relaxed));
+            counter(out, name, help, &unlabelled(count.load(Ordering::Relaxed)));
         }
-    }
-}
-
-fn counter_line(out: &mut String, name: &str, help: &str, value: u64) {
-    let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} counter\n{name} {value}");
-}
-
-/// A gauge with labels, as text.
-pub(crate) fn gauge(out: &mut String, name: &str, help: &str, values: &[(String, u64)]) {
-    let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} gauge");
-    for (labels, value) in values {
-        let _ = writeln!(out, "{name}{labels} {value}");
     }
 }

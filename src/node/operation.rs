@@ -17,13 +17,14 @@ use crate::{
     model::{
         StreamViewType,
         format::{self, Unreadable},
-        id::{GroupId, Together},
+        id::{GroupId, Together, TriggerId},
     },
     partition::{
         Answer, Feed, Followed, Found, Kept, KeyRange, Limits, Page, Reader, Select, Size, Step, Stepped,
         Write,
     },
     stream::{Cursor, Start},
+    telemetry::{FunctionCall, LoadSample},
 };
 
 /// Reads a page of one partition's items.
@@ -86,6 +87,10 @@ pub(super) enum Operation {
     Condition,
     /// The inventory of the asked node.
     Inventory,
+    /// The load of the asked node from this time on, ms since 1970. Older versions do not answer.
+    Load(u64),
+    /// The asked node's last calls of a trigger's function. Older versions do not answer.
+    FunctionCalls(TriggerId),
 }
 
 /// Asks for records of a shard.
@@ -173,6 +178,8 @@ pub(super) enum Done {
     Vitals(Vitals),
     Condition(Condition),
     Inventory(Inventory),
+    Load(Vec<LoadSample>),
+    FunctionCalls(Vec<FunctionCall>),
 }
 
 /// The counters of a node since it started, and its sizes.

@@ -169,6 +169,10 @@ impl Node {
             Operation::Vitals => return Ok(Done::Vitals(self.own_vitals())),
             Operation::Condition => return Ok(Done::Condition(self.own_condition())),
             Operation::Inventory => return Ok(Done::Inventory(self.inventory())),
+            Operation::Load(since_ms) => return Ok(Done::Load(self.metrics().load.since(*since_ms))),
+            Operation::FunctionCalls(id) => {
+                return Ok(Done::FunctionCalls(self.metrics().function_calls.of(*id)));
+            }
             _ => {}
         }
         let group = &self.shared.catalog_group;
@@ -210,6 +214,8 @@ impl Node {
             | Operation::Followed(_)
             | Operation::Vitals
             | Operation::Condition
+            | Operation::Load(_)
+            | Operation::FunctionCalls(_)
             | Operation::Inventory
             | Operation::Records(_) => Err(Error::Internal),
         }
@@ -440,11 +446,9 @@ impl Node {
                 self.confirm(&replica, replica.serves()).await?;
                 Ok(Done::Progress(self.progress_here(&replica, reader)))
             }
-            Operation::Command(_)
-            | Operation::CatalogIndex
-            | Operation::Vitals
-            | Operation::Condition
-            | Operation::Inventory => Err(Error::Internal),
+            Operation::Command(_) | Operation::CatalogIndex => Err(Error::Internal),
+            Operation::Vitals | Operation::Condition | Operation::Inventory => Err(Error::Internal),
+            Operation::Load(_) | Operation::FunctionCalls(_) => Err(Error::Internal),
         }
     }
 

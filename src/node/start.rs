@@ -29,8 +29,8 @@ use crate::{
     raft::{self, CatalogMachine, Group, LogStore, Machine},
     rpc::{DeniedAddresses, HttpClient, Io, Peers, Secret, Self_, stands_for_all, wire::peer::JoinRequest},
     runtime::{
-        self, Clock, DataKeyError, Environment, Identity, Joining, MasterKeys, Milliseconds, Other, Pulse,
-        Tasks, encryption_of,
+        self, Clock, DataKeyError, Environment, Identity, JoinError, Joining, MasterKeys, Milliseconds,
+        Other, Pulse, Readiness, Tasks, encryption_of,
     },
     storage,
     tls::{CertificateSource, Invitation, SECRET_LEN_MIN, Tls},
@@ -95,7 +95,7 @@ pub enum StartError {
     Foreign(String),
     /// The cluster cannot be joined.
     #[error("cannot join: {0}")]
-    Join(String),
+    Join(JoinError),
     /// The disk or the network failed.
     #[error("{what}")]
     Io {
@@ -167,11 +167,11 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Startin
     }
     let (peers, tls) = connect(&settings, &environment, introduce(&identity, &address)?)?;
     let http = HttpClient::new(settings.function_deny.clone().around(environment.connector.clone()));
-    let io = |what: &str| failed(what.to_owned());
-    let (machine, catalog) = CatalogMachine::open(stores.catalog).map_err(io("the catalog does not open"))?;
+    let (machine, catalog) =
+        CatalogMachine::open(stores.catalog).map_err(failed("the catalog does not open"))?;
     refuse_foreign(&identity, &catalog.borrow())?;
     refuse_without_log(&log, &*stores.items, &catalog.borrow())?;
-    let expected = machine.expected(&log).map_err(io("the catalog's log cannot be read"))?;
+    let expected = machine.expected(&log).map_err(failed("the catalog's log cannot be read"))?;
     refuse_newer(&expected, settings.format)?;
     let is_founder = identity.node == NodeId(1) && catalog.borrow().cluster_id.is_empty();
     let catalog_group =
@@ -210,6 +210,7 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Startin
         following: Default::default(),
         tokens: Default::default(),
         conditions: Default::default(),
+        readiness: Default::default(),
     };
     let node = Node { shared: Arc::new(shared) };
     reconcile::connect(&node, &expected);
@@ -330,9 +331,9 @@ fn connect(
 /// Refuses to join with an unspecified address such as 0.0.0.0: the other nodes could not reach this one.
 fn refuse_unreachable(settings: &Settings, address: &str) -> Result<(), StartError> {
     if stands_for_all(address) && !settings.join.is_empty() {
-        return Err(StartError::Join(format!(
+        return Err(StartError::Join(JoinError::Failed(format!(
             "others cannot reach this node at {address}: set an address that they can reach with --advertise HOST:PORT"
-        )));
+        ))));
     }
     Ok(())
 }
@@ -412,6 +413,7 @@ async fn begin(node: &Node, settings: &Settings, reports: mpsc::Receiver<Report>
     let others = move || clocked.clocks();
     let (environment, data) = (environment.clone(), data.clone());
     tasks.spawn("clock", clock.clone().run(environment, data, settings.timing.heartbeat, others));
+    tasks.spawn("sample", node.clone().sample());
     tasks.spawn("trimmer", trimmer::run(node.clone()));
     let expelled = node.clone();
     tasks.spawn("expelled", async move {
@@ -481,6 +483,11 @@ impl Node {
         *self.shared.settled.borrow() && self.shared.catalog.borrow().nodes.contains_key(&self.id())
     }
 
+    /// What it tells load balancers.
+    pub fn readiness(&self) -> &Readiness {
+        &self.shared.readiness
+    }
+
     /// Waits until the node is ready, or stops.
     pub async fn ready(&self) {
         let (mut catalog, mut settled) = (self.shared.catalog.clone(), self.shared.settled.subscribe());
@@ -488,12 +495,13 @@ impl Node {
         let _ = catalog.wait_for(|catalog| catalog.nodes.contains_key(&self.id())).await;
     }
 
-    /// Stops in order: hands over leaderships, stops replicas, flushes stores.
+    /// Stops in order: warns load balancers, hands over leaderships, stops replicas, flushes stores.
     pub fn shutdown(self) -> BoxFuture<'static, ()> {
         Box::pin(self.stop_in_order())
     }
 
     async fn stop_in_order(self) {
+        self.readiness().withdraw().await;
         if timeout(HAND_OVER_PATIENCE, self.hand_over_all()).await.is_err() {
             tracing::warn!("some partitions were not handed over: they are without a leader for a moment");
         }

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     catalog::{Catalog, Partition, Stream, StreamStatus, Table},
-    model::{KeySchema, StreamViewType, id::GroupId, limits::RECORDS_PER_PAGE_MAX},
+    model::{Item, KeySchema, StreamViewType, id::GroupId, limits::RECORDS_PER_PAGE_MAX},
     partition::item_key,
     stream::{Cursor, Projection, Record, SequenceNumber, ShardId, Start, StreamArn},
 };
@@ -132,6 +132,14 @@ impl Node {
             key_schema: table.key_schema.clone(),
             shards,
         })
+    }
+
+    /// The shard with the records of an item.
+    pub async fn shard_of(&self, arn: &StreamArn, key: &Item) -> Result<ShardId, Error> {
+        let found = self.look_up(|catalog| Found::find(catalog, arn)).await?;
+        let hash = found.table().key_schema.key_of_key(key)?.hash();
+        let partition = found.catalog.partition_of(found.table(), hash).ok_or_else(Error::no_table)?;
+        Ok(ShardId { created_ms: arn.stream_ms, group: partition.group })
     }
 
     /// Finds where a reader of a shard starts; `None`: at the trim horizon, wherever that is when it reads.

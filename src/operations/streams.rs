@@ -1,18 +1,26 @@
 //! Operations on streams.
 
+use std::{ops::Range, time::Duration};
+
+use tokio::time::Instant;
+
 use super::tables;
 use crate::{
     catalog::{Command, StreamStatus},
     guard::Guarded,
-    model::TableName,
+    model::{Item, TableName, codec::decode_item},
     node::{Error, RecordsPage, ShardView, StreamView},
-    stream::{Cursor, Position, SequenceNumber, ShardId, Start, StreamArn, Token},
+    stream::{Cursor, Position, Record, SequenceNumber, ShardId, Start, StreamArn, Token},
 };
 
 /// Most entries in a page of streams or shards.
 const LIST_MAX: usize = 100;
 /// Most records in a page.
 const RECORDS_MAX: usize = 1000;
+
+/// A search for the records of an item returns what it has after this time, or with this many bytes.
+const SEARCH_TIME_MAX: Duration = Duration::from_millis(500);
+const SEARCH_BYTES_MAX: usize = 256 * 1024;
 
 /// Where a client wants to start in a shard.
 pub enum Ask<'a> {
@@ -187,4 +195,41 @@ pub async fn subscribe_at(
 ) -> Result<Option<Cursor>, Error> {
     let start = start(node, stream, shard, ask).await?;
     node.locate(stream, shard, start).await
+}
+
+/// The records of one item within a time, ms since 1970, after a sequence number. If the search is not finished, also
+/// returns how far it has come.
+pub async fn changes_of_item(
+    node: &Guarded,
+    stream_arn: &str,
+    key: &Item,
+    time_ms: Range<u64>,
+    after: Option<&str>,
+) -> Result<(Vec<Record>, Option<SequenceNumber>), Error> {
+    let (stream, began) = (authorized(node, stream_arn)?, Instant::now());
+    let shard = node.shard_of(&stream, key).await?;
+    let ask = after.map_or(Ask::Timestamp(time_ms.start), Ask::After);
+    let mut cursor = subscribe_at(node, &stream, shard, ask).await?;
+    let (mut found, mut bytes) = (Vec::new(), 0);
+    loop {
+        let page = node.records(&stream, shard, cursor, RECORDS_MAX, 0).await?;
+        let last = page.records.last().map(|record| record.sequence_number);
+        for record in page.records {
+            if record.created_ms >= time_ms.end {
+                return Ok((found, None));
+            }
+            if decode_item(&record.keys).is_ok_and(|keys| keys == *key) {
+                bytes += record.size_bytes;
+                found.push(record);
+            }
+        }
+        if last.is_none() || page.next.is_none() {
+            return Ok((found, None));
+        }
+        if bytes >= SEARCH_BYTES_MAX || began.elapsed() >= SEARCH_TIME_MAX {
+            return Ok((found, last));
+        }
+        cursor = page.next;
+        tokio::task::yield_now().await;
+    }
 }

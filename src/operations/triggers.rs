@@ -1,6 +1,6 @@
 //! Operations on triggers.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use futures::future::join_all;
 
@@ -14,8 +14,12 @@ use crate::{
     model::id::{NodeId, TriggerId},
     node::Error,
     stream::{SequenceNumber, ShardId, StreamArn},
+    telemetry::FunctionCall,
 };
 
+/// The tag that holds the name of a trigger, as is the custom at AWS.
+pub const NAME_TAG: &str = "Name";
+const NAME_LEN_MAX: usize = 64;
 /// Records in a page of failures: by default, and at most.
 const FAILURES_DEFAULT: u32 = 100;
 const FAILURES_MAX: u32 = 1000;
@@ -172,7 +176,30 @@ pub async fn lag_ms(
     Some(page.records.first().map_or(0, |record| node.now_ms().saturating_sub(record.created_ms)))
 }
 
+/// The tags of a new trigger with this name; empty: without one.
+pub fn tags_of_name(name: String) -> Result<BTreeMap<String, String>, Error> {
+    if name.len() > NAME_LEN_MAX
+        || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte))
+    {
+        return Err(Error::Invalid(format!(
+            "the name of a trigger has 1 to {NAME_LEN_MAX} letters, digits and _.-"
+        )));
+    }
+    Ok((!name.is_empty()).then(|| (NAME_TAG.to_owned(), name)).into_iter().collect())
+}
+
+/// The last calls of a trigger's function, newest first.
+pub async fn calls(node: &Guarded, text: &str) -> Result<Vec<FunctionCall>, Error> {
+    Ok(node.function_calls(find(node, text).await?.id).await)
+}
+
 pub async fn create(node: &Guarded, new: StartTrigger) -> Result<Described, Error> {
+    if let Some(name) = new.tags.get(NAME_TAG) {
+        node.catch_up().await?;
+        if node.catalog().triggers.values().any(|other| other.tags.get(NAME_TAG) == Some(name)) {
+            return Err(Error::Invalid(format!("there is a trigger named {name} already")));
+        }
+    }
     let trigger = start(node, new).await?;
     Ok(describe(node, trigger).await)
 }

@@ -157,3 +157,19 @@ pub fn channel(connector: Arc<dyn Connector>, address: &str) -> Result<Channel, 
         async move { connecting.await.map(TokioIo::new) }
     })))
 }
+
+/// The first cause, if a call was not sent because there was no connection.
+pub fn connect_error(status: &tonic::Status) -> Option<&(dyn std::error::Error + 'static)> {
+    let causes = std::iter::successors(std::error::Error::source(status), |cause| cause.source());
+    causes.skip_while(|cause| !cause.is::<tonic::ConnectError>()).last()
+}
+
+/// Says to people why there is no connection to a node.
+pub fn describe_connect_error(address: &str, cause: &(dyn std::error::Error + 'static)) -> String {
+    match cause.downcast_ref::<io::Error>().map(io::Error::kind) {
+        Some(io::ErrorKind::ConnectionRefused) => {
+            format!("nobody listens at {address}: is `watertable serve` running?")
+        }
+        _ => format!("cannot connect to {address}: {cause}"),
+    }
+}

@@ -17,9 +17,9 @@ use tokio::net::TcpListener;
 
 use crate::{
     encryption::Encryption,
-    log::{Files, StdFiles, Writing},
+    log::{Files, MemoryFiles, StdFiles, Writing},
     rpc::{Connector, Io, Remote, TcpConnector},
-    storage::{self, CatalogStore, Engine, Items},
+    storage::{self, CatalogStore, Engine, Items, MemoryItems},
 };
 
 /// The stores a node keeps besides its log.
@@ -99,6 +99,21 @@ impl Environment {
             listen: Arc::new(|address| Box::pin(listen(address))),
             connections_max: usize::try_from(files_max() / 2).unwrap_or(usize::MAX).min(CONNECTIONS_MAX),
             blocking: Arc::new(spawn_blocking),
+        }
+    }
+
+    /// The real world without a disk: all data is gone when the process ends.
+    pub fn in_memory() -> Self {
+        Self {
+            files: Arc::new(MemoryFiles::new()),
+            stores: Arc::new(|_, _| {
+                Ok(Stores {
+                    items: MemoryItems::new().items(),
+                    catalog: CatalogStore::memory(),
+                    quarantined: None,
+                })
+            }),
+            ..Self::production(None, 0)
         }
     }
 

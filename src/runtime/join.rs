@@ -9,7 +9,7 @@ use super::Identity;
 use crate::{
     model::{format, id::NodeId},
     rpc::{
-        Connector, Presenting, Secret, Secrets, channel, is_of_tls,
+        Connector, Presenting, Secret, Secrets, channel, connect_error, describe_connect_error, is_of_tls,
         wire::peer::{JoinRequest, JoinResponse, peer_client::PeerClient},
     },
     tls::{Invitation, connector_with},
@@ -23,6 +23,17 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// How often the log reports that the node has not joined yet.
 const REPORT: Duration = Duration::from_secs(5);
 
+/// Why a node has no identity, as a sentence for the operator.
+#[derive(Debug, thiserror::Error)]
+pub enum JoinError {
+    /// It has not joined.
+    #[error("{0}")]
+    Failed(String),
+    /// The cluster may list it now. With the same data directory, the next attempt gets that place.
+    #[error("{0}")]
+    Unknown(String),
+}
+
 /// A node that wants to join, and its proof that it may.
 pub struct Joining {
     pub request: JoinRequest,
@@ -32,10 +43,65 @@ pub struct Joining {
 }
 
 impl Joining {
-    /// Asks these nodes in turn until one answers. The error is a sentence for the operator.
-    pub async fn ask(&self, targets: &[String], below: Arc<dyn Connector>) -> Result<Identity, String> {
+    /// Asks these nodes in turn until one answers.
+    pub async fn ask(&self, targets: &[String], below: Arc<dyn Connector>) -> Result<Identity, JoinError> {
         let secret = self.secret.clone().filter(|_| self.token.is_none());
-        let connector: Arc<dyn Connector> = match (self.has_tls, &self.token, &secret) {
+        let connector = self.connector(secret.as_ref(), below).map_err(JoinError::Failed)?;
+        tracing::info!(
+            nodes = targets.join(","),
+            "waiting for one of these to let this node join, for up to {} s",
+            PATIENCE.as_secs()
+        );
+        let mut ended: fn(String) -> JoinError = JoinError::Failed;
+        let (begun, mut reported) = (Instant::now(), Instant::now());
+        let mut last = String::from("no node answered");
+        while begun.elapsed() < PATIENCE {
+            for target in targets {
+                let channel = channel(connector.clone(), target)
+                    .map_err(|error| ended(format!("{target}: {error}")))?;
+                let mut client = PeerClient::with_interceptor(channel, Presenting(secret.clone()));
+                let mut request = Request::new(self.request.clone());
+                if let Some(token) = &self.token {
+                    let token = String::from(token.clone()).try_into().expect("a token is ASCII");
+                    request.metadata_mut().insert(Invitation::HEADER, token);
+                }
+                match timeout(ATTEMPT, client.join(request)).await {
+                    Ok(Ok(response)) => {
+                        return identity(target, response.into_inner()).map_err(JoinError::Unknown);
+                    }
+                    Ok(Err(status)) => {
+                        last = format!("{target}: {}", status.message());
+                        if is_of_tls(&status) {
+                            return Err(ended(format!(
+                                "{last}. That node has no TLS, or the token or secret is not its cluster's current one"
+                            )));
+                        }
+                        if matches!(status.code(), Code::PermissionDenied | Code::FailedPrecondition) {
+                            return Err(ended(last));
+                        }
+                        match connect_error(&status) {
+                            Some(why) => last = describe_connect_error(target, why),
+                            None => ended = JoinError::Unknown,
+                        }
+                    }
+                    Err(_) => (last, ended) = (format!("{target}: no answer"), JoinError::Unknown),
+                }
+            }
+            if reported.elapsed() >= REPORT {
+                reported = Instant::now();
+                tracing::warn!(why = last, "not joined yet");
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+        Err(ended(last))
+    }
+
+    fn connector(
+        &self,
+        secret: Option<&Secret>,
+        below: Arc<dyn Connector>,
+    ) -> Result<Arc<dyn Connector>, String> {
+        Ok(match (self.has_tls, &self.token, secret) {
             (false, None, _) => below,
             (false, Some(_), _) => {
                 return Err("a token is sent only over TLS: start this node with --tls".to_owned());
@@ -45,42 +111,7 @@ impl Joining {
             (true, None, None) => {
                 return Err("a node with TLS needs --token: `watertable cluster invite` makes one".to_owned());
             }
-        };
-        let (begun, mut reported) = (Instant::now(), Instant::now());
-        let mut last = String::from("no node answered");
-        while begun.elapsed() < PATIENCE {
-            for target in targets {
-                let channel =
-                    channel(connector.clone(), target).map_err(|error| format!("{target}: {error}"))?;
-                let mut client = PeerClient::with_interceptor(channel, Presenting(secret.clone()));
-                let mut request = Request::new(self.request.clone());
-                if let Some(token) = &self.token {
-                    let token = String::from(token.clone()).try_into().expect("a token is ASCII");
-                    request.metadata_mut().insert(Invitation::HEADER, token);
-                }
-                match timeout(ATTEMPT, client.join(request)).await {
-                    Ok(Ok(response)) => return identity(target, response.into_inner()),
-                    Ok(Err(status)) => {
-                        last = format!("{target}: {}", status.message());
-                        if is_of_tls(&status) {
-                            return Err(format!(
-                                "{last}. That node has no TLS, or the token or secret is not its cluster's current one"
-                            ));
-                        }
-                        if matches!(status.code(), Code::PermissionDenied | Code::FailedPrecondition) {
-                            return Err(last);
-                        }
-                    }
-                    Err(_) => last = format!("{target}: no answer"),
-                }
-            }
-            if reported.elapsed() >= REPORT {
-                reported = Instant::now();
-                tracing::warn!(why = last, "not joined yet");
-            }
-            tokio::time::sleep(PAUSE).await;
-        }
-        Err(last)
+        })
     }
 }
 

@@ -191,11 +191,14 @@ async fn answer(
     request: Request<Incoming>,
 ) -> Result<Response<Attended>, Infallible> {
     let (head, body) = request.into_parts();
+    // A proxy on this machine says so of clients that are not.
+    let remote =
+        Remote { is_local: remote.is_local && !head.headers.contains_key(header::FORWARDED), ..remote };
     let is_node = access::is_node(&node, &head, remote);
     let busy = guest.begin(is_node);
     let path = head.uri.path();
     // Probes are answered even when there is no memory for other requests.
-    let is_probe = matches!(path, "/health" | "/metrics");
+    let is_probe = matches!(path, "/ready" | "/health" | "/metrics");
     let bytes = if is_probe { 0 } else { HEAD_BYTES + head.headers.len() * HEADER_BYTES };
     let response = match (!is_node).then(|| node.share(bytes)).transpose() {
         _ if guest.is_surplus && !is_node => {

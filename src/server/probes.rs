@@ -1,4 +1,4 @@
-//! `/health` and `/metrics`. Without a key, `/health` says only whether the node is ready.
+//! `/ready`, `/health` and `/metrics`. Without a key, `/health` says only whether the node is ready.
 //!
 //! The more tables there are, the longer an answer takes to compute, so it is cached for a while ([`Kept`]). While the
 //! cluster has no access keys, web pages from elsewhere (`dynamodb::pages`) must not learn the names of tables here.
@@ -19,7 +19,9 @@ use crate::{
     dynamodb,
     feeds::Feeds,
     guard::Guarded,
-    health::{Health, Severity},
+    health::{GroupHealth, Health, Severity},
+    model::id::GroupId,
+    telemetry::{gauge, unlabelled},
 };
 
 /// An answer is cached for this many times the time it took to compute. So computing answers takes at most a twentieth
@@ -44,9 +46,11 @@ impl<T: Clone> Kept<T> {
     }
 }
 
-/// Adds `/health` and `/metrics` to the routes of the port.
+/// Adds `/ready`, `/health` and `/metrics` to the routes of the port.
 pub(super) fn routes(router: Router, node: Feeds) -> Router {
     let (asked, judged) = (node.clone(), Arc::new(Kept(Mutex::default())));
+    let (probed, kept) = (node.clone(), judged.clone());
+    let ready = move || async move { ready(&probed, &kept).await };
     let health = move |caller: Option<Extension<Guarded>>, headers: HeaderMap| async move {
         match caller {
             Some(_) => health(&asked, &judged, &headers).await,
@@ -59,9 +63,45 @@ pub(super) fn routes(router: Router, node: Feeds) -> Router {
             let why = "web pages of other origins may not read the metrics: see --cors\n";
             return (StatusCode::FORBIDDEN, why).into_response();
         }
-        rendered.get(async { node.render_metrics() }).await.into_response()
+        rendered.get(metrics(&node)).await.into_response()
     };
-    router.route("/health", get(health)).route("/metrics", get(metrics))
+    router.route("/ready", get(ready)).route("/health", get(health)).route("/metrics", get(metrics))
+}
+
+/// Answers `/ready`: 503 if clients are better off at another node.
+async fn ready(node: &Feeds, judged: &Kept<Arc<Health>>) -> (StatusCode, &'static str) {
+    let is_ready = node.readiness().wants_clients()
+        && node.is_ready()
+        && judged
+            .get(async { Arc::new(node.health(false).await) })
+            .await
+            .groups
+            .iter()
+            .any(GroupHealth::is_writable);
+    if is_ready { (StatusCode::OK, "ready\n") } else { (StatusCode::SERVICE_UNAVAILABLE, "not ready\n") }
+}
+
+/// The metrics of the node, of its machine, and of the cluster as it sees it.
+async fn metrics(node: &Feeds) -> String {
+    let (health, nodes) = (node.health(false).await, node.node_views());
+    let mut out = node.render_metrics() + &node.render_machine().await;
+    let partitions = || health.groups.iter().filter(|group| group.group != GroupId::CATALOG);
+    let leaderless = partitions()
+        .filter(|group| {
+            !group.is_writable() || group.leader.is_none_or(|leader| !group.alive.contains(&leader))
+        })
+        .count();
+    let thin = partitions().filter(|group| group.alive.len() < 3).count();
+    for (name, help, count) in [
+        ("cluster_nodes", "Nodes of the cluster.", nodes.len()),
+        ("cluster_nodes_alive", "Nodes that answer.", nodes.iter().filter(|node| node.alive).count()),
+        ("cluster_partitions", "Partitions of tables and indexes.", partitions().count()),
+        ("cluster_partitions_leaderless", "Partitions without a leader that can write.", leaderless),
+        ("cluster_partitions_underreplicated", "Partitions with fewer than three live replicas.", thin),
+    ] {
+        gauge(&mut out, name, help, &unlabelled(count));
+    }
+    out
 }
 
 /// The cluster's health as JSON.

@@ -1,7 +1,7 @@
 //! Errors of commands, and their exit codes.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use crate::client;
@@ -35,6 +35,11 @@ pub enum Error {
 }
 
 impl Error {
+    /// Adds the name of a file to an error.
+    pub(crate) fn of_file(path: &Path) -> impl FnOnce(io::Error) -> Self + '_ {
+        |source| Self::File { path: path.to_owned(), source }
+    }
+
     /// The program's exit code.
     pub fn exit_code(&self) -> u8 {
         match self {

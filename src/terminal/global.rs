@@ -32,7 +32,7 @@ pub struct Global {
     /// Output format.
     #[arg(long, value_enum, default_value_t, global = true, help_heading = "Global options")]
     pub(crate) output: Output,
-    /// Time limit of one call, including its retries.
+    /// Time limit of one call, including its retries; with more than 5s, it also waits for nodes that start.
     #[arg(long, value_parser = time::parse_duration, default_value = "5s", global = true)]
     #[arg(value_name = "DURATION", help_heading = "Global options")]
     pub(crate) timeout: Duration,
@@ -50,6 +50,7 @@ impl Global {
         };
         Ok(Options {
             deadline: self.timeout,
+            fails_fast: self.timeout <= Options::default().deadline,
             credentials: self.access_key.clone(),
             authorities,
             ..Options::default()

@@ -21,7 +21,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         "watertable/v1/triggers.proto",
         "peer/v1/peer.proto",
     ];
-    println!("cargo:rerun-if-changed={PROTO}");
+    files.iter().for_each(|file| println!("cargo:rerun-if-changed={PROTO}/{file}"));
     let descriptors = protox::compile(files, [PROTO])?;
     let out = PathBuf::from(env::var("OUT_DIR")?);
     fs::write(out.join("watertable.bin"), descriptors.encode_to_vec())?;

@@ -132,50 +132,12 @@ class Killer(threading.Thread):
         self.join()
 
 
-class Proxy:
-    """A port that leads to a node, or to another one while it is down: SDKs know one endpoint only. It knows nothing of
-    HTTP. When a node dies, so do the connections to it, and what was under way on them stays unanswered."""
+class Proxy(Node):
+    """`watertable proxy` in front of all nodes: SDKs know one endpoint only."""
 
-    def __init__(self, nodes, first):
-        self.order = nodes[first:] + nodes[:first]
-        self.listener = socket.create_server(("127.0.0.1", 0))
-        self.endpoint = f"http://127.0.0.1:{self.listener.getsockname()[1]}"
-        threading.Thread(target=self.accept, daemon=True).start()
-
-    def accept(self):
-        while True:
-            try:
-                client, _ = self.listener.accept()
-            except OSError:
-                return
-            threading.Thread(target=self.connect, args=[client], daemon=True).start()
-
-    def connect(self, client):
-        for node in self.order:
-            if not node.is_live:
-                continue
-            try:
-                upstream = socket.create_connection(("127.0.0.1", node.port), timeout=2)
-            except OSError:
-                continue
-            upstream.settimeout(None)
-            for pair in [(client, upstream), (upstream, client)]:
-                threading.Thread(target=self.copy, args=pair, daemon=True).start()
-            return
-        client.close()
-
-    @staticmethod
-    def copy(source, target):
-        try:
-            while data := source.recv(65536):
-                target.sendall(data)
-        except OSError:
-            pass
-        for side in (source, target):
-            try:
-                side.shutdown(socket.SHUT_RDWR)
-            except OSError:
-                pass
-
-    def close(self):
-        self.listener.close()
+    def __init__(self, cluster):
+        super().__init__(cluster.program, free_ports(1)[0], cluster.nodes[0].folder.with_name("proxy"), None)
+        self.command = [cluster.program, "proxy", "--listen", f"127.0.0.1:{self.port}", "--endpoint", ",".join(cluster.endpoints())]
+        self.endpoint = f"http://127.0.0.1:{self.port}"
+        self.start()
+        self.wait(self.is_ready)

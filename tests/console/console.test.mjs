@@ -156,6 +156,9 @@ test("a trigger is made, fails, is seen to fail, and what it gave up is delivere
     await page.getByRole("heading", { name: "1 record given up" }).waitFor();
     await page.getByText("status 500: {}").first().waitFor();
     await page.getByRole("link", { name: "Triggers 1 failing" }).waitFor(); // wherever one looks
+    const lastCall = page.locator(".record", { hasText: "1 record in" });
+    await lastCall.locator("summary").click();
+    await lastCall.getByText('"job-1"').waitFor();
     await stage.browser.picture(page, "trigger-failed");
     target.state.status = 200;
     await page.getByRole("button", { name: "Deliver again" }).click();

@@ -8,6 +8,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
 import { after, afterEach, before } from "node:test";
+import axe from "axe-core";
 import { chromium } from "playwright-core";
 
 import { signedHeaders } from "../../src/console/sign.js";
@@ -128,7 +129,7 @@ export async function startBrowser() {
     const browser = await chromium.launch({ executablePath: CHROMIUM, args: ["--no-sandbox"] });
     const faults = [];
     const open = async (url, options = {}) => {
-        const context = await browser.newContext({ viewport: { width: 1200, height: 820 }, ...options });
+        const context = await browser.newContext({ viewport: { width: 1280, height: 820 }, ...options });
         const page = await context.newPage();
         page.setDefaultTimeout(PATIENCE_MILLIS);
         page.on("pageerror", (error) => faults.push(String(error)));
@@ -140,12 +141,24 @@ export async function startBrowser() {
         await page.goto(url);
         return page;
     };
-    const picture = (page, name) => page.screenshot({ path: join(SCREENSHOTS, `${name}.png`), fullPage: true });
+    const screenshot = (page, name) => page.screenshot({ path: join(SCREENSHOTS, `${name}.png`) });
+    /** Whatever is worth a picture must be accessible, and fit its window. */
+    const picture = async (page, name) => {
+        await screenshot(page, name);
+        await page.evaluate(axe.source);
+        const { violations } = await page.evaluate(() => globalThis.axe.run({ resultTypes: ["violations"], preload: false }));
+        faults.push(...violations.filter(({ impact }) => ["serious", "critical"].includes(impact))
+            .map(({ id, nodes: [first] }) => `${name}: ${id}: ${first.html}`));
+        if (await page.evaluate(() => document.documentElement.scrollWidth > innerWidth)) {
+            faults.push(`${name}: wider than the window`);
+        }
+    };
     const pictureAll = async (name) => {
         const pages = browser.contexts().flatMap((context) => context.pages());
-        await Promise.all(pages.map((page, i) => picture(page, `${name} ${i}`)));
+        await Promise.all(pages.map((page, i) => screenshot(page, `${name} ${i}`)));
     };
-    return { open, picture, pictureAll, faults, stop: () => browser.close() };
+    const closeAll = () => Promise.all(browser.contexts().map((context) => context.close()));
+    return { open, picture, pictureAll, closeAll, faults, stop: () => browser.close() };
 }
 
 /** A cluster and a browser for the tests of a file; of a test that fails, what its pages show is kept. */
@@ -159,6 +172,7 @@ export function useStage(count) {
         if (passed === false) {
             await stage.browser?.pictureAll(`failed: ${name}`);
         }
+        await stage.browser?.closeAll();
     });
     after(async () => {
         await stage.browser?.stop();

@@ -17,12 +17,9 @@ async function createKey() {
 }
 
 async function signIn(page, id, secret) {
+    await page.getByLabel("Access key id").fill(id);
+    await page.getByLabel("Secret").fill(secret);
     await page.getByRole("button", { name: "Sign in" }).click();
-    const dialog = page.getByRole("dialog", { name: "Sign in" });
-    await dialog.getByLabel("Access key id").fill(id);
-    await dialog.getByLabel("Secret").fill(secret);
-    await dialog.getByRole("button", { name: "Sign in" }).click();
-    await dialog.waitFor({ state: "detached" });
 }
 
 test("a cluster with keys shows nothing to whoever has none, and everything to whoever has one", async () => {
@@ -30,18 +27,18 @@ test("a cluster with keys shows nothing to whoever has none, and everything to w
     await page.getByText("Healthy").waitFor();
     const { accessKeyId, secretAccessKey } = await createKey();
     await page.reload();
-    await page.getByText("The node wants a key").waitFor();
+    await page.getByText("Sign in to Watertable").waitFor();
     assert.equal(await page.getByText("Healthy").count(), 0);
     await signIn(page, accessKeyId, "not the secret");
-    await page.getByText("The node wants a key").waitFor();
+    await page.getByText("This access key or its secret is wrong.").waitFor();
     assert.equal(await page.getByText("Healthy").count(), 0);
     await stage.browser.picture(page, "signed-out");
     await signIn(page, accessKeyId, secretAccessKey);
     await page.getByText("Healthy").waitFor();
-    assert.equal(await page.getByText("The node wants a key").count(), 0);
+    assert.equal(await page.getByText("Sign in to Watertable").count(), 0);
     await stage.browser.picture(page, "signed-in");
     await page.getByRole("button", { name: `Sign out ${accessKeyId}` }).click();
-    await page.getByText("The node wants a key").waitFor();
+    await page.getByText("Sign in to Watertable").waitFor();
     await page.getByText("Healthy").waitFor({ state: "detached" });
     await signIn(page, accessKeyId, secretAccessKey);
     await page.getByRole("link", { name: "Audit" }).click();
@@ -49,7 +46,7 @@ test("a cluster with keys shows nothing to whoever has none, and everything to w
     await stage.browser.picture(page, "audit");
     await page.goto("about:blank");
     await page.goBack();
-    await page.getByText("The node wants a key").waitFor();
+    await page.getByText("Sign in to Watertable").waitFor();
     assert.equal(await page.getByText("CreateAccessKey").count(), 0);
     assert.deepEqual(stage.browser.faults, []);
 });

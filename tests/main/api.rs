@@ -404,36 +404,36 @@ async fn health_reflection_and_metrics_answer() {
     assert!(metrics.starts_with("HTTP/1.1 200"), "{metrics}");
     let values = parsed(metrics.split_once("\r\n\r\n").expect("a body").1);
     for promised in [
-        "node_write_seconds_count",
-        "node_write_seconds_sum",
-        "node_read_seconds_count",
-        "log_fsync_seconds_count",
-        "node_writes_rejected_total",
-        "node_writes_unavailable_total",
-        "node_writes_unknown_total",
-        "raft_entries_total",
-        "raft_entry_changes_total",
-        "raft_entry_bytes_total",
-        "log_frames_total",
-        "log_bytes_total",
-        "stream_records_total",
-        "stream_bytes_total",
-        "log_disk_bytes",
-        "log_segments",
-        "log_tail_bytes",
-        "log_full",
-        "storage_items_bytes",
-        "raft_leaderships",
-        "stream_lag_entries",
+        "watertable_node_write_seconds_count",
+        "watertable_node_write_seconds_sum",
+        "watertable_node_read_seconds_count",
+        "watertable_log_fsync_seconds_count",
+        "watertable_node_writes_rejected_total",
+        "watertable_node_writes_unavailable_total",
+        "watertable_node_writes_unknown_total",
+        "watertable_raft_entries_total",
+        "watertable_raft_entry_changes_total",
+        "watertable_raft_entry_bytes_total",
+        "watertable_log_frames_total",
+        "watertable_log_bytes_total",
+        "watertable_stream_records_total",
+        "watertable_stream_bytes_total",
+        "watertable_log_disk_bytes",
+        "watertable_log_segments",
+        "watertable_log_tail_bytes",
+        "watertable_log_full",
+        "watertable_storage_items_bytes",
+        "watertable_raft_leaderships",
+        "watertable_stream_lag_entries",
     ] {
         assert!(values.contains_key(promised), "{promised} is not among {:?}", values.keys());
     }
     let at_least = |name: &str, least: f64| assert!(values[name] >= least, "{name}: {}", values[name]);
-    at_least("node_write_seconds_count", 14.0);
-    at_least("raft_entry_changes_total", 14.0);
-    at_least("stream_records_total", 14.0);
-    at_least("raft_leaderships", 4.0);
-    assert!(values["log_full"].abs() < 0.1);
+    at_least("watertable_node_write_seconds_count", 14.0);
+    at_least("watertable_raft_entry_changes_total", 14.0);
+    at_least("watertable_stream_records_total", 14.0);
+    at_least("watertable_raft_leaderships", 4.0);
+    assert!(values["watertable_log_full"].abs() < 0.1);
 }
 
 /// Parses Prometheus' text format and adds each metric up over its labels; panics if the text is invalid.

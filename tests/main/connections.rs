@@ -57,7 +57,7 @@ async fn large_requests_are_processed_on_threads_of_their_own() {
     let node = &cluster.nodes[0];
     let processed = || {
         let metrics = node.http("/metrics");
-        let line = metrics.lines().find_map(|line| line.strip_prefix("node_heavy_total "));
+        let line = metrics.lines().find_map(|line| line.strip_prefix("watertable_node_heavy_total "));
         line.and_then(|count| count.trim().parse::<u64>().ok()).expect("the metric is there")
     };
     let before = processed();

@@ -214,7 +214,8 @@ async fn partitions_that_slept_wake_for_a_write() {
     let report = workload.stop().await;
     // Sleeping groups report no lag.
     let awake = |cluster: &Cluster| {
-        (0..3).any(|at| cluster.nodes[at].http("/metrics").contains("stream_lag_entries{partition="))
+        (0..3)
+            .any(|at| cluster.nodes[at].http("/metrics").contains("watertable_stream_lag_entries{partition="))
     };
     let mut slept = Instant::now();
     until("all groups having slept for longer than a leader's lease", async || {

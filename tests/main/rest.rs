@@ -11,7 +11,12 @@ const RECORDS: usize = 20;
 /// The number of resting replicas on a node.
 fn resting(cluster: &Cluster, at: usize) -> Option<u64> {
     let metrics = cluster.nodes[at].http("/metrics");
-    metrics.lines().find_map(|line| line.strip_prefix("raft_replicas_resting "))?.trim().parse().ok()
+    metrics
+        .lines()
+        .find_map(|line| line.strip_prefix("watertable_raft_replicas_resting "))?
+        .trim()
+        .parse()
+        .ok()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -126,7 +126,7 @@ async fn what_cannot_be_run_is_refused_with_the_reason() {
     drop(same);
     // A folder with files of two clusters.
     let mut stranger = cluster.stranger();
-    fs::remove_dir_all(&stranger.data).expect("nobody uses it");
+    assert!(!stranger.data.exists(), "the start that failed has left nothing");
     stranger.start(&[]);
     until("the other cluster", async || stranger.log().contains(" ready ").then_some(())).await;
     until("the other cluster being founded", async || {

@@ -220,7 +220,7 @@ async fn the_log_stays_level_under_a_constant_writer() {
         let status = cluster.status(0).await?;
         peak = peak.max(status.log_stream_bytes);
         let metrics = cluster.nodes[0].http("/metrics");
-        let line = metrics.lines().find_map(|line| line.strip_prefix("log_bytes_total "))?;
+        let line = metrics.lines().find_map(|line| line.strip_prefix("watertable_log_bytes_total "))?;
         let written: u64 = line.trim().parse().ok()?;
         if written > 256 * MIB {
             peak_late = peak_late.max(status.log_stream_bytes);

@@ -35,7 +35,10 @@ async fn a_transaction_that_was_given_up_is_not_done_later() {
     cluster.nodes[frozen].freeze().await;
     let call = node.begin_dynamodb("", "TransactWriteItems", &writes);
     until("the other item being locked", async || {
-        cluster.nodes[leaders[other]].http("/metrics").contains("\ntransactions_locked_items 1").then_some(())
+        cluster.nodes[leaders[other]]
+            .http("/metrics")
+            .contains("\nwatertable_transactions_locked_items 1")
+            .then_some(())
     })
     .await;
     drop(call);

@@ -60,6 +60,7 @@ pub async fn put_all(client: &Client, table: &TableName, keys: usize, numbers: s
 
 pub fn new(table: &TableName, target: &str, settings: TriggerSettings) -> NewTrigger {
     NewTrigger {
+        name: String::new(),
         table_name: table.to_string(),
         target: target.to_owned(),
         starting_position: StartingPosition::TrimHorizon.into(),
@@ -540,17 +541,18 @@ async fn dashboards_ask_for_metrics_that_there_are() {
     put(&client, &table, "key", 0).await;
     let told = until("the trigger being told of", async || {
         let told = cluster.nodes[0].http("/metrics");
-        told.contains("trigger_lag_milliseconds{").then_some(told)
+        told.contains("watertable_trigger_lag_milliseconds{").then_some(told)
     })
     .await;
     let is_name = |character: char| character.is_ascii_alphanumeric() || character == '_';
-    let prefixes = ["node_", "log_", "raft_", "storage_", "stream_", "trigger_"];
     let mut asked = 0;
     for text in [include_str!("../../deploy/grafana.json"), include_str!("../../deploy/alerts.yaml")] {
         let words = text.split(|character| !is_name(character));
-        for name in words.filter(|word| prefixes.iter().any(|prefix| word.starts_with(prefix))) {
+        for name in words.filter(|word| word.starts_with("watertable_")) {
             assert!(
-                told.contains(&format!("\n{name}{{")) || told.contains(&format!("\n{name} ")),
+                told.contains(&format!("\n{name}{{"))
+                    || told.contains(&format!("# TYPE {name} "))
+                    || told.contains(&format!("\n{name} ")),
                 "there is no {name}"
             );
             asked += 1;

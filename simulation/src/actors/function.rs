@@ -100,6 +100,7 @@ fn new_trigger(table: usize, target: String, lost: String, plan: &FunctionPlan) 
         ..TriggerSettings::default()
     };
     NewTrigger {
+        name: String::new(),
         table_name: table_name(table).to_string(),
         target,
         starting_position: StartingPosition::TrimHorizon.into(),

@@ -15,16 +15,16 @@ impl Plan {
         let mut random = Random::new(seed, "transactions");
         let nodes = *random.pick(&[3, 3, 3, 3, 3, 3, 3, 4]);
         // Longer than it takes until a coordinator is taken for gone.
-        let stormy_ms = random.between(4_000, 7_000);
+        let stormy_ms = random.between(4_000, 6_000);
         let mut faults = Vec::new();
-        while faults.len() < 3 {
+        while !(2..=6).contains(&faults.len()) {
             let seed = random.next();
             faults = faults::any(&mut random, seed, nodes, stormy_ms);
         }
         faults.iter_mut().for_each(|fault| fault.at_ms += OPENING_MS);
         let partitions = random.between(2, 3) as u32;
         let (tables, roles) = if random.percent(70) {
-            (Vec::new(), vec![Role::Bank { partitions, pace_ms: *random.pick(&[20, 100, 200]) }])
+            (Vec::new(), vec![Role::Bank { partitions, pace_ms: *random.pick(&[50, 200, 400]) }])
         } else {
             let table = TablePlan { partitions, ..TablePlan::any(&mut random, 0, false) };
             (vec![table], (0..3).map(|_| client(&mut random)).collect())
@@ -33,8 +33,8 @@ impl Plan {
             scenario: Scenario::Transactions,
             nodes,
             faults_ms: OPENING_MS + stormy_ms,
-            tick_ms: 8,
-            latency_ms: random.between(16, 40),
+            tick_ms: 5,
+            latency_ms: random.between(8, 24),
             drift_ppm: vec![0; nodes],
             segment_bytes: 64 << 10,
             actors: roles.into_iter().map(|role| Actor { seed: random.next(), table: 0, role }).collect(),

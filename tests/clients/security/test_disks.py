@@ -99,7 +99,7 @@ def test_a_deleted_tables_key_leaves_the_disk(own):
     keys, before = node.data / "encryption.json", node.folder / "before"
     shutil.copytree(node.data, before)
     node.start().ready()
-    own.run("table", "delete", "gone")
+    own.run("table", "delete", "gone", "--yes")
     until("the keys being removed", lambda: "removed the keys" in node.log().partition("replica removed")[2])
     node.kill()
     node.start().ready()

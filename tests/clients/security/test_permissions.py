@@ -29,7 +29,7 @@ def test_a_key_for_one_table_or_for_reading(cluster):
     assert '"a"' in cluster.run("consumer", "read", "shop", "c", "--from", "snapshot", "--until-idle", key=shop)
     assert "INSERT" in cluster.run("stream", "tail", "shop", "--from", "trim-horizon", "--until-idle", key=reader)
     assert "dynamodb:PutItem" in cluster.run("item", "put", "shop", '{"id": "b"}', key=reader, fails=True)
-    assert "dynamodb:DeleteTable" in cluster.run("table", "delete", "shop", key=shop, fails=True)
+    assert "dynamodb:DeleteTable" in cluster.run("table", "delete", "shop", "--yes", key=shop, fails=True)
     for table in ("shop2", "absent"):
         with pytest.raises(ClientError) as raised:
             cluster.client(shop).scan(TableName=table)

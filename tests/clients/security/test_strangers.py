@@ -142,6 +142,7 @@ def test_other_routes_say_only_that_the_node_is_there(cluster, keys):
 
     for key in keys:
         assert get("/health", key) == (200, "ready\n")
+        assert get("/ready", key) == (200, "ready\n")
         assert get("/", key) == get("/ping", key) == (200, f"healthy: {node.address} ")
         assert get("/metrics", key)[0] == (403 if key == keys[-1] else 401)
         for path in ("/metrics/", "//metrics", "/console/../metrics", "/%6detrics", "/other"):

@@ -1,0 +1,3 @@
+{{- define "labels" -}}
+{ app.kubernetes.io/name: watertable, app.kubernetes.io/instance: {{ .Release.Name | quote }} }
+{{- end }}

@@ -1,0 +1,3 @@
+module watertable
+
+go 1.19

@@ -1,0 +1,129 @@
+//! The list of commands, and how each is started.
+
+use std::process::ExitCode;
+
+use clap::Parser;
+use futures::future::LocalBoxFuture;
+
+use super::{
+    Error, Global, access_key, cluster, consumer, demo, error, export, item, load, proxy, recover, serve,
+    sql, stream, table, trigger, verify,
+};
+use crate::bench;
+
+/// An open, self-hosted DynamoDB: tables with every change published in a stream.
+#[derive(Debug, clap::Parser)]
+#[command(name = "watertable", version, propagate_version = true, max_term_width = 110)]
+#[command(after_help = "Examples:
+  watertable demo                                three nodes for 20 seconds, one of which dies
+  watertable serve                               a node, until it is stopped
+  watertable table create airports --key iata:S  a table on it")]
+struct Arguments {
+    #[command(flatten)]
+    global: Global,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Run a node.
+    Serve(Box<serve::Arguments>),
+    /// Run a demonstration: three nodes, a live stream, and the loss of a node.
+    Demo(demo::Arguments),
+    /// Offer one address for all nodes in --endpoint, so that AWS's SDKs survive the loss of a node.
+    Proxy(proxy::Arguments),
+    /// Create, list, describe and delete tables and their indexes.
+    #[command(subcommand)]
+    Table(table::Command),
+    /// Read and write items.
+    #[command(subcommand)]
+    Item(item::Command),
+    /// Execute PartiQL statements.
+    Sql(sql::Arguments),
+    /// Load JSON, CSV or AWS's exports into a table.
+    Load(load::Arguments),
+    /// Write all items of a table to a file.
+    ///
+    /// `load` and AWS's ImportTable read it. Items that change meanwhile are written as they were before or after.
+    Export(export::Arguments),
+    /// Turn streams on and off, describe them and follow them.
+    #[command(subcommand)]
+    Stream(stream::Command),
+    /// Manage triggers, which call functions with the changes of tables.
+    #[command(subcommand)]
+    Trigger(trigger::Command),
+    /// Share the records of a stream among programs; the cluster stores their position.
+    #[command(subcommand)]
+    Consumer(consumer::Command),
+    /// Check that a table matches the replay of its stream.
+    Verify(verify::Arguments),
+    /// Manage access keys, and what each may do.
+    Key(access_key::Arguments),
+    /// Show the health of the cluster, and remove nodes.
+    #[command(subcommand)]
+    Cluster(cluster::Command),
+    /// Make the last surviving node of a cluster continue alone.
+    ///
+    /// For a cluster that has lost its majority for good. The node must be stopped.
+    Recover(recover::Arguments),
+    /// Measure the performance of a running cluster.
+    #[command(subcommand)]
+    Bench(bench::Command),
+}
+
+impl Arguments {
+    /// How many threads the command should run with; `None`: one per core. A load generator that moves its work between
+    /// threads would measure itself.
+    fn threads(&self) -> Option<usize> {
+        match &self.command {
+            Command::Serve(_) | Command::Demo(_) => None,
+            Command::Export(_) | Command::Proxy(_) => Some(1),
+            Command::Bench(command) => Some(command.threads()),
+            Command::Table(_) | Command::Item(_) | Command::Sql(_) | Command::Load(_) => Some(1),
+            Command::Stream(_) | Command::Trigger(_) | Command::Consumer(_) => Some(1),
+            Command::Verify(_) | Command::Recover(_) | Command::Cluster(_) | Command::Key(_) => Some(1),
+        }
+    }
+}
+
+/// Parses the arguments of the program and runs the command.
+pub fn main() -> ExitCode {
+    let arguments = Arguments::parse();
+    let mut runtime = match arguments.threads() {
+        Some(1) => tokio::runtime::Builder::new_current_thread(),
+        Some(threads) => {
+            let mut runtime = tokio::runtime::Builder::new_multi_thread();
+            runtime.worker_threads(threads);
+            runtime
+        }
+        None => tokio::runtime::Builder::new_multi_thread(),
+    };
+    let outcome = match runtime.enable_all().build() {
+        Ok(runtime) => runtime.block_on(run(arguments)),
+        Err(error) => Err(Error::Node(format!("no threads to run on: {error}"))),
+    };
+    error::exit_code(outcome)
+}
+
+fn run(arguments: Arguments) -> LocalBoxFuture<'static, Result<(), Error>> {
+    let Arguments { global, command } = arguments;
+    match command {
+        Command::Serve(arguments) => Box::pin(serve::run(*arguments, global.access_key)),
+        Command::Proxy(arguments) => Box::pin(async move { proxy::run(&global, arguments).await }),
+        Command::Export(arguments) => Box::pin(async move { export::run(&global, arguments).await }),
+        Command::Demo(arguments) => Box::pin(demo::run(arguments)),
+        Command::Table(command) => Box::pin(async move { table::run(&global, command).await }),
+        Command::Item(command) => Box::pin(async move { item::run(&global, command).await }),
+        Command::Sql(arguments) => Box::pin(async move { sql::run(&global, arguments).await }),
+        Command::Load(arguments) => Box::pin(async move { load::run(&global, arguments).await }),
+        Command::Stream(command) => Box::pin(async move { stream::run(&global, command).await }),
+        Command::Trigger(command) => Box::pin(async move { trigger::run(&global, command).await }),
+        Command::Consumer(command) => Box::pin(async move { consumer::run(&global, command).await }),
+        Command::Verify(arguments) => Box::pin(async move { verify::run(&global, arguments).await }),
+        Command::Key(arguments) => Box::pin(async move { access_key::run(&global, arguments).await }),
+        Command::Cluster(command) => Box::pin(async move { cluster::run(&global, command).await }),
+        Command::Recover(arguments) => Box::pin(async move { recover::run(&global, arguments).await }),
+        Command::Bench(command) => Box::pin(async move { bench::run(&global, command).await }),
+    }
+}

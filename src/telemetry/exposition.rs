@@ -1,0 +1,85 @@
+//! Prometheus' text format. Names are `watertable_<room>_<noun>_<unit>`; callers leave out the prefix.
+
+use std::{
+    fmt::{Display, Write},
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
+
+/// Upper bounds of the buckets, microseconds; one more holds the rest.
+const BOUNDS_US: [u64; 16] = [
+    100, 200, 400, 800, 1_500, 3_000, 6_000, 12_500, 25_000, 50_000, 100_000, 200_000, 400_000, 800_000,
+    1_600_000, 5_000_000,
+];
+
+/// Durations, counted by size.
+#[derive(Default)]
+pub struct Histogram {
+    buckets: [AtomicU64; BOUNDS_US.len() + 1],
+    sum_us: AtomicU64,
+}
+
+impl Histogram {
+    /// Counts one.
+    pub fn record(&self, duration: Duration) {
+        let us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
+        let bucket = BOUNDS_US.partition_point(|bound| *bound < us);
+        self.buckets[bucket].fetch_add(1, Ordering::Relaxed);
+        self.sum_us.fetch_add(us, Ordering::Relaxed);
+    }
+
+    /// How many were counted.
+    pub fn count(&self) -> u64 {
+        self.buckets.iter().map(|bucket| bucket.load(Ordering::Relaxed)).sum()
+    }
+
+    /// Writes the histogram.
+    pub fn write(&self, out: &mut String, name: &str, help: &str) {
+        let name = head(out, name, help, "histogram");
+        let mut count = 0;
+        for (at, bucket) in self.buckets.iter().enumerate() {
+            count += bucket.load(Ordering::Relaxed);
+            let _ = match BOUNDS_US.get(at) {
+                Some(bound) => writeln!(out, "{name}_bucket{{le=\"{}\"}} {count}", seconds(*bound)),
+                None => writeln!(out, "{name}_bucket{{le=\"+Inf\"}} {count}"),
+            };
+        }
+        let sum = seconds(self.sum_us.load(Ordering::Relaxed));
+        let _ = writeln!(out, "{name}_sum {sum}\n{name}_count {count}");
+    }
+}
+
+#[expect(clippy::cast_precision_loss, reason = "shown, not computed with")]
+fn seconds(us: u64) -> f64 {
+    us as f64 / 1e6
+}
+
+/// Writes what a metric is; returns its full name.
+fn head(out: &mut String, name: &str, help: &str, kind: &str) -> String {
+    let name = format!("watertable_{name}");
+    let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}");
+    name
+}
+
+fn lines(out: &mut String, name: &str, values: &[(String, impl Display)]) {
+    for (labels, value) in values {
+        let _ = writeln!(out, "{name}{labels} {value}");
+    }
+}
+
+/// Writes a counter. Each value comes with its labels, in braces.
+pub fn counter(out: &mut String, name: &str, help: &str, values: &[(String, impl Display)]) {
+    let name = head(out, name, help, "counter");
+    lines(out, &name, values);
+}
+
+/// Writes a gauge, likewise.
+pub fn gauge(out: &mut String, name: &str, help: &str, values: &[(String, impl Display)]) {
+    let name = head(out, name, help, "gauge");
+    lines(out, &name, values);
+}
+
+/// The values of a metric that has only one.
+pub fn unlabelled<T>(value: T) -> [(String, T); 1] {
+    [(String::new(), value)]
+}

@@ -1,0 +1,81 @@
+//! The load of the last six hours, in less than 100 KiB.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::{Mutex, PoisonError},
+};
+
+use serde::{Deserialize, Serialize};
+
+/// The time between two samples. All nodes take theirs at multiples of it, so that they can be added.
+pub const SAMPLE_MS: u64 = 10_000;
+const SAMPLES_MAX: usize = (6 * 3_600_000 / SAMPLE_MS) as usize;
+
+/// The load since the previous sample.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct LoadSample {
+    /// When it was taken, ms since 1970.
+    pub at_ms: u64,
+    /// Writes per second.
+    pub writes: f32,
+    /// Reads per second.
+    pub reads: f32,
+    /// Stream records read per second.
+    pub records: f32,
+    /// Log entries that were not readable in streams yet.
+    pub lag: f32,
+}
+
+impl LoadSample {
+    /// Adds up the samples of several nodes, oldest first.
+    pub fn sum(samples: impl Iterator<Item = Self>) -> Vec<Self> {
+        let mut sums = BTreeMap::new();
+        for Self { at_ms, writes, reads, records, lag } in samples {
+            let sum = sums.entry(at_ms).or_insert(Self { at_ms, ..Self::default() });
+            sum.writes += writes;
+            sum.reads += reads;
+            sum.records += records;
+            sum.lag += lag;
+        }
+        sums.into_values().collect()
+    }
+}
+
+/// The samples of one node.
+#[derive(Default)]
+pub struct LoadHistory(Mutex<VecDeque<LoadSample>>);
+
+impl LoadHistory {
+    /// Adds a sample. If the clock was set back, it replaces those that are not older.
+    pub fn add(&self, sample: LoadSample) {
+        let mut samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let older = samples.partition_point(|known| known.at_ms < sample.at_ms);
+        samples.truncate(older);
+        if samples.len() == SAMPLES_MAX {
+            samples.pop_front();
+        }
+        samples.push_back(sample);
+    }
+
+    /// The samples from this time on, ms since 1970.
+    pub fn since(&self, at_ms: u64) -> Vec<LoadSample> {
+        let samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        samples.iter().filter(|sample| sample.at_ms >= at_ms).copied().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn six_hours_are_kept_and_no_moment_counts_twice() {
+        let history = LoadHistory::default();
+        for nth in (0..3000).chain([2999]) {
+            history.add(LoadSample { at_ms: nth * SAMPLE_MS, writes: 2.0, ..LoadSample::default() });
+        }
+        let of_two_nodes = LoadSample::sum([history.since(0), history.since(0)].into_iter().flatten());
+        assert_eq!((of_two_nodes.len(), of_two_nodes[0].at_ms), (2160, 840 * SAMPLE_MS));
+        assert!(of_two_nodes.iter().all(|sample| sample.writes == 4.0));
+    }
+}

@@ -1,0 +1,39 @@
+//! Counts the operations of clients by kind and table.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, PoisonError},
+};
+
+use super::counter;
+use crate::model::id::TableId;
+
+/// The counts. Only tables that exist are told apart, so clients cannot make up labels.
+#[derive(Default)]
+pub struct OperationCounts(Mutex<BTreeMap<(Option<TableId>, &'static str), u64>>);
+
+impl OperationCounts {
+    /// Counts one operation.
+    pub fn count(&self, operation: &'static str, table: Option<TableId>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner).entry((table, operation)).or_default() += 1;
+    }
+
+    /// Forgets the tables that no longer exist.
+    pub fn retain(&self, exists: impl Fn(TableId) -> bool) {
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .retain(|(table, _), _| table.is_none_or(&exists));
+    }
+
+    /// Writes the counts. `label` names a table; `None`: it no longer exists.
+    pub fn render(&self, out: &mut String, label: impl Fn(TableId) -> Option<String>) {
+        let counts = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let labelled = counts.into_iter().filter_map(|((table, operation), count)| {
+            let table = table.map_or(Some(String::new()), &label)?;
+            Some((format!("{{operation=\"{operation}\",table=\"{table}\"}}"), count))
+        });
+        let help = "Operations that clients asked this node for, by the first table that they name.";
+        counter(out, "operations_total", help, &labelled.collect::<Vec<_>>());
+    }
+}

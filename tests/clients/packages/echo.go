@@ -1,0 +1,41 @@
+// See story.py.
+package main
+
+import (
+	"context"
+	"crypto/tls"
+	"fmt"
+	"os"
+	"strings"
+	"time"
+
+	"watertable"
+	v1 "watertable/v1"
+)
+
+func must(err error) {
+	if err != nil {
+		panic(err)
+	}
+}
+
+func main() {
+	ctx, name := context.Background(), "go-"+os.Args[1]
+	must(os.Setenv("SSL_CERT_FILE", os.Args[3]))
+	cluster, err := watertable.Connect(watertable.Options{AccessKey: os.Args[2], TLS: &tls.Config{}}, os.Args[4:]...)
+	must(err)
+	source, echoes := cluster.Table("source"), cluster.Table("echoes")
+	loops := map[string]watertable.Changes{"changes": source.Changes(ctx, time.Time{}), "consume": source.Consume(ctx, name)}
+	loops[os.Args[1]](func(change *v1.Record, err error) bool {
+		must(err)
+		n := change.NewImage.Attributes["n"].GetN()
+		if strings.HasSuffix(n, "00") {
+			must(echoes.Put(ctx, watertable.Item{"id": watertable.S(name), "n": watertable.N(n)}))
+			if item, err := echoes.Get(ctx, watertable.Item{"id": watertable.S(name)}); item["n"].GetN() != n {
+				panic(fmt.Sprint(item, err))
+			}
+		}
+		fmt.Println(n)
+		return true
+	})
+}

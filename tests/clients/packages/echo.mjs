@@ -1,0 +1,19 @@
+// See story.py.
+
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import { Cluster } from "watertable";
+
+const [mode, accessKey, ca, ...addresses] = process.argv.slice(2);
+const cluster = new Cluster(addresses, { accessKey, ca: readFileSync(ca) });
+const [source, echoes, id] = [cluster.table("source"), cluster.table("echoes"), { s: `typescript-${mode}` }];
+assert.equal(await echoes.get({ id }), undefined);
+for await (const change of mode === "changes" ? source.changes() : source.consume(id.s)) {
+  const { n } = change.newImage.attributes;
+  if (n.n % 100 === 0) {
+    await echoes.put({ id, n });
+    assert.deepEqual((await echoes.get({ id })).n, n);
+  }
+  console.log(n.n);
+}
+cluster.close();
