@@ -2,6 +2,7 @@
 
 use std::{
     fs::Permissions,
+    io::ErrorKind,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     time::Duration,
@@ -190,6 +191,9 @@ pub(super) async fn start(config: &Config) -> Result<Node, Error> {
     }
     let settings = settings_of(config, master_keys)?;
     let new_directories = if config.memory { Vec::new() } else { create_directories(&config.data) };
+    let new_log = Some(config.data.join("log")).filter(|log| {
+        !config.memory && log.symlink_metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound)
+    });
     let since = Instant::now();
     loop {
         match server::start(settings.clone(), environment.clone()).await {
@@ -208,6 +212,9 @@ pub(super) async fn start(config: &Config) -> Result<Node, Error> {
                 let is_needed = error.is_locked()
                     || matches!(error, StartError::Join(JoinError::Unknown(_)))
                     || Identity::exists(&environment, &config.data);
+                if let Some(log) = new_log.filter(|_| !is_needed) {
+                    let _ = std::fs::remove_dir_all(log); // it may not exist yet
+                }
                 if let [parents @ .., data] = &new_directories[..]
                     && *data == config.data
                     && !is_needed

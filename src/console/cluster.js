@@ -314,7 +314,12 @@ function sampleOf(cluster) {
 /** Asks until the signal. Returns a function that asks at once. */
 export function watchCluster(signal) {
     const ask = async () => {
-        const cluster = await call("Cluster.GetClusterStatus", { counters: true, summary: true }, signal);
+        const status = (fresh) => call("Cluster.GetClusterStatus", { counters: true, summary: true, fresh }, signal);
+        let cluster = await status(false);
+        // The node judges by reports that are some seconds old. In those, a new table has no leaders.
+        if (cluster.health.state === "critical" && cluster.nodes.every(({ alive }) => alive)) {
+            cluster = await status(true);
+        }
         const sample = sampleOf(cluster);
         const samples = state.samples.filter(({ at }) => at > sample.at - SPAN_MILLIS);
         change({ cluster, clusterError: null, samples: [...samples, sample] });

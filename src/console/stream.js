@@ -24,7 +24,7 @@ function summary({ keys, newImage: fresh, oldImage: old }) {
     if (fresh && old) {
         const rows = compare(old, fresh).filter(({ change }) => change !== "same");
         return rows.slice(0, 6).map(({ path, old: before, new: after }) => el("span.change",
-            el("span.muted", `${path} `), before && el("del", brief(before, 30)), before && after && " → ",
+            el("span.muted", `${path.split(" ∋ ")[0]} `), before && el("del", brief(before, 30)), before && after && " → ",
             after && el("ins", brief(after, 30))));
     }
     const attributes = Object.entries(fresh ?? old ?? {}).filter(([name]) => !Object.hasOwn(keys, name));

@@ -45,7 +45,7 @@ test("a table is made, its stream turned on with each view type, watched, and tu
     for (const view of VIEWS) {
         await page.getByRole("button", { name: "Turn on stream" }).click();
         await page.getByRole("radio", { name: new RegExp(`^${view}`) }).first().check();
-        await stage.browser.picture(page, `turn-on-${view.toLowerCase().replaceAll(" ", "-")}`);
+        await (view === VIEWS[0] && stage.browser.picture(page, "turn-on"));
         await page.getByRole("dialog").getByRole("button", { name: "Turn on stream" }).click();
         await page.getByRole("dialog").getByRole("link", { name: "Watch" }).click();
         await page.getByText("Waiting for changes").waitFor();
@@ -60,7 +60,7 @@ test("a table is made, its stream turned on with each view type, watched, and tu
         }
         await record.locator("summary").click();
         await record.getByText("Sequence number").waitFor();
-        await stage.browser.picture(page, `stream-${view.toLowerCase().replaceAll(" ", "-")}`);
+        await (view === VIEWS[0] && stage.browser.picture(page, "stream"));
         await page.getByRole("button", { name: "Manage stream" }).click();
         await page.getByRole("button", { name: "Turn off…" }).click();
         await page.getByRole("button", { name: "Turn off stream" }).click();

@@ -57,14 +57,14 @@ test("a table is made with indexes, and its items are found through them", async
     await page.getByLabel("Sort key", { exact: true }).fill("80");
     await page.getByRole("button", { name: "Find" }).click();
     await page.getByText("2 items", { exact: true }).waitFor();
-    assert.match(await rows(page, "Items").nth(1).innerText(), /^\sBob\s+40\s+a\s+60\s+m$/);
+    assert.match(await rows(page, "Items").nth(1).innerText(), /^\sBob\s+40\s+a\s+60\s+m\s$/);
     await stage.browser.picture(page, "items-of-an-index");
     await rows(page, "Items").nth(1).getByRole("button", { name: "a", exact: true }).click();
     await page.getByRole("dialog").getByRole("heading", { name: /^Item / }).waitFor();
     await page.keyboard.press("Escape");
     await source.selectOption("by-total");
     await page.getByText("50 items on this page").waitFor();
-    assert.match(await rows(page, "Items").nth(1).innerText(), /^\sa\s+40\s+60$/);
+    assert.match(await rows(page, "Items").nth(1).innerText(), /^\sa\s+40\s+60\s$/);
     assert.deepEqual(stage.browser.faults, []);
 });
 
