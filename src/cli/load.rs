@@ -4,7 +4,7 @@
 //! changes nothing and adds no records to the stream. This is true as long as nobody else writes these items.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs::File,
     io::{self, Write},
     path::PathBuf,
@@ -95,7 +95,7 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
         is_typed: arguments.dynamodb_json,
         keys: columns,
         told: arguments.types.into_iter().collect(),
-        guessed: Default::default(),
+        guessed: BTreeMap::new(),
     };
     let template = match source.bytes() {
         0 => "{spinner} {bytes}  {msg}",
@@ -111,7 +111,7 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
         concurrency: arguments.concurrency.into(),
         skipped: arguments.skip_bad.map(|path| (path, None)),
         skipped_header: None,
-        batch: Batch::default(),
+        batches: BTreeMap::new(),
         pending: BTreeSet::new(),
         tasks: JoinSet::new(),
         sum: Sum::default(),
@@ -197,7 +197,8 @@ struct Loader {
     skipped: Option<(PathBuf, Option<File>)>,
     /// The header of that file, if it is CSV.
     skipped_header: Option<Arc<[u8]>>,
-    batch: Batch,
+    /// The next batch of each partition, by its first hash. Such a batch goes to one leader, and waits for one commit.
+    batches: BTreeMap<u64, Batch>,
     pending: BTreeSet<ItemKey>,
     tasks: JoinSet<(Batch, u32, Result<(), client::Error>)>,
     sum: Sum,
@@ -242,14 +243,21 @@ impl Loader {
             self.client.wait_active(&self.table.name, PATIENCE).await?;
             self.exists = true;
         }
+        if self.batches.is_empty() {
+            let table = self.client.describe_table(&self.table.name).await?;
+            self.batches
+                .extend(table.partitions.iter().map(|partition| (partition.range.first, Batch::default())));
+        }
+        let first = self.batches.range(..=key.hash()).next_back().map_or(0, |(first, _)| *first);
         while !self.pending.insert(key.clone()) {
-            self.send().await?;
+            self.send(first).await?;
             self.land().await?;
         }
-        self.batch.keys.push(key);
-        self.batch.writes.push(write);
-        self.batch.origins.push(origin);
-        if self.batch.keys.len() == BATCH_WRITE_ITEMS_MAX { self.send().await } else { Ok(()) }
+        let batch = self.batches.entry(first).or_default();
+        batch.keys.push(key);
+        batch.writes.push(write);
+        batch.origins.push(origin);
+        if batch.keys.len() == BATCH_WRITE_ITEMS_MAX { self.send(first).await } else { Ok(()) }
     }
 
     /// Sets a bad entry aside. Without `--skip-bad`, it is an error.
@@ -275,14 +283,14 @@ impl Loader {
         Ok(())
     }
 
-    async fn send(&mut self) -> Result<(), Error> {
-        if self.batch.keys.is_empty() {
+    async fn send(&mut self, first: u64) -> Result<(), Error> {
+        if self.batches.get(&first).is_none_or(|batch| batch.keys.is_empty()) {
             return Ok(());
         }
         while self.tasks.len() >= self.concurrency {
             self.land().await?;
         }
-        let (client, batch) = (self.client.clone(), std::mem::take(&mut self.batch));
+        let (client, batch) = (self.client.clone(), std::mem::take(self.batches.entry(first).or_default()));
         self.tasks.spawn(async move {
             let (repeated, outcome) = write(&client, &batch.writes).await;
             (batch, repeated, outcome)
@@ -313,7 +321,10 @@ impl Loader {
     }
 
     async fn finish(&mut self) -> Result<(), Error> {
-        let mut outcome = self.send().await;
+        let mut outcome = Ok(());
+        for first in self.batches.keys().copied().collect::<Vec<_>>() {
+            outcome = outcome.and(self.send(first).await);
+        }
         while !self.tasks.is_empty() {
             let landed = self.land().await;
             outcome = outcome.and(landed);

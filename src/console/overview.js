@@ -85,7 +85,7 @@ const firstSteps = () => empty("There is no table yet",
 export function overviewPage({ root, signal }) {
     // Their places are empty until what draws them has been read.
     const plots = el("div", el("div.card-head.spans"), el("div.plots", [0, 1, 2, 3].map(() => el("figure.plot"))));
-    import("./plot.js").then(({ showLoad }) => signal.aborted || showLoad(plots, signal)).catch(tellError);
+    let plotting = null;
     const [head, status, steps, nodes] = [0, 1, 2, 3].map(() => el("div"));
     root.append(head, status, steps, plots, nodes);
     const draw = () => {
@@ -103,6 +103,7 @@ export function overviewPage({ root, signal }) {
         const sample = state.samples.at(-1);
         update(status, clusterError && clusterError.name !== "NoAnswer" ? problem(clusterError) : null,
             health(cluster, sample), failures());
+        plotting ??= import("./plot.js").then(({ showLoad }) => signal.aborted || showLoad(plots, signal)).catch(tellError);
         update(nodes, el("section.card", el("h2", "Nodes"), nodeTable(cluster, sample)));
     };
     listen(signal, draw);

@@ -34,6 +34,8 @@ const MIXES: [[u64; 3]; 4] = [[50, 15, 5], [40, 20, 20], [10, 45, 15], [25, 0, 0
 const AGAIN: Duration = Duration::from_millis(50);
 /// How long locks may stay once all faults are over.
 const LATE: Duration = Duration::from_secs(30);
+/// How long an attempt may take then. Many must fit into that time, because some go to a node that is lost for good.
+const CLOSING_ATTEMPT: Duration = Duration::from_secs(1);
 /// How long nodes may work on a transaction then that its client has given up.
 const LINGERING: Duration = Duration::from_secs(5);
 
@@ -273,6 +275,7 @@ impl Clerk {
 
     /// Once all faults are over: waits until no item is locked, and reads everything.
     async fn close(&mut self, (client, ledger): (&Client, &TableName)) {
+        self.sdk.timeout = CLOSING_ATTEMPT;
         let (ended, patience) = (now(), self.shared.plan().patience(LATE));
         for id in (0..ACCOUNTS).map(account).chain(DOCTORS.map(str::to_owned)) {
             let body = json!({
