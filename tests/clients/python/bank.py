@@ -113,11 +113,11 @@ def clerk(way, number):
 
 def run(kind):
     db, table = session.client("dynamodb"), session.new_name("bank")
-    db.create_table(
+    session.repeated(lambda: db.create_table(
         TableName=table, BillingMode="PAY_PER_REQUEST",
         AttributeDefinitions=[{"AttributeName": "id", "AttributeType": "S"}],
         KeySchema=[{"AttributeName": "id", "KeyType": "HASH"}],
-    )
+    ), "ResourceInUseException")
     db.get_waiter("table_exists").wait(TableName=table)
     way = kind(table)
     way.open()
@@ -135,7 +135,7 @@ def run(kind):
         expected[two] += 1
     assert way.balances() == expected, expected
     assert len(done) > TRANSFERS, f"only {len(done)} transfers were done"
-    db.delete_table(TableName=table)
+    session.delete_table(db, table)
     print(f"{kind.__name__}: {len(done)} transfers, {len(perhaps)} unclear")
 
 
