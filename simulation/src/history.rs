@@ -411,6 +411,8 @@ pub struct History {
     pub uncounted: BTreeSet<u32>,
     /// When faults were active: from, until.
     pub disturbed: Vec<(Micros, Micros)>,
+    /// Those of them that lost or delayed messages of clients.
+    pub clients_hindered: Vec<(Micros, Micros)>,
     /// How far faults set clocks ahead or back at most, µs. Drift and jumps do not count.
     pub clocks_set: Micros,
     /// Whether a clock jumped. A node that starts then uses this clock until it has met most other nodes.

@@ -223,7 +223,10 @@ impl Run {
                 tracing::info!(?fault, "fault");
                 let now = micros(self.world.sim.elapsed());
                 let disturbed = (now, now + fault.for_ms * 1_000);
-                self.shared.history(|history| history.disturbed.push(disturbed));
+                self.shared.history(|history| {
+                    history.disturbed.push(disturbed);
+                    history.clients_hindered.extend(fault.kind.hinders_clients().then_some(disturbed));
+                });
                 self.marks.hit(&format!("fault: {}", fault.kind.name()));
                 self.world.begin(&fault.kind, fault.for_ms);
                 for node in self.world.leaving.drain(..) {

@@ -6,18 +6,31 @@
 //! SDK clients have items of their own, which no other client writes and no client deletes. So an item must have
 //! counted at least the acknowledged increments, and at most these plus the unknown ones. And the last write of the
 //! item must not be older than the newest acknowledged write.
+//!
+//! One exception: an SDK does not say how long it waits, it only hangs up. If the network loses or delays that, the node
+//! cannot know, and goes on. *Unknown* allows this: the write "may still happen".
 
 use std::collections::BTreeMap;
 
 use super::{evidence, judge, show};
 use crate::{
     actors::SDK_IDS,
-    history::{Change, History, Key, Operation, written_by},
+    history::{Change, History, Key, Micros, Operation, written_by},
     verdict::{Marks, Violation},
 };
 
 /// The end of the ids of these items, exclusive.
 const END_IDS: u64 = SDK_IDS + 1_000_000;
+
+/// How long a message takes at most without faults.
+const WAY: Micros = 30_000;
+
+/// Whether a node may have missed that the client gave an operation up.
+fn is_hang_up_missed(history: &History, operation: &Operation) -> bool {
+    let meets =
+        |(from, until): &(Micros, Micros)| *from <= operation.ended + WAY && operation.begun <= *until;
+    !evidence::is_done(operation) && history.clients_hindered.iter().any(meets)
+}
 
 /// Judges a run.
 pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
@@ -34,7 +47,7 @@ pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
                 continue;
             }
             let (mut sure, mut perhaps, mut newest) = (0, 0, None);
-            for operation in operations {
+            for operation in &operations {
                 let Some((change, _)) = evidence::possible(operation) else { continue };
                 let amount = if let Change::Add(amount) = change { *amount } else { 0 };
                 *judged += 1;
@@ -53,7 +66,8 @@ pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
                 ));
             }
             let last = item.and_then(written_by).unwrap_or(0);
-            if let Some(newest) = newest.filter(|newest| newest.number > last) {
+            let is_excused = operations.iter().any(|it| it.number == last && is_hang_up_missed(history, it));
+            if let Some(newest) = newest.filter(|newest| newest.number > last && !is_excused) {
                 return Err(format!(
                     "{} was written last by operation {last}, which came back over {}",
                     show::key(&key),
@@ -107,5 +121,14 @@ mod tests {
     #[test]
     fn one_that_came_back_is_reported() {
         fails(check, NAME, &counts(&[WriteOutcome::Unknown, DONE], &[2, 1]), "came back over operation 2");
+    }
+
+    #[test]
+    fn only_an_unknown_write_whose_client_was_cut_off_may_come_back() {
+        let hindered =
+            |first, during| History { clients_hindered: vec![during], ..counts(&[first, DONE], &[2, 1]) };
+        passes(check, NAME, &hindered(WriteOutcome::Unknown, (5, 15)));
+        fails(check, NAME, &hindered(WriteOutcome::Unknown, (0, 5)), "came back");
+        fails(check, NAME, &hindered(DONE, (5, 15)), "came back");
     }
 }

@@ -107,6 +107,11 @@ impl FaultKind {
         )
     }
 
+    /// Whether it loses or delays messages of clients, too.
+    pub fn hinders_clients(&self) -> bool {
+        matches!(self, Self::CutOff { .. } | Self::Latency { .. } | Self::IsolateLeader { host: Some(_), .. })
+    }
+
     /// Its name, as in plans.
     pub fn name(&self) -> &'static str {
         match self {
