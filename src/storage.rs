@@ -1,5 +1,5 @@
 //! Items on disk: a cache of the log, with ordered reads, atomic batches and consistent views. The code is synchronous.
-//! Its only threads write and merge tables. What may wait for the disk for long is done `aside`, so that it does not hold
+//! Its only threads write, merge and free tables. What may wait for the disk for long is done `aside`, so that it does not hold
 //! up the other tasks of a runtime. It knows neither Raft nor the contents of items.
 //!
 //! # What holds
@@ -22,7 +22,7 @@
 //! `items` is the interface. `store` implements it once, on `disk`, the closed set of engines: `fjall` and `redb` (with
 //! `rounds` and `recent` before them), `sled` (whose views are made by `undo`) and `memory` (for simulation: no threads,
 //! deterministic, and `crash` makes it forget what was not flushed). `keys` defines the layout of keys, `open` that of
-//! the directory.
+//! the directory. `reaper` frees fjall's obsolete files.
 //! `catalog` is the control plane's small store. `contract` and `store_test` test that all engines behave the same.
 //!
 //! # The engine: fjall
@@ -68,6 +68,7 @@ mod items;
 mod keys;
 mod memory;
 mod open;
+mod reaper;
 mod recent;
 mod redb;
 mod rounds;

@@ -1,15 +1,7 @@
 //! The interface to the disk: everything the log needs of a file system. `StdFiles` in production, `MemoryFiles` in
 //! tests and simulation. Both must pass the same contract (`files_test.rs`).
 
-use std::{
-    ffi::CString,
-    fs, io,
-    os::unix::{ffi::OsStrExt, fs::FileExt},
-    path::Path,
-    sync::Arc,
-    thread,
-    time::Duration,
-};
+use std::{fs, io, os::unix::fs::FileExt, path::Path, sync::Arc, thread, time::Duration};
 
 /// A file system. Names become durable with `sync_dir` of their directory, contents with `File::sync_data`. Until
 /// then a crash may keep or lose them, in part and in any order.
@@ -117,19 +109,8 @@ impl Files for StdFiles {
         patiently(u32::MAX, || fs::File::open(dir))?.sync_all()
     }
 
-    // The standard library has no such call.
-    #[allow(unsafe_code)]
     fn free_bytes(&self, dir: &Path) -> io::Result<u64> {
-        let path = CString::new(dir.as_os_str().as_bytes())?;
-        // SAFETY: all-zero bytes are a valid `statvfs`, which is a struct of integers.
-        let mut answer: libc::statvfs = unsafe { std::mem::zeroed() };
-        // SAFETY: the path ends with a zero byte and outlives the call; `answer` is ours and writable.
-        if unsafe { libc::statvfs(path.as_ptr(), &mut answer) } != 0 {
-            return Err(io::Error::last_os_error());
-        }
-        // The fields' widths differ between systems.
-        #[allow(clippy::unnecessary_cast)]
-        Ok((answer.f_bavail as u64).saturating_mul(answer.f_frsize as u64))
+        fs2::available_space(dir)
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FilesLock>> {

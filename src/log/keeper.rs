@@ -15,22 +15,31 @@ use std::{
         atomic::{AtomicU64, Ordering},
     },
     thread,
+    time::Duration,
 };
 
 use super::{
     error::Error,
-    files::Files,
+    files::{File, Files},
     group::lock,
-    handle::Shared,
-    segment::{Segment, file_name, sequence_of, zero},
+    handle::{Shared, Writing},
+    segment::{Segment, file_name, lane_dir, sequence_of, zero},
 };
 
 /// Number of spares kept; further files are removed.
 const SPARES_MAX: usize = 2;
 /// Zeros are written in steps of this size, each synced.
 const FILL_STEP_BYTES: u64 = 4 << 20;
+/// The same for a spare. A commit waits for the sync of a step, so they are small; there is no hurry.
+const SPARE_STEP_BYTES: u64 = 512 << 10;
 /// Zeros are kept this far ahead of the write position.
 const FILL_AHEAD_BYTES: u64 = 8 << 20;
+
+/// Freeing much space at once holds up the writer's syncs. So removed files are cut down in steps: of this size, or this
+/// part of all that waits, with a pause before each.
+const CUT_STEP_BYTES: u64 = 1 << 20;
+const CUT_DIVISOR: u64 = 1024;
+const CUT_PAUSE: Duration = Duration::from_millis(25);
 
 #[derive(Default)]
 struct Jobs {
@@ -40,6 +49,8 @@ struct Jobs {
     free: Vec<Arc<Segment>>,
     /// Segments to write zeros ahead in, by sequence, and up to which offset.
     fill: BTreeMap<u64, (Arc<Segment>, u64)>,
+    /// Removed files that still take space, and their lengths.
+    removed: Vec<(Arc<dyn File>, u64)>,
     /// Whether to make a spare.
     prepare: bool,
     stop: bool,
@@ -78,6 +89,12 @@ impl Drop for StopOnDrop<'_> {
 /// The directory of files that are not yet, or no longer, segments.
 pub(super) fn spare_dir(dir: &Path) -> PathBuf {
     dir.join("spare")
+}
+
+/// Whether the disk has so many bytes free, besides those that must stay free.
+fn has_room(shared: &Shared, bytes: u64) -> bool {
+    let needed = shared.options.free_bytes_min.saturating_add(bytes);
+    shared.files.free_bytes(&shared.dir).is_ok_and(|free| free >= needed)
 }
 
 impl Keeper {
@@ -160,6 +177,10 @@ impl Keeper {
     pub fn wait(&self) -> bool {
         let mut jobs = lock(&self.jobs);
         while jobs.is_idle() && !jobs.stop {
+            if !jobs.removed.is_empty() {
+                jobs = self.wake.wait_timeout(jobs, CUT_PAUSE).unwrap_or_else(PoisonError::into_inner).0;
+                break;
+            }
             jobs = self.wake.wait(jobs).unwrap_or_else(PoisonError::into_inner);
         }
         !jobs.stop
@@ -192,18 +213,44 @@ impl Keeper {
         if prepare {
             self.make_spare(shared);
         }
-        prepare
+        prepare || self.cut(shared)
+    }
+
+    /// Frees some space of removed files, or all if the disk needs it; false if there are none.
+    fn cut(&self, shared: &Shared) -> bool {
+        let mut removed = std::mem::take(&mut lock(&self.jobs).removed);
+        let waiting: u64 = removed.iter().map(|(_, length)| length).sum();
+        let Some((file, length)) = removed.pop() else { return false };
+        if has_room(shared, waiting + shared.options.segment_bytes) {
+            let left = length.saturating_sub(CUT_STEP_BYTES.max(waiting / CUT_DIVISOR));
+            if left > 0 && file.set_length(left).is_ok() {
+                removed.push((file, left));
+            }
+            lock(&self.jobs).removed = removed;
+        }
+        true
     }
 
     /// Recycles or removes a segment. If a reader still has it open, it must not be overwritten and is removed.
     fn take_back(&self, shared: &Shared, segment: Arc<Segment>, wanted: bool) {
         let usual = segment.capacity == shared.options.segment_bytes && segment.filled() == segment.capacity;
         let path = segment.path.clone();
-        let recycle = Arc::try_unwrap(segment).is_ok() && usual && wanted;
-        let result = if recycle { self.recycle(shared, &path) } else { shared.files.remove(&path) };
+        let result = match Arc::try_unwrap(segment) {
+            Ok(_) if usual && wanted => self.recycle(shared, &path),
+            Ok(segment) if matches!(shared.options.writing, Writing::Threads) => self.remove(shared, segment),
+            Ok(_) | Err(_) => shared.files.remove(&path),
+        };
         if let Err(error) = result {
             tracing::warn!(%error, file = %path.display(), "could not free a segment, the next start will");
         }
+    }
+
+    /// Removes the name of a segment, durably: a crash must not bring it back with a file that is cut down.
+    fn remove(&self, shared: &Shared, segment: Segment) -> io::Result<()> {
+        shared.files.remove(&segment.path)?;
+        shared.files.sync_dir(&lane_dir(&shared.dir, segment.lane))?;
+        lock(&self.jobs).removed.push((segment.file, segment.capacity));
+        Ok(())
     }
 
     /// The new name must be durable before the contents change. Otherwise a crash could bring back the old name with
@@ -219,8 +266,7 @@ impl Keeper {
 
     fn make_spare(&self, shared: &Shared) {
         let bytes = shared.options.segment_bytes;
-        let needed = shared.options.free_bytes_min.saturating_add(bytes);
-        if !shared.files.free_bytes(&shared.dir).is_ok_and(|free| free >= needed) {
+        if !has_room(shared, bytes) {
             return;
         }
         let path = self.new_path(shared);
@@ -245,7 +291,7 @@ impl Keeper {
             if lock(&self.jobs).stop {
                 return Ok(false);
             }
-            let to = bytes.min(filled + FILL_STEP_BYTES);
+            let to = bytes.min(filled + SPARE_STEP_BYTES);
             zero(&*file, filled, to)?;
             file.sync_data()?;
             filled = to;

@@ -65,6 +65,27 @@ fn segments(disk: &MemoryFiles, lane: &str) -> Vec<PathBuf> {
 }
 
 #[test]
+fn the_keeper_thread_frees_the_space_of_trimmed_segments() {
+    let disk = MemoryFiles::new();
+    let log =
+        Log::open(Arc::new(disk.clone()), "/log", Options { writing: Writing::Threads, ..small() }).unwrap();
+    let mut next = 0;
+    while segments(&disk, "plain").len() < 20 {
+        append(&log, G, 1, next..next + 5).unwrap();
+        next += 5;
+    }
+    let full = disk.used_bytes();
+    ask(|done| log.trim(G, Position::new(1, next - 2), done)).unwrap();
+    let is_freed = (0..3000).any(|_| {
+        thread::sleep(std::time::Duration::from_millis(10)); // until the keeper is done
+        disk.used_bytes() < full / 3
+    });
+    assert!(is_freed, "{} of {full} bytes are left", disk.used_bytes());
+    drop(log);
+    assert_eq!(indexes(&opened(&disk), G, next - 1), [next - 1]);
+}
+
+#[test]
 fn what_was_appended_is_read_in_the_bounds_asked_for() {
     let disk = MemoryFiles::new();
     let log = opened(&disk);

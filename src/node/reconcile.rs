@@ -8,7 +8,7 @@
 //! Each founder founds a group by itself: all write the same first entry, the list of members, before they take part.
 //! Votes alone would not do: a group whose members had voted but had no entry would never get one.
 
-use std::{collections::BTreeSet, io, sync::PoisonError, time::Duration};
+use std::{cell::LazyCell, collections::BTreeSet, io, sync::PoisonError, time::Duration};
 
 use futures::{FutureExt, StreamExt, future::join_all, stream::FuturesUnordered};
 use tokio::sync::oneshot;
@@ -29,6 +29,7 @@ use crate::{
     partition,
     raft::{Group, LogStore, Machine, Options, PartitionMachine, Role, Start},
     runtime::prune_keys,
+    storage,
 };
 
 /// How long the other replicas of a new group leave the election to the one that should lead.
@@ -222,18 +223,24 @@ async fn stop(node: &Node, catalog: &Catalog) -> Vec<Stopped> {
 async fn remove(node: Node, stopped: Vec<Stopped>, gone: Vec<GroupId>) -> Vec<GroupId> {
     let (shared, groups) = (node.shared.clone(), gone.clone());
     let removed = node.shared.environment.blocking(move || {
-        let remove = |group: GroupId, ranges: &[partition::Span]| {
-            if let Err(error) = shared.items.remove(group, ranges) {
+        let warn = |group: &GroupId, removed: Result<(), storage::Error>| {
+            if let Err(error) = removed {
                 tracing::warn!(%group, %error, "could not delete the items of a removed replica");
             }
         };
-        for (group, (table, range)) in stopped {
+        // All are begun first: after a restart, only the store knows their ranges.
+        for (group, (table, range)) in &stopped {
             tracing::info!(%group, "replica removed");
-            remove(group, &partition::all_ranges(table, range));
+            warn(group, shared.items.remove_begin(*group, &partition::all_ranges(*table, *range)));
+        }
+        let is_saved = LazyCell::new(|| shared.items.flush().is_ok()); // before the first pause
+        let is_urgent = || shared.tasks.is_stopping() || shared.log.is_full() || !*is_saved;
+        for (group, _) in &stopped {
+            warn(group, shared.items.remove_finish(*group, &is_urgent));
         }
         for group in &groups {
             if matches!(shared.items.state(*group), Ok(Some(_))) {
-                remove(*group, &[]); // the ranges of its items are unknown: they stay
+                warn(group, shared.items.remove(*group, &[])); // the ranges of its items are unknown: they stay
             }
         }
         // Delete the items durably first: items without a log look like a node that has lost its votes.

@@ -59,6 +59,11 @@ impl Tasks {
         self.stop.cancel();
     }
 
+    /// Whether the tasks were told to stop.
+    pub fn is_stopping(&self) -> bool {
+        self.stop.is_cancelled()
+    }
+
     /// Stops all tasks and waits for them, but not longer than `patience`.
     pub async fn stop(&self, patience: Duration) {
         self.cancel();

@@ -18,6 +18,7 @@ use bytes::Bytes;
 use super::Error;
 use super::disk::{Bounds, SCALE};
 use super::error::Damage;
+use super::reaper::Reaper;
 use super::recent::Runs;
 use super::rounds::{Tables, TablesView};
 use crate::partition::Visit;
@@ -40,6 +41,8 @@ const BLOCK_BYTES: u32 = 4 * 1024;
 
 /// An open fjall.
 pub(super) struct Fjall {
+    /// Stops first, as it uses the others.
+    _reaper: Reaper,
     database: Database,
     keyspace: Keyspace,
 }
@@ -54,7 +57,7 @@ impl Fjall {
                 .max_cached_files(Some(OPEN_FILES_MAX))
                 .open()?;
             let keyspace = database.keyspace("items", options)?;
-            Ok(Self { database, keyspace })
+            Ok(Self { _reaper: Reaper::start(keyspace.clone())?, database, keyspace })
         };
         match opened() {
             Ok(opened) => Ok(opened),

@@ -1,6 +1,6 @@
 //! The key ranges hidden from readers, because an import or a removal is in progress in them.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
 use bytes::Bytes;
 
@@ -33,33 +33,47 @@ impl KeyRange {
     }
 }
 
-/// The hidden ranges by group. Almost always empty.
+/// The hidden ranges, which do not overlap. Mostly there are none, but thousands while a large table is deleted. Cheap to
+/// clone.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Hidden(BTreeMap<GroupId, Vec<KeyRange>>);
+pub(super) struct Hidden(Arc<Ranges>);
+
+#[derive(Clone, Debug, Default)]
+struct Ranges {
+    by_group: BTreeMap<GroupId, Vec<KeyRange>>,
+    by_start: BTreeMap<Bytes, KeyRange>,
+}
 
 impl Hidden {
     /// Whether the item at `key` must not be seen.
     pub fn hides(&self, key: &[u8]) -> bool {
-        self.0.values().flatten().any(|range| range.contains(key))
+        let mut begun = self.0.by_start.range::<[u8], _>((Bound::Unbounded, Bound::Included(key)));
+        begun.next_back().is_some_and(|(_, range)| range.contains(key))
     }
 
     /// The hidden ranges of the group.
     pub fn of(&self, group: GroupId) -> Option<&Vec<KeyRange>> {
-        self.0.get(&group)
+        self.0.by_group.get(&group)
     }
 
     /// Hides a group's ranges.
     pub fn insert(&mut self, group: GroupId, ranges: Vec<KeyRange>) {
-        self.0.insert(group, ranges);
+        self.remove(group);
+        let Ranges { by_group, by_start } = Arc::make_mut(&mut self.0);
+        by_start.extend(ranges.iter().map(|range| (range.from.clone(), range.clone())));
+        by_group.insert(group, ranges);
     }
 
     /// Shows a group's ranges again.
     pub fn remove(&mut self, group: GroupId) {
-        self.0.remove(&group);
+        let Ranges { by_group, by_start } = Arc::make_mut(&mut self.0);
+        for range in by_group.remove(&group).unwrap_or_default() {
+            by_start.remove(&range.from);
+        }
     }
 
     /// Shows everything.
     pub fn clear(&mut self) {
-        self.0.clear();
+        *self = Self::default();
     }
 }

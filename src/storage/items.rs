@@ -57,7 +57,16 @@ pub trait Items: View<Error = Error> + Send + Sync + 'static {
     /// Deletes the state of `group` and the items in `ranges`, because the replica leaves. The items vanish at once; an
     /// unfinished import is given up. After a crash in the middle, the next open completes the removal. Durable with the
     /// next [`flush`](Self::flush).
-    fn remove(&self, group: GroupId, ranges: &[Span]) -> Result<(), Error>;
+    fn remove(&self, group: GroupId, ranges: &[Span]) -> Result<(), Error> {
+        self.remove_begin(group, ranges)?;
+        self.remove_finish(group, &|| true)
+    }
+
+    /// The quick first half of [`remove`](Self::remove). Once it is flushed, a crash cannot leave the items behind.
+    fn remove_begin(&self, group: GroupId, ranges: &[Span]) -> Result<(), Error>;
+
+    /// The second half, which frees the space. While `is_urgent` is false, it pauses often, so that clients do not feel it.
+    fn remove_finish(&self, group: GroupId, is_urgent: &dyn Fn() -> bool) -> Result<(), Error>;
 
     /// Whether any call since the store was opened has found it damaged.
     fn is_damaged(&self) -> bool;

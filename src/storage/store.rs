@@ -8,6 +8,7 @@
 use std::ops::{Bound, ControlFlow};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -20,9 +21,15 @@ use crate::partition::{Batch, Span, View, Visit};
 
 /// How many items are deleted in one write when a range is emptied.
 const EMPTY_BATCH_ITEMS: usize = 512;
+/// And how many bytes are read for it, about.
+const EMPTY_BATCH_BYTES: usize = 256 * 1024;
 
 /// Ranges with more bytes than this are emptied by dropping whole tables first.
 const DROPPED_BYTES_MIN: usize = 32 * 1024 * 1024 / super::disk::SCALE;
+
+/// After each write, a removal pauses for this long for every [`PAUSE_BYTES`] that it has read.
+const PAUSE: Duration = Duration::from_micros(500 / super::disk::SCALE as u64);
+const PAUSE_BYTES: usize = 16 * 1024;
 
 /// Makes the next open quarantine the store.
 pub(super) type Condemn = Box<dyn Fn() -> Result<(), Error> + Send + Sync>;
@@ -109,28 +116,25 @@ impl Store {
 
     /// Gives up the group's unfinished import, if there is one, and deletes its items.
     fn give_up(&self, group: GroupId) -> Result<(), Error> {
-        let ranges = self.shown().of(group).cloned();
-        let Some(ranges) = ranges else { return Ok(()) };
-        self.empty(&ranges)?;
-        self.finish(group, None)
+        self.remove_finish(group, &|| true)
     }
 
     /// Deletes the items of hidden ranges.
     fn empty(&self, ranges: &[KeyRange]) -> Result<(), Error> {
-        ranges.iter().try_for_each(|range| self.empty_one(range))
+        ranges.iter().try_for_each(|range| self.empty_one(range, &|| true))
     }
 
     /// Deletes the items of a range, in several writes; if they are many, most of them at once.
-    fn empty_one(&self, range: &KeyRange) -> Result<(), Error> {
+    fn empty_one(&self, range: &KeyRange, is_urgent: &dyn Fn() -> bool) -> Result<(), Error> {
         let to = range.to.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let mut bounds = keys::item_bounds(Bound::Included(&range.from), to);
         let (mut bytes, mut is_dropped) = (0, false);
         loop {
-            let mut writes = Writes::new();
+            let (mut writes, before) = (Writes::new(), bytes);
             self.disk.view().range(bounds.clone(), false, &mut |key, value| {
                 bytes += key.len() + value.len();
                 writes.insert(Bytes::copy_from_slice(key), None);
-                if writes.len() < EMPTY_BATCH_ITEMS {
+                if writes.len() < EMPTY_BATCH_ITEMS && bytes - before < EMPTY_BATCH_BYTES {
                     ControlFlow::Continue(())
                 } else {
                     ControlFlow::Break(())
@@ -140,6 +144,10 @@ impl Store {
             // Continue after the deleted keys: an LSM would otherwise read all its tombstones again.
             bounds.0 = Bound::Excluded(last.clone());
             self.disk.write(writes)?;
+            let pause = PAUSE * ((bytes - before) / PAUSE_BYTES) as u32;
+            if !pause.is_zero() && !matches!(self.disk, Disk::Memory(_)) && !is_urgent() {
+                std::thread::sleep(pause);
+            }
             if bytes > DROPPED_BYTES_MIN && !is_dropped {
                 is_dropped = true;
                 // The mark of the import or removal must be durable first: the tables are gone for good.
@@ -228,14 +236,19 @@ impl Items for Store {
         self.disk.flush()
     }
 
-    fn remove(&self, group: GroupId, ranges: &[Span]) -> Result<(), Error> {
+    fn remove_begin(&self, group: GroupId, ranges: &[Span]) -> Result<(), Error> {
         self.give_up(group)?;
         let ranges = KeyRange::all(ranges);
         if ranges.is_empty() {
             return self.disk.write(Writes::from([(keys::state(group), None)]));
         }
-        self.begin(group, ranges.clone())?;
-        self.empty(&ranges)?;
+        self.begin(group, ranges)
+    }
+
+    fn remove_finish(&self, group: GroupId, is_urgent: &dyn Fn() -> bool) -> Result<(), Error> {
+        let ranges = self.shown().of(group).cloned();
+        let Some(ranges) = ranges else { return Ok(()) };
+        ranges.iter().try_for_each(|range| self.empty_one(range, is_urgent))?;
         self.finish(group, None)
     }
 

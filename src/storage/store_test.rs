@@ -241,6 +241,24 @@ fn history(engine: Engine, cases: u32, steps: usize) {
 }
 
 #[test]
+fn removals_that_were_only_begun_are_finished_after_a_crash() {
+    let memory = super::MemoryItems::new();
+    let items = memory.items();
+    for group in 0..GROUPS {
+        let writes = vec![(key(group, 0), Some(value(1000)))];
+        items.commit(Batch { group: GroupId(group.into()), state: value(1), writes }).unwrap();
+    }
+    for group in [0, 2] {
+        items.remove_begin(GroupId(group.into()), &[(key(group, 0), Some(key(group + 1, 0)))]).unwrap();
+    }
+    items.flush().unwrap();
+    assert!(items.size_bytes() > 3000);
+    memory.crash();
+    assert!(items.size_bytes() < 2000);
+    assert_eq!(all(&*items.view().unwrap()), [(key(1, 0), value(1000))]);
+}
+
+#[test]
 fn memory_does_what_a_map_does() {
     history(Engine::Memory, 300, 60);
 }
