@@ -228,6 +228,7 @@ impl<'a> Feeder<'a> {
 
     /// Sends the changes of the log up to an entry.
     async fn follow(&mut self, applied: u64) -> Result<(), Error> {
+        let mut added = 0;
         while self.seen < applied {
             let entries =
                 self.node.logged_changes(self.replica.group.id(), self.seen + 1, applied + 1).await?;
@@ -236,6 +237,10 @@ impl<'a> Feeder<'a> {
             for (at, changes) in entries {
                 for change in changes {
                     self.add(at, &change)?;
+                    added += 1;
+                    if added % Feed::BURST == 0 {
+                        tokio::task::yield_now().await;
+                    }
                 }
                 self.seen = at;
                 let is_full = |target: &Target| target.waiting.len() >= ENTRIES || target.bytes >= BYTES;

@@ -235,7 +235,10 @@ impl ReplicaLoop {
             return;
         }
         let mut encoder = entry::Encoder::of_index(term, self.stamp(), &origin);
-        for (key, item) in entries {
+        for (count, (key, item)) in (1..).zip(entries) {
+            if count % Feed::BURST == 0 {
+                tokio::task::yield_now().await;
+            }
             let action = item.map_or(Action::Delete, |item| Action::Put { item });
             let write = Write {
                 key,

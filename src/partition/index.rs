@@ -95,6 +95,11 @@ pub struct Feed {
     pub entries: Vec<(Bytes, Option<Bytes>)>,
 }
 
+impl Feed {
+    /// After so many changes, whoever makes or evaluates a feed lets the requests of clients go first.
+    pub const BURST: usize = 8;
+}
+
 impl Indexes {
     /// The local indexes, with their numbers.
     pub(super) fn local(&self) -> impl Iterator<Item = (u8, &IndexSchema)> + Clone {
