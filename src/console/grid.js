@@ -9,6 +9,9 @@ import { brief, idOf, isEqual, keyOf, keyText, line, parseItem, typed } from "./
 
 /** Most members of a set, list or map that a cell shows. The item's dialog has all. */
 const MEMBERS_MAX = 12;
+const TYPE_NAMES = {
+    S: "string", N: "number", B: "binary", BOOL: "boolean", NULL: "null", L: "list", M: "map", SS: "set", NS: "set", BS: "set",
+};
 
 /** The names of all attributes: the keys, then those that most items have. */
 export function namesOf(items, keys) {
@@ -52,7 +55,8 @@ function layoutOf(items, name) {
     const values = items.map((item) => memberOf(item, name)).filter(Boolean);
     const isNumeric = values.length > 0 && values.every((value) => "N" in value);
     const decimals = isNumeric ? Math.min(8, Math.max(...values.map(({ N }) => N.split(".")[1]?.length ?? 0))) : 0;
-    return { name, isNumeric, decimals };
+    const types = new Set(values.map((value) => typed(value)[0]));
+    return { name, isNumeric, decimals, type: types.size > 1 ? "mixed" : TYPE_NAMES[[...types][0]] };
 }
 
 function flash(cell, colour) {
@@ -151,9 +155,9 @@ export function createGrid(table, { onSort, onSelect, onChange }) {
         drawn = { items: new Map(view.items.map((item) => [idOf(item, keys), item])), columns: view.columns };
         [...selected].filter((id) => !drawn.items.has(id)).forEach((id) => selected.delete(id));
         const layouts = view.columns.map((name) => layoutOf(view.items, name));
-        const heads = layouts.map(({ name, isNumeric }) => ({
+        const heads = layouts.map(({ name, isNumeric, type }) => ({
             text: button(name, () => onSort(name), "sort", { "data-key": name }), class: isNumeric ? "num" : "",
-            "aria-sort": name === view.sort && (view.isDescending ? "descending" : "ascending"),
+            "data-type": type, "aria-sort": name === view.sort && (view.isDescending ? "descending" : "ascending"),
         }));
         const rows = [...drawn.items].map(([id, item]) => ({
             key: id,
@@ -169,6 +173,7 @@ export function createGrid(table, { onSort, onSelect, onChange }) {
             const hasChanged = (name) => name && !isEqual(memberOf(old, name), memberOf(item, name));
             if (isNews && item && !isEqual(old && { M: old }, { M: item })) {
                 [...row.cells].forEach((cell, i) => flash(cell, !old || hasChanged(view.columns[i - 1]) ? "--flash" : "--tint"));
+                flash(row, old ? "--tint" : "--flash"); // the spare room behind the cells
             }
         }
     }
