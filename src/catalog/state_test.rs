@@ -221,6 +221,16 @@ fn an_older_leader_is_not_believed() {
 }
 
 #[test]
+fn a_late_report_of_an_earlier_leader_changes_nothing() {
+    let mut catalog = founded(3);
+    create(&mut catalog, "airports", 1, Some(StreamViewType::NewImage));
+    settle(&mut catalog, "airports");
+    let before = catalog.clone();
+    report_all(&mut catalog, before.table(&name("airports")).expect("exists"), 4, &[], Some(9));
+    assert_eq!(catalog, before);
+}
+
+#[test]
 fn a_shard_that_was_trimmed_before_it_was_reported_is_closed() {
     let mut catalog = founded(3);
     create(&mut catalog, "airports", 1, Some(StreamViewType::NewImage));

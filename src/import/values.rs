@@ -155,7 +155,9 @@ mod tests {
                     found.push(format!("{line}:{column} {}", String::from_utf8_lossy(&value).trim_end()));
                     Ok(())
                 };
-                Values::new(io::BufReader::with_capacity(piece, text.as_bytes())).each(&mut note).unwrap();
+                Values::new(io::BufReader::with_capacity(piece, text.as_bytes()))
+                    .each(&mut note)
+                    .expect("the text is valid");
                 assert_eq!(found.join("|"), expected);
             }
         }

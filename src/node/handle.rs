@@ -79,7 +79,7 @@ pub(super) struct Shared {
     pub tokens: Tokens,
     /// The last condition that each node reported.
     pub conditions: Mutex<BTreeMap<NodeId, Condition>>,
-    /// What load balancers are told.
+    /// The state that `/ready` reports.
     pub readiness: Readiness,
 }
 

@@ -8,7 +8,7 @@ use std::{
 use super::counter;
 use crate::model::id::TableId;
 
-/// The counts. Only tables that exist are told apart, so clients cannot make up labels.
+/// The counts. Only tables that exist get their own label, so clients cannot make up labels.
 #[derive(Default)]
 pub struct OperationCounts(Mutex<BTreeMap<(Option<TableId>, &'static str), u64>>);
 

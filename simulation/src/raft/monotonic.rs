@@ -1,5 +1,6 @@
 //! While a node runs, its term never goes back (Ongaro and Ousterhout 2014, figure 2: terms increase monotonically),
 //! nor do its applied index, the floor of its log, and the trim horizon, which is replicated and only moves forward.
+//! The same holds for the term in which the catalog knows the leader of a partition.
 //!
 //! In a crash, all of them may go back a little: a term may not have been saved yet, and items not flushed. (A
 //! forgotten vote would show in election safety.) But a replica that has gone back answers no reads until it has caught
@@ -16,6 +17,8 @@ use crate::verdict::{Marks, Violation};
 struct Seen {
     life: u64,
     term: u64,
+    /// The term of the leader in the catalog of the node.
+    reported: u64,
     applied: u64,
     floor: u64,
     trimmed: u64,
@@ -33,9 +36,13 @@ impl Newest {
         for (node, member) in sight.members() {
             let applied = member.published.as_ref().map_or(0, |published| index(published.applied));
             let before = self.0.get(&(node, member.group)).copied().unwrap_or_default();
+            let catalog = sight.world.machines[node].node().map(|node| node.catalog());
+            let leader = catalog.and_then(|catalog| catalog.partitions.get(&member.group)?.leader);
+
             let now = Seen {
                 life: sight.world.machines[node].life(),
                 term: member.status.term,
+                reported: leader.map_or(0, |(_, term)| term),
                 applied: index(member.status.applied),
                 floor: index(member.floor),
                 trimmed: member.published.as_ref().and_then(|published| published.trimmed).unwrap_or(0),
@@ -46,6 +53,7 @@ impl Newest {
             let same_life = before.life == now.life;
             let went_back = [
                 ("term", before.term, now.term, same_life),
+                ("term in the catalog", before.reported, now.reported, same_life && leader.is_some()),
                 ("applied index", before.applied, now.applied, same_life),
                 ("floor", before.floor, now.floor, same_life),
                 ("trim horizon", before.trimmed, now.trimmed, same_life),
