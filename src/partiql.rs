@@ -23,8 +23,8 @@ pub use ast::{Change, Comparison, Condition, Operand, Path, Returning, Select, S
 pub use keys::{check_key, is_equality, parts};
 pub use lexer::{is_unfinished, statements};
 pub use parser::parse;
-pub use plan::Branch;
 pub use plan::plan;
+pub use plan::{Branch, Plan};
 pub use text::Text;
 
 #[cfg(test)]

@@ -130,6 +130,11 @@ impl Table {
         Indexes { revision: self.index_revision, all, expiry }
     }
 
+    /// Whether an index that was added does not have all older items yet.
+    pub fn builds_index(&self) -> bool {
+        self.indexes.values().any(|index| !index.missing.is_empty())
+    }
+
     /// Its indexes in the order of their creation, with their names.
     pub fn indexes_in_order(&self, is_local: bool) -> Vec<(&str, &TableIndex)> {
         let wanted =
@@ -209,13 +214,13 @@ impl Catalog {
         index: NewIndex,
         absent: Option<&BTreeSet<NodeId>>,
     ) -> Result<Outcome, Refusal> {
+        if self.table(table).is_some_and(Table::builds_index) {
+            return Err(Refusal::one_index_at_a_time());
+        }
         let id = self.idle_table(table)?;
         let refused = |why: &str| Err(Refusal::TooMany(why.to_owned()));
         let known = &self.tables[&id];
         let global = known.indexes_in_order(false);
-        if global.iter().any(|(_, index)| !index.missing.is_empty()) {
-            return Err(Refusal::one_index_at_a_time());
-        }
         if known.indexes.contains_key(&index.name) {
             return Err(Refusal::Invalid("Attempting to create an index which already exists".to_owned()));
         }

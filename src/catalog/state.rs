@@ -428,17 +428,13 @@ impl Catalog {
     /// `also_new`: whether a table that is still being created may be deleted. It may stay so for ever, if its nodes
     /// are gone.
     fn delete_table(&mut self, name: TableName, now_ms: u64, also_new: bool) -> Result<Outcome, Refusal> {
+        if self.table(&name).is_some_and(|table| table.builds_index() && !table.options.deletion_protected) {
+            return Err(Refusal::TableBusy { name, verb: "indexed".to_owned() });
+        }
         let new = self.table(&name).filter(|table| also_new && self.status(table) == TableStatus::Creating);
         let id = new.map_or_else(|| self.idle_table(&name), |table| Ok(table.id))?;
         if self.tables.get(&id).is_some_and(|table| table.options.deletion_protected) {
             return Err(Refusal::TableProtected);
-        }
-        if self
-            .tables
-            .get(&id)
-            .is_some_and(|table| table.indexes.values().any(|index| !index.missing.is_empty()))
-        {
-            return Err(Refusal::TableBusy { name, verb: "indexed".to_owned() });
         }
         let now_ms = self.fresh_ms(now_ms);
         self.names.remove(&name);

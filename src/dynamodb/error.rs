@@ -182,6 +182,7 @@ impl Exception<'_> {
                 | Reason::Conflict
                 | Reason::InProgress
                 | Reason::Duplicate
+                | Reason::NoTable
                 | Reason::NotOwned => Ok(()),
             }
         })

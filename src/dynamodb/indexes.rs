@@ -311,10 +311,34 @@ pub(super) fn definitions_out(object: &mut Object<'_>, table: &Table) -> Result<
 /// The sizes of a table's indexes, by name.
 pub(super) type Sizes = BTreeMap<String, Size>;
 
+/// The `IndexStatus` of the indexes that a call is changing, by name.
+pub(super) type Changing = BTreeMap<String, &'static str>;
+
+/// A table as the answer to a change of its indexes shows it. Here the change is done by then, but DynamoDB has only begun.
+pub(super) fn just_begun(before: Table, mut after: Table) -> (Table, TableStatus, Changing) {
+    let is_same = before.indexes.len() == after.indexes.len();
+    let mut changing = Changing::new();
+    for (name, old) in before.indexes {
+        match after.indexes.get_mut(&name) {
+            None => {
+                changing.insert(name.clone(), "DELETING");
+                after.indexes.insert(name, old);
+            }
+            Some(new) if old.throughput.zip(new.throughput).is_some_and(|(old, new)| old != new) => {
+                new.throughput = old.throughput;
+                changing.insert(name, "UPDATING");
+            }
+            Some(_) => {}
+        }
+    }
+    (after, if is_same { TableStatus::Active } else { TableStatus::Updating }, changing)
+}
+
 pub(super) fn indexes_out(
     object: &mut Object<'_>,
     table: &Table,
     (sizes, status): (&Sizes, TableStatus),
+    changing: &Changing,
 ) -> Result<(), Corrupt> {
     for (member, is_local) in [("LocalSecondaryIndexes", true), ("GlobalSecondaryIndexes", false)] {
         let indexes = table.indexes_in_order(is_local);
@@ -329,7 +353,7 @@ pub(super) fn indexes_out(
             object.unsigned("ItemCount", size.items);
             object.text("IndexArn", &format!("{}/index/{name}", table_arn(&table.name)));
             if !is_local {
-                status_out(object, index, status)?;
+                status_out(object, index, status, changing.get(name).copied())?;
             }
             Ok(())
         })?;
@@ -360,12 +384,17 @@ fn index_out(object: &mut Object<'_>, index: &TableIndex) -> Result<(), Corrupt>
     })
 }
 
-fn status_out(object: &mut Object<'_>, index: &TableIndex, table: TableStatus) -> Result<(), Corrupt> {
+fn status_out(
+    object: &mut Object<'_>,
+    index: &TableIndex,
+    table: TableStatus,
+    change: Option<&str>,
+) -> Result<(), Corrupt> {
     let is_building = !index.missing.is_empty();
     let is_active = !is_building && table != TableStatus::Creating;
-    object.text("IndexStatus", if is_active { "ACTIVE" } else { "CREATING" });
+    object.text("IndexStatus", change.unwrap_or(if is_active { "ACTIVE" } else { "CREATING" }));
     if is_building {
-        object.boolean("Backfilling", true);
+        object.boolean("Backfilling", table != TableStatus::Updating);
     }
     object.object("ProvisionedThroughput", |object| {
         object.unsigned("NumberOfDecreasesToday", 0);

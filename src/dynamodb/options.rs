@@ -181,7 +181,9 @@ impl Changes {
         if let Some((_, what)) = alone.iter().find(|(is_made, _)| *is_made && count > 1) {
             return Err(wrong(&format!("{what} must be the only operation in the request")));
         }
-        let why = if self.on_demand_throughput && (self.throughput || self.stream || self.indexes) {
+        let why = if self.on_demand_throughput
+            && (self.throughput || self.index_capacity || self.stream || self.indexes)
+        {
             "OnDemandThroughput can only be combined with BillingMode in an UpdateTable request"
         } else if self.stream && (self.throughput || self.index_capacity) {
             "You cannot modify stream status while updating table IOPS"

@@ -2,7 +2,7 @@
 //! yet: requests for them are rejected as a whole.
 
 use super::error::Fault;
-use super::indexes::{self, Sizes};
+use super::indexes::{self, Changing, Sizes};
 use super::items::{Answer, answer};
 use super::json::{List, Text};
 use super::options::{
@@ -86,12 +86,18 @@ fn stream_out(object: &mut Object<'_>, table: &Table) -> Result<(), Corrupt> {
 
 /// Describes a table with its current status.
 async fn table_out(node: &Guarded, name: &'static str, table: &Table) -> Answer {
-    described(node, name, table, node.catalog().status(table)).await
+    described(node, name, table, node.catalog().status(table), &Changing::new()).await
 }
 
 /// Describes a table with this status. Sizes that are unknown at the moment are 0: the description may be the answer to a
 /// change that is made, whatever becomes of this.
-async fn described(node: &Guarded, name: &'static str, table: &Table, status: TableStatus) -> Answer {
+async fn described(
+    node: &Guarded,
+    name: &'static str,
+    table: &Table,
+    status: TableStatus,
+    changing: &Changing,
+) -> Answer {
     let (items, bytes) = match status {
         TableStatus::Active | TableStatus::Updating => node.count(table).await.unwrap_or_default(),
         TableStatus::Creating | TableStatus::Deleting => (0, 0),
@@ -116,7 +122,7 @@ async fn described(node: &Guarded, name: &'static str, table: &Table, status: Ta
             object.text("TableArn", &table_arn(&table.name));
             object.text("TableId", &tables::uuid(node, table));
             options_out(object, &table.options, node.now_ms())?;
-            indexes::indexes_out(object, table, (&sizes, status))?;
+            indexes::indexes_out(object, table, (&sizes, status), changing)?;
             stream_out(object, table)
         })
     })
@@ -157,7 +163,7 @@ pub(super) async fn create(node: &Guarded, request: CreateTable) -> Answer {
     };
     let table = tables::create(node, new).await?;
     // The answer says CREATING even if the table is active by the time it arrives.
-    described(node, "TableDescription", &table, TableStatus::Creating).await
+    described(node, "TableDescription", &table, TableStatus::Creating, &Changing::new()).await
 }
 
 pub(super) async fn update(node: &Guarded, request: UpdateTable) -> Answer {
@@ -213,8 +219,9 @@ pub(super) async fn update(node: &Guarded, request: UpdateTable) -> Answer {
         let billing = change.billing.unwrap_or(is);
         let updated = indexes::of_update(index_updates, request.attribute_definitions, (&now, billing))?;
         if !updated.are_none() {
-            let table = tables::change_indexes(node, now.name, updated, change).await?;
-            return table_out(node, "TableDescription", &table).await;
+            let table = tables::change_indexes(node, now.name.clone(), updated, change).await?;
+            let (table, status, changing) = indexes::just_begun(now, table);
+            return described(node, "TableDescription", &table, status, &changing).await;
         }
         changes.check()?;
     }

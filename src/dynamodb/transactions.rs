@@ -9,6 +9,7 @@ use super::{
 use crate::{
     guard::Guarded,
     model::{codec, id::CallId, lookup},
+    node::Error,
     operations::{
         parameters::{self, Parameters},
         transactions::{self, Act, Action, Options},
@@ -47,6 +48,7 @@ fn action(node: &Guarded, request: TransactWriteItem) -> Result<Action, Fault> {
         }
         (None, Some(put), None, None) => {
             let item = given(put.item).0?;
+            item.validate().map_err(Error::from)?; // before the faults of later actions
             let bytes = codec::encoded(&item);
             action!(node, put, Act::Put(item, bytes), text(put.condition), None)
         }

@@ -51,6 +51,7 @@ pub(super) fn reasons_out(error: Error) -> Result<Vec<v1::CancellationReason>, E
                 | Reason::Conflict
                 | Reason::InProgress
                 | Reason::Duplicate
+                | Reason::NoTable
                 | Reason::NotOwned,
             )
             | None => None,

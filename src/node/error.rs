@@ -84,6 +84,7 @@ pub fn cancellation_code(reason: Option<&Reason>) -> &'static str {
     match reason {
         None => "None",
         Some(Reason::Conflict | Reason::InProgress) => "TransactionConflict",
+        Some(Reason::NoTable) => "ResourceNotFound",
         Some(Reason::Duplicate) => "DuplicateItem",
         Some(Reason::Rejected(partition::Rejected::CollectionFull)) => "ItemCollectionSizeLimitExceeded",
         Some(Reason::NotOwned) => "AcknowledgementRefused",

@@ -60,6 +60,8 @@ pub struct Parsed {
     key_conditions: Option<KeyConditions>,
     /// Whether the filter came from `QueryFilter`.
     has_query_filter: bool,
+    /// The size of the values for placeholders.
+    pub value_bytes: usize,
 }
 
 /// Parses parameters and fills in their placeholders. Errors: `Invalid`.
@@ -194,6 +196,7 @@ impl Parameters {
         let filter = parse(Kind::Filter, &self.filter)?;
         let key_condition = parse(Kind::KeyCondition, &self.key_condition)?;
         let projection = parse(Kind::Projection, &self.projection)?;
+        let value_bytes = self.values.iter().flatten().map(|(_, value)| value.size()).sum();
         let mut placeholders = Placeholders::new(self.names.take(), self.values.take())?;
         let update = update.map(|parsed| placeholders.update(&parsed)).transpose()?;
         let condition = condition.map(|parsed| placeholders.condition(&parsed)).transpose()?;
@@ -212,7 +215,7 @@ impl Parameters {
             projection,
             projected_by: "ProjectionExpression",
         };
-        Ok(Parsed { meaning, key_condition, ..Parsed::default() })
+        Ok(Parsed { meaning, key_condition, value_bytes, ..Parsed::default() })
     }
 
     fn legacy(self, parsed: &mut Parsed) -> Result<(), Error> {

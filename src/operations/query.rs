@@ -41,8 +41,19 @@ pub struct PageAsk {
     /// A word for `Select` that is not one of DynamoDB's; reported after faults in expressions.
     pub unknown_select: Option<String>,
     pub counting: Counting,
-    /// Whether the filter of a query may read key attributes, as PartiQL's does.
-    pub filters_keys: bool,
+    pub rules: Rules,
+}
+
+/// Whose rules a query follows.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Rules {
+    /// Those of the operation `Query`.
+    #[default]
+    Query,
+    /// Those of a PartiQL statement: the filter may read key attributes, and a full page always has a last key.
+    Statement,
+    /// Those of an alternative in a statement: the filter may also read what an index does not hold.
+    Alternative,
 }
 
 /// A page of items.
@@ -50,6 +61,8 @@ pub struct Answer {
     pub items: Vec<Bytes>,
     pub count: usize,
     pub scanned: usize,
+    /// The size of the scanned items.
+    pub bytes: usize,
     /// Present if there may be more.
     pub last_key: Option<Item>,
     pub consumed: Option<Consumed>,
@@ -74,7 +87,9 @@ pub async fn query(node: &Guarded, table: &str, forward: bool, mut ask: PageAsk)
     let (meaning, condition) = source.meaning(parsed)?;
     let condition = condition.ok_or(Error::Internal)?;
     source.authorize(node, Some(&condition), &meaning, ask.showing)?;
-    source.check_filter(&meaning, ask.filters_keys)?;
+    if ask.rules != Rules::Alternative {
+        source.check_filter(&meaning, ask.rules == Rules::Statement)?;
+    }
     let select = select(&source, meaning, ask.showing)?;
     let mut range = source.query_range(&condition)?;
     if let Some(start) = &ask.start {
@@ -83,7 +98,7 @@ pub async fn query(node: &Guarded, table: &str, forward: bool, mut ask: PageAsk)
     }
     let read = Read { range, reverse: !forward, limits, select, consistent: ask.consistent };
     let mut page = read_page(node, &source, read).await?;
-    if source.finds_one_item(&condition) {
+    if ask.rules == Rules::Query && source.finds_one_item(&condition) {
         page.last_key = None; // there is nothing behind it, and it would be rejected as a start
     }
     answer(&source, table, page, (ask.counting, ask.consistent))
@@ -116,7 +131,7 @@ pub async fn scan(
     let (segment, total) = segment;
     let mut range = source.segment_range(segment, total)?;
     if let Some(start) = &ask.start {
-        let key = source.start_key(start)?;
+        let key = source.start_of_scan(start)?;
         let (_, hash) = table_and_hash(&key).ok_or(Error::Internal)?;
         if segment_of_hash(hash, total) != segment {
             return Err(invalid(format!(
@@ -211,6 +226,6 @@ fn select(source: &Source<'_>, meaning: Meaning, showing: Showing) -> Result<Sel
 fn answer(source: &Source<'_>, table: &str, page: Page, counting: (Counting, bool)) -> Result<Answer, Error> {
     let last_key = source.last_key(&page)?;
     let consumed = source.consumed(table, &page, counting);
-    let Page { items, count, scanned, .. } = page;
-    Ok(Answer { items, count, scanned, last_key, consumed })
+    let Page { items, count, scanned, bytes, .. } = page;
+    Ok(Answer { items, count, scanned, bytes, last_key, consumed })
 }

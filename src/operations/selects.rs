@@ -6,14 +6,14 @@ use bytes::Bytes;
 use super::{
     items::Target,
     parameters::{self, Consumed, Parameters},
-    query::{self, PageAsk},
-    statements::{Answer, Ask, invalid},
+    query::{self, PageAsk, Rules},
+    statements::{Answer, Ask, invalid, placeholders},
 };
 use crate::{
     guard::{Guarded, Verb},
-    model::{AttributeName, AttributeValue, Item, KeyAttribute, codec, format},
+    model::{AttributeName, AttributeValue, Item, KeyAttribute, codec, format, limits::PAGE_BYTES_MAX},
     node::Error,
-    partiql::{Branch, Path, Select, Source, Step, Text, plan},
+    partiql::{Branch, Path, Plan, Select, Source, Step, Text, plan},
     partition::Place,
 };
 
@@ -29,10 +29,10 @@ fn keys_of<'a>(
     };
     let index = target.table().indexes.get(index);
     let index = index.ok_or_else(|| invalid("The table does not have the specified index"))?;
-    if consistent && matches!(index.place, Place::Global(_)) {
-        return Err(invalid("Strongly consistent read is not supported on Global Secondary Indexes"));
-    }
     match (&index.schema.partition[..], &index.schema.sort[..]) {
+        ([_], [] | [_]) if consistent && matches!(index.place, Place::Global(_)) => {
+            Err(invalid("Strongly consistent read is not supported on Global Secondary Indexes"))
+        }
         ([partition], []) => Ok((partition, None)),
         ([partition], [sort]) => Ok((partition, Some(sort))),
         _ => Err(invalid(
@@ -48,7 +48,7 @@ pub(super) async fn read(node: &Guarded, select: Select, ask: &Ask, digest: u64)
             .await?;
     let plan = plan(&select, keys_of(&target, &select.source, ask.consistent)?).map_err(Error::Invalid)?;
     refuse_overlaps(node, &select.columns)?;
-    let (branches, forward) = (plan.branches, plan.forward);
+    let (branches, mut bytes) = (&plan.branches, 0);
     let (mut at, mut start) = match &ask.next {
         Some(token) => position(token, digest)?,
         None => (0, None),
@@ -56,21 +56,25 @@ pub(super) async fn read(node: &Guarded, select: Select, ask: &Ask, digest: u64)
     let mut left = ask.limit.map_or(usize::MAX, |limit| limit as usize);
     let mut answer = Answer::default();
     while at < branches.len() {
-        let page = page(node, &select, (&branches[at], forward), start.take(), (ask, left)).await?;
+        let page = page(node, &select, (&plan, &branches[at]), start.take(), (ask, left)).await?;
         left = left.saturating_sub(page.scanned);
         for item in &page.items {
             answer.items.push(shown(item, &select.columns)?);
         }
         add(&mut answer.consumed, page.consumed);
-        match page.last_key {
-            Some(key) => start = Some(key),
-            None => at += 1,
-        }
-        if start.is_some() || (left == 0 && at < branches.len()) {
+        bytes += page.bytes;
+        // In an index, several items may have the same key.
+        let is_end = |key: &Item| {
+            let sort = target.schema().sort.as_ref().and_then(|sort| key.get(sort.name.as_str()));
+            select.source.index.is_none() && branches[at].ends_at(sort, plan.forward)
+        };
+        start = page.last_key.clone().filter(|key| !is_end(key));
+        at += usize::from(start.is_none());
+        if start.is_some() || ((left == 0 || bytes >= PAGE_BYTES_MAX) && at < branches.len()) {
             let start_bytes = start.as_ref().map(codec::encoded);
             let position = format::encode(&(digest, at as u64, start_bytes));
             answer.next = Some(BASE64.encode(position));
-            answer.last_key = start;
+            answer.last_key = page.last_key;
             break;
         }
     }
@@ -81,11 +85,7 @@ pub(super) async fn read(node: &Guarded, select: Select, ask: &Ask, digest: u64)
 fn refuse_overlaps(node: &Guarded, columns: &[Path]) -> Result<(), Error> {
     let mut text = Text::default();
     let paths = columns.iter().map(|column| text.path(column)).collect::<Vec<_>>().join(", ");
-    let given = Parameters {
-        projection: (!paths.is_empty()).then_some(paths),
-        names: (!text.names.is_empty()).then_some(text.names),
-        ..Parameters::default()
-    };
+    let given = Parameters { projection: (!paths.is_empty()).then_some(paths), ..placeholders(text) };
     parameters::parse(given.given(), node).map(drop)
 }
 
@@ -104,7 +104,7 @@ fn position(token: &str, digest: u64) -> Result<(usize, Option<Item>), Error> {
 async fn page(
     node: &Guarded,
     select: &Select,
-    (branch, forward): (&Branch, bool),
+    (plan, branch): (&Plan, &Branch),
     start: Option<Item>,
     (ask, left): (&Ask, usize),
 ) -> Result<query::Answer, Error> {
@@ -133,11 +133,11 @@ async fn page(
         start,
         consistent: ask.consistent,
         counting: ask.counting,
-        filters_keys: true,
+        rules: if plan.is_keyed { Rules::Statement } else { Rules::Alternative },
         ..PageAsk::default()
     };
     match branch.key {
-        Some(_) => query::query(node, &select.source.table, forward, page).await,
+        Some(_) => query::query(node, &select.source.table, plan.forward, page).await,
         None => query::scan(node, &select.source.table, (None, None), page).await,
     }
 }

@@ -20,8 +20,8 @@ use crate::{
     model::{IndexSchema, Item, KeyAttribute, KeySchema, Projected, id::TableId},
     node::Error,
     partition::{
-        Fetch, KeyRange, Page, Place, Space, StartFault, check_start, index_range, item_key, query_range,
-        read_units, segment_range, stored_in,
+        Fetch, KeyRange, Page, Place, Space, StartFault, check_put, check_start, index_range, item_key,
+        query_range, read_units, segment_range, stored_in,
     },
 };
 
@@ -188,8 +188,17 @@ impl<'a> Source<'a> {
         segment_range(self.place(), segment, total).ok_or(Error::Internal)
     }
 
+    /// The stored key after which a scan starts.
+    pub fn start_of_scan(&self, start: &Item) -> Result<Bytes, Error> {
+        if let Self::Index(_, name, index) = self {
+            check_put([(&(*name).to_owned(), &index.schema)].into_iter(), (start, false))
+                .map_err(Error::Invalid)?;
+        }
+        self.start_key(start)
+    }
+
     /// The stored key of an `ExclusiveStartKey`.
-    pub fn start_key(&self, start: &Item) -> Result<Bytes, Error> {
+    fn start_key(&self, start: &Item) -> Result<Bytes, Error> {
         match self {
             Self::Table(target) => {
                 target.stored_key(start).map_err(|_| invalid("The provided starting key is invalid"))

@@ -73,8 +73,7 @@ fn understand(node: &Guarded, text: &str, parameters: Vec<AttributeValue>) -> Re
         Statement::Insert { .. } => (&None, &[][..]),
     };
     let check = |text: Text, filter: Option<String>, update: Option<String>| {
-        let (names, values) = (Some(text.names), Some(text.values).filter(|values| !values.is_empty()));
-        let given = Parameters { filter, update, names, values, ..Parameters::default() };
+        let given = Parameters { filter, update, ..placeholders(text) };
         parameters::parse(given.given(), node).map(drop).map_err(without_expression)
     };
     let mut open: Vec<&Condition> = condition.iter().collect();
@@ -96,7 +95,19 @@ fn understand(node: &Guarded, text: &str, parameters: Vec<AttributeValue>) -> Re
         let update = text.update(changes);
         check(text, None, Some(update))?;
     }
+    if statement.table().is_empty() || statement.index() == Some("") {
+        return Err(invalid("Path component cannot be an empty string"));
+    }
     Ok(statement)
+}
+
+/// Parameters with the placeholders of a text.
+pub(super) fn placeholders(Text { names, values }: Text) -> Parameters {
+    Parameters {
+        names: (!names.is_empty()).then_some(names),
+        values: (!values.is_empty()).then_some(values),
+        ..Parameters::default()
+    }
 }
 
 /// An error that does not name an expression: the client has sent none.
@@ -177,7 +188,9 @@ pub async fn batch(node: &Guarded, mut asks: Vec<Ask>) -> Result<Vec<Member>, Er
                     return Err(invalid("Provided list of item keys contains duplicates"));
                 }
             }
-            Err(_) if is_read => *known = Err(invalid(NO_KEY_IN_BATCH)),
+            Err(error) if is_read && (error == invalid(NO_KEY) || statement.index().is_some()) => {
+                *known = Err(invalid(NO_KEY_IN_BATCH))
+            }
             Err(_) => {}
         }
     }
@@ -229,6 +242,11 @@ impl Write {
                     return Err(invalid("An item is a map: {'id': ..}"));
                 };
                 let item: Item = item.into_iter().collect();
+                for key in std::iter::once(&schema.partition).chain(&schema.sort) {
+                    item.get(key.name.as_str())
+                        .map_or(Ok(()), |value| check_key(key, value))
+                        .map_err(Error::Invalid)?;
+                }
                 let bytes = codec::encoded(&item);
                 let condition = format!("attribute_not_exists({})", text.path(&exists));
                 (Act::Put(item, bytes), None, Some(condition), Returns::Nothing)
@@ -253,7 +271,7 @@ impl Write {
                 let (key, rest) = whole_key(&source, condition, schema)?;
                 let condition = (!rest.is_empty()).then(|| {
                     let rest = rest.iter().map(|part| text.condition(part)).collect::<Vec<_>>().join(" AND ");
-                    format!("attribute_not_exists({}) OR ({rest})", text.path(&exists))
+                    format!("attribute_not_exists({}) OR {rest}", text.path(&exists))
                 });
                 (Act::Delete(key), None, condition, returns(returning))
             }
@@ -264,17 +282,16 @@ impl Write {
                     return Err(invalid(NO_CHECK));
                 }
                 let rest = rest.iter().map(|part| text.condition(part)).collect::<Vec<_>>().join(" AND ");
-                (Act::Check(key), None, Some(rest), Returns::Nothing)
+                (
+                    Act::Check(key),
+                    None,
+                    Some(format!("attribute_exists({}) AND {rest}", text.path(&exists))),
+                    Returns::Nothing,
+                )
             }
             Statement::Select(_) => return Err(Error::Internal),
         };
-        let parameters = Parameters {
-            condition,
-            update,
-            names: (!text.names.is_empty()).then_some(text.names),
-            values: (!text.values.is_empty()).then_some(text.values),
-            ..Parameters::default()
-        };
+        let parameters = Parameters { condition, update, ..placeholders(text) };
         Ok(Self { act, parameters, returns })
     }
 }
@@ -321,13 +338,6 @@ pub async fn transact(
     statements: Vec<(String, Vec<AttributeValue>, bool)>,
     options: Options,
 ) -> Result<(Vec<Found>, Vec<Consumed>), Error> {
-    let place = |at: usize, error: Error| {
-        let error = without_expression(error);
-        if let Error::Invalid(why) = error {
-            return invalid(format!("Validation failed in TransactStatements[{at}]: {why}"));
-        }
-        error
-    };
     let mut parsed = Vec::with_capacity(statements.len());
     for (at, (statement, parameters, shows_rejected)) in statements.into_iter().enumerate() {
         let statement = understand(node, &statement, parameters).map_err(|error| place(at, error))?;
@@ -342,7 +352,12 @@ pub async fn transact(
     let (mut gets, mut columns, mut actions, mut inserts) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     for (at, (statement, shows_rejected)) in parsed.into_iter().enumerate() {
         let table = statement.table().to_owned();
-        let target = target_of(node, &statement).await?;
+        let target = match target_of(node, &statement).await {
+            Err(Error::NotFound(_)) if reads > 0 => {
+                return Err(transactions::cancelled(reads, at, Reason::NoTable));
+            }
+            found => found?,
+        };
         let told = |error| place(at, error);
         if let Statement::Select(select) = statement {
             let (key, rest) = whole_key(&select.source, select.condition, target.schema())
@@ -381,6 +396,15 @@ pub async fn transact(
         error
     })?;
     Ok((Vec::new(), written.consumed))
+}
+
+/// Adds to an error which statement of a transaction it is about.
+fn place(at: usize, error: Error) -> Error {
+    let error = without_expression(error);
+    if let Error::Invalid(why) = error {
+        return invalid(format!("Validation failed in TransactStatements[{at}]: {why}"));
+    }
+    error
 }
 
 /// What a failed condition is for an insertion.

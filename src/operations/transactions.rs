@@ -14,7 +14,7 @@ use super::{
     collections::{self, Collection},
     coordinator::{Call, PATIENCE, Part, commit, parts, pause},
     items::{Target, check_item, is_of_empty_key},
-    parameters::{Consumed, Counting, Parsed, Spent},
+    parameters::{self, Consumed, Counting, Parameters, Parsed, Spent},
 };
 use crate::{
     expression::{Refused, ast::Projection},
@@ -89,26 +89,14 @@ pub async fn write(node: &Guarded, actions: Vec<Action>, options: Options) -> Re
             check_item(item, encoded)?; // DynamoDB checks this before it looks for the table
         }
     }
-    let targets =
-        targets(node, actions.iter().map(|action| (action.act.parts().0, &action.table)).collect()).await?;
+    let tables = actions.iter().map(|action| (action.act.parts().0, &action.table));
+    let targets = targets(node, tables.collect()).await?;
     let names: Vec<String> = actions.iter().map(|action| action.table.clone()).collect();
-    let (mut writes, mut shown) = (Vec::with_capacity(actions.len()), Vec::new());
-    let (mut fault, mut bytes) = (None, 0);
-    for (at, action) in actions.into_iter().enumerate() {
-        if let (Act::Put(item, _) | Act::Update(item) | Act::Delete(item), true) =
-            (&action.act, options.shows_collections)
-        {
-            shown.push((names[at].clone(), item.clone()));
-        }
-        match write_of(node, &targets[&action.table], action, options.counting) {
-            Ok((write, size)) => {
-                writes.push(write);
-                bytes += size;
-            }
-            Err(Fault::Call(error)) => return Err(error),
-            Err(Fault::Action(error)) => fault = fault.or(Some((at, error))),
-        }
-    }
+    let shown =
+        actions.iter().filter(|action| options.shows_collections && !matches!(action.act, Act::Check(_)));
+    let shown: Vec<_> = shown.map(|action| (action.table.clone(), action.act.parts().1.clone())).collect();
+    let Checked { mut writes, bytes, wrong_key, unfit } =
+        check_all(node, actions, &targets, options.counting)?;
     for acknowledgement in &options.acknowledgements {
         let table = table_and_hash(&acknowledgement.key)
             .and_then(|(id, _)| Some(node.catalog().tables.get(&id)?.name.clone()));
@@ -116,7 +104,7 @@ pub async fn write(node: &Guarded, actions: Vec<Action>, options: Options) -> Re
     }
     writes.extend(options.acknowledgements);
     refuse_doubles(writes.iter().map(|write| &write.key))?;
-    if let Some((at, error)) = fault {
+    if let Some((at, error)) = wrong_key {
         return Err(invalid(names.len(), at, error));
     }
     if bytes > TRANSACTION_BYTES_MAX {
@@ -128,7 +116,8 @@ pub async fn write(node: &Guarded, actions: Vec<Action>, options: Options) -> Re
     let counting = format!("{:?}{}", options.counting, options.shows_collections);
     let digest = digest(&(&writes, counting));
     let keys: Vec<Bytes> = writes.iter().map(|write| write.key.clone()).collect();
-    let done = commit(node, Call { writes, token, digest, attempt: options.call }).await?;
+    let done = commit(node, Call { writes, token, digest, attempt: options.call }).await;
+    let done = done.map_err(|error| with_reasons(error, unfit))?;
     let consumed = if options.counting == Counting::None {
         Vec::new()
     } else if let Some(answers) = done {
@@ -169,7 +158,7 @@ pub async fn get(node: &Guarded, gets: Vec<Get>, counting: Counting) -> Result<G
     let names: Vec<String> = gets.iter().map(|get| get.table.clone()).collect();
     let (mut keys, mut projections, mut fault) = (Vec::new(), Vec::<Option<Projection>>::new(), None);
     for (at, Get { table, key, parsed }) in gets.into_iter().enumerate() {
-        let target = &targets[&table];
+        let target = targets.get(&table).ok_or_else(Error::no_table)?;
         let meaning = parsed.of(target.schema())?;
         target.authorize_get(node, &key, &meaning)?;
         projections.push(meaning.projection);
@@ -206,11 +195,15 @@ fn too_large() -> Error {
     Error::Invalid("Payload in response is too large.".to_owned())
 }
 
+/// Those of the tables that exist.
 async fn targets(node: &Guarded, tables: Vec<(Verb, &String)>) -> Result<BTreeMap<String, Target>, Error> {
-    let mut targets = BTreeMap::new();
+    let (mut targets, mut missing) = (BTreeMap::new(), BTreeSet::new());
     for (verb, table) in tables {
-        if !targets.contains_key(table) {
-            targets.insert(table.clone(), Target::find(node, verb, table).await?);
+        if !targets.contains_key(table) && !missing.contains(table) {
+            match Target::find(node, verb, table).await {
+                Err(Error::NotFound(_)) => drop(missing.insert(table)),
+                found => drop(targets.insert(table.clone(), found?)),
+            }
         }
     }
     Ok(targets)
@@ -227,12 +220,79 @@ fn refuse_doubles<'a>(keys: impl Iterator<Item = &'a Bytes>) -> Result<(), Error
     Ok(())
 }
 
-/// The cancellation of a transaction of which one action does not suit its table. The others are not judged.
+/// The cancellation of a transaction of which one key does not suit its table. The others are not judged.
 fn invalid(count: usize, at: usize, error: Error) -> Error {
     let Error::Invalid(message) = error else { return error };
+    cancelled(count, at, Reason::Rejected(Rejected::Invalid(message)))
+}
+
+/// The cancellation of a transaction because of one of its actions.
+pub(super) fn cancelled(count: usize, at: usize, reason: Reason) -> Error {
     let mut reasons = vec![None; count];
-    reasons[at] = Some(Reason::Rejected(Rejected::Invalid(message)));
+    reasons[at] = Some(reason);
     Error::Cancelled(reasons)
+}
+
+/// The actions of a transaction, checked against their tables.
+#[derive(Default)]
+struct Checked {
+    writes: Vec<Write>,
+    /// What they count for in the limit of a transaction.
+    bytes: usize,
+    /// The first action whose key is wrong.
+    wrong_key: Option<(usize, Error)>,
+    /// The actions with other faults. In `writes` each is a check that fails, so that the others are judged, and not done.
+    unfit: Vec<(usize, String)>,
+}
+
+fn check_all(
+    node: &Guarded,
+    actions: Vec<Action>,
+    targets: &BTreeMap<String, Target>,
+    counting: Counting,
+) -> Result<Checked, Error> {
+    let are_found = actions.iter().all(|action| targets.contains_key(&action.table));
+    let mut checked = Checked::default();
+    for (at, mut action) in actions.into_iter().enumerate() {
+        let Some(target) = targets.get(&action.table) else { continue };
+        let values = if matches!(action.act, Act::Put(..)) { 0 } else { action.parsed.value_bytes };
+        checked.bytes += action.act.parts().1.size() + values;
+        match write_of(node, target, &mut action, counting) {
+            Ok(write) => checked.writes.push(write),
+            Err(Fault::Action(Error::Invalid(why))) => match failing_check(node, target, &action.act) {
+                Ok(check) => {
+                    checked.writes.push(check);
+                    checked.unfit.push((at, why));
+                }
+                Err(of_key) => {
+                    let error = if matches!(action.act, Act::Put(..)) { Error::Invalid(why) } else { of_key };
+                    checked.wrong_key.get_or_insert((at, error));
+                }
+            },
+            Err(Fault::Call(error) | Fault::Action(error)) => return Err(error),
+        }
+    }
+    if are_found { Ok(checked) } else { Err(Error::no_table()) }
+}
+
+/// A check of the item of an action that never holds. Errors: its key is wrong.
+fn failing_check(node: &Guarded, target: &Target, act: &Act) -> Result<Write, Error> {
+    let is_key = |name| !matches!(act, Act::Put(..)) || target.schema().names().any(|key| key == name);
+    let key = act.parts().1.iter().filter(|(name, _)| is_key(*name));
+    let key: Item = key.map(|(name, value)| (name.clone(), value.clone())).collect();
+    let condition = Some("attribute_exists(a) AND attribute_not_exists(a)".to_owned());
+    let never = parameters::parse(Parameters { condition, ..Parameters::default() }.given(), node)?;
+    Ok(Write { condition: never.of(target.schema())?.condition, ..target.check(&key)? })
+}
+
+/// Gives the unfit actions of a cancelled transaction their own reasons.
+fn with_reasons(mut error: Error, unfit: Vec<(usize, String)>) -> Error {
+    if let Error::Cancelled(reasons) = &mut error {
+        for (at, why) in unfit {
+            reasons[at] = Some(Reason::Rejected(Rejected::Invalid(why)));
+        }
+    }
+    error
 }
 
 /// Why an action does not suit its table.
@@ -253,36 +313,32 @@ impl<E: Into<Error>> From<E> for Fault {
     }
 }
 
-/// The write for an action, and the bytes it counts for.
+/// The write for an action.
 fn write_of(
     node: &Guarded,
     target: &Target,
-    action: Action,
+    action: &mut Action,
     counting: Counting,
-) -> Result<(Write, usize), Fault> {
-    let meaning = action.parsed.of(target.schema())?;
+) -> Result<Write, Fault> {
+    let meaning = std::mem::take(&mut action.parsed).of(target.schema())?;
     target
         .authorize_write(node, action.act.parts(), &meaning, (Returns::Nothing, action.shows_rejected))
         .map_err(Fault::Call)?;
-    let (write, bytes) = match action.act {
-        Act::Put(item, encoded) => (target.put(&item, encoded)?, item.size()),
-        Act::Delete(key) => (target.delete(&key)?, key.size()),
-        Act::Check(key) => (target.check(&key)?, key.size()),
+    let write = match &action.act {
+        Act::Put(item, encoded) => target.put(item, encoded.clone())?,
+        Act::Delete(key) => target.delete(key)?,
+        Act::Check(key) => target.check(key)?,
         Act::Update(key) => {
             let (update, legacy) = meaning.update.unwrap_or_default();
             if update.set_bytes() > crate::model::limits::ITEM_BYTES_MAX {
                 return Err(Error::Invalid(Refused::TooLarge.to_string()).into());
             }
             target.refuse_empty_keys(&update)?;
-            let bytes = key.size() + update.set_bytes();
-            (target.update(&key, (update, legacy))?, bytes)
+            target.update(key, (update, legacy))?
         }
     };
     let (shows_rejected, measures) = (action.shows_rejected, counting != Counting::None);
-    Ok((
-        Write { condition: meaning.condition, shows_rejected, measures, returns: Returns::Nothing, ..write },
-        bytes,
-    ))
+    Ok(Write { condition: meaning.condition, shows_rejected, measures, returns: Returns::Nothing, ..write })
 }
 
 fn written_units(

@@ -39,6 +39,15 @@ pub enum Statement {
 }
 
 impl Statement {
+    /// The index behind the name of its table, if there is one.
+    pub fn index(&self) -> Option<&str> {
+        match self {
+            Self::Select(select) | Self::Exists(select) => select.source.index.as_deref(),
+            Self::Insert { .. } => None,
+            Self::Update { source, .. } | Self::Delete { source, .. } => source.index.as_deref(),
+        }
+    }
+
     /// Its table.
     pub fn table(&self) -> &str {
         match self {

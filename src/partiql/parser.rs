@@ -259,12 +259,9 @@ impl Parser {
         if parts.len() > 2 {
             return Err("A path may contain at most 2 components in the FROM clause".to_owned());
         }
-        if parts.iter().any(String::is_empty) {
-            return Err("Path component cannot be an empty string".to_owned());
-        }
         let is_alias = match self.peek() {
             Some(Token::Name(_)) => true,
-            Some(Token::Word(word)) => !is_keyword(word),
+            Some(Token::Word(word)) => !is_keyword(word) || word.eq_ignore_ascii_case("as"),
             _ => false,
         };
         if is_alias {

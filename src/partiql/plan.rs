@@ -13,7 +13,7 @@ use super::{
 use crate::model::{AttributeValue, KeyAttribute};
 
 /// Most queries of a statement. Further alternatives are left to the filter.
-const BRANCHES_MAX: usize = 100;
+const BRANCHES_MAX: usize = 256;
 const OVERLAPPING: &str = "Overlapping conditions with range keys are not supported in where clause";
 const ORDER_WITHOUT_WHERE: &str = "Must have WHERE clause in the statement when using ORDER BY clause.";
 const ORDER_WITHOUT_KEY: &str =
@@ -31,6 +31,8 @@ pub struct Plan {
     pub branches: Vec<Branch>,
     /// Whether each gives its items in ascending order.
     pub forward: bool,
+    /// Whether the condition names the partition key outside of any `OR`.
+    pub is_keyed: bool,
 }
 
 /// A query, or a scan.
@@ -51,6 +53,7 @@ pub struct Branch {
 pub fn plan(select: &Select, keys: Keys<'_>) -> Result<Plan, String> {
     let condition = parts(select.condition.clone());
     let (by_partition, by_sort) = order(select, keys)?;
+    refuse_negated(&condition, keys)?;
     let branches = alternatives(condition.clone(), keys, BRANCHES_MAX);
     let queries: Option<Vec<Branch>> = branches.into_iter().map(|each| Branch::query(each, keys)).collect();
     let queries = queries.map(|queries| distinct(queries, keys)).transpose()?.flatten();
@@ -58,7 +61,7 @@ pub fn plan(select: &Select, keys: Keys<'_>) -> Result<Plan, String> {
         if !select.order.is_empty() {
             return Err(ORDER_WITHOUT_KEY.to_owned());
         }
-        return Ok(Plan { branches: vec![Branch::new(&[], &condition)], forward: true });
+        return Ok(Plan { branches: vec![Branch::new(&[], &condition)], forward: true, is_keyed: false });
     };
     if !select.order.is_empty() {
         let has_several = branches.iter().any(|branch| branch.partition != branches[0].partition);
@@ -73,7 +76,25 @@ pub fn plan(select: &Select, keys: Keys<'_>) -> Result<Plan, String> {
             turned(partitions, by_partition).then(turned(lowest, by_sort))
         });
     }
-    Ok(Plan { branches, forward: by_sort != Some(true) })
+    let is_keyed = condition.iter().any(|part| {
+matches!(part, Condition::In(left, _) | Condition::Compare(left, ..) if is_attribute(left, keys.0.name.as_str()))
+});
+    Ok(Plan { branches, forward: by_sort != Some(true), is_keyed })
+}
+
+/// Refuses a negated condition on the sort key beside alternatives of keys, as DynamoDB does.
+fn refuse_negated(condition: &[Condition], keys: Keys<'_>) -> Result<(), String> {
+    let Some(sort) = keys.1.map(|sort| sort.name.as_str()) else { return Ok(()) };
+    let has = |wanted: &dyn Fn(&Condition) -> bool| condition.iter().any(wanted);
+    if has(&|part| is_equality(part, keys.0.name.as_str()))
+        && has(&|part| matches!(part, Condition::Or(_)) && choices(part, keys).is_some())
+        && has(&|part| matches!(part, Condition::Not(inner) if is_sort_condition(inner, sort)))
+    {
+        return Err(format!(
+            "Filter Expression can only contain non-primary key attributes: Primary key attribute: {sort}"
+        ));
+    }
+    Ok(())
 }
 
 /// Whether the items are ordered by the partition key and by the sort key, and whether that is descending.
@@ -122,6 +143,14 @@ impl Branch {
         Some(Self { partition: Some(value), span, ..Self::new(&key, &rest) })
     }
 
+    /// Whether this query of a table finds nothing behind the item with this sort key; `None`: the table has no sort key.
+    pub fn ends_at(&self, sort: Option<&AttributeValue>, forward: bool) -> bool {
+        let (low, high) = &self.span;
+        let is_of_prefix =
+            low != high && matches!(high, Some(AttributeValue::S(text)) if text.ends_with(char::MAX));
+        self.key.is_some() && !is_of_prefix && sort == if forward { high } else { low }.as_ref()
+    }
+
     /// Whether both may find the same item.
     fn meets(&self, other: &Self) -> bool {
         let is_below = |high: &Option<AttributeValue>, low: &Option<AttributeValue>| {
@@ -153,7 +182,10 @@ fn distinct(queries: Vec<Branch>, (partition, sort): Keys<'_>) -> Result<Option<
 
 /// The alternatives of a condition, as far as they differ in keys.
 fn alternatives(condition: Vec<Condition>, keys: Keys<'_>, most: usize) -> Vec<Vec<Condition>> {
-    let choice = condition.iter().position(|part| choices(part, keys).is_some_and(|count| count <= most));
+    let find =
+        |keys| condition.iter().position(|part| choices(part, keys).is_some_and(|count| count <= most));
+    // Those of the partition key first: without them, the only way is a scan.
+    let choice = find((keys.0, None)).or_else(|| find(keys));
     let mut rest = condition;
     let chosen: Vec<Condition> = match choice.map(|at| rest.remove(at)) {
         None => return vec![rest],
@@ -251,6 +283,10 @@ fn span(condition: &Condition) -> (Option<AttributeValue>, Option<AttributeValue
             let prefix = value(&operands[1]);
             let last = match prefix.clone() {
                 Some(AttributeValue::S(text)) => Some(AttributeValue::S(text + "\u{10ffff}")),
+                // Longer than any key.
+                Some(AttributeValue::B(bytes)) => {
+                    Some(AttributeValue::B([&bytes[..], &[0xff; 1025]].concat().into()))
+                }
                 _ => None,
             };
             (prefix, last)

@@ -25,9 +25,9 @@ impl Parser {
             } else {
                 return Ok(left);
             };
-            left = Operand::Sum(Box::new(left), sign, Box::new(self.deeper(Self::term)?));
+            left = sum(left, sign, self.deeper(Self::term)?)?;
         }
-        Err(malformed("It is nested too deeply")) // each sum contains the one before
+        Err(malformed("It is nested too deeply"))
     }
 
     fn term(&mut self) -> Result<Operand, String> {
@@ -160,6 +160,23 @@ impl Parser {
     }
 }
 
+/// A sum or a difference. An expression has one operator at most, so the numbers of a longer chain are added up here.
+fn sum(left: Operand, sign: char, right: Operand) -> Result<Operand, String> {
+    use {AttributeValue::N, Operand::Value};
+    let pair = |left, sign, right| Operand::Sum(Box::new(left), sign, Box::new(right));
+    let add = |one: &Number, adds: bool, other: &Number| {
+        let sum = if adds { one.checked_add(other) } else { one.checked_sub(other) };
+        sum.map(|sum| Value(N(sum))).map_err(|error| error.to_string())
+    };
+    let Operand::Sum(first, inner, second) = left else { return Ok(pair(left, sign, right)) };
+    match (*first, *second, right) {
+        (Value(N(one)), Value(N(other)), any) => Ok(pair(add(&one, inner == '+', &other)?, sign, any)),
+        (Value(N(one)), any, Value(N(other))) => Ok(pair(add(&one, sign == '+', &other)?, inner, any)),
+        (any, Value(N(one)), Value(N(other))) => Ok(pair(any, inner, add(&one, sign == inner, &other)?)),
+        _ => Err("In a chain of + and -, all operands but one must be numbers".to_owned()),
+    }
+}
+
 /// Adds where in a literal a number is that is out of range.
 fn within(mut error: String, place: &str) -> String {
     if let Some(at) = error.find(ROOT) {
@@ -189,7 +206,15 @@ fn set(values: Vec<AttributeValue>) -> Result<AttributeValue, String> {
         return Err("Empty bags are not supported".to_owned());
     }
     let set = match (texts.len(), numbers.len(), binaries.len()) {
-        (given, 0, 0) if given == count => AttributeValue::string_set(texts),
+        (given, 0, 0) if given == count => {
+            let listed = texts.join(", "); // without quotes, unlike in other requests
+            let twice = |_| {
+                format!(
+                    "One or more parameter values were invalid: Input collection [{listed}] contains duplicates."
+                )
+            };
+            return AttributeValue::string_set(texts).map_err(twice);
+        }
         (0, given, 0) if given == count => AttributeValue::number_set(numbers),
         (0, 0, given) if given == count => AttributeValue::binary_set(binaries),
         _ => return Err(mixed()),

@@ -171,6 +171,8 @@ pub enum Reason {
     Duplicate,
     /// Records cannot be acknowledged: they are already, or their shard has another owner. Since format 6.
     NotOwned,
+    /// The table of a PartiQL read does not exist. Partitions never say so.
+    NoTable,
 }
 
 impl std::fmt::Display for Reason {
@@ -180,6 +182,7 @@ impl std::fmt::Display for Reason {
             Self::Rejected(Rejected::Invalid(message)) => message,
             Self::Rejected(Rejected::CollectionFull) => "Collection size exceeded",
             Self::Duplicate => "Duplicate primary key exists in table",
+            Self::NoTable => "Requested resource not found",
             Self::NotOwned => {
                 "The records are acknowledged already, or their shard has gone to another member"
             }

@@ -181,6 +181,7 @@ def test_the_life_of_an_added_index(db, tables):
     definition = {"AttributeDefinitions": schema_of("g:S")["AttributeDefinitions"]}
     created = updated(db, table.name, {"Create": index("late", "g")}, **definition)
     assert {attribute["AttributeName"] for attribute in created["AttributeDefinitions"]} == {"p", "c", "g"}
+    assert (created["TableStatus"], created[GLOBAL][0].get("Backfilling", False)) == ("UPDATING", False)
     until_ready(db, table.name, "late")
     assert "Backfilling" not in db.describe_table(TableName=table.name)["Table"][GLOBAL][0]
     assert len(settled(db, table.name, "late", "g", "g1", 20)) == 20
@@ -188,7 +189,8 @@ def test_the_life_of_an_added_index(db, tables):
         table.put({"p": "one", "c": "new", "g": 5})
     with refused(VALIDATION, "Attempting to create an index which already exists"):
         updated(db, table.name, {"Create": index("late", "g")}, **definition)
-    updated(db, table.name, {"Delete": {"IndexName": "late"}})
+    deleted = updated(db, table.name, {"Delete": {"IndexName": "late"}})
+    assert (deleted["TableStatus"], deleted[GLOBAL][0]["IndexStatus"]) == ("UPDATING", "DELETING")
     until(lambda: GLOBAL not in db.describe_table(TableName=table.name)["Table"], "the index being deleted")
     assert len(db.describe_table(TableName=table.name)["Table"]["AttributeDefinitions"]) == 2
     table.put({"p": "one", "c": "new", "g": 5})
@@ -234,6 +236,13 @@ def test_refused_updates(db, orders):
         {"Update": {"IndexName": "keys", "ProvisionedThroughput": units(5, 5)}},
     )
     assert len(db.describe_table(TableName=orders)["Table"][GLOBAL]) == 2
+
+
+def test_alternatives_of_a_statement_may_filter_by_what_an_index_lacks(db, orders):
+    select = f'SELECT id FROM "{orders}"."keys" WHERE '
+    assert db.execute_statement(Statement=select + "(shop = 'a' AND n = 1) OR (shop = 'b' AND n = 2)")["Items"] == []
+    with refused(VALIDATION, "does not project one or more filter attributes: [n]"):
+        db.execute_statement(Statement=select + "shop = 'a' AND n = 1")
 
 
 def test_throughput_of_indexes(db, tables):

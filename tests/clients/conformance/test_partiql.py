@@ -156,3 +156,62 @@ def test_a_transaction(hash_table, db):
     assert transact((select, one), (select, two), (select, hash_table.key())) == [{"Item": item_of({"n": 2})}, {"Item": {}}, {}]
     with refused(VALIDATION, "does not support both read and write operations"):
         transact((select, one), (update, one))
+
+
+@pytest.mark.parametrize("condition", ["(n = 1 OR n = 2)", "n IS NOT NULL", "n NOT IN [2]", "NOT (n = 2 AND n = 3)"])
+def test_every_statement_takes_every_kind_of_condition(hash_table, condition):
+    key = unique()
+    hash_table.put({"p": key, "n": 1})
+    where = f"WHERE p = '{key}' AND {condition}"
+    assert len(run(hash_table, f"SELECT * FROM T {where}")) == 1
+    exists = [{"Statement": f'EXISTS(SELECT * FROM "{hash_table.name}" {where})'}]
+    hash_table.db.execute_transaction(TransactStatements=exists)
+    run(hash_table, f"UPDATE T SET m = 2 {where}")
+    assert run(hash_table, f"DELETE FROM T {where} RETURNING ALL OLD *") == [{"p": key, "n": 1, "m": 2}]
+    with refused(CANCELLED):  # a missing item does not exist, whatever the condition says of it
+        hash_table.db.execute_transaction(TransactStatements=exists)
+
+
+@pytest.mark.parametrize("chain, result", [("n + 1 + 2", 13), ("n - 1 - 2 + 4", 11), ("1 - n - 2", -11), ("1 - 2 - n", -11)])
+def test_chains_of_sums(hash_table, chain, result):
+    key = unique()
+    hash_table.put({"p": key, "n": 10})
+    assert run(hash_table, f"UPDATE T SET n = {chain} WHERE p = ? RETURNING MODIFIED NEW *", key) == [{"n": result}]
+
+
+def pages_of(table, rest, **more):
+    while True:
+        page = table.db.execute_statement(Statement=f'SELECT * FROM "{table.name}" {rest}', **more)
+        yield page
+        if "NextToken" not in page:
+            return
+        more["NextToken"] = page["NextToken"]
+
+
+@pytest.mark.parametrize("rest", ["c IN [1, 2, 3]", "c BETWEEN 1 AND 3", "c BETWEEN 1 AND 3 ORDER BY c DESC"])
+def test_a_closed_range_ends_with_its_last_item(flights, rest):
+    pages = pages_of(flights, f"WHERE p = 'BER' AND {rest}", Limit=1)
+    assert [(len(page["Items"]), "LastEvaluatedKey" in page) for page in pages] == [(1, True), (1, True), (1, False)]
+
+
+def test_a_page_of_many_keys_ends_at_a_megabyte(hash_table):
+    keys = [unique() for _ in range(5)]
+    hash_table.put_many([{"p": key, "v": "x" * 400_000} for key in keys])
+    assert [len(page["Items"]) for page in pages_of(hash_table, f"WHERE p IN {keys}")] == [3, 2]
+
+
+def test_many_alternatives_are_no_scan(flights):
+    airports = ["TXL", *map(str, range(40))]
+    assert len(run(flights, f"SELECT * FROM T WHERE c IN {list(range(9))} AND p IN {airports} ORDER BY p")) == 1
+
+
+def test_a_read_of_a_missing_table_cancels(flights):
+    reads = [{"Statement": f"SELECT * FROM \"{name}\" WHERE p = 'a' AND c = 1"} for name in (flights.name, "missing")]
+    with pytest.raises(flights.db.exceptions.TransactionCanceledException, match=r"\[None, ResourceNotFound\]"):
+        flights.db.execute_transaction(TransactStatements=reads)
+
+
+def test_different_binary_prefixes_do_not_overlap(binary_table):
+    key = unique()
+    binary_table.put_many([{"p": key, "c": sort} for sort in (b"\1\xff", b"\2", b"\3")])
+    assert len(run(binary_table, "SELECT * FROM T WHERE p = ? AND (begins_with(c, ?) OR begins_with(c, ?))", key, b"\1", b"\2")) == 2

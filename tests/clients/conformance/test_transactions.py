@@ -295,3 +295,22 @@ def test_compared_values_nest_less_deeply_than_elsewhere(hash_table, keys):
 def test_an_empty_key_is_refused_before_anything_is_read(hash_table, keys):
     with refused(VALIDATION, "cannot contain an empty string value"):
         read(hash_table, keys[0], {name: "" for name in keys[0]})
+
+
+def test_only_a_wrong_key_hides_other_reasons(hash_table):
+    table, new = hash_table, {"p": unique()}
+    unfit = update(table, {"p": unique()}, "SET p = :v", {":v": "x"})
+    for other, reasons in [
+        (check(table, new, "attribute_exists(p)"), "ValidationError, ConditionalCheckFailed"),
+        (put(table, new), "ValidationError, None"),
+        (delete(table, {"p": 7}), "None, ValidationError"),
+    ]:
+        with pytest.raises(table.db.exceptions.TransactionCanceledException, match=reasons):
+            write(table, unfit, other)
+    assert read(table, new) == [None]
+
+
+def test_the_values_of_conditions_count_for_the_size(hash_table):
+    checks = [check(hash_table, {"p": unique()}, "a <> :v", {":v": "x" * 400_000}) for _ in range(11)]
+    with pytest.raises(hash_table.db.exceptions.ClientError, match="Transaction payload size cannot exceed 4MB"):
+        write(hash_table, *checks)
