@@ -370,6 +370,8 @@ async fn keep_connected(shared: Arc<Shared>, peer: Arc<Peer>, mut queued: mpsc::
             _ = stopped.wait_for(|stop| *stop) => return,
         }
         lock(&peer.waiting).clear();
+        // What has broken the stream may have broken the connection for calls, too. Its keep-alive would take seconds to notice.
+        lock(&peer.state).channel = None;
         while queued.try_recv().is_ok() {}
         shared.liveness.send_modify(|count| *count += 1);
         tokio::select! {

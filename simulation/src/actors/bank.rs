@@ -273,6 +273,35 @@ impl Clerk {
         self.shared.history(|history| history.statements.push(statement));
     }
 
+    /// Waits until the items of transfers with an unknown result are not locked: a scan would show them as they were before.
+    async fn until_finished(&mut self, patience: Duration) {
+        let ids: BTreeSet<String> = self.shared.history(|history| {
+            let open =
+                history.transfers.iter().filter(|it| it.bank == self.bank && it.settled == Settled::Perhaps);
+            open.flat_map(|it| [format!("receipt-{}", it.number), account(it.from), account(it.to)]).collect()
+        });
+        for id in ids {
+            let body =
+                json!({"TransactItems": [{"Get": {"TableName": self.table, "Key": {"id": {"S": id}}}}]});
+            self.insist(("TransactGetItems", &body), id, (now(), patience)).await;
+        }
+    }
+
+    /// Repeats a call about an item until it succeeds, or the item counts as stuck.
+    async fn insist(
+        &mut self,
+        (operation, body): (&'static str, &Value),
+        id: String,
+        (since, patience): (u64, Duration),
+    ) {
+        while !matches!(self.sdk.call(operation, body).await.0, Answer::Done(_)) {
+            if Duration::from_micros(now() - since) > patience {
+                return self.shared.history(|history| history.stuck.push(id));
+            }
+            tokio::time::sleep(AGAIN).await;
+        }
+    }
+
     /// Once all faults are over: waits until no item is locked, and reads everything.
     async fn close(&mut self, (client, ledger): (&Client, &TableName)) {
         self.sdk.timeout = CLOSING_ATTEMPT;
@@ -282,16 +311,11 @@ impl Clerk {
                 "TableName": self.table, "Key": {"id": {"S": id}}, "UpdateExpression": "SET closed = :one",
                 "ExpressionAttributeValues": {":one": {"N": "1"}},
             });
-            while !matches!(self.sdk.call("UpdateItem", &body).await.0, Answer::Done(_)) {
-                if Duration::from_micros(now() - ended) > patience {
-                    self.shared.history(|history| history.stuck.push(id.clone()));
-                    break;
-                }
-                tokio::time::sleep(AGAIN).await;
-            }
+            self.insist(("UpdateItem", &body), id, (ended, patience)).await;
         }
         // Nodes may still work on a transaction that its client has given up.
         tokio::time::sleep(self.shared.plan().patience(LINGERING)).await;
+        self.until_finished(patience).await;
         let (mut accounts, mut on_call, mut receipts) = (vec![0; ACCOUNTS as usize], 0, BTreeSet::new());
         let mut start = Value::Null;
         loop {
