@@ -265,14 +265,14 @@ impl Node {
         operation: Operation,
     ) -> Result<Done, Error> {
         // `Keep` can be repeated, too.
-        self.operate_as(Attempts::of_read(Instant::now()), whom, find, operation).await
+        self.operate_as(&mut Attempts::of_read(Instant::now()), whom, find, operation).await
     }
 
     /// As [`operate`](Self::operate), for an operation that can be repeated, but whose error must say whether it may have
     /// happened.
     pub(super) async fn operate_as(
         &self,
-        mut attempts: Attempts,
+        attempts: &mut Attempts,
         whom: Whom,
         find: impl Fn() -> Result<GroupId, Error>,
         operation: Operation,

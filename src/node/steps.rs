@@ -55,9 +55,25 @@ impl Node {
     /// Takes a step of a transaction at the leader of the partition that has `key`. Steps can be repeated. Errors:
     /// *unknown* if the step may have been taken.
     pub(crate) async fn step(&self, key: &[u8], step: Step) -> Result<Stepped, Error> {
-        let attempts = Attempts::of_write(Instant::now());
-        let find = || self.partition_of(key);
-        match self.operate_as(attempts, Whom::Leader, find, Operation::Step(step)).await? {
+        let mut attempts = Attempts::of_write(Instant::now());
+        let Step::Commit { attempt, .. } = &step else {
+            return self.send_step(&mut attempts, key, step).await;
+        };
+        let abort = Step::Outcome { attempt: attempt.clone(), since_ms: self.now_ms() };
+        let stepped = self.send_step(&mut attempts, key, step).await?;
+        if !(attempts.may_be_done() && matches!(stepped, Stepped::Refused(_))) {
+            return Ok(stepped);
+        }
+        // A refusal is in no log. An earlier copy of the commit may still arrive, and succeed when the locks elsewhere are gone.
+        let outcome = self.send_step(&mut attempts, key, abort).await?;
+        Ok(if outcome == Stepped::Aborted { stepped } else { outcome })
+    }
+
+    async fn send_step(&self, attempts: &mut Attempts, key: &[u8], step: Step) -> Result<Stepped, Error> {
+        match self
+            .operate_as(attempts, Whom::Leader, || self.partition_of(key), Operation::Step(step))
+            .await?
+        {
             Done::Step(stepped) => Ok(stepped),
             _ => Err(Error::Internal),
         }

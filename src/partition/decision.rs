@@ -87,7 +87,7 @@ pub(super) fn decided<V: View + ?Sized>(
 ) -> Result<Option<Decision>, Error<V::Error>> {
     let age_max = 1 + generation(here.now_ms).saturating_sub(generation(since_ms));
     let aborted = may_be_aborted.then_some(attempt.id);
-    let call = attempt.call.map(|(call, _)| TransactionId(call.0));
+    let call = attempt.call.map(|(call, _)| TransactionId(call.0)).filter(|call| *call != attempt.token);
     for id in aborted.into_iter().chain([attempt.token]).chain(call) {
         for age in 0..=age_max {
             let stored = view.get(&decision_key(&attempt.home, id, here, age)?).map_err(Error::View)?;

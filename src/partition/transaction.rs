@@ -25,7 +25,8 @@
 //! later one fails, the earlier one must not succeed after that: [`Step::Forbid`].
 //!
 //! Steps are repeated, too, and a copy may arrive late. So each partition notes which attempts are finished there: a late
-//! `Prepare` would lock the items again, and a committed transaction would be done twice.
+//! `Prepare` would lock the items again, and a committed transaction would be done twice. And if a repeated `Commit`
+//! is refused, its sender has the attempt aborted.
 //!
 //! A transaction may also acknowledge records: it moves a reader of the partition's shards as it changes an item
 //! ([`Readers`]).
@@ -302,7 +303,7 @@ pub fn take_step<V: View + ?Sized>(view: &V, step: &Step, here: Here<'_>) -> Res
             }))
         }
         Step::Commit { attempt, writes, digest, prepared, others } => {
-            match decided(view, attempt, here, (!others.is_empty(), here.now_ms))? {
+            match decided(view, attempt, here, (true, here.now_ms))? {
                 Some(decision) => Ok(Effect::nothing(told(&decision, *digest))),
                 None => commit(view, (attempt, writes), (*digest, *prepared, others), here),
             }

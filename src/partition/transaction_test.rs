@@ -120,6 +120,21 @@ fn a_prepared_write_is_seen_once_it_is_finished() {
 }
 
 #[test]
+fn a_late_commit_within_one_partition_is_refused_once_it_is_aborted() {
+    let mut store = Store::default();
+    assert_eq!(store.take(asked(1)), Stepped::Aborted);
+    let late = Step::Commit {
+        attempt: attempt(1),
+        writes: vec![put("a")],
+        digest: DIGEST,
+        prepared: 0,
+        others: Vec::new(),
+    };
+    assert_eq!(store.take(late), Stepped::Aborted);
+    assert!(!store.has("a"));
+}
+
+#[test]
 fn steps_can_be_repeated() {
     let mut store = Store::default();
     for _ in 0..2 {
