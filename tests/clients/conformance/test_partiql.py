@@ -212,6 +212,6 @@ def test_a_read_of_a_missing_table_cancels(flights):
 
 
 def test_different_binary_prefixes_do_not_overlap(binary_table):
-    key = unique()
+    key = unique().encode()
     binary_table.put_many([{"p": key, "c": sort} for sort in (b"\1\xff", b"\2", b"\3")])
     assert len(run(binary_table, "SELECT * FROM T WHERE p = ? AND (begins_with(c, ?) OR begins_with(c, ?))", key, b"\1", b"\2")) == 2
