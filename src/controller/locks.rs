@@ -83,6 +83,7 @@ async fn forget(node: &Node, replica: &Arc<Replica>) -> Result<(), Error> {
     if found.is_empty() {
         return Ok(());
     }
+    node.catch_up().await?; // a table that is missing below must be a deleted one
     let (mut keys, mut asked) = (Vec::with_capacity(found.len()), BTreeSet::<GroupId>::new());
     for (key, decision) in found {
         let decision = decision.map_err(|error| Error::internal("a decision does not decode", &error))?;

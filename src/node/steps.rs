@@ -82,7 +82,12 @@ impl Node {
     /// Asks the home of an attempt how it ended: the number of changes if it is committed. If nothing is decided yet, the
     /// attempt is aborted. `since_ms`: when it began, ms since 1970.
     pub(crate) async fn outcome(&self, attempt: &Attempt, since_ms: u64) -> Result<Option<u32>, Error> {
-        match self.step(&attempt.home, Step::Outcome { attempt: attempt.clone(), since_ms }).await {
+        let asked = async {
+            // A copy of the catalog that is behind may lack the table. That must not be taken for its deletion.
+            self.look_up(|_| self.partition_of(&attempt.home)).await?;
+            self.step(&attempt.home, Step::Outcome { attempt: attempt.clone(), since_ms }).await
+        };
+        match asked.await {
             Ok(Stepped::Committed { changes, .. }) => Ok(Some(changes)),
             // Or the table that decides is deleted: then nobody sees the part of the transaction that was there.
             Ok(Stepped::Aborted) | Err(Error::NotFound(_)) => Ok(None),
