@@ -1,7 +1,9 @@
 //! One replica, and the loop that owns its writes.
 //!
 //! The loop is `select → apply`: it waits for the next event, then handles it synchronously, except for handing an
-//! entry to Raft. A leader drains its queue into one entry at a time. Writes that arrive while that entry is in flight
+//! entry to Raft and yielding within the feed of an index.
+//!
+//! A leader drains its queue into one entry at a time. Writes that arrive while that entry is in flight
 //! form the next one: entries grow with the load, and more writes share the cost of each.
 //!
 //! Why one entry at a time: an entry may be refused although leadership is not lost (the leader was cut off for longer

@@ -96,7 +96,7 @@ pub struct Feed {
 }
 
 impl Feed {
-    /// After so many changes, whoever makes or evaluates a feed lets the requests of clients go first.
+    /// How many changes a task builds or evaluates before it yields to client requests.
     pub const BURST: usize = 8;
 }
 

@@ -59,7 +59,7 @@ impl Tasks {
         self.stop.cancel();
     }
 
-    /// Whether the tasks were told to stop.
+    /// Whether shutdown has begun.
     pub fn is_stopping(&self) -> bool {
         self.stop.is_cancelled()
     }
