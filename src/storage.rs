@@ -10,7 +10,7 @@
 //!   callers: flush before trim. A store that was quarantined, or whose files are damaged, may be older: a group whose
 //!   state is missing or below its log's floor must be imported.
 //! - *A view shows one moment.* It sees the items and states of all groups as of one point between two commits. Do not
-//!   keep it for long: fjall cannot delete what it sees, and sled keeps notes of what is overwritten. When these exceed
+//!   keep it for long: fjall cannot delete the tables it sees, and sled keeps notes of what is overwritten. When these exceed
 //!   256 MiB, the view expires (`Error::ViewExpired`).
 //! - *Nobody sees an unfinished import or removal*: its range reads as empty. A mark on disk (`keys`) and hiding the
 //!   range from readers (`store`) ensure that. `Items::import_begin` says exactly what a crash leaves.
@@ -22,7 +22,8 @@
 //! `items` is the interface. `store` implements it once, on `disk`, the closed set of engines: `fjall` and `redb` (with
 //! `rounds` and `recent` before them), `sled` (whose views are made by `undo`) and `memory` (for simulation: no threads,
 //! deterministic, and `crash` makes it forget what was not flushed). `keys` defines the layout of keys, `open` that of
-//! the directory. `reaper` frees fjall's obsolete files.
+//! the directory. Three parts keep fjall's work from holding up clients: `levels` reads its tables without its
+//! lock, `writeback` writes new tables to the disk in small steps, and `reaper` frees obsolete ones in small steps.
 //! `catalog` is the control plane's small store. `contract` and `store_test` test that all engines behave the same.
 //!
 //! # The engine: fjall
@@ -66,6 +67,7 @@ mod fjall;
 mod hidden;
 mod items;
 mod keys;
+mod levels;
 mod memory;
 mod open;
 mod reaper;
@@ -76,6 +78,7 @@ mod sealed;
 mod sled;
 mod store;
 mod undo;
+mod writeback;
 
 #[cfg(test)]
 mod contract;

@@ -36,6 +36,10 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
+/// As in the program. It also makes runs faster.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     cli::run(cli::Arguments::parse())
 }

@@ -10,17 +10,17 @@ use std::time::Duration;
 
 use ::fjall::compaction::Leveled;
 use ::fjall::config::{BlockSizePolicy, BloomConstructionPolicy, FilterPolicy, FilterPolicyEntry};
-use ::fjall::{
-    AbstractTree, Database, Guard, Keyspace, KeyspaceCreateOptions, LsmError, PersistMode, Readable, Snapshot,
-};
+use ::fjall::{AbstractTree, Database, Keyspace, KeyspaceCreateOptions, LsmError, PersistMode};
 use bytes::Bytes;
 
 use super::Error;
 use super::disk::{Bounds, SCALE};
 use super::error::Damage;
+use super::levels::{Levels, Published};
 use super::reaper::Reaper;
 use super::recent::Runs;
 use super::rounds::{Tables, TablesView};
+use super::writeback::Writeback;
 use crate::partition::Visit;
 
 /// Tables not yet merged into the tree's levels. Every read looks into all of them, so beyond this number the next
@@ -45,19 +45,28 @@ pub(super) struct Fjall {
     _reaper: Reaper,
     database: Database,
     keyspace: Keyspace,
+    levels: Published,
+    writeback: Writeback,
 }
 
 impl Fjall {
     /// Opens or creates the store in `path`.
     pub fn open(path: &Path, cache_bytes: u64) -> Result<Self, Error> {
         let opened = || -> Result<Self, ::fjall::Error> {
+            let levels = Published::default();
+            let writeback = Writeback::new(levels.clone());
+            let merges = writeback.clone();
             let database = Database::builder(path)
+                .with_compaction_filter_factories(Arc::new(move |_| Some(Arc::new(merges.clone()))))
                 .cache_size(cache_bytes)
                 .worker_threads(WORKER_THREADS)
                 .max_cached_files(Some(OPEN_FILES_MAX))
                 .open()?;
             let keyspace = database.keyspace("items", options)?;
-            Ok(Self { _reaper: Reaper::start(keyspace.clone())?, database, keyspace })
+            levels.update(&keyspace);
+            writeback.begin(keyspace.path());
+            let reaper = Reaper::start(keyspace.clone(), levels.clone())?;
+            Ok(Self { _reaper: reaper, database, keyspace, levels, writeback })
         };
         match opened() {
             Ok(opened) => Ok(opened),
@@ -77,11 +86,17 @@ impl Fjall {
             std::thread::sleep(PAUSE); // fjall does not signal when it has merged
         }
         let mut ingestion = self.keyspace.start_ingestion()?;
-        round.for_each(|key, value| match value {
-            Some(value) => ingestion.write(key.clone(), value.clone()),
-            None => ingestion.write_tombstone(key.clone()),
+        let mut steps = self.writeback.steps();
+        round.for_each(|key, value| {
+            steps.add(key.len() + value.map_or(0, Bytes::len))?;
+            match value {
+                Some(value) => ingestion.write(key.clone(), value.clone()),
+                None => ingestion.write_tombstone(key.clone()),
+            }
         })?;
-        ingestion.finish()
+        ingestion.finish()?;
+        self.levels.update(&self.keyspace);
+        Ok(())
     }
 
     /// Has fjall merge once more. It merges once after each ingestion, even an empty one like this. That may be in deeper
@@ -92,10 +107,10 @@ impl Fjall {
 }
 
 impl Tables for Fjall {
-    type View = FjallView;
+    type View = Arc<Levels>;
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        found(self.keyspace.get(key))
+        TablesView::get(&self.levels.get(), key)
     }
 
     fn store(&self, round: &Runs, is_stopping: &dyn Fn() -> bool) -> Result<(), Error> {
@@ -109,15 +124,16 @@ impl Tables for Fjall {
         // fjall deletes the files of dropped tables with its next flush, so it needs something to flush.
         let flushed =
             dropped.and_then(|()| keyspace.remove(NO_KEY)).and_then(|()| keyspace.rotate_memtable());
+        self.levels.update(keyspace);
         flushed.map(drop).map_err(failed("delete tables"))
     }
 
-    fn view(&self) -> FjallView {
-        FjallView { snapshot: self.database.snapshot(), keyspace: self.keyspace.clone() }
+    fn view(&self) -> Arc<Levels> {
+        self.levels.get()
     }
 
     fn size_bytes(&self) -> u64 {
-        self.keyspace.disk_space()
+        self.levels.get().tables().map(|table| table.metadata.file_size).sum()
     }
 }
 
@@ -128,27 +144,17 @@ fn options() -> KeyspaceCreateOptions {
         .compaction_strategy(Arc::new(Leveled::default().with_table_target_size(TABLE_BYTES)))
 }
 
-/// fjall's tables as of one moment.
-pub(super) struct FjallView {
-    snapshot: Snapshot,
-    keyspace: Keyspace,
-}
-
-impl TablesView for FjallView {
+impl TablesView for Arc<Levels> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        found(self.snapshot.get(&self.keyspace, key))
+        let value = Levels::get(self, key).map_err(|error| failed("read an item")(error.into()))?;
+        Ok(value.map(Bytes::from)) // shares the memory of its block
     }
 
     fn range(&self, above: &Runs, bounds: Bounds, reverse: bool, visit: &mut Visit<'_>) -> Result<(), Error> {
-        let mut range = self.snapshot.range(&self.keyspace, bounds.clone());
+        let mut range = Levels::range(self, &bounds);
         let below = std::iter::from_fn(|| if reverse { range.next_back() } else { range.next() });
-        above.merge(&bounds, reverse, below.map(Guard::into_inner), visit).map_err(failed("read items"))
+        above.merge(&bounds, reverse, below, visit).map_err(|error| failed("read items")(error.into()))
     }
-}
-
-fn found(value: Result<Option<::fjall::UserValue>, ::fjall::Error>) -> Result<Option<Bytes>, Error> {
-    let value = value.map_err(failed("read an item"))?;
-    Ok(value.map(Bytes::from)) // shares the memory of its block
 }
 
 /// Sorts fjall's errors by what the caller does next. A database is poisoned after a failed write or sync. Its files
@@ -170,7 +176,7 @@ mod tests {
     use std::{ops::Bound, sync::mpsc::sync_channel};
 
     use super::*;
-    use crate::storage::{open::DirectoryLock, rounds::Rounds};
+    use crate::storage::{open::DirectoryLock, recent::Recent, rounds::Rounds};
 
     /// The size of all files below a directory.
     fn files_bytes(directory: &Path) -> u64 {
@@ -181,6 +187,34 @@ mod tests {
             Err(_) => 0, // deleted since
         });
         sizes.sum()
+    }
+
+    #[test]
+    fn reads_do_not_wait_while_fjall_changes_its_tables() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let fjall = Fjall::open(directory.path(), 1024 * 1024).expect("it opens");
+        for round in [[("a", Some("old")), ("b", Some("old"))], [("a", None), ("b", Some("new"))]] {
+            let mut recent = Recent::default();
+            recent.add(round.map(|(key, value)| (key.into(), value.map(Bytes::from))).into());
+            fjall.store(&recent.leave(), &|| false).expect("it is stored");
+        }
+        let read = || {
+            let mut all = Vec::new();
+            let everything = (Bound::Unbounded, Bound::Unbounded);
+            let visited = fjall.view().range(&Runs::default(), everything, false, &mut |key, value| {
+                all.push([key, value].concat());
+                std::ops::ControlFlow::Continue(())
+            });
+            visited.expect("they are read");
+            (all, [b"a", b"b"].map(|key| fjall.get(key).expect("it is read")), fjall.size_bytes() > 0)
+        };
+        let (done, result) = sync_channel(1);
+        let found = std::thread::scope(|scope| {
+            let _changing = fjall.keyspace.tree.get_version_history_lock();
+            scope.spawn(|| done.send(read()));
+            result.recv_timeout(Duration::from_secs(30))
+        });
+        assert_eq!(found, Ok((vec![b"bnew".to_vec()], [None, Some("new".into())], true)));
     }
 
     #[test]

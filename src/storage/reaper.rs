@@ -4,6 +4,8 @@
 //! is, and holds up the syncs of the log, too. But deleting the name of an open file takes no time. So the reaper keeps
 //! every table alive until it has opened its file, and cuts the file down once the name is gone. After a crash, the file
 //! system or fjall frees what is left.
+//!
+//! It also publishes the tables that merges have made (`levels`).
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -19,7 +21,9 @@ use std::{
     time::Duration,
 };
 
-use ::fjall::{AbstractTree, Keyspace};
+use ::fjall::Keyspace;
+
+use super::levels::Published;
 
 /// Pause between two looks at the tables while there is nothing to free.
 const IDLE: Duration = Duration::from_millis(250);
@@ -41,10 +45,10 @@ pub(super) struct Reaper {
 }
 
 impl Reaper {
-    pub fn start(keyspace: Keyspace) -> io::Result<Self> {
+    pub fn start(keyspace: Keyspace, levels: Published) -> io::Result<Self> {
         let (stop, stopped) = sync_channel(1);
         let thread = std::thread::Builder::new().name("items-reaper".to_owned());
-        Ok(Self { stop, thread: Some(thread.spawn(move || run(&keyspace, &stopped))?) })
+        Ok(Self { stop, thread: Some(thread.spawn(move || run(&keyspace, &levels, &stopped))?) })
     }
 }
 
@@ -57,18 +61,18 @@ impl Drop for Reaper {
     }
 }
 
-fn run(keyspace: &Keyspace, stopped: &Receiver<()>) {
+fn run(keyspace: &Keyspace, levels: &Published, stopped: &Receiver<()>) {
     let (mut tables, mut seen, mut obsolete, mut open) = (BTreeMap::new(), None, VecDeque::new(), Vec::new());
     loop {
-        let version = keyspace.tree.current_version();
-        if seen.replace(version.id()) != Some(version.id()) {
-            tables.extend(version.iter_tables().map(|table| (table.id(), table.clone())));
+        let now = levels.update(keyspace);
+        if seen.replace(now.version) != Some(now.version) {
+            tables.extend(now.tables().map(|table| (table.id(), table.clone())));
         }
-        if tables.len() > version.table_count() {
+        if tables.len() > now.tables().count() {
             let deleted = tables.extract_if(.., |_, table| table.is_deleted.load(Ordering::Acquire));
             obsolete.extend(deleted.map(|(_, table)| table));
         }
-        drop(version);
+        drop(now);
         while open.len() < OPEN_MAX
             && let Some(table) = obsolete.pop_front()
         {

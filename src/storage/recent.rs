@@ -1,17 +1,22 @@
 //! Commits that are not yet in a table: sorted in memory, newest first.
 //!
 //! Commits go into the one open run. A view seals it, so that what the view sees does not change. Sealed runs of
-//! similar size are merged, so there are never more than about log2 of the number of entries. What is being written to
-//! tables stays readable here until the tables are visible.
+//! similar size are merged, so there are about log2 of the number of entries. A view merges only small ones, because reads
+//! and commits wait for it; the store's thread merges the others. What is being written to tables stays readable here
+//! until the tables are visible.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::disk::{Bounds, Writes};
+use super::disk::{Bounds, SCALE, Writes};
 use crate::partition::Visit;
+
+/// A run with this many entries is large.
+const LARGE_ENTRIES: usize = 1024 / SCALE;
 
 /// Values by key; `None` deletes. Never changed once it is shared.
 type Run = BTreeMap<Bytes, Option<Bytes>>;
@@ -68,13 +73,35 @@ impl Recent {
         }
         let mut run = std::mem::take(&mut self.open);
         let runs = &mut self.sealed.0;
-        while runs.first().is_some_and(|older| older.len() < 2 * run.len()) {
+        while run.len() < LARGE_ENTRIES
+            && runs.first().is_some_and(|older| older.len() < LARGE_ENTRIES.min(2 * run.len()))
+        {
             let older = runs.remove(0);
             let mut merged = Arc::unwrap_or_clone(older);
             merged.extend(run);
             run = merged;
         }
         runs.insert(0, Arc::new(run));
+    }
+
+    /// The large runs that are due to be merged, if any are.
+    pub fn unmerged(&self) -> Option<Runs> {
+        let runs = &self.sealed.0[self.sealed.0.iter().position(|run| run.len() >= LARGE_ENTRIES)?..];
+        let mut entries = 0;
+        let due = runs.iter().take_while(|run| {
+            let is_due = entries == 0 || run.len() < 2 * entries;
+            entries += run.len();
+            is_due
+        });
+        let due = due.count();
+        (due > 1).then(|| Runs(runs[..due].to_vec()))
+    }
+
+    /// Replaces what [`unmerged`](Self::unmerged) returned by its [merge](Runs::merged). Nothing may leave in between.
+    pub fn replace(&mut self, unmerged: &Runs, merged: Runs) {
+        let at = self.sealed.0.iter().position(|run| Arc::ptr_eq(run, &unmerged.0[0]));
+        let at = at.expect("views leave large runs, and all older ones, as they are");
+        self.sealed.0.splice(at..at + unmerged.0.len(), merged.0);
     }
 
     /// Returns everything that waits, to be written to tables. It stays readable here until [`left`](Self::left).
@@ -161,6 +188,16 @@ impl Runs {
         }
     }
 
+    /// The same as one run.
+    pub fn merged(&self) -> Self {
+        let mut entries = Vec::new();
+        let Ok(()) = self.for_each(|key, value| {
+            entries.push((key.clone(), value.cloned()));
+            Ok::<_, Infallible>(())
+        });
+        Self(vec![Arc::new(entries.into_iter().collect())])
+    }
+
     /// Calls `each` with the newest value of each key, in order; `None` if it was deleted.
     pub fn for_each<E>(
         &self,
@@ -207,5 +244,38 @@ impl<'a> Iterator for Directed<'a> {
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.reverse { self.range.next_back() } else { self.range.next() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn lengths(recent: &Recent) -> Vec<usize> {
+        recent.sealed.0.iter().map(|run| run.len()).collect()
+    }
+
+    /// Commits a value for some keys, and opens a view.
+    fn commit(recent: &mut Recent, keys: std::ops::Range<usize>, value: Option<&'static str>) {
+        recent.add(keys.map(|key| (key.to_string().into(), value.map(Bytes::from))).collect());
+        recent.view();
+    }
+
+    #[test]
+    fn views_merge_small_runs_and_leave_large_ones_to_be_merged_beside_them() {
+        const LARGE: usize = LARGE_ENTRIES;
+        let mut recent = Recent::default();
+        commit(&mut recent, 0..LARGE, Some("old"));
+        commit(&mut recent, 0..1, None);
+        commit(&mut recent, 1..2, None);
+        assert!(recent.unmerged().is_none());
+        commit(&mut recent, 1..LARGE + 1, Some("new"));
+        assert_eq!(lengths(&recent), [LARGE, 2, LARGE]);
+        let unmerged = recent.unmerged().expect("two large runs are of similar size");
+        commit(&mut recent, 2..3, Some("meanwhile"));
+        recent.replace(&unmerged, unmerged.merged());
+        assert_eq!(lengths(&recent), [1, LARGE + 1]);
+        let values = ["0", "1", "2"].map(|key| recent.get(key.as_bytes()).expect("it is here"));
+        assert_eq!(values, [None, Some("new".into()), Some("meanwhile".into())]);
     }
 }

@@ -74,6 +74,8 @@ struct Progress {
     ended: u64,
     /// Why the last round failed, if it did.
     failed: Option<Error>,
+    /// Whether runs in memory are due to be merged.
+    merging: bool,
     stopping: bool,
 }
 
@@ -152,6 +154,9 @@ impl<T: Tables> Rounds<T> {
         let mut recent = self.shared.recent_mut();
         // In this order and under the lock: otherwise commits that leave memory in between would be in neither.
         let (runs, tables) = (recent.view(), self.shared.tables.view());
+        if recent.unmerged().is_some() && !std::mem::replace(&mut self.shared.progress().merging, true) {
+            self.shared.changed.notify_all();
+        }
         drop(recent);
         RoundsView { runs, tables, shared: self.shared.clone(), _lock: self.lock.clone() }
     }
@@ -197,9 +202,7 @@ impl<T: Tables> Shared<T> {
 
     fn run(&self) {
         loop {
-            let idle = |progress: &mut Progress| progress.asked == progress.begun && !progress.stopping;
-            let waited = self.changed.wait_while(self.progress(), idle);
-            let stopping = waited.unwrap_or_else(PoisonError::into_inner).stopping;
+            let stopping = self.merge_until_asked();
             let written = self.write_out();
             let refused = written.is_err();
             let mut progress = self.progress();
@@ -222,6 +225,25 @@ impl<T: Tables> Shared<T> {
             }
             if refused {
                 std::thread::sleep(REFUSED_PAUSE);
+            }
+        }
+    }
+
+    /// Merges runs in memory whenever that is due, until a round is asked for. Returns whether that is the last one.
+    fn merge_until_asked(&self) -> bool {
+        let is_asked = |progress: &Progress| progress.asked > progress.begun || progress.stopping;
+        loop {
+            let waited = self.changed.wait_while(self.progress(), |it| !is_asked(it) && !it.merging);
+            let mut progress = waited.unwrap_or_else(PoisonError::into_inner);
+            if is_asked(&progress) {
+                return progress.stopping;
+            }
+            progress.merging = false;
+            drop(progress);
+            let unmerged = self.recent().unmerged();
+            if let Some(unmerged) = unmerged {
+                let merged = unmerged.merged();
+                self.recent_mut().replace(&unmerged, merged);
             }
         }
     }

@@ -6,7 +6,7 @@
 //! before anything reads it.
 
 use std::ops::{Bound, ControlFlow};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
@@ -22,14 +22,14 @@ use crate::partition::{Batch, Span, View, Visit};
 /// How many items are deleted in one write when a range is emptied.
 const EMPTY_BATCH_ITEMS: usize = 512;
 /// And how many bytes are read for it, about.
-const EMPTY_BATCH_BYTES: usize = 256 * 1024;
+const EMPTY_BATCH_BYTES: usize = 128 * 1024;
 
 /// Ranges with more bytes than this are emptied by dropping whole tables first.
 const DROPPED_BYTES_MIN: usize = 32 * 1024 * 1024 / super::disk::SCALE;
 
-/// After each write, a removal pauses for this long for every [`PAUSE_BYTES`] that it has read.
-const PAUSE: Duration = Duration::from_micros(500 / super::disk::SCALE as u64);
-const PAUSE_BYTES: usize = 16 * 1024;
+/// After each write, a removal pauses for this long for every item and for every KiB that it has read. It then takes
+/// a few percent of a core.
+const PAUSE: Duration = Duration::from_micros(64 / super::disk::SCALE as u64);
 
 /// Makes the next open quarantine the store.
 pub(super) type Condemn = Box<dyn Fn() -> Result<(), Error> + Send + Sync>;
@@ -55,12 +55,16 @@ pub(super) struct Store {
     damage: Watch,
     /// Held shared while reading live items, and exclusively while a range becomes hidden or visible.
     hidden: RwLock<Hidden>,
+    /// How many marks were written since the store was opened, and how many of them are durable.
+    marks: AtomicU64,
+    marks_flushed: AtomicU64,
 }
 
 impl Store {
     /// Opens the store on an engine, and cleans up what a crash interrupted.
     pub fn open(disk: Disk, condemn: Option<Condemn>) -> Result<Self, Error> {
-        let store = Self { disk, condemn, damage: Watch::default(), hidden: RwLock::default() };
+        let (damage, hidden, marks, marks_flushed) = Default::default();
+        let store = Self { disk, condemn, damage, hidden, marks, marks_flushed };
         store.recover()?;
         Ok(store)
     }
@@ -103,7 +107,9 @@ impl Store {
         let mark = keys::encode_ranges(&ranges);
         let mut hidden = self.hide();
         hidden.insert(group, ranges);
-        self.disk.write(Writes::from([(keys::state(group), None), (keys::emptying(group), Some(mark))]))
+        self.disk.write(Writes::from([(keys::state(group), None), (keys::emptying(group), Some(mark))]))?;
+        self.marks.fetch_add(1, Ordering::AcqRel);
+        Ok(())
     }
 
     /// Shows the ranges of a group again, with its new state, if it has one.
@@ -143,15 +149,17 @@ impl Store {
             let Some((last, _)) = writes.last_key_value() else { return Ok(()) };
             // Continue after the deleted keys: an LSM would otherwise read all its tombstones again.
             bounds.0 = Bound::Excluded(last.clone());
+            let pause = PAUSE * (writes.len() + (bytes - before) / 1024) as u32;
             self.disk.write(writes)?;
-            let pause = PAUSE * ((bytes - before) / PAUSE_BYTES) as u32;
-            if !pause.is_zero() && !matches!(self.disk, Disk::Memory(_)) && !is_urgent() {
+            if !matches!(self.disk, Disk::Memory(_)) && !is_urgent() {
                 std::thread::sleep(pause);
             }
             if bytes > DROPPED_BYTES_MIN && !is_dropped {
                 is_dropped = true;
                 // The mark of the import or removal must be durable first: the tables are gone for good.
-                self.disk.flush()?;
+                if self.marks_flushed.load(Ordering::Acquire) < self.marks.load(Ordering::Acquire) {
+                    self.flush()?;
+                }
                 if let Err(error) = self.disk.drop_range(bounds.clone()) {
                     tracing::warn!(%error, "many items are deleted one by one");
                 }
@@ -204,7 +212,10 @@ impl Items for Store {
     }
 
     fn flush(&self) -> Result<(), Error> {
-        self.damage.over(self.disk.flush())
+        let marks = self.marks.load(Ordering::Acquire);
+        self.damage.over(self.disk.flush())?;
+        self.marks_flushed.fetch_max(marks, Ordering::AcqRel);
+        Ok(())
     }
 
     fn view(&self) -> Result<Arc<dyn ItemsView>, Error> {

@@ -1,0 +1,130 @@
+//! Writes fjall's new tables to the disk in small steps.
+//!
+//! fjall syncs a table when it is complete. The disk then gets tens of megabytes at once, and the next sync of the log waits
+//! behind all of them. So the thread that writes a table also syncs it after each step. While merges are behind, it does
+//! not: waiting for them would hold up clients longer.
+
+use std::{
+    fs::{self, File},
+    io,
+    path::{Path, PathBuf},
+    sync::{Arc, OnceLock},
+};
+
+use ::fjall::compaction::filter::{
+    CompactionFilter, CompactionFilterResult, Context, Factory, ItemAccessor, Verdict,
+};
+
+use super::{disk::SCALE, levels::Published};
+
+/// A table is synced whenever this much has been added to it.
+const STEP_BYTES: usize = 1024 * 1024 / SCALE;
+/// Merges count as behind at this depth of the tables.
+const BEHIND_DEPTH: usize = 12;
+
+/// Makes the [`Steps`] of a store. Cheap to clone.
+#[derive(Clone)]
+pub(super) struct Writeback {
+    /// The directory of the tables. Known once the store is open.
+    directory: Arc<OnceLock<PathBuf>>,
+    levels: Published,
+}
+
+/// The steps of one round or merge.
+pub(super) struct Steps {
+    writeback: Writeback,
+    bytes: usize,
+    /// The table that is being written, and its length at the last step.
+    table: Option<(File, u64)>,
+}
+
+impl Writeback {
+    pub fn new(levels: Published) -> Self {
+        Self { directory: Arc::default(), levels }
+    }
+
+    /// Begins to sync the tables of the keyspace at `path`.
+    pub fn begin(&self, path: &Path) {
+        self.directory.get_or_init(|| path.join(lsm_tree::file::TABLES_FOLDER));
+    }
+
+    pub fn steps(&self) -> Steps {
+        Steps { writeback: self.clone(), bytes: 0, table: None }
+    }
+}
+
+impl Steps {
+    /// Counts bytes that go into a table, and syncs it if a step is complete. Errors: the sync failed.
+    pub fn add(&mut self, bytes: usize) -> io::Result<()> {
+        self.bytes += bytes;
+        if self.bytes < STEP_BYTES {
+            return Ok(());
+        }
+        self.bytes = 0;
+        if self.writeback.levels.get().depth() >= BEHIND_DEPTH {
+            return Ok(());
+        }
+        self.growing().map_or(Ok(()), File::sync_data)
+    }
+
+    /// The table that is being written. fjall does not say which that is: when one stops growing, it is the newest. If a
+    /// round and a merge run at once, that may be the other's, which does no harm.
+    fn growing(&mut self) -> Option<&File> {
+        let length = |file: &File| file.metadata().map_or(0, |metadata| metadata.len());
+        let grown = self.table.take().filter(|(file, before)| length(file) > *before).map(|(file, _)| file);
+        let file = grown.or_else(|| File::open(newest(self.writeback.directory.get()?)?).ok())?;
+        let length = length(&file);
+        Some(&self.table.insert((file, length)).0)
+    }
+}
+
+/// The table with the highest number.
+fn newest(directory: &Path) -> Option<PathBuf> {
+    let names = fs::read_dir(directory).ok()?.flatten().map(|entry| entry.file_name());
+    let number: u64 = names.filter_map(|name| name.to_str()?.parse().ok()).max()?;
+    Some(directory.join(number.to_string()))
+}
+
+/// A compaction filter is the only code of ours that a merge calls. This one keeps every item.
+impl Factory for Writeback {
+    fn name(&self) -> &str {
+        "writeback"
+    }
+
+    fn make_filter(&self, _: &Context) -> Box<dyn CompactionFilter> {
+        Box::new(self.steps())
+    }
+}
+
+impl CompactionFilter for Steps {
+    fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> CompactionFilterResult {
+        self.add(item.key().len() + item.value()?.len())?;
+        Ok(Verdict::Keep)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn steps_follow_a_table_while_it_grows_and_then_the_newest() -> io::Result<()> {
+        let keyspace = tempfile::tempdir()?;
+        let tables = keyspace.path().join(lsm_tree::file::TABLES_FOLDER);
+        fs::create_dir(&tables)?;
+        let writeback = Writeback::new(Published::default());
+        writeback.begin(keyspace.path());
+        let mut steps = writeback.steps();
+        // Tables are told apart by their lengths.
+        let mut synced = |lengths: &[(&str, usize)], bytes| {
+            lengths.iter().try_for_each(|(name, length)| fs::write(tables.join(name), vec![0; *length]))?;
+            steps.add(bytes)?;
+            io::Result::Ok(steps.table.as_ref().map(|(_, length)| *length))
+        };
+        assert_eq!(synced(&[("8", 80), ("9", 90)], STEP_BYTES - 1)?, None, "the step is not complete");
+        assert_eq!(synced(&[], 1)?, Some(90));
+        assert_eq!(synced(&[("9", 91), ("10", 100)], STEP_BYTES)?, Some(91));
+        assert_eq!(synced(&[], STEP_BYTES)?, Some(100));
+        Ok(())
+    }
+}
