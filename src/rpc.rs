@@ -7,6 +7,7 @@
 //!   long-lived stream; messages that wait are sent together as one [`Frame`](wire::peer::Frame). Answers come back
 //!   on the same stream, matched by id. Pings on it show which nodes are alive and how far their clocks are apart.
 //! - [`answer`] is the other end of such a stream.
+//! - A second stream on that connection carries small forwarded calls ([`Peers::call`]), which [`answer_calls`] performs.
 //! - [`Secret`] authenticates nodes to each other: every call between them carries it.
 //! - [`SecureConnector`] adds TLS to a connector.
 //! - [`HttpClient`] calls programs that are not nodes: the functions of triggers.
@@ -19,6 +20,7 @@
 //! costs one more socket per pair, but no rules are needed for who connects and who answers after a failure.
 
 mod address;
+mod calls;
 mod connect;
 #[cfg(feature = "server")]
 mod denied;
@@ -33,6 +35,7 @@ mod secure;
 pub mod wire;
 
 pub use address::{host_of, is_one_machine, stands_for_all};
+pub use calls::{Call, answer_calls};
 pub use connect::{Connector, Io, Remote, TcpConnector, channel, connect_error, describe_connect_error};
 #[cfg(feature = "server")]
 pub use denied::{DeniedAddresses, UnknownAddresses};

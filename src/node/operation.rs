@@ -93,6 +93,17 @@ pub(super) enum Operation {
     FunctionCalls(TriggerId),
 }
 
+impl Operation {
+    /// Whether its result is about one item at most, so that it can share a stream with other calls.
+    pub fn is_small(&self) -> bool {
+        match self {
+            Self::Write(writes) => writes.len() == 1,
+            Self::Get { keys, .. } => keys.len() == 1,
+            _ => false,
+        }
+    }
+}
+
 /// Asks for records of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RecordsRequest {

@@ -350,30 +350,38 @@ impl Node {
         if !self.shared.peers.is_alive(node) {
             return Err(Error::no_leader());
         }
-        let mut client = self.shared.peers.client(node).map_err(|_| Error::no_leader())?;
         let offset_ms = self.shared.peers.clock_offset_ms(node);
         let left_ms = millis(deadline.saturating_duration_since(Instant::now()));
         let now_ms = self.now_ms().saturating_add_signed(offset_ms.unwrap_or(0));
         let deadline_ms = now_ms.saturating_add(left_ms);
         let begin_ms = offset_ms.map_or(0, |_| now_ms.saturating_add(WAY_MS_MAX));
-        let request = CallRequest { group: group.0, operation: encode(operation), deadline_ms, begin_ms };
+        let request =
+            CallRequest { group: group.0, operation: encode(operation), deadline_ms, begin_ms, id: 0 };
+        let streamed = operation.is_small().then(|| self.shared.peers.call(node, &request)).flatten();
         let answered = async {
-            tokio::select! {
-                answer = client.call(request) => Some(answer),
-                // Do not wait for a node that hangs: the caller can try another one.
-                () = self.shared.peers.lost(node) => None,
+            match streamed {
+                Some(call) => call.result().await.ok_or(Error::Unknown),
+                None => Box::pin(self.call_alone(node, request)).await,
             }
         };
-        let Ok(Some(answer)) = timeout_at(deadline, answered).await else { return Err(Error::Unknown) };
-        match answer {
-            Ok(response) => {
-                let result: Result<Result<Done, Error>, _> = decode(&response.get_ref().result);
-                result.unwrap_or_else(|error| {
-                    Err(Error::internal("could not decode the answer of another node", &error))
-                })
-            }
-            Err(status) if never_connected(&status) => Err(Error::no_leader()),
-            Err(status) if was_not_sent(&status) => Err(Error::no_leader()),
+        let result = tokio::select! {
+            biased;
+            result = timeout_at(deadline, answered) => result.unwrap_or(Err(Error::Unknown))?,
+            // Do not wait for a node that hangs: the caller can try another one.
+            () = self.shared.peers.lost(node) => return Err(Error::Unknown),
+        };
+        let result: Result<Result<Done, Error>, _> = decode(&result);
+        result.unwrap_or_else(|error| {
+            Err(Error::internal("could not decode the answer of another node", &error))
+        })
+    }
+
+    /// Makes a gRPC call for one operation, and returns its encoded result.
+    async fn call_alone(&self, node: NodeId, request: CallRequest) -> Result<Bytes, Error> {
+        let mut client = self.shared.peers.client(node).map_err(|_| Error::no_leader())?;
+        match client.call(request).await {
+            Ok(response) => Ok(response.into_inner().result),
+            Err(status) if never_connected(&status) || was_not_sent(&status) => Err(Error::no_leader()),
             Err(_) => Err(Error::Unknown),
         }
     }

@@ -2,6 +2,7 @@
 
 use std::{pin::Pin, time::Duration};
 
+use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -17,10 +18,10 @@ use crate::{
         limits::RPC_BYTES_MAX,
     },
     rpc::{
-        Answer, Secrets, answer, is_one_machine, stands_for_all,
+        Answer, Secrets, answer, answer_calls, is_one_machine, stands_for_all,
         wire::peer::{
-            CallRequest, CallResponse, Frame, JoinRequest, JoinResponse, Member, OfferSnapshotRequest,
-            OfferSnapshotResponse, Ping, PullSnapshotRequest, Refused, SnapshotChunk,
+            CallRequest, CallRequests, CallResponse, CallResponses, Frame, JoinRequest, JoinResponse, Member,
+            OfferSnapshotRequest, OfferSnapshotResponse, Ping, PullSnapshotRequest, Refused, SnapshotChunk,
             message::Body,
             peer_server::{Peer, PeerServer},
         },
@@ -37,6 +38,20 @@ fn time_left(deadline_ms: u64, begin_ms: u64, now_ms: u64) -> Option<Duration> {
     (!is_late).then(|| Duration::from_millis((deadline_ms - now_ms).min(CALL_MS_MAX)))
 }
 
+/// Performs the call of another node, and returns its encoded result.
+async fn perform(node: Node, call: CallRequest) -> Result<Bytes, Status> {
+    let unknown = |error| Status::invalid_argument(format!("this node does not know the operation: {error}"));
+    let operation: Operation = decode(&call.operation).map_err(unknown)?;
+    let result: Result<Done, Error> = match time_left(call.deadline_ms, call.begin_ms, node.now_ms()) {
+        None => Err(Error::Unavailable("the call arrived too late".to_owned())),
+        Some(left) => {
+            let performed = node.perform(GroupId(call.group), operation);
+            tokio::time::timeout(left, performed).await.unwrap_or(Err(Error::Unknown))
+        }
+    };
+    Ok(encode(&result))
+}
+
 impl Node {
     /// The service that other nodes call.
     pub fn peer_service(&self) -> PeerServer<PeerService> {
@@ -51,6 +66,7 @@ pub struct PeerService {
 }
 
 type Frames = Pin<Box<dyn Stream<Item = Result<Frame, Status>> + Send>>;
+type Responses = Pin<Box<dyn Stream<Item = Result<CallResponses, Status>> + Send>>;
 type Chunks = Pin<Box<dyn Stream<Item = Result<SnapshotChunk, Status>> + Send>>;
 
 impl PeerService {
@@ -92,6 +108,7 @@ impl PeerService {
 #[tonic::async_trait]
 impl Peer for PeerService {
     type ExchangeStream = Frames;
+    type CallsStream = Responses;
     type PullSnapshotStream = Chunks;
 
     async fn exchange(&self, request: Request<Streaming<Frame>>) -> Result<Response<Frames>, Status> {
@@ -133,19 +150,14 @@ impl Peer for PeerService {
     }
 
     async fn call(&self, request: Request<CallRequest>) -> Result<Response<CallResponse>, Status> {
-        let CallRequest { group, operation, deadline_ms, begin_ms } = request.into_inner();
-        let unknown =
-            |error| Status::invalid_argument(format!("this node does not know the operation: {error}"));
-        let operation: Operation = decode(&operation).map_err(unknown)?;
-        let now_ms = self.node.now_ms();
-        let result: Result<Done, Error> = match time_left(deadline_ms, begin_ms, now_ms) {
-            None => Err(Error::Unavailable("the call arrived too late".to_owned())),
-            Some(left) => {
-                let performed = self.node.perform(GroupId(group), operation);
-                tokio::time::timeout(left, performed).await.unwrap_or(Err(Error::Unknown))
-            }
-        };
-        Ok(Response::new(CallResponse { result: encode(&result) }))
+        let result = perform(self.node.clone(), request.into_inner()).await?;
+        Ok(Response::new(CallResponse { result, id: 0 }))
+    }
+
+    async fn calls(&self, request: Request<Streaming<CallRequests>>) -> Result<Response<Responses>, Status> {
+        let node = self.node.clone();
+        let responses = answer_calls(request.into_inner(), move |call| Box::pin(perform(node.clone(), call)));
+        Ok(Response::new(Box::pin(responses)))
     }
 
     async fn pull_snapshot(&self, request: Request<PullSnapshotRequest>) -> Result<Response<Chunks>, Status> {

@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, HashMap},
     future::Future,
+    pin::pin,
     sync::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicU64, Ordering},
@@ -18,8 +19,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, service::interceptor::InterceptedService, transport::Channel};
 
 use super::{
-    Connector, Error, Presenting, Secrets, channel, is_of_tls,
-    wire::peer::{Frame, Hello, Message, Ping, message::Body, peer_client::PeerClient},
+    Call, Connector, Error, Presenting, Secrets,
+    calls::Calls,
+    channel, is_of_tls,
+    wire::peer::{CallRequest, Frame, Hello, Message, Ping, message::Body, peer_client::PeerClient},
 };
 use crate::model::{
     format,
@@ -102,6 +105,8 @@ struct PeerState {
     clock_jump_ms: i64,
     is_full: bool,
     channel: Option<(String, Channel)>,
+    /// The stream for calls of the present connection.
+    calls: Calls,
     /// Why it last refused this node. Kept to log each reason once, not at every attempt.
     refusal: Option<String>,
 }
@@ -286,7 +291,14 @@ impl Peers {
         }
     }
 
-    /// A gRPC client for calls to a node outside the stream.
+    /// Sends a call on the stream for calls. `None`: nothing was sent, because that stream is not open or does not take the
+    /// call; use [`client`](Self::client).
+    pub fn call(&self, node: NodeId, request: &CallRequest) -> Option<Call> {
+        let peer = self.peer(node).ok()?;
+        lock(&peer.state).calls.call(request)
+    }
+
+    /// A gRPC client for calls to a node outside the streams.
     pub fn client(&self, node: NodeId) -> Result<NodeClient, Error> {
         let peer = self.peer(node)?;
         let address = peer.address.borrow().clone();
@@ -415,6 +427,7 @@ async fn exchange(shared: &Shared, peer: &Peer, address: &str, queued: &mut mpsc
     moved.mark_unchanged();
     let mut pings = tokio::time::interval(shared.ping);
     let mut batch = Vec::with_capacity(FRAME_MESSAGES_MAX);
+    let mut calls = pin!(carry_calls(peer, client));
     loop {
         tokio::select! {
             // Wait for room here, not in `send`: silence must be noticed meanwhile.
@@ -441,7 +454,22 @@ async fn exchange(shared: &Shared, peer: &Peer, address: &str, queued: &mut mpsc
                 let _ = frames.try_send(ping); // a stream too busy for a ping shows anyway that this node is alive
             }
             _ = moved.changed() => return,
+            () = &mut calls => return,
         }
+    }
+}
+
+/// Runs the stream for calls until it breaks.
+async fn carry_calls(peer: &Peer, mut client: NodeClient) {
+    let (calls, end) = Calls::new();
+    let mut inbound = match client.calls(calls.outbound()).await {
+        Ok(response) => response.into_inner(),
+        Err(status) if status.code() == Code::Unimplemented => return std::future::pending().await, // an older version
+        Err(_) => return,
+    };
+    lock(&peer.state).calls = calls;
+    while let Ok(Some(responses)) = inbound.message().await {
+        end.receive(responses);
     }
 }
 

@@ -46,7 +46,7 @@ def test_the_service_of_the_nodes_needs_their_certificate(own):
     node = own.start(1, PLAIN).nodes[0]
     without, foreign = ssl._create_unverified_context(), ssl._create_unverified_context()
     trustme.CA().issue_cert(NODES).configure_cert(foreign)
-    for method in ("Exchange", "Call", "PullSnapshot", "OfferSnapshot", "Join"):
+    for method in ("Exchange", "Call", "Calls", "PullSnapshot", "OfferSnapshot", "Join"):
         assert peer_status(node, without, method, secret_of(node)) == 7, "PERMISSION_DENIED"
         with pytest.raises((ssl.SSLError, ConnectionError)):
             peer_status(node, foreign, method, secret_of(node))

@@ -1,0 +1,91 @@
+//! Tests both ends of a stream of calls.
+
+use std::pin::pin;
+
+use futures::{FutureExt, future::join_all};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::*;
+
+fn request(operation: impl Into<Bytes>) -> CallRequest {
+    CallRequest { operation: operation.into(), ..CallRequest::default() }
+}
+
+fn ids(message: &CallRequests) -> Vec<u64> {
+    message.calls.iter().map(|call| call.id).collect()
+}
+
+#[tokio::test]
+async fn calls_of_one_moment_share_a_message_and_each_gets_its_own_result() {
+    let (calls, end) = Calls::new();
+    let made = ["a", "b", "c"].map(|name| calls.call(&request(name)).expect("it is open"));
+    let message = pin!(calls.outbound()).next().await.expect("it is open");
+    assert_eq!(ids(&message), [1, 2, 3]);
+    let inbound = stream::iter([Ok(message)]).chain(stream::pending());
+    let echo = |call: CallRequest| async move { Ok(call.operation) }.boxed();
+    let mut responses =
+        pin!(answer_calls(inbound, echo)).next().await.expect("it is open").expect("none fails");
+    responses.responses.reverse();
+    end.receive(responses);
+    assert_eq!(join_all(made.map(Call::result)).await, ["a", "b", "c"].map(|name| Some(name.into())));
+}
+
+#[tokio::test]
+async fn a_call_that_is_given_up_is_not_sent_or_is_cancelled() {
+    let (calls, _end) = Calls::new();
+    let mut outbound = pin!(calls.outbound());
+    let [early, late] = ["early", "late"].map(|name| calls.call(&request(name)).expect("it is open"));
+    drop(early);
+    let message = outbound.next().await.expect("it is open");
+    assert_eq!((ids(&message), message.cancelled), (vec![2], vec![]));
+    drop(late);
+    let message = outbound.next().await.expect("it is open");
+    assert_eq!((ids(&message), message.cancelled), (vec![], vec![2]));
+}
+
+#[tokio::test]
+async fn calls_stop_running_when_they_are_cancelled_or_the_stream_ends() {
+    let (send, inbound) = mpsc::channel(2);
+    let (started, mut running) = mpsc::channel(2);
+    let never = move |_| {
+        let (alive, ended) = oneshot::channel::<()>();
+        started.try_send(ended).expect("there is room");
+        std::future::pending().inspect(|_| drop(alive)).boxed()
+    };
+    let answering = answer_calls(ReceiverStream::new(inbound), never).count();
+    let calling = async {
+        let calls = [1, 2].map(|id| CallRequest { id, ..request("") }).into();
+        send.send(Ok(CallRequests { calls, cancelled: vec![] })).await.expect("it is open");
+        let (first, mut second) = (running.recv().await.unwrap(), running.recv().await.unwrap());
+        send.send(Ok(CallRequests { calls: vec![], cancelled: vec![1] })).await.expect("it is open");
+        first.await.expect_err("it is dropped");
+        assert_eq!(second.try_recv(), Err(oneshot::error::TryRecvError::Empty), "the other still runs");
+        drop(send);
+        second.await.expect_err("it is dropped");
+    };
+    let both =
+        tokio::time::timeout(std::time::Duration::from_secs(60), async { tokio::join!(answering, calling) });
+    assert_eq!(both.await.expect("the calls end").0, 0, "nothing is answered");
+}
+
+#[tokio::test]
+async fn a_broken_stream_ends_its_calls_and_takes_no_more() {
+    let (calls, end) = Calls::new();
+    let call = calls.call(&request("a")).expect("it is open");
+    drop(end);
+    assert_eq!(call.result().await, None);
+    assert!(calls.call(&request("b")).is_none());
+    assert!(pin!(calls.outbound()).next().await.is_none());
+}
+
+#[tokio::test]
+async fn calls_and_messages_are_bounded() {
+    let (calls, _end) = Calls::new();
+    assert!(calls.call(&request(vec![0; OPERATION_BYTES_MAX + 1])).is_none());
+    let largest = request(vec![0; OPERATION_BYTES_MAX]);
+    let made: Vec<Call> = std::iter::from_fn(|| calls.call(&largest)).take(2 * CALLS_MAX).collect();
+    assert_eq!(made.len(), CALLS_MAX);
+    let counts = calls.outbound().take(2).map(|message| message.calls.len());
+    assert_eq!(counts.collect::<Vec<_>>().await, [MESSAGE_BYTES / OPERATION_BYTES_MAX; 2]);
+}
