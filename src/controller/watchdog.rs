@@ -82,7 +82,7 @@ pub(super) async fn run(node: Node, timing: raft::Options) {
     loop {
         ticks.tick().await;
         let replicas = node.replicas();
-        watched.retain(|group, _| replicas.iter().any(|replica| replica.group.id() == *group));
+        watched.retain(|group, _| node.running(*group).is_some());
         for replica in replicas.iter().filter(|replica| !replica.group.is_asleep()) {
             let group = replica.group.id();
             let watched = watched.entry(group).or_insert_with(Watched::new);

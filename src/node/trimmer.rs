@@ -63,7 +63,7 @@ pub(super) async fn run(node: Node) {
         tokio::time::sleep(TICK).await;
         let offset_ms = clock_offset_ms_max(&node);
         let (replicas, in_doubt) = (node.replicas(), node.shared.clock.is_in_doubt());
-        let runs = |group: &GroupId| replicas.iter().any(|replica| replica.group.id() == *group);
+        let runs = |group: &GroupId| node.running(*group).is_some();
         ahead.retain(|group, _| runs(group));
         due.retain(|group, _| runs(group));
         followers.0.retain(|(group, _), _| runs(group));
@@ -317,7 +317,7 @@ impl Followers {
 
     /// Restarts the time for all followers of a group: a snapshot is being sent, or no follower is waited for now.
     fn forget(&mut self, group: GroupId) {
-        self.0.retain(|(of, _), _| *of != group);
+        self.0.extract_if((group, NodeId(0))..=(group, NodeId(u64::MAX)), |_, _| true).for_each(drop);
     }
 }
 
