@@ -128,6 +128,7 @@ const LEADERS: &[&str] = &[
     "path: a follower was started again behind its promise",
     "path: a leader was answered too late",
     "path: a leadership was handed over",
+    "path: a partition was under steady load",
     "path: cut off behind a proposal",
 ];
 

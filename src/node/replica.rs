@@ -1,7 +1,7 @@
 //! One replica, and the loop that owns its writes.
 //!
-//! The loop is `select → apply`: it waits for the next event, then handles it synchronously, except for handing an
-//! entry to Raft and yielding within the feed of an index.
+//! The loop is `select → apply`: it waits for the next event, then handles it synchronously, except for gathering
+//! requests, handing an entry to Raft and yielding within the feed of an index.
 //!
 //! A leader drains its queue into one entry at a time. Writes that arrive while that entry is in flight
 //! form the next one: entries grow with the load, and more writes share the cost of each.
@@ -21,10 +21,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use tokio::{
-    sync::{mpsc, watch},
-    time::Instant,
-};
+use tokio::{sync::watch, time::Instant};
 
 use super::{
     Error, Metrics,
@@ -32,7 +29,7 @@ use super::{
     repeats::{Repeats, Told},
     reporter::{Reporter, report_of},
     requests::{
-        ControlReply, InFlight, QUEUE_WRITES_MAX, Replica, Request, Reserved, fail, frees_space, landing,
+        ControlReply, InFlight, Queue, Replica, Request, Reserved, fail, frees_space, has_room, landing,
         with_more_progress,
     },
     term::{Term, knows_indexes},
@@ -57,8 +54,6 @@ use crate::{
 /// Entries in flight through Raft at once; see the top of this file.
 const IN_FLIGHT_MAX: usize = 1;
 const _: () = assert!(IN_FLIGHT_MAX == 1, "a refused entry must not have successors");
-/// Requests taken from the queue at once.
-const DRAIN_MAX: usize = 512;
 /// How long writes are evaluated without a break: other tasks of the node have to run, heartbeats among them.
 const EVALUATION: Duration = Duration::from_millis(5);
 
@@ -82,7 +77,7 @@ pub(super) struct ReplicaLoop {
     group: Group,
     leadership: Leadership,
     pub(super) published: watch::Receiver<Published>,
-    queue: mpsc::Receiver<Request>,
+    queue: Queue,
     serving: Arc<AtomicU64>,
     is_cramped: Arc<AtomicBool>,
     stop: watch::Receiver<bool>,
@@ -115,7 +110,7 @@ impl ReplicaLoop {
         group: Group,
         (published, calls, readers): (watch::Receiver<Published>, KnownCalls, watch::Receiver<Readers>),
     ) -> (Self, Replica) {
-        let (queue, queued) = mpsc::channel(QUEUE_WRITES_MAX);
+        let (queue, queued) = Queue::new();
         let (stop, stopped) = watch::channel(false);
         let (serving, is_cramped) = (Arc::<AtomicU64>::default(), Arc::<AtomicBool>::default());
         let replica = Replica {
@@ -175,7 +170,7 @@ impl ReplicaLoop {
 
     async fn select(&mut self) -> Action {
         let may_propose = self.term.served().is_none() || self.in_flight.len() < IN_FLIGHT_MAX;
-        let room = may_propose && self.backlog.len() < DRAIN_MAX;
+        let room = may_propose && has_room(&self.backlog);
         tokio::select! {
             biased;
             _ = self.stop.changed() => Action::Stop,
@@ -188,12 +183,10 @@ impl ReplicaLoop {
             // The sender is gone when the member has failed: there is nothing left to wait for.
             told = self.published.changed(), if self.term.served().is_none() => told.map_or(Action::Stop, |()| Action::Published),
             told = self.context.catalog.changed() => told.map_or(Action::Stop, |()| Action::Catalog),
-            request = self.queue.recv(), if room => match request {
+            request = self.queue.next(), if room => match request {
                 Some(request) => {
                     self.backlog.push_back(request);
-                    while self.backlog.len() < DRAIN_MAX && let Ok(request) = self.queue.try_recv() {
-                        self.backlog.push_back(request);
-                    }
+                    self.queue.gather(&mut self.backlog).await;
                     Action::Requests
                 }
                 None => Action::Stop,
@@ -250,6 +243,7 @@ impl ReplicaLoop {
                 if self.term.served() == Some(term) {
                     self.overlay.applied();
                 }
+                self.queue.landed(answers.len());
                 self.answer(answers);
                 if shard {
                     self.term.shard_applied();
@@ -361,9 +355,9 @@ impl ReplicaLoop {
         };
         let mut readers = self.readers.borrow().clone();
         let begun = Instant::now();
-        let has_room =
+        let takes_more =
             |encoder: &entry::Encoder| encoder.len() < ENTRY_CHANGES_MAX && encoder.bytes() < ENTRY_BYTES_MAX;
-        while has_room(&encoder) && begun.elapsed() < EVALUATION {
+        while takes_more(&encoder) && begun.elapsed() < EVALUATION {
             let is_due = |request: &mut Request| matches!(request, Request::Write(..) | Request::Step(..));
             match self.backlog.pop_front_if(is_due) {
                 Some(Request::Write(write, reply)) => {
@@ -536,6 +530,7 @@ impl ReplicaLoop {
         controls: Vec<ControlReply>,
         shard: bool,
     ) {
+        self.group.set_busy(self.queue.proposed());
         self.overlay.propose();
         match self.group.propose(term, entry).await {
             Ok(proposed) => self.in_flight.push_back(InFlight { term, proposed, answers, controls, shard }),

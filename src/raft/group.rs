@@ -120,6 +120,7 @@ pub struct Group {
     answered: Answered,
     /// How many replicas are receiving a snapshot from this one.
     offers: Arc<AtomicUsize>,
+    is_busy: Arc<AtomicBool>,
     lease_ms: u64,
     /// The time from which this member may vote. Before a restart it may have promised a leader not to vote for others
     /// within the lease. That promise is not stored, so the member waits for one lease.
@@ -195,12 +196,13 @@ impl Group {
         let config = Arc::new(config.validate().map_err(io::Error::other)?);
         let node = start.peers.me().node.0;
         let answered = Answered::new(start.monotonic);
-        let offers = Arc::<AtomicUsize>::default();
+        let (offers, is_busy) = (Arc::<AtomicUsize>::default(), Arc::<AtomicBool>::default());
         let networks = Networks {
             peers: start.peers,
             group: start.group,
             answered: answered.clone(),
             offers: offers.clone(),
+            is_busy: is_busy.clone(),
         };
         let now = Instant::now();
         let (votes_from, stands_from) = if start.log_store.has_voted() {
@@ -220,6 +222,7 @@ impl Group {
             handed_over: Arc::default(),
             answered,
             offers,
+            is_busy,
             lease_ms,
             votes_from,
             stands_from,
@@ -259,6 +262,14 @@ impl Group {
         let queued = self.raft.write(Proposal(entry)).with_leader(leader).responder(responder).await;
         queued.map_err(|_| ProposeError::Refused)?;
         Ok(Proposed(proposed))
+    }
+
+    /// Says whether entries follow each other closely. Then followers learn of each commit with the next entry, or at most
+    /// 10 ms later, instead of by a message of its own.
+    pub fn set_busy(&self, is_busy: bool) {
+        if !self.is_busy.swap(is_busy, Ordering::Relaxed) && is_busy {
+            tracing::debug!(group = self.id.0, "commits travel with the next entry");
+        }
     }
 
     /// Proposes an entry that is valid in any term, so needs no fence; waits for its outcome.
@@ -338,7 +349,8 @@ impl Group {
 
     /// The state of the group, as this member knows it.
     pub fn status(&self) -> Status {
-        let metrics = self.raft.metrics().borrow_watched().clone();
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
         let role = match metrics.state {
             ServerState::Leader => Role::Leader,
             ServerState::Follower => Role::Follower,
@@ -346,7 +358,7 @@ impl Group {
             ServerState::Learner => Role::Learner,
             ServerState::Shutdown => Role::Stopped,
         };
-        let matched = metrics.replication.unwrap_or_default();
+        let matched = metrics.replication.iter().flatten();
         let voters = metrics.membership_config.membership().get_joint_config();
         Status {
             role: if metrics.running_state.is_ok() { role } else { Role::Stopped },
@@ -356,10 +368,7 @@ impl Group {
             applied: metrics.last_applied.as_ref().map(position),
             voters: voters.iter().flatten().copied().map(NodeId).collect(),
             majorities: voters.iter().map(|voters| voters.iter().copied().map(NodeId).collect()).collect(),
-            matched: matched
-                .iter()
-                .map(|(node, at)| (NodeId(*node), at.as_ref().map(|at| at.index)))
-                .collect(),
+            matched: matched.map(|(node, at)| (NodeId(*node), at.as_ref().map(|at| at.index))).collect(),
         }
     }
 

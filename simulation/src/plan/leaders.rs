@@ -14,7 +14,10 @@ impl Plan {
     pub(super) fn leaders(seed: u64) -> Self {
         let mut random = Random::new(seed, "leaders");
         let table = TablePlan { partitions: 1, ids: 2, ..TablePlan::any(&mut random, 0, false) };
-        let (mut faults, roles) = attack(&mut random);
+        let (mut faults, mut roles) = attack(&mut random);
+        if Random::new(seed, "crowd").percent(15) {
+            roles.extend(crowd());
+        }
         faults.sort_by_key(|fault| fault.at_ms);
         Self {
             scenario: Scenario::Leaders,
@@ -30,6 +33,11 @@ impl Plan {
             ..Self::short(seed, false)
         }
     }
+}
+
+/// So many writers that the leader gathers their writes, and sends commits with its next entries.
+fn crowd() -> Vec<Role> {
+    vec![Role::Sdk { pace_ms: 1, operations: 60, timeout_ms: 2_000, attempts: 2, habit: Habit::Changes }; 24]
 }
 
 /// The faults of one attack, and the clients that would notice if it succeeded.
