@@ -5,14 +5,15 @@
 //! like any client, so it may do what its user's access key may. This module only serves files.
 //!
 //! Data from tables never becomes markup: the page builds text nodes (`dom.js`), and its content security policy
-//! forbids inline scripts, inline styles, other origins and frames.
+//! forbids other origins, frames, and all inline scripts and styles but the page's own.
 //!
-//! Every file costs a browser about 4 ms, whatever its size. So the first page needs few files, all named in
-//! `index.html` to be fetched in parallel. The rest (plots, dialogs, signing, the other pages) is imported when
+//! Every file costs a browser milliseconds, whatever its size. So the first page is one file: the style and the modules
+//! that it needs are put into `index.html` (`first`). The rest (plots, dialogs, signing, the other pages) is imported when
 //! needed, and prefetched once the first page is shown. `tests/console/run --loading` measures this.
 //!
 //! Deliberately absent: sessions and cookies (the browser tab keeps the access key), any state of its own.
 
 mod files;
+mod first;
 
 pub use files::routes;

@@ -9,7 +9,8 @@
 /** How far back rates and lags are kept and plotted. */
 export const SPAN_MILLIS = 600_000;
 
-export const state = {
+/** This module runs twice: as a part of the first page, and as a file that the other pages import. Both share the state. */
+export const state = globalThis.watertable ??= {
     /** The access key requests are signed with; null: they are not, which a cluster without keys accepts. */
     key: null,
     /** Why the node wants a key, while it does. */
@@ -29,9 +30,11 @@ export const state = {
     triggers: [],
     /** While this page writes example data: the function that stops it. */
     stopExample: null,
+    /** Who hears of changes. */
+    listeners: new Set(),
 };
 
-const listeners = new Set();
+const { listeners } = state;
 
 /** Calls the listener after each change, until the signal. */
 export function listen(signal, listener) {

@@ -14,9 +14,7 @@ use bytes::Bytes;
 use flate2::{Compression, write::GzEncoder};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The content security policy. `connect-src 'self'`: the API is on the same origin.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' data:; \
-                      base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+use super::first::FIRST;
 
 macro_rules! files {
     ($($name:literal,)*) => {
@@ -27,7 +25,6 @@ macro_rules! files {
 files! {
     "audit.js",
     "cluster.js",
-    "console.css",
     "consumers.js",
     "dialog.js",
     "dom.js",
@@ -41,9 +38,7 @@ files! {
     "items.js",
     "json.js",
     "logo.svg",
-    "main.js",
     "merge.js",
-    "overview.js",
     "palette.js",
     "plot.js",
     "search.js",
@@ -88,11 +83,10 @@ fn file(name: &str, asked: &HeaderMap) -> Response<Body> {
     let Some(at) = FILES.iter().position(|(known, _)| *known == name) else {
         return answer(StatusCode::NOT_FOUND, "text/plain", "there is no such file\n");
     };
-    let text = FILES[at].1;
+    let text = if name == "index.html" { FIRST.html.as_str() } else { FILES[at].1 };
     let kind = match name.rsplit_once('.') {
         Some((_, "html")) => "text/html; charset=utf-8",
         Some((_, "svg")) => "image/svg+xml",
-        Some((_, "css")) => "text/css; charset=utf-8",
         _ => "text/javascript; charset=utf-8",
     };
     let says = |name, what: &str| {
@@ -120,7 +114,7 @@ fn answer(status: StatusCode, kind: &'static str, text: impl Into<Body>) -> Resp
     *response.status_mut() = status;
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
-    headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
+    headers.insert(header::CONTENT_SECURITY_POLICY, FIRST.policy.clone());
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.insert(header::REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
     response
@@ -130,7 +124,7 @@ fn answer(status: StatusCode, kind: &'static str, text: impl Into<Body>) -> Resp
 mod tests {
     use std::{collections::BTreeSet, fs, path::Path};
 
-    use super::*;
+    use super::{super::first::PARTS, *};
 
     #[test]
     fn every_file_is_served_and_small() {
@@ -138,19 +132,18 @@ mod tests {
         let there = fs::read_dir(folder).expect("the folder is there");
         let there = there.map(|file| file.expect("a file").file_name().to_string_lossy().into_owned());
         let there: BTreeSet<String> = there.filter(|name| !name.ends_with(".rs")).collect();
-        let served: BTreeSet<String> = FILES.iter().map(|(name, _)| (*name).to_owned()).collect();
+        let served: BTreeSet<String> =
+            FILES.iter().chain(&PARTS).map(|(name, _)| (*name).to_owned()).collect();
         assert_eq!(there, served);
-        let (_, index) = FILES.iter().find(|(name, _)| *name == "index.html").expect("it is there");
-        let first = FILES.iter().filter(|(name, _)| *name == "index.html" || index.contains(name));
-        let bytes: usize = first.map(|(_, text)| text.len()).sum();
+        let bytes = FIRST.html.len();
         assert!(bytes < 64 * 1024, "{bytes} bytes are too many for a first page");
-        let bytes: usize = FILES.iter().map(|(_, text)| text.len()).sum();
+        let bytes: usize = bytes + FILES.iter().map(|(_, text)| text.len()).sum::<usize>();
         assert!(bytes < 300 * 1024, "{bytes} bytes are too many for all pages");
     }
 
     #[test]
     fn nothing_comes_from_elsewhere_or_becomes_markup() {
-        for (name, text) in FILES {
+        for (name, text) in FILES.iter().chain(&PARTS) {
             for forbidden in
                 ["innerHTML", "outerHTML", "insertAdjacentHTML", "eval(", "document.write", " style="]
             {
@@ -165,11 +158,11 @@ mod tests {
 
     #[test]
     fn a_browser_that_has_a_file_is_not_sent_it_again() {
-        let first = file("main.js", &HeaderMap::new());
+        let first = file("dom.js", &HeaderMap::new());
         assert_eq!(first.status(), StatusCode::OK);
         let mut asked = HeaderMap::new();
         asked.insert(header::IF_NONE_MATCH, first.headers()[header::ETAG].clone());
-        assert_eq!(file("main.js", &asked).status(), StatusCode::NOT_MODIFIED);
+        assert_eq!(file("dom.js", &asked).status(), StatusCode::NOT_MODIFIED);
         assert_eq!(file("missing.js", &asked).status(), StatusCode::NOT_FOUND);
         assert!(
             file("index.html", &HeaderMap::new()).headers().contains_key(header::CONTENT_SECURITY_POLICY)

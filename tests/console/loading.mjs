@@ -42,6 +42,7 @@ async function measure(browser, url, isShown) {
         await settled();
         await page.goto(url(i));
         await isShown(page);
+        await page.waitForFunction(() => performance.getEntriesByName("first-contentful-paint").length > 0);
         found.push(await page.evaluate(timings));
         await page.context().close();
     }
