@@ -19,7 +19,7 @@
 //!   items *and* the whole retained stream. The replica that needs a snapshot pulls it, chunk by chunk (`snapshot`).
 //! - *Quiet groups.* A group without work stops its ticks on all replicas ([`Group::sleep`]) and costs nothing. Any
 //!   message or call wakes it, and so does the death of the node that leads it.
-//! - *Busy groups* tell followers of a commit with their next entry, not by a message of its own ([`Group::set_busy`]).
+//! - *Groups under steady load* tell followers of a commit with their next entry, not by a message of its own ([`Group::set_steady`]).
 //! - *Leases.* A leader serves a strong read at once if a quorum has acknowledged it within the lease; otherwise it
 //!   first confirms its leadership by a round of heartbeats. Followers refuse votes within the lease, so no other
 //!   leader can exist during it. This relies on clocks running at the same rate, not on their showing the same time.

@@ -16,7 +16,7 @@
 //! request fails at once as [`Error::Unreachable`]. Without a connection it fails when the next attempt to connect
 //! does. Raft retries by itself.
 //!
-//! Decision: each pair of nodes has two streams, one for the requests of each node, instead of one for both. That
+//! Decision: each pair of nodes has two connections, one for the requests of each node, instead of one for both. That
 //! costs one more socket per pair, but no rules are needed for who connects and who answers after a failure.
 
 mod address;

@@ -10,7 +10,7 @@
 //!   callers: flush before trim. A store that was quarantined, or whose files are damaged, may be older: a group whose
 //!   state is missing or below its log's floor must be imported.
 //! - *A view shows one moment.* It sees the items and states of all groups as of one point between two commits. Do not
-//!   keep it for long: fjall cannot delete the tables it sees, and sled keeps notes of what is overwritten. When these exceed
+//!   keep it for long: it delays the freeing of obsolete tables, and sled keeps notes of what is overwritten. When these exceed
 //!   256 MiB, the view expires (`Error::ViewExpired`).
 //! - *Nobody sees an unfinished import or removal*: its range reads as empty. A mark on disk (`keys`) and hiding the
 //!   range from readers (`store`) ensure that. `Items::import_begin` says exactly what a crash leaves.

@@ -530,7 +530,7 @@ impl ReplicaLoop {
         controls: Vec<ControlReply>,
         shard: bool,
     ) {
-        self.group.set_busy(self.queue.proposed());
+        self.group.set_steady(self.queue.proposed());
         self.overlay.propose();
         match self.group.propose(term, entry).await {
             Ok(proposed) => self.in_flight.push_back(InFlight { term, proposed, answers, controls, shard }),

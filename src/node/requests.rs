@@ -32,12 +32,14 @@ const QUEUE_WRITES_MAX: usize = 4096;
 const DRAIN_MAX: usize = 512;
 /// A partition is busy if it has this many writers: requests answered by its last entry, or waiting for the next.
 const BUSY_WRITERS_MIN: usize = 8;
-/// A busy partition waits for no more requests than this, and no longer than this or than its last entry took.
+/// A busy partition waits for at most this many requests.
 const GATHER_REQUESTS_MAX: usize = 64;
+/// It waits for as long as its last entry took, but at most for this long.
 const GATHER_MAX: Duration = Duration::from_millis(10);
-/// A partition is under steady load once it was busy at this many more entries than it was not, without a longer pause than
-/// this. A client that writes some batches and reads them back never gets there.
+/// A partition is under steady load after this many busy entries; each other entry takes one back. A client that writes a
+/// few batches and reads them back does not get there.
 const STEADY_ENTRIES: u32 = 16;
+/// A longer pause between two entries ends steady load.
 const STEADY_PAUSE_MAX: Duration = Duration::from_millis(25);
 
 /// A request to a replica's loop.

@@ -3,7 +3,7 @@
 use std::{pin::Pin, time::Duration};
 
 use bytes::Bytes;
-use futures::{Stream, StreamExt};
+use futures::{FutureExt, Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
@@ -156,7 +156,9 @@ impl Peer for PeerService {
 
     async fn calls(&self, request: Request<Streaming<CallRequests>>) -> Result<Response<Responses>, Status> {
         let node = self.node.clone();
-        let responses = answer_calls(request.into_inner(), move |call| Box::pin(perform(node.clone(), call)));
+        let responses = answer_calls(request.into_inner(), move |call| {
+            perform(node.clone(), call).map(Result::ok).boxed()
+        });
         Ok(Response::new(Box::pin(responses)))
     }
 

@@ -120,7 +120,7 @@ pub struct Group {
     answered: Answered,
     /// How many replicas are receiving a snapshot from this one.
     offers: Arc<AtomicUsize>,
-    is_busy: Arc<AtomicBool>,
+    is_steady: Arc<AtomicBool>,
     lease_ms: u64,
     /// The time from which this member may vote. Before a restart it may have promised a leader not to vote for others
     /// within the lease. That promise is not stored, so the member waits for one lease.
@@ -196,13 +196,13 @@ impl Group {
         let config = Arc::new(config.validate().map_err(io::Error::other)?);
         let node = start.peers.me().node.0;
         let answered = Answered::new(start.monotonic);
-        let (offers, is_busy) = (Arc::<AtomicUsize>::default(), Arc::<AtomicBool>::default());
+        let (offers, is_steady) = (Arc::<AtomicUsize>::default(), Arc::<AtomicBool>::default());
         let networks = Networks {
             peers: start.peers,
             group: start.group,
             answered: answered.clone(),
             offers: offers.clone(),
-            is_busy: is_busy.clone(),
+            is_steady: is_steady.clone(),
         };
         let now = Instant::now();
         let (votes_from, stands_from) = if start.log_store.has_voted() {
@@ -222,7 +222,7 @@ impl Group {
             handed_over: Arc::default(),
             answered,
             offers,
-            is_busy,
+            is_steady,
             lease_ms,
             votes_from,
             stands_from,
@@ -266,8 +266,8 @@ impl Group {
 
     /// Says whether entries follow each other closely. Then followers learn of each commit with the next entry, or at most
     /// 10 ms later, instead of by a message of its own.
-    pub fn set_busy(&self, is_busy: bool) {
-        if !self.is_busy.swap(is_busy, Ordering::Relaxed) && is_busy {
+    pub fn set_steady(&self, is_steady: bool) {
+        if !self.is_steady.swap(is_steady, Ordering::Relaxed) && is_steady {
             tracing::debug!(group = self.id.0, "commits travel with the next entry");
         }
     }

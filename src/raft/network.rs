@@ -41,7 +41,7 @@ const PIPELINE: usize = 32;
 const SNAPSHOT_DEADLINE: Duration = Duration::from_secs(3600);
 /// How long an append may take: longer than a heartbeat, since it waits for the receiver's disk.
 const APPEND_DEADLINE: Duration = Duration::from_secs(3);
-/// How long a busy group waits for an entry that can carry the news of a commit.
+/// How long a group under steady load waits for an entry that can carry the news of a commit.
 const COMMIT_PATIENCE: Duration = Duration::from_millis(10);
 
 /// Makes one group's connections.
@@ -56,7 +56,7 @@ pub struct Networks {
     /// How many replicas are receiving a snapshot from this one.
     pub offers: Arc<AtomicUsize>,
     /// Whether the leader expects to propose another entry right after its last.
-    pub is_busy: Arc<AtomicBool>,
+    pub is_steady: Arc<AtomicBool>,
 }
 
 /// One group's connection to one replica.
@@ -66,7 +66,7 @@ pub struct Network {
     target: NodeId,
     answered: Answered,
     offers: Arc<AtomicUsize>,
-    is_busy: Arc<AtomicBool>,
+    is_steady: Arc<AtomicBool>,
 }
 
 /// Counts an offered snapshot until the replica has installed it or the transfer has failed.
@@ -89,8 +89,8 @@ impl RaftNetworkFactory<TypeConfig> for Networks {
     type Network = Network;
 
     async fn new_client(&mut self, target: u64, _: &EmptyNode) -> Self::Network {
-        let Self { peers, group, answered, offers, is_busy } = self.clone();
-        Network { peers, group, target: NodeId(target), answered, offers, is_busy }
+        let Self { peers, group, answered, offers, is_steady } = self.clone();
+        Network { peers, group, target: NodeId(target), answered, offers, is_steady }
     }
 }
 
@@ -123,20 +123,20 @@ impl Network {
     }
 }
 
-/// After each commit, openraft sends a request without entries. It costs nearly as much as one with entries. While the group is
-/// busy, it is left out if the next request comes soon: that one starts at the same position, and says what is committed,
+/// After each commit, openraft sends a request without entries. It costs nearly as much as one with entries. Under steady
+/// load, it is left out if the next request comes soon: that one starts at the same position, and says what is committed,
 /// too. openraft goes by the positions in answers, so it needs none for the request that is left out.
 fn with_fewer_commits(
     requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
-    is_busy: Arc<AtomicBool>,
+    is_steady: Arc<AtomicBool>,
 ) -> impl Stream<Item = AppendEntriesRequest<TypeConfig>> {
-    stream::unfold((requests.fuse(), is_busy), |(mut requests, is_busy)| async move {
+    stream::unfold((requests.fuse(), is_steady), |(mut requests, is_steady)| async move {
         let mut request = requests.next().await?;
-        if request.entries.is_empty() && is_busy.load(Ordering::Relaxed) {
+        if request.entries.is_empty() && is_steady.load(Ordering::Relaxed) {
             let next = tokio::time::timeout(COMMIT_PATIENCE, requests.next()).await;
             request = next.ok().flatten().unwrap_or(request);
         }
-        Some((request, (requests, is_busy)))
+        Some((request, (requests, is_steady)))
     })
 }
 
@@ -175,7 +175,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         let this = &*self;
-        let answers = with_fewer_commits(input, self.is_busy.clone())
+        let answers = with_fewer_commits(input, self.is_steady.clone())
             .map(move |request| {
                 let previous = request.prev_log_id;
                 let last = request.entries.last().map(|entry| entry.log_id).or(previous);
@@ -282,7 +282,7 @@ mod tests {
     };
 
     /// Takes requests that come at these times, ms, with or without an entry. Returns when which of them is sent.
-    async fn sent(is_busy: bool, requests: &[(u64, bool)]) -> Vec<(u128, u64)> {
+    async fn sent(is_steady: bool, requests: &[(u64, bool)]) -> Vec<(u128, u64)> {
         let begun = Instant::now();
         let request = |(number, (at_ms, has_entry)): (u64, &(u64, bool))| {
             let id = log_id(Position::new(1, number));
@@ -292,12 +292,12 @@ mod tests {
             sleep_until(begun + Duration::from_millis(*at_ms)).map(|()| request)
         };
         let requests = Box::pin(stream::iter((0..).zip(requests)).then(request));
-        let sent = with_fewer_commits(requests, Arc::new(is_busy.into()));
+        let sent = with_fewer_commits(requests, Arc::new(is_steady.into()));
         sent.map(|sent| (begun.elapsed().as_millis(), sent.leader_commit.unwrap().index)).collect().await
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_busy_group_sends_a_commit_with_the_next_entry_or_a_little_later() {
+    async fn steady_load_sends_a_commit_with_the_next_entry_or_a_little_later() {
         let requests = [(0, true), (2, false), (3, true), (5, false), (50, true), (52, false)];
         assert_eq!(sent(true, &requests).await, [(0, 0), (3, 2), (15, 3), (50, 4), (52, 5)]);
         assert_eq!(sent(false, &requests).await, [(0, 0), (2, 1), (3, 2), (5, 3), (50, 4), (52, 5)]);

@@ -6,13 +6,14 @@
 
 use std::{
     collections::{HashMap, VecDeque},
+    panic::AssertUnwindSafe,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use bytes::Bytes;
-use futures::{Stream, StreamExt, future::BoxFuture, stream};
+use futures::{FutureExt, Stream, StreamExt, future::BoxFuture, stream};
 use tokio::{
-    sync::{Notify, oneshot},
+    sync::{Notify, mpsc, oneshot},
     task::{AbortHandle, JoinSet, yield_now},
 };
 use tonic::Status;
@@ -135,9 +136,9 @@ impl Drop for Open {
 }
 
 impl Call {
-    /// Waits for the result. `None`: the stream broke, and the call may have been performed.
+    /// Waits for the result. `None`: the stream broke, or the other node has no result; the call may have been performed.
     pub async fn result(mut self) -> Option<Bytes> {
-        (&mut self.result).await.ok()
+        (&mut self.result).await.ok().filter(|result| !result.is_empty())
     }
 }
 
@@ -157,8 +158,8 @@ impl Drop for Call {
     }
 }
 
-/// A call that is being performed. An error ends the stream.
-type Performed = BoxFuture<'static, Result<Bytes, Status>>;
+/// A call that is being performed. `None`: it has no result.
+type Performed = BoxFuture<'static, Option<Bytes>>;
 
 /// The answering end of a stream: performs each call of `inbound` in a task of its own. When `inbound` ends, or the result
 /// is dropped, the calls that still run are cancelled.
@@ -166,64 +167,46 @@ pub fn answer_calls(
     inbound: impl Stream<Item = Result<CallRequests, Status>> + Send + Unpin + 'static,
     perform: impl Fn(CallRequest) -> Performed + Send + 'static,
 ) -> impl Stream<Item = Result<CallResponses, Status>> + Send + 'static {
-    let answering = Answering { inbound, perform, tasks: JoinSet::new(), running: HashMap::new() };
-    stream::try_unfold(answering, |mut answering| async move {
-        Ok(answering.next_message().await?.map(|message| (message, answering)))
+    let (sender, ready) = mpsc::channel(CALLS_MAX);
+    // A task of its own, so that cancellations are read also while the network takes no responses.
+    let mut reader = JoinSet::new();
+    reader.spawn(perform_all(inbound, perform, sender));
+    stream::unfold((ready, reader), |(mut ready, reader)| async move {
+        let first = ready.recv().await?;
+        yield_now().await; // tasks that are ready to run may add their responses
+        let (mut bytes, mut responses) = (first.result.len(), vec![first]);
+        while bytes < MESSAGE_BYTES
+            && let Ok(response) = ready.try_recv()
+        {
+            bytes += response.result.len();
+            responses.push(response);
+        }
+        Some((Ok(CallResponses { responses }), (ready, reader)))
     })
 }
 
-struct Answering<I, P> {
-    inbound: I,
-    perform: P,
-    tasks: JoinSet<Result<CallResponse, Status>>,
-    running: HashMap<u64, AbortHandle>,
-}
-
-impl<I, P> Answering<I, P>
-where
-    I: Stream<Item = Result<CallRequests, Status>> + Unpin,
-    P: Fn(CallRequest) -> Performed,
-{
-    /// The next results to send; `None` once the other end is gone.
-    async fn next_message(&mut self) -> Result<Option<CallResponses>, Status> {
-        let (mut responses, mut bytes) = (Vec::new(), 0);
-        while responses.is_empty() {
-            let mut ended = tokio::select! {
-                biased;
-                message = self.inbound.next() => match message.transpose()? {
-                    Some(message) => {
-                        self.take(message);
-                        continue;
-                    }
-                    None => return Ok(None),
-                },
-                ended = self.tasks.join_next(), if !self.tasks.is_empty() => ended,
-            };
-            yield_now().await; // tasks that are ready to run may end, too
-            while let Some(outcome) = ended {
-                match outcome {
-                    Ok(response) => {
-                        let response = response?;
-                        self.running.remove(&response.id);
-                        bytes += response.result.len();
-                        responses.push(response);
-                    }
-                    Err(error) if error.is_cancelled() => {}
-                    Err(_) => return Err(Status::internal("a call panicked")),
-                }
-                ended = if bytes < MESSAGE_BYTES { self.tasks.try_join_next() } else { None };
-            }
+/// Starts and cancels calls until `inbound` ends. While `responses` is full, calls that have ended wait.
+async fn perform_all(
+    mut inbound: impl Stream<Item = Result<CallRequests, Status>> + Unpin,
+    perform: impl Fn(CallRequest) -> Performed,
+    responses: mpsc::Sender<CallResponse>,
+) {
+    let (mut tasks, mut running) = (JoinSet::new(), HashMap::<u64, AbortHandle>::new());
+    while let Some(Ok(message)) = inbound.next().await {
+        for id in std::iter::from_fn(|| tasks.try_join_next()).flatten() {
+            running.remove(&id);
         }
-        Ok(Some(CallResponses { responses }))
-    }
-
-    fn take(&mut self, message: CallRequests) {
         for call in message.calls {
-            let (id, performed) = (call.id, (self.perform)(call));
-            let task = self.tasks.spawn(async move { Ok(CallResponse { id, result: performed.await? }) });
-            self.running.insert(id, task);
+            let (id, performed, responses) = (call.id, perform(call), responses.clone());
+            let task = tasks.spawn(async move {
+                // A panic is a bug, but ends only this call.
+                let result = AssertUnwindSafe(performed).catch_unwind().await.ok().flatten();
+                let _ = responses.send(CallResponse { id, result: result.unwrap_or_default() }).await; // the stream may end
+                id
+            });
+            running.insert(id, task);
         }
-        for task in message.cancelled.iter().filter_map(|id| self.running.remove(id)) {
+        for task in message.cancelled.iter().filter_map(|id| running.remove(id)) {
             task.abort();
         }
     }

@@ -23,7 +23,7 @@ async fn calls_of_one_moment_share_a_message_and_each_gets_its_own_result() {
     let message = pin!(calls.outbound()).next().await.expect("it is open");
     assert_eq!(ids(&message), [1, 2, 3]);
     let inbound = stream::iter([Ok(message)]).chain(stream::pending());
-    let echo = |call: CallRequest| async move { Ok(call.operation) }.boxed();
+    let echo = |call: CallRequest| async move { Some(call.operation) }.boxed();
     let mut responses =
         pin!(answer_calls(inbound, echo)).next().await.expect("it is open").expect("none fails");
     responses.responses.reverse();
@@ -53,7 +53,8 @@ async fn calls_stop_running_when_they_are_cancelled_or_the_stream_ends() {
         started.try_send(ended).expect("there is room");
         std::future::pending().inspect(|_| drop(alive)).boxed()
     };
-    let answering = answer_calls(ReceiverStream::new(inbound), never).count();
+    // Nobody takes responses, as on a network that is congested.
+    let answering = answer_calls(ReceiverStream::new(inbound), never);
     let calling = async {
         let calls = [1, 2].map(|id| CallRequest { id, ..request("") }).into();
         send.send(Ok(CallRequests { calls, cancelled: vec![] })).await.expect("it is open");
@@ -61,12 +62,28 @@ async fn calls_stop_running_when_they_are_cancelled_or_the_stream_ends() {
         send.send(Ok(CallRequests { calls: vec![], cancelled: vec![1] })).await.expect("it is open");
         first.await.expect_err("it is dropped");
         assert_eq!(second.try_recv(), Err(oneshot::error::TryRecvError::Empty), "the other still runs");
-        drop(send);
+        drop(answering);
         second.await.expect_err("it is dropped");
     };
-    let both =
-        tokio::time::timeout(std::time::Duration::from_secs(60), async { tokio::join!(answering, calling) });
-    assert_eq!(both.await.expect("the calls end").0, 0, "nothing is answered");
+    tokio::time::timeout(std::time::Duration::from_secs(60), calling).await.expect("the calls end");
+}
+
+#[tokio::test]
+async fn a_call_that_panics_has_no_result_and_the_others_have_theirs() {
+    let (calls, end) = Calls::new();
+    let made = ["bad", "good"].map(|name| calls.call(&request(name)).expect("it is open"));
+    let echo = |call: CallRequest| {
+        let performed = async move {
+            assert!(call.operation != "bad", "a bug");
+            Some(call.operation)
+        };
+        performed.boxed()
+    };
+    let answering = answer_calls(Box::pin(calls.outbound().map(Ok)), echo);
+    tokio::select! {
+        () = answering.for_each(async |responses| end.receive(responses.unwrap())) => panic!("the stream has ended"),
+        results = join_all(made.map(Call::result)) => assert_eq!(results, [None, Some("good".into())]),
+    }
 }
 
 #[tokio::test]

@@ -17,6 +17,8 @@ use crate::partition::Visit;
 
 /// A run with this many entries is large.
 const LARGE_ENTRIES: usize = 1024 / SCALE;
+/// With this many sealed runs, a view merges large ones, too: the store's thread is busy, and every read looks into all.
+const RUNS_MAX: usize = 32;
 
 /// Values by key; `None` deletes. Never changed once it is shared.
 type Run = BTreeMap<Bytes, Option<Bytes>>;
@@ -73,8 +75,9 @@ impl Recent {
         }
         let mut run = std::mem::take(&mut self.open);
         let runs = &mut self.sealed.0;
-        while run.len() < LARGE_ENTRIES
-            && runs.first().is_some_and(|older| older.len() < LARGE_ENTRIES.min(2 * run.len()))
+        let merged_max = if runs.len() < RUNS_MAX { LARGE_ENTRIES } else { usize::MAX };
+        while run.len() < merged_max
+            && runs.first().is_some_and(|older| older.len() < merged_max.min(2 * run.len()))
         {
             let older = runs.remove(0);
             let mut merged = Arc::unwrap_or_clone(older);
@@ -97,11 +100,12 @@ impl Recent {
         (due > 1).then(|| Runs(runs[..due].to_vec()))
     }
 
-    /// Replaces what [`unmerged`](Self::unmerged) returned by its [merge](Runs::merged). Nothing may leave in between.
-    pub fn replace(&mut self, unmerged: &Runs, merged: Runs) {
-        let at = self.sealed.0.iter().position(|run| Arc::ptr_eq(run, &unmerged.0[0]));
-        let at = at.expect("views leave large runs, and all older ones, as they are");
-        self.sealed.0.splice(at..at + unmerged.0.len(), merged.0);
+    /// Replaces what [`unmerged`](Self::unmerged) returned by its [merge](Runs::merged). Does nothing if a view has merged
+    /// those runs meanwhile; it merges the newest first.
+    pub fn replace(&mut self, unmerged: &Runs, merged: &Runs) {
+        if let Some(at) = self.sealed.0.iter().position(|run| Arc::ptr_eq(run, &unmerged.0[0])) {
+            self.sealed.0.splice(at..at + unmerged.0.len(), merged.0.iter().cloned());
+        }
     }
 
     /// Returns everything that waits, to be written to tables. It stays readable here until [`left`](Self::left).
@@ -273,9 +277,21 @@ mod tests {
         assert_eq!(lengths(&recent), [LARGE, 2, LARGE]);
         let unmerged = recent.unmerged().expect("two large runs are of similar size");
         commit(&mut recent, 2..3, Some("meanwhile"));
-        recent.replace(&unmerged, unmerged.merged());
+        recent.replace(&unmerged, &unmerged.merged());
         assert_eq!(lengths(&recent), [1, LARGE + 1]);
         let values = ["0", "1", "2"].map(|key| recent.get(key.as_bytes()).expect("it is here"));
         assert_eq!(values, [None, Some("new".into()), Some("meanwhile".into())]);
+    }
+
+    #[test]
+    fn views_merge_large_runs_if_nobody_else_does() {
+        let mut recent = Recent::default();
+        let more =
+            |recent: &mut Recent, at| commit(recent, at * LARGE_ENTRIES..(at + 1) * LARGE_ENTRIES, None);
+        (0..RUNS_MAX).for_each(|at| more(&mut recent, at));
+        let unmerged = recent.unmerged().expect("there are many");
+        more(&mut recent, RUNS_MAX);
+        recent.replace(&unmerged, &unmerged.merged());
+        assert_eq!(lengths(&recent), [(RUNS_MAX + 1) * LARGE_ENTRIES]);
     }
 }

@@ -243,7 +243,7 @@ impl<T: Tables> Shared<T> {
             let unmerged = self.recent().unmerged();
             if let Some(unmerged) = unmerged {
                 let merged = unmerged.merged();
-                self.recent_mut().replace(&unmerged, merged);
+                self.recent_mut().replace(&unmerged, &merged);
             }
         }
     }

@@ -107,9 +107,10 @@ impl Store {
         let mark = keys::encode_ranges(&ranges);
         let mut hidden = self.hide();
         hidden.insert(group, ranges);
-        self.disk.write(Writes::from([(keys::state(group), None), (keys::emptying(group), Some(mark))]))?;
-        self.marks.fetch_add(1, Ordering::AcqRel);
-        Ok(())
+        let writes = Writes::from([(keys::state(group), None), (keys::emptying(group), Some(mark))]);
+        let written = self.disk.write(writes);
+        self.marks.fetch_add(1, Ordering::AcqRel); // also after an error: the mark may be in memory
+        written
     }
 
     /// Shows the ranges of a group again, with its new state, if it has one.

@@ -1,8 +1,8 @@
 //! Writes fjall's new tables to the disk in small steps.
 //!
 //! fjall syncs a table when it is complete. The disk then gets tens of megabytes at once, and the next sync of the log waits
-//! behind all of them. So the thread that writes a table also syncs it after each step. While merges are behind, it does
-//! not: waiting for them would hold up clients longer.
+//! behind all of them. So the thread that writes a table also syncs it after each step. That slows merges down, so it
+//! stops while they are behind: commits would soon have to wait for them.
 
 use std::{
     fs::{self, File},
