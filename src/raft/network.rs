@@ -289,6 +289,7 @@ mod tests {
             let entries = has_entry.then_some(Entry { log_id: id, payload: EntryPayload::Blank });
             let (vote, entries) = (vote(1, 1, true), entries.into_iter().collect());
             let request = AppendEntriesRequest { vote, prev_log_id: None, entries, leader_commit: Some(id) };
+            // No real time passes until the request is due: the clock is paused.
             sleep_until(begun + Duration::from_millis(*at_ms)).map(|()| request)
         };
         let requests = Box::pin(stream::iter((0..).zip(requests)).then(request));

@@ -165,7 +165,11 @@ async fn members_share_the_records_and_each_comes_once() {
         let error = member.await.expect("it ends").expect_err("its consumer is deleted");
         assert!(error.is_not_found(), "{error}");
     }
-    assert!(client.consumer(&table, "search").await.is_err_and(|error| error.is_not_found()));
+    // The node that is asked may be the one without a member, whose copy of the catalog can be a moment behind.
+    until("the consumer being gone", async || {
+        client.consumer(&table, "search").await.is_err_and(|error| error.is_not_found()).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test]
