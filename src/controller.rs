@@ -9,6 +9,7 @@
 //!   learn the log, and become voters together once they have caught up. Until then the old voters decide alone,
 //!   whichever node dies.
 //! - A node that leaves gives its replicas to others first (`leaving`).
+//! - Idle groups sleep. If many need an election or another leader at once, they take turns (`groups`).
 //! - A leader that does not serve stands down (`watchdog`).
 //! - Expired items are deleted (`expiry`).
 //! - Transactions whose coordinator is gone are finished (`locks`).

@@ -17,8 +17,8 @@
 //!   of the log (the last position trimmed), though its items are newer. After installing it, a replica receives
 //!   everything above the floor by ordinary replication and skips what its items already contain. So it ends with exact
 //!   items *and* the whole retained stream. The replica that needs a snapshot pulls it, chunk by chunk (`snapshot`).
-//! - *Quiet groups.* A group without work stops its ticks on all replicas ([`Group::sleep`]) and costs nothing. Any
-//!   message or call wakes it, and so does the death of the node that leads it.
+//! - *Quiet groups.* A group without work stops its ticks on all replicas ([`Group::sleep`]) and costs nothing. A call
+//!   wakes it, and so does the death of the node that leads it (`sleep`).
 //! - *Groups under steady load* tell followers of a commit with their next entry, not by a message of its own ([`Group::set_steady`]).
 //! - *Leases.* A leader serves a strong read at once if a quorum has acknowledged it within the lease; otherwise it
 //!   first confirms its leadership by a round of heartbeats. Followers refuse votes within the lease, so no other
@@ -35,6 +35,7 @@ mod log_store;
 mod machine;
 mod network;
 mod protocol;
+mod sleep;
 mod snapshot;
 mod status;
 mod type_config;

@@ -423,7 +423,7 @@ fn sleeps(source: &Source<'_>, findings: &mut Vec<Finding>) {
     }
     let comments: Vec<&str> = source.comments.lines().collect();
     for (at, line) in source.code.lines().enumerate().filter(|(at, _)| source.test[*at]) {
-        if line.contains("sleep(") || line.contains("sleep_until(") {
+        if line.replace("asleep(", "").contains("sleep(") || line.contains("sleep_until(") {
             let near = comments[at.saturating_sub(1)..=at.min(comments.len() - 1)].join(" ");
             if !near.contains("until") {
                 find(findings, source.path, at + 1, Rule::Sleep, "a test sleeps");

@@ -21,6 +21,17 @@ impl<K, V> Map<K, V> {
     }
 }
 
+impl<K: Ord, V: PartialEq> Map<K, V> {
+    /// The entries that `before` lacks, or has with another value.
+    pub fn changed_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = (&'a K, &'a V)> {
+        let mut old = before.iter().peekable();
+        self.iter().take_while(|_| !self.is_same(before)).filter(move |entry| {
+            while old.next_if(|(key, _)| *key < entry.0).is_some() {}
+            old.peek() != Some(entry)
+        })
+    }
+}
+
 impl<K, V> Default for Map<K, V> {
     fn default() -> Self {
         Self(Arc::default())

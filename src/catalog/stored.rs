@@ -77,8 +77,8 @@ fn compare<K: Ord + Serialize, V: PartialEq + Serialize>(
         return;
     }
     let at = |key: &K| Bytes::from([place.as_bytes(), &format::encode_key(key)].concat());
-    let changed = now.iter().filter(|(key, value)| before.get(key) != Some(value));
-    writes.extend(changed.map(|(key, value)| (at(key), Some(format::encode(value).into()))));
+    writes
+        .extend(now.changed_since(before).map(|(key, value)| (at(key), Some(format::encode(value).into()))));
     writes.extend(before.keys().filter(|key| !now.contains_key(key)).map(|key| (at(key), None)));
 }
 

@@ -10,8 +10,8 @@ use crate::{
     raft::{Role, Status},
 };
 
-/// A group may sleep after this time without a new entry.
-const IDLE: Duration = Duration::from_secs(3);
+/// A group may sleep after this time without a new entry. Waking it costs as much as one heartbeat.
+const IDLE: Duration = Duration::from_millis(400);
 /// A leadership that has been on the wrong node for this time is handed over.
 const MISPLACED: Duration = Duration::from_secs(5);
 /// A leader whose disk has been full for this time hands over, if most members have room. Without a majority that takes
@@ -32,6 +32,8 @@ pub struct Sight<'a> {
     pub shown_index: Option<u64>,
     /// Whether this member hands over its leadership.
     pub hands_over: bool,
+    /// Whether it is this group's turn to move its leadership to the preferred node.
+    pub may_move: bool,
     /// Whether a node is alive.
     pub is_alive: &'a dyn Fn(NodeId) -> bool,
     /// Whether the disk of a node is full.
@@ -54,22 +56,37 @@ pub enum Care {
 /// What is remembered of a group between two looks.
 pub struct Seen {
     last_index: Option<u64>,
-    since: Instant,
+    /// Since when it has been awake without a new entry.
+    since: Option<Instant>,
+    /// How many looks in a row have found a new entry.
+    growing: u32,
     led_since: Instant,
     led: bool,
 }
 
 impl Seen {
     pub fn new(now: Instant) -> Self {
-        Self { last_index: None, since: now, led_since: now, led: false }
+        Self { last_index: None, since: None, growing: 0, led_since: now, led: false }
+    }
+
+    /// Notes that the group sleeps. Once it is woken, it stays awake for long enough to send heartbeats.
+    pub fn sleeps(&mut self) {
+        self.since = None;
+    }
+
+    /// Whether the group is awake because it is written to. An election adds only one entry.
+    pub fn is_busy(&self) -> bool {
+        self.growing > 2
     }
 
     /// What the group needs now.
     pub fn care(&mut self, sight: &Sight<'_>, now: Instant) -> Option<Care> {
         let Sight { me, status, .. } = *sight;
         let leads = status.role == Role::Leader;
-        if self.last_index != status.last_index {
-            (self.last_index, self.since) = (status.last_index, now);
+        let has_grown = self.last_index != status.last_index;
+        self.growing = if has_grown { self.growing.saturating_add(1) } else { 0 };
+        if has_grown {
+            (self.last_index, self.since) = (status.last_index, None);
         }
         if self.led != leads {
             (self.led, self.led_since) = (leads, now);
@@ -79,7 +96,7 @@ impl Seen {
         if status.is_joint() || status.voters != wanted {
             return voters::towards(status, &wanted, me, sight.is_alive).map(Care::Members);
         }
-        let (idle, led) = (now - self.since, now - self.led_since);
+        let (idle, led) = (now - *self.since.get_or_insert(now), now - self.led_since);
         let has_room = |other: NodeId| (sight.is_alive)(other) && !(sight.is_full)(other);
         let is_level = |other: NodeId| status.matched.get(&other).copied().flatten() == status.last_index;
         let others = || wanted.iter().copied().filter(|other| *other != me);
@@ -94,6 +111,7 @@ impl Seen {
         let is_cramped = sight.is_cramped();
         let preferred = replicas.first().copied().filter(|preferred| *preferred != me);
         if let Some(preferred) = preferred
+            && sight.may_move
             && led > MISPLACED
             && !is_cramped
             && has_room(preferred)
@@ -104,11 +122,14 @@ impl Seen {
         }
         let is_applied = status.applied.map(|applied| applied.index) == status.last_index;
         // A group that is handing over takes no writes until another member leads. Asleep, it would not get there.
-        let is_settled = sight.is_led
-            && !is_cramped
-            && preferred.is_none_or(|preferred| !(sight.is_alive)(preferred))
-            && !sight.hands_over;
-        (idle > IDLE && is_applied && is_settled && others().all(is_level)).then_some(Care::Sleep)
+        let is_settled = sight.is_led && !is_cramped && !sight.hands_over;
+        // A dead member is no reason to stay awake: the group is woken when its node returns.
+        let all_level = others().all(|other| is_level(other) || !(sight.is_alive)(other));
+        if !(idle > IDLE && is_applied && is_settled && all_level) {
+            return None;
+        }
+        self.since = None;
+        Some(Care::Sleep)
     }
 }
 
@@ -163,7 +184,8 @@ mod tests {
     use super::*;
     use sample::{at, leader, nodes};
 
-    /// Looks at a group every 100 ms for a minute; returns the first care, and after how many looks.
+    /// Looks at a group every 100 ms for a minute, waking it whenever it sleeps. Returns the first care other than sleep,
+    /// or else the first sleep, and after how many looks.
     fn first_care(
         status: &Status,
         replicas: &[u64],
@@ -180,6 +202,7 @@ mod tests {
             is_led: true,
             shown_index: status.last_index,
             hands_over: false,
+            may_move: true,
             is_alive: &is_alive,
             is_full: &is_full,
         };
@@ -187,7 +210,8 @@ mod tests {
         let begin = Instant::now();
         let mut seen = Seen::new(begin);
         let mut look = |tenth| seen.care(&sight, begin + Duration::from_millis(100 * tenth));
-        (0..600).find_map(|tenth| Some((look(tenth)?, tenth)))
+        let cares = (0..600).filter_map(|tenth| Some((look(tenth)?, tenth)));
+        cares.min_by_key(|(care, tenth)| (*care == Care::Sleep, *tenth))
     }
 
     fn level() -> Status {
@@ -196,9 +220,14 @@ mod tests {
 
     #[test]
     fn an_idle_group_sleeps_once_all_have_everything() {
-        assert_eq!(first_care(&level(), &[1, 2, 3], (&[], &[]), |_| {}), Some((Care::Sleep, 31)));
+        assert_eq!(first_care(&level(), &[1, 2, 3], (&[], &[]), |_| {}), Some((Care::Sleep, 5)));
         let behind = leader(&[1, 2, 3], 500, &[(2, at(500)), (3, at(499))]);
         assert_eq!(first_care(&behind, &[1, 2, 3], (&[], &[]), |_| {}), None);
+        assert_eq!(
+            first_care(&behind, &[1, 2, 3], (&[3], &[]), |_| {}),
+            Some((Care::Sleep, 5)),
+            "it is dead"
+        );
         assert_eq!(first_care(&level(), &[1, 2, 3], (&[], &[]), |sight| sight.hands_over = true), None);
         assert_eq!(first_care(&level(), &[1, 2, 3], (&[], &[]), |sight| sight.is_led = false), None);
         let mut follower = level();
@@ -211,8 +240,11 @@ mod tests {
         let misplaced = first_care(&level(), &[2, 1, 3], (&[], &[]), |_| {});
         assert_eq!(misplaced, Some((Care::ToPlace(NodeId(2)), 51)));
         let dead = first_care(&level(), &[2, 1, 3], (&[2], &[]), |_| {});
-        assert_eq!(dead, Some((Care::Sleep, 31)), "a dead node cannot lead");
-        assert_eq!(first_care(&level(), &[2, 1, 3], (&[], &[2]), |_| {}), None, "nor can one without room");
+        assert_eq!(dead, Some((Care::Sleep, 5)), "a dead node cannot lead");
+        let full = first_care(&level(), &[2, 1, 3], (&[], &[2]), |_| {});
+        assert_eq!(full, Some((Care::Sleep, 5)), "nor can one without room");
+        let waits = first_care(&level(), &[2, 1, 3], (&[], &[]), |sight| sight.may_move = false);
+        assert_eq!(waits, Some((Care::Sleep, 5)), "it sleeps until it is its turn");
     }
 
     #[test]

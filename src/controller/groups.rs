@@ -21,86 +21,140 @@ use crate::{
     rpc::wire::peer::{Quiet, message::Body},
 };
 
+/// While this many groups are awake without work, few more are woken. When a node dies or starts, thousands may lack a
+/// leader; all their elections at once would take longer than an election may take, and never end.
+const RESTLESS_MAX: usize = 128;
+
+/// What is remembered between two looks.
+#[derive(Default)]
+struct Looks {
+    seen: BTreeMap<GroupId, Seen>,
+    /// The nodes that were alive.
+    alive: BTreeSet<NodeId>,
+    catalog: Arc<Catalog>,
+    /// Sleeping groups led here that have work: a member is behind, or the members are to change.
+    due: BTreeSet<GroupId>,
+}
+
 /// Checks this node's groups every few heartbeats until the node stops.
 pub(super) async fn run(node: Node, heartbeat: Duration) {
-    let mut seen: BTreeMap<GroupId, Seen> = BTreeMap::new();
     let mut liveness = node.peers().liveness();
     let mut ticks = tokio::time::interval(heartbeat * 5 / 2);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut alive = BTreeSet::new();
-    let mut catalog = Arc::default();
+    let mut looks = Looks::default();
     loop {
         tokio::select! {
             _ = ticks.tick() => {}
             changed = liveness.changed() => if changed.is_err() { return },
         }
-        wake_orphans(&node);
-        wake_for_returned(&node, &mut alive);
-        wake_for_changes(&node, &mut catalog);
-        for replica in node.replicas() {
-            if replica.group.is_asleep() {
-                continue;
-            }
-            let status = replica.group.status();
-            if let Some(care) = care(&node, &replica, &status, &mut seen) {
-                give(&node, &replica, &status, care).await;
+        let (asleep, awake): (Vec<_>, Vec<_>) =
+            node.replicas().into_iter().partition(|replica| replica.group.is_asleep());
+        looks.find_work(&node, &asleep);
+        let mut turns = Turns::beside(looks.restless(&awake));
+        // Leaders first. A group that a request needs does not wait for its turn (`Node::replica`).
+        for Replica { group, .. } in asleep.iter().map(|replica| &**replica) {
+            let may_elect = || turns.are_left() && has_majority(&group.status(), &node);
+            if (looks.due.contains(&group.id()) || (group.lacks_leader() && may_elect())) && turns.take() {
+                looks.due.remove(&group.id());
+                group.wake();
             }
         }
-    }
-}
-
-/// Wakes sleeping groups whose leader is dead or unknown.
-fn wake_orphans(node: &Node) {
-    for replica in node.replicas() {
-        if replica.group.is_asleep() {
-            let leader = replica.leader();
-            if leader.is_none_or(|leader| !node.peers().is_alive(leader)) {
-                replica.group.wake();
+        for replica in &awake {
+            looks.look(&node, replica, &mut turns).await;
+        }
+        for replica in &asleep {
+            if turns.are_left() && looks.is_misplaced(node.id(), replica) {
+                looks.look(&node, replica, &mut turns).await;
             }
         }
     }
 }
 
-/// Wakes the groups led here that have a replica on a node that has come back. Without heartbeats that replica would
-/// start an election.
-fn wake_for_returned(node: &Node, alive: &mut BTreeSet<NodeId>) {
-    let catalog = node.catalog();
-    let now: BTreeSet<NodeId> =
-        catalog.nodes.keys().copied().filter(|other| node.peers().is_alive(*other)).collect();
-    let returned: BTreeSet<NodeId> = now.difference(alive).copied().collect();
-    *alive = now;
-    if returned.is_empty() {
-        return;
+/// How many groups one look may still wake, or hand over to their preferred leaders.
+struct Turns(usize);
+
+impl Turns {
+    /// At least one, so that groups that cannot come to rest hold up no others for ever.
+    fn beside(restless: usize) -> Self {
+        Self((RESTLESS_MAX.saturating_sub(restless) / 2).max(1))
     }
-    for replica in node.replicas() {
-        let partition = catalog.partitions.get(&replica.group.id());
-        let concerned = partition.is_some_and(|it| it.replicas.iter().any(|other| returned.contains(other)));
-        if concerned && replica.serves() {
-            replica.group.wake();
-        }
+
+    fn are_left(&self) -> bool {
+        self.0 > 0
+    }
+
+    fn take(&mut self) -> bool {
+        self.0.checked_sub(1).map(|left| self.0 = left).is_some()
     }
 }
 
-/// When the catalog has changed: wakes the groups led here whose voters are not those the catalog wants.
-fn wake_for_changes(node: &Node, seen: &mut Arc<Catalog>) {
-    let catalog = node.catalog();
-    if Arc::ptr_eq(seen, &catalog) {
-        return;
+/// Whether enough voters are alive to elect a leader.
+fn has_majority(status: &Status, node: &Node) -> bool {
+    let alive = |voters: &BTreeSet<NodeId>| voters.iter().filter(|voter| node.is_alive(**voter)).count();
+    status.majorities.iter().all(|voters| 2 * alive(voters) > voters.len())
+}
+
+impl Looks {
+    /// Notes the sleeping groups that get work because a node has come back or the catalog has changed.
+    fn find_work(&mut self, node: &Node, asleep: &[Arc<Replica>]) {
+        let catalog = node.catalog();
+        let alive: BTreeSet<NodeId> =
+            catalog.nodes.keys().copied().filter(|other| node.is_alive(*other)).collect();
+        let is_same = self.catalog.partitions.is_same(&catalog.partitions);
+        if !is_same || !alive.is_subset(&self.alive) {
+            let has_work = |replica: &&Arc<Replica>| {
+                let Some(partition) = catalog.partitions.get(&replica.group.id()) else { return false };
+                let status = replica.group.status();
+                let is_behind =
+                    |(other, at): (&NodeId, &Option<u64>)| alive.contains(other) && *at != status.last_index;
+                status.voters != partition.replicas.iter().copied().collect()
+                    || status.matched.iter().any(is_behind)
+            };
+            let led = asleep.iter().filter(|replica| replica.serves());
+            self.due = led.filter(has_work).map(|replica| replica.group.id()).collect();
+        }
+        if !is_same {
+            self.seen.retain(|group, _| catalog.partitions.contains_key(group));
+        }
+        (self.catalog, self.alive) = (catalog, alive);
     }
-    for replica in node.replicas() {
-        if replica.group.is_asleep()
-            && replica.serves()
-            && let Some(partition) = catalog.partitions.get(&replica.group.id())
-            && replica.group.status().voters != partition.replicas.iter().copied().collect()
-        {
-            replica.group.wake();
+
+    /// How many of these groups are awake without work.
+    fn restless(&self, awake: &[Arc<Replica>]) -> usize {
+        awake.iter().filter(|replica| !self.seen.get(&replica.group.id()).is_some_and(Seen::is_busy)).count()
+    }
+
+    /// Whether a replica leads in place of one that is alive.
+    fn is_misplaced(&self, me: NodeId, replica: &Replica) -> bool {
+        let preferred = || self.catalog.partitions.get(&replica.group.id())?.replicas.first().copied();
+        replica.serves()
+            && preferred().is_some_and(|preferred| preferred != me && self.alive.contains(&preferred))
+    }
+
+    /// Gives a group what it needs.
+    async fn look(&mut self, node: &Node, replica: &Replica, turns: &mut Turns) {
+        let (group, status) = (&replica.group, replica.group.status());
+        let seen = self.seen.entry(group.id()).or_insert_with(|| Seen::new(Instant::now()));
+        match care(node, replica, (&status, turns.are_left()), seen) {
+            Some(care) => {
+                if matches!(care, Care::ToPlace(_)) {
+                    turns.take();
+                }
+                give(node, replica, &status, care).await;
+            }
+            None if group.is_asleep() => seen.sleeps(),
+            None => group.sleep_if_told(),
         }
     }
-    *seen = catalog;
 }
 
 /// What a group needs now.
-fn care(node: &Node, replica: &Replica, status: &Status, seen: &mut BTreeMap<GroupId, Seen>) -> Option<Care> {
+fn care(
+    node: &Node,
+    replica: &Replica,
+    (status, may_move): (&Status, bool),
+    seen: &mut Seen,
+) -> Option<Care> {
     let group = replica.group.id();
     let (catalog, now) = (node.catalog(), Instant::now());
     let partition = catalog.partitions.get(&group);
@@ -112,14 +166,15 @@ fn care(node: &Node, replica: &Replica, status: &Status, seen: &mut BTreeMap<Gro
         is_led: partition.is_some_and(|partition| partition.leader.is_some()),
         shown_index: replica.published.borrow().applied.map(|at| at.index),
         hands_over: replica.group.is_handing_over(),
+        may_move,
         is_alive: &|other| peers.is_alive(other),
         is_full: &|other| if other == node.id() { node.log().is_full() } else { peers.is_full(other) },
     };
     replica.is_cramped.store(sight.is_cramped(), Ordering::Release);
-    seen.entry(group).or_insert_with(|| Seen::new(now)).care(&sight, now)
+    seen.care(&sight, now)
 }
 
-/// Gives a group what it needs.
+/// Carries out a decision.
 async fn give(node: &Node, replica: &Replica, status: &Status, care: Care) {
     let group = replica.group.id();
     match care {
@@ -164,5 +219,19 @@ pub(super) async fn change(group: &Group, step: Step) {
         }
         Step::Dismiss(member) => drop(group.remove_learner(member).await),
         Step::HandOver(heir) => group.transfer(heir).await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_more_groups_are_restless_the_fewer_are_woken_but_never_none() {
+        let turns = |restless| {
+            let mut turns = Turns::beside(restless);
+            std::iter::from_fn(|| turns.take().then_some(())).count()
+        };
+        assert_eq!([0, 100, 127, 4000].map(turns), [64, 14, 1, 1]);
     }
 }

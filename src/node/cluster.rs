@@ -327,6 +327,13 @@ impl Node {
         let locked: u64 = serving.map(|replica| replica.published.borrow().locks).sum();
         let help = "Items locked by transactions, in the partitions this node leads.";
         gauge(&mut out, "transactions_locked_items", help, &unlabelled(locked));
+        let awake = self.replicas().iter().filter(|replica| !replica.group.is_asleep()).count() as u64;
+        gauge(
+            &mut out,
+            "raft_replicas_awake",
+            "Replicas that send or expect heartbeats.",
+            &unlabelled(awake),
+        );
         gauge(
             &mut out,
             "raft_replicas_resting",

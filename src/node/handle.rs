@@ -316,11 +316,16 @@ impl Node {
         self.shared.tasks.spawn(name, future);
     }
 
-    /// This node's replica of a group. If it rests, this starts it again and returns `None`: try again a moment later.
+    /// This node's replica of a group, for a caller that needs it. If it rests, this starts it again and returns `None`: try again a moment later.
     pub(crate) fn replica(&self, group: GroupId) -> Option<Arc<Replica>> {
         let running = self.running(group);
         match &running {
-            Some(replica) => replica.is_used.store(true, Ordering::Relaxed),
+            Some(replica) => {
+                replica.is_used.store(true, Ordering::Relaxed);
+                if replica.group.lacks_leader() {
+                    replica.group.wake(); // before its turn
+                }
+            }
             None => self.shared.resting.rouse(group),
         }
         running

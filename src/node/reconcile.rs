@@ -8,7 +8,13 @@
 //! Each founder founds a group by itself: all write the same first entry, the list of members, before they take part.
 //! Votes alone would not do: a group whose members had voted but had no entry would never get one.
 
-use std::{cell::LazyCell, collections::BTreeSet, io, sync::PoisonError, time::Duration};
+use std::{
+    cell::LazyCell,
+    collections::BTreeSet,
+    io,
+    sync::{Arc, PoisonError},
+    time::Duration,
+};
 
 use futures::{FutureExt, StreamExt, future::join_all, stream::FuturesUnordered};
 use tokio::sync::oneshot;
@@ -55,14 +61,15 @@ pub(super) async fn run(node: Node, options: Options) {
         node.shared.resting.rouse_due(&node, &now);
         let mut all_begun = true;
         for partition in now.partitions.values() {
+            if node.running(partition.group).is_some() || node.shared.resting.has(partition.group) {
+                continue;
+            }
             let logged = node.shared.log.state(partition.group);
             let is_logged = logged.is_some_and(|it| it.last.is_some() || it.floor.is_some());
             // A replica that is to move to another node is needed until others have its data.
             let here = is_logged || partition.replicas.contains(&node.id());
             let may_begin = is_settled || is_logged;
-            let is_known =
-                || node.running(partition.group).is_some() || node.shared.resting.has(partition.group);
-            if !here || !may_begin || is_known() {
+            if !here || !may_begin {
                 continue;
             }
             match begin(&node, &now, partition, options).await {
@@ -94,6 +101,23 @@ pub(super) async fn run(node: Node, options: Options) {
             _ = looks.tick() => rest::look(&node, &now).await,
             () = tokio::time::sleep(RETRY), if !all_begun => {}
             Some(groups) = removals.next() => leaving.retain(|group| !groups.contains(group)),
+        }
+    }
+}
+
+/// Tells the replicas of each table that changes in the catalog, and no others: there may be thousands.
+pub(super) async fn tell_replicas(node: Node) {
+    let mut catalog = node.shared.catalog.clone();
+    let mut before = Arc::<Catalog>::default();
+    loop {
+        let now = catalog.borrow_and_update().clone();
+        let changed = now.tables.changed_since(&before.tables).flat_map(|(_, table)| &table.partitions);
+        changed
+            .filter_map(|group| node.running(*group))
+            .for_each(|replica| replica.table_changed.notify_one());
+        before = now;
+        if catalog.changed().await.is_err() {
+            return;
         }
     }
 }

@@ -21,7 +21,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use tokio::{sync::watch, time::Instant};
+use tokio::{
+    sync::{Notify, watch},
+    time::Instant,
+};
 
 use super::{
     Error, Metrics,
@@ -80,6 +83,7 @@ pub(super) struct ReplicaLoop {
     queue: Queue,
     serving: Arc<AtomicU64>,
     is_cramped: Arc<AtomicBool>,
+    table_changed: Arc<Notify>,
     stop: watch::Receiver<bool>,
     backlog: VecDeque<Request>,
     term: Term,
@@ -97,7 +101,7 @@ enum Action {
     Landed(Result<(Position, Outcome), ProposeError>),
     Leadership,
     Published,
-    Catalog,
+    Table,
     ShardRetry,
     Stop,
 }
@@ -126,6 +130,7 @@ impl ReplicaLoop {
             sending: Arc::default(),
             is_cramped: is_cramped.clone(),
             is_used: AtomicBool::new(true),
+            table_changed: Arc::default(),
             stop,
         };
         let this = Self {
@@ -140,6 +145,7 @@ impl ReplicaLoop {
             queue: queued,
             serving,
             is_cramped,
+            table_changed: replica.table_changed.clone(),
             stop: stopped,
             backlog: VecDeque::new(),
             term: Term::default(),
@@ -159,7 +165,7 @@ impl ReplicaLoop {
                 Action::Requests
                 | Action::Leadership
                 | Action::Published
-                | Action::Catalog
+                | Action::Table
                 | Action::ShardRetry => {}
             }
             self.begin_or_end();
@@ -182,7 +188,7 @@ impl ReplicaLoop {
             changed = self.leadership.changed() => if changed { Action::Leadership } else { Action::Stop },
             // The sender is gone when the member has failed: there is nothing left to wait for.
             told = self.published.changed(), if self.term.served().is_none() => told.map_or(Action::Stop, |()| Action::Published),
-            told = self.context.catalog.changed() => told.map_or(Action::Stop, |()| Action::Catalog),
+            () = self.table_changed.notified() => Action::Table,
             request = self.queue.next(), if room => match request {
                 Some(request) => {
                     self.backlog.push_back(request);

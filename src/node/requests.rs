@@ -11,7 +11,7 @@ use std::{
 };
 
 use tokio::{
-    sync::{mpsc, oneshot, watch},
+    sync::{Notify, mpsc, oneshot, watch},
     time::{Instant, timeout_at},
 };
 
@@ -78,6 +78,8 @@ pub(crate) struct Replica {
     pub is_cramped: Arc<AtomicBool>,
     /// Whether the replica was needed since `rest` last checked.
     pub is_used: AtomicBool,
+    /// Tells the loop that its table has changed in the catalog.
+    pub(super) table_changed: Arc<Notify>,
     pub stop: watch::Sender<bool>,
 }
 

@@ -122,10 +122,14 @@ fn may_rest(node: &Node, catalog: &Catalog, replica: &Replica) -> bool {
     if !is_deleted || !replica.group.is_asleep() || gives_up(catalog, replica.table) {
         return false;
     }
-    // Pending changes of the members come first.
+    // An election, members that are behind, and changes of the members come first.
+    let status = replica.group.status();
+    if replica.group.lacks_leader() || status.matched.values().any(|at| *at != status.last_index) {
+        return false;
+    }
     let wanted =
         catalog.partitions.get(&replica.group.id()).map(|partition| partition.replicas.iter().copied());
-    if wanted.is_none_or(|wanted| wanted.collect::<BTreeSet<_>>() != replica.group.status().voters) {
+    if wanted.is_none_or(|wanted| wanted.collect::<BTreeSet<_>>() != status.voters) {
         return false;
     }
     let published = replica.published.borrow();

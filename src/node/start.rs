@@ -405,6 +405,7 @@ async fn begin(node: &Node, settings: &Settings, reports: mpsc::Receiver<Report>
     tasks.spawn("announce", announce(node.clone(), settings.zone.clone(), settings.format));
     tasks.spawn("settle", settle(node.clone()));
     tasks.spawn("reconcile", reconcile::run(node.clone(), settings.timing));
+    tasks.spawn("tables", reconcile::tell_replicas(node.clone()));
     tasks.spawn("reporter", reporter::run(node.clone(), reports));
     let beating = node.clone();
     tasks.spawn("pulse", async move { beating.shared.pulse.run().await });

@@ -30,6 +30,7 @@ use super::{
     machine::{Machine, stored},
     network::Networks,
     protocol,
+    sleep::Sleep,
     snapshot::{Received, Sending, Spool},
     status::{Role, Status},
     type_config::{Outcome, Proposal, SnapshotMeta, TypeConfig, log_id, position, vote},
@@ -111,12 +112,13 @@ pub enum ProposeError {
 #[derive(Clone)]
 pub struct Group {
     id: GroupId,
-    raft: Raft<TypeConfig, Machine>,
-    asleep: Arc<AtomicBool>,
+    pub(super) raft: Raft<TypeConfig, Machine>,
+    pub(super) peers: Peers,
+    pub(super) sleep: Arc<Sleep>,
     /// The newest term in which this member has asked another one to take over. From then on the others may vote for
     /// that one at any time, so the lease of that term is void, whatever a quorum acknowledges.
     handed_over: Arc<AtomicU64>,
-    leadership: Leadership,
+    pub(super) leadership: Leadership,
     answered: Answered,
     /// How many replicas are receiving a snapshot from this one.
     offers: Arc<AtomicUsize>,
@@ -170,7 +172,10 @@ impl Group {
         let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let options = start.options;
         let catalog = start.group == GroupId::CATALOG;
+        // Thousands may start with their node. They are woken as they are needed, and the others a few at a time.
+        let is_asleep = !catalog && start.log_store.has_voted();
         let config = Config {
+            enable_tick: !is_asleep,
             cluster_name: format!("group {}", start.group),
             heartbeat_interval: millis(options.heartbeat),
             election_timeout_min: millis(options.election_min),
@@ -198,7 +203,7 @@ impl Group {
         let answered = Answered::new(start.monotonic);
         let (offers, is_steady) = (Arc::<AtomicUsize>::default(), Arc::<AtomicBool>::default());
         let networks = Networks {
-            peers: start.peers,
+            peers: start.peers.clone(),
             group: start.group,
             answered: answered.clone(),
             offers: offers.clone(),
@@ -218,7 +223,8 @@ impl Group {
             id: start.group,
             leadership: Leadership(raft.server_metrics()),
             raft,
-            asleep: Arc::default(),
+            peers: start.peers,
+            sleep: Arc::new(Sleep::new(is_asleep, options.election_max * 2)),
             handed_over: Arc::default(),
             answered,
             offers,
@@ -242,6 +248,7 @@ impl Group {
 
     /// Stands for election at once if a quorum would vote for it. For a group's only member, or the first of a new one.
     pub async fn stand(&self) {
+        self.wake();
         let _ = self.raft.trigger().elect(true).await; // fails only while stopping
     }
 
@@ -479,7 +486,7 @@ impl Group {
                 let Ok(request) = protocol::append_in(append) else {
                     return refused("an entry does not decode");
                 };
-                let member = self.clone();
+                let (member, is_heartbeat) = (self.clone(), request.entries.is_empty());
                 Answer::Later(Box::pin(async move {
                     let answer = match raft.append_entries(request).await {
                         Ok(answer) => Body::AppendAnswer(protocol::append_answer_out(answer)),
@@ -487,7 +494,7 @@ impl Group {
                     };
                     // Only now: after a long sleep the first tick would find no recent leader, and stand for election
                     // against the one that sent this message.
-                    member.wake();
+                    member.hear_leader(|quiet| quiet.filter(|_| is_heartbeat));
                     answer
                 }))
             }
@@ -499,6 +506,10 @@ impl Group {
                 }
                 let pre_vote = vote.pre_vote;
                 let request = protocol::request_vote_in(vote);
+                if pre_vote && self.defends_leader(NodeId(request.vote.leader_id.voted_for)) {
+                    tracing::debug!(group = self.id.0, "refused a pre-vote: the node of the leader is alive");
+                    return refused("the node of the leader is alive");
+                }
                 let member = self.clone();
                 Answer::Later(Box::pin(async move {
                     let answer =
@@ -521,13 +532,7 @@ impl Group {
                 }))
             }
             Body::Quiet(quiet) => {
-                let status = self.status();
-                let level = status.term == quiet.term
-                    && status.last_index == Some(quiet.index)
-                    && status.applied.is_some_and(|applied| applied.index == quiet.index);
-                if level && status.role != Role::Leader {
-                    self.sleep();
-                }
+                self.hear_leader(|_| Some(Position::new(quiet.term, quiet.index)));
                 Answer::Nothing
             }
             Body::Hello(_)
@@ -537,25 +542,6 @@ impl Group {
             | Body::TransferAnswer(_)
             | Body::Refused(_) => Answer::Nothing,
         }
-    }
-
-    /// Stops ticking: no heartbeats, no elections, until woken.
-    pub fn sleep(&self) {
-        if !self.asleep.swap(true, Ordering::Relaxed) {
-            self.raft.runtime_config().tick(false);
-        }
-    }
-
-    /// Starts ticking again.
-    pub fn wake(&self) {
-        if self.asleep.load(Ordering::Relaxed) && self.asleep.swap(false, Ordering::Relaxed) {
-            self.raft.runtime_config().tick(true);
-        }
-    }
-
-    /// Whether the member has stopped ticking.
-    pub fn is_asleep(&self) -> bool {
-        self.asleep.load(Ordering::Relaxed)
     }
 
     /// Stops the member.

@@ -1,10 +1,10 @@
-//! Tests of when a member has failed, and of how it gives up leadership.
+//! Tests of when a member has failed, how it gives up leadership, and when it sleeps.
 
 use super::*;
 use crate::{
     log::{self, Log, MemoryFiles, Writing},
     model::{HashRange, id::TableId},
-    raft::machine::PartitionMachine,
+    raft::{machine::PartitionMachine, type_config::Entry},
     rpc::{Secret, Self_, TcpConnector},
     storage::MemoryItems,
 };
@@ -14,12 +14,17 @@ const PATIENCE: Duration = Duration::from_secs(10);
 
 /// The only member of a group.
 async fn alone(disk: &MemoryFiles) -> Group {
+    member_of(&[ME], disk).await
+}
+
+/// A member of a new group, on a node that reaches no other.
+async fn member_of(founders: &[NodeId], disk: &MemoryFiles) -> Group {
     let group = GroupId(7);
     let options =
         log::Options { segment_bytes: 1 << 20, writing: Writing::Inline, ..log::Options::default() };
     let log = Log::open(Arc::new(disk.clone()), "log", options).expect("a log");
     let (log_store, durable) = LogStore::new(log.clone(), group);
-    log_store.found(&[ME]).await.expect("founded");
+    log_store.found(founders).await.expect("founded");
     let place = (TableId(1), HashRange::FULL);
     let items = MemoryItems::new().items();
     let (machine, _) = PartitionMachine::open(group, place, items, log, durable).expect("a machine");
@@ -81,4 +86,45 @@ async fn a_handover_ends_the_lease_and_standing_down_ends_the_handover() {
     member.clone().admit().await;
     until("it leads in another term", || member.holds_lease() && member.status().term > term).await;
     assert!(!member.is_handing_over());
+}
+
+/// Sends a follower a message of node 2, which leads in term 1: entry `index`, or a heartbeat after it.
+async fn append(follower: &Group, index: u64, is_heartbeat: bool, committed: u64) {
+    let at = |index: u64| log_id(Position::new(index.min(1), index));
+    let entry = Entry { log_id: at(index), payload: openraft::EntryPayload::Blank };
+    let (previous, entries) = if is_heartbeat { (index, Vec::new()) } else { (index - 1, vec![entry]) };
+    let request = openraft::raft::AppendEntriesRequest {
+        vote: vote(1, 2, true),
+        prev_log_id: Some(at(previous)),
+        entries,
+        leader_commit: Some(at(committed)),
+    };
+    let Answer::Later(answer) = follower.handle(Body::Append(protocol::append_out(request)), false) else {
+        panic!("the message is refused")
+    };
+    let Body::AppendAnswer(answer) = answer.await else { panic!("the member has failed") };
+    assert_eq!(answer.result, Some(peer::append_answer::Result::Success(true)));
+}
+
+#[tokio::test]
+async fn a_follower_sleeps_once_it_has_applied_all_and_only_an_entry_wakes_it() {
+    let follower = member_of(&[ME, NodeId(2), NodeId(3)], &MemoryFiles::new()).await;
+    append(&follower, 1, false, 0).await;
+    follower.handle(Body::Quiet(peer::Quiet { term: 1, index: 1 }), false);
+    follower.sleep_if_told();
+    assert!(!follower.is_asleep(), "it does not know yet that the entry is committed");
+
+    append(&follower, 1, true, 1).await;
+    until("it sleeps", || {
+        follower.sleep_if_told();
+        follower.is_asleep()
+    })
+    .await;
+    append(&follower, 1, true, 1).await;
+    assert!(follower.is_asleep(), "a heartbeat was still on its way");
+    assert!(follower.lacks_leader(), "node 2 is not alive");
+
+    append(&follower, 2, false, 1).await;
+    follower.sleep_if_told();
+    assert!(!follower.is_asleep());
 }
