@@ -75,7 +75,7 @@ impl Group {
         }
     }
 
-    /// Whether this member sleeps although no live leader has told it to: it has just started, or the leader's node is
+    /// Whether this member sleeps without a live leader: it has just started, or the leader's node is
     /// dead. It must be woken.
     pub fn lacks_leader(&self) -> bool {
         if !self.is_asleep() {
