@@ -108,7 +108,8 @@ impl Children {
             | Scenario::Delivery
             | Scenario::Service
             | Scenario::Transactions
-            | Scenario::Leaders => Duration::from_secs(120),
+            | Scenario::Leaders
+            | Scenario::Races => Duration::from_secs(120),
             Scenario::Retention => Duration::from_secs(600),
         })
     }

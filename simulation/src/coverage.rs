@@ -14,6 +14,7 @@ pub fn marks_required(scenario: Scenario) -> &'static [&'static str] {
         Scenario::Service => SERVICE,
         Scenario::Transactions => TRANSACTIONS,
         Scenario::Leaders => LEADERS,
+        Scenario::Races => RACES,
         Scenario::Retention => RETENTION,
     }
 }
@@ -130,6 +131,18 @@ const LEADERS: &[&str] = &[
     "path: a leadership was handed over",
     "path: a partition was under steady load",
     "path: cut off behind a proposal",
+];
+
+const RACES: &[&str] = &[
+    "invariant: counted_once",
+    "invariant: empty_pages",
+    "invariant: index_equals_table",
+    "invariant: local_index",
+    "invariant: transactions",
+    "path: an index was added to a table in use",
+    "path: cut off behind a proposal",
+    "path: power lost at a sync",
+    "path: power lost behind a vote",
 ];
 
 const RETENTION: &[&str] = &[

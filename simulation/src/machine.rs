@@ -1,6 +1,7 @@
 //! A simulated machine: a disk, a clock, and the node that runs on it while it is up.
 
 use std::{
+    collections::BTreeMap,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering},
@@ -117,6 +118,8 @@ pub struct Machine {
     node: Mutex<Option<Node>>,
     /// Number of crashes.
     life: AtomicU64,
+    /// The newest term of each group that a node had saved when it crashed.
+    saved_terms: Mutex<BTreeMap<GroupId, u64>>,
     /// Why the node stopped by itself, until it is started again.
     pub stopped: Mutex<Option<String>>,
     gone: AtomicBool,
@@ -189,6 +192,7 @@ impl Machine {
             catalog: CatalogStore::memory(),
             node: Mutex::default(),
             life: AtomicU64::new(0),
+            saved_terms: Mutex::default(),
             stopped: Mutex::default(),
             gone: AtomicBool::new(false),
             to_hand_over: Mutex::default(),
@@ -218,6 +222,11 @@ impl Machine {
     /// How often it has crashed.
     pub fn life(&self) -> u64 {
         self.life.load(Ordering::Relaxed)
+    }
+
+    /// The newest term of a group that was saved before a crash; 0 if there is none.
+    pub fn saved_term(&self, group: GroupId) -> u64 {
+        lock(&self.saved_terms).get(&group).copied().unwrap_or(0)
     }
 
     /// The clock, randomness, disk and network of this machine's node.
@@ -334,6 +343,10 @@ impl Machine {
 
     /// The first half of a crash: from now on nothing that runs reaches the disk.
     pub fn die(&self, crash: Crash) {
+        for member in self.node().iter().flat_map(Node::inspect) {
+            let term = member.status.saved_term.max(self.saved_term(member.group));
+            lock(&self.saved_terms).insert(member.group, term);
+        }
         self.files.crash(crash);
         self.life.fetch_add(1, Ordering::Relaxed);
         *lock(&self.node) = None;

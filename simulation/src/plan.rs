@@ -6,6 +6,7 @@ mod delivery;
 mod faults;
 mod indexes;
 mod leaders;
+mod races;
 mod retention;
 mod service;
 mod transactions;
@@ -37,6 +38,8 @@ pub enum Scenario {
     Transactions,
     /// One partition whose leader is attacked again and again.
     Leaders,
+    /// A few seconds that aim at one narrow window. The seeds take the windows in turn.
+    Races,
     /// A day and a half with a retention of a day.
     Retention,
 }
@@ -266,6 +269,7 @@ impl Plan {
             Scenario::Service => Self::service(seed).with_indexes().with_bank(),
             Scenario::Transactions => Self::transactions(seed),
             Scenario::Leaders => Self::leaders(seed),
+            Scenario::Races => Self::races(seed),
             Scenario::Retention => Self::retention(seed),
         }
     }

@@ -188,10 +188,11 @@ fn output(command: &mut Command) -> anyhow::Result<Vec<u8>> {
     Ok(ended.stdout)
 }
 
-/// The lines that mention errors, or the last lines if none does.
+/// The lines that report errors, or the last lines if none does.
 fn errors(said: &str) -> String {
     let lines: Vec<&str> = said.lines().collect();
-    let errors: Vec<&str> = lines.iter().copied().filter(|line| line.contains("error")).take(LINES).collect();
+    let is_error = |line: &&str| line.starts_with("error") || line.contains(": error");
+    let errors: Vec<&str> = lines.iter().copied().filter(is_error).take(LINES).collect();
     match errors.is_empty() {
         true => lines[lines.len().saturating_sub(LINES)..].join("\n"),
         false => errors.join("\n"),
@@ -269,7 +270,8 @@ mod tests {
 
     #[test]
     fn of_what_a_compiler_says_errors_are_shown() {
-        let said = "a.rs:1:2: warning: unused\na.rs:3:4: error[E0425]: not found\nnote: more\n";
+        let said =
+            "a.rs:1:2: warning: unused variable: `error`\na.rs:3:4: error[E0425]: not found\nnote: more\n";
         assert_eq!(errors(said), "a.rs:3:4: error[E0425]: not found");
         assert_eq!(errors("killed\nby somebody"), "killed\nby somebody");
     }

@@ -169,6 +169,7 @@ pub mod sample {
         Status {
             role: Role::Leader,
             term: 3,
+            saved_term: 3,
             leader: Some(NodeId(1)),
             last_index: Some(last_index),
             applied: Some(Position { term: 3, index: last_index }),

@@ -176,9 +176,7 @@ impl Node {
             _ => {}
         }
         let group = &self.shared.catalog_group;
-        if group.leadership().led_term().is_none() {
-            return Err(Error::no_leader());
-        }
+        let term = group.leadership().led_term().ok_or_else(Error::no_leader)?;
         match operation {
             Operation::Command(command) => {
                 match group.command(crate::raft::CatalogMachine::encode(&self.taken(command))).await {
@@ -193,9 +191,9 @@ impl Node {
                 }
             }
             Operation::CatalogIndex => {
-                let certain = group.read_index().await;
-                let applied = group.status().applied.filter(|_| certain);
-                applied.map(|applied| Done::CatalogIndex(applied.index)).ok_or_else(Error::no_leader)
+                let applied = group.read_index().await.ok_or_else(Error::no_leader)?;
+                debug_assert!(applied.term >= term, "entries of former leaders may not be applied yet");
+                Ok(Done::CatalogIndex(applied.index))
             }
             Operation::Write(_)
             | Operation::Step(_)

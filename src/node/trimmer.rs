@@ -331,6 +331,7 @@ mod tests {
         Status {
             role: crate::raft::Role::Leader,
             term: 1,
+            saved_term: 1,
             leader: Some(NodeId(1)),
             last_index: Some(100),
             applied: None,

@@ -329,14 +329,15 @@ impl Group {
     /// Returns `true` once every write acknowledged before the call is applied here and this member is confirmed to
     /// have led during the call; `false` if that fails.
     pub async fn read_barrier(&self) -> bool {
-        self.holds_lease() || self.read_index().await
+        self.holds_lease() || self.read_index().await.is_some()
     }
 
     /// Like [`read_barrier`](Self::read_barrier), but always asks a quorum. Also waits for what earlier leaders logged.
-    pub async fn read_index(&self) -> bool {
+    /// Returns the last entry that is applied then.
+    pub async fn read_index(&self) -> Option<Position> {
         self.wake();
         let (asked, mut further) = (self.answered.next(), self.answered.further());
-        let Ok(linearizer) = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await else { return false };
+        let linearizer = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await.ok()?;
         let confirmed = async {
             loop {
                 match self.is_confirmed(|sent| sent.number >= asked) {
@@ -345,8 +346,10 @@ impl Group {
                 }
             }
         };
-        let is_confirmed = tokio::time::timeout(LEASE_PATIENCE, confirmed).await.unwrap_or(false);
-        is_confirmed && linearizer.await_ready(&self.raft).await.is_ok()
+        if tokio::time::timeout(LEASE_PATIENCE, confirmed).await != Ok(true) {
+            return None;
+        }
+        linearizer.await_ready(&self.raft).await.ok()?.applied().map(position)
     }
 
     /// Watches who leads.
@@ -370,6 +373,7 @@ impl Group {
         Status {
             role: if metrics.running_state.is_ok() { role } else { Role::Stopped },
             term: metrics.current_term,
+            saved_term: metrics.vote.leader_id.term,
             leader: metrics.current_leader.map(NodeId),
             last_index: metrics.last_log_index,
             applied: metrics.last_applied.as_ref().map(position),

@@ -28,6 +28,8 @@ pub struct Status {
     pub role: Role,
     /// The newest term it has seen.
     pub term: u64,
+    /// The newest term that its log has reported as durable; 0 while the member starts.
+    pub saved_term: u64,
     /// The leader, if this member knows one.
     pub leader: Option<NodeId>,
     /// The last entry in its log.

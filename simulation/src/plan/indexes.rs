@@ -41,7 +41,7 @@ pub struct IndexPlan {
 const PAD_BYTES_MAX: u64 = 100_000;
 
 /// Batches per partition that together have more items than a node copies at once, 256.
-const BATCHES: u32 = 50;
+pub(super) const BATCHES: u32 = 50;
 
 impl IndexPlan {
     /// Any global index.

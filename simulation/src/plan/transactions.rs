@@ -7,7 +7,7 @@ use super::{Actor, Habit, Plan, Role, Scenario, TablePlan, faults};
 use crate::entropy::Random;
 
 /// How long a bank needs to open, ms. Faults begin after that, so that they hit transactions.
-const OPENING_MS: u64 = 1_200;
+pub(super) const OPENING_MS: u64 = 1_200;
 
 impl Plan {
     /// The plan of a seed.

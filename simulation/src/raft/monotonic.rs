@@ -2,9 +2,9 @@
 //! nor do its applied index, the floor of its log, and the trim horizon, which is replicated and only moves forward.
 //! The same holds for the term in which the catalog knows the leader of a partition.
 //!
-//! In a crash, all of them may go back a little: a term may not have been saved yet, and items not flushed. (A
-//! forgotten vote would show in election safety.) But a replica that has gone back answers no reads until it has caught
-//! up (`Replica::is_level`): a client that asks one node never sees an item get older.
+//! In a crash, all of them may go back a little: a term may not have been saved yet, and items not flushed. But a term
+//! that was reported as saved is never lost: the member may have voted in it. And a replica that has gone back answers no
+//! reads until it has caught up (`Replica::is_level`): a client that asks one node never sees an item get older.
 
 use std::collections::BTreeMap;
 
@@ -51,7 +51,10 @@ impl Newest {
             self.0.insert((node, member.group), now);
             marks.hit("invariant: monotonic");
             let same_life = before.life == now.life;
+            let saved = sight.world.machines[node].saved_term(member.group);
             let went_back = [
+                // A member that is starting has no term yet.
+                ("saved term", saved, now.term, now.term > 0),
                 ("term", before.term, now.term, same_life),
                 ("term in the catalog", before.reported, now.reported, same_life && leader.is_some()),
                 ("applied index", before.applied, now.applied, same_life),

@@ -1,0 +1,263 @@
+//! Small runs that each aim at one narrow window.
+//!
+//! Runs of everything at once get there in one seed of fifty, and each change of the product changes which. These have
+//! only the clients and faults that their window needs, and meet it many times. Each race is the scenario of a mutant,
+//! which shows that it still does.
+
+use super::{
+    Actor, Attribute, Fault, FaultKind, Habit, Held, IndexPlan, LARGE_BYTES, Plan, Role, Scenario, TablePlan,
+    View, indexes::BATCHES, transactions::OPENING_MS,
+};
+use crate::entropy::Random;
+
+const NODES: usize = 3;
+
+const RACES: &[fn(Race) -> Race] = &[
+    torn_frames,
+    truncations,
+    votes,
+    full_disks,
+    large_snapshots,
+    lost_answers,
+    refused_entries,
+    slow_leaders,
+    different_clocks,
+    new_catalog_leaders,
+    crowded_collections,
+    backfills,
+    switched_streams,
+    followers_behind,
+    late_commits,
+    torn_reads,
+    changing_owners,
+];
+
+impl Plan {
+    /// The plan of a seed.
+    pub(super) fn races(seed: u64) -> Self {
+        let mut random = Random::new(seed, "races");
+        let table = TablePlan {
+            view: Some(View::NewAndOldImages),
+            sorted: false,
+            partitions: 1,
+            ids: 2,
+            places: 1,
+            retention_ms: 0,
+            indexes: Vec::new(),
+        };
+        let plan = Self {
+            scenario: Scenario::Races,
+            nodes: NODES,
+            faults_ms: 10_000,
+            tick_ms: 4,
+            latency_ms: random.between(8, 30),
+            ahead_ms: vec![0; NODES],
+            drift_ppm: vec![0; NODES],
+            segment_bytes: 256 << 10,
+            tables: vec![table],
+            actors: Vec::new(),
+            faults: Vec::new(),
+            ..Self::short(seed, false)
+        };
+        let mut plan = RACES[(seed % RACES.len() as u64) as usize](Race { plan, random }).plan;
+        plan.faults.sort_by_key(|fault| fault.at_ms);
+        plan
+    }
+}
+
+/// A plan that is being made.
+struct Race {
+    plan: Plan,
+    random: Random,
+}
+
+impl Race {
+    fn with(mut self, count: usize, role: &Role) -> Self {
+        let actors = (0..count).map(|_| Actor { seed: self.random.next(), table: 0, role: role.clone() });
+        self.plan.actors.extend(actors);
+        self
+    }
+
+    /// Replaces the table by a bank.
+    fn with_bank(mut self, pace_ms: u64) -> Self {
+        self.plan.tables.clear();
+        self.with(1, &Role::Bank { partitions: 3, pace_ms })
+    }
+
+    /// Adds a fault that lasts to the end.
+    fn always(mut self, kind: impl FnOnce(&mut Random) -> FaultKind) -> Self {
+        let at_ms = self.first_ms();
+        self.plan.faults.push(Fault {
+            at_ms,
+            for_ms: self.plan.faults_ms - at_ms,
+            kind: kind(&mut self.random),
+        });
+        self
+    }
+
+    /// Adds a fault that comes again every `period_ms`.
+    fn every(mut self, period_ms: u64, for_ms: u64, mut kind: impl FnMut(&mut Random) -> FaultKind) -> Self {
+        for at_ms in (self.first_ms() + period_ms / 2..self.plan.faults_ms).step_by(period_ms as usize) {
+            self.plan.faults.push(Fault { at_ms, for_ms, kind: kind(&mut self.random) });
+        }
+        self
+    }
+
+    fn first_ms(&self) -> u64 {
+        if self.plan.tables.is_empty() { OPENING_MS } else { 0 }
+    }
+}
+
+fn node(random: &mut Random) -> usize {
+    random.below(NODES as u64) as usize
+}
+
+fn writer(pace_ms: u64, pad_bytes: u64) -> Role {
+    Role::Writer { pace_ms, operations: 1_000, pad_bytes, habit: Habit::Changes }
+}
+
+fn sdk(habit: Habit, pace_ms: u64) -> Role {
+    Role::Sdk { pace_ms, operations: 1_000, timeout_ms: 2_000, attempts: 4, habit }
+}
+
+fn hand_overs(random: &mut Random) -> FaultKind {
+    FaultKind::HandOvers { seed: random.next(), stall_ms: 0 }
+}
+
+fn squall(random: &mut Random) -> FaultKind {
+    FaultKind::Squall { seed: random.next() }
+}
+
+fn blackout(random: &mut Random) -> FaultKind {
+    FaultKind::PowerLossOfAll { seed: random.next() }
+}
+
+/// Power is lost while frames of several sectors are written.
+fn torn_frames(race: Race) -> Race {
+    race.with(2, &writer(30, 5_000)).every(700, 100, |random| FaultKind::PowerLossAtSync {
+        node: node(random),
+        nth: random.below(4),
+        seed: random.next(),
+    })
+}
+
+/// Nodes recover logs in which entries were replaced.
+fn truncations(race: Race) -> Race {
+    race.with(3, &writer(20, 0)).always(squall).every(2_500, 50, blackout)
+}
+
+/// Power is lost right after a vote.
+fn votes(mut race: Race) -> Race {
+    race.plan.sync_ms = 0;
+    race.with(1, &writer(100, 0))
+        .every(2_500, 2_000, |random| FaultKind::ElectionStorm { seed: random.next() })
+}
+
+/// The disks of a majority refuse entries.
+fn full_disks(mut race: Race) -> Race {
+    (race.plan.faults_ms, race.plan.segment_bytes) = (6_000, 64 << 10);
+    let full = |random: &mut Random| FaultKind::DiskFull { node: node(random) };
+    race.with(2, &writer(30, 5_000)).every(1_500, 1_000, full).every(1_500, 1_000, full)
+}
+
+/// A node that was away needs a snapshot of several chunks.
+fn large_snapshots(mut race: Race) -> Race {
+    (race.plan.tables[0].ids, race.plan.tables[0].retention_ms) = (8, 1_000);
+    race.plan.segment_bytes = 1 << 20;
+    let kind = FaultKind::Kill { node: node(&mut race.random) };
+    race.plan.faults.push(Fault { at_ms: 1_000, for_ms: 8_000, kind });
+    race.with(
+        1,
+        &Role::Writer { pace_ms: 300, operations: 30, pad_bytes: LARGE_BYTES, habit: Habit::Changes },
+    )
+}
+
+/// The leader dies between a commit and its answer, and the call is repeated at its successor.
+fn lost_answers(race: Race) -> Race {
+    let race = race.with(4, &sdk(Habit::Changes, 30)).with(2, &writer(30, 0));
+    race.every(2_000, 100, |_| FaultKind::KillLeader { group: 1, power: None })
+}
+
+/// Answers take about as long as a lease: Raft refuses entries of a leader that stays one.
+fn refused_entries(race: Race) -> Race {
+    let race = race.with(3, &sdk(Habit::Changes, 20)).with(2, &writer(20, 0));
+    let race = race.always(|random| FaultKind::Latency { max_ms: *random.pick(&[300, 500]) });
+    race.every(1_500, 600, |_| FaultKind::IsolateLeader { group: 1, host: None })
+}
+
+/// Followers show an entry that their leader has not written yet.
+fn slow_leaders(mut race: Race) -> Race {
+    (race.plan.faults_ms, race.plan.latency_ms, race.plan.tables[0].ids) = (4_500, 8, 1);
+    for node in 0..NODES {
+        let kind = FaultKind::SlowDisk { node, sync_ms: *race.random.pick(&[100, 300]) };
+        race.plan.faults.push(Fault { at_ms: node as u64 * 1_500, for_ms: 1_500, kind });
+    }
+    race.with(2, &sdk(Habit::Changes, 30)).with(4, &sdk(Habit::Reads, 10))
+}
+
+/// The clock of a leader is behind that of the one before.
+fn different_clocks(mut race: Race) -> Race {
+    race.plan.faults_ms = 5_000;
+    race.plan.ahead_ms = (0..NODES).map(|_| race.random.between(0, 800).cast_signed() - 400).collect();
+    race.with(2, &writer(30, 0)).always(hand_overs)
+}
+
+/// A new leader of the catalog is asked before it has applied what it inherits.
+fn new_catalog_leaders(mut race: Race) -> Race {
+    race.plan.flush_ms = 0;
+    let race = race.with(1, &Role::Switcher { pace_ms: 300 }).with(4, &Role::Reader { pace_ms: 10 });
+    let race = race.always(|_| FaultKind::Stalls { nodes: (0..NODES).collect(), percent: 30, stall_ms: 300 });
+    race.every(3_000, 50, blackout)
+}
+
+/// Several changes of one item collection are in one entry.
+fn crowded_collections(mut race: Race) -> Race {
+    race.plan.faults_ms = 2_000;
+    let table = &mut race.plan.tables[0];
+    (table.sorted, table.ids, table.places) = (true, 1, 4);
+    table.indexes.push(IndexPlan { is_local: true, by: Attribute::W, held: Held::Everything });
+    race.with(8, &writer(2, 300)).always(hand_overs)
+}
+
+/// Items change between two pages of the copy into a new index.
+fn backfills(mut race: Race) -> Race {
+    (race.plan.faults_ms, race.plan.tables[0].ids) = (6_000, 8);
+    race.with(1, &Role::Indexer { batches: BATCHES, pace_ms: 800 }).with(2, &writer(5, 0))
+}
+
+/// A leader loses its term while it opens or closes a shard, and leads again.
+fn switched_streams(mut race: Race) -> Race {
+    race.plan.faults_ms = 15_000;
+    let race = race.with(1, &Role::Switcher { pace_ms: 300 }).with(1, &writer(300, 0));
+    race.always(squall).always(hand_overs)
+}
+
+/// Without any fault, readers ask followers for records that were just acknowledged.
+fn followers_behind(mut race: Race) -> Race {
+    (race.plan.faults_ms, race.plan.latency_ms) = (6_000, 30);
+    (race.plan.tables[0].partitions, race.plan.tables[0].ids) = (3, 8);
+    race.with(2, &writer(40, 0)).with(4, &Role::Reader { pace_ms: 10 })
+}
+
+/// A coordinator is so slow that others abort its transaction before the commit arrives.
+fn late_commits(mut race: Race) -> Race {
+    race.plan.faults_ms = 7_000;
+    let race =
+        race.with_bank(200).always(|random| FaultKind::SlowDisk { node: node(random), sync_ms: 3_000 });
+    race.always(|random| FaultKind::Latency { max_ms: *random.pick(&[100, 300, 500]) })
+}
+
+/// A whole transaction happens between the reads of two partitions.
+fn torn_reads(mut race: Race) -> Race {
+    (race.plan.faults_ms, race.plan.latency_ms) = (6_000, 5);
+    race.with_bank(50).every(300, 180, |random| {
+        let one = node(random);
+        FaultKind::Hold { one, other: (one + 1) % NODES }
+    })
+}
+
+/// A shard gets a new owner while a transaction of the former one acknowledges its records.
+fn changing_owners(mut race: Race) -> Race {
+    race.plan.faults_ms = 12_000;
+    race.with_bank(50).every(1_500, 750, |random| FaultKind::Kill { node: node(random) })
+}
