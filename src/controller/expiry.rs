@@ -36,7 +36,7 @@ pub(super) async fn run(node: Node) {
         if tick.is_multiple_of(TIDY) {
             tidy.clear();
         }
-        let serving = node.replicas().into_iter().filter(|replica| replica.serves());
+        let serving = node.replicas_that(Replica::serves).into_iter();
         let concerned = serving.filter(|replica| replica.published.borrow().indexing.indexes.revision > 0);
         let looks = concerned.map(|replica| look(&node, replica, &tidy)).collect::<Vec<_>>();
         let found = join_all(looks).await;

@@ -25,6 +25,9 @@ use crate::{
 /// leader; all their elections at once would take longer than an election may take, and never end.
 const RESTLESS_MAX: usize = 128;
 
+/// While all groups sleep, no node comes or goes, and the catalog stays as it is, groups are checked at one look in so many.
+const SLEEPERS_LOOKS: u32 = 8;
+
 /// What is remembered between two looks.
 #[derive(Default)]
 struct Looks {
@@ -34,6 +37,8 @@ struct Looks {
     catalog: Arc<Catalog>,
     /// Sleeping groups led here that have work: a member is behind, or the members are to change.
     due: BTreeSet<GroupId>,
+    /// For how many looks nothing has happened.
+    calm: u32,
 }
 
 /// Checks this node's groups every few heartbeats until the node stops.
@@ -47,9 +52,8 @@ pub(super) async fn run(node: Node, heartbeat: Duration) {
             _ = ticks.tick() => {}
             changed = liveness.changed() => if changed.is_err() { return },
         }
-        let (asleep, awake): (Vec<_>, Vec<_>) =
-            node.replicas().into_iter().partition(|replica| replica.group.is_asleep());
-        looks.find_work(&node, &asleep);
+        let awake = node.replicas_that(|replica| !replica.group.is_asleep());
+        let asleep = looks.sleepers(&node, !awake.is_empty());
         let mut turns = Turns::beside(looks.restless(&awake));
         // Leaders first. A group that a request needs does not wait for its turn (`Node::replica`).
         for Replica { group, .. } in asleep.iter().map(|replica| &**replica) {
@@ -95,12 +99,19 @@ fn has_majority(status: &Status, node: &Node) -> bool {
 }
 
 impl Looks {
-    /// Notes the sleeping groups that get work because a node has come back or the catalog has changed.
-    fn find_work(&mut self, node: &Node, asleep: &[Arc<Replica>]) {
+    /// The sleeping groups, if it is time to check them. Notes those that get work because a node has come back or the catalog
+    /// has changed.
+    fn sleepers(&mut self, node: &Node, are_some_awake: bool) -> Vec<Arc<Replica>> {
         let catalog = node.catalog();
         let alive: BTreeSet<NodeId> =
             catalog.nodes.keys().copied().filter(|other| node.is_alive(*other)).collect();
         let is_same = self.catalog.partitions.is_same(&catalog.partitions);
+        self.calm =
+            if is_same && alive == self.alive && !are_some_awake { self.calm.wrapping_add(1) } else { 0 };
+        if self.calm > SLEEPERS_LOOKS && !self.calm.is_multiple_of(SLEEPERS_LOOKS) {
+            return Vec::new();
+        }
+        let asleep = node.replicas_that(|replica| replica.group.is_asleep());
         if !is_same || !alive.is_subset(&self.alive) {
             let has_work = |replica: &&Arc<Replica>| {
                 let Some(partition) = catalog.partitions.get(&replica.group.id()) else { return false };
@@ -117,6 +128,7 @@ impl Looks {
             self.seen.retain(|group, _| catalog.partitions.contains_key(group));
         }
         (self.catalog, self.alive) = (catalog, alive);
+        asleep
     }
 
     /// How many of these groups are awake without work.

@@ -34,7 +34,7 @@ const DECISIONS_MAX: usize = 500;
 pub(super) async fn run(node: Node) {
     for tick in 1_u64.. {
         tokio::time::sleep(TICK).await;
-        let serving: Vec<_> = node.replicas().into_iter().filter(|replica| replica.serves()).collect();
+        let serving = node.replicas_that(Replica::serves);
         let locked = serving.iter().filter(|replica| replica.published.borrow().locks > 0);
         let mut looks = join_all(locked.map(|replica| finish_old(&node, replica))).await;
         if tick.is_multiple_of(FORGET) {

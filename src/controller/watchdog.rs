@@ -81,9 +81,8 @@ pub(super) async fn run(node: Node, timing: raft::Options) {
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let replicas = node.replicas();
         watched.retain(|group, _| node.running(*group).is_some());
-        for replica in replicas.iter().filter(|replica| !replica.group.is_asleep()) {
+        for replica in &node.replicas_that(|replica| !replica.group.is_asleep()) {
             let group = replica.group.id();
             let watched = watched.entry(group).or_insert_with(Watched::new);
             let sight = look(replica);

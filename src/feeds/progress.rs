@@ -223,7 +223,7 @@ impl Feeds {
             let gone: Vec<_> = readers.iter().filter(|reader| !known.contains(&reader.id)).collect();
             (!gone.is_empty()).then_some((replica, gone))
         };
-        let served = self.replicas().into_iter().filter(|replica| replica.serves());
+        let served = self.replicas_that(Replica::serves).into_iter();
         let served: Vec<_> = served.filter_map(unknown).collect();
         // This node's catalog may be behind: an unknown reader may be a new one.
         if served.is_empty() || self.catch_up().await.is_err() {

@@ -274,7 +274,7 @@ impl Node {
 
     /// Entries logged here and not yet readable, by partition. Sleeping partitions are left out.
     fn lags(&self) -> Vec<(GroupId, u64)> {
-        let replicas = self.replicas().into_iter().filter(|replica| !replica.group.is_asleep());
+        let replicas = self.replicas_that(|replica| !replica.group.is_asleep()).into_iter();
         let lag = |replica: std::sync::Arc<Replica>| {
             let status = replica.group.status();
             let applied = status.applied.map_or(0, |applied| applied.index);

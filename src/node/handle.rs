@@ -339,6 +339,12 @@ impl Node {
         self.shared.replicas.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
     }
 
+    /// Some of the replicas. For looks that recur: of thousands of replicas, few have work.
+    pub(crate) fn replicas_that(&self, is_wanted: impl Fn(&Replica) -> bool) -> Vec<Arc<Replica>> {
+        let replicas = self.shared.replicas.read().unwrap_or_else(PoisonError::into_inner);
+        replicas.values().filter(|replica| is_wanted(replica)).cloned().collect()
+    }
+
     pub(super) fn catalog_leader(&self) -> Option<NodeId> {
         self.shared.catalog_group.leadership().leader()
     }

@@ -71,9 +71,12 @@ pub(super) async fn run(node: Node) {
         for replica in &replicas {
             let group = replica.group.id();
             replica.calls.lock().forget(node.now_ms());
-            let (seen, discarded) = (watch(&node, replica, &mut ahead), discarded(&node, replica));
-            let waits = discarded.is_none() && due.get(&group).is_some_and(|due| *due > Instant::now());
-            if in_doubt || waits || !replica.serves() {
+            let seen = watch(&node, replica, &mut ahead);
+            if in_doubt || !replica.serves() {
+                continue;
+            }
+            let discarded = discarded(&node, replica);
+            if discarded.is_none() && due.get(&group).is_some_and(|due| *due > Instant::now()) {
                 continue;
             }
             let keep_ms = keep_ms(&node, replica);
