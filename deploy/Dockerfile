@@ -5,8 +5,8 @@ FROM rust:1-bookworm AS build
 WORKDIR /source
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/source/target \
-    cargo build --release --locked --bin watertable \
-    && strip --strip-debug -o /watertable target/release/watertable
+    cargo build --profile production --locked --bin watertable \
+    && strip --strip-debug -o /watertable target/production/watertable
 
 FROM debian:bookworm-slim
 RUN useradd --system --uid 10001 --home-dir /var/lib/watertable --create-home watertable
