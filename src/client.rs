@@ -25,11 +25,13 @@
 //! - **No record is missed.** Reading resumes after the last record handed out, or acknowledged in case of a consumer.
 //!
 //! Costs: a map is renewed after `MAP_LIFE`, and at once when a leader does not answer, by one call at a time. A node
-//! that accepts no connections is skipped for a while (`pool`). A request is encoded once for all attempts.
+//! that accepts no connections is skipped for a while (`pool`). A request is encoded once for all attempts. Calls
+//! on items of one partition that are made at the same moment travel together (`bundles`).
 //!
 //! Deliberately absent: TLS, splitting of large batches, caches of items.
 
 mod access;
+mod bundles;
 mod call;
 mod consumers;
 mod error;
@@ -89,8 +91,7 @@ pub use crate::{access::Credentials, rpc::Authorities};
 
 use crate::model::TableName;
 use crate::rpc::{Connector, TcpConnector};
-use map::PartitionMap;
-use pool::{Node, Pool};
+use pool::Pool;
 
 /// A connection to a cluster. Cheap to clone; clones share everything.
 #[derive(Clone)]
@@ -101,7 +102,7 @@ pub struct Client {
 struct Shared {
     options: Options,
     pool: Pool,
-    maps: RwLock<BTreeMap<TableName, Arc<PartitionMap<Arc<Node>>>>>,
+    maps: RwLock<BTreeMap<TableName, Arc<call::Map>>>,
     /// Held while asking for a map, so that only one of many concurrent calls asks.
     refresh: tokio::sync::Mutex<()>,
     /// When a map was last denied: a key need not be allowed to describe its tables.

@@ -1,7 +1,7 @@
 //! Tests of the product from outside: real processes of the program on loopback, killed and started again.
 //!
-//! They are one test binary, so that it links once. Tests that start nodes take turns (`cluster::Cluster`): three
-//! clusters at once on a machine with two cores would test its scheduler.
+//! They are one test binary, so that it links once. At most two tests run nodes at a time (`cluster::Cluster`): they
+//! mostly wait, but more clusters on a machine with two cores would test its scheduler.
 //!
 //! - Tests wait for conditions, with the deadline [`cluster::PATIENCE`], not for a fixed time.
 //! - Tests print what they measure: `cargo test --test main -- --nocapture`.
@@ -13,6 +13,8 @@
 
 #[path = "main/api.rs"]
 mod api;
+#[path = "main/bundles.rs"]
+mod bundles;
 #[path = "main/cluster.rs"]
 mod cluster;
 #[path = "main/commands.rs"]

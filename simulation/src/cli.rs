@@ -1,5 +1,6 @@
 //! The command line of the simulator.
 
+mod costs;
 mod meta;
 mod mutants;
 mod mutants_report;
@@ -55,6 +56,8 @@ enum Command {
     Shrink(shrink::Shrink),
     /// Break the product on purpose, in many ways, and prove that seeds show it.
     Mutants(mutants::Mutants),
+    /// Count the instructions of hot paths, and compare them with the recorded ones.
+    Costs(costs::Costs),
 }
 
 /// Runs the command. Exit code 0: all is well; 1: a run failed, or too little was exercised; 2: the command could not
@@ -68,6 +71,7 @@ pub fn run(arguments: Arguments) -> ExitCode {
         Command::Plan(plan) => plan.run(),
         Command::Shrink(shrink) => shrink.run(),
         Command::Mutants(mutants) => mutants.run(),
+        Command::Costs(costs) => costs.run(),
     };
     match done {
         Ok(true) => ExitCode::SUCCESS,

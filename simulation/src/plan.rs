@@ -2,6 +2,7 @@
 //!
 //! Each actor has its own seed, so leaving out one does not change what the others do.
 
+mod costs;
 mod delivery;
 mod faults;
 mod indexes;
@@ -243,6 +244,9 @@ pub struct Plan {
     /// Whether the nodes first run an older version, each until it is started again.
     #[serde(default)]
     pub upgrades: bool,
+    /// Whether the writers of a host use one client, which bundles their calls.
+    #[serde(default)]
+    pub shares_clients: bool,
     /// The tables.
     pub tables: Vec<TablePlan>,
     /// The users of the cluster.
@@ -300,6 +304,7 @@ impl Plan {
             sync_ms: *random.pick(&[0, 0, 1, 4, 12]),
             early: false,
             upgrades: false,
+            shares_clients: false,
             faults: faults::any(&mut random, seed, nodes, faults_ms),
             tables,
             actors,

@@ -2,7 +2,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex,
+        Arc, Mutex, OnceLock,
         atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
@@ -23,6 +23,7 @@ use crate::{
     machine::{self, Order, elapsed, lock},
     network::Network,
     plan::Plan,
+    world::CLIENT_HOSTS,
 };
 
 /// The stages of a run.
@@ -76,6 +77,8 @@ struct Inner {
     orders: Mutex<Vec<Order>>,
     /// Whether clients should only read for now.
     lull: AtomicBool,
+    /// The client of the writers of each host, if they share one.
+    clients: [OnceLock<Client>; CLIENT_HOSTS],
 }
 
 /// A request for something that the cluster gave out before, like a table, a stream or an iterator.
@@ -127,6 +130,7 @@ impl Shared {
             to_remove: Mutex::default(),
             orders: Mutex::default(),
             lull: AtomicBool::new(false),
+            clients: Default::default(),
         }))
     }
 
@@ -186,6 +190,14 @@ impl Shared {
         addresses.rotate_left(first);
         let options = Options { seed: Some(seed), ..Options::default() };
         Client::connect_over(Arc::new(Network), addresses, options).expect("the addresses are good")
+    }
+
+    /// A client for the writer with this number in the plan.
+    pub fn client_of_writer(&self, number: u32, seed: u64) -> Client {
+        match self.plan().shares_clients {
+            true => self.0.clients[number as usize % CLIENT_HOSTS].get_or_init(|| self.client(seed)).clone(),
+            false => self.client(seed),
+        }
     }
 
     /// The healthy majority of a group, if it has one.

@@ -134,6 +134,11 @@ pub(crate) struct Arguments {
     /// One costs the least CPU time. Use more if a node cannot read fast enough from one.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=256))]
     pub channels: u16,
+    /// Send each gRPC call by itself, as clients in separate programs do.
+    ///
+    /// Otherwise, calls to one partition that are made at the same moment travel together.
+    #[arg(long)]
+    pub no_bundles: bool,
     /// Number of threads of this program, 1 to 256.
     ///
     /// One costs the least CPU time. Use more if one cannot load the cluster.
@@ -232,7 +237,11 @@ impl Command {
 pub(crate) async fn run(global: &Global, command: Command) -> Result<(), Error> {
     let arguments = command.parts().1;
     command.check()?;
-    let options = Options { channels_per_node: arguments.channels.into(), ..global.options()? };
+    let options = Options {
+        channels_per_node: arguments.channels.into(),
+        bundles: !arguments.no_bundles,
+        ..global.options()?
+    };
     let client = Client::connect(global.endpoint.clone(), options)?;
     let dialer = match arguments.protocol {
         Protocol::Grpc => None,

@@ -13,6 +13,7 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::{Request, Status};
 
 use super::Client;
+use super::bundles::Leader;
 use super::error::Error;
 use super::map::{MAP_AGE_MIN, MAP_LIFE, PartitionMap};
 use super::method::{Intent, Method};
@@ -39,7 +40,7 @@ pub(super) enum Target<'a> {
     Hash(&'a TableName, u64),
 }
 
-pub(super) type Map = PartitionMap<Arc<Node>>;
+pub(super) type Map = PartitionMap<Arc<Leader>>;
 
 impl Client {
     /// Makes a call; encodes the request and decodes the answer.
@@ -70,10 +71,21 @@ impl Client {
             error => error,
         };
         loop {
-            let node = self.choose(target, avoid.as_ref());
+            let leader = self.leader(target);
+            let node =
+                leader.as_ref().map_or_else(|| self.shared.pool.any(avoid.as_ref()), |it| it.node.clone());
             let limit = attempt_limit(method.intent, deadline - Instant::now());
-            let key = key.as_ref().map(|key| (key, attempt + 1));
-            let failure = match self.attempt(&node, method, (request.clone(), key), limit).await {
+            let bundles = attempt == 0 && self.shared.options.bundles;
+            let answered = match leader.filter(|leader| bundles && leader.takes(method, &request)) {
+                Some(leader) => {
+                    self.attempt_in_bundle(&leader, method, (request.clone(), key.clone()), limit).await
+                }
+                None => {
+                    let key = key.as_ref().map(|key| (key, attempt + 1));
+                    self.attempt(&node, method, (request.clone(), key), limit).await
+                }
+            };
+            let failure = match answered {
                 Ok(answer) => return Ok(answer),
                 Err(failure) => failure,
             };
@@ -211,16 +223,10 @@ impl Client {
         }
     }
 
-    /// Chooses the node for an attempt: the leader by the map, unless that is marked as down; otherwise any.
-    fn choose(&self, target: Target<'_>, avoid: Option<&Arc<Node>>) -> Arc<Node> {
-        if let Target::Hash(table, hash) = target
-            && let Some(map) = self.known_map(table)
-            && let Some(leader) = map.leader(hash)
-            && !self.shared.pool.is_down(leader)
-        {
-            return leader.clone();
-        }
-        self.shared.pool.any(avoid)
+    /// The leader of a call's partition by the map, unless that is marked as down.
+    fn leader(&self, target: Target<'_>) -> Option<Arc<Leader>> {
+        let Target::Hash(table, hash) = target else { return None };
+        self.known_map(table)?.leader(hash).filter(|leader| !self.shared.pool.is_down(&leader.node)).cloned()
     }
 
     /// The target of a call about one item. `item`: the item or its key.
@@ -323,10 +329,10 @@ impl Client {
     fn read_map(&self, answer: Bytes, asked: Instant) -> Option<Map> {
         let answer = v1::DescribeTableResponse::decode(answer).ok()?;
         let table = super::Table::from_wire(answer.table?).ok()?;
-        let node = |address: &String| self.shared.pool.node(address).ok();
+        let leader = |address: &String| self.shared.pool.node(address).ok().map(Leader::new);
         let ranges = table.partitions.iter();
         let ranges =
-            ranges.map(|each| (each.range.first, each.leader_address.as_ref().and_then(node))).collect();
+            ranges.map(|each| (each.range.first, each.leader_address.as_ref().and_then(leader))).collect();
         Some(PartitionMap::new(table.key, ranges, asked))
     }
 }

@@ -49,6 +49,8 @@ methods! {
     QUERY = "Items/Query", Read;
     /// A page of a table.
     SCAN = "Items/Scan", Read;
+    /// Up to 64 calls on single items. It is never repeated, but its calls are.
+    BUNDLE = "Items/Bundle", Write;
     /// Up to 100 writes, all or none.
     TRANSACT_WRITE_ITEMS = "Transactions/TransactWriteItems", WriteOnce;
     /// Up to 100 reads of one moment.
@@ -150,6 +152,6 @@ mod tests {
             assert!(text.contains(name), "{} is not a method of the API", method.path);
             assert_eq!(method.path().as_str(), method.path);
         }
-        assert_eq!(Method::ALL.len(), 48, "one for each rpc of proto/watertable/v1");
+        assert_eq!(Method::ALL.len(), 49, "one for each rpc of proto/watertable/v1");
     }
 }

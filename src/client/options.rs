@@ -12,6 +12,9 @@ use crate::{
 pub struct Options {
     /// HTTP/2 connections to each node. One carries some ten thousand small calls a second.
     pub channels_per_node: usize,
+    /// Whether calls on items of one partition that are made at the same moment travel together. That saves CPU time on
+    /// both sides. But all are answered with the slowest, which may wait half a second for the lock of a transaction.
+    pub bundles: bool,
     /// The longest a call may take, with all its attempts.
     pub deadline: Duration,
     /// The longest time to establish a connection.
@@ -33,6 +36,7 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             channels_per_node: 1,
+            bundles: true,
             deadline: Duration::from_secs(5),
             connect_timeout: Duration::from_secs(1),
             fails_fast: false,

@@ -20,6 +20,8 @@ use crate::rpc::{Authorities, Connector, SecureConnector};
 
 const DOWN_MIN: Duration = Duration::from_millis(500);
 const DOWN_MAX: Duration = Duration::from_secs(30);
+/// After this time, a node may run a newer version.
+const UPGRADE: Duration = Duration::from_secs(60);
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
@@ -37,9 +39,22 @@ pub(super) struct Node {
     silences: AtomicU32,
     /// Until when to skip the node, in milliseconds since the pool was created; 0: do not skip it.
     down_until_ms: AtomicU64,
+    /// When it last refused a bundle.
+    refused_bundle: Mutex<Option<Instant>>,
 }
 
 impl Node {
+    /// Whether to send it bundles.
+    pub fn knows_bundles(&self) -> bool {
+        let refused = self.refused_bundle.lock().expect("nothing panics while holding it");
+        refused.is_none_or(|at| at.elapsed() > UPGRADE)
+    }
+
+    /// Notes that it runs a version without bundles.
+    pub fn lacks_bundles(&self) {
+        *self.refused_bundle.lock().expect("nothing panics while holding it") = Some(Instant::now());
+    }
+
     /// A channel to the node; round robin.
     pub fn channel(&self) -> Channel {
         if let [only] = self.channels.as_slice() {
@@ -132,6 +147,7 @@ impl Pool {
             turn: AtomicUsize::new(0),
             silences: AtomicU32::new(0),
             down_until_ms: AtomicU64::new(0),
+            refused_bundle: Mutex::default(),
         });
         nodes.insert(address.to_owned(), node.clone());
         self.order.lock().expect("nothing panics while holding it").push(node.clone());

@@ -49,7 +49,7 @@ pub(super) enum Sent {
 }
 
 /// A failed call.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Failure {
     /// How far it got.
     pub sent: Sent,
@@ -73,10 +73,18 @@ pub(super) enum Decision {
 impl Failure {
     /// The failure of a call that exceeded its time limit here.
     pub fn timed_out(limit: Duration) -> Self {
-        let message = format!("no answer within {:.1} s", limit.as_secs_f64());
+        Self::unanswered(Code::DeadlineExceeded, format!("no answer within {:.1} s", limit.as_secs_f64()))
+    }
+
+    /// The failure of a call whose bundle has ended without an answer for it.
+    pub fn interrupted() -> Self {
+        Self::unanswered(Code::Cancelled, "the call was interrupted".to_owned())
+    }
+
+    fn unanswered(code: Code, message: String) -> Self {
         Self {
             sent: Sent::Maybe,
-            answer: Answer { code: Code::DeadlineExceeded, reason: String::new(), message, item: None },
+            answer: Answer { code, reason: String::new(), message, item: None },
             after: None,
         }
     }

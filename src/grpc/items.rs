@@ -279,7 +279,10 @@ pub(super) fn called_again<T>(request: Request<T>) -> (T, Option<(CallId, u32)>)
 }
 
 impl Face {
-    async fn put(&self, (request, call): Called<v1::PutItemRequest>) -> Result<v1::PutItemResponse, Error> {
+    pub(super) async fn put(
+        &self,
+        (request, call): Called<v1::PutItemRequest>,
+    ) -> Result<v1::PutItemResponse, Error> {
         let ask = write_ask!(&self.node, request, call).old_or_nothing()?;
         let shows_rejected = ask.shows_rejected;
         let item = item_in(request.item, "item")?.canonical()?;
@@ -287,7 +290,7 @@ impl Face {
         written_out!(PutItemResponse, written, shows_rejected)
     }
 
-    async fn get(&self, request: v1::GetItemRequest) -> Result<v1::GetItemResponse, Error> {
+    pub(super) async fn get(&self, request: v1::GetItemRequest) -> Result<v1::GetItemResponse, Error> {
         let parameters = Parameters {
             projection: request.projection_expression,
             names: given(request.expression_attribute_names),
@@ -304,7 +307,7 @@ impl Face {
         })
     }
 
-    async fn update(
+    pub(super) async fn update(
         &self,
         (request, call): Called<v1::UpdateItemRequest>,
     ) -> Result<v1::UpdateItemResponse, Error> {
@@ -320,7 +323,7 @@ impl Face {
         written_out!(UpdateItemResponse, written, shows_rejected)
     }
 
-    async fn delete(
+    pub(super) async fn delete(
         &self,
         (request, call): Called<v1::DeleteItemRequest>,
     ) -> Result<v1::DeleteItemResponse, Error> {
@@ -450,5 +453,9 @@ impl items_server::Items for Services {
 
     async fn scan(&self, request: Request<v1::ScanRequest>) -> Reply<v1::ScanResponse> {
         reply(Face::of(&request)?.scan_page(request.into_inner()).await)
+    }
+
+    async fn bundle(&self, request: Request<v1::BundleRequest>) -> Reply<v1::BundleResponse> {
+        reply(Face::of(&request)?.bundle(request).await)
     }
 }

@@ -119,6 +119,11 @@ impl Guarded {
         if self.0.rule.scope == Scope::Resources { Ok(()) } else { self.authorize_cluster() }
     }
 
+    /// Begins another operation of the same caller. Errors: `Denied`.
+    pub fn admit_also(&self, operation: &str) -> Result<Self, Error> {
+        self.0.guard.admit(self.0.principal.clone(), self.0.remote, operation)
+    }
+
     /// The id of a call, made distinct from those of other keys: a repeated call gets the answer of the first.
     pub fn own_call(&self, call: CallId) -> CallId {
         if let Principal::Key(id, _) = &self.0.principal { call.of_key(id.as_bytes()) } else { call }

@@ -48,6 +48,12 @@ pub const BATCH_WRITE_ITEMS_MAX: usize = 25;
 /// Most keys in one BatchGetItem. DynamoDB's.
 pub const BATCH_GET_ITEMS_MAX: usize = 100;
 
+/// Most calls in one bundle of the gRPC API. Ours.
+pub const BUNDLE_CALLS_MAX: usize = 64;
+
+/// Most bytes of the responses to one bundle. Ours; as many as BatchGetItem returns.
+pub const BUNDLE_ANSWER_BYTES_MAX: usize = 16 * MIB;
+
 /// Most actions in one transaction. DynamoDB's.
 pub const TRANSACTION_ITEMS_MAX: usize = 100;
 

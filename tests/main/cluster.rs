@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use tempfile::TempDir;
-use tokio::sync::{Mutex, MutexGuard};
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 use watertable::client::{Client, ClusterStatus, Options, Table};
 use watertable::model::TableName;
@@ -21,7 +21,7 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_millis(20);
 const PROGRAM: &str = env!("CARGO_BIN_EXE_watertable");
 
-static TURN: Mutex<()> = Mutex::const_new(());
+static TURNS: Semaphore = Semaphore::const_new(2);
 
 /// Waits until `look` finds something.
 pub async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
@@ -52,13 +52,13 @@ pub struct Node {
 pub struct Cluster {
     pub nodes: Vec<Node>,
     root: TempDir,
-    _turn: MutexGuard<'static, ()>,
+    _turn: SemaphorePermit<'static>,
 }
 
 impl Cluster {
     /// Starts `count` nodes and waits until they are one cluster.
     pub async fn start(count: usize) -> Self {
-        let turn = TURN.lock().await;
+        let turn = TURNS.acquire().await.expect("it is never closed");
         let root = TempDir::with_prefix("watertable-test-").expect("a temporary folder");
         let addresses: Vec<String> = (0..count).map(|_| free_address()).collect();
         let mut cluster = Self { nodes: Vec::new(), root, _turn: turn };

@@ -58,7 +58,7 @@ pub(super) fn number(value: impl ToString) -> AttributeValue {
 
 impl Writer {
     pub fn new(cast: Cast, pad_bytes: u64) -> Self {
-        let (client, table) = (cast.shared.client(cast.seed), table_name(cast.table));
+        let (client, table) = (cast.shared.client_of_writer(cast.number, cast.seed), table_name(cast.table));
         Self { cast, client, table, pad_bytes, seen: None, own: Vec::new() }
     }
 

@@ -1,8 +1,8 @@
 //! Small runs that each aim at one narrow window.
 //!
 //! Runs of everything at once get there in one seed of fifty, and each change of the product changes which. These have
-//! only the clients and faults that their window needs, and meet it many times. Each race is the scenario of a mutant,
-//! which shows that it still does.
+//! only the clients and faults that their window needs, and meet it many times. Mutants that need this scenario show
+//! that they still do.
 
 use super::{
     Actor, Attribute, Fault, FaultKind, Habit, Held, IndexPlan, LARGE_BYTES, Plan, Role, Scenario, TablePlan,
@@ -19,7 +19,7 @@ const RACES: &[fn(Race) -> Race] = &[
     full_disks,
     large_snapshots,
     lost_answers,
-    refused_entries,
+    lost_bundles,
     slow_leaders,
     different_clocks,
     new_catalog_leaders,
@@ -36,6 +36,14 @@ impl Plan {
     /// The plan of a seed.
     pub(super) fn races(seed: u64) -> Self {
         let mut random = Random::new(seed, "races");
+        let plan = Self { latency_ms: random.between(8, 30), ..Self::small(seed) };
+        let mut plan = RACES[(seed % RACES.len() as u64) as usize](Race { plan, random }).plan;
+        plan.faults.sort_by_key(|fault| fault.at_ms);
+        plan
+    }
+
+    /// Three nodes and one partition, without clients or faults.
+    pub(super) fn small(seed: u64) -> Self {
         let table = TablePlan {
             view: Some(View::NewAndOldImages),
             sorted: false,
@@ -45,12 +53,11 @@ impl Plan {
             retention_ms: 0,
             indexes: Vec::new(),
         };
-        let plan = Self {
+        Self {
             scenario: Scenario::Races,
             nodes: NODES,
             faults_ms: 10_000,
             tick_ms: 4,
-            latency_ms: random.between(8, 30),
             ahead_ms: vec![0; NODES],
             drift_ppm: vec![0; NODES],
             segment_bytes: 256 << 10,
@@ -58,10 +65,7 @@ impl Plan {
             actors: Vec::new(),
             faults: Vec::new(),
             ..Self::short(seed, false)
-        };
-        let mut plan = RACES[(seed % RACES.len() as u64) as usize](Race { plan, random }).plan;
-        plan.faults.sort_by_key(|fault| fault.at_ms);
-        plan
+        }
     }
 }
 
@@ -178,11 +182,10 @@ fn lost_answers(race: Race) -> Race {
     race.every(2_000, 100, |_| FaultKind::KillLeader { group: 1, power: None })
 }
 
-/// Answers take about as long as a lease: Raft refuses entries of a leader that stays one.
-fn refused_entries(race: Race) -> Race {
-    let race = race.with(3, &sdk(Habit::Changes, 20)).with(2, &writer(20, 0));
-    let race = race.always(|random| FaultKind::Latency { max_ms: *random.pick(&[300, 500]) });
-    race.every(1_500, 600, |_| FaultKind::IsolateLeader { group: 1, host: None })
+/// The answers to calls that travel together are lost, and each is repeated by itself.
+fn lost_bundles(mut race: Race) -> Race {
+    (race.plan.faults_ms, race.plan.shares_clients) = (6_000, true);
+    race.with(8, &writer(1, 0)).every(2_000, 100, |_| FaultKind::KillLeader { group: 1, power: None })
 }
 
 /// Followers show an entry that their leader has not written yet.
@@ -239,12 +242,10 @@ fn followers_behind(mut race: Race) -> Race {
     race.with(2, &writer(40, 0)).with(4, &Role::Reader { pace_ms: 10 })
 }
 
-/// A coordinator is so slow that others abort its transaction before the commit arrives.
+/// One prepare takes so long that another partition has the transaction aborted before the commit arrives.
 fn late_commits(mut race: Race) -> Race {
-    race.plan.faults_ms = 7_000;
-    let race =
-        race.with_bank(200).always(|random| FaultKind::SlowDisk { node: node(random), sync_ms: 3_000 });
-    race.always(|random| FaultKind::Latency { max_ms: *random.pick(&[100, 300, 500]) })
+    race.plan.faults_ms = 18_000;
+    race.with_bank(50).every(4_500, 100, |random| FaultKind::SlowDisk { node: node(random), sync_ms: 3_800 })
 }
 
 /// A whole transaction happens between the reads of two partitions.

@@ -32,6 +32,7 @@ impl Plan {
             sync_ms: 0,
             early: false,
             upgrades: false,
+            shares_clients: false,
             faults: faults(&mut random, nodes, faults_ms),
             tables,
             actors,

@@ -82,6 +82,8 @@ def test_grpc_answers_only_health(cluster, keys, things, methods):
     for method in methods:
         service = method.containing_service.full_name
         path, message = f"/{service}/{method.name}", request_of(method, things).SerializeToString()
+        if method.name == "Bundle":
+            continue  # it answers for each call, see below
         expected = {
             "grpc.health.v1.Health": 4 * ["OK"], "watertable.peer.v1.Peer": 4 * ["PERMISSION_DENIED"],
         }.get(service, 3 * ["UNAUTHENTICATED"] + ["PERMISSION_DENIED"])
@@ -89,6 +91,21 @@ def test_grpc_answers_only_health(cluster, keys, things, methods):
         assert [status for status, _ in answers] == expected, (path, answers)
         if "peer" in service:
             assert cluster.grpc(cluster.admin, path)[0] == "PERMISSION_DENIED", "no access key makes a node"
+
+
+def test_each_call_of_a_bundle_needs_its_own_right(cluster, keys, things, methods):
+    named = {method.name: method for method in methods}
+    request, response = (message_factory.GetMessageClass(it) for it in (named["Bundle"].input_type, named["Bundle"].output_type))
+    operations = enumerate(["PutItem", "GetItem", "UpdateItem", "DeleteItem"], 1)
+    calls = [{"operation": number, "request": request_of(named[name], things).SerializeToString()} for number, name in operations]
+
+    def codes(key):
+        status, answer = cluster.grpc(key, "/watertable.v1.Items/Bundle", request(calls=calls).SerializeToString())
+        return [it.code for it in response.FromString(answer).answers] if status == "OK" else status
+
+    denied = 7
+    assert [codes(key) for key in keys] == 3 * ["UNAUTHENTICATED"] + [4 * [denied]]
+    assert codes(cluster.key("getter", allow("dynamodb:GetItem"))) == [denied, 0, denied, denied]
 
 
 def test_the_dynamodb_protocol_answers_nothing(cluster, keys, things, methods):
