@@ -123,6 +123,7 @@ impl Feeds {
 
     /// Deletes a consumer; its members' calls end.
     pub async fn delete_consumer(&self, table: &TableName, name: &str) -> Result<(), Error> {
+        self.catch_up().await?; // the table may just have been replaced by another one of its name
         let id = self.consumer(table, name).await?.1.id;
         self.command(Command::Consumer(ConsumerCommand::Delete { key: (id, name.to_owned()) })).await?;
         Ok(())
@@ -137,11 +138,9 @@ impl Feeds {
         if asked.transactions {
             self.refuse_older()?;
         }
-        let table = self
-            .look_up(|catalog| {
-                catalog.table_read_by(&asked.table, &asked.name).cloned().ok_or_else(Error::no_table)
-            })
-            .await?;
+        self.catch_up().await?; // the consumer, or its table, may just have been deleted at another node
+        let table =
+            self.catalog().table_read_by(&asked.table, &asked.name).cloned().ok_or_else(Error::no_table)?;
         let exists = self.catalog().consumers.contains_key(&(table.id, asked.name.clone()));
         let (streams, places) = if exists && asked.start != ConsumerStart::Position {
             (None, BTreeMap::new())

@@ -212,3 +212,21 @@ async fn who_has_everything_adds_nothing_to_the_log() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn a_consumer_that_was_just_deleted_is_created_anew_by_any_node() {
+    let table = sample::table("anew", Some(StreamViewType::KeysOnly));
+    let (cluster, _) = super::items::begin(&table).await;
+    let clients = [0, 1, 2].map(|at| cluster.client_of(at));
+    let open = OpenConsumer {
+        table_name: table.name.to_string(),
+        name: "again".to_owned(),
+        start: ConsumerStart::TrimHorizon.into(),
+        ..OpenConsumer::default()
+    };
+    // The next node hears of each deletion a moment after it is acknowledged.
+    for client in clients.iter().cycle().take(90) {
+        drop(client.consume(open.clone()).await.expect("it is created"));
+        client.delete_consumer(&table.name, "again").await.expect("it is deleted");
+    }
+}
