@@ -30,6 +30,7 @@ const RACES: &[fn(Race) -> Race] = &[
     late_commits,
     torn_reads,
     changing_owners,
+    failed_handovers,
 ];
 
 impl Plan {
@@ -82,7 +83,7 @@ impl Race {
         self
     }
 
-    /// Replaces the table by a bank.
+    /// Adds a bank, in place of the table.
     fn with_bank(mut self, pace_ms: u64) -> Self {
         self.plan.tables.clear();
         self.with(1, &Role::Bank { partitions: 3, pace_ms })
@@ -245,7 +246,9 @@ fn followers_behind(mut race: Race) -> Race {
 /// One prepare takes so long that another partition has the transaction aborted before the commit arrives.
 fn late_commits(mut race: Race) -> Race {
     race.plan.faults_ms = 18_000;
-    race.with_bank(50).every(4_500, 100, |random| FaultKind::SlowDisk { node: node(random), sync_ms: 3_800 })
+    race.with_bank(50)
+        .with_bank(50)
+        .every(4_500, 100, |random| FaultKind::SlowDisk { node: node(random), sync_ms: 3_800 })
 }
 
 /// A whole transaction happens between the reads of two partitions.
@@ -261,4 +264,13 @@ fn torn_reads(mut race: Race) -> Race {
 fn changing_owners(mut race: Race) -> Race {
     race.plan.faults_ms = 12_000;
     race.with_bank(50).every(1_500, 750, |random| FaultKind::Kill { node: node(random) })
+}
+
+/// The heir of an idle partition does not hear that it is to lead, and nothing else happens for a long time.
+fn failed_handovers(mut race: Race) -> Race {
+    race.plan.faults_ms = 6_000;
+    let race = race.with(1, &Role::Prober { pace_ms: 9_000 }).always(hand_overs);
+    let mut race = race.every(1_000, 700, |random| FaultKind::Deaf { node: node(random) });
+    race.plan.faults_ms = 20_000;
+    race
 }
