@@ -1,5 +1,6 @@
 //! A node's configuration: a flat file, then flags. Everything else is a constant in the code.
 
+use std::num::NonZero;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -29,6 +30,8 @@ pub struct Config {
     pub cache_mib: u64,
     /// Memory for recent log entries, which followers and stream readers read, MiB.
     pub tail_mib: usize,
+    /// Threads for requests and Raft. If absent: one less than there are cores, but at least one.
+    pub threads: Option<NonZero<usize>>,
     /// Partitions of a new table if its creator gives no number.
     pub partitions: u32,
     /// Endpoint for functions that are given by an AWS name or ARN: "http://host:port".
@@ -70,6 +73,7 @@ impl Default for Config {
             engine: None,
             cache_mib: 128,
             tail_mib: 128,
+            threads: None,
             partitions: 4,
             function_endpoint: None,
             function_deny: Vec::new(),

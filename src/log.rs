@@ -83,6 +83,7 @@ pub use group::GroupState;
 pub use handle::{Clock, Done, LaneStats, Log, Observer, Options, Stats, Work, WriteBatch, Writing};
 pub use memory::{Crash, MemoryFiles};
 pub use segment::Lane;
+pub use submit::Deferred;
 
 #[cfg(test)]
 mod crash_test;

@@ -14,7 +14,8 @@
 //!
 //! Invariants:
 //! - One task owns the writes of a replica (`replica`): overlay, batch, answers. Other tasks send to its bounded queue.
-//!   When the queue is full, a write is refused at once ([`Error::Overloaded`]) and has changed nothing.
+//!   When the queue is full, a write is refused at once ([`Error::Overloaded`]) and has changed nothing. The partitions of
+//!   a busy table take from their queues at the same moments (`queue`).
 //! - A write refused before it reached the log is *unavailable*. A write that reached the log but was not seen applied
 //!   is *unknown*. Unavailable operations are retried for a while, unless a queue or a disk is full. Unknown writes are
 //!   retried by the id of their call, so that none is applied twice (`repeats`); unknown commands to the catalog are
@@ -31,13 +32,13 @@
 mod attempts;
 mod bodies;
 mod cluster;
-mod copy;
 mod error;
 mod follow;
 mod handle;
 mod items;
 mod metrics;
 mod operation;
+mod queue;
 mod reader;
 mod reconcile;
 mod repeats;
@@ -67,10 +68,10 @@ pub use streams::{ShardView, StreamView};
 
 // For `feeds`, which reads logs, `controller`, `recovery` and `server`.
 pub use bodies::{BYTES_MAX, Bodies};
-pub(crate) use copy::{Copied, CopyRequest};
 pub(crate) use follow::Progress;
 pub(crate) use operation::{Changes, LoggedChange, RecordsRequest, decode, encode};
 pub(crate) use reader::time_of;
 pub(crate) use requests::Replica;
+pub(crate) use snapshots::{Copied, CopyRequest};
 pub(crate) use start::failed;
 pub(crate) use streams::{PAGE_BYTES, project};

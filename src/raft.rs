@@ -20,10 +20,13 @@
 //! - *Quiet groups.* A group without work stops its ticks on all replicas ([`Group::sleep`]) and costs nothing. A call
 //!   wakes it, and so does the death of the node that leads it (`sleep`).
 //! - *Groups under steady load* tell followers of a commit with their next entry, not by a message of its own ([`Group::set_steady`]).
+//!   Such a message is not answered.
 //! - *Leases.* A leader serves a strong read at once if a quorum has acknowledged it within the lease; otherwise it
 //!   first confirms its leadership by a round of heartbeats. Followers refuse votes within the lease, so no other
 //!   leader can exist during it. This relies on clocks running at the same rate, not on their showing the same time.
 //!   Acknowledgements are counted here, not by openraft (`lease`).
+//! - *Groups share their wake-ups*: they tick at the same moments (`runtime`), and appends wait for those of other groups
+//!   that are ready to run.
 //!
 //! Deliberately absent: evaluation, streams, placement, and snapshots built by openraft.
 
@@ -35,10 +38,12 @@ mod log_store;
 mod machine;
 mod network;
 mod protocol;
+mod runtime;
 mod sleep;
 mod snapshot;
 mod status;
 mod type_config;
+mod watch;
 
 pub use calls::KnownCalls;
 pub use group::{Group, Options, ProposeError, Proposed, Start};

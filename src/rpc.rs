@@ -1,6 +1,7 @@
 //! Calls between nodes: generated messages, connections, and items that stay in their stored encoding.
 //!
 //! - [`wire`] is the generated code of `proto/`.
+//! - [`Codec`] encodes and decodes them. It refuses requests that would take too much memory (`weight`).
 //! - [`item`] is the `Item` message: stored bytes, copied into answers without being decoded.
 //! - [`Connector`] and [`Io`] are the interface to the network: TCP in production, turmoil in simulation.
 //! - [`Peers`] keeps one connection to every other node. All Raft messages of all groups to that node share one
@@ -21,6 +22,7 @@
 
 mod address;
 mod calls;
+mod codec;
 mod connect;
 #[cfg(feature = "server")]
 mod denied;
@@ -32,11 +34,16 @@ pub mod item;
 mod peers;
 mod secret;
 mod secure;
+#[cfg(feature = "server")]
+mod weight;
 pub mod wire;
 
 pub use address::{host_of, is_one_machine, stands_for_all};
 pub use calls::{Call, answer_calls};
-pub use connect::{Connector, Io, Remote, TcpConnector, channel, connect_error, describe_connect_error};
+pub use codec::Codec;
+pub use connect::{
+    Connector, FRAME_BYTES_MAX, Io, Remote, TcpConnector, channel, connect_error, describe_connect_error,
+};
 #[cfg(feature = "server")]
 pub use denied::{DeniedAddresses, UnknownAddresses};
 pub use error::Error;
@@ -46,3 +53,5 @@ pub use http_client::{HttpAnswer, HttpClient, HttpError};
 pub use peers::{NodeClient, Peers, Self_};
 pub use secret::{Presenting, Secret, SecretError, Secrets};
 pub use secure::{Authorities, SecureConnector, is_of_tls};
+#[cfg(feature = "server")]
+pub use weight::DESCRIBED;

@@ -23,7 +23,7 @@
 //! `rounds` and `recent` before them), `sled` (whose views are made by `undo`) and `memory` (for simulation: no threads,
 //! deterministic, and `crash` makes it forget what was not flushed). `keys` defines the layout of keys, `open` that of
 //! the directory. Three parts keep fjall's work from holding up clients: `levels` reads its tables without its
-//! lock, `writeback` writes new tables to the disk in small steps, and `reaper` frees obsolete ones in small steps.
+//! lock, `writeback` writes new tables to the disk in small steps with pauses, and `reaper` frees obsolete ones in small steps.
 //! `catalog` is the control plane's small store. `contract` and `store_test` test that all engines behave the same.
 //!
 //! # The engine: fjall

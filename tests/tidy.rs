@@ -442,7 +442,9 @@ fn blocks(source: &Source<'_>, findings: &mut Vec<Finding>) {
         let functions = source.functions().into_iter().map(|(line, _, length)| (line - 1, length));
         let start = functions.filter(|(start, length)| (*start..start + length).contains(&at)).map(|it| it.0);
         let before = &lines[start.max().unwrap_or(at)..=at];
-        if !before.iter().any(|line| line.contains("aside(") || line.contains("blocking(")) {
+        // A function that is itself called `block_on` is found where it is called.
+        let excuses = ["aside(", "blocking(", "fn block_on<"];
+        if !before.iter().any(|line| excuses.iter().any(|excuse| line.contains(excuse))) {
             find(findings, source.path, at + 1, Rule::Blocking, format!("`{call}` may block the runtime"));
         }
     }

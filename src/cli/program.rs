@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use futures::future::LocalBoxFuture;
+use tokio::runtime::Builder;
 
 use super::{
     Error, Global, access_key, cluster, consumer, demo, error, export, item, load, proxy, recover, serve,
@@ -73,33 +74,38 @@ enum Command {
 }
 
 impl Arguments {
-    /// How many threads the command should run with; `None`: one per core. A load generator that moves its work between
-    /// threads would measure itself.
-    fn threads(&self) -> Option<usize> {
-        match &self.command {
-            Command::Serve(_) | Command::Demo(_) => None,
-            Command::Export(_) | Command::Proxy(_) => Some(1),
-            Command::Bench(command) => Some(command.threads()),
-            Command::Table(_) | Command::Item(_) | Command::Sql(_) | Command::Load(_) => Some(1),
-            Command::Stream(_) | Command::Trigger(_) | Command::Consumer(_) => Some(1),
-            Command::Verify(_) | Command::Recover(_) | Command::Cluster(_) | Command::Key(_) => Some(1),
-        }
+    /// The runtime of the command. A load generator that moves its work between threads would measure itself.
+    fn runtime(&self) -> Builder {
+        let threads = match &self.command {
+            // Even with one thread: only this kind of runtime goes on while a task waits for the disk.
+            Command::Serve(arguments) => arguments.threads(),
+            Command::Demo(_) => return Builder::new_multi_thread(),
+            Command::Bench(command) if command.threads() > 1 => command.threads(),
+            Command::Bench(_)
+            | Command::Export(_)
+            | Command::Proxy(_)
+            | Command::Table(_)
+            | Command::Item(_)
+            | Command::Sql(_)
+            | Command::Load(_)
+            | Command::Stream(_)
+            | Command::Trigger(_)
+            | Command::Consumer(_)
+            | Command::Verify(_)
+            | Command::Recover(_)
+            | Command::Cluster(_)
+            | Command::Key(_) => return Builder::new_current_thread(),
+        };
+        let mut runtime = Builder::new_multi_thread();
+        runtime.worker_threads(threads);
+        runtime
     }
 }
 
 /// Parses the arguments of the program and runs the command.
 pub fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let mut runtime = match arguments.threads() {
-        Some(1) => tokio::runtime::Builder::new_current_thread(),
-        Some(threads) => {
-            let mut runtime = tokio::runtime::Builder::new_multi_thread();
-            runtime.worker_threads(threads);
-            runtime
-        }
-        None => tokio::runtime::Builder::new_multi_thread(),
-    };
-    let outcome = match runtime.enable_all().build() {
+    let outcome = match arguments.runtime().enable_all().build() {
         Ok(runtime) => runtime.block_on(run(arguments)),
         Err(error) => Err(Error::Node(format!("no threads to run on: {error}"))),
     };

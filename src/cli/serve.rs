@@ -3,6 +3,7 @@
 use std::{
     fs::Permissions,
     io::ErrorKind,
+    num::NonZero,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     time::Duration,
@@ -74,6 +75,9 @@ pub(super) struct Arguments {
     /// Storage engine for items: fjall, redb, sled or memory [default: fjall, or redb if they are encrypted].
     #[arg(long)]
     engine: Option<String>,
+    /// Threads for requests and Raft [default: one less than there are cores].
+    #[arg(long)]
+    threads: Option<NonZero<usize>>,
     /// Partitions of a new table if its creator gives no number, 1 to 256 [default: 4].
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=256))]
     partitions: Option<u32>,
@@ -127,6 +131,14 @@ pub(super) struct Arguments {
 }
 
 impl Arguments {
+    /// How many threads the runtime has. One core is left to those that write the log and the items: passing work between
+    /// threads that compete for a core costs more than it gains.
+    pub fn threads(&self) -> usize {
+        let in_file = || Config::read(self.config.as_ref()?).ok()?.threads; // `config` reports errors
+        let usual = || std::thread::available_parallelism().map_or(1, |cores| (cores.get() - 1).max(1));
+        self.threads.or_else(in_file).map_or_else(usual, NonZero::get)
+    }
+
     /// The configuration: the file, overridden by the flags.
     fn config(self) -> Result<Config, Error> {
         let mut config = match &self.config {

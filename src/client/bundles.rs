@@ -21,11 +21,9 @@ use super::Client;
 use super::method::{Intent, Method};
 use super::pool::Node;
 use super::retry::{Failure, Sent};
-use crate::model::limits::BUNDLE_CALLS_MAX;
+use crate::model::limits::{BUNDLE_CALLS_MAX, BUNDLED_REQUEST_BYTES_MAX};
 use crate::rpc::wire::v1::{self, BundledOperation};
 
-/// Larger requests travel alone: they would hold up the others, and gain little.
-const REQUEST_BYTES_MAX: usize = 16 << 10;
 /// The task of a bundle keeps the time limit, unless its runtime stands still. So much later, callers give up by themselves.
 const LATE: Duration = Duration::from_millis(20);
 
@@ -54,7 +52,7 @@ impl Leader {
 
     /// Whether a call may travel in a bundle.
     pub fn takes(&self, method: Method, request: &Bytes) -> bool {
-        operation(method).is_some() && request.len() <= REQUEST_BYTES_MAX && self.node.knows_bundles()
+        operation(method).is_some() && request.len() <= BUNDLED_REQUEST_BYTES_MAX && self.node.knows_bundles()
     }
 
     /// Adds a call to the open bundle. If there is none, or it is full, returns a new one for the caller to send.

@@ -16,7 +16,7 @@ use tower::service_fn;
 
 use super::Options;
 use super::error::{Error, Kind};
-use crate::rpc::{Authorities, Connector, SecureConnector};
+use crate::rpc::{Authorities, Connector, FRAME_BYTES_MAX, SecureConnector};
 
 const DOWN_MIN: Duration = Duration::from_millis(500);
 const DOWN_MAX: Duration = Duration::from_secs(30);
@@ -208,6 +208,7 @@ impl Pool {
             .connect_timeout(self.options.connect_timeout)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .max_frame_size(FRAME_BYTES_MAX)
             .http2_keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(KEEP_ALIVE))
     }

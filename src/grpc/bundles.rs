@@ -11,7 +11,7 @@ use super::{error::status, face::Face};
 use crate::{
     model::{
         id::CallId,
-        limits::{BUNDLE_ANSWER_BYTES_MAX, BUNDLE_CALLS_MAX},
+        limits::{BUNDLE_ANSWER_BYTES_MAX, BUNDLE_CALLS_MAX, BUNDLED_REQUEST_BYTES_MAX},
     },
     node::{Error, Share},
     rpc::wire::v1::{self, BundledOperation},
@@ -77,6 +77,12 @@ impl Room {
 }
 
 fn decoded<T: Message + Default>(request: Bytes) -> Result<T, Error> {
+    if request.len() > BUNDLED_REQUEST_BYTES_MAX {
+        let bytes = request.len();
+        return Err(Error::Invalid(format!(
+            "a request in a bundle has {bytes} bytes, but may have {BUNDLED_REQUEST_BYTES_MAX}"
+        )));
+    }
     T::decode(request).map_err(|error| Error::Invalid(format!("invalid request: {error}")))
 }
 

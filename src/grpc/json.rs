@@ -2,14 +2,12 @@
 //! between both, by protobuf's JSON mapping, so an operation has no code of its own here. Unlike in that mapping, 64-bit
 //! integers are numbers, and members with default values are present.
 
-use std::sync::LazyLock;
-
 use axum::{Router, body::Body};
 use bytes::{BufMut, Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::{Request, header};
 use prost::Message;
-use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions};
+use prost_reflect::{DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions};
 use serde_json::{Deserializer, Serializer};
 use tonic::{Code, Status, service::Routes};
 use tower::ServiceExt;
@@ -18,18 +16,15 @@ use super::error;
 use crate::{
     guard::Guarded,
     node::Error,
-    rpc::wire::{
-        DESCRIPTORS,
-        v1::{access_keys_server, items_server, statements_server, transactions_server},
+    rpc::{
+        DESCRIBED,
+        wire::v1::{access_keys_server, items_server, statements_server, transactions_server},
     },
 };
 
 const PACKAGE: &str = "watertable.v1.";
 /// Before each message: whether it is compressed, and its length. Source: gRPC over HTTP2, "Length-Prefixed-Message".
 const PREFIX_BYTES: usize = 5;
-
-static DESCRIBED: LazyLock<DescriptorPool> =
-    LazyLock::new(|| DescriptorPool::decode(DESCRIPTORS).expect("the build makes sound descriptors"));
 
 /// Most bytes of a request. Read, it takes many times that.
 const REQUEST_BYTES_MAX: usize = 128 * 1024;

@@ -20,6 +20,8 @@ use crate::{
 const PAGES_MAX: usize = 4;
 /// How long to wait for new records before an empty page is sent, ms.
 const WAIT_MS: u64 = 1000;
+/// After a page with so many records, the next one is made on another thread.
+const ASIDE_RECORDS_MIN: usize = 256;
 const RETRY: Duration = Duration::from_millis(50);
 
 /// Where the shards of a subscription start.
@@ -75,19 +77,21 @@ async fn follow(
     pages: mpsc::Sender<Result<v1::SubscribeResponse, Status>>,
 ) {
     let shard_id = shard.to_string();
-    let mut at_end = false; // whether the last page was empty
+    let mut last_records = 1;
     loop {
-        let wait_ms = if at_end { WAIT_MS } else { 0 };
+        let wait_ms = if last_records == 0 { WAIT_MS } else { 0 };
+        let page = page(node.clone(), arn.clone(), (shard, cursor), wait_ms);
+        // While it catches up, the subscriber gets the help of another thread, and does not hold up this one.
+        let read =
+            async { if last_records < ASIDE_RECORDS_MIN { page.await } else { node.aside(page).await? } };
         let read = tokio::select! {
-            read = node.records(&arn, shard, cursor, RECORDS_PER_PAGE_MAX, wait_ms) => read,
+            read = read => read,
             () = pages.closed() => return,
         };
         match node.authorize_stream(&arn).and(read) {
-            Ok(page) => {
-                at_end = page.records.is_empty();
-                let shard_end = page.next.is_none();
-                cursor = page.next;
-                let records = page.records.iter().map(record_out).collect();
+            Ok((records, next)) => {
+                (last_records, cursor) = (records.len(), next);
+                let shard_end = next.is_none();
                 let response = v1::SubscribeResponse { shard_id: shard_id.clone(), records, shard_end };
                 if pages.send(Ok(response)).await.is_err() || shard_end {
                     return;
@@ -100,4 +104,15 @@ async fn follow(
             }
         }
     }
+}
+
+/// The records of a shard from a cursor on, and where to continue.
+async fn page(
+    node: Guarded,
+    arn: StreamArn,
+    (shard, cursor): (ShardId, Option<Cursor>),
+    wait_ms: u64,
+) -> Result<(Vec<v1::Record>, Option<Cursor>), Error> {
+    let page = node.records(&arn, shard, cursor, RECORDS_PER_PAGE_MAX, wait_ms).await?;
+    Ok((page.records.iter().map(record_out).collect(), page.next))
 }

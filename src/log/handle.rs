@@ -408,10 +408,10 @@ impl Inner {
         }
     }
 
-    /// Without a writer thread: writes what was just submitted, or schedules it.
+    /// Has what was just submitted written: wakes the writer thread, or else writes it or schedules that.
     pub fn submitted(self: &Arc<Self>) {
         match &self.shared.options.writing {
-            Writing::Threads => {}
+            Writing::Threads => self.shared.queue.wake(),
             Writing::Inline => self.pump(),
             Writing::Later(_) if self.awaited.swap(true, Ordering::AcqRel) => {}
             Writing::Later(later) => {

@@ -65,6 +65,18 @@ fn segments(disk: &MemoryFiles, lane: &str) -> Vec<PathBuf> {
 }
 
 #[test]
+fn deferred_appends_share_a_sync() {
+    let log = opened(&MemoryFiles::default());
+    append(&log, G, 1, 0..1).expect("it is appended");
+    let batches = log.stats().batches;
+    let deferred =
+        [1, 2].map(|group| log.append_deferred(GroupId(group), entries(1, 0..1, 100), Box::new(drop)));
+    assert_eq!((indexes(&log, GroupId(2), 0), log.stats().batches), (vec![0], batches));
+    drop(deferred);
+    assert_eq!(log.stats().batches, batches + 1);
+}
+
+#[test]
 fn the_keeper_thread_frees_the_space_of_trimmed_segments() {
     let disk = MemoryFiles::new();
     let log =

@@ -73,6 +73,8 @@ struct State {
     operations: Vec<Operation>,
     bytes: usize,
     mode: Mode,
+    /// Whether the writer waits for work, and has not been woken.
+    is_idle: bool,
 }
 
 /// See above.
@@ -91,26 +93,21 @@ pub(super) struct Queue {
 
 /// The right to add one operation, with the queue locked.
 pub(super) struct Entrance<'a> {
-    queue: &'a Queue,
     state: MutexGuard<'a, State>,
 }
 
 impl Entrance<'_> {
+    /// Adds the operation. The writer must be [woken](Queue::wake) for it.
     pub fn push(mut self, operation: Operation) {
         self.state.bytes += operation.bytes();
         self.state.operations.push(operation);
-        let first = self.state.operations.len() == 1;
-        drop(self.state);
-        if first {
-            self.queue.work.notify_one();
-        }
     }
 }
 
 impl Queue {
     pub fn new(bytes_max: usize) -> Self {
         Self {
-            state: Mutex::new(State { operations: Vec::new(), bytes: 0, mode: Mode::Open }),
+            state: Mutex::new(State { operations: Vec::new(), bytes: 0, mode: Mode::Open, is_idle: false }),
             work: Condvar::new(),
             room: Condvar::new(),
             bytes_max,
@@ -134,6 +131,7 @@ impl Queue {
     pub fn wait_for_room(&self) {
         let mut state = lock(&self.state);
         while state.bytes >= self.bytes_max && !self.is_writer() {
+            self.work.notify_one();
             state = self.room.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
     }
@@ -148,7 +146,16 @@ impl Queue {
             Mode::Closed => return Err(Error::Closed),
             Mode::Failed(error) => return Err(error.clone()),
         }
-        Ok(Entrance { queue: self, state })
+        Ok(Entrance { state })
+    }
+
+    /// Wakes the writer if it is idle while something waits.
+    pub fn wake(&self) {
+        let mut state = lock(&self.state);
+        if !state.operations.is_empty() && mem::take(&mut state.is_idle) {
+            drop(state);
+            self.work.notify_one();
+        }
     }
 
     /// Bytes that wait.
@@ -168,8 +175,10 @@ impl Queue {
             if matches!(state.mode, Mode::Closed) {
                 return None;
             }
+            state.is_idle = true;
             state = self.work.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
+        state.is_idle = false;
         Some(self.drain(state))
     }
 
@@ -181,9 +190,11 @@ impl Queue {
 
     fn drain(&self, mut state: MutexGuard<'_, State>) -> Vec<Operation> {
         let operations = mem::take(&mut state.operations);
-        state.bytes = 0;
+        let was_full = mem::take(&mut state.bytes) >= self.bytes_max;
         drop(state);
-        self.room.notify_all();
+        if was_full {
+            self.room.notify_all();
+        }
         operations
     }
 

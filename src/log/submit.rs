@@ -19,6 +19,15 @@ const APPEND_BYTES_MAX: usize = 1 << 30;
 /// Votes must be small: every segment starts with every group's vote.
 const VOTE_BYTES_MAX: usize = 1024;
 
+/// Submitted work that may wait for more. Dropping this has it written.
+pub struct Deferred<'a>(&'a Log);
+
+impl Drop for Deferred<'_> {
+    fn drop(&mut self) {
+        self.0.0.submitted();
+    }
+}
+
 impl Log {
     /// Adds entries behind the group's last. They can be read as soon as this returns. `done` is called when they are
     /// durable, or with the reason why they are not in the log.
@@ -26,6 +35,17 @@ impl Log {
     /// # Panics
     /// If the indexes do not continue from the last one, or a term falls.
     pub fn append(&self, group: GroupId, entries: Vec<(Position, Bytes)>, done: Done) {
+        drop(self.append_deferred(group, entries, done));
+    }
+
+    /// As [`append`](Self::append), but the entries need not be written before the result is dropped. What is submitted
+    /// meanwhile shares their write and their sync.
+    pub fn append_deferred(
+        &self,
+        group: GroupId,
+        entries: Vec<(Position, Bytes)>,
+        done: Done,
+    ) -> Deferred<'_> {
         let shared = &self.0.shared;
         shared.resume_if_space();
         let tail_bytes = &shared.counters.tail_bytes;
@@ -35,7 +55,7 @@ impl Log {
             group.hard.last = Some(*last);
             tail_bytes.fetch_add(group.tail.extend(&entries), Ordering::Relaxed);
             Action::Append { entries, generation: group.generation }
-        });
+        })
     }
 
     /// Drops the entries behind `after` (all, if `None`), which must not have been committed.
@@ -129,7 +149,13 @@ impl Log {
     }
 
     /// Lets `change` check and change the group, and queues the work it returns.
-    fn submit(&self, id: GroupId, append: bool, done: Done, change: impl FnOnce(&mut Group) -> Action) {
+    fn submit(
+        &self,
+        id: GroupId,
+        append: bool,
+        done: Done,
+        change: impl FnOnce(&mut Group) -> Action,
+    ) -> Deferred<'_> {
         let shared = &self.0.shared;
         self.0.wait_for_room();
         let cell = self.cell_or_new(id);
@@ -146,11 +172,10 @@ impl Log {
             }
             Err(error) => {
                 drop(group);
-                return done(Err(error));
+                done(Err(error));
             }
         }
-        drop(group);
-        self.0.submitted();
+        Deferred(self)
     }
 
     fn cell_or_new(&self, id: GroupId) -> Arc<Cell> {

@@ -51,6 +51,9 @@ pub const BATCH_GET_ITEMS_MAX: usize = 100;
 /// Most calls in one bundle of the gRPC API. Ours.
 pub const BUNDLE_CALLS_MAX: usize = 64;
 
+/// Most bytes of the request of a call in a bundle. Ours: a larger one would hold up the others, and gain little.
+pub const BUNDLED_REQUEST_BYTES_MAX: usize = 16 * 1024;
+
 /// Most bytes of the responses to one bundle. Ours; as many as BatchGetItem returns.
 pub const BUNDLE_ANSWER_BYTES_MAX: usize = 16 * MIB;
 

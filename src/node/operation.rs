@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Error,
-    copy::{Copied, CopyRequest},
     handle::Inventory,
+    snapshots::{Copied, CopyRequest},
 };
 use crate::{
     catalog::{Command, Outcome},

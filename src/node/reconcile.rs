@@ -167,6 +167,8 @@ async fn begin(node: &Node, catalog: &Catalog, partition: &Partition, options: O
     if is_first || member.status().voters.iter().eq([&node.id()]) {
         shared.tasks.spawn("stand", stand(member.clone()));
     }
+    let table = catalog.tables.get(&partition.table);
+    let sibling = table.and_then(|table| table.partitions.iter().find_map(|group| node.running(*group)));
     let context = Context {
         node: node.id(),
         environment: shared.environment.clone(),
@@ -176,9 +178,10 @@ async fn begin(node: &Node, catalog: &Catalog, partition: &Partition, options: O
         reporter: shared.reporter.clone(),
         metrics: shared.metrics.clone(),
         following: shared.following.clone(),
+        rounds: sibling.map_or_else(Arc::default, |sibling| sibling.rounds.clone()),
     };
     let (replica_loop, replica) = ReplicaLoop::new(context, place, member, (published, calls, readers));
-    let name = catalog.tables.get(&partition.table).map(|table| table.label(node.is_encrypted()));
+    let name = table.map(|table| table.label(node.is_encrypted()));
     tracing::info!(group = group.0, table = name, "replica started");
     shared.replicas.write().unwrap_or_else(PoisonError::into_inner).insert(group, replica.into());
     shared.tasks.spawn("replica", replica_loop.run());

@@ -29,11 +29,11 @@ use tokio::{
 use super::{
     Error, Metrics,
     follow::Following,
+    queue::{Queue, Rounds, has_room},
     repeats::{Repeats, Told},
     reporter::{Reporter, report_of},
     requests::{
-        ControlReply, InFlight, Queue, Replica, Request, Reserved, fail, frees_space, has_room, landing,
-        with_more_progress,
+        ControlReply, InFlight, Replica, Request, Reserved, fail, frees_space, landing, with_more_progress,
     },
     term::{Term, knows_indexes},
 };
@@ -70,6 +70,7 @@ pub(super) struct Context {
     pub reporter: Reporter,
     pub metrics: Arc<Metrics>,
     pub following: Arc<Following>,
+    pub rounds: Arc<Rounds>,
 }
 
 /// The loop's state.
@@ -80,7 +81,7 @@ pub(super) struct ReplicaLoop {
     group: Group,
     leadership: Leadership,
     pub(super) published: watch::Receiver<Published>,
-    queue: Queue,
+    queue: Queue<Request>,
     serving: Arc<AtomicU64>,
     is_cramped: Arc<AtomicBool>,
     table_changed: Arc<Notify>,
@@ -114,7 +115,7 @@ impl ReplicaLoop {
         group: Group,
         (published, calls, readers): (watch::Receiver<Published>, KnownCalls, watch::Receiver<Readers>),
     ) -> (Self, Replica) {
-        let (queue, queued) = Queue::new();
+        let (queue, queued) = Queue::new(context.rounds.clone());
         let (stop, stopped) = watch::channel(false);
         let (serving, is_cramped) = (Arc::<AtomicU64>::default(), Arc::<AtomicBool>::default());
         let replica = Replica {
@@ -123,6 +124,7 @@ impl ReplicaLoop {
             group: group.clone(),
             published: published.clone(),
             queue,
+            rounds: context.rounds.clone(),
             began_at: context.log.state(group.id()).and_then(|state| state.last).map_or(0, |last| last.index),
             serving: serving.clone(),
             calls: calls.clone(),
@@ -241,7 +243,7 @@ impl ReplicaLoop {
 
     /// Handles the result of the oldest entry in flight: it was applied or refused, or that is unknown.
     fn landed(&mut self, landed: Result<(Position, Outcome), ProposeError>) {
-        let InFlight { term, answers, controls, shard, .. } =
+        let InFlight { term, answers, controls, shard, flight, .. } =
             self.in_flight.pop_front().expect("only an entry in flight lands");
         match landed {
             Ok((at, _)) => {
@@ -249,7 +251,7 @@ impl ReplicaLoop {
                 if self.term.served() == Some(term) {
                     self.overlay.applied();
                 }
-                self.queue.landed(answers.len());
+                self.queue.landed(flight);
                 self.answer(answers);
                 if shard {
                     self.term.shard_applied();
@@ -336,11 +338,7 @@ impl ReplicaLoop {
                 Request::Control(control, reply) if is_kept(&control) => {
                     self.backlog.push_back(Request::Control(control, reply));
                 }
-                Request::Write(_, reply) => drop(reply.send(Err(error.clone()))),
-                Request::Step(_, reply) => drop(reply.send(Err(error.clone()))),
-                Request::Control(_, reply) | Request::Feed(_, reply) | Request::Survey(reply) => {
-                    drop(reply.send(Err(error.clone())));
-                }
+                request => request.refuse(error.clone()),
             }
         }
     }
@@ -536,10 +534,13 @@ impl ReplicaLoop {
         controls: Vec<ControlReply>,
         shard: bool,
     ) {
-        self.group.set_steady(self.queue.proposed());
+        let flight = self.queue.propose(answers.len());
+        self.group.set_steady(flight.is_steady);
         self.overlay.propose();
         match self.group.propose(term, entry).await {
-            Ok(proposed) => self.in_flight.push_back(InFlight { term, proposed, answers, controls, shard }),
+            Ok(proposed) => {
+                self.in_flight.push_back(InFlight { term, proposed, answers, controls, shard, flight })
+            }
             Err(error) => {
                 self.fell(error, shard);
                 fail(answers, controls, &Error::from(error));

@@ -1,5 +1,5 @@
-//! Requests to a replica: the bounded queue to its loop (`replica`), the handle by which the rest of the node reaches it,
-//! and the entries in flight that requests wait for.
+//! Requests to a replica: the handle by which the rest of the node reaches its loop (`replica`), and the entries in flight
+//! that requests wait for.
 
 use std::{
     collections::VecDeque,
@@ -7,15 +7,15 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
-    time::Duration,
 };
 
-use tokio::{
-    sync::{Notify, mpsc, oneshot, watch},
-    time::{Instant, timeout_at},
-};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 
-use super::{Error, repeats::Told};
+use super::{
+    Error,
+    queue::{Flight, Rounds},
+    repeats::Told,
+};
 use crate::{
     model::{
         HashRange,
@@ -24,23 +24,6 @@ use crate::{
     partition::{Control, Feed, Readers, Step, Stepped, Write},
     raft::{Group, KnownCalls, Outcome, ProposeError, Proposed, Published},
 };
-
-/// Requests that may wait for a replica; further writes are refused.
-const QUEUE_WRITES_MAX: usize = 4096;
-
-/// Requests taken from the queue at once.
-const DRAIN_MAX: usize = 512;
-/// A partition is busy if it has this many writers: requests answered by its last entry, or waiting for the next.
-const BUSY_WRITERS_MIN: usize = 8;
-/// A busy partition waits for at most this many requests.
-const GATHER_REQUESTS_MAX: usize = 64;
-/// It waits for as long as its last entry took, but at most for this long.
-const GATHER_MAX: Duration = Duration::from_millis(10);
-/// A partition is under steady load after this many busy entries; each other entry takes one back. A client that writes a
-/// few batches and reads them back does not get there.
-const STEADY_ENTRIES: u32 = 16;
-/// A longer pause between two entries ends steady load.
-const STEADY_PAUSE_MAX: Duration = Duration::from_millis(25);
 
 /// A request to a replica's loop.
 pub(super) enum Request {
@@ -56,6 +39,19 @@ pub(super) enum Request {
     Survey(ControlReply),
 }
 
+impl Request {
+    /// Answers with an error. The caller may have given up.
+    pub fn refuse(self, error: Error) {
+        match self {
+            Self::Write(_, reply) => drop(reply.send(Err(error))),
+            Self::Step(_, reply) => drop(reply.send(Err(error))),
+            Self::Control(_, reply) | Self::Feed(_, reply) | Self::Survey(reply) => {
+                drop(reply.send(Err(error)))
+            }
+        }
+    }
+}
+
 /// A replica on this node.
 pub(crate) struct Replica {
     pub table: TableId,
@@ -63,6 +59,8 @@ pub(crate) struct Replica {
     pub group: Group,
     pub published: watch::Receiver<Published>,
     pub(super) queue: mpsc::Sender<Request>,
+    /// The rounds of the table's partitions on this node.
+    pub(super) rounds: Arc<Rounds>,
     /// The last index of the log when the replica started.
     pub(super) began_at: u64,
     /// The term in which this replica leads and has begun to serve; 0: none.
@@ -210,78 +208,8 @@ pub(super) struct InFlight {
     pub controls: Vec<ControlReply>,
     /// Whether the entry opens or closes a shard.
     pub shard: bool,
-}
-
-/// The receiving end of a replica's queue.
-///
-/// An entry costs as much as several writes. Writers who wait for each answer tend to split into groups that take turns,
-/// each with an entry of its own. So after an entry, a busy partition waits a moment for the writers it has just answered.
-pub(super) struct Queue {
-    receiver: mpsc::Receiver<Request>,
-    /// When the last entry was proposed.
-    proposed: Instant,
-    /// How many requests the next entry waits for, and until when.
-    awaited: Option<(usize, Instant)>,
-    /// When the last entry was applied.
-    landed: Instant,
-    /// Rises with each entry at which the partition is busy, up to twice [`STEADY_ENTRIES`], and falls with the others.
-    load: u32,
-}
-
-impl Queue {
-    pub fn new() -> (mpsc::Sender<Request>, Self) {
-        let ((sender, receiver), now) = (mpsc::channel(QUEUE_WRITES_MAX), Instant::now());
-        (sender, Self { receiver, proposed: now, awaited: None, landed: now, load: 0 })
-    }
-
-    /// Notes that an entry is proposed now. Returns whether the partition is under steady load.
-    pub fn proposed(&mut self) -> bool {
-        self.proposed = Instant::now();
-        if self.proposed - self.landed > STEADY_PAUSE_MAX {
-            self.load = 0;
-        }
-        self.load >= STEADY_ENTRIES
-    }
-
-    /// Notes that this entry is applied, and answers so many requests.
-    pub fn landed(&mut self, answered: usize) {
-        self.landed = Instant::now();
-        let writers = answered + self.receiver.len();
-        if writers < BUSY_WRITERS_MIN {
-            (self.awaited, self.load) = (None, self.load.saturating_sub(1));
-            return;
-        }
-        let until = self.landed + (self.landed - self.proposed).min(GATHER_MAX);
-        self.awaited = Some(((writers * 3 / 4).min(GATHER_REQUESTS_MAX), until));
-        self.load = (self.load + 1).min(2 * STEADY_ENTRIES);
-    }
-
-    /// Waits for a request; `None`: the replica is gone. Loses nothing if it is cancelled.
-    pub async fn next(&mut self) -> Option<Request> {
-        self.receiver.recv().await
-    }
-
-    /// Adds the requests that should share an entry with those in `backlog`.
-    pub async fn gather(&mut self, backlog: &mut VecDeque<Request>) {
-        if let Some((requests, until)) = self.awaited.take() {
-            while backlog.len() < requests
-                && let Ok(Some(request)) = timeout_at(until, self.receiver.recv()).await
-            {
-                backlog.push_back(request);
-            }
-        }
-        tokio::task::yield_now().await; // tasks that are ready to run may add theirs
-        while has_room(backlog)
-            && let Ok(request) = self.receiver.try_recv()
-        {
-            backlog.push_back(request);
-        }
-    }
-}
-
-/// Whether more requests may be taken from the queue.
-pub(super) fn has_room(backlog: &VecDeque<Request>) -> bool {
-    backlog.len() < DRAIN_MAX
+    /// Its place in a round, until it is dropped.
+    pub flight: Flight,
 }
 
 /// Whether an entry that was not applied may be in the log all the same. Nothing may be evaluated without it then, so the
@@ -338,57 +266,6 @@ pub(super) fn fail(answers: Vec<Reserved>, controls: Vec<ControlReply>, error: &
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const MS: Duration = Duration::from_millis(1);
-
-    /// After an entry that took `round` and answered so many writers, two writers come back each millisecond. Returns how
-    /// many share the next entry, and how long the first of them has waited.
-    async fn gathered(answered: usize, round: Duration) -> (usize, Duration) {
-        let (sender, mut queue) = Queue::new();
-        queue.proposed();
-        tokio::time::advance(round).await;
-        queue.landed(answered);
-        let (begun, mut backlog) = (Instant::now(), VecDeque::new());
-        let writers = async {
-            let mut ticks = tokio::time::interval(MS);
-            loop {
-                ticks.tick().await;
-                (0..2).for_each(|_| drop(sender.try_send(Request::Survey(oneshot::channel().0))));
-            }
-        };
-        tokio::select! {
-            biased;
-            () = writers => {}
-            () = queue.gather(&mut backlog) => {}
-        }
-        (backlog.len(), begun.elapsed())
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn only_a_busy_partition_waits_for_its_writers_and_not_for_long() {
-        assert_eq!(gathered(7, 100 * MS).await, (2, Duration::ZERO), "it is not busy");
-        assert_eq!(gathered(8, 100 * MS).await, (6, 2 * MS), "most are back");
-        assert_eq!(gathered(50, 2 * MS).await, (6, 2 * MS), "as long as the entry took");
-        assert_eq!(gathered(50, 100 * MS).await, (22, GATHER_MAX));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn load_is_steady_after_many_busy_entries_until_a_pause_or_small_ones() {
-        let (_sender, mut queue) = Queue::new();
-        let until_steady = |queue: &mut Queue| {
-            (1..100).find(|_| {
-                queue.landed(BUSY_WRITERS_MIN);
-                queue.proposed()
-            })
-        };
-        assert_eq!(until_steady(&mut queue), Some(STEADY_ENTRIES));
-        queue.landed(BUSY_WRITERS_MIN - 1);
-        assert!(!queue.proposed());
-        assert_eq!(until_steady(&mut queue), Some(1));
-        queue.landed(BUSY_WRITERS_MIN);
-        tokio::time::advance(STEADY_PAUSE_MAX + MS).await;
-        assert!(!queue.proposed());
-    }
 
     #[test]
     fn a_refused_entry_does_not_end_the_term() {

@@ -178,6 +178,7 @@ impl Group {
             enable_tick: !is_asleep,
             cluster_name: format!("group {}", start.group),
             heartbeat_interval: millis(options.heartbeat),
+            heartbeat_min_interval: Some(millis(options.heartbeat / 2)), // an entry does as well
             election_timeout_min: millis(options.election_min),
             election_timeout_max: millis(options.election_max),
             replication_lag_threshold: u64::MAX,
@@ -272,7 +273,7 @@ impl Group {
     }
 
     /// Says whether entries follow each other closely. Then followers learn of each commit with the next entry, or at most
-    /// 10 ms later, instead of by a message of its own.
+    /// 20 ms later, instead of by a message of its own.
     pub fn set_steady(&self, is_steady: bool) {
         if !self.is_steady.swap(is_steady, Ordering::Relaxed) && is_steady {
             tracing::debug!(group = self.id.0, "commits travel with the next entry");

@@ -104,7 +104,7 @@ impl LogStore {
     }
 
     /// Submits work to the log, which blocks while its queue is full.
-    fn submit(&self, work: impl FnOnce(&Log)) {
+    fn submit<'a, T>(&'a self, work: impl FnOnce(&'a Log) -> T) -> T {
         let log = &self.reader.log;
         if log.is_busy() { aside(|| work(log)) } else { work(log) }
     }
@@ -222,9 +222,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             }
             callback.io_completed(result.map_err(io::Error::other));
         };
-        self.submit(|log| log.append(self.reader.group, entries, Box::new(done)));
+        let deferred = self.submit(|log| log.append_deferred(self.reader.group, entries, Box::new(done)));
         // From here on the log has them, or has refused them.
         self.reader.submitted_end.store(last + 1, Ordering::Release);
+        tokio::task::yield_now().await; // groups that are ready to append share the sync
+        drop(deferred);
         Ok(())
     }
 

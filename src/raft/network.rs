@@ -1,7 +1,7 @@
 //! openraft's network over `rpc`.
 
 use std::{
-    future::Future,
+    future::{Future, ready},
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering},
@@ -42,7 +42,7 @@ const SNAPSHOT_DEADLINE: Duration = Duration::from_secs(3600);
 /// How long an append may take: longer than a heartbeat, since it waits for the receiver's disk.
 const APPEND_DEADLINE: Duration = Duration::from_secs(3);
 /// How long a group under steady load waits for an entry that can carry the news of a commit.
-const COMMIT_PATIENCE: Duration = Duration::from_millis(10);
+const COMMIT_PATIENCE: Duration = Duration::from_millis(20);
 
 /// Makes one group's connections.
 #[derive(Clone)]
@@ -175,7 +175,16 @@ impl RaftNetworkV2<TypeConfig> for Network {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         let this = &*self;
+        let mut is_first = true;
         let answers = with_fewer_commits(input, self.is_steady.clone())
+            .filter_map(move |request| {
+                // Behind another request, one without entries only tells of a commit. If it is lost, the next heartbeat does.
+                if std::mem::take(&mut is_first) || !request.entries.is_empty() {
+                    return ready(Some(request));
+                }
+                this.peers.notify(this.target, this.group, Body::Append(protocol::append_out(request)));
+                ready(None)
+            })
             .map(move |request| {
                 let previous = request.prev_log_id;
                 let last = request.entries.last().map(|entry| entry.log_id).or(previous);
@@ -199,7 +208,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
             }
         });
         let until_failure: BoxStream<'s, _> = Box::pin(until_failure);
-        Box::pin(std::future::ready(Ok(until_failure)))
+        Box::pin(ready(Ok(until_failure)))
     }
 
     async fn vote(
@@ -300,7 +309,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn steady_load_sends_a_commit_with_the_next_entry_or_a_little_later() {
         let requests = [(0, true), (2, false), (3, true), (5, false), (50, true), (52, false)];
-        assert_eq!(sent(true, &requests).await, [(0, 0), (3, 2), (15, 3), (50, 4), (52, 5)]);
+        assert_eq!(sent(true, &requests).await, [(0, 0), (3, 2), (25, 3), (50, 4), (52, 5)]);
         assert_eq!(sent(false, &requests).await, [(0, 0), (2, 1), (3, 2), (5, 3), (50, 4), (52, 5)]);
     }
 }

@@ -22,7 +22,7 @@ use crate::{
 pub struct TypeConfig;
 
 impl RaftTypeConfig for TypeConfig {
-    type AsyncRuntime = openraft_rt_tokio::TokioRuntime;
+    type AsyncRuntime = super::runtime::Runtime;
     type Batch<T>
         = openraft::impls::InlineBatch<T>
     where

@@ -137,6 +137,8 @@ impl Connector for TcpConnector {
     }
 }
 
+/// The largest HTTP/2 frame that a connection takes. Each frame is a system call, and by default has only 16 KiB.
+pub const FRAME_BYTES_MAX: u32 = 256 * 1024;
 const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 32 * 1024 * 1024;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -148,6 +150,7 @@ pub fn channel(connector: Arc<dyn Connector>, address: &str) -> Result<Channel, 
     let endpoint = Endpoint::from_shared(format!("http://{address}"))?
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_frame_size(FRAME_BYTES_MAX)
         .connect_timeout(CONNECT_TIMEOUT)
         .http2_keep_alive_interval(KEEP_ALIVE)
         .keep_alive_timeout(KEEP_ALIVE);

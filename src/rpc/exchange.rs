@@ -5,10 +5,13 @@ use futures::{
     future::BoxFuture,
     stream::{self, FuturesUnordered},
 };
-use tokio::task::unconstrained;
+use tokio::task::{unconstrained, yield_now};
 use tonic::Status;
 
 use super::wire::peer::{Frame, Message, message::Body};
+
+/// The id of a message whose sender waits for no answer. It gets one only if that is known at once, as to a ping.
+pub(super) const NOTICE: u64 = 0;
 
 /// How to answer a message.
 pub enum Answer {
@@ -37,7 +40,7 @@ pub fn answer(
 struct Exchange<I, H> {
     inbound: I,
     handle: H,
-    pending: FuturesUnordered<BoxFuture<'static, Message>>,
+    pending: FuturesUnordered<BoxFuture<'static, Option<Message>>>,
     open: bool,
 }
 
@@ -56,14 +59,17 @@ where
                     Some(Ok(frame)) => self.take(frame, &mut messages),
                     Some(Err(_)) | None => self.open = false,
                 },
-                Some(message) = self.pending.next(), if !self.pending.is_empty() => messages.push(message),
+                Some(message) = self.pending.next(), if !self.pending.is_empty() => messages.extend(message),
                 else => return (!messages.is_empty()).then_some(Frame { messages }),
             }
             if !self.open {
                 return None; // nobody would receive the answers
             }
+            if !messages.is_empty() && !self.pending.is_empty() {
+                yield_now().await; // groups that are ready to run may add their answers
+            }
             while let Some(Some(message)) = self.pending.next().now_or_never() {
-                messages.push(message);
+                messages.extend(message);
             }
             if !messages.is_empty() {
                 return Some(Frame { messages });
@@ -78,11 +84,13 @@ where
                 Answer::Nothing => {}
                 Answer::Now(body) => messages.push(Message { group, id, body: Some(body) }),
                 Answer::Later(answer) => {
-                    let mut answer = answer.map(move |body| Message { group, id, body: Some(body) }).boxed();
+                    let mut answer = answer
+                        .map(move |body| (id != NOTICE).then_some(Message { group, id, body: Some(body) }))
+                        .boxed();
                     // Unconstrained: once a tokio task has used up its budget, every queue seems full until the task
                     // yields. A message that waited for that would be queued behind later ones.
                     match unconstrained(&mut answer).now_or_never() {
-                        Some(message) => messages.push(message),
+                        Some(message) => messages.extend(message),
                         None => self.pending.push(answer),
                     }
                 }

@@ -1,4 +1,4 @@
-//! Tests that a busy stream keeps the order of its messages.
+//! Tests that a busy stream keeps the order of its messages, and which are answered.
 
 use std::sync::{
     Arc,
@@ -14,7 +14,7 @@ use crate::rpc::wire::peer::Ping;
 const MESSAGES: u64 = 1000;
 
 fn message(id: u64) -> Message {
-    Message { group: 1, id, body: Some(Body::Ping(Ping { now_ms: id, ..Ping::default() })) }
+    Message { group: 1, id: id + 1, body: Some(Body::Ping(Ping { now_ms: id, ..Ping::default() })) }
 }
 
 #[tokio::test]
@@ -52,4 +52,19 @@ async fn messages_are_handed_on_in_the_order_they_came_however_many_come_at_once
     queued.recv_many(&mut seen, MESSAGES as usize).await;
     let expected: Vec<u64> = (0..MESSAGES).collect();
     assert_eq!(seen, expected);
+}
+
+#[tokio::test]
+async fn a_notice_is_handled_and_not_answered() {
+    let frame = Frame { messages: vec![Message { id: NOTICE, ..message(7) }, message(8)] };
+    let handled = Arc::new(AtomicU64::new(0));
+    let counted = handled.clone();
+    let answers = answer(stream::iter([Ok(frame)]).chain(stream::pending()), move |_, body| {
+        let counted = counted.clone();
+        let later = tokio::task::yield_now().map(move |()| counted.fetch_add(1, Ordering::Relaxed));
+        Answer::Later(later.map(|_| body).boxed())
+    });
+    let answered = Box::pin(answers).next().await.expect("the stream is open").expect("no answer fails");
+    assert_eq!(answered.messages, [message(8)]);
+    assert_eq!(handled.load(Ordering::Relaxed), 2);
 }

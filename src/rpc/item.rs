@@ -41,6 +41,9 @@ impl Default for Raw {
     }
 }
 
+/// Most bytes of the key and the length of an entry.
+const ENTRY_HEAD_BYTES_MAX: usize = 6;
+
 /// Field numbers of the messages an item is made of.
 mod field {
     /// The repeated field: an entry of a map, an element of a list, a member of a set.
@@ -143,6 +146,7 @@ impl Message for Item {
             Raw::Encoded(bytes) => BytesMut::from(bytes),
             Raw::Collected(bytes) => bytes,
         };
+        bytes.reserve(ENTRY_HEAD_BYTES_MAX + len as usize);
         encoding::encode_key(tag, wire_type, &mut bytes);
         encoding::encode_varint(len, &mut bytes);
         bytes.put(buf.take(len as usize));

@@ -21,7 +21,9 @@ use tonic::{Code, service::interceptor::InterceptedService, transport::Channel};
 use super::{
     Call, Connector, Error, Presenting, Secrets,
     calls::Calls,
-    channel, is_of_tls,
+    channel,
+    exchange::NOTICE,
+    is_of_tls,
     wire::peer::{CallRequest, Frame, Hello, Message, Ping, message::Body, peer_client::PeerClient},
 };
 use crate::model::{
@@ -287,7 +289,7 @@ impl Peers {
     pub fn notify(&self, node: NodeId, group: GroupId, body: Body) {
         if let Ok(peer) = self.peer(node) {
             // A notice that does not fit is lost, as it may be on the network: all notices are only hints.
-            let _ = peer.queue.try_send(Message { group: group.0, id: 0, body: Some(body) });
+            let _ = peer.queue.try_send(Message { group: group.0, id: NOTICE, body: Some(body) });
         }
     }
 
@@ -439,6 +441,9 @@ async fn exchange(shared: &Shared, peer: &Peer, address: &str, queued: &mut mpsc
                 if count == 0 {
                     return;
                 }
+                tokio::task::yield_now().await; // groups that are ready to run may add their messages
+                let room = FRAME_MESSAGES_MAX - count;
+                batch.extend(std::iter::from_fn(|| queued.try_recv().ok()).take(room));
             }
             frame = inbound.message() => match frame {
                 Ok(Some(frame)) => receive(shared, peer, frame),

@@ -17,6 +17,7 @@
 use std::{
     collections::BTreeMap,
     convert::Infallible,
+    future::poll_fn,
     io,
     panic::AssertUnwindSafe,
     pin::{Pin, pin},
@@ -31,7 +32,7 @@ use std::{
 use axum::{
     Router,
     body::{Body, Bytes, HttpBody},
-    http::{HeaderValue, Request, Response, StatusCode, header, request::Parts},
+    http::{HeaderValue, Request, Response, StatusCode, Version, header, request::Parts},
 };
 use futures::{FutureExt, StreamExt, stream::BoxStream};
 use hyper::{
@@ -57,7 +58,7 @@ use crate::{
     grpc::status,
     guard::{Guard, Guarded},
     node::Share,
-    rpc::{Io, Remote},
+    rpc::{FRAME_BYTES_MAX, Io, Remote},
 };
 
 /// How long a connection may take to make its first request.
@@ -137,6 +138,7 @@ fn server() -> auto::Builder<TokioExecutor> {
         .timer(TokioTimer::new())
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_frame_size(FRAME_BYTES_MAX)
         .max_concurrent_streams(STREAMS_MAX)
         .keep_alive_interval(Duration::from_secs(20));
     server
@@ -165,7 +167,7 @@ async fn attend(
             service_fn(|request| answer(node.clone(), (guest.clone(), remote), router.clone(), request));
         let mut connection = pin!(server.serve_connection(TokioIo::new(io), service));
         tokio::select! {
-            ended = &mut connection => return ended,
+            ended = after_others(&mut connection, &guest.is_multiplexed) => return ended,
             () = guest.is_overdue() => return Ok(()),
             () = guest.leave.notified() => {}
         }
@@ -184,6 +186,21 @@ async fn attend(
     guests.leave(&guest);
 }
 
+/// Runs a connection. Once it is `multiplexed`, it lets the tasks that are ready run first whenever it is woken: the answers
+/// that they add leave with one system call.
+async fn after_others<F: Future + Unpin>(mut connection: F, multiplexed: &AtomicBool) -> F::Output {
+    let mut has_waited = false;
+    let polled = poll_fn(|cx| {
+        has_waited = !has_waited && multiplexed.load(Ordering::Relaxed);
+        if has_waited {
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        connection.poll_unpin(cx)
+    });
+    polled.await
+}
+
 async fn answer(
     node: Guard,
     (guest, remote): (Arc<Guest>, Remote),
@@ -191,6 +208,7 @@ async fn answer(
     request: Request<Incoming>,
 ) -> Result<Response<Attended>, Infallible> {
     let (head, body) = request.into_parts();
+    guest.is_multiplexed.store(head.version == Version::HTTP_2, Ordering::Relaxed);
     // A proxy on this machine says so of clients that are not.
     let remote =
         Remote { is_local: remote.is_local && !head.headers.contains_key(header::FORWARDED), ..remote };
@@ -296,6 +314,7 @@ impl Guests {
             came: now,
             is_surplus: is_full,
             is_served: AtomicBool::new(false),
+            is_multiplexed: AtomicBool::new(false),
             leave: Notify::new(),
             state: Mutex::new(GuestState {
                 since: now,
@@ -354,6 +373,8 @@ struct Guest {
     is_surplus: bool,
     /// Whether one of its requests has succeeded, other than health checks.
     is_served: AtomicBool,
+    /// Whether it speaks HTTP/2.
+    is_multiplexed: AtomicBool,
     /// Notified when the connection must close.
     leave: Notify,
     state: Mutex<GuestState>,

@@ -19,7 +19,7 @@ use super::error::Damage;
 use super::levels::{Levels, Published};
 use super::reaper::Reaper;
 use super::recent::Runs;
-use super::rounds::{Tables, TablesView};
+use super::rounds::{Tables, TablesView, Urgency};
 use super::writeback::Writeback;
 use crate::partition::Visit;
 
@@ -76,8 +76,8 @@ impl Fjall {
         }
     }
 
-    fn ingest(&self, round: &Runs, is_stopping: &dyn Fn() -> bool) -> Result<(), ::fjall::Error> {
-        while self.keyspace.l0_table_count() > UNMERGED_TABLES_MAX && !is_stopping() {
+    fn ingest(&self, round: &Runs, urgency: &dyn Fn() -> Urgency) -> Result<(), ::fjall::Error> {
+        while self.keyspace.l0_table_count() > UNMERGED_TABLES_MAX && urgency() != Urgency::Stopping {
             // An error, if a failed merge has ended fjall's worker: nothing would merge any more.
             self.database.persist(PersistMode::Buffer)?;
             if self.database.active_compactions() == 0 {
@@ -88,7 +88,7 @@ impl Fjall {
         let mut ingestion = self.keyspace.start_ingestion()?;
         let mut steps = self.writeback.steps();
         round.for_each(|key, value| {
-            steps.add(key.len() + value.map_or(0, Bytes::len))?;
+            steps.add(key.len() + value.map_or(0, Bytes::len), &|| urgency() == Urgency::Low)?;
             match value {
                 Some(value) => ingestion.write(key.clone(), value.clone()),
                 None => ingestion.write_tombstone(key.clone()),
@@ -106,6 +106,12 @@ impl Fjall {
     }
 }
 
+impl Drop for Fjall {
+    fn drop(&mut self) {
+        self.writeback.stop(); // the database waits for its merge
+    }
+}
+
 impl Tables for Fjall {
     type View = Arc<Levels>;
 
@@ -113,8 +119,8 @@ impl Tables for Fjall {
         TablesView::get(&self.levels.get(), key)
     }
 
-    fn store(&self, round: &Runs, is_stopping: &dyn Fn() -> bool) -> Result<(), Error> {
-        self.ingest(round, is_stopping).map_err(failed("write a table"))
+    fn store(&self, round: &Runs, urgency: &dyn Fn() -> Urgency) -> Result<(), Error> {
+        self.ingest(round, urgency).map_err(failed("write a table"))
     }
 
     /// Deletes the tables that have no keys outside of the range.
@@ -196,7 +202,7 @@ mod tests {
         for round in [[("a", Some("old")), ("b", Some("old"))], [("a", None), ("b", Some("new"))]] {
             let mut recent = Recent::default();
             recent.add(round.map(|(key, value)| (key.into(), value.map(Bytes::from))).into());
-            fjall.store(&recent.leave(), &|| false).expect("it is stored");
+            fjall.store(&recent.leave(), &|| Urgency::High).expect("it is stored");
         }
         let read = || {
             let mut all = Vec::new();

@@ -23,6 +23,8 @@ use super::disk::Bounds;
 pub(super) struct Levels {
     /// fjall's number of this state; it rises with each change.
     pub version: u64,
+    /// How many tables rounds have made that are not merged yet.
+    pub unmerged: usize,
     /// Newest first. The tables of a run are in the order of their keys, and do not overlap.
     runs: Vec<Vec<Table>>,
 }
@@ -42,7 +44,8 @@ impl Published {
         let version = keyspace.tree.current_version();
         if version.id() > self.get().version {
             let runs = version.iter_levels().flat_map(|level| level.iter()).map(|run| run.to_vec());
-            let mut levels = Arc::new(Levels { version: version.id(), runs: runs.collect() });
+            let unmerged = version.iter_levels().next().map_or(0, |level| level.table_count());
+            let mut levels = Arc::new(Levels { version: version.id(), unmerged, runs: runs.collect() });
             let mut published = self.0.write().unwrap_or_else(PoisonError::into_inner);
             if levels.version > published.version {
                 std::mem::swap(&mut *published, &mut levels);

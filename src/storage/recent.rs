@@ -21,7 +21,26 @@ const LARGE_ENTRIES: usize = 1024 / SCALE;
 const RUNS_MAX: usize = 32;
 
 /// Values by key; `None` deletes. Never changed once it is shared.
-type Run = BTreeMap<Bytes, Option<Bytes>>;
+type Run = BTreeMap<Key, Option<Bytes>>;
+
+/// A key, ordered as its bytes are. A search compares the heads, which lie in the tree itself: following a pointer to
+/// each key on the way would miss the processor's cache.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    /// The first 16 bytes, filled up with zeros: in the key of an item, its table and most of its hash.
+    head: [u64; 2],
+    bytes: Bytes,
+}
+
+impl From<Bytes> for Key {
+    fn from(bytes: Bytes) -> Self {
+        let mut head = [0; 16];
+        let length = bytes.len().min(head.len());
+        head[..length].copy_from_slice(&bytes[..length]);
+        let head = u128::from_be_bytes(head);
+        Self { head: [(head >> 64) as u64, head as u64], bytes }
+    }
+}
 
 /// Runs, newest first.
 #[derive(Clone, Default)]
@@ -44,7 +63,7 @@ impl Recent {
         let size = |(key, value): (&Bytes, &Option<Bytes>)| key.len() + value.as_ref().map_or(0, Bytes::len);
         self.bytes += writes.iter().map(size).sum::<usize>();
         // Not `append`, which rebuilds the run: it is made for two maps of similar size.
-        self.open.extend(writes);
+        self.open.extend(writes.into_iter().map(|(key, value)| (key.into(), value)));
     }
 
     /// About how many bytes wait to be written to tables.
@@ -59,8 +78,8 @@ impl Recent {
 
     /// Looks up a key: `None` if it is not here, `Some(None)` if it was deleted.
     pub fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
-        let open = self.open.get(key).cloned();
-        open.or_else(|| self.sealed.get(key)).or_else(|| self.leaving.get(key))
+        let key = Bytes::copy_from_slice(key).into();
+        self.open.get(&key).cloned().or_else(|| self.sealed.find(&key)).or_else(|| self.leaving.find(&key))
     }
 
     /// A view of everything here.
@@ -133,6 +152,10 @@ impl Recent {
 impl Runs {
     /// Looks up a key, like [`Recent::get`].
     pub fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
+        self.find(&Bytes::copy_from_slice(key).into())
+    }
+
+    fn find(&self, key: &Key) -> Option<Option<Bytes>> {
         self.0.iter().find_map(|run| run.get(key).cloned())
     }
 
@@ -145,11 +168,11 @@ impl Runs {
         below: impl Iterator<Item = Result<(V, V), E>>,
         visit: &mut Visit<'_>,
     ) -> Result<(), E> {
-        let bound = |end: &Bound<Bytes>| end.clone();
+        let bound = |end: &Bound<Bytes>| end.clone().map(Key::from);
         let mut runs: Vec<_> = self
             .0
             .iter()
-            .map(|run| run.range::<Bytes, _>((bound(&bounds.0), bound(&bounds.1))))
+            .map(|run| run.range((bound(&bounds.0), bound(&bounds.1))))
             .map(|range| Directed { range, reverse }.peekable())
             .collect();
         let mut below = below.peekable();
@@ -196,7 +219,7 @@ impl Runs {
     pub fn merged(&self) -> Self {
         let mut entries = Vec::new();
         let Ok(()) = self.for_each(|key, value| {
-            entries.push((key.clone(), value.cloned()));
+            entries.push((Key::from(key.clone()), value.cloned()));
             Ok::<_, Infallible>(())
         });
         Self(vec![Arc::new(entries.into_iter().collect())])
@@ -215,7 +238,7 @@ impl Runs {
                     newest = newest.or(Some(value));
                 }
             }
-            each(key, newest.expect("the key came from one of the runs").as_ref())?;
+            each(&key.bytes, newest.expect("the key came from one of the runs").as_ref())?;
         }
         Ok(())
     }
@@ -239,7 +262,7 @@ fn advance(runs: &mut Ranges<'_>, key: &[u8], visit: &mut Visit<'_>) -> ControlF
 
 /// A range, in either direction.
 struct Directed<'a> {
-    range: std::collections::btree_map::Range<'a, Bytes, Option<Bytes>>,
+    range: std::collections::btree_map::Range<'a, Key, Option<Bytes>>,
     reverse: bool,
 }
 
@@ -247,7 +270,8 @@ impl<'a> Iterator for Directed<'a> {
     type Item = (&'a Bytes, &'a Option<Bytes>);
 
     fn next(&mut self) -> Option<Self::Item> {
-        if self.reverse { self.range.next_back() } else { self.range.next() }
+        let next = if self.reverse { self.range.next_back() } else { self.range.next() };
+        next.map(|(key, value)| (&key.bytes, value))
     }
 }
 
@@ -263,6 +287,13 @@ mod tests {
     fn commit(recent: &mut Recent, keys: std::ops::Range<usize>, value: Option<&'static str>) {
         recent.add(keys.map(|key| (key.to_string().into(), value.map(Bytes::from))).collect());
         recent.view();
+    }
+
+    #[test]
+    fn keys_are_ordered_as_their_bytes() {
+        let keys: [&[u8]; 7] = [b"", &[0], &[0; 16], &[0; 17], &[0, 1], &[1; 16], &[1; 20]];
+        assert!(keys.is_sorted());
+        assert!(keys.map(|key| Key::from(Bytes::from_static(key))).is_sorted_by(|a, b| a < b));
     }
 
     #[test]

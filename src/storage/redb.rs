@@ -21,7 +21,7 @@ use super::disk::Bounds;
 use super::error::Damage;
 use super::keys::parse_item;
 use super::recent::Runs;
-use super::rounds::{Tables, TablesView};
+use super::rounds::{Tables, TablesView, Urgency};
 use super::sealed::Sealed;
 use crate::{
     encryption::{Encryption, Sealer},
@@ -122,7 +122,7 @@ impl Tables for Redb {
         self.view().get(key)
     }
 
-    fn store(&self, round: &Runs, _: &dyn Fn() -> bool) -> Result<(), Error> {
+    fn store(&self, round: &Runs, _: &dyn Fn() -> Urgency) -> Result<(), Error> {
         self.insert(round).map_err(failed("write items"))
     }
 

@@ -6,6 +6,7 @@
 //! a round or none. A crash loses what was in memory: the store is then as of the last round, which is a prefix of the
 //! commits, and the log replays the rest.
 
+use std::cell::Cell;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -19,10 +20,28 @@ use super::open::DirectoryLock;
 use super::recent::{Recent, Runs};
 use crate::partition::Visit;
 
-/// This much collects before it is written to tables. As much again may collect meanwhile; then commits wait.
+/// This much collects before it is written to tables. As much again may collect meanwhile. Beyond that commits are slowed
+/// down, and at twice as much they wait.
 const COLLECTED_BYTES: usize = 64 * 1024 * 1024 / SCALE;
+/// A commit that takes all the room that is left is delayed for this long, and others in proportion.
+const DELAY_MAX: Duration = Duration::from_millis(32_000 / SCALE as u64);
+/// Shorter delays are left out.
+const DELAY_MIN: Duration = Duration::from_millis(1);
+/// A round hurries once no commit has come during this many of its steps.
+const QUIET_TIMES: u32 = 4;
 /// Pause before another try after a round has failed.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
+
+/// How fast a round should be stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Urgency {
+    /// Commits come and have room: they should not feel the round.
+    Low,
+    /// No commits come, or they will soon have to wait.
+    High,
+    /// The store is being closed: the round must wait for nothing.
+    Stopping,
+}
 
 /// The tables of an engine.
 pub(super) trait Tables: Send + Sync + 'static {
@@ -31,8 +50,8 @@ pub(super) trait Tables: Send + Sync + 'static {
 
     /// The value at `key`.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error>;
-    /// Stores a round, whole and durably or not at all; then it is visible. May wait while `is_stopping` is false.
-    fn store(&self, round: &Runs, is_stopping: &dyn Fn() -> bool) -> Result<(), Error>;
+    /// Stores a round, whole and durably or not at all; then it is visible. May ask for the `urgency` at any time.
+    fn store(&self, round: &Runs, urgency: &dyn Fn() -> Urgency) -> Result<(), Error>;
     /// Deletes most of a range at once, if the engine can. Some keys may stay, also with older values.
     fn drop_range(&self, bounds: Bounds) -> Result<(), Error>;
     /// A view of everything stored so far.
@@ -106,10 +125,11 @@ impl<T: Tables> Rounds<T> {
     }
 
     pub fn write(&self, writes: Writes) -> Result<(), Error> {
-        let waiting = {
+        let (before, waiting) = {
             let mut recent = self.shared.recent_mut();
+            let before = recent.waiting_bytes();
             recent.add(writes);
-            recent.waiting_bytes()
+            (before, recent.waiting_bytes())
         };
         if waiting < COLLECTED_BYTES {
             return Ok(());
@@ -119,14 +139,15 @@ impl<T: Tables> Rounds<T> {
             progress.asked += 1;
             self.shared.changed.notify_all();
         }
-        if waiting < 2 * COLLECTED_BYTES {
+        let (begun, delay) = (progress.begun, delay(waiting - before, waiting));
+        if delay < DELAY_MIN {
             return Ok(());
         }
-        let begun = progress.begun;
         let wait = |progress: &mut Progress| progress.begun == begun && progress.failed.is_none();
         aside(|| {
-            let waited = self.shared.changed.wait_while(progress, wait);
-            waited.unwrap_or_else(PoisonError::into_inner).outcome()
+            let waited = self.shared.changed.wait_timeout_while(progress, delay, wait);
+            let mut progress = waited.unwrap_or_else(PoisonError::into_inner).0;
+            if waiting < 2 * COLLECTED_BYTES { Ok(()) } else { progress.outcome() }
         })
     }
 
@@ -175,6 +196,15 @@ impl<T: Tables> Drop for Rounds<T> {
         {
             tracing::error!("the thread that writes items panicked: the next start replays the log");
         }
+    }
+}
+
+/// How long a commit of so many bytes waits at most for a round that is overdue. A round may have to wait for a merge of
+/// many seconds. If commits went on at full speed, they would then stand still for all that time, the small with the large.
+fn delay(bytes: usize, waiting: usize) -> Duration {
+    match (2 * COLLECTED_BYTES).saturating_sub(waiting) {
+        0 => Duration::MAX,
+        room => DELAY_MAX.mul_f64(bytes as f64 / room as f64),
     }
 }
 
@@ -248,6 +278,18 @@ impl<T: Tables> Shared<T> {
         }
     }
 
+    /// `seen`: the bytes that waited when this was last asked, and how many times in a row they were the same.
+    fn urgency(&self, seen: &Cell<(usize, u32)>) -> Urgency {
+        let (waiting, (before, times)) = (self.recent().waiting_bytes(), seen.get());
+        let times = if waiting == before { times.saturating_add(1) } else { 0 };
+        seen.set((waiting, times));
+        match self.progress().stopping {
+            true => Urgency::Stopping,
+            false if times < QUIET_TIMES && waiting < COLLECTED_BYTES * 3 / 4 => Urgency::Low,
+            false => Urgency::High,
+        }
+    }
+
     /// One round: stores what is in memory.
     fn write_out(&self) -> Result<(), Error> {
         let runs = {
@@ -259,7 +301,8 @@ impl<T: Tables> Shared<T> {
             runs
         };
         self.changed.notify_all();
-        let written = self.tables.store(&runs, &|| self.progress().stopping);
+        let seen = Cell::new((0, 0));
+        let written = self.tables.store(&runs, &|| self.urgency(&seen));
         let mut recent = self.recent_mut();
         let left = match written {
             Ok(()) => Some(recent.left()),
@@ -293,5 +336,22 @@ impl<T: Tables> RoundsView<T> {
 
     pub fn range(&self, bounds: Bounds, reverse: bool, visit: &mut Visit<'_>) -> Result<(), Error> {
         self.shared.reads.read(|| self.tables.range(&self.runs, bounds, reverse, visit))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_load_is_slowed_down_so_that_its_room_lasts() {
+        let (bytes, mut waiting, mut passed) = (COLLECTED_BYTES / 256, COLLECTED_BYTES, Duration::ZERO);
+        while passed < DELAY_MAX {
+            waiting += bytes;
+            assert!(delay(bytes, waiting) < DELAY_MAX / 50, "no commit stands still");
+            passed += delay(bytes, waiting);
+        }
+        assert!(delay(bytes / 256, waiting) < DELAY_MAX / 10_000, "small commits hardly wait");
+        assert_eq!(delay(1, 2 * COLLECTED_BYTES), Duration::MAX);
     }
 }

@@ -1,14 +1,18 @@
 //! Writes fjall's new tables to the disk in small steps.
 //!
 //! fjall syncs a table when it is complete. The disk then gets tens of megabytes at once, and the next sync of the log waits
-//! behind all of them. So the thread that writes a table also syncs it after each step. That slows merges down, so it
-//! stops while they are behind: commits would soon have to wait for them.
+//! behind all of them. So the thread that writes a table also syncs it after each step, and then pauses, to leave disk and
+//! core to the commits. As merges fall behind, first the pauses end and then the syncs: commits would soon have to wait.
 
 use std::{
     fs::{self, File},
     io,
     path::{Path, PathBuf},
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
 };
 
 use ::fjall::compaction::filter::{
@@ -19,6 +23,11 @@ use super::{disk::SCALE, levels::Published};
 
 /// A table is synced whenever this much has been added to it.
 const STEP_BYTES: usize = 1024 * 1024 / SCALE;
+/// If there is time, after this part of that, and with a pause: about 20 MiB a second.
+const SLOW_STEP_BYTES: usize = STEP_BYTES / 4;
+const PAUSE: Duration = Duration::from_micros(10_000 / SCALE as u64);
+/// There is time while so few tables are unmerged: far fewer than those at which rounds wait.
+const UNMERGED_TABLES_FEW: usize = 6;
 /// Merges count as behind at this depth of the tables.
 const BEHIND_DEPTH: usize = 12;
 
@@ -28,6 +37,7 @@ pub(super) struct Writeback {
     /// The directory of the tables. Known once the store is open.
     directory: Arc<OnceLock<PathBuf>>,
     levels: Published,
+    is_stopping: Arc<AtomicBool>,
 }
 
 /// The steps of one round or merge.
@@ -40,12 +50,17 @@ pub(super) struct Steps {
 
 impl Writeback {
     pub fn new(levels: Published) -> Self {
-        Self { directory: Arc::default(), levels }
+        Self { directory: Arc::default(), levels, is_stopping: Arc::default() }
     }
 
     /// Begins to sync the tables of the keyspace at `path`.
     pub fn begin(&self, path: &Path) {
         self.directory.get_or_init(|| path.join(lsm_tree::file::TABLES_FOLDER));
+    }
+
+    /// Ends the pauses for good: the store is being closed.
+    pub fn stop(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
     }
 
     pub fn steps(&self) -> Steps {
@@ -54,14 +69,24 @@ impl Writeback {
 }
 
 impl Steps {
-    /// Counts bytes that go into a table, and syncs it if a step is complete. Errors: the sync failed.
-    pub fn add(&mut self, bytes: usize) -> io::Result<()> {
+    /// Counts bytes that go into a table, and syncs it if a step is complete. `has_time` is asked before a pause. Errors: the
+    /// sync failed.
+    pub fn add(&mut self, bytes: usize, has_time: &dyn Fn() -> bool) -> io::Result<()> {
+        let before = self.bytes;
         self.bytes += bytes;
-        if self.bytes < STEP_BYTES {
+        if before / SLOW_STEP_BYTES == self.bytes / SLOW_STEP_BYTES {
+            return Ok(());
+        }
+        let Writeback { levels, is_stopping, .. } = &self.writeback;
+        let (depth, unmerged) = (levels.get().depth(), levels.get().unmerged);
+        let is_slow = unmerged <= UNMERGED_TABLES_FEW && !is_stopping.load(Ordering::Relaxed) && has_time();
+        if is_slow {
+            std::thread::sleep(PAUSE);
+        } else if self.bytes < STEP_BYTES {
             return Ok(());
         }
         self.bytes = 0;
-        if self.writeback.levels.get().depth() >= BEHIND_DEPTH {
+        if depth >= BEHIND_DEPTH {
             return Ok(());
         }
         self.growing().map_or(Ok(()), File::sync_data)
@@ -98,7 +123,7 @@ impl Factory for Writeback {
 
 impl CompactionFilter for Steps {
     fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> CompactionFilterResult {
-        self.add(item.key().len() + item.value()?.len())?;
+        self.add(item.key().len() + item.value()?.len(), &|| true)?;
         Ok(Verdict::Keep)
     }
 }
@@ -118,7 +143,7 @@ mod tests {
         // Tables are told apart by their lengths.
         let mut synced = |lengths: &[(&str, usize)], bytes| {
             lengths.iter().try_for_each(|(name, length)| fs::write(tables.join(name), vec![0; *length]))?;
-            steps.add(bytes)?;
+            steps.add(bytes, &|| false)?;
             io::Result::Ok(steps.table.as_ref().map(|(_, length)| *length))
         };
         assert_eq!(synced(&[("8", 80), ("9", 90)], STEP_BYTES - 1)?, None, "the step is not complete");

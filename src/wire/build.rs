@@ -25,11 +25,14 @@ fn main() -> Result<(), Box<dyn Error>> {
     let descriptors = protox::compile(files, [PROTO])?;
     let out = PathBuf::from(env::var("OUT_DIR")?);
     fs::write(out.join("watertable.bin"), descriptors.encode_to_vec())?;
+    let mut config = tonic_prost_build::Config::new();
+    config.enable_type_names();
     tonic_prost_build::configure()
+        .codec_path("crate::rpc::Codec")
         .bytes(".")
         .btree_map(".")
         // An item stays in its stored encoding from disk to socket: see `rpc::item`.
         .extern_path(".watertable.v1.Item", "crate::rpc::item::Item")
-        .compile_fds(descriptors)?;
+        .compile_fds_with_config(descriptors, config)?;
     Ok(())
 }

@@ -94,16 +94,20 @@ async fn a_bad_call_fails_alone_and_a_repeated_one_counts_once() {
     };
     let unknown = v1::BundledCall { operation: 99, ..add.clone() };
     let damaged = v1::BundledCall { request: vec![0xFF; 3].into(), ..add.clone() };
-    let request = v1::BundleRequest { calls: vec![add.clone(), unknown, damaged, add.clone()] };
+    let large = v1::BundledCall { request: add.request.repeat(1000).into(), ..add.clone() };
+    let request = v1::BundleRequest { calls: vec![add.clone(), unknown, damaged, add.clone(), large] };
     for _ in 0..2 {
         let answered: v1::BundleResponse = call(&client, Method::BUNDLE, &request).await.expect("answers");
-        assert_eq!(answered.answers.iter().map(|answer| answer.code).collect::<Vec<_>>(), [0, 3, 3, 0]);
+        assert_eq!(answered.answers.iter().map(|answer| answer.code).collect::<Vec<_>>(), [0, 3, 3, 0, 3]);
         assert_eq!(answered.answers[1].message, "operation has no value 99");
         v1::UpdateItemResponse::decode(answered.answers[3].response.clone()).expect("a response");
     }
     let too_many = v1::BundleRequest { calls: vec![v1::BundledCall { idempotency_key: None, ..add }; 65] };
     let refused = call::<v1::BundleResponse>(&client, Method::BUNDLE, &too_many).await.expect_err("too many");
     assert_eq!(refused.kind(), Kind::Invalid);
+    let empty = v1::BundleRequest { calls: vec![v1::BundledCall::default(); 200_000] };
+    let refused = call::<v1::BundleResponse>(&client, Method::BUNDLE, &empty).await.expect_err("too many");
+    assert!(refused.to_string().contains("too many parts"), "it is not even decoded: {refused}");
     let found = client.get_item(&table, &key("a"), true).await.expect("it is read");
     assert_eq!(found, Some(item([("id", s("a")), ("n", n(1))])));
 }

@@ -1,0 +1,118 @@
+//! tokio for openraft, with two changes that matter because a node has many groups.
+//!
+//! - Each group ticks 50 times a second, at a phase of its own. Waking the node costs more than the tick does, so timers are
+//!   moved to a common grid. Nodes still differ in their phases, which keeps elections apart.
+//! - openraft sets a dozen watch channels for each entry. tokio's are made for many receivers on many threads; those of
+//!   `watch` take an eighth of the work.
+
+use std::{sync::LazyLock, time::Duration};
+
+use openraft::{AsyncRuntime, Instant as _, OptionalSend};
+use openraft_rt_tokio::{TokioInstant, TokioRuntime};
+use tokio::{
+    runtime::{Handle, RuntimeFlavor},
+    time::Instant,
+};
+
+use super::watch::Watch;
+
+/// The distance between two lines of the grid.
+const GRID: Duration = Duration::from_millis(20);
+/// Shorter sleeps are not ticks: openraft waits for a microsecond to collect syncs, which tokio would make a millisecond.
+const SLEEP_MIN: Duration = Duration::from_millis(1);
+
+/// See above.
+#[derive(Debug)]
+pub struct Runtime(TokioRuntime);
+
+/// When a sleep until `deadline` ends.
+fn on_grid(deadline: Instant, now: Instant, origin: Instant) -> Instant {
+    if deadline < now + SLEEP_MIN {
+        return now.checked_sub(SLEEP_MIN).unwrap_or(now);
+    }
+    let behind_line = deadline.saturating_duration_since(origin).as_nanos() % GRID.as_nanos();
+    deadline + (GRID - Duration::from_nanos(behind_line as u64))
+}
+
+impl AsyncRuntime for Runtime {
+    type Instant = TokioInstant;
+    type JoinError = tokio::task::JoinError;
+    type JoinHandle<T: OptionalSend + 'static> = tokio::task::JoinHandle<T>;
+    type Mpsc = <TokioRuntime as AsyncRuntime>::Mpsc;
+    type Mutex<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
+    type Oneshot = <TokioRuntime as AsyncRuntime>::Oneshot;
+    type Sleep = tokio::time::Sleep;
+    type ThreadLocalRng = <TokioRuntime as AsyncRuntime>::ThreadLocalRng;
+    type Timeout<R, T: Future<Output = R> + OptionalSend> = tokio::time::Timeout<T>;
+    type TimeoutError = tokio::time::error::Elapsed;
+    type Watch = Watch;
+
+    fn sleep_until(deadline: TokioInstant) -> Self::Sleep {
+        static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
+        // The nodes of a simulation have one thread, and clocks of their own.
+        if Handle::current().runtime_flavor() != RuntimeFlavor::MultiThread {
+            return TokioRuntime::sleep_until(deadline);
+        }
+        let (left, now) = (deadline.saturating_duration_since(TokioInstant::now()), Instant::now());
+        tokio::time::sleep_until(on_grid(now + left, now, *ORIGIN))
+    }
+
+    fn sleep(duration: Duration) -> Self::Sleep {
+        TokioRuntime::sleep(duration)
+    }
+
+    fn spawn<T>(future: T) -> Self::JoinHandle<T::Output>
+    where
+        T: Future<Output: OptionalSend + 'static> + OptionalSend + 'static,
+    {
+        TokioRuntime::spawn(future)
+    }
+
+    fn timeout<R, F: Future<Output = R> + OptionalSend>(
+        duration: Duration,
+        future: F,
+    ) -> Self::Timeout<R, F> {
+        TokioRuntime::timeout(duration, future)
+    }
+
+    fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
+        at: TokioInstant,
+        future: F,
+    ) -> Self::Timeout<R, F> {
+        TokioRuntime::timeout_at(at, future)
+    }
+
+    fn is_panic(error: &Self::JoinError) -> bool {
+        TokioRuntime::is_panic(error)
+    }
+
+    fn thread_rng() -> Self::ThreadLocalRng {
+        TokioRuntime::thread_rng()
+    }
+
+    fn new(threads: usize) -> Self {
+        Self(TokioRuntime::new(threads))
+    }
+
+    fn block_on<F: Future<Output = T>, T>(&mut self, future: F) -> T {
+        self.0.block_on(future)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn passes_the_suite_of_openraft() {
+        openraft::testing::runtime::Suite::<Runtime>::test_all();
+    }
+
+    #[test]
+    fn ticks_meet_on_the_grid_and_the_shortest_sleeps_are_over_at_once() {
+        let origin = Instant::now();
+        let at = |us| origin + Duration::from_micros(us);
+        let ends = [25_001, 26_000, 39_999, 40_001].map(|us| on_grid(at(us), at(25_000), origin));
+        assert_eq!(ends, [24_000, 40_000, 40_000, 60_000].map(at));
+    }
+}
