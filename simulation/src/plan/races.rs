@@ -31,6 +31,7 @@ const RACES: &[fn(Race) -> Race] = &[
     torn_reads,
     changing_owners,
     failed_handovers,
+    late_reports,
 ];
 
 impl Plan {
@@ -273,4 +274,13 @@ fn failed_handovers(mut race: Race) -> Race {
     let mut race = race.every(1_000, 700, |random| FaultKind::Deaf { node: node(random) });
     race.plan.faults_ms = 20_000;
     race
+}
+
+/// A leader's report to the catalog is held up until its successor has reported.
+fn late_reports(mut race: Race) -> Race {
+    race.plan.faults_ms = 15_000;
+    race.with(1, &writer(300, 0)).always(hand_overs).every(3_500, 3_000, |random| {
+        let one = node(random);
+        FaultKind::Hold { one, other: (one + 1) % NODES }
+    })
 }
