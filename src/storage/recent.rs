@@ -291,7 +291,7 @@ mod tests {
 
     #[test]
     fn keys_are_ordered_as_their_bytes() {
-        let keys: [&[u8]; 7] = [b"", &[0], &[0; 16], &[0; 17], &[0, 1], &[1; 16], &[1; 20]];
+        let keys: [&[u8]; 8] = [b"", &[0], &[0; 16], &[0; 17], &[0, 1], &[1], &[1; 16], &[1; 20]];
         assert!(keys.is_sorted());
         assert!(keys.map(|key| Key::from(Bytes::from_static(key))).is_sorted_by(|a, b| a < b));
     }
