@@ -54,9 +54,9 @@
 //! Time comes from `Options::clock`, only for measurements. There is no index file: the index is in the segments.
 //!
 //! # Price
-//! A group that never trims pins every segment of its lane; that is why there are two lanes. An idle lane keeps its
-//! last segment, trimmed or not. The in-memory index takes about 80 bytes per group and segment, and 24 bytes per
-//! frame in unsealed segments.
+//! A segment stays while any group has an entry in it. That is why there are two lanes, and why a group that writes
+//! little must be trimmed for the sake of the others ([`Log::pinning`]). An idle lane keeps its last segment, trimmed
+//! or not. The in-memory index takes about 80 bytes per group and segment, and 24 bytes per frame in unsealed segments.
 
 mod commit;
 mod error;

@@ -12,8 +12,10 @@
 //! effect); bodies that are signed in chunks or not at all; memory of past signatures: as with AWS, a request can be
 //! replayed while its date is current.
 
+use std::borrow::Cow;
+
 use hmac::{Hmac, Mac};
-use http::HeaderMap;
+use http::header::{AUTHORIZATION, DATE, HeaderMap, HeaderName};
 use sha2::{Digest, Sha256};
 use thiserror::Error;
 
@@ -27,6 +29,7 @@ pub const GRPC: &str = "watertable";
 /// Stands for the hash of a body that is not signed.
 pub(super) const UNSIGNED: &str = "UNSIGNED-PAYLOAD";
 const TERMINATOR: &str = "aws4_request";
+static AMZ_DATE: HeaderName = HeaderName::from_static("x-amz-date");
 const CONTENT_HASH: &str = "x-amz-content-sha256";
 /// Largest difference between the clocks of client and node; also how long a signature is valid.
 const WINDOW_SECS: u64 = 15 * 60;
@@ -192,7 +195,7 @@ enum Date {
 impl Claim {
     /// Finds all parts of the claim, in the `Authorization` header or in the query.
     fn find(request: &Request<'_>, parameters: &[Parameter]) -> Result<Self, Fault> {
-        match (header(request.headers, "authorization"), parameter(parameters, "X-Amz-Algorithm")) {
+        match (header(request.headers, &AUTHORIZATION), parameter(parameters, "X-Amz-Algorithm")) {
             (Some(_), Some(_)) => Err(Fault::Invalid(
                 "Found both 'X-Amz-Algorithm' as a query-string param and 'Authorization' as HTTP header."
                     .to_owned(),
@@ -204,7 +207,7 @@ impl Claim {
     }
 
     fn of_header(headers: &HeaderMap, authorization: &str) -> Result<Self, Fault> {
-        let mut pieces = authorization.split([',', ' ', '\t']).filter(|piece| !piece.is_empty());
+        let mut pieces = authorization.split(',').flat_map(str::split_ascii_whitespace);
         let algorithm = pieces.next().unwrap_or_default();
         let (mut credential, mut signature, mut signed_headers) = (None, None, None);
         for piece in pieces {
@@ -222,8 +225,8 @@ impl Claim {
                 _ => {}
             }
         }
-        let date = header(headers, "x-amz-date").map(Date::Amz);
-        let date = date.or_else(|| header(headers, "date").map(Date::Http));
+        let date = header(headers, &AMZ_DATE).map(|date| Date::Amz(date.into()));
+        let date = date.or_else(|| header(headers, &DATE).map(|date| Date::Http(date.into())));
 
         let mut missing = String::new();
         for (name, value) in
@@ -532,8 +535,9 @@ fn parameter(parameters: &[Parameter], name: &str) -> Option<String> {
 }
 
 /// The first header with this name; `None` if it is missing or empty.
-fn header(headers: &HeaderMap, name: &str) -> Option<String> {
-    let value = String::from_utf8_lossy(headers.get(name)?.as_bytes()).trim().to_owned();
+fn header<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<Cow<'a, str>> {
+    let bytes = headers.get(name)?.as_bytes().trim_ascii();
+    let value = str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::from);
     Some(value).filter(|value| !value.is_empty())
 }
 

@@ -15,7 +15,7 @@ use axum::{
     Router,
     body::Body,
     extract::{Request, State},
-    http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header, request::Parts},
+    http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header, request::Parts},
     response::{IntoResponse, Redirect},
     routing::any,
 };
@@ -53,6 +53,13 @@ const REFUSED_DEADLINE: Duration = Duration::from_secs(5);
 const REFUSED_BYTES_MAX: usize = 8 * REQUEST_BYTES_MAX;
 /// Smaller answers are not compressed.
 const COMPRESSED_BYTES_MIN: usize = 4 * 1024;
+
+// A name that is given as text is parsed at every use.
+static TARGET: HeaderName = HeaderName::from_static("x-amz-target");
+static INVOCATION_ID: HeaderName = HeaderName::from_static("amz-sdk-invocation-id");
+static ATTEMPT: HeaderName = HeaderName::from_static("amz-sdk-request");
+static REQUEST_ID: HeaderName = HeaderName::from_static("x-amzn-requestid");
+static CHECKSUM: HeaderName = HeaderName::from_static("x-amz-crc32");
 
 /// Adds the endpoint to the routes of the port. `own`: Watertable's own operations.
 pub fn routes(router: Router, node: Guard, own: Json) -> Router {
@@ -111,7 +118,7 @@ async fn root(State((node, own)): State<(Guard, Json)>, request: Request) -> Res
         _ => not_found(),
     };
     let headers = response.headers_mut();
-    headers.insert("x-amzn-requestid", request_id(&node));
+    headers.insert(&REQUEST_ID, request_id(&node));
     headers.insert(header::SERVER, HeaderValue::from_static("Server"));
     if is_from_page {
         headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
@@ -176,7 +183,7 @@ async fn post(node: &Guard, own: Json, request: Request) -> Response<Body> {
         drain(&parts, body).await;
         return not_found();
     }
-    let headers = parts.headers.clone();
+    let packing = accepted(&parts.headers);
     let answered = match read(node, signature::DYNAMODB, &parts, body).await {
         Ok(received) => {
             let is_heavy = received.len() > HEAVY_BYTES_MIN || is_packed(&parts.headers);
@@ -189,7 +196,7 @@ async fn post(node: &Guard, own: Json, request: Request) -> Response<Body> {
         }
         Err(fault) => Err(fault),
     };
-    respond(&headers, answered)
+    respond(packing, answered)
 }
 
 /// Verifies the signature of a request and runs its operation.
@@ -211,15 +218,15 @@ fn remote(parts: &Parts) -> Remote {
 }
 
 fn target(headers: &HeaderMap) -> &str {
-    headers.get("x-amz-target").and_then(|target| target.to_str().ok()).unwrap_or_default()
+    headers.get(&TARGET).and_then(|target| target.to_str().ok()).unwrap_or_default()
 }
 
 /// The id of the call that a request is an attempt of, and the number of the attempt, from 1. AWS's SDKs send the same
 /// invocation id and body with every attempt. The body is part of our id, because a recorded request may be replayed with
 /// another body.
 fn call_of(headers: &HeaderMap, body: &[u8]) -> Option<(CallId, u32)> {
-    let id = headers.get("amz-sdk-invocation-id").map(|name| CallId::of(name.as_bytes(), body))?;
-    let attempt = headers.get("amz-sdk-request").and_then(|request| request.to_str().ok());
+    let id = headers.get(&INVOCATION_ID).map(|name| CallId::of(name.as_bytes(), body))?;
+    let attempt = headers.get(&ATTEMPT).and_then(|request| request.to_str().ok());
     let mut parts = attempt.unwrap_or_default().split(';').map(str::trim);
     let number = parts.find_map(|part| part.strip_prefix("attempt=")?.parse().ok());
     Some((id, number.unwrap_or(1)))
@@ -428,7 +435,8 @@ fn unpack(packed: impl Read) -> Result<Bytes, Fault> {
     }
 }
 
-fn respond(asked: &HeaderMap, answered: Result<Vec<u8>, Fault>) -> Response<Body> {
+/// `packing`: the compression that the client accepts.
+fn respond(packing: Option<Packing>, answered: Result<Vec<u8>, Fault>) -> Response<Body> {
     if let Err(Fault::TooLarge) = answered {
         // DynamoDB's answer to this one fault is empty.
         let response =
@@ -462,8 +470,7 @@ fn respond(asked: &HeaderMap, answered: Result<Vec<u8>, Fault>) -> Response<Body
     *response.status_mut() = status;
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(CONTENT_TYPE));
-    let packing = if body.len() > COMPRESSED_BYTES_MIN { accepted(asked) } else { None };
-    let body = match packing {
+    let body = match packing.filter(|_| body.len() > COMPRESSED_BYTES_MIN) {
         None => body,
         Some(packing) => {
             let packed = packing.pack(&body);
@@ -472,7 +479,7 @@ fn respond(asked: &HeaderMap, answered: Result<Vec<u8>, Fault>) -> Response<Body
         }
     };
     // The checksum covers the bytes as sent: clients check it before they decompress.
-    headers.insert("x-amz-crc32", HeaderValue::from(crc32fast::hash(&body)));
+    headers.insert(&CHECKSUM, HeaderValue::from(crc32fast::hash(&body)));
     *response.body_mut() = Body::from(body);
     response
 }

@@ -9,19 +9,20 @@
 //!
 //! Sources: Fetch Standard, "CORS protocol"; Fetch Metadata Request Headers.
 
-use axum::http::{HeaderMap, header};
+use axum::http::{HeaderMap, HeaderName, header};
 
 /// The value of `--cors` that allows every page.
 const ANY: &str = "*";
+static FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 /// Whether a request comes from an allowed web page or from none. `own`: this node's address; `allowed`: origins.
 pub(super) fn is_welcome(headers: &HeaderMap, own: &str, allowed: &[String]) -> bool {
-    let text = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default());
-    let host = text(header::HOST.as_str()).unwrap_or_default();
+    let text = |name: &HeaderName| headers.get(name).map(|value| value.to_str().unwrap_or_default());
+    let host = text(&header::HOST).unwrap_or_default();
     if allowed.iter().any(|allowed| allowed == ANY) {
         return true;
     }
-    match text(header::ORIGIN.as_str()) {
+    match text(&header::ORIGIN) {
         Some(origin) if allowed.iter().any(|allowed| allowed.eq_ignore_ascii_case(origin)) => true,
         _ if !is_near(host, own) => false,
         Some(origin) => {
@@ -29,7 +30,7 @@ pub(super) fn is_welcome(headers: &HeaderMap, own: &str, allowed: &[String]) -> 
             authority.is_some_and(|authority| authority.eq_ignore_ascii_case(host) || is_loopback(authority))
         }
         // If a page does not want to read the answer, its request may have no `Origin`.
-        None => text("sec-fetch-site") != Some("cross-site"),
+        None => text(&FETCH_SITE) != Some("cross-site"),
     }
 }
 
@@ -51,10 +52,10 @@ fn is_loopback(authority: &str) -> bool {
 /// as machines have in a private network.
 fn is_near(host: &str, own: &str) -> bool {
     let found = name(host);
-    is_loopback(host)
-        || found.parse::<std::net::IpAddr>().is_ok()
-        || found.eq_ignore_ascii_case(name(own))
+    found.eq_ignore_ascii_case(name(own))
         || !found.contains('.')
+        || found.parse::<std::net::IpAddr>().is_ok()
+        || is_loopback(host)
 }
 
 #[cfg(test)]

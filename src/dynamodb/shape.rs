@@ -16,7 +16,7 @@ use serde::{Deserialize, Deserializer, de::IgnoredAny};
 use super::json::{Attributes, Boolean, FromJson, Integer, List, Long, Map, Text, Timestamp, Value};
 use super::kind::Place;
 use super::violations::{Rule, Violations};
-use crate::model::Error;
+use crate::model::{Error, TableName};
 
 /// What a shape requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -215,6 +215,8 @@ impl<S: Shape> Checked for Shaped<S> {
         match S::CONSTRAINT {
             Constraint::Table() if self.0.text().is_empty() => {
                 violated(Rule::Bound, &"have length greater than or equal to 1");
+            }
+            Constraint::Table() if TableName::faults(self.0.text(), self.0.text().len()).next().is_none() => {
             }
             Constraint::Table() => violated(Rule::TableName, &""),
             Constraint::Length(min, max) | Constraint::Name(min, max) => {

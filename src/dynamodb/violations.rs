@@ -51,7 +51,7 @@ pub(super) enum Rule {
     Bound,
     /// An enumeration, or a pattern.
     Word,
-    /// The name of a table; [`TableName::faults`] knows what is wrong with it.
+    /// What stands for a table is not a plain name. It may be a valid ARN.
     TableName,
 }
 

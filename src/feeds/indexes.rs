@@ -81,7 +81,7 @@ pub(super) async fn run(node: Feeds) {
 async fn feed(node: Feeds, replica: Arc<Replica>, (index, schema): (TableId, IndexSchema), _here: Arc<()>) {
     let source = replica.group.id();
     // Until the index says how far it has followed, it counts as level: writes go on for a while.
-    let level = replica.published.borrow().applied.map_or(0, |applied| applied.index);
+    let level = replica.applied_index();
     node.index_follows(source, index, Some(Progress { level, stored: 0 }));
     while let Some(mut feeder) = Feeder::begin(&node, &replica, index, &schema) {
         match feeder.run().await {

@@ -92,7 +92,7 @@ fn batch_out(batch: ConsumedBatch) -> v1::ConsumedBatch {
         let items = batch.records.into_iter().filter_map(|record| record.new_image);
         (Vec::new(), items.map(Item::from_encoded).collect())
     } else {
-        (batch.records.iter().map(record_out).collect(), Vec::new())
+        (batch.records.into_iter().map(record_out).collect(), Vec::new())
     };
     v1::ConsumedBatch {
         stream_arn: batch.stream.to_string(),

@@ -25,20 +25,20 @@ use crate::{
 };
 
 /// Converts a record to proto.
-pub(super) fn record_out(record: &Record) -> v1::Record {
+pub(super) fn record_out(record: Record) -> v1::Record {
     let event_name = match record.event_name {
         EventName::Insert => v1::EventName::Insert,
         EventName::Modify => v1::EventName::Modify,
         EventName::Remove => v1::EventName::Remove,
     };
     v1::Record {
-        event_id: format!("{:032x}", record.event_id),
+        event_id: record.event_id_text(),
         event_name: event_name.into(),
         sequence_number: record.sequence_number.to_string(),
         created_ms: record.created_ms,
-        keys: Some(Item::from_encoded(record.keys.clone())),
-        new_image: record.new_image.clone().map(Item::from_encoded),
-        old_image: record.old_image.clone().map(Item::from_encoded),
+        keys: Some(Item::from_encoded(record.keys)),
+        new_image: record.new_image.map(Item::from_encoded),
+        old_image: record.old_image.map(Item::from_encoded),
         size_bytes: record.size_bytes as u64,
         is_expiry: record.is_expiry,
         transaction: record.together.map(|together| v1::TransactionOfRecord {
@@ -107,7 +107,7 @@ impl Face {
         let (records, last) =
             streams::changes_of_item(&self.node, &request.stream_arn, &key, time_ms, after).await?;
         Ok(v1::ListItemChangesResponse {
-            records: records.iter().map(record_out).collect(),
+            records: records.into_iter().map(record_out).collect(),
             last_evaluated_sequence_number: last.map(|number| number.to_string()),
         })
     }
@@ -179,7 +179,7 @@ impl streams_server::Streams for Services {
         let v1::GetRecordsRequest { shard_iterator, limit } = request.into_inner();
         let page = streams::records(&node, &shard_iterator, limit).await;
         reply(page.map(|(page, next_shard_iterator)| v1::GetRecordsResponse {
-            records: page.records.iter().map(record_out).collect(),
+            records: page.records.into_iter().map(record_out).collect(),
             next_shard_iterator,
         }))
     }

@@ -9,8 +9,7 @@ use super::{error::status, streams::record_out};
 use crate::{
     catalog::StreamStatus,
     guard::Guarded,
-    model::limits::RECORDS_PER_PAGE_MAX,
-    node::Error,
+    node::{Error, RecordsPage},
     operations::streams::{Ask, subscribe_at},
     rpc::wire::v1,
     stream::{Cursor, ShardId, StreamArn},
@@ -20,8 +19,8 @@ use crate::{
 const PAGES_MAX: usize = 4;
 /// How long to wait for new records before an empty page is sent, ms.
 const WAIT_MS: u64 = 1000;
-/// After a page with so many records, the next one is made on another thread.
-const ASIDE_RECORDS_MIN: usize = 256;
+/// Most records in a page. Larger pages are no faster, and hold up the node's other tasks for longer.
+const PAGE_RECORDS_MAX: usize = 250;
 const RETRY: Duration = Duration::from_millis(50);
 
 /// Where the shards of a subscription start.
@@ -80,16 +79,13 @@ async fn follow(
     let mut last_records = 1;
     loop {
         let wait_ms = if last_records == 0 { WAIT_MS } else { 0 };
-        let page = page(node.clone(), arn.clone(), (shard, cursor), wait_ms);
-        // While it catches up, the subscriber gets the help of another thread, and does not hold up this one.
-        let read =
-            async { if last_records < ASIDE_RECORDS_MIN { page.await } else { node.aside(page).await? } };
         let read = tokio::select! {
-            read = read => read,
+            read = node.records(&arn, shard, cursor, PAGE_RECORDS_MAX, wait_ms) => read,
             () = pages.closed() => return,
         };
         match node.authorize_stream(&arn).and(read) {
-            Ok((records, next)) => {
+            Ok(RecordsPage { records, next, .. }) => {
+                let records: Vec<_> = records.into_iter().map(record_out).collect();
                 (last_records, cursor) = (records.len(), next);
                 let shard_end = next.is_none();
                 let response = v1::SubscribeResponse { shard_id: shard_id.clone(), records, shard_end };
@@ -104,15 +100,4 @@ async fn follow(
             }
         }
     }
-}
-
-/// The records of a shard from a cursor on, and where to continue.
-async fn page(
-    node: Guarded,
-    arn: StreamArn,
-    (shard, cursor): (ShardId, Option<Cursor>),
-    wait_ms: u64,
-) -> Result<(Vec<v1::Record>, Option<Cursor>), Error> {
-    let page = node.records(&arn, shard, cursor, RECORDS_PER_PAGE_MAX, wait_ms).await?;
-    Ok((page.records.iter().map(record_out).collect(), page.next))
 }

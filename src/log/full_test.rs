@@ -118,3 +118,29 @@ fn a_disk_full_at_any_byte_loses_nothing() {
     }
     assert!(refusals > 300, "the disk was full often, not {refusals} times");
 }
+
+#[test]
+fn a_quiet_group_is_told_once_it_pins_old_segments() {
+    let (disk, quiet) = (MemoryFiles::new(), GroupId(1));
+    let log = opened(&disk);
+    let mut next = 0;
+    let mut roll = |count| {
+        let rolls = log.stats().rolls + count;
+        while log.stats().rolls < rolls {
+            append(&log, G, 1, next..next + 1).expect("there is room");
+            next += 1;
+        }
+    };
+    for index in 0..3 {
+        append(&log, quiet, 1, index..index + 1).expect("there is room");
+        roll(2);
+    }
+    roll(1);
+    assert_eq!(log.pinning(quiet, 0), None, "seven segments have followed");
+    roll(1);
+    append(&log, quiet, 1, 3..4).expect("there is room");
+    let pinning = |log: &Log| [0, 1, 3, 4].map(|index| log.pinning(quiet, index));
+    assert_eq!(pinning(&log), [Some(2), None, None, None]);
+    drop(log);
+    assert_eq!(pinning(&opened(&disk)), [Some(2), None, None, None], "also after a restart");
+}

@@ -22,6 +22,7 @@ use super::{
     queue::Queue,
     reader::{self, FrameCache},
     recover,
+    run::{Frames, Run},
     segment::{Lane, lane_dir},
     writer::Writer,
 };
@@ -153,6 +154,9 @@ pub struct Stats {
     pub freed: u64,
 }
 
+/// A segment is long left behind once so many others have been begun after it.
+const PINNED_AGE_MIN: u64 = 8;
+
 /// Counters behind `Stats`.
 #[derive(Debug, Default)]
 pub(super) struct Counters {
@@ -161,6 +165,8 @@ pub(super) struct Counters {
     /// Whether there is little room left in the segments being written.
     pub crammed: AtomicBool,
     pub lanes: [(AtomicU64, AtomicU64); 2],
+    /// The sequence number that the next segment gets.
+    pub sequence: AtomicU64,
     pub tail_bytes: AtomicUsize,
     pub batches: AtomicU64,
     pub frames: AtomicU64,
@@ -317,6 +323,20 @@ impl Log {
             Some(floor) if index < floor.index => Err(Error::Trimmed { group, index, floor }),
             _ => Ok(locked.term_of(index)),
         }
+    }
+
+    /// Whether the entry at `index` keeps a segment on the disk that the log has long left behind. If so, returns the last
+    /// index of the group in a sealed segment: trimming up to there lets go of all of them. Never reads the disk.
+    pub fn pinning(&self, group: GroupId, index: u64) -> Option<u64> {
+        let cell = self.0.shared.cell(group)?;
+        let locked = cell.lock();
+        let next = self.0.shared.counters.sequence.load(Ordering::Relaxed);
+        let is_sealed = |run: &&Run| matches!(run.frames, Frames::Sealed(_));
+        locked
+            .index
+            .run_of(index)
+            .filter(|run| is_sealed(run) && run.segment.sequence + PINNED_AGE_MIN < next)?;
+        locked.index.runs().iter().rfind(is_sealed).map(|run| run.last)
     }
 
     /// Whether a submission would have to wait for room in the queue.

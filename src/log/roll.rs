@@ -26,6 +26,11 @@ const RESERVE_DIVISOR: u64 = 64;
 const CAPACITY_STEP: u64 = 4096;
 
 impl Writer {
+    /// The sequence number that the next segment gets. Only the writer changes it.
+    pub fn sequence(&self) -> u64 {
+        self.shared.counters.sequence.load(Ordering::Relaxed)
+    }
+
     /// Makes sure that a lane has room for `bytes` of frames, `entries_frames` of them with entries.
     pub fn make_room(&mut self, lane: Lane, bytes: u64, entries_frames: u64) -> Result<(), Error> {
         let footer = entries_frames * (RUN_BYTES + FRAME_AT_BYTES);
@@ -144,7 +149,7 @@ impl Writer {
         checkpoint: &[u8],
         (file, path, filled): (Arc<dyn File>, &PathBuf, u64),
     ) -> Result<(), Error> {
-        let sequence = self.sequence;
+        let sequence = self.sequence();
         let encryption = self.shared.options.encryption.as_ref();
         let header = Header {
             is_encrypted: encryption.is_some(),
@@ -175,7 +180,7 @@ impl Writer {
         let segment = Arc::new(segment.expect("what is encrypted now has a key"));
         self.live.insert(sequence, Live { segment: segment.clone(), runs: 0, sealed: false });
         self.lanes[lane as usize].active = Some(Active::new(segment, header.frames_start(), self.life));
-        self.sequence += 1;
+        self.shared.counters.sequence.store(sequence + 1, Ordering::Relaxed);
         Ok(())
     }
 

@@ -102,7 +102,6 @@ pub(super) struct Writer {
     pub live: BTreeMap<u64, Live>,
     pub number: u64,
     pub life: u32,
-    pub sequence: u64,
     /// The current batch, in order.
     pub batch: Vec<Encoded>,
     pub placed: Vec<Placed>,
@@ -117,6 +116,7 @@ pub(super) struct Writer {
 
 impl Writer {
     pub fn new(shared: Arc<Shared>, recovered: Recovered) -> Self {
+        shared.counters.sequence.store(recovered.sequence, Ordering::Relaxed);
         let lanes = recovered.actives.map(|active| LaneFile { active, ..LaneFile::default() });
         Self {
             shared,
@@ -125,7 +125,6 @@ impl Writer {
             live: recovered.live,
             number: recovered.number,
             life: recovered.life,
-            sequence: recovered.sequence,
             batch: Vec::new(),
             placed: Vec::new(),
             refused: Vec::new(),
@@ -292,15 +291,14 @@ impl Writer {
 
     /// Has the keeper prepare the file space needed soon.
     fn look_ahead(&mut self, lane: Lane) {
+        let has_had_several = self.sequence() > Lane::ALL.len() as u64;
         let Some(active) = self.lanes[lane as usize].active.as_mut() else { return };
         if !matches!(self.shared.options.writing, Writing::Threads) {
             return;
         }
         self.shared.keeper.fill(&active.segment, active.position);
         // Once a log has had several segments it always keeps a spare, which also gives a full disk some room.
-        if !active.asked
-            && (self.sequence > Lane::ALL.len() as u64 || active.position > active.segment.capacity / 2)
-        {
+        if !active.asked && (has_had_several || active.position > active.segment.capacity / 2) {
             active.asked = true;
             self.shared.keeper.prepare();
         }

@@ -69,8 +69,20 @@ pub fn encoded(item: &Item) -> Bytes {
 /// bytes do not decode.
 pub fn encode_item(item: &Item, out: &mut Vec<u8>) {
     let mut writer = Writer::new(out);
-    writer.entries(item.as_map());
+    writer.entries(item.as_map().iter());
     writer.finish();
+}
+
+/// The stored form of an item that has these attributes, which must be sorted by name. `bytes`: about how long it is.
+pub(super) fn encoded_of<'a>(
+    attributes: impl DoubleEndedIterator<Item = (&'a AttributeName, &'a AttributeValue)>,
+    bytes: usize,
+) -> Bytes {
+    let mut out = vec![0; bytes];
+    let mut writer = Writer { out: &mut out, start: 0, at: bytes };
+    writer.entries(attributes);
+    writer.finish();
+    out.into()
 }
 
 /// Appends the stored form of one value: the fields of an `AttributeValue` message. The value must be valid, as for
@@ -231,7 +243,7 @@ impl<'a> Writer<'a> {
             AttributeValue::B(bytes) => self.field(tag::B, bytes),
             AttributeValue::Bool(value) => self.put(&[tag::BOOL, u8::from(*value)]),
             AttributeValue::Null => self.put(&[tag::NULL, 1]),
-            AttributeValue::M(map) => self.message(tag::M, |writer| writer.entries(map)),
+            AttributeValue::M(map) => self.message(tag::M, |writer| writer.entries(map.iter())),
             AttributeValue::L(list) => self.message(tag::L, |writer| {
                 for value in list.iter().rev() {
                     writer.message(tag::EACH, |writer| writer.value(value));
@@ -249,8 +261,11 @@ impl<'a> Writer<'a> {
         }
     }
 
-    fn entries(&mut self, map: &BTreeMap<AttributeName, AttributeValue>) {
-        for (name, value) in map.iter().rev() {
+    fn entries<'m>(
+        &mut self,
+        entries: impl DoubleEndedIterator<Item = (&'m AttributeName, &'m AttributeValue)>,
+    ) {
+        for (name, value) in entries.rev() {
             self.message(tag::EACH, |writer| {
                 writer.message(tag::VALUE, |writer| writer.value(value));
                 writer.field(tag::NAME, name.as_str().as_bytes());

@@ -54,7 +54,8 @@ pub enum Unreadable {
 
 /// Encodes a value in the format [`NEWEST`].
 pub fn encode(value: &impl Serialize) -> Vec<u8> {
-    let mut bytes = vec![NEWEST];
+    let mut bytes = Vec::with_capacity(512); // enough for what is encoded with every write
+    bytes.push(NEWEST);
     rmp_serde::encode::write_named(&mut bytes, value).expect("what is stored serializes");
     bytes
 }

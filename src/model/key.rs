@@ -123,6 +123,21 @@ impl KeySchema {
     /// Decodes an item key into its key attributes. Errors: `Corrupt` if the bytes are not a key of this schema, or the
     /// hash is not that of the partition key.
     pub fn decode_key(&self, bytes: &[u8]) -> Result<Item, Corrupt> {
+        let (partition, sort) = self.decode_values(bytes)?;
+        Ok(self.names().cloned().zip(std::iter::once(partition).chain(sort)).collect())
+    }
+
+    /// The stored form (`codec`) of what [`decode_key`](Self::decode_key) returns.
+    pub fn encoded_key(&self, bytes: &[u8]) -> Result<Bytes, Corrupt> {
+        let (partition, sort) = self.decode_values(bytes)?;
+        let sort = self.sort.as_ref().map(|key| &key.name).zip(sort.as_ref());
+        let mut attributes = [Some((&self.partition.name, &partition)), sort];
+        attributes.sort_unstable_by_key(|attribute| attribute.map(|(name, _)| name));
+        Ok(super::codec::encoded_of(attributes.into_iter().flatten(), bytes.len() + 48))
+    }
+
+    /// The values of partition key and sort key in an item key.
+    fn decode_values(&self, bytes: &[u8]) -> Result<(AttributeValue, Option<AttributeValue>), Corrupt> {
         let hash = hash_of(bytes)?;
         let malformed = |what, offset| Corrupt { what, offset };
         let (partition, len) = take_part(self.partition.kind, &bytes[HASH_BYTES..])
@@ -131,18 +146,13 @@ impl KeySchema {
         if partition_hash(&bytes[HASH_BYTES..end]) != hash {
             return Err(malformed("a hash that is not the partition key's", 0));
         }
-        let mut key = Item::new();
-        key.insert(self.partition.name.clone(), partition);
         let rest = &bytes[end..];
-        match &self.sort {
-            Some(sort) => {
-                let value = take_sort(sort.kind, rest).ok_or(malformed("a malformed sort key", end))?;
-                key.insert(sort.name.clone(), value);
-            }
-            None if rest.is_empty() => {}
+        let sort = match &self.sort {
+            Some(sort) => Some(take_sort(sort.kind, rest).ok_or(malformed("a malformed sort key", end))?),
+            None if rest.is_empty() => None,
             None => return Err(malformed("bytes after the partition key", end)),
-        }
-        Ok(key)
+        };
+        Ok((partition, sort))
     }
 
     /// Decodes an item key that lacks its hash.

@@ -250,6 +250,7 @@ proptest! {
         let attributes = item(&[("p", partitions[0].clone()), ("c", sorts[0].clone())]);
         let key = schema.key_of_key(&attributes).expect("a good key");
         prop_assert_eq!(schema.decode_key(key.as_bytes()), Ok(attributes.clone()));
+        prop_assert_eq!(schema.encoded_key(key.as_bytes()), Ok(crate::model::codec::encoded(&attributes)));
         let lone = KeySchema { sort: None, ..schema };
         let attributes = item(&[("p", partitions[0].clone())]);
         let key = lone.key_of_key(&attributes).expect("a good key");

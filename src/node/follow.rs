@@ -143,10 +143,7 @@ impl Node {
         let of = catalog.tables.get(&index).and_then(|index| catalog.tables.get(&index.index_of?));
         let led = of.into_iter().flat_map(|table| &table.partitions);
         let led = led.filter_map(|group| self.running(*group)).filter(|replica| replica.serves());
-        let applied = led.map(|replica| {
-            let published = replica.published.borrow();
-            (replica.group.id(), published.applied.map_or(0, |applied| applied.index))
-        });
+        let applied = led.map(|replica| (replica.group.id(), replica.applied_index()));
         let wanted: Vec<(GroupId, u64)> = applied.collect();
         self.shared.following.wanted.notify_waiters();
         let settled = async {

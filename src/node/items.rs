@@ -1,7 +1,14 @@
 //! Reads and writes items by their stored keys. The partition of a key is looked up again at every attempt, since it
 //! may have changed.
+//!
+//! A follower learns of a commit a moment after the leader has answered. A client that writes and then reads would often
+//! miss its own write there. DynamoDB allows that too, but it is so rare that programs do not expect it. So an eventually
+//! consistent read goes to the leader while the replica here lacks a write that this node has answered ([`Forwarded`]).
 
-use std::ops::Bound;
+use std::{
+    ops::Bound,
+    sync::atomic::{AtomicU64, Ordering},
+};
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -15,12 +22,66 @@ use super::{
 };
 use crate::{
     expression::ast::Projection,
-    model::id::{CallId, GroupId},
+    model::id::{CallId, GroupId, TableId},
     partition::{Answer, Call, Found, KeyRange, Limits, Page, Write, part_of, table_and_hash},
 };
 
 /// Maximum number of partitions that a scan reads at once, if those before held little.
 const READS_MAX: usize = 8;
+
+/// Partition keys share this many slots of [`Forwarded`]. Under load, some tens of writes to a partition are not yet applied
+/// by a follower; most reads must not meet them.
+const SLOTS: usize = 256;
+
+/// The writes to one partition that this node has forwarded: for each slot of partition keys, an index of the log that
+/// includes the last of them.
+pub(super) struct Forwarded([AtomicU64; SLOTS]);
+
+impl Default for Forwarded {
+    fn default() -> Self {
+        Self([const { AtomicU64::new(0) }; SLOTS])
+    }
+}
+
+impl Forwarded {
+    /// Notes that the leader had applied the entry at `index` when it answered a write.
+    pub fn note(&self, write: &Operation, index: u64) {
+        self.for_slots(write, |slot| {
+            slot.fetch_max(index, Ordering::AcqRel);
+        });
+    }
+
+    /// The index that a replica must have applied for a read to see these writes.
+    pub fn index_for(&self, read: &Operation) -> u64 {
+        let mut index = 0;
+        self.for_slots(read, |slot| index = index.max(slot.load(Ordering::Acquire)));
+        index
+    }
+
+    /// Visits the slots of the items that an operation may read or write.
+    fn for_slots(&self, operation: &Operation, mut visit: impl FnMut(&AtomicU64)) {
+        let slot = |(_, hash): (TableId, u64)| &self.0[hash as usize % SLOTS];
+        let slot_of = |key: &Bytes| table_and_hash(key).map(slot);
+        match operation {
+            Operation::Write(writes) => writes.iter().filter_map(|write| slot_of(&write.key)).for_each(visit),
+            Operation::Get { keys, .. } => keys.iter().filter_map(slot_of).for_each(visit),
+            Operation::Read(Read { range: (from, to), .. }) => match (place_of(from), place_of(to)) {
+                (Some(first), Some(last)) if first == last => visit(slot(first)),
+                _ => self.0.iter().for_each(visit),
+            },
+            Operation::Step(_) => self.0.iter().for_each(visit),
+            _ => {}
+        }
+    }
+}
+
+/// The table and the hash at which a range of stored keys begins or ends.
+fn place_of(bound: &Bound<Bytes>) -> Option<(TableId, u64)> {
+    match bound {
+        Bound::Included(key) | Bound::Excluded(key) => table_and_hash(key),
+        Bound::Unbounded => None,
+    }
+}
 
 impl Node {
     /// The partition that a stored key belongs to now.
@@ -120,12 +181,9 @@ impl Node {
 
     /// Splits the range of keys by partition, in the order of reading.
     fn parts(&self, read: &Read) -> Result<Vec<KeyRange>, Error> {
-        let key = |bound: &Bound<Bytes>| match bound {
-            Bound::Included(key) | Bound::Excluded(key) => table_and_hash(key),
-            Bound::Unbounded => None,
-        };
-        let (id, first) = key(&read.range.0).ok_or(Error::Internal)?;
-        let last = key(&read.range.1).filter(|(table, _)| *table == id).map_or(u64::MAX, |(_, hash)| hash);
+        let (id, first) = place_of(&read.range.0).ok_or(Error::Internal)?;
+        let last =
+            place_of(&read.range.1).filter(|(table, _)| *table == id).map_or(u64::MAX, |(_, hash)| hash);
         let catalog = self.catalog();
         let table = catalog.tables.get(&id).ok_or_else(Error::no_table)?;
         let partitions = table.partitions.iter().filter_map(|group| catalog.partitions.get(group));

@@ -94,6 +94,11 @@ pub(super) enum Operation {
 }
 
 impl Operation {
+    /// Whether it may change items.
+    pub fn writes(&self) -> bool {
+        matches!(self, Self::Write(_) | Self::Step(_))
+    }
+
     /// Whether its result is about one item at most, so that it can share a stream with other calls.
     pub fn is_small(&self) -> bool {
         match self {

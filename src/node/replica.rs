@@ -98,12 +98,9 @@ pub(super) struct ReplicaLoop {
 
 /// The next event for the loop.
 enum Action {
-    Requests,
+    /// Requests have come, or something has changed that decides what is due.
+    Look,
     Landed(Result<(Position, Outcome), ProposeError>),
-    Leadership,
-    Published,
-    Table,
-    ShardRetry,
     Stop,
 }
 
@@ -132,6 +129,7 @@ impl ReplicaLoop {
             sending: Arc::default(),
             is_cramped: is_cramped.clone(),
             is_used: AtomicBool::new(true),
+            forwarded: Default::default(),
             table_changed: Arc::default(),
             stop,
         };
@@ -164,11 +162,7 @@ impl ReplicaLoop {
             match self.select().await {
                 Action::Stop => break,
                 Action::Landed(landed) => self.landed(landed),
-                Action::Requests
-                | Action::Leadership
-                | Action::Published
-                | Action::Table
-                | Action::ShardRetry => {}
+                Action::Look => {}
             }
             self.begin_or_end();
             self.step().await;
@@ -185,22 +179,22 @@ impl ReplicaLoop {
             landed = landing(&mut self.in_flight) => Action::Landed(landed),
             () = reached(self.term.shard_retry()) => {
                 self.term.retry_shard();
-                Action::ShardRetry
+                Action::Look
             }
-            changed = self.leadership.changed() => if changed { Action::Leadership } else { Action::Stop },
+            changed = self.leadership.changed() => if changed { Action::Look } else { Action::Stop },
             // The sender is gone when the member has failed: there is nothing left to wait for.
-            told = self.published.changed(), if self.term.served().is_none() => told.map_or(Action::Stop, |()| Action::Published),
-            () = self.table_changed.notified() => Action::Table,
+            told = self.published.changed(), if self.term.served().is_none() => told.map_or(Action::Stop, |()| Action::Look),
+            () = self.table_changed.notified() => Action::Look,
             request = self.queue.next(), if room => match request {
                 Some(request) => {
                     self.backlog.push_back(request);
                     self.queue.gather(&mut self.backlog).await;
-                    Action::Requests
+                    Action::Look
                 }
                 None => Action::Stop,
             },
             // The last evaluation took too long and left some writes.
-            () = tokio::task::yield_now(), if may_propose && !self.backlog.is_empty() => Action::Requests,
+            () = tokio::task::yield_now(), if may_propose && !self.backlog.is_empty() => Action::Look,
         }
     }
 

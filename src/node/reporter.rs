@@ -25,7 +25,8 @@ pub(super) fn report_of(group: GroupId, node: NodeId, term: u64, published: &Pub
         term,
         shards: published.shards.iter().map(|it| (it.stream_ms, it.opened, it.closed)).collect(),
         newest_stream_ms: published.newest_stream_ms,
-        trimmed: published.trimmed,
+        // Only shards need it. Otherwise each trim of a table without a stream would be a command for the catalog.
+        trimmed: published.trimmed.filter(|_| published.newest_stream_ms > 0),
     }
 }
 

@@ -13,6 +13,8 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use super::{
     Error,
+    items::Forwarded,
+    operation::Operation,
     queue::{Flight, Rounds},
     repeats::Told,
 };
@@ -61,6 +63,8 @@ pub(crate) struct Replica {
     pub(super) queue: mpsc::Sender<Request>,
     /// The rounds of the table's partitions on this node.
     pub(super) rounds: Arc<Rounds>,
+    /// The writes that this node has forwarded to the leader.
+    pub(super) forwarded: Forwarded,
     /// The last index of the log when the replica started.
     pub(super) began_at: u64,
     /// The term in which this replica leads and has begun to serve; 0: none.
@@ -96,6 +100,16 @@ impl Replica {
     /// than those it showed before the restart.
     pub fn is_level(&self) -> bool {
         self.published.borrow().applied.is_some_and(|applied| applied.index >= self.began_at)
+    }
+
+    /// The index of the last entry that this replica has applied; 0 if there is none.
+    pub fn applied_index(&self) -> u64 {
+        self.published.borrow().applied.map_or(0, |applied| applied.index)
+    }
+
+    /// Whether a read here might miss a write that this node has forwarded and answered.
+    pub(super) fn lacks_own_writes(&self, read: &Operation) -> bool {
+        self.forwarded.index_for(read) > self.applied_index()
     }
 
     /// Returns once this replica has applied everything it now knows to be committed. Other replicas may commit and

@@ -16,7 +16,7 @@ use crate::{
     catalog::{Catalog, Command, Outcome, Refusal, Table},
     model::id::{GroupId, NodeId},
     partition::{self, Control, Page, Size},
-    rpc::wire::peer::CallRequest,
+    rpc::wire::peer::{CallRequest, CallResponse},
 };
 
 /// How long a call may take to reach another node, ms: less than clients wait before they give up.
@@ -276,11 +276,16 @@ impl Node {
         operation: Operation,
     ) -> Result<Done, Error> {
         let deadline = attempts.deadline;
+        let mut is_first = true;
         loop {
             let group = find()?;
+            // If the leader does not answer, an older item is better than none.
+            let follows = |replica: &Replica| {
+                self.shows(replica) && !(is_first && replica.lacks_own_writes(&operation))
+            };
             let here = self
                 .replica(group)
-                .filter(|replica| replica.serves() || (whom == Whom::Any && self.shows(replica)));
+                .filter(|replica| replica.serves() || (whom == Whom::Any && follows(replica)));
             let attempt = match here {
                 Some(_) => match timeout_at(deadline, self.perform(group, operation.clone())).await {
                     Ok(done) => done,
@@ -292,6 +297,7 @@ impl Node {
                 Err(error) => attempts.judge(error, Instant::now())?,
                 done => return done,
             }
+            is_first = false;
             tokio::time::sleep(RETRY).await;
         }
     }
@@ -358,27 +364,30 @@ impl Node {
         let streamed = operation.is_small().then(|| self.shared.peers.call(node, &request)).flatten();
         let answered = async {
             match streamed {
-                Some(call) => call.result().await.ok_or(Error::Unknown),
+                Some(call) => call.response().await.ok_or(Error::Unknown),
                 None => Box::pin(self.call_alone(node, request)).await,
             }
         };
-        let result = tokio::select! {
+        let CallResponse { result, applied_index, .. } = tokio::select! {
             biased;
             result = timeout_at(deadline, answered) => result.unwrap_or(Err(Error::Unknown))?,
             // Do not wait for a node that hangs: the caller can try another one.
             () = self.shared.peers.lost(node) => return Err(Error::Unknown),
         };
+        if let Some(replica) = (applied_index > 0).then(|| self.running(group)).flatten() {
+            replica.forwarded.note(operation, applied_index);
+        }
         let result: Result<Result<Done, Error>, _> = decode(&result);
         result.unwrap_or_else(|error| {
             Err(Error::internal("could not decode the answer of another node", &error))
         })
     }
 
-    /// Makes a gRPC call for one operation, and returns its encoded result.
-    async fn call_alone(&self, node: NodeId, request: CallRequest) -> Result<Bytes, Error> {
+    /// Makes a gRPC call for one operation.
+    async fn call_alone(&self, node: NodeId, request: CallRequest) -> Result<CallResponse, Error> {
         let mut client = self.shared.peers.client(node).map_err(|_| Error::no_leader())?;
         match client.call(request).await {
-            Ok(response) => Ok(response.into_inner().result),
+            Ok(response) => Ok(response.into_inner()),
             Err(status) if never_connected(&status) || was_not_sent(&status) => Err(Error::no_leader()),
             Err(_) => Err(Error::Unknown),
         }

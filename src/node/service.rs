@@ -2,7 +2,6 @@
 
 use std::{pin::Pin, time::Duration};
 
-use bytes::Bytes;
 use futures::{FutureExt, Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -38,18 +37,24 @@ fn time_left(deadline_ms: u64, begin_ms: u64, now_ms: u64) -> Option<Duration> {
     (!is_late).then(|| Duration::from_millis((deadline_ms - now_ms).min(CALL_MS_MAX)))
 }
 
-/// Performs the call of another node, and returns its encoded result.
-async fn perform(node: Node, call: CallRequest) -> Result<Bytes, Status> {
+/// Performs the call of another node.
+async fn perform(node: Node, call: CallRequest) -> Result<CallResponse, Status> {
     let unknown = |error| Status::invalid_argument(format!("this node does not know the operation: {error}"));
     let operation: Operation = decode(&call.operation).map_err(unknown)?;
+    let (group, writes) = (GroupId(call.group), operation.writes());
     let result: Result<Done, Error> = match time_left(call.deadline_ms, call.begin_ms, node.now_ms()) {
         None => Err(Error::Unavailable("the call arrived too late".to_owned())),
         Some(left) => {
-            let performed = node.perform(GroupId(call.group), operation);
+            let performed = node.perform(group, operation);
             tokio::time::timeout(left, performed).await.unwrap_or(Err(Error::Unknown))
         }
     };
-    Ok(encode(&result))
+    let written = writes.then(|| node.running(group)).flatten();
+    Ok(CallResponse {
+        result: encode(&result),
+        id: 0,
+        applied_index: written.map_or(0, |replica| replica.applied_index()),
+    })
 }
 
 impl Node {
@@ -150,8 +155,7 @@ impl Peer for PeerService {
     }
 
     async fn call(&self, request: Request<CallRequest>) -> Result<Response<CallResponse>, Status> {
-        let result = perform(self.node.clone(), request.into_inner()).await?;
-        Ok(Response::new(CallResponse { result, id: 0 }))
+        perform(self.node.clone(), request.into_inner()).await.map(Response::new)
     }
 
     async fn calls(&self, request: Request<Streaming<CallRequests>>) -> Result<Response<Responses>, Status> {

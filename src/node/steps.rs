@@ -155,7 +155,7 @@ impl Node {
         keys: &[Bytes],
     ) -> Result<Option<(Vec<Option<Bytes>>, u64)>, Error> {
         self.confirm(replica, true).await?;
-        let index = replica.published.borrow().applied.map_or(0, |applied| applied.index);
+        let index = replica.applied_index();
         let unread = |error: &dyn std::fmt::Display| Error::internal("items could not be read", error);
         let view = self.shared.items.view().map_err(|error| unread(&error))?;
         let mut items = Vec::with_capacity(keys.len());

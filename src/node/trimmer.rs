@@ -7,6 +7,9 @@
 //!
 //! A log is also kept until all global indexes of the table have followed it.
 //!
+//! All groups without a stream share their segments, so a few entries of a quiet one can keep gigabytes of the others on
+//! the disk. Such a log is trimmed as soon as it pins old segments, and so is the catalog's, by each node for itself.
+//!
 //! While the clock of this machine has jumped and may be right (`time`), horizons do not move.
 
 use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
@@ -37,7 +40,7 @@ const MOVES_MAX: usize = 16;
 const STANDING: Duration = Duration::from_secs(60);
 /// How long a log without a stream is kept, milliseconds.
 const PLAIN_MS: u64 = Calls::KEPT_MS;
-/// A log without a stream is trimmed by at least this many entries: the trim is an entry itself.
+/// A log without a stream is trimmed by at least this many entries, unless it pins segments: the trim is an entry itself.
 const PLAIN_ENTRIES_MIN: u64 = 64;
 /// How many entries without changes (new leaders, progress of readers) are searched for the last change. If there are
 /// more, they are trimmed although they hold no records.
@@ -102,6 +105,17 @@ pub(super) async fn run(node: Node) {
         });
         moved.await;
         cut(&node, &mut followers).await;
+        cut_catalog(&node).await;
+    }
+}
+
+/// Cuts the catalog's log if it pins segments. A node that lacks those entries gets the whole catalog, which is small.
+async fn cut_catalog(node: &Node) {
+    let log = &node.shared.log;
+    if let Some(state) = log.state(GroupId::CATALOG)
+        && let Some(index) = log.pinning(GroupId::CATALOG, state.first_index)
+    {
+        node.shared.catalog_group.cut(index).await;
     }
 }
 
@@ -177,7 +191,8 @@ async fn move_horizon(node: &Node, replica: &Replica, old: Old) {
     let state = replica.published.borrow().clone();
     let (log, group) = (node.shared.log.clone(), replica.group.id());
     let trimmed = state.trimmed;
-    let find = move || horizon(&log, group, &state, old);
+    let pins = pins_needlessly(&log, replica, &state);
+    let find = move || horizon(&log, group, &state, old, pins);
     let found = match node.shared.environment.blocking(find).await {
         Ok(Ok(found)) => found,
         Ok(Err(error)) => return tracing::warn!(group = group.0, %error, "the horizon was not found"),
@@ -192,6 +207,15 @@ async fn move_horizon(node: &Node, replica: &Replica, old: Old) {
             Err(error) => tracing::debug!(group = group.0, %error, "not trimmed yet"),
         }
     }
+}
+
+/// Whether a log without a stream pins segments although every replica has all of it. While one is away, the log stays:
+/// otherwise that one would have to copy all items of a partition in which little or nothing has changed.
+fn pins_needlessly(log: &Log, replica: &Replica, state: &Published) -> bool {
+    let (group, applied) = (replica.group.id(), state.applied.map(|applied| applied.index));
+    state.shards.is_empty()
+        && log.pinning(group, first_kept(log, group, state)).is_some()
+        && replica.group.status().matched.values().all(|matched| *matched >= applied)
 }
 
 /// Where the discarded shards at the start of the log end; `None`: there are none.
@@ -209,23 +233,28 @@ fn first_kept(log: &Log, group: GroupId, state: &Published) -> u64 {
     floor.max(state.trimmed).map_or(0, |index| index + 1)
 }
 
-/// The last index that may be trimmed, if trimming is worth an entry.
+/// The last index that may be trimmed, if trimming is worth an entry. It always is if the log `pins` segments.
 fn horizon(
     log: &Log,
     group: GroupId,
     state: &Published,
     (cutoff_ms, seen): Old,
+    pins: bool,
 ) -> Result<Option<u64>, crate::log::Error> {
     let first = first_kept(log, group, state);
     let Some(applied) = state.applied.map(|applied| applied.index) else { return Ok(None) };
-    if applied < first || (state.shards.is_empty() && applied - first < PLAIN_ENTRIES_MIN) {
+    let entries_min = if pins { 0 } else { PLAIN_ENTRIES_MIN };
+    if applied < first || (state.shards.is_empty() && applied - first < entries_min) {
         return Ok(None);
+    }
+    if pins && state.now_ms < cutoff_ms {
+        return Ok(Some(applied)); // with Raft's own entries at the end, which have no time
     }
     let found = last_before(first, applied, cutoff_ms, |index| time_of(log, group, index))?;
     let Some(last) = found.max(seen.filter(|seen| *seen >= first)) else { return Ok(None) };
     let count = last + 1 - first;
     if state.shards.is_empty() {
-        return Ok(Some(last).filter(|_| count >= PLAIN_ENTRIES_MIN));
+        return Ok(Some(last).filter(|_| count >= entries_min));
     }
     // Trim no further than the last old change or the last closed shard: a reader that has got there has missed
     // nothing.
@@ -342,6 +371,21 @@ mod tests {
             majorities: Vec::new(),
             matched: matched.map(|(node, index)| (NodeId(node), Some(index))).into(),
         }
+    }
+
+    #[test]
+    fn a_quiet_log_is_trimmed_only_if_it_pins_segments() {
+        use crate::log::{MemoryFiles, Options, Writing};
+        let options = Options { writing: Writing::Inline, ..Options::default() };
+        let log = Log::open(std::sync::Arc::new(MemoryFiles::new()), "/log", options).expect("it opens");
+        let stamped = |now_ms| entry::encode_control(1, now_ms, &Control::Trim { index: 0 });
+        let entries = [stamped(100), stamped(200), bytes::Bytes::from_static(&[0])];
+        log.append(GROUP, (0..).map(|index| Position::new(1, index)).zip(entries).collect(), Box::new(drop));
+        let state = Published { applied: Some(Position::new(1, 2)), now_ms: 200, ..Published::default() };
+        let horizons = |pins| {
+            [100, 101, 201].map(|cutoff_ms| horizon(&log, GROUP, &state, (cutoff_ms, None), pins).unwrap())
+        };
+        assert_eq!((horizons(false), horizons(true)), ([None; 3], [None, Some(0), Some(2)]));
     }
 
     #[tokio::test(start_paused = true)]

@@ -462,6 +462,18 @@ impl Group {
         set.await.is_ok() && self.raft.trigger().snapshot().await.is_ok()
     }
 
+    /// For the catalog: stores it durably, and cuts the log at `index` or at the last entry applied. The cut may not reach
+    /// that far before this is called again.
+    pub async fn cut(&self, index: u64) {
+        let flushed =
+            self.raft.with_state_machine(|machine| Box::pin(async move { machine.flush_catalog() }));
+        if let Ok(Some(applied)) = flushed.await {
+            // These fail only while stopping.
+            let _ = self.raft.trigger().snapshot().await;
+            let _ = self.raft.trigger().purge_log(index.min(applied.index)).await;
+        }
+    }
+
     /// A consistent view of this replica, to be sent to another.
     pub async fn sending(&self) -> io::Result<Sending> {
         let sending = self.raft.with_state_machine(|machine| Box::pin(async move { machine.sending() }));

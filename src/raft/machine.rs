@@ -483,6 +483,18 @@ impl Machine {
         }
     }
 
+    /// Stores the catalog durably; returns the last entry that it includes. `None` after an error, and for a partition.
+    pub(super) fn flush_catalog(&mut self) -> Option<Position> {
+        let Self::Catalog(machine) = self else { return None };
+        let stored = machine.store(true);
+        stored
+            .inspect_err(
+                |error| tracing::warn!(%error, "could not flush the catalog; its log is not trimmed"),
+            )
+            .ok()?;
+        machine.persisted.applied
+    }
+
     /// Replaces all state by a snapshot's.
     pub(super) fn import(&mut self, spool: &Spool) -> io::Result<()> {
         match self {
@@ -553,10 +565,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 
     async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {
-        if let Self::Catalog(machine) = self
-            && let Err(error) = machine.store(true)
-        {
-            tracing::warn!(%error, "could not flush the catalog; its log is not trimmed");
+        if matches!(self, Self::Catalog(_)) && self.flush_catalog().is_none() {
             return Builder { snapshot: None };
         }
         Builder { snapshot: self.snapshot() }

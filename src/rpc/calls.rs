@@ -10,7 +10,6 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use bytes::Bytes;
 use futures::{FutureExt, Stream, StreamExt, future::BoxFuture, stream};
 use tokio::{
     sync::{Notify, mpsc, oneshot},
@@ -46,7 +45,7 @@ struct State {
     unsent: VecDeque<CallRequest>,
     /// Calls that were sent, and given up since the last message.
     cancelled: Vec<u64>,
-    unanswered: HashMap<u64, oneshot::Sender<Bytes>>,
+    unanswered: HashMap<u64, oneshot::Sender<CallResponse>>,
 }
 
 /// Keeps a stream open. Dropping it ends all unanswered calls without a result.
@@ -56,7 +55,7 @@ pub(super) struct Open(Calls);
 pub struct Call {
     calls: Calls,
     id: u64,
-    result: oneshot::Receiver<Bytes>,
+    response: oneshot::Receiver<CallResponse>,
 }
 
 impl Calls {
@@ -79,12 +78,12 @@ impl Calls {
             return None;
         }
         state.last_id += 1;
-        let (id, (sender, result)) = (state.last_id, oneshot::channel());
+        let (id, (sender, response)) = (state.last_id, oneshot::channel());
         state.unanswered.insert(id, sender);
         state.unsent.push_back(CallRequest { id, ..request.clone() });
         drop(state);
         self.0.changed.notify_one();
-        Some(Call { calls: self.clone(), id, result })
+        Some(Call { calls: self.clone(), id, response })
     }
 
     /// The messages to send. They end when the stream is closed.
@@ -117,12 +116,12 @@ impl Calls {
 }
 
 impl Open {
-    /// Hands results to their callers.
+    /// Hands responses to their callers.
     pub fn receive(&self, message: CallResponses) {
         let mut state = self.0.state();
-        for CallResponse { id, result } in message.responses {
-            if let Some(caller) = state.unanswered.remove(&id) {
-                let _ = caller.send(result); // it may be giving up at this moment
+        for response in message.responses {
+            if let Some(caller) = state.unanswered.remove(&response.id) {
+                let _ = caller.send(response); // it may be giving up at this moment
             }
         }
     }
@@ -136,9 +135,9 @@ impl Drop for Open {
 }
 
 impl Call {
-    /// Waits for the result. `None`: the stream broke, or the other node has no result; the call may have been performed.
-    pub async fn result(mut self) -> Option<Bytes> {
-        (&mut self.result).await.ok().filter(|result| !result.is_empty())
+    /// Waits for the response. `None`: the stream broke, or the other node has no result; the call may have been performed.
+    pub async fn response(mut self) -> Option<CallResponse> {
+        (&mut self.response).await.ok().filter(|response| !response.result.is_empty())
     }
 }
 
@@ -159,7 +158,7 @@ impl Drop for Call {
 }
 
 /// A call that is being performed. `None`: it has no result.
-type Performed = BoxFuture<'static, Option<Bytes>>;
+type Performed = BoxFuture<'static, Option<CallResponse>>;
 
 /// The answering end of a stream: performs each call of `inbound` in a task of its own. When `inbound` ends, or the result
 /// is dropped, the calls that still run are cancelled.
@@ -200,8 +199,8 @@ async fn perform_all(
             let (id, performed, responses) = (call.id, perform(call), responses.clone());
             let task = tasks.spawn(async move {
                 // A panic is a bug, but ends only this call.
-                let result = AssertUnwindSafe(performed).catch_unwind().await.ok().flatten();
-                let _ = responses.send(CallResponse { id, result: result.unwrap_or_default() }).await; // the stream may end
+                let response = AssertUnwindSafe(performed).catch_unwind().await.ok().flatten();
+                let _ = responses.send(CallResponse { id, ..response.unwrap_or_default() }).await; // the stream may end
                 id
             });
             running.insert(id, task);

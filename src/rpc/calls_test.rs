@@ -2,6 +2,7 @@
 
 use std::pin::pin;
 
+use bytes::Bytes;
 use futures::{FutureExt, future::join_all};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -10,6 +11,14 @@ use super::*;
 
 fn request(operation: impl Into<Bytes>) -> CallRequest {
     CallRequest { operation: operation.into(), ..CallRequest::default() }
+}
+
+fn echo(call: CallRequest) -> Option<CallResponse> {
+    Some(CallResponse { result: call.operation, ..CallResponse::default() })
+}
+
+async fn result(call: Call) -> Option<Bytes> {
+    Some(call.response().await?.result)
 }
 
 fn ids(message: &CallRequests) -> Vec<u64> {
@@ -23,12 +32,12 @@ async fn calls_of_one_moment_share_a_message_and_each_gets_its_own_result() {
     let message = pin!(calls.outbound()).next().await.expect("it is open");
     assert_eq!(ids(&message), [1, 2, 3]);
     let inbound = stream::iter([Ok(message)]).chain(stream::pending());
-    let echo = |call: CallRequest| async move { Some(call.operation) }.boxed();
+    let echo = |call| async { echo(call) }.boxed();
     let mut responses =
         pin!(answer_calls(inbound, echo)).next().await.expect("it is open").expect("none fails");
     responses.responses.reverse();
     end.receive(responses);
-    assert_eq!(join_all(made.map(Call::result)).await, ["a", "b", "c"].map(|name| Some(name.into())));
+    assert_eq!(join_all(made.map(result)).await, ["a", "b", "c"].map(|name| Some(name.into())));
 }
 
 #[tokio::test]
@@ -75,14 +84,14 @@ async fn a_call_that_panics_has_no_result_and_the_others_have_theirs() {
     let echo = |call: CallRequest| {
         let performed = async move {
             assert!(call.operation != "bad", "a bug");
-            Some(call.operation)
+            echo(call)
         };
         performed.boxed()
     };
     let answering = answer_calls(Box::pin(calls.outbound().map(Ok)), echo);
     tokio::select! {
         () = answering.for_each(async |responses| end.receive(responses.unwrap())) => panic!("the stream has ended"),
-        results = join_all(made.map(Call::result)) => assert_eq!(results, [None, Some("good".into())]),
+        results = join_all(made.map(result)) => assert_eq!(results, [None, Some("good".into())]),
     }
 }
 
@@ -91,7 +100,7 @@ async fn a_broken_stream_ends_its_calls_and_takes_no_more() {
     let (calls, end) = Calls::new();
     let call = calls.call(&request("a")).expect("it is open");
     drop(end);
-    assert_eq!(call.result().await, None);
+    assert_eq!(result(call).await, None);
     assert!(calls.call(&request("b")).is_none());
     assert!(pin!(calls.outbound()).next().await.is_none());
 }

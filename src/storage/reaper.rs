@@ -28,11 +28,11 @@ use super::levels::Published;
 /// Pause between two looks at the tables while there is nothing to free.
 const IDLE: Duration = Duration::from_millis(250);
 /// Pause after each step.
-const PAUSE: Duration = Duration::from_millis(25);
-/// A step frees at least this much: 40 MiB a second.
+const PAUSE: Duration = Duration::from_millis(75);
+/// A step frees at least this much: 13 MiB a second.
 const STEP_BYTES_MIN: u64 = 1 << 20;
 /// And at least this part of what waits, so that the reaper keeps up with any load.
-const STEP_DIVISOR: u64 = 1024;
+const STEP_DIVISOR: u64 = 384;
 /// With less free space than this and what waits, files are freed whole.
 const ROOM_BYTES_MIN: u64 = 2 << 30;
 /// How many obsolete files are open at most.

@@ -28,8 +28,8 @@ const EMPTY_BATCH_BYTES: usize = 128 * 1024;
 const DROPPED_BYTES_MIN: usize = 32 * 1024 * 1024 / super::disk::SCALE;
 
 /// After each write, a removal pauses for this long for every item and for every KiB that it has read. It then takes
-/// a few percent of a core.
-const PAUSE: Duration = Duration::from_micros(64 / super::disk::SCALE as u64);
+/// about 1 % of a core, and reads 2.5 MiB a second.
+const PAUSE: Duration = Duration::from_micros(192 / super::disk::SCALE as u64);
 
 /// Makes the next open quarantine the store.
 pub(super) type Condemn = Box<dyn Fn() -> Result<(), Error> + Send + Sync>;

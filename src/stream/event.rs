@@ -29,7 +29,7 @@ impl Record {
     /// Writes the members of the record. Sources: Amazon DynamoDB Streams API Reference, "Record", "StreamRecord".
     /// Errors: `Corrupt` if an image does not decode.
     pub fn write_event(&self, view_type: StreamViewType, object: &mut Object<'_>) -> Result<(), Corrupt> {
-        object.text("eventID", &format!("{:032x}", self.event_id));
+        object.text("eventID", &self.event_id_text());
         object.text("eventName", self.event_name.name());
         object.text("eventVersion", EVENT_VERSION);
         object.text("eventSource", EVENT_SOURCE);

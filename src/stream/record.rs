@@ -56,6 +56,14 @@ pub struct Record {
     pub together: Option<Together>,
 }
 
+impl Record {
+    /// The id of the event as clients see it: 32 hexadecimal digits.
+    pub fn event_id_text(&self) -> String {
+        let digit = |at: usize| b"0123456789abcdef"[(self.event_id >> (124 - 4 * at)) as usize & 0xf];
+        String::from_utf8(std::array::from_fn::<_, 32, _>(digit).into()).expect("digits are text")
+    }
+}
+
 /// How the changes of one partition become records of one stream.
 #[derive(Clone, Debug)]
 pub struct Projection {
@@ -87,8 +95,7 @@ impl Projection {
             (true, true) => EventName::Modify,
             (true, false) => EventName::Remove,
         };
-        let mut keys = Vec::with_capacity(key.len() + 32);
-        codec::encode_item(&self.key_schema.decode_key(key)?, &mut keys);
+        let keys = self.key_schema.encoded_key(key)?;
         let new_image = new.filter(|_| self.view_type.shows_new());
         let old_image = old.filter(|_| self.view_type.shows_old());
         let mut size_bytes = codec::item_size_encoded(&keys)?;
@@ -105,7 +112,7 @@ impl Projection {
             event_id: xxh3_128(&place),
             event_name,
             created_ms,
-            keys: keys.into(),
+            keys,
             new_image,
             old_image,
             size_bytes,

@@ -11,7 +11,7 @@ use tonic_reflection::pb::v1::{
     server_reflection_request::MessageRequest, server_reflection_response::MessageResponse,
 };
 use watertable::client::{
-    BatchGet, BatchWrite, Client, Error, Expression, Kind, NewTable, Options, Prepared, ReadOptions,
+    BatchGet, BatchWrite, Client, Error, Expression, Kind, Method, NewTable, Options, Prepared, ReadOptions,
     ReturnConsumedCapacity, ReturnValues, Scan, StreamViewType, TableStatus, WriteOptions,
 };
 use watertable::model::{Item, KeyType, TableName};
@@ -20,6 +20,7 @@ use watertable::rpc::wire::v1;
 
 use super::cluster::{Cluster, PATIENCE, until};
 use super::history::{self, History};
+use super::items::{begin, call};
 use super::sample::{self, b, item, key, n, name, s, schema};
 
 /// Sends calls to one node instead of the leader, so that the node has to forward them.
@@ -113,6 +114,29 @@ async fn one_node_does_every_operation() {
 #[tokio::test]
 async fn every_node_of_three_does_every_operation() {
     every_operation(&mut Cluster::start(3).await).await;
+}
+
+#[tokio::test]
+async fn eventual_reads_see_what_their_node_has_acknowledged() {
+    let new = sample::table("own-writes", None);
+    let (cluster, _) = begin(&new).await;
+    let (node, table) = (&At(cluster.client_of(0)), &new.name);
+    // Under load, followers learn of commits late.
+    let write_and_read = async |writer: usize| {
+        let id = format!("writer-{writer}");
+        for round in 0..40 {
+            let written = item([("id", s(id.as_str())), ("round", n(round))]);
+            node.put(table, &written, NOTHING).await.expect("it is written");
+            if round % 2 == 0 {
+                assert_eq!(node.get(table, &key(id.as_str()), false).await, Some(written));
+            } else {
+                let scan = v1::ScanRequest { table_name: table.to_string(), ..v1::ScanRequest::default() };
+                let page: v1::ScanResponse = call(&node.0, Method::SCAN, &scan).await.expect("a page");
+                assert!(page.items.into_iter().any(|item| decoded(item) == written), "round {round} of {id}");
+            }
+        }
+    };
+    futures::future::join_all((0..32).map(write_and_read)).await;
 }
 
 async fn every_operation(cluster: &mut Cluster) {

@@ -32,6 +32,8 @@ const RACES: &[fn(Race) -> Race] = &[
     changing_owners,
     failed_handovers,
     late_reports,
+    indexes_behind,
+    cut_catalogs,
 ];
 
 impl Plan {
@@ -128,6 +130,11 @@ fn sdk(habit: Habit, pace_ms: u64) -> Role {
 
 fn hand_overs(random: &mut Random) -> FaultKind {
     FaultKind::HandOvers { seed: random.next(), stall_ms: 0 }
+}
+
+fn hold(random: &mut Random) -> FaultKind {
+    let one = node(random);
+    FaultKind::Hold { one, other: (one + 1) % NODES }
 }
 
 fn squall(random: &mut Random) -> FaultKind {
@@ -255,10 +262,7 @@ fn late_commits(mut race: Race) -> Race {
 /// A whole transaction happens between the reads of two partitions.
 fn torn_reads(mut race: Race) -> Race {
     (race.plan.faults_ms, race.plan.latency_ms) = (6_000, 5);
-    race.with_bank(50).every(300, 180, |random| {
-        let one = node(random);
-        FaultKind::Hold { one, other: (one + 1) % NODES }
-    })
+    race.with_bank(50).every(300, 180, hold)
 }
 
 /// A shard gets a new owner while a transaction of the former one acknowledges its records.
@@ -279,8 +283,21 @@ fn failed_handovers(mut race: Race) -> Race {
 /// A leader's report to the catalog is held up until its successor has reported.
 fn late_reports(mut race: Race) -> Race {
     race.plan.faults_ms = 15_000;
-    race.with(1, &writer(300, 0)).always(hand_overs).every(3_500, 3_000, |random| {
-        let one = node(random);
-        FaultKind::Hold { one, other: (one + 1) % NODES }
-    })
+    race.with(1, &writer(300, 0)).always(hand_overs).every(3_500, 3_000, hold)
+}
+
+/// The leader of a partition does not reach the leader of its global index for longer than records are kept.
+fn indexes_behind(mut race: Race) -> Race {
+    let table = &mut race.plan.tables[0];
+    (table.partitions, table.ids, table.retention_ms) = (3, 8, 1_000);
+    table.indexes.push(IndexPlan { is_local: false, by: Attribute::W, held: Held::W });
+    race.with(4, &writer(60, 0)).every(5_000, 4_500, hold)
+}
+
+/// Writes fill so many segments that the catalog's log is cut, and a node that was away needs a snapshot of it.
+fn cut_catalogs(mut race: Race) -> Race {
+    (race.plan.segment_bytes, race.plan.flush_ms, race.plan.tables[0].view) = (64 << 10, 0, None);
+    let kind = FaultKind::Kill { node: node(&mut race.random) };
+    race.plan.faults.push(Fault { at_ms: 1_000, for_ms: 5_000, kind });
+    race.with(3, &writer(20, 20_000)).with(1, &Role::Creator { pace_ms: 300 }).every(8_000, 50, blackout)
 }

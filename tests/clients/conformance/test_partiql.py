@@ -163,7 +163,7 @@ def test_every_statement_takes_every_kind_of_condition(hash_table, condition):
     key = unique()
     hash_table.put({"p": key, "n": 1})
     where = f"WHERE p = '{key}' AND {condition}"
-    assert len(run(hash_table, f"SELECT * FROM T {where}")) == 1
+    assert len(run(hash_table, f"SELECT * FROM T {where}", ConsistentRead=True)) == 1
     exists = [{"Statement": f'EXISTS(SELECT * FROM "{hash_table.name}" {where})'}]
     hash_table.db.execute_transaction(TransactStatements=exists)
     run(hash_table, f"UPDATE T SET m = 2 {where}")
