@@ -285,9 +285,9 @@ async fn a_replica_that_was_away_too_long_has_the_whole_stream_again() {
     cluster.level(2).await;
     let counts = [0, 1, 2].map(|at| counted(&cluster.nodes[at], "away"));
     assert!(counts[0].0 > 0 && counts.iter().all(|count| *count == counts[0]), "counts of items: {counts:?}");
-    let killed_ms = now_ms();
     cluster.kill(0);
     cluster.kill(1);
+    let killed_ms = now_ms(); // they may trim until their last moment
     let alone = cluster.client_of(2);
     let read = until("an answer of the one that is left", async || all_of(&alone, &arn).await).await;
     // The remaining node must have everything that the follower received, from its trim horizon on; what is missing
