@@ -383,7 +383,8 @@ mod tests {
         log.append(GROUP, (0..).map(|index| Position::new(1, index)).zip(entries).collect(), Box::new(drop));
         let state = Published { applied: Some(Position::new(1, 2)), now_ms: 200, ..Published::default() };
         let horizons = |pins| {
-            [100, 101, 201].map(|cutoff_ms| horizon(&log, GROUP, &state, (cutoff_ms, None), pins).unwrap())
+            [100, 101, 201]
+                .map(|cutoff_ms| horizon(&log, GROUP, &state, (cutoff_ms, None), pins).expect("it is read"))
         };
         assert_eq!((horizons(false), horizons(true)), ([None; 3], [None, Some(0), Some(2)]));
     }
