@@ -26,7 +26,7 @@
 //!
 //! Costs: a map is renewed after `MAP_LIFE`, and at once when a leader does not answer, by one call at a time. A node
 //! that accepts no connections is skipped for a while (`pool`). A request is encoded once for all attempts. Calls
-//! on items of one partition that are made at the same moment travel together (`bundles`).
+//! on items of one table that go to the same node at the same moment travel together (`bundles`).
 //!
 //! Deliberately absent: TLS, splitting of large batches, caches of items.
 

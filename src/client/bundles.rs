@@ -1,12 +1,17 @@
-//! Bundles: calls on items of one partition that are made at the same moment travel as one gRPC call.
+//! Bundles: calls on items of one table that go to the same node at the same moment travel as one gRPC call.
 //!
 //! A gRPC call costs client and node more than reading or writing an item does. Nothing waits for a bundle to fill: it takes
-//! the calls of tasks that are ready to run. Writes of one partition are committed together, so they are answered together,
+//! the calls of tasks that are ready to run. A node commits the writes of a table together, so they are answered together,
 //! and their callers come back together. Reads have bundles of their own, so that they wait for no disk.
+//!
+//! A partition that has lost its quorum would hold up the calls of all others in its bundles. So while a node is slow to
+//! answer, each of its partitions has bundles of its own.
 //!
 //! Only first attempts are bundled. If the caller of a write gives up, the whole bundle is cancelled, because that write
 //! must not be done later. Its other calls are then repeated, as after a broken connection.
 
+use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -26,10 +31,25 @@ use crate::rpc::wire::v1::{self, BundledOperation};
 
 /// The task of a bundle keeps the time limit, unless its runtime stands still. So much later, callers give up by themselves.
 const LATE: Duration = Duration::from_millis(20);
+/// A node is slow if it has not answered a bundle within this time.
+const SLOW: Duration = Duration::from_millis(250);
 
-/// The leader of a partition, and the bundles for it that still take calls.
+/// Makes the leaders of one table's partitions.
+#[derive(Default)]
+pub(super) struct Leaders(BTreeMap<String, Arc<Bundles>>);
+
+/// The leader of a partition, and the bundles for it.
 pub(super) struct Leader {
     pub node: Arc<Node>,
+    /// Shared by the table's partitions on that node.
+    shared: Arc<Bundles>,
+    /// For the time in which the node is slow.
+    own: Bundles,
+}
+
+/// The bundles that still take calls.
+#[derive(Default)]
+struct Bundles {
     reads: Open,
     writes: Open,
 }
@@ -45,11 +65,15 @@ struct Call {
     reply: oneshot::Sender<Result<Bytes, Failure>>,
 }
 
-impl Leader {
-    pub fn new(node: Arc<Node>) -> Arc<Self> {
-        Arc::new(Self { node, reads: Open::default(), writes: Open::default() })
+impl Leaders {
+    /// The leader of a partition that this node leads.
+    pub fn at(&mut self, node: Arc<Node>) -> Arc<Leader> {
+        let shared = self.0.entry(node.address.clone()).or_default().clone();
+        Arc::new(Leader { node, shared, own: Bundles::default() })
     }
+}
 
+impl Leader {
     /// Whether a call may travel in a bundle.
     pub fn takes(&self, method: Method, request: &Bytes) -> bool {
         operation(method).is_some() && request.len() <= BUNDLED_REQUEST_BYTES_MAX && self.node.knows_bundles()
@@ -57,7 +81,8 @@ impl Leader {
 
     /// Adds a call to the open bundle. If there is none, or it is full, returns a new one for the caller to send.
     fn add(&self, call: Call) -> Option<mpsc::Receiver<Call>> {
-        let open = if call.method.intent == Intent::Read { &self.reads } else { &self.writes };
+        let bundles = if self.node.is_slow() { &self.own } else { &self.shared };
+        let open = if call.method.intent == Intent::Read { &bundles.reads } else { &bundles.writes };
         let mut open = open.lock().unwrap_or_else(PoisonError::into_inner);
         let call = match &*open {
             Some(bundle) => bundle.try_send(call).err()?.into_inner(),
@@ -92,7 +117,7 @@ impl Client {
             leader.add(Call { method, request, key, deadline: Instant::now() + limit, reply })
         {
             #[expect(clippy::disallowed_methods, reason = "it ends with its callers, or at their deadline")]
-            tokio::spawn(self.clone().send_bundle(leader.node.clone(), calls));
+            tokio::spawn(self.clone().watch_bundle(leader.node.clone(), calls));
         }
         match timeout(limit + LATE, answer).await {
             Ok(answer) => answer.unwrap_or_else(|_| Err(Failure::interrupted())),
@@ -100,8 +125,17 @@ impl Client {
         }
     }
 
+    /// Sends a bundle, and notes if its node is slow.
+    async fn watch_bundle(self, node: Arc<Node>, open: mpsc::Receiver<Call>) {
+        let mut answered = pin!(self.send_bundle(&node, open));
+        if timeout(SLOW, &mut answered).await.is_err() {
+            node.was_slow();
+            answered.await;
+        }
+    }
+
     /// Closes a bundle, and has its calls answered.
-    async fn send_bundle(self, node: Arc<Node>, mut open: mpsc::Receiver<Call>) {
+    async fn send_bundle(&self, node: &Arc<Node>, mut open: mpsc::Receiver<Call>) {
         tokio::task::yield_now().await; // tasks that are ready to run may add their calls
         open.close();
         let mut calls = Vec::with_capacity(open.len());
@@ -109,7 +143,7 @@ impl Client {
             calls.extend((!call.reply.is_closed()).then_some(call));
         }
         if calls.len() > 1 {
-            let Some(answered) = self.attempt_together(&node, &mut calls).await else { return };
+            let Some(answered) = self.attempt_together(node, &mut calls).await else { return };
             match answered {
                 Ok(answers) => {
                     let answered = calls.into_iter().zip(answers);
@@ -121,7 +155,7 @@ impl Client {
                 }
             }
         }
-        join_all(calls.into_iter().map(|call| self.attempt_alone(&node, call))).await;
+        join_all(calls.into_iter().map(|call| self.attempt_alone(node, call))).await;
     }
 
     async fn attempt_alone(&self, node: &Arc<Node>, mut call: Call) {
@@ -174,4 +208,48 @@ fn result_of(answer: v1::BundledAnswer) -> Result<Bytes, Failure> {
 fn is_of_older_node(failure: &Failure) -> bool {
     failure.sent == Sent::Answered
         && matches!(failure.answer.code, Code::Unimplemented | Code::PermissionDenied)
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::future::{BoxFuture, pending};
+
+    use super::*;
+    use crate::client::{Error, Options, pool::SLOW_FOR};
+    use crate::rpc::{Connector, Io};
+
+    /// A network on which nothing is answered.
+    struct Silence;
+
+    impl Connector for Silence {
+        fn connect(&self, _: String) -> BoxFuture<'static, std::io::Result<Io>> {
+            Box::pin(pending())
+        }
+    }
+
+    /// Whether calls for two partitions that are made at the same moment get into one bundle.
+    fn share(leaders: [&Leader; 2]) -> bool {
+        let (method, deadline) = (Method::GET_ITEM, Instant::now());
+        let call =
+            || Call { method, request: Bytes::new(), key: None, deadline, reply: oneshot::channel().0 };
+        let [_first, second] = leaders.map(|leader| leader.add(call()));
+        second.is_none()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn partitions_of_one_node_share_bundles_unless_it_is_slow() -> Result<(), Error> {
+        let client = Client::connect_over(Arc::new(Silence), vec!["a:1".to_owned()], Options::default())?;
+        let (a, b, mut leaders) =
+            (client.shared.pool.node("a:1")?, client.shared.pool.node("b:1")?, Leaders::default());
+        let [first, second, elsewhere] = [a.clone(), a, b].map(|node| leaders.at(node));
+        assert!(share([&first, &second]) && !share([&first, &elsewhere]));
+
+        let read = client.attempt_in_bundle(&first, Method::GET_ITEM, (Bytes::new(), None), 2 * SLOW);
+        assert!(read.await.is_err());
+        assert!(!share([&first, &second]) && share([&first, &first]));
+
+        tokio::time::advance(SLOW_FOR).await;
+        assert!(share([&first, &second]));
+        Ok(())
+    }
 }

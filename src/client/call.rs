@@ -13,7 +13,7 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::{Request, Status};
 
 use super::Client;
-use super::bundles::Leader;
+use super::bundles::{Leader, Leaders};
 use super::error::Error;
 use super::map::{MAP_AGE_MIN, MAP_LIFE, PartitionMap};
 use super::method::{Intent, Method};
@@ -329,10 +329,12 @@ impl Client {
     fn read_map(&self, answer: Bytes, asked: Instant) -> Option<Map> {
         let answer = v1::DescribeTableResponse::decode(answer).ok()?;
         let table = super::Table::from_wire(answer.table?).ok()?;
-        let leader = |address: &String| self.shared.pool.node(address).ok().map(Leader::new);
+        let mut leaders = Leaders::default();
+        let mut leader = |address: &String| self.shared.pool.node(address).ok().map(|node| leaders.at(node));
         let ranges = table.partitions.iter();
-        let ranges =
-            ranges.map(|each| (each.range.first, each.leader_address.as_ref().and_then(leader))).collect();
+        let ranges = ranges
+            .map(|each| (each.range.first, each.leader_address.as_ref().and_then(&mut leader)))
+            .collect();
         Some(PartitionMap::new(table.key, ranges, asked))
     }
 }

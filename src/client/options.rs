@@ -12,8 +12,9 @@ use crate::{
 pub struct Options {
     /// HTTP/2 connections to each node. One carries some ten thousand small calls a second.
     pub channels_per_node: usize,
-    /// Whether calls on items of one partition that are made at the same moment travel together. That saves CPU time on
-    /// both sides. But all are answered with the slowest, which may wait half a second for the lock of a transaction.
+    /// Whether calls on items of one table that go to the same node at the same moment travel together. That saves CPU time
+    /// on both sides. But all are answered with the slowest, which may wait half a second for the lock of a transaction, or
+    /// some seconds for a leader. Once a node is that slow, only calls of the same partition travel together.
     pub bundles: bool,
     /// The longest a call may take, with all its attempts.
     pub deadline: Duration,

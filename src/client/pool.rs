@@ -22,6 +22,8 @@ const DOWN_MIN: Duration = Duration::from_millis(500);
 const DOWN_MAX: Duration = Duration::from_secs(30);
 /// After this time, a node may run a newer version.
 const UPGRADE: Duration = Duration::from_secs(60);
+/// How long a node counts as slow after it was.
+pub(super) const SLOW_FOR: Duration = Duration::from_secs(10);
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
@@ -41,6 +43,8 @@ pub(super) struct Node {
     down_until_ms: AtomicU64,
     /// When it last refused a bundle.
     refused_bundle: Mutex<Option<Instant>>,
+    /// When it was last slow to answer one.
+    slow: Mutex<Option<Instant>>,
 }
 
 impl Node {
@@ -53,6 +57,16 @@ impl Node {
     /// Notes that it runs a version without bundles.
     pub fn lacks_bundles(&self) {
         *self.refused_bundle.lock().expect("nothing panics while holding it") = Some(Instant::now());
+    }
+
+    /// Whether it has lately been slow to answer a bundle.
+    pub fn is_slow(&self) -> bool {
+        self.slow.lock().expect("nothing panics while holding it").is_some_and(|at| at.elapsed() < SLOW_FOR)
+    }
+
+    /// Notes that it is slow to answer a bundle.
+    pub fn was_slow(&self) {
+        *self.slow.lock().expect("nothing panics while holding it") = Some(Instant::now());
     }
 
     /// A channel to the node; round robin.
@@ -148,6 +162,7 @@ impl Pool {
             silences: AtomicU32::new(0),
             down_until_ms: AtomicU64::new(0),
             refused_bundle: Mutex::default(),
+            slow: Mutex::default(),
         });
         nodes.insert(address.to_owned(), node.clone());
         self.order.lock().expect("nothing panics while holding it").push(node.clone());
