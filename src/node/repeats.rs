@@ -7,6 +7,8 @@
 
 use std::collections::{HashMap, VecDeque};
 
+use bytes::Bytes;
+
 use super::Error;
 use crate::{
     log::Log,
@@ -84,7 +86,7 @@ impl Repeats {
             return;
         }
         self.items_bytes += item_bytes(told);
-        match self.answers.insert(id, told.clone()) {
+        match self.answers.insert(id, copied(told)) {
             Some(known) => self.items_bytes -= item_bytes(&known),
             None => self.order.push_back(id),
         }
@@ -99,6 +101,16 @@ impl Repeats {
         self.answers.clear();
         self.order.clear();
         self.items_bytes = 0;
+    }
+}
+
+/// An answer with a copy of its item, which is a part of a much larger entry or block.
+fn copied(told: &Told) -> Told {
+    let copy = |item: &Option<Bytes>| item.as_deref().map(Bytes::copy_from_slice);
+    match told {
+        Ok(answer) => Ok(Answer { image: copy(&answer.image), ..answer.clone() }),
+        Err(Error::ConditionFailed { item }) => Err(Error::ConditionFailed { item: copy(item) }),
+        Err(error) => Err(error.clone()),
     }
 }
 

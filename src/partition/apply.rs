@@ -140,8 +140,11 @@ impl State {
         calls: &mut Calls,
     ) -> Result<(), Corrupt> {
         let Indexing { indexes, sizes, .. } = &mut self.indexing;
+        let (first, mut old_bytes, mut new_bytes) = (writes.len(), 0, 0);
         for (ordinal, change) in (0..).zip(changes) {
             let change = change?;
+            old_bytes += change.old.as_ref().map_or(0, Bytes::len);
+            new_bytes += change.stored.as_ref().map_or(0, Bytes::len);
             if let Some(call) = change.call {
                 calls.note(call, (index, ordinal), now_ms);
             }
@@ -150,6 +153,12 @@ impl State {
             self.bytes = self.bytes.strict_add_signed(change.growth.into());
             indexes.follow(&change, sizes, writes)?;
             writes.push((change.key, change.stored));
+        }
+        // The store counts its memory by the items that it is given. As parts of this entry they would keep far more.
+        if old_bytes > 2 * new_bytes {
+            for stored in writes[first..].iter_mut().filter_map(|(_, stored)| stored.as_mut()) {
+                *stored = Bytes::copy_from_slice(stored);
+            }
         }
         Ok(())
     }
@@ -221,4 +230,32 @@ pub fn note_calls(index: u64, entry: Entry, calls: &mut Calls) -> Result<(), Cor
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::partition::{Change, entry::Encoder};
+
+    #[test]
+    fn a_small_item_does_not_keep_its_large_old_image_in_memory() -> Result<(), Corrupt> {
+        for (old_bytes, is_kept) in [(100, true), (1000, false)] {
+            let [old, stored] = [old_bytes, 100].map(|bytes| Some(vec![0; bytes].into()));
+            let (key, growth, version_before, call, is_expiry) = Default::default();
+            let mut encoder = Encoder::new(1, 0);
+            encoder.push(&Change { key, growth, version_before, call, old, stored, is_expiry });
+            let (bytes, mut writes) = (encoder.finish(), Vec::new());
+            let (entry, (mut calls, mut readers)) = (Entry::decode(bytes.clone())?, Default::default());
+            State::default().apply(
+                Position::new(1, 0),
+                Some(entry),
+                &mut writes,
+                &mut calls,
+                &mut readers,
+            )?;
+            let [(_, Some(stored))] = &writes[..] else { panic!("one item is written") };
+            assert_eq!(bytes.as_ptr_range().contains(&stored.as_ptr()), is_kept);
+        }
+        Ok(())
+    }
 }

@@ -220,10 +220,10 @@ impl Encoder {
         self.bytes.len() + self.hidden_bytes
     }
 
-    /// The encoded entry.
+    /// The encoded entry. It takes no more memory than its length, by which the log's tail counts it.
     pub fn finish(self) -> Bytes {
         if self.hidden.is_empty() {
-            return self.bytes.freeze();
+            return Bytes::copy_from_slice(&self.bytes);
         }
         let hidden = format::encode(&self.hidden);
         let mut bytes = BytesMut::with_capacity(self.bytes.len() + 4 + hidden.len());
@@ -378,6 +378,9 @@ mod tests {
             }
             prop_assert_eq!(encoder.len(), changes.len());
             let bytes = encoder.finish();
+            let whole = BytesMut::from(bytes);
+            prop_assert_eq!(whole.capacity(), whole.len());
+            let bytes = whole.freeze();
             prop_assert_eq!(time_of(&bytes), Some(now));
             let entry = Entry::decode(bytes).expect("decodes");
             prop_assert_eq!((entry.term, entry.now_ms), (term, now));

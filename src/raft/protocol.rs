@@ -1,5 +1,6 @@
 //! Converts Raft's messages between openraft's types and those of the wire.
 
+use bytes::Bytes;
 use openraft::{
     Entry,
     raft::{
@@ -47,8 +48,10 @@ pub(super) fn append_out(request: AppendEntriesRequest<TypeConfig>) -> peer::App
 }
 
 pub(super) fn append_in(append: peer::Append) -> std::io::Result<AppendEntriesRequest<TypeConfig>> {
-    let entry_in =
-        |entry: peer::LogEntry| decode_entry(Position::new(entry.term, entry.index), entry.payload);
+    // A copy: the log's tail may keep an entry for a day, and would keep with it the whole buffer that it came in.
+    let entry_in = |entry: peer::LogEntry| {
+        decode_entry(Position::new(entry.term, entry.index), Bytes::copy_from_slice(&entry.payload))
+    };
     Ok(AppendEntriesRequest {
         vote: vote_in(append.vote),
         prev_log_id: append.previous.map(log_id_in),
