@@ -116,10 +116,7 @@ impl Writer {
         }
         drop(group);
         active.cells.entry(cell.id).or_insert_with(|| cell.clone());
-        match self.evictable.back_mut() {
-            Some((back, end)) if Arc::ptr_eq(back, cell) => *end = last.index + 1,
-            _ => self.evictable.push_back((cell.clone(), last.index + 1)),
-        }
+        self.evictable.push_back((cell.clone(), last.index + 1));
     }
 
     fn commit_remove(&mut self, cell: &Arc<Cell>) {

@@ -420,6 +420,16 @@ proptest! {
     }
 }
 
+#[test]
+fn a_full_tail_loses_only_its_oldest_entries() {
+    let log = opened(&MemoryFiles::new());
+    for index in 0..30 {
+        append(&log, G, 1, index..index + 1).expect("it is durable");
+        let kept = (0..=index).filter(|index| log.is_in_tail(G, *index)).count();
+        assert_eq!(kept as u64, (index + 1).min(9), "nine fit");
+    }
+}
+
 /// Writers, readers and a trimmer at once, on real files, with segments small enough to roll all the time.
 #[test]
 fn threads_get_along() {
