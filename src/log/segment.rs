@@ -89,6 +89,8 @@ pub(super) const HARD_BYTES: u64 = 48;
 /// Offsets are stored in 4 bytes.
 pub(super) const CAPACITY_MAX: u64 = u32::MAX as u64;
 
+const PAGE_BYTES: u64 = 4096;
+
 const MAGIC: &[u8; 8] = b"WTLOGSEG";
 const TRAILER_MAGIC: &[u8; 8] = b"WTLOGEND";
 const PLAIN: u32 = 1;
@@ -395,6 +397,15 @@ impl Segment {
         self.file.write_at(offset, bytes)
     }
 
+    /// Adds zeros to frames for `offset`, up to the end of their last page. A recycled file is seldom in the system's cache,
+    /// and a write of part of a page would have to read it first.
+    pub fn pad(&self, offset: u64, frames: &mut Vec<u8>) {
+        let page_end = (offset + frames.len() as u64).next_multiple_of(PAGE_BYTES);
+        if page_end <= self.filled() {
+            frames.resize((page_end - offset) as usize, 0);
+        }
+    }
+
     /// Writes and syncs zeros over at most the next `step` bytes behind `filled`.
     pub fn fill(&self, step: u64) -> io::Result<()> {
         let filling = lock(&self.filling);
@@ -489,4 +500,36 @@ pub(super) fn sequence_of(name: &str) -> Option<u64> {
 /// The directory of a lane.
 pub(super) fn lane_dir(dir: &Path, lane: Lane) -> PathBuf {
     dir.join(lane.name())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::{Files, MemoryFiles};
+
+    #[test]
+    fn frames_are_padded_to_the_end_of_their_page_unless_the_file_would_grow() -> io::Result<()> {
+        let (disk, path) = (MemoryFiles::new(), PathBuf::from("/log/segment"));
+        disk.create_dir(Path::new("/log"))?;
+        let (lane, capacity) = (Lane::Plain, 4 * PAGE_BYTES);
+        let (sequence, number, life, checkpoint_bytes, checkpoint_crc) = Default::default();
+        let header = Header {
+            is_encrypted: false,
+            lane,
+            sequence,
+            capacity,
+            number,
+            life,
+            checkpoint_bytes,
+            checkpoint_crc,
+        };
+        let segment =
+            Segment::new((disk.create(&path)?, path), &header, 9000, None).expect("it needs no key");
+        for (offset, zeros) in [(96, 3900), (3996, 0), (4000, 4092), (8100, 0)] {
+            let mut frames = vec![7; 100];
+            segment.pad(offset, &mut frames);
+            assert_eq!(frames, [vec![7; 100], vec![0; zeros]].concat(), "at {offset}");
+        }
+        Ok(())
+    }
 }

@@ -107,7 +107,7 @@ pub(super) struct Writer {
     pub placed: Vec<Placed>,
     /// Operations that the disk had no space for.
     pub refused: Vec<Operation>,
-    /// Durable entries in tails, oldest first: a group, and the index behind the last of them.
+    /// The durable appends in tails, oldest first: a group, and the index behind the last entry.
     pub evictable: VecDeque<(Arc<Cell>, u64)>,
     pub evictable_max: usize,
     /// Callbacks to call once no lock is held, and their results.
@@ -254,6 +254,9 @@ impl Writer {
         let segment = &active.segment;
         let bytes = buffer.len();
         let frames = mem::take(frames);
+        if matches!(self.shared.options.writing, Writing::Threads) {
+            segment.pad(active.position, buffer);
+        }
         let begun = clock();
         let written = segment.write(active.position, buffer);
         buffer.clear();
