@@ -30,7 +30,7 @@ const BUSY_WRITERS_MIN: usize = 8;
 const ROUND_REQUESTS: usize = 64;
 /// The next round waits for at most this long for the entries of the last: one of its partitions may have lost its quorum.
 const ROUND_MAX: Duration = Duration::from_millis(20);
-/// Then it waits for its writers for as long as the last one took, but at most for this long.
+/// Then it waits for its writers for as long as the last one took, and under steady load twice that, but at most for this long.
 const GATHER_MAX: Duration = Duration::from_millis(10);
 /// A table is under steady load after this many busy rounds; each other round takes one back. A client that writes a few
 /// batches and reads them back does not get there.
@@ -86,7 +86,12 @@ impl Round {
             return Some(self.begun + ROUND_MAX);
         }
         let took = self.landed.saturating_duration_since(self.begun);
-        (self.waiting < self.writers * 7 / 8).then(|| self.landed + took.min(GATHER_MAX))
+        let patience = if self.is_steady() { 2 * took } else { took };
+        (self.waiting < self.writers * 7 / 8).then(|| self.landed + patience.min(GATHER_MAX))
+    }
+
+    fn is_steady(&self) -> bool {
+        self.load >= STEADY_ROUNDS
     }
 
     fn begin_next(&mut self, now: Instant) {
@@ -169,8 +174,7 @@ impl<Request> Queue<Request> {
         round.entries += 1;
         round.flying += requests;
         round.count(0);
-        let is_steady = round.load >= STEADY_ROUNDS;
-        Flight { rounds: self.rounds.clone(), number: round.number, requests, is_steady }
+        Flight { rounds: self.rounds.clone(), number: round.number, requests, is_steady: round.is_steady() }
     }
 
     /// Notes that it is applied.
@@ -282,6 +286,15 @@ mod tests {
         assert_eq!(after(8, 100 * MS).await, (8, 3 * MS), "most are back");
         assert_eq!(after(50, 2 * MS).await, (6, 2 * MS), "as long as the entry took");
         assert_eq!(after(50, 100 * MS).await, (22, GATHER_MAX));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn under_steady_load_a_table_waits_twice_as_long() {
+        let [mut partition, _] = table();
+        for round in 0..=STEADY_ROUNDS {
+            partition.commit(50, 2 * MS).await;
+            assert_eq!(partition.gathered(2).await.1, if round < STEADY_ROUNDS { 2 * MS } else { 4 * MS });
+        }
     }
 
     #[tokio::test(start_paused = true)]
