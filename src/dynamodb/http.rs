@@ -13,7 +13,7 @@ use std::{io::Read, time::Duration};
 
 use axum::{
     Router,
-    body::Body,
+    body::{Body, HttpBody},
     extract::{Request, State},
     http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header, request::Parts},
     response::{IntoResponse, Redirect},
@@ -400,7 +400,10 @@ async fn receive(body: Body) -> Result<Bytes, Fault> {
     let mut whole = Bytes::new();
     let mut more = BytesMut::new();
     let mut bytes = 0;
-    while let Some(chunk) = chunks.next().await {
+    // The length says where a body ends. Waiting to be told would take the connection's task another turn.
+    while !chunks.is_end_stream()
+        && let Some(chunk) = chunks.next().await
+    {
         let chunk = chunk.map_err(broken)?;
         bytes += chunk.len();
         if bytes > REFUSED_BYTES_MAX {

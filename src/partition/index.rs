@@ -6,7 +6,10 @@
 //! they are never logged, and always agree with the items. Global indexes are tables of their own, to which the leader
 //! sends the changes (`feeds`). Both need the old image of each change.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, LazyLock},
+};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -72,6 +75,12 @@ pub struct Indexing {
 }
 
 impl Indexing {
+    /// Whether it is as in a partition that has never heard of an index.
+    pub fn is_empty(&self) -> bool {
+        static EMPTY: LazyLock<Indexing> = LazyLock::new(Indexing::default);
+        *self == *EMPTY
+    }
+
     /// Takes over newer indexes, made known by the entry `at`.
     pub(super) fn learn(&mut self, indexes: Indexes, at: u64) {
         if indexes.revision <= self.indexes.revision {

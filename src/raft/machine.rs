@@ -91,6 +91,7 @@ struct PersistedRef<'a> {
     state: &'a partition::State,
     memberships: &'a [(Option<Position>, Members)],
     readers: &'a Readers,
+    #[serde(skip_serializing_if = "Indexing::is_empty")]
     indexing: &'a Indexing,
     locks: u64,
 }

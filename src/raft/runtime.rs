@@ -1,7 +1,7 @@
 //! tokio for openraft, with two changes that matter because a node has many groups.
 //!
 //! - Each group ticks 50 times a second, at a phase of its own. Waking the node costs more than the tick does, so timers are
-//!   moved to a common grid. Nodes still differ in their phases, which keeps elections apart.
+//!   moved to a common and wider grid. Nodes still differ in their phases, which keeps elections apart.
 //! - openraft sets a dozen watch channels for each entry. tokio's are made for many receivers on many threads; those of
 //!   `watch` take an eighth of the work.
 
@@ -16,8 +16,8 @@ use tokio::{
 
 use super::watch::Watch;
 
-/// The distance between two lines of the grid.
-const GRID: Duration = Duration::from_millis(20);
+/// The distance between two lines of the grid. Every third is just late enough for a heartbeat.
+const GRID: Duration = Duration::from_millis(35);
 /// Shorter sleeps are not ticks: openraft waits for a microsecond to collect syncs, which tokio would make a millisecond.
 const SLEEP_MIN: Duration = Duration::from_millis(1);
 
@@ -112,7 +112,7 @@ mod tests {
     fn ticks_meet_on_the_grid_and_the_shortest_sleeps_are_over_at_once() {
         let origin = Instant::now();
         let at = |us| origin + Duration::from_micros(us);
-        let ends = [25_001, 26_000, 39_999, 40_001].map(|us| on_grid(at(us), at(25_000), origin));
-        assert_eq!(ends, [24_000, 40_000, 40_000, 60_000].map(at));
+        let ends = [25_001, 26_000, 34_999, 35_001].map(|us| on_grid(at(us), at(25_000), origin));
+        assert_eq!(ends, [24_000, 35_000, 35_000, 70_000].map(at));
     }
 }
