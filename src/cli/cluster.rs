@@ -71,11 +71,10 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
     let client = global.client()?;
     match command {
         Command::Status { wait, nodes } => {
-            let waited = match wait {
-                Some(patience) => wait_until_level(&client, nodes.unwrap_or(0), patience).await,
-                None => Ok(()),
-            };
-            status(global, &client).await?;
+            let Some(patience) = wait else { return print_status(global, client.cluster_status().await?) };
+            // What is shown is what ended the wait: a moment later, a leadership may be changing hands.
+            let (cluster, waited) = wait_until_level(&client, nodes.unwrap_or(0), patience).await?;
+            print_status(global, cluster)?;
             waited
         }
         Command::Remove { node, wait } => remove(global, &client, node, wait).await,
@@ -182,8 +181,12 @@ async fn remove(global: &Global, client: &Client, node: u64, patience: Duration)
 }
 
 /// Waits until all nodes are alive, every partition has a leader and all replicas have caught up. Prints what is still
-/// missing. Errors: `Negative` after `patience`.
-async fn wait_until_level(client: &Client, nodes: usize, patience: Option<Duration>) -> Result<(), Error> {
+/// missing. Returns the last status, with `Negative` if `patience` has ended the wait.
+async fn wait_until_level(
+    client: &Client,
+    nodes: usize,
+    patience: Option<Duration>,
+) -> Result<(ClusterStatus, Result<(), Error>), Error> {
     let started = Instant::now();
     let mut said = String::new();
     loop {
@@ -191,12 +194,11 @@ async fn wait_until_level(client: &Client, nodes: usize, patience: Option<Durati
         let health = asked.as_ref().ok().and_then(|status| status.health.as_ref());
         let joined = asked.as_ref().map_or(0, |status| status.nodes.len());
         if joined >= nodes && health.is_some_and(|health| health.level) {
-            return Ok(());
+            return Ok((asked?, Ok(())));
         }
         if let Some(patience) = patience.filter(|patience| started.elapsed() >= *patience) {
-            asked?;
             let what = if joined < nodes { "nodes have joined" } else { "replicas have caught up" };
-            return Err(Error::Negative(format!("not all {what} after {patience:?}")));
+            return Ok((asked?, Err(Error::Negative(format!("not all {what} after {patience:?}")))));
         }
         let finding = health.and_then(|health| health.findings.first());
         let waits_for = match (finding, &asked) {
@@ -238,8 +240,7 @@ fn show_health(health: &Health) -> Result<(), Error> {
 /// The inventory of each node; `None` if the node did not answer.
 type Said = BTreeMap<u64, Option<Inventory>>;
 
-async fn status(global: &Global, client: &Client) -> Result<(), Error> {
-    let mut cluster = client.cluster_status().await?;
+fn print_status(global: &Global, mut cluster: ClusterStatus) -> Result<(), Error> {
     let mut said: Said = cluster.nodes.iter().map(|node| (node.node_id, None)).collect();
     let asked = Inventory {
         node_id: cluster.node_id,
