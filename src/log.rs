@@ -7,6 +7,7 @@
 //! one positional write and one `fdatasync` per lane touched. Then it calls the callbacks (`done`), in order and
 //! outside any lock. So the cost per write falls as load rises. Entries are readable from the group's in-memory
 //! *tail* as soon as `append` returns; older ones are read from segments, which verifies their checksums.
+//! Writes go past the system's cache (`pages`).
 //!
 //! ```text
 //!  append ─► Group (state, tail) ─► Queue ─► Writer ─► plain/0000…12.segment ─┐ header, checkpoint, frames,
@@ -66,6 +67,7 @@ mod group;
 mod handle;
 mod keeper;
 mod memory;
+mod pages;
 mod queue;
 mod reader;
 mod recover;

@@ -21,6 +21,9 @@ impl Writer {
     /// Commits the current batch. Operations of lanes that could not be written (`failed`) are refused.
     pub fn commit(&mut self, failed: &[Option<Error>; 2]) {
         let mut placed = mem::take(&mut self.placed).into_iter();
+        // There may be thousands of segments, and most batches only append.
+        let only_appends = |it: &Encoded| matches!(it.operation.work, Some((_, Action::Append { .. })));
+        let may_free = !self.batch.iter().all(only_appends);
         for Encoded { operation, lane, frames } in mem::take(&mut self.batch) {
             let mut placed = placed.by_ref().take(frames);
             let has_failed = |lane: Lane| failed[lane as usize].is_some();
@@ -35,7 +38,9 @@ impl Writer {
             }
             self.finished.push((done, Ok(())));
         }
-        self.release_dead();
+        if may_free {
+            self.release_dead();
+        }
         self.evict();
     }
 
@@ -130,8 +135,8 @@ impl Writer {
         cell.lock().index.cut(0, |segment| forget_run(live, segment.sequence));
     }
 
-    /// Hands sealed segments without runs to the keeper. The last segment of a lane stays: recovery needs its hard
-    /// state.
+    /// Hands sealed segments without runs to the keeper, and counts the others. The last segment of a lane stays: recovery
+    /// needs its hard state.
     pub fn release_dead(&mut self) {
         let last = |lane: Lane| self.live.values().rfind(|live| live.segment.lane == lane);
         let kept = Lane::ALL.map(|lane| last(lane).map(|live| live.segment.sequence));
@@ -146,6 +151,12 @@ impl Writer {
             let live = self.live.remove(&sequence).expect("a segment just found");
             self.shared.counters.freed.fetch_add(1, Ordering::Relaxed);
             self.shared.keeper.free(live.segment);
+        }
+        for lane in Lane::ALL {
+            let of_lane = || self.live.values().filter(|live| live.segment.lane == lane);
+            let (segments, bytes) = &self.shared.counters.lanes[lane as usize];
+            segments.store(of_lane().count() as u64, Ordering::Relaxed);
+            bytes.store(of_lane().map(|live| live.segment.capacity).sum(), Ordering::Relaxed);
         }
     }
 
@@ -216,14 +227,8 @@ impl Writer {
         }
     }
 
-    /// Publishes gauges.
+    /// Publishes whether the log is crammed.
     pub fn publish(&self) {
-        for lane in Lane::ALL {
-            let of_lane = || self.live.values().filter(|live| live.segment.lane == lane);
-            let (segments, bytes) = &self.shared.counters.lanes[lane as usize];
-            segments.store(of_lane().count() as u64, Ordering::Relaxed);
-            bytes.store(of_lane().map(|live| live.segment.capacity).sum(), Ordering::Relaxed);
-        }
         let is_crammed = Lane::ALL.into_iter().any(|lane| self.is_crammed(lane));
         self.shared.counters.crammed.store(is_crammed, Ordering::Relaxed);
     }

@@ -27,6 +27,7 @@ pub(super) fn small() -> Options {
         tail_bytes_max: 1500,
         free_bytes_min: 0,
         writing: Writing::Inline,
+        writes_pages: false,
         clock: Arc::new(|| Duration::ZERO),
         ..Options::default()
     }
@@ -93,24 +94,28 @@ pub(super) struct Workload {
     hot: u64,
     failed: Arc<AtomicBool>,
     errors: Arc<Mutex<Vec<Error>>>,
-    /// Encrypts its log.
-    encryption: Option<Encryption>,
+    /// Of its log.
+    options: Options,
 }
 
 impl Workload {
     pub fn new() -> Self {
         let groups = (0..5).map(|group| (GroupId(group), History::of(Group::default()))).collect();
-        Self { groups, term: 1, hot: 0, failed: Arc::default(), errors: Arc::default(), encryption: None }
+        Self { groups, term: 1, hot: 0, failed: Arc::default(), errors: Arc::default(), options: told() }
     }
 
     /// A workload on an encrypted log.
     fn encrypted() -> Self {
-        Self { encryption: Some(encryption(1)), ..Self::new() }
+        Self { options: Options { encryption: Some(encryption(1)), ..told() }, ..Self::new() }
     }
 
-    fn open(&self, disk: &MemoryFiles) -> Result<Log, Error> {
-        let options = Options { encryption: self.encryption.clone(), ..told() };
-        Log::open(Arc::new(disk.clone()), "/log", options)
+    /// A workload on a log that writes whole pages.
+    pub fn paged() -> Self {
+        Self { options: Options { writes_pages: true, segment_bytes: 2 * 4096, ..told() }, ..Self::new() }
+    }
+
+    pub fn open(&self, disk: &MemoryFiles) -> Result<Log, Error> {
+        Log::open(Arc::new(disk.clone()), "/log", self.options.clone())
     }
 
     pub fn has_failed(&self) -> bool {
@@ -391,6 +396,11 @@ fn nor_with_another_workload_and_encryption() {
 }
 
 /// Checks an assumption of the tests above.
+#[test]
+fn nor_with_whole_pages() {
+    crash_everywhere(3, Workload::paged);
+}
+
 #[test]
 fn the_workload_rolls_and_recycles_in_both_lanes() {
     let disk = MemoryFiles::new();

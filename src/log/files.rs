@@ -8,6 +8,9 @@ use std::{fs, io, os::unix::fs::FileExt, path::Path, sync::Arc, thread, time::Du
 pub trait Files: Send + Sync + 'static {
     /// Opens an existing file for reading and writing.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>>;
+    /// Opens an existing file for writes that go past the system's cache; `None` if that cannot be done now. They must be of
+    /// whole pages, from aligned memory, and still need `File::sync_data`.
+    fn open_direct(&self, path: &Path) -> Option<Arc<dyn File>>;
     /// Creates an empty file; fails if the name exists.
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>>;
     /// Moves a file atomically, replacing any file at `to`.
@@ -76,6 +79,17 @@ impl Files for StdFiles {
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         let open = || fs::File::options().read(true).write(true).open(path);
         Ok(Arc::new(patiently(PATIENCE, open)?))
+    }
+
+    #[cfg(target_os = "linux")]
+    fn open_direct(&self, path: &Path) -> Option<Arc<dyn File>> {
+        use std::os::unix::fs::OpenOptionsExt;
+        Some(Arc::new(fs::File::options().write(true).custom_flags(libc::O_DIRECT).open(path).ok()?))
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    fn open_direct(&self, _: &Path) -> Option<Arc<dyn File>> {
+        None
     }
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {

@@ -5,7 +5,7 @@ use std::{path::Path, sync::Arc};
 use super::{
     Crash, Error, Files, Log, MemoryFiles, Options,
     crash_test::{Random, Workload, small},
-    log_test::{G, append, ask, indexes, opened, opened_to_be_told},
+    log_test::{G, append, ask, indexes, opened},
 };
 use crate::model::id::{GroupId, Position};
 
@@ -98,8 +98,8 @@ fn a_disk_full_at_any_byte_loses_nothing() {
     for seed in 0..60 {
         let disk = MemoryFiles::new();
         let mut random = Random(seed);
-        let mut workload = Workload::new();
-        let log = opened_to_be_told(&disk);
+        let mut workload = if seed % 3 == 0 { Workload::paged() } else { Workload::new() };
+        let log = workload.open(&disk).expect("a log");
         workload.run(&log, &disk, &mut random, 20);
         for _ in 0..10 {
             disk.set_capacity(Some(disk.used_bytes() + random.below(8_000)));

@@ -19,6 +19,7 @@ use super::{
     files::{Files, FilesLock},
     group::{Cell, GroupState, lock},
     keeper::{self, Keeper},
+    pages::PAGE_BYTES,
     queue::Queue,
     reader::{self, FrameCache},
     recover,
@@ -58,7 +59,7 @@ pub enum Writing {
 /// Settings of a log.
 #[derive(Clone)]
 pub struct Options {
-    /// Size of a segment in bytes. A segment is larger if a huge append or very many groups need it.
+    /// Size of a segment in bytes, a multiple of 4 KiB. A segment is larger if a huge append or very many groups need it.
     pub segment_bytes: u64,
     /// Limit for all groups' in-memory tails together, bytes. Entries that are not durable yet are kept beyond it.
     pub tail_bytes_max: usize,
@@ -68,6 +69,8 @@ pub struct Options {
     pub free_bytes_min: u64,
     /// When and on which thread submissions are written.
     pub writing: Writing,
+    /// Whether writes are of whole pages. Tests turn this off: old frames then lie right behind new ones far more often.
+    pub writes_pages: bool,
     /// Measures writes and syncs.
     pub clock: Clock,
     /// Called after every write.
@@ -85,6 +88,7 @@ impl Default for Options {
             queue_bytes_max: 64 << 20,
             free_bytes_min: 256 << 20,
             writing: Writing::Threads,
+            writes_pages: true,
             clock: Arc::new(move || now() - start),
             observer: None,
             encryption: None,
@@ -244,7 +248,11 @@ impl Log {
     /// directory, otherwise the time to read the last segment of each lane.
     pub fn open(files: Arc<dyn Files>, dir: impl Into<PathBuf>, options: Options) -> Result<Self, Error> {
         let dir = dir.into();
-        assert!(options.segment_bytes >= 4096, "a segment has at least 4 KiB, not {}", options.segment_bytes);
+        let bytes = options.segment_bytes;
+        assert!(
+            bytes > 0 && bytes.is_multiple_of(PAGE_BYTES),
+            "a segment has whole pages, not {bytes} bytes"
+        );
         let locked = prepare_dirs(&*files, &dir)?;
         let keeper = Keeper::open(&*files, &dir, (options.segment_bytes, options.free_bytes_min))?;
         let recovered = recover::recover(&*files, &dir, options.encryption.as_ref())?;
@@ -312,6 +320,14 @@ impl Log {
             let group = cell.lock();
             index >= group.tail.first().unwrap_or_else(|| group.next_index())
         })
+    }
+
+    /// Frees what memory it can of a group that will be idle for long. Its durable entries are then read from the disk.
+    pub fn shrink(&self, group: GroupId) {
+        let Some(cell) = self.0.shared.cell(group) else { return };
+        let mut group = cell.lock();
+        self.0.shared.counters.tail_bytes.fetch_sub(group.tail.shrink(), Ordering::Relaxed);
+        group.index.shrink();
     }
 
     /// The term of the entry at `index`, or of the floor itself; `None` behind the last entry; `Trimmed` below the

@@ -23,7 +23,8 @@ use super::{
     files::{File, Files},
     group::lock,
     handle::{Shared, Writing},
-    segment::{Segment, file_name, lane_dir, sequence_of, zero},
+    pages::Pages,
+    segment::{Segment, file_name, lane_dir, sequence_of},
 };
 
 /// Number of spares kept; further files are removed.
@@ -196,7 +197,7 @@ impl Keeper {
                 return true;
             }
             drop(jobs);
-            if let Err(error) = segment.fill(FILL_STEP_BYTES) {
+            if let Err(error) = segment.fill(&*shared.files, FILL_STEP_BYTES) {
                 tracing::warn!(%error, file = ?segment, "could not preallocate a segment");
                 lock(&self.jobs).fill.remove(&segment.sequence);
             }
@@ -286,13 +287,13 @@ impl Keeper {
     /// Writes a spare in steps, so that the writer's syncs never wait for the whole file. False when stopped.
     fn fill_spare(&self, shared: &Shared, path: &Path, bytes: u64) -> io::Result<bool> {
         let file = shared.files.create(path)?;
-        let mut filled = 0;
+        let (mut pages, mut filled) = (Pages::open(&*shared.files, (&file, path)), 0);
         while filled < bytes {
             if lock(&self.jobs).stop {
                 return Ok(false);
             }
             let to = bytes.min(filled + SPARE_STEP_BYTES);
-            zero(&*file, filled, to)?;
+            pages.zero(filled, to)?;
             file.sync_data()?;
             filled = to;
         }

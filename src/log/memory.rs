@@ -291,6 +291,10 @@ impl Files for MemoryFiles {
         Ok(self.handle(inode, disk.life))
     }
 
+    fn open_direct(&self, path: &Path) -> Option<Arc<dyn File>> {
+        self.open(path).ok()
+    }
+
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         let mut disk = self.disk()?;
         if disk.names.contains_key(path) {

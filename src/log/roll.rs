@@ -11,6 +11,7 @@ use super::{
     files::File,
     frame::{self, FRAME_HEADER_BYTES, Head, Kind, align, narrow},
     keeper::spare_dir,
+    pages::PAGE_BYTES,
     run::Frames,
     segment::{
         CAPACITY_MAX, FRAME_AT_BYTES, HEADER_BYTES, Header, Lane, RUN_BYTES, SealedFrames, SealedRun,
@@ -22,8 +23,6 @@ use crate::model::id::GroupId;
 
 /// One part in this many of a segment is kept for frames without entries: a full disk must still accept a trim.
 const RESERVE_DIVISOR: u64 = 64;
-/// Capacities are multiples of this.
-const CAPACITY_STEP: u64 = 4096;
 
 impl Writer {
     /// The sequence number that the next segment gets. Only the writer changes it.
@@ -72,13 +71,15 @@ impl Writer {
         assert!(file.buffer.is_empty(), "a life begins before its first frame is put");
         let active = file.active.as_mut().expect("the caller has looked it up");
         assert!(life > active.life, "life {life} is newer than {}", active.life);
-        let segment = &active.segment;
+        let segment = active.segment.clone();
         let batch = narrow(active.position as usize);
         let (group, kind) = (GroupId(0), Kind::Open);
         let head = Head { number, group, index: 0, term: 0, life, batch, count: 0, kind };
         let mut frame = Vec::new();
         frame::encode(&mut frame, segment.seed, &head, &[]);
-        segment.write(active.position, &frame).map_err(Error::writing("write", &segment.path))?;
+        active
+            .write(&self.shared, active.position, &frame)
+            .map_err(Error::writing("write", &segment.path))?;
         segment.file.sync_data().map_err(Error::syncing(&segment.path))?;
         self.shared.counters.syncs.fetch_add(1, Ordering::Relaxed);
         active.position += frame.len() as u64;
@@ -95,7 +96,7 @@ impl Writer {
         let fixed = align(HEADER_BYTES + checkpoint.len() as u64) + TRAILER_BYTES + FRAME_HEADER_BYTES as u64;
         let needed = (fixed + bytes) * RESERVE_DIVISOR / (RESERVE_DIVISOR - 1);
         let usual = self.shared.options.segment_bytes;
-        let capacity = usual.max(needed.next_multiple_of(CAPACITY_STEP));
+        let capacity = usual.max(needed.next_multiple_of(PAGE_BYTES));
         assert!(capacity <= CAPACITY_MAX, "a segment of {capacity} bytes is too large");
         // Make the file before sealing: if that fails, the old segment's reserve can still be written to.
         let (file, path, filled) = self.new_file(capacity)?;
@@ -188,16 +189,16 @@ impl Writer {
     fn seal(&mut self, lane: Lane) -> Result<(), Error> {
         let file = &mut self.lanes[lane as usize];
         assert!(file.buffer.is_empty(), "a segment is sealed between batches");
-        let Some(active) = file.active.take() else { return Ok(()) };
+        let Some(mut active) = file.active.take() else { return Ok(()) };
         let segment = active.segment.clone();
         let (bytes, trailer, sealed) = encode_footer(&active);
         assert!(
             active.position + bytes.len() as u64 + TRAILER_BYTES <= segment.capacity,
             "the footer fits into {segment:?}"
         );
-        let written = segment
-            .write(active.position, &bytes)
-            .and_then(|()| segment.write(segment.capacity - TRAILER_BYTES, &trailer.encode()))
+        let written = active
+            .write(&self.shared, active.position, &bytes)
+            .and_then(|()| active.write(&self.shared, segment.capacity - TRAILER_BYTES, &trailer.encode()))
             .map_err(Error::writing("write", &segment.path));
         if let Err(error) = written {
             // It is not sealed, and will be continued when there is space.

@@ -138,6 +138,16 @@ impl Index {
         self.growing = false;
     }
 
+    /// Gives up the room for more runs and frames.
+    pub fn shrink(&mut self) {
+        self.runs.shrink_to_fit();
+        for run in &mut self.runs {
+            if let Frames::Open(frames) = &mut run.frames {
+                frames.shrink_to_fit();
+            }
+        }
+    }
+
     /// The runs in one segment.
     pub fn runs_in(&mut self, sequence: u64) -> impl Iterator<Item = &mut Run> {
         self.runs.iter_mut().filter(move |run| run.segment.sequence == sequence)

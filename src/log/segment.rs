@@ -66,9 +66,10 @@ use bytes::Bytes;
 
 use super::{
     error::Error,
-    files::File,
+    files::{File, Files},
     frame::{self, narrow, u32_at, u64_at},
     group::{Hard, lock},
+    pages::{PAGE_BYTES, Pages},
     run::FrameAt,
 };
 use crate::{
@@ -88,8 +89,6 @@ pub(super) const FRAME_AT_BYTES: u64 = 20;
 pub(super) const HARD_BYTES: u64 = 48;
 /// Offsets are stored in 4 bytes.
 pub(super) const CAPACITY_MAX: u64 = u32::MAX as u64;
-
-const PAGE_BYTES: u64 = 4096;
 
 const MAGIC: &[u8; 8] = b"WTLOGSEG";
 const TRAILER_MAGIC: &[u8; 8] = b"WTLOGEND";
@@ -384,9 +383,8 @@ impl Segment {
         self.encryption.as_ref().map(|encryption| encryption.of_group(group, "log segment", self.sequence))
     }
 
-    /// Writes at `offset`; only for the writer. Grows the file if zeros have not been written that far.
-    pub fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let end = offset + bytes.len() as u64;
+    /// Lets the writer write up to `end`, also if zeros have not been written that far.
+    pub fn claim(&self, end: u64) {
         assert!(end <= self.capacity, "a write up to {end} ends within the capacity {}", self.capacity);
         if end > self.filled() {
             // Zeros being written now must not overwrite these bytes, and later ones must start behind them.
@@ -394,24 +392,15 @@ impl Segment {
             self.filled.fetch_max(end, Ordering::AcqRel);
             drop(filling);
         }
-        self.file.write_at(offset, bytes)
-    }
-
-    /// Adds zeros to frames for `offset`, up to the end of their last page. A recycled file is seldom in the system's cache,
-    /// and a write of part of a page would have to read it first.
-    pub fn pad(&self, offset: u64, frames: &mut Vec<u8>) {
-        let page_end = (offset + frames.len() as u64).next_multiple_of(PAGE_BYTES);
-        if page_end <= self.filled() {
-            frames.resize((page_end - offset) as usize, 0);
-        }
     }
 
     /// Writes and syncs zeros over at most the next `step` bytes behind `filled`.
-    pub fn fill(&self, step: u64) -> io::Result<()> {
+    pub fn fill(&self, files: &dyn Files, step: u64) -> io::Result<()> {
+        let mut pages = Pages::open(files, (&self.file, &self.path));
         let filling = lock(&self.filling);
         let from = self.filled();
-        let to = self.capacity.min(from + step);
-        zero(&*self.file, from, to)?;
+        let to = self.capacity.min((from + step).next_multiple_of(PAGE_BYTES));
+        pages.zero(from, to)?;
         self.file.sync_data()?;
         self.filled.fetch_max(to, Ordering::AcqRel);
         drop(filling);
@@ -475,18 +464,6 @@ impl Segment {
     }
 }
 
-/// Writes zeros over `from..to`.
-pub(super) fn zero(file: &dyn File, from: u64, to: u64) -> io::Result<()> {
-    static ZEROS: [u8; 256 * 1024] = [0; 256 * 1024];
-    let mut at = from;
-    while at < to {
-        let length = (to - at).min(ZEROS.len() as u64);
-        file.write_at(at, &ZEROS[..length as usize])?;
-        at += length;
-    }
-    Ok(())
-}
-
 /// The name of a segment's file.
 pub(super) fn file_name(sequence: u64) -> String {
     format!("{sequence:016}.segment")
@@ -500,36 +477,4 @@ pub(super) fn sequence_of(name: &str) -> Option<u64> {
 /// The directory of a lane.
 pub(super) fn lane_dir(dir: &Path, lane: Lane) -> PathBuf {
     dir.join(lane.name())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::log::{Files, MemoryFiles};
-
-    #[test]
-    fn frames_are_padded_to_the_end_of_their_page_unless_the_file_would_grow() -> io::Result<()> {
-        let (disk, path) = (MemoryFiles::new(), PathBuf::from("/log/segment"));
-        disk.create_dir(Path::new("/log"))?;
-        let (lane, capacity) = (Lane::Plain, 4 * PAGE_BYTES);
-        let (sequence, number, life, checkpoint_bytes, checkpoint_crc) = Default::default();
-        let header = Header {
-            is_encrypted: false,
-            lane,
-            sequence,
-            capacity,
-            number,
-            life,
-            checkpoint_bytes,
-            checkpoint_crc,
-        };
-        let segment =
-            Segment::new((disk.create(&path)?, path), &header, 9000, None).expect("it needs no key");
-        for (offset, zeros) in [(96, 3900), (3996, 0), (4000, 4092), (8100, 0)] {
-            let mut frames = vec![7; 100];
-            segment.pad(offset, &mut frames);
-            assert_eq!(frames, [vec![7; 100], vec![0; zeros]].concat(), "at {offset}");
-        }
-        Ok(())
-    }
 }

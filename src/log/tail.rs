@@ -70,6 +70,13 @@ impl Tail {
         self.drop_below(end.min(self.durable_end))
     }
 
+    /// Drops all durable entries, and the room for them; returns the bytes freed.
+    pub fn shrink(&mut self) -> usize {
+        let freed = self.evict(u64::MAX);
+        self.entries.shrink_to_fit();
+        freed
+    }
+
     /// Drops all entries; returns the bytes freed.
     pub fn clear(&mut self) -> usize {
         self.cut(0)
@@ -88,7 +95,7 @@ mod tests {
     fn only_what_is_durable_is_evicted() {
         let mut tail = Tail::default();
         let cost = tail.extend(&entries(0..10));
-        assert_eq!(tail.evict(10), 0);
+        assert_eq!((tail.evict(10), tail.shrink()), (0, 0));
         tail.set_durable(10);
         assert_eq!(tail.evict(3), cost * 3 / 10);
         assert_eq!(tail.cut(5), cost * 5 / 10);

@@ -3,7 +3,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    mem,
+    io, mem,
     sync::{Arc, atomic::Ordering},
 };
 
@@ -12,6 +12,7 @@ use super::{
     frame::{self, FRAME_HEADER_BYTES, Head, Kind, align, narrow},
     group::{Cell, Hard},
     handle::{Done, Shared, WriteBatch, Writing},
+    pages::{PAGE_BYTES, Pages},
     queue::{Action, Operation},
     recover::Recovered,
     run::{FrameAt, first_index},
@@ -55,12 +56,27 @@ pub(super) struct Active {
     pub cells: BTreeMap<GroupId, Arc<Cell>>,
     /// Whether the keeper was asked for the next segment's file.
     pub asked: bool,
+    /// From the first write on.
+    pages: Option<Pages>,
 }
 
 impl Active {
     pub fn new(segment: Arc<Segment>, position: u64, life: u32) -> Self {
         let (cells, footer_bytes) = (BTreeMap::new(), TRAILER_BYTES);
-        Self { segment, position, life, reopen: false, footer_bytes, cells, asked: false }
+        Self { segment, position, life, reopen: false, footer_bytes, cells, asked: false, pages: None }
+    }
+
+    /// Writes at `offset`. What follows in the same page may be cleared.
+    pub fn write(&mut self, shared: &Shared, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let (segment, end) = (&self.segment, offset + bytes.len() as u64);
+        if !shared.options.writes_pages {
+            segment.claim(end);
+            return segment.file.write_at(offset, bytes);
+        }
+        segment.claim(end.next_multiple_of(PAGE_BYTES));
+        let pages =
+            self.pages.get_or_insert_with(|| Pages::open(&*shared.files, (&segment.file, &segment.path)));
+        pages.write(offset, bytes)
     }
 
     /// Counts the bytes of a run with this many frames in the footer.
@@ -251,14 +267,11 @@ impl Writer {
             return Ok(());
         }
         let active = active.as_mut().expect("frames are put where there is a segment");
-        let segment = &active.segment;
         let bytes = buffer.len();
         let frames = mem::take(frames);
-        if matches!(self.shared.options.writing, Writing::Threads) {
-            segment.pad(active.position, buffer);
-        }
         let begun = clock();
-        let written = segment.write(active.position, buffer);
+        let written = active.write(&self.shared, active.position, buffer);
+        let segment = &active.segment;
         buffer.clear();
         if buffer.capacity() > BUFFER_BYTES_MAX {
             buffer.shrink_to(BUFFER_BYTES_MAX);
