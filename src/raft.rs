@@ -19,8 +19,8 @@
 //!   items *and* the whole retained stream. The replica that needs a snapshot pulls it, chunk by chunk (`snapshot`).
 //! - *Quiet groups.* A group without work stops its ticks on all replicas ([`Group::sleep`]) and costs nothing. A call
 //!   wakes it, and so does the death of the node that leads it (`sleep`).
-//! - *Groups under steady load* tell followers of a commit with their next entry, not by a message of its own ([`Group::set_steady`]).
-//!   Such a message is not answered.
+//! - *A commit gets a message of its own* only if someone reads from the follower, and no entry follows soon (`commits`). Such a
+//!   message is not answered.
 //! - *Leases.* A leader serves a strong read at once if a quorum has acknowledged it within the lease; otherwise it
 //!   first confirms its leadership by a round of heartbeats. Followers refuse votes within the lease, so no other
 //!   leader can exist during it. This relies on clocks running at the same rate, not on their showing the same time.
@@ -31,6 +31,7 @@
 //! Deliberately absent: evaluation, streams, placement, and snapshots built by openraft.
 
 mod calls;
+mod commits;
 mod group;
 mod leadership;
 mod lease;

@@ -56,7 +56,7 @@ pub enum Care {
 /// What is remembered of a group between two looks.
 pub struct Seen {
     last_index: Option<u64>,
-    /// Since when it has been awake without a new entry.
+    /// Since when it has been awake without work.
     since: Option<Instant>,
     /// How many looks in a row have found a new entry.
     growing: u32,
@@ -125,7 +125,11 @@ impl Seen {
         let is_settled = sight.is_led && !is_cramped && !sight.hands_over;
         // A dead member is no reason to stay awake: the group is woken when its node returns.
         let all_level = others().all(|other| is_level(other) || !(sight.is_alive)(other));
-        if !(idle > IDLE && is_applied && is_settled && all_level) {
+        if !(is_applied && all_level) {
+            self.since = None; // followers may learn of the commit only from a heartbeat after that
+            return None;
+        }
+        if idle <= IDLE || !is_settled {
             return None;
         }
         self.since = None;
@@ -185,6 +189,21 @@ mod tests {
     use super::*;
     use sample::{at, leader, nodes};
 
+    /// What node 1 sees while all nodes are well.
+    fn sight_of<'a>(status: &'a Status, replicas: &'a [NodeId]) -> Sight<'a> {
+        Sight {
+            me: NodeId(1),
+            status,
+            replicas: Some(replicas),
+            is_led: true,
+            shown_index: status.last_index,
+            hands_over: false,
+            may_move: true,
+            is_alive: &|_| true,
+            is_full: &|_| false,
+        }
+    }
+
     /// Looks at a group every 100 ms for a minute, waking it whenever it sleeps. Returns the first care other than sleep,
     /// or else the first sleep, and after how many looks.
     fn first_care(
@@ -196,17 +215,7 @@ mod tests {
         let replicas: Vec<NodeId> = replicas.iter().copied().map(NodeId).collect();
         let (is_alive, is_full) =
             (|node: NodeId| !dead.contains(&node.0), |node: NodeId| full.contains(&node.0));
-        let mut sight = Sight {
-            me: NodeId(1),
-            status,
-            replicas: Some(&replicas),
-            is_led: true,
-            shown_index: status.last_index,
-            hands_over: false,
-            may_move: true,
-            is_alive: &is_alive,
-            is_full: &is_full,
-        };
+        let mut sight = Sight { is_alive: &is_alive, is_full: &is_full, ..sight_of(status, &replicas) };
         change(&mut sight);
         let begin = Instant::now();
         let mut seen = Seen::new(begin);
@@ -234,6 +243,18 @@ mod tests {
         let mut follower = level();
         follower.role = Role::Follower;
         assert_eq!(first_care(&follower, &[1, 2, 3], (&[], &[]), |_| {}), None, "that is its leader's task");
+    }
+
+    #[test]
+    fn a_group_stays_awake_for_heartbeats_after_a_slow_member_has_caught_up() {
+        let (behind, level) = (leader(&[1, 2, 3], 500, &[(2, at(500)), (3, at(499))]), level());
+        let (begin, replicas) = (Instant::now(), [1, 2, 3].map(NodeId));
+        let mut seen = Seen::new(begin);
+        let sleeps = (0..100).find(|tenth| {
+            let sight = sight_of(if *tenth < 20 { &behind } else { &level }, &replicas);
+            seen.care(&sight, begin + Duration::from_millis(100 * tenth)) == Some(Care::Sleep)
+        });
+        assert_eq!(sleeps, Some(25));
     }
 
     #[test]

@@ -66,6 +66,7 @@ impl Node {
         let deadline = tokio::time::Instant::now() + Duration::from_millis(request.wait_ms);
         let mut cursor = request.cursor;
         loop {
+            replica.group.note_read();
             let state = published.borrow_and_update().clone();
             let page = self.page(replica.group.id(), &state, RecordsRequest { cursor, ..request }).await;
             let page = match page {

@@ -21,6 +21,8 @@ use crate::{
 
 /// How long a call may take to reach another node, ms: less than clients wait before they give up.
 const WAY_MS_MAX: u64 = 1000;
+/// How long a read waits for the leader if a replica here can answer it, too.
+const LEADER_PATIENCE: Duration = Duration::from_millis(250);
 /// How long another node may take to report about itself.
 pub(super) const VITALS_PATIENCE: Duration = Duration::from_millis(500);
 
@@ -286,6 +288,12 @@ impl Node {
             let here = self
                 .replica(group)
                 .filter(|replica| replica.serves() || (whom == Whom::Any && follows(replica)));
+            if let Some(leader) = here.as_ref().and_then(|replica| self.better_informed(replica))
+                && is_first
+                && let Ok(done) = self.call(leader, group, &operation, Instant::now() + LEADER_PATIENCE).await
+            {
+                return Ok(done);
+            }
             let attempt = match here {
                 Some(_) => match timeout_at(deadline, self.perform(group, operation.clone())).await {
                     Ok(done) => done,
@@ -300,6 +308,14 @@ impl Node {
             is_first = false;
             tokio::time::sleep(RETRY).await;
         }
+    }
+
+    /// Notes a read from a replica. Returns its leader if that may have left commits untold, because nobody was reading.
+    fn better_informed(&self, replica: &Replica) -> Option<NodeId> {
+        let (untold, applied) = (replica.group.note_read(), replica.applied_index());
+        let last = || self.shared.log.state(replica.group.id())?.last.map(|last| last.index);
+        let lags = untold > applied && last() > Some(applied);
+        lags.then(|| replica.leader()).flatten().filter(|leader| *leader != self.id())
     }
 
     pub(super) async fn forward(

@@ -24,6 +24,7 @@ use openraft::{
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{
+    commits::Reads,
     leadership::Leadership,
     lease::{Answered, Monotonic, Sent},
     log_store::LogStore,
@@ -122,7 +123,8 @@ pub struct Group {
     answered: Answered,
     /// How many replicas are receiving a snapshot from this one.
     offers: Arc<AtomicUsize>,
-    is_steady: Arc<AtomicBool>,
+    pub(super) is_steady: Arc<AtomicBool>,
+    pub(super) reads: Arc<Reads>,
     lease_ms: u64,
     /// The time from which this member may vote. Before a restart it may have promised a leader not to vote for others
     /// within the lease. That promise is not stored, so the member waits for one lease.
@@ -230,6 +232,7 @@ impl Group {
             answered,
             offers,
             is_steady,
+            reads: Arc::default(),
             lease_ms,
             votes_from,
             stands_from,
@@ -270,14 +273,6 @@ impl Group {
         let queued = self.raft.write(Proposal(entry)).with_leader(leader).responder(responder).await;
         queued.map_err(|_| ProposeError::Refused)?;
         Ok(Proposed(proposed))
-    }
-
-    /// Says whether entries follow each other closely. Then followers learn of each commit with the next entry, or at most
-    /// 20 ms later, instead of by a message of its own.
-    pub fn set_steady(&self, is_steady: bool) {
-        if !self.is_steady.swap(is_steady, Ordering::Relaxed) && is_steady {
-            tracing::debug!(group = self.id.0, "commits travel with the next entry");
-        }
     }
 
     /// Proposes an entry that is valid in any term, so needs no fence; waits for its outcome.
@@ -504,9 +499,12 @@ impl Group {
                     return refused("an entry does not decode");
                 };
                 let (member, is_heartbeat) = (self.clone(), request.entries.is_empty());
+                // The catalog is read all the time.
+                let last = request.entries.last().filter(|_| self.id != GroupId::CATALOG);
+                let is_unread = last.is_some_and(|last| self.reads.append(last.log_id.index));
                 Answer::Later(Box::pin(async move {
                     let answer = match raft.append_entries(request).await {
-                        Ok(answer) => Body::AppendAnswer(protocol::append_answer_out(answer)),
+                        Ok(answer) => Body::AppendAnswer(protocol::append_answer_out(answer, is_unread)),
                         Err(error) => refusal(&error),
                     };
                     // Only now: after a long sleep the first tick would find no recent leader, and stand for election

@@ -22,6 +22,7 @@ use openraft::{
 };
 
 use super::{
+    commits::Telling,
     lease::Answered,
     protocol,
     snapshot::Received,
@@ -41,8 +42,6 @@ const PIPELINE: usize = 32;
 const SNAPSHOT_DEADLINE: Duration = Duration::from_secs(3600);
 /// How long an append may take: longer than a heartbeat, since it waits for the receiver's disk.
 const APPEND_DEADLINE: Duration = Duration::from_secs(3);
-/// How long a group under steady load waits for an entry that can carry the news of a commit.
-const COMMIT_PATIENCE: Duration = Duration::from_millis(20);
 
 /// Makes one group's connections.
 #[derive(Clone)]
@@ -66,7 +65,7 @@ pub struct Network {
     target: NodeId,
     answered: Answered,
     offers: Arc<AtomicUsize>,
-    is_steady: Arc<AtomicBool>,
+    telling: Telling,
 }
 
 /// Counts an offered snapshot until the replica has installed it or the transfer has failed.
@@ -90,7 +89,8 @@ impl RaftNetworkFactory<TypeConfig> for Networks {
 
     async fn new_client(&mut self, target: u64, _: &EmptyNode) -> Self::Network {
         let Self { peers, group, answered, offers, is_steady } = self.clone();
-        Network { peers, group, target: NodeId(target), answered, offers, is_steady }
+        let telling = Telling { is_steady, is_unread: Arc::default() };
+        Network { peers, group, target: NodeId(target), answered, offers, telling }
     }
 }
 
@@ -111,9 +111,11 @@ impl Network {
     {
         let (term, sent) = (request.vote.leader_id.term, self.answered.send());
         let (answered, target) = (self.answered.clone(), self.target.0);
+        let is_unread = self.telling.is_unread.clone();
         let asked = self.request(Body::Append(protocol::append_out(request)), APPEND_DEADLINE);
         asked.map(move |answer| {
             let Body::AppendAnswer(answer) = answer? else { return Err(unexpected()) };
+            is_unread.store(answer.is_unread, Ordering::Relaxed);
             let answer = protocol::append_answer_in(answer).ok_or_else(unexpected)?;
             if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
                 answered.note(term, target, sent);
@@ -121,23 +123,6 @@ impl Network {
             Ok(answer)
         })
     }
-}
-
-/// After each commit, openraft sends a request without entries. It costs nearly as much as one with entries. Under steady
-/// load, it is left out if the next request comes soon: that one starts at the same position, and says what is committed,
-/// too. openraft goes by the positions in answers, so it needs none for the request that is left out.
-fn with_fewer_commits(
-    requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
-    is_steady: Arc<AtomicBool>,
-) -> impl Stream<Item = AppendEntriesRequest<TypeConfig>> {
-    stream::unfold((requests.fuse(), is_steady), |(mut requests, is_steady)| async move {
-        let mut request = requests.next().await?;
-        if request.entries.is_empty() && is_steady.load(Ordering::Relaxed) {
-            let next = tokio::time::timeout(COMMIT_PATIENCE, requests.next()).await;
-            request = next.ok().flatten().unwrap_or(request);
-        }
-        Some((request, (requests, is_steady)))
-    })
 }
 
 fn unreachable(error: Error) -> RPCError<TypeConfig> {
@@ -176,7 +161,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
     {
         let this = &*self;
         let mut is_first = true;
-        let answers = with_fewer_commits(input, self.is_steady.clone())
+        let answers = (self.telling.clone().thin(input))
             .filter_map(move |request| {
                 // Behind another request, one without entries only tells of a commit. If it is lost, the next heartbeat does.
                 if std::mem::take(&mut is_first) || !request.entries.is_empty() {
@@ -276,40 +261,5 @@ impl RaftNetworkV2<TypeConfig> for Network {
             Body::TransferAnswer(answer) => Ok(protocol::transfer_answer_in(&request, answer)),
             _ => Err(unexpected()),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use openraft::EntryPayload;
-    use tokio::time::{Instant, sleep_until};
-
-    use super::*;
-    use crate::{
-        model::id::Position,
-        raft::type_config::{Entry, log_id, vote},
-    };
-
-    /// Takes requests that come at these times, ms, with or without an entry. Returns when which of them is sent.
-    async fn sent(is_steady: bool, requests: &[(u64, bool)]) -> Vec<(u128, u64)> {
-        let begun = Instant::now();
-        let request = |(number, (at_ms, has_entry)): (u64, &(u64, bool))| {
-            let id = log_id(Position::new(1, number));
-            let entries = has_entry.then_some(Entry { log_id: id, payload: EntryPayload::Blank });
-            let (vote, entries) = (vote(1, 1, true), entries.into_iter().collect());
-            let request = AppendEntriesRequest { vote, prev_log_id: None, entries, leader_commit: Some(id) };
-            // No real time passes until the request is due: the clock is paused.
-            sleep_until(begun + Duration::from_millis(*at_ms)).map(|()| request)
-        };
-        let requests = Box::pin(stream::iter((0..).zip(requests)).then(request));
-        let sent = with_fewer_commits(requests, Arc::new(is_steady.into()));
-        sent.map(|sent| (begun.elapsed().as_millis(), sent.leader_commit.unwrap().index)).collect().await
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn steady_load_sends_a_commit_with_the_next_entry_or_a_little_later() {
-        let requests = [(0, true), (2, false), (3, true), (5, false), (50, true), (52, false)];
-        assert_eq!(sent(true, &requests).await, [(0, 0), (3, 2), (25, 3), (50, 4), (52, 5)]);
-        assert_eq!(sent(false, &requests).await, [(0, 0), (2, 1), (3, 2), (5, 3), (50, 4), (52, 5)]);
     }
 }

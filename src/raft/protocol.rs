@@ -60,7 +60,10 @@ pub(super) fn append_in(append: peer::Append) -> std::io::Result<AppendEntriesRe
     })
 }
 
-pub(super) fn append_answer_out(answer: AppendEntriesResponse<TypeConfig>) -> peer::AppendAnswer {
+pub(super) fn append_answer_out(
+    answer: AppendEntriesResponse<TypeConfig>,
+    is_unread: bool,
+) -> peer::AppendAnswer {
     let result = match answer {
         AppendEntriesResponse::Success => append_answer::Result::Success(true),
         AppendEntriesResponse::Conflict => append_answer::Result::Conflict(true),
@@ -71,7 +74,7 @@ pub(super) fn append_answer_out(answer: AppendEntriesResponse<TypeConfig>) -> pe
         // No entry of the request is durable: the answer is the same as if the follower lacked the previous entry.
         AppendEntriesResponse::PartialSuccess(None) => append_answer::Result::Conflict(true),
     };
-    peer::AppendAnswer { result: Some(result) }
+    peer::AppendAnswer { result: Some(result), is_unread }
 }
 
 pub(super) fn append_answer_in(answer: peer::AppendAnswer) -> Option<AppendEntriesResponse<TypeConfig>> {

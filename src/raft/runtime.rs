@@ -16,8 +16,8 @@ use tokio::{
 
 use super::watch::Watch;
 
-/// The distance between two lines of the grid. Every third is just late enough for a heartbeat.
-const GRID: Duration = Duration::from_millis(35);
+/// The distance between two lines of the grid. Every second is just late enough for a heartbeat.
+const GRID: Duration = Duration::from_millis(53);
 /// Shorter sleeps are not ticks: openraft waits for a microsecond to collect syncs, which tokio would make a millisecond.
 const SLEEP_MIN: Duration = Duration::from_millis(1);
 
@@ -112,7 +112,7 @@ mod tests {
     fn ticks_meet_on_the_grid_and_the_shortest_sleeps_are_over_at_once() {
         let origin = Instant::now();
         let at = |us| origin + Duration::from_micros(us);
-        let ends = [25_001, 26_000, 34_999, 35_001].map(|us| on_grid(at(us), at(25_000), origin));
-        assert_eq!(ends, [24_000, 35_000, 35_000, 70_000].map(at));
+        let ends = [25_001, 26_000, 52_999, 53_001].map(|us| on_grid(at(us), at(25_000), origin));
+        assert_eq!(ends, [24_000, 53_000, 53_000, 106_000].map(at));
     }
 }

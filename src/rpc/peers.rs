@@ -13,7 +13,7 @@ use std::{
 
 use tokio::{
     sync::{mpsc, oneshot, watch},
-    time::{Instant, timeout},
+    time::{Instant, MissedTickBehavior, timeout},
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, service::interceptor::InterceptedService, transport::Channel};
@@ -427,7 +427,9 @@ async fn exchange(shared: &Shared, peer: &Peer, address: &str, queued: &mut mpsc
     shared.liveness.send_modify(|count| *count += 1);
     let mut moved = peer.address.subscribe();
     moved.mark_unchanged();
-    let mut pings = tokio::time::interval(shared.ping);
+    // At the same moments to all nodes: one wake-up is enough.
+    let mut pings = tokio::time::interval_at(shared.started, shared.ping);
+    pings.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let mut batch = Vec::with_capacity(FRAME_MESSAGES_MAX);
     let mut calls = pin!(carry_calls(peer, client));
     loop {

@@ -139,6 +139,23 @@ async fn eventual_reads_see_what_their_node_has_acknowledged() {
     futures::future::join_all((0..32).map(write_and_read)).await;
 }
 
+#[tokio::test]
+async fn the_first_read_from_a_follower_misses_nothing_that_it_has_logged() {
+    let new = NewTable { partitions: 1, ..sample::table("unread", None) };
+    let (mut cluster, client) = begin(&new).await;
+    let leader = cluster.leader_of(&client, &new.name, 0).await;
+    cluster.kill((leader + 2) % 3); // so the other follower logs each write before it is acknowledged
+    let (leader, follower) = (At(cluster.client_of(leader)), At(cluster.client_of((leader + 1) % 3)));
+    let numbered = |number| item([("id", s("the")), ("number", n(number))]);
+    for last in [100, 200, 300] {
+        // After so many without a read, the follower learns of a commit only with the next entry or heartbeat.
+        for number in last - 99..=last {
+            leader.put(&new.name, &numbered(number), NOTHING).await.expect("it is written");
+        }
+        assert_eq!(follower.get(&new.name, &key("the"), false).await, Some(numbered(last)));
+    }
+}
+
 async fn every_operation(cluster: &mut Cluster) {
     let client = cluster.client();
     let new = sample::table("operations", Some(StreamViewType::NewAndOldImages));
