@@ -37,7 +37,7 @@ mod transactions;
 mod value;
 mod violations;
 
-pub use http::routes;
+pub use http::Endpoint;
 pub(crate) use http::{health, lets_in, not_found};
 pub(crate) use lambda::is_its_path as is_lambda_path;
 pub use lambda::routes as lambda_routes;

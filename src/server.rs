@@ -37,7 +37,8 @@ async fn run(settings: Settings, environment: Environment) -> Result<Node, Start
     let services = services.add_service(node.peer_service()).into_axum_router();
     let router = probes::routes(services, feeds.clone()).merge(console::routes());
     let guard = Guard::start(feeds);
-    let router = dynamodb::routes(dynamodb::lambda_routes(router, guard.clone()), guard.clone(), own);
-    node.spawn("server", connections::run(guard, connections, router));
+    let dynamodb = dynamodb::Endpoint { node: guard.clone(), own };
+    let router = dynamodb.clone().routes(dynamodb::lambda_routes(router, guard.clone()));
+    node.spawn("server", connections::run(connections, connections::Port::new(guard, dynamodb, router)));
     Ok(node)
 }

@@ -24,7 +24,7 @@ use flate2::{
     Compression,
     read::{GzEncoder, MultiGzDecoder, ZlibDecoder, ZlibEncoder},
 };
-use futures::StreamExt;
+use futures::{StreamExt, future::BoxFuture};
 use tokio::time::timeout;
 
 use super::{dispatch, error::Fault, json, pages};
@@ -61,10 +61,27 @@ static ATTEMPT: HeaderName = HeaderName::from_static("amz-sdk-request");
 static REQUEST_ID: HeaderName = HeaderName::from_static("x-amzn-requestid");
 static CHECKSUM: HeaderName = HeaderName::from_static("x-amz-crc32");
 
-/// Adds the endpoint to the routes of the port. `own`: Watertable's own operations.
-pub fn routes(router: Router, node: Guard, own: Json) -> Router {
-    let endpoint = Router::new().route("/", any(root)).route("/ping", any(root)).with_state((node, own));
-    router.merge(endpoint).fallback(elsewhere)
+/// The endpoint of the protocol.
+#[derive(Clone)]
+pub struct Endpoint {
+    /// The node that answers.
+    pub node: Guard,
+    /// Watertable's own operations.
+    pub own: Json,
+}
+
+impl Endpoint {
+    /// Adds it to the routes of the port.
+    pub fn routes(self, router: Router) -> Router {
+        let answer = any(async |State(endpoint): State<Self>, request| endpoint.answer(request).await);
+        let endpoint = Router::new().route("/", answer.clone()).route("/ping", answer).with_state(self);
+        router.merge(endpoint).fallback(elsewhere)
+    }
+
+    /// Answers a request for one of its paths.
+    pub fn answer(&self, request: Request) -> BoxFuture<'_, Response<Body>> {
+        Box::pin(root(&self.node, &self.own, request))
+    }
 }
 
 /// Answers requests to unknown paths.
@@ -101,24 +118,24 @@ pub(crate) fn health(node: &Node, healthy: String) -> Response<Body> {
     )
 }
 
-async fn root(State((node, own)): State<(Guard, Json)>, request: Request) -> Response<Body> {
-    let is_from_page = request.headers().contains_key(header::ORIGIN) && lets_in(&node, request.headers());
+async fn root(node: &Guard, own: &Json, request: Request) -> Response<Body> {
+    let is_from_page = request.headers().contains_key(header::ORIGIN) && lets_in(node, request.headers());
     let is_long = request.uri().query().is_some_and(|query| query.len() > HEADERS_BYTES_MAX);
     let mut response = match *request.method() {
         _ if is_long => plain(StatusCode::BAD_REQUEST, "The request line is too large\n"),
-        Method::POST => post(&node, own, request).await,
+        Method::POST => post(node, own, request).await,
         Method::GET if request.uri().path() == "/" && wants_page(request.headers()) => {
             Redirect::temporary("/console/").into_response()
         }
         Method::GET | Method::HEAD => {
             let (parts, _) = request.into_parts();
-            health(&node, format!("healthy: {} ", host(&parts)))
+            health(node, format!("healthy: {} ", host(&parts)))
         }
         Method::OPTIONS => preflight(request.headers(), is_from_page),
         _ => not_found(),
     };
     let headers = response.headers_mut();
-    headers.insert(&REQUEST_ID, request_id(&node));
+    headers.insert(&REQUEST_ID, request_id(node));
     headers.insert(header::SERVER, HeaderValue::from_static("Server"));
     if is_from_page {
         headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
@@ -177,7 +194,7 @@ fn preflight(asked: &HeaderMap, is_let_in: bool) -> Response<Body> {
 }
 
 /// Answers a request for an operation.
-async fn post(node: &Guard, own: Json, request: Request) -> Response<Body> {
+async fn post(node: &Guard, own: &Json, request: Request) -> Response<Body> {
     let (parts, body) = request.into_parts();
     if parts.uri.path() != "/" || !has_json(&parts.headers) {
         drain(&parts, body).await;
@@ -185,30 +202,27 @@ async fn post(node: &Guard, own: Json, request: Request) -> Response<Body> {
     }
     let packing = accepted(&parts.headers);
     let answered = match read(node, signature::DYNAMODB, &parts, body).await {
-        Ok(received) => {
-            let is_heavy = received.len() > HEAVY_BYTES_MIN || is_packed(&parts.headers);
-            let work = work(node.clone(), own, parts, received);
-            if is_heavy {
-                node.aside(work).await.unwrap_or_else(|error| Err(error.into()))
-            } else {
-                work.await
-            }
+        Ok(received) if received.len() > HEAVY_BYTES_MIN || is_packed(&parts.headers) => {
+            let (guard, own) = (node.clone(), own.clone());
+            let work = async move { work(&guard, &own, &parts, received).await };
+            Box::pin(node.aside(work)).await.unwrap_or_else(|error| Err(error.into()))
         }
+        Ok(received) => work(node, own, &parts, received).await,
         Err(fault) => Err(fault),
     };
     respond(packing, answered)
 }
 
 /// Verifies the signature of a request and runs its operation.
-async fn work(node: Guard, own: Json, parts: Parts, received: Bytes) -> Result<Vec<u8>, Fault> {
-    let principal = verify(&node, signature::DYNAMODB, &parts, &received)
+async fn work(node: &Guard, own: &Json, parts: &Parts, received: Bytes) -> Result<Vec<u8>, Fault> {
+    let principal = verify(node, signature::DYNAMODB, parts, &received)
         .map_err(|fault| judge(signature::DYNAMODB, &parts.headers, &received, fault))?;
     let call = call_of(&parts.headers, &received);
-    let body = unpacked(&parts, received)?;
+    let body = unpacked(parts, received)?;
     let target = target(&parts.headers);
-    let node = node.admit(principal, remote(&parts), target.rsplit('.').next().unwrap_or_default())?;
+    let node = node.admit(principal, remote(parts), target.rsplit('.').next().unwrap_or_default())?;
     let call = call.map(|(call, attempt)| (node.own_call(call), attempt));
-    let answer = dispatch::run((&node, &own), target, (host(&parts), call), &body).await;
+    let answer = dispatch::run((&node, own), target, (host(parts), call), &body).await;
     node.answered(answer.as_ref().map_or_else(|fault| fault.exception().status, |_| 200));
     answer
 }

@@ -32,7 +32,7 @@ use std::{
 use axum::{
     Router,
     body::{Body, Bytes, HttpBody},
-    http::{HeaderValue, Request, Response, StatusCode, Version, header, request::Parts},
+    http::{HeaderValue, Method, Request, Response, StatusCode, Version, header, request::Parts},
 };
 use futures::{FutureExt, StreamExt, stream::BoxStream};
 use hyper::{
@@ -55,6 +55,7 @@ use super::{
     deadline,
 };
 use crate::{
+    dynamodb::Endpoint,
     grpc::status,
     guard::{Guard, Guarded},
     node::Share,
@@ -90,10 +91,24 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// What answers the requests.
+pub(super) struct Port {
+    node: Guard,
+    /// The router knows it, too. But its calls are many, and are spared the way through the router.
+    dynamodb: Endpoint,
+    router: Router,
+}
+
+impl Port {
+    pub fn new(node: Guard, dynamodb: Endpoint, router: Router) -> Arc<Self> {
+        Arc::new(Self { node, dynamodb, router: router.with_state(()) }) // once for all requests
+    }
+}
+
 /// Accepts and serves connections until the node stops.
-pub(super) async fn run(node: Guard, mut connections: BoxStream<'static, io::Result<Io>>, router: Router) {
+pub(super) async fn run(mut connections: BoxStream<'static, io::Result<Io>>, port: Arc<Port>) {
+    let node = &port.node;
     let max = node.environment().connections_max;
-    let router = router.with_state(()); // once for all requests
     let server = server();
     let guests = Arc::new(Guests { max, open: Mutex::default() });
     let mut is_refused = false;
@@ -111,8 +126,7 @@ pub(super) async fn run(node: Guard, mut connections: BoxStream<'static, io::Res
             Ok(io) => {
                 is_refused = false;
                 let guest = guests.enter(Instant::now());
-                let attended =
-                    attend(node.clone(), server.clone(), guests.clone(), guest, io, router.clone());
+                let attended = attend(port.clone(), server.clone(), guests.clone(), guest, io);
                 node.spawn("connection", async move {
                     attended.await;
                     drop(place);
@@ -146,15 +160,14 @@ fn server() -> auto::Builder<TokioExecutor> {
 
 /// Serves one connection until either side closes it.
 async fn attend(
-    node: Guard,
+    port: Arc<Port>,
     server: auto::Builder<TokioExecutor>,
     guests: Arc<Guests>,
     guest: Arc<Guest>,
     io: Io,
-    router: Router,
 ) {
     let served = async {
-        let io = match node.tls() {
+        let io = match port.node.tls() {
             None => io,
             Some(tls) => tokio::select! {
                 secured = tls.accept(io) => secured?,
@@ -163,8 +176,7 @@ async fn attend(
             },
         };
         let remote = io.remote();
-        let service =
-            service_fn(|request| answer(node.clone(), (guest.clone(), remote), router.clone(), request));
+        let service = service_fn(|request| answer(port.clone(), (guest.clone(), remote), request));
         let mut connection = pin!(server.serve_connection(TokioIo::new(io), service));
         tokio::select! {
             ended = after_others(&mut connection, &guest.is_multiplexed) => return ended,
@@ -202,17 +214,16 @@ async fn after_others<F: Future + Unpin>(mut connection: F, multiplexed: &Atomic
 }
 
 async fn answer(
-    node: Guard,
+    port: Arc<Port>,
     (guest, remote): (Arc<Guest>, Remote),
-    router: Router,
     request: Request<Incoming>,
 ) -> Result<Response<Attended>, Infallible> {
-    let (head, body) = request.into_parts();
+    let (node, (head, body)) = (&port.node, request.into_parts());
     guest.is_multiplexed.store(head.version == Version::HTTP_2, Ordering::Relaxed);
     // A proxy on this machine says so of clients that are not.
     let remote =
         Remote { is_local: remote.is_local && !head.headers.contains_key(header::FORWARDED), ..remote };
-    let is_node = access::is_node(&node, &head, remote);
+    let is_node = access::is_node(node, &head, remote);
     let busy = guest.begin(is_node);
     let path = head.uri.path();
     // Probes are answered even when there is no memory for other requests.
@@ -233,9 +244,8 @@ async fn answer(
                 busy: (!is_of_health).then(|| busy.clone()),
             };
             let late = || Status::deadline_exceeded("the call took longer than its client waits").into_http();
-            let response = deadline::within(timeout, route(&node, remote, router, (head, body)))
-                .await
-                .unwrap_or_else(late);
+            let response =
+                deadline::within(timeout, route(&port, remote, (head, body))).await.unwrap_or_else(late);
             if let Some(share) = share {
                 share.release();
             }
@@ -250,13 +260,8 @@ async fn answer(
 }
 
 /// Passes a request through the guard to its handler.
-async fn route(
-    node: &Guard,
-    remote: Remote,
-    router: Router,
-    (mut head, mut body): (Parts, Arriving),
-) -> Response<Body> {
-    let guarded = match access::admit(node, &mut head, remote).await {
+async fn route(port: &Port, remote: Remote, (mut head, mut body): (Parts, Arriving)) -> Response<Body> {
+    let guarded = match access::admit(&port.node, &mut head, remote).await {
         Ok(guarded) => guarded,
         Err(refusal) => return *refusal,
     };
@@ -272,7 +277,11 @@ async fn route(
         None => drop(head.extensions.insert(remote)),
     }
     body.caller.clone_from(&guarded);
-    let Ok(response) = router.oneshot(Request::from_parts(head, Body::new(body))).await;
+    let request = Request::from_parts(head, Body::new(body));
+    if guarded.is_none() && request.method() == Method::POST && request.uri().path() == "/" {
+        return port.dynamodb.answer(request).await;
+    }
+    let Ok(response) = port.router.clone().oneshot(request).await;
     if let Some(guarded) = guarded {
         access::audit(&guarded, &response);
     }
