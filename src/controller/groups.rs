@@ -125,7 +125,7 @@ impl Looks {
             self.due = led.filter(has_work).map(|replica| replica.group.id()).collect();
         }
         if !is_same {
-            self.seen.retain(|group, _| catalog.partitions.contains_key(group));
+            self.seen.retain(|group, _| node.running(*group).is_some());
         }
         (self.catalog, self.alive) = (catalog, alive);
         asleep

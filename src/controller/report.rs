@@ -19,8 +19,8 @@ pub(super) async fn run(node: Node, heartbeat: Duration) {
     let mut liveness = node.peers().liveness();
     loop {
         liveness.mark_unchanged();
-        let health = node.health_for_log().await;
-        let bad = health.findings.into_iter().filter(|finding| finding.severity > Severity::Note);
+        let findings = node.health_for_log().await.findings; // the rest is large, and not kept while this waits
+        let bad = findings.into_iter().filter(|finding| finding.severity > Severity::Note);
         let now: Vec<String> = bad.map(|finding| finding.text).collect();
         if now == seen && now != logged {
             for text in now.iter().filter(|text| !logged.contains(text)) {

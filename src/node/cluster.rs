@@ -138,7 +138,7 @@ impl Node {
 
     fn replica_views(&self) -> Vec<ReplicaView> {
         let catalog = self.catalog();
-        let view = |it: Inspected| ReplicaView {
+        let view = |it: &Inspected| ReplicaView {
             group: it.group,
             table: it.table.and_then(|table| Some(catalog.tables.get(&table)?.name.clone())),
             role: it.status.role,
@@ -146,10 +146,10 @@ impl Node {
             last_index: it.status.last_index.unwrap_or(0),
             applied_index: it.status.applied.map_or(0, |applied| applied.index),
             floor_index: it.floor.map_or(0, |floor| floor.index),
-            trim_index: it.published.and_then(|published| published.trimmed).unwrap_or(0),
+            trim_index: it.published.as_ref().and_then(|published| published.trimmed).unwrap_or(0),
             leader: it.status.leader,
         };
-        self.inspect().into_iter().map(view).collect()
+        self.inspect_as(view)
     }
 
     /// Judges the health of the cluster. `is_fresh`: asks all nodes now; otherwise uses their last answers, some
@@ -189,17 +189,17 @@ impl Node {
 
     /// The condition of this node and its replicas.
     pub(super) fn own_condition(&self) -> Condition {
-        let holding = |Inspected { group, status, .. }| {
+        let holding = |Inspected { group, status, .. }: &Inspected| {
             let holding = Holding {
                 leads: status.role == Role::Leader,
                 term: status.term,
                 last_index: status.last_index.unwrap_or(0),
                 applied_index: status.applied.map_or(0, |applied| applied.index),
-                majorities: status.majorities,
+                majorities: status.majorities.clone(),
             };
-            (group, holding)
+            (*group, holding)
         };
-        let replicas = self.inspect().into_iter().map(holding).collect();
+        let replicas = self.inspect_as(holding).into_iter().collect();
         Condition { is_full: self.shared.log.is_full(), is_encrypted: self.is_encrypted(), replicas }
     }
 
@@ -375,10 +375,15 @@ pub struct Inspected {
 impl Node {
     /// All groups with a member on this node, the catalog's first.
     pub fn inspect(&self) -> Vec<Inspected> {
+        self.inspect_as(Inspected::clone)
+    }
+
+    /// A view of each of them: there may be too many to copy all that is known.
+    fn inspect_as<T>(&self, view: impl Fn(&Inspected) -> T) -> Vec<T> {
         let (replicas, catalog) = (self.replicas(), self.catalog());
-        let mut members = vec![self.inspect_group(&self.shared.catalog_group)];
-        members.extend(replicas.iter().map(|replica| self.inspect_replica(&catalog, replica)));
-        members.extend(self.shared.resting.inspect());
+        let mut members = vec![view(&self.inspect_group(&self.shared.catalog_group))];
+        members.extend(replicas.iter().map(|replica| view(&self.inspect_replica(&catalog, replica))));
+        members.extend(self.shared.resting.inspect(view));
         members
     }
 

@@ -23,6 +23,7 @@ use crate::{
         HashRange,
         id::{GroupId, NodeId, TableId},
     },
+    raft::Role,
     stream::CLOCK_OFFSET_MS_MAX,
 };
 
@@ -32,14 +33,15 @@ const LOOK_BEATS: u32 = 50;
 /// The replicas at rest on a node.
 #[derive(Default)]
 pub(super) struct Resting {
-    replicas: Mutex<BTreeMap<GroupId, Rest>>,
+    /// Boxed: the nodes of the map are half empty.
+    replicas: Mutex<BTreeMap<GroupId, Box<Rest>>>,
     roused: Notify,
 }
 
 /// A replica at rest.
 struct Rest {
     place: (TableId, HashRange),
-    /// Its state when it stopped.
+    /// Its state when it stopped, without the members: they were the `holders`, and all had the whole log.
     was: Inspected,
     /// The nodes that were to hold the partition then.
     holders: Vec<NodeId>,
@@ -48,6 +50,18 @@ struct Rest {
 }
 
 impl Rest {
+    /// Its whole state when it stopped.
+    fn inspect(&self) -> Inspected {
+        let mut was = self.was.clone();
+        let status = &mut was.status;
+        status.voters = self.holders.iter().copied().collect();
+        status.majorities = vec![status.voters.clone()];
+        if status.role == Role::Leader {
+            status.matched = self.holders.iter().map(|holder| (*holder, status.last_index)).collect();
+        }
+        was
+    }
+
     /// Whether the replica must start again although nothing has asked for it.
     fn is_over(&self, node: &Node, catalog: &Catalog, partition: &Partition) -> bool {
         let leader = self.was.status.leader;
@@ -59,7 +73,7 @@ impl Rest {
 }
 
 impl Resting {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, Rest>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, Box<Rest>>> {
         self.replicas.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -85,9 +99,9 @@ impl Resting {
         self.roused.notified().await;
     }
 
-    /// The replicas at rest, as they were when they stopped.
-    pub fn inspect(&self) -> Vec<Inspected> {
-        self.lock().values().map(|rest| rest.was.clone()).collect()
+    /// A view of each replica at rest, as it was when it stopped.
+    pub fn inspect<T>(&self, view: impl Fn(&Inspected) -> T) -> Vec<T> {
+        self.lock().values().map(|rest| view(&rest.inspect())).collect()
     }
 
     /// Forgets the replicas of deleted groups; returns the table and hash range of each.
@@ -129,7 +143,7 @@ fn may_rest(node: &Node, catalog: &Catalog, replica: &Replica) -> bool {
     }
     let wanted =
         catalog.partitions.get(&replica.group.id()).map(|partition| partition.replicas.iter().copied());
-    if wanted.is_none_or(|wanted| wanted.collect::<BTreeSet<_>>() != status.voters) {
+    if status.is_joint() || wanted.is_none_or(|wanted| wanted.collect::<BTreeSet<_>>() != status.voters) {
         return false;
     }
     let published = replica.published.borrow();
@@ -150,12 +164,14 @@ async fn put_to_rest(node: &Node, catalog: &Catalog, replica: Arc<Replica>) {
     else {
         return;
     };
-    let was = Inspected { rests: true, ..node.inspect_replica(catalog, &replica) };
+    let mut was = Inspected { rests: true, ..node.inspect_replica(catalog, &replica) };
+    (was.status.voters, was.status.majorities, was.status.matched) = Default::default(); // half of its memory
     let place = (replica.table, replica.range);
     let rest = Rest { place, was, holders: partition.replicas.clone(), due_ms };
     node.shared.replicas.write().unwrap_or_else(PoisonError::into_inner).remove(&group);
     // From here on the replica can be woken. The task that runs this function starts it, so not before it has stopped.
-    node.shared.resting.lock().insert(group, rest);
+    node.shared.resting.lock().insert(group, rest.into());
     replica.end().await;
+    node.shared.log.shrink(group);
     tracing::debug!(group = group.0, "stopped the replica of a deleted table until it is needed");
 }

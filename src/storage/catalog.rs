@@ -18,8 +18,8 @@ use super::rounds::Rounds;
 use super::sled::Sled;
 use crate::encryption::Encryption;
 
-/// The control plane is a few megabytes at most.
-const CACHE_BYTES: u64 = 8 * 1024 * 1024;
+/// The catalog is read only when the node starts, and sled takes several times what it is allowed.
+const CACHE_BYTES: u64 = 1024 * 1024;
 
 /// Keys and values of the control plane. Clones share the same store.
 #[derive(Clone)]
