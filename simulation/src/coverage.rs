@@ -65,6 +65,7 @@ const SHORT: &[&str] = &[
     "invariant: time_to_live",
     "invariant: transactions",
     "invariant: unknown_whole",
+    "path: a follower was not told of commits",
     "path: a read was bad",
     "path: flush by itself",
     "path: power lost at a sync",
