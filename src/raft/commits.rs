@@ -62,7 +62,7 @@ impl Reads {
         is_unread
     }
 
-    /// Notes a read. Returns the index that must be applied for it to be as recent as if all commits had been told.
+    /// Notes a read. Returns the last index that may have been committed without a message to this follower.
     fn read(&self) -> u64 {
         let mut unread = self.lock();
         unread.appends = 0;
@@ -71,8 +71,8 @@ impl Reads {
 }
 
 impl Group {
-    /// Notes that someone reads from this replica, so that it is told of commits at once from now on. Until it has applied the
-    /// index returned, it may be a heartbeat behind the leader.
+    /// Notes a read from this replica: the leader then sends it a message for each commit again. Returns an index. Until the
+    /// replica has applied that index, it may be a heartbeat behind the leader.
     pub fn note_read(&self) -> u64 {
         self.reads.read()
     }
@@ -86,7 +86,7 @@ impl Group {
     }
 }
 
-/// What decides whether a follower is told of a commit.
+/// Decides whether the leader sends a follower a message for a commit.
 #[derive(Clone)]
 pub(super) struct Telling {
     /// Whether the leader expects to propose another entry right after its last.
@@ -145,7 +145,9 @@ mod tests {
         let telling =
             Telling { is_steady: Arc::new(is_steady.into()), is_unread: Arc::new(is_unread.into()) };
         let sent = telling.thin(requests);
-        sent.map(|sent| (begun.elapsed().as_millis(), sent.leader_commit.unwrap().index)).collect().await
+        sent.map(|sent| (begun.elapsed().as_millis(), sent.leader_commit.expect("all have one").index))
+            .collect()
+            .await
     }
 
     #[tokio::test(start_paused = true)]
