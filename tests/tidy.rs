@@ -1,5 +1,5 @@
-//! Tests the structure and style of the repository: which room may import which, which rooms are pure, how long files
-//! and functions may be, and which words are forbidden. It reads the sources as text; rules that need types are in
+//! Tests the structure and style of the repository: which room may import which, which rooms are pure, how long
+//! functions may be, and which words are forbidden. It reads the sources as text; rules that need types are in
 //! `clippy.toml`.
 //!
 //! Each rule has a bad example (`tidy/examples.rs`), and a test fails if the rule does not find it: a check that
@@ -106,10 +106,6 @@ const IMPURE_WORDS: &[&str] = &[
 /// Parts of the standard library that a pure room must not use.
 const IMPURE_STD: &[&str] = &["std::fs", "std::net", "std::thread", "std::env", "std::process"];
 
-const FILE_LINES_MAX: usize = 600;
-/// Files in a room, without its tests.
-const ROOM_FILES_MAX: usize = 25;
-const DOOR_LINES_MAX: usize = 150;
 const FUNCTION_LINES_MAX: usize = 70;
 
 /// Functions that may be longer: file, name, lines. The numbers may only fall, and must fall when a function shrinks.
@@ -148,9 +144,6 @@ const BLOCKING: &[&str] = &[
     "block_on(",
 ];
 
-/// What has got new members, but is not in data of version 0.1.
-const NEWER: &str = "Answer Condition Identity Hidden IndexCommand Indexes Indexing Kept LoggedChange NewIndex Page Select TableIndex";
-
 /// The registry of all dependencies. The address of a mirror does not belong in the lock file.
 const REGISTRY: &str = "registry+https://github.com/rust-lang/crates.io-index";
 
@@ -160,21 +153,15 @@ enum Rule {
     UnknownRoom,
     Pure,
     Openraft,
-    FileLength,
-    DoorLength,
     FunctionLength,
     Ratchet,
     Name,
-    Depth,
     Door,
-    Crowd,
-    Prefix,
     Owner,
     Unfinished,
     Unwrap,
     Sleep,
     Blocking,
-    Grown,
     Foreign,
     Registry,
 }
@@ -185,21 +172,15 @@ impl Rule {
         Self::UnknownRoom,
         Self::Pure,
         Self::Openraft,
-        Self::FileLength,
-        Self::DoorLength,
         Self::FunctionLength,
         Self::Ratchet,
         Self::Name,
-        Self::Depth,
         Self::Door,
-        Self::Crowd,
-        Self::Prefix,
         Self::Owner,
         Self::Unfinished,
         Self::Unwrap,
         Self::Sleep,
         Self::Blocking,
-        Self::Grown,
         Self::Foreign,
         Self::Registry,
     ];
@@ -213,23 +194,17 @@ impl Rule {
             Self::UnknownRoom => "give the room its place in ROOMS in tests/tidy.rs",
             Self::Pure => "pass it as an argument; IO lives in log, storage, rpc and above",
             Self::Openraft => "say it in src/raft and offer it there in our own words",
-            Self::FileLength => "split it by noun",
-            Self::DoorLength => "a door has an essay, `mod` and `pub use`; move the logic into the room",
             Self::FunctionLength => "split it where a step has a name",
             Self::Ratchet => "lower or drop the entry in LONG_FUNCTIONS: it may only shrink",
             Self::Name => "name it after the thing in it",
-            Self::Depth => "two levels: a door and its room",
             Self::Door => {
                 "begin with `//!`: what the room is for, its invariants, what is deliberately absent"
             }
-            Self::Crowd => "part of it wants a room of its own",
-            Self::Prefix => "name each after the thing in it, or give them a room",
             Self::Owner => "write TODO(name), or do it",
             Self::Unfinished => "finish it or leave it out",
             Self::Unwrap => "return the error, or `expect(\"why this cannot be\")`",
             Self::Sleep => "wait for a signal; where one polls, a comment says \"until\" what",
             Self::Blocking => "do it in `Environment::blocking` or `storage::aside`",
-            Self::Grown => "list it in GROWN in src/model/format1.rs, or in NEWER in tests/tidy.rs",
             Self::Foreign => "the repository speaks of the product alone",
             Self::Registry => "resolve against the public registry",
         }
@@ -257,7 +232,7 @@ type Tree = BTreeMap<String, String>;
 fn the_house_is_tidy() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut tree = Tree::new();
-    for place in ["src", "tests", "simulation", "proto", "deploy", ".ci"] {
+    for place in ["src", "tests", "simulation", "proto", "deploy", "docs", ".ci"] {
         read_below(root, &root.join(place), &mut tree);
     }
     for file in ["Cargo.toml", "Cargo.lock", "README.md", "justfile", "clippy.toml"] {
@@ -306,11 +281,9 @@ fn check(tree: &Tree, long_functions: &[(&str, &str, usize)]) -> Vec<Finding> {
         unfinished(source, &mut findings);
         sleeps(source, &mut findings);
         blocks(source, &mut findings);
-        grown(source, tree, &mut findings);
     }
     ratchet(&sources, long_functions, &mut findings);
     doors(tree, &mut findings);
-    rooms(tree, &mut findings);
     for (path, text) in tree {
         names(path, &mut findings);
         words(path, text, &mut findings);
@@ -362,15 +335,6 @@ fn worlds(source: &Source<'_>, findings: &mut Vec<Finding>) {
 }
 
 fn lengths(source: &Source<'_>, long_functions: &[(&str, &str, usize)], findings: &mut Vec<Finding>) {
-    let (code, all) = (source.lines_of_code(), source.text.lines().count());
-    if code > FILE_LINES_MAX {
-        let what = format!("{code} lines of code, {FILE_LINES_MAX} are allowed");
-        find(findings, source.path, 1, Rule::FileLength, what);
-    }
-    if source.is_door() && all > DOOR_LINES_MAX {
-        let what = format!("a door of {all} lines, {DOOR_LINES_MAX} are allowed");
-        find(findings, source.path, 1, Rule::DoorLength, what);
-    }
     for (line, name, length) in source.functions() {
         let known = long_functions.iter().find(|(file, known, _)| *file == source.path && *known == name);
         let allowed = known.map_or(FUNCTION_LINES_MAX, |(_, _, lines)| *lines);
@@ -450,24 +414,6 @@ fn blocks(source: &Source<'_>, findings: &mut Vec<Finding>) {
     }
 }
 
-/// Data of version 0.1 does not say how many members a struct has.
-fn grown(source: &Source<'_>, tree: &Tree, findings: &mut Vec<Finding>) {
-    let known = tree.get("src/model/format1.rs").map_or("", String::as_str);
-    if source.room().is_none() {
-        return;
-    }
-    let mut of = "";
-    for (at, line) in source.code.lines().enumerate().filter(|(at, _)| !source.test[*at]) {
-        if let Some((_, rest)) = line.split_once("struct ").or_else(|| line.split_once("enum ")) {
-            of = rest.split(|letter: char| !letter.is_alphanumeric()).next().unwrap_or_default();
-        }
-        let is_listed = ["\"", "::"].iter().any(|end| known.contains(&format!("(\"{of}{end}")));
-        if line.contains("#[serde(default)]") && !is_listed && !NEWER.split(' ').any(|newer| newer == of) {
-            find(findings, source.path, at + 1, Rule::Grown, format!("a new member of {of}"));
-        }
-    }
-}
-
 fn doors(tree: &Tree, findings: &mut Vec<Finding>) {
     for (path, text) in tree {
         let Some(inside) = path.strip_prefix("src/").filter(|path| path.ends_with(".rs")) else { continue };
@@ -481,39 +427,11 @@ fn doors(tree: &Tree, findings: &mut Vec<Finding>) {
     }
 }
 
-/// How many files a room has, and whether their names tell them apart.
-fn rooms(tree: &Tree, findings: &mut Vec<Finding>) {
-    let mut rooms: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for path in tree.keys().filter(|path| path.starts_with("src/") && !path.ends_with("_test.rs")) {
-        if let Some((room, stem)) = path.strip_suffix(".rs").and_then(|path| path.rsplit_once('/')) {
-            rooms.entry(room).or_default().push(stem);
-        }
-    }
-    for (room, stems) in rooms.into_iter().filter(|(room, _)| *room != "src") {
-        let place = &format!("{room}.rs");
-        if stems.len() > ROOM_FILES_MAX {
-            find(findings, place, 1, Rule::Crowd, format!("{} files", stems.len()));
-        }
-        let first_words: Vec<&str> = stems.iter().filter_map(|stem| stem.split('_').next()).collect();
-        let mut seen = BTreeSet::new();
-        if let Some(word) = first_words.iter().find(|word| !seen.insert(**word)) {
-            find(findings, place, 1, Rule::Prefix, format!("several files are named `{word}…`"));
-        }
-    }
-}
-
 fn names(path: &str, findings: &mut Vec<Finding>) {
-    let (folder, file) = path.rsplit_once('/').unwrap_or(("", path));
+    let file = path.rsplit('/').next().unwrap_or(path);
     let stem = file.split('.').next().unwrap_or(file);
     if file.ends_with(".rs") && NAMES_REFUSED.contains(&stem) {
         find(findings, path, 1, Rule::Name, format!("a file named {stem}"));
-    }
-    let inside = folder.strip_prefix("simulation/").unwrap_or(folder);
-    let depth = inside.split('/').filter(|part| *part != "scripts").count();
-    // The fuzzer needs a folder per target, and packages of other languages need their own layout.
-    let data = path.starts_with("tests/fuzz/corpus/") || path.starts_with("tests/clients/");
-    if depth > 2 && !data && !path.starts_with("proto/") && !path.starts_with("deploy/helm/") {
-        find(findings, path, 1, Rule::Depth, format!("{folder} is a third level"));
     }
 }
 

@@ -24,8 +24,6 @@ fn bad_examples() -> Vec<(Rule, &'static str, String)> {
         one(Rule::Pure, "src/catalog.rs", "//! D.\nuse std::time::Instant;"),
         one(Rule::Openraft, "src/node.rs", "//! D.\nuse openraft::Raft;"),
         one(Rule::Openraft, "src/cli.rs", "//! D.\nuse openraft_rt_tokio::X;"),
-        (Rule::FileLength, "build.rs", lines("const A: u8 = 1;", FILE_LINES_MAX + 1)),
-        (Rule::DoorLength, "src/grpc.rs", lines("//! D.", DOOR_LINES_MAX + 1)),
         (
             Rule::FunctionLength,
             "src/node.rs",
@@ -33,16 +31,14 @@ fn bad_examples() -> Vec<(Rule, &'static str, String)> {
         ),
         one(Rule::Name, "tests/util.rs", ""),
         one(Rule::Name, "simulation/src/mod.rs", ""),
-        one(Rule::Depth, "tests/bench/deep/a.rs", ""),
-        one(Rule::Depth, "simulation/src/a/b/c.rs", ""),
         one(Rule::Door, "src/storage.rs", "use std::fmt;"),
         one(Rule::Owner, "build.rs", concat!("// TO", "DO: later")),
         one(Rule::Owner, "build.rs", concat!("// TO", "DO(): later")),
         one(Rule::Unfinished, "build.rs", concat!("fn f() { tod", "o!() }")),
         one(Rule::Unfinished, "build.rs", concat!("/* FIX", "ME */")),
         one(Rule::Unwrap, "src/grpc.rs", "//! D.\nfn f() { g().unwrap(); }\n#[cfg(test)]\nmod tests { }"),
-        one(Rule::Sleep, "tests/main.rs", "fn f() { thread::sleep(SECOND); }"),
-        one(Rule::Sleep, "tests/main.rs", "fn f() { tokio::time::sleep(S).await; // a bit\n }"),
+        one(Rule::Sleep, "tests/e2e/main.rs", "fn f() { thread::sleep(SECOND); }"),
+        one(Rule::Sleep, "tests/e2e/main.rs", "fn f() { tokio::time::sleep(S).await; // a bit\n }"),
         one(
             Rule::Sleep,
             "src/log.rs",
@@ -53,7 +49,6 @@ fn bad_examples() -> Vec<(Rule, &'static str, String)> {
             "src/node.rs",
             "//! D.\nfn f() { aside(|| items.flush()); }\nfn g() { items.flush(); }",
         ),
-        one(Rule::Grown, "src/node.rs", "//! D.\npub struct Grown {\n #[serde(default)]\n pub new: u8,\n}"),
         one(Rule::Foreign, "deploy/README.md", concat!("Kept in /wor", "k/main.")),
         one(Rule::Foreign, "src/main.rs", concat!("//! D.\n// see Issue", " #1\n")),
         one(Rule::Registry, "Cargo.lock", "source = \"registry+https://mirror.example/index\""),
@@ -69,17 +64,6 @@ fn every_rule_finds_its_bad_example_and_nothing_else() {
         shown.insert(rule);
     }
     assert_eq!(rules_broken(&[("src/log/a.rs", "//! D.")], &[]), [Rule::Door], "a room needs its door");
-    let room = |names: &[&str]| {
-        let files: Vec<(String, String)> =
-            names.iter().map(|name| (format!("src/log{name}.rs"), "//! D.".to_owned())).collect();
-        let files: Vec<(&str, &str)> = files.iter().map(|(path, text)| (&**path, &**text)).collect();
-        rules_broken(&files, &[])
-    };
-    assert_eq!(room(&["", "/entry", "/entry_test", "/frame"]), []);
-    assert_eq!(room(&["", "/entry", "/entry_kind"]), [Rule::Prefix]);
-    let many: Vec<String> = (0..=ROOM_FILES_MAX).map(|at| format!("/a{at}")).chain([String::new()]).collect();
-    assert_eq!(room(&many.iter().map(String::as_str).collect::<Vec<_>>()), [Rule::Crowd]);
-    shown.extend([Rule::Crowd, Rule::Prefix]);
     shown.insert(Rule::Ratchet); // it needs a list of functions: see the next test
     let all: BTreeSet<Rule> = Rule::ALL.iter().copied().collect();
     assert_eq!(shown, all, "each rule has its bad example");

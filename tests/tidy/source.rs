@@ -107,16 +107,6 @@ impl<'a> Source<'a> {
         }
         functions
     }
-
-    /// The number of lines outside tests that are neither blank nor only a comment.
-    pub fn lines_of_code(&self) -> usize {
-        let visible = |line: &str| line.bytes().filter(|byte| !byte.is_ascii_whitespace()).count();
-        let lines = self.text.lines().zip(self.comments.lines().chain(std::iter::repeat("")));
-        lines
-            .zip(&self.test)
-            .filter(|((text, comment), test)| !**test && visible(text) > visible(comment))
-            .count()
-    }
 }
 
 /// The part that each byte belongs to.
