@@ -1,0 +1,1 @@
+//! What scripts and dashboards of version 0.1 rely on.

@@ -1,0 +1,1 @@
+//! The manual is true: its links resolve, its commands run, and its references list what the program has.

@@ -1,0 +1,139 @@
+//! New nodes, new tables, and clusters that grow: another node never endangers the cluster.
+
+use std::fs;
+use std::net::TcpStream;
+
+use serde_json::{Value, json};
+
+use crate::support::cluster::{Cluster, PATIENCE, until};
+use crate::support::sample::{self, key, table_name};
+use watertable::client::WriteOptions;
+use watertable::model::TableName;
+
+/// How many new nodes are tried. Before this worked, one or two of five had a table that never became active.
+const STARTS: usize = 5;
+
+fn creation(name: &str) -> String {
+    let id = json!({"AttributeName": "id", "KeyType": "HASH"});
+    let kind = json!({"AttributeName": "id", "AttributeType": "S"});
+    let billing = "PAY_PER_REQUEST";
+    json!({"TableName": name, "BillingMode": billing, "KeySchema": [id], "AttributeDefinitions": [kind]})
+        .to_string()
+}
+
+fn status_of(answer: &(u16, Value)) -> &str {
+    answer.1["Table"]["TableStatus"].as_str().unwrap_or("none")
+}
+
+#[tokio::test]
+async fn the_first_table_of_a_new_node_gets_into_use() {
+    let cluster = Cluster::start(1).await;
+    for start in 0..STARTS {
+        let mut new = cluster.stranger();
+        new.start(&[]);
+        until("the node listening", async || TcpStream::connect(&new.address).ok()).await;
+        if start % 2 == 0 {
+            // At once, whether it is ready or not.
+            until("a table being created", async || {
+                (new.dynamodb("CreateTable", &creation("first")).0 == 200).then_some(())
+            })
+            .await;
+        } else {
+            // Once it says that it is ready.
+            until("the node being healthy", async || {
+                new.http("/health").starts_with("HTTP/1.1 200").then_some(())
+            })
+            .await;
+            assert_eq!(new.dynamodb("CreateTable", &creation("first")).0, 200);
+        }
+        let described = new.dynamodb("DescribeTable", r#"{"TableName": "first"}"#);
+        assert_eq!(status_of(&described), "ACTIVE", "{described:?}");
+        assert!(new.http("/health").starts_with("HTTP/1.1 200"), "it has founded its cluster");
+        new.kill();
+        fs::remove_dir_all(&new.data).expect("its folder is removed");
+    }
+}
+
+/// Clients check a table right after the answer. If it is not ready, the SDKs' waiters check again only after 20
+/// seconds.
+#[tokio::test]
+async fn a_change_of_a_table_is_through_when_it_is_answered() {
+    let cluster = Cluster::start(3).await;
+    for at in 0..6 {
+        let (node, other) = (&cluster.nodes[at % 3], &cluster.nodes[(at + 1) % 3]);
+        let name = format!("table-{at}");
+        let of_table = json!({"TableName": name}).to_string();
+        assert_eq!(node.dynamodb("CreateTable", &creation(&name)).0, 200);
+        assert_eq!(status_of(&other.dynamodb("DescribeTable", &of_table)), "ACTIVE", "created");
+        let stream = json!({"StreamEnabled": true, "StreamViewType": "KEYS_ONLY"});
+        let update = json!({"TableName": name, "StreamSpecification": stream}).to_string();
+        assert_eq!(node.dynamodb("UpdateTable", &update).0, 200);
+        assert_eq!(status_of(&other.dynamodb("DescribeTable", &of_table)), "ACTIVE", "updated");
+        assert_eq!(node.dynamodb("DeleteTable", &of_table).0, 200);
+        assert_eq!(other.dynamodb("DescribeTable", &of_table).0, 400, "deleted");
+    }
+}
+
+/// Whether the catalog and every partition of a table have three voters.
+async fn is_threefold(cluster: &Cluster, name: &TableName) -> bool {
+    let Ok(table) = cluster.client_of(0).describe_table(name).await else { return false };
+    // Not before the change of voters is complete: until then every majority needs the only former voter.
+    let level = cluster.status(0).await.and_then(|status| status.health).is_some_and(|health| health.level);
+    level && table.partitions.iter().all(|partition| partition.replicas.len() == 3)
+}
+
+#[tokio::test]
+async fn a_second_node_is_no_danger_and_with_a_third_any_may_die() {
+    let mut cluster = Cluster::start(1).await;
+    let client = cluster.client_of(0);
+    let table = sample::table("grown", None);
+    client.create_table(&table).await.expect("a table is created");
+    client.put_item(&table.name, &key("early"), WriteOptions::default()).await.expect("a write");
+
+    let second = cluster.join();
+    until("the second node following the catalog", async || {
+        let status = cluster.status(second).await?;
+        status.replicas.first().filter(|catalog| catalog.applied_index > 0).map(|_| ())
+    })
+    .await;
+    // Tables are placed on both nodes. Creating them takes so long that the catalog's leader considers several times
+    // what to do with the second node: it must not add replicas.
+    let mut held = 0;
+    for at in 0..12 {
+        let more = sample::table(&format!("more-{at}"), None);
+        client.create_table(&more).await.expect("a table is created");
+        let table = client.wait_active(&more.name, PATIENCE).await.expect("it gets into use");
+        assert!(table.partitions.iter().all(|partition| partition.replicas.len() == 1), "{table:?}");
+        held += table.partitions.iter().filter(|it| it.replicas[0].0 == 2).count();
+        client.put_item(&more.name, &key("x"), WriteOptions::default()).await.expect("a write");
+        if at < 11 {
+            client.delete_table(&more.name).await.expect("it is deleted");
+        }
+    }
+    assert!(held > 0, "the second node is used");
+    client.delete_table(&table_name("more-11")).await.expect("it is deleted");
+    cluster.kill(second);
+    client
+        .put_item(&table.name, &key("late"), WriteOptions::default())
+        .await
+        .expect("the first node goes on");
+    until("the second node counting as dead", async || {
+        let nodes = cluster.status(0).await?.nodes;
+        (nodes.iter().filter(|node| node.alive).count() == 1).then_some(())
+    })
+    .await;
+    let alone = sample::table("alone", None);
+    client.create_table(&alone).await.expect("also with new tables");
+    client.wait_active(&alone.name, PATIENCE).await.expect("they get into use");
+
+    cluster.start_node(second);
+    cluster.join();
+    until("three voters everywhere", async || is_threefold(&cluster, &table.name).await.then_some(())).await;
+    cluster.kill(0);
+    let rest = cluster.client_of(1);
+    for id in ["early", "late"] {
+        until("a consistent read", async || rest.get_item(&table.name, &key(id), true).await.ok()?).await;
+    }
+    until("a write", async || rest.put_item(&table.name, &key("later"), WriteOptions::default()).await.ok())
+        .await;
+}
