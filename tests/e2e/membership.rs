@@ -147,7 +147,7 @@ async fn a_lost_node_is_replaced_and_may_not_come_back() {
         assert!(has(&client, &table, id).await, "{id} was acknowledged");
         put(&client, &table, &format!("{id}-again")).await;
     }
-    cluster.nodes[2].address = cluster.stranger().address.clone();
+    cluster.nodes[2].change_address();
     let (status, said) = cluster.nodes[2].run_to_end(&[]);
     assert_eq!(status.code(), Some(2), "services do not start it again: {said}");
     assert!(said.contains(&format!("node {lost} was removed from cluster")), "{said}");

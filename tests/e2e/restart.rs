@@ -12,6 +12,7 @@ use futures::TryStreamExt;
 use watertable::client::{Client, Kind, NewTable, Scan, Start, StreamViewType, Table, WriteOptions};
 use watertable::model::{Item, ItemKey};
 
+use crate::support::address::reserve;
 use crate::support::cluster::{Cluster, run_in, run_program, until};
 use crate::support::history::{self, assert_same, verified};
 use crate::support::sample::{self, airport, item, key, n, noise, s};
@@ -418,7 +419,8 @@ async fn items_that_have_rotted_are_rebuilt_from_the_other_replicas() {
 #[tokio::test]
 async fn a_node_that_has_moved_tells_the_others() {
     let mut cluster = Cluster::start(3).await;
-    let address = cluster.stranger().address.clone();
+    let reservation = reserve();
+    let address = reservation.address.clone();
     cluster.kill(2);
     cluster.nodes[2].address.clone_from(&address);
     cluster.start_node(2);

@@ -1,8 +1,10 @@
 //! Fixtures that the tests share.
 
+pub mod address;
 pub mod cluster;
 pub mod function;
 pub mod history;
+pub mod program;
 pub mod sample;
 pub mod wire;
 pub mod workload;

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use tempfile::TempDir;
@@ -15,11 +14,13 @@ use tokio::time::Instant;
 use watertable::client::{Client, ClusterStatus, Options, Table};
 use watertable::model::TableName;
 
+use super::address::{Reservation, reserve};
+use super::program::{self, PROGRAM, run, watertable};
+
 /// How long a test waits for a condition.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
 const LOOK: Duration = Duration::from_millis(20);
-const PROGRAM: &str = env!("CARGO_BIN_EXE_watertable");
 
 static TURNS: Semaphore = Semaphore::const_new(2);
 
@@ -40,12 +41,21 @@ pub struct Node {
     pub address: String,
     pub data: PathBuf,
     log: PathBuf,
-    join: Vec<String>,
+    /// The addresses for `--join`.
+    pub join: Vec<String>,
+    /// The program that the next start runs.
+    pub program: PathBuf,
+    /// Flags of `serve` for every start.
+    pub flags: Vec<String>,
+    /// Environment variables for every start.
+    pub env: Vec<(String, String)>,
     /// A file with the certificates that the node trusts, instead of the machine's.
     pub trusts: Option<PathBuf>,
     /// The limit of open files, as arguments for `ulimit`; `None`: the limit of this process.
     pub files_max: Option<&'static str>,
     child: Option<Child>,
+    /// Of its address and of those that it had before, which other nodes may still call.
+    reservations: Vec<Reservation>,
 }
 
 /// The nodes of a test. Dropping the cluster kills them and removes their files.
@@ -58,49 +68,74 @@ pub struct Cluster {
 impl Cluster {
     /// Starts `count` nodes and waits until they are one cluster.
     pub async fn start(count: usize) -> Self {
-        let turn = TURNS.acquire().await.expect("it is never closed");
-        let root = TempDir::with_prefix("watertable-test-").expect("a temporary folder");
-        let addresses: Vec<String> = (0..count).map(|_| free_address()).collect();
-        let mut cluster = Self { nodes: Vec::new(), root, _turn: turn };
-        for (at, address) in addresses.iter().enumerate() {
-            let join = if at == 0 { Vec::new() } else { vec![addresses[0].clone()] };
-            let node = cluster.node(&format!("node-{at}"), address.clone(), join);
-            cluster.nodes.push(node);
-        }
-        for at in 0..count {
-            cluster.nodes[at].start(&[]);
-        }
-        cluster.ready().await;
+        let mut cluster = Self::unstarted(count).await;
+        cluster.start_all().await;
         cluster
     }
 
-    fn node(&self, name: &str, address: String, join: Vec<String>) -> Node {
-        let (data, log) = (self.root.path().join(name), self.root.path().join(format!("{name}.log")));
-        Node { address, data, log, join, trusts: None, files_max: None, child: None }
+    /// `count` nodes that are not started and have no data directories yet. The others join the first.
+    pub async fn unstarted(count: usize) -> Self {
+        let turn = TURNS.acquire().await.expect("it is never closed");
+        let root = TempDir::with_prefix("watertable-test-").expect("a temporary folder");
+        let mut cluster = Self { nodes: Vec::new(), root, _turn: turn };
+        for at in 0..count {
+            let join = cluster.nodes.first().map(|first| first.address.clone()).into_iter().collect();
+            let node = cluster.node(&format!("node-{at}"), join);
+            cluster.nodes.push(node);
+        }
+        cluster
+    }
+
+    /// Starts the nodes that do not run, and waits until they are one cluster.
+    pub async fn start_all(&mut self) {
+        for node in self.nodes.iter_mut().filter(|node| node.child.is_none()) {
+            node.start(&[]);
+        }
+        self.ready().await;
+    }
+
+    fn node(&self, name: &str, join: Vec<String>) -> Node {
+        let reservation = reserve();
+        Node {
+            address: reservation.address.clone(),
+            data: self.root.path().join(name),
+            log: self.root.path().join(format!("{name}.log")),
+            join,
+            program: PROGRAM.into(),
+            flags: Vec::new(),
+            env: Vec::new(),
+            trusts: None,
+            files_max: None,
+            child: None,
+            reservations: vec![reservation],
+        }
     }
 
     /// A node that founds a cluster of its own; not started.
     pub fn stranger(&self) -> Node {
-        self.node("stranger", free_address(), Vec::new())
+        self.node("stranger", Vec::new())
     }
 
     /// Starts another node, which joins the first one's cluster, without waiting for it. Returns its index in
     /// `nodes`.
     pub fn join(&mut self) -> usize {
         let at = self.nodes.len();
-        let mut node = self.node(&format!("node-{at}"), free_address(), vec![self.nodes[0].address.clone()]);
+        let mut node = self.node(&format!("node-{at}"), vec![self.nodes[0].address.clone()]);
         node.start(&[]);
         self.nodes.push(node);
         at
     }
 
-    /// Adds a node that joins the running nodes, at `address` or at a free one; not started. Returns its index in
-    /// `nodes`.
+    /// Adds a node that joins the running nodes, at the `address` of a former node or at a new one; not started. Returns
+    /// its index in `nodes`.
     pub fn newcomer(&mut self, address: Option<String>) -> usize {
         let running = self.nodes.iter().filter(|node| node.child.is_some());
         let join = running.map(|node| node.address.clone()).collect();
         let name = format!("node-{}", self.nodes.len());
-        let node = self.node(&name, address.unwrap_or_else(free_address), join);
+        let mut node = self.node(&name, join);
+        if let Some(address) = address {
+            node.address = address;
+        }
         self.nodes.push(node);
         self.nodes.len() - 1
     }
@@ -227,10 +262,10 @@ impl Drop for Node {
 
 impl Node {
     fn command(&self, flags: &[&str]) -> Command {
-        let mut command = Command::new(PROGRAM);
+        let mut command = program::command(&self.program);
         if let Some(max) = self.files_max {
-            command = Command::new("sh");
-            command.args(["-c", &format!("ulimit {max} && exec \"$0\" \"$@\""), PROGRAM]);
+            command = program::command("sh");
+            command.args(["-c", &format!("ulimit {max} && exec \"$0\" \"$@\"")]).arg(&self.program);
         }
         command.arg("serve").args(["--listen", &self.address]).arg("--data").arg(&self.data);
         if !self.join.is_empty() {
@@ -239,9 +274,20 @@ impl Node {
         if let Some(trusted) = &self.trusts {
             command.env("SSL_CERT_FILE", trusted);
         }
-        // The program inherits `WATERTABLE_LOG`: `WATERTABLE_LOG=debug cargo test ...` logs more.
-        command.args(flags).stdin(Stdio::null()).stdout(Stdio::null());
         command
+            .envs(self.env.iter().cloned())
+            .args(&self.flags)
+            .args(flags)
+            .stdin(Stdio::null())
+            .stdout(Stdio::null());
+        command
+    }
+
+    /// Gives the node another address for its next start.
+    pub fn change_address(&mut self) {
+        let reservation = reserve();
+        self.address.clone_from(&reservation.address);
+        self.reservations.push(reservation);
     }
 
     /// Starts the process.
@@ -254,8 +300,8 @@ impl Node {
 
     /// Runs the process, which must end by itself; returns its exit status and its standard error.
     pub fn run_to_end(&self, flags: &[&str]) -> (ExitStatus, String) {
-        let mut child = self.command(flags).stderr(Stdio::piped()).spawn().expect("the program starts");
-        ended(&mut child)
+        let output = run(&mut self.command(flags), "");
+        (output.status, output.stderr)
     }
 
     /// kill -9.
@@ -377,36 +423,14 @@ impl Node {
 
 /// Runs the program to its end; returns its exit status and its standard error.
 pub fn run_program(arguments: &[&str]) -> (ExitStatus, String) {
-    let mut command = Command::new(PROGRAM);
-    command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
-    ended(&mut command.spawn().expect("the program starts"))
+    let output = run(watertable().args(arguments), "");
+    (output.status, output.stderr)
 }
 
 /// Runs the program to its end, with `folder` for temporary files; returns its exit status and all its output.
 pub fn run_in(folder: &Path, arguments: &[&str]) -> (ExitStatus, String) {
-    let mut command = Command::new(PROGRAM);
-    command.args(arguments).env("TMPDIR", folder).stdin(Stdio::null());
-    let output = command.output().expect("the program runs");
-    let said = [output.stdout, output.stderr].concat();
-    (output.status, String::from_utf8_lossy(&said).into_owned())
-}
-
-/// Waits for a process to end by itself, at most `PATIENCE`; returns its exit status and its standard error.
-fn ended(child: &mut Child) -> (ExitStatus, String) {
-    let deadline = Instant::now() + PATIENCE;
-    let status = loop {
-        if let Some(status) = child.try_wait().expect("a child") {
-            break status;
-        }
-        if Instant::now() > deadline {
-            let _ = child.kill();
-            panic!("the program still runs after {PATIENCE:?}");
-        }
-        std::thread::sleep(LOOK); // until it has ended
-    };
-    let mut said = String::new();
-    child.stderr.take().expect("piped").read_to_string(&mut said).expect("text");
-    (status, said)
+    let output = run(watertable().args(arguments).env("TMPDIR", folder), "");
+    (output.status, output.stdout + &output.stderr)
 }
 
 fn tail_of(log: &Path) -> String {
@@ -416,18 +440,4 @@ fn tail_of(log: &Path) -> String {
     }
     let lines: Vec<&str> = text.lines().collect();
     lines[lines.len().saturating_sub(60)..].join("\n")
-}
-
-/// An address with a free port, below the range that the system uses for outgoing connections: the port must still be
-/// free when the node starts again.
-fn free_address() -> String {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    loop {
-        let next = NEXT.fetch_add(1, Ordering::Relaxed);
-        let port = 12_000 + (std::process::id().wrapping_mul(97) + next) % 20_000;
-        let address = format!("127.0.0.1:{port}");
-        if TcpListener::bind(&address).is_ok() {
-            return address;
-        }
-    }
 }
