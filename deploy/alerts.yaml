@@ -27,7 +27,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} refuses writes: its disk is full"
-          description: "Reads go on, and nothing acknowledged is lost. See deploy/README.md, A full disk."
+          description: "Reads go on, and nothing acknowledged is lost. See docs/recovery.md, A full disk."
       - alert: WatertableWritesUnavailable
         expr: rate(watertable_node_writes_unavailable_total[5m]) > 1
         for: 5m

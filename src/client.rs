@@ -28,7 +28,7 @@
 //! that accepts no connections is skipped for a while (`pool`). A request is encoded once for all attempts. Calls
 //! on items of one table that go to the same node at the same moment travel together (`bundles`).
 //!
-//! Deliberately absent: TLS, splitting of large batches, caches of items.
+//! Deliberately absent: splitting of large batches, caches of items.
 
 mod access;
 mod bundles;

@@ -16,7 +16,7 @@
 //! - The secret of the cluster is rotated, and certificates are renewed (`credentials`).
 //! - Each step depends only on the current state. So any node can continue what another has begun.
 //!
-//! Above `node`, which works without this room, only not for ever.
+//! Above `node`, which works without this module, only not for ever.
 
 mod care;
 mod cluster;

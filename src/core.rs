@@ -1,6 +1,6 @@
-//! The pure rooms: what tables, writes and streams mean.
+//! The pure modules: what tables, writes and streams mean.
 //!
-//! Decision: rooms are in several packages, because one package is compiled by one thread for a minute, and every change
+//! The modules are in several packages, because much of a package is compiled by one thread, and every change
 //! compiles all of it again. The price is that an async function is compiled in each package that awaits it, with all
 //! that it awaits. So functions that others build upon return a `BoxFuture`: `node::start`, `server::start`, what the
 //! router does, tasks.

@@ -1,4 +1,4 @@
-//! The rooms of a node: log, storage, consensus, and the operations on them.
+//! The modules of a node: log, storage, consensus, and the operations on them.
 
 pub mod controller;
 pub mod encryption;

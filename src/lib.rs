@@ -1,6 +1,6 @@
 //! Watertable: an open, self-hosted DynamoDB in which every change to a table appears in a stream.
 //!
-//! The rooms (top-level modules), from the bottom up. A room imports only rooms above it in this list.
+//! The top-level modules, from the lowest layer to the highest. A module imports only those listed before it.
 //! - [`model`]: basic types: values, items, keys, names, limits.
 //! - [`expression`]: the expressions in requests: parsed, bound, evaluated.
 //! - [`partiql`]: statements: parsed, and written as expressions.
@@ -32,9 +32,9 @@
 //! - [`import`]: reads files of items. [`mod@bench`]: measures a running cluster.
 //! - [`cli`]: the commands.
 //!
-//! The rooms are in five packages, so that they build side by side, and a change builds little again: `core`, `wire`,
+//! The modules are in five packages, so that they build in parallel, and a change rebuilds little: `core`, `wire`,
 //! `engine`, `apis` and `commands`. Each has its list in `src/<package>.rs` and its dependencies in
-//! `src/<package>/Cargo.toml`. Rooms say `crate::` to all rooms below, whatever package they are in.
+//! `src/<package>/Cargo.toml`. A module reaches all lower layers through `crate::`, whatever package they are in.
 //!
 //! To see how it works, follow a write down (`grpc::items`, `operations::items`, `node::items`, `node::replica`,
 //! `raft::group`, `log::handle`), then its record up (`node::reader`, `stream::record`).

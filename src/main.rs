@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-/// Long-running nodes that cache many small values fragment the system allocator and spend a tenth of their time in it.
+/// Long-running nodes that cache many small values fragment the system allocator and spend much time in it.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -1,6 +1,6 @@
 //! The data types of the whole product: table names, attribute values, items, keys, log positions.
 //!
-//! This room is pure: no IO, no async, no clock, no randomness, no dependency on another room. It holds what is true of
+//! This module is pure: no IO, no async, no clock, no randomness, no dependency on another module. It holds what is true of
 //! a value wherever the value comes from. Requests in JSON and protobuf are read in `dynamodb` and `rpc`; operations on
 //! items are in `expression` and `partition`.
 //!

@@ -1,6 +1,6 @@
 //! The operations that clients can call on a node, whatever protocol they use.
 //!
-//! This room parses names, checks limits and takes keys from items, then calls the node. `parameters` turns expressions
+//! This module parses names, checks limits and takes keys from items, then calls the node. `parameters` turns expressions
 //! and legacy parameters into what partitions evaluate, for all operations. The faces (`grpc`, `dynamodb`) decode
 //! requests and encode answers.
 //!

@@ -11,7 +11,7 @@
 //! **A read is a range of stored keys.** A partition, a segment of a scan and a query are one range each
 //! ([`table_range`], [`segment_range`], [`query_range`]), because the order of stored keys is DynamoDB's. [`page`]
 //! evaluates the items of a range up to its [`Limits`], filters, then projects. The next page begins [`behind`] the
-//! last key of this one. Only this room knows the layout of a stored key. Others ask for its [table and
+//! last key of this one. Only this module knows the layout of a stored key. Others ask for its [table and
 //! hash](table_and_hash), its [item key](item_key), or [a part of a range](part_of).
 //!
 //! The rules that make this safe:

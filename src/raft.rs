@@ -1,4 +1,4 @@
-//! Consensus: the only room that uses `openraft`.
+//! Consensus: the only module that uses `openraft`.
 //!
 //! A [`Group`] is this node's member of one Raft group. It keeps log entries in the node's shared log ([`LogStore`]),
 //! applies them to the item store or the catalog ([`Machine`]), and exchanges messages with the other members over

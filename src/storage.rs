@@ -16,7 +16,7 @@
 //!   range from readers (`store`) ensure that. `Items::import_begin` says exactly what a crash leaves.
 //! - *Nothing is silently emptied.* A damaged item store is renamed, logged and reported (`Opened`), then an empty one
 //!   is opened. A locked store, or one of another engine, is refused. A damaged catalog store is always refused.
-//! - *One process.* We lock the directory ourselves, in the same way for both engines.
+//! - *One process.* We lock the directory ourselves, in the same way for all engines.
 //!
 //! # The parts
 //! `items` is the interface. `store` implements it once, on `disk`, the closed set of engines: `fjall` and `redb` (with
@@ -27,34 +27,18 @@
 //! `catalog` is the control plane's small store. `contract` and `store_test` test that all engines behave the same.
 //!
 //! # The engine: fjall
-//! Measured (2 cores shared with other work, 1 KiB incompressible values, batches of 32, one writer;
-//! `tests/bench/items.rs`):
-//!
-//! |                                   | fjall          | sled           | memory    |
-//! |-----------------------------------|----------------|----------------|-----------|
-//! | 50 MiB, cache 128 MiB: overwrites | 890-980 k/s    | 98-116 k/s     | 0.5-1 M/s |
-//! | gets                              | 450-490 k/s    | 800-960 k/s    | 1.8-2.4 M/s |
-//! | pages of 20                       | 28 k/s         | 57-60 k/s      | > 800 k/s |
-//! | 400 MiB, cache 32 MiB: overwrites | 340-680 k/s    | 22-39 k/s      |           |
-//! | gets                              | 180-195 k/s    | 48-62 k/s      |           |
-//! | pages of 20                       | 20-21 k/s      | 10-16 k/s      |           |
-//!
-//! fjall is the default: it writes an order of magnitude faster, takes half the disk, stays fast when the data outgrow
-//! the cache, and has views of its own. The log makes commits durable, so fjall's journal and memtable hold no items:
-//! commits collect in our own memory and become tables (`rounds`). With journal and memtable, three nodes on
-//! two cores took 15-17 k writes/s from 64 clients, at 0.08 CPU-seconds of the servers per 1,000 writes; without,
-//! 21-22 k at 0.058. The price: up to 128 MiB of memory under heavy writes, gets and pages from memory at twice sled's
-//! cost, and after a crash the log replays what was in memory. Larger or smaller blocks, hash indexes and no
-//! compression made no notable difference. sled stays for the catalog (small, read-mostly, one file) and for users who
-//! read far more than they write.
+//! fjall is the default: it writes much faster than sled, takes less disk, stays fast when the data outgrow the cache,
+//! and has views of its own (figures: `docs/performance.md`). The log makes commits durable, so fjall's journal and
+//! memtable would only cost CPU time, and hold no items: commits collect in our own memory and become tables (`rounds`).
+//! The price: up to 128 MiB of memory under heavy writes, gets and pages from memory that cost more than sled's, and
+//! after a crash the log replays what was in memory. sled stays for the catalog (small, read-mostly, one file) and for
+//! users who read far more than they write.
 //!
 //! # With encryption: redb
 //! fjall has no place to encrypt its blocks. Its fork `coordinode-lsm-tree` has, but that is a tree without fjall's
 //! workers and snapshots, which we would have to write, and its format changes: four major versions in 2026, one with an
 //! offline conversion. redb takes any `StorageBackend`, so the encryption is a page of code (`sealed`), and losses of power
 //! can be tested through the same seam (`redb_test`). The price: a B+ tree writes a page for each scattered item.
-//! Measured on both alone, encrypted (400 MiB of 1 KiB items at random keys, rounds of 50 MiB, cache 32 MiB): the fork takes
-//! 34 k writes/s, redb 13 k. Both had only whole rounds after each of three kills.
 //!
 //! Deliberately absent: secondary indexes, expiry, counters of items, a keyspace for each table or group (its
 //! write buffers would cost memory by the thousand, and a split would move data).

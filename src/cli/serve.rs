@@ -27,7 +27,7 @@ use crate::{
     tls::{Certificate, CertificateSource, Invitation},
 };
 
-/// The packages of the program. Log lines name the package and the room that they are from.
+/// The packages of the program. Log lines name the package and the module that they are from.
 const PACKAGES: [&str; 5] = ["core", "wire", "engine", "apis", "commands"];
 /// This file in a data directory says that the node has used TLS. A forgotten flag must not send its secrets in the clear.
 const TLS_MARK: &str = "uses-tls";

@@ -231,7 +231,7 @@ impl Scene<'_> {
     fn bring_back(&self, missing: &BTreeSet<NodeId>) -> String {
         let names: Vec<String> = missing.iter().map(|node| self.name(*node)).collect();
         format!(
-            "Start {} again, on the data directory it had. If that is lost for good, see \"When a node dies\" in deploy/README.md.",
+            "Start {} again, on the data directory it had. If that is lost for good, see \"When a node dies\" in docs/recovery.md.",
             listed(names)
         )
     }

@@ -166,8 +166,8 @@ pub fn number_text(bytes: &[u8]) -> Result<Option<&[u8]>, Corrupt> {
 }
 
 /// `Item::size` of a stored item, in bytes as DynamoDB counts them. Errors: `Corrupt` if lengths or types are not those
-/// of an item. The contents of texts and numbers and the order of names are not checked, which makes this more than
-/// twice as fast as `codec::item_size_encoded`.
+/// of an item. The contents of texts and numbers and the order of names are not checked, which makes this
+/// faster than `codec::item_size_encoded`.
 pub fn item_size(bytes: &[u8]) -> Result<usize, Corrupt> {
     entries_size(Entries::of_item(bytes), NESTING_MAX).map(|(size, _)| size)
 }

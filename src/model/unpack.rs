@@ -1,7 +1,7 @@
 //! Decodes MessagePack as [`format`](super::format) writes it: structs as maps, enums by variant name.
 //!
 //! `rmp_serde` could decode it, too. But it asks of every value what it is, and so makes code for each kind of value for
-//! each type that is stored: a quarter of this program, and of the time to build it. This decoder reads only what the type
+//! each type that is stored: a large part of this program, and of its build time. This decoder reads only what the type
 //! expects. Errors say what was expected, not where.
 
 use std::fmt::Display;

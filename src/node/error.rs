@@ -1,4 +1,4 @@
-//! The errors of a node. Errors of the rooms below are converted here, and only here.
+//! The errors of a node. Errors of the lower layers are converted here, and only here.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

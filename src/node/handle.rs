@@ -1,4 +1,4 @@
-//! The handle of a running node, for the rooms above.
+//! The handle of a running node, for the higher layers.
 
 use std::{
     collections::BTreeMap,

@@ -7,9 +7,8 @@
 //! form the next one: entries grow with the load, and more writes share the cost of each.
 //!
 //! Why one entry at a time: an entry may be refused although leadership is not lost (the leader was cut off for longer
-//! than its lease), and the next one, evaluated on top of it, might then be accepted. Two at once were tried, the
-//! second sent when as many writes wait as are in flight: no more writes per second, smaller entries, and more CPU per
-//! write.
+//! than its lease), and the next one, evaluated on top of it, might then be accepted. A second entry in flight would
+//! also make entries smaller, which costs more CPU per write.
 
 use std::{
     collections::VecDeque,

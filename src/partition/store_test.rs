@@ -1,4 +1,4 @@
-//! The item store of this room's tests, and how they bind expressions.
+//! The item store of this module's tests, and how they bind expressions.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

@@ -184,7 +184,7 @@ impl Group {
             election_timeout_min: millis(options.election_min),
             election_timeout_max: millis(options.election_max),
             replication_lag_threshold: u64::MAX,
-            // The catalog is small: its snapshot is of the last entry applied. Partitions: see the room's door.
+            // The catalog is small: its snapshot is of the last entry applied. Partitions: see the module documentation.
             snapshot_policy: if catalog {
                 SnapshotPolicy::LogsSinceLast(1000)
             } else {

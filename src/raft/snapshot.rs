@@ -32,7 +32,7 @@ const CHUNK_BYTES: usize = 512 * 1024;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Header {
     pub group: GroupId,
-    /// The position at which it is presented: the floor of the sender's log (see "the floor trick" in the room's door).
+    /// The position at which it is presented: the floor of the sender's log (see "the floor trick" in the module documentation).
     /// For the catalog, the last entry applied.
     pub at: Option<Position>,
     /// The membership at that position.

@@ -102,7 +102,7 @@ pub enum Damage {
     /// An earlier run of the process condemned the store.
     #[error("marked as damaged by an earlier run")]
     Condemned,
-    /// The engine returned a key or value that this room does not write.
+    /// The engine returned a key or value that this module does not write.
     #[error("unknown kind of key or value")]
     Alien,
 }

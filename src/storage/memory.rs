@@ -48,7 +48,7 @@ impl MemoryItems {
     /// unfinished imports are undone and unfinished removals completed.
     pub fn reopen(&self) {
         let recovered: Result<(), Error> = self.store.recover();
-        recovered.expect("memory holds only what this room wrote");
+        recovered.expect("memory holds only what this module wrote");
     }
 }
 

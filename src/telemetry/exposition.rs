@@ -1,4 +1,4 @@
-//! Prometheus' text format. Names are `watertable_<room>_<noun>_<unit>`; callers leave out the prefix.
+//! Prometheus' text format. Names are `watertable_<module>_<noun>_<unit>`; callers leave out the prefix.
 
 use std::{
     fmt::{Display, Write},
