@@ -235,7 +235,7 @@ fn the_house_is_tidy() {
     for place in ["src", "tests", "simulation", "proto", "deploy", "docs", ".ci"] {
         read_below(root, &root.join(place), &mut tree);
     }
-    for file in ["Cargo.toml", "Cargo.lock", "README.md", "justfile", "clippy.toml"] {
+    for file in ["Cargo.toml", "Cargo.lock", "README.md", "clippy.toml"] {
         let text = std::fs::read_to_string(root.join(file));
         tree.insert(file.to_owned(), text.unwrap_or_else(|error| panic!("{file}: {error}")));
     }

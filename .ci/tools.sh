@@ -1,0 +1,62 @@
+# shellcheck shell=bash
+# Installs the programs that the scripts in .ci need. All but Debian's packages go below target/tools. An installer that
+# fails shows its error; the caller then finds the program missing, and reports what it skips.
+
+# Without symbolic links, because a virtual environment remembers the path that it was made at.
+tools=$(realpath --canonicalize-missing target/tools)
+
+# Exact versions, so that a new release of a tool cannot change a verdict.
+declare -A conda_packages=([cargo-deny]=cargo-deny=0.19.0 [helm]=kubernetes-helm=4.2.0 [shellcheck]=shellcheck=0.11.0)
+for program in "${!conda_packages[@]}"; do
+    PATH=$tools/${conda_packages[$program]/=/-}/bin:$PATH
+done
+
+has() { command -v "$1" >/dev/null; }
+
+# install_from_conda PROGRAM...: from conda-forge. Without micromamba, the machine's own programs are used.
+install_from_conda() {
+    local program package prefix
+    has micromamba || return 0
+    for program; do
+        package=${conda_packages[$program]}
+        prefix=$tools/${package/=/-}
+        [[ ! -x $prefix/bin/$program ]] || continue
+        echo "installing $package"
+        rm -rf "$prefix"
+        micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge "$package" ||
+            echo "could not install $package" >&2
+    done
+}
+
+# install_from_debian PACKAGE...
+install_from_debian() {
+    (($#)) || return 0
+    if has apt-get && ((EUID == 0)); then
+        echo "installing $*"
+        { apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -qq --no-install-recommends "$@"; } ||
+            echo "could not install all of: $*" >&2
+    else
+        echo "installing takes root and apt-get; these Debian packages are missing: $*" >&2
+    fi
+}
+
+# install_python_packages FOLDER REQUIREMENTS: a virtual environment, made again when the requirements change.
+install_python_packages() {
+    if ! cmp -s "$2" "$1/requirements.txt"; then
+        echo "installing $2"
+        python3 -m venv --clear "$1"
+        "$1/bin/pip" install --quiet --disable-pip-version-check --requirement "$2"
+        cp "$2" "$1/requirements.txt"
+    fi
+}
+
+# install_node_packages FOLDER SOURCE: what package.json and package-lock.json in the folder SOURCE name.
+install_node_packages() {
+    if ! cmp -s "$2/package-lock.json" "$1/installed.json"; then
+        echo "installing $2/package.json"
+        mkdir -p "$1"
+        cp "$2/package.json" "$2/package-lock.json" "$1"
+        (cd "$1" && npm ci --ignore-scripts --no-audit --no-fund --loglevel error)
+        cp "$2/package-lock.json" "$1/installed.json"
+    fi
+}
