@@ -1,0 +1,177 @@
+"""Three nodes on the loopback address, and the two ways to talk to them: the command line, and DynamoDB's protocol."""
+
+import http.client
+import itertools
+import json
+import math
+import os
+import socket
+import subprocess
+import time
+import uuid
+
+# Only a run that has failed waits this long. It is less than the three minutes in which a repeated call counts once.
+TIMEOUT_SECONDS = 150
+ATTEMPT_TIMEOUT_SECONDS = 20
+POLL_SECONDS = 0.05
+
+# The user's endpoint, keys and settings must not reach the programs.
+ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith(("WATERTABLE_", "AWS_"))}
+
+# A cluster without access keys accepts any signature from its own machine.
+AUTHORIZATION = (
+    "AWS4-HMAC-SHA256 Credential=local/20260101/us-east-1/dynamodb/aws4_request, "
+    f"SignedHeaders=host;x-amz-date, Signature={'0' * 64}"
+)
+
+
+class Failure(Exception):
+    """The cluster did not do what it promises."""
+
+
+class Rejected(Failure):
+    """A call was answered with an error that repeating it does not cure."""
+
+
+def wait_until(what, condition):
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    while not condition():
+        if time.monotonic() > deadline:
+            raise Failure(f"waited {TIMEOUT_SECONDS} s in vain until {what}")
+        time.sleep(POLL_SECONDS)
+
+
+class Node:
+    def __init__(self, number, folder):
+        # Linux lets the node listen on a port that this socket has bound without listening, and gives the port to no
+        # other program, not even while the node is down.
+        self.reservation = socket.socket()
+        self.reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        self.reservation.bind(("127.0.0.1", 0))
+        self.address = f"127.0.0.1:{self.reservation.getsockname()[1]}"
+        self.name = f"node {number}"
+        self.data, self.log = folder / f"node{number}", folder / f"node{number}.log"
+        self.flags, self.process = [], None
+
+    def start(self, program):
+        command = [program.path, "serve", "--listen", self.address, "--data", self.data, *self.flags]
+        with self.log.open("ab") as log:
+            self.process = subprocess.Popen(command, env=ENVIRONMENT, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+
+    def stop(self):
+        self.process.terminate()
+        wait_until(f"{self.name} stops after SIGTERM", lambda: self.process.poll() is not None)
+        code, self.process = self.process.returncode, None
+        if code != 0:
+            raise Failure(f"{self.name} stopped with exit code {code} after SIGTERM")
+
+
+class Cluster:
+    def __init__(self, folder):
+        self.nodes = [Node(number, folder) for number in (1, 2, 3)]
+        for node in self.nodes[1:]:
+            node.flags = ["--join", self.nodes[0].address]
+        self.turns = itertools.count()
+
+    def close(self):
+        for node in self.nodes:
+            if node.process:
+                node.process.kill()
+                node.process.wait()
+            node.reservation.close()
+
+    def check_alive(self):
+        for node in self.nodes:
+            if node.process and node.process.poll() is not None:
+                raise Failure(f"{node.name} ended by itself, with exit code {node.process.returncode}")
+
+    def command(self, program, *arguments):
+        endpoints = ",".join(f"http://{node.address}" for node in self.nodes)
+        return [program.path, *arguments, "--endpoint", endpoints, "--timeout", "30s", "--output", "json"]
+
+    def run(self, program, *arguments):
+        """Runs a command of the program, and returns its JSON output. Gives up as soon as a node has crashed."""
+        name = f"`watertable {' '.join(arguments)}`"
+        output = []
+
+        def has_ended():
+            self.check_alive()
+            try:
+                output.extend(process.communicate(timeout=POLL_SECONDS))
+            except subprocess.TimeoutExpired:
+                return False
+            return True
+
+        pipes = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
+        with subprocess.Popen(self.command(program, *arguments), env=ENVIRONMENT, **pipes) as process:
+            try:
+                wait_until(f"{name} returns", has_ended)
+            finally:
+                process.kill()
+        if process.returncode != 0:
+            raise Failure(f"{name} ended with exit code {process.returncode}: {''.join(output).strip()[:1000]}")
+        return json.loads(output[0])
+
+    def call(self, operation, request, node=None, service="DynamoDB"):
+        """Calls the given node, or the nodes in turn. Retries as AWS's SDKs do, with the same invocation id."""
+        headers = {
+            "Authorization": AUTHORIZATION,
+            "Content-Type": "application/x-amz-json-1.0",
+            "X-Amz-Date": time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()),
+            "X-Amz-Target": f"{service}_20120810.{operation}",
+            "amz-sdk-invocation-id": str(uuid.uuid4()),
+        }
+        deadline = time.monotonic() + TIMEOUT_SECONDS
+        for attempt in itertools.count(1):
+            address = (node or self.nodes[next(self.turns) % len(self.nodes)]).address
+            connection = http.client.HTTPConnection(address, timeout=ATTEMPT_TIMEOUT_SECONDS)
+            try:
+                connection.request(
+                    "POST", "/", json.dumps(request), headers | {"amz-sdk-request": f"attempt={attempt}"}
+                )
+                response = connection.getresponse()
+                body = response.read().decode()
+                if response.status == 200:
+                    return json.loads(body)
+                problem = f"{response.status} {body}"
+                if response.status < 500 and "ThrottlingException" not in body:
+                    raise Rejected(f"{operation} was rejected: {problem}")
+            except (OSError, http.client.HTTPException) as error:
+                problem = repr(error)
+            finally:
+                connection.close()
+            if time.monotonic() > deadline:
+                raise Failure(f"{operation} did not succeed within {TIMEOUT_SECONDS} s; its last attempt: {problem}")
+            time.sleep(POLL_SECONDS)
+
+    def scan(self, table, **options):
+        """All items of a table or an index, by their ids."""
+        items, start = {}, {}
+        while True:
+            page = self.call("Scan", {"TableName": table} | options | start)
+            for item in page["Items"]:
+                if item["id"]["S"] in items:
+                    raise Failure(f"a scan of {table} {options} returned {item['id']['S']} twice")
+                items[item["id"]["S"]] = item
+            if "LastEvaluatedKey" not in page:
+                return items
+            start = {"ExclusiveStartKey": page["LastEvaluatedKey"]}
+
+    def read_stream(self, table, node, until=math.inf):
+        """The records of each shard on this node, up to an empty page, or up to a time in seconds since 1970."""
+
+        def call(operation, request):
+            return self.call(operation, request, node, "DynamoDBStreams")
+
+        stream = {"StreamArn": self.call("DescribeTable", {"TableName": table}, node)["Table"]["LatestStreamArn"]}
+        shards = {}
+        for shard in call("DescribeStream", stream)["StreamDescription"]["Shards"]:
+            start = stream | {"ShardId": shard["ShardId"], "ShardIteratorType": "TRIM_HORIZON"}
+            iterator = call("GetShardIterator", start)["ShardIterator"]
+            records = shards[shard["ShardId"]] = []
+            while iterator:
+                page = call("GetRecords", {"ShardIterator": iterator})
+                records += page["Records"]
+                has_more = page["Records"] and records[-1]["dynamodb"]["ApproximateCreationDateTime"] < until
+                iterator = page.get("NextShardIterator") if has_more else None
+        return shards

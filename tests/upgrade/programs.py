@@ -1,0 +1,71 @@
+"""The two programs of an upgrade: that of a released commit, and that of the working tree."""
+
+import json
+import os
+import pathlib
+import shutil
+import subprocess
+import tomllib
+
+ROOT = pathlib.Path(__file__).resolve().parents[2]
+
+
+class UsageError(Exception):
+    """The test cannot be run as it was asked for."""
+
+
+class Program:
+    def __init__(self, path):
+        self.path = pathlib.Path(path).resolve()
+        try:
+            words = subprocess.run([self.path, "--version"], capture_output=True, text=True).stdout.split()
+        except OSError as error:
+            raise UsageError(f"cannot run {path}: {error.strerror}") from error
+        if len(words) < 2 or words[0] != "watertable":
+            raise UsageError(f"{path} is not a watertable program")
+        self.version = words[1]
+
+
+def refuse_version_0_1(version, what):
+    if version.startswith("0.1."):
+        raise UsageError(
+            f"{what} is version {version}, whose nodes cannot run in one cluster with later ones: "
+            "a rolling upgrade needs version 0.2 or later (see docs/upgrades.md)"
+        )
+
+
+def git(*arguments):
+    return subprocess.run(["git", *arguments], cwd=ROOT, capture_output=True, check=True).stdout
+
+
+def build_release(commit):
+    """Builds the commit in target/upgrade, where the build is kept for the next time."""
+    try:
+        name = git("rev-parse", "--verify", "--end-of-options", f"{commit}^{{commit}}").decode().strip()
+    except subprocess.CalledProcessError as error:
+        raise UsageError(f"this clone has no commit {commit}; if it is shallow, run `git fetch --unshallow`") from error
+    try:
+        version = tomllib.loads(git("show", f"{name}:Cargo.toml").decode())["workspace"]["package"]["version"]
+    except (subprocess.CalledProcessError, KeyError) as error:
+        raise UsageError(f"{commit} is not a release of Watertable") from error
+    refuse_version_0_1(version, commit)
+    folder = ROOT / "target" / "upgrade" / name[:12]
+    source = folder / "source"
+    shutil.rmtree(source, ignore_errors=True)
+    source.mkdir(parents=True)
+    # The files get the time of the commit, so cargo finds them unchanged.
+    subprocess.run(["tar", "--extract", "--directory", source], input=git("archive", name), check=True)
+    return build(source, {"CARGO_TARGET_DIR": str(folder / "target")})
+
+
+def build_working_tree():
+    return build(ROOT, {})
+
+
+def build(source, variables):
+    command = "cargo build --locked -p watertable --bin watertable --message-format json-render-diagnostics"
+    done = subprocess.run(command.split(), cwd=source, env=os.environ | variables, stdout=subprocess.PIPE, text=True)
+    if done.returncode != 0:
+        raise UsageError(f"the program in {source} does not build")
+    messages = map(json.loads, done.stdout.splitlines())
+    return Program(next(message["executable"] for message in messages if message.get("executable")))
