@@ -55,7 +55,8 @@ noting_skips() {
     local log status=0
     log=$(mktemp "$results/output.XXXXXX")
     "$@" | tee "$log" || status=$?
-    sed -nE "s|^NOT TESTED: (.*)|$1: \1|p; s|^([^ ]+) +skipped: (.*)|$1: \1, because \2|p" "$log" >>"$results/skipped"
+    sed -nE -e "s|^NOT TESTED: |$1: |p" -e "s|^([^ ]+) +skipped: |$1: \1, because |p" \
+        -e 's|^NOT INSTALLED: |installing |p' "$log" >>"$results/skipped"
     return "$status"
 }
 

@@ -1,6 +1,6 @@
 # shellcheck shell=bash
-# Installs the programs that the scripts in .ci need. All but Debian's packages go below target/tools. An installer that
-# fails shows its error; the caller then finds the program missing, and reports what it skips.
+# Installs the programs that the scripts in .ci need. All but Debian's packages go below target/tools. Installers show
+# their errors. If apt-get or micromamba fails, the caller goes on, and skips the steps whose programs are missing.
 
 # Without symbolic links, because a virtual environment remembers the path that it was made at.
 tools=$(realpath --canonicalize-missing target/tools)
@@ -24,7 +24,7 @@ install_from_conda() {
         echo "installing $package"
         rm -rf "$prefix"
         micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge "$package" ||
-            echo "could not install $package" >&2
+            echo "NOT INSTALLED: $package, because micromamba failed"
     done
 }
 
@@ -34,9 +34,9 @@ install_from_debian() {
     if has apt-get && ((EUID == 0)); then
         echo "installing $*"
         { apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -qq --no-install-recommends "$@"; } ||
-            echo "could not install all of: $*" >&2
+            echo "NOT INSTALLED: $*, because apt-get failed"
     else
-        echo "installing takes root and apt-get; these Debian packages are missing: $*" >&2
+        echo "NOT INSTALLED: $*, because that takes root and apt-get"
     fi
 }
 
