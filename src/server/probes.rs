@@ -21,7 +21,7 @@ use crate::{
     guard::Guarded,
     health::{GroupHealth, Health, Severity},
     model::id::GroupId,
-    telemetry::{gauge, unlabelled},
+    telemetry::{gauge, unlabelled, with_former_names},
 };
 
 /// An answer is cached for this many times the time it took to compute. So computing answers takes at most a twentieth
@@ -101,7 +101,7 @@ async fn metrics(node: &Feeds) -> String {
     ] {
         gauge(&mut out, name, help, &unlabelled(count));
     }
-    out
+    with_former_names(&out)
 }
 
 /// The cluster's health as JSON.

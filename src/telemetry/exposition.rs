@@ -6,6 +6,9 @@ use std::{
     time::Duration,
 };
 
+/// Every name begins with it.
+pub(super) const PREFIX: &str = "watertable_";
+
 /// Upper bounds of the buckets, microseconds; one more holds the rest.
 const BOUNDS_US: [u64; 16] = [
     100, 200, 400, 800, 1_500, 3_000, 6_000, 12_500, 25_000, 50_000, 100_000, 200_000, 400_000, 800_000,
@@ -56,7 +59,7 @@ fn seconds(us: u64) -> f64 {
 
 /// Writes what a metric is; returns its full name.
 fn head(out: &mut String, name: &str, help: &str, kind: &str) -> String {
-    let name = format!("watertable_{name}");
+    let name = format!("{PREFIX}{name}");
     let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}");
     name
 }
