@@ -20,6 +20,7 @@ mod founding;
 mod index;
 mod item;
 mod load;
+mod logging;
 mod pages;
 mod placeholders;
 mod program;

@@ -78,6 +78,10 @@ struct Sum {
     items: u64,
     deleted: u64,
     skipped: u64,
+    /// Batches sent, without repetitions.
+    batches: u64,
+    /// Entries that came while another one with their key was not written yet.
+    doubles: u64,
     repeated: u64,
 }
 
@@ -130,9 +134,10 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
         }
         return Err(error);
     }
-    if !loader.exists {
+    if !loader.exists && loader.sum.skipped > 0 {
         return Err(Error::Invalid("there are no items to load, so the table was not created".to_owned()));
     }
+    loader.create_table().await?;
     Ok(loader.report(global.output, started.elapsed())?)
 }
 
@@ -190,7 +195,7 @@ struct Batch {
 struct Loader {
     client: Client,
     table: NewTable,
-    /// The table is created when the first good entry is read.
+    /// The table is created when the first good entry is read, or at the end if there are no entries.
     exists: bool,
     concurrency: usize,
     /// The file for bad entries. It is created for the first.
@@ -237,18 +242,25 @@ impl Loader {
         }
     }
 
-    async fn add(&mut self, key: ItemKey, write: BatchWrite, origin: Origin) -> Result<(), Error> {
+    /// Creates the table, unless it exists.
+    async fn create_table(&mut self) -> Result<(), Error> {
         if !self.exists {
             self.client.create_table(&self.table).await?;
             self.client.wait_active(&self.table.name, PATIENCE).await?;
             self.exists = true;
         }
+        Ok(())
+    }
+
+    async fn add(&mut self, key: ItemKey, write: BatchWrite, origin: Origin) -> Result<(), Error> {
+        self.create_table().await?;
         if self.batches.is_empty() {
             let table = self.client.describe_table(&self.table.name).await?;
             self.batches
                 .extend(table.partitions.iter().map(|partition| (partition.range.first, Batch::default())));
         }
         let first = self.batches.range(..=key.hash()).next_back().map_or(0, |(first, _)| *first);
+        self.sum.doubles += u64::from(self.pending.contains(&key));
         while !self.pending.insert(key.clone()) {
             self.send(first).await?;
             self.land().await?;
@@ -291,6 +303,7 @@ impl Loader {
             self.land().await?;
         }
         let (client, batch) = (self.client.clone(), std::mem::take(self.batches.entry(first).or_default()));
+        self.sum.batches += 1;
         self.tasks.spawn(async move {
             let (repeated, outcome) = write(&client, &batch.writes).await;
             (batch, repeated, outcome)
@@ -333,12 +346,13 @@ impl Loader {
     }
 
     fn report(&self, output: Output, elapsed: Duration) -> io::Result<()> {
-        let (Sum { items, deleted, skipped, repeated }, table) = (&self.sum, self.table.name.as_str());
+        let (Sum { items, deleted, skipped, batches, doubles, repeated }, table) =
+            (&self.sum, self.table.name.as_str());
         let (seconds, rate) = (elapsed.as_secs_f64(), *items as f64 / elapsed.as_secs_f64());
         if output == Output::Json {
             return print_json(&json!({
                 "tableName": table, "items": items, "deleted": deleted, "skipped": skipped, "bytes": self.bar.position(),
-                "repeatedBatches": repeated, "seconds": seconds, "itemsPerSecond": rate,
+                "batches": batches, "doubles": doubles, "repeatedBatches": repeated, "seconds": seconds, "itemsPerSecond": rate,
             }));
         }
         let others =

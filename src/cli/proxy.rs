@@ -39,7 +39,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{Error, Global, serve};
+use super::{Error, Global, logging, serve};
 use crate::rpc::{Connector, Remote, SecureConnector, TcpConnector, describe_connect_error};
 
 /// How often each node is asked whether it is ready.
@@ -98,7 +98,7 @@ pub(super) async fn run(global: &Global, Arguments { listen }: Arguments) -> Res
             ));
         }
     };
-    serve::log_to_stderr("info", "text")?;
+    logging::log_to_stderr("info", "text")?;
     tracing::info!(%address, "listening");
     let nodes = watch::Sender::new(vec![None; addresses.len()]);
     let proxy = Arc::new(Proxy { nodes, turn: AtomicUsize::new(0), connector, patience: global.timeout });

@@ -10,9 +10,8 @@ use std::{
 };
 
 use tokio::time::Instant;
-use tracing_subscriber::filter::Targets;
 
-use super::{Error, founding};
+use super::{Error, founding, logging::log_to_stderr};
 use crate::{
     catalog::{AccessKey, Command, Private},
     client::Credentials,
@@ -27,8 +26,6 @@ use crate::{
     tls::{Certificate, CertificateSource, Invitation},
 };
 
-/// The packages of the program. Log lines name the package and the module that they are from.
-const PACKAGES: [&str; 5] = ["core", "wire", "engine", "apis", "commands"];
 /// This file in a data directory says that the node has used TLS. A forgotten flag must not send its secrets in the clear.
 const TLS_MARK: &str = "uses-tls";
 /// How long to wait for the data directory: a process that was killed a moment ago may still have it.
@@ -451,65 +448,5 @@ pub(super) async fn signalled() {
     tokio::select! {
         _ = tokio::signal::ctrl_c() => {}
         _ = terminate.recv() => {}
-    }
-}
-
-/// Starts logging to standard error.
-pub(super) fn log_to_stderr(filter: &str, format: &str) -> Result<(), Error> {
-    use tracing_subscriber::{Layer, fmt, prelude::*, registry};
-    let shown = shown(filter)?;
-    let lines = fmt::layer().with_writer(std::io::stderr);
-    let lines = match format {
-        "text" => lines.with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr())).boxed(),
-        "json" => lines.json().boxed(),
-        other => return Err(Error::Invalid(format!("log_format must be text or json, not {other}"))),
-    };
-    let set = registry().with(lines.with_filter(shown)).try_init();
-    set.map_err(|error| Error::Node(error.to_string()))
-}
-
-/// Which lines a filter such as `info,watertable::node=debug` lets through.
-fn shown(filter: &str) -> Result<Targets, Error> {
-    // `Targets` takes any word as the name of a module, so a misspelled level would silence everything.
-    let is_level = |word: &str| word.parse::<tracing::level_filters::LevelFilter>().is_ok();
-    let known = |word: &str| word.contains('=') || word.starts_with("watertable") || is_level(word);
-    // To `Targets`, an empty word is a level, too.
-    let words: Vec<&str> = filter.split(',').map(str::trim).filter(|word| !word.is_empty()).collect();
-    if let Some(word) = words.iter().find(|word| !known(word)) {
-        return Err(Error::Invalid(format!(
-            "log filter: {word} is no level; say error, warn, info, debug, trace or off"
-        )));
-    }
-    // Nobody has to know which package a room is in.
-    let in_any_package = |word: &&str| match word.strip_prefix("watertable::") {
-        Some(room) => PACKAGES.map(|package| format!("watertable_{package}::{room}")).to_vec(),
-        None => vec![(*word).to_owned()],
-    };
-    // Audit events are logged at any level, unless the filter says `audit=off`.
-    let mut directives = vec!["audit=info".to_owned()];
-    directives.extend(words.iter().flat_map(in_any_package));
-    // Silence openraft: we log what matters ourselves.
-    directives.extend(["openraft=off", "sled=warn", "fjall=warn", "lsm_tree=warn"].map(str::to_owned));
-    directives.join(",").parse().map_err(|error| Error::Invalid(format!("log filter: {error}")))
-}
-
-#[cfg(test)]
-mod tests {
-    use tracing::Level;
-
-    use super::*;
-
-    #[test]
-    fn a_filter_names_rooms() {
-        let shown = shown("info, watertable::node=debug").expect("a good filter");
-        assert!(shown.would_enable("watertable_engine::node::start", &Level::DEBUG));
-        assert!(!shown.would_enable("watertable_engine::raft::group", &Level::DEBUG));
-        assert!(shown.would_enable("watertable_engine::raft::group", &Level::INFO));
-        assert!(!shown.would_enable("openraft::core", &Level::ERROR));
-        let own = super::shown("watertable::cli=trace").expect("a good filter");
-        assert!(own.would_enable(module_path!(), &Level::TRACE), "{}", module_path!());
-        assert!(own.would_enable("audit", &Level::INFO));
-        assert!(!super::shown("info,audit=off").expect("a good filter").would_enable("audit", &Level::INFO));
-        assert!(super::shown("lowd").is_err());
     }
 }

@@ -1,6 +1,9 @@
 //! `table`: creates, lists, describes and deletes tables.
 
-use std::time::Duration;
+use std::{
+    io::{self, IsTerminal},
+    time::Duration,
+};
 
 use serde_json::{Value, json};
 
@@ -53,7 +56,7 @@ pub(super) enum Command {
     Delete {
         /// The name of the table.
         table: TableName,
-        /// Do not ask for confirmation.
+        /// Do not ask for confirmation. Without a terminal, nothing is asked.
         #[arg(long, short)]
         yes: bool,
     },
@@ -132,7 +135,8 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
             show(global.output, &client.update_time_to_live(&table, attribute.as_ref()).await?)
         }
         Command::Delete { table, yes } => {
-            if !yes && !confirm(&format!("Table {table} and all its items will be deleted."))? {
+            let asks = !yes && io::stdin().is_terminal();
+            if asks && !confirm(&format!("Table {table} and all its items will be deleted."))? {
                 return Err(Error::Negative(
                     "nothing was deleted; use --yes to skip the question".to_owned(),
                 ));

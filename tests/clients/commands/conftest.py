@@ -29,9 +29,10 @@ class Served(Node):
     def __exit__(self, *_):
         self.kill()
 
-    def run(self, *words, code=0, stdin=b""):
+    def run(self, *words, code=0, stdin=b"", terminal=None):
         """What a command prints."""
-        done = subprocess.run([PROGRAM, *words, "--endpoint", self.address], input=stdin, capture_output=True, timeout=60)
+        given = {"input": stdin} if terminal is None else {"stdin": terminal}
+        done = subprocess.run([PROGRAM, *words, "--endpoint", self.address], **given, capture_output=True, timeout=60)
         assert done.returncode == code, done
         return (done.stdout + done.stderr).decode()
 

@@ -104,8 +104,7 @@ def test_types_of_columns_are_told(table):
     (b"id,a\r\n\r\n1,2,3\r\n", "file: line 3, column 3: the header has 2 fields, and this row 3"),
     (b'id,a\n1,"x\n2,"y\n', "file: line 2, column 2: the quotation mark at its start has none at its end"),
     (pretty({"one": REQUESTS, "two": REQUESTS}), "file: it has items of several tables: --table must be one of one, two"),
-    (b"", "there are no items to load, so the table was not created"),
-], ids=range(6))
+], ids=range(5))
 def test_a_bad_start_creates_no_table(table, content, said):
     assert table.load(content, code=2) == f"error: {said}\n"
     assert table.name not in table.node.run("table", "list")

@@ -22,7 +22,7 @@ def fetch(node, path, **headers):
 
 
 def metrics(node):
-    pairs = (line.rsplit(" ", 1) for line in node.get("/metrics")[1].splitlines() if line[0] != "#")
+    pairs = (line.rsplit(" ", 1) for line in node.get("/metrics")[1].splitlines() if line.startswith("watertable_"))
     return {name.split("watertable_", 1)[1]: float(value) for name, value in pairs}
 
 
@@ -69,8 +69,10 @@ def test_deleting_asks_and_triggers_have_names(node):
     assert "named mailer already" in node.run("trigger", "create", "asked", "http://127.0.0.1:9/b", "--name", "mailer", code=2)
     trigger = json.loads(node.run("trigger", "pause", "mailer", "--output", "json"))
     assert trigger["triggerId"] in node.run("trigger", "delete", trigger["triggerId"][:3])
-    assert "nothing was deleted" in node.run("table", "delete", "asked", stdin=b"\n", code=1)
-    assert "is deleted" in node.run("table", "delete", "asked", stdin=b"y\n")
+    keyboard, terminal = os.openpty()
+    for answer, code, said in [(b"\n", 1, "nothing was deleted"), (b"y\n", 0, "is deleted")]:
+        os.write(keyboard, answer)
+        assert said in node.run("table", "delete", "asked", terminal=terminal, code=code)
 
 
 def test_browsers_and_prometheus(node):
