@@ -2,7 +2,7 @@
 //! `operations`.
 //!
 //! - `error` is the only place that maps errors.
-//! - `json` offers the same operations in JSON.
+//! - `json` offers the same operations in JSON, and `deprecated` some of them in the JSON of version 0.1.
 //! - Items are sent as they are stored: their bytes are spliced into the answer (`rpc::item`).
 //! - `server` authenticates each call, and `guard` decides what it may do.
 
@@ -11,6 +11,7 @@
 mod bundles;
 mod cluster;
 mod consumers;
+pub mod deprecated;
 mod error;
 mod face;
 mod indexes;

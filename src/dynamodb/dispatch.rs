@@ -36,7 +36,11 @@ macro_rules! operations {
         pub(super) fn exists(target: &str) -> bool {
             match split(target) {
                 (TABLES, "DescribeEndpoints") => true,
-                known => NAMES.contains(&known) || grpc::operation(target).is_some(),
+                known => {
+                    NAMES.contains(&known)
+                        || grpc::operation(target).is_some()
+                        || grpc::deprecated::replacement(target).is_some()
+                }
             }
         }
 
@@ -72,12 +76,19 @@ macro_rules! operations {
                 _ => Box::pin(async move {
                     match grpc::operation(target) {
                         Some(operation) => Ok(own.call(node, &operation, body).await?),
-                        None => Err(Fault::UnknownOperation(target.to_owned())),
+                        None => grpc::deprecated::call(own, node, target, body)
+                            .await?
+                            .ok_or_else(|| Fault::UnknownOperation(target.to_owned())),
                     }
                 }),
             }
         }
     };
+}
+
+/// The name by which the guard knows the operation of a target.
+pub(super) fn operation_name(target: &str) -> &str {
+    grpc::deprecated::replacement(target).unwrap_or_else(|| target.rsplit('.').next().unwrap_or_default())
 }
 
 fn split(target: &str) -> (&str, &str) {

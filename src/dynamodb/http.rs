@@ -220,7 +220,7 @@ async fn work(node: &Guard, own: &Json, parts: &Parts, received: Bytes) -> Resul
     let call = call_of(&parts.headers, &received);
     let body = unpacked(parts, received)?;
     let target = target(&parts.headers);
-    let node = node.admit(principal, remote(parts), target.rsplit('.').next().unwrap_or_default())?;
+    let node = node.admit(principal, remote(parts), dispatch::operation_name(target))?;
     let call = call.map(|(call, attempt)| (node.own_call(call), attempt));
     let answer = dispatch::run((&node, own), target, (host(parts), call), &body).await;
     node.answered(answer.as_ref().map_or_else(|fault| fault.exception().status, |_| 200));

@@ -71,14 +71,14 @@ impl Json {
         operation: &MethodDescriptor,
         request: &[u8],
     ) -> Result<Vec<u8>, Error> {
-        if request.len() > REQUEST_BYTES_MAX {
-            return Err(Error::Invalid(format!("the request is longer than {REQUEST_BYTES_MAX} bytes")));
-        }
+        check_length(request)?;
         let mut reader = Deserializer::from_slice(request);
         let read = DynamicMessage::deserialize(operation.input(), &mut reader);
         let read = read.and_then(|message| reader.end().map(|()| message));
         let request = read.map_err(|error| Error::Invalid(format!("invalid request: {error}")))?;
-        let answer = self.exchange(node, operation, &request).await.map_err(|status| error::of(&status))?;
+        let path = format!("/{}/{}", operation.parent_service().full_name(), operation.name());
+        let answer = self.exchange(node, &path, &request.encode_to_vec()).await;
+        let answer = answer.map_err(|status| error::of(&status))?;
         let kind = operation.output();
         if answer.len() < HEAVY_BYTES_MIN {
             return written(kind, answer);
@@ -87,18 +87,12 @@ impl Json {
     }
 
     /// Calls the service as a gRPC client does, within the process.
-    async fn exchange(
-        &self,
-        node: &Guarded,
-        operation: &MethodDescriptor,
-        message: &DynamicMessage,
-    ) -> Result<Bytes, Status> {
-        let length = message.encoded_len();
+    pub(super) async fn exchange(&self, node: &Guarded, path: &str, message: &[u8]) -> Result<Bytes, Status> {
+        let length = message.len();
         let mut body = BytesMut::with_capacity(PREFIX_BYTES + length);
         body.put_u8(0);
         body.put_u32(u32::try_from(length).map_err(|_| Status::out_of_range("the request is too large"))?);
-        message.encode(&mut body).expect("the buffer grows");
-        let path = format!("/{}/{}", operation.parent_service().full_name(), operation.name());
+        body.put_slice(message);
         let request =
             Request::post(path).extension(node.clone()).header(header::CONTENT_TYPE, "application/grpc");
         let request = request.body(Body::from(body.freeze())).expect("names make a path");
@@ -113,6 +107,14 @@ impl Json {
         }
         Ok(answer.split_off(PREFIX_BYTES))
     }
+}
+
+/// Refuses a request that is too long.
+pub(super) fn check_length(request: &[u8]) -> Result<(), Error> {
+    if request.len() > REQUEST_BYTES_MAX {
+        return Err(Error::Invalid(format!("the request is longer than {REQUEST_BYTES_MAX} bytes")));
+    }
+    Ok(())
 }
 
 /// Writes an answer as JSON.
