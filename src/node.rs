@@ -35,6 +35,7 @@ mod cluster;
 mod error;
 mod follow;
 mod handle;
+mod identity;
 mod items;
 mod metrics;
 mod operation;

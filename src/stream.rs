@@ -32,4 +32,4 @@ pub use event::{EVENT_SOURCE, EVENT_VERSION, identity_out};
 pub use iterator::{Cursor, Error, Position, Start, Token};
 pub use record::{EventName, Projection, Record};
 pub use retention::{CLOCK_OFFSET_MS_MAX, Watched, cutoff, last_before};
-pub use shard::{SequenceNumber, ShardId};
+pub use shard::{Numbering, SequenceNumber, ShardId};

@@ -27,6 +27,9 @@ pub enum Command {
         address: String,
         /// Its zone.
         zone: String,
+        /// The newest format it knows; 0: it says so later, with [`Command::Knows`].
+        #[serde(default)]
+        format: u8,
     },
     /// Adds a node. A known nonce marks a repeated request, which gets the same node again.
     Join {

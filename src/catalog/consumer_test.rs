@@ -21,7 +21,7 @@ fn report(catalog: &mut Catalog, group: u64, shards: &[(u64, u64, Option<u64>)])
 fn with_stream(partitions: u32) -> (Catalog, u64) {
     let mut catalog = Catalog::default();
     let (address, zone) = ("n1:1".to_owned(), String::new());
-    catalog.apply(Command::Found { cluster_id: "c".to_owned(), secret: [7; 32], address, zone });
+    catalog.apply(Command::Found { cluster_id: "c".to_owned(), secret: [7; 32], address, zone, format: 0 });
     let partition = KeyAttribute { name: AttributeName::parse("id").expect("valid"), kind: KeyType::S };
     catalog.apply(Command::CreateTable {
         name: name(),

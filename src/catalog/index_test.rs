@@ -29,6 +29,7 @@ fn with_table(indexes: Vec<NewIndex>) -> Catalog {
         secret: [7; 32],
         address: "n1:1".to_owned(),
         zone: String::new(),
+        format: 0,
     });
     let table = Command::CreateTable {
         name: name("orders"),

@@ -9,7 +9,7 @@ use crate::model::{AttributeName, KeyAttribute, KeySchema, KeyType, StreamViewTy
 fn cluster(nodes: u64) -> Catalog {
     let mut catalog = Catalog::default();
     let (address, zone) = ("n1:1".to_owned(), String::new());
-    catalog.apply(Command::Found { cluster_id: "old".to_owned(), secret: [7; 32], address, zone });
+    catalog.apply(Command::Found { cluster_id: "old".to_owned(), secret: [7; 32], address, zone, format: 0 });
     for id in 2..=nodes {
         catalog.apply(Command::Join {
             address: format!("n{id}:1"),

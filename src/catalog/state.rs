@@ -44,6 +44,7 @@ pub struct Catalog {
     /// The consumers.
     pub consumers: Map<ConsumerKey, Consumer>,
     /// The nodes that are being removed for good.
+    #[serde(default)]
     pub leaving: BTreeSet<NodeId>,
     /// The newest format that each node knows, if it has reported one; the others know format 1.
     #[serde(default)]
@@ -63,6 +64,9 @@ pub struct Catalog {
     /// Signs the certificates of nodes that make their own for clients.
     #[serde(default)]
     pub authority: Option<Authority>,
+    /// Streams requested up to this time, ms since 1970, have the sequence numbers of version 0.1. Since format 8.
+    #[serde(default)]
+    pub former_numbers_ms: u64,
 }
 
 /// A member of the cluster.
@@ -219,8 +223,10 @@ impl Catalog {
         absent: Option<&BTreeSet<NodeId>>,
     ) -> Result<Outcome, Refusal> {
         match command {
-            Command::Found { cluster_id, secret, address, zone } => {
-                self.found((cluster_id, secret), (address, zone))
+            Command::Found { cluster_id, secret, address, zone, format } => {
+                let founder = self.found((cluster_id, secret), (address, zone))?;
+                self.formats.extend((format > 0).then_some((founder, format)));
+                Ok(Outcome::Node(founder))
             }
             // The founder is node 1 without asking the catalog: no other node may get that id.
             Command::Join { .. } if self.cluster_id.is_empty() => Err(Refusal::NotFounded),
@@ -283,19 +289,21 @@ impl Catalog {
         &mut self,
         (cluster_id, secret): (String, [u8; 32]),
         (address, zone): (String, String),
-    ) -> Result<Outcome, Refusal> {
+    ) -> Result<NodeId, Refusal> {
         if !self.cluster_id.is_empty() {
             return Err(Refusal::Founded);
         }
         (self.cluster_id, self.secret) = (cluster_id, secret);
-        Ok(Outcome::Node(self.join(address, zone, 0)))
+        Ok(self.join(address, zone, 0))
     }
 
     /// Raises the format in use to the newest one that all members know.
     fn raise_format(&mut self) {
         self.formats.retain(|node, _| self.nodes.contains_key(node));
         let known = self.nodes.keys().map(|node| self.formats.get(node).copied().unwrap_or(1)).min();
-        self.format = known.unwrap_or(0).max(self.format);
+        let format = known.unwrap_or(0).max(self.format);
+        self.keep_numbering(format);
+        self.format = format;
     }
 
     fn join(&mut self, address: String, zone: String, nonce: u64) -> NodeId {

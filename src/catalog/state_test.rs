@@ -15,6 +15,7 @@ fn founded(nodes: usize) -> Catalog {
         secret: [7; 32],
         address: "n1:1".to_owned(),
         zone: String::new(),
+        format: 0,
     };
     assert_eq!(catalog.apply(found.clone()), Outcome::Node(NodeId(1)));
     assert_eq!(catalog.apply(found), Outcome::Refused(Refusal::Founded));
@@ -301,6 +302,7 @@ fn a_log_of_an_older_version_means_what_it_meant() {
         secret: [7; 32],
         address: "n1:1".to_owned(),
         zone: String::new(),
+        format: 0,
     };
     assert_eq!(take(&mut catalog, &[], found), Outcome::Node(NodeId(1)));
     let busy = catalog.apply(Command::DeleteTable { name: name("early"), now_ms: 500 });

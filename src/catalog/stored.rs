@@ -139,8 +139,13 @@ mod tests {
             newest_stream_ms: 0,
             trimmed: None,
         };
-        let found =
-            Command::Found { cluster_id: text("c"), secret: [1; 32], address: text("a"), zone: text("") };
+        let found = Command::Found {
+            cluster_id: text("c"),
+            secret: [1; 32],
+            address: text("a"),
+            zone: text(""),
+            format: 0,
+        };
         let delete = Command::DeleteTable { name: TableName::parse("two").expect("a name"), now_ms: 9 };
         let delete = Command::Taken { absent: Default::default(), command: Box::new(delete) };
         let (mut catalog, mut stored) = (Catalog::default(), BTreeMap::new());

@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{Catalog, Outcome, Refusal, Report, Table};
-use crate::model::{StreamViewType, TableName, id::GroupId};
+use crate::{
+    model::{StreamViewType, TableName, format, id::GroupId},
+    stream::Numbering,
+};
 
 /// A stream of a table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +39,11 @@ impl Stream {
         let outlived = |ms| now_ms.saturating_sub(ms) > retention_ms || ms > now_ms + AHEAD_MS_MAX;
         self.is_discarded() || self.ended_ms.is_some_and(outlived)
     }
+}
+
+/// Whether the versions that wrote a format numbered records as 0.1 did.
+fn has_former_numbers(format: u8) -> bool {
+    format < format::INDEXES
 }
 
 /// The status of a stream. Derived.
@@ -88,6 +96,25 @@ impl Table {
 }
 
 impl Catalog {
+    /// How the records of a stream are numbered in a partition. A record never gets another number, so a stream keeps the form
+    /// that it began with.
+    pub fn numbering(&self, stream_ms: u64, group: GroupId) -> Numbering {
+        let generation = self.partitions.get(&group).map_or(0, |partition| partition.generation);
+        if has_former_numbers(self.format) || stream_ms <= self.former_numbers_ms {
+            Numbering::of_version_0_1(generation)
+        } else {
+            Numbering::new(group, generation)
+        }
+    }
+
+    /// For when the format in use rises to `format`: the streams so far keep their numbers. Formats 4 to 7 could not store
+    /// that, so a cluster that has used one of them has shown all its records in today's form.
+    pub(super) fn keep_numbering(&mut self, format: u8) {
+        if has_former_numbers(self.format) && format >= format::NUMBERING {
+            self.former_numbers_ms = self.last_ms;
+        }
+    }
+
     pub(super) fn update_stream(
         &mut self,
         name: TableName,

@@ -19,6 +19,7 @@ fn with_stream() -> (Catalog, u64) {
         secret: [7; 32],
         address: "n1:1".to_owned(),
         zone: String::new(),
+        format: 0,
     });
     let partition = KeyAttribute { name: AttributeName::parse("id").expect("valid"), kind: KeyType::S };
     catalog.apply(Command::CreateTable {

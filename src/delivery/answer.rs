@@ -216,7 +216,7 @@ mod tests {
     use super::*;
 
     fn number(index: u64) -> SequenceNumber {
-        SequenceNumber { generation: 0, index, ordinal: 0, partition: 0 }
+        SequenceNumber { generation: 0, index, ordinal: 0, partition: Some(0) }
     }
 
     fn verdict(face: Face, status: u16, error: Option<&str>, body: &str, state: bool) -> Verdict {

@@ -155,7 +155,7 @@ mod tests {
     use crate::stream::SequenceNumber;
 
     fn parcel(index: u64) -> Parcel {
-        let number = SequenceNumber { generation: 0, index, ordinal: 0, partition: 0 };
+        let number = SequenceNumber { generation: 0, index, ordinal: 0, partition: Some(0) };
         Parcel { number, created_ms: 1_700_000_000_123 + index, event: format!("{{\"n\":{index}}}").into() }
     }
 

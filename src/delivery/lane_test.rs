@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::*;
 
 fn number(index: u64) -> SequenceNumber {
-    SequenceNumber { generation: 0, index, ordinal: 0, partition: 0 }
+    SequenceNumber { generation: 0, index, ordinal: 0, partition: Some(0) }
 }
 
 fn parcel(index: u64, created_ms: u64) -> Parcel {

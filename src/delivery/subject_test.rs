@@ -54,7 +54,7 @@ pub(in super::super) fn record(keys: &Value, old: &Value, new: &Value) -> Record
         (Some(_), None) => EventName::Remove,
     };
     Record {
-        sequence_number: SequenceNumber { generation: 0, index: 12, ordinal: 3, partition: 7 },
+        sequence_number: SequenceNumber { generation: 0, index: 12, ordinal: 3, partition: Some(7) },
         event_id: 0xABC,
         event_name,
         created_ms: 1_700_000_000_999,
@@ -218,7 +218,7 @@ fn only_streams_of_both_images_say_what_has_changed() {
 #[test]
 fn the_longest_texts_of_positions_have_room() {
     let position =
-        SequenceNumber { generation: 100_000_000, index: u64::MAX, ordinal: 998, partition: 9_999_999 };
+        SequenceNumber { generation: 100_000_000, index: u64::MAX, ordinal: 998, partition: Some(9_999_999) };
     assert_eq!(Scalar::Position(position).with_text(str::len), Some(39));
     assert_eq!(Scalar::Id(u128::MAX).with_text(str::to_owned), Some("f".repeat(32)));
 }

@@ -79,7 +79,12 @@ mod tests {
         let view_type = StreamViewType::NewImage;
         let events = Events {
             filter: Filter::default(),
-            projection: Projection { group: GroupId(7), generation: 0, view_type, key_schema },
+            projection: Projection {
+                group: GroupId(7),
+                numbering: crate::stream::Numbering::new(GroupId(7), 0),
+                view_type,
+                key_schema,
+            },
             stream_arn: "arn".to_owned(),
         };
         let mut offered = Vec::new();

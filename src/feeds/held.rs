@@ -18,7 +18,7 @@ use crate::{
     model::{Corrupt, StreamViewType, id::GroupId, limits::RECORDS_PER_PAGE_MAX},
     node::{Changes, Copied, CopyRequest, LoggedChange, Node, PAGE_BYTES, RecordsRequest, project},
     partition::item_key,
-    stream::{Cursor, Projection, Record, ShardId, StreamArn},
+    stream::{Cursor, Numbering, Projection, Record, ShardId, StreamArn},
 };
 
 /// How long a read waits for new records if the shard had none, ms.
@@ -126,6 +126,7 @@ impl Held {
         table: &Table,
         stream: &Stream,
         partition: &Partition,
+        numbering: Numbering,
         consumed: &Consumed,
     ) -> Self {
         let opened = stream.shards.get(&partition.group).map_or(0, |shard| shard.opened);
@@ -137,7 +138,7 @@ impl Held {
             first_hash: partition.range.first,
             projection: Projection {
                 group: partition.group,
-                generation: partition.generation,
+                numbering,
                 view_type: stream.view_type,
                 key_schema: table.key_schema.clone(),
             },

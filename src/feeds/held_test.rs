@@ -119,7 +119,7 @@ fn held(consumed: &Consumed) -> Held {
         founders: 0,
         leader: None,
     };
-    Held::new(Streams::Since(STREAM_MS), &table, &stream, &partition, consumed)
+    Held::new(Streams::Since(STREAM_MS), &table, &stream, &partition, Numbering::new(GROUP, 0), consumed)
 }
 
 /// A program that applies what it is sent to its own copy of the table.

@@ -283,7 +283,8 @@ impl Member {
                 let Some((partition, stream)) = partition.zip(table.stream(shard.0)) else { continue };
                 let Some((_, place)) = self.found.get(shard) else { continue };
                 let consumed = Consumed { place: place.clone(), ..consumed.clone() };
-                let held = Held::new(consumer.streams, table, stream, partition, &consumed);
+                let numbering = catalog.numbering(stream.stream_ms, partition.group);
+                let held = Held::new(consumer.streams, table, stream, partition, numbering, &consumed);
                 self.news.push_back(Delivered::Assigned(held.stream.clone(), held.id));
                 self.held.insert(*shard, held);
                 new.push(*shard);

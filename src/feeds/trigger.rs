@@ -154,8 +154,8 @@ impl Delivery {
         let caller = Caller::new(id, target, settings, id_of_shard, arn).after(progress.rewinds());
         tracing::info!(trigger = %id, table = %table.label(node.is_encrypted()), group = shard.1.0, epoch = progress.epoch, "delivery started");
         let projection = Projection {
-            group: shard.1,
-            generation: partition.generation,
+            group: partition.group,
+            numbering: catalog.numbering(stream.stream_ms, partition.group),
             view_type: stream.view_type,
             key_schema: table.key_schema.clone(),
         };

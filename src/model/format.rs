@@ -5,22 +5,23 @@
 //! | 1 | format | the [`NEWEST`] of the version that wrote the value; never 0 or 1 |
 //! | rest | value | MessagePack: structs as maps keyed by field name, enums by variant name |
 //!
-//! - *A new field* has `#[serde(default)]`, because older values lack it. Older versions skip it. A struct that version 0.1
-//!   had is also listed in `format1`.
+//! - *A new field* has `#[serde(default)]`, because older values lack it. Older versions skip it.
 //! - *A new variant* needs a new format: [`NEWEST`] rises by one, and the variant is written only once the cluster uses
 //!   that format (`Catalog::format`). A version that does not know the variant rejects it by name. So a change that
 //!   must not be skipped is made as a new variant.
 //! - *A field or variant that was ever stored* keeps its name and meaning.
 //!
-//! Format 1, of version 0.1, was plain postcard; [`decode_stored`] still reads it (`format1`). Some data has its own layout and
+//! Format 1, of version 0.1, was plain postcard; `format1` converts it. Some data has its own layout and
 //! does not use this module: items (`codec`), changes in the log, the log's files, votes.
 
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize};
 
-use super::{format1, unpack::Decoder};
+use super::unpack::Decoder;
 
 /// The newest format that this version knows. It writes all values in this format.
-pub const NEWEST: u8 = ACCESS;
+pub const NEWEST: u8 = NUMBERING;
+/// The first format in which the catalog knows which streams keep the sequence numbers of version 0.1.
+pub const NUMBERING: u8 = 8;
 /// The first format with policies, audit events and the rotation of secrets.
 pub const ACCESS: u8 = 7;
 /// The first format in which item collections are measured.
@@ -85,15 +86,6 @@ pub fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, Unreadable> 
     }
 }
 
-/// Decodes a value that version 0.1 may have stored. The first field of `T` must be an `Option`, so that the old form
-/// begins with byte 0 or 1.
-pub fn decode_stored<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Unreadable> {
-    if bytes.first().is_some_and(|first| *first < OLDEST) {
-        return format1::decode(bytes).map_err(|error| Unreadable::Unknown(error.to_string()));
-    }
-    decode(bytes)
-}
-
 impl From<Unreadable> for std::io::Error {
     fn from(error: Unreadable) -> Self {
         Self::new(std::io::ErrorKind::InvalidData, error)
@@ -146,13 +138,5 @@ mod tests {
         struct Deep(u128, Option<Box<Deep>>);
         let deep = (0..100).fold(None, |inner, _| Some(Box::new(Deep(u128::MAX, inner))));
         assert_eq!(decode(&encode(&deep)), Ok(deep));
-    }
-
-    #[test]
-    fn what_version_0_1_stored_is_read() {
-        let stored = (Some(3_u64), 4_u64);
-        let bytes = postcard::to_allocvec(&stored).expect("encodes");
-        assert_eq!(decode_stored(&bytes), Ok(stored));
-        assert_eq!(decode_stored(&encode(&stored)), Ok(stored));
     }
 }

@@ -16,6 +16,7 @@ use super::{
     Metrics, Node,
     bodies::Bodies,
     handle::Shared,
+    identity::{self, History, SecretChoice},
     reconcile,
     reporter::{self, Reporter},
     requests::Replica,
@@ -27,10 +28,10 @@ use crate::{
     log::{self, Log},
     model::id::{GroupId, NodeId},
     raft::{self, CatalogMachine, Group, LogStore, Machine},
-    rpc::{DeniedAddresses, HttpClient, Io, Peers, Secret, Self_, stands_for_all, wire::peer::JoinRequest},
+    rpc::{DeniedAddresses, HttpClient, Io, Peers, Secret, Self_, stands_for_all},
     runtime::{
-        self, Clock, DataKeyError, Environment, Identity, JoinError, Joining, MasterKeys, Milliseconds,
-        Other, Pulse, Readiness, Tasks, encryption_of,
+        Clock, DataKeyError, Environment, Identity, JoinError, MasterKeys, Milliseconds, Other, Pulse,
+        Readiness, Tasks, encryption_of,
     },
     storage,
     tls::{CertificateSource, Invitation, SECRET_LEN_MIN, Tls},
@@ -160,12 +161,11 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Startin
     let listening = listening.map_err(failed(format!("cannot listen at {}", settings.listen)))?;
     let address = settings.advertise.clone().unwrap_or_else(|| listening.address.clone());
     refuse_unreachable(&settings, &address)?;
-    let identity = identify(&settings, &environment, &address).await?;
+    let identity = identity::identify(&settings, &environment, &address).await?;
     let stores = (environment.stores)(&data, environment.encryption.as_ref())?;
     if let Some(aside) = &stores.quarantined {
         tracing::warn!(path = %aside.display(), "the item store was damaged: it is rebuilt from other replicas");
     }
-    let (peers, tls) = connect(&settings, &environment, introduce(&identity, &address)?)?;
     let http = HttpClient::new(settings.function_deny.clone().around(environment.connector.clone()));
     let (machine, catalog) =
         CatalogMachine::open(stores.catalog).map_err(failed("the catalog does not open"))?;
@@ -173,6 +173,12 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Startin
     refuse_without_log(&log, &*stores.items, &catalog.borrow())?;
     let expected = machine.expected(&log).map_err(failed("the catalog's log cannot be read"))?;
     refuse_newer(&expected, settings.format)?;
+    refuse_unreadable(&*stores.items)?;
+    let is_of_0_1 = machine.is_of_version_0_1(&log).map_err(failed("the catalog's log cannot be read"))?;
+    let history = History { is_of_0_1, stored: &catalog.borrow().clone(), expected: &expected };
+    let secrets = SecretChoice::new(&identity, &settings, &history, &environment)?;
+    let (peers, tls) = connect(&settings, &environment, secrets.introduce(&address))?;
+    secrets.save_before_start(&environment, &data)?;
     let is_founder = identity.node == NodeId(1) && catalog.borrow().cluster_id.is_empty();
     let catalog_group =
         start_catalog(&log, &peers, machine, (is_founder, settings.timing, environment.monotonic.clone()))
@@ -215,6 +221,7 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Startin
     let node = Node { shared: Arc::new(shared) };
     reconcile::connect(&node, &expected);
     begin(&node, &settings, reports).await;
+    secrets.save_when_ready(&node);
     Ok(Starting { node, connections: listening.connections })
 }
 
@@ -259,56 +266,6 @@ fn open_log(
     Ok(Log::open(environment.files.clone(), settings.data.join("log"), options)?)
 }
 
-/// The node's identity: loaded from its data directory, received on joining, or new for a new cluster.
-async fn identify(
-    settings: &Settings,
-    environment: &Environment,
-    address: &str,
-) -> Result<Identity, StartError> {
-    let found = Identity::load(environment, &settings.data).map_err(failed("the identity cannot be read"))?;
-    let new_secret = || Secret::of(std::array::from_fn(|_| (environment.random)()));
-    let given = settings.cluster_secret.clone();
-    let identity = match found {
-        Some(identity) if identity.rotated.is_some() => {
-            if given.is_some() && given != identity.secret {
-                tracing::warn!("--cluster-secret is ignored, because the cluster has rotated its secret");
-            }
-            return Ok(identity);
-        }
-        Some(mut identity) => {
-            let known = identity.secret.clone();
-            let made = || (identity.node == NodeId(1)).then(new_secret);
-            identity.secret = given.or_else(|| known.clone()).or_else(made);
-            if identity.secret == known {
-                return Ok(identity);
-            }
-            identity
-        }
-        None if settings.join.is_empty() => {
-            let random = (environment.random)();
-            Identity::new(format!("{random:016x}"), NodeId(1), given.unwrap_or_else(new_secret).into())
-        }
-        None => join(settings, environment, address).await?,
-    };
-    identity.save(environment, &settings.data).map_err(failed("the identity cannot be written"))?;
-    tracing::info!(cluster = identity.cluster_id, node = identity.node.0, "identity");
-    Ok(identity)
-}
-
-/// How this node identifies itself to the others.
-fn introduce(identity: &Identity, address: &str) -> Result<Self_, StartError> {
-    let Identity { cluster_id, node, secret, rotated } = identity.clone();
-    let secret = secret.ok_or_else(|| {
-        StartError::Foreign(
-            "the data directory is from a version without cluster secrets: start every node of the cluster with \
-             the same --cluster-secret"
-                .to_owned(),
-        )
-    })?;
-    let secrets = watch::Sender::new(rotated.unwrap_or(secret.into()));
-    Ok(Self_ { cluster_id, node, address: address.to_owned(), secrets })
-}
-
 /// The connections to the other nodes, and the TLS of this one.
 fn connect(
     settings: &Settings,
@@ -336,20 +293,6 @@ fn refuse_unreachable(settings: &Settings, address: &str) -> Result<(), StartErr
         ))));
     }
     Ok(())
-}
-
-async fn join(settings: &Settings, environment: &Environment, address: &str) -> Result<Identity, StartError> {
-    let nonce = runtime::nonce(&*environment.files, &settings.data, (environment.random)() | 1);
-    let nonce = nonce.map_err(failed("the data directory cannot be written"))?;
-    let request = JoinRequest {
-        address: address.to_owned(),
-        zone: settings.zone.clone(),
-        nonce,
-        format: settings.format.into(),
-    };
-    let (token, secret) = (settings.token.clone(), settings.cluster_secret.clone());
-    let joining = Joining { request, token, secret, has_tls: settings.tls.is_some() };
-    joining.ask(&settings.join, environment.connector.clone()).await.map_err(StartError::Join)
 }
 
 /// Refuses a data directory whose identity and catalog are of different clusters.
@@ -392,6 +335,17 @@ fn refuse_without_log(log: &Log, items: &dyn storage::Items, catalog: &Catalog) 
     }
 }
 
+/// Refuses states of partitions that do not decode. Their replicas would find that out, too, but only after the catalog has
+/// been stored in a format that the previous version may not read.
+fn refuse_unreadable(items: &dyn storage::Items) -> Result<(), StartError> {
+    let view = items.view()?;
+    for group in items.groups()? {
+        raft::state_in(&*view, group)
+            .map_err(failed(format!("the state of partition {group} cannot be read")))?;
+    }
+    Ok(())
+}
+
 /// Starts the node's tasks.
 async fn begin(node: &Node, settings: &Settings, reports: mpsc::Receiver<Report>) {
     let tasks = &node.shared.tasks;
@@ -400,7 +354,7 @@ async fn begin(node: &Node, settings: &Settings, reports: mpsc::Receiver<Report>
         group.stand().await;
     }
     if node.catalog().cluster_id.is_empty() && node.id() == NodeId(1) {
-        tasks.spawn("found", found(node.clone(), settings.zone.clone()));
+        tasks.spawn("found", found(node.clone(), settings.zone.clone(), settings.format));
     }
     tasks.spawn("announce", announce(node.clone(), settings.zone.clone(), settings.format));
     tasks.spawn("settle", settle(node.clone()));
@@ -423,14 +377,14 @@ async fn begin(node: &Node, settings: &Settings, reports: mpsc::Receiver<Report>
 }
 
 /// Founds the cluster with the first command to the catalog.
-async fn found(node: Node, zone: String) {
+async fn found(node: Node, zone: String, format: u8) {
     let random = &node.shared.environment.random;
     let mut secret = [0; 32];
     for part in secret.chunks_mut(8) {
         part.copy_from_slice(&random().to_le_bytes());
     }
     let cluster_id = node.shared.identity.cluster_id.clone();
-    let command = Command::Found { cluster_id, secret, address: node.address().to_owned(), zone };
+    let command = Command::Found { cluster_id, secret, address: node.address().to_owned(), zone, format };
     while node.catalog().cluster_id.is_empty() {
         if let Err(error) = node.command(command.clone()).await {
             tracing::debug!(%error, "could not create the cluster yet; will try again");

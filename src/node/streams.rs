@@ -115,8 +115,10 @@ impl Node {
         let (table, stream) = (found.table(), found.stream()?);
         let mut shards = Vec::new();
         for (group, shard) in &stream.shards {
-            let Some(partition) = found.catalog.partitions.get(group) else { continue };
-            let number = |index| SequenceNumber::of(*group, partition.generation, (index, 0));
+            if !found.catalog.partitions.contains_key(group) {
+                continue;
+            }
+            let number = |index| found.catalog.numbering(stream.stream_ms, *group).number(index, 0);
             shards.push(ShardView {
                 id: ShardId { created_ms: stream.stream_ms, group: *group },
                 starting: number(shard.opened),
@@ -216,7 +218,7 @@ impl Node {
         let page = self.records_to_the_end(request).await?;
         let projection = Projection {
             group: partition.group,
-            generation: partition.generation,
+            numbering: found.catalog.numbering(arn.stream_ms, partition.group),
             view_type: found.stream()?.view_type,
             key_schema: found.table().key_schema.clone(),
         };

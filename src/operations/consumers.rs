@@ -139,13 +139,12 @@ async fn describe_shard(
 ) -> DescribedShard {
     let stream = StreamArn { table: table.clone(), stream_ms };
     let shard = ShardId { created_ms: stream_ms, group };
-    let generation = catalog.partitions.get(&group).map_or(0, |partition| partition.generation);
     let (phase, next) = match &consumed.place {
         Place::Copying { next, .. } => (Phase::Copy, *next),
         Place::At(next) => (Phase::Stream, *next),
         Place::Done => (Phase::Done, None),
     };
-    let number = next.map(|at| SequenceNumber::of(group, generation, (at.index, at.ordinal)));
+    let number = next.map(|at| catalog.numbering(stream_ms, group).number(at.index, at.ordinal));
     let lag_ms = if phase == Phase::Done { Some(0) } else { lag_ms(node, &stream, shard, next).await };
     DescribedShard { stream, id: shard, member: consumed.owner, phase, number, lag_ms }
 }

@@ -140,7 +140,6 @@ async fn describe_shard(
     let nothing = ShardProgress::default();
     let progress = trigger.shards.get(&shard).unwrap_or(&nothing);
     let next = progress.lanes.iter().map(|lane| lane.next).min().flatten();
-    let generation = catalog.partitions.get(&shard.1).map_or(0, |partition| partition.generation);
     let id = ShardId { created_ms: shard.0, group: shard.1 };
     let lag_ms = if progress.is_done {
         Some(0)
@@ -153,7 +152,7 @@ async fn describe_shard(
     DescribedShard {
         id,
         node: progress.node,
-        number: next.map(|at| SequenceNumber::of(shard.1, generation, (at.index, at.ordinal))),
+        number: next.map(|at| catalog.numbering(shard.0, shard.1).number(at.index, at.ordinal)),
         trouble: progress.trouble.clone(),
         lag_ms,
         is_done: progress.is_done,

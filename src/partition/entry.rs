@@ -291,7 +291,7 @@ impl Entry {
                 Body::Control(format::decode(&rest).map_err(|_| corrupt(unknown))?)
             }
             KIND_OLD_CONTROL => Body::Control(
-                format1::decode(&rest).map_err(|_| corrupt("a control entry that does not decode"))?,
+                format1::control(&rest).map_err(|_| corrupt("a control entry that does not decode"))?,
             ),
             _ => return Err(corrupt("an entry of an unknown kind")),
         };

@@ -78,11 +78,16 @@ impl Persisted {
     }
 
     fn decode(bytes: &[u8]) -> Result<Self, Unreadable> {
-        let mut persisted: Self = format::decode_stored(bytes)?;
+        let mut persisted: Self = decode_state(bytes)?;
         persisted.state.indexing = std::mem::take(&mut persisted.indexing);
         persisted.state.locks = persisted.locks;
         Ok(persisted)
     }
+}
+
+/// A state stays in format 1 until its partition applies an entry, and may be sent to other replicas like that.
+fn decode_state(bytes: &[u8]) -> Result<Persisted, Unreadable> {
+    if format1::is_format_1(bytes) { format1::partition_state(bytes) } else { format::decode(bytes) }
 }
 
 /// As [`Persisted`], to be encoded.
@@ -338,6 +343,8 @@ pub struct CatalogMachine {
     persisted: PersistedCatalog,
     /// Whether nothing is stored by key yet.
     is_fresh: bool,
+    /// Whether the store held a catalog of version 0.1 when it was opened.
+    is_format_1: bool,
     /// The catalog as last stored.
     published: watch::Sender<Arc<Catalog>>,
 }
@@ -357,8 +364,10 @@ impl CatalogMachine {
         let stored: BTreeMap<Bytes, Bytes> = store.scan(b"").map_err(io::Error::other)?.into_iter().collect();
         let whole = stored.get(WHOLE);
         let is_fresh = whole.is_none_or(|whole| whole != BY_KEY);
+        let is_format_1 = whole.is_some_and(|whole| format1::is_format_1(whole));
         let persisted = match whole.filter(|_| is_fresh) {
-            Some(whole) => format::decode_stored(whole)?,
+            Some(whole) if is_format_1 => format1::catalog(whole)?,
+            Some(whole) => format::decode(whole)?,
             None => {
                 let applied = stored.get(APPLIED).map(|applied| format::decode(applied)).transpose()?;
                 let (applied, membership) = applied.unwrap_or_default();
@@ -366,7 +375,7 @@ impl CatalogMachine {
             }
         };
         let (published, watching) = watch::channel(Arc::new(persisted.catalog.clone()));
-        Ok((Self { store, persisted, is_fresh, published }, watching))
+        Ok((Self { store, persisted, is_fresh, is_format_1, published }, watching))
     }
 
     /// Encodes a command as a proposal.
@@ -380,14 +389,31 @@ impl CatalogMachine {
     /// each other before they can commit anything.
     pub fn expected(&self, log: &Log) -> io::Result<Catalog> {
         let mut catalog = self.persisted.catalog.clone();
+        for (at, proposal) in self.unapplied(log)? {
+            catalog.apply(command(at, &proposal)?);
+        }
+        Ok(catalog)
+    }
+
+    /// Whether all that this node has of the catalog, in its store and in its log, was written by version 0.1.
+    pub fn is_of_version_0_1(&self, log: &Log) -> io::Result<bool> {
+        let unapplied = self.unapplied(log)?;
+        let is_old = |(_, Proposal(bytes)): &(Position, Proposal)| bytes.first() == Some(&KIND_OLD_COMMAND);
+        let has_old_state = self.is_format_1 || (self.persisted.applied.is_none() && !unapplied.is_empty());
+        Ok(has_old_state && unapplied.iter().all(is_old))
+    }
+
+    /// The commands in this node's log that are not applied yet.
+    fn unapplied(&self, log: &Log) -> io::Result<Vec<(Position, Proposal)>> {
+        let mut proposals = Vec::new();
         let floor = log.state(GroupId::CATALOG).and_then(|state| state.floor);
         let next = self.persisted.applied.max(floor).map_or(0, |at| at.index + 1);
         for (at, bytes) in log.read(GroupId::CATALOG, next, u64::MAX, usize::MAX).map_err(io::Error::other)? {
             if let EntryPayload::Normal(proposal) = decode_entry(at, bytes)?.payload {
-                catalog.apply(command(at, &proposal)?);
+                proposals.push((at, proposal));
             }
         }
-        Ok(catalog)
+        Ok(proposals)
     }
 
     /// Applies everything in this node's log, committed or not, and stores the result durably. Only for a node that is
@@ -500,7 +526,7 @@ impl Machine {
     pub(super) fn import(&mut self, spool: &Spool) -> io::Result<()> {
         match self {
             Self::Catalog(machine) => {
-                machine.persisted = format::decode_stored(&spool.header.state)?;
+                machine.persisted = format::decode(&spool.header.state)?;
                 machine.store(true)
             }
             Self::Partition(machine) => machine.import(spool),
@@ -512,7 +538,7 @@ impl Machine {
 fn command(at: Position, Proposal(bytes): &Proposal) -> io::Result<catalog::Command> {
     let command = match bytes.split_first() {
         Some((&KIND_COMMAND, command)) => format::decode(command).map_err(|error| error.to_string()),
-        Some((&KIND_OLD_COMMAND, command)) => format1::decode(command).map_err(|error| error.to_string()),
+        Some((&KIND_OLD_COMMAND, command)) => format1::command(command).map_err(|error| error.to_string()),
         _ => Err("unknown kind of command".to_owned()),
     };
     command.map_err(|why| io::Error::other(format!("entry {at} of the catalog cannot be applied: {why}")))

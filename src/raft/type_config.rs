@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     catalog,
-    model::{format, id::Position},
+    model::{format, format1, id::Position},
 };
 
 /// The types of all our groups.
@@ -130,9 +130,7 @@ pub fn decode_entry(
         Some(&BLANK) => EntryPayload::Blank,
         Some(&MEMBERSHIP) => EntryPayload::Membership(format::decode::<Members>(&bytes[1..])?.membership()),
         Some(&OLD_MEMBERSHIP) => {
-            let members: Members = postcard::from_bytes(&bytes[1..])
-                .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-            EntryPayload::Membership(members.membership())
+            EntryPayload::Membership(format1::members::<Members>(&bytes[1..])?.membership())
         }
         Some(_) => EntryPayload::Normal(Proposal(bytes)),
         None => return Err(io::Error::new(io::ErrorKind::InvalidData, format!("entry {at} is empty"))),

@@ -20,7 +20,9 @@ pub struct Identity {
     pub cluster_id: String,
     /// Its id there.
     pub node: NodeId,
-    /// The secret by which the nodes of a cluster recognise each other; absent in files of versions that had none.
+    /// The secret by which the nodes of a cluster recognise each other; absent in files of version 0.1, which
+    /// refuses the member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret: Option<Secret>,
     /// All its secrets, once the cluster has begun to rotate them. `secret` is the current one.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -242,6 +242,7 @@ mod tests {
             secret: [0; 32],
             address: "a".into(),
             zone: "".into(),
+            format: 0,
         });
         let (mut closed, secret) = (open.clone(), Private("sesame".to_owned()));
         closed

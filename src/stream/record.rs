@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::SequenceNumber;
+use super::{Numbering, SequenceNumber};
 use crate::model::{
     Corrupt, KeySchema, StreamViewType, codec,
     id::{GroupId, Together},
@@ -69,8 +69,8 @@ impl Record {
 pub struct Projection {
     /// The partition.
     pub group: GroupId,
-    /// Its generation.
-    pub generation: u32,
+    /// How its records are numbered.
+    pub numbering: Numbering,
     /// What records show.
     pub view_type: StreamViewType,
     /// The key of the table.
@@ -102,7 +102,7 @@ impl Projection {
         for image in [&new_image, &old_image].into_iter().flatten() {
             size_bytes += codec::item_size_encoded(image)?;
         }
-        let sequence_number = SequenceNumber::of(self.group, self.generation, (index, ordinal));
+        let sequence_number = self.numbering.number(index, ordinal);
         let mut place = [0; 20];
         place[..8].copy_from_slice(&self.group.0.to_le_bytes());
         place[8..16].copy_from_slice(&index.to_le_bytes());
@@ -142,7 +142,7 @@ mod tests {
     fn projection(view_type: StreamViewType) -> Projection {
         let partition = KeyAttribute { name: AttributeName::parse("id").expect("valid"), kind: KeyType::S };
         let key_schema = KeySchema { partition, sort: None };
-        Projection { group: GroupId(7), generation: 0, view_type, key_schema }
+        Projection { group: GroupId(7), numbering: Numbering::new(GroupId(7), 0), view_type, key_schema }
     }
 
     /// The sizes were recorded from AWS.

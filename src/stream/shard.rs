@@ -18,7 +18,8 @@ use crate::model::{
 /// | 7 | partition |
 ///
 /// So numbers rise within a partition, and no two shards of a stream share one: programs keep the numbers of all shards
-/// in one set. Numbers of older versions have the place alone in the last ten digits; they are still read.
+/// in one set. Streams that version 0.1 began keep its form, with the place alone in the last ten digits: their readers compare
+/// numbers with those that they have saved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SequenceNumber {
     /// The partition's generation: 0 in a new table, one more when a lost partition is replaced.
@@ -27,8 +28,15 @@ pub struct SequenceNumber {
     pub index: u64,
     /// Place of the change within the entry.
     pub ordinal: u32,
-    /// The last digits of the id of the partition's group; 0 in numbers of older versions.
-    pub partition: u32,
+    /// The last digits of the id of the partition's group; absent in the form of version 0.1.
+    pub partition: Option<u32>,
+}
+
+/// How the records of one shard are numbered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Numbering {
+    generation: u32,
+    partition: Option<u32>,
 }
 
 const PER_ORDINAL: u128 = 10_000_000;
@@ -40,13 +48,25 @@ const _: () = assert!(
 );
 const PER_GENERATION: u128 = PER_INDEX * 100_000_000_000_000_000_000;
 
-impl SequenceNumber {
-    /// The number of a place in a partition's log.
-    pub fn of(group: GroupId, generation: u32, (index, ordinal): (u64, u32)) -> Self {
+impl Numbering {
+    /// The numbering of a partition's shards.
+    pub fn new(group: GroupId, generation: u32) -> Self {
         let partition = u32::try_from(u128::from(group.0) % PER_ORDINAL).expect("seven digits fit");
-        Self { generation, index, ordinal, partition }
+        Self { generation, partition: Some(partition) }
     }
 
+    /// The numbering of version 0.1, in which shards may share numbers.
+    pub fn of_version_0_1(generation: u32) -> Self {
+        Self { generation, partition: None }
+    }
+
+    /// The number of the change at place `ordinal` in the entry at `index`.
+    pub fn number(self, index: u64, ordinal: u32) -> SequenceNumber {
+        SequenceNumber { generation: self.generation, index, ordinal, partition: self.partition }
+    }
+}
+
+impl SequenceNumber {
     /// Parses decimal digits; `None` if they are not a sequence number.
     pub fn parse(text: &str) -> Option<Self> {
         if text.len() > 40 || !text.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -57,20 +77,23 @@ impl SequenceNumber {
         let index = u64::try_from(number % PER_GENERATION / PER_INDEX).ok()?;
         let rest = number % PER_INDEX;
         let (ordinal, partition) = match (rest / PER_ORDINAL).checked_sub(1) {
-            Some(ordinal) => (ordinal, rest % PER_ORDINAL),
-            None => (rest, 0),
+            Some(ordinal) => (ordinal, Some(u32::try_from(rest % PER_ORDINAL).ok()?)),
+            None => (rest, None),
         };
-        let (ordinal, partition) = (u32::try_from(ordinal).ok()?, u32::try_from(partition).ok()?);
-        Some(Self { generation, index, ordinal, partition })
+        Some(Self { generation, index, ordinal: u32::try_from(ordinal).ok()?, partition })
     }
 }
 
 impl fmt::Display for SequenceNumber {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let number = (u128::from(self.generation) + 1) * PER_GENERATION
-            + u128::from(self.index) * PER_INDEX
-            + (u128::from(self.ordinal.min(ORDINAL_MAX)) + 1) * PER_ORDINAL
-            + u128::from(self.partition);
+        let place = match self.partition {
+            Some(partition) => {
+                (u128::from(self.ordinal.min(ORDINAL_MAX)) + 1) * PER_ORDINAL + u128::from(partition)
+            }
+            None => u128::from(self.ordinal),
+        };
+        let number =
+            (u128::from(self.generation) + 1) * PER_GENERATION + u128::from(self.index) * PER_INDEX + place;
         number.fmt(f)
     }
 }
@@ -112,7 +135,7 @@ mod tests {
 
     prop_compose! {
         fn number()(generation in 0..1000u32, index: u64, ordinal in 0..=ORDINAL_MAX, group: u64) -> SequenceNumber {
-            SequenceNumber::of(GroupId(group), generation, (index, ordinal))
+            Numbering::new(GroupId(group), generation).number(index, ordinal)
         }
     }
 
@@ -134,7 +157,7 @@ mod tests {
 
     #[test]
     fn the_largest_number_has_forty_digits() {
-        let number = SequenceNumber::of(GroupId(9_999_999), 100_000_000, (u64::MAX, ORDINAL_MAX));
+        let number = Numbering::new(GroupId(9_999_999), 100_000_000).number(u64::MAX, ORDINAL_MAX);
         assert_eq!(SequenceNumber::parse(&number.to_string()), Some(number));
         assert_eq!(number.to_string().len(), 39);
         assert_eq!(SequenceNumber::parse("12"), None);
@@ -142,14 +165,17 @@ mod tests {
     }
 
     #[test]
-    fn numbers_differ_between_partitions_and_those_of_older_versions_are_read() {
-        let number = |group| SequenceNumber::of(GroupId(group), 0, (7, 2)).to_string();
+    fn numbers_differ_between_partitions() {
+        let number = |group| Numbering::new(GroupId(group), 0).number(7, 2).to_string();
         assert_eq!(number(3), "1000000000000000000070030000003");
         assert_ne!(number(3), number(4));
-        let old = SequenceNumber::parse("1000000000000000000070000000002").expect("a number of version 0.2");
-        assert_eq!((old.index, old.ordinal), (7, 2));
-        let next = SequenceNumber::of(GroupId(3), 0, (7, 3));
-        assert!(old < next && old.to_string() < next.to_string());
+    }
+
+    #[test]
+    fn numbers_of_version_0_1_keep_their_form() {
+        let (number, text) = (Numbering::of_version_0_1(0).number(7, 2), "1000000000000000000070000000002");
+        assert_eq!(number.to_string(), text);
+        assert_eq!(SequenceNumber::parse(text), Some(number));
     }
 
     #[test]

@@ -1,0 +1,164 @@
+//! Who a starting node is, and by which secret the other nodes of its cluster know it.
+
+use std::path::Path;
+
+use hmac::{Hmac, Mac};
+use sha2::Sha256;
+use tokio::sync::watch;
+
+use super::{Node, Settings, StartError, start::failed};
+use crate::{
+    catalog::Catalog,
+    model::id::NodeId,
+    rpc::{Secret, Secrets, Self_, wire::peer::JoinRequest},
+    runtime::{self, Environment, Identity, Joining},
+};
+
+/// The node's identity: loaded from its data directory, received on joining, or new for a new cluster. A new one is saved.
+pub(super) async fn identify(
+    settings: &Settings,
+    environment: &Environment,
+    address: &str,
+) -> Result<Identity, StartError> {
+    let found = Identity::load(environment, &settings.data).map_err(failed("the identity cannot be read"))?;
+    let identity = match found {
+        Some(identity) => return Ok(identity),
+        None if settings.join.is_empty() => {
+            let cluster_id = format!("{:016x}", (environment.random)());
+            let secret = settings.cluster_secret.clone().unwrap_or_else(|| random_secret(environment));
+            Identity::new(cluster_id, NodeId(1), secret.into())
+        }
+        None => join(settings, environment, address).await?,
+    };
+    save(&identity, environment, &settings.data)?;
+    tracing::info!(cluster = identity.cluster_id, node = identity.node.0, "identity");
+    Ok(identity)
+}
+
+async fn join(settings: &Settings, environment: &Environment, address: &str) -> Result<Identity, StartError> {
+    let nonce = runtime::nonce(&*environment.files, &settings.data, (environment.random)() | 1);
+    let nonce = nonce.map_err(failed("the data directory cannot be written"))?;
+    let request = JoinRequest {
+        address: address.to_owned(),
+        zone: settings.zone.clone(),
+        nonce,
+        format: settings.format.into(),
+    };
+    let (token, secret) = (settings.token.clone(), settings.cluster_secret.clone());
+    let joining = Joining { request, token, secret, has_tls: settings.tls.is_some() };
+    joining.ask(&settings.join, environment.connector.clone()).await.map_err(StartError::Join)
+}
+
+fn save(identity: &Identity, environment: &Environment, data: &Path) -> Result<(), StartError> {
+    identity.save(environment, data).map_err(failed("the identity cannot be written"))
+}
+
+/// What a starting node has of the catalog.
+pub(super) struct History<'a> {
+    /// Whether version 0.1 wrote all of it.
+    pub is_of_0_1: bool,
+    /// The catalog in its store.
+    pub stored: &'a Catalog,
+    /// The same with the rest of the log applied.
+    pub expected: &'a Catalog,
+}
+
+/// The secrets with which a node starts, and when they are saved.
+///
+/// Version 0.1 had no cluster secret, and refuses a `node.json` that has one. Its nodes get one that each can derive from the
+/// catalog. It is saved only once the node is ready: until then, 0.1 can still run on the data directory.
+pub(super) struct SecretChoice {
+    /// The identity as it is on the disk.
+    found: Identity,
+    secrets: Secrets,
+    is_upgrade: bool,
+}
+
+impl SecretChoice {
+    /// Chooses, in this order: the rotated secrets, the operator's secret, the saved one, the derived one.
+    pub fn new(
+        found: &Identity,
+        settings: &Settings,
+        history: &History<'_>,
+        environment: &Environment,
+    ) -> Result<Self, StartError> {
+        let given = settings.cluster_secret.clone();
+        if let Some(rotated) = &found.rotated {
+            if given.is_some() && given != found.secret {
+                tracing::warn!("--cluster-secret is ignored, because the cluster has rotated its secret");
+            }
+            return Ok(Self { found: found.clone(), secrets: rotated.clone(), is_upgrade: false });
+        }
+        let is_founder = found.node == NodeId(1);
+        // A node that has just joined an upgraded cluster may have received nothing but entries of 0.1 so far.
+        let may_be_newcomer = !is_founder && found.secret.is_some() && history.stored.cluster_id.is_empty();
+        let is_upgrade = history.is_of_0_1 && !may_be_newcomer;
+        // A secret in a directory of 0.1 was left by a failed start of 0.2, and the other nodes may not know it.
+        let saved = found.secret.clone().filter(|_| !is_upgrade);
+        let secret = given
+            .or(saved)
+            .or_else(|| derived_secret(history.expected))
+            .or_else(|| is_founder.then(|| random_secret(environment)))
+            .ok_or_else(|| {
+                StartError::Foreign(
+                    "this node joined its cluster with version 0.1, but has received nothing from it: give it \
+                     --cluster-secret with the `secret` in another node's node.json"
+                        .to_owned(),
+                )
+            })?;
+        Ok(Self { found: found.clone(), secrets: secret.into(), is_upgrade })
+    }
+
+    /// How the node identifies itself to the others.
+    pub fn introduce(&self, address: &str) -> Self_ {
+        Self_ {
+            cluster_id: self.found.cluster_id.clone(),
+            node: self.found.node,
+            address: address.to_owned(),
+            secrets: watch::Sender::new(self.secrets.clone()),
+        }
+    }
+
+    /// Saves a changed secret; in an upgrade, removes the one that 0.2 has left. For when nothing can refuse the start.
+    pub fn save_before_start(&self, environment: &Environment, data: &Path) -> Result<(), StartError> {
+        let secret = (!self.is_upgrade).then(|| self.secrets.current.clone());
+        if secret == self.found.secret {
+            return Ok(());
+        }
+        save(&Identity { secret, ..self.found.clone() }, environment, data)
+    }
+
+    /// In an upgrade, saves the secret as soon as the node is ready.
+    pub fn save_when_ready(&self, node: &Node) {
+        if !self.is_upgrade {
+            return;
+        }
+        tracing::info!(
+            "the data directory is of version 0.1: it is converted once a majority of the nodes runs"
+        );
+        let upgraded = node.clone();
+        node.shared.tasks.spawn("upgrade", async move {
+            upgraded.ready().await;
+            let secrets = upgraded.secrets().borrow().clone();
+            if let Err(error) = upgraded.keep_secrets(secrets).await {
+                tracing::warn!(%error, "could not save the cluster's secret; the next start will");
+            }
+        });
+    }
+}
+
+fn random_secret(environment: &Environment) -> Secret {
+    Secret::of(std::array::from_fn(|_| (environment.random)()))
+}
+
+/// A secret that all nodes with this catalog compute alike; `None` before the cluster is founded. The same key signs iterators
+/// and positions, but only texts with a `|`, so clients never get this signature.
+fn derived_secret(catalog: &Catalog) -> Option<Secret> {
+    if catalog.cluster_id.is_empty() {
+        return None;
+    }
+    let mac = Hmac::<Sha256>::new_from_slice(&catalog.secret).expect("HMAC takes keys of any length");
+    let digest = mac.chain_update(b"cluster secret").finalize().into_bytes();
+    let (words, _) = digest.as_chunks();
+    Some(Secret::of(std::array::from_fn(|at| u64::from_be_bytes(words[at]))))
+}
