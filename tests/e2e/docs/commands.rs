@@ -1,0 +1,154 @@
+//! The commands on the pages run as they are written; only their addresses are replaced.
+//!
+//! Every command in a `sh` block must succeed, except for those of [`OTHER_TOOLS`]. A `text` block is the output of the
+//! command before it.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+use tempfile::TempDir;
+
+use super::markdown::Page;
+use crate::support::address::{Reservation, reserve};
+use crate::support::cluster::{PATIENCE, until};
+use crate::support::program::{self, PROGRAM};
+
+const HOST: &str = "127.0.0.1:";
+const DEFAULT_ADDRESS: &str = "127.0.0.1:8000";
+/// Commands that build the program or need an installed client.
+const OTHER_TOOLS: [&str; 3] = ["cargo install ", "cargo test", "aws "];
+
+/// A reader's terminals: one folder, the exported variables, and the servers that were left running.
+struct Terminal {
+    servers: Vec<Child>,
+    variables: BTreeMap<String, String>,
+    /// By the port on the page.
+    addresses: BTreeMap<String, Reservation>,
+    folder: TempDir,
+}
+
+impl Terminal {
+    fn new() -> Self {
+        let folder = TempDir::with_prefix("watertable-docs-").expect("a temporary folder");
+        Self { servers: Vec::new(), variables: BTreeMap::new(), addresses: BTreeMap::new(), folder }
+    }
+
+    /// Runs the commands of a page, in order.
+    async fn follow(&mut self, path: &str) {
+        let mut output = None;
+        for block in Page::read(path).code {
+            match block.language.as_str() {
+                "sh" => {
+                    let text = block.text.replace("\\\n", "");
+                    for line in text.lines().filter(|line| !line.is_empty()) {
+                        output = self.enter(line).await.or(output);
+                    }
+                }
+                "text" => assert_eq!(output.as_deref().map(str::trim), Some(block.text.as_str()), "{path}"),
+                _ => {}
+            }
+        }
+        assert!(output.is_some(), "{path} has no commands");
+    }
+
+    /// Returns the command's standard output, if it is one that runs to its end.
+    async fn enter(&mut self, line: &str) -> Option<String> {
+        let (line, _comment) = line.split_once("  # ").unwrap_or((line, ""));
+        let line = self.replace_addresses(&line.trim().replace("cargo run --release --", "watertable"));
+        if let Some(assignments) = line.strip_prefix("export ") {
+            let pairs = assignments.split(' ').map(|pair| pair.split_once('=').expect("NAME=VALUE"));
+            self.variables.extend(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        } else if let Some(name) = line.strip_prefix("unset ") {
+            self.variables.remove(name);
+        } else if line.starts_with("watertable serve") || line.starts_with("watertable proxy") {
+            self.start_server(line).await;
+        } else if !OTHER_TOOLS.iter().any(|tool| line.starts_with(tool)) {
+            let output = program::run_within(3 * PATIENCE, &mut self.shell(&line), "");
+            assert!(output.status.success(), "{line}\n{}\n{}{}", output.status, output.stdout, output.stderr);
+            return Some(output.stdout);
+        }
+        None
+    }
+
+    /// Starts a command that keeps running, and waits until it takes requests.
+    async fn start_server(&mut self, mut line: String) {
+        if !line.contains("--listen ") {
+            line = format!("{line} --listen {}", self.replace_addresses(DEFAULT_ADDRESS));
+        }
+        let address = line.split(' ').skip_while(|word| *word != "--listen").nth(1).expect("an address");
+        let log = self.folder.path().join(format!("server-{}.log", self.servers.len()));
+        let mut command = self.shell(&line);
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(File::create(&log).expect("a log file"));
+        self.servers.push(command.spawn().expect("the shell starts"));
+        let server = self.servers.last_mut().expect("it was just added");
+        until(&format!("`{line}` being ready"), async || {
+            if let Some(status) = server.try_wait().expect("a child") {
+                panic!("{line}\n{status}\n{}", fs::read_to_string(&log).unwrap_or_default());
+            }
+            is_ready(address).then_some(())
+        })
+        .await;
+    }
+
+    /// The shell is replaced by the command, so that killing the child ends the command.
+    fn shell(&mut self, line: &str) -> Command {
+        let programs = Path::new(PROGRAM).parent().expect("the program is in a folder");
+        let mut command = program::command("sh");
+        command.args(["-c", &format!("PATH=\"$0:$PATH\"; exec {line}")]).arg(programs);
+        command.current_dir(self.folder.path()).env("TMPDIR", self.folder.path());
+        command.env("WATERTABLE_ENDPOINT", self.replace_addresses(DEFAULT_ADDRESS)).envs(&self.variables);
+        command
+    }
+
+    /// Gives each loopback address in a text a reserved port, always the same one.
+    fn replace_addresses(&mut self, text: &str) -> String {
+        let mut parts = text.split(HOST);
+        let mut replaced = parts.next().unwrap_or_default().to_owned();
+        for part in parts {
+            let rest = part.trim_start_matches(|letter: char| letter.is_ascii_digit());
+            let port = &part[..part.len() - rest.len()];
+            replaced += &self.addresses.entry(port.to_owned()).or_insert_with(reserve).address;
+            replaced += rest;
+        }
+        replaced
+    }
+}
+
+impl Drop for Terminal {
+    fn drop(&mut self) {
+        for server in &mut self.servers {
+            let _ = server.kill(); // it may have ended already
+            let _ = server.wait();
+        }
+    }
+}
+
+fn is_ready(address: &str) -> bool {
+    let ask = || -> std::io::Result<String> {
+        let mut stream = TcpStream::connect(address)?;
+        stream.set_read_timeout(Some(PATIENCE))?;
+        write!(stream, "GET /ready HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response)?;
+        Ok(response)
+    };
+    ask().is_ok_and(|response| response.starts_with("HTTP/1.1 200"))
+}
+
+#[tokio::test]
+async fn the_commands_of_the_readme_run() {
+    Terminal::new().follow("README.md").await;
+}
+
+#[tokio::test]
+async fn the_commands_of_getting_started_and_of_the_pages_that_build_on_it_run() {
+    let mut terminal = Terminal::new();
+    terminal.follow("docs/getting-started.md").await;
+    for page in ["indexes", "time-to-live", "transactions", "streams", "consumers", "import-export"] {
+        terminal.follow(&format!("docs/{page}.md")).await;
+    }
+}
