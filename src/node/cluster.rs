@@ -340,8 +340,12 @@ impl Node {
             "Replicas of deleted tables that have stopped until somebody needs them.",
             &unlabelled(self.shared.resting.count()),
         );
+        // A replica that sleeps has no lag. It keeps its series, because one that comes and goes is hard to alert on.
+        let mut lags: BTreeMap<GroupId, u64> =
+            self.replicas().iter().map(|replica| (replica.group.id(), 0)).collect();
+        lags.extend(self.lags());
         let lag = |(group, lag): (GroupId, u64)| (format!("{{partition=\"{group}\"}}"), lag);
-        let lag: Vec<_> = self.lags().into_iter().map(lag).collect();
+        let lag: Vec<_> = lags.into_iter().map(lag).collect();
         gauge(&mut out, "stream_lag_entries", "Entries logged here and not yet readable.", &lag);
         out
     }
