@@ -26,6 +26,8 @@
 mod access;
 mod command;
 mod consumer;
+#[cfg(test)]
+mod format1_test;
 mod index;
 mod map;
 mod membership;
