@@ -24,6 +24,11 @@
 //!   after the time the caller gives. Only a subscription has no deadline; keep-alive detects that its node is gone.
 //! - **No record is missed.** Reading resumes after the last record handed out, or acknowledged in case of a consumer.
 //!
+//! Compatibility: a program that compiles with one release compiles with later ones, if it allows for growth.
+//! - Hand-written structs that you fill in, such as [`Options`], [`NewTable`] and [`Query`], get no new fields.
+//! - Generated messages, such as [`NewTrigger`], may get new fields: end their literals with `..Default::default()`.
+//! - Results and error enums, also those of `model`, may grow: read fields by name, and match with a wildcard arm.
+//!
 //! Costs: a map is renewed after `MAP_LIFE`, and at once when a leader does not answer, by one call at a time. A node
 //! that accepts no connections is skipped for a while (`pool`). A request is encoded once for all attempts. Calls
 //! on items of one table that go to the same node at the same moment travel together (`bundles`).
