@@ -95,3 +95,5 @@ mod files_test;
 mod full_test;
 #[cfg(test)]
 mod log_test;
+#[cfg(test)]
+pub(crate) mod polling;

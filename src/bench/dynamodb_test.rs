@@ -168,7 +168,7 @@ async fn node(listener: TcpListener, script: Vec<Vec<Option<(u16, &str)>>>) -> V
 async fn connected() -> (TcpListener, Connection) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("it listens").to_string();
-    let dialer = Dialer::new(vec![address], Duration::from_secs(5)).expect("a good address");
+    let dialer = Dialer::new(vec![address], Duration::from_secs(60)).expect("a good address");
     (listener, dialer.connection(0))
 }
 

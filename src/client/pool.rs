@@ -264,7 +264,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn silent_nodes_are_left_out_while_there_are_others() {
         let pool = pool(&["a:1", "b:2"]).expect("good endpoints");
         let (a, b) = (pool.node("a:1").expect("known"), pool.node("b:2").expect("known"));

@@ -3,7 +3,11 @@
 
 use std::{
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, mpsc},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering},
+        mpsc,
+    },
     thread,
 };
 
@@ -13,6 +17,7 @@ use proptest::prelude::*;
 use super::{
     Crash, Done, Error, Files, Lane, Log, MemoryFiles, Options, StdFiles, WriteBatch, Writing,
     crash_test::{Random, Workload, encryption, small, told},
+    polling::until,
 };
 use crate::{
     encryption::Encryption,
@@ -88,11 +93,7 @@ fn the_keeper_thread_frees_the_space_of_trimmed_segments() {
     }
     let full = disk.used_bytes();
     ask(|done| log.trim(G, Position::new(1, next - 2), done)).unwrap();
-    let is_freed = (0..3000).any(|_| {
-        thread::sleep(std::time::Duration::from_millis(10)); // until the keeper is done
-        disk.used_bytes() < full / 3
-    });
-    assert!(is_freed, "{} of {full} bytes are left", disk.used_bytes());
+    until("the keeper freeing the space", || disk.used_bytes() < full / 3);
     drop(log);
     assert_eq!(indexes(&opened(&disk), G, next - 1), [next - 1]);
 }
@@ -507,25 +508,27 @@ fn a_full_disk_under_threads_loses_nothing() {
     let disk = MemoryFiles::new();
     let options = Options { writing: Writing::Threads, queue_bytes_max: 4096, ..small() };
     let log = Log::open(Arc::new(disk.clone()), "/log", options).expect("the log opens");
-    let refusals = thread::scope(|scope| {
-        let writers: Vec<_> = (0..4)
-            .map(|group| {
-                scope.spawn({
-                    let log = &log;
-                    move || insist(log, GroupId(group))
-                })
-            })
-            .collect();
+    let (appends, refusals) = (AtomicU64::new(0), AtomicU64::new(0));
+    disk.set_capacity(Some(disk.used_bytes() + 10_000));
+    thread::scope(|scope| {
+        let (log, appends, refusals) = (&log, &appends, &refusals);
+        let writers =
+            [0, 1, 2, 3].map(|group| scope.spawn(move || insist(log, GroupId(group), appends, refusals)));
+        let are_done = || writers.iter().all(|writer| writer.is_finished());
+        let wait_for_more = |what: &str, count: &AtomicU64| {
+            let before = count.load(Ordering::Relaxed);
+            until(what, || count.load(Ordering::Relaxed) > before || are_done());
+        };
         let mut random = Random(1);
-        while !writers.iter().all(|writer| writer.is_finished()) {
-            for capacity in [Some(disk.used_bytes() + random.below(30_000)), None] {
-                disk.set_capacity(capacity);
-                thread::sleep(std::time::Duration::from_millis(1)); // in turn, until the writers are done
-            }
+        while !are_done() {
+            wait_for_more("a refusal", refusals);
+            disk.set_capacity(None);
+            wait_for_more("an append", appends);
+            disk.set_capacity(Some(disk.used_bytes() + random.below(30_000)));
         }
-        writers.into_iter().map(|writer| writer.join().expect("no panic")).sum::<u64>()
+        disk.set_capacity(None);
     });
-    assert!(refusals > 0, "the disk was full sometimes");
+    assert!(refusals.into_inner() > 0, "the disk was full sometimes");
     log.close();
     disk.crash(Crash::Nothing);
     let log = opened(&disk);
@@ -534,23 +537,25 @@ fn a_full_disk_under_threads_loses_nothing() {
     }
 }
 
-/// Appends 500 entries; after a refusal it continues from the log's last entry. Returns the number of refusals.
-fn insist(log: &Log, group: GroupId) -> u64 {
-    let (mut refused, mut acknowledged) = (0, 0);
+/// Appends 500 entries; after a refusal it continues from the log's last entry. Counts appends and refusals.
+fn insist(log: &Log, group: GroupId, appends: &AtomicU64, refusals: &AtomicU64) {
+    let mut acknowledged = 0;
     while acknowledged < 500 {
         let end = 500.min(acknowledged + 3);
         match append(log, group, 1, acknowledged..end) {
-            Ok(()) => acknowledged = end,
+            Ok(()) => {
+                acknowledged = end;
+                appends.fetch_add(1, Ordering::Relaxed);
+            }
             Err(error) => {
                 assert!(error.is_unavailable(), "{error}");
-                refused += 1;
+                refusals.fetch_add(1, Ordering::Relaxed);
                 thread::yield_now();
             }
         }
         let next = log.state(group).and_then(|state| state.last).map_or(0, |last| last.index + 1);
         assert_eq!(next, acknowledged, "the log has what was acknowledged, and no more");
     }
-    refused
 }
 
 #[test]

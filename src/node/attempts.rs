@@ -138,7 +138,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn what_was_not_done_is_answered_while_the_caller_still_waits() {
         let failures = [(0, Error::no_leader()), (990, Error::no_leader()), (1010, Error::no_leader())];
         let write = answer_within(1000 * MS, async { Attempts::of_write(Instant::now()) }).await;

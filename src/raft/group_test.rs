@@ -45,13 +45,13 @@ async fn member_of(founders: &[NodeId], disk: &MemoryFiles) -> Group {
 async fn until(what: &str, is_so: impl Fn() -> bool) {
     let looks = async {
         while !is_so() {
-            tokio::time::sleep(Duration::from_millis(1)).await; // until it is so
+            tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
     tokio::time::timeout(PATIENCE, looks).await.unwrap_or_else(|_| panic!("{what}"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn one_that_was_stopped_has_not_failed() {
     let member = alone(&MemoryFiles::new()).await;
     member.stand().await;
@@ -61,7 +61,7 @@ async fn one_that_was_stopped_has_not_failed() {
     assert_eq!(member.failure(), None);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn one_that_cannot_write_has_failed() {
     let disk = MemoryFiles::new();
     let member = alone(&disk).await;
@@ -70,7 +70,7 @@ async fn one_that_cannot_write_has_failed() {
     until("it has failed", || member.failure().is_some()).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_handover_ends_the_lease_and_standing_down_ends_the_handover() {
     let member = alone(&MemoryFiles::new()).await;
     member.stand().await;
@@ -106,7 +106,7 @@ async fn append(follower: &Group, index: u64, is_heartbeat: bool, committed: u64
     assert_eq!(answer.result, Some(peer::append_answer::Result::Success(true)));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_follower_sleeps_once_it_has_applied_all_and_only_an_entry_wakes_it() {
     let follower = member_of(&[ME, NodeId(2), NodeId(3)], &MemoryFiles::new()).await;
     append(&follower, 1, false, 0).await;

@@ -72,10 +72,11 @@ impl Pulse {
 mod tests {
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn writes_wait_only_when_the_process_has_stood_still() {
         let every = Duration::from_millis(100);
-        let pulse = Pulse { started: Instant::now() - Duration::from_secs(5), ..Pulse::new(every) };
+        let pulse = Pulse::new(every);
+        tokio::time::advance(Duration::from_secs(5)).await;
         pulse.steady().await;
         assert!(pulse.now() >= 5200, "nothing beat for five seconds");
         let resumed = pulse.resumed.load(Ordering::Relaxed);

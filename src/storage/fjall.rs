@@ -182,6 +182,7 @@ mod tests {
     use std::{ops::Bound, sync::mpsc::sync_channel};
 
     use super::*;
+    use crate::log::polling::{TIMEOUT, until};
     use crate::storage::{open::DirectoryLock, recent::Recent, rounds::Rounds};
 
     /// The size of all files below a directory.
@@ -218,7 +219,7 @@ mod tests {
         let found = std::thread::scope(|scope| {
             let _changing = fjall.keyspace.tree.get_version_history_lock();
             scope.spawn(|| done.send(read()));
-            result.recv_timeout(Duration::from_secs(30))
+            result.recv_timeout(TIMEOUT)
         });
         assert_eq!(found, Ok((vec![b"bnew".to_vec()], [None, Some("new".into())], true)));
     }
@@ -246,15 +247,11 @@ mod tests {
             let full = fjall.size_bytes();
             fjall.drop_range((Bound::Unbounded, Bound::Unbounded)).expect("they are dropped");
             let _ = done.send(is_there && full > 60_000_000 && fjall.size_bytes() < 10_000);
-            while files_bytes(&path) > 10_000_000 {
-                // until the files are deleted, too
-                std::thread::sleep(PAUSE);
-            }
-            let _ = done.send(true);
+            fjall
         };
         let thread = std::thread::Builder::new().spawn(loading).expect("a thread");
-        assert_eq!(loaded.recv_timeout(Duration::from_secs(60)), Ok(true));
-        assert_eq!(loaded.recv_timeout(Duration::from_secs(60)), Ok(true), "the files are deleted");
-        thread.join().expect("it ends");
+        assert_eq!(loaded.recv_timeout(5 * TIMEOUT), Ok(true));
+        let _still_open = thread.join().expect("it ends");
+        until("the files being deleted", || files_bytes(&path) <= 10_000_000);
     }
 }
