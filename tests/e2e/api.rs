@@ -369,6 +369,26 @@ async fn large_items_and_large_answers_arrive() {
     assert_eq!(largest, Some(2 * 409_600 + "id".len() as u64 + "large-0".len() as u64));
 }
 
+/// The clock is paused, so the times are those of the client's timers alone.
+#[tokio::test(start_paused = true)]
+async fn calls_to_a_silent_node_end_at_their_deadline() {
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let address = silent.local_addr().expect("an address").to_string();
+    let (table, deadline) = (sample::table_name("silent"), Duration::from_secs(3));
+    for is_write in [true, false] {
+        let options = Options { deadline, ..Options::default() };
+        let client = Client::connect(vec![address.clone()], options).expect("a good address");
+        let began = tokio::time::Instant::now();
+        let error = match is_write {
+            true => client.put_item(&table, &key("k"), NOTHING).await.expect_err("no response"),
+            false => client.get_item(&table, &key("k"), true).await.expect_err("no response"),
+        };
+        assert!([Kind::Unavailable, Kind::Unknown].contains(&error.kind()), "{error:?}");
+        let took = began.elapsed();
+        assert!(deadline / 2 < took && took < deadline + deadline / 10, "{took:?}: {error:?}");
+    }
+}
+
 #[tokio::test]
 async fn calls_end_at_their_deadline() {
     let mut cluster = Cluster::start(3).await;
@@ -383,13 +403,11 @@ async fn calls_end_at_their_deadline() {
     cluster.kill(2);
     let options = Options { deadline: Duration::from_secs(2), ..Options::default() };
     let hurried = Client::connect(vec![cluster.nodes[0].address.clone()], options).expect("a good address");
-    let began = tokio::time::Instant::now();
     let error = hurried.put_item(&new.name, &item([("id", s(id.as_str())), ("a", n(1))]), NOTHING).await;
     let error = error.expect_err("no quorum");
     assert!([Kind::Unavailable, Kind::Unknown].contains(&error.kind()), "{error:?}");
     let error = hurried.get_item(&new.name, &key(id.as_str()), true).await.expect_err("no quorum");
     assert_eq!(error.kind(), Kind::Unavailable, "{error:?}");
-    assert!(began.elapsed() < Duration::from_secs(8), "two calls of 2 s took {:?}", began.elapsed());
     // The node can still read its own replica.
     let read = hurried.get_item(&new.name, &key(id.as_str()), false).await.expect("an eventual read");
     assert_eq!(read, Some(key(id.as_str())));

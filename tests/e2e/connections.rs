@@ -96,8 +96,9 @@ async fn without_keys_pages_from_elsewhere_get_nothing_and_secrets_stay_in_files
     }
     // Browsers let any page send this without a preflight.
     let plain = format!("{}Content-Type: text/plain\r\n", signed.replace("Content-Type", "X-Type"));
-    let mapping = r#"{"FunctionName": "http://10.0.0.1/admin", "EventSourceArn": "arn:aws:dynamodb"}"#;
-    let answer = node.request("POST /2015-03-31/event-source-mappings/ HTTP/1.1", &plain, mapping);
+    let mapping =
+        format!(r#"{{"FunctionName": "http://{}/", "EventSourceArn": "arn:aws:dynamodb"}}"#, node.address);
+    let answer = node.request("POST /2015-03-31/event-source-mappings/ HTTP/1.1", &plain, &mapping);
     assert_eq!(status(&answer), Some(415), "{answer}");
     let answer = node.request("POST /watertable.v1.Tables/ListTables HTTP/1.1", &plain, "\0\0\0\0\0");
     assert!(answer.contains("grpc-status: 12"), "{answer}");

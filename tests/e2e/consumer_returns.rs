@@ -1,7 +1,7 @@
 //! Consumers whose programs end before they acknowledge, and come back: they receive the same again, and in the end
 //! their copies equal the table.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use watertable::client::{
     Client, Consumed, ConsumedBatch, ConsumerStart, Consumption, EventName, NewTable, OpenConsumer, Start,
@@ -12,6 +12,7 @@ use watertable::model::{Item, TableName};
 use super::consumers::{batch, open, remove, scanned, shared_out, text};
 use super::triggers::{create_table, put, put_all};
 use crate::support::cluster::{Cluster, PATIENCE, until};
+use crate::support::history::outlive_a_record;
 use crate::support::sample;
 
 async fn any_batch(consumption: &mut Consumption) -> ConsumedBatch {
@@ -161,7 +162,7 @@ async fn who_was_away_and_missed_nothing_is_told_of_no_gap() {
     let client = cluster.client();
     let new = NewTable {
         partitions: 1,
-        retention_ms: 1000,
+        retention_ms: 5000, // the consumer has to read each record before it is trimmed
         ..sample::table("orders", Some(StreamViewType::NewImage))
     };
     client.create_table(&new).await.expect("a table is created");
@@ -203,11 +204,13 @@ async fn who_has_everything_adds_nothing_to_the_log() {
     consumption.acknowledge(&first).await;
     let end = async || {
         let status = cluster.status(0).await?;
-        status.replicas.iter().find(|replica| replica.group_id > 0).map(|replica| replica.last_index)
+        let of_table = status.replicas.iter().find(|replica| replica.table_name == table.as_str());
+        of_table.map(|replica| replica.last_index)
     };
-    until("the log standing still for as long as it takes to tell of an idle shard twice", async || {
+    let mut markers = (0..).map(|number| format!("marker-{number}"));
+    until("the log standing still for as long as it takes to report an idle shard twice", async || {
         let before = end().await?;
-        tokio::time::sleep(Duration::from_millis(2500)).await; // until it would have grown
+        outlive_a_record(&cluster, &markers.next()?, 2500).await;
         (end().await? == before).then_some(())
     })
     .await;

@@ -95,5 +95,7 @@ async fn expired_items_go_and_the_others_stay() {
         }
     }
     deleted.sort();
+    // It may have expired between its two writes. That it stayed after the second was seen above.
+    deleted.retain(|key| key != "renewed");
     assert_eq!(deleted, ["old", "soon"]);
 }

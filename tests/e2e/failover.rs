@@ -1,18 +1,19 @@
-//! Nodes die and come back during writes: nothing acknowledged is lost, doubled or out of order, and pauses
-//! are short.
+//! Nodes die and come back during writes: nothing acknowledged is lost, doubled or out of order, and writes go on.
+//!
+//! The pauses are only printed. The simulator checks their length (its invariant *served*), on a clock that does not
+//! depend on the machine.
 
 use std::time::Duration;
 
+use futures::future::join_all;
 use tokio::time::Instant;
-use watertable::client::{Client, Kind, Options, Start, StreamViewType, WriteOptions};
+use watertable::client::{Client, Kind, Options, Partition, Start, StreamViewType, WriteOptions};
 
 use crate::support::cluster::{Cluster, PATIENCE, until};
-use crate::support::history::{key_in_each, verified};
+use crate::support::history::{key_in_each, outlive_a_record, verified};
 use crate::support::sample::{self, table_name};
 use crate::support::workload::{Outcome, Report, Workload};
 
-/// Far above the measured pauses (about a second), far below what users would accept.
-const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// Writes of unknown outcome per kill: eight writers have one pending write each, and a connection may break
 /// repeatedly.
 const UNKNOWN_MAX: usize = 40;
@@ -42,13 +43,18 @@ async fn begin() -> (Cluster, Client, watertable::client::Table, Workload) {
     (cluster, client, table, workload)
 }
 
-/// Prints the pauses and checks them against the limit. Only writes that were pending when a node died may have an
+/// A client of one node, for calls that cannot succeed: it gives up after a second.
+fn hurried(cluster: &Cluster, at: usize) -> Client {
+    let options = Options { deadline: Duration::from_secs(1), ..Options::default() };
+    Client::connect(vec![cluster.nodes[at].address.clone()], options).expect("an address")
+}
+
+/// Prints the pauses. Only writes that were pending when a node died may have an
 /// unknown outcome, not writes sent while there was no leader.
 fn judge(report: &Report, what: &str, moments: &[(Instant, Instant)]) {
     for (round, moment) in moments.iter().enumerate() {
         let pauses = report.pauses_between(*moment);
         eprintln!("{what}, round {round}: writes paused by partition, ms: {:?}", milliseconds(&pauses));
-        assert!(pauses.iter().all(|pause| *pause < PAUSE_MAX), "{what}: too long a pause: {pauses:?}");
     }
     eprintln!(
         "{what}: {} acknowledged, {} unknown, {} refused",
@@ -136,8 +142,7 @@ async fn a_leader_that_was_alone_for_a_while_goes_on() {
     for at in &others {
         cluster.kill(*at);
     }
-    let options = Options { deadline: Duration::from_secs(1), ..Options::default() };
-    let hurried = Client::connect(vec![cluster.nodes[alone].address.clone()], options).expect("an address");
+    let hurried = hurried(&cluster, alone);
     // These attempts take longer than its lease lasts.
     for _ in 0..2 {
         let refused = hurried.put_item(&table.name, &sample::key("alone"), WriteOptions::default()).await;
@@ -164,12 +169,10 @@ async fn what_a_leader_took_without_its_followers_was_not_acknowledged() {
             cluster.kill(*at);
         }
         // Only this node logs these writes, and then it is killed, too.
-        let one = cluster.client_of(alone);
-        for id in key_in_each(&table, &format!("alone-{alone}")) {
-            let (one, name) = (one.clone(), table.name.clone());
-            let put = async move { one.put_item(&name, &sample::key(id), WriteOptions::default()).await };
-            let put = tokio::time::timeout(Duration::from_millis(200), put).await;
-            assert!(!matches!(put, Ok(Ok(_))), "a write was acknowledged without a quorum");
+        let one = hurried(&cluster, alone);
+        let put = async |id| one.put_item(&table.name, &sample::key(id), WriteOptions::default()).await;
+        for put in join_all(key_in_each(&table, &format!("alone-{alone}")).into_iter().map(put)).await {
+            assert!(put.is_err(), "a write was acknowledged without a quorum");
         }
         cluster.kill(alone);
         for at in &others {
@@ -189,7 +192,7 @@ async fn what_a_leader_took_without_its_followers_was_not_acknowledged() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_hangs_is_waited_for_as_little_as_one_that_is_dead() {
+async fn a_write_that_is_forwarded_to_a_leader_that_hangs_is_done_by_the_next() {
     let cluster = Cluster::start(3).await;
     let client = cluster.client();
     client.create_table(&sample::table(TABLE, None)).await.expect("a table is created");
@@ -198,33 +201,30 @@ async fn a_leader_that_hangs_is_waited_for_as_little_as_one_that_is_dead() {
     let id = key_in_each(&table, "hanging").swap_remove(0);
     let put = format!(r#"{{"TableName": "{TABLE}", "Item": {{"id": {{"S": "{id}"}}}}}}"#);
     cluster.nodes[hangs].freeze().await;
-    // The node that is asked forwards the write to the frozen leader. Whatever becomes of that, another node leads
-    // soon.
+    // The node that is asked forwards the write to the frozen leader. If it waited for a response from there, the call
+    // would fail at its deadline.
     let began = Instant::now();
     let (status, answer) = cluster.nodes[(hangs + 1) % 3].dynamodb("PutItem", &put);
     eprintln!("a leader hangs: a write took {:?}", began.elapsed());
     cluster.nodes[hangs].thaw();
     assert_eq!(status, 200, "{answer}");
-    assert!(began.elapsed() < PAUSE_MAX / 2, "the deadline of a call is longer");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn partitions_that_slept_wake_for_a_write() {
     let (mut cluster, client, table, workload) = begin().await;
-    let report = workload.stop().await;
     // Sleeping groups report no lag.
     let awake = |cluster: &Cluster| {
-        (0..3)
-            .any(|at| cluster.nodes[at].http("/metrics").contains("watertable_stream_lag_entries{partition="))
+        let mut metrics = cluster.nodes.iter().map(|node| node.http("/metrics"));
+        let lag = |partition: &Partition| format!("stream_lag_entries{{partition=\"{}\"", partition.group.0);
+        metrics.any(|metrics| table.partitions.iter().any(|partition| metrics.contains(&lag(partition))))
     };
-    let mut slept = Instant::now();
-    until("all groups having slept for longer than a leader's lease", async || {
-        if awake(&cluster) {
-            slept = Instant::now();
-        }
-        (slept.elapsed() > Duration::from_secs(2)).then_some(())
-    })
-    .await;
+    until("the groups being seen awake", async || awake(&cluster).then_some(())).await;
+    let report = workload.stop().await;
+    until("all groups sleeping", async || (!awake(&cluster)).then_some(())).await;
+    // The leases of their leaders run out meanwhile.
+    outlive_a_record(&cluster, "marker", 2000).await;
+    until("all groups sleeping", async || (!awake(&cluster)).then_some(())).await;
     for (partition, id) in key_in_each(&table, "awake").into_iter().enumerate() {
         let began = Instant::now();
         let whole = sample::item([("id", sample::s(id))]);
@@ -242,7 +242,6 @@ async fn partitions_that_slept_wake_for_a_write() {
             .await;
     }
     eprintln!("a leader died while its groups slept: writes to all took {:?}", began.elapsed());
-    assert!(began.elapsed() < PAUSE_MAX);
     cluster.start_node(victim);
     cluster.ready().await;
     let history = verified(&client, &table.name).await;

@@ -4,19 +4,21 @@ use serde_json::{Value, json};
 
 use super::triggers::create_table;
 use crate::support::cluster::Cluster;
+use crate::support::function::{Function, Reply};
 
 #[tokio::test]
 async fn triggers_are_managed_in_json() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();
     create_table(&client, &cluster, "json", 2).await;
+    let function = Function::serve("/hook", |_| Reply::ok()).await;
     let node = &cluster.nodes[0];
     let ask = |operation: &str, body: Value| node.dynamodb(operation, &body.to_string());
     let (status, trigger) = ask(
         "Triggers.CreateTrigger",
         json!({
             "tableName": "json",
-            "target": "http://127.0.0.1:9/hook",
+            "target": function.url,
             "enabled": false,
             "settings": { "batchSize": 7, "filters": { "patterns": ["{\"eventName\":[\"INSERT\"]}"] } },
         }),
@@ -25,7 +27,7 @@ async fn triggers_are_managed_in_json() {
     assert_eq!((&trigger["enabled"], &trigger["settings"]["batchSize"]), (&json!(false), &json!(7)));
     assert_eq!(trigger["shards"].as_array().map(Vec::len), Some(2));
     let id = trigger["triggerId"].clone();
-    let with = |settings: Value| json!({"tableName": "json", "target": "http://a", "settings": settings});
+    let with = |settings: Value| json!({"tableName": "json", "target": function.url, "settings": settings});
     for (wrong, message) in [
         (with(json!({"BatchSize": 7})), "'BatchSize'"),
         (with(json!({"batchSize": 0})), "BatchSize must be from 1 to 10000, not 0"),
@@ -34,7 +36,7 @@ async fn triggers_are_managed_in_json() {
         (json!({"tableName": "json"}), "Target must begin with http:// or https://"),
         (
             json!({
-                "tableName": "json", "target": "http://a", "startingPosition": "STARTING_POSITION_AT_TIMESTAMP"
+                "tableName": "json", "target": function.url, "startingPosition": "STARTING_POSITION_AT_TIMESTAMP"
             }),
             "StartingTimestampMillis",
         ),

@@ -8,18 +8,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
 
 use futures::TryStreamExt;
 use tokio::task::JoinSet;
-use tokio::time::Instant;
 use watertable::client::{
     BatchGet, BatchWrite, Client, Error, Expression, Kind, NewTable, Query, ReturnValues, Scan,
     StreamViewType, Table, WriteOptions, Written,
 };
 use watertable::model::{AttributeValue, Item, ItemKey, KeyType, Number};
 
-use crate::support::cluster::{Cluster, PATIENCE, until};
+use crate::support::cluster::{Cluster, Polling, until};
 use crate::support::history::{self, History, assert_same, verified};
 use crate::support::sample::{self, item, n, name, noise, s, schema, table_name};
 
@@ -29,7 +27,8 @@ const WRITERS: u64 = 4;
 const IDS: u64 = 4;
 /// Sort keys of each partition key.
 const PLACES: u64 = 6;
-const KILL_EVERY: Duration = Duration::from_secs(5);
+/// Operations of each writer between the return of a node and the next kill, on average.
+const OPERATIONS_PER_ROUND: u64 = 250;
 
 #[expect(clippy::disallowed_methods, reason = "for runs by hand")]
 fn setting(variable: &str, default: u64) -> u64 {
@@ -154,9 +153,8 @@ impl Writer {
 
     /// Finds out whether a write of unknown outcome was done.
     async fn look(&mut self, key: &Key, becomes: Option<Item>) {
-        let (table, its_key, deadline) = (&self.table.name, key_item(key), Instant::now() + PATIENCE);
+        let (table, its_key, polling) = (&self.table.name, key_item(key), Polling::begin());
         let now = loop {
-            assert!(Instant::now() < deadline, "{key:?} cannot be looked at");
             // This update takes the same way as the unknown write: once it is answered, that write has happened or
             // never will.
             let nothing = Some(Expression::new("REMOVE nothing"));
@@ -166,7 +164,7 @@ impl Writer {
             {
                 break now;
             }
-            tokio::time::sleep(Duration::from_millis(20)).await; // until there is a leader
+            polling.pause(&format!("reading {key:?}")).await;
         };
         let before = self.items.get(key);
         assert!(
@@ -461,8 +459,8 @@ impl Writer {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_operations_while_nodes_die_are_what_a_model_says() {
     let seed = setting("WATERTABLE_SEED", 1);
-    let seconds = setting("WATERTABLE_RANDOM_SECONDS", 20);
-    eprintln!("WATERTABLE_SEED={seed} WATERTABLE_RANDOM_SECONDS={seconds}");
+    let kills = setting("WATERTABLE_ROUNDS", 4);
+    eprintln!("WATERTABLE_SEED={seed} WATERTABLE_ROUNDS={kills}");
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client();
     let new = NewTable {
@@ -490,18 +488,21 @@ async fn random_operations_while_nodes_die_are_what_a_model_says() {
         writers.spawn(async move { writer.run(&stop, &done).await });
     }
     let mut random = Random(noise(seed ^ 0xdead));
-    let began = Instant::now();
-    let mut kills = 0;
-    while began.elapsed() < Duration::from_secs(seconds) && writers.len() == WRITERS as usize {
-        tokio::time::sleep(KILL_EVERY.min(Duration::from_secs(seconds))).await; // until the next kill is due
-        if let Some(early) = writers.try_join_next() {
-            early.expect("a writer found nothing wrong");
-        }
+    let mut go_on = async |operations: u64| {
+        let goal = done.load(Ordering::Relaxed) + operations * WRITERS;
+        until("operations going on", async || {
+            if let Some(early) = writers.try_join_next() {
+                early.expect("a writer found nothing wrong");
+            }
+            (done.load(Ordering::Relaxed) > goal).then_some(())
+        })
+        .await;
+    };
+    for _ in 0..kills {
+        go_on(OPERATIONS_PER_ROUND).await;
         let victim = random.below(3) as usize;
         cluster.kill(victim);
-        kills += 1;
-        let goal = done.load(Ordering::Relaxed) + 20 * WRITERS;
-        until("operations going on", async || (done.load(Ordering::Relaxed) > goal).then_some(())).await;
+        go_on(20).await;
         cluster.start_node(victim);
         cluster.ready().await;
     }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use watertable::client::{Client, Options};
 
 use crate::support::cluster::{Cluster, Node, until};
 use crate::support::sample;
@@ -109,13 +110,17 @@ async fn a_write_that_was_given_up_is_not_done_later() {
         let item = json!({"TableName": "late", "Item": {"id": {"S": format!("k{at}")}, "v": {"N": "1"}}});
         drop(node.begin_dynamodb("", "PutItem", &item.to_string())); // the client gives up
     }
-    tokio::time::sleep(Duration::from_millis(1100)).await; // until the node notices that it stood still (1 s)
+    // So does this client, after longer than the node needs to notice that it stood still (1 s).
+    let options = Options { deadline: Duration::from_secs(2), ..Options::default() };
+    let hurried = Client::connect(vec![node.address.clone()], options).expect("a good address");
+    hurried.list_tables().await.expect_err("the node is frozen");
     node.thaw();
     // The node accepts connections in order, so it has seen the earlier ones when it answers these.
     for at in 0..20 {
         let item = json!({"TableName": "late", "Item": {"id": {"S": format!("l{at}")}}});
         assert_eq!(node.dynamodb("PutItem", &item.to_string()).0, 200);
     }
+    assert!(node.log().contains("did not run for a while"), "the node has noticed");
     let scan = node.dynamodb("Scan", r#"{"TableName": "late", "ConsistentRead": true}"#).1;
     let ids = scan["Items"].as_array().expect("items").iter().filter_map(|item| item["id"]["S"].as_str());
     assert_eq!(ids.filter(|id| id.starts_with('k')).collect::<Vec<_>>(), [""; 0]);

@@ -12,9 +12,9 @@ use futures::TryStreamExt;
 use watertable::client::{Client, Kind, NewTable, Scan, Start, StreamViewType, Table, WriteOptions};
 use watertable::model::{Item, ItemKey};
 
-use crate::support::address::reserve;
-use crate::support::cluster::{Cluster, run_in, run_program, until};
+use crate::support::cluster::{Cluster, PATIENCE, run_program, until};
 use crate::support::history::{self, assert_same, verified};
+use crate::support::program::{Output, run_within, watertable};
 use crate::support::sample::{self, airport, item, key, n, noise, s};
 use crate::support::workload::{Outcome, Workload};
 
@@ -104,7 +104,7 @@ async fn what_cannot_be_run_is_refused_with_the_reason() {
             "`rocks` is no storage engine: say fjall, redb, sled or memory",
         ),
         ("", vec!["serve", "--partitions", "257"], "257 is not in 1..=256"),
-        ("", vec!["serve", "--bootstrap", "--join", "127.0.0.1:1"], "cannot be used with"),
+        ("", vec!["serve", "--bootstrap", "--join", &cluster.nodes[0].address], "cannot be used with"),
     ] {
         fs::write(&other, text).expect("written");
         let (status, error) = run_program(&arguments);
@@ -305,8 +305,11 @@ async fn a_damaged_item_store_is_put_aside_and_rebuilt() {
 #[tokio::test]
 async fn the_demo_ends_well_and_leaves_nothing() {
     // Takes the turn of the machine for the demo, which starts three nodes.
-    let cluster = Cluster::start(1).await;
-    let (status, said) = run_in(cluster.root(), &["demo", "--duration", "6s"]);
+    let cluster = Cluster::unstarted(0).await;
+    let mut demo = watertable();
+    demo.args(["demo", "--duration", "6s"]).env("TMPDIR", cluster.root());
+    let Output { status, stdout, stderr } = run_within(3 * PATIENCE, &mut demo, "");
+    let said = stdout + &stderr;
     assert!(status.success(), "{said}");
     for expected in
         ["is killed", "take writes again", "has caught up", "table and stream agree", "0 of them twice"]
@@ -419,10 +422,9 @@ async fn items_that_have_rotted_are_rebuilt_from_the_other_replicas() {
 #[tokio::test]
 async fn a_node_that_has_moved_tells_the_others() {
     let mut cluster = Cluster::start(3).await;
-    let reservation = reserve();
-    let address = reservation.address.clone();
     cluster.kill(2);
-    cluster.nodes[2].address.clone_from(&address);
+    cluster.nodes[2].change_address();
+    let address = cluster.nodes[2].address.clone();
     cluster.start_node(2);
     for at in 0..3 {
         until("the new address being known", async || {

@@ -1,23 +1,20 @@
 //! Retention: younger records stay and older ones are trimmed, on all replicas alike. A replica that was away for
-//! longer has the whole stream again.
+//! longer has the whole stream again. How soon old records go is checked by the simulator (its invariant *retention*).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::task::JoinSet;
-use tokio::time::Instant;
-use watertable::client::{Client, NewTable, Record, SequenceNumber, Start, StreamViewType, Table};
+use watertable::client::{
+    Client, NewTable, Record, SequenceNumber, Start, StreamViewType, Table, WriteOptions,
+};
 
 use super::dynamodb::counted;
-use crate::support::cluster::{Cluster, PATIENCE, until};
-use crate::support::history::all_of;
+use crate::support::cluster::{Cluster, Polling, until};
+use crate::support::history::{all_of, outlive_a_record};
 use crate::support::sample;
 use crate::support::workload::Workload;
-
-/// How much longer than the retention a record may stay, milliseconds: trimming runs once a second, a new leader has
-/// to be elected, and the machine may be busy.
-const LATE_MS: u64 = 10_000;
 
 #[expect(clippy::disallowed_methods, reason = "retention is about the time of day")]
 fn now_ms() -> u64 {
@@ -51,14 +48,16 @@ impl Follower {
         let (seen, mut task) = (Arc::<Mutex<Vec<(String, Record)>>>::default(), JoinSet::new());
         let into = seen.clone();
         task.spawn(async move {
-            // An interruption longer than the client's patience is an error, but the next call continues.
+            // An interruption longer than the client's deadline is an error, but the next call continues.
+            let mut outage = None;
             loop {
                 match subscription.next().await {
                     Ok(Some((shard, record))) => {
                         into.lock().expect("nobody panics").push((shard.to_string(), record));
+                        outage = None;
                     }
                     Ok(None) => return,
-                    Err(_) => tokio::time::sleep(Duration::from_millis(50)).await, // until a node answers
+                    Err(_) => outage.get_or_insert_with(Polling::begin).pause("the next record").await,
                 }
             }
         });
@@ -77,6 +76,49 @@ async fn horizons(cluster: &Cluster, at: usize, table: &Table) -> Option<Vec<(u6
     Some(of_table.map(|replica| (replica.group_id, replica.trim_index)).collect())
 }
 
+#[tokio::test]
+async fn each_table_has_its_own_retention() {
+    let (cluster, client, kept) = begin(1, "kept", 0, StreamViewType::KeysOnly).await;
+    client.put_item(&kept.name, &sample::key("older"), WriteOptions::default()).await.expect("it is put");
+    let arn = outlive_a_record(&cluster, "brief", 1000).await;
+    let shard = client.describe_stream(&arn).await.expect("a stream").shards.remove(0);
+    let refused = client.shard_iterator(&arn, &shard.id, &Start::After(shard.starting)).await;
+    assert_eq!(refused.expect_err("it would skip a record").reason(), "TrimmedDataAccessException");
+    let item = client.get_item(&sample::table_name("brief"), &sample::key("trimmed"), true).await;
+    assert!(item.expect("it is read").is_some(), "the item outlives its record");
+    let records = all_of(&client, &kept.latest_stream_arn.expect("a stream")).await.expect("its records");
+    assert_eq!(
+        records.into_iter().map(|(_, record)| record.keys).collect::<Vec<_>>(),
+        [sample::key("older")]
+    );
+}
+
+/// Reads the stream from each node in turn until none has `old` any more. Each read must have all records that the
+/// follower had seen before it, unless they are older than the retention by its end.
+async fn watch_until_trimmed(cluster: &Cluster, table: &Table, follower: &Follower, old: &Record) {
+    let arn = table.latest_stream_arn.as_deref().expect("a stream");
+    until("an old record being trimmed on all nodes", async || {
+        let mut is_left = false;
+        for at in 0..cluster.nodes.len() {
+            let known = follower.seen();
+            let read = all_of(&cluster.client_of(at), arn).await?;
+            let read_ms = now_ms();
+            let read: BTreeSet<&str> = read.iter().map(|(_, record)| record.event_id.as_str()).collect();
+            for (shard, record) in &known {
+                let age_ms = read_ms.saturating_sub(record.created_ms);
+                assert!(
+                    age_ms > table.retention_ms || read.contains(record.event_id.as_str()),
+                    "node {at}: record {} of {shard}, {age_ms} ms old, is missing",
+                    record.sequence_number
+                );
+            }
+            is_left |= read.contains(old.event_id.as_str());
+        }
+        (!is_left).then_some(())
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_younger_stays_and_what_is_older_goes() {
     const RETENTION_MS: u64 = 10_000;
@@ -84,52 +126,20 @@ async fn what_is_younger_stays_and_what_is_older_goes() {
         begin(3, "retention", RETENTION_MS, StreamViewType::NewAndOldImages).await;
     let arn = table.latest_stream_arn.clone().expect("a stream");
     let follower = Follower::start(&client, &arn).await;
-    let began = Instant::now();
     let workload = Workload::paced(&client, &table, 0, Duration::from_millis(20));
     workload.goes_on(3).await;
     let first = until("a record", async || follower.seen().first().cloned()).await;
     let token = client.shard_iterator(&arn, &first.0, &Start::At(first.1.sequence_number.clone())).await;
     let token = token.expect("an iterator");
-    let (mut looks, mut trimmed_looks, mut killed) = (0, 0, None);
-    while trimmed_looks < 24 || looks < 30 {
-        assert!(
-            began.elapsed() < PATIENCE,
-            "nothing is trimmed: {looks} looks, {trimmed_looks} after a trim"
-        );
-        // Half way through, a leader is killed and started again.
-        if killed.is_none() && trimmed_looks == 8 {
-            let victim = cluster.leader_of(&client, &table.name, 0).await;
-            cluster.kill(victim);
-            workload.goes_on(5).await;
-            cluster.start_node(victim);
-            killed = Some(victim);
-            cluster.ready().await;
-        }
-        let at = looks % 3;
-        let known = follower.seen();
-        let asked_ms = now_ms();
-        let Some(read) = all_of(&cluster.client_of(at), &arn).await else { continue };
-        let read_ms = now_ms();
-        let read: BTreeMap<&str, u64> =
-            read.iter().map(|(_, record)| (record.event_id.as_str(), record.created_ms)).collect();
-        for (shard, record) in &known {
-            let young = record.created_ms + RETENTION_MS >= read_ms;
-            assert!(
-                !young || read.contains_key(record.event_id.as_str()),
-                "look {looks} at node {at}: record {} of {shard}, {} ms old, is missing",
-                record.sequence_number,
-                read_ms.saturating_sub(record.created_ms)
-            );
-        }
-        let oldest_ms = asked_ms.saturating_sub(read.values().copied().min().unwrap_or(asked_ms));
-        assert!(
-            oldest_ms < RETENTION_MS + LATE_MS,
-            "look {looks} at node {at}: a record {oldest_ms} ms old is left"
-        );
-        looks += 1;
-        trimmed_looks += usize::from(!read.contains_key(first.1.event_id.as_str()));
-        tokio::time::sleep(Duration::from_millis(200)).await; // until the next look
-    }
+    watch_until_trimmed(&cluster, &table, &follower, &first.1).await;
+    // Trimming goes on under another leader.
+    let newest = follower.seen().into_iter().rfind(|(shard, _)| *shard == first.0).expect("a record");
+    let victim = cluster.leader_of(&client, &table.name, 0).await;
+    cluster.kill(victim);
+    workload.goes_on(5).await;
+    cluster.start_node(victim);
+    cluster.ready().await;
+    watch_until_trimmed(&cluster, &table, &follower, &newest.1).await;
     // Reading from the first record fails, instead of silently skipping what was trimmed.
     let trimmed = |error: watertable::client::Error| {
         assert_eq!(error.reason(), "TrimmedDataAccessException", "{error:?}");
@@ -150,10 +160,7 @@ async fn what_is_younger_stays_and_what_is_older_goes() {
     let begins = client.shard_iterator(&arn, &shard.id, &Start::At(shard.starting)).await;
     client.get_records(&begins.expect("an iterator"), 0).await.expect("the oldest records");
     let report = workload.stop().await;
-    eprintln!(
-        "retention: {looks} looks, {trimmed_looks} after a trim, longest pause {:?}",
-        report.longest_pause()
-    );
+    eprintln!("retention: longest pause {:?}", report.longest_pause());
     // All replicas agree on the horizon.
     until("the same trim horizon on all replicas", async || {
         let (a, b, c) = (
@@ -215,25 +222,18 @@ async fn the_log_stays_level_under_a_constant_writer() {
     const MIB: u64 = 1 << 20;
     let (cluster, client, table) = begin(1, "level", 3000, StreamViewType::NewImage).await;
     let workload = Workload::paced(&client, &table, 200_000, Duration::from_millis(25));
-    let (mut peak, mut peak_late, began) = (0, 0, Instant::now());
-    let written = until("512 MiB being written", async || {
-        let status = cluster.status(0).await?;
-        peak = peak.max(status.log_stream_bytes);
-        let metrics = cluster.nodes[0].http("/metrics");
-        let line = metrics.lines().find_map(|line| line.strip_prefix("watertable_log_bytes_total "))?;
-        let written: u64 = line.trim().parse().ok()?;
-        if written > 256 * MIB {
-            peak_late = peak_late.max(status.log_stream_bytes);
-        }
-        (written > 512 * MIB).then_some(written)
-    })
-    .await;
-    let rate = written as f64 / MIB as f64 / began.elapsed().as_secs_f64();
-    eprintln!("the log: {} MiB written, {rate:.0} MiB/s, at most {} MiB of disk", written / MIB, peak / MIB);
-    // Everything written in twice the retention, the segment being written, and one being trimmed.
-    let bound = (rate * 6.0) as u64 * MIB + 2 * 64 * MIB;
-    assert!(peak <= bound.max(256 * MIB), "{} MiB of disk, though {} would do", peak / MIB, bound / MIB);
-    assert!(peak_late <= peak && peak < written, "it grows with what is written");
+    // At most 32 MB are written in a second. So this is room for a retention's worth, the segment being written, and
+    // one being trimmed.
+    let level = 256 * MIB;
+    for goal in (64..=512).step_by(64) {
+        until(&format!("{goal} MiB being written, and the log being back at its level"), async || {
+            let metrics = cluster.nodes[0].http("/metrics");
+            let line = metrics.lines().find_map(|line| line.strip_prefix("watertable_log_bytes_total "))?;
+            let written: u64 = line.trim().parse().ok()?;
+            (written > goal * MIB && cluster.status(0).await?.log_stream_bytes <= level).then_some(())
+        })
+        .await;
+    }
     workload.stop().await;
 }
 

@@ -148,22 +148,24 @@ async fn iterators_start_where_they_should() {
     client.create_table(&new).await.expect("a table is created");
     let arn = cluster.everywhere(&new.name).await.latest_stream_arn.expect("a stream");
     let shard = client.describe_stream(&arn).await.expect("a stream").shards.remove(0);
-    for at in 0..20 {
-        client
-            .put_item(&new.name, &item([("id", s(format!("{}", at % 3))), ("at", n(at))]), plain())
-            .await
-            .expect("put");
-        if at == 9 {
-            tokio::time::sleep(std::time::Duration::from_millis(5)).await; // until the clock shows another time to start at
-        }
-    }
     let from = async |start: Start| {
         let iterator = client.shard_iterator(&arn, &shard.id, &start).await.expect("an iterator");
         assert!(iterator.starts_with(&arn), "{iterator}");
         read(&client, iterator, 0).await.0
     };
-    let all = from(Start::TrimHorizon).await;
-    assert_eq!(all.len(), 20);
+    let mut count = 0;
+    let all = until("records of different times", async || {
+        for at in count..count + 20 {
+            let whole = item([("id", s(format!("{}", at % 3))), ("at", n(at))]);
+            client.put_item(&new.name, &whole, plain()).await.expect("put");
+        }
+        count += 20;
+        let all = from(Start::TrimHorizon).await;
+        assert_eq!(all.len(), count);
+        (all[0].created_ms < all[count - 10].created_ms).then_some(all)
+    })
+    .await;
+    let (later, last) = (count - 10, count - 1);
     let at = |at: usize| all[at].sequence_number.clone();
     assert_eq!(numbers(&from(Start::At(at(5))).await), numbers(&all[5..]));
     assert_eq!(numbers(&from(Start::After(at(5))).await), numbers(&all[6..]));
@@ -172,12 +174,11 @@ async fn iterators_start_where_they_should() {
         numbers(&all),
         "at the shard's start"
     );
-    assert_eq!(from(Start::After(at(19))).await.len(), 0);
+    assert_eq!(from(Start::After(at(last))).await.len(), 0);
     assert_eq!(numbers(&from(Start::AtTimestamp(0)).await), numbers(&all));
-    let first = all.iter().position(|record| record.created_ms >= all[10].created_ms).expect("itself");
-    assert!(first > 0, "the pause made a difference");
-    assert_eq!(numbers(&from(Start::AtTimestamp(all[10].created_ms)).await), numbers(&all[first..]));
-    assert_eq!(from(Start::AtTimestamp(all[19].created_ms + 1)).await.len(), 0);
+    let first = all.iter().position(|record| record.created_ms >= all[later].created_ms).expect("itself");
+    assert_eq!(numbers(&from(Start::AtTimestamp(all[later].created_ms)).await), numbers(&all[first..]));
+    assert_eq!(from(Start::AtTimestamp(all[last].created_ms + 1)).await.len(), 0);
     // Reading again with other page sizes gives the same records.
     let iterator = client.shard_iterator(&arn, &shard.id, &Start::TrimHorizon).await.expect("an iterator");
     for limit in [1, 3, 20] {

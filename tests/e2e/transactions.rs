@@ -1,7 +1,5 @@
 //! Transactions while nodes fail and clients give up.
 
-use std::{fs, process::Command};
-
 use serde_json::{Value, json};
 use watertable::client::{
     Client, Consumed, ConsumerStart, Expression, Kind, OpenConsumer, Scan, Statement, StreamViewType,
@@ -12,6 +10,7 @@ use super::consumers::{background, open, text};
 use super::triggers::{create_table, put_all};
 use crate::support::cluster::{Cluster, until};
 use crate::support::history::key_in_each;
+use crate::support::program::{run, watertable};
 use crate::support::sample::{self, key, n, s};
 
 #[tokio::test]
@@ -171,14 +170,9 @@ async fn statements_read_and_write() {
     let gets = ["TXL", "SXF"].map(|id| Statement::new("SELECT * FROM airports WHERE id = ?").with(s(id)));
     assert_eq!(client.execute_together(&gets).await.expect("they are read"), [None, None]);
     let sum = format!("UPDATE airports SET n = n{} WHERE id = 'x'", "+1".repeat(3000));
-    let script = cluster.root().join("script.sql");
-    fs::write(&script, "INSERT INTO airports VALUE {'id': 'x'}; INSERT INTO airports VALUE {'id': 'x'}")
-        .expect("written");
-    let mut program = Command::new(env!("CARGO_BIN_EXE_watertable"));
-    program
-        .args(["sql", "--endpoint", &cluster.nodes[0].address])
-        .stdin(fs::File::open(&script).expect("a file"));
-    assert_eq!(program.status().expect("it runs").code(), Some(1), "the second is rejected, not invalid");
+    let script = "INSERT INTO airports VALUE {'id': 'x'}; INSERT INTO airports VALUE {'id': 'x'}";
+    let output = run(watertable().args(["sql", "--endpoint", &cluster.nodes[0].address]), script);
+    assert_eq!(output.status.code(), Some(1), "the second is rejected, not invalid: {output:?}");
     for wrong in ["SELECT FROM airports", "", &sum, &" ".repeat(8193)] {
         let error = client.execute(&Statement::new(wrong)).await.expect_err("it is no statement");
         assert_eq!(error.kind(), Kind::Invalid, "{error}");

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use tokio::sync::watch;
 use watertable::client::{Client, Kind, NewTable, StreamViewType, TriggerChange, TriggerSettings};
@@ -115,22 +114,24 @@ async fn a_call_under_way_ends_before_there_are_more_at_once() {
         if !is_first.swap(false, Ordering::SeqCst) {
             return Reply::ok();
         }
-        let released = async move { drop(held.wait_for(|released| *released).await) };
-        Reply::Held(Box::pin(released), Box::new(Reply::ok()))
+        Reply::ok_after(async move { held.wait_for(|released| *released).await.is_ok() })
     })
     .await;
     put_all(&client, &table, 4, 0..5).await;
     let trigger = create(&client, &new(&table, &function.url, TriggerSettings::default())).await;
     until("the function being called", async || (!waits.load(Ordering::SeqCst)).then_some(())).await;
-    put_all(&client, &table, 4, 5..10).await;
-    let settings = TriggerSettings { parallelization_factor: Some(4), ..TriggerSettings::default() };
-    let change = TriggerChange {
-        trigger_id: trigger.trigger_id.clone(),
-        settings: Some(settings),
-        ..TriggerChange::default()
-    };
-    client.update_trigger(&change).await.expect("it is changed");
-    tokio::time::sleep(Duration::from_millis(500)).await; // until another call would have come, if it did not wait
+    // A second trigger gets the same change later. When it has gone on, the first would have, if it did not wait.
+    let marker = Function::serve("/hook", |_| Reply::ok()).await;
+    let second = create(&client, &new(&table, &marker.url, TriggerSettings::default())).await;
+    put_all(&client, &table, 4, 5..8).await;
+    all_delivered(&marker, 4, 8).await;
+    for trigger_id in [trigger.trigger_id, second.trigger_id] {
+        let settings = TriggerSettings { parallelization_factor: Some(4), ..TriggerSettings::default() };
+        let change = TriggerChange { trigger_id, settings: Some(settings), ..TriggerChange::default() };
+        client.update_trigger(&change).await.expect("it is changed");
+    }
+    put_all(&client, &table, 4, 8..10).await;
+    all_delivered(&marker, 4, 10).await;
     assert!(function.calls().is_empty(), "the same keys are in two calls");
     release.send_replace(true);
     all_delivered(&function, 4, 10).await;
@@ -146,7 +147,8 @@ async fn what_is_given_up_does_not_feed_its_own_trigger() {
     let table = create_failures(&client, &cluster, Some(StreamViewType::NewImage)).await;
     let settings =
         TriggerSettings { on_failure: Some(format!("table:{table}")), ..TriggerSettings::default() };
-    let refused = client.create_trigger(&new(&table, "http://127.0.0.1:1/hook", settings)).await;
+    let function = Function::serve("/hook", |_| Reply::ok()).await;
+    let refused = client.create_trigger(&new(&table, &function.url, settings)).await;
     let refused = refused.expect_err("it would never end");
     assert!(refused.kind() == Kind::Invalid && refused.message().contains("failures itself"), "{refused}");
 }

@@ -5,6 +5,7 @@ use std::path::Path;
 use watertable::client::{TriggerSettings, WriteOptions};
 
 use super::triggers::{all_delivered, create, create_table, new, put_all};
+use crate::support::address::reserve;
 use crate::support::cluster::{Cluster, until};
 use crate::support::function::{Function, Reply, assert_in_order};
 use crate::support::sample::{item, n, s};
@@ -47,9 +48,8 @@ async fn a_function_that_is_not_there_is_waited_for() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();
     let table = create_table(&client, &cluster, "waiting", 1).await;
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-    let address = listener.local_addr().expect("an address");
-    drop(listener);
+    let reservation = reserve();
+    let address = &reservation.address;
     let settings = TriggerSettings { maximum_retry_attempts: Some(0), ..TriggerSettings::default() };
     let trigger = create(&client, &new(&table, &format!("http://{address}/hook"), settings)).await;
     let tried = client.test_trigger(&trigger.trigger_id).await.expect("tried").expect("nobody is there");
@@ -65,7 +65,7 @@ async fn a_function_that_is_not_there_is_waited_for() {
     assert!(shown.last_result.contains("cannot be reached"), "{}", shown.last_result);
     assert_eq!(shown.shards[0].attempts, 0, "it was not called");
     assert!(shown.shards[0].lag_millis > Some(0));
-    let listener = tokio::net::TcpListener::bind(address).await.expect("the port again");
+    let listener = tokio::net::TcpListener::bind(address).await.expect("it is reserved");
     let function = Function::serve_at(listener, "/hook", |_| Reply::ok());
     assert_eq!(client.test_trigger(&trigger.trigger_id).await.expect("tried"), None);
     all_delivered(&function, 2, 3).await;

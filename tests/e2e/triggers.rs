@@ -3,19 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use serde_json::{Value, json};
+use tokio::sync::watch;
 use watertable::client::{
     Client, Kind, NewTable, NewTrigger, Record, Start, StartingPosition, StreamViewType, Trigger,
     TriggerChange, TriggerFilters, TriggerSettings, WriteOptions,
 };
 use watertable::model::{AttributeName, KeyAttribute, KeySchema, KeyType, TableName};
 
+use super::consumers::text;
 use crate::support::cluster::{Cluster, until};
-use crate::support::function::{Function, Reply, assert_in_order};
-use crate::support::sample::{item, n, s};
+use crate::support::function::{Call, Function, Reply, assert_in_order};
+use crate::support::sample::{self, item, n, s};
 
 pub async fn create_table(client: &Client, cluster: &Cluster, name: &str, partitions: u32) -> TableName {
     let name = TableName::parse(name).expect("a name");
@@ -91,8 +92,13 @@ async fn what_is_written_is_delivered_once_and_in_order() {
     put_all(&client, &table, 5, 0..3).await;
     let oldest = Function::serve("/hook", |_| Reply::ok()).await;
     let latest = Function::serve("/hook", |_| Reply::ok()).await;
-    let lanes =
-        Function::serve("/hook", |_| Reply::Late(Duration::from_millis(20), Box::new(Reply::ok()))).await;
+    // It responds only after the last write, so that all its lanes are busy and records pile up.
+    let (written, is_written) = watch::channel(false);
+    let lanes = Function::serve("/hook", move |_| {
+        let mut is_written = is_written.clone();
+        Reply::ok_after(async move { is_written.wait_for(|is_written| *is_written).await.is_ok() })
+    })
+    .await;
     create(&client, &new(&table, &oldest.url, TriggerSettings::default())).await;
     let settings = TriggerSettings {
         parallelization_factor: Some(4),
@@ -107,6 +113,7 @@ async fn what_is_written_is_delivered_once_and_in_order() {
     };
     create(&client, &from_now).await;
     put_all(&client, &table, 5, 3..40).await;
+    written.send_replace(true);
     for function in [&oldest, &lanes] {
         all_delivered(function, 5, 40).await;
         assert_in_order(&function.delivered("id", "n"), 5, 40);
@@ -116,7 +123,7 @@ async fn what_is_written_is_delivered_once_and_in_order() {
         assert_eq!(numbers, &(3..40).collect::<Vec<_>>(), "exactly what was written since, once each");
     }
     let call = &lanes.calls()[0];
-    assert!(call.records().len() <= 10);
+    assert!(lanes.calls().iter().all(|call| call.records().len() <= 10));
     let signature = call.headers["x-watertable-signature"].to_str().expect("text");
     assert!(signature.starts_with("t=") && signature.contains(",v1="), "{signature}");
     let record = &call.records()[0];
@@ -221,7 +228,7 @@ async fn what_is_given_up_is_told_with_its_records() {
         let first = &event["Records"][0]["dynamodb"];
         match first["NewImage"]["n"]["N"].as_str() {
             Some("0") => Reply::Status(500, "no".to_owned()),
-            Some("1") => Reply::Late(Duration::from_secs(60), Box::new(Reply::ok())),
+            Some("1") => Reply::ok_after(std::future::pending::<()>()),
             Some("2") => {
                 let number = first["SequenceNumber"].clone();
                 Reply::Status(200, json!({"batchItemFailures": [{"itemIdentifier": number}]}).to_string())
@@ -245,7 +252,7 @@ async fn what_is_given_up_is_told_with_its_records() {
         batch_size: Some(1),
         maximum_retry_attempts: Some(0),
         report_batch_item_failures: Some(true),
-        timeout_millis: Some(200),
+        timeout_millis: Some(3000), // only the call that gets no response may reach it
         on_failure: Some(destination.url.clone()),
         ..TriggerSettings::default()
     };
@@ -268,7 +275,7 @@ async fn what_is_given_up_is_told_with_its_records() {
     }
     assert_eq!(told[0]["responseContext"]["statusCode"], 500);
     assert!(
-        told[1]["responseContext"]["errorMessage"].as_str().is_some_and(|error| error.contains("200 ms"))
+        told[1]["responseContext"]["errorMessage"].as_str().is_some_and(|error| error.contains("3000 ms"))
     );
     // Giving records up is no success: the trigger shows the problem until a call succeeds.
     let result = async |expected: &str| {
@@ -355,8 +362,8 @@ async fn a_trigger_is_changed_at_any_node() {
     let cluster = Cluster::start(3).await;
     let clients: Vec<Client> = (0..3).map(|at| cluster.client_of(at)).collect();
     let table = create_table(&clients[0], &cluster, "changed", 1).await;
-    let id =
-        create(&clients[0], &new(&table, "http://localhost/", TriggerSettings::default())).await.trigger_id;
+    let function = Function::serve("/hook", |_| Reply::ok()).await;
+    let id = create(&clients[0], &new(&table, &function.url, TriggerSettings::default())).await.trigger_id;
     for round in 1..=100_i32 {
         let first = TriggerSettings { maximum_retry_attempts: Some(round), ..TriggerSettings::default() };
         let second = TriggerSettings { batch_size: Some(round as u32), ..TriggerSettings::default() };
@@ -410,22 +417,22 @@ async fn tumbling_windows_add_up() {
     .await;
     let settings = TriggerSettings { tumbling_window_seconds: Some(1), ..TriggerSettings::default() };
     create(&client, &new(&table, &function.url, settings)).await;
-    for number in 1..=30 {
-        put(&client, &table, "key", number).await;
-        tokio::time::sleep(Duration::from_millis(50)).await; // until another window, now and then
-    }
+    let mut count = 0;
+    until("records in several windows", async || {
+        count += 1;
+        put(&client, &table, "key", count).await;
+        let start = |call: Call| call.event["window"]["start"].as_str().expect("a start").to_owned();
+        let windows: BTreeSet<String> = function.calls().into_iter().map(start).collect();
+        (count >= 30 && windows.len() > 1).then_some(())
+    })
+    .await;
     until("all windows being closed", async || {
         let calls = function.calls();
         let last = calls.iter().filter(|call| call.event["isFinalInvokeForWindow"] == true);
         let sum: u64 = last.filter_map(|call| call.event["state"]["sum"].as_u64()).sum();
-        (sum == 30 * 31 / 2).then_some(())
+        (sum == count * (count + 1) / 2).then_some(())
     })
     .await;
-    let mut windows: BTreeMap<String, usize> = BTreeMap::new();
-    for call in function.calls() {
-        *windows.entry(call.event["window"]["start"].as_str().expect("a start").to_owned()).or_default() += 1;
-    }
-    assert!(windows.len() > 1, "{windows:?}");
 }
 
 #[tokio::test]
@@ -440,7 +447,7 @@ async fn what_is_trimmed_meanwhile_is_told_of() {
         indexes: Vec::new(),
         stream: Some(StreamViewType::NewImage),
         partitions: 1,
-        retention_ms: 1000,
+        retention_ms: 5000, // the records that are to arrive must not be trimmed first
     };
     client.create_table(&created).await.expect("a table is created");
     let table = cluster.everywhere(&name).await;
@@ -495,11 +502,15 @@ async fn whatever_node_dies_nothing_is_skipped() {
     let client = cluster.client();
     let table = create_table(&client, &cluster, "killed", 3).await;
     let calls = Arc::new(AtomicUsize::new(0));
-    let count = calls.clone();
+    let (count, reader, name) = (calls.clone(), cluster.client(), table.clone());
     let function = Function::serve("/hook", move |_| match count.fetch_add(1, Ordering::SeqCst) % 7 {
         3 => Reply::Status(500, "now and then".to_owned()),
         5 => Reply::Status(503, "overloaded".to_owned()),
-        _ => Reply::Late(Duration::from_millis(5), Box::new(Reply::ok())),
+        // It has work to do, so calls are under way when a node dies.
+        _ => {
+            let (reader, name) = (reader.clone(), name.clone());
+            Reply::ok_after(async move { reader.get_item(&name, &sample::key("key-0"), true).await })
+        }
     })
     .await;
     let settings = TriggerSettings {
@@ -514,7 +525,11 @@ async fn whatever_node_dies_nothing_is_skipped() {
         let (from, to) = (round as u64 * 50, round as u64 * 50 + 50);
         let write = put_all(&client, &table, keys, from..to);
         let kill = async {
-            tokio::time::sleep(Duration::from_millis(100 + 70 * round as u64)).await; // until some writes are done
+            until("some of the writes being done", async || {
+                let item = client.get_item(&table, &sample::key("key-0"), true).await.ok()??;
+                (text(&item, "n")?.parse::<u64>().ok()? >= from + 5 + 7 * round as u64).then_some(())
+            })
+            .await;
             cluster.kill(victim);
         };
         tokio::join!(write, kill);

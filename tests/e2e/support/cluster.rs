@@ -17,22 +17,42 @@ use watertable::model::TableName;
 use super::address::{Reservation, reserve};
 use super::program::{self, PROGRAM, run, watertable};
 
-/// How long a test waits for a condition.
+/// How long a test waits for a condition. It only ends tests that hang, and says nothing about speed.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 static TURNS: Semaphore = Semaphore::const_new(2);
 
 /// Waits until `look` finds something.
 pub async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let polling = Polling::begin();
     loop {
         if let Some(found) = look().await {
             return found;
         }
-        assert!(Instant::now() < deadline, "{what}: not within {PATIENCE:?}");
-        tokio::time::sleep(LOOK).await; // until `look` finds something
+        polling.pause(what).await;
+    }
+}
+
+/// The loop of [`until`], for where a closure does not do: in a task, or with a report of its own at the deadline.
+pub struct Polling {
+    deadline: Instant,
+}
+
+impl Polling {
+    pub fn begin() -> Self {
+        Self { deadline: Instant::now() + PATIENCE }
+    }
+
+    pub fn is_overdue(&self) -> bool {
+        Instant::now() >= self.deadline
+    }
+
+    /// Waits before the next check for `what`. Panics after the deadline.
+    pub async fn pause(&self, what: &str) {
+        assert!(!self.is_overdue(), "{what}: not within {PATIENCE:?}");
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -318,6 +338,7 @@ impl Node {
     }
 
     /// Freezes the process, as if the machine swaps or its hypervisor is busy; returns when all threads stand still.
+    /// Needs Linux, so only slow tests use it.
     pub async fn freeze(&self) {
         self.signal("-STOP");
         let tasks = format!("/proc/{}/task", self.child.as_ref().expect("it runs").id());

@@ -5,7 +5,6 @@ use std::fmt::Debug;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use axum::Router;
 use axum::body::Bytes;
@@ -26,8 +25,6 @@ use tokio_rustls::server::TlsStream;
 /// An answer of the function.
 pub enum Reply {
     Status(u16, String),
-    /// After a pause.
-    Late(Duration, Box<Reply>),
     /// Once a future is done.
     Held(BoxFuture<'static, ()>, Box<Reply>),
     /// With the header by which Lambda reports a failed function.
@@ -37,6 +34,11 @@ pub enum Reply {
 impl Reply {
     pub fn ok() -> Self {
         Self::Status(200, String::new())
+    }
+
+    /// Succeeds once `event` is done.
+    pub fn ok_after(event: impl Future + Send + 'static) -> Self {
+        Self::Held(Box::pin(async move { drop(event.await) }), Box::new(Self::ok()))
     }
 }
 
@@ -185,10 +187,6 @@ impl Drop for Function {
 async fn in_time(mut reply: Reply) -> Reply {
     loop {
         reply = match reply {
-            Reply::Late(pause, then) => {
-                tokio::time::sleep(pause).await; // until a slow function answers
-                *then
-            }
             Reply::Held(happened, then) => {
                 happened.await;
                 *then
@@ -212,7 +210,7 @@ fn into_response(reply: Reply) -> Response {
             (StatusCode::from_u16(status).expect("a status"), body).into_response()
         }
         Reply::Failed(body) => ([("x-amz-function-error", "Unhandled")], body).into_response(),
-        Reply::Late(_, then) | Reply::Held(_, then) => into_response(*then),
+        Reply::Held(_, then) => into_response(*then),
     }
 }
 

@@ -3,17 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use futures::TryStreamExt;
-use tokio::time::Instant;
 use watertable::client::{
-    Client, EventName, Options, Record, Scan, SequenceNumber, Start, Table, WriteOptions,
+    Client, EventName, NewTable, Options, Record, Scan, SequenceNumber, Start, StreamViewType, Table,
+    WriteOptions,
 };
 use watertable::model::{Item, ItemKey, KeySchema, KeyType, TableName};
 
-use super::cluster::{PATIENCE, until};
-use super::sample::{b, n, s};
+use super::cluster::{Cluster, Polling, until};
+use super::sample::{self, b, key, n, s};
 
 static ENDS: AtomicU64 = AtomicU64::new(0);
 
@@ -84,7 +83,7 @@ impl History {
         arn: &str,
         enough: impl Fn(&[(String, Record)]) -> bool,
     ) -> Self {
-        let deadline = Instant::now() + PATIENCE;
+        let polling = Polling::begin();
         let mut history = Self::default();
         let stream = client.describe_stream(arn).await.expect("the stream is there");
         let mut iterators = BTreeMap::new();
@@ -93,7 +92,7 @@ impl History {
             iterators.insert(shard.id.clone(), iterator.expect("an iterator"));
         }
         while !iterators.is_empty() && !enough(&history.records) {
-            if Instant::now() >= deadline {
+            if polling.is_overdue() {
                 history.stalled(client, &iterators).await;
             }
             let mut came = false;
@@ -105,8 +104,8 @@ impl History {
                     iterators.insert(shard, next);
                 }
             }
-            if !came {
-                tokio::time::sleep(Duration::from_millis(20)).await; // until records come
+            if !came && !polling.is_overdue() {
+                polling.pause("more records").await;
             }
         }
         history
@@ -216,4 +215,16 @@ pub async fn all_of(client: &Client, arn: &str) -> Option<Vec<(String, Record)>>
         }
     }
     Some(records)
+}
+
+/// Writes a record into a new table, and waits until it is trimmed: by then the nodes' periodic work has run for at
+/// least `retention_ms`. Returns the ARN of the stream.
+pub async fn outlive_a_record(cluster: &Cluster, name: &str, retention_ms: u64) -> String {
+    let client = cluster.client();
+    let new = NewTable { partitions: 1, retention_ms, ..sample::table(name, Some(StreamViewType::KeysOnly)) };
+    client.create_table(&new).await.expect("a table is created");
+    let arn = cluster.everywhere(&new.name).await.latest_stream_arn.expect("a stream");
+    client.put_item(&new.name, &key("trimmed"), WriteOptions::default()).await.expect("it is put");
+    until("the record being trimmed", async || all_of(&client, &arn).await?.is_empty().then_some(())).await;
+    arn
 }

@@ -75,7 +75,7 @@ fn wait_for_exit(child: &mut Child, timeout: Duration) -> Option<ExitStatus> {
         if let Some(status) = child.try_wait().expect("a child") {
             return Some(status);
         }
-        std::thread::sleep(POLL_INTERVAL); // until it has ended
+        std::thread::sleep(POLL_INTERVAL);
     }
     let _ = child.kill(); // it may have ended just now
     child.wait().expect("a child can be waited for");

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use tokio::time::Instant;
+use tokio::time::{Instant, Interval, MissedTickBehavior};
 use watertable::client::{Client, Error, Expression, Kind, Prepared, Record, Table, WriteOptions};
 use watertable::model::{AttributeValue, Item};
 
@@ -64,11 +64,16 @@ pub struct Report {
 impl Workload {
     /// Starts writers for every partition of a table. `padding`: bytes added to each item.
     pub fn start(client: &Client, table: &Table, padding: usize) -> Self {
-        Self::paced(client, table, padding, Duration::ZERO)
+        Self::spawn(client, table, padding, None)
     }
 
-    /// The same, with a pause after each write.
-    pub fn paced(client: &Client, table: &Table, padding: usize, pause: Duration) -> Self {
+    /// The same with a rate limit, which bounds the data that a test produces: each writer begins at most one write in
+    /// each `period`.
+    pub fn paced(client: &Client, table: &Table, padding: usize, period: Duration) -> Self {
+        Self::spawn(client, table, padding, Some(period))
+    }
+
+    fn spawn(client: &Client, table: &Table, padding: usize, period: Option<Duration>) -> Self {
         let stop = Arc::<AtomicBool>::default();
         let done: Arc<Vec<AtomicU64>> =
             Arc::new((0..WRITERS * table.partitions.len()).map(|_| AtomicU64::new(0)).collect());
@@ -86,7 +91,9 @@ impl Workload {
                     padding,
                 };
                 let (stop, done) = (stop.clone(), done.clone());
-                writers.spawn(async move { task.run(mine, pause, (&stop, &done[place])).await });
+                writers.spawn(
+                    async move { task.run(mine, period.map(rate_limit), (&stop, &done[place])).await },
+                );
             }
         }
         Self { stop, done, writers }
@@ -110,6 +117,12 @@ impl Workload {
     }
 }
 
+fn rate_limit(period: Duration) -> Interval {
+    let mut interval = tokio::time::interval(period);
+    interval.set_missed_tick_behavior(MissedTickBehavior::Delay); // no burst after a failover
+    interval
+}
+
 /// A writer for one partition.
 struct Writer {
     client: Client,
@@ -123,7 +136,7 @@ impl Writer {
     async fn run(
         &self,
         keys: Vec<String>,
-        pause: Duration,
+        mut rate_limit: Option<Interval>,
         (stop, done): (&AtomicBool, &AtomicU64),
     ) -> Diary {
         let mut diary = Diary { partition: self.partition, ..Diary::default() };
@@ -145,8 +158,8 @@ impl Writer {
                 diary.acknowledged_at.push(Instant::now());
             }
             diary.attempts.entry(id).or_default().push(Attempt { value, outcome });
-            if !pause.is_zero() {
-                tokio::time::sleep(pause).await; // a pace, until the writers are stopped
+            if let Some(rate_limit) = &mut rate_limit {
+                rate_limit.tick().await;
             }
         }
         diary
