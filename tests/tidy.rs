@@ -1,4 +1,4 @@
-//! Tests the structure and style of the repository: which room may import which, which rooms are pure, how long
+//! Tests the structure and style of the repository: which module may import which, which modules are pure, how long
 //! functions may be, and which words are forbidden. It reads the sources as text; rules that need types are in
 //! `clippy.toml`.
 //!
@@ -19,9 +19,9 @@ mod source;
 // ---------------------------------------------------------------------------------------------------------------------
 // What the rules allow.
 
-/// The rooms from the lowest layer to the highest, and what each may import besides itself. Imports go strictly
-/// downward; rooms of the same layer do not import each other.
-const ROOMS: &[(&str, &str)] = &[
+/// The top-level modules from the lowest layer to the highest, and what each may import besides itself. Imports go strictly
+/// downward; modules of the same layer do not import each other.
+const LAYERS: &[(&str, &str)] = &[
     ("model", ""),
     ("expression", "model"),
     ("partiql", "model"),
@@ -77,7 +77,7 @@ const ROOMS: &[(&str, &str)] = &[
     ("main", ""),
 ];
 
-/// Roots of packages: lists of rooms.
+/// Roots of packages: lists of modules.
 const PACKAGES: &[&str] = &["core", "wire", "engine", "apis", "commands"];
 
 /// Exceptions from the table above: file, import, reason.
@@ -86,10 +86,10 @@ const IMPORTS_ALLOWED: &[(&str, &str, &str)] = &[
     ("src/cli/serve.rs", "raft", "`serve` puts a node together, and its timing is the default"),
 ];
 
-/// Rooms without side effects: time, randomness and ids are arguments.
+/// Modules without side effects: time, randomness and ids are arguments.
 const PURE: &[&str] =
     &["model", "access", "expression", "partition", "stream", "delivery", "catalog", "health"];
-/// Words that must not occur in the code of a pure room.
+/// Words that must not occur in the code of a pure module.
 const IMPURE_WORDS: &[&str] = &[
     "async",
     "await",
@@ -103,7 +103,7 @@ const IMPURE_WORDS: &[&str] = &[
     "openraft",
     "tonic",
 ];
-/// Parts of the standard library that a pure room must not use.
+/// Parts of the standard library that a pure module must not use.
 const IMPURE_STD: &[&str] = &["std::fs", "std::net", "std::thread", "std::env", "std::process"];
 
 const FUNCTION_LINES_MAX: usize = 70;
@@ -126,7 +126,7 @@ const FOREIGN: &[&str] = &[
     concat!("/hom", "e/"),
 ];
 
-/// Rooms whose code runs on the threads that also carry Raft's heartbeats.
+/// Modules whose code runs on the threads that also carry Raft's heartbeats.
 const ON_THE_RUNTIME: &[&str] =
     &["raft", "node", "controller", "feeds", "guard", "operations", "grpc", "dynamodb", "server"];
 /// Calls that wait for the disk or for another thread.
@@ -144,19 +144,33 @@ const BLOCKING: &[&str] = &[
     "block_on(",
 ];
 
+/// The only test code that may sleep on the real clock, between two checks of a condition: file, function.
+const POLLING: &[(&str, &str)] = &[
+    ("tests/e2e/support/cluster.rs", "pause"),
+    ("tests/e2e/support/program.rs", "wait_for_exit"),
+    ("src/log/polling.rs", "until"),
+];
+
+/// What is read: these folders and files of the top folder, and its Markdown.
+const TOP_FOLDERS: &[&str] = &["src", "tests", "simulation", "proto", "deploy", "docs", ".ci"];
+const TOP_FILES: &[&str] = &["Cargo.toml", "Cargo.lock", "clippy.toml"];
+/// Folders that tools write, at any depth.
+const BUILD_OUTPUT: &[&str] =
+    &["target", "node_modules", "dist", "__pycache__", ".venv", ".mypy_cache", ".ruff_cache"];
+
 /// The registry of all dependencies. The address of a mirror does not belong in the lock file.
 const REGISTRY: &str = "registry+https://github.com/rust-lang/crates.io-index";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Rule {
     Import,
-    UnknownRoom,
+    UnknownModule,
     Pure,
     Openraft,
     FunctionLength,
     Ratchet,
     Name,
-    Door,
+    ModuleDocs,
     Owner,
     Unfinished,
     Unwrap,
@@ -169,13 +183,13 @@ enum Rule {
 impl Rule {
     const ALL: &[Self] = &[
         Self::Import,
-        Self::UnknownRoom,
+        Self::UnknownModule,
         Self::Pure,
         Self::Openraft,
         Self::FunctionLength,
         Self::Ratchet,
         Self::Name,
-        Self::Door,
+        Self::ModuleDocs,
         Self::Owner,
         Self::Unfinished,
         Self::Unwrap,
@@ -189,21 +203,21 @@ impl Rule {
     fn advice(self) -> &'static str {
         match self {
             Self::Import => {
-                "move what is needed down, or define a port here; ROOMS in tests/tidy.rs says who may"
+                "move what is needed down, or define a port here; LAYERS in tests/tidy.rs says who may"
             }
-            Self::UnknownRoom => "give the room its place in ROOMS in tests/tidy.rs",
+            Self::UnknownModule => "give the module its layer in LAYERS in tests/tidy.rs",
             Self::Pure => "pass it as an argument; IO lives in log, storage, rpc and above",
             Self::Openraft => "say it in src/raft and offer it there in our own words",
             Self::FunctionLength => "split it where a step has a name",
             Self::Ratchet => "lower or drop the entry in LONG_FUNCTIONS: it may only shrink",
             Self::Name => "name it after the thing in it",
-            Self::Door => {
-                "begin with `//!`: what the room is for, its invariants, what is deliberately absent"
+            Self::ModuleDocs => {
+                "begin with `//!`: what the module is for, its invariants, what is deliberately absent"
             }
             Self::Owner => "write TODO(name), or do it",
             Self::Unfinished => "finish it or leave it out",
             Self::Unwrap => "return the error, or `expect(\"why this cannot be\")`",
-            Self::Sleep => "wait for a signal; where one polls, a comment says \"until\" what",
+            Self::Sleep => "wait for a condition with `until`, or pause the clock (`start_paused = true`)",
             Self::Blocking => "do it in `Environment::blocking` or `storage::aside`",
             Self::Foreign => "the repository speaks of the product alone",
             Self::Registry => "resolve against the public registry",
@@ -229,15 +243,11 @@ impl fmt::Display for Finding {
 type Tree = BTreeMap<String, String>;
 
 #[test]
-fn the_house_is_tidy() {
+fn the_repository_follows_its_rules() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut tree = Tree::new();
-    for place in ["src", "tests", "simulation", "proto", "deploy", "docs", ".ci"] {
-        read_below(root, &root.join(place), &mut tree);
-    }
-    for file in ["Cargo.toml", "Cargo.lock", "README.md", "clippy.toml"] {
-        let text = std::fs::read_to_string(root.join(file));
-        tree.insert(file.to_owned(), text.unwrap_or_else(|error| panic!("{file}: {error}")));
+    let tree = read_tree(root);
+    for file in TOP_FILES.iter().chain(&["README.md"]) {
+        assert!(tree.contains_key(*file), "{file} was not found in {}", root.display());
     }
     assert!(tree.contains_key("src/model.rs"), "the sources were not found below {}", root.display());
     let findings = check(&tree, LONG_FUNCTIONS);
@@ -245,14 +255,26 @@ fn the_house_is_tidy() {
     assert!(findings.is_empty(), "{} untidy places:{list}", findings.len());
 }
 
-fn read_below(root: &Path, place: &Path, tree: &mut Tree) {
-    for entry in std::fs::read_dir(place).into_iter().flatten().flatten() {
-        let path = entry.path();
-        if path.is_dir() {
-            read_below(root, &path, tree);
-        } else if let Ok(text) = std::fs::read_to_string(&path) {
-            let name = path.strip_prefix(root).expect("it is below the root");
-            tree.insert(name.to_string_lossy().into_owned(), text);
+fn read_tree(root: &Path) -> Tree {
+    let mut tree = Tree::new();
+    for entry in std::fs::read_dir(root).expect("the top folder can be read").flatten() {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if TOP_FOLDERS.contains(&name.as_str()) || TOP_FILES.contains(&name.as_str()) || name.ends_with(".md")
+        {
+            read_into(&mut tree, root, &entry.path());
+        }
+    }
+    tree
+}
+
+/// Adds a text file, or those below a folder.
+fn read_into(tree: &mut Tree, root: &Path, path: &Path) {
+    if !path.is_dir() {
+        let name = path.strip_prefix(root).expect("it is below the root").to_string_lossy().into_owned();
+        tree.extend(std::fs::read_to_string(path).map(|text| (name, text)));
+    } else if !BUILD_OUTPUT.iter().any(|name| path.ends_with(name)) {
+        for entry in std::fs::read_dir(path).expect("a folder can be read").flatten() {
+            read_into(tree, root, &entry.path());
         }
     }
 }
@@ -267,8 +289,8 @@ fn check(tree: &Tree, long_functions: &[(&str, &str, usize)]) -> Vec<Finding> {
     let test_files: BTreeSet<String> = sources
         .iter()
         .flat_map(|source| {
-            let room = source.path.trim_end_matches(".rs");
-            source.test_modules.iter().map(move |module| format!("{room}/{module}.rs"))
+            let parent = source.path.trim_end_matches(".rs");
+            source.test_modules.iter().map(move |module| format!("{parent}/{module}.rs"))
         })
         .collect();
     for source in &mut sources {
@@ -276,14 +298,14 @@ fn check(tree: &Tree, long_functions: &[(&str, &str, usize)]) -> Vec<Finding> {
             source.test.fill(true);
         }
         imports(source, &mut findings);
-        worlds(source, &mut findings);
+        purity(source, &mut findings);
         lengths(source, long_functions, &mut findings);
         unfinished(source, &mut findings);
         sleeps(source, &mut findings);
         blocks(source, &mut findings);
     }
     ratchet(&sources, long_functions, &mut findings);
-    doors(tree, &mut findings);
+    module_docs(tree, &mut findings);
     for (path, text) in tree {
         names(path, &mut findings);
         words(path, text, &mut findings);
@@ -302,34 +324,40 @@ fn is_within(path: &str, place: &str) -> bool {
 }
 
 fn imports(source: &Source<'_>, findings: &mut Vec<Finding>) {
-    let Some(room) = source.room().filter(|room| !PACKAGES.contains(room)) else { return };
-    let Some((_, below)) = ROOMS.iter().find(|(name, _)| *name == room) else {
-        return find(findings, source.path, 1, Rule::UnknownRoom, format!("the room {room} has no layer"));
+    let Some(module) = source.module().filter(|module| !PACKAGES.contains(module)) else { return };
+    let Some((_, below)) = LAYERS.iter().find(|(name, _)| *name == module) else {
+        return find(
+            findings,
+            source.path,
+            1,
+            Rule::UnknownModule,
+            format!("the module {module} has no layer"),
+        );
     };
-    let up = if source.is_door() { "super" } else { "super::super" };
+    let up = if source.is_module_root() { "super" } else { "super::super" };
     for (line, path) in source.paths("crate").into_iter().chain(source.paths(up)) {
-        let mut places = below.split_whitespace().chain([room]);
+        let mut places = below.split_whitespace().chain([module]);
         let allowed =
             IMPORTS_ALLOWED.iter().any(|(file, place, _)| *file == source.path && is_within(&path, place));
         if !allowed && !places.any(|place| is_within(&path, place)) {
-            find(findings, source.path, line, Rule::Import, format!("{room} imports crate::{path}"));
+            find(findings, source.path, line, Rule::Import, format!("{module} imports crate::{path}"));
         }
     }
 }
 
-fn worlds(source: &Source<'_>, findings: &mut Vec<Finding>) {
-    let pure = source.room().filter(|room| PURE.contains(room));
+fn purity(source: &Source<'_>, findings: &mut Vec<Finding>) {
+    let pure = source.module().filter(|module| PURE.contains(module));
     for (line, word) in source.words() {
-        if let Some(room) = pure.filter(|_| IMPURE_WORDS.contains(&word)) {
-            find(findings, source.path, line, Rule::Pure, format!("{room} is pure and says `{word}`"));
+        if let Some(module) = pure.filter(|_| IMPURE_WORDS.contains(&word)) {
+            find(findings, source.path, line, Rule::Pure, format!("{module} is pure and says `{word}`"));
         }
-        if word.starts_with("openraft") && source.room().is_some_and(|room| room != "raft") {
+        if word.starts_with("openraft") && source.module().is_some_and(|module| module != "raft") {
             find(findings, source.path, line, Rule::Openraft, format!("`{word}` outside of src/raft"));
         }
     }
     for (line, path) in pure.map(|_| source.paths("std")).unwrap_or_default() {
         if IMPURE_STD.iter().any(|place| is_within(&format!("std::{path}"), place)) {
-            find(findings, source.path, line, Rule::Pure, format!("a pure room uses std::{path}"));
+            find(findings, source.path, line, Rule::Pure, format!("a pure module uses std::{path}"));
         }
     }
 }
@@ -385,19 +413,28 @@ fn sleeps(source: &Source<'_>, findings: &mut Vec<Finding>) {
     if source.path.starts_with("tests/bench/") {
         return; // benchmarks measure time
     }
-    let comments: Vec<&str> = source.comments.lines().collect();
-    for (at, line) in source.code.lines().enumerate().filter(|(at, _)| source.test[*at]) {
-        if line.replace("asleep(", "").contains("sleep(") || line.contains("sleep_until(") {
-            let near = comments[at.saturating_sub(1)..=at.min(comments.len() - 1)].join(" ");
-            if !near.contains("until") {
-                find(findings, source.path, at + 1, Rule::Sleep, "a test sleeps");
-            }
+    let lines: Vec<&str> = source.code.lines().collect();
+    let is_paused = |attribute: &&str| attribute.contains("start_paused = true");
+    let attributes: Vec<&str> = lines.iter().copied().filter(|line| line.contains("#[tokio::test")).collect();
+    // Then the functions that these tests call have a paused clock, too.
+    let are_all_paused = !attributes.is_empty() && attributes.iter().all(is_paused);
+    for (at, line) in lines.iter().enumerate().filter(|(at, _)| source.test[*at]) {
+        if !line.replace("asleep(", "").contains("sleep(") && !line.contains("sleep_until(") {
+            continue;
+        }
+        let (first_line, name) = source.function_around(at + 1).unwrap_or((1, ""));
+        let above = lines[..first_line - 1].iter().copied().rev();
+        let is_in_paused_test =
+            above.take_while(|line| line.trim().starts_with("#[")).any(|line| is_paused(&line));
+        let is_simulated = (is_in_paused_test || are_all_paused) && !line.contains("thread::sleep(");
+        if !is_simulated && !POLLING.contains(&(source.path, name)) {
+            find(findings, source.path, at + 1, Rule::Sleep, "a test sleeps");
         }
     }
 }
 
 fn blocks(source: &Source<'_>, findings: &mut Vec<Finding>) {
-    if !source.room().is_some_and(|room| ON_THE_RUNTIME.contains(&room)) {
+    if !source.module().is_some_and(|module| ON_THE_RUNTIME.contains(&module)) {
         return;
     }
     let lines: Vec<&str> = source.code.lines().collect();
@@ -414,15 +451,21 @@ fn blocks(source: &Source<'_>, findings: &mut Vec<Finding>) {
     }
 }
 
-fn doors(tree: &Tree, findings: &mut Vec<Finding>) {
+fn module_docs(tree: &Tree, findings: &mut Vec<Finding>) {
     for (path, text) in tree {
         let Some(inside) = path.strip_prefix("src/").filter(|path| path.ends_with(".rs")) else { continue };
-        let door = inside.split_once('/').map_or(path.clone(), |(room, _)| format!("src/{room}.rs"));
-        if !tree.contains_key(&door) {
-            find(findings, path, 1, Rule::Door, format!("a room without a door: there is no {door}"));
+        let root = inside.split_once('/').map_or(path.clone(), |(module, _)| format!("src/{module}.rs"));
+        if !tree.contains_key(&root) {
+            find(
+                findings,
+                path,
+                1,
+                Rule::ModuleDocs,
+                format!("a module without a root file: there is no {root}"),
+            );
         }
         if !text.starts_with("//! ") {
-            find(findings, path, 1, Rule::Door, "it does not say what it is for");
+            find(findings, path, 1, Rule::ModuleDocs, "it does not say what it is for");
         }
     }
 }

@@ -18,7 +18,7 @@ fn bad_examples() -> Vec<(Rule, &'static str, String)> {
         one(Rule::Import, "src/grpc.rs", "//! D.\nfn f() { let a = crate::raft::Role::Leader; }"),
         one(Rule::Import, "src/rpc.rs", "//! D.\nuse super::log::Log;"),
         one(Rule::Import, "src/raft.rs", "//! D.\nuse crate\n::node::Node;".replace("\n:", ":").as_str()),
-        one(Rule::UnknownRoom, "src/attic.rs", "//! D.\n"),
+        one(Rule::UnknownModule, "src/attic.rs", "//! D.\n"),
         one(Rule::Pure, "src/model.rs", "//! D.\nasync fn f() {}"),
         one(Rule::Pure, "src/stream.rs", "//! D.\nuse std::{fmt, fs::File};"),
         one(Rule::Pure, "src/catalog.rs", "//! D.\nuse std::time::Instant;"),
@@ -31,14 +31,26 @@ fn bad_examples() -> Vec<(Rule, &'static str, String)> {
         ),
         one(Rule::Name, "tests/util.rs", ""),
         one(Rule::Name, "simulation/src/mod.rs", ""),
-        one(Rule::Door, "src/storage.rs", "use std::fmt;"),
+        one(Rule::ModuleDocs, "src/storage.rs", "use std::fmt;"),
         one(Rule::Owner, "build.rs", concat!("// TO", "DO: later")),
         one(Rule::Owner, "build.rs", concat!("// TO", "DO(): later")),
         one(Rule::Unfinished, "build.rs", concat!("fn f() { tod", "o!() }")),
         one(Rule::Unfinished, "build.rs", concat!("/* FIX", "ME */")),
         one(Rule::Unwrap, "src/grpc.rs", "//! D.\nfn f() { g().unwrap(); }\n#[cfg(test)]\nmod tests { }"),
         one(Rule::Sleep, "tests/e2e/main.rs", "fn f() { thread::sleep(SECOND); }"),
-        one(Rule::Sleep, "tests/e2e/main.rs", "fn f() { tokio::time::sleep(S).await; // a bit\n }"),
+        one(Rule::Sleep, "tests/e2e/main.rs", "fn f() { tokio::time::sleep(S).await; // until done\n }"),
+        one(Rule::Sleep, "tests/e2e/main.rs", "fn pause() { sleep(S); }"),
+        one(Rule::Sleep, "tests/e2e/support/cluster.rs", "fn pause() {}\nfn f() { sleep_until(T); }"),
+        one(
+            Rule::Sleep,
+            "tests/a.rs",
+            "#[tokio::test(start_paused = true)]\nasync fn f() { thread::sleep(S); }",
+        ),
+        one(
+            Rule::Sleep,
+            "tests/a.rs",
+            "#[tokio::test(start_paused = true)]\nasync fn f() {}\n#[tokio::test]\nasync fn g() { sleep(S).await; }",
+        ),
         one(
             Rule::Sleep,
             "src/log.rs",
@@ -63,7 +75,11 @@ fn every_rule_finds_its_bad_example_and_nothing_else() {
         assert_eq!(broken, [rule], "in {path}:\n{text}");
         shown.insert(rule);
     }
-    assert_eq!(rules_broken(&[("src/log/a.rs", "//! D.")], &[]), [Rule::Door], "a room needs its door");
+    assert_eq!(
+        rules_broken(&[("src/log/a.rs", "//! D.")], &[]),
+        [Rule::ModuleDocs],
+        "a module needs its root file"
+    );
     shown.insert(Rule::Ratchet); // it needs a list of functions: see the next test
     let all: BTreeSet<Rule> = Rule::ALL.iter().copied().collect();
     assert_eq!(shown, all, "each rule has its bad example");
@@ -84,7 +100,7 @@ fn the_list_of_long_functions_only_shrinks() {
 
 #[test]
 fn what_is_right_is_not_found() {
-    let door = r##"//! A door that says "use crate::node" and async.
+    let root = r##"//! A module that says "use crate::node" and async.
 use crate::{expression::{self, ast}, model::{Item, key::ItemKey as Key}};
 /* nested /* use crate::api; */ async */
 mod apply;
@@ -100,18 +116,22 @@ fn after() {} // TODO(anna): say more
 mod tests {
     use crate::node::Node;
     fn f() { g().unwrap(); }
-    fn wait() {
-        // until the node answers
-        thread::sleep(SHORT);
+    #[tokio::test(start_paused = true)]
+    async fn paused() {
+        tokio::time::sleep(HOUR).await;
     }
+    #[tokio::test]
+    async fn other() {}
 }
 "##;
     let inside = "//! Inside.\nuse super::View;\nuse crate::partition::Batch;\nuse std::{fmt, collections::BTreeMap};\n";
     let contract = "//! Tests.\nuse crate::storage::MemoryItems;\nasync fn f() { g().unwrap(); }\n";
     let files = [
-        ("src/partition.rs", door),
+        ("src/partition.rs", root),
         ("src/partition/apply.rs", inside),
         ("src/partition/contract.rs", contract),
+        ("tests/e2e/support/cluster.rs", "fn pause() {\n sleep(SHORT);\n}"),
+        ("tests/paused.rs", "fn later() { sleep(S) }\n#[tokio::test(start_paused = true)]\nasync fn f() {}"),
         ("src/partition/scripts/put.txt", "put a\n"),
     ];
     assert_eq!(rules_broken(&files, &[]), []);
@@ -127,4 +147,16 @@ fn a_finding_says_where_what_and_what_to_do() {
         findings,
         [format!("src/stream.rs:3: stream imports crate::partition::View [Import]; {advice}")]
     );
+}
+
+#[test]
+fn all_markdown_of_the_top_folder_is_read_and_no_build_output() {
+    let root = tempfile::tempdir().expect("a temporary folder");
+    let read = ["CHANGELOG.md", "Cargo.toml", "docs/a.md", "tests/a/b.py"];
+    let unread = ["notes.txt", "target/a.md", "tests/fuzz/target/a.rs", "proto/a/node_modules/b/c.js"];
+    for path in read.iter().chain(&unread).map(|name| root.path().join(name)) {
+        std::fs::create_dir_all(path.parent().expect("it has a folder")).expect("a folder");
+        std::fs::write(path, "text").expect("it is written");
+    }
+    assert_eq!(read_tree(root.path()).into_keys().collect::<Vec<_>>(), read);
 }

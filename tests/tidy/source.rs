@@ -40,13 +40,13 @@ impl<'a> Source<'a> {
         Self { path, text, code, comments, test, test_modules }
     }
 
-    /// The room that the file belongs to, if it is in `src`.
-    pub fn room(&self) -> Option<&'a str> {
+    /// The top-level module that the file belongs to, if it is in `src`.
+    pub fn module(&self) -> Option<&'a str> {
         let inside = self.path.strip_prefix("src/")?;
         Some(inside.split('/').next()?.trim_end_matches(".rs"))
     }
 
-    pub fn is_door(&self) -> bool {
+    pub fn is_module_root(&self) -> bool {
         self.path.strip_prefix("src/").is_some_and(|inside| !inside.contains('/'))
     }
 
@@ -93,14 +93,24 @@ impl<'a> Source<'a> {
 
     /// Its functions outside tests: line, name, number of lines.
     pub fn functions(&self) -> Vec<(usize, &str, usize)> {
+        self.all_functions().into_iter().filter(|(line, ..)| !self.is_test(*line)).collect()
+    }
+
+    /// The innermost function that contains a line: its first line and its name.
+    pub fn function_around(&self, line: usize) -> Option<(usize, &str)> {
+        let mut functions = self.all_functions().into_iter();
+        let (first, name, _) =
+            functions.rfind(|(first, _, length)| (*first..first + length).contains(&line))?;
+        Some((first, name))
+    }
+
+    fn all_functions(&self) -> Vec<(usize, &str, usize)> {
         let mut functions = Vec::new();
         for (at, _) in self.code.match_indices("fn ") {
             let line = line_of(&self.code, at);
             let name = self.code[at + 3..].split(|c: char| !c.is_alphanumeric() && c != '_').next();
             let word = !self.code[..at].bytes().next_back().is_some_and(is_word);
-            if let (true, Some(name), false) =
-                (word, name.filter(|name| !name.is_empty()), self.is_test(line))
-            {
+            if let (true, Some(name)) = (word, name.filter(|name| !name.is_empty())) {
                 let (end, _) = item_end(&self.code, at);
                 functions.push((line, name, line_of(&self.code, end) - line + 1));
             }
