@@ -117,6 +117,7 @@ async fn every_node_of_three_does_every_operation() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn eventual_reads_see_what_their_node_has_acknowledged() {
     let new = sample::table("own-writes", None);
     let (cluster, _) = begin(&new).await;
@@ -140,6 +141,7 @@ async fn eventual_reads_see_what_their_node_has_acknowledged() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_first_read_from_a_follower_misses_nothing_that_it_has_logged() {
     let new = NewTable { partitions: 1, ..sample::table("unread", None) };
     let (mut cluster, client) = begin(&new).await;
@@ -275,6 +277,7 @@ async fn batches(client: &Client, table: &TableName, at: usize) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn scans_page_through_all_partitions() {
     let cluster = Cluster::start(3).await;
     let client = cluster.client();
@@ -346,6 +349,7 @@ fn number(whole: &Item) -> i64 {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn large_items_and_large_answers_arrive() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();
@@ -390,6 +394,7 @@ async fn calls_to_a_silent_node_end_at_their_deadline() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn calls_end_at_their_deadline() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client();

@@ -43,6 +43,7 @@ async fn count(client: &Client, table: &TableName, id: &str) -> Result<Written, 
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn callers_get_their_own_answers_and_errors() {
     let (cluster, client, table) = begin().await;
     let numbered = |at: usize| item([("id", s(at.to_string())), ("n", n(at))]);
@@ -113,6 +114,7 @@ async fn a_bad_call_fails_alone_and_a_repeated_one_counts_once() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn calls_whose_answers_do_not_fit_into_a_bundle_are_repeated_alone() {
     let (_cluster, client, table) = begin().await;
     let large = item([("id", s("large")), ("pad", s("x".repeat(390_000)))]);

@@ -12,6 +12,7 @@ use std::{
 use crate::support::cluster::{Cluster, until};
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn silent_connections_make_room_for_those_who_ask() {
     let mut cluster = Cluster::start(1).await;
     let node = &mut cluster.nodes[0];
@@ -35,6 +36,7 @@ async fn silent_connections_make_room_for_those_who_ask() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_node_takes_as_many_files_as_it_may() {
     let mut cluster = Cluster::start(1).await;
     cluster.kill(0);
@@ -52,6 +54,7 @@ async fn a_node_takes_as_many_files_as_it_may() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn large_requests_are_processed_on_threads_of_their_own() {
     let cluster = Cluster::start(1).await;
     let node = &cluster.nodes[0];

@@ -82,6 +82,7 @@ async fn what_was_copied_and_not_acknowledged_goes_if_it_is_removed() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn what_is_said_without_records_is_said_until_it_is_acknowledged() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();
@@ -131,6 +132,7 @@ async fn what_a_deleted_table_had_recorded_is_read_by_who_comes_back() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_position_in_an_earlier_stream_is_gone_on_from() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();
@@ -157,6 +159,7 @@ async fn a_position_in_an_earlier_stream_is_gone_on_from() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn who_was_away_and_missed_nothing_is_told_of_no_gap() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();
@@ -193,6 +196,7 @@ async fn who_was_away_and_missed_nothing_is_told_of_no_gap() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn who_has_everything_adds_nothing_to_the_log() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();
@@ -217,6 +221,7 @@ async fn who_has_everything_adds_nothing_to_the_log() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_consumer_that_was_just_deleted_is_created_anew_by_any_node() {
     let table = sample::table("anew", Some(StreamViewType::KeysOnly));
     let (cluster, _) = super::items::begin(&table).await;

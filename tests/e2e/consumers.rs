@@ -173,6 +173,7 @@ async fn members_share_the_records_and_each_comes_once() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn members_whose_node_is_killed_go_on_elsewhere_and_nothing_is_skipped() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client();
@@ -248,6 +249,7 @@ pub async fn remove(client: &Client, table: &TableName, key: &str) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_copy_and_what_changes_after_it_are_the_table() {
     let cluster = Cluster::start(3).await;
     let client = cluster.client();
@@ -319,6 +321,7 @@ async fn a_copy_and_what_changes_after_it_are_the_table() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_consumer_follows_its_table_to_its_end() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();

@@ -68,6 +68,7 @@ pub fn counted(node: &Node, table: &str) -> (u64, u64) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_table_knows_how_many_items_it_has_and_how_large_they_are() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client();

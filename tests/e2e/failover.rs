@@ -111,6 +111,7 @@ async fn all_nodes_killed_at_once_lose_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_node_that_is_asked_to_stop_hands_its_leaderships_over() {
     let (mut cluster, client, table, workload) = begin().await;
     let mut moments = Vec::new();
@@ -135,6 +136,7 @@ async fn a_node_that_is_asked_to_stop_hands_its_leaderships_over() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_leader_that_was_alone_for_a_while_goes_on() {
     let (mut cluster, client, table, workload) = begin().await;
     let alone = cluster.leader_of(&client, &table.name, 0).await;
@@ -161,6 +163,7 @@ async fn a_leader_that_was_alone_for_a_while_goes_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn what_a_leader_took_without_its_followers_was_not_acknowledged() {
     let (mut cluster, client, table, workload) = begin().await;
     for alone in 0..3 {
@@ -192,6 +195,7 @@ async fn what_a_leader_took_without_its_followers_was_not_acknowledged() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_write_that_is_forwarded_to_a_leader_that_hangs_is_done_by_the_next() {
     let cluster = Cluster::start(3).await;
     let client = cluster.client();
@@ -211,6 +215,7 @@ async fn a_write_that_is_forwarded_to_a_leader_that_hangs_is_done_by_the_next() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn partitions_that_slept_wake_for_a_write() {
     let (mut cluster, client, table, workload) = begin().await;
     // Sleeping groups report no lag.
@@ -249,6 +254,7 @@ async fn partitions_that_slept_wake_for_a_write() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_node_that_was_away_denies_nothing_it_missed() {
     let mut cluster = Cluster::start(3).await;
     // All three nodes vote by now, but the change that lets the third one vote may still be on its way to it. A table

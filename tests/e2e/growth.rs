@@ -26,6 +26,7 @@ fn status_of(answer: &(u16, Value)) -> &str {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_first_table_of_a_new_node_gets_into_use() {
     let cluster = Cluster::start(1).await;
     for start in 0..STARTS {
@@ -57,6 +58,7 @@ async fn the_first_table_of_a_new_node_gets_into_use() {
 /// Clients check a table right after the answer. If it is not ready, the SDKs' waiters check again only after 20
 /// seconds.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_change_of_a_table_is_through_when_it_is_answered() {
     let cluster = Cluster::start(3).await;
     for at in 0..6 {
@@ -83,6 +85,7 @@ async fn is_threefold(cluster: &Cluster, name: &TableName) -> bool {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_second_node_is_no_danger_and_with_a_third_any_may_die() {
     let mut cluster = Cluster::start(1).await;
     let client = cluster.client_of(0);

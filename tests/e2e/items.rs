@@ -443,6 +443,7 @@ fn sized(id: &str, bytes: usize) -> Item {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn capacity_is_counted_in_dynamodbs_units() {
     let new = sample::table("counted", None);
     let (_cluster, client) = begin(&new).await;

@@ -257,6 +257,7 @@ async fn refused<M: prost::Message>(client: &Client, method: Method, request: M,
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn legacy_parameters_do_not_mix_and_are_checked() {
     let new = table();
     let (_cluster, client) = begin(&new).await;

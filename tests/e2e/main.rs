@@ -3,12 +3,18 @@
 //! They are one test binary, so that it links once. At most two tests run nodes at a time (`support::cluster::Cluster`): they
 //! mostly wait, but more clusters on a machine with two cores would test its scheduler.
 //!
-//! - Tests wait for conditions, with the deadline [`support::cluster::PATIENCE`], not for a fixed time.
+//! `cargo test` runs a few for each feature. The others are marked `#[ignore = "slow"]`, and the gate runs them:
+//! `cargo test --test e2e -- --ignored`. Mark a test so if it takes long, needs Linux, or has to keep up with a timer of
+//! the product, such as a short retention.
+//!
+//! - Tests wait for conditions ([`support::cluster::until`]), never for a fixed time, and assert nothing about elapsed
+//!   time. To show that something does not happen, they wait for a later event.
+//! - Every address is one that the test listens on or has reserved ([`support::address::reserve`]).
 //! - Tests print what they measure: `cargo test --test e2e -- --nocapture`.
 //! - `WATERTABLE_ROUNDS=20 cargo test --test e2e failover -- --nocapture` kills nodes more often than the default of
 //!   4 times.
-//! - `WATERTABLE_SEED=7 WATERTABLE_RANDOM_SECONDS=600 cargo test --test e2e random -- --nocapture` runs other random
-//!   operations, for longer than the default of 20 s.
+//! - `WATERTABLE_SEED=7 WATERTABLE_ROUNDS=100 cargo test --test e2e random -- --ignored --nocapture` runs other random
+//!   operations, for longer.
 //! - When a test fails, it prints the ends of its nodes' logs.
 
 mod api;

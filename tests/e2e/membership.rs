@@ -19,6 +19,7 @@ fn run(cluster: &Cluster, at: usize, arguments: &[&str]) -> (i32, String) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_cluster_that_cannot_write_says_so_everywhere() {
     let mut cluster = Cluster::start(3).await;
     let table = sample::table("truth", Some(StreamViewType::NewAndOldImages));
@@ -154,6 +155,7 @@ async fn a_lost_node_is_replaced_and_may_not_come_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_node_leaves_while_writers_write() {
     let mut cluster = four_nodes().await;
     let (table, _) = table_with_items(&cluster, "leaving").await;
@@ -198,6 +200,7 @@ async fn the_first_of_two_nodes_leaves_everything_to_the_other() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_lone_survivor_is_brought_back() {
     let mut cluster = four_nodes().await;
     let (table, ids) = table_with_items(&cluster, "survived").await;

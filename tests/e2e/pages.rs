@@ -243,6 +243,7 @@ async fn starts_are_places(client: &Client, filled: &Filled) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn large_queries_and_scans_come_in_pages_of_a_mebibyte() {
     let new = NewTable {
         key: schema(("pk", KeyType::S), Some(("sk", KeyType::N))),
@@ -279,6 +280,7 @@ async fn large_queries_and_scans_come_in_pages_of_a_mebibyte() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn segments_are_the_table_exactly() {
     let new = NewTable {
         key: schema(("id", KeyType::S), Some(("at", KeyType::N))),

@@ -457,6 +457,7 @@ impl Writer {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn random_operations_while_nodes_die_are_what_a_model_says() {
     let seed = setting("WATERTABLE_SEED", 1);
     let kills = setting("WATERTABLE_ROUNDS", 4);

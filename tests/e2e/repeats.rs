@@ -98,6 +98,7 @@ async fn each_call_counts_once_however_often_it_is_sent() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_write_that_was_given_up_is_not_done_later() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();

@@ -32,6 +32,7 @@ async fn asleep(cluster: &Cluster, nodes: &[usize], count: usize) -> BTreeMap<u6
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn idle_partitions_sleep_while_a_node_is_dead_and_keep_their_leaders_when_it_returns() {
     const PARTITIONS: usize = 12;
     let mut cluster = Cluster::start(3).await;
@@ -53,6 +54,7 @@ async fn idle_partitions_sleep_while_a_node_is_dead_and_keep_their_leaders_when_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn the_stream_of_a_deleted_table_is_there_though_its_replicas_rest() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client();

@@ -78,6 +78,7 @@ async fn a_single_node_killed_again_and_again_loses_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_node_waits_for_one_that_is_just_being_killed() {
     let mut cluster = Cluster::start(1).await;
     let mut next = cluster.stranger();
@@ -89,6 +90,7 @@ async fn a_node_waits_for_one_that_is_just_being_killed() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn what_cannot_be_run_is_refused_with_the_reason() {
     let mut cluster = Cluster::start(1).await;
     let other = cluster.root().join("file.toml");
@@ -184,6 +186,7 @@ fn ids(history: &history::History) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_flipped_byte_in_a_sealed_segment_is_found_and_named() {
     let (mut cluster, client, table) = begin(1, "rotten", 1).await;
     let padding: String = "0123456789abcdef".repeat(300 * 64);
@@ -247,6 +250,7 @@ async fn eventual_scan(client: &Client, table: &Table) -> Option<BTreeMap<ItemKe
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_damaged_item_store_is_put_aside_and_rebuilt() {
     let (mut cluster, client, table) = begin_with(3, "rebuilt", 3, 1000).await;
     for at in 0..300 {
@@ -303,6 +307,7 @@ async fn a_damaged_item_store_is_put_aside_and_rebuilt() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_demo_ends_well_and_leaves_nothing() {
     // Takes the turn of the machine for the demo, which starts three nodes.
     let cluster = Cluster::unstarted(0).await;
@@ -388,6 +393,7 @@ async fn with_rotten_items(nodes: usize, said: &str) -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn items_that_have_rotted_where_no_other_replica_is_are_kept() {
     let mut cluster = with_rotten_items(1, "there is no other replica to rebuild it from").await;
     let client = cluster.client();
@@ -403,6 +409,7 @@ async fn items_that_have_rotted_where_no_other_replica_is_are_kept() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn items_that_have_rotted_are_rebuilt_from_the_other_replicas() {
     let mut cluster = with_rotten_items(3, "the item store is damaged: start the node again").await;
     until("the node ending", async || cluster.nodes[2].has_ended().then_some(())).await;
@@ -420,6 +427,7 @@ async fn items_that_have_rotted_are_rebuilt_from_the_other_replicas() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_node_that_has_moved_tells_the_others() {
     let mut cluster = Cluster::start(3).await;
     cluster.kill(2);

@@ -120,6 +120,7 @@ async fn watch_until_trimmed(cluster: &Cluster, table: &Table, follower: &Follow
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn what_is_younger_stays_and_what_is_older_goes() {
     const RETENTION_MS: u64 = 10_000;
     let (mut cluster, client, table) =
@@ -183,6 +184,7 @@ async fn what_is_younger_stays_and_what_is_older_goes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn the_oldest_records_are_there_while_the_horizon_moves() {
     const MOVES: usize = 6;
     let (cluster, client, table) = begin(3, "oldest", 1000, StreamViewType::NewImage).await;
@@ -218,6 +220,7 @@ async fn the_oldest_records_are_there_while_the_horizon_moves() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn the_log_stays_level_under_a_constant_writer() {
     const MIB: u64 = 1 << 20;
     let (cluster, client, table) = begin(1, "level", 3000, StreamViewType::NewImage).await;
@@ -238,6 +241,7 @@ async fn the_log_stays_level_under_a_constant_writer() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_replica_that_was_away_too_long_has_the_whole_stream_again() {
     const RETENTION_MS: u64 = 6000;
     let (mut cluster, client, table) = begin(3, "away", RETENTION_MS, StreamViewType::NewAndOldImages).await;

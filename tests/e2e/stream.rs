@@ -57,6 +57,7 @@ async fn load(client: &Client, table: &TableName) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn each_view_type_shows_each_change_once() {
     use StreamViewType::{KeysOnly, NewAndOldImages, NewImage, OldImage};
     let cluster = Cluster::start(3).await;
@@ -262,6 +263,7 @@ async fn a_stream_is_turned_off_and_on_again() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_stream_of_a_deleted_table_outlives_it_for_a_while() {
     let cluster = Cluster::start(3).await;
     let client = cluster.client();
@@ -305,6 +307,7 @@ async fn the_stream_of_a_deleted_table_outlives_it_for_a_while() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn whoever_reads_to_the_end_sees_what_was_acknowledged_before() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client();

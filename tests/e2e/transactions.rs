@@ -14,6 +14,7 @@ use crate::support::program::{run, watertable};
 use crate::support::sample::{self, key, n, s};
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_transaction_that_was_given_up_is_not_done_later() {
     let cluster = Cluster::start(3).await;
     let client = cluster.client();
@@ -94,6 +95,7 @@ async fn total(client: &Client, totals: &TableName) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn each_record_counts_once_whoever_dies() {
     const KEYS: usize = 40;
     let mut cluster = Cluster::start(3).await;

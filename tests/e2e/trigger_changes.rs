@@ -29,6 +29,7 @@ async fn create_failures(client: &Client, cluster: &Cluster, stream: Option<Stre
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_batch_that_failed_goes_on_in_smaller_ones() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();
@@ -66,6 +67,7 @@ async fn a_batch_that_failed_goes_on_in_smaller_ones() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn thousands_of_records_are_given_up_at_once() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();
@@ -141,6 +143,7 @@ async fn a_call_under_way_ends_before_there_are_more_at_once() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn what_is_given_up_does_not_feed_its_own_trigger() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();

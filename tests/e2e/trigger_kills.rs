@@ -156,6 +156,7 @@ fn given_up(destination: &Function) -> BTreeSet<(String, u64)> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn whatever_step_a_node_dies_at_nothing_is_skipped_or_tried_anew() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client();

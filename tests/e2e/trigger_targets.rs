@@ -14,6 +14,7 @@ use crate::support::sample::{item, n, s};
 const AUTHORITY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/support/authority.pem");
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_function_that_speaks_tls_is_called_if_it_is_trusted() {
     let mut cluster = Cluster::start(1).await;
     let client = cluster.client();
@@ -79,6 +80,7 @@ async fn a_function_that_is_not_there_is_waited_for() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn large_records_go_in_calls_that_are_not_too_large() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();

@@ -220,6 +220,7 @@ async fn a_record_that_fails_is_found_kept_and_delivered_again() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn what_is_given_up_is_told_with_its_records() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();
@@ -298,6 +299,7 @@ async fn what_is_given_up_is_told_with_its_records() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_trigger_is_paused_changed_rewound_and_deleted() {
     let cluster = Cluster::start(3).await;
     let client = cluster.client();
@@ -358,6 +360,7 @@ fn names(function: &Function) -> Vec<String> {
 /// Each change is sent to another node than the one before, and none may be based on an outdated state of the
 /// trigger.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_trigger_is_changed_at_any_node() {
     let cluster = Cluster::start(3).await;
     let clients: Vec<Client> = (0..3).map(|at| cluster.client_of(at)).collect();
@@ -385,6 +388,7 @@ async fn a_trigger_is_changed_at_any_node() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_trigger_outlives_its_stream() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();
@@ -402,6 +406,7 @@ async fn a_trigger_outlives_its_stream() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn tumbling_windows_add_up() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();
@@ -436,6 +441,7 @@ async fn tumbling_windows_add_up() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn what_is_trimmed_meanwhile_is_told_of() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();
@@ -497,6 +503,7 @@ async fn what_is_trimmed_meanwhile_is_told_of() {
 /// Whichever node dies, every record is delivered at least once, and none before an older record of the same key.
 /// Finished work is not repeated, except for calls that were running.
 #[tokio::test]
+#[ignore = "slow"]
 async fn whatever_node_dies_nothing_is_skipped() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client();
