@@ -4,7 +4,6 @@
 /// blank.
 pub struct Source<'a> {
     pub path: &'a str,
-    pub text: &'a str,
     pub code: String,
     pub comments: String,
     /// For each line, whether it belongs to a test.
@@ -37,7 +36,7 @@ impl<'a> Source<'a> {
             test[line_of(&code, at) - 1..line_of(&code, end)].fill(true);
             test_modules.extend(module);
         }
-        Self { path, text, code, comments, test, test_modules }
+        Self { path, code, comments, test, test_modules }
     }
 
     /// The top-level module that the file belongs to, if it is in `src`.
