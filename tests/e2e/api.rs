@@ -389,7 +389,8 @@ async fn calls_to_a_silent_node_end_at_their_deadline() {
         };
         assert!([Kind::Unavailable, Kind::Unknown].contains(&error.kind()), "{error:?}");
         let took = began.elapsed();
-        assert!(deadline / 2 < took && took < deadline + deadline / 10, "{took:?}: {error:?}");
+        // The client waits half a second longer, for the node's own response at the deadline.
+        assert!(deadline / 2 < took && took < deadline + Duration::from_secs(1), "{took:?}: {error:?}");
     }
 }
 

@@ -132,7 +132,6 @@ async fn what_a_deleted_table_had_recorded_is_read_by_who_comes_back() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
 async fn a_position_in_an_earlier_stream_is_gone_on_from() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();

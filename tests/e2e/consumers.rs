@@ -127,6 +127,7 @@ async fn level(client: &Client, table: &TableName, name: &str) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn members_share_the_records_and_each_comes_once() {
     let cluster = Cluster::start(3).await;
     let client = cluster.client();

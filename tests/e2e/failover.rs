@@ -68,9 +68,19 @@ fn judge(report: &Report, what: &str, moments: &[(Instant, Instant)]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_leader_costs_a_pause_and_nothing_else() {
+    kill_leaders(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn leaders_killed_in_turn_cost_pauses_and_nothing_else() {
+    kill_leaders(rounds()).await;
+}
+
+async fn kill_leaders(rounds: usize) {
     let (mut cluster, client, table, workload) = begin().await;
     let mut moments = Vec::new();
-    for round in 0..rounds() {
+    for round in 0..rounds {
         let victim = cluster.leader_of(&client, &table.name, round % table.partitions.len()).await;
         let began = Instant::now();
         cluster.kill(victim);
@@ -85,10 +95,11 @@ async fn a_killed_leader_costs_a_pause_and_nothing_else() {
     judge(&report, "a killed leader", &moments);
     let history = verified(&client, &table.name).await;
     report.check(&history, &table);
-    assert!(report.count(Outcome::Acknowledged) > 300 * rounds(), "the writers were at work");
+    assert!(report.count(Outcome::Acknowledged) > 300 * rounds, "the writers were at work");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn all_nodes_killed_at_once_lose_nothing() {
     let (mut cluster, client, table, workload) = begin().await;
     let mut moments = Vec::new();

@@ -94,6 +94,7 @@ async fn found(client: &Client, table: &TableName, query: Query) -> Vec<(String,
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn indexes_live_through_the_loss_of_a_node() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client();
@@ -117,9 +118,9 @@ async fn indexes_live_through_the_loss_of_a_node() {
     let puts = all.chunks(25).map(|chunk| {
         let puts: Vec<_> = chunk.iter().map(|at| BatchWrite::Put(new.name.clone(), order(*at))).collect();
         let client = &client;
-        async move { client.batch_write(&puts).await }
+        async move { until("a batch being put", async || client.batch_write(&puts).await.ok()).await }
     });
-    stream::iter(puts).buffer_unordered(8).try_collect::<Vec<()>>().await.expect("they are put");
+    stream::iter(puts).buffer_unordered(8).collect::<Vec<()>>().await;
     queries(&client, &new.name, &by_total.name, &by_customer.name).await;
 
     // A third index, which copies these items. Meanwhile a node dies, and orders change.

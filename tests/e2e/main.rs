@@ -11,8 +11,8 @@
 //!   time. To show that something does not happen, they wait for a later event.
 //! - Every address is one that the test listens on or has reserved ([`support::address::reserve`]).
 //! - Tests print what they measure: `cargo test --test e2e -- --nocapture`.
-//! - `WATERTABLE_ROUNDS=20 cargo test --test e2e failover -- --nocapture` kills nodes more often than the default of
-//!   4 times.
+//! - `WATERTABLE_ROUNDS=20 cargo test --test e2e failover -- --ignored --nocapture` kills nodes more often than the
+//!   default of 4 times.
 //! - `WATERTABLE_SEED=7 WATERTABLE_ROUNDS=100 cargo test --test e2e random -- --ignored --nocapture` runs other random
 //!   operations, for longer.
 //! - When a test fails, it prints the ends of its nodes' logs.

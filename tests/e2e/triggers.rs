@@ -388,7 +388,6 @@ async fn a_trigger_is_changed_at_any_node() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
 async fn a_trigger_outlives_its_stream() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();
