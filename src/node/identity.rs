@@ -1,6 +1,6 @@
 //! Who a starting node is, and by which secret the other nodes of its cluster know it.
 
-use std::path::Path;
+use std::{path::Path, sync::Arc};
 
 use hmac::{Hmac, Mac};
 use sha2::Sha256;
@@ -54,13 +54,13 @@ fn save(identity: &Identity, environment: &Environment, data: &Path) -> Result<(
 }
 
 /// What a starting node has of the catalog.
-pub(super) struct History<'a> {
+pub(super) struct History {
     /// Whether version 0.1 wrote all of it.
     pub is_of_0_1: bool,
     /// The catalog in its store.
-    pub stored: &'a Catalog,
+    pub stored: Arc<Catalog>,
     /// The same with the rest of the log applied.
-    pub expected: &'a Catalog,
+    pub expected: Catalog,
 }
 
 /// The secrets with which a node starts, and when they are saved.
@@ -79,7 +79,7 @@ impl SecretChoice {
     pub fn new(
         found: &Identity,
         settings: &Settings,
-        history: &History<'_>,
+        history: &History,
         environment: &Environment,
     ) -> Result<Self, StartError> {
         let given = settings.cluster_secret.clone();
@@ -97,7 +97,7 @@ impl SecretChoice {
         let saved = found.secret.clone().filter(|_| !is_upgrade);
         let secret = given
             .or(saved)
-            .or_else(|| derived_secret(history.expected))
+            .or_else(|| derived_secret(&history.expected))
             .or_else(|| is_founder.then(|| random_secret(environment)))
             .ok_or_else(|| {
                 StartError::Foreign(

@@ -169,17 +169,11 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Startin
     let http = HttpClient::new(settings.function_deny.clone().around(environment.connector.clone()));
     let (machine, catalog) =
         CatalogMachine::open(stores.catalog).map_err(failed("the catalog does not open"))?;
-    refuse_foreign(&identity, &catalog.borrow())?;
-    refuse_without_log(&log, &*stores.items, &catalog.borrow())?;
-    let expected = machine.expected(&log).map_err(failed("the catalog's log cannot be read"))?;
-    refuse_newer(&expected, settings.format)?;
-    refuse_unreadable(&*stores.items)?;
-    let is_of_0_1 = machine.is_of_version_0_1(&log).map_err(failed("the catalog's log cannot be read"))?;
-    let history = History { is_of_0_1, stored: &catalog.borrow().clone(), expected: &expected };
+    let history = examine(&identity, &log, &*stores.items, &machine, &settings)?;
     let secrets = SecretChoice::new(&identity, &settings, &history, &environment)?;
     let (peers, tls) = connect(&settings, &environment, secrets.introduce(&address))?;
     secrets.save_before_start(&environment, &data)?;
-    let is_founder = identity.node == NodeId(1) && catalog.borrow().cluster_id.is_empty();
+    let is_founder = identity.node == NodeId(1) && history.stored.cluster_id.is_empty();
     let catalog_group =
         start_catalog(&log, &peers, machine, (is_founder, settings.timing, environment.monotonic.clone()))
             .await?;
@@ -219,10 +213,28 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Startin
         readiness: Default::default(),
     };
     let node = Node { shared: Arc::new(shared) };
-    reconcile::connect(&node, &expected);
+    reconcile::connect(&node, &history.expected);
     begin(&node, &settings, reports).await;
     secrets.save_when_ready(&node);
     Ok(Starting { node, connections: listening.connections })
+}
+
+/// Reads what a data directory has of the catalog, and refuses a directory that does not fit. Changes nothing.
+fn examine(
+    identity: &Identity,
+    log: &Log,
+    items: &dyn storage::Items,
+    machine: &CatalogMachine,
+    settings: &Settings,
+) -> Result<History, StartError> {
+    let stored = machine.stored();
+    refuse_foreign(identity, &stored)?;
+    refuse_without_log(log, items, &stored)?;
+    let unreadable = || failed("the catalog's log cannot be read");
+    let expected = machine.expected(log).map_err(unreadable())?;
+    refuse_newer(&expected, settings.format)?;
+    refuse_unreadable(items)?;
+    Ok(History { is_of_0_1: machine.is_of_version_0_1(log).map_err(unreadable())?, stored, expected })
 }
 
 /// Starts this node's member of the catalog's group; the first node of a cluster founds it.

@@ -385,6 +385,11 @@ impl CatalogMachine {
         Proposal(bytes.into())
     }
 
+    /// The catalog as last stored.
+    pub fn stored(&self) -> Arc<Catalog> {
+        self.published.borrow().clone()
+    }
+
     /// The catalog as it will be if everything in this node's log commits. It is only a hint, but nodes need it to find
     /// each other before they can commit anything.
     pub fn expected(&self, log: &Log) -> io::Result<Catalog> {
