@@ -130,8 +130,8 @@ pub enum Command {
     Consumer(ConsumerCommand),
     /// Another command, with the nodes that were absent when the catalog's leader took it. Every command is logged
     /// this way. Logs of version 0.1 hold bare commands, which a joining node applies again. Those keep their old
-    /// meaning: the cluster need not be founded, all nodes count as alive, a partition may have two replicas, and a
-    /// table that is being created cannot be deleted.
+    /// meaning: the cluster need not be founded, all nodes count as alive, a partition may have two replicas, a
+    /// table that is being created cannot be deleted, and a maximum throughput is replaced as a whole.
     Taken {
         /// The members that were not alive.
         absent: BTreeSet<NodeId>,

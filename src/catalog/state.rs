@@ -230,7 +230,7 @@ impl Catalog {
             }
             // The founder is node 1 without asking the catalog: no other node may get that id.
             Command::Join { .. } if self.cluster_id.is_empty() => Err(Refusal::NotFounded),
-            Command::Join { format, .. } if format < self.format => {
+            Command::Join { format, .. } if format.max(1) < self.format => {
                 Err(Refusal::TooOld { knows: format, uses: self.format })
             }
             Command::Join { address, zone, nonce, format } => {
@@ -247,7 +247,9 @@ impl Catalog {
                 let (called, kept) = ((name, key_schema), (retention_ms, options));
                 self.create_table(called, partitions, stream, kept, now_ms, absent)
             }
-            Command::UpdateOptions { name, change, now_ms } => self.update_options(&name, change, now_ms),
+            Command::UpdateOptions { name, change, now_ms } => {
+                self.update_options(&name, change, now_ms, absent.is_none())
+            }
             Command::Tag { name, set, remove } => self.tag(&name, set, &remove),
             Command::PutAccessKey { id, key } => self.put_access_key(id, key),
             Command::DeleteAccessKey { id } => self.delete_access_key(id),
@@ -401,15 +403,19 @@ impl Catalog {
         }
     }
 
+    /// `is_of_0_1`: whether a maximum throughput replaces the present one as a whole.
     fn update_options(
         &mut self,
         name: &TableName,
         change: OptionsChange,
         now_ms: u64,
+        is_of_0_1: bool,
     ) -> Result<Outcome, Refusal> {
         let id = self.idle_table(name)?;
         let table = self.tables.get_mut(&id).ok_or_else(|| Refusal::NoTable(name.clone()))?;
+        let replacement = change.on_demand_throughput.filter(|_| is_of_0_1);
         table.options = table.options.changed(change, now_ms)?;
+        table.options.on_demand_throughput = replacement.or(table.options.on_demand_throughput);
         if table.options.billing == Billing::OnDemand {
             table.indexes.values_mut().for_each(|index| index.throughput = None);
         }
