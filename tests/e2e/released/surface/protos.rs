@@ -44,6 +44,8 @@ fn describe(pool: &DescriptorPool) -> Lines {
 
 fn describe_field(field: &FieldDescriptor) -> String {
     let label = match field.containing_oneof() {
+        // A message may be absent either way, so `optional` changes neither the wire nor generated code.
+        Some(oneof) if oneof.is_synthetic() && field.kind().as_message().is_some() => String::new(),
         Some(oneof) if oneof.is_synthetic() => "optional ".to_owned(),
         Some(oneof) => format!("oneof {} ", oneof.name()),
         None if field.is_list() || field.is_map() => "repeated ".to_owned(),
