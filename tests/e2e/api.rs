@@ -303,6 +303,7 @@ async fn scans_page_through_all_partitions() {
         client.put_item(&new.name, &whole, NOTHING).await.expect("it is put");
         all.insert(new.key.key_of_item(&whole).expect("a key"), whole);
     }
+    cluster.level(1).await; // its eventual reads are to show everything, too
     let reader = cluster.client_of(1);
     for limit in [1, 2, 3, 7, 20, 45, 89, 90, 91, 1000] {
         for consistent in [true, false] {
@@ -389,8 +390,8 @@ async fn calls_to_a_silent_node_end_at_their_deadline() {
         };
         assert!([Kind::Unavailable, Kind::Unknown].contains(&error.kind()), "{error:?}");
         let took = began.elapsed();
-        // The client waits half a second longer, for the node's own response at the deadline.
-        assert!(deadline / 2 < took && took < deadline + Duration::from_secs(1), "{took:?}: {error:?}");
+        // Before the deadline starts, a new client waits for the table's partition map, at most a second.
+        assert!(deadline / 2 < took && took < deadline + Duration::from_millis(1100), "{took:?}: {error:?}");
     }
 }
 

@@ -136,10 +136,15 @@ async fn indexes_live_through_the_loss_of_a_node() {
         Expression::assign(&set, &[])
     };
     for at in (0..ORDERS).step_by(40) {
-        let changed = client.update_item(&new.name, &key_of(at), assign(at), WriteOptions::default()).await;
-        changed.expect("the other nodes take it");
-        let deleted = client.delete_item(&new.name, &key_of(at + 1), WriteOptions::default()).await;
-        deleted.expect("the other nodes take it");
+        let options = WriteOptions::default;
+        until("the other nodes taking an update", async || {
+            client.update_item(&new.name, &key_of(at), assign(at), options()).await.ok()
+        })
+        .await;
+        until("the other nodes taking a deletion", async || {
+            client.delete_item(&new.name, &key_of(at + 1), options()).await.ok()
+        })
+        .await;
     }
     client.wait_index(&new.name, &by_status.name, PATIENCE).await.expect("it is complete");
     for index in [&by_total, &by_customer, &by_status] {

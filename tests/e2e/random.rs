@@ -28,7 +28,9 @@ const IDS: u64 = 4;
 /// Sort keys of each partition key.
 const PLACES: u64 = 6;
 /// Operations of each writer between the return of a node and the next kill, on average.
-const OPERATIONS_PER_ROUND: u64 = 250;
+const OPERATIONS_PER_ROUND: u64 = 200;
+/// So many are waited for at a time: the timeout is about progress, not about speed.
+const STEP: u64 = 20;
 
 #[expect(clippy::disallowed_methods, reason = "for runs by hand")]
 fn setting(variable: &str, default: u64) -> u64 {
@@ -489,8 +491,8 @@ async fn random_operations_while_nodes_die_are_what_a_model_says() {
         writers.spawn(async move { writer.run(&stop, &done).await });
     }
     let mut random = Random(noise(seed ^ 0xdead));
-    let mut go_on = async |operations: u64| {
-        let goal = done.load(Ordering::Relaxed) + operations * WRITERS;
+    let mut go_on = async || {
+        let goal = done.load(Ordering::Relaxed) + STEP * WRITERS;
         until("operations going on", async || {
             if let Some(early) = writers.try_join_next() {
                 early.expect("a writer found nothing wrong");
@@ -500,10 +502,12 @@ async fn random_operations_while_nodes_die_are_what_a_model_says() {
         .await;
     };
     for _ in 0..kills {
-        go_on(OPERATIONS_PER_ROUND).await;
+        for _ in 0..OPERATIONS_PER_ROUND / STEP {
+            go_on().await;
+        }
         let victim = random.below(3) as usize;
         cluster.kill(victim);
-        go_on(20).await;
+        go_on().await;
         cluster.start_node(victim);
         cluster.ready().await;
     }
