@@ -40,9 +40,13 @@ pub struct Subscription {
     reopening: Reopening,
     arn: String,
     start: Start,
+    /// The last record received of each shard.
     positions: BTreeMap<String, String>,
     open: Option<(Arc<Node>, Streaming<Bytes>)>,
+    /// Records of one shard that `next` has received and not handed out yet.
     waiting: VecDeque<(Arc<str>, Record)>,
+    /// The record before them.
+    before_waiting: Option<SequenceNumber>,
     /// Shards known at the start that have not yet been read to the end of their logs.
     behind: BTreeSet<String>,
     /// Known shards whose end has not been handed out.
@@ -67,6 +71,7 @@ impl Client {
             positions: resume.into_iter().map(|(shard, number)| (shard, number.to_string())).collect(),
             open: None,
             waiting: VecDeque::new(),
+            before_waiting: None,
             behind: shards.clone(),
             unended: shards,
         };
@@ -97,6 +102,7 @@ impl Subscription {
     pub async fn next(&mut self) -> Result<Option<(Arc<str>, Record)>, Error> {
         loop {
             if let Some(next) = self.waiting.pop_front() {
+                self.before_waiting = Some(next.1.sequence_number.clone());
                 return Ok(Some(next));
             }
             match self.next_delivery().await? {
@@ -140,8 +146,14 @@ impl Subscription {
 
     /// The last record handed out of each shard: pass it to `subscribe` as `resume`.
     pub fn positions(&self) -> BTreeMap<String, SequenceNumber> {
-        let positions = self.positions.iter();
-        positions.map(|(shard, number)| (shard.clone(), SequenceNumber::new(number.as_str()))).collect()
+        let received = self
+            .positions
+            .iter()
+            .map(|(shard, number)| (shard.clone(), SequenceNumber::new(number.as_str())));
+        let unfinished = self.waiting.front().map(|(shard, _)| shard.to_string());
+        let mut positions: BTreeMap<_, _> = received.collect();
+        positions.extend(unfinished.zip(self.before_waiting.clone()));
+        positions
     }
 
     fn note(&mut self, response: &v1::SubscribeResponse) {

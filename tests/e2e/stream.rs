@@ -413,3 +413,21 @@ async fn a_subscription_follows_resumes_and_ends() {
     history.check(&new.key);
     assert_same(&history.fold(&new.key), &history::scan(&client, &new.name, &new.key).await);
 }
+
+#[tokio::test]
+async fn the_positions_of_a_subscription_end_at_the_last_record_handed_out() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client();
+    let new = NewTable { partitions: 1, ..sample::table("halfway", Some(StreamViewType::KeysOnly)) };
+    client.create_table(&new).await.expect("a table is created");
+    let arn = cluster.everywhere(&new.name).await.latest_stream_arn.expect("a stream");
+    for at in 0..3 {
+        client.put_item(&new.name, &item([("id", s(format!("{at}")))]), plain()).await.expect("written");
+    }
+    let mut subscription =
+        client.subscribe(&arn, Start::TrimHorizon, BTreeMap::new()).await.expect("subscribed");
+    for _ in 0..3 {
+        let (shard, record) = subscription.next().await.expect("a record").expect("the stream is on");
+        assert_eq!(subscription.positions(), BTreeMap::from([(shard.to_string(), record.sequence_number)]));
+    }
+}
