@@ -1,6 +1,6 @@
 //! Converts what version 0.1 stored: format 1, which is postcard, without names or counts of fields.
 //!
-//! A value is read into a frozen copy of the type that wrote it ([`frozen`]), and encoded again by the names of its fields
+//! A value is read into a frozen copy of the type that wrote it (`frozen`), and encoded again by the names of its fields
 //! and variants. That is format 2, whose names never change (`format`). So this module knows none of today's types, and no
 //! change to them can break it.
 

@@ -18,15 +18,13 @@ fn names() -> Outcome {
         [table.clone(), "orders".parse()?],
         [TableName::try_from("orders".to_owned())?, table.clone()]
     );
-    assert!(
-        table == "orders"
-            && table.as_str() == table.to_string()
-            && String::from(table.clone()) == table.as_ref()
-    );
+    assert!(table == "orders");
+    assert_eq!([table.to_string(), String::from(table.clone())], [table.as_str(), table.as_ref()]);
     assert_eq!(TableName::faults("a!", 2).count(), 2);
     let name = AttributeName::parse("id")?;
     assert_eq!([name.clone(), "id".parse()?], [AttributeName::try_from("id".to_owned())?, name.clone()]);
-    assert!(name == "id" && name.as_str() == name.to_string() && String::from(name.clone()) == name.as_ref());
+    assert!(name == "id");
+    assert_eq!([name.to_string(), String::from(name.clone())], [name.as_str(), name.as_ref()]);
     assert_eq!(serde_json::from_value::<TableName>(serde_json::to_value(&table)?)?, table);
     Ok(())
 }
