@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::time::Instant;
-use watertable::client::{Client, Kind, Options, Partition, Start, StreamViewType, WriteOptions};
+use watertable::client::{Client, Kind, Options, Start, StreamViewType, WriteOptions};
 
 use crate::support::cluster::{Cluster, PATIENCE, until};
 use crate::support::history::{key_in_each, outlive_a_record, verified};
@@ -229,11 +229,11 @@ async fn a_write_that_is_forwarded_to_a_leader_that_hangs_is_done_by_the_next() 
 #[ignore = "slow"]
 async fn partitions_that_slept_wake_for_a_write() {
     let (mut cluster, client, table, workload) = begin().await;
-    // Sleeping groups report no lag.
     let awake = |cluster: &Cluster| {
-        let mut metrics = cluster.nodes.iter().map(|node| node.http("/metrics"));
-        let lag = |partition: &Partition| format!("stream_lag_entries{{partition=\"{}\"", partition.group.0);
-        metrics.any(|metrics| table.partitions.iter().any(|partition| metrics.contains(&lag(partition))))
+        cluster
+            .nodes
+            .iter()
+            .any(|node| !node.http("/metrics").contains("\nwatertable_raft_replicas_awake 0\n"))
     };
     until("the groups being seen awake", async || awake(&cluster).then_some(())).await;
     let report = workload.stop().await;
