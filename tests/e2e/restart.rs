@@ -6,13 +6,12 @@ use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::pin::pin;
 
 use futures::TryStreamExt;
 use watertable::client::{Client, Kind, NewTable, Scan, Start, StreamViewType, Table, WriteOptions};
 use watertable::model::{Item, ItemKey};
 
-use crate::support::cluster::{Cluster, PATIENCE, run_program, until};
+use crate::support::cluster::{Cluster, PATIENCE, Polling, run_program, until};
 use crate::support::history::{self, assert_same, verified};
 use crate::support::program::{Output, run_within, watertable};
 use crate::support::sample::{self, airport, item, key, n, noise, s};
@@ -240,13 +239,17 @@ async fn a_flipped_byte_in_a_sealed_segment_is_found_and_named() {
 }
 
 /// Scans a table without consistent reads, so that a node answers from its own replicas.
-async fn eventual_scan(client: &Client, table: &Table) -> Option<BTreeMap<ItemKey, Item>> {
-    let mut items = BTreeMap::new();
-    let mut pages = pin!(client.scan_all(&table.name, Scan::default()));
-    while let Some(page) = pages.try_next().await.ok()? {
-        items.extend(page.items.into_iter().map(|item| (table.key.key_of_item(&item).expect("a key"), item)));
+async fn eventual_scan(client: &Client, table: &Table) -> BTreeMap<ItemKey, Item> {
+    let polling = Polling::begin();
+    loop {
+        match client.scan_all(&table.name, Scan::default()).try_collect::<Vec<_>>().await {
+            Ok(pages) => {
+                let items = pages.into_iter().flat_map(|page| page.items);
+                return items.map(|item| (table.key.key_of_item(&item).expect("a key"), item)).collect();
+            }
+            Err(error) => polling.pause(&format!("a scan instead of \"{error}\"")).await,
+        }
     }
-    Some(items)
 }
 
 #[tokio::test]
@@ -302,8 +305,7 @@ async fn a_damaged_item_store_is_put_aside_and_rebuilt() {
     cluster.level(2).await;
     cluster.kill(0);
     cluster.kill(1);
-    let alone = until("an answer", async || eventual_scan(&cluster.client_of(2), &table).await).await;
-    assert_same(&alone, &all);
+    assert_same(&eventual_scan(&cluster.client_of(2), &table).await, &all);
 }
 
 #[tokio::test]

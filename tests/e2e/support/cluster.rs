@@ -185,7 +185,7 @@ impl Cluster {
         Some(status)
     }
 
-    /// Waits until the running nodes see each other alive, and vote in the catalog.
+    /// Waits until the running nodes see each other alive, vote in the catalog, and answer requests.
     pub async fn ready(&mut self) {
         let running: Vec<usize> =
             (0..self.nodes.len()).filter(|at| self.nodes[*at].child.is_some()).collect();
@@ -205,7 +205,9 @@ impl Cluster {
                 });
                 let alive = status.nodes.iter().filter(|node| node.alive).count();
                 let known = status.nodes.len() == count && alive >= live && status.catalog_leader != 0;
-                (votes && known).then_some(())
+                // Unlike the status, this needs a catalog that a leader has confirmed since the node started. A node that
+                // loses the others before that answers nothing.
+                (votes && known && client.list_tables().await.is_ok()).then_some(())
             })
             .await;
         }
