@@ -20,20 +20,23 @@ start_tier() {
 
 # step NAME COMMAND...
 step() {
-    local name=$1 start=$SECONDS
+    local name=$1 start=$SECONDS TIMEFORMAT='%0U + %0S' used=$results/cpu.$BASHPID
     shift
     printf '\n== %s: %s\n' "$name" "$*"
     set +e
-    (
-        set -e
-        "$@"
-    )
+    {
+        time (
+            set -e
+            "$@" 2>&3 3>&-
+        )
+    } 3>&2 2>"$used"
     step_status=$?
     set -e
     local verdict=passed seconds=$((SECONDS - start))
     ((step_status == 0)) || verdict=FAILED
     printf '== %s: %s in %d s\n' "$name" "$verdict" "$seconds"
-    printf '%-6s %5d s  %s\n' "$verdict" "$seconds" "$name${in_background:+ (in the background)}" >>"$results/steps"
+    printf '%-6s %5d s %5d s of CPU  %s\n' "$verdict" "$seconds" $(($(tail -n 1 "$used"))) \
+        "$name${in_background:+ (in the background)}" >>"$results/steps"
 }
 
 step_passed() { ((step_status == 0)); }
