@@ -78,7 +78,7 @@ pub use calls::Calls;
 pub use capacity::{Units, read_units, write_units};
 pub use collection::{Resized, collection_bytes, collection_key};
 pub use decision::{Decision, KEPT_MS as TRANSACTION_KEPT_MS, old_decisions};
-pub use entry::{Change, Control, Entry};
+pub use entry::{Change, Control, Entry, Offset};
 pub use error::Error;
 pub use evaluate::{Answer, Evaluated, Rejected, answer_again, evaluate};
 pub use expiry::{Surveyed, expired_item, left_before, survey};

@@ -69,7 +69,10 @@ fn what_partitions_of_0_1_stored_is_converted() {
     let controls: Vec<Control> =
         controls.map(|(_, bytes)| format1::control(&bytes).expect("it converts")).collect();
     let open = Control::OpenShard { stream_ms: 1000, view_type: StreamViewType::OldImage };
-    assert_eq!(controls, [open, Control::CloseShard { stream_ms: 1000 }, Control::Trim { index: 9 }]);
+    assert_eq!(
+        controls,
+        [open, Control::CloseShard { stream_ms: 1000 }, Control::Trim { index: 9, changes_end: None }]
+    );
     let view_type = StreamViewType::NewImage;
     let state = State {
         applied: Some(Position::new(2, 30)),

@@ -11,7 +11,7 @@ use crate::{
     log,
     model::id::GroupId,
     partition::{
-        Change, ShardState,
+        Change, Offset, ShardState,
         entry::{self, Body, Entry},
     },
     raft::Published,
@@ -102,6 +102,11 @@ impl Node {
                 }
                 // The shard was closed and is trimmed completely: nothing follows the trim horizon.
                 None => Ok(Changes { changes: Vec::new(), next: None }),
+                Some(Cursor { index, ordinal })
+                    if state.trimmed_end.is_some_and(|end| end <= Offset { index, ordinal }) =>
+                {
+                    Ok(Changes { changes: Vec::new(), next: None })
+                }
                 Some(_) => Err(Error::Trimmed),
             };
         };
@@ -109,7 +114,9 @@ impl Node {
         let mut cursor = match request.cursor {
             None => Cursor { index: first, ordinal: 0 },
             // Records between the cursor and the oldest record were trimmed.
-            Some(cursor) if cursor.index < first && first > shard.opened + 1 => return Err(Error::Trimmed),
+            Some(cursor) if first > shard.opened + 1 && !state.has_all_from(cursor.index, cursor.ordinal) => {
+                return Err(Error::Trimmed);
+            }
             Some(cursor) => cursor.max(Cursor { index: first, ordinal: 0 }),
         };
         let mut page = Changes { changes: Vec::new(), next: None };
@@ -145,6 +152,25 @@ impl Node {
         let drained = shard.closed.is_some_and(|closed| cursor.index >= closed);
         page.next = (!drained).then_some(cursor);
         Ok(page)
+    }
+
+    /// Where the changes end that a trim up to `index` removes, with those trimmed before. `None`: that is unknown, or no
+    /// reader can ask.
+    pub(super) async fn changes_end(&self, replica: &Replica, index: u64) -> Option<Offset> {
+        let state = Some(replica.published.borrow().clone()).filter(|state| !state.shards.is_empty())?;
+        let (log, group) = (self.shared.log.clone(), replica.group.id());
+        let search = move || {
+            for index in (state.trimmed.map_or(0, |trimmed| trimmed + 1)..=index).rev() {
+                let (_, payload) = log.read(group, index, index + 1, 1).ok()?.pop()?;
+                if let Ok(Entry { body: Body::Changes(changes), .. }) = Entry::decode(payload)
+                    && let ordinal @ 1.. = u32::try_from(changes.count()).ok()?
+                {
+                    return Some(Offset { index, ordinal });
+                }
+            }
+            if state.trimmed.is_some() { state.trimmed_end } else { Some(Offset::default()) }
+        };
+        self.shared.environment.blocking(search).await.ok()?
     }
 
     /// The changes in a partition's log from `from` on and below `end`, entry by entry; about as many as are read at once.

@@ -290,7 +290,7 @@ mod tests {
 
     #[test]
     fn a_full_disk_takes_what_frees_space() {
-        assert!(frees_space(&Control::Trim { index: 7 }));
+        assert!(frees_space(&Control::Trim { index: 7, changes_end: None }));
         assert!(frees_space(&Control::CloseShard { stream_ms: 7 }));
         assert!(!frees_space(&Control::Progress(Vec::new())));
     }

@@ -202,7 +202,8 @@ async fn move_horizon(node: &Node, replica: &Replica, old: Old) {
     let found = found.zip(needless).map(|(found, needless)| found.min(needless));
     // An unchanged horizon would add a useless entry at every look.
     if let Some(index) = found.filter(|index| Some(*index) > trimmed) {
-        match replica.control(Control::Trim { index }).await {
+        let changes_end = node.changes_end(replica, index).await;
+        match replica.control(Control::Trim { index, changes_end }).await {
             Ok(_) => tracing::debug!(group = group.0, index, "trimmed"),
             Err(error) => tracing::debug!(group = group.0, %error, "not trimmed yet"),
         }
@@ -378,7 +379,8 @@ mod tests {
         use crate::log::{MemoryFiles, Options, Writing};
         let options = Options { writing: Writing::Inline, ..Options::default() };
         let log = Log::open(std::sync::Arc::new(MemoryFiles::new()), "/log", options).expect("it opens");
-        let stamped = |now_ms| entry::encode_control(1, now_ms, &Control::Trim { index: 0 });
+        let stamped =
+            |now_ms| entry::encode_control(1, now_ms, &Control::Trim { index: 0, changes_end: None });
         let entries = [stamped(100), stamped(200), bytes::Bytes::from_static(&[0])];
         log.append(GROUP, (0..).map(|index| Position::new(1, index)).zip(entries).collect(), Box::new(drop));
         let state = Published { applied: Some(Position::new(1, 2)), now_ms: 200, ..Published::default() };

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Calls, Indexing, Readers,
-    entry::{Body, Changes, Control, Entry},
+    entry::{Body, Changes, Control, Entry, Offset},
     expiry,
 };
 use crate::model::{Corrupt, StreamViewType, id::Position};
@@ -26,6 +26,9 @@ pub struct State {
     pub newest_stream_ms: u64,
     /// The trim horizon all replicas agree on: records at or below this index are gone.
     pub trimmed: Option<u64>,
+    /// Where the trimmed changes end, if that is known: a reader that has got there has missed nothing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trimmed_end: Option<Offset>,
     /// The newest time stamp applied, ms since 1970.
     pub now_ms: u64,
     /// The number of items.
@@ -77,6 +80,20 @@ impl State {
     /// The shard of a stream.
     pub fn shard(&self, stream_ms: u64) -> Option<&ShardState> {
         self.shards.iter().find(|shard| shard.stream_ms == stream_ms)
+    }
+
+    /// Whether it is certain that no change from this place on is trimmed.
+    pub fn has_all_from(&self, index: u64, ordinal: u32) -> bool {
+        self.trimmed < Some(index) || self.trimmed_end.is_some_and(|end| end <= Offset { index, ordinal })
+    }
+
+    /// Moves the trim horizon to `to`, unless it is further. `changes_end`: see [`Control::Trim`].
+    pub fn trim(&mut self, to: u64, changes_end: Option<Offset>, readers: &mut Readers) {
+        if self.trimmed < Some(to) {
+            (self.trimmed, self.trimmed_end) = (Some(to), changes_end);
+        }
+        self.shards.retain(|shard| shard.closed.is_none_or(|closed| closed > to));
+        readers.retain(|stream_ms| self.shard(stream_ms).is_some());
     }
 
     /// Applies the entry at `position`; `None` is an entry of Raft's own, which changes only the position. Adds the
@@ -194,11 +211,9 @@ impl State {
                 }
                 Applied::Shards
             }
-            Control::Trim { index: to } => {
+            Control::Trim { index: to, changes_end } => {
                 assert!(to < index, "a trim at {index} reaches {to}");
-                self.trimmed = self.trimmed.max(Some(to));
-                self.shards.retain(|shard| shard.closed.is_none_or(|closed| closed > to));
-                readers.retain(|stream_ms| self.shard(stream_ms).is_some());
+                self.trim(to, changes_end, readers);
                 Applied::Trimmed
             }
             Control::Progress(progress) => {

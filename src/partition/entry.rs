@@ -78,6 +78,15 @@ impl Change {
     }
 }
 
+/// A place between the changes in a log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Offset {
+    /// The index of an entry.
+    pub index: u64,
+    /// How many of its changes come before.
+    pub ordinal: u32,
+}
+
 /// An entry that does not change items.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Control {
@@ -97,6 +106,9 @@ pub enum Control {
     Trim {
         /// The last index trimmed.
         index: u64,
+        /// No change from here on is at or below that index; absent: unknown.
+        #[serde(default)]
+        changes_end: Option<Offset>,
     },
     /// New places of readers; a reader without a place is forgotten. Since format 3.
     Progress(Vec<(Reader, Option<Kept>)>),
@@ -413,7 +425,7 @@ mod tests {
         for control in [
             Control::OpenShard { stream_ms: 7, view_type: StreamViewType::OldImage },
             Control::CloseShard { stream_ms: 7 },
-            Control::Trim { index: u64::MAX },
+            Control::Trim { index: u64::MAX, changes_end: Some(Offset { index: 8, ordinal: 2 }) },
             Control::Progress(vec![
                 (
                     Reader { id: u128::MAX, stream_ms: 7 },

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use serde_json::json;
 use tokio::task::JoinSet;
 use watertable::client::{
     Client, NewTable, Record, SequenceNumber, Start, StreamViewType, Table, WriteOptions,
@@ -327,4 +328,42 @@ async fn a_replica_that_was_away_too_long_has_the_whole_stream_again() {
         }
         eprintln!("{shard}: {} records read from the one that was away, {begin} trimmed", records.len());
     }
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn only_a_reader_that_has_missed_a_record_is_told_that_it_is_trimmed() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client();
+    let new = NewTable {
+        partitions: 1,
+        retention_ms: 5000,
+        ..sample::table("quiet", Some(StreamViewType::KeysOnly))
+    };
+    client.create_table(&new).await.expect("a table is created");
+    let arn = cluster.everywhere(&new.name).await.latest_stream_arn.expect("a stream");
+    let follower = Follower::start(&client, &arn).await;
+    // Both records are in one entry of the log.
+    let puts =
+        client.transaction().put(&new.name, &sample::key("a"), None).put(&new.name, &sample::key("b"), None);
+    puts.commit().await.expect("it is committed");
+    let seen =
+        async || Some(follower.seen.lock().expect("nobody panics").clone()).filter(|seen| seen.len() == 2);
+    let seen = until("both records", seen).await;
+    until("them being trimmed", async || all_of(&client, &arn).await?.is_empty().then_some(())).await;
+    client.put_item(&new.name, &sample::key("c"), WriteOptions::default()).await.expect("it is put");
+
+    let resume = |kind: &str, (shard, record): &(String, Record)| {
+        let number = record.sequence_number.to_string();
+        let request =
+            json!({"StreamArn": arn, "ShardId": shard, "ShardIteratorType": kind, "SequenceNumber": number});
+        cluster.nodes[0].dynamodb("GetShardIterator", &request.to_string())
+    };
+    for (_, said) in [resume("AFTER_SEQUENCE_NUMBER", &seen[0]), resume("AT_SEQUENCE_NUMBER", &seen[1])] {
+        assert!(said.to_string().contains("TrimmedDataAccessException"), "{said}");
+    }
+    let (status, iterator) = resume("AFTER_SEQUENCE_NUMBER", &seen[1]);
+    assert_eq!(status, 200, "{iterator}");
+    let (_, page) = cluster.nodes[0].dynamodb("GetRecords", &iterator.to_string());
+    assert_eq!(page["Records"][0]["dynamodb"]["Keys"], json!({"id": {"S": "c"}}), "{page}");
 }
