@@ -68,6 +68,7 @@ mod range;
 mod read;
 mod readers;
 mod stored;
+mod traces;
 mod transaction;
 mod view;
 mod write;
@@ -92,6 +93,7 @@ pub use range::{
 pub use read::{Fetch, Found, Limits, Page, Select, find, get, page};
 pub use readers::{Kept, Reader, Readers};
 pub use stored::stored_item;
+pub use traces::{Traces, decided_about_ms};
 pub use transaction::{
     Attempt, Here, Hidden, Lock, Part, Reason, Step, Stepped, lock_of, read_lock, take_step,
 };

@@ -50,7 +50,7 @@ pub use calls::KnownCalls;
 pub use group::{Group, Options, ProposeError, Proposed, Start};
 pub use leadership::Leadership;
 pub use log_store::{LogReader, LogStore};
-pub use machine::{CatalogMachine, Machine, PartitionMachine, Published, state_in};
+pub use machine::{CatalogMachine, Machine, PartitionMachine, Published, are_items_ahead, state_in};
 pub use network::{Network, Networks};
 pub use snapshot::{Receive, Received, Sending, Spool, send};
 pub use status::{Role, Status};

@@ -4,26 +4,32 @@
 //! committed; what only the other nodes had is lost. The node continues as a cluster of its own with a new cluster id:
 //! nodes of the old cluster that come back are refused, and cannot mix their state into it.
 //!
+//! The node's partitions may end at different moments. So global indexes are built anew, and transactions across
+//! partitions are completed or reported (`transactions`).
+//!
 //! The new id is written first. If recovery is interrupted after that, the node does not start and asks to be recovered
 //! again.
 
-use std::{collections::BTreeSet, io, path::Path, sync::Arc};
+mod replica;
+mod transactions;
 
+use std::{collections::BTreeMap, io, path::Path, sync::Arc};
+
+use self::{replica::Replica, transactions::Commit};
 use crate::{
     catalog::{Catalog, Command, MemberCommand},
     log::{self, Log},
     model::{
-        TableName,
-        id::{GroupId, NodeId},
+        TableName, format,
+        id::{GroupId, NodeId, TableId},
     },
-    node::{StartError, failed, time_of},
-    raft::{CatalogMachine, LogStore, state_in},
+    node::{StartError, failed},
+    partition::entry::Encoder,
+    raft::{CatalogMachine, LogStore, PartitionMachine, Proposal},
     runtime::{Environment, Identity},
     storage::Items,
 };
-
-/// How many of the newest entries are searched for a timestamp: Raft's own entries have none.
-const TIMELESS_MAX: u64 = 64;
+pub use transactions::{PartialTransaction, TableKey, Transactions};
 
 /// A node's data directory, opened for recovery.
 pub struct Recovery {
@@ -32,11 +38,10 @@ pub struct Recovery {
     items: Arc<dyn Items>,
     machine: CatalogMachine,
     catalog: Catalog,
-    held: BTreeSet<GroupId>,
+    held: BTreeMap<GroupId, Replica>,
 }
 
 /// What recovery would keep, and what would be lost.
-#[derive(Clone, Debug)]
 pub struct Survey {
     /// The node's id.
     pub node: NodeId,
@@ -46,6 +51,9 @@ pub struct Survey {
     pub others: Vec<(NodeId, String)>,
     /// The tables that are not deleted.
     pub tables: Vec<TableSurvey>,
+    /// The transactions that were under way.
+    pub transactions: Transactions,
+    commits: BTreeMap<GroupId, Vec<Commit>>,
 }
 
 /// How much of a table this node has.
@@ -59,6 +67,9 @@ pub struct TableSurvey {
     pub held: usize,
     /// Timestamp of the newest entry this node has of the table, ms since 1970.
     pub newest_ms: Option<u64>,
+    /// Where the partition ends that is furthest behind, or longest idle, ms since 1970. The partitions that this node has
+    /// lack no older change.
+    pub complete_until_ms: Option<u64>,
 }
 
 impl Recovery {
@@ -79,71 +90,92 @@ impl Recovery {
         let (machine, _) =
             CatalogMachine::open(stores.catalog).map_err(failed("the catalog does not open"))?;
         let catalog = machine.expected(&log).map_err(failed("the catalog's log cannot be read"))?;
-        let mut held = BTreeSet::new();
-        for group in catalog.partitions.keys() {
-            if holds(&log, &*stores.items, *group).map_err(failed("the items cannot be read"))? {
-                held.insert(*group);
-            }
+        let mut held = BTreeMap::new();
+        for partition in catalog.partitions.values() {
+            let replica = Replica::open(partition, &log, &stores.items);
+            held.extend(replica.map_err(failed("a replica cannot be read"))?.map(|it| (partition.group, it)));
         }
         Ok(Self { identity, log, items: stores.items, machine, catalog, held })
     }
 
-    /// Returns what recovery would keep, and what would be lost.
-    pub fn survey(&self) -> Survey {
+    /// How often [`survey`](Self::survey) reports progress.
+    pub fn survey_steps(&self) -> u64 {
+        2 * self.held.len() as u64
+    }
+
+    /// Returns what recovery would keep, and what would be lost. It may read all logs.
+    pub fn survey(&self, on_progress: &dyn Fn()) -> Result<Survey, StartError> {
         let others = self.catalog.nodes.values().filter(|node| node.id != self.identity.node);
         let tables = self.catalog.tables.values().filter(|table| table.deleted_ms.is_none());
         let tables = tables.map(|table| {
-            let held = table.partitions.iter().filter(|group| self.held.contains(group));
+            let ends = table.partitions.iter().filter_map(|group| Some(self.held.get(group)?.now_ms));
             TableSurvey {
                 name: table.name.clone(),
                 partitions: table.partitions.len(),
-                held: held.clone().count(),
-                newest_ms: held.filter_map(|group| self.newest_ms(*group)).max(),
+                held: ends.clone().count(),
+                newest_ms: ends.clone().max().filter(|newest_ms| *newest_ms > 0),
+                complete_until_ms: ends.min().map(|oldest_ms| oldest_ms.max(table.created_ms)),
             }
         });
-        Survey {
+        let examined = transactions::examine(&self.catalog, &self.held, on_progress);
+        let (transactions, commits) = examined.map_err(failed("the transactions cannot be read"))?;
+        Ok(Survey {
             node: self.identity.node,
             cluster_id: self.identity.cluster_id.clone(),
             others: others.map(|node| (node.id, node.address.clone())).collect(),
             tables: tables.collect(),
-        }
-    }
-
-    fn newest_ms(&self, group: GroupId) -> Option<u64> {
-        let state = self.log.state(group)?;
-        let last = state.last?.index;
-        let first = state.first_index.max(last.saturating_sub(TIMELESS_MAX));
-        (first..=last).rev().find_map(|index| time_of(&self.log, group, index).ok().flatten())
+            transactions,
+            commits,
+        })
     }
 
     /// Makes the node a cluster of its own; returns the new cluster id.
-    pub async fn recover(mut self, data: &Path, environment: &Environment) -> Result<String, StartError> {
+    pub async fn recover(
+        mut self,
+        survey: &Survey,
+        data: &Path,
+        environment: &Environment,
+    ) -> Result<String, StartError> {
         let node = self.identity.node;
         let cluster_id = format!("{:016x}", (environment.random)());
         let identity = Identity { cluster_id: cluster_id.clone(), ..self.identity.clone() };
         identity.save(environment, data).map_err(failed("the identity cannot be written"))?;
         let io = || failed("the log cannot be written");
-        for group in &self.held {
-            LogStore::new(self.log.clone(), *group).0.seize(node, Vec::new()).await.map_err(io())?;
+        let mut index_revisions: BTreeMap<TableId, u64> = BTreeMap::new();
+        for (group, replica) in &self.held {
+            let commits = survey.commits.get(group).map_or(&[][..], Vec::as_slice);
+            self.seize(replica, commits).await.map_err(io())?;
+            let revision = index_revisions.entry(replica.partition.table).or_default();
+            *revision = replica.index_revision.max(*revision);
         }
-        let held = std::mem::take(&mut self.held);
-        let recover = MemberCommand::Recover { cluster_id: cluster_id.clone(), node, held };
-        let recover = CatalogMachine::encode(&Command::Member(recover));
+        let held = std::mem::take(&mut self.held).into_keys().collect();
+        let recover = MemberCommand::Recover { cluster_id: cluster_id.clone(), node, held, index_revisions };
+        // Older versions would skip `index_revisions`, so they must not join.
+        let commands = [Command::Knows { node, format: format::NEWEST }, Command::Member(recover)];
         let catalog = LogStore::new(self.log.clone(), GroupId::CATALOG).0;
-        catalog.seize(node, vec![recover]).await.map_err(io())?;
+        catalog.seize(node, |_| commands.iter().map(CatalogMachine::encode).collect()).await.map_err(io())?;
         self.machine.apply_all(&self.log).map_err(failed("the catalog cannot be written"))?;
         self.items.flush()?;
         self.log.close();
         Ok(cluster_id)
     }
-}
 
-/// Whether this node has a group's log, and the items from which the log continues.
-fn holds(log: &Log, items: &dyn Items, group: GroupId) -> io::Result<bool> {
-    let Some(state) = log.state(group).filter(|state| state.last.is_some() || state.floor.is_some()) else {
-        return Ok(false);
-    };
-    let view = items.view().map_err(io::Error::other)?;
-    let applied = state_in(&*view, group)?.applied;
-    Ok(applied.map(|at| at.index) >= state.floor.map(|floor| floor.index))
+    /// Makes this node the only voter of a partition, and logs the decisions that it lacks.
+    async fn seize(&self, replica: &Replica, commits: &[Commit]) -> io::Result<()> {
+        let partition = &replica.partition;
+        let (log_store, durable) = LogStore::new(self.log.clone(), partition.group);
+        let (place, items, log) = ((partition.table, partition.range), self.items.clone(), self.log.clone());
+        let (mut machine, _) = PartitionMachine::open(partition.group, place, items, log, durable)?;
+        if let Some(at) = machine.skip_to_items()? {
+            log_store.restart_at(at).await?;
+        }
+        let proposal = |term, commit: &Commit| {
+            let mut encoder = Encoder::new(term, commit.now_ms);
+            encoder.push_step(&[], commit.hidden.clone());
+            Proposal(encoder.finish())
+        };
+        log_store
+            .seize(self.identity.node, |term| commits.iter().map(|it| proposal(term, it)).collect())
+            .await
+    }
 }

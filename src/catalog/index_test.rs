@@ -125,13 +125,32 @@ fn a_recovered_cluster_makes_the_indexes_of_lost_partitions_anew() {
     let mut catalog = with_table(vec![index("one", false)]);
     let before = table(&catalog).clone();
     let held = catalog.partitions.keys().copied().filter(|group| *group != before.partitions[0]).collect();
-    let command = super::super::MemberCommand::Recover { cluster_id: "d".to_owned(), node: NodeId(1), held };
+    let command = super::super::MemberCommand::Recover {
+        cluster_id: "d".to_owned(),
+        node: NodeId(1),
+        held,
+        index_revisions: BTreeMap::new(),
+    };
     catalog.apply(Command::Member(command));
     let after = table(&catalog);
     assert_ne!(after.indexes["one"].place, before.indexes["one"].place);
     assert_eq!(after.indexes["one"].missing, after.partitions.iter().copied().collect());
     assert!(after.index_revision > before.index_revision);
     assert_eq!(catalog.tables.len(), 2, "the old one is gone");
+}
+
+#[test]
+fn a_recovered_cluster_makes_indexes_anew_in_a_revision_that_its_partitions_take() {
+    let mut catalog = with_table(vec![index("one", false)]);
+    let before = table(&catalog).clone();
+    let (held, known) = (catalog.partitions.keys().copied().collect(), before.index_revision + 5);
+    let (cluster_id, index_revisions) = ("d".to_owned(), [(before.id, known)].into());
+    let command = super::super::MemberCommand::Recover { cluster_id, node: NodeId(1), held, index_revisions };
+    catalog.apply(Command::Member(command));
+    let after = table(&catalog);
+    assert_eq!(after.partitions, before.partitions);
+    assert_ne!(after.indexes["one"].place, before.indexes["one"].place);
+    assert!(after.index_revision > known);
 }
 
 #[test]

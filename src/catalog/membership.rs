@@ -42,6 +42,10 @@ pub enum MemberCommand {
         node: NodeId,
         /// The partitions it holds; all others become empty.
         held: BTreeSet<GroupId>,
+        /// For their tables, the newest revision of indexes that they know. The global indexes of these tables are built
+        /// anew. Since format 8.
+        #[serde(default)]
+        index_revisions: BTreeMap<TableId, u64>,
     },
 }
 
@@ -86,7 +90,9 @@ impl Catalog {
                 self.nodes.remove(&node);
                 self.disown(|other| other == node);
             }
-            MemberCommand::Recover { cluster_id, node, held } => self.recover(cluster_id, node, &held),
+            MemberCommand::Recover { cluster_id, node, held, index_revisions } => {
+                self.recover(cluster_id, node, &held, index_revisions);
+            }
         }
         Ok(Outcome::Done)
     }
@@ -167,12 +173,25 @@ impl Catalog {
         }
     }
 
-    fn recover(&mut self, cluster_id: String, me: NodeId, held: &BTreeSet<GroupId>) {
+    fn recover(
+        &mut self,
+        cluster_id: String,
+        me: NodeId,
+        held: &BTreeSet<GroupId>,
+        index_revisions: BTreeMap<TableId, u64>,
+    ) {
         self.cluster_id = cluster_id;
         self.nodes.retain(|node, _| *node == me);
         self.leaving.clear();
         self.disown(|_| true);
         let mut affected = BTreeSet::new();
+        for (id, revision) in index_revisions {
+            affected.insert(id);
+            // A partition may have heard of a change that this copy of the catalog lacks, and takes only newer ones.
+            if let Some(table) = self.tables.get_mut(&id).filter(|table| table.index_revision < revision) {
+                table.index_revision = revision + 1;
+            }
+        }
         for partition in std::mem::take(&mut *self.partitions).into_values() {
             let mut partition = Partition { replicas: vec![me], founders: 0, ..partition };
             if !held.contains(&partition.group) {

@@ -150,7 +150,12 @@ fn a_survivor_goes_on_with_what_it_holds() {
     let mut catalog = cluster(3);
     let groups: Vec<GroupId> = catalog.partitions.keys().copied().collect();
     let held: BTreeSet<GroupId> = groups.iter().skip(1).copied().collect();
-    let recover = MemberCommand::Recover { cluster_id: "new".to_owned(), node: NodeId(2), held };
+    let recover = MemberCommand::Recover {
+        cluster_id: "new".to_owned(),
+        node: NodeId(2),
+        held,
+        index_revisions: Default::default(),
+    };
     assert_eq!(catalog.apply(Command::Member(recover)), Outcome::Done);
     assert_eq!((catalog.cluster_id.as_str(), catalog.nodes.len()), ("new", 1));
     assert!(catalog.partitions.values().all(|it| it.replicas == [NodeId(2)]));

@@ -4,18 +4,19 @@ use std::path::PathBuf;
 
 use serde_json::json;
 
-use super::output::{Output, print_json, print_line, print_table};
+use super::json::Form;
+use super::output::{Output, print_json, print_line, print_table, progress};
 use super::{Error, Global, serve, time};
 use crate::{
     config::Config,
-    recovery::{Recovery, Survey},
+    recovery::{PartialTransaction, Recovery, Survey, TableKey, Transactions},
     runtime::KeySource,
 };
 
 /// The arguments.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:
-  watertable recover --data /var/lib/watertable          says what would be missing, and changes nothing
+  watertable recover --data /var/lib/watertable          says what would be lost, and changes no data
   watertable recover --data /var/lib/watertable --yes
 
 Only for when the other nodes are lost for good: what only they had is lost with them.")]
@@ -48,7 +49,9 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
     let environment = serve::unlock(&config).await?;
     let failed = |error| Error::Node(serve::chain(&error));
     let recovery = Recovery::open(&config.data, &environment).map_err(failed)?;
-    let survey = recovery.survey();
+    let bar = progress(global.output, recovery.survey_steps(), "reading logs {bar:30} {percent} % {elapsed}");
+    let survey = recovery.survey(&|| bar.inc(1)).map_err(failed)?;
+    bar.finish_and_clear();
     if global.output == Output::Table {
         show(&survey)?;
     }
@@ -57,10 +60,10 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
             print_json(&to_json(&survey, None))?;
         }
         return Err(Error::Invalid(
-            "nothing was changed: add --yes to continue with this node alone".to_owned(),
+            "no data was changed: add --yes to continue with this node alone".to_owned(),
         ));
     }
-    let cluster_id = recovery.recover(&config.data, &environment).await.map_err(failed)?;
+    let cluster_id = recovery.recover(&survey, &config.data, &environment).await.map_err(failed)?;
     match global.output {
         Output::Json => print_json(&to_json(&survey, Some(&cluster_id)))?,
         Output::Table => print_line(&format!(
@@ -79,7 +82,7 @@ fn show(survey: &Survey) -> Result<(), Error> {
         print_line(&format!("Its other nodes could not come back: {}.", others.join(", ")))?;
     }
     print_line(
-        "Lost is what only they had: changes they acknowledged after the newest one here, and partitions not here.",
+        "Lost is what only they had: changes after the time until which a table is complete, and partitions not here.",
     )?;
     print_line("")?;
     let rows = survey.tables.iter().map(|table| {
@@ -88,23 +91,68 @@ fn show(survey: &Survey) -> Result<(), Error> {
             table.name.to_string(),
             format!("{} of {}", table.held, table.partitions),
             table.newest_ms.map_or("-".to_owned(), time::format_rfc3339),
+            table.complete_until_ms.map_or("-".to_owned(), time::format_rfc3339),
             if lost == 0 { String::new() } else { format!("{lost} partitions are lost: they will be empty") },
         ]
     });
-    print_table(["table", "partitions here", "newest change here", ""], rows)?;
+    print_table(["table", "partitions here", "newest change here", "complete until", ""], rows)?;
+    print_line("")?;
+    print_line("Global indexes are built anew when the node starts.")?;
+    show_transactions(&survey.transactions)?;
     Ok(print_line("")?)
+}
+
+fn show_transactions(transactions: &Transactions) -> Result<(), Error> {
+    let Transactions { completed, partial, unlisted_until_ms } = transactions;
+    print_line(&format!("Transactions under way: {completed} can be completed, {} cannot.", partial.len()))?;
+    let list = |keys: &[TableKey]| {
+        let keys = keys.iter().map(|it| format!("{} {}", it.table, Form::Plain.write(&it.key)));
+        Some(keys.collect::<Vec<_>>().join(", "))
+            .filter(|list| !list.is_empty())
+            .unwrap_or("unknown".to_owned())
+    };
+    for PartialTransaction { id, at_ms, changes, kept, lost } in partial {
+        let (at, kept, lost) = (time::format_rfc3339(*at_ms), list(kept), list(lost));
+        print_line(&format!(
+            "  transaction {id} of {at}, with {changes} changes. Kept: {kept}. Lost: {lost}."
+        ))?;
+    }
+    if let Some(until) = unlisted_until_ms.map(time::format_rfc3339) {
+        print_line(&format!(
+            "Other transactions until {until} may be partial, too: the logs here do not tell."
+        ))?;
+    }
+    Ok(())
+}
+
+fn transactions_json(transactions: &Transactions) -> serde_json::Value {
+    let list = |keys: &[TableKey]| -> Vec<_> {
+        keys.iter()
+            .map(|it| json!({"tableName": it.table.as_str(), "key": Form::Typed.write(&it.key)}))
+            .collect()
+    };
+    let partial = transactions.partial.iter().map(|partial| {
+        json!({
+            "transactionId": partial.id.to_string(), "committedMs": partial.at_ms, "changes": partial.changes,
+            "kept": list(&partial.kept), "lost": list(&partial.lost),
+        })
+    });
+    json!({
+        "completed": transactions.completed, "partial": partial.collect::<Vec<_>>(),
+        "unlistedUntilMs": transactions.unlisted_until_ms,
+    })
 }
 
 fn to_json(survey: &Survey, recovered: Option<&str>) -> serde_json::Value {
     let tables = survey.tables.iter().map(|table| {
         json!({
             "tableName": table.name.as_str(), "partitions": table.partitions, "partitionsHere": table.held,
-            "newestChangeMs": table.newest_ms,
+            "newestChangeMs": table.newest_ms, "completeUntilMs": table.complete_until_ms,
         })
     });
     json!({
         "node": survey.node.0, "cluster": survey.cluster_id, "newCluster": recovered,
         "lostNodes": survey.others.iter().map(|(node, _)| node.0).collect::<Vec<_>>(),
-        "tables": tables.collect::<Vec<_>>(),
+        "tables": tables.collect::<Vec<_>>(), "transactions": transactions_json(&survey.transactions),
     })
 }

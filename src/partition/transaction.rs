@@ -202,6 +202,13 @@ pub struct Lock {
     intent: Intent,
 }
 
+impl Lock {
+    /// Whether the transaction changes the item.
+    pub fn changes_item(&self) -> bool {
+        matches!(self.intent, Intent::Put(_) | Intent::Delete)
+    }
+}
+
 /// What will become of a locked item.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Intent {

@@ -81,9 +81,10 @@ impl LogStore {
         Ok(())
     }
 
-    /// Makes this node the only voter of a group, in a new term, and appends `proposals`. For use when the other
-    /// members are lost for good: entries that only they had are lost, and every entry in this log counts as committed.
-    pub async fn seize(&self, node: NodeId, proposals: Vec<Proposal>) -> io::Result<()> {
+    /// Makes this node the only voter of a group, in a new term, and appends the `proposals` for that term. For use when
+    /// the other members are lost for good: entries that only they had are lost, and every entry in this log counts as
+    /// committed.
+    pub async fn seize(&self, node: NodeId, proposals: impl FnOnce(u64) -> Vec<Proposal>) -> io::Result<()> {
         let group = self.reader.group;
         let state = self.reader.log.state(group);
         let state = state.ok_or_else(|| io::Error::other(format!("there is no log of group {group}")))?;
@@ -95,12 +96,20 @@ impl LogStore {
         self.wait(|log, done| log.save_vote(group, elected, done)).await?;
         let members = Members { configs: vec![[node.0].into()], nodes: [node.0].into() };
         let payloads = std::iter::once(EntryPayload::Membership(members.membership()))
-            .chain(proposals.into_iter().map(EntryPayload::Normal));
+            .chain(proposals(term).into_iter().map(EntryPayload::Normal));
         let indexes = last.map_or(0, |last| last.index + 1)..;
         let entries = indexes.zip(payloads);
         let entries =
             entries.map(|(index, payload)| (Position::new(term, index), encode_entry(&payload))).collect();
         self.wait(|log, done| log.append(group, entries, done)).await
+    }
+
+    /// Drops all entries, and lets the log continue behind `at`.
+    pub async fn restart_at(&self, at: Position) -> io::Result<()> {
+        let group = self.reader.group;
+        let floor = self.reader.log.state(group).and_then(|state| state.floor);
+        self.wait(|log, done| log.truncate(group, floor, done)).await?;
+        self.wait(|log, done| log.trim(group, at, done)).await
     }
 
     /// Submits work to the log, which blocks while its queue is full.

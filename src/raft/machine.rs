@@ -42,6 +42,15 @@ pub fn state_in(view: &dyn ItemsView, group: GroupId) -> io::Result<Published> {
     Ok(Persisted::decode(&stored)?.state)
 }
 
+/// Whether a partition's items come from a snapshot that its log does not reach yet.
+pub fn are_items_ahead(group: GroupId, state: &Published, log: &Log) -> io::Result<bool> {
+    let floor = log.state(group).and_then(|state| state.floor);
+    let Some(at) = state.items_at.filter(|at| floor.is_none_or(|floor| floor.index < at.index)) else {
+        return Ok(false);
+    };
+    Ok(log.term_of(group, at.index).map_err(io::Error::other)? != Some(at.term))
+}
+
 /// The state machine of one group.
 pub enum Machine {
     /// Group 0.
@@ -187,6 +196,19 @@ impl PartitionMachine {
         imported.state.applied = at;
         imported.memberships = vec![spool.header.membership.clone()];
         self.replace(spool, imported)
+    }
+
+    /// For a replica that will never get the entries between its log and [its items](are_items_ahead): takes them as applied
+    /// and trimmed. Else new entries would get their indexes, and be stepped over. Returns where the log must continue.
+    pub fn skip_to_items(&mut self) -> io::Result<Option<Position>> {
+        let Persisted { state, readers, .. } = &mut self.persisted;
+        let is_ahead = are_items_ahead(self.group, state, &self.log)?;
+        let Some(at) = state.items_at.filter(|_| is_ahead) else { return Ok(None) };
+        state.applied = Some(at);
+        state.trim(at.index, None, readers);
+        self.commit(Vec::new())?;
+        self.items.flush().map_err(io::Error::other)?;
+        Ok(Some(at))
     }
 
     fn floor(&self) -> Option<Position> {

@@ -1,4 +1,4 @@
-//! Tests of when a partition's state machine refuses to open.
+//! Tests of a partition's state machine whose log and items do not end at the same entry.
 
 use super::*;
 use crate::{
@@ -8,7 +8,7 @@ use crate::{
 
 const GROUP: GroupId = GroupId(7);
 
-fn open(applied: u64, items_at: Option<u64>, entries: u64) -> io::Result<()> {
+fn open(applied: u64, items_at: Option<u64>, entries: u64) -> io::Result<PartitionMachine> {
     let options = Options { segment_bytes: 1 << 20, writing: Writing::Inline, ..Options::default() };
     let log = Log::open(Arc::new(MemoryFiles::new()), "log", options).expect("a log");
     let written: Vec<_> =
@@ -24,14 +24,28 @@ fn open(applied: u64, items_at: Option<u64>, entries: u64) -> io::Result<()> {
     let items = MemoryItems::new().items();
     items.commit(Batch { group: GROUP, state, writes: Vec::new() }).expect("committed");
     let (_, durable) = watch::channel(None);
-    PartitionMachine::open(GROUP, (TableId(1), HashRange::FULL), items, log, durable).map(|_| ())
+    PartitionMachine::open(GROUP, (TableId(1), HashRange::FULL), items, log, durable)
+        .map(|(machine, _)| machine)
 }
 
 #[test]
 fn a_log_that_ends_before_the_items_is_refused() {
-    let refused = open(5, None, 3).expect_err("refused");
+    let refused = open(5, None, 3).err().expect("refused");
     assert!(refused.to_string().contains("the log of group 7 ends at 1-2"), "{refused}");
-    open(5, Some(4), 3).expect_err("the snapshot does not explain it");
+    assert!(open(5, Some(4), 3).is_err(), "the snapshot does not explain it");
     open(2, None, 3).expect("the log reaches as far as the items");
     open(5, Some(9), 3).expect("a snapshot was imported and the log is not cut yet");
+}
+
+#[test]
+fn a_recovered_replica_continues_behind_items_that_are_newer_than_its_log() {
+    let mut level = open(1, Some(2), 3).expect("it opens");
+    assert_eq!(level.skip_to_items().expect("it is read"), None, "the log reaches the items");
+
+    let mut ahead = open(1, Some(9), 3).expect("it opens");
+    let at = Position::new(1, 9);
+    assert_eq!(ahead.skip_to_items().expect("it is stored"), Some(at));
+    let stored = state_in(&*ahead.items.view().expect("a view"), GROUP).expect("it decodes");
+    assert_eq!((stored.applied, stored.trimmed), (Some(at), Some(9)));
+    assert_eq!(ahead.skip_to_items().expect("it is stored"), Some(at), "until the log is cut there");
 }

@@ -39,6 +39,7 @@ mod legacy;
 mod membership;
 mod pages;
 mod random;
+mod recovery;
 mod refusals;
 mod released;
 mod repeats;

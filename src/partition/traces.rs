@@ -1,0 +1,79 @@
+//! The traces that transactions leave in a partition. Recovery compares them, when the partitions of one node end at
+//! different moments.
+
+use bytes::Bytes;
+
+use super::{
+    Attempt, Decision, Error, Here, Hidden, Indexes, Lock, Readers, View,
+    decision::{KEPT_MS, decided, decision_key, is_finished},
+    item_key, lock_of,
+    stored::stored,
+};
+use crate::model::{Corrupt, format, id::TransactionId};
+
+/// How much the times that the steps of one transaction have in different partitions may differ, ms. Locks and decisions
+/// are found for longer than that.
+const SPREAD_MS: u64 = KEPT_MS / 2;
+
+/// A partition as of the end of its log.
+pub struct Traces<'a, V: ?Sized> {
+    /// Its locks and decisions.
+    pub view: &'a V,
+    /// Its first hash.
+    pub first_hash: u64,
+    /// The time of its last entry, ms since 1970.
+    pub now_ms: u64,
+}
+
+impl<V: View + ?Sized> Traces<'_, V> {
+    /// Whether the partition has gone on so far beyond `at_ms` that it has seen every transaction of that time.
+    pub fn is_beyond(&self, at_ms: u64) -> bool {
+        self.now_ms >= at_ms.saturating_add(SPREAD_MS)
+    }
+
+    /// Whether the partition is, or was lately, locked by an attempt. `key`: the stored key of one of the attempt's items.
+    pub fn has_prepared(&self, key: &Bytes, attempt: TransactionId) -> Result<bool, Error<V::Error>> {
+        let is_locked = lock_of(self.view, key)?.is_some_and(|lock| lock.attempt.id == attempt);
+        Ok(is_locked || self.at(self.now_ms, |here| is_finished(self.view, key, attempt, here))?)
+    }
+
+    /// Whether this partition, the home of the attempt that made a lock, has committed it.
+    pub fn has_committed(&self, lock: &Lock) -> Result<bool, Error<V::Error>> {
+        let decision =
+            self.at(self.now_ms, |here| decided(self.view, &lock.attempt, here, (true, lock.since_ms)))?;
+        Ok(matches!(decision, Some(Decision::Committed { by, .. }) if by == lock.attempt.id))
+    }
+
+    /// What this partition, the home of an attempt, logs at `now_ms` to commit it without changes of its own. `locked`:
+    /// the stored keys of the items that wait for that.
+    pub fn commit(
+        &self,
+        attempt: &Attempt,
+        changes: u32,
+        locked: Vec<Bytes>,
+        now_ms: u64,
+    ) -> Result<Hidden, Corrupt> {
+        // By the attempt's id and not by its token, because the request's digest is lost.
+        let key = self.at(now_ms, |here| decision_key(&attempt.home, attempt.id, here, 0))?;
+        let decision = Decision::Committed { by: attempt.id, digest: 0, changes, others: locked };
+        Ok(Hidden { writes: vec![(key, Some(stored(1, &format::encode(&decision))))], ..Hidden::default() })
+    }
+
+    fn at<T>(&self, now_ms: u64, look: impl FnOnce(Here<'_>) -> T) -> T {
+        let (indexes, readers) = (&Indexes::default(), &Readers::default());
+        look(Here {
+            first_hash: self.first_hash,
+            now_ms,
+            wants_old: false,
+            has_locks: true,
+            indexes,
+            readers,
+        })
+    }
+}
+
+/// The middle of the period in which the decision with this stored key was made, ms since 1970.
+pub fn decided_about_ms(key: &[u8]) -> Option<u64> {
+    let generation = u32::from_be_bytes(*item_key(key).get(8..)?.first_chunk()?);
+    Some(u64::from(generation) * KEPT_MS + KEPT_MS / 2)
+}

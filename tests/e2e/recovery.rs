@@ -1,0 +1,139 @@
+//! `recover` on a node whose partitions end at different moments, as they do while it catches up.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+use std::sync::{Arc, mpsc};
+
+use serde_json::{Value, json};
+use watertable::client::{NewTable, WriteOptions};
+use watertable::log::{Log, Options, StdFiles};
+use watertable::model::TableName;
+use watertable::model::id::{GroupId, Position};
+
+use crate::support::cluster::{Cluster, until};
+use crate::support::history::key_in_each;
+use crate::support::program::{run, watertable};
+use crate::support::sample::{self, key};
+
+/// Ends the logs of groups at these indexes. The items are removed, so that the node replays the logs.
+fn cut_logs(data: &Path, ends: &[(u64, u64)]) {
+    fs::remove_dir_all(data.join("items/fjall")).expect("the items are removed");
+    let log = Log::open(Arc::new(StdFiles), data.join("log"), Options::default()).expect("the log opens");
+    for (group, index) in ends.iter().map(|(group, index)| (GroupId(*group), *index)) {
+        let term = log.term_of(group, index).expect("it is read").expect("the log has the entry");
+        let (sender, done) = mpsc::sync_channel(1);
+        log.truncate(
+            group,
+            Some(Position::new(term, index)),
+            Box::new(move |result| drop(sender.send(result))),
+        );
+        done.recv().expect("a result").expect("the log is cut");
+    }
+    log.close();
+}
+
+/// The group and the last index of each table's only partition.
+async fn ends(cluster: &Cluster) -> BTreeMap<String, (u64, u64)> {
+    let replicas = cluster.status(0).await.expect("a status").replicas;
+    replicas.into_iter().map(|it| (it.table_name, (it.group_id, it.last_index))).collect()
+}
+
+async fn recover(cluster: &mut Cluster) -> Value {
+    let mut command = watertable();
+    command.args(["recover", "--yes", "--output", "json", "--data"]).arg(&cluster.nodes[0].data);
+    let output = run(&mut command, "");
+    assert!(output.status.success(), "{output:?}");
+    cluster.start_all().await;
+    serde_json::from_str(&output.stdout).expect("JSON")
+}
+
+fn name(table: &str) -> TableName {
+    TableName::parse(table).expect("a name")
+}
+
+#[tokio::test]
+async fn transactions_are_completed_or_listed_with_their_keys() {
+    // For each table of a transaction, the first of which decides: how many of its entries stay, and whether it has the
+    // item afterwards. A partition that does not decide logs its lock, then its change.
+    let transactions: [&[(&str, u64, bool)]; 5] = [
+        &[("whole-home", 1, true), ("whole-other", 2, true)],
+        &[("completed-home", 1, true), ("completed-other", 1, true)],
+        &[("aborted-home", 0, false), ("aborted-other", 1, false)],
+        &[("unprepared-home", 1, true), ("unprepared-other", 0, false)],
+        &[("undecided-home", 0, false), ("undecided-finished", 2, true), ("undecided-locked", 1, true)],
+    ];
+    let tables = || transactions.iter().copied().flatten();
+    let mut cluster = Cluster::start(1).await;
+    let client = cluster.client();
+    for (table, ..) in tables() {
+        let new = NewTable { partitions: 1, ..sample::table(table, None) };
+        client.create_table(&new).await.expect("a table is created");
+        cluster.everywhere(&new.name).await;
+        client.put_item(&new.name, &key("before"), WriteOptions::default()).await.expect("it is put");
+    }
+    let before = ends(&cluster).await;
+    for tables in transactions {
+        let puts =
+            tables.iter().fold(client.transaction(), |puts, it| puts.put(&name(it.0), &key("k"), None));
+        puts.commit().await.expect("it is committed");
+    }
+    cluster.kill(0);
+    let cuts = tables().map(|(table, entries, _)| (before[*table].0, before[*table].1 + entries));
+    cut_logs(&cluster.nodes[0].data, &cuts.collect::<Vec<_>>());
+
+    let said = recover(&mut cluster).await;
+    let keys = |tables: &[&str]| -> Value {
+        tables.iter().map(|table| json!({"tableName": table, "key": {"id": {"S": "k"}}})).collect()
+    };
+    let partial = said["transactions"]["partial"].as_array().expect("a list");
+    let mut listed: Vec<_> =
+        partial.iter().map(|it| json!([it["changes"], it["kept"], it["lost"]])).collect();
+    listed.sort_by_key(|it| it[0].as_u64());
+    let expected = [
+        json!([2, keys(&["unprepared-home"]), keys(&["unprepared-other"])]),
+        json!([3, keys(&["undecided-finished", "undecided-locked"]), keys(&["undecided-home"])]),
+    ];
+    assert_eq!(listed, expected, "{said}");
+    assert_eq!(said["transactions"]["completed"], 1, "{said}");
+    assert_eq!(said["transactions"]["unlistedUntilMs"], Value::Null, "{said}");
+    for (table, _, has_item) in tables() {
+        // Unlike a single read, this does not succeed while the item is locked.
+        let read = async || client.transact_get(&[(name(table), key("k"))]).await.ok();
+        assert_eq!(until("the lock being gone", read).await[0].is_some(), *has_item, "{table}");
+    }
+}
+
+#[tokio::test]
+async fn a_global_index_loses_what_its_table_has_lost_and_the_oldest_partition_is_named() {
+    let mut cluster = Cluster::start(1).await;
+    let endpoint = format!("http://{}", cluster.nodes[0].address);
+    let create = "table create items --key id:S --partitions 2 --index by-id=id:S --endpoint";
+    let created = run(watertable().args(create.split(' ')).arg(&endpoint), "");
+    assert!(created.status.success(), "{created:?}");
+    let (client, table) = (cluster.client(), cluster.everywhere(&name("items")).await);
+    let ids = key_in_each(&table, "id");
+    let count = |cluster: &Cluster| {
+        let scan = json!({"TableName": "items", "IndexName": "by-id", "Select": "COUNT"});
+        cluster.nodes[0].dynamodb("Scan", &scan.to_string()).1["Count"].as_u64()
+    };
+    let behind = table.partitions[0].group.0;
+    client.put_item(&table.name, &key(&ids[0]), WriteOptions::default()).await.expect("it is put");
+    let replicas = cluster.status(0).await.expect("a status").replicas;
+    let end = replicas.iter().find(|replica| replica.group_id == behind).expect("a replica").last_index;
+    until("the index following", async || (count(&cluster) == Some(1)).then_some(())).await;
+    client.delete_item(&table.name, &key(&ids[0]), WriteOptions::default()).await.expect("it is deleted");
+    until("the index following", async || (count(&cluster) == Some(0)).then_some(())).await;
+    client.put_item(&table.name, &key(&ids[1]), WriteOptions::default()).await.expect("it is put");
+    until("the index following", async || (count(&cluster) == Some(1)).then_some(())).await;
+    cluster.kill(0);
+    cut_logs(&cluster.nodes[0].data, &[(behind, end)]);
+
+    let said = recover(&mut cluster).await;
+    let items = &said["tables"][0];
+    assert!(
+        items["completeUntilMs"].as_u64().expect("a time")
+            < items["newestChangeMs"].as_u64().expect("a time")
+    );
+    until("the index having both items", async || (count(&cluster) == Some(2)).then_some(())).await;
+}
