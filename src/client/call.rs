@@ -66,6 +66,8 @@ impl Client {
         let mut attempt = 0;
         let key = (method.intent == Intent::WriteOnce).then(|| self.shared.keys.next());
         let mut may_have_happened = false;
+        // What a node has last said. The last attempt is short, and that it timed out would not tell why.
+        let mut reason: Option<String> = None;
         let tell = |failure: Failure, may_have_happened| match failure.into_error(method.intent) {
             error if may_have_happened => error.after_unknown(),
             error => error,
@@ -85,7 +87,7 @@ impl Client {
                     self.attempt(&node, method, (request.clone(), key), limit).await
                 }
             };
-            let failure = match answered {
+            let mut failure = match answered {
                 Ok(answer) => return Ok(answer),
                 Err(failure) => failure,
             };
@@ -95,6 +97,13 @@ impl Client {
                     self.forget(table);
                 }
                 return Err(tell(failure, may_have_happened));
+            }
+            match &reason {
+                _ if !failure.answer.reason.is_empty() => reason = Some(failure.answer.message.clone()),
+                Some(reason) => {
+                    failure.answer.message = format!("{reason}; then: {}", failure.answer.message)
+                }
+                None => {}
             }
             may_have_happened |= method.intent != Intent::Read && failure.may_have_happened();
             let pause = retry::pause(attempt, retry::chance(&self.shared.jitter), failure.after);

@@ -52,7 +52,7 @@ impl Node {
 
     /// The node that leads the catalog.
     pub fn catalog_leader_id(&self) -> Option<NodeId> {
-        self.catalog_leader()
+        self.catalog_leader().filter(|leader| self.shared.peers.is_alive(*leader))
     }
 
     /// All nodes.
@@ -96,7 +96,7 @@ impl Node {
         self.command(Command::Member(MemberCommand::Leave { node })).await.map(drop)
     }
 
-    /// Whether another node has said that this one has left the cluster.
+    /// Whether another node has said that this one has left the cluster, or runs on an old copy of its data.
     pub fn has_left(&self) -> bool {
         self.shared.peers.is_expelled()
     }
