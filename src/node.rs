@@ -34,6 +34,7 @@ mod bodies;
 mod cluster;
 mod error;
 mod follow;
+mod generation;
 mod handle;
 mod identity;
 mod items;

@@ -26,7 +26,7 @@ pub use master_key::{KeySource, KeySourceError};
 
 pub(crate) use clock::Clock;
 pub(crate) use data_key::prune_keys;
-pub(crate) use identity::{nonce, write_bytes};
+pub(crate) use identity::{nonce, read as read_json, write as write_json, write_bytes};
 pub use join::JoinError;
 pub(crate) use join::Joining;
 pub(crate) use pulse::Pulse;

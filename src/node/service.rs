@@ -94,8 +94,15 @@ impl PeerService {
             Body::Ping(ping) => {
                 let (clock, reaches_you) = (&node.shared.clock, node.shared.peers.reaches(from));
                 let (now_ms, jump_ms) = (clock.now_ms(), clock.jump_ms());
-                let is_full = node.shared.log.is_full();
-                Answer::Now(Body::Ping(Ping { now_ms, echo_ms: ping.now_ms, reaches_you, jump_ms, is_full }))
+                let (is_full, generation) = (node.shared.log.is_full(), Some(node.shared.peers.generation()));
+                Answer::Now(Body::Ping(Ping {
+                    now_ms,
+                    echo_ms: ping.now_ms,
+                    reaches_you,
+                    jump_ms,
+                    is_full,
+                    generation,
+                }))
             }
             body => match node.group(GroupId(group)) {
                 Some(member) => {
@@ -143,6 +150,13 @@ impl Peer for PeerService {
             return Err(Status::not_found(format!(
                 "node {from} was removed from cluster {own}. To use its machine again, delete its data directory and start it \
                  with --join: it joins as a new node"
+            )));
+        }
+        if hello.generation.is_some_and(|generation| !node.shared.peers.admit_generation(from, generation)) {
+            return Err(Status::not_found(format!(
+                "node {from} was started on an old copy of its data directory, and could undo acknowledged writes. Start it \
+                 on the directory that it last ran on. If that is lost, let it join with an empty one, and run `watertable \
+                 cluster remove {from}`"
             )));
         }
         // Connect back: each has to know that it reaches the other, also if the other has moved.

@@ -15,6 +15,7 @@ use tokio::{
 use super::{
     Metrics, Node,
     bodies::Bodies,
+    generation,
     handle::Shared,
     identity::{self, History, SecretChoice},
     reconcile,
@@ -46,7 +47,7 @@ pub struct Settings {
     pub advertise: Option<String>,
     /// Its data directory.
     pub data: PathBuf,
-    /// Nodes of the cluster to join; empty: found a new cluster.
+    /// Nodes of the cluster to join; empty: found a new cluster. A member looks there for nodes that have moved.
     pub join: Vec<String>,
     /// Its zone; empty: none.
     pub zone: String,
@@ -294,7 +295,11 @@ fn connect(
     let tls =
         settings.tls.clone().map(|source| Arc::new(Tls::new(source, me.secrets.subscribe(), below.clone())));
     let connector = tls.clone().map_or(below, |tls| tls);
-    Ok((Peers::new(me, connector, environment.clock.clone(), settings.timing.heartbeat * 2), tls))
+    let peers = Peers::new(me, connector, environment.clock.clone(), settings.timing.heartbeat * 2);
+    peers.set_hints(&settings.join);
+    let generation = generation::load(environment, &settings.data);
+    peers.set_generation(generation.map_err(failed("the data directory cannot be read"))?);
+    Ok((peers, tls))
 }
 
 /// Refuses to join with an unspecified address such as 0.0.0.0: the other nodes could not reach this one.
@@ -370,6 +375,7 @@ async fn begin(node: &Node, settings: &Settings, reports: mpsc::Receiver<Report>
     }
     tasks.spawn("announce", announce(node.clone(), settings.zone.clone(), settings.format));
     tasks.spawn("settle", settle(node.clone()));
+    tasks.spawn("generation", generation::run(node.clone()));
     tasks.spawn("reconcile", reconcile::run(node.clone(), settings.timing));
     tasks.spawn("tables", reconcile::tell_replicas(node.clone()));
     tasks.spawn("reporter", reporter::run(node.clone(), reports));

@@ -24,7 +24,9 @@ use super::{
     channel,
     exchange::NOTICE,
     is_of_tls,
-    wire::peer::{CallRequest, Frame, Hello, Message, Ping, message::Body, peer_client::PeerClient},
+    wire::peer::{
+        CallRequest, Frame, Generation, Hello, Message, Ping, message::Body, peer_client::PeerClient,
+    },
 };
 use crate::model::{
     format,
@@ -36,6 +38,11 @@ use crate::model::{
 const QUEUE_MESSAGES_MAX: usize = 4096;
 /// Most messages in one frame.
 const FRAME_MESSAGES_MAX: usize = 256;
+
+/// How long a node may take to accept a stream.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How many pings apart a node that was never reached is looked for at other addresses.
+const SEARCH_PINGS: u32 = 10;
 
 /// This node, as it introduces itself to the others.
 #[derive(Clone, Debug)]
@@ -67,10 +74,13 @@ struct Shared {
     /// How often nodes ping each other. A lost connection is dialled again after half of this.
     ping: Duration,
     peers: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
+    /// Where to look for nodes that are not at their known addresses.
+    hints: Mutex<Vec<String>>,
+    generation: Mutex<Generation>,
     ids: AtomicU64,
     /// Counts changes of who is alive.
     liveness: watch::Sender<u64>,
-    /// The message of another node that refused this one because it has left the cluster.
+    /// The message of another node that refused this one because it has left the cluster, or is an old copy.
     expelled: watch::Sender<Option<String>>,
 }
 
@@ -106,11 +116,23 @@ struct PeerState {
     clock_ahead_ms: Option<i64>,
     clock_jump_ms: i64,
     is_full: bool,
+    /// The highest generation that it has told.
+    generation: Generation,
     channel: Option<(String, Channel)>,
     /// The stream for calls of the present connection.
     calls: Calls,
     /// Why it last refused this node. Kept to log each reason once, not at every attempt.
     refusal: Option<String>,
+}
+
+impl PeerState {
+    /// Returns whether the generation can be that of the newest data directory.
+    fn note_generation(&mut self, generation: Generation) -> bool {
+        if generation.number >= self.generation.number {
+            self.generation = generation;
+        }
+        generation.started_ms == self.generation.started_ms
+    }
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
@@ -128,10 +150,12 @@ impl Peers {
         let shared = Shared {
             me,
             connector,
+            generation: Mutex::new(Generation { number: 0, started_ms: clock() }),
             clock,
             started: Instant::now(),
             ping,
             peers: Mutex::default(),
+            hints: Mutex::default(),
             ids: AtomicU64::new(1),
             liveness: watch::Sender::new(0),
             expelled: watch::Sender::new(None),
@@ -142,6 +166,26 @@ impl Peers {
     /// This node.
     pub fn me(&self) -> &Self_ {
         &self.shared.me
+    }
+
+    /// Names addresses at which other nodes may be, if all have moved and none knows where the others are.
+    pub fn set_hints(&self, addresses: &[String]) {
+        *lock(&self.shared.hints) = addresses.to_vec();
+    }
+
+    /// The generation of this node's data directory.
+    pub fn generation(&self) -> Generation {
+        *lock(&self.shared.generation)
+    }
+
+    /// Sets the number that this node tells the others. It must be on its disk.
+    pub fn set_generation(&self, number: u64) {
+        lock(&self.shared.generation).number = number;
+    }
+
+    /// Notes the generation with which a node introduces itself. `false`: it had come further before it was restarted.
+    pub fn admit_generation(&self, node: NodeId, generation: Generation) -> bool {
+        self.peer(node).map_or(true, |peer| lock(&peer.state).note_generation(generation))
     }
 
     /// Sets the address of a node in the catalog. Returns a future for a new node: it keeps the connection open and must
@@ -377,42 +421,66 @@ fn client(me: &Self_, channel: Channel) -> NodeClient {
 /// Keeps a stream to a node, dialling again whenever it breaks.
 async fn keep_connected(shared: Arc<Shared>, peer: Arc<Peer>, mut queued: mpsc::Receiver<Message>) {
     let mut stopped = peer.stop.subscribe();
-    loop {
-        let address = peer.address.borrow().clone();
-        tokio::select! {
-            () = exchange(&shared, &peer, &address, &mut queued) => {}
-            _ = stopped.wait_for(|stop| *stop) => return,
+    let dial = async {
+        loop {
+            let address = peer.address.borrow().clone();
+            exchange(&shared, &peer, &address, &mut queued).await;
+            lock(&peer.waiting).clear();
+            // What has broken the stream may have broken the connection for calls, too. Its keep-alive would take seconds to notice.
+            lock(&peer.state).channel = None;
+            while queued.try_recv().is_ok() {}
+            shared.liveness.send_modify(|count| *count += 1);
+            tokio::time::sleep(shared.ping / 2).await;
         }
-        lock(&peer.waiting).clear();
-        // What has broken the stream may have broken the connection for calls, too. Its keep-alive would take seconds to notice.
-        lock(&peer.state).channel = None;
-        while queued.try_recv().is_ok() {}
-        shared.liveness.send_modify(|count| *count += 1);
-        tokio::select! {
-            () = tokio::time::sleep(shared.ping / 2) => {}
-            _ = stopped.wait_for(|stop| *stop) => return,
+    };
+    tokio::select! {
+        _ = async { tokio::join!(dial, search(&shared, &peer)) } => {}
+        _ = stopped.wait_for(|stop| *stop) => {}
+    }
+}
+
+/// Until a node has been reached once, greets it at the hinted addresses. If it is at one, it connects back and tells its
+/// address. A hint is not taken for that: it may be the name of a load balancer.
+async fn search(shared: &Shared, peer: &Peer) {
+    loop {
+        tokio::time::sleep(shared.ping * SEARCH_PINGS).await;
+        if lock(&peer.state).heard.is_some() {
+            return;
+        }
+        let known = peer.address.borrow().clone();
+        let hints = lock(&shared.hints).clone();
+        for hint in hints.iter().filter(|hint| ![&known, &shared.me.address].contains(hint)) {
+            let Ok(channel) = channel(shared.connector.clone(), hint) else { continue };
+            let greeting = tokio_stream::once(hello(shared, peer));
+            // Any other node refuses a greeting that is not for it.
+            let _ = timeout(CONNECT_TIMEOUT, client(&shared.me, channel).exchange(greeting)).await;
         }
     }
 }
 
-/// Runs one stream until it breaks.
-async fn exchange(shared: &Shared, peer: &Peer, address: &str, queued: &mut mpsc::Receiver<Message>) {
-    let Ok(channel) = channel(shared.connector.clone(), address) else { return };
-    let (frames, outbound) = mpsc::channel(8);
+/// The first frame of a stream.
+fn hello(shared: &Shared, peer: &Peer) -> Frame {
     let hello = Hello {
         cluster_id: shared.me.cluster_id.clone(),
         node: shared.me.node.0,
         address: shared.me.address.clone(),
         to: peer.node.0,
         format: u32::from(format::NEWEST),
+        generation: Some(*lock(&shared.generation)),
     };
-    let hello = Message { group: 0, id: 0, body: Some(Body::Hello(hello)) };
-    if frames.send(Frame { messages: vec![hello] }).await.is_err() {
+    Frame { messages: vec![Message { group: 0, id: 0, body: Some(Body::Hello(hello)) }] }
+}
+
+/// Runs one stream until it breaks.
+async fn exchange(shared: &Shared, peer: &Peer, address: &str, queued: &mut mpsc::Receiver<Message>) {
+    let Ok(channel) = channel(shared.connector.clone(), address) else { return };
+    let (frames, outbound) = mpsc::channel(8);
+    if frames.send(hello(shared, peer)).await.is_err() {
         return;
     }
     let mut client = client(&shared.me, channel);
     let connecting = client.exchange(ReceiverStream::new(outbound));
-    let mut inbound = match timeout(Duration::from_secs(2), connecting).await {
+    let mut inbound = match timeout(CONNECT_TIMEOUT, connecting).await {
         Ok(Ok(response)) => response.into_inner(),
         Ok(Err(status)) => {
             return refused(shared, peer, address, &status);
@@ -507,6 +575,7 @@ fn receive(shared: &Shared, peer: &Peer, frame: Frame) {
                 let mut state = lock(&peer.state);
                 state.clock_ahead_ms = Some(ping.now_ms.wrapping_sub(read_ms).cast_signed());
                 (state.clock_jump_ms, state.is_full) = (ping.jump_ms, ping.is_full);
+                state.note_generation(ping.generation.unwrap_or_default());
                 let changed = std::mem::replace(&mut state.reaches_us, ping.reaches_you) != ping.reaches_you;
                 drop(state);
                 if changed {

@@ -1,7 +1,9 @@
 //! Nodes that are lost, leave or join: the cluster reports it, and is as strong as before afterwards.
 
 use std::collections::BTreeSet;
+use std::fs;
 use std::net::TcpStream;
+use std::process::Command;
 
 use watertable::client::{Client, StreamViewType, Table, WriteOptions};
 
@@ -47,9 +49,12 @@ async fn a_cluster_that_cannot_write_says_so_everywhere() {
     for refused in [&["item", "put", "truth", item][..], &["item", "get", "truth", item], &create] {
         let (code, said) = run(&cluster, 0, refused);
         assert_eq!(code, 3, "nothing happened, and {refused:?} says so: {said}");
+        assert!(said.contains("leader") || said.contains("catalog"), "{refused:?} gives the reason: {said}");
     }
     let (_, status) = cluster.nodes[0].dynamodb("Cluster.GetClusterStatus", "{}");
     assert_eq!(status["health"]["state"], "critical", "{status}");
+    let leader = cluster.status(0).await.expect("a status").catalog_leader;
+    assert!(leader <= 1, "node {leader} is dead, and leads nothing");
     until("a line in the log", async || cluster.nodes[0].log().contains(sentence).then_some(())).await;
 
     // A node that starts and finds no others knows too little to serve requests.
@@ -201,6 +206,55 @@ async fn the_first_of_two_nodes_leaves_everything_to_the_other() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
+async fn nodes_that_have_all_moved_find_each_other_by_join() {
+    let mut cluster = Cluster::start(3).await;
+    let (table, ids) = table_with_items(&cluster, "moved").await;
+    for node in &mut cluster.nodes {
+        node.kill();
+        node.change_address();
+    }
+    // The second and the third know only the first, and learn of each other from the catalog.
+    let addresses: Vec<String> = cluster.nodes.iter().map(|node| node.address.clone()).collect();
+    cluster.nodes[1..].iter_mut().for_each(|node| node.join = addresses[..1].to_vec());
+    cluster.start_all().await;
+    let client = cluster.client_of(2);
+    for id in &ids {
+        assert!(has(&client, &table, id).await, "{id} was acknowledged");
+    }
+    until("the catalog having the new addresses", async || {
+        cluster.status(2).await?.nodes.iter().all(|node| addresses.contains(&node.address)).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn a_node_on_an_old_copy_of_its_directory_is_refused() {
+    let mut cluster = Cluster::start(3).await;
+    let (data, aside) = (cluster.nodes[2].data.clone(), cluster.root().join("aside"));
+    let generation = || fs::read_to_string(data.join("generation.json")).ok();
+    let first = until("a generation", async || generation()).await;
+    cluster.kill(2);
+    assert!(Command::new("cp").arg("-a").args([&data, &aside]).status().expect("cp runs").success());
+    cluster.start_all().await;
+    until("the next generation", async || generation().filter(|now| *now != first)).await;
+    // A node that is ready has told the others the generation that it started with.
+    cluster.kill(2);
+    cluster.start_all().await;
+    cluster.kill(2);
+
+    let newest = cluster.root().join("newest");
+    fs::rename(&data, &newest).and_then(|()| fs::rename(&aside, &data)).expect("the copy is put in place");
+    for _ in 0..2 {
+        let (status, said) = cluster.nodes[2].run_to_end(&[]);
+        assert!(status.code() == Some(2) && said.contains("an old copy of its data directory"), "{said}");
+    }
+    fs::rename(&data, &aside).and_then(|()| fs::rename(&newest, &data)).expect("the directory is put back");
+    cluster.start_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_lone_survivor_is_brought_back() {
     let mut cluster = four_nodes().await;
     let (table, ids) = table_with_items(&cluster, "survived").await;
@@ -231,7 +285,7 @@ async fn a_lone_survivor_is_brought_back() {
     let (code, said) = run(&cluster, survivor, &recover);
     assert_eq!(code, 2, "{said}");
     assert!(said.contains(&format!("{} partitions are lost", lost.len())), "{said}");
-    assert!(said.contains("nothing was changed"), "{said}");
+    assert!(said.contains("no data was changed"), "{said}");
     let (code, said) = run(&cluster, survivor, &[&recover[..], &["--yes"]].concat());
     assert_eq!(code, 0, "{said}");
 
