@@ -36,6 +36,7 @@ mod tags;
 mod transactions;
 mod value;
 mod violations;
+mod warm;
 
 pub use http::Endpoint;
 pub(crate) use http::{health, lets_in, not_found};

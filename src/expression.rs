@@ -10,6 +10,7 @@
 //!   binding find them before anything is read, so they do not depend on the item.
 //! - Hostile text takes time and memory linear in its length, which is at most 4 KB, and a bounded stack: limits on
 //!   operators and nested operands bound the depth.
+//! - All uses of a placeholder share its name or value, also between nodes (`sharing`).
 //! - Pure: no IO, no async, no clock, no randomness. The cache has a lock, but its state never affects a result.
 //!
 //! Decision: one tree before binding and another one after it. Programs repeat their expressions with other values, so
@@ -24,6 +25,7 @@ mod cache;
 mod clauses;
 mod comparison;
 mod condition;
+mod effects;
 mod error;
 mod key_condition;
 pub mod legacy;
@@ -36,6 +38,7 @@ mod placeholders;
 mod print;
 mod projection;
 mod reserved;
+pub mod sharing;
 mod subject;
 mod syntax;
 mod update;

@@ -11,6 +11,7 @@
 //!   unordered), and equal values have equal stored bytes (`codec`). So comparing bytes shows whether a write changed
 //!   anything.
 //! - Within a partition key, the byte order of item keys is DynamoDB's sort order (`key`), so a query reads one range.
+//! - A node holds what clients send in the stored form (`Builder`, `EncodedItem`, `SharedValue`), never as trees.
 //! - Decoders do not trust their input: hostile bytes give `Corrupt`, in bounded time, memory and stack.
 //! - Layouts and hashes are on disk and never change; golden tests pin them. A new layout is a new version.
 //!
@@ -21,8 +22,10 @@
 
 #![cfg_attr(not(test), warn(clippy::wildcard_enum_match_arm))] // each match that matters must handle a new variant
 
+mod builder;
 pub mod codec;
 mod decimal;
+mod encoded;
 pub mod error;
 pub mod format;
 pub mod format1;
@@ -38,10 +41,15 @@ pub mod number;
 #[cfg(test)]
 #[path = "model/samples_test.rs"]
 mod samples;
+mod transcode;
 mod unpack;
 pub mod value;
 pub mod view_type;
 
+#[doc(hidden)]
+pub use builder::Builder;
+#[doc(hidden)]
+pub use encoded::{EncodedItem, SharedValue, outline_of_item};
 pub use error::{Corrupt, Error};
 pub use index::{Expiry, Index, IndexSchema, Indexes, Place, Projected};
 pub use item::Item;

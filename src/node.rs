@@ -50,6 +50,7 @@ mod requests;
 mod rest;
 mod router;
 mod service;
+mod sharing;
 mod snapshots;
 mod start;
 mod steps;

@@ -16,6 +16,7 @@ mod keys;
 mod lexer;
 mod parser;
 mod plan;
+mod span;
 mod text;
 mod values;
 

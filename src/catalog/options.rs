@@ -111,6 +111,13 @@ pub struct OptionsChange {
     pub encryption: Option<Encryption>,
 }
 
+impl Billing {
+    /// The provisioned throughput, if there is one.
+    pub fn provisioned(self) -> Option<Throughput> {
+        if let Self::Provisioned(throughput) = self { Some(throughput) } else { None }
+    }
+}
+
 impl Throughput {
     /// Rejects a request for the throughput that there is. `what`: the table or the index.
     pub(super) fn unchanged(self, what: &str) -> Refusal {

@@ -1,5 +1,7 @@
 //! Filters and patterns: parsed, and arranged so that each can be matched in one walk over an event.
 
+use std::sync::Arc;
+
 use serde_json::{Map, Value};
 
 use super::operator::{OPERATORS, Test};
@@ -59,8 +61,8 @@ pub(super) struct Field {
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Node {
     Object(Object),
-    /// At least one of these must hold.
-    Leaf(Vec<Test>),
+    /// At least one of these must hold. Shared by the copies that multiplying makes.
+    Leaf(Arc<[Test]>),
 }
 
 impl Filter {

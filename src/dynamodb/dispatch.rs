@@ -103,7 +103,7 @@ pub(super) fn check_json(body: &[u8]) -> Result<(), Fault> {
 operations! {
     writes of items:
     (TABLES, "BatchExecuteStatement", Model) => statements::execute_batch,
-    (TABLES, "BatchWriteItem", Item) => items::write_batch,
+    (TABLES, "BatchWriteItem", Batch) => items::write_batch,
     (TABLES, "DeleteItem", Write) => items::delete,
     (TABLES, "ExecuteStatement", Model) => statements::execute,
     (TABLES, "PutItem", Write) => items::put,
@@ -114,7 +114,7 @@ operations! {
     (TABLES, "TransactWriteItems", Transaction) => transactions::write,
 
     all others:
-    (TABLES, "BatchGetItem", Item) => items::get_batch,
+    (TABLES, "BatchGetItem", Batch) => items::get_batch,
     (TABLES, "CreateTable", CreateTable) => tables::create,
     (TABLES, "DeleteResourcePolicy", Model) => policies::delete,
     (TABLES, "DeleteTable", Table) => tables::delete,

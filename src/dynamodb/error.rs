@@ -21,6 +21,8 @@ pub(super) enum Fault {
     Plain(String),
     /// The table does not exist; in the words of operations on backups.
     NoTable(String),
+    /// The resource has no policy, or not the expected one; the message.
+    NoPolicy(String),
     /// The body is not JSON, or its values have wrong kinds.
     Body(json::Fault),
     /// The operation does not exist; the target as sent.
@@ -95,6 +97,7 @@ impl Fault {
             Self::NoTable(table) => {
                 (400, DYNAMODB, "TableNotFoundException", Some(format!("Table not found: {table}")))
             }
+            Self::NoPolicy(message) => (400, DYNAMODB, "PolicyNotFoundException", Some(message.clone())),
             Self::Body(json::Fault::Syntax) => service("SerializationException", None),
             Self::Body(json::Fault::Kind(message)) => {
                 service("SerializationException", Some(message.clone()))

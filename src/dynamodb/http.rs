@@ -45,6 +45,8 @@ const HEADERS_BYTES_MAX: usize = 16 * 1024;
 const JUDGED_BYTES_MAX: usize = 16 * 1024;
 /// Larger bodies, and all compressed ones, are processed on other threads.
 const HEAVY_BYTES_MIN: usize = 128 * 1024;
+/// Largest request to another service, which is parsed as a tree of many times its size. Ten of the longest filters fit.
+const OTHER_BYTES_MAX: usize = 256 * 1024;
 /// How long a client may take to send a body.
 const BODY_DEADLINE: Duration = Duration::from_secs(60);
 /// The same for a request that is already rejected.
@@ -359,6 +361,9 @@ pub(super) async fn admit_to(
     let open = async move {
         let node = own.admit(verify(&own, service, &parts, &received)?, remote(&parts), operation)?;
         let body = unpacked(&parts, received)?;
+        if body.len() > OTHER_BYTES_MAX {
+            return Err(Fault::Plain(format!("the request is longer than {OTHER_BYTES_MAX} bytes")));
+        }
         let (path, query) = (parts.uri.path().to_owned(), parts.uri.query().unwrap_or_default().to_owned());
         Ok(Admitted { node, method: parts.method, path, query, body })
     };

@@ -4,13 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::json::List;
-use super::options::{capacity_out, maximum, throughput, units_out, warm};
+use super::options::{capacity_out, maximum, throughput, units_out};
 use super::requests::{
     AttributeDefinition, GlobalSecondaryIndex, GlobalSecondaryIndexUpdate, KeySchemaElement,
-    LocalSecondaryIndex, OnDemandThroughput, Projection, UpdateGlobalSecondaryIndexAction, WarmThroughput,
+    LocalSecondaryIndex, Projection, UpdateGlobalSecondaryIndexAction,
 };
 use super::shape::given;
 use super::tables::{invalid, wrong};
+use super::warm;
 use crate::catalog::{Billing, IndexCapacity, NewIndex, Table, TableIndex, TableStatus};
 use crate::model::json::Object;
 use crate::model::{AttributeName, Corrupt, KeyAttribute, KeySchema, KeyType, Projected};
@@ -63,16 +64,14 @@ fn global(index: GlobalSecondaryIndex, is_provisioned: bool) -> Asked {
         (None, false) => Ok(None),
     };
     let throughput = throughput.and_then(|throughput| {
-        Ok((throughput, capacity(index.on_demand_throughput, index.warm_throughput)?))
+        let warm =
+            index.warm_throughput.map(|asked| warm::initial(&asked, throughput, &format!("index {name}")));
+        Ok((
+            throughput,
+            IndexCapacity { on_demand: maximum(index.on_demand_throughput), warm: warm.transpose()? },
+        ))
     });
     Asked { name, keys, projection: projection(index.projection), throughput, is_local: false }
-}
-
-fn capacity(
-    on_demand: Option<OnDemandThroughput>,
-    asked: Option<WarmThroughput>,
-) -> Result<IndexCapacity, Error> {
-    Ok(IndexCapacity { on_demand: maximum(on_demand), warm: asked.as_ref().map(warm).transpose()? })
 }
 
 /// Checks the number of attributes in a key.
@@ -278,7 +277,11 @@ fn take_capacity(
         }
         all.throughput.insert(name.to_owned(), throughput(asked)?);
     }
-    let capacity = capacity(update.on_demand_throughput, update.warm_throughput)?;
+    // A missing index is reported later.
+    let current = table.indexes.get(name).map(|index| warm::current(index.capacity.warm, index.throughput));
+    let raised = |asked| warm::raised(&asked, current.unwrap_or_default(), &format!("index {name}"));
+    let warm = update.warm_throughput.map(raised).transpose()?;
+    let capacity = IndexCapacity { on_demand: maximum(update.on_demand_throughput), warm };
     if capacity != IndexCapacity::default() {
         all.capacity.insert(name.to_owned(), capacity);
     }

@@ -12,12 +12,12 @@ use super::requests::{
 };
 use super::shape::{Shape, Shaped, given};
 use super::shapes::{Select, WriteRequests};
-use super::violations::enveloped;
+use super::violations::{Violations, envelope, enveloped};
 
-use crate::expression::legacy;
-use crate::guard::Guarded;
+use crate::expression::{self, MapFault, legacy};
+use crate::guard::{Guarded, Verb};
 use crate::model::json::Object;
-use crate::model::{self, AttributeName, AttributeValue, Corrupt, Item, codec, id::CallId};
+use crate::model::{self, AttributeName, Corrupt, EncodedItem, Item, SharedValue, codec, id::CallId};
 use crate::node::Error;
 use crate::operations::{
     batch,
@@ -62,19 +62,24 @@ pub(super) fn names(names: Option<Map<Text>>) -> Option<BTreeMap<String, String>
     names.map(|names| names.0.into_iter().map(|(name, text)| (name, text.0)).collect())
 }
 
-pub(super) fn values(values: Option<Map<Value>>) -> Result<Option<BTreeMap<String, AttributeValue>>, Fault> {
+pub(super) fn values(values: Option<Map<Value>>) -> Result<Option<BTreeMap<String, SharedValue>>, Fault> {
     let each = |(name, value): (String, Value)| match value.0 {
         Ok(value) => Ok((name, value)),
         Err(error) if error.is_unreadable() => {
             let message = format!("ExpressionAttributeValues contains invalid value: {error} for key {name}");
             Err(Fault::Plain(message))
         }
+        Err(model::Error::ItemTooLarge) => Err(Error::from(expression::Error::Map {
+            map: expression::Map::Values,
+            fault: MapFault::TooLarge,
+        })
+        .into()),
         Err(error) => Err(error.into()),
     };
     values.map(|values| values.0.into_iter().map(each).collect()).transpose()
 }
 
-fn list(list: Option<List<Value>>) -> Result<Option<Vec<AttributeValue>>, model::Error> {
+fn list(list: Option<List<Value>>) -> Result<Option<Vec<SharedValue>>, model::Error> {
     list.map(|list| list.0.into_iter().map(|value| value.0).collect()).transpose()
 }
 
@@ -144,7 +149,7 @@ fn unknown(select: Option<Shaped<Select>>) -> Option<String> {
 }
 
 fn start_key(start: Option<Attributes>) -> Result<Option<Item>, Fault> {
-    start.map(|start| start.0).transpose().map_err(|error| match error {
+    start.map(Attributes::key).transpose().map_err(|error| match error {
         error if error.is_unreadable() => {
             Fault::Plain(format!("The provided starting key is invalid: {error}"))
         }
@@ -215,8 +220,8 @@ pub(super) fn collection_out(collection: &Collection, object: &mut Object<'_>) -
     Ok(())
 }
 
-/// `item`: the item that was written, or its key, if the client asks for the size of its collection.
-async fn written_out(node: &Guarded, table: &str, written: Written, item: Option<Item>) -> Answer {
+/// `item`: the item that was written, or its key, encoded, if the client asks for the size of its collection.
+async fn written_out(node: &Guarded, table: &str, written: Written, item: Option<Bytes>) -> Answer {
     let collections =
         collections::of_written(node, item.map(|item| (table, item)).into_iter().collect()).await;
     answer(|object| {
@@ -264,25 +269,28 @@ fn read<T>(write: impl FnOnce() -> Result<T, Fault>) -> Result<T, Fault> {
 
 pub(super) async fn put(node: &Guarded, request: PutItem, call: Option<CallId>) -> Answer {
     let table = given(request.table_name).0.0;
+    items::admit(node, Verb::Put, &table, None).await?;
     let (item, ask) =
         read(|| Ok((given(request.item).0?, write_ask!(node, request, call).old_or_nothing()?)))?;
-    let encoded = codec::encoded(&item);
-    let shown = (word(&request.metrics) == "SIZE").then(|| item.clone());
-    let written = items::put(node, &table, (item, encoded), ask).await?;
+    let shown = (word(&request.metrics) == "SIZE").then(|| item.bytes().clone());
+    let written = items::put(node, &table, &item, ask).await?;
     written_out(node, &table, written, shown).await
 }
 
 pub(super) async fn delete(node: &Guarded, request: DeleteItem, call: Option<CallId>) -> Answer {
     let table = given(request.table_name).0.0;
-    let (key, ask) = read(|| Ok((given(request.key).0?, write_ask!(node, request, call).old_or_nothing()?)))?;
+    items::admit(node, Verb::Delete, &table, None).await?;
+    let (key, ask) =
+        read(|| Ok((given(request.key).key()?, write_ask!(node, request, call).old_or_nothing()?)))?;
     let written = items::delete(node, &table, &key, ask).await?;
-    written_out(node, &table, written, Some(key).filter(|_| word(&request.metrics) == "SIZE")).await
+    written_out(node, &table, written, (word(&request.metrics) == "SIZE").then(|| codec::encoded(&key))).await
 }
 
 pub(super) async fn update(node: &Guarded, request: UpdateItem, call: Option<CallId>) -> Answer {
     let table = given(request.table_name).0.0;
+    items::admit(node, Verb::Update, &table, None).await?;
     let (key, ask) = read(|| {
-        let key = given(request.key).0?;
+        let key = given(request.key).key()?;
         let ask = write_ask!(
             node,
             request,
@@ -293,11 +301,11 @@ pub(super) async fn update(node: &Guarded, request: UpdateItem, call: Option<Cal
         Ok((key, ask))
     })?;
     let written = items::update(node, &table, &key, ask).await?;
-    written_out(node, &table, written, Some(key).filter(|_| word(&request.metrics) == "SIZE")).await
+    written_out(node, &table, written, (word(&request.metrics) == "SIZE").then(|| codec::encoded(&key))).await
 }
 
 pub(super) async fn get(node: &Guarded, request: GetItem) -> Answer {
-    let (table, key) = (given(request.table_name).0.0, given(request.key).0?);
+    let (table, key) = (given(request.table_name).0.0, given(request.key).key()?);
     let parameters = Parameters {
         projection: text(request.projection),
         names: names(request.names),
@@ -325,13 +333,11 @@ fn write_asked(request: WriteRequest) -> Result<(batch::Asked, Again), Fault> {
     match (request.put, request.delete) {
         (Some(put), None) => {
             let item = given(put.item).0?;
-            let encoded = codec::encoded(&item);
-            Ok((batch::Asked::Put(item, encoded.clone()), Again::Put(encoded)))
+            Ok((batch::Asked::Put(item.clone()), Again::Put(item.bytes().clone())))
         }
         (None, Some(delete)) => {
             let key = given(delete.key).0?;
-            let encoded = codec::encoded(&key);
-            Ok((batch::Asked::Delete(key), Again::Delete(encoded)))
+            Ok((batch::Asked::Delete(key.key()), Again::Delete(key.bytes().clone())))
         }
         (Some(_), Some(_)) => Err(model::Error::ValueAmbiguous.into()),
         (None, None) => Err(model::Error::ValueEmpty.into()),
@@ -343,32 +349,36 @@ fn in_older_words(fault: Fault) -> Fault {
     if let Fault::Value(error) = fault { Fault::Plain(error.older_text()) } else { fault }
 }
 
-fn invalid_map(shown: &str, demand: &str) -> Fault {
-    Fault::Plain(format!(
-        "1 validation error detected: Value '{shown}' at 'requestItems' failed to satisfy constraint: {demand}"
-    ))
+fn invalid_map(shown: &str, demand: &str) -> String {
+    format!("Value '{shown}' at 'requestItems' failed to satisfy constraint: {demand}")
 }
 
-/// Checks the names of a batch's tables. `shown`: the batch, as the message shows it.
-fn check_tables(names: &[String], shown: impl FnOnce() -> Result<String, Fault>) -> Result<(), Fault> {
-    if names.iter().all(|name| tables::name(name).is_ok()) {
-        return Ok(());
+fn refuse(violations: &[String]) -> Result<(), Fault> {
+    envelope(violations).map_or(Ok(()), |message| Err(Fault::Plain(message)))
+}
+
+/// Checks the names of a batch's tables, and reports them with its unknown `words`. `shown`: the batch, as the message shows it.
+fn check_tables(
+    names: &[String],
+    mut words: Vec<String>,
+    shown: impl FnOnce() -> Result<String, Fault>,
+) -> Result<(), Fault> {
+    if names.iter().any(|name| tables::name(name).is_err()) {
+        let demand = "Map keys must satisfy constraint: [Member must have length less than or equal to 255, Member must \
+                      have length greater than or equal to 3, Member must satisfy regular expression pattern: \
+                      [a-zA-Z0-9_.-]+]";
+        words.insert(0, invalid_map(&shown()?, demand));
     }
-    Err(invalid_map(
-        &shown()?,
-        "Map keys must satisfy constraint: [Member must have length less than or equal to 255, Member must have length \
-         greater than or equal to 3, Member must satisfy regular expression pattern: [a-zA-Z0-9_.-]+]",
-    ))
+    refuse(&words)
 }
 
 /// A write of a batch as messages show it: in the words of the Java behind the service, without the values.
 fn write_shown(request: &WriteRequest) -> String {
+    const ATTRIBUTES_SHOWN_MAX: usize = 100;
     let names = |item: &Option<Attributes>| {
         let item = item.as_ref().and_then(|item| item.0.as_ref().ok());
-        let names = item.into_iter().flat_map(Item::iter).map(|(name, value)| {
-            let kind = value.type_name();
-            format!("{name}=AttributeValue({kind})")
-        });
+        let names = item.into_iter().flat_map(EncodedItem::attributes).take(ATTRIBUTES_SHOWN_MAX);
+        let names = names.map(|(name, kind)| format!("{name}=AttributeValue({kind})"));
         names.collect::<Vec<_>>().join(", ")
     };
     match (&request.put, &request.delete) {
@@ -381,11 +391,12 @@ fn write_shown(request: &WriteRequest) -> String {
 }
 
 pub(super) async fn write_batch(node: &Guarded, request: BatchWriteItem, call: Option<CallId>) -> Answer {
+    let words = Violations::words_of_batch(&request);
     let tables = given(request.items).0.0;
     let shows_collections = word(&request.metrics) == "SIZE";
     let (mut asked, mut again, mut shown) = (Vec::new(), Vec::new(), Vec::new());
     let names: Vec<String> = tables.keys().cloned().collect();
-    check_tables(&names, || {
+    check_tables(&names, words, || {
         let requests =
             |requests: &Shaped<WriteRequests>| requests.0.0.iter().map(write_shown).collect::<Vec<_>>();
         let tables = tables.iter().map(|(table, all)| format!("{table}=[{}]", requests(all).join(", ")));
@@ -393,16 +404,16 @@ pub(super) async fn write_batch(node: &Guarded, request: BatchWriteItem, call: O
     })?;
     for (table, requests) in tables.into_values().enumerate() {
         if requests.0.0.is_empty() {
-            return Err(invalid_map(
+            refuse(&[invalid_map(
                 &format!("{{{}=[]}}", names[table]),
                 "Map value must satisfy constraint: [Member must have length less than or equal to 25, Member must \
                  have length greater than or equal to 1]",
-            ));
+            )])?;
         }
         for request in requests.0.0 {
             let (write, repeat) = write_asked(request).map_err(in_older_words)?;
             if shows_collections {
-                let (batch::Asked::Put(item, _) | batch::Asked::Delete(item)) = &write;
+                let (Again::Put(item) | Again::Delete(item)) = &repeat;
                 shown.push((names[table].as_str(), item.clone()));
             }
             asked.push((names[table].as_str(), write));
@@ -447,11 +458,11 @@ struct KeysAgain {
 }
 
 fn keys_asked(table: String, asked: KeysAndAttributes) -> Result<(batch::Keys, KeysAgain), Fault> {
-    let keys: Vec<Item> =
+    let keys: Vec<EncodedItem> =
         given(asked.keys).0.0.into_iter().map(|key: Attributes| key.0).collect::<Result<_, _>>()?;
     let again = KeysAgain {
         table: table.clone(),
-        keys: keys.iter().map(codec::encoded).collect(),
+        keys: keys.iter().map(|key| key.bytes().clone()).collect(),
         attributes: attributes(asked.attributes),
         consistent: asked.consistent.map(|flag| flag.0),
         projection: text(asked.projection),
@@ -465,6 +476,7 @@ fn keys_asked(table: String, asked: KeysAndAttributes) -> Result<(batch::Keys, K
     }
     .given();
     let consistent = again.consistent.unwrap_or(false);
+    let keys = keys.iter().map(EncodedItem::key).collect();
     Ok((batch::Keys { table, keys, consistent, parameters }, again))
 }
 
@@ -492,6 +504,7 @@ impl KeysAgain {
 }
 
 pub(super) async fn get_batch(node: &Guarded, request: BatchGetItem) -> Answer {
+    let words = Violations::words_of_batch(&request);
     let (mut asked, mut again) = (Vec::new(), Vec::new());
     for (table, keys) in given(request.items).0.0 {
         let (keys, repeat) = keys_asked(table, keys)?;
@@ -499,7 +512,7 @@ pub(super) async fn get_batch(node: &Guarded, request: BatchGetItem) -> Answer {
         again.push(repeat);
     }
     let names: Vec<String> = again.iter().map(|keys: &KeysAgain| keys.table.clone()).collect();
-    check_tables(&names, || {
+    check_tables(&names, words, || {
         let shown = answer(|object| {
             again.iter().try_for_each(|keys| {
                 let all: Vec<usize> = (0..keys.keys.len()).collect();

@@ -13,9 +13,13 @@
 //! Recursion is bounded: unknown members, and attribute values nested deeper than `NESTING_MAX`, are skipped without
 //! recursion. Everything else nests only as deep as the request types do.
 //!
+//! Memory is bounded, too: attribute values are written in their stored form, and all that is kept counts against one
+//! budget (`charge`).
+//!
 //! `FromJson` is not serde's `Deserialize`, because DynamoDB's texts depend on where a value is (`Place`).
 
 use std::borrow::Cow;
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fmt::{self, Display};
 use std::marker::PhantomData;
@@ -24,6 +28,8 @@ use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess,
 use serde_json::error::Category;
 
 use super::kind::{Found, Numeral, Place, Wanted, wrong_kind};
+
+use crate::model::limits::REQUEST_ENCODED_BYTES_MAX;
 
 pub(super) use super::value::{Attributes, Value};
 
@@ -36,6 +42,21 @@ pub(super) enum Fault {
     Kind(String),
 }
 
+thread_local! {
+    /// The bytes that the request which this thread is parsing may still take. serde has no place for such a context, and
+    /// parsing never waits.
+    static BUDGET: Cell<usize> = const { Cell::new(REQUEST_ENCODED_BYTES_MAX) };
+}
+
+/// Counts memory that the request takes besides its texts. Fails once that is too much.
+pub(super) fn charge<E: serde::de::Error>(bytes: usize) -> Result<(), E> {
+    let left = BUDGET.get().checked_sub(bytes);
+    let left =
+        left.ok_or_else(|| E::custom("The request has too many parts: send it as several smaller ones"))?;
+    BUDGET.set(left);
+    Ok(())
+}
+
 /// Parses a whole body. Reports a fault of syntax anywhere before any fault of kind.
 pub(super) fn parse<'a, T: FromJson<'a>>(body: &'a [u8]) -> Result<T, Fault> {
     // Check UTF-8 once for the whole body. Then no string is checked again, and skipped strings are checked, too.
@@ -43,6 +64,7 @@ pub(super) fn parse<'a, T: FromJson<'a>>(body: &'a [u8]) -> Result<T, Fault> {
     if !text.trim_ascii_start().starts_with('{') {
         return Err(Fault::Syntax);
     }
+    BUDGET.set(REQUEST_ENCODED_BYTES_MAX + body.len());
     let mut deserializer = serde_json::Deserializer::from_str(text);
     let read =
         T::from_json(&mut deserializer, Place::FIELD).and_then(|read| deserializer.end().map(|()| read));
@@ -325,9 +347,7 @@ impl<'de, T: FromJson<'de>> FromJson<'de> for List<T> {
     }
 
     fn from_json<D: Deserializer<'de>>(deserializer: D, place: Place) -> Result<Self, D::Error> {
-        Visit(Elements { place, element: || Of::new(Place::ELEMENT), max: MEMBERS_MAX })
-            .deserialize(deserializer)
-            .map(Self)
+        Visit(Elements { place, element: || Of::new(Place::ELEMENT) }).deserialize(deserializer).map(Self)
     }
 }
 
@@ -411,11 +431,9 @@ impl<'de> Form<'de> for Truth {
 }
 
 /// A list. `element` creates the seed of each element.
-pub(super) struct Elements<F> {
-    pub place: Place,
-    pub element: F,
-    /// The maximum number of elements.
-    pub max: usize,
+struct Elements<F> {
+    place: Place,
+    element: F,
 }
 
 impl<'de, S: DeserializeSeed<'de>, F: Fn() -> S> Form<'de> for Elements<F> {
@@ -432,9 +450,11 @@ impl<'de, S: DeserializeSeed<'de>, F: Fn() -> S> Form<'de> for Elements<F> {
     fn list<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Output, A::Error> {
         let mut elements = Vec::new();
         while let Some(element) = list.next_element_seed((self.element)())? {
-            if elements.len() == self.max {
-                return Err(too_many(self.max));
+            if elements.len() == MEMBERS_MAX {
+                return Err(too_many(MEMBERS_MAX));
             }
+            // A list begins with room for four, and doubles.
+            charge(size_of::<S::Value>() * if elements.is_empty() { 4 } else { 2 })?;
             elements.push(element);
         }
         Ok(elements)
@@ -471,6 +491,8 @@ impl<'de, T: FromJson<'de>> Form<'de> for Pairs<T> {
             if pairs.len() == MEMBERS_MAX {
                 return Err(too_many(MEMBERS_MAX));
             }
+            // A map begins with room for eleven, and is half full.
+            charge(size_of::<(String, T)>() * if pairs.is_empty() { 11 } else { 2 })?;
             let place = if number { self.place.of_map() } else { Place::ELEMENT };
             pairs.insert(name.into_owned(), map.next_value_seed(Of::new(place))?);
         }

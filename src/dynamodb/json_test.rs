@@ -312,7 +312,7 @@ fn the_name_that_numbers_have_is_one_like_others() {
     let read = sample(
         r#"{"Item":{"$serde_json::private::Number":{"S":"x"}},"Named":{"$serde_json::private::Number":{}}}"#,
     );
-    assert!(read.item.expect("there").0.expect("good").contains(NUMBER));
+    assert!(read.item.expect("there").0.expect("good").key().contains(NUMBER));
     assert!(read.named.expect("there").0.contains_key(NUMBER));
     assert_eq!(
         kind(r#"{"Text":{"$serde_json::private::Number":[]}}"#),

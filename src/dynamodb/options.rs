@@ -2,9 +2,7 @@
 //! them and as descriptions show them.
 
 use super::json::{Boolean, Long};
-use super::requests::{
-    OnDemandThroughput, ProvisionedThroughput, SSESpecification, StreamSpecification, WarmThroughput,
-};
+use super::requests::{OnDemandThroughput, ProvisionedThroughput, SSESpecification, StreamSpecification};
 use super::shape::given;
 use super::tables::{invalid, word, wrong};
 use crate::catalog::{Billing, Encryption, Maximum, Options, TableClass, Throughput};
@@ -102,26 +100,6 @@ pub(super) fn check_maximum(maximum: Maximum) -> Result<Maximum, Error> {
         None => Ok(maximum),
     }
 }
-
-pub(super) fn warm(throughput: &WarmThroughput) -> Result<Throughput, Error> {
-    let units = |units: &Option<Long>, least: i64, name: &str| match units {
-        None => Ok(least.unsigned_abs()),
-        Some(units) if units.0 >= least => Ok(units.0.unsigned_abs()),
-        Some(units) => Err(wrong(&format!(
-            "Requested {name} for WarmThroughput for table is lower than minimum. Minimum value: {least}, requested \
-             value: {}",
-            units.0
-        ))),
-    };
-    Ok(Throughput {
-        read: units(&throughput.read, WARM.read as i64, "ReadUnitsPerSecond")?,
-        write: units(&throughput.write, WARM.write as i64, "WriteUnitsPerSecond")?,
-    })
-}
-
-/// Warm throughput of a new on-demand table. Source: Amazon DynamoDB Developer Guide, "Understanding DynamoDB warm
-/// throughput".
-const WARM: Throughput = Throughput { read: 12_000, write: 4_000 };
 
 /// The encryption that a request asks for. The texts are ours.
 pub(super) fn encryption(specification: SSESpecification) -> Result<Encryption, Error> {
@@ -253,8 +231,11 @@ pub(super) fn options_out(object: &mut Object<'_>, options: &Options, now_ms: u6
             Ok(())
         })?;
     }
-    let provisioned = if let Billing::Provisioned(booked) = options.billing { Some(booked) } else { None };
-    capacity_out(object, (options.on_demand_throughput, options.warm_throughput), provisioned)
+    capacity_out(
+        object,
+        (options.on_demand_throughput, options.warm_throughput),
+        options.billing.provisioned(),
+    )
 }
 
 /// Describes the other capacities of a table or an index. `provisioned`: its provisioned throughput, if it has one.
@@ -270,7 +251,7 @@ pub(super) fn capacity_out(
             Ok(())
         })?;
     }
-    let warm = warm.or(provisioned).unwrap_or(WARM);
+    let warm = super::warm::current(warm, provisioned);
     object.object("WarmThroughput", |object| {
         units_out(object, warm, ["ReadUnitsPerSecond", "WriteUnitsPerSecond"]);
         object.text("Status", "ACTIVE");

@@ -1,5 +1,6 @@
 //! Resource policies in the DynamoDB protocol.
 
+use super::error::Fault;
 use super::items::{Answer, answer};
 use super::requests::{DeleteResourcePolicy, GetResourcePolicy, PutResourcePolicy};
 use super::shape::given;
@@ -15,16 +16,32 @@ fn revision_out(revision: Option<u64>) -> Answer {
     })
 }
 
+/// The answer to a change of a policy. If that was not the expected one, the resource is looked up again to say why.
+async fn changed(
+    node: &Guarded,
+    arn: String,
+    expected: Option<&str>,
+    revision: Result<Option<u64>, Error>,
+) -> Answer {
+    match revision {
+        Err(Error::NoPolicy) => {
+            Err(Fault::NoPolicy(Resource::find(node, arn).await?.why_no_policy(expected)))
+        }
+        revision => revision_out(revision?),
+    }
+}
+
 pub(super) async fn put(node: &Guarded, request: PutResourcePolicy) -> Answer {
-    let resource = Resource::find(node, given(request.resource).0.0).await?;
+    let (arn, expected) = (given(request.resource).0.0, word(&request.expected));
+    let resource = Resource::find(node, arn.clone()).await?;
     let is_confirmed = request.is_confirmed.is_some_and(|flag| flag.0);
-    revision_out(Some(
-        resource.put(node, &given(request.policy).0, word(&request.expected), is_confirmed).await?,
-    ))
+    let revision = resource.put(node, &given(request.policy).0, expected, is_confirmed).await;
+    changed(node, arn, expected, revision.map(Some)).await
 }
 
 pub(super) async fn get(node: &Guarded, request: GetResourcePolicy) -> Answer {
-    let found = Resource::find(node, given(request.resource).0.0).await?.policy.ok_or(Error::NoPolicy)?;
+    let resource = Resource::find(node, given(request.resource).0.0).await?;
+    let found = resource.policy.as_ref().ok_or_else(|| Fault::NoPolicy(resource.why_no_policy(None)))?;
     answer(|object| {
         object.text("Policy", found.policy.text());
         object.text("RevisionId", &found.revision.to_string());
@@ -33,6 +50,7 @@ pub(super) async fn get(node: &Guarded, request: GetResourcePolicy) -> Answer {
 }
 
 pub(super) async fn delete(node: &Guarded, request: DeleteResourcePolicy) -> Answer {
-    let resource = Resource::find(node, given(request.resource).0.0).await?;
-    revision_out(resource.delete(node, word(&request.expected)).await?)
+    let (arn, expected) = (given(request.resource).0.0, word(&request.expected));
+    let revision = Resource::find(node, arn.clone()).await?.delete(node, expected).await;
+    changed(node, arn, expected, revision).await
 }

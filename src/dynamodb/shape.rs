@@ -174,7 +174,7 @@ impl At<'_> {
             Step::Request => String::new(),
             Step::Member(name) => before + name,
             Step::Element(at) => format!("{before}{}.member", at + 1),
-            Step::Key(key) => format!("{before}{key}.member"),
+            Step::Key(key) => format!("{before}{}.member", shortened(key)),
         }
     }
 }
@@ -197,9 +197,14 @@ impl Display for At<'_> {
                 f.write_str(characters.as_str())
             }
             Step::Element(at) => write!(f, "{}.member", at + 1),
-            Step::Key(key) => write!(f, "{key}.member"),
+            Step::Key(key) => write!(f, "{}.member", shortened(key)),
         }
     }
+}
+
+/// The beginning of a key of a map. Each violation below it repeats it.
+fn shortened(key: &str) -> &str {
+    &key[..key.floor_char_boundary(1024)]
 }
 
 /// A value that can be checked against its shape.

@@ -9,14 +9,14 @@ use super::{
 };
 use crate::{
     guard::Guarded,
-    model::{AttributeValue, codec, id::CallId},
+    model::{SharedValue, codec, id::CallId},
     operations::{
         statements::{self, Ask},
         transactions::Options,
     },
 };
 
-fn parameters(given: Option<Shaped<PreparedStatementParameters>>) -> Result<Vec<AttributeValue>, Fault> {
+fn parameters(given: Option<Shaped<PreparedStatementParameters>>) -> Result<Vec<SharedValue>, Fault> {
     let values = given.map(|list| list.0.0).unwrap_or_default().into_iter();
     Ok(values.map(|value| value.0).collect::<Result<_, _>>()?)
 }

@@ -7,13 +7,13 @@ use super::items::{Answer, answer};
 use super::json::{List, Text};
 use super::options::{
     Changes, billing, billing_out, check_maximum, class, encryption, maximum, new_billing, options_out,
-    stream, units_out, warm,
+    stream, units_out,
 };
 use super::requests::{
     CreateTable, ListTables, Nothing, OfTable, TimeToLiveSpecification, UpdateTable, UpdateTimeToLive,
 };
 use super::shape::{Shape, Shaped, given};
-use super::tags::tags;
+use super::{tags::tags, warm};
 use crate::catalog::{Billing, Options, OptionsChange, Table, TableStatus, Throughput};
 use crate::guard::Guarded;
 use crate::model::json::Object;
@@ -134,7 +134,7 @@ pub(super) async fn create(node: &Guarded, request: CreateTable) -> Answer {
     let name = tables::name(&given(request.table_name).0.0)?.to_string();
     refuse("VectorIndexes", is_given(&request.vector_indexes))?;
     refuse("Global tables", request.global_table_source.is_some() || request.global_table_mode.is_some())?;
-    let policy = request.resource_policy.map(|text| policies::parse(node, &text.0)).transpose()?;
+    let policy = request.resource_policy.map(|text| policies::parse(node, &text.0, false)).transpose()?;
     let billing = billing(word(&request.billing_mode), request.throughput)?;
     let (key_schema, indexes) = indexes::of_new_table(
         request.attribute_definitions,
@@ -154,7 +154,10 @@ pub(super) async fn create(node: &Guarded, request: CreateTable) -> Answer {
             class: class(word(&request.class)),
             deletion_protected: request.deletion_protected.is_some_and(|flag| flag.0),
             on_demand_throughput: maximum(request.on_demand_throughput).map(check_maximum).transpose()?,
-            warm_throughput: request.warm_throughput.as_ref().map(warm).transpose()?,
+            warm_throughput: request
+                .warm_throughput
+                .map(|asked| warm::initial(&asked, billing.provisioned(), "table"))
+                .transpose()?,
             encryption: request.encryption.map(encryption).transpose()?,
             tags: request.tags.map(tags).transpose()?.unwrap_or_default(),
             policies: policy.map(|policy| (None, policy)).into_iter().collect(),
@@ -209,7 +212,7 @@ pub(super) async fn update(node: &Guarded, request: UpdateTable) -> Answer {
         class: class(word(&request.class)),
         deletion_protected: request.deletion_protected.map(|flag| flag.0),
         on_demand_throughput,
-        warm_throughput: warm_throughput.as_ref().map(warm).transpose()?,
+        warm_throughput: warm_throughput.map(|asked| warm::of_table(&asked, &now.options)).transpose()?,
         encryption: request.encryption.map(encryption).transpose()?,
     };
     if is == Billing::OnDemand && matches!(change.billing, Some(Billing::Provisioned(_))) {

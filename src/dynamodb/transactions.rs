@@ -7,10 +7,11 @@ use super::{
     shape::given,
 };
 use crate::{
-    guard::Guarded,
-    model::{codec, id::CallId, lookup},
+    guard::{Guarded, Verb},
+    model::{id::CallId, lookup},
     node::Error,
     operations::{
+        items::admit,
         parameters::{self, Parameters},
         transactions::{self, Act, Action, Options},
     },
@@ -40,24 +41,41 @@ macro_rules! action {
     }};
 }
 
+/// Checks that the caller may use the tables of these actions.
+async fn admit_all(node: &Guarded, actions: &[TransactWriteItem]) -> Result<(), Error> {
+    for action in actions {
+        let tables = [
+            (Verb::Check, action.check.as_ref().map(|it| &it.table_name)),
+            (Verb::Put, action.put.as_ref().map(|it| &it.table_name)),
+            (Verb::Delete, action.delete.as_ref().map(|it| &it.table_name)),
+            (Verb::Update, action.update.as_ref().map(|it| &it.table_name)),
+        ];
+        for (verb, table) in tables {
+            if let Some(table) = table {
+                admit(node, verb, word(table), None).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
 fn action(node: &Guarded, request: TransactWriteItem) -> Result<Action, Fault> {
     match (request.check, request.put, request.delete, request.update) {
         (Some(check), None, None, None) => {
-            let key = given(check.key).0?;
+            let key = given(check.key).key()?;
             action!(node, check, Act::Check(key), text(check.condition), None)
         }
         (None, Some(put), None, None) => {
             let item = given(put.item).0?;
             item.validate().map_err(Error::from)?; // before the faults of later actions
-            let bytes = codec::encoded(&item);
-            action!(node, put, Act::Put(item, bytes), text(put.condition), None)
+            action!(node, put, Act::Put(item), text(put.condition), None)
         }
         (None, None, Some(delete), None) => {
-            let key = given(delete.key).0?;
+            let key = given(delete.key).key()?;
             action!(node, delete, Act::Delete(key), text(delete.condition), None)
         }
         (None, None, None, Some(update)) => {
-            let key = given(update.key).0?;
+            let key = given(update.key).key()?;
             action!(node, update, Act::Update(key), text(update.condition), text(update.update))
         }
         (None, None, None, None) => Err(Fault::Plain(NO_ACTION.to_owned())),
@@ -70,7 +88,9 @@ pub(super) async fn write(
     request: TransactWriteItems,
     call: Option<(CallId, u32)>,
 ) -> Answer {
-    let actions = given(request.items).0.0.into_iter().map(|item| action(node, item));
+    let actions = given(request.items).0.0;
+    admit_all(node, &actions).await?;
+    let actions = actions.into_iter().map(|item| action(node, item));
     let actions = actions.collect::<Result<Vec<_>, _>>()?;
     let options = Options {
         token: owned(request.token),
@@ -98,11 +118,15 @@ fn get_of(node: &Guarded, request: TransactGetItem) -> Result<transactions::Get,
     let parameters =
         Parameters { projection: text(projection), names: names(given_names), ..Parameters::default() };
     let parsed = parameters::parse(parameters.given(), node)?;
-    Ok(transactions::Get { table: given(table_name).0.0, key: given(key).0?, parsed })
+    Ok(transactions::Get { table: given(table_name).0.0, key: given(key).key()?, parsed })
 }
 
 pub(super) async fn get(node: &Guarded, request: TransactGetItems) -> Answer {
-    let gets = given(request.items).0.0.into_iter().map(|item| get_of(node, item));
+    let gets = given(request.items).0.0;
+    for get in &gets {
+        admit(node, Verb::Get, word(&given(get.get.as_ref()).table_name), None).await?;
+    }
+    let gets = gets.into_iter().map(|item| get_of(node, item));
     let gets = gets.collect::<Result<Vec<_>, _>>()?;
     let got = transactions::get(node, gets, counting(word(&request.counting))).await?;
     answer(|object| {

@@ -1,23 +1,24 @@
-//! Parses attribute values of the DynamoDB protocol (see `json`).
+//! Parses attribute values of the DynamoDB protocol (see `json`) into their stored form.
 
-use std::collections::BTreeMap;
 use std::fmt;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
 use super::json::{
-    Characters, Elements, Form, FromJson, Maybe, NUMBER, Name, Truth, Visit, java_class, java_map, skip,
+    Characters, Form, FromJson, Maybe, NUMBER, Name, Truth, Visit, charge, java_class, java_map, skip,
 };
 use super::kind::{Numeral, Place, Wanted};
 use crate::model::limits::{COMPARED_NESTING_MAX, NESTING_MAX};
-use crate::model::{AttributeName, AttributeValue, Error, Item, Number};
+use crate::model::{Builder, EncodedItem, Error, Item, KeyType, Number, SharedValue};
+
+/// About what a value or an item takes besides its own bytes.
+const OVERHEAD_BYTES: usize = 96;
 
 /// An attribute value outside an item, or its first fault. It may be nested deeper than what is stored.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Value(pub Result<AttributeValue, Error>);
+pub(super) struct Value(pub Result<SharedValue, Error>);
 
 impl<'de> FromJson<'de> for Value {
     fn class() -> String {
@@ -25,16 +26,26 @@ impl<'de> FromJson<'de> for Value {
     }
 
     fn from_json<D: Deserializer<'de>>(deserializer: D, place: Place) -> Result<Self, D::Error> {
-        let value = Visit(AnyValue { place, levels: COMPARED_NESTING_MAX }).deserialize(deserializer)?;
+        let mut out = Builder::default();
+        Visit(AnyValue { place, levels: COMPARED_NESTING_MAX, out: &mut out }).deserialize(deserializer)?;
+        let value = out.into_value();
+        charge(OVERHEAD_BYTES + value.as_ref().map_or(0, SharedValue::weight))?;
         let unreadable =
             |error| if error == Error::NestingTooDeep { Error::NestingUnreadable } else { error };
         Ok(Self(value.map_err(unreadable)))
     }
 }
 
-/// Attribute values by name (an item or a key), or their first fault. The size is not checked.
+/// Attribute values by name (an item or a key), or their first fault. Its size is checked only roughly.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Attributes(pub Result<Item, Error>);
+pub(super) struct Attributes(pub Result<EncodedItem, Error>);
+
+impl Attributes {
+    /// See [`EncodedItem::key`].
+    pub fn key(self) -> Result<Item, Error> {
+        self.0.map(|key| key.key())
+    }
+}
 
 impl<'de> FromJson<'de> for Attributes {
     fn class() -> String {
@@ -42,20 +53,27 @@ impl<'de> FromJson<'de> for Attributes {
     }
 
     fn from_json<D: Deserializer<'de>>(deserializer: D, place: Place) -> Result<Self, D::Error> {
-        let entries = Visit(Entries { place, levels: NESTING_MAX }).deserialize(deserializer)?;
-        Ok(Self(entries.map(Item::from)))
+        let mut out = Builder::default();
+        Visit(Entries { place, levels: NESTING_MAX, is_item: true, out: &mut out })
+            .deserialize(deserializer)?;
+        let item = out.into_item();
+        charge(OVERHEAD_BYTES + item.as_ref().map_or(0, |item| item.bytes().len()))?;
+        Ok(Self(item))
     }
 }
 
 /// Reads attribute values by name.
-struct Entries {
+struct Entries<'a> {
     place: Place,
     /// How many levels may be nested, counting the values themselves.
     levels: usize,
+    /// Whether they are an item, not a map in one.
+    is_item: bool,
+    out: &'a mut Builder,
 }
 
-impl<'de> Form<'de> for Entries {
-    type Output = Result<BTreeMap<AttributeName, AttributeValue>, Error>;
+impl<'de> Form<'de> for Entries<'_> {
+    type Output = ();
 
     fn wanted(&self) -> Wanted {
         Wanted::Map(java_map::<Value>())
@@ -65,38 +83,36 @@ impl<'de> Form<'de> for Entries {
         self.place
     }
 
-    fn map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Output, A::Error> {
-        let mut entries = Ok(BTreeMap::new());
-        while let Some(name) = map.next_key_seed(Name)? {
-            let place = if name == NUMBER { self.place.of_map() } else { Place::ELEMENT };
-            let value = Visit(AnyValue { place, levels: self.levels });
-            let value = if name == NUMBER {
-                Some(map.next_value_seed(value)?)
-            } else {
-                map.next_value_seed(Maybe(value))?
-            };
-            if let Ok(good) = &mut entries {
-                let value = value.unwrap_or_else(|| Err(Error::ValueNull { name: Some(name.to_string()) }));
-                match AttributeName::parse(&name).and_then(|name| Ok((name, value?))) {
-                    Ok((name, value)) => drop(good.insert(name, value)),
-                    Err(error) => entries = Err(error),
-                }
+    fn map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
+        let Self { place, levels, is_item, out } = self;
+        let mut entries = |out: &mut Builder| {
+            while let Some(name) = map.next_key_seed(Name)? {
+                out.entry(&name, |out| {
+                    if name == NUMBER {
+                        return map.next_value_seed(Visit(AnyValue { place: place.of_map(), levels, out }));
+                    }
+                    if read(&mut map, AnyValue { place: Place::ELEMENT, levels, out })?.is_none() {
+                        out.fail(Error::ValueNull { name: Some(name.to_string()) });
+                    }
+                    Ok(())
+                })?;
             }
-        }
-        Ok(entries)
+            Ok(())
+        };
+        if is_item { entries(out) } else { out.map(entries) }
     }
 }
 
 /// Reads one attribute value.
-#[derive(Clone, Copy)]
-struct AnyValue {
+struct AnyValue<'a> {
     place: Place,
     /// How many levels may be nested, counting the value itself.
     levels: usize,
+    out: &'a mut Builder,
 }
 
-impl<'de> Form<'de> for AnyValue {
-    type Output = Result<AttributeValue, Error>;
+impl<'de> Form<'de> for AnyValue<'_> {
+    type Output = ();
 
     fn wanted(&self) -> Wanted {
         Wanted::Structure(Value::class())
@@ -106,39 +122,36 @@ impl<'de> Form<'de> for AnyValue {
         self.place
     }
 
-    fn null<E: serde::de::Error>(self) -> Result<Self::Output, E> {
-        Ok(Err(Error::ValueNull { name: None }))
+    fn null<E: serde::de::Error>(self) -> Result<(), E> {
+        self.out.fail(Error::ValueNull { name: None });
+        Ok(())
     }
 
-    fn map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Output, A::Error> {
+    fn map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
         let Some(inner) = self.levels.checked_sub(1) else {
             while map.next_entry::<IgnoredAny, IgnoredAny>()?.is_some() {}
-            return Ok(Err(Error::NestingTooDeep));
+            self.out.fail(Error::NestingTooDeep);
+            return Ok(());
         };
-        let mut held = None;
-        let mut fault = None;
-        let mut several = false;
+        let (start, mut held, mut several) = (self.out.position(), None, false);
         while let Some(datatype) = map.next_key_seed(DatatypeName)? {
             let Some(datatype) = datatype else {
                 return self.numeral(map.next_value_seed(Visit(Characters(Numeral::of)))?);
             };
-            match datatype.value(inner, &mut map)? {
-                None => drop(held.take_if(|(earlier, _)| *earlier == datatype)),
-                Some(value) => {
-                    several |= held.as_ref().is_some_and(|(earlier, _)| *earlier != datatype);
-                    match value {
-                        Ok(value) => held = Some((datatype, value)),
-                        Err(error) => drop(fault.get_or_insert(error)),
-                    }
-                }
+            let earlier_end = self.out.position();
+            if datatype.value(inner, &mut map, self.out)?.is_some() {
+                several |= held.replace(datatype).is_some_and(|earlier| earlier != datatype);
+            } else if held.take_if(|earlier| *earlier == datatype).is_none() {
+                continue;
             }
+            self.out.discard(start, earlier_end);
         }
-        Ok(match (fault, held) {
-            (Some(fault), _) => Err(fault),
-            (None, Some(_)) if several => Err(Error::ValueAmbiguous),
-            (None, Some((_, value))) => Ok(value),
-            (None, None) => Err(Error::ValueEmpty),
-        })
+        match held {
+            Some(_) if several => self.out.fail(Error::ValueAmbiguous),
+            Some(_) => {}
+            None => self.out.fail(Error::ValueEmpty),
+        }
+        Ok(())
     }
 }
 
@@ -165,28 +178,19 @@ impl Datatype {
         self,
         levels: usize,
         map: &mut A,
-    ) -> Result<Option<Result<AttributeValue, Error>>, A::Error> {
+        out: &mut Builder,
+    ) -> Result<Option<()>, A::Error> {
         Ok(match self {
-            Self::S => read(map, Characters(str::to_owned))?.map(|text| Ok(AttributeValue::S(text))),
-            Self::N => read(map, Characters(Number::parse))?.map(|number| number.map(AttributeValue::N)),
-            Self::B => read(map, Binary)?.map(|bytes| Ok(AttributeValue::B(bytes))),
-            Self::Bool => read(map, Truth)?.map(|value| Ok(AttributeValue::Bool(value))),
-            Self::Null => {
-                read(map, Truth)?.map(|null| null.then_some(AttributeValue::Null).ok_or(Error::NullFalse))
-            }
-            Self::M => {
-                read(map, Entries { place: Place::FIELD, levels })?.map(|map| map.map(AttributeValue::M))
-            }
-            Self::L => {
-                let element = || AnyValue { place: Place::ELEMENT, levels };
-                read(map, Good { element })?.map(|list| list.map(AttributeValue::L))
-            }
-            Self::Ss => members(map, || Characters(str::to_owned))?.map(AttributeValue::string_set),
-            Self::Ns => {
-                let element = || Characters(Number::parse);
-                read(map, Good { element })?.map(|numbers| AttributeValue::number_set(numbers?))
-            }
-            Self::Bs => members(map, || Binary)?.map(AttributeValue::binary_set),
+            Self::S => read(map, Characters(|text: &str| out.string(text)))?,
+            Self::N => read(map, Characters(Number::parse))?.map(|number| out.number(number)),
+            Self::B => read(map, Binary)?.map(|bytes| out.binary(&bytes)),
+            Self::Bool => read(map, Truth)?.map(|value| out.boolean(value)),
+            Self::Null => read(map, Truth)?.map(|flag| out.null(flag)),
+            Self::M => read(map, Entries { place: Place::FIELD, levels, is_item: false, out })?,
+            Self::L => read(map, Elements { set: None, levels, out })?,
+            Self::Ss => read(map, Elements { set: Some(KeyType::S), levels, out })?,
+            Self::Ns => read(map, Elements { set: Some(KeyType::N), levels, out })?,
+            Self::Bs => read(map, Elements { set: Some(KeyType::B), levels, out })?,
             Self::Unknown => skip(map).map(|()| None)?,
         })
     }
@@ -197,22 +201,16 @@ fn read<'de, S: Form<'de>, A: MapAccess<'de>>(map: &mut A, form: S) -> Result<Op
     map.next_value_seed(Maybe(Visit(form)))
 }
 
-/// Reads a list that is a member of an attribute value; `None` if it is null.
-fn members<'de, S: Form<'de>, A: MapAccess<'de>>(
-    map: &mut A,
-    element: impl Fn() -> S,
-) -> Result<Option<Vec<S::Output>>, A::Error> {
-    read(map, Elements { place: Place::FIELD, element: || Visit(element()), max: usize::MAX })
+/// Reads a list, or a set of this type.
+struct Elements<'a> {
+    set: Option<KeyType>,
+    /// How many levels may be nested, counting the elements themselves.
+    levels: usize,
+    out: &'a mut Builder,
 }
 
-/// Reads a list of values that may be invalid: returns all elements, or the first fault. After a fault, further
-/// elements are discarded at once, because they take much more memory than their JSON.
-struct Good<F> {
-    element: F,
-}
-
-impl<'de, T, S: Form<'de, Output = Result<T, Error>>, F: Fn() -> S> Form<'de> for Good<F> {
-    type Output = Result<Vec<T>, Error>;
+impl<'de> Form<'de> for Elements<'_> {
+    type Output = ();
 
     fn wanted(&self) -> Wanted {
         Wanted::List
@@ -222,16 +220,39 @@ impl<'de, T, S: Form<'de, Output = Result<T, Error>>, F: Fn() -> S> Form<'de> fo
         Place::FIELD
     }
 
-    fn list<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Output, A::Error> {
-        let mut elements = Ok(Vec::new());
-        while let Some(element) = list.next_element_seed(Visit((self.element)()))? {
-            match (&mut elements, element) {
-                (Ok(good), Ok(element)) => good.push(element),
-                (Ok(_), Err(error)) => elements = Err(error),
-                (Err(_), _) => {}
-            }
+    fn list<A: SeqAccess<'de>>(self, mut list: A) -> Result<(), A::Error> {
+        let Self { set, levels, out } = self;
+        let elements = |out: &mut Builder| {
+            while list.next_element_seed(Element(Elements { set, levels, out }))?.is_some() {}
+            Ok(())
+        };
+        match set {
+            Some(kind) => out.set(kind, elements),
+            None => out.list(elements),
         }
-        Ok(elements)
+    }
+}
+
+/// Reads one of the elements.
+struct Element<'a>(Elements<'a>);
+
+impl<'de> DeserializeSeed<'de> for Element<'_> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
+        let Elements { set, levels, out } = self.0;
+        match set {
+            None => out.element(|out| {
+                Visit(AnyValue { place: Place::ELEMENT, levels, out }).deserialize(deserializer)
+            }),
+            Some(KeyType::S) => {
+                Visit(Characters(|text: &str| out.member(text.as_bytes()))).deserialize(deserializer)
+            }
+            Some(KeyType::N) => {
+                Visit(Characters(Number::parse)).deserialize(deserializer).map(|it| out.number_member(it))
+            }
+            Some(KeyType::B) => Visit(Binary).deserialize(deserializer).map(|bytes| out.member(&bytes)),
+        }
     }
 }
 
@@ -274,18 +295,17 @@ impl Visitor<'_> for DatatypeName {
 struct Binary;
 
 impl<'de> Form<'de> for Binary {
-    type Output = Bytes;
+    type Output = Vec<u8>;
 
     fn wanted(&self) -> Wanted {
         Wanted::Bytes
     }
 
-    fn text<E: serde::de::Error>(self, text: &str) -> Result<Bytes, E> {
-        // Allocate exactly the decoded length, so that the conversion to `Bytes` does not copy.
+    fn text<E: serde::de::Error>(self, text: &str) -> Result<Vec<u8>, E> {
         let padding = text.bytes().rev().take(2).take_while(|byte| *byte == b'=').count();
         let mut bytes = vec![0; (text.len() / 4 * 3).saturating_sub(padding)];
         match STANDARD.decode_slice(text, &mut bytes) {
-            Ok(len) if len == bytes.len() => Ok(bytes.into()),
+            Ok(len) if len == bytes.len() => Ok(bytes),
             Ok(_) | Err(_) => Err(E::custom(base64_fault(text))),
         }
     }

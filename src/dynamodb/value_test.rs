@@ -1,10 +1,11 @@
 //! Tests of parsing attribute values, and of the errors for invalid ones.
 
+use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
 use crate::dynamodb::json::{Fault, List, Map, parse};
-use crate::model::codec;
+use crate::model::{AttributeName, AttributeValue, codec};
 
 #[path = "../model/samples_test.rs"]
 mod samples;
@@ -17,7 +18,10 @@ fn read(json: &str) -> Result<AttributeValue, Error> {
 }
 
 fn attributes(body: &str) -> Result<Item, Error> {
-    parse::<Attributes>(body.as_bytes()).expect("no fault of kind").0
+    parse::<Attributes>(body.as_bytes())
+        .expect("no fault of kind")
+        .0
+        .map(|item| codec::decode_item(item.bytes()).expect("the stored form"))
 }
 
 fn fault(json: &str) -> String {
@@ -220,7 +224,7 @@ fn a_value_alone_is_read_as_one_in_an_item() {
     };
     for levels in [1, NESTING_MAX] {
         let json = nested(levels, r#"{"L":["#, "]}");
-        assert_eq!(alone(&json), read(&json), "{levels}");
+        assert_eq!(alone(&json), read(&json).map(SharedValue::from), "{levels}");
     }
     for (open, close) in [(r#"{"L":["#, "]}"), (r#"{"M":{"m":"#, "}}")] {
         assert!(alone(&nested(COMPARED_NESTING_MAX, open, close)).is_ok(), "it may only be compared");
@@ -280,7 +284,7 @@ proptest! {
     #[test]
     fn what_is_written_is_read_again(some in samples::items()) {
         let json = written(&some);
-        prop_assert_eq!(parse::<Attributes>(json.as_bytes()), Ok(Attributes(Ok(some))), "{}", json);
+        prop_assert_eq!(attributes(&json), Ok(some), "{}", json);
     }
 
     #[test]
@@ -289,6 +293,6 @@ proptest! {
         let pairs = [(name, AttributeValue::L(vec![AttributeValue::S(text), AttributeValue::B(bytes.into())]))];
         let some: Item = pairs.into_iter().collect();
         let json = written(&some);
-        prop_assert_eq!(parse::<Attributes>(json.as_bytes()), Ok(Attributes(Ok(some))), "{}", json);
+        prop_assert_eq!(attributes(&json), Ok(some), "{}", json);
     }
 }

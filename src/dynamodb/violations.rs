@@ -15,8 +15,8 @@
 use std::fmt::Display;
 
 use super::error::Fault;
-use super::shape::At;
-use crate::model::TableName;
+use super::shape::{At, Checked};
+use crate::model::{self, TableName};
 use crate::node::Error;
 use crate::stream::{REGION, table_in_arn};
 
@@ -36,8 +36,10 @@ pub(super) enum Wording {
     /// PutItem and DeleteItem.
     Write,
     UpdateItem,
-    /// An operation that reads items, and BatchWriteItem.
+    /// GetItem, Query and Scan.
     Item,
+    /// BatchGetItem and BatchWriteItem, which report unknown words together with the names of their tables.
+    Batch,
     /// A transaction.
     Transaction,
 }
@@ -133,11 +135,19 @@ impl Violations {
             }
             Wording::Model => self.all(),
             Wording::Transaction => self.of_transaction(),
-            Wording::Write | Wording::UpdateItem | Wording::Item if self.is_strange => self.all(),
+            Wording::Write | Wording::UpdateItem | Wording::Item | Wording::Batch if self.is_strange => self.all(),
+            Wording::Batch => self.bounds(),
             Wording::Write | Wording::UpdateItem | Wording::Item => {
                 self.bounds().or_else(|| self.words(table, wording))
             }
         }
+    }
+
+    /// The unknown words of a batch, for which [`message`](Self::message) has nothing.
+    pub fn words_of_batch(request: &impl Checked) -> Vec<String> {
+        let mut violations = Self::default();
+        request.check(&At::REQUEST, &mut violations);
+        violations.of(Rule::Word).map(Violation::told).collect()
     }
 
     fn of(&self, rule: Rule) -> impl Iterator<Item = &Violation> {
@@ -206,7 +216,7 @@ impl Violations {
         match (wording, returns, &told[..]) {
             // The service checks these two by itself: the first one it meets is reported alone.
             (Wording::UpdateItem, Some(_), _) if table_faults(table, table.chars().count()).is_empty() => {
-                envelope(&[RETURN_VALUES_OF_UPDATES.to_owned()])
+                envelope(&[RETURN_VALUES.to_owned()])
             }
             (Wording::UpdateItem, None, [only]) if only.contains("'returnConsumedCapacity'") => {
                 Some(only.clone())
@@ -223,9 +233,8 @@ const NO_TABLE: &str = "The parameter 'TableName' is required but was not presen
 
 /// The text for an unknown `ReturnValues`. `UPDATE_NEW` is DynamoDB's; the word that it accepts is `UPDATED_NEW`.
 const RETURN_VALUES: &str = "Failed to satisfy constraint: Member must satisfy enum value set: [ALL_OLD, UPDATED_OLD, ALL_NEW, UPDATE_NEW, NONE]";
-const RETURN_VALUES_OF_UPDATES: &str = "Failed to satisfy constraint: Member must satisfy enum value set: [ALL_OLD, UPDATED_OLD, ALL_NEW, UPDATED_NEW, NONE]";
 
-fn envelope(faults: &[String]) -> Option<String> {
+pub(super) fn envelope(faults: &[String]) -> Option<String> {
     let count = faults.len().min(TOLD_MAX);
     let errors = if count == 1 { "error" } else { "errors" };
     (count > 0).then(|| format!("{count} validation {errors} detected: {}", faults[..count].join("; ")))
@@ -235,6 +244,7 @@ fn envelope(faults: &[String]) -> Option<String> {
 pub(super) fn enveloped(fault: Fault) -> Fault {
     let message = if let Fault::Value(error) = &fault
         && !error.is_unreadable()
+        && *error != model::Error::ItemTooLarge
     {
         error.to_string()
     } else if let Fault::Node(Error::Invalid(message)) = &fault {

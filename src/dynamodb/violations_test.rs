@@ -76,10 +76,10 @@ fn what_the_newer_layer_cannot_read_gets_all_its_violations() {
 fn writes_check_what_they_return_by_themselves() {
     let body = r#"{"TableName": "abc", "Key": {"p": {"S": "a"}}, "ReturnValues": "X"}"#;
     assert_eq!(said::<DeleteItem>(body, Wording::Write), one(RETURN_VALUES));
-    assert_eq!(said::<UpdateItem>(body, Wording::UpdateItem), one(RETURN_VALUES_OF_UPDATES));
+    assert_eq!(said::<UpdateItem>(body, Wording::UpdateItem), one(RETURN_VALUES));
     let body = r#"{"TableName": "abc", "Key": {}, "ReturnValues": "X", "ReturnConsumedCapacity": "X"}"#;
     assert_eq!(said::<DeleteItem>(body, Wording::Write), two(CAPACITY, RETURN_VALUES));
-    assert_eq!(said::<UpdateItem>(body, Wording::UpdateItem), one(RETURN_VALUES_OF_UPDATES));
+    assert_eq!(said::<UpdateItem>(body, Wording::UpdateItem), one(RETURN_VALUES));
     let body = r#"{"TableName": "abc", "Key": {}, "ReturnConsumedCapacity": "X"}"#;
     assert_eq!(said::<UpdateItem>(body, Wording::UpdateItem), CAPACITY, "this one has no envelope");
 }

@@ -56,7 +56,9 @@ fn paths() -> impl Strategy<Value = Path> {
 }
 
 fn operands() -> impl Strategy<Value = Operand> {
-    let plain = || prop_oneof![paths().prop_map(Operand::Path), values().prop_map(Operand::Value)];
+    let plain = || {
+        prop_oneof![paths().prop_map(Operand::Path), values().prop_map(|value| Operand::Value(value.into()))]
+    };
     prop_oneof![3 => plain(), 1 => plain().prop_map(|operand| Operand::Size(Box::new(operand)))]
 }
 
@@ -249,7 +251,7 @@ proptest! {
             if sets { puts.push((path, AttributeValue::N(Number::from(n as u64)))) } else { removals.push(path) }
         }
         let set = |(path, value): &(Path, AttributeValue)| {
-            (path.clone(), SetValue::Operand(SetOperand::Value(value.clone())))
+            (path.clone(), SetValue::Operand(SetOperand::Value(value.clone().into())))
         };
         let update = Update { set: puts.iter().map(set).collect(), remove: removals.clone(), ..Update::default() };
         let new = update.apply(&Item::new(), Some(item.clone()));
@@ -289,7 +291,7 @@ fn damage_that_is_looked_at_is_told() {
     *bytes.last_mut().expect("bytes") = 7;
     let path = |text, steps| Path { name: name(text), steps };
     let equal = |path| {
-        let value = Operand::Value(AttributeValue::Bool(true));
+        let value = Operand::Value(AttributeValue::Bool(true).into());
         Condition::Compare(Operand::Path(path), Comparator::Equal, value).holds(Subject::Encoded(&bytes))
     };
     assert_eq!(equal(path("a", vec![])), Ok(false), "not looked at");
@@ -311,7 +313,7 @@ fn elements_behind_damage_are_corrupt_not_missing() {
     assert!(Projection { paths: vec![path.clone()] }.project(Subject::Encoded(&bytes)).is_err());
     let path = Path { steps: vec![], ..path };
     let operand = || Operand::Path(path.clone());
-    let null = || Operand::Value(AttributeValue::Null);
+    let null = || Operand::Value(AttributeValue::Null.into());
     assert!(Condition::Contains(operand(), null()).holds(Subject::Encoded(&bytes)).is_err());
     let size = Condition::Compare(Operand::Size(Box::new(operand())), Comparator::Equal, null());
     assert!(size.holds(Subject::Encoded(&bytes)).is_err());

@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{AttributeName, AttributeValue};
+use crate::model::{AttributeName, AttributeValue, SharedValue};
 
 /// A document path: an attribute, and the steps into its value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,7 +58,7 @@ pub enum Operand {
     /// The item's value at this path.
     Path(Path),
     /// A value from the request.
-    Value(AttributeValue),
+    Value(SharedValue),
     /// `size(operand)`; the operand is never itself a `size`.
     Size(Box<Operand>),
 }
@@ -113,9 +113,9 @@ pub struct Update {
     /// `REMOVE path`
     pub remove: Vec<Path>,
     /// `ADD path :value`: a number or a set; from legacy parameters also a list, whose elements are appended.
-    pub add: Vec<(Path, AttributeValue)>,
+    pub add: Vec<(Path, SharedValue)>,
     /// `DELETE path :value`: a set.
-    pub delete: Vec<(Path, AttributeValue)>,
+    pub delete: Vec<(Path, SharedValue)>,
 }
 
 /// The right-hand side of a `SET`.
@@ -135,7 +135,7 @@ pub enum SetOperand {
     /// The item's value at this path.
     Path(Path),
     /// A value from the request.
-    Value(AttributeValue),
+    Value(SharedValue),
     /// `if_not_exists(path, operand)`
     IfNotExists(Path, Box<SetOperand>),
     /// `list_append(operand, operand)`
@@ -169,19 +169,19 @@ pub struct IndexCondition {
 
 /// A condition on the sort key; its values have the schema's type.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum SortCondition {
+pub enum SortCondition<V = AttributeValue> {
     /// Equal to the value.
-    Equal(AttributeValue),
+    Equal(V),
     /// Less than the value.
-    Less(AttributeValue),
+    Less(V),
     /// Less than or equal to the value.
-    LessOrEqual(AttributeValue),
+    LessOrEqual(V),
     /// Greater than the value.
-    Greater(AttributeValue),
+    Greater(V),
     /// Greater than or equal to the value.
-    GreaterOrEqual(AttributeValue),
+    GreaterOrEqual(V),
     /// Between the two values, both included.
-    Between(AttributeValue, AttributeValue),
+    Between(V, V),
     /// Begins with the value; only for strings and binaries.
-    BeginsWith(AttributeValue),
+    BeginsWith(V),
 }

@@ -3,7 +3,7 @@
 //!
 //! Unlike for conditions, each check runs over the whole update before the next one starts.
 
-use crate::model::AttributeValue;
+use crate::model::{AttributeValue, SharedValue};
 
 use super::ast::{self, SetOperand};
 use super::error::Fault;
@@ -57,7 +57,7 @@ impl Placeholders {
     fn value_actions(
         &mut self,
         actions: &[(Path, Box<str>)],
-    ) -> Result<Vec<(ast::Path, AttributeValue)>, Fault> {
+    ) -> Result<Vec<(ast::Path, SharedValue)>, Fault> {
         actions.iter().map(|(path, key)| Ok((self.path(path)?, self.value(key)?))).collect()
     }
 
@@ -129,7 +129,7 @@ fn check_value_actions(update: &Update, bound: &ast::Update) -> Result<(), Fault
             Clause::Set(_) | Clause::Remove(_) => continue,
         };
         for (_, value) in actions {
-            let type_name = match value {
+            let type_name = match value.outline() {
                 AttributeValue::Ss(_) | AttributeValue::Ns(_) | AttributeValue::Bs(_) => continue,
                 AttributeValue::N(_) if numbers => continue,
                 AttributeValue::N(_) => "NUMBER",

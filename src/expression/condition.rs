@@ -84,7 +84,7 @@ impl<'a> Seen<'a> {
     fn of(operand: &'a Operand, subject: Subject<'a>) -> Result<Self, Corrupt> {
         match operand {
             Operand::Path(path) => Ok(subject.resolve(path)?.map_or(Self::Missing, Self::Value)),
-            Operand::Value(value) => Ok(Self::Value(ValueRef::Built(value))),
+            Operand::Value(value) => Ok(Self::Value(value.into())),
             Operand::Size(operand) => match Self::of(operand, subject)? {
                 Self::Value(value) => {
                     let size = comparison::size(value)?;

@@ -23,7 +23,9 @@ use goldenscript::{Command, Context, Runner};
 use super::legacy::{self, AttributeUpdate, Expected, Filter};
 use super::values_test::{self, show, show_item};
 use super::{Kind, Parsed, Placeholders, Subject};
-use crate::model::{AttributeName, AttributeValue, Item, KeyAttribute, KeySchema, KeyType, codec};
+use crate::model::{
+    AttributeName, AttributeValue, Item, KeyAttribute, KeySchema, KeyType, SharedValue, codec,
+};
 
 type Answer = Result<String, Box<dyn Error>>;
 
@@ -113,16 +115,20 @@ impl Script {
 
     fn update(&mut self, update: &super::ast::Update, legacy: bool, context: &Context) -> String {
         let key = values_test::item(r#"{id: "k"}"#);
+        let touched = |item: Option<&Item>| {
+            let touched = update.touched(&item.map(codec::encoded).unwrap_or_default());
+            codec::decode_item(&touched.expect("sound")).expect("sound")
+        };
         match update.apply(&key, self.item.clone()) {
             Err(refused) if legacy => format!("refused: {}", refused.legacy_message()),
             Err(refused) => format!("refused: {refused}"),
             Ok(new) => {
                 let mut shown = new.as_ref().map_or("none".to_owned(), show_item);
                 if context.tags.contains("old") {
-                    let _ = write!(shown, ", old {}", show_item(&update.touched_old(self.item.as_ref())));
+                    let _ = write!(shown, ", old {}", show_item(&touched(self.item.as_ref())));
                 }
                 if context.tags.contains("new") {
-                    let _ = write!(shown, ", new {}", show_item(&update.touched_new(new.as_ref())));
+                    let _ = write!(shown, ", new {}", show_item(&touched(new.as_ref())));
                 }
                 self.item = new;
                 shown
@@ -209,9 +215,9 @@ fn word(value: &AttributeValue, name: &str) -> Option<String> {
     })
 }
 
-fn list(value: &AttributeValue) -> Option<Vec<AttributeValue>> {
+fn list(value: &AttributeValue) -> Option<Vec<SharedValue>> {
     field(value, "AttributeValueList").map(|value| match value {
-        AttributeValue::L(list) => list,
+        AttributeValue::L(list) => list.into_iter().map(Into::into).collect(),
         other => panic!("{other:?} is not a list"),
     })
 }
@@ -219,7 +225,7 @@ fn list(value: &AttributeValue) -> Option<Vec<AttributeValue>> {
 fn expected(value: &AttributeValue) -> Expected {
     let exists = field(value, "Exists").map(|value| value == AttributeValue::Bool(true));
     let operator = word(value, "ComparisonOperator");
-    Expected { exists, value: field(value, "Value"), operator, list: list(value) }
+    Expected { exists, value: field(value, "Value").map(Into::into), operator, list: list(value) }
 }
 
 fn filter(value: &AttributeValue) -> Filter {
@@ -227,7 +233,7 @@ fn filter(value: &AttributeValue) -> Filter {
 }
 
 fn action(value: &AttributeValue) -> AttributeUpdate {
-    AttributeUpdate { action: word(value, "Action"), value: field(value, "Value") }
+    AttributeUpdate { action: word(value, "Action"), value: field(value, "Value").map(Into::into) }
 }
 
 fn words(text: &str) -> Vec<&str> {

@@ -6,7 +6,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::model::{AttributeName, AttributeValue, IndexSchema, KeyAttribute, KeySchema, KeyType};
+use crate::model::{
+    AttributeName, AttributeValue, IndexSchema, KeyAttribute, KeySchema, KeyType, SharedValue,
+};
 
 use super::ast::{
     Comparator, Condition, IndexCondition, KeyCondition, Operand, Path, SetOperand, SortCondition, Update,
@@ -115,7 +117,7 @@ impl From<KeyCondition> for IndexCondition {
 /// One attribute and its condition.
 struct Term {
     name: AttributeName,
-    condition: SortCondition,
+    condition: SortCondition<SharedValue>,
 }
 
 /// Collects the conditions joined by `AND`. Recursion is as deep as the condition, which the parser bounds.
@@ -171,7 +173,7 @@ fn comparison(left: Operand, comparator: Comparator, right: Operand) -> Result<T
 /// The operands of a condition: at most one attribute, and the values.
 struct Operands {
     name: Option<AttributeName>,
-    values: Vec<AttributeValue>,
+    values: Vec<SharedValue>,
 }
 
 impl Operands {
@@ -204,7 +206,7 @@ impl Operands {
     }
 
     /// The attribute, and the values in the order of the text.
-    fn split<const N: usize>(self) -> Result<(AttributeName, [AttributeValue; N]), KeyConditionFault> {
+    fn split<const N: usize>(self) -> Result<(AttributeName, [SharedValue; N]), KeyConditionFault> {
         let name = self.name.ok_or(KeyConditionFault::NoAttribute)?;
         let values = self.values.try_into();
         Ok((name, values.unwrap_or_else(|_| unreachable!("what is not the attribute is a value"))))
@@ -214,7 +216,16 @@ impl Operands {
 fn take_term(terms: &mut Vec<Term>, attribute: &KeyAttribute) -> Result<SortCondition, KeyConditionFault> {
     let index = terms.iter().position(|term| term.name == attribute.name);
     let index = index.ok_or_else(|| KeyConditionFault::Missing { name: attribute.name.to_string() })?;
-    Ok(terms.remove(index).condition)
+    let key = |value: SharedValue| value.outline().clone();
+    Ok(match terms.remove(index).condition {
+        SortCondition::Equal(value) => SortCondition::Equal(key(value)),
+        SortCondition::Less(value) => SortCondition::Less(key(value)),
+        SortCondition::LessOrEqual(value) => SortCondition::LessOrEqual(key(value)),
+        SortCondition::Greater(value) => SortCondition::Greater(key(value)),
+        SortCondition::GreaterOrEqual(value) => SortCondition::GreaterOrEqual(key(value)),
+        SortCondition::Between(low, high) => SortCondition::Between(key(low), key(high)),
+        SortCondition::BeginsWith(value) => SortCondition::BeginsWith(key(value)),
+    })
 }
 
 fn values(condition: &SortCondition) -> [Option<&AttributeValue>; 2] {

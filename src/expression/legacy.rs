@@ -8,14 +8,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use crate::model::{AttributeName, AttributeValue, KeySchema, KeyType};
+use crate::model::{AttributeName, AttributeValue, KeySchema, KeyType, SharedValue};
 
 use super::ast::{
     Comparator, Condition, KeyCondition, Operand, Path, Projection, SetOperand, SetValue, SortCondition,
     Update,
 };
 use super::comparison::Scalar;
-use super::subject::ValueRef;
 
 /// The entry of `Expected` for one attribute.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,11 +22,11 @@ pub struct Expected {
     /// `Exists`
     pub exists: Option<bool>,
     /// `Value`
-    pub value: Option<AttributeValue>,
+    pub value: Option<SharedValue>,
     /// `ComparisonOperator`
     pub operator: Option<String>,
     /// `AttributeValueList`
-    pub list: Option<Vec<AttributeValue>>,
+    pub list: Option<Vec<SharedValue>>,
 }
 
 /// The entry of `QueryFilter`, `ScanFilter` or `KeyConditions` for one attribute.
@@ -36,7 +35,7 @@ pub struct Filter {
     /// `ComparisonOperator`
     pub operator: Option<String>,
     /// `AttributeValueList`
-    pub list: Option<Vec<AttributeValue>>,
+    pub list: Option<Vec<SharedValue>>,
 }
 
 /// The entry of `AttributeUpdates` for one attribute.
@@ -45,7 +44,7 @@ pub struct AttributeUpdate {
     /// `Action`
     pub action: Option<String>,
     /// `Value`
-    pub value: Option<AttributeValue>,
+    pub value: Option<SharedValue>,
 }
 
 /// An invalid legacy parameter. Kind: *invalid*. `Display` is DynamoDB's message.
@@ -184,20 +183,20 @@ impl Operator {
         }
     }
 
-    fn takes_type(self, value: &AttributeValue) -> bool {
+    fn takes_type(self, value: &SharedValue) -> bool {
         use AttributeValue::{B, N, S};
         match self {
             Self::Compare(Comparator::Equal | Comparator::NotEqual) | Self::NotNull | Self::Null => true,
-            Self::BeginsWith => matches!(value, S(_) | B(_)),
+            Self::BeginsWith => matches!(value.outline(), S(_) | B(_)),
             Self::Compare(_) | Self::Contains | Self::NotContains | Self::In | Self::Between => {
-                matches!(value, S(_) | N(_) | B(_))
+                matches!(value.outline(), S(_) | N(_) | B(_))
             }
         }
     }
 
     /// Checks the arguments in DynamoDB's order: their number, that all have the same type, that the operator allows
     /// this type, and that a range is not reversed.
-    fn check(self, word: &str, arguments: &[AttributeValue]) -> Result<(), Invalid> {
+    fn check(self, word: &str, arguments: &[SharedValue]) -> Result<(), Invalid> {
         if !self.takes_count(arguments.len()) {
             return value_error(format!("Invalid number of argument(s) for the {word} ComparisonOperator"));
         }
@@ -218,7 +217,7 @@ impl Operator {
     }
 
     /// The condition on an attribute; the arguments must be checked.
-    fn condition(self, name: &AttributeName, arguments: Vec<AttributeValue>) -> Condition {
+    fn condition(self, name: &AttributeName, arguments: Vec<SharedValue>) -> Condition {
         let path = || attribute(name);
         let operand = Operand::Path(path());
         let mut arguments = arguments.into_iter().map(Operand::Value);
@@ -248,9 +247,9 @@ fn attribute(name: &AttributeName) -> Path {
     Path { name: name.clone(), steps: Vec::new() }
 }
 
-fn is_greater(low: &AttributeValue, high: &AttributeValue) -> bool {
-    let scalar = |value| Scalar::of(ValueRef::Built(value)).expect("a built value is not corrupt");
-    let order = scalar(low).zip(scalar(high)).and_then(|(low, high)| low.order(high));
+fn is_greater(low: &SharedValue, high: &SharedValue) -> bool {
+    let [low, high] = [low, high].map(|value| Scalar::of(value.into()).expect("it is not corrupt"));
+    let order = low.zip(high).and_then(|(low, high)| low.order(high));
     order.is_some_and(|order| order.is_gt())
 }
 
@@ -303,7 +302,7 @@ fn expected_attribute(name: &AttributeName, expected: Expected) -> Result<Condit
 fn expected_value(
     name: &AttributeName,
     exists: Option<bool>,
-    value: Option<AttributeValue>,
+    value: Option<SharedValue>,
 ) -> Result<Condition, Invalid> {
     match (exists, value) {
         (None | Some(true), Some(value)) => {
@@ -359,11 +358,7 @@ fn filter(
 }
 
 impl Filter {
-    fn checked(
-        self,
-        parameter: &str,
-        name: &AttributeName,
-    ) -> Result<(Operator, Vec<AttributeValue>), Invalid> {
+    fn checked(self, parameter: &str, name: &AttributeName) -> Result<(Operator, Vec<SharedValue>), Invalid> {
         let Some(word) = &self.operator else {
             return Err(Invalid::OperatorMissing { at: operator_at(parameter, name) });
         };
@@ -393,7 +388,7 @@ fn combined(combine: Combine, mut conditions: Vec<Condition>) -> Option<Conditio
 
 /// `KeyConditions` whose table is not known yet.
 #[derive(Debug)]
-pub struct KeyConditions(BTreeMap<AttributeName, (Operator, Vec<AttributeValue>)>);
+pub struct KeyConditions(BTreeMap<AttributeName, (Operator, Vec<SharedValue>)>);
 
 impl KeyConditions {
     /// Checks the operators and their arguments. Errors: `Invalid`.
@@ -403,6 +398,22 @@ impl KeyConditions {
             Ok((name, checked))
         });
         checked.collect::<Result<_, Invalid>>().map(Self)
+    }
+
+    /// The same as a key condition expression. Errors: `NotIndexable`.
+    pub fn condition(self) -> Result<Condition, Invalid> {
+        let each = self.0.into_iter().map(|(name, (operator, arguments))| match operator {
+            Operator::Compare(Comparator::NotEqual) => Err(Invalid::NotIndexable),
+            Operator::Compare(_) | Operator::BeginsWith | Operator::Between => {
+                Ok(operator.condition(&name, arguments))
+            }
+            Operator::NotNull
+            | Operator::Null
+            | Operator::Contains
+            | Operator::NotContains
+            | Operator::In => Err(Invalid::NotIndexable),
+        });
+        each.collect::<Result<_, _>>().map(Condition::And)
     }
 }
 
@@ -436,11 +447,11 @@ pub fn key_conditions(
 
 fn key_condition(
     operator: Operator,
-    arguments: Vec<AttributeValue>,
+    arguments: Vec<SharedValue>,
     kind: KeyType,
 ) -> Result<SortCondition, Invalid> {
     let fits = arguments.iter().all(|argument| argument.type_name() == kind.type_name());
-    let mut arguments = arguments.into_iter();
+    let mut arguments = arguments.iter().map(|argument| argument.outline().clone());
     let mut argument = || arguments.next().expect("the number of arguments was checked");
     let condition = match operator {
         Operator::Compare(Comparator::Equal) => SortCondition::Equal(argument()),
@@ -474,8 +485,12 @@ pub fn attribute_updates(updates: BTreeMap<AttributeName, AttributeUpdate>) -> R
             ("PUT", Some(value)) => {
                 update.set.push((path, SetValue::Operand(SetOperand::Value(value))));
             }
-            ("ADD", Some(value @ (N(_) | Ss(_) | Ns(_) | Bs(_) | L(_)))) => update.add.push((path, value)),
-            ("DELETE", Some(value @ (Ss(_) | Ns(_) | Bs(_)))) => update.delete.push((path, value)),
+            ("ADD", Some(value)) if matches!(value.outline(), N(_) | Ss(_) | Ns(_) | Bs(_) | L(_)) => {
+                update.add.push((path, value));
+            }
+            ("DELETE", Some(value)) if matches!(value.outline(), Ss(_) | Ns(_) | Bs(_)) => {
+                update.delete.push((path, value));
+            }
             ("DELETE", None) => update.remove.push(path),
             ("PUT" | "ADD", None) => {
                 return value_error("Only DELETE action is allowed when no attribute value is specified");

@@ -5,7 +5,7 @@
 
 use std::cmp::Ordering;
 
-use crate::model::AttributeValue;
+use crate::model::{AttributeValue, SharedValue};
 
 use super::ast::{self, Comparator, Type};
 use super::error::Fault;
@@ -61,7 +61,7 @@ impl Placeholders {
         all.into_iter().try_for_each(Bound::check_types)?;
         check_orderable("BETWEEN", all)?;
         if let (Bound::Value(low), Bound::Value(high)) = (&low, &high) {
-            check_bounds(low, high)?;
+            check_bounds(low.outline(), high.outline())?;
         }
         Ok(ast::Condition::Between(operand.operand(), low.operand(), high.operand()))
     }
@@ -140,7 +140,7 @@ impl Placeholders {
 /// An operand with its placeholders replaced, not yet checked.
 enum Bound {
     Path(ast::Path),
-    Value(AttributeValue),
+    Value(SharedValue),
     /// `size` with any number of arguments.
     Size(Vec<Bound>),
 }
@@ -265,7 +265,8 @@ fn pair(arguments: Vec<Bound>) -> [Bound; 2] {
 
 /// The type that the second argument of `attribute_type` names.
 fn attribute_type(wanted: &Bound) -> Result<Type, Fault> {
-    let Bound::Value(AttributeValue::S(name)) = wanted else {
+    let value = if let Bound::Value(value) = wanted { Some(value.outline()) } else { None };
+    let Some(AttributeValue::S(name)) = value else {
         // For a path DynamoDB reports all types, because the path could have any.
         let type_name = wanted.type_name().unwrap_or("{NS,SS,L,BS,N,M,B,BOOL,NULL,S}");
         return Err(Fault::OperandType { operator: Function::AttributeType.name(), type_name });

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use crate::model::limits::COMPARED_NESTING_MAX;
-use crate::model::{self, AttributeName, AttributeValue, KeySchema};
+use crate::model::{self, AttributeName, AttributeValue, KeySchema, SharedValue};
 
 use super::ast;
 use super::error::{Error, Fault, Map, MapFault};
@@ -23,7 +23,7 @@ pub const PLACEHOLDERS_BYTES_MAX: usize = 2 * 1024 * 1024;
 #[derive(Clone, Debug)]
 pub struct Placeholders {
     names: Option<Entries<AttributeName>>,
-    values: Option<Entries<AttributeValue>>,
+    values: Option<Entries<SharedValue>>,
     /// Whether an expression was bound that can contain names.
     names_needed: bool,
     /// Whether an expression was bound that can contain values.
@@ -36,20 +36,20 @@ impl Placeholders {
     /// underscores), then an invalid name or value; the size of the map. Then `MapsTooLarge`.
     ///
     /// A request without expressions must not have these maps at all: use `refuse` for it.
-    pub fn new(
+    pub fn of_request(
         names: Option<BTreeMap<String, String>>,
-        values: Option<BTreeMap<String, AttributeValue>>,
+        values: Option<BTreeMap<String, SharedValue>>,
     ) -> Result<Self, Error> {
         let names = names.map(|names| {
             Entries::new(Map::Names, names, |text| AttributeName::parse(&text), |name| name.as_str().len())
         });
         let names = names.transpose()?;
         let values = values.map(|values| {
-            let checked = |value: AttributeValue| {
+            let checked = |value: SharedValue| {
                 let is_readable = value.nests_within(COMPARED_NESTING_MAX);
                 if is_readable { Ok(value) } else { Err(model::Error::NestingUnreadable) }
             };
-            Entries::new(Map::Values, values, checked, AttributeValue::size)
+            Entries::new(Map::Values, values, checked, SharedValue::size)
         });
         let values = values.transpose()?;
         let bytes =
@@ -58,6 +58,15 @@ impl Placeholders {
             return Err(Error::MapsTooLarge);
         }
         Ok(Self { names, values, names_needed: false, values_needed: false })
+    }
+
+    /// As [`of_request`](Self::of_request), for decoded values.
+    pub fn new(
+        names: Option<BTreeMap<String, String>>,
+        values: Option<BTreeMap<String, AttributeValue>>,
+    ) -> Result<Self, Error> {
+        let shared = |(key, value): (String, AttributeValue)| (key, value.into());
+        Self::of_request(names, values.map(|values| values.into_iter().map(shared).collect()))
     }
 
     /// Rejects the maps of a request without expressions; the arguments say which maps it has. Errors: `Map` with
@@ -135,7 +144,7 @@ impl Placeholders {
     }
 
     /// The value for a `:value` placeholder, which is then marked as used.
-    pub(super) fn value(&mut self, key: &str) -> Result<AttributeValue, Fault> {
+    pub(super) fn value(&mut self, key: &str) -> Result<SharedValue, Fault> {
         let found = self.values.as_mut().and_then(|values| values.take(key));
         found.ok_or_else(|| Fault::ValueUndefined { key: key.to_owned() })
     }

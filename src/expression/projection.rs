@@ -4,79 +4,52 @@
 //! silently left out, and so are maps and lists that would be empty because of this. Selected elements of one list
 //! become a shorter list, ordered by index.
 
-use std::cmp::Ordering;
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 
-use crate::model::lookup::{Elements, Entries, Entry, Stored};
-use crate::model::{AttributeName, AttributeValue, Corrupt, Item, codec};
+use crate::model::lookup::{Elements, Entries, Stored};
+use crate::model::{Builder, Corrupt, Item, codec};
 
 use super::ast::{Path, Projection};
 use super::path::Key;
-use super::subject::{Subject, ValueRef};
+use super::subject::Subject;
 
 impl Projection {
-    /// The selected parts of the subject; empty if there is no item. Errors: `Corrupt` if stored bytes that were read
-    /// do not decode.
+    /// The selected parts of the subject, decoded; empty if there is no item. Errors: `Corrupt` if they do not decode.
     pub fn project(&self, subject: Subject<'_>) -> Result<Item, Corrupt> {
-        project(subject, self.paths.iter().collect())
+        match subject {
+            Subject::Nothing => Ok(Item::new()),
+            Subject::Item(item) => self.project(Subject::Encoded(&codec::encoded(item))),
+            Subject::Encoded(item) => codec::decode_item(&self.project_encoded(item)?),
+        }
     }
 
-    /// The selected parts of a stored item, in stored form. If all paths are top-level attributes, their bytes are
-    /// copied without decoding or checking them. Errors: as `project`.
+    /// The selected parts of a stored item, in stored form. They are copied without decoding or checking them. Errors:
+    /// `Corrupt` if the bytes that lead to them do not decode.
     pub fn project_encoded(&self, item: &[u8]) -> Result<Bytes, Corrupt> {
-        if self.paths.iter().all(|path| path.steps.is_empty()) {
-            return copy_attributes(item, self.paths.iter().map(|path| &path.name).collect());
-        }
-        Ok(codec::encoded(&self.project(Subject::Encoded(item))?))
+        project(item, self.paths.iter().collect())
     }
 }
 
-/// The parts of the subject that the paths select; no two paths may overlap or conflict.
-pub(super) fn project(subject: Subject<'_>, mut paths: Vec<&Path>) -> Result<Item, Corrupt> {
+/// The parts of a stored item that the paths select; no two paths may overlap or conflict.
+pub(super) fn project(item: &[u8], mut paths: Vec<&Path>) -> Result<Bytes, Corrupt> {
     paths.sort_unstable_by(|left, right| left.order(right));
-    let map = match subject {
-        Subject::Nothing => BTreeMap::new(),
-        Subject::Item(item) => members(item.as_map(), &paths, 0)?,
-        Subject::Encoded(bytes) => stored_members(Entries::of_item(bytes), &paths, 0)?,
-    };
-    Ok(map.into())
+    let mut shown = Builder::default();
+    members(Entries::of_item(item), &paths, 0, &mut shown)?;
+    shown.into_bytes().map(Bytes::from).map_err(|_| Corrupt { what: "an item beyond the limits", offset: 0 })
 }
 
-fn copy_attributes(item: &[u8], mut names: Vec<&AttributeName>) -> Result<Bytes, Corrupt> {
-    names.sort_unstable();
-    let mut bytes = Vec::with_capacity(item.len());
-    let mut names = names.into_iter().peekable();
-    for entry in Entries::of_item(item) {
-        let Entry { name, whole, .. } = entry?;
-        while names.next_if(|wanted| wanted.as_str().as_bytes() < name).is_some() {}
-        let Some(wanted) = names.peek() else { break };
-        if wanted.as_str().as_bytes() == name {
-            bytes.extend_from_slice(whole);
-        }
-    }
-    Ok(bytes.into())
-}
-
-/// The parts of a value that the paths select; `None` if nothing. The paths are sorted and have the same first `depth`
-/// keys. Recursion is as deep as the paths are long, and no deeper than the value nests.
-fn part(value: ValueRef<'_>, paths: &[&Path], depth: usize) -> Result<Option<AttributeValue>, Corrupt> {
+/// Writes the parts of a value that the paths select; returns whether there are any. The paths are sorted and have the same
+/// first `depth` keys. Recursion is as deep as the paths are long.
+fn part(value: &[u8], paths: &[&Path], depth: usize, shown: &mut Builder) -> Result<bool, Corrupt> {
     if paths[0].key(depth).is_none() {
-        return value.to_value().map(Some);
+        shown.encoded(value);
+        return Ok(true);
     }
-    let map = |map: BTreeMap<_, _>| (!map.is_empty()).then_some(AttributeValue::M(map));
-    let list = |list: Vec<_>| (!list.is_empty()).then_some(AttributeValue::L(list));
-    match value {
-        ValueRef::Built(AttributeValue::M(whole)) => members(whole, paths, depth).map(map),
-        ValueRef::Built(AttributeValue::L(whole)) => elements(whole, paths, depth).map(list),
-        ValueRef::Built(_) => Ok(None),
-        ValueRef::Stored(bytes) => match Stored::read(bytes)? {
-            Stored::M(whole) => stored_members(whole, paths, depth).map(map),
-            Stored::L(whole) => stored_elements(whole, paths, depth).map(list),
-            Stored::S(_) | Stored::N(_) | Stored::B(_) | Stored::Bool(_) | Stored::Null => Ok(None),
-            Stored::Ss(_) | Stored::Ns(_) | Stored::Bs(_) => Ok(None),
-        },
+    match Stored::read(value)? {
+        Stored::M(whole) => shown.map(|shown| members(whole, paths, depth, shown)),
+        Stored::L(whole) => shown.list(|shown| elements(whole, paths, depth, shown)),
+        Stored::S(_) | Stored::N(_) | Stored::B(_) | Stored::Bool(_) | Stored::Null => Ok(false),
+        Stored::Ss(_) | Stored::Ns(_) | Stored::Bs(_) => Ok(false),
     }
 }
 
@@ -86,84 +59,48 @@ fn groups<'a, 'p>(paths: &'a [&'p Path], depth: usize) -> impl Iterator<Item = (
     groups.filter_map(move |group| Some((group[0].key(depth)?, group)))
 }
 
-fn names<'a, 'p>(
-    paths: &'a [&'p Path],
-    depth: usize,
-) -> impl Iterator<Item = (&'p AttributeName, &'a [&'p Path])> {
-    groups(paths, depth).filter_map(|(key, group)| match key {
-        Key::Name(name) => Some((name, group)),
+fn members(whole: Entries<'_>, paths: &[&Path], depth: usize, shown: &mut Builder) -> Result<bool, Corrupt> {
+    let names = groups(paths, depth).filter_map(|(key, group)| match key {
+        Key::Name(name) => Some((name.as_str(), group)),
         Key::Index(_) => None,
-    })
-}
-
-fn indexes<'a, 'p>(paths: &'a [&'p Path], depth: usize) -> impl Iterator<Item = (usize, &'a [&'p Path])> {
-    groups(paths, depth).filter_map(|(key, group)| match key {
-        Key::Index(index) => Some((index as usize, group)),
-        Key::Name(_) => None,
-    })
-}
-
-fn members(
-    whole: &BTreeMap<AttributeName, AttributeValue>,
-    paths: &[&Path],
-    depth: usize,
-) -> Result<BTreeMap<AttributeName, AttributeValue>, Corrupt> {
-    let mut shown = BTreeMap::new();
-    for (name, group) in names(paths, depth) {
-        let Some(value) = whole.get(name) else { continue };
-        if let Some(value) = part(ValueRef::Built(value), group, depth + 1)? {
-            shown.insert(name.clone(), value);
-        }
-    }
-    Ok(shown)
-}
-
-fn stored_members(
-    whole: Entries<'_>,
-    paths: &[&Path],
-    depth: usize,
-) -> Result<BTreeMap<AttributeName, AttributeValue>, Corrupt> {
-    let mut shown = BTreeMap::new();
-    let mut names = names(paths, depth).peekable();
+    });
+    let (mut names, start) = (names.peekable(), shown.position());
     for entry in whole {
         let entry = entry?;
-        let order = |name: &AttributeName| name.as_str().as_bytes().cmp(entry.name);
-        while names.next_if(|(name, _)| order(name) == Ordering::Less).is_some() {}
+        while names.next_if(|(name, _)| name.as_bytes() < entry.name).is_some() {}
         if names.peek().is_none() {
             break;
         }
-        let Some((name, group)) = names.next_if(|(name, _)| order(name) == Ordering::Equal) else { continue };
-        if let Some(value) = part(ValueRef::Stored(entry.value), group, depth + 1)? {
-            shown.insert(name.clone(), value);
+        let Some((name, group)) = names.next_if(|(name, _)| name.as_bytes() == entry.name) else { continue };
+        let before = shown.position();
+        if group[0].key(depth + 1).is_none() {
+            shown.encoded(entry.whole);
+        } else if !shown.entry(name, |shown| part(entry.value, group, depth + 1, shown))? {
+            shown.discard(before, shown.position());
         }
     }
-    Ok(shown)
+    Ok(shown.position() > start)
 }
 
-fn elements(whole: &[AttributeValue], paths: &[&Path], depth: usize) -> Result<Vec<AttributeValue>, Corrupt> {
-    let mut shown = Vec::new();
-    for (index, group) in indexes(paths, depth) {
-        let Some(value) = whole.get(index) else { break };
-        shown.extend(part(ValueRef::Built(value), group, depth + 1)?);
-    }
-    Ok(shown)
-}
-
-fn stored_elements(
+fn elements(
     whole: Elements<'_>,
     paths: &[&Path],
     depth: usize,
-) -> Result<Vec<AttributeValue>, Corrupt> {
-    let mut shown = Vec::new();
-    let mut indexes = indexes(paths, depth).peekable();
-    for (place, value) in whole.enumerate() {
+    shown: &mut Builder,
+) -> Result<bool, Corrupt> {
+    let indexes = groups(paths, depth).filter(|(key, _)| matches!(key, Key::Index(_)));
+    let (mut indexes, start) = (indexes.peekable(), shown.position());
+    for (place, value) in (0..).zip(whole) {
         let value = value?;
         if indexes.peek().is_none() {
             break;
         }
-        if let Some((_, group)) = indexes.next_if(|(index, _)| *index == place) {
-            shown.extend(part(ValueRef::Stored(value), group, depth + 1)?);
+        let before = shown.position();
+        if let Some((_, group)) = indexes.next_if(|(key, _)| *key == Key::Index(place))
+            && !shown.element(|shown| part(value, group, depth + 1, shown))?
+        {
+            shown.discard(before, shown.position());
         }
     }
-    Ok(shown)
+    Ok(shown.position() > start)
 }

@@ -4,7 +4,7 @@
 //! values that paths find are decoded. A decoded item gives the same results; tests compare both.
 
 use crate::model::lookup::{Entries, Stored};
-use crate::model::{AttributeName, AttributeValue, Corrupt, Item, codec};
+use crate::model::{AttributeName, AttributeValue, Corrupt, Item, SharedValue};
 
 use super::ast::{Path, Step};
 
@@ -44,7 +44,7 @@ impl<'a> Subject<'a> {
 }
 
 /// The value at a path in a decoded item.
-pub(super) fn find<'a>(item: &'a Item, name: &AttributeName, steps: &[Step]) -> Option<&'a AttributeValue> {
+fn find<'a>(item: &'a Item, name: &AttributeName, steps: &[Step]) -> Option<&'a AttributeValue> {
     steps.iter().try_fold(item.get(name)?, |value, step| match (value, step) {
         (AttributeValue::M(map), Step::Member(name)) => map.get(name),
         (AttributeValue::L(list), Step::Index(index)) => list.get(*index as usize),
@@ -68,19 +68,16 @@ fn step_stored<'a>(value: &'a [u8], step: &Step) -> Result<Option<&'a [u8]>, Cor
     }
 }
 
-/// A reference to a value: decoded (in an item or a request), or in a stored item.
+/// A reference to a value: decoded or in its stored form.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ValueRef<'a> {
     Built(&'a AttributeValue),
     Stored(&'a [u8]),
 }
 
-impl ValueRef<'_> {
-    /// The decoded value.
-    pub(super) fn to_value(self) -> Result<AttributeValue, Corrupt> {
-        match self {
-            Self::Built(value) => Ok(value.clone()),
-            Self::Stored(bytes) => codec::decode_value(bytes),
-        }
+impl<'a> From<&'a SharedValue> for ValueRef<'a> {
+    #[inline]
+    fn from(value: &'a SharedValue) -> Self {
+        value.encoded().map_or(Self::Built(value.outline()), Self::Stored)
     }
 }

@@ -11,6 +11,9 @@ const DOMAIN: &str = "watertable";
 /// When to try again after a refusal for overload.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
+/// A message may quote megabytes of its request, but travels twice in the trailers, of which clients take 16 KiB or less.
+const MESSAGE_BYTES_MAX: usize = 3 * 1024;
+
 /// The status of an error.
 pub fn status(error: &Error) -> Status {
     let (code, reason) = match error {
@@ -38,7 +41,12 @@ pub fn status(error: &Error) -> Status {
     if *error == Error::Overloaded {
         details.set_retry_info(Some(RETRY_AFTER));
     }
-    Status::with_error_details(code, error.to_string(), details)
+    let mut message = error.to_string();
+    if message.len() > MESSAGE_BYTES_MAX {
+        message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
+        message.push_str("...");
+    }
+    Status::with_error_details(code, message, details)
 }
 
 /// The error that a status was made of.

@@ -8,8 +8,8 @@ use tonic::Request;
 use super::face::{Face, Reply, Services, reply};
 use crate::{
     expression::{self, MapFault, legacy},
-    guard::Guarded,
-    model::{self, AttributeName, AttributeValue, id::CallId},
+    guard::{Guarded, Verb},
+    model::{self, AttributeName, EncodedItem, SharedValue, id::CallId, limits::REQUEST_ENCODED_BYTES_MAX},
     node::Error,
     operations::{
         batch,
@@ -19,7 +19,7 @@ use crate::{
     },
     partition::Returns,
     rpc::{
-        item::{Item, value_from_wire},
+        item::{Item, shared_from_wire},
         wire::v1::{self, items_server},
     },
 };
@@ -31,11 +31,32 @@ fn item_in(item: Option<Item>, what: &str) -> Result<Item, Error> {
 }
 
 pub(super) fn key_in(key: Option<Item>) -> Result<model::Item, Error> {
-    Ok(item_in(key, "key")?.decode()?)
+    Ok(item_in(key, "key")?.encoded()?.key())
 }
 
 fn start_in(key: Option<Item>) -> Result<Option<model::Item>, Error> {
-    Ok(key.map(|key| key.decode()).transpose()?)
+    Ok(key.map(|key| key.encoded()).transpose()?.map(|key| key.key()))
+}
+
+/// Reads the items of one request.
+#[derive(Default)]
+pub(super) struct Items {
+    /// Of those so far, as stored.
+    bytes: usize,
+}
+
+impl Items {
+    pub fn read(&mut self, item: &Item) -> Result<EncodedItem, Error> {
+        let item = item.encoded()?;
+        self.bytes += item.bytes().len();
+        if self.bytes > REQUEST_ENCODED_BYTES_MAX {
+            return Err(Error::Invalid(format!(
+                "the items take more than {REQUEST_ENCODED_BYTES_MAX} bytes with their numbers written out: send them in \
+                 several requests"
+            )));
+        }
+        Ok(item)
+    }
 }
 
 /// An empty map or list counts as absent.
@@ -45,8 +66,8 @@ pub(super) fn given<T: Default + PartialEq>(map: T) -> Option<T> {
 
 pub(super) fn values_in(
     values: BTreeMap<String, v1::AttributeValue>,
-) -> Result<Option<BTreeMap<String, AttributeValue>>, Error> {
-    let decoded = values.into_iter().map(|(key, value)| match value_from_wire(&value) {
+) -> Result<Option<BTreeMap<String, SharedValue>>, Error> {
+    let decoded = values.into_iter().map(|(key, value)| match shared_from_wire(&value) {
         Ok(value) => Ok((key, value)),
         Err(source) => {
             let map = expression::Map::Values;
@@ -56,8 +77,8 @@ pub(super) fn values_in(
     Ok(given(decoded.collect::<Result<_, Error>>()?))
 }
 
-fn list_in(values: &[v1::AttributeValue]) -> Result<Option<Vec<AttributeValue>>, Error> {
-    Ok(given(values.iter().map(value_from_wire).collect::<Result<Vec<_>, _>>()?))
+fn list_in(values: &[v1::AttributeValue]) -> Result<Option<Vec<SharedValue>>, Error> {
+    Ok(given(values.iter().map(shared_from_wire).collect::<Result<Vec<_>, _>>()?))
 }
 
 /// Decodes a legacy parameter that has one value per attribute; `None` if it is empty.
@@ -75,7 +96,7 @@ fn by_attribute<W, T>(
 fn expected_in(expected: v1::ExpectedAttributeValue) -> Result<legacy::Expected, Error> {
     Ok(legacy::Expected {
         exists: expected.exists,
-        value: expected.value.as_ref().map(value_from_wire).transpose()?,
+        value: expected.value.as_ref().map(shared_from_wire).transpose()?,
         operator: expected.comparison_operator,
         list: list_in(&expected.attribute_value_list)?,
     })
@@ -87,7 +108,7 @@ fn filter_in(condition: v1::Condition) -> Result<legacy::Filter, Error> {
 }
 
 fn attribute_update_in(update: v1::AttributeValueUpdate) -> Result<legacy::AttributeUpdate, Error> {
-    let value = update.value.as_ref().map(value_from_wire).transpose()?;
+    let value = update.value.as_ref().map(shared_from_wire).transpose()?;
     Ok(legacy::AttributeUpdate { action: update.action, value })
 }
 
@@ -283,10 +304,11 @@ impl Face {
         &self,
         (request, call): Called<v1::PutItemRequest>,
     ) -> Result<v1::PutItemResponse, Error> {
+        items::admit(&self.node, Verb::Put, &request.table_name, None).await?;
         let ask = write_ask!(&self.node, request, call).old_or_nothing()?;
         let shows_rejected = ask.shows_rejected;
-        let item = item_in(request.item, "item")?.canonical()?;
-        let written = items::put(&self.node, &request.table_name, item, ask).await;
+        let item = item_in(request.item, "item")?.encoded()?;
+        let written = items::put(&self.node, &request.table_name, &item, ask).await;
         written_out!(PutItemResponse, written, shows_rejected)
     }
 
@@ -311,6 +333,7 @@ impl Face {
         &self,
         (request, call): Called<v1::UpdateItemRequest>,
     ) -> Result<v1::UpdateItemResponse, Error> {
+        items::admit(&self.node, Verb::Update, &request.table_name, None).await?;
         let ask = write_ask!(
             &self.node,
             request,
@@ -327,6 +350,7 @@ impl Face {
         &self,
         (request, call): Called<v1::DeleteItemRequest>,
     ) -> Result<v1::DeleteItemResponse, Error> {
+        items::admit(&self.node, Verb::Delete, &request.table_name, None).await?;
         let ask = write_ask!(&self.node, request, call).old_or_nothing()?;
         let shows_rejected = ask.shows_rejected;
         let written = items::delete(&self.node, &request.table_name, &key_in(request.key)?, ask).await;
@@ -339,13 +363,12 @@ impl Face {
     ) -> Result<v1::BatchWriteItemResponse, Error> {
         use v1::write_request::Request;
         let counting = counting_in(request.return_consumed_capacity)?;
+        batch::check_writes(request.requests.len())?;
+        let mut items = Items::default();
         let asked = request.requests.iter().map(|one| {
             let asked = match &one.request {
-                Some(Request::Put(item)) => {
-                    let (item, encoded) = item.canonical()?;
-                    batch::Asked::Put(item, encoded)
-                }
-                Some(Request::Delete(key)) => batch::Asked::Delete(key.decode()?),
+                Some(Request::Put(item)) => batch::Asked::Put(items.read(item)?),
+                Some(Request::Delete(key)) => batch::Asked::Delete(key.encoded()?.key()),
                 None => {
                     let message = "a request of a batch is neither a put nor a delete";
                     return Err(Error::Invalid(message.to_owned()));
@@ -364,11 +387,12 @@ impl Face {
 
     async fn get_batch(&self, request: v1::BatchGetItemRequest) -> Result<v1::BatchGetItemResponse, Error> {
         let counting = counting_in(request.return_consumed_capacity)?;
+        batch::check_reads(request.requests.iter().map(|keys| keys.keys.len()))?;
         let mut asked = Vec::with_capacity(request.requests.len());
         for keys in &request.requests {
             asked.push(batch::Keys {
                 table: keys.table_name.clone(),
-                keys: keys.keys.iter().map(|key| key.decode()).collect::<Result<_, _>>()?,
+                keys: keys.keys.iter().map(|key| Ok(key.encoded()?.key())).collect::<Result<_, Error>>()?,
                 consistent: keys.consistent_read,
                 parameters: Parameters {
                     projection: keys.projection_expression.clone(),

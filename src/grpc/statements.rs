@@ -10,20 +10,20 @@ use super::{
     transactions::{check_count, reasons_out, token_in},
 };
 use crate::{
-    model::{AttributeValue, id::CallId},
+    model::{SharedValue, id::CallId},
     node::Error,
     operations::{
         statements::{self, Ask},
         transactions::Options,
     },
     rpc::{
-        item::{Item, value_from_wire},
+        item::{Item, shared_from_wire},
         wire::v1::{self, statements_server},
     },
 };
 
-fn statement_in(statement: v1::Statement) -> Result<(String, Vec<AttributeValue>), Error> {
-    let parameters = statement.parameters.iter().map(value_from_wire).collect::<Result<_, _>>()?;
+fn statement_in(statement: v1::Statement) -> Result<(String, Vec<SharedValue>), Error> {
+    let parameters = statement.parameters.iter().map(shared_from_wire).collect::<Result<_, _>>()?;
     Ok((statement.text, parameters))
 }
 

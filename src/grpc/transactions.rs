@@ -4,12 +4,16 @@ use tonic::Request;
 
 use super::{
     face::{Face, Reply, Services, reply},
-    items::{all_consumed_out, called_again, counting_in, given, key_in, shows_rejected_in, values_in},
+    items::{
+        Items, all_consumed_out, called_again, counting_in, given, key_in, shows_rejected_in, values_in,
+    },
 };
 use crate::{
+    guard::Verb,
     model::{id::CallId, limits::TRANSACTION_ITEMS_MAX},
     node::{Error, cancellation_code},
     operations::{
+        items::admit,
         parameters::{self, Parameters},
         transactions::{self, Act, Action, Options},
     },
@@ -62,18 +66,16 @@ pub(super) fn reasons_out(error: Error) -> Result<Vec<v1::CancellationReason>, E
 }
 
 impl Face {
-    fn action(&self, write: v1::TransactWrite) -> Result<Action, Error> {
+    async fn action(&self, write: v1::TransactWrite, items: &mut Items) -> Result<Action, Error> {
         use v1::transact_write::Action as Asked;
-        let act = match write.action {
-            Some(Asked::Put(item)) => {
-                let (item, encoded) = item.canonical()?;
-                Act::Put(item, encoded)
-            }
-            Some(Asked::Update(key)) => Act::Update(key.decode()?),
-            Some(Asked::Delete(key)) => Act::Delete(key.decode()?),
-            Some(Asked::Check(key)) => Act::Check(key.decode()?),
+        let (verb, act) = match write.action {
+            Some(Asked::Put(item)) => (Verb::Put, Act::Put(items.read(&item)?)),
+            Some(Asked::Update(key)) => (Verb::Update, Act::Update(key.encoded()?.key())),
+            Some(Asked::Delete(key)) => (Verb::Delete, Act::Delete(key.encoded()?.key())),
+            Some(Asked::Check(key)) => (Verb::Check, Act::Check(key.encoded()?.key())),
             None => return Err(Error::Invalid("an action of the transaction does nothing".to_owned())),
         };
+        admit(&self.node, verb, &write.table_name, None).await?;
         if matches!(act, Act::Check(_)) && write.condition_expression.is_none() {
             return Err(Error::Invalid("a check needs a condition_expression".to_owned()));
         }
@@ -102,8 +104,10 @@ impl Face {
         let acknowledgements = acknowledgements.map(|text| self.node.acknowledge_in_transaction(text));
         let acknowledgements = acknowledgements.collect::<Result<_, _>>()?;
         let counting = counting_in(request.return_consumed_capacity)?;
-        let actions = request.writes.into_iter().map(|write| self.action(write));
-        let actions = actions.collect::<Result<Vec<_>, _>>()?;
+        let (mut actions, mut items) = (Vec::with_capacity(request.writes.len()), Items::default());
+        for write in request.writes {
+            actions.push(self.action(write, &mut items).await?);
+        }
         let options = Options { token, counting, call, acknowledgements, ..Options::default() };
         let mut response = v1::TransactWriteItemsResponse::default();
         match transactions::write(&self.node, actions, options).await {
@@ -119,6 +123,9 @@ impl Face {
     ) -> Result<v1::TransactGetItemsResponse, Error> {
         check_count(request.gets.len())?;
         let counting = counting_in(request.return_consumed_capacity)?;
+        for get in &request.gets {
+            admit(&self.node, Verb::Get, &get.table_name, None).await?;
+        }
         let gets = request.gets.into_iter().map(|get| {
             let parameters = Parameters {
                 projection: get.projection_expression,

@@ -95,14 +95,22 @@ pub fn encode_value(value: &AttributeValue, out: &mut Vec<u8>) {
 
 /// Decodes an item; all of `bytes` must be what `encode_item` wrote. Errors: `Corrupt` for anything else.
 pub fn decode_item(bytes: &[u8]) -> Result<Item, Corrupt> {
-    let mut reader = Reader { bytes, at: 0 };
-    Ok(Item::from(reader.map(NESTING_MAX)?))
+    decode_item_within(bytes, NESTING_MAX)
+}
+
+/// As `decode_item`, for values that may nest `levels` deep.
+pub(crate) fn decode_item_within(bytes: &[u8], levels: usize) -> Result<Item, Corrupt> {
+    Ok(Item::from(Reader { bytes, at: 0 }.map(levels)?))
 }
 
 /// Decodes a value; all of `bytes` must be what `encode_value` wrote. Errors: `Corrupt` for anything else.
 pub fn decode_value(bytes: &[u8]) -> Result<AttributeValue, Corrupt> {
-    let mut reader = Reader { bytes, at: 0 };
-    reader.value(NESTING_MAX)
+    decode_value_within(bytes, NESTING_MAX)
+}
+
+/// As `decode_value`, for a value that may nest `levels` deep.
+pub(super) fn decode_value_within(bytes: &[u8], levels: usize) -> Result<AttributeValue, Corrupt> {
+    Reader { bytes, at: 0 }.value(levels)
 }
 
 /// `Item::size` of a stored item, in bytes as DynamoDB counts them, without decoding the item. Errors: `Corrupt`

@@ -22,6 +22,8 @@ use super::unpack::Decoder;
 pub const NEWEST: u8 = NUMBERING;
 /// The first format in which the catalog knows which streams keep the sequence numbers of version 0.1.
 pub const NUMBERING: u8 = 8;
+/// The first format in which a message between nodes may have a dictionary of the names and values in its expressions.
+pub const DICTIONARIES: u8 = 8;
 /// The first format with policies, audit events and the rotation of secrets.
 pub const ACCESS: u8 = 7;
 /// The first format in which item collections are measured.

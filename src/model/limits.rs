@@ -66,6 +66,10 @@ pub const TRANSACTION_BYTES_MAX: usize = 4 * MIB;
 /// Largest request body, and largest answer of BatchGetItem. DynamoDB's.
 pub const REQUEST_BYTES_MAX: usize = 16 * MIB;
 
+/// Most bytes of the items and values of one request, as stored. Ours: only numbers with long runs of zeros take more
+/// than in the request.
+pub const REQUEST_ENCODED_BYTES_MAX: usize = 24 * MIB;
+
 /// A page of Query, Scan or GetRecords ends once the items or records evaluated exceed this size. DynamoDB's.
 pub const PAGE_BYTES_MAX: usize = MIB;
 

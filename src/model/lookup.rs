@@ -88,6 +88,17 @@ pub struct Elements<'a> {
     reader: Reader<'a>,
 }
 
+impl<'a> Elements<'a> {
+    pub(super) fn of(reader: Reader<'a>) -> Self {
+        Self { reader }
+    }
+
+    /// The bytes of the elements that were not returned yet.
+    pub fn rest(&self) -> &'a [u8] {
+        &self.reader.bytes[self.reader.at..]
+    }
+}
+
 impl<'a> Iterator for Elements<'a> {
     type Item = Result<&'a [u8], Corrupt>;
 
@@ -169,7 +180,12 @@ pub fn number_text(bytes: &[u8]) -> Result<Option<&[u8]>, Corrupt> {
 /// of an item. The contents of texts and numbers and the order of names are not checked, which makes this
 /// faster than `codec::item_size_encoded`.
 pub fn item_size(bytes: &[u8]) -> Result<usize, Corrupt> {
-    entries_size(Entries::of_item(bytes), NESTING_MAX).map(|(size, _)| size)
+    item_size_within(bytes, NESTING_MAX)
+}
+
+/// As `item_size`, for values that may nest `levels` deep.
+pub(crate) fn item_size_within(bytes: &[u8], levels: usize) -> Result<usize, Corrupt> {
+    entries_size(Entries::of_item(bytes), levels).map(|(size, _)| size)
 }
 
 /// The total size of names and values, and the number of entries.
@@ -184,7 +200,7 @@ fn entries_size(entries: Entries<'_>, levels: usize) -> Result<(usize, usize), C
 }
 
 /// The size of a value that may nest `levels` deep, the value itself being the first level.
-fn value_size(bytes: &[u8], levels: usize) -> Result<usize, Corrupt> {
+pub(crate) fn value_size(bytes: &[u8], levels: usize) -> Result<usize, Corrupt> {
     let Some(inner) = levels.checked_sub(1) else {
         return Err(Corrupt { what: "values nested too deep", offset: 0 });
     };

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::error::Error;
+use super::key::KeyType;
 use super::limits::NESTING_MAX;
 use super::name::AttributeName;
 use super::number::Number;
@@ -132,6 +133,22 @@ fn check_set(
         return Err(duplicates());
     }
     Ok(())
+}
+
+/// The error for a set without members, or with equal ones. The members are in their stored form.
+pub(super) fn invalid_set(kind: KeyType, members: &[&[u8]]) -> Error {
+    let (type_name, shown) = match kind {
+        KeyType::S => ("SS", members),
+        KeyType::N => ("NS", &[][..]),
+        KeyType::B => ("BS", members),
+    };
+    match kind {
+        _ if members.is_empty() => Error::SetEmpty { type_name },
+        KeyType::B => duplicates(type_name, shown, ",", |member| STANDARD.encode(member)),
+        KeyType::S | KeyType::N => {
+            duplicates(type_name, shown, ", ", |member| String::from_utf8_lossy(member).into_owned())
+        }
+    }
 }
 
 /// The error for a set with equal members. `between` separates its members in the message.

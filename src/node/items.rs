@@ -21,13 +21,15 @@ use super::{
     router::Whom,
 };
 use crate::{
-    expression::ast::Projection,
+    expression::{ast::Projection, sharing::Leaves},
     model::id::{CallId, GroupId, TableId},
     partition::{Answer, Call, Found, KeyRange, Limits, Page, Write, part_of, table_and_hash},
 };
 
 /// Maximum number of partitions that a scan reads at once, if those before held little.
 const READS_MAX: usize = 8;
+/// Each read has its own copy of the expressions. With larger ones, partitions are read one after another.
+const EXPRESSION_BYTES_MAX: usize = 256 * 1024;
 
 /// Partition keys share this many slots of [`Forwarded`]. Under load, some tens of writes to a partition are not yet applied
 /// by a follower; most reads must not meet them.
@@ -204,6 +206,7 @@ impl Node {
         let Limits { items_max, bytes_max } = read.limits;
         let mut page = Page::default();
         let (mut next, mut width) = (0, 1);
+        let is_light = parts.len() > 2 && read.select.clone().message_bytes() <= EXPRESSION_BYTES_MAX;
         while next < parts.len() {
             let limits = Limits { items_max: items_max - page.scanned, bytes_max: bytes_max - page.bytes };
             let reads = parts[next..].iter().take(width);
@@ -227,7 +230,7 @@ impl Node {
                 }
             }
             let little = page.bytes < bytes_max / 4 && page.scanned < items_max / 4;
-            width = if little { (2 * width).min(READS_MAX) } else { 1 };
+            width = if little && is_light { (2 * width).min(READS_MAX) } else { 1 };
         }
         Ok(page)
     }

@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout_at};
 use super::{
     Error, Node,
     attempts::{Attempts, DEADLINE, PATIENCE, RETRY, millis},
-    operation::{Done, Operation, Read, Vitals, decode, encode},
+    operation::{Done, Operation, Read, Vitals, decode},
     requests::Replica,
 };
 use crate::{
@@ -375,8 +375,8 @@ impl Node {
         let now_ms = self.now_ms().saturating_add_signed(offset_ms.unwrap_or(0));
         let deadline_ms = now_ms.saturating_add(left_ms);
         let begin_ms = offset_ms.map_or(0, |_| now_ms.saturating_add(WAY_MS_MAX));
-        let request =
-            CallRequest { group: group.0, operation: encode(operation), deadline_ms, begin_ms, id: 0 };
+        let message = operation.to_message(self.catalog().format);
+        let request = CallRequest { group: group.0, operation: message, deadline_ms, begin_ms, id: 0 };
         let streamed = operation.is_small().then(|| self.shared.peers.call(node, &request)).flatten();
         let answered = async {
             match streamed {

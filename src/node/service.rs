@@ -7,7 +7,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{
     Error, Node,
-    operation::{Done, Operation, decode, encode},
+    operation::{Done, Operation, encode},
 };
 use crate::{
     catalog::{Command, Outcome},
@@ -40,7 +40,7 @@ fn time_left(deadline_ms: u64, begin_ms: u64, now_ms: u64) -> Option<Duration> {
 /// Performs the call of another node.
 async fn perform(node: Node, call: CallRequest) -> Result<CallResponse, Status> {
     let unknown = |error| Status::invalid_argument(format!("this node does not know the operation: {error}"));
-    let operation: Operation = decode(&call.operation).map_err(unknown)?;
+    let operation = Operation::from_message(&call.operation).map_err(unknown)?;
     let (group, writes) = (GroupId(call.group), operation.writes());
     let result: Result<Done, Error> = match time_left(call.deadline_ms, call.begin_ms, node.now_ms()) {
         None => Err(Error::Unavailable("the call arrived too late".to_owned())),

@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::{
-    items::{Target, check_item},
+    items::{Target, admit},
     parameters::{self, Consumed, Counting, Meaning, Parameters},
 };
 use crate::{
-    expression::ast::Projection,
+    expression::{Subject, ast::Projection, sharing::Leaves},
     guard::{Guarded, Verb},
     model::{
-        self, Item,
+        self, EncodedItem, Item,
         id::CallId,
         limits::{BATCH_GET_ITEMS_MAX, BATCH_WRITE_ITEMS_MAX},
     },
@@ -22,11 +22,13 @@ use crate::{
 
 /// Bytes of items a batch of reads returns at most (AWS: 16 MB).
 const GET_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Each read has its own copy of the projection. Those that are under way together have at most so many bytes of it.
+const PROJECTION_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// One write of a batch.
 pub enum Asked {
-    /// Put this item; the bytes are its encoding.
-    Put(Item, Bytes),
+    /// Put this item.
+    Put(EncodedItem),
     /// Delete the item with this key.
     Delete(Item),
 }
@@ -49,22 +51,17 @@ pub async fn write(
     asked: Vec<(&str, Asked)>,
     (counting, call): (Counting, Option<CallId>),
 ) -> Result<Written, Error> {
-    if asked.is_empty() || asked.len() > BATCH_WRITE_ITEMS_MAX {
-        return Err(Error::Invalid(match asked.len() {
-            0 => "The batch write request list for a table cannot be null or empty".to_owned(),
-            _ => "Too many items requested for the BatchWriteItem call".to_owned(),
-        }));
-    }
+    check_writes(asked.len())?;
     for (_, asked) in &asked {
-        if let Asked::Put(item, encoded) = asked {
-            check_item(item, encoded)?; // DynamoDB checks this before it looks for the table
+        if let Asked::Put(item) = asked {
+            item.validate()?; // DynamoDB checks this before it looks for the table
         }
     }
     let mut targets = BTreeMap::new();
     for (table, asked) in &asked {
         let write = match asked {
-            Asked::Put(item, _) => (Verb::Put, item),
-            Asked::Delete(key) => (Verb::Delete, key),
+            Asked::Put(item) => (Verb::Put, Subject::Encoded(item.bytes())),
+            Asked::Delete(key) => (Verb::Delete, Subject::Item(key)),
         };
         if !targets.contains_key(table) {
             targets.insert(*table, Target::find(node, write.0, table).await?);
@@ -73,7 +70,7 @@ pub async fn write(
     }
     let tables: Vec<&str> = asked.iter().map(|(table, _)| *table).collect();
     let writes = asked.into_iter().map(|(table, asked)| match asked {
-        Asked::Put(item, encoded) => targets[table].put(&item, encoded).map_err(|error| {
+        Asked::Put(item) => targets[table].put(&item).map_err(|error| {
             let is_mismatch = matches!(error, model::Error::KeyMissing { .. } | model::Error::KeyType { .. });
             if is_mismatch { model::Error::KeyMismatch.into() } else { error.into() }
         }),
@@ -111,6 +108,26 @@ pub async fn write(
     let told =
         |(table, (own, indexes)): (&str, _)| counting.told(table, own, targets[table].index_units(indexes));
     Ok(Written { done, consumed: spent.into_iter().filter_map(told).collect() })
+}
+
+/// Checks the number of writes in a batch.
+pub fn check_writes(count: usize) -> Result<(), Error> {
+    let why = match count {
+        0 => "The batch write request list for a table cannot be null or empty",
+        1..=BATCH_WRITE_ITEMS_MAX => return Ok(()),
+        _ => "Too many items requested for the BatchWriteItem call",
+    };
+    Err(Error::Invalid(why.to_owned()))
+}
+
+/// Checks the numbers of keys that a batch reads from each of its tables.
+pub fn check_reads(mut counts: impl Iterator<Item = usize>) -> Result<(), Error> {
+    let why = match counts.try_fold(0, |total, count| (count > 0).then_some(total + count)) {
+        None | Some(0) => "The batch get request list for a table cannot be null or empty",
+        Some(1..=BATCH_GET_ITEMS_MAX) => return Ok(()),
+        Some(_) => "Too many items requested for the BatchGetItem call",
+    };
+    Err(Error::Invalid(why.to_owned()))
 }
 
 /// Fails with the first error if all results are unavailable. Otherwise the answer lists what was not done.
@@ -154,13 +171,9 @@ struct Located {
 
 /// Reads a batch of items.
 pub async fn get(node: &Guarded, mut asked: Vec<Keys>, counting: Counting) -> Result<Got, Error> {
-    let total: usize = asked.iter().map(|keys| keys.keys.len()).sum();
-    if asked.iter().any(|keys| keys.keys.is_empty()) || total == 0 {
-        let message = "The batch get request list for a table cannot be null or empty";
-        return Err(Error::Invalid(message.to_owned()));
-    }
-    if total > BATCH_GET_ITEMS_MAX {
-        return Err(Error::Invalid("Too many items requested for the BatchGetItem call".to_owned()));
+    check_reads(asked.iter().map(|keys| keys.keys.len()))?;
+    for keys in &asked {
+        admit(node, Verb::Get, &keys.table, None).await?;
     }
     let parsed = parameters::parse_all(asked.iter_mut().map(|keys| keys.parameters.take()), node)?;
     let mut tables = BTreeSet::new();
@@ -169,15 +182,23 @@ pub async fn get(node: &Guarded, mut asked: Vec<Keys>, counting: Counting) -> Re
         let target = Target::find(node, Verb::Get, &table).await?;
         let meaning = parsed.of(target.schema())?;
         keys.iter().try_for_each(|key| target.authorize_get(node, key, &meaning))?;
+        target.check_read(&meaning)?;
         let keys = keys.iter().map(|key| target.stored_key(key)).collect::<Result<Vec<_>, _>>()?;
         if keys.iter().collect::<BTreeSet<_>>().len() < keys.len() || !tables.insert(table.clone()) {
             return Err(Error::Invalid("Provided list of item keys contains duplicates".to_owned()));
         }
         located.push(Located { table, keys, projection: meaning.projection, consistent });
     }
-    let reads = located.iter().flat_map(|asked| asked.keys.iter().map(move |key| (asked, key)));
-    let reads = reads.map(|(asked, key)| node.get(key.clone(), asked.projection.clone(), asked.consistent));
-    let results = futures::future::join_all(reads).await;
+    let largest = located.iter_mut().map(|asked| asked.projection.message_bytes()).max().unwrap_or(0);
+    let reads: Vec<_> =
+        located.iter().flat_map(|asked| asked.keys.iter().map(move |key| (asked, key))).collect();
+    let mut results = Vec::with_capacity(reads.len());
+    for reads in reads.chunks((PROJECTION_BYTES_MAX / largest.max(1)).max(1)) {
+        let reads = reads
+            .iter()
+            .map(|&(asked, key)| node.get(key.clone(), asked.projection.clone(), asked.consistent));
+        results.extend(futures::future::join_all(reads).await);
+    }
     refuse_none(&results)?;
     let mut results = results.into_iter();
     let mut got = Got { found: Vec::new(), consumed: Vec::new() };

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::{items::Target, tables};
 use crate::{
-    model::{Item, codec},
+    model::{codec, outline_of_item},
     node::{Error, Node},
     partition::{collection_bytes, collection_key},
 };
@@ -23,11 +23,13 @@ pub struct Collection {
     pub gigabytes_max: u64,
 }
 
-/// The collections of items that were written, by table. Tables without local indexes have none. Neither do those whose
+/// The collections of items that were written, by table; each is given encoded, whole or as its key.
+///
+/// Tables without local indexes have none. Neither do those whose
 /// size is unknown at the moment: the writes are done, whatever becomes of this.
 pub async fn of_written<'a>(
     node: &Node,
-    written: Vec<(&'a str, Item)>,
+    written: Vec<(&'a str, Bytes)>,
 ) -> BTreeMap<&'a str, Vec<Collection>> {
     let mut collections: BTreeMap<&'a str, Vec<Collection>> = BTreeMap::new();
     for (table, item) in written {
@@ -41,16 +43,15 @@ pub async fn of_written<'a>(
     collections
 }
 
-async fn of_item(node: &Node, table: &str, item: Item) -> Result<Option<Collection>, Error> {
+async fn of_item(node: &Node, table: &str, item: Bytes) -> Result<Option<Collection>, Error> {
     let target = Target::look_up(node, &tables::name(table)?).await?;
     if target.table().indexes_in_order(true).is_empty() {
         return Ok(None);
     }
     let schema = target.schema();
-    let attributes: Vec<_> =
-        item.into_iter().filter(|(name, _)| schema.names().any(|key| key == name)).collect();
     let corrupt = |error| Error::internal("the size of an item collection does not decode", &error);
-    let key = collection_key(&target.stored_key(&attributes.iter().cloned().collect())?).map_err(corrupt)?;
+    let attributes = outline_of_item(&item, schema.names()).map_err(corrupt)?;
+    let key = collection_key(&target.stored_key(&attributes)?).map_err(corrupt)?;
     let found = node.get(key, None, false).await?;
     let bytes = found.map_or(Ok(0), |found| collection_bytes(&found.item)).map_err(corrupt)?;
     let partition = attributes.into_iter().filter(|(name, _)| *name == schema.partition.name).collect();

@@ -12,14 +12,14 @@ use super::{
 use crate::{
     catalog::{Catalog, Table, TableIndex},
     expression::{
-        Refused,
+        Refused, Subject,
         ast::{Condition, Path, Update},
     },
     guard::{Guarded, Verb},
     model::{
-        self, Item, KeySchema, TableName, codec,
+        self, EncodedItem, Item, KeySchema, TableName, codec,
         id::{CallId, TableId},
-        limits::{ITEM_BYTES_MAX, ITEM_ENCODED_BYTES_MAX},
+        limits::ITEM_BYTES_MAX,
     },
     node::{Error, Node},
     partition::{
@@ -88,36 +88,46 @@ impl Target {
         Ok(stored_key(self.id, &self.schema().key_of_key(key)?))
     }
 
-    /// An unconditional put that returns nothing; `encoded` is the item's encoding.
-    pub fn put(&self, item: &Item, encoded: Bytes) -> Result<Write, model::Error> {
-        let key = stored_key(self.id, &self.schema().key_of_item(item)?);
+    /// An unconditional put that returns nothing.
+    pub fn put(&self, item: &EncodedItem) -> Result<Write, model::Error> {
+        let keys = item.outline(key_attributes(self.table()).map(|key| &key.name));
+        let key = stored_key(self.id, &self.schema().key_of_item(&keys)?);
         let indexes = &self.table().indexes;
         if !indexes.is_empty() {
             let named = indexes.iter().map(|(name, index)| (name, &index.schema));
-            check_put(named, (item, false)).map_err(model::Error::Index)?;
+            check_put(named, (&keys, false)).map_err(model::Error::Index)?;
             let is_local = |index: &&TableIndex| matches!(index.place, Place::Local(_));
             let locals = indexes.values().filter(is_local).map(|index| &index.schema);
-            if are_too_large(locals, item_key(&key), &encoded).unwrap_or(true) {
+            if are_too_large(locals, item_key(&key), item.bytes()).unwrap_or(true) {
                 return Err(model::Error::ItemTooLarge);
             }
         }
-        check_item(item, &encoded)?;
-        Ok(plain(key, Action::Put { item: encoded }))
+        item.validate()?;
+        Ok(plain(key, Action::Put { item: item.bytes().clone() }))
     }
 
     /// An unconditional update that returns nothing, and whether it came as legacy parameters.
     pub fn update(&self, key: &Item, (update, legacy): (Update, bool)) -> Result<Write, Error> {
         let stored = self.stored_key(key)?;
-        let into_key = |path: &&Path| {
-            !path.steps.is_empty() && key_attributes(self.table()).any(|key| key.name == path.name)
-        };
-        if let Some(path) = update.targets().find(into_key) {
-            return Err(Error::Invalid(format!(
-                "Key attributes must be scalars; list random access '[]' and map lookup '.' are not allowed: IndexKey: {}",
-                path.name
-            )));
-        }
+        self.check_paths(update.paths())?;
         Ok(plain(stored, Action::Update { key: codec::encoded(key), update, legacy }))
+    }
+
+    /// Checks that no path leads into a key attribute of the table or of one of its indexes. Errors: `Invalid`.
+    pub fn check_paths<'a>(&self, paths: impl Iterator<Item = &'a Path>) -> Result<(), Error> {
+        let mut nested = paths.filter(|path| !path.steps.is_empty());
+        let into_key = nested.find(|path| key_attributes(self.table()).any(|key| key.name == path.name));
+        let Some(Path { name, .. }) = into_key else { return Ok(()) };
+        let kind = if self.schema().is_key(name.as_str()) { "Key" } else { "IndexKey" };
+        Err(Error::Invalid(format!(
+            "Key attributes must be scalars; list random access '[]' and map lookup '.' are not allowed: {kind}: {name}"
+        )))
+    }
+
+    /// As [`check_paths`](Self::check_paths), for the projection and the filter of a read.
+    pub fn check_read(&self, meaning: &Meaning) -> Result<(), Error> {
+        let projected = meaning.projection.iter().flat_map(|projection| &projection.paths);
+        self.check_paths(projected.chain(meaning.filter.iter().flat_map(Condition::paths)))
     }
 
     /// Checks that no index has an empty key because of an update that is part of a transaction. Errors: `Invalid`.
@@ -140,10 +150,17 @@ impl Target {
     }
 }
 
-/// Checks that an item may be stored; `encoded` is its encoding. Errors: `NestingTooDeep`, `ItemTooLarge`.
-pub(super) fn check_item(item: &Item, encoded: &[u8]) -> Result<(), model::Error> {
-    item.validate()?;
-    if encoded.len() > ITEM_ENCODED_BYTES_MAX { Err(model::Error::ItemTooLarge) } else { Ok(()) }
+/// Refuses a caller who may not do this with any item of a table or index, before the node works on the expressions of the
+/// request. Everything else, such as a missing table, is reported in its turn. Errors: `Denied`.
+pub async fn admit(node: &Guarded, verb: Verb, table: &str, index: Option<&str>) -> Result<(), Error> {
+    let Some(Ok(name)) = node.has_key().then(|| tables::name(table)) else { return Ok(()) };
+    let authorize = || node.authorize_items(verb, (&name, index), &|| None);
+    if authorize().is_ok() {
+        return Ok(());
+    }
+    // The table may be too new for this node's catalog, and have a policy that allows it.
+    let _ = Box::pin(Target::look_up(node, &name)).await;
+    authorize()
 }
 
 /// Whether this is DynamoDB's text for a key with an empty value.
@@ -188,28 +205,29 @@ pub struct Written {
     pub consumed: Option<Consumed>,
 }
 
-/// Puts an item; the bytes are its encoding.
+/// Puts an item.
 pub async fn put(
     node: &Guarded,
     table: &str,
-    (item, encoded): (Item, Bytes),
+    item: &EncodedItem,
     mut ask: WriteAsk,
 ) -> Result<Written, Error> {
-    let (target, meaning) = authorized(node, table, (Verb::Put, &item), &mut ask).await?;
-    let write = asking(target.put(&item, encoded)?, meaning.condition, &ask);
+    let (target, meaning) =
+        authorized(node, table, (Verb::Put, Subject::Encoded(item.bytes())), &mut ask).await?;
+    let write = asking(target.put(item)?, meaning.condition, &ask);
     done(node, (table, &target), write, ask.counting).await
 }
 
 /// Deletes an item.
 pub async fn delete(node: &Guarded, table: &str, key: &Item, mut ask: WriteAsk) -> Result<Written, Error> {
-    let (target, meaning) = authorized(node, table, (Verb::Delete, key), &mut ask).await?;
+    let (target, meaning) = authorized(node, table, (Verb::Delete, Subject::Item(key)), &mut ask).await?;
     let write = asking(target.delete(key)?, meaning.condition, &ask);
     done(node, (table, &target), write, ask.counting).await
 }
 
 /// Updates an item.
 pub async fn update(node: &Guarded, table: &str, key: &Item, mut ask: WriteAsk) -> Result<Written, Error> {
-    let (target, meaning) = authorized(node, table, (Verb::Update, key), &mut ask).await?;
+    let (target, meaning) = authorized(node, table, (Verb::Update, Subject::Item(key)), &mut ask).await?;
     let (update, legacy) = meaning.update.unwrap_or_default();
     let is_too_large = !legacy && update.set_bytes() > ITEM_BYTES_MAX;
     let write = target.update(key, (update, legacy))?;
@@ -224,7 +242,7 @@ pub async fn update(node: &Guarded, table: &str, key: &Item, mut ask: WriteAsk) 
 async fn authorized(
     node: &Guarded,
     table: &str,
-    write: (Verb, &Item),
+    write: (Verb, Subject<'_>),
     ask: &mut WriteAsk,
 ) -> Result<(Target, Meaning), Error> {
     let target = Target::find(node, write.0, table).await?;
@@ -266,10 +284,12 @@ pub async fn get(
     consistent: bool,
     (parameters, counting): (Option<Box<Parameters>>, Counting),
 ) -> Result<Got, Error> {
+    admit(node, Verb::Get, table, None).await?;
     let parsed = parameters::parse(parameters, node)?;
     let target = Target::find(node, Verb::Get, table).await?;
     let meaning = parsed.of(target.schema())?;
     target.authorize_get(node, key, &meaning)?;
+    target.check_read(&meaning)?;
     let found = node.get(target.stored_key(key)?, meaning.projection, consistent).await?;
     let consumed = counting.read(table, found.as_ref().map_or(0, |found| found.bytes), consistent);
     Ok(Got { item: found.map(|found| found.item), consumed })

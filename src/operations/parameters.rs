@@ -13,8 +13,9 @@ use crate::{
         ast::{Condition, IndexCondition, KeyCondition, Projection, Update},
         check_key_paths,
         legacy::{self, AttributeUpdate, Expected, Filter, KeyConditions},
+        sharing::{Leaf, Leaves, REPEATED_BYTES_MAX},
     },
-    model::{self, AttributeName, AttributeValue, IndexSchema, KeySchema, limits::NESTING_MAX},
+    model::{self, AttributeName, IndexSchema, KeySchema, SharedValue, format, limits::NESTING_MAX},
     node::{Error, Node},
     partition::{Units, read_units},
 };
@@ -23,7 +24,7 @@ use crate::{
 #[derive(Debug, Default, PartialEq)]
 pub struct Parameters {
     pub names: Option<BTreeMap<String, String>>,
-    pub values: Option<BTreeMap<String, AttributeValue>>,
+    pub values: Option<BTreeMap<String, SharedValue>>,
     pub condition: Option<String>,
     pub update: Option<String>,
     pub key_condition: Option<String>,
@@ -49,6 +50,26 @@ pub struct Meaning {
     pub projection: Option<Projection>,
     /// The parameter the projection came from.
     projected_by: &'static str,
+}
+
+impl Leaves for Meaning {
+    fn visit(&mut self, visit: &mut dyn FnMut(Leaf<'_>)) {
+        self.condition.visit(visit);
+        self.update.iter_mut().for_each(|(update, _)| update.visit(visit));
+        self.filter.visit(visit);
+        self.projection.visit(visit);
+    }
+}
+
+/// Checks that expressions can be sent to every node: to older versions, a name or value is sent once for each use.
+pub(super) fn check_repeats(node: &Node, expressions: &mut impl Leaves) -> Result<(), Error> {
+    if expressions.repeated_bytes() <= REPEATED_BYTES_MAX || node.catalog().format >= format::DICTIONARIES {
+        return Ok(());
+    }
+    Err(Error::Invalid(format!(
+        "until all nodes of the cluster are upgraded, expressions may repeat at most {REPEATED_BYTES_MAX} bytes of names \
+         and values"
+    )))
 }
 
 /// What the parameters mean without knowing the table: an invalid request is rejected as such even if its table does
@@ -100,18 +121,20 @@ impl Parsed {
     }
 
     /// Applies the parameters to an index. Errors: `Invalid`.
-    pub fn of_index(mut self, schema: &IndexSchema) -> Result<(Meaning, Option<IndexCondition>), Error> {
+    pub fn of_index(self, schema: &IndexSchema) -> Result<(Meaning, Option<IndexCondition>), Error> {
         if let ([partition], [] | [_]) = (&schema.partition[..], &schema.sort[..]) {
             let keys = KeySchema { partition: partition.clone(), sort: schema.sort.first().cloned() };
             let mut meaning = self.of(&keys)?;
             let condition = meaning.key_condition.take().map(IndexCondition::from);
             return Ok((meaning, condition));
         }
-        if self.key_conditions.is_some() || self.has_query_filter {
-            let why = "an index with several attributes in its partition key or sort key needs a KeyConditionExpression";
-            return Err(Error::Invalid(why.to_owned()));
+        if let (true, Some(filter)) = (self.has_query_filter, &self.meaning.filter) {
+            for key in schema.partition.iter().chain(&schema.sort) {
+                legacy::check_query_filter(filter, &KeySchema { partition: key.clone(), sort: None })?;
+            }
         }
-        let condition = self.key_condition.take().map(|condition| IndexCondition::of(condition, schema));
+        let legacy = self.key_conditions.map(KeyConditions::condition).transpose()?;
+        let condition = legacy.or(self.key_condition).map(|condition| IndexCondition::of(condition, schema));
         let condition = condition.transpose().map_err(|fault| Error::Invalid(fault.to_string()))?;
         Ok((self.meaning, condition))
     }
@@ -148,7 +171,7 @@ impl Parameters {
 
     /// Checks how deep the values nest, as DynamoDB does in transactions, even if it only compares them. Errors: `Invalid`.
     pub fn check_nesting(&self) -> Result<(), Error> {
-        let too_deep = |(_, value): &(&String, &AttributeValue)| !value.nests_within(NESTING_MAX + 1);
+        let too_deep = |(_, value): &(&String, &SharedValue)| !value.nests_within(NESTING_MAX + 1);
         let Some((key, _)) = self.values.iter().flatten().find(too_deep) else { return Ok(()) };
         let fault = MapFault::Value { key: key.clone(), source: model::Error::NestingTooDeep };
         Err(expression::Error::Map { map: expression::Map::Values, fault }.into())
@@ -187,6 +210,8 @@ impl Parameters {
     }
 
     fn expressions(&mut self, node: &Node) -> Result<Parsed, Error> {
+        let value_bytes = self.values.iter().flatten().map(|(_, value)| value.size()).sum();
+        let mut placeholders = Placeholders::of_request(self.names.take(), self.values.take())?;
         let parse = |kind, text: &Option<String>| {
             let text = text.as_ref();
             text.map(|text| node.expressions().parse(kind, text)).transpose()
@@ -196,8 +221,6 @@ impl Parameters {
         let filter = parse(Kind::Filter, &self.filter)?;
         let key_condition = parse(Kind::KeyCondition, &self.key_condition)?;
         let projection = parse(Kind::Projection, &self.projection)?;
-        let value_bytes = self.values.iter().flatten().map(|(_, value)| value.size()).sum();
-        let mut placeholders = Placeholders::new(self.names.take(), self.values.take())?;
         let update = update.map(|parsed| placeholders.update(&parsed)).transpose()?;
         let condition = condition.map(|parsed| placeholders.condition(&parsed)).transpose()?;
         let filter = filter.map(|parsed| placeholders.condition(&parsed)).transpose()?;
@@ -207,7 +230,7 @@ impl Parameters {
         let checked = key_condition.as_ref().map_or(Ok(()), KeyCondition::check);
         checked.map_err(|fault| Error::Invalid(fault.to_string()))?;
         update.as_ref().map_or(Ok(()), Update::check_nesting)?;
-        let meaning = Meaning {
+        let mut meaning = Meaning {
             condition,
             update: update.map(|update| (update, false)),
             key_condition: None,
@@ -215,6 +238,7 @@ impl Parameters {
             projection,
             projected_by: "ProjectionExpression",
         };
+        check_repeats(node, &mut meaning)?;
         Ok(Parsed { meaning, key_condition, value_bytes, ..Parsed::default() })
     }
 

@@ -12,6 +12,9 @@ use crate::{
     stream::{StreamArn, table_in_arn},
 };
 
+/// The revision that a request expects of a resource without a policy.
+const NO_POLICY: &str = "NO_POLICY";
+
 /// A table or a stream on which the caller may do the operation.
 pub struct Resource {
     arn: String,
@@ -20,10 +23,45 @@ pub struct Resource {
     pub policy: Option<ResourcePolicy>,
 }
 
-/// Parses the policy of a resource.
-pub fn parse(node: &Guarded, text: &str) -> Result<ResourcePolicy, Error> {
+/// Actions that no resource policy decides. Source: Amazon DynamoDB Developer Guide, "API operations supported by
+/// resource-based policies".
+const OF_ACCOUNTS: [&str; 5] =
+    ["CreateTable", "DescribeEndpoints", "DescribeLimits", "ListStreams", "ListTables"];
+/// Actions that only the policy of a stream decides.
+const OF_STREAMS: [&str; 3] = ["DescribeStream", "GetRecords", "GetShardIterator"];
+/// Actions that the policies of both tables and streams decide.
+const OF_BOTH: [&str; 6] = [
+    "DeleteResourcePolicy",
+    "GetResourcePolicy",
+    "PutResourcePolicy",
+    "ListTagsOfResource",
+    "TagResource",
+    "UntagResource",
+];
+
+/// Parses the new policy of a table or a stream.
+pub fn parse(node: &Guarded, text: &str, is_of_stream: bool) -> Result<ResourcePolicy, Error> {
     node.require_format(format::ACCESS, "resource policies")?;
-    Ok(ResourcePolicy { policy: Policy::parse(text, PolicyKind::Resource)?, revision: node.now_ms() })
+    let policy = Policy::parse(text, PolicyKind::Resource)?;
+    let invalid = policy.actions().filter(|action| !applies(action, is_of_stream));
+    let invalid: Vec<String> = invalid.map(|action| format!("\"{action}\"")).collect();
+    if !invalid.is_empty() {
+        return Err(Error::Invalid(format!(
+            "One or more parameter values were invalid: Invalid policy document: The following action names are invalid: {}",
+            invalid.join(", ")
+        )));
+    }
+    Ok(ResourcePolicy { policy, revision: node.now_ms() })
+}
+
+/// Whether the policy of a table or a stream may name an action.
+fn applies(action: &str, is_of_stream: bool) -> bool {
+    let Some((service, name)) = action.split_once(':') else { return true };
+    let is_among = |names: &[&str]| names.iter().any(|known| known.eq_ignore_ascii_case(name));
+    if !service.eq_ignore_ascii_case("dynamodb") || name.contains(['*', '?']) || is_among(&OF_BOTH) {
+        return true;
+    }
+    !is_among(&OF_ACCOUNTS) && is_among(&OF_STREAMS) == is_of_stream
 }
 
 impl Resource {
@@ -55,6 +93,26 @@ impl Resource {
         })
     }
 
+    /// DynamoDB's message for a request that does not find the policy that it expects: any, or that of a revision.
+    pub fn why_no_policy(&self, expected: Option<&str>) -> String {
+        let table = &self.table;
+        let why = match (expected, self.policy.as_ref().map(|policy| policy.revision)) {
+            (None, _) => self.arn.clone(),
+            (Some(NO_POLICY), Some(revision)) => format!(
+                "Requested policy update expecting none to be present for table {table}, but a policy exists with \
+                 revision id {revision}."
+            ),
+            (Some(expected), Some(revision)) => format!(
+                "Requested update for policy with revision id {expected}, but the policy associated to target table \
+                 {table} has revision id {revision}."
+            ),
+            (Some(expected), None) => format!(
+                "Requested update for policy with revision id {expected}, but table {table} has no associated policy."
+            ),
+        };
+        format!("Resource-based policy not found for the provided ResourceArn: {why}")
+    }
+
     /// Replaces its policy; returns the revision. Unless `is_confirmed`, the caller must be able to replace it again.
     pub async fn put(
         self,
@@ -63,7 +121,7 @@ impl Resource {
         expected: Option<&str>,
         is_confirmed: bool,
     ) -> Result<u64, Error> {
-        let mut new = parse(node, text)?;
+        let mut new = parse(node, text, self.stream_ms.is_some())?;
         if !is_confirmed && node.authorize_under(&new.policy, &self.arn).is_err() {
             let why =
                 "The new resource policy will not allow you to update the resource policy in the future.";
@@ -90,7 +148,7 @@ impl Resource {
         policy: Option<ResourcePolicy>,
         expected: Option<&str>,
     ) -> Result<(), Error> {
-        let expected = expected.map(|text| if text == "NO_POLICY" { Ok(0) } else { text.parse() });
+        let expected = expected.map(|text| if text == NO_POLICY { Ok(0) } else { text.parse() });
         let expected = expected.transpose().map_err(|_| Error::NoPolicy)?;
         let command =
             AccessCommand::SetPolicy { table: self.table, stream_ms: self.stream_ms, policy, expected };

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{
-    items::Target,
+    items::{Target, admit},
     parameters::{self, Consumed, Counting, Meaning, Parameters, Parsed},
     source::Source,
 };
@@ -74,6 +74,7 @@ pub(super) fn invalid(message: impl Into<String>) -> Error {
 
 /// Reads a page of one partition key's items.
 pub async fn query(node: &Guarded, table: &str, forward: bool, mut ask: PageAsk) -> Result<Answer, Error> {
+    admit(node, Verb::Query, table, ask.index.as_deref()).await?;
     let limits = limits(ask.limit)?;
     let parsed = parameters::parse(ask.parameters.take(), node)?;
     check_select(&parsed, (ask.showing, ask.unknown_select.as_deref()), ask.index.is_some())?;
@@ -87,6 +88,7 @@ pub async fn query(node: &Guarded, table: &str, forward: bool, mut ask: PageAsk)
     let (meaning, condition) = source.meaning(parsed)?;
     let condition = condition.ok_or(Error::Internal)?;
     source.authorize(node, Some(&condition), &meaning, ask.showing)?;
+    target.check_read(&meaning)?;
     if ask.rules != Rules::Alternative {
         source.check_filter(&meaning, ask.rules == Rules::Statement)?;
     }
@@ -119,6 +121,7 @@ pub async fn scan(
     segment: (Option<u32>, Option<u32>),
     mut ask: PageAsk,
 ) -> Result<Answer, Error> {
+    admit(node, Verb::Scan, table, ask.index.as_deref()).await?;
     let limits = limits(ask.limit)?;
     let parsed = parameters::parse(ask.parameters.take(), node)?;
     check_select(&parsed, (ask.showing, ask.unknown_select.as_deref()), ask.index.is_some())?;
@@ -127,6 +130,7 @@ pub async fn scan(
     let source = Source::of(&target, &ask)?;
     let meaning = parsed.of(target.schema())?;
     source.authorize(node, None, &meaning, ask.showing)?;
+    target.check_read(&meaning)?;
     let select = select(&source, meaning, ask.showing)?;
     let (segment, total) = segment;
     let mut range = source.segment_range(segment, total)?;

@@ -11,7 +11,11 @@ use super::{
 };
 use crate::{
     guard::{Guarded, Verb},
-    model::{AttributeName, AttributeValue, Item, KeyAttribute, codec, format, limits::PAGE_BYTES_MAX},
+    model::{
+        Builder, Corrupt, Item, KeyAttribute, codec, format,
+        limits::PAGE_BYTES_MAX,
+        lookup::{Entries, Stored},
+    },
     node::Error,
     partiql::{Branch, Path, Plan, Select, Source, Step, Text, plan},
     partition::Place,
@@ -82,7 +86,7 @@ pub(super) async fn read(node: &Guarded, select: Select, ask: &Ask, digest: u64)
 }
 
 /// Refuses columns of which one contains another.
-fn refuse_overlaps(node: &Guarded, columns: &[Path]) -> Result<(), Error> {
+pub(super) fn refuse_overlaps(node: &Guarded, columns: &[Path]) -> Result<(), Error> {
     let mut text = Text::default();
     let paths = columns.iter().map(|column| text.path(column)).collect::<Vec<_>>().join(", ");
     let given = Parameters { projection: (!paths.is_empty()).then_some(paths), ..placeholders(text) };
@@ -159,24 +163,30 @@ pub fn shown(item: &Bytes, columns: &[Path]) -> Result<Bytes, Error> {
     if columns.is_empty() {
         return Ok(item.clone());
     }
-    let corrupt = |error| Error::internal("a stored item does not decode", &error);
-    let item = codec::decode_item(item).map_err(corrupt)?;
-    let mut shown = Item::new();
+    let mut shown = Builder::default();
     for path in columns {
-        let mut value: Option<&AttributeValue> = None;
-        for (at, step) in path.0.iter().enumerate() {
-            value = match (step, value) {
-                (Step::Name(key), None) if at == 0 => item.get(key.as_str()),
-                (Step::Name(key), Some(AttributeValue::M(map))) => map.get(key.as_str()),
-                (Step::Index(index), Some(AttributeValue::L(list))) => {
-                    usize::try_from(*index).ok().and_then(|index| list.get(index))
-                }
-                _ => None,
-            };
-        }
-        if let (Some(value), Ok(name)) = (value, AttributeName::parse(&path.last_part())) {
-            shown.insert(name, value.clone());
+        let value =
+            find(item, path).map_err(|error| Error::internal("a stored item does not decode", &error))?;
+        if let Some(value) = value {
+            shown.entry(&path.last_part(), |shown| shown.encoded(value));
         }
     }
-    Ok(codec::encoded(&shown))
+    Ok(shown.into_item()?.bytes().clone())
+}
+
+/// The value at a path in an encoded item.
+fn find<'a>(item: &'a [u8], Path(steps): &Path) -> Result<Option<&'a [u8]>, Corrupt> {
+    let (mut within, mut found) = (Stored::M(Entries::of_item(item)), None);
+    for step in steps {
+        found = match (step, within) {
+            (Step::Name(name), Stored::M(entries)) => entries.find(name)?,
+            (Step::Index(index), Stored::L(mut list)) => {
+                usize::try_from(*index).ok().and_then(|index| list.nth(index)).transpose()?
+            }
+            _ => None,
+        };
+        let Some(value) = found else { break };
+        within = Stored::read(value)?;
+    }
+    Ok(found)
 }

@@ -3,7 +3,7 @@
 //! Source of the rules for indexes: Amazon DynamoDB Developer Guide, "Using Global Secondary Indexes" and "Local secondary
 //! indexes"; the texts are DynamoDB's.
 
-use std::ops::RangeBounds;
+use std::{collections::BTreeSet, ops::RangeBounds};
 
 use bytes::Bytes;
 
@@ -15,9 +15,9 @@ use super::{
 };
 use crate::{
     catalog::TableIndex,
-    expression::ast::{IndexCondition, KeyCondition, SortCondition},
+    expression::ast::{IndexCondition, KeyCondition, Path, SortCondition},
     guard::{Guarded, Verb},
-    model::{IndexSchema, Item, KeyAttribute, KeySchema, Projected, id::TableId},
+    model::{IndexSchema, Item, KeyAttribute, KeySchema, Projected, id::TableId, limits::KEY_NAME_BYTES_MAX},
     node::Error,
     partition::{
         Fetch, KeyRange, Page, Place, Space, StartFault, check_put, check_start, index_range, item_key,
@@ -135,12 +135,8 @@ impl<'a> Source<'a> {
         for keys in pairs(schema).filter(|_| !may_read_keys) {
             filter.check_filter(&keys)?;
         }
-        let names = filter.paths().into_iter().map(|path| path.name.as_str());
-        let unheld: Vec<&str> = names.filter(|name| !schema.holds(name)).collect();
-        if unheld.is_empty() {
-            return Ok(());
-        }
-        let unheld = unheld.join(", ");
+        // A statement lists each once.
+        let Some(unheld) = unheld(filter.paths(), schema, may_read_keys) else { return Ok(()) };
         Err(invalid(format!(
             "One or more parameter values were invalid: Secondary index {name} does not project one or more filter \
              attributes: [{unheld}]"
@@ -152,11 +148,10 @@ impl<'a> Source<'a> {
     pub fn fetch(&self, meaning: &Meaning, showing: Showing) -> Result<Option<Fetch>, Error> {
         let Self::Index(target, name, TableIndex { place, schema, .. }) = self else { return Ok(None) };
         let paths = meaning.projection.iter().flat_map(|projection| &projection.paths);
-        let unheld: Vec<&str> =
-            paths.map(|path| path.name.as_str()).filter(|name| !schema.holds(name)).collect();
+        let unheld = unheld(paths, schema, false);
         let wants_all = showing == Showing::All && schema.projected != Projected::All;
         match place {
-            _ if unheld.is_empty() && !wants_all => Ok(None),
+            _ if unheld.is_none() && !wants_all => Ok(None),
             Place::Local(_) => Ok(Some(Fetch { table: target.id(), schema: schema.clone() })),
             Place::Global(_) if wants_all => Err(invalid(format!(
                 "One or more parameter values were invalid: Select type ALL_ATTRIBUTES is not supported for global secondary \
@@ -164,7 +159,7 @@ impl<'a> Source<'a> {
             ))),
             Place::Global(_) => Err(invalid(format!(
                 "One or more parameter values were invalid: Global secondary index {name} does not project [{}]",
-                unheld.join(", ")
+                unheld.unwrap_or_default()
             ))),
         }
     }
@@ -277,6 +272,19 @@ impl<'a> Source<'a> {
             }
         }
     }
+}
+
+/// Lists the attributes that an index does not hold, once for each path unless `are_distinct`. Names longer than any key's
+/// are always listed once: a placeholder may repeat 64 KB a thousand times.
+fn unheld<'a>(
+    paths: impl IntoIterator<Item = &'a Path>,
+    schema: &IndexSchema,
+    are_distinct: bool,
+) -> Option<String> {
+    let mut seen = BTreeSet::new();
+    let names = paths.into_iter().map(|path| path.name.as_str()).filter(|name| !schema.holds(name));
+    let names = names.filter(|name| seen.insert(*name) || !(are_distinct || name.len() > KEY_NAME_BYTES_MAX));
+    Some(names.collect::<Vec<_>>().join(", ")).filter(|names| !names.is_empty())
 }
 
 /// The key attributes of an index, in pairs, as the check of filters takes them.

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     guard::{Guarded, Verb},
-    model::{AttributeValue, Item, KeySchema, codec, format, id::CallId},
+    model::{Item, KeySchema, SharedValue, format, id::CallId},
     node::Error,
     partiql::{
         Comparison, Condition, Operand, Path, Returning, Source, Statement, Step, Text, check_key,
@@ -36,7 +36,7 @@ const NO_CHECK: &str = "EXISTS() must contain a single item read with additional
 #[derive(Debug, Default)]
 pub struct Ask {
     pub statement: String,
-    pub parameters: Vec<AttributeValue>,
+    pub parameters: Vec<SharedValue>,
     pub consistent: bool,
     pub limit: Option<u32>,
     /// Where to continue: `next` of the answer before.
@@ -61,11 +61,12 @@ pub(super) fn invalid(why: impl Into<String>) -> Error {
 }
 
 /// Parses a statement, and checks all that can be known without its table.
-fn understand(node: &Guarded, text: &str, parameters: Vec<AttributeValue>) -> Result<Statement, Error> {
+async fn understand(node: &Guarded, text: &str, parameters: Vec<SharedValue>) -> Result<Statement, Error> {
     if !(1..=LENGTH_MAX).contains(&text.chars().count()) {
         return Err(invalid(format!("a statement has 1 to {LENGTH_MAX} characters")));
     }
     let statement = parse(text, parameters).map_err(Error::Invalid)?;
+    items::admit(node, verb_of(&statement), statement.table(), statement.index()).await?;
     let (condition, changes) = match &statement {
         Statement::Select(select) | Statement::Exists(select) => (&select.condition, &[][..]),
         Statement::Update { condition, changes, .. } => (condition, &changes[..]),
@@ -124,7 +125,7 @@ fn without_expression(error: Error) -> Error {
 /// Executes a statement.
 pub async fn execute(node: &Guarded, mut ask: Ask) -> Result<Answer, Error> {
     let digest = xxh3_64(&format::encode_key(&(&ask.statement, &ask.parameters)));
-    let statement = understand(node, &ask.statement, std::mem::take(&mut ask.parameters))?;
+    let statement = understand(node, &ask.statement, std::mem::take(&mut ask.parameters)).await?;
     run(node, statement, &ask, digest).await.map_err(without_expression)
 }
 
@@ -140,8 +141,8 @@ async fn run(node: &Guarded, statement: Statement, ask: &Ask, digest: u64) -> Re
             let (shows_rejected, call, returns) = (ask.shows_rejected, ask.call, write.returns);
             let options = WriteAsk { parsed, returns, shows_rejected, counting, call };
             let written = match write.act {
-                Act::Put(item, encoded) => {
-                    let put = items::put(node, &table, (item, encoded), options).await;
+                Act::Put(item) => {
+                    let put = items::put(node, &table, &item, options).await;
                     let is_there = matches!(put, Err(Error::ConditionFailed { .. }));
                     if is_there { Err(Error::Duplicate) } else { put }?
                 }
@@ -157,14 +158,17 @@ async fn run(node: &Guarded, statement: Statement, ask: &Ask, digest: u64) -> Re
 
 /// The table of a statement about one item.
 async fn target_of(node: &Guarded, statement: &Statement) -> Result<Target, Error> {
-    let verb = match statement {
+    Target::find(node, verb_of(statement), statement.table()).await
+}
+
+fn verb_of(statement: &Statement) -> Verb {
+    match statement {
         Statement::Select(_) => Verb::Get,
         Statement::Exists(_) => Verb::Check,
         Statement::Insert { .. } => Verb::Put,
         Statement::Update { .. } => Verb::Update,
         Statement::Delete { .. } => Verb::Delete,
-    };
-    Target::find(node, verb, statement.table()).await
+    }
 }
 
 /// One of several statements: its table, if it was understood, and its result.
@@ -174,7 +178,7 @@ pub type Member = (Option<String>, Result<Answer, Error>);
 pub async fn batch(node: &Guarded, mut asks: Vec<Ask>) -> Result<Vec<Member>, Error> {
     let mut understood = Vec::with_capacity(asks.len());
     for ask in &mut asks {
-        understood.push(understand(node, &ask.statement, std::mem::take(&mut ask.parameters)));
+        understood.push(understand(node, &ask.statement, std::mem::take(&mut ask.parameters)).await);
     }
     let (mut reads, mut writes, mut keys) = (0, 0, BTreeSet::new());
     for known in &mut understood {
@@ -213,13 +217,13 @@ fn item_of(statement: &Statement, schema: &KeySchema) -> Result<Item, Error> {
             (source, condition)
         }
         Statement::Insert { item, .. } => {
-            let AttributeValue::M(item) = item else { return Err(invalid(NO_KEY)) };
-            let names = schema.names().filter_map(|name| item.get_key_value(name.as_str()));
-            return Ok(names.map(|(name, value)| (name.clone(), value.clone())).collect());
+            return Ok(item.to_item().ok_or_else(|| invalid(NO_KEY))?.outline(schema.names()));
         }
     };
     let named = parts(condition.clone());
-    match schema.names().all(|name| named.iter().any(|part| is_equality(part, name.as_str()))) {
+    // A read has no other condition.
+    let is_plain = !matches!(statement, Statement::Select(_)) || named.len() == schema.names().count();
+    match is_plain && schema.names().all(|name| named.iter().any(|part| is_equality(part, name.as_str()))) {
         true => Ok(whole_key(source, condition.clone(), schema)?.0),
         false => Err(invalid(NO_KEY)),
     }
@@ -238,18 +242,15 @@ impl Write {
         let exists = Path(vec![Step::Name(schema.partition.name.to_string())]);
         let (act, update, condition, returns) = match statement {
             Statement::Insert { item, .. } => {
-                let AttributeValue::M(item) = item else {
-                    return Err(invalid("An item is a map: {'id': ..}"));
-                };
-                let item: Item = item.into_iter().collect();
+                let item = item.to_item().ok_or_else(|| invalid("An item is a map: {'id': ..}"))?;
+                let keys = item.outline(schema.names());
                 for key in std::iter::once(&schema.partition).chain(&schema.sort) {
-                    item.get(key.name.as_str())
+                    keys.get(key.name.as_str())
                         .map_or(Ok(()), |value| check_key(key, value))
                         .map_err(Error::Invalid)?;
                 }
-                let bytes = codec::encoded(&item);
                 let condition = format!("attribute_not_exists({})", text.path(&exists));
-                (Act::Put(item, bytes), None, Some(condition), Returns::Nothing)
+                (Act::Put(item), None, Some(condition), Returns::Nothing)
             }
             Statement::Update { source, changes, condition, returning } => {
                 let (key, rest) = whole_key(&source, condition, schema)?;
@@ -320,8 +321,8 @@ fn whole_key(
         let at = rest.iter().position(|part| is_equality(part, attribute.name.as_str()));
         let at = at.ok_or_else(|| invalid(NO_KEY))?;
         if let Condition::Compare(_, _, Operand::Value(value)) = rest.remove(at) {
-            check_key(attribute, &value).map_err(Error::Invalid)?;
-            key.insert(attribute.name.clone(), value);
+            check_key(attribute, value.outline()).map_err(Error::Invalid)?;
+            key.insert(attribute.name.clone(), value.outline().clone());
         }
     }
     Ok((key, rest))
@@ -335,12 +336,12 @@ pub type Found = Option<Bytes>;
 /// Executes statements together: all reads or all writes.
 pub async fn transact(
     node: &Guarded,
-    statements: Vec<(String, Vec<AttributeValue>, bool)>,
+    statements: Vec<(String, Vec<SharedValue>, bool)>,
     options: Options,
 ) -> Result<(Vec<Found>, Vec<Consumed>), Error> {
     let mut parsed = Vec::with_capacity(statements.len());
     for (at, (statement, parameters, shows_rejected)) in statements.into_iter().enumerate() {
-        let statement = understand(node, &statement, parameters).map_err(|error| place(at, error))?;
+        let statement = understand(node, &statement, parameters).await.map_err(|error| place(at, error))?;
         parsed.push((statement, shows_rejected));
     }
     let reads = parsed.iter().filter(|(statement, _)| matches!(statement, Statement::Select(_))).count();
@@ -364,10 +365,9 @@ pub async fn transact(
                 .map_err(|error| if error == invalid(NO_KEY) { invalid(NO_KEY_TOGETHER) } else { error })
                 .map_err(told)?;
             if !rest.is_empty() {
-                let why =
-                    "Select statements within ExecuteTransaction have no conditions besides the primary key.";
-                return Err(place(at, invalid(why)));
+                return Err(place(at, invalid(NO_KEY_TOGETHER)));
             }
+            selects::refuse_overlaps(node, &select.columns).map_err(told)?;
             columns.push(select.columns);
             gets.push(Get { table, key, parsed: parameters::parse(None, node)? });
             continue;

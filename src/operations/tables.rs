@@ -93,8 +93,25 @@ pub async fn create(node: &Guarded, table: NewTable) -> Result<Table, Error> {
         refuse_indexes(node)?;
         Command::Index(IndexCommand::CreateTable { table: Box::new(command), indexes: table.indexes })
     };
-    node.command(command).await?;
-    changed(node, &name).await
+    let outcome = node.command(command.clone()).await?;
+    match changed(node, &name).await {
+        Ok(table) if !matches!(outcome, Outcome::Table(id) if id != table.id) => Ok(table),
+        Ok(_) | Err(_) => as_created(node, &name, command, outcome),
+    }
+}
+
+/// A table as its command has made it, for when it cannot be looked up: another client may have deleted it at once.
+fn as_created(node: &Node, name: &TableName, command: Command, outcome: Outcome) -> Result<Table, Error> {
+    let mut catalog = (*node.catalog()).clone();
+    let id = if let Outcome::Table(id) = outcome { Some(id) } else { None };
+    if let Some(table) = id.and_then(|id| catalog.tables.get(&id)).filter(|table| table.deleted_ms.is_none())
+    {
+        return Ok(table.clone());
+    }
+    catalog.names.remove(name);
+    catalog.apply(command);
+    let table = catalog.table(name).ok_or(Error::Unknown)?;
+    Ok(Table { id: id.unwrap_or(table.id), ..table.clone() })
 }
 
 /// Checks the length of a key attribute's name.

@@ -8,31 +8,35 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::Instant;
-use xxhash_rust::xxh3::xxh3_128;
+use xxhash_rust::xxh3::{Xxh3Default, xxh3_128};
 
 use super::{
     collections::{self, Collection},
     coordinator::{Call, PATIENCE, Part, commit, parts, pause},
-    items::{Target, check_item, is_of_empty_key},
+    items::{Target, is_of_empty_key},
     parameters::{self, Consumed, Counting, Parameters, Parsed, Spent},
 };
 use crate::{
-    expression::{Refused, ast::Projection},
+    expression::{
+        Refused, Subject,
+        ast::Projection,
+        sharing::{Dictionary, Leaves, REPEATED_BYTES_MAX},
+    },
     guard::{Guarded, Verb},
     model::{
-        Item, format,
+        EncodedItem, Item, codec, format,
         id::{CallId, TransactionId},
-        limits::TRANSACTION_BYTES_MAX,
+        limits::{REQUEST_ENCODED_BYTES_MAX, TRANSACTION_BYTES_MAX},
         lookup,
     },
     node::Error,
-    partition::{Answer, Reason, Rejected, Returns, Write, read_units, table_and_hash, write_units},
+    partition::{self, Answer, Reason, Rejected, Returns, Write, read_units, table_and_hash, write_units},
 };
 
 /// What to do with one item.
 pub enum Act {
-    /// Put this item; the bytes are its encoding.
-    Put(Item, Bytes),
+    /// Put this item.
+    Put(EncodedItem),
     /// Update the item with this key.
     Update(Item),
     /// Delete the item with this key.
@@ -42,12 +46,20 @@ pub enum Act {
 }
 
 impl Act {
-    fn parts(&self) -> (Verb, &Item) {
+    fn parts(&self) -> (Verb, Subject<'_>) {
         match self {
-            Self::Put(item, _) => (Verb::Put, item),
-            Self::Update(key) => (Verb::Update, key),
-            Self::Delete(key) => (Verb::Delete, key),
-            Self::Check(key) => (Verb::Check, key),
+            Self::Put(item) => (Verb::Put, Subject::Encoded(item.bytes())),
+            Self::Update(key) => (Verb::Update, Subject::Item(key)),
+            Self::Delete(key) => (Verb::Delete, Subject::Item(key)),
+            Self::Check(key) => (Verb::Check, Subject::Item(key)),
+        }
+    }
+
+    /// Its item or its key, encoded.
+    fn encoded(&self) -> Bytes {
+        match self {
+            Self::Put(item) => item.bytes().clone(),
+            Self::Update(key) | Self::Delete(key) | Self::Check(key) => codec::encoded(key),
         }
     }
 }
@@ -85,8 +97,8 @@ pub struct Written {
 pub async fn write(node: &Guarded, actions: Vec<Action>, options: Options) -> Result<Written, Error> {
     node.require_format(format::TRANSACTIONS, "transactions")?;
     for action in &actions {
-        if let Act::Put(item, encoded) = &action.act {
-            check_item(item, encoded)?; // DynamoDB checks this before it looks for the table
+        if let Act::Put(item) = &action.act {
+            item.validate()?; // DynamoDB checks this before it looks for the table
         }
     }
     let tables = actions.iter().map(|action| (action.act.parts().0, &action.table));
@@ -94,7 +106,7 @@ pub async fn write(node: &Guarded, actions: Vec<Action>, options: Options) -> Re
     let names: Vec<String> = actions.iter().map(|action| action.table.clone()).collect();
     let shown =
         actions.iter().filter(|action| options.shows_collections && !matches!(action.act, Act::Check(_)));
-    let shown: Vec<_> = shown.map(|action| (action.table.clone(), action.act.parts().1.clone())).collect();
+    let shown: Vec<_> = shown.map(|action| (action.table.clone(), action.act.encoded())).collect();
     let Checked { mut writes, bytes, wrong_key, unfit } =
         check_all(node, actions, &targets, options.counting)?;
     for acknowledgement in &options.acknowledgements {
@@ -114,7 +126,8 @@ pub async fn write(node: &Guarded, actions: Vec<Action>, options: Options) -> Re
     let token = options.token.as_ref().map(|token| TransactionId(xxh3_128(token.as_bytes())));
     let token = token.or(options.call.map(|(call, _)| TransactionId(call.0)));
     let counting = format!("{:?}{}", options.counting, options.shows_collections);
-    let digest = digest(&(&writes, counting));
+    check_repeats(node, &mut writes)?;
+    let digest = digest(&mut writes, &counting);
     let keys: Vec<Bytes> = writes.iter().map(|write| write.key.clone()).collect();
     let done = commit(node, Call { writes, token, digest, attempt: options.call }).await;
     let done = done.map_err(|error| with_reasons(error, unfit))?;
@@ -131,10 +144,33 @@ pub async fn write(node: &Guarded, actions: Vec<Action>, options: Options) -> Re
     Ok(Written { consumed, collections })
 }
 
+/// Checks what the expressions of a transaction make of their names and values. Each update may set one value many times.
+fn check_repeats(node: &Guarded, writes: &mut Vec<Write>) -> Result<(), Error> {
+    let updates = writes.iter_mut().filter_map(|write| {
+        if let partition::Action::Update { update, .. } = &mut write.action { Some(update) } else { None }
+    });
+    if updates.map(Leaves::message_bytes).sum::<usize>() > REQUEST_ENCODED_BYTES_MAX {
+        return Err(Error::Invalid(format!(
+            "the updates of the transaction write more than {REQUEST_ENCODED_BYTES_MAX} bytes: send them in several requests"
+        )));
+    }
+    parameters::check_repeats(node, writes)
+}
+
 /// Identifies a request, in the same way in all versions: a repeated call may reach a node of another one. The first version
 /// with transactions put its format before the value.
-fn digest(request: &impl serde::Serialize) -> u128 {
-    xxh3_128(&[&[format::TRANSACTIONS][..], &format::encode_key(request)].concat())
+fn digest(writes: &mut Vec<Write>, options: &str) -> u128 {
+    // Requests that repeat more are refused while there are nodes of older versions.
+    let encoded = if writes.repeated_bytes() <= REPEATED_BYTES_MAX {
+        format::encode_key(&(writes, options))
+    } else {
+        let mut writes = writes.clone();
+        format::encode_key(&(Dictionary::extract(&mut writes), writes, options))
+    };
+    let mut hasher = Xxh3Default::new();
+    hasher.update(&[format::TRANSACTIONS]);
+    hasher.update(&encoded);
+    hasher.digest128()
 }
 
 /// One read of a transaction.
@@ -161,6 +197,7 @@ pub async fn get(node: &Guarded, gets: Vec<Get>, counting: Counting) -> Result<G
         let target = targets.get(&table).ok_or_else(Error::no_table)?;
         let meaning = parsed.of(target.schema())?;
         target.authorize_get(node, &key, &meaning)?;
+        target.check_read(&meaning)?;
         projections.push(meaning.projection);
         match target.stored_key(&key).map_err(Fault::from) {
             Ok(key) => keys.push(key),
@@ -255,8 +292,10 @@ fn check_all(
     let mut checked = Checked::default();
     for (at, mut action) in actions.into_iter().enumerate() {
         let Some(target) = targets.get(&action.table) else { continue };
-        let values = if matches!(action.act, Act::Put(..)) { 0 } else { action.parsed.value_bytes };
-        checked.bytes += action.act.parts().1.size() + values;
+        checked.bytes += match &action.act {
+            Act::Put(item) => item.size(),
+            Act::Update(key) | Act::Delete(key) | Act::Check(key) => key.size() + action.parsed.value_bytes,
+        };
         match write_of(node, target, &mut action, counting) {
             Ok(write) => checked.writes.push(write),
             Err(Fault::Action(Error::Invalid(why))) => match failing_check(node, target, &action.act) {
@@ -277,9 +316,10 @@ fn check_all(
 
 /// A check of the item of an action that never holds. Errors: its key is wrong.
 fn failing_check(node: &Guarded, target: &Target, act: &Act) -> Result<Write, Error> {
-    let is_key = |name| !matches!(act, Act::Put(..)) || target.schema().names().any(|key| key == name);
-    let key = act.parts().1.iter().filter(|(name, _)| is_key(*name));
-    let key: Item = key.map(|(name, value)| (name.clone(), value.clone())).collect();
+    let key = match act {
+        Act::Put(item) => item.outline(target.schema().names()),
+        Act::Update(key) | Act::Delete(key) | Act::Check(key) => key.clone(),
+    };
     let condition = Some("attribute_exists(a) AND attribute_not_exists(a)".to_owned());
     let never = parameters::parse(Parameters { condition, ..Parameters::default() }.given(), node)?;
     Ok(Write { condition: never.of(target.schema())?.condition, ..target.check(&key)? })
@@ -325,7 +365,7 @@ fn write_of(
         .authorize_write(node, action.act.parts(), &meaning, (Returns::Nothing, action.shows_rejected))
         .map_err(Fault::Call)?;
     let write = match &action.act {
-        Act::Put(item, encoded) => target.put(item, encoded.clone())?,
+        Act::Put(item) => target.put(item)?,
         Act::Delete(key) => target.delete(key)?,
         Act::Check(key) => target.check(key)?,
         Act::Update(key) => {

@@ -1,12 +1,15 @@
 //! Describes to policies how a request uses items: which partition keys, which attributes, and what it returns.
 
+use std::collections::BTreeSet;
+
 use base64::{Engine, engine::general_purpose::STANDARD};
 
 use super::{items::Target, parameters::Meaning};
 use crate::{
     access::ItemAccess,
+    expression::Subject,
     guard::{Guarded, Verb},
-    model::{AttributeValue, Item},
+    model::{AttributeValue, Item, lookup::Entries, outline_of_item},
     node::Error,
     partition::Returns,
 };
@@ -16,8 +19,8 @@ pub(super) fn of_expressions(meaning: &Meaning) -> ItemAccess {
     let conditions = [&meaning.condition, &meaning.filter].into_iter().flatten().flat_map(|it| it.paths());
     let updated = meaning.update.iter().flat_map(|(update, _)| update.paths());
     let projected = meaning.projection.iter().flat_map(|projection| &projection.paths);
-    let attributes = conditions.chain(updated).chain(projected).map(|path| path.name.to_string()).collect();
-    ItemAccess { attributes, ..ItemAccess::default() }
+    let names: BTreeSet<_> = conditions.chain(updated).chain(projected).map(|path| &path.name).collect();
+    ItemAccess { attributes: names.into_iter().map(ToString::to_string).collect(), ..ItemAccess::default() }
 }
 
 /// The value of a partition key, as a policy writes it.
@@ -39,7 +42,7 @@ impl Target {
         let select =
             Some(if meaning.projection.is_some() { "SPECIFIC_ATTRIBUTES" } else { "ALL_ATTRIBUTES" });
         node.authorize_items(Verb::Get, (&self.table().name, None), &|| {
-            Some(ItemAccess { select, ..self.usage(key, meaning) })
+            Some(ItemAccess { select, ..self.usage(Subject::Item(key), meaning) })
         })
     }
 
@@ -47,7 +50,7 @@ impl Target {
     pub(super) fn authorize_write(
         &self,
         node: &Guarded,
-        (verb, item): (Verb, &Item),
+        (verb, item): (Verb, Subject<'_>),
         meaning: &Meaning,
         (returns, shows_rejected): (Returns, bool),
     ) -> Result<(), Error> {
@@ -64,10 +67,23 @@ impl Target {
         })
     }
 
-    fn usage(&self, item: &Item, meaning: &Meaning) -> ItemAccess {
-        let mut usage = of_expressions(meaning);
-        usage.leading_keys.extend(item.get(self.schema().partition.name.as_str()).map(leading_key));
-        usage.attributes.extend(item.iter().map(|(name, _)| name.to_string()));
+    fn usage(&self, item: Subject<'_>, meaning: &Meaning) -> ItemAccess {
+        const SOUND: &str = "the items of requests are checked when they are read";
+        let (mut usage, partition) = (of_expressions(meaning), &self.schema().partition.name);
+        match item {
+            Subject::Item(key) => {
+                usage.leading_keys.extend(key.get(partition).map(leading_key));
+                usage.attributes.extend(key.iter().map(|(name, _)| name.to_string()));
+            }
+            Subject::Encoded(item) => {
+                let key = outline_of_item(item, [partition]).expect(SOUND);
+                usage.leading_keys.extend(key.get(partition).map(leading_key));
+                let names =
+                    Entries::of_item(item).map(|entry| String::from_utf8_lossy(entry.expect(SOUND).name));
+                usage.attributes.extend(names.map(String::from));
+            }
+            Subject::Nothing => {}
+        }
         usage
     }
 }

@@ -1,6 +1,6 @@
 //! Statements, after parsing.
 
-use crate::model::AttributeValue;
+use crate::model::SharedValue;
 
 /// A statement.
 #[derive(Clone, Debug, PartialEq)]
@@ -14,7 +14,7 @@ pub enum Statement {
         /// The table.
         table: String,
         /// The item.
-        item: AttributeValue,
+        item: SharedValue,
     },
     /// `UPDATE table SET .. REMOVE .. WHERE ..`
     Update {
@@ -95,9 +95,9 @@ pub enum Change {
     /// `SET path = value`
     Set(Path, Operand),
     /// `SET path = set_add(path, set)`
-    AddTo(Path, AttributeValue),
+    AddTo(Path, SharedValue),
     /// `SET path = set_delete(path, set)`
-    DeleteFrom(Path, AttributeValue),
+    DeleteFrom(Path, SharedValue),
     /// `REMOVE path`
     Remove(Path),
 }
@@ -135,7 +135,7 @@ pub enum Operand {
     /// What is there.
     Path(Path),
     /// A literal or a parameter.
-    Value(AttributeValue),
+    Value(SharedValue),
     /// `size(path)`, `list_append(a, b)`
     Call(&'static str, Vec<Operand>),
     /// `a + b`, `a - b`

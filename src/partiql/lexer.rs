@@ -127,8 +127,11 @@ impl<'a> Lexer<'a> {
             '"' => Ok(Token::Name(self.quoted('"')?)),
             _ if first.is_ascii_digit() || (first == '.' && digit_follows) => {
                 let number = self.number();
-                let exponent = number.split(['e', 'E']).nth(1).unwrap_or("0");
-                exponent.parse::<i32>().map_err(|_| malformed(""))?;
+                // DynamoDB needs both the exponent and the scale, the digits behind the point less that, in 32 bits.
+                let (digits, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
+                let fraction = digits.split_once('.').map_or(0, |(_, fraction)| fraction.len());
+                let scale = |exponent: i32| i32::try_from(fraction).ok()?.checked_sub(exponent);
+                exponent.parse().ok().and_then(scale).ok_or_else(|| malformed(""))?;
                 Ok(Token::Number(number.to_owned()))
             }
             _ if first.is_alphabetic() || first == '_' || first == '$' => {

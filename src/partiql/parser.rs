@@ -5,8 +5,9 @@ use std::collections::{BTreeSet, VecDeque};
 use super::{
     ast::{Change, Comparison, Condition, Operand, Path, Returning, Select, Source, Statement},
     lexer::{Placed, Token, tokens},
+    values::without_root,
 };
-use crate::model::AttributeValue;
+use crate::model::{AttributeValue, SharedValue};
 
 /// Deepest nesting of conditions and literals.
 pub(super) const DEPTH_MAX: usize = 100;
@@ -70,14 +71,17 @@ const KEYWORDS: [&str; 43] = [
 /// The types that `attribute_type` knows, as DynamoDB lists them.
 const TYPES: &str = "N,BS,L,B,NULL,M,S,SS,NS,BOOL";
 
+const IS_TYPE: &str = "Unsupported operation: IsType";
+
 /// An error in DynamoDB's words.
 pub(super) fn malformed(why: &str) -> String {
     format!("Statement wasn't well formed, can't be processed: {why}")
 }
 
 /// Parses a statement; `parameters` are the values for its question marks. Errors: DynamoDB's text.
-pub fn parse(statement: &str, parameters: Vec<AttributeValue>) -> Result<Statement, String> {
-    let mut parser = Parser { tokens: tokens(statement)?.into(), parameters: parameters.into(), depth: 0 };
+pub fn parse(statement: &str, parameters: Vec<impl Into<SharedValue>>) -> Result<Statement, String> {
+    let parameters = parameters.into_iter().map(Into::into).collect();
+    let mut parser = Parser { tokens: tokens(statement)?.into(), parameters, depth: 0 };
     let statement = parser.statement()?;
     if parser.sign(";") && !parser.tokens.is_empty() {
         return Err(malformed("Unexpected token after semicolon. (Only one query is allowed.)"));
@@ -95,7 +99,7 @@ pub(super) const UNEVEN: &str = "Number of parameters in request and statement d
 
 pub(super) struct Parser {
     pub tokens: VecDeque<Placed>,
-    pub parameters: VecDeque<AttributeValue>,
+    pub parameters: VecDeque<SharedValue>,
     depth: usize,
 }
 
@@ -180,7 +184,7 @@ impl Parser {
             return Ok(Statement::Update { source, changes, condition, returning: self.returning()? });
         }
         if self.word("delete") {
-            if !self.word("from") || self.tokens.is_empty() {
+            if !self.word("from") || self.tokens.is_empty() || self.is_word("where") {
                 return Err(malformed("Expected identifier for simple path"));
             }
             let source = self.source()?;
@@ -189,6 +193,9 @@ impl Parser {
         }
         if self.word("drop") {
             return Err("Unsupported operation: DropTable".to_owned());
+        }
+        if self.path().is_ok() && self.word("is") {
+            return Err(IS_TYPE.to_owned());
         }
         Err(malformed("Expected data manipulation"))
     }
@@ -272,7 +279,7 @@ impl Parser {
     }
 
     fn filter(&mut self) -> Result<Option<Condition>, String> {
-        if self.word("where") { self.condition().map(Some) } else { Ok(None) }
+        if self.word("where") { self.condition().map(Some).map_err(without_root) } else { Ok(None) }
     }
 
     fn changes(&mut self) -> Result<Vec<Change>, String> {
@@ -303,8 +310,11 @@ impl Parser {
     fn assignment(&mut self) -> Result<Change, String> {
         let path = self.path()?;
         self.expect("=")?;
-        let place = self.tokens.front().map_or((1, 1, 0), |placed| placed.place);
-        let at = format!("at {}:{}:{}", place.0, place.1, place.2);
+        // For a wrong second argument, DynamoDB shows the place of the first.
+        let [at, at_first] = [0, 2].map(|ahead| {
+            let (line, column, length) = self.tokens.get(ahead).map_or((1, 1, 0), |placed| placed.place);
+            format!("at {line}:{column}:{length}")
+        });
         for name in ["set_add", "set_delete"] {
             if !self.is_word(name) {
                 continue;
@@ -319,13 +329,14 @@ impl Parser {
                 return Err(format!("The first argument to {told} must equal the assignment value {at}"));
             }
             return match set {
-                Some(Operand::Value(
-                    set @ (AttributeValue::Ss(_) | AttributeValue::Ns(_) | AttributeValue::Bs(_)),
-                )) if name == "set_add" => Ok(Change::AddTo(path, set)),
-                Some(Operand::Value(
-                    set @ (AttributeValue::Ss(_) | AttributeValue::Ns(_) | AttributeValue::Bs(_)),
-                )) => Ok(Change::DeleteFrom(path, set)),
-                _ => Err(format!("The second argument to {told} must be a value with type SET {at}")),
+                Some(Operand::Value(set)) if matches!(set.type_name(), "SS" | "NS" | "BS") => {
+                    Ok(if name == "set_add" {
+                        Change::AddTo(path, set)
+                    } else {
+                        Change::DeleteFrom(path, set)
+                    })
+                }
+                _ => Err(format!("The second argument to {told} must be a value with type SET {at_first}")),
             };
         }
         Ok(Change::Set(path, self.operand()?))
@@ -385,7 +396,7 @@ impl Parser {
         if let Some(name) = self.function(&CONDITIONS) {
             let condition = self.call(name)?;
             if self.sign("=") {
-                return match self.literal()? {
+                return match self.literal()?.outline() {
                     AttributeValue::Bool(true) => Ok(condition),
                     AttributeValue::Bool(false) => Ok(Condition::Not(Box::new(condition))),
                     _ => Err(malformed("Unexpected term")),
@@ -417,7 +428,8 @@ impl Parser {
                 "Operator or function requires a document path; operator or function: {name}"
             ));
         }
-        if let ("attribute_type", Some(Operand::Value(AttributeValue::S(kind)))) = (name, operands.get(1))
+        if let ("attribute_type", Some(Operand::Value(kind))) = (name, operands.get(1))
+            && let AttributeValue::S(kind) = kind.outline()
             && !TYPES.split(',').any(|known| known == kind)
         {
             return Err(format!("Invalid attribute type name found; type: {kind}, valid types: {{{TYPES}}}"));
@@ -514,10 +526,10 @@ impl Parser {
             "bool" | "boolean" => "BOOL",
             "list" => "L",
             "map" | "struct" | "tuple" => "M",
-            "int4" | "int8" => return Err("Unsupported operation: IsType".to_owned()),
+            "int4" | "int8" => return Err(IS_TYPE.to_owned()),
             _ => return Err(malformed("Expected type name")),
         };
-        let kind = Operand::Value(AttributeValue::S(kind.to_owned()));
+        let kind = Operand::Value(AttributeValue::S(kind.to_owned()).into());
         let condition = Condition::Call("attribute_type", vec![left, kind]);
         Ok(if is_negated { Condition::Not(Box::new(condition)) } else { condition })
     }

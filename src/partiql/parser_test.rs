@@ -5,12 +5,13 @@ use crate::model::{AttributeValue, Number};
 
 fn filter(condition: &str) -> String {
     let statement = format!("SELECT * FROM t WHERE {condition}");
-    let parsed = parse(&statement, Vec::new()).unwrap_or_else(|error| panic!("{condition}: {error}"));
+    let parsed = parse(&statement, Vec::<AttributeValue>::new())
+        .unwrap_or_else(|error| panic!("{condition}: {error}"));
     let Statement::Select(select) = parsed else { panic!("it is a SELECT") };
     let mut text = Text::default();
     let written = text.condition(&select.condition.expect("a condition"));
     let names = text.names.iter().fold(written, |written, (key, name)| written.replace(key, name));
-    text.values.iter().fold(names, |written, (key, value)| match value {
+    text.values.iter().fold(names, |written, (key, value)| match value.outline() {
         AttributeValue::N(number) => written.replace(key, &number.to_string()),
         AttributeValue::S(value) => written.replace(key, &format!("'{value}'")),
         other => written.replace(key, &format!("{other:?}")),
@@ -61,6 +62,8 @@ fn what_is_wrong_is_told_in_dynamodbs_words() {
         ("SELECT * FROM t WHERE a = 1)", "Unexpected token after expression"),
         ("SELECT * FROM t WHERE a IS FOO", "Expected type name"),
         ("DELETE FROM", "Expected identifier for simple path"),
+        ("DELETE FROM WHERE a = 1", "Expected identifier for simple path"),
+        ("SELECT * FROM t WHERE a = 0.5e-2147483647", ""),
         ("SELECT * FROM t WHERE IS NULL", "Unexpected operator"),
         ("SELECT * FROM t WHERE a = LIKE", "Unexpected operator"),
         ("SELECT * FROM t WHERE ORDER BY a", "Unexpected keyword"),
@@ -69,7 +72,7 @@ fn what_is_wrong_is_told_in_dynamodbs_words() {
         ("INSERT INTO 't' VALUE {}", "Expected identifier for simple path"),
         ("SELECT * FROM t WHERE a = 'open", ""),
     ] {
-        let told = parse(statement, Vec::new()).expect_err(statement);
+        let told = parse(statement, Vec::<AttributeValue>::new()).expect_err(statement);
         assert_eq!(told, format!("{MALFORMED}{why}"), "{statement}");
     }
     for (statement, why) in [
@@ -78,6 +81,17 @@ fn what_is_wrong_is_told_in_dynamodbs_words() {
         (
             "INSERT INTO t VALUE {'x': [1, 1e200]}",
             "Number overflow. Attempting to store a number with magnitude larger than supported range under root.x[1]",
+        ),
+        (
+            "UPDATE t SET a = 1e200 WHERE b = 1",
+            "Number overflow. Attempting to store a number with magnitude larger than supported range under root",
+        ),
+        ("a.b IS INT8", "Unsupported operation: IsType"),
+        ("SELECT * FROM t WHERE UPPER(a) = 'A'", "Unrecognized function: upper at 1:23:5"),
+        ("INSERT INTO t VALUE {'a': size(b)}", "Unsupported data type: size under key root at 1:27:4"),
+        (
+            "UPDATE t SET ab = set_delete(ab, 1)",
+            "The second argument to SET_DELETE must be a value with type SET at 1:30:2",
         ),
         ("SELECT a.b, b FROM t", "Duplicate identifiers in select clause: b"),
         (
@@ -88,12 +102,12 @@ fn what_is_wrong_is_told_in_dynamodbs_words() {
         ("SELECT * FROM t WHERE a = ?", "Number of parameters in request and statement don't match."),
         ("INSERT INTO t VALUE {'a': <<>>}", "Empty bags are not supported"),
     ] {
-        assert_eq!(parse(statement, Vec::new()).expect_err(statement), why, "{statement}");
+        assert_eq!(parse(statement, Vec::<AttributeValue>::new()).expect_err(statement), why, "{statement}");
     }
 }
 
 #[test]
 fn deep_nesting_is_refused() {
     let deep = format!("SELECT * FROM t WHERE {}a = 1", "(".repeat(100_000));
-    assert!(parse(&deep, Vec::new()).is_err());
+    assert!(parse(&deep, Vec::<AttributeValue>::new()).is_err());
 }

@@ -8,12 +8,14 @@ use std::cmp::Ordering;
 use super::{
     ast::{Comparison, Condition, Operand, Path, Select, Step},
     keys::{check_key, is_attribute, is_equality, parts},
+    span::{Span, compare},
     text::Text,
 };
-use crate::model::{AttributeValue, KeyAttribute};
+use crate::model::{AttributeValue, KeyAttribute, SharedValue};
 
-/// Most queries of a statement. Further alternatives are left to the filter.
-const BRANCHES_MAX: usize = 256;
+/// Most queries of a statement. Source: Amazon DynamoDB Developer Guide, "PartiQL select statements", of values for `IN`.
+const BRANCHES_MAX: usize = 50;
+const TOO_MANY: &str = "Too many decomposed read operations for a given query.";
 const OVERLAPPING: &str = "Overlapping conditions with range keys are not supported in where clause";
 const ORDER_WITHOUT_WHERE: &str = "Must have WHERE clause in the statement when using ORDER BY clause.";
 const ORDER_WITHOUT_KEY: &str =
@@ -44,9 +46,11 @@ pub struct Branch {
     pub filter: Option<String>,
     /// The placeholders of both.
     pub text: Text,
-    partition: Option<AttributeValue>,
-    /// The lowest and the highest sort key.
-    span: (Option<AttributeValue>, Option<AttributeValue>),
+    partition: Option<SharedValue>,
+    /// The sort keys that it reads.
+    span: Span,
+    /// Whether its key condition says all that the statement says of the sort key.
+    is_plain: bool,
 }
 
 /// Plans a `SELECT`. Errors: DynamoDB's text.
@@ -54,10 +58,7 @@ pub fn plan(select: &Select, keys: Keys<'_>) -> Result<Plan, String> {
     let condition = parts(select.condition.clone());
     let (by_partition, by_sort) = order(select, keys)?;
     refuse_negated(&condition, keys)?;
-    let branches = alternatives(condition.clone(), keys, BRANCHES_MAX);
-    let queries: Option<Vec<Branch>> = branches.into_iter().map(|each| Branch::query(each, keys)).collect();
-    let queries = queries.map(|queries| distinct(queries, keys)).transpose()?.flatten();
-    let Some(mut branches) = queries else {
+    let Some(mut branches) = queries(&condition, keys)? else {
         if !select.order.is_empty() {
             return Err(ORDER_WITHOUT_KEY.to_owned());
         }
@@ -71,14 +72,20 @@ pub fn plan(select: &Select, keys: Keys<'_>) -> Result<Plan, String> {
         let turned =
             |order: Ordering, by: Option<bool>| if by == Some(true) { order.reverse() } else { order };
         branches.sort_by(|a, b| {
-            let partitions = compare(a.partition.as_ref(), b.partition.as_ref());
-            let lowest = compare(a.span.0.as_ref(), b.span.0.as_ref());
+            let partitions = a
+                .partition
+                .iter()
+                .zip(&b.partition)
+                .map(|(a, b)| compare(a, b))
+                .next()
+                .unwrap_or(Ordering::Equal);
+            let lowest = a.span.order(&b.span);
             turned(partitions, by_partition).then(turned(lowest, by_sort))
         });
     }
     let is_keyed = condition.iter().any(|part| {
-matches!(part, Condition::In(left, _) | Condition::Compare(left, ..) if is_attribute(left, keys.0.name.as_str()))
-});
+        matches!(part, Condition::In(left, _) | Condition::Compare(left, ..) if is_attribute(left, keys.0.name.as_str()))
+    });
     Ok(Plan { branches, forward: by_sort != Some(true), is_keyed })
 }
 
@@ -128,7 +135,7 @@ impl Branch {
             (!parts.is_empty()).then(|| parts.join(" AND "))
         };
         let (key, filter) = (joined(key), joined(filter));
-        Self { key, filter, text, partition: None, span: (None, None) }
+        Self { key, filter, text, partition: None, span: Span::ALL, is_plain: true }
     }
 
     /// The query for a condition; `None`: it has no value for the partition key.
@@ -138,53 +145,100 @@ impl Branch {
             return None;
         };
         let mut key = vec![Condition::Compare(left, comparison, Operand::Value(value.clone()))];
-        key.extend(sort.and_then(|sort| take_range(&mut rest, sort.name.as_str())));
-        let span = key.get(1).map_or((None, None), span);
-        Some(Self { partition: Some(value), span, ..Self::new(&key, &rest) })
+        let sort = sort.map(|sort| sort.name.as_str());
+        let on_sort = rest.iter().filter(|part| sort.is_some_and(|sort| mentions(part, sort))).count();
+        key.extend(sort.and_then(|sort| take_range(&mut rest, sort)));
+        let (span, is_plain) = (key.get(1).map_or(Span::ALL, Span::of), on_sort < key.len());
+        Some(Self { partition: Some(value), span, is_plain, ..Self::new(&key, &rest) })
     }
 
     /// Whether this query of a table finds nothing behind the item with this sort key; `None`: the table has no sort key.
     pub fn ends_at(&self, sort: Option<&AttributeValue>, forward: bool) -> bool {
-        let (low, high) = &self.span;
-        let is_of_prefix =
-            low != high && matches!(high, Some(AttributeValue::S(text)) if text.ends_with(char::MAX));
-        self.key.is_some() && !is_of_prefix && sort == if forward { high } else { low }.as_ref()
+        self.key.is_some() && sort == self.span.last(forward)
     }
 
     /// Whether both may find the same item.
     fn meets(&self, other: &Self) -> bool {
-        let is_below = |high: &Option<AttributeValue>, low: &Option<AttributeValue>| {
-            high.is_some() && low.is_some() && compare(high.as_ref(), low.as_ref()).is_lt()
-        };
-        self.partition == other.partition
-            && !is_below(&self.span.1, &other.span.0)
-            && !is_below(&other.span.1, &self.span.0)
+        self.partition == other.partition && self.span.meets(&other.span)
     }
 }
 
-/// Leaves out what is there twice, and checks the types of the keys. `None`: a scan is needed to find each item once.
-fn distinct(queries: Vec<Branch>, (partition, sort): Keys<'_>) -> Result<Option<Vec<Branch>>, String> {
+/// The queries for a condition; `None`: it needs a scan.
+fn queries(condition: &[Condition], keys: Keys<'_>) -> Result<Option<Vec<Branch>>, String> {
+    if !condition.iter().any(|part| names_partition(part, keys.0.name.as_str())) {
+        return Ok(None);
+    }
+    if condition.iter().map(|part| count(part, keys)).fold(1, usize::saturating_mul) > BRANCHES_MAX {
+        return Err(TOO_MANY.to_owned());
+    }
+    let queries = alternatives(condition.to_vec(), keys).into_iter().map(|each| Branch::query(each, keys));
+    let Some(queries) = queries.collect::<Option<Vec<_>>>() else { return Ok(None) };
+    let (partition, sort) = keys;
     let mut kept: Vec<Branch> = Vec::with_capacity(queries.len());
     for query in queries {
-        query.partition.iter().try_for_each(|value| check_key(partition, value))?;
-        let mut ends = query.span.0.iter().chain(&query.span.1);
-        sort.map_or(Ok(()), |sort| ends.try_for_each(|value| check_key(sort, value)))?;
-        if kept.contains(&query) {
-            continue;
+        query.partition.iter().try_for_each(|value| check_key(partition, value.outline()))?;
+        sort.map_or(Ok(()), |sort| query.span.ends().try_for_each(|value| check_key(sort, value.outline())))?;
+        if !kept.contains(&query) {
+            kept.push(query);
         }
-        if kept.iter().any(|other| other.meets(&query)) {
-            return if sort.is_some() { Err(OVERLAPPING.to_owned()) } else { Ok(None) };
-        }
-        kept.push(query);
     }
-    Ok(Some(kept))
+    if !kept.iter().enumerate().any(|(at, query)| kept[..at].iter().any(|other| other.meets(query))) {
+        return Ok(Some(kept));
+    }
+    // DynamoDB compares ranges only if all are plain: otherwise it scans.
+    if sort.is_some() && kept.iter().all(|query| query.is_plain) {
+        return Err(OVERLAPPING.to_owned());
+    }
+    Ok(Some(whole_partitions(kept, condition, partition)))
+}
+
+/// One query for each partition key of these, with the whole condition as its filter. So each item is found once.
+fn whole_partitions(queries: Vec<Branch>, condition: &[Condition], key: &KeyAttribute) -> Vec<Branch> {
+    let mut whole: Vec<Branch> = Vec::new();
+    for value in queries.into_iter().filter_map(|query| query.partition) {
+        if whole.iter().all(|known| known.partition.as_ref() != Some(&value)) {
+            let path = Operand::Path(Path(vec![Step::Name(key.name.to_string())]));
+            let key = Condition::Compare(path, Comparison::Equal, Operand::Value(value.clone()));
+            whole.push(Branch { partition: Some(value), ..Branch::new(&[key], condition) });
+        }
+    }
+    whole
+}
+
+/// Whether each alternative of a condition has a value for the partition key.
+fn names_partition(condition: &Condition, name: &str) -> bool {
+    match condition {
+        Condition::And(all) => all.iter().any(|part| names_partition(part, name)),
+        Condition::Or(all) => all.iter().all(|part| names_partition(part, name)),
+        Condition::In(left, list) => {
+            is_attribute(left, name) && list.iter().all(|value| matches!(value, Operand::Value(_)))
+        }
+        _ => is_equality(condition, name),
+    }
+}
+
+/// Whether a condition reads an attribute.
+fn mentions(condition: &Condition, name: &str) -> bool {
+    let mut text = Text::default();
+    text.condition(condition);
+    text.names.values().any(|known| known == name)
+}
+
+/// How many [`alternatives`] a condition has.
+fn count(condition: &Condition, keys: Keys<'_>) -> usize {
+    match (condition, choices(condition, keys)) {
+        (Condition::And(all), _) => all.iter().map(|part| count(part, keys)).fold(1, usize::saturating_mul),
+        (Condition::Or(all), Some(_)) => {
+            all.iter().map(|part| count(part, keys)).fold(0, usize::saturating_add)
+        }
+        (_, choices) => choices.unwrap_or(1),
+    }
 }
 
 /// The alternatives of a condition, as far as they differ in keys.
-fn alternatives(condition: Vec<Condition>, keys: Keys<'_>, most: usize) -> Vec<Vec<Condition>> {
-    let find =
-        |keys| condition.iter().position(|part| choices(part, keys).is_some_and(|count| count <= most));
-    // Those of the partition key first: without them, the only way is a scan.
+fn alternatives(condition: Vec<Condition>, keys: Keys<'_>) -> Vec<Vec<Condition>> {
+    let find = |keys| condition.iter().position(|part| choices(part, keys).is_some());
+    // Those of the partition key first, so that the queries of one partition key follow each other.
     let choice = find((keys.0, None)).or_else(|| find(keys));
     let mut rest = condition;
     let chosen: Vec<Condition> = match choice.map(|at| rest.remove(at)) {
@@ -196,9 +250,12 @@ fn alternatives(condition: Vec<Condition>, keys: Keys<'_>, most: usize) -> Vec<V
         Some(Condition::Or(all)) => all,
         Some(other) => vec![other],
     };
-    let most = most / chosen.len();
+    if let [only] = &chosen[..] {
+        rest.insert(0, only.clone());
+        return alternatives(rest, keys);
+    }
     let each = chosen.into_iter().map(|one| [parts(Some(one)), rest.clone()].concat());
-    each.flat_map(|condition| alternatives(condition, keys, most)).collect()
+    each.flat_map(|condition| alternatives(condition, keys)).collect()
 }
 
 /// How many alternatives a condition has; `None`: they do not differ in keys.
@@ -255,7 +312,7 @@ fn take_range(rest: &mut Vec<Condition>, sort: &str) -> Option<Condition> {
         && let Condition::Compare(path, over, Operand::Value(first)) = rest[low].clone()
         && let Condition::Compare(_, under, Operand::Value(last)) = rest[high].clone()
         && first.type_name() == last.type_name()
-        && compare(Some(&first), Some(&last)).is_le()
+        && compare(&first, &last).is_le()
     {
         // A query includes both ends. If one is excluded, the filter leaves it out.
         let mut said = Vec::new();
@@ -266,43 +323,6 @@ fn take_range(rest: &mut Vec<Condition>, sort: &str) -> Option<Condition> {
         return Some(Condition::Between(path, Operand::Value(first), Operand::Value(last)));
     }
     exact.or(closed).or(low).or(high).map(|at| rest.remove(at))
-}
-
-/// The lowest and the highest value for which a condition on the sort key may hold.
-fn span(condition: &Condition) -> (Option<AttributeValue>, Option<AttributeValue>) {
-    let value =
-        |operand: &Operand| if let Operand::Value(value) = operand { Some(value.clone()) } else { None };
-    match condition {
-        Condition::Compare(_, Comparison::Equal, right) => (value(right), value(right)),
-        Condition::Compare(_, Comparison::Less | Comparison::LessOrEqual, right) => (None, value(right)),
-        Condition::Compare(_, Comparison::Greater | Comparison::GreaterOrEqual, right) => {
-            (value(right), None)
-        }
-        Condition::Between(_, low, high) => (value(low), value(high)),
-        Condition::Call(_, operands) => {
-            let prefix = value(&operands[1]);
-            let last = match prefix.clone() {
-                Some(AttributeValue::S(text)) => Some(AttributeValue::S(text + "\u{10ffff}")),
-                // Longer than any key.
-                Some(AttributeValue::B(bytes)) => {
-                    Some(AttributeValue::B([&bytes[..], &[0xff; 1025]].concat().into()))
-                }
-                _ => None,
-            };
-            (prefix, last)
-        }
-        _ => (None, None),
-    }
-}
-
-/// Compares values of one key. An absent one is the lowest.
-fn compare(a: Option<&AttributeValue>, b: Option<&AttributeValue>) -> Ordering {
-    match (a, b) {
-        (Some(AttributeValue::S(a)), Some(AttributeValue::S(b))) => a.cmp(b),
-        (Some(AttributeValue::N(a)), Some(AttributeValue::N(b))) => a.cmp(b),
-        (Some(AttributeValue::B(a)), Some(AttributeValue::B(b))) => a.cmp(b),
-        _ => a.is_some().cmp(&b.is_some()),
-    }
 }
 
 #[cfg(test)]

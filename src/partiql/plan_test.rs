@@ -9,13 +9,13 @@ use crate::{
 fn planned(rest: &str) -> Result<Vec<String>, String> {
     let key = |name, kind| KeyAttribute { name: AttributeName::parse(name).expect("a name"), kind };
     let (partition, sort) = (key("p", KeyType::S), key("s", KeyType::N));
-    let parsed = parse(&format!("SELECT * FROM t {rest}"), Vec::new()).expect("it is good");
+    let parsed = parse(&format!("SELECT * FROM t {rest}"), Vec::<AttributeValue>::new()).expect("it is good");
     let Statement::Select(select) = parsed else { panic!("it is a SELECT") };
     let plan = plan(&select, (&partition, Some(&sort)))?;
     let written = plan.branches.iter().map(|Branch { key, filter, text, .. }| {
         let written = [key.as_deref().unwrap_or("scan"), filter.as_deref().unwrap_or_default()].join(" | ");
         let written = text.names.iter().fold(written, |written, (key, name)| written.replace(key, name));
-        text.values.iter().fold(written, |written, (key, value)| match value {
+        text.values.iter().fold(written, |written, (key, value)| match value.outline() {
             AttributeValue::N(number) => written.replace(key, &number.to_string()),
             AttributeValue::S(value) => written.replace(key, value),
             other => written.replace(key, &format!("{other:?}")),
@@ -36,6 +36,12 @@ fn conditions_become_queries() {
         ("WHERE p = 'a' AND s > 3 AND s < 1", &["p = a AND s > 3 | s < 1"]),
         ("WHERE p = 'a' AND (s = 1 OR s = 3)", &["p = a AND s = 1", "p = a AND s = 3"]),
         ("WHERE p = 'a' AND (s < 1 OR s > 3)", &["p = a AND s < 1", "p = a AND s > 3"]),
+        ("WHERE p = 'a' AND (s < 2 OR s > 2)", &["p = a AND s < 2", "p = a AND s > 2"]),
+        ("WHERE p = 'a' AND (s > 2 OR s = 2) ORDER BY s", &["p = a AND s = 2", "p = a AND s > 2"]),
+        (
+            "WHERE p = 'a' AND s <> 1 OR p = 'a' AND s = 2",
+            &["p = a | ((p = a AND s <> 1) OR (p = a AND s = 2))"],
+        ),
         ("WHERE p IN ['b', 'a', 'b'] AND s IN [1, 1]", &["p = b AND s = 1", "p = a AND s = 1"]),
         ("WHERE (p = 'a' AND s = 1) OR (p = 'b' AND x = 2)", &["p = a AND s = 1", "p = b | x = 2"]),
         ("WHERE p = 'a' OR x = 1", &["scan | (p = a OR x = 1)"]),
@@ -60,6 +66,8 @@ fn what_cannot_be_read_is_refused() {
     for (condition, why) in [
         ("WHERE p = 'a' AND (s < 2 OR s < 3)", OVERLAPPING),
         ("WHERE p = 'a' AND (s = 2 OR s < 3)", OVERLAPPING),
+        ("WHERE p = 'a' AND (s <= 2 OR s >= 2)", OVERLAPPING),
+        ("WHERE p IN ['a', 'b', 'c', 'd', 'e', 'f'] AND s IN [1, 2, 3, 4, 5, 6, 7, 8, 9]", TOO_MANY),
         ("ORDER BY p", ORDER_WITHOUT_WHERE),
         ("WHERE x = 1 ORDER BY p", ORDER_WITHOUT_KEY),
         ("WHERE p IN ['a', 'b'] ORDER BY s", ORDER_OF_SEVERAL),

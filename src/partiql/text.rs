@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::ast::{Change, Condition, Operand, Path, Step};
-use crate::model::AttributeValue;
+use crate::model::SharedValue;
 
 /// The placeholders of the expressions written so far.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -11,7 +11,7 @@ pub struct Text {
     /// Names of attributes by placeholder.
     pub names: BTreeMap<String, String>,
     /// Values by placeholder.
-    pub values: BTreeMap<String, AttributeValue>,
+    pub values: BTreeMap<String, SharedValue>,
 }
 
 impl Text {
@@ -40,7 +40,7 @@ impl Text {
         })
     }
 
-    fn value(&mut self, value: &AttributeValue) -> String {
+    fn value(&mut self, value: &SharedValue) -> String {
         let key = format!(":v{}", self.values.len());
         self.values.insert(key.clone(), value.clone());
         key

@@ -1,13 +1,11 @@
 //! Parses values: paths, literals, parameters, functions and sums.
 
-use std::collections::BTreeMap;
-
 use super::{
     ast::{Operand, Path, Step},
     lexer::{Placed, Token},
     parser::{DEPTH_MAX, Parser, UNEVEN, is_keyword, is_operator, malformed},
 };
-use crate::model::{AttributeName, AttributeValue, Number};
+use crate::model::{AttributeName, AttributeValue, Builder, Number, SharedValue};
 
 /// What the error of a number says of its place in a literal.
 const ROOT: &str = " under root";
@@ -45,16 +43,13 @@ impl Parser {
         let opens = matches!(self.tokens.get(1).map(|placed| &placed.token), Some(Token::Sign("(")));
         match self.tokens.front().cloned() {
             Some(Placed { token: Token::Word(word), place: (line, column, length) }) if opens => {
-                Err(format!("Unrecognized function: {word} at {line}:{column}:{length}"))
+                Err(format!("Unrecognized function: {} at {line}:{column}:{length}", word.to_lowercase()))
             }
             Some(Placed { token: Token::Word(word), .. }) if !is_literal(&word) => {
                 self.path().map(Operand::Path)
             }
             Some(Placed { token: Token::Name(_), .. }) => self.path().map(Operand::Path),
-            _ => {
-                let value = self.literal().map_err(|error| error.trim_end_matches(ROOT).to_owned());
-                value.map(Operand::Value)
-            }
+            _ => self.literal().map(Operand::Value),
         }
     }
 
@@ -101,11 +96,37 @@ impl Parser {
         }
     }
 
-    pub(super) fn literal(&mut self) -> Result<AttributeValue, String> {
+    pub(super) fn literal(&mut self) -> Result<SharedValue, String> {
+        if self.sign("?") {
+            return self.parameters.pop_front().ok_or_else(|| UNEVEN.to_owned());
+        }
+        let mut builder = Builder::default();
+        if self.sign("[") {
+            let elements = self.deeper(|parser| parser.list("]"))?;
+            builder.list(|builder| {
+                elements.iter().for_each(|value| builder.element(|builder| builder.shared(value)))
+            });
+        } else if self.sign("{") {
+            builder.map(|builder| self.deeper(|parser| parser.map(builder)))?;
+        } else {
+            return self.scalar_or_set().map(SharedValue::from);
+        }
+        builder.into_value().map_err(|error| error.to_string())
+    }
+
+    fn scalar_or_set(&mut self) -> Result<AttributeValue, String> {
         let number = |text: &str| {
             let number = Number::parse(text);
             number.map(AttributeValue::N).map_err(|error| format!("{error}{ROOT}"))
         };
+        if let Some(Placed { token: Token::Word(word), place: (line, column, length) }) = self.tokens.front()
+            && matches!(self.tokens.get(1).map(|placed| &placed.token), Some(Token::Sign("(")))
+        {
+            let function = word.to_lowercase();
+            return Err(format!(
+                "Unsupported data type: {function} under key root at {line}:{column}:{length}"
+            ));
+        }
         match self.next() {
             Some(Token::Text(text)) => Ok(AttributeValue::S(text)),
             Some(Token::Number(text)) => number(&text),
@@ -113,19 +134,16 @@ impl Parser {
                 Some(Token::Number(text)) => number(&format!("-{text}")),
                 _ => Err(malformed("Unexpected term")),
             },
-            Some(Token::Sign("?")) => self.parameters.pop_front().ok_or_else(|| UNEVEN.to_owned()),
             Some(Token::Word(word)) if word.eq_ignore_ascii_case("true") => Ok(AttributeValue::Bool(true)),
             Some(Token::Word(word)) if word.eq_ignore_ascii_case("false") => Ok(AttributeValue::Bool(false)),
             Some(Token::Word(word)) if word.eq_ignore_ascii_case("null") => Ok(AttributeValue::Null),
             Some(Token::Word(word)) if is_keyword(&word) => Err(malformed("Unexpected keyword")),
-            Some(Token::Sign("[")) => self.deeper(|parser| parser.list("]")).map(AttributeValue::L),
-            Some(Token::Sign("{")) => self.deeper(Self::map),
             Some(Token::Sign("<<")) => set(self.deeper(|parser| parser.list(">>"))?),
             _ => Err(malformed("Unexpected term")),
         }
     }
 
-    fn list(&mut self, close: &str) -> Result<Vec<AttributeValue>, String> {
+    fn list(&mut self, close: &str) -> Result<Vec<SharedValue>, String> {
         let mut values = Vec::new();
         if self.sign(close) {
             return Ok(values);
@@ -140,23 +158,21 @@ impl Parser {
         Ok(values)
     }
 
-    fn map(&mut self) -> Result<AttributeValue, String> {
-        let mut members = BTreeMap::new();
+    fn map(&mut self, builder: &mut Builder) -> Result<(), String> {
         if self.sign("}") {
-            return Ok(AttributeValue::M(members));
+            return Ok(());
         }
         loop {
             let Some(Token::Text(name)) = self.next() else { return Err(malformed("Unexpected term")) };
             self.expect(":")?;
             let name = AttributeName::parse(&name).map_err(|error| error.to_string())?;
             let value = self.literal().map_err(|error| within(error, &format!(".{name}")))?;
-            members.insert(name, value);
+            builder.entry(name.as_str(), |builder| builder.shared(&value));
             if !self.sign(",") {
                 break;
             }
         }
-        self.expect("}")?;
-        Ok(AttributeValue::M(members))
+        self.expect("}")
     }
 }
 
@@ -166,15 +182,24 @@ fn sum(left: Operand, sign: char, right: Operand) -> Result<Operand, String> {
     let pair = |left, sign, right| Operand::Sum(Box::new(left), sign, Box::new(right));
     let add = |one: &Number, adds: bool, other: &Number| {
         let sum = if adds { one.checked_add(other) } else { one.checked_sub(other) };
-        sum.map(|sum| Value(N(sum))).map_err(|error| error.to_string())
+        sum.map(|sum| Value(N(sum).into())).map_err(|error| error.to_string())
     };
     let Operand::Sum(first, inner, second) = left else { return Ok(pair(left, sign, right)) };
-    match (*first, *second, right) {
-        (Value(N(one)), Value(N(other)), any) => Ok(pair(add(&one, inner == '+', &other)?, sign, any)),
-        (Value(N(one)), any, Value(N(other))) => Ok(pair(add(&one, sign == '+', &other)?, inner, any)),
-        (any, Value(N(one)), Value(N(other))) => Ok(pair(any, inner, add(&one, sign == inner, &other)?)),
+    let number = |operand: &Operand| match operand {
+        Value(value) if let N(number) = value.outline() => Some(*number),
+        _ => None,
+    };
+    match (number(&first), number(&second), number(&right)) {
+        (Some(one), Some(other), _) => Ok(pair(add(&one, inner == '+', &other)?, sign, right)),
+        (Some(one), _, Some(other)) => Ok(pair(add(&one, sign == '+', &other)?, inner, *second)),
+        (_, Some(one), Some(other)) => Ok(pair(*first, inner, add(&one, sign == inner, &other)?)),
         _ => Err("In a chain of + and -, all operands but one must be numbers".to_owned()),
     }
+}
+
+/// In a condition, the error of a number that is not in a map or a list has no place.
+pub(super) fn without_root(error: String) -> String {
+    error.trim_end_matches(ROOT).to_owned()
 }
 
 /// Adds where in a literal a number is that is out of range.
@@ -190,12 +215,12 @@ fn is_literal(word: &str) -> bool {
 }
 
 /// A set of these values, which have one type.
-fn set(values: Vec<AttributeValue>) -> Result<AttributeValue, String> {
+fn set(values: Vec<SharedValue>) -> Result<AttributeValue, String> {
     let mixed = || "The elements of a set must have one type: string, number or binary".to_owned();
     let (mut texts, mut numbers, mut binaries) = (Vec::new(), Vec::new(), Vec::new());
     let count = values.len();
     for value in values {
-        match value {
+        match value.outline().clone() {
             AttributeValue::S(text) => texts.push(text),
             AttributeValue::N(number) => numbers.push(number),
             AttributeValue::B(bytes) => binaries.push(bytes),

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::stored::{Current, stored};
 use super::{Action, Change, Error, Indexes, Returns, Units, View, Write, item_key};
 use crate::expression::{Refused, Subject, ast::Update};
-use crate::model::{self, Corrupt, Item, codec, limits::ITEM_ENCODED_BYTES_MAX, lookup};
+use crate::model::{Corrupt, lookup, lookup::Entries, outline_of_item};
 
 /// The result of evaluating a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -137,16 +137,11 @@ fn decide(
 /// The first answer to `write`, made again from its `change`.
 pub fn answer_again(write: &Write, change: &Change) -> Result<Answer, Corrupt> {
     let (old, new) = (change.old.clone(), change.new_image());
-    let decoded = |item: &Option<Bytes>| item.as_ref().map(|item| codec::decode_item(item)).transpose();
     let image = match (write.returns, &write.action) {
         (Returns::AllOld, _) => old,
         (Returns::AllNew, _) => new.clone(),
-        (Returns::UpdatedOld, Action::Update { update, .. }) => {
-            shown(&update.touched_old(decoded(&old)?.as_ref()))
-        }
-        (Returns::UpdatedNew, Action::Update { update, .. }) => {
-            shown(&update.touched_new(decoded(&new)?.as_ref()))
-        }
+        (Returns::UpdatedOld, Action::Update { update, .. }) => touched(update, old.as_ref())?,
+        (Returns::UpdatedNew, Action::Update { update, .. }) => touched(update, new.as_ref())?,
         (Returns::Nothing | Returns::UpdatedOld | Returns::UpdatedNew, _) => None,
     };
     let after = new.as_ref().map_or(Ok(0), |item| lookup::item_size(item))?;
@@ -169,8 +164,6 @@ struct Outcome {
 enum Refusal {
     /// It cannot be done on the item as it is.
     Update(Refused),
-    /// The updated item would exceed a limit.
-    Limit(model::Error),
     /// An index cannot take the updated item: DynamoDB's text.
     Index(String),
 }
@@ -180,8 +173,6 @@ impl Refusal {
         Rejected::Invalid(match self {
             Self::Update(refused) if legacy => refused.legacy_message(),
             Self::Update(refused) => refused.to_string(),
-            Self::Limit(model::Error::ItemTooLarge) => Refused::TooLarge.to_string(),
-            Self::Limit(error) => error.to_string(),
             Self::Index(text) => text,
         })
     }
@@ -194,36 +185,32 @@ fn outcome(
     (update, returns): (&Update, Returns),
     (indexes, stored_key): (&Indexes, &[u8]),
 ) -> Result<Result<Outcome, Refusal>, Corrupt> {
-    let old = old.map(|item| codec::decode_item(item)).transpose()?;
-    // Only a new item is made from its key.
-    let key = if old.is_none() { codec::decode_item(key)? } else { Item::new() };
-    let mut outcome = Outcome::default();
-    if returns == Returns::UpdatedOld {
-        outcome.touched = shown(&update.touched_old(old.as_ref()));
-    }
-    let before = old.clone().filter(|_| indexes.want_old());
-    let new = match update.apply(&key, old) {
+    let new = match update.apply_encoded(key, old.map(|old| &old[..]))? {
         Ok(Some(new)) => new,
-        Ok(None) => return Ok(Ok(outcome)),
+        Ok(None) => return Ok(Ok(Outcome::default())),
         Err(refused) => return Ok(Err(Refusal::Update(refused))),
     };
-    if let Err(error) = new.validate() {
-        return Ok(Err(Refusal::Limit(error)));
+    let mut changed_keys = Vec::new();
+    for name in update.targets().map(|path| &path.name).filter(|name| indexes.have_key(name)) {
+        let [before, after] =
+            [old.map_or(&[][..], |old| old), &new].map(|item| Entries::of_item(item).find(name.as_str()));
+        changed_keys.extend((before? != after?).then_some(name));
     }
-    if let Err(text) = indexes.check_update(before.as_ref(), &new) {
+    if let Err(text) = indexes.check_update(None, &outline_of_item(&new, changed_keys)?) {
         return Ok(Err(Refusal::Index(text)));
     }
-    let encoded = codec::encoded(&new);
-    if encoded.len() > ITEM_ENCODED_BYTES_MAX || indexes.are_too_large(item_key(stored_key), &encoded)? {
-        return Ok(Err(Refusal::Limit(model::Error::ItemTooLarge)));
+    if indexes.are_too_large(item_key(stored_key), &new)? {
+        return Ok(Err(Refusal::Update(Refused::TooLarge)));
     }
-    if returns == Returns::UpdatedNew {
-        outcome.touched = shown(&update.touched_new(Some(&new)));
-    }
-    outcome.new = Some(encoded);
-    Ok(Ok(outcome))
+    let touched = match returns {
+        Returns::UpdatedOld => touched(update, old)?,
+        Returns::UpdatedNew => touched(update, Some(&new))?,
+        Returns::Nothing | Returns::AllOld | Returns::AllNew => None,
+    };
+    Ok(Ok(Outcome { new: Some(new), touched }))
 }
 
-fn shown(attributes: &Item) -> Option<Bytes> {
-    (!attributes.is_empty()).then(|| codec::encoded(attributes))
+/// The attributes of an item that an update touches, if there are any.
+fn touched(update: &Update, item: Option<&Bytes>) -> Result<Option<Bytes>, Corrupt> {
+    Ok(item.map(|item| update.touched(item)).transpose()?.filter(|touched| !touched.is_empty()))
 }

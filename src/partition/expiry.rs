@@ -59,7 +59,7 @@ impl Expiry {
         Ok(Some(Write {
             key,
             action: Action::Expire,
-            condition: Some(Condition::Compare(attribute, Comparator::Equal, Operand::Value(judged))),
+            condition: Some(Condition::Compare(attribute, Comparator::Equal, Operand::Value(judged.into()))),
             returns: Returns::Nothing,
             shows_rejected: false,
             measures: false,

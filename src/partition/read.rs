@@ -13,6 +13,7 @@ use super::{
 };
 use crate::expression::Subject;
 use crate::expression::ast::{Condition, Projection};
+use crate::expression::sharing::{Leaf, Leaves};
 use crate::model::limits::PAGE_ENCODED_BYTES_MAX;
 use crate::model::{Corrupt, IndexSchema, id::TableId, lookup};
 
@@ -28,6 +29,13 @@ pub struct Select {
     /// Present if a local index is read and whole items are wanted of it.
     #[serde(default)]
     pub fetch: Option<Fetch>,
+}
+
+impl Leaves for Select {
+    fn visit(&mut self, visit: &mut dyn FnMut(Leaf<'_>)) {
+        self.filter.visit(visit);
+        self.projection.visit(visit);
+    }
 }
 
 /// How the items of a local index's entries are found.

@@ -3,9 +3,12 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Kept, Reader};
+use super::{Kept, Reader, Step};
 use crate::{
-    expression::ast::{Condition, Update},
+    expression::{
+        ast::{Condition, Update},
+        sharing::{Leaf, Leaves},
+    },
     model::id::CallId,
 };
 
@@ -26,6 +29,24 @@ pub struct Write {
     pub measures: bool,
     /// The call it belongs to; absent if the call will not be repeated.
     pub call: Option<Call>,
+}
+
+impl Leaves for Write {
+    fn visit(&mut self, visit: &mut dyn FnMut(Leaf<'_>)) {
+        self.condition.visit(visit);
+        if let Action::Update { update, .. } = &mut self.action {
+            update.visit(visit);
+        }
+    }
+}
+
+impl Leaves for Step {
+    fn visit(&mut self, visit: &mut dyn FnMut(Leaf<'_>)) {
+        if let Self::Prepare { writes, .. } | Self::Judge { writes, .. } | Self::Commit { writes, .. } = self
+        {
+            writes.visit(visit);
+        }
+    }
 }
 
 /// The call that a write belongs to.

@@ -9,7 +9,7 @@ use proptest::sample::select;
 
 use super::store_test::{Expressions, Store, decode, name, travelled};
 use super::*;
-use crate::expression::ast::{Condition, Path, SetOperand, SetValue, Update};
+use crate::expression::ast::{Condition, Path, Projection, SetOperand, SetValue, Update};
 use crate::expression::{Kind, Subject, values_test};
 use crate::model::{
     AttributeValue, Item, Number, codec, codec::encoded, id::CallId, limits::ITEM_ENCODED_BYTES_MAX,
@@ -165,11 +165,15 @@ impl Wanted {
     }
 
     fn shown(&self, old: Option<&Item>, new: Option<&Item>) -> Option<Item> {
+        let touched = |update: &Update, item: Option<&Item>| {
+            let projection = Projection { paths: update.targets().cloned().collect() };
+            projection.project(item.into()).expect("sound")
+        };
         let shown = match (self.returns, &self.action) {
             (Returns::AllOld, _) => old.cloned(),
             (Returns::AllNew, _) => new.cloned(),
-            (Returns::UpdatedOld, Wish::Update(update)) => Some(update.touched_old(old)),
-            (Returns::UpdatedNew, Wish::Update(update)) => Some(update.touched_new(new)),
+            (Returns::UpdatedOld, Wish::Update(update)) => Some(touched(update, old)),
+            (Returns::UpdatedNew, Wish::Update(update)) => Some(touched(update, new)),
             _ => None,
         };
         shown.filter(|item| !item.is_empty())
@@ -296,7 +300,7 @@ fn an_item_may_be_small_and_its_bytes_too_many() {
     let update = |count: usize| {
         let path = Path { name: name("l"), steps: vec![] };
         let list = AttributeValue::L(vec![AttributeValue::N(large); count]);
-        let value = SetValue::Operand(SetOperand::Value(list));
+        let value = SetValue::Operand(SetOperand::Value(list.into()));
         let update = Update { set: vec![(path, value)], ..Update::default() };
         Write {
             action: Action::Update { key: encoded(&key_item("a")), update, legacy: false },

@@ -7,10 +7,9 @@
 //! Clients may send other encodings. Protobuf allows entries in any order and twice, fields that are missing,
 //! repeated or unknown, overlong varints, and numbers in any notation. `decode` accepts all of it by protobuf's rules
 //! (the last one wins; but a repeated value replaces, it does not merge), and returns what `model` accepts. It trusts
-//! nothing, and `NESTING_MAX` bounds its recursion, not prost's limit. `canonical` is for writes: it also returns the
-//! stored form, and encodes nothing if the item came in that form, as from our own client.
+//! nothing, and `NESTING_MAX` bounds its recursion, not prost's limit. A node uses `encoded`, which builds no tree, and
+//! only checks an item that came in the stored form, as from our own client.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::mem;
 
@@ -21,7 +20,7 @@ use prost::{DecodeError, Message};
 use super::wire::v1;
 use super::wire::v1::attribute_value::{self as wire, Value};
 use crate::model::limits::NESTING_MAX;
-use crate::model::{self, AttributeName, AttributeValue, Error, Number, codec};
+use crate::model::{self, AttributeValue, Builder, EncodedItem, Error, KeyType, Number, SharedValue, codec};
 
 /// The bytes of a message `watertable.v1.Item`. Equality is of bytes: two encodings of one item differ.
 #[derive(Clone, Default)]
@@ -83,23 +82,29 @@ impl Item {
     }
 
     /// Decodes the item from any valid encoding. Errors: those of `model`'s constructors, `NullFalse`, `ValueEmpty`,
-    /// `NestingTooDeep`, `Malformed`. The item's size is not checked.
+    /// `NestingTooDeep`, `Malformed`; `ItemTooLarge` only far beyond the limit.
     pub fn decode(&self) -> Result<model::Item, Error> {
-        Ok(model::Item::from(map(self.as_bytes(), NESTING_MAX)?))
+        codec::decode_item(self.as_bytes()).or_else(|_| self.canonical().map(|(item, _)| item))
     }
 
     /// The item, and its stored form. Errors: as `decode`.
     pub fn canonical(&self) -> Result<(model::Item, Bytes), Error> {
-        if let Ok(item) = codec::decode_item(self.as_bytes()) {
-            let bytes = match &self.0 {
-                Raw::Encoded(bytes) => bytes.clone(),
-                Raw::Collected(bytes) => Bytes::copy_from_slice(bytes),
-            };
-            return Ok((item, bytes));
-        }
-        let item = self.decode()?;
-        let bytes = codec::encoded(&item);
-        Ok((item, bytes))
+        let bytes = self.encoded()?.bytes().clone();
+        Ok((codec::decode_item(&bytes).expect("it is the stored form"), bytes))
+    }
+
+    /// The item in its stored form. Errors: as `decode`.
+    #[doc(hidden)]
+    pub fn encoded(&self) -> Result<EncodedItem, Error> {
+        let bytes = match &self.0 {
+            Raw::Encoded(bytes) => bytes.clone(),
+            Raw::Collected(bytes) => Bytes::copy_from_slice(bytes),
+        };
+        EncodedItem::parse(bytes).or_else(|_| {
+            let mut builder = Builder::default();
+            entries(self.as_bytes(), NESTING_MAX, &mut builder).unwrap_or_else(|error| builder.fail(error));
+            builder.into_item()
+        })
     }
 }
 
@@ -165,38 +170,42 @@ impl Message for Item {
 
 /// Converts from a generated message. Errors: as `Item::decode`, except `Malformed`.
 pub fn value_from_wire(value: &v1::AttributeValue) -> Result<AttributeValue, Error> {
-    from_wire(value, NESTING_MAX)
+    let value = shared_from_wire(value)?;
+    let decoded = |bytes| codec::decode_value(bytes).expect("it is the stored form");
+    Ok(value.encoded().map_or_else(|| value.outline().clone(), decoded))
 }
 
-fn from_wire(value: &v1::AttributeValue, levels: usize) -> Result<AttributeValue, Error> {
-    if levels == 0 {
-        return Err(Error::NestingTooDeep);
+/// As [`value_from_wire`], without building a second tree.
+#[doc(hidden)]
+pub fn shared_from_wire(value: &v1::AttributeValue) -> Result<SharedValue, Error> {
+    let mut builder = Builder::default();
+    from_wire(value, NESTING_MAX, &mut builder);
+    builder.into_value()
+}
+
+fn from_wire(value: &v1::AttributeValue, levels: usize, out: &mut Builder) {
+    let Some(inner) = levels.checked_sub(1) else { return out.fail(Error::NestingTooDeep) };
+    match &value.value {
+        None => out.fail(Error::ValueEmpty),
+        Some(Value::S(text)) => out.string(text),
+        Some(Value::N(text)) => out.number(Number::parse(text)),
+        Some(Value::B(bytes)) => out.binary(bytes),
+        Some(Value::Bool(value)) => out.boolean(*value),
+        Some(Value::Null(flag)) => out.null(*flag),
+        Some(Value::M(map)) => out.map(|out| {
+            map.entries.iter().for_each(|(name, value)| out.entry(name, |out| from_wire(value, inner, out)));
+        }),
+        Some(Value::L(list)) => out.list(|out| {
+            list.elements.iter().for_each(|value| out.element(|out| from_wire(value, inner, out)));
+        }),
+        Some(Value::Ss(set)) => {
+            out.set(KeyType::S, |out| set.members.iter().for_each(|it| out.member(it.as_bytes())))
+        }
+        Some(Value::Ns(set)) => {
+            out.set(KeyType::N, |out| set.members.iter().for_each(|it| out.number_member(Number::parse(it))));
+        }
+        Some(Value::Bs(set)) => out.set(KeyType::B, |out| set.members.iter().for_each(|it| out.member(it))),
     }
-    Ok(match value.value.as_ref().ok_or(Error::ValueEmpty)? {
-        Value::S(text) => AttributeValue::S(text.clone()),
-        Value::N(text) => AttributeValue::N(Number::parse(text)?),
-        Value::B(bytes) => AttributeValue::B(bytes.clone()),
-        Value::Bool(value) => AttributeValue::Bool(*value),
-        Value::Null(true) => AttributeValue::Null,
-        Value::Null(false) => return Err(Error::NullFalse),
-        Value::M(map) => {
-            let pairs = map.entries.iter().map(|(name, value)| {
-                let name = AttributeName::parse(name)?;
-                Ok((name, from_wire(value, levels - 1)?))
-            });
-            AttributeValue::M(pairs.collect::<Result<_, Error>>()?)
-        }
-        Value::L(list) => {
-            let elements = list.elements.iter().map(|value| from_wire(value, levels - 1));
-            AttributeValue::L(elements.collect::<Result<_, Error>>()?)
-        }
-        Value::Ss(set) => AttributeValue::string_set(set.members.clone())?,
-        Value::Ns(set) => {
-            let members = set.members.iter().map(|text| Number::parse(text));
-            AttributeValue::number_set(members.collect::<Result<_, Error>>()?)?
-        }
-        Value::Bs(set) => AttributeValue::binary_set(set.members.clone())?,
-    })
 }
 
 /// Converts to a generated message.
@@ -296,25 +305,27 @@ fn malformed(what: &'static str) -> Error {
     Error::Malformed { what }
 }
 
-/// Reads the repeated field of a message, one element after another.
-fn each<'a, T>(
+/// Reads the repeated field of a message, one element after another. An error is noted at once, before the builder finds
+/// faults that follow from it.
+fn each<'a>(
     bytes: &'a [u8],
-    read: impl Fn(Payload<'a>) -> Result<T, Error>,
-) -> impl Iterator<Item = Result<T, Error>> {
-    Fields { rest: bytes }.filter_map(move |field| match field {
-        Ok((field::EACH, payload)) => Some(read(payload)),
-        Ok(_) => None,
-        Err(error) => Some(Err(error)),
-    })
+    out: &mut Builder,
+    read: impl Fn(Payload<'a>, &mut Builder) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let read = (Fields { rest: bytes }).try_for_each(|field| match field? {
+        (field::EACH, payload) => read(payload, out),
+        _ => Ok(()),
+    });
+    read.inspect_err(|error| out.fail(error.clone()))
 }
 
-/// The entries of a map whose values may nest `levels` deep.
-fn map(bytes: &[u8], levels: usize) -> Result<BTreeMap<AttributeName, AttributeValue>, Error> {
-    each(bytes, |payload| entry(payload.bytes()?, levels)).collect()
+/// Writes the entries of a map whose values may nest `levels` deep.
+fn entries(bytes: &[u8], levels: usize, out: &mut Builder) -> Result<(), Error> {
+    each(bytes, out, |payload, out| entry(payload.bytes()?, levels, out))
 }
 
 /// As protobuf says, a missing name or value is empty; it is therefore refused.
-fn entry(bytes: &[u8], levels: usize) -> Result<(AttributeName, AttributeValue), Error> {
+fn entry(bytes: &[u8], levels: usize, out: &mut Builder) -> Result<(), Error> {
     let (mut name, mut value) = (Payload::Bytes(&[]), Payload::Bytes(&[]));
     for field in (Fields { rest: bytes }) {
         match field? {
@@ -323,14 +334,12 @@ fn entry(bytes: &[u8], levels: usize) -> Result<(AttributeName, AttributeValue),
             _ => {}
         }
     }
-    Ok((AttributeName::parse(name.text()?)?, value_of(value.bytes()?, levels)?))
+    out.entry(name.text()?, |out| value_of(value.bytes()?, levels, out))
 }
 
-/// A value that may nest `levels` deep, itself being the first.
-fn value_of(bytes: &[u8], levels: usize) -> Result<AttributeValue, Error> {
-    if levels == 0 {
-        return Err(Error::NestingTooDeep);
-    }
+/// Writes a value that may nest `levels` deep, itself being the first.
+fn value_of(bytes: &[u8], levels: usize, out: &mut Builder) -> Result<(), Error> {
+    let inner = levels.checked_sub(1).ok_or(Error::NestingTooDeep)?;
     let mut last = None;
     for field in (Fields { rest: bytes }) {
         let (number, payload) = field?;
@@ -339,32 +348,36 @@ fn value_of(bytes: &[u8], levels: usize) -> Result<AttributeValue, Error> {
         }
     }
     let (number, payload) = last.ok_or(Error::ValueEmpty)?;
-    let owned = |payload: Payload<'_>| payload.bytes().map(Bytes::copy_from_slice);
-    let number_of = |payload: Payload<'_>| Number::parse(payload.text()?);
-    Ok(match number {
-        field::S => AttributeValue::S(payload.text()?.to_owned()),
-        field::N => AttributeValue::N(number_of(payload)?),
-        field::B => AttributeValue::B(owned(payload)?),
-        field::BOOL => AttributeValue::Bool(payload.bool()?),
-        field::NULL if payload.bool()? => AttributeValue::Null,
-        field::NULL => return Err(Error::NullFalse),
-        field::M => AttributeValue::M(map(payload.bytes()?, levels - 1)?),
-        field::L => {
-            let elements = each(payload.bytes()?, |element| value_of(element.bytes()?, levels - 1));
-            AttributeValue::L(elements.collect::<Result<_, Error>>()?)
-        }
-        field::SS => {
-            let members = each(payload.bytes()?, |member| member.text().map(str::to_owned));
-            AttributeValue::string_set(members.collect::<Result<_, Error>>()?)?
-        }
-        field::NS => {
-            AttributeValue::number_set(each(payload.bytes()?, number_of).collect::<Result<_, Error>>()?)?
-        }
-        field::BS => {
-            AttributeValue::binary_set(each(payload.bytes()?, owned).collect::<Result<_, Error>>()?)?
-        }
+    match number {
+        field::S => out.string(payload.text()?),
+        field::N => out.number(Number::parse(payload.text()?)),
+        field::B => out.binary(payload.bytes()?),
+        field::BOOL => out.boolean(payload.bool()?),
+        field::NULL => out.null(payload.bool()?),
+        field::M => out.map(|out| entries(payload.bytes()?, inner, out))?,
+        field::L => out.list(|out| {
+            each(payload.bytes()?, out, |element, out| {
+                out.element(|out| value_of(element.bytes()?, inner, out))
+            })
+        })?,
+        field::SS => set_of(payload.bytes()?, KeyType::S, out)?,
+        field::NS => set_of(payload.bytes()?, KeyType::N, out)?,
+        field::BS => set_of(payload.bytes()?, KeyType::B, out)?,
         _ => return Err(Error::ValueEmpty),
-    })
+    }
+    Ok(())
+}
+
+fn set_of(bytes: &[u8], kind: KeyType, out: &mut Builder) -> Result<(), Error> {
+    let member = |member: Payload<'_>, out: &mut Builder| {
+        match kind {
+            KeyType::S => out.member(member.text()?.as_bytes()),
+            KeyType::N => out.number_member(Number::parse(member.text()?)),
+            KeyType::B => out.member(member.bytes()?),
+        }
+        Ok(())
+    };
+    out.set(kind, |out| each(bytes, out, member))
 }
 
 #[cfg(test)]

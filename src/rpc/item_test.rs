@@ -1,8 +1,11 @@
 //! Tests of the item message: spliced bytes against the code that prost generates.
 
+use std::collections::BTreeMap;
+
 use proptest::prelude::*;
 
 use super::*;
+use crate::model::AttributeName;
 use samples::{SAMPLE, items, nested_lists, sample, values, wire_byte};
 
 #[path = "../model/samples_test.rs"]

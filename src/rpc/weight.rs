@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 
 use bytes::Buf;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
-use prost_reflect::{DescriptorPool, Kind, MessageDescriptor};
+use prost_reflect::{DescriptorPool, FieldDescriptor, Kind, MessageDescriptor};
 use tonic::Status;
 
 use super::wire::DESCRIPTORS;
@@ -18,17 +18,18 @@ pub static DESCRIBED: LazyLock<DescriptorPool> =
 
 /// The package that clients speak. Other nodes are trusted.
 const PUBLIC: &str = "watertable.v1";
-/// Most memory of a decoded request, besides its bytes. Room for a million values: five items of the largest size have no more.
-const WEIGHT_MAX: usize = 32 << 20;
-/// About the memory of a string or an attribute value, and of any other message.
-const VALUE_BYTES: usize = 32;
-const MESSAGE_BYTES: usize = 256;
+/// Most memory of a decoded request, besides its bytes. Room for values of 60,000 maps, or 500,000 elements of lists.
+const WEIGHT_MAX: usize = 52 << 20;
+/// The most that [`weight_of`] returns.
+const FIELD_BYTES_MAX: usize = 2560;
+/// What a number with an exponent may take as stored.
+const NUMBER_BYTES: usize = 176;
 /// prost refuses deeper messages.
 const DEPTH_MAX: usize = 100;
 
 /// Errors: `InvalidArgument` if the message has too many parts. Whether it is malformed is left to its decoder.
 pub(super) fn check(package: &str, name: &str, bytes: &[u8]) -> Result<(), Status> {
-    if package != PUBLIC || bytes.len() / 2 * MESSAGE_BYTES <= WEIGHT_MAX {
+    if package != PUBLIC || bytes.len() / 2 * FIELD_BYTES_MAX <= WEIGHT_MAX || !name.ends_with("Request") {
         return Ok(());
     }
     let Some(message) = DESCRIBED.get_message_by_name(&format!("{package}.{name}")) else { return Ok(()) };
@@ -44,6 +45,9 @@ pub(super) fn check(package: &str, name: &str, bytes: &[u8]) -> Result<(), Statu
 
 /// Adds the fields of a message to `weight`. Stops with `None` once that is too much, or where decoding would fail.
 fn weigh(message: &MessageDescriptor, mut bytes: &[u8], depth: usize, weight: &mut usize) -> Option<()> {
+    let is_value = message.name() == "AttributeValue"
+        || message.full_name().starts_with("watertable.v1.AttributeValue.");
+    let mut previous = 0;
     while bytes.has_remaining() {
         let (number, wire_type) = decode_key(&mut bytes).ok()?;
         let field = (wire_type == WireType::LengthDelimited).then(|| message.get_field(number)).flatten();
@@ -53,21 +57,38 @@ fn weigh(message: &MessageDescriptor, mut bytes: &[u8], depth: usize, weight: &m
         };
         let length = usize::try_from(decode_varint(&mut bytes).ok()?).ok()?;
         let contents = bytes.split_off(..length)?;
+        *weight += weight_of(&field, is_value, std::mem::replace(&mut previous, number) != number);
         match field.kind() {
             // An item stays encoded.
             Kind::Message(inner) if inner.name() != "Item" => {
-                let is_value = inner.full_name().starts_with("watertable.v1.AttributeValue.")
-                    || inner.name() == "AttributeValue";
-                *weight += if is_value { VALUE_BYTES } else { MESSAGE_BYTES };
-                weigh(&inner, contents, depth.checked_sub(1)?, weight)?;
+                weigh(&inner, contents, depth.checked_sub(1)?, weight)?
             }
-            _ => *weight += VALUE_BYTES,
+            Kind::String if is_value && (field.name() == "n" || message.name() == "NumberSet") => {
+                *weight +=
+                    NUMBER_BYTES * usize::from(contents.iter().any(|byte| matches!(byte, b'e' | b'E')));
+            }
+            _ => {}
         }
         if *weight > WEIGHT_MAX {
             return None;
         }
     }
     Some(())
+}
+
+/// About the memory of one occurrence of a field, and of what the operation makes of it. Lists and maps double their
+/// capacity; the first element of a list allocates room for four, the first entry of a map for eleven.
+fn weight_of(field: &FieldDescriptor, is_in_value: bool, is_first: bool) -> usize {
+    match (is_in_value, is_first) {
+        (true, true) if field.is_map() => 720,
+        (true, false) if field.is_map() => 144,
+        (true, true) if field.is_list() => 176,
+        (true, false) if field.is_list() => 80,
+        (true, _) => 8,
+        (false, true) if field.is_map() || field.is_list() => FIELD_BYTES_MAX,
+        (false, _) if field.is_list() => 512,
+        (false, _) => 256,
+    }
 }
 
 #[cfg(test)]
@@ -97,6 +118,17 @@ mod tests {
         let keys =
             v1::KeysOfTable { attributes_to_get: vec![String::new(); 1_100_000], ..Default::default() };
         assert!(!is_taken(&v1::BatchGetItemRequest { requests: vec![keys], ..Default::default() }));
+    }
+
+    #[test]
+    fn maps_weigh_more_than_their_entries() {
+        let update = |count| {
+            let map = AttributeValue::M([("a".parse().expect("a name"), AttributeValue::Null)].into());
+            let values = [(":v".to_owned(), value_to_wire(&AttributeValue::L(vec![map; count])))].into();
+            v1::UpdateItemRequest { expression_attribute_values: values, ..Default::default() }
+        };
+        assert!(is_taken(&update(60_000)));
+        assert!(!is_taken(&update(70_000)));
     }
 
     #[test]

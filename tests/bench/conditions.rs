@@ -61,7 +61,7 @@ fn path(text: &str) -> Path {
 }
 
 fn compare(left: &str, comparator: Comparator, right: AttributeValue) -> Condition {
-    Condition::Compare(Operand::Path(path(left)), comparator, Operand::Value(right))
+    Condition::Compare(Operand::Path(path(left)), comparator, Operand::Value(right.into()))
 }
 
 fn filters() -> [(&'static str, Condition); 3] {
@@ -119,8 +119,11 @@ fn conditional_update(criterion: &mut Criterion) {
     let condition = compare("status", Comparator::Equal, text("open".to_owned()));
     let update = Update {
         set: vec![
-            (path("price"), SetValue::Plus(SetOperand::Path(path("price")), SetOperand::Value(number(1)))),
-            (path("status"), SetValue::Operand(SetOperand::Value(text("paid".to_owned())))),
+            (
+                path("price"),
+                SetValue::Plus(SetOperand::Path(path("price")), SetOperand::Value(number(1).into())),
+            ),
+            (path("status"), SetValue::Operand(SetOperand::Value(text("paid".to_owned()).into()))),
         ],
         ..Update::default()
     };

@@ -92,7 +92,7 @@ fn items(count: usize, bytes: usize) -> Items {
 }
 
 fn compare(left: &str, comparator: Comparator, right: AttributeValue) -> Condition {
-    Condition::Compare(Operand::Path(path(left)), comparator, Operand::Value(right))
+    Condition::Compare(Operand::Path(path(left)), comparator, Operand::Value(right.into()))
 }
 
 fn write(n: usize, action: Action, condition: Option<Condition>) -> Write {
@@ -111,11 +111,11 @@ fn writes(criterion: &mut Criterion) {
     let items = items(100, 1024);
     // Item 3 is open, and no item 100 exists.
     let put = |n: usize| Action::Put { item: encode(&item(n + 1, 1024)) };
-    let price = SetValue::Plus(SetOperand::Path(path("price")), SetOperand::Value(number(1)));
+    let price = SetValue::Plus(SetOperand::Path(path("price")), SetOperand::Value(number(1).into()));
     let update = Update {
         set: vec![
             (path("price"), price),
-            (path("status"), SetValue::Operand(SetOperand::Value(text("paid")))),
+            (path("status"), SetValue::Operand(SetOperand::Value(text("paid").into()))),
         ],
         ..Update::default()
     };

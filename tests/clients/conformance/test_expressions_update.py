@@ -380,3 +380,10 @@ def test_2_3_all_old_and_all_new(table):
         key = prepared(table, BEFORE)
         answer = table.update(key, "SET a = :two", {":two": 2}, ReturnValues=wish)
         assert plain(answer["Attributes"]) == key | BEFORE | {"a": a}
+
+
+@pytest.mark.parametrize("path", ["word.piece", "word[0]", "gone.piece", "pieces[0]"])
+def test_2_4_delete_needs_a_map_or_list_around_its_set(table, path):
+    key = prepared(table, {"word": "x", "pieces": {"piece": {"x"}}})
+    with refused(VALIDATION, BAD_PATH):
+        table.update(key, f"DELETE {path} :s", {":s": {"x"}})

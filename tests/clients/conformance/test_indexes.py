@@ -2,7 +2,7 @@
 
 import pytest
 
-from dynamo import IN_USE, NOT_FOUND, VALIDATION, Raw, item_of, plain, refused, schema_of, unique, until, until_active
+from dynamo import IN_USE, NOT_FOUND, VALIDATION, Raw, av, item_of, plain, refused, schema_of, unique, until, until_active
 
 INVALID = "One or more parameter values were invalid: "
 NOT_VALID = "One or more parameter values are not valid. "
@@ -437,6 +437,43 @@ def test_keys_of_several_attributes(db, tables):
             ExpressionAttributeNames={"#d": "day"},
         )
 
+    def legacy(**conditions):
+        return {
+            attribute: {"ComparisonOperator": operator, "AttributeValueList": [av(value)]}
+            for attribute, (operator, value) in conditions.items()
+        }
+
+    place = legacy(land=("EQ", "de"), town=("EQ", "b"))
+    asked = {"TableName": name, "IndexName": "places"}
+    until(lambda: db.query(**asked, KeyConditions=place)["Count"] == 6, "all entries")
+    assert db.query(**asked, KeyConditions=place | legacy(year=("EQ", 1), day=("GT", 6)))["Count"] == 2
+    assert db.query(**asked, KeyConditions=place, QueryFilter=legacy(id=("EQ", "i4")))["Count"] == 1
+    with refused(VALIDATION, "QueryFilter can only contain non-primary key attributes: Primary key attribute: day"):
+        db.query(**asked, KeyConditions=place, QueryFilter=legacy(day=("EQ", 1)))
+    with refused(VALIDATION, "Attempted conditional constraint is not an indexable operation"):
+        db.query(**asked, KeyConditions=place | legacy(year=("NE", 1)))
+    with refused(VALIDATION, "HASH key attributes town must have equality conditions"):
+        db.query(**asked, KeyConditions=legacy(land=("EQ", "de")))
+
+
+def test_no_read_has_a_path_into_the_key_of_an_index(db, orders):
+    key, into = item_of({"id": "a", "at": 1}), {"ProjectionExpression": "shop.piece"}
+    by_id = {"KeyConditionExpression": "id = :v", "ExpressionAttributeValues": item_of({":v": "a"})}
+    for read in [
+        lambda: db.get_item(TableName=orders, Key=key, **into),
+        lambda: db.batch_get_item(RequestItems={orders: {"Keys": [key], **into}}),
+        lambda: db.transact_get_items(TransactItems=[{"Get": {"TableName": orders, "Key": key, **into}}]),
+        lambda: db.query(TableName=orders, **by_id, **into),
+        lambda: db.scan(TableName=orders, FilterExpression="attribute_exists(shop[0])"),
+    ]:
+        with refused(VALIDATION, "Key attributes must be scalars; ", "IndexKey: shop"):
+            read()
+
+
+def test_a_statement_names_each_attribute_that_the_index_lacks_once(db, orders):
+    with refused(VALIDATION, "does not project one or more filter attributes: [a, b]"):
+        db.execute_statement(Statement=f"""SELECT * FROM "{orders}".keys WHERE shop = 's' AND (a = 1 OR b = 1 OR a = 2)""")
+
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Capacities of indexes, and several changes in one call.
@@ -472,6 +509,17 @@ def test_other_capacities_of_an_index_are_stored(db, tables):
     assert found["WarmThroughput"] == warm | {"Status": "ACTIVE"}
     updated(db, name, {"Update": {"IndexName": "by-shop", "OnDemandThroughput": {"MaxReadRequestUnits": -1, "MaxWriteRequestUnits": 9}}})
     assert described(db, name, "by-shop")["OnDemandThroughput"] == {"MaxReadRequestUnits": -1, "MaxWriteRequestUnits": 9}
+
+
+def test_warm_throughput_of_an_index_never_falls(db, booked):
+    def warm(**units):
+        updated(db, booked, {"Update": {"IndexName": "by-shop", "WarmThroughput": units}})
+        return described(db, booked, "by-shop")["WarmThroughput"]
+
+    assert warm(ReadUnitsPerSecond=9) == {"ReadUnitsPerSecond": 9, "WriteUnitsPerSecond": 1, "Status": "ACTIVE"}
+    assert warm(WriteUnitsPerSecond=5) == {"ReadUnitsPerSecond": 9, "WriteUnitsPerSecond": 5, "Status": "ACTIVE"}
+    with refused(VALIDATION, "Requested WriteUnitsPerSecond for WarmThroughput for index by-shop is lower than current"):
+        warm(WriteUnitsPerSecond=4)
 
 
 def test_an_update_of_an_index_that_asks_for_nothing(db, booked):

@@ -40,6 +40,10 @@ def flights(tables):
     ("p = 'BER' AND m.a[1].b = 6", [], [6]),
     ("p = 'BER' AND c >= 2 AND c < 5", [], [2, 3, 4]),
     ("p = 'BER' AND (c = 2 OR c > 7)", [], [2, 8, 9]),
+    ("p = 'BER' AND (c < 2 OR c > 2)", [], [0, 1, *range(3, 10)]),
+    ("p = 'BER' AND (c > 7 OR c = 7) ORDER BY c", [], [7, 8, 9]),
+    ("p = 'BER' AND c <> 0 OR p = 'BER' AND c = 2", [], range(1, 10)),
+    ("p = 'BER' AND NOT c > 2 OR p = 'BER' AND c = 2 OR p = 'TXL'", [], [0, 1, 2, 1]),
     ("p = 'BER' ORDER BY c DESC", [], reversed(range(10))),
     ("p IN ['TXL', 'BER'] AND c < 2 ORDER BY p, c DESC", [], [1, 0, 1]),
     ("p IN ['TXL', 'BER'] AND c = 1", [], [1, 1]),
@@ -130,6 +134,8 @@ def test_a_batch(hash_table, db):
     answers = db.batch_execute_statement(Statements=[{"Statement": scan}])["Responses"]
     assert answers[0]["Error"]["Message"].endswith("must specify the primary key in the where clause.")
     select = f'SELECT * FROM "{hash_table.name}" WHERE p = ?'
+    answers = db.batch_execute_statement(Statements=[{"Statement": select + " AND n = 1", "Parameters": [av(one)]}])["Responses"]
+    assert answers[0]["Error"]["Message"].endswith("must specify the primary key in the where clause.")
     with refused(VALIDATION, "Provided list of item keys contains duplicates"):
         db.batch_execute_statement(Statements=[{"Statement": select, "Parameters": [av(one)]}] * 2)
     answers = db.batch_execute_statement(Statements=[{"Statement": select, "Parameters": [av(p)]} for p in (one, two)])
@@ -200,9 +206,12 @@ def test_a_page_of_many_keys_ends_at_a_megabyte(hash_table):
     assert [len(page["Items"]) for page in pages_of(hash_table, f"WHERE p IN {keys}")] == [3, 2]
 
 
-def test_many_alternatives_are_no_scan(flights):
-    airports = ["TXL", *map(str, range(40))]
-    assert len(run(flights, f"SELECT * FROM T WHERE c IN {list(range(9))} AND p IN {airports} ORDER BY p")) == 1
+def test_a_statement_reads_at_most_fifty_ranges(flights):
+    airports = ["TXL", *map(str, range(24))]
+    assert len(run(flights, f"SELECT * FROM T WHERE c IN [0, 1] AND p IN {airports} ORDER BY p")) == 1
+    with refused(VALIDATION, "Too many decomposed read operations for a given query."):
+        run(flights, f"SELECT * FROM T WHERE c IN [0, 1] AND p IN {[*airports, 'BER']}")
+    assert len(run(flights, f"SELECT * FROM T WHERE c IN {list(range(100))}")) == 11
 
 
 def test_a_read_of_a_missing_table_cancels(flights):

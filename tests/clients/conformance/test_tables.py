@@ -1,11 +1,14 @@
 """Tables: creating, changing, deleting, describing, listing; limits and endpoints (sections 2.1.3, 2.2)."""
 
+import contextlib
 import http.client
 import re
+import threading
 import time
 import urllib.parse
 
 import pytest
+from botocore.exceptions import ClientError
 
 from dynamo import (
     ENDPOINTS,
@@ -533,3 +536,36 @@ def test_2_2_time_to_live_is_off(hash_table, db):
 def test_2_2_time_to_live_of_an_unknown_table(db):
     with refused(NOT_FOUND):
         db.describe_time_to_live(TableName="conformance-unknown")
+
+
+def test_2_2_warm_throughput_begins_at_what_a_table_takes_and_never_falls(tables, db):
+    low = {"WarmThroughput": {"ReadUnitsPerSecond": 100}}
+    lower = "Requested ReadUnitsPerSecond for WarmThroughput for table is lower than "
+    with refused(VALIDATION, lower + "initial throughput for OnDemand"):
+        tables.create(**low)
+    with refused(VALIDATION, lower + "ReadCapacityUnits of ProvisionedThroughput"):
+        tables.create(**low, ProvisionedThroughput={"ReadCapacityUnits": 101, "WriteCapacityUnits": 7})
+    name = tables.create(**low, ProvisionedThroughput={"ReadCapacityUnits": 5, "WriteCapacityUnits": 7}).name
+    with refused(VALIDATION, lower + "current WarmThroughput, decreasing WarmThroughput is not supported"):
+        db.update_table(TableName=name, WarmThroughput={"ReadUnitsPerSecond": 99})
+    db.update_table(TableName=name, WarmThroughput={"WriteUnitsPerSecond": 8})
+    assert described(db, name)["WarmThroughput"] == {"ReadUnitsPerSecond": 100, "WriteUnitsPerSecond": 8, "Status": "ACTIVE"}
+
+
+def test_2_2_a_table_is_created_although_another_client_deletes_it_at_once(tables, db):
+    name, other, done = tables.name(), client(), threading.Event()
+
+    def delete():
+        while not done.is_set():
+            with contextlib.suppress(ClientError):
+                other.delete_table(TableName=name)
+
+    deleter = threading.Thread(target=delete)
+    deleter.start()
+    try:
+        for _ in range(8):
+            until_gone(db, name)
+            assert db.create_table(TableName=name, **schema_of("p:S"), **ON_DEMAND)["TableDescription"]["TableName"] == name
+    finally:
+        done.set()
+        deleter.join()

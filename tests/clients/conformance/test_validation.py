@@ -264,7 +264,7 @@ OPERATOR = "Value 'XOR' at 'conditionalOperator' failed to satisfy constraint: M
     "operation, more, text",
     [
         ("PutItem", {"Item": KEY, "ReturnValues": "OLD"}, "1 validation error detected: " + RETURNED + "UPDATE_NEW, NONE]"),
-        ("UpdateItem", {"Key": KEY, "ReturnValues": "new"}, "1 validation error detected: " + RETURNED + "UPDATED_NEW, NONE]"),
+        ("UpdateItem", {"Key": KEY, "ReturnValues": "new"}, "1 validation error detected: " + RETURNED + "UPDATE_NEW, NONE]"),
         ("PutItem", {"Item": KEY, "Expected": TWO, "ConditionalOperator": "XOR"}, "1 validation error detected: " + OPERATOR),
         (
             "DeleteItem",
@@ -277,6 +277,25 @@ OPERATOR = "Value 'XOR' at 'conditionalOperator' failed to satisfy constraint: M
 def test_d21_words_that_operations_check_by_themselves(operation, more, text):
     answer = wire.call(operation, NAME | more)
     assert (answer.kind, answer.message) == (VALIDATION, text)
+
+
+@pytest.mark.parametrize("operation, asked", [
+    ("BatchGetItem", {"Keys": [KEY]}),
+    ("BatchWriteItem", [{"DeleteRequest": {"Key": KEY}}]),
+])
+def test_d21_a_batch_reports_names_of_tables_with_unknown_words(operation, asked):
+    def message(table):
+        return wire.call(operation, {"RequestItems": {table: asked}, "ReturnConsumedCapacity": "no"}).message
+
+    word = "Value 'no' at 'returnConsumedCapacity' failed to satisfy constraint: Member must satisfy enum value set: [INDEXES, TOTAL, NONE]"
+    assert message("some-table") == f"1 validation error detected: {word}"
+    assert message("no table").startswith("2 validation errors detected: Value '{")
+    assert message("no table").endswith(f"[a-zA-Z0-9_.-]+]; {word}")
+
+
+def test_d21_an_empty_map_of_placeholders_comes_before_syntax():
+    update = NAME | {"Key": KEY, "UpdateExpression": "SET ,", "ExpressionAttributeNames": {}}
+    assert wire.call("TransactWriteItems", {"TransactItems": [{"Update": update}]}).message == "ExpressionAttributeNames must not be empty"
 
 
 def test_d21_the_first_step_with_a_violation_is_told():

@@ -1,0 +1,77 @@
+//! Warm throughput of tables and global indexes. It limits nothing here, but programs see DynamoDB's rules: it begins at
+//! what the table or index can take anyway, and never falls.
+
+use super::requests::WarmThroughput;
+use super::tables::wrong;
+use crate::catalog::{Options, Throughput};
+use crate::node::Error;
+
+/// Of a new on-demand table. Source: Amazon DynamoDB Developer Guide, "Understanding DynamoDB warm throughput".
+const ON_DEMAND: Throughput = Throughput { read: 12_000, write: 4_000 };
+const BELOW_ON_DEMAND: &str = "initial throughput for OnDemand. See: \
+    https://docs.aws.amazon.com/amazondynamodb/latest/developerguide/on-demand-capacity-mode.html#on-demand-capacity-mode-initial";
+const BELOW_CURRENT: &str = "current WarmThroughput, decreasing WarmThroughput is not supported";
+
+/// The warm throughput that a table or an index has: what was asked for, and at least what is provisioned.
+pub(super) fn current(asked: Option<Throughput>, provisioned: Option<Throughput>) -> Throughput {
+    match (asked, provisioned) {
+        (Some(asked), Some(least)) => {
+            Throughput { read: asked.read.max(least.read), write: asked.write.max(least.write) }
+        }
+        (asked, provisioned) => asked.or(provisioned).unwrap_or(ON_DEMAND),
+    }
+}
+
+/// Checks the warm throughput of a new table or index. `subject`: `table`, or `index` and its name.
+pub(super) fn initial(
+    asked: &WarmThroughput,
+    provisioned: Option<Throughput>,
+    subject: &str,
+) -> Result<Throughput, Error> {
+    let least = match provisioned {
+        Some(_) => {
+            ["ReadCapacityUnits of ProvisionedThroughput", "WriteCapacityUnits of ProvisionedThroughput"]
+        }
+        None => [BELOW_ON_DEMAND; 2],
+    };
+    at_least(asked, current(None, provisioned), least, subject)
+}
+
+/// Checks a change of the warm throughput of a table with these options.
+pub(super) fn of_table(asked: &WarmThroughput, options: &Options) -> Result<Throughput, Error> {
+    raised(asked, current(options.warm_throughput, options.billing.provisioned()), "table")
+}
+
+/// Checks a change of warm throughput.
+pub(super) fn raised(
+    asked: &WarmThroughput,
+    current: Throughput,
+    subject: &str,
+) -> Result<Throughput, Error> {
+    at_least(asked, current, [BELOW_CURRENT; 2], subject)
+}
+
+/// What is not asked for is `least`. `names`: what messages call its units for reads and for writes.
+fn at_least(
+    asked: &WarmThroughput,
+    least: Throughput,
+    names: [&str; 2],
+    subject: &str,
+) -> Result<Throughput, Error> {
+    let units = |asked: Option<i64>, least: u64, member: &str, name: &str| {
+        let units =
+            asked.map_or(Some(least), |units| u64::try_from(units).ok().filter(|units| *units >= least));
+        units.ok_or_else(|| {
+            wrong(&format!("Requested {member} for WarmThroughput for {subject} is lower than {name}"))
+        })
+    };
+    Ok(Throughput {
+        read: units(asked.read.as_ref().map(|units| units.0), least.read, "ReadUnitsPerSecond", names[0])?,
+        write: units(
+            asked.write.as_ref().map(|units| units.0),
+            least.write,
+            "WriteUnitsPerSecond",
+            names[1],
+        )?,
+    })
+}
