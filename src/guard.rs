@@ -7,7 +7,7 @@
 //!
 //! - Operations take a [`Guarded`] node, and only [`Guard::admit`] makes one. So no API can go around the guard.
 //! - Each operation has a rule (`rules`). Unless that says that the operation authorizes its own resources, the caller
-//!   needs the action on `*` before anything is decoded. So a new operation is closed until it is opened.
+//!   needs the action on `*`, or on all that it lists, before anything is decoded. So a new operation is closed until it is opened.
 //! - Permissions are read from the catalog at each check. A stream of records ends when its key loses the right.
 //! - A caller without the right does not learn whether a table exists, or what its key is.
 //! - An audited operation is logged even if its client hangs up: its outcome is then *unknown*.

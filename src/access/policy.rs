@@ -91,6 +91,11 @@ impl Policy {
         }
     }
 
+    /// The actions that its statements name, as they are written.
+    pub fn actions(&self) -> impl Iterator<Item = &str> {
+        self.statements.iter().flat_map(|statement| &statement.actions.texts).map(String::as_str)
+    }
+
     /// The text, as it was given.
     pub fn text(&self) -> &str {
         &self.text
@@ -113,8 +118,13 @@ impl FromStr for Policy {
         if statements.is_empty() {
             return invalid("it has no Statement");
         }
+        let has_variables = document.get("Version").and_then(Json::text) == Some("2012-10-17");
         let parse = |(statement, number): (&Json, usize)| {
+            // Unknown variables are refused in every version: older nodes could not read such a policy.
             Statement::parse(statement)
+                .and_then(
+                    |parsed| if has_variables { Ok(parsed) } else { Statement::parse(&statement.literal()) },
+                )
                 .or_else(|PolicyError(why)| invalid(format!("statement {number}: {why}")))
         };
         let statements = statements.iter().zip(1..).map(parse).collect::<Result<_, _>>()?;
@@ -162,6 +172,7 @@ struct Statement {
 /// `Action` or `NotAction`; `Resource` or `NotResource`.
 #[derive(Debug)]
 struct Choice {
+    texts: Vec<String>,
     patterns: Vec<Pattern>,
     is_negated: bool,
 }
@@ -212,8 +223,9 @@ impl Choice {
             (None, Some(json)) => (json, true),
             _ => return invalid(format!("it needs either {name} or Not{name}")),
         };
-        let patterns = json.texts(name)?.iter().map(|text| parse(text)).collect::<Result<_, _>>()?;
-        Ok(Self { patterns, is_negated })
+        let texts = json.texts(name)?;
+        let patterns = texts.iter().map(|text| parse(text)).collect::<Result<_, _>>()?;
+        Ok(Self { texts, patterns, is_negated })
     }
 }
 
@@ -247,6 +259,18 @@ enum Json {
 impl Json {
     fn text(&self) -> Option<&str> {
         if let Self::Text(text) = self { Some(text) } else { None }
+    }
+
+    /// The same with texts in which `${` begins no variable, as in policies without the version 2012-10-17. Source: IAM User
+    /// Guide, "IAM JSON policy elements: Version".
+    fn literal(&self) -> Self {
+        match self {
+            Self::Text(text) => Self::Text(text.replace("${", "${$}{")),
+            Self::List(list) => Self::List(list.iter().map(Self::literal).collect()),
+            Self::Object(members) => {
+                Self::Object(members.iter().map(|(name, value)| (name.clone(), value.literal())).collect())
+            }
+        }
     }
 
     /// The elements of a list, or else the value itself.

@@ -116,6 +116,23 @@ fn conditions_hold_as_in_aws() {
 }
 
 #[test]
+fn variables_need_the_version_that_has_them() {
+    let allows = |version: Option<&str>, key: &str| {
+        let condition = json!({ "StringEquals": { "dynamodb:LeadingKeys": "${aws:username}" } });
+        let mut document = json!({ "Statement": { "Effect": "Allow", "Action": "*", "Resource": "*", "Condition": condition } });
+        if let Some(version) = version {
+            document["Version"] = version.into();
+        }
+        let items = ItemAccess { leading_keys: vec![key.to_owned()], ..ItemAccess::default() };
+        decide(Some(&document.to_string().parse().unwrap()), None, &request(Detail::Items(&items))).is_ok()
+    };
+    for (version, has_variables) in [(Some("2012-10-17"), true), (Some("2008-10-17"), false), (None, false)] {
+        assert_eq!(allows(version, "anna"), has_variables, "{version:?}");
+        assert_eq!(allows(version, "${aws:username}"), !has_variables, "{version:?}");
+    }
+}
+
+#[test]
 fn what_is_not_understood_is_refused() {
     for (more, expected) in [
         (r#""Conditions": {}"#, "statement 1: Conditions is not supported"),

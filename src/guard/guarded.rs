@@ -129,9 +129,9 @@ impl Guarded {
         if let Principal::Key(id, _) = &self.0.principal { call.of_key(id.as_bytes()) } else { call }
     }
 
-    /// Authorizes the operation on `*`.
+    /// Authorizes an operation that names no resource: on `*`, or on all that it lists.
     pub fn authorize_cluster(&self) -> Result<(), Error> {
-        self.check(&self.catalog(), self.0.rule.action, None, &|| "*".to_owned())
+        self.check(&self.catalog(), self.0.rule.action, None, &|| self.0.rule.resource().to_owned())
     }
 
     /// Authorizes the operation on a table.

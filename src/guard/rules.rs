@@ -15,7 +15,7 @@ pub(super) struct Rule {
 pub(super) enum Scope {
     /// On the tables, streams or triggers that the request names. The operation authorizes them.
     Resources,
-    /// On `*`.
+    /// On [`Rule::resource`].
     Cluster,
     /// On `*`, and even with `--insecure-grpc`: it gives or takes access.
     Access,
@@ -107,6 +107,15 @@ impl Rule {
             (Verb::Check, false) => "dynamodb:ConditionCheckItem",
             (Verb::Query, false) => "dynamodb:Query",
             (Verb::Scan, false) => "dynamodb:Scan",
+        }
+    }
+
+    /// The resource of an operation that names none. Lists have a pattern of what they show, which `*` in a policy matches, too.
+    pub fn resource(&self) -> &'static str {
+        match self.operation {
+            "ListTables" => "arn:aws:dynamodb:us-east-1:000000000000:table/*",
+            "ListStreams" => "arn:aws:dynamodb:us-east-1:000000000000:table/*/stream/*",
+            _ => "*",
         }
     }
 

@@ -94,6 +94,27 @@ def test_the_source_address_counts(cluster):
         assert code(cluster.client(cluster.key(name, allow("*", Condition=condition))).list_tables) == expected
 
 
+def test_lists_are_authorized_on_what_they_show(cluster):
+    lists = ["dynamodb:ListTables", "dynamodb:ListStreams"]
+    for name, statements, expected in [
+        ("lists-all", [allow(lists)], None),
+        ("lists-tables", [allow(lists, Resource=ARN + "*")], None),
+        ("lists-one", [allow(lists, Resource=ARN + "one")], DENIED),
+        ("lists-none", [allow("*"), allow(lists, Effect="Deny", Resource=ARN + "*")], DENIED),
+    ]:
+        key = cluster.key(name, *statements)
+        assert code(cluster.client(key).list_tables) == code(cluster.client(key, "dynamodbstreams").list_streams) == expected
+
+
+def test_a_stranger_is_denied_before_expressions_are_looked_at(cluster):
+    cluster.table("private")
+    stranger = cluster.client(cluster.key("stranger", allow("*", Resource=ARN + "other")))
+    wrong = {"TableName": "private", "Key": {"id": {"S": "a"}}, "UpdateExpression": "SET a = :undefined"}
+    assert code(stranger.update_item, **wrong) == code(stranger.transact_write_items, TransactItems=[{"Update": wrong}]) == DENIED
+    assert code(stranger.scan, TableName="private", FilterExpression="a = :undefined") == DENIED
+    assert code(stranger.execute_statement, Statement="SELECT * FROM private WHERE a < true") == DENIED
+
+
 def test_resource_policies(cluster):
     stream, admin, table = cluster.table("shared"), cluster.client(), {"ResourceArn": ARN + "shared"}
     key = cluster.key("guest", allow("dynamodb:ListTables"))
