@@ -18,7 +18,8 @@
 //!
 //! Invariants of filters:
 //! - The event is never built in order to match it. A pattern reads the stored images in place, and only along the
-//!   names that it mentions. Nothing is allocated for a record, unless a binary value is compared as text.
+//!   names that it mentions. Nothing is allocated for a record, unless a binary value is compared as text, or
+//!   dots give several attributes the same path.
 //! - Matching never panics, whatever the pattern and the stored bytes. Damaged bytes give `Corrupt` if they are read,
 //!   and go unnoticed if they are skipped.
 //! - Time is bounded by the size of the pattern times the size of what it names in the record.
@@ -34,7 +35,8 @@
 //! - `$or` needs at least two objects, none of which names an operator at its top; otherwise it is an ordinary name.
 //!   Fields beside it must match as well, even if a branch has the same name: in AWS's library the branch would
 //!   replace them.
-//! - A path does not match a name with dots in it, as it does in AWS's library: attribute names may have dots.
+//! - A path is its names joined by dots: `{"a.b": ..}` and `{"a": {"b": ..}}` mean the same, and both match an attribute
+//!   that is named `a.b`.
 //! - `cidr` matches the whole network, whichever of its addresses is written.
 //!
 //! Two extensions beyond AWS, which rejects the first and never matches the second:

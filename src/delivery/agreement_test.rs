@@ -95,22 +95,26 @@ fn found(
     let Some(((path, alternatives), rest)) = demands.split_first() else {
         return absent
             .iter()
-            .all(|path| !leaves.iter().any(|leaf| leaf.path == *path && together(&leaf.elements, chosen)));
+            .all(|path| !leaves.iter().any(|leaf| is_at(leaf, path) && together(&leaf.elements, chosen)));
     };
     if path.len() == 1 && path[0] == "changed" {
         return alternatives.iter().any(|name| changed(subject, name))
             && found(subject, leaves, rest, chosen, absent);
     }
     let present = leaves.iter().filter(|leaf| {
-        leaf.path == *path
+        is_at(leaf, path)
             && together(&leaf.elements, chosen)
-            && alternatives.iter().any(|test| holds(test, path.last().expect("a name"), &leaf.value))
+            && alternatives.iter().any(|test| holds(test, leaf.path.last().expect("a name"), &leaf.value))
     });
     present.into_iter().any(|leaf| {
         let chosen = [chosen, &leaf.elements].concat();
         found(subject, leaves, rest, &chosen, absent)
     }) || (alternatives.contains(&json!({"exists": false}))
         && found(subject, leaves, rest, chosen, &[absent, std::slice::from_ref(path)].concat()))
+}
+
+fn is_at(leaf: &Leaf, path: &[String]) -> bool {
+    leaf.path.join(".") == path.join(".")
 }
 
 fn changed(subject: &Subject<'_>, name: &Value) -> bool {
@@ -208,7 +212,7 @@ fn number() -> impl Strategy<Value = String> {
 }
 
 fn attribute_name() -> impl Strategy<Value = &'static str> {
-    prop::sample::select(vec!["a", "b", "c", "L", "S"])
+    prop::sample::select(vec!["a", "b", "a.b", "a.S", "L", "S"])
 }
 
 fn attribute_value() -> impl Strategy<Value = Value> {
@@ -291,7 +295,7 @@ fn fields() -> impl Strategy<Value = Value> {
         (leaf(), leaf()).prop_map(|(a, b)| json!({ "S": a, "N": b })),
     ];
     end.prop_recursive(4, 10, 3, |inner| {
-        let names = prop::sample::select(vec!["a", "b", "L", "L", "M", "S"]);
+        let names = prop::sample::select(vec!["a", "b", "L", "L", "M", "S", "a.b", "a.L", "L.M"]);
         let object = prop::collection::btree_map(names, inner, 1..3).prop_map(|map| json!(map));
         let branches = prop::collection::vec(object.clone(), 2..4);
         prop_oneof![
@@ -511,7 +515,7 @@ fn generated_cases_are_worth_something() {
 
     let mut runner = TestRunner::deterministic();
     let mut passed = [[0; 2]; 2];
-    for _ in 0..300 {
+    for _ in 0..400 {
         let any = (pattern().new_tree(&mut runner), image().new_tree(&mut runner));
         let list = (list_pattern().new_tree(&mut runner), list_image().new_tree(&mut runner));
         let any = (any.0.expect("a pattern").current(), any.1.expect("an image").current());

@@ -1,12 +1,10 @@
 //! Whether a pattern matches an event.
 
-use std::cmp::Ordering;
-
 use super::operator::Test;
 use super::pattern::{Filter, Node, Object};
 use super::subject::{Place, Scalar, Subject};
 use crate::model::Corrupt;
-use crate::model::lookup::{Elements, Entries};
+use crate::model::lookup::Entries;
 
 /// The result for a part of a pattern. Below lists it matters why a part matches: if only because something is
 /// absent, that must be absent from all elements, or from the one element where the rest was found.
@@ -44,7 +42,15 @@ impl Filter {
 
 fn object<'a>(subject: &Subject<'a>, wanted: &Object, place: &Place<'a>) -> Result<Found, Corrupt> {
     let mut found = match place {
-        Place::List(elements) => return list(subject, wanted, elements.clone()),
+        Place::List(elements) => {
+            let elements = elements.clone().map(|element| element.map(Place::Value));
+            return among(elements, |place| object(subject, wanted, place));
+        }
+        Place::Several(places) if places.iter().any(is_list) => {
+            let (lists, others): (Vec<_>, Vec<_>) = places.iter().cloned().partition(is_list);
+            let places = lists.into_iter().chain([Place::Several(others)]);
+            return among(places.map(Ok), |place| object(subject, wanted, place));
+        }
         Place::Item(entries) => item(subject, wanted, entries.clone())?,
         Place::Nothing
         | Place::One(_)
@@ -52,7 +58,9 @@ fn object<'a>(subject: &Subject<'a>, wanted: &Object, place: &Place<'a>) -> Resu
         | Place::Event
         | Place::Change
         | Place::Identity(_)
-        | Place::Value(_) => {
+        | Place::Value(_)
+        | Place::Dotted { .. }
+        | Place::Several(_) => {
             let mut found = Found::Absent;
             for field in &wanted.fields {
                 found = found.and(node(subject, &field.node, &subject.child(place, &field.name)?)?);
@@ -85,19 +93,8 @@ fn object<'a>(subject: &Subject<'a>, wanted: &Object, place: &Place<'a>) -> Resu
 /// Matches fields with the entries of an item or a map in a single walk, because both are sorted by name.
 fn item<'a>(subject: &Subject<'a>, wanted: &Object, mut entries: Entries<'a>) -> Result<Found, Corrupt> {
     let mut found = Found::Absent;
-    let mut entry = None;
     for field in &wanted.fields {
-        let name = field.name.as_bytes();
-        let value = loop {
-            if entry.is_none() {
-                entry = entries.next().transpose()?;
-            }
-            match entry.map(|entry| (entry.name.cmp(name), entry.value)) {
-                Some((Ordering::Less, _)) => entry = None,
-                Some((Ordering::Equal, value)) => break Place::Value(value),
-                Some((Ordering::Greater, _)) | None => break Place::Nothing,
-            }
-        };
+        let value = Place::of_attributes(&mut entries, &field.name)?;
         found = found.and(node(subject, &field.node, &value)?);
         if found == Found::No {
             break;
@@ -106,11 +103,18 @@ fn item<'a>(subject: &Subject<'a>, wanted: &Object, mut entries: Entries<'a>) ->
     Ok(found)
 }
 
-/// Matches if one element has everything that is wanted, or if only absence is wanted and no element violates it.
-fn list<'a>(subject: &Subject<'a>, wanted: &Object, elements: Elements<'a>) -> Result<Found, Corrupt> {
-    let mut found = object(subject, wanted, &Place::Nothing)?;
-    for element in elements {
-        match object(subject, wanted, &Place::Value(element?))? {
+fn is_list(place: &Place<'_>) -> bool {
+    matches!(place, Place::List(_))
+}
+
+/// Matches if one place has everything that is wanted, or if only absence is wanted and no place violates it.
+fn among<'a>(
+    places: impl Iterator<Item = Result<Place<'a>, Corrupt>>,
+    find: impl Fn(&Place<'a>) -> Result<Found, Corrupt>,
+) -> Result<Found, Corrupt> {
+    let mut found = find(&Place::Nothing)?;
+    for place in places {
+        match find(&place?)? {
             Found::Present => return Ok(Found::Present),
             Found::Absent => {}
             Found::No => found = Found::No,
@@ -134,12 +138,14 @@ fn leaf(tests: &[Test], place: &Place<'_>) -> Result<Found, Corrupt> {
     match place {
         Place::One(scalar) => test(scalar),
         Place::Set(read, members) => one_of(members.clone(), |member| test(&read(member?)?)),
+        Place::Several(places) => among(places.iter().cloned().map(Ok), |place| leaf(tests, place)),
         Place::Nothing
         | Place::List(_)
         | Place::Event
         | Place::Change
         | Place::Identity(_)
         | Place::Item(_)
+        | Place::Dotted { .. }
         | Place::Value(_) => Ok(if tests.contains(&Test::Exists(false)) { Found::Absent } else { Found::No }),
     }
 }

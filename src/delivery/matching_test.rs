@@ -72,9 +72,64 @@ fn fields_are_all_and_alternatives_any() {
             (r#"{"dynamodb":{"NewImage":{"b":{"B":[{"prefix":"AQ"}]}}}}"#, false),
             (r#"{"dynamodb":["x"]}"#, false),
             (r#"{"eventName":{"x":["INSERT"]}}"#, false),
-            (r#"{"dynamodb.Keys.id.S":["a"]}"#, false),
         ],
     );
+}
+
+#[test]
+fn dots_in_a_name_mean_the_nested_form() {
+    let pair = |x: &str, y: &str| json!({"M": {"x": {"S": x}, "y": {"S": y}}});
+    let new = json!({"kind": {"S": "job"}, "m": pair("1", "2"), "l": {"L": [pair("1", "2"), pair("3", "4")]}});
+    let record = record(&keys(), &Value::Null, &new);
+    check(
+        &subject(&record),
+        &[
+            (r#"{"dynamodb.NewImage.kind.S":["job"]}"#, true),
+            (r#"{"dynamodb.NewImage.kind.S":["other"]}"#, false),
+            (r#"{"dynamodb.NewImage":{"kind.S":["job"],"m":{"M.x":{"S":["1"]}}}}"#, true),
+            (r#"{"dynamodb.NewImage.kind.S":["job"],"dynamodb":{"Keys":{"id.S":["a"]}}}"#, true),
+            (r#"{"dynamodb.NewImage.kind.S":["job"],"dynamodb":{"Keys":{"id.S":["b"]}}}"#, false),
+            (r#"{"dynamodb.NewImage.m.M.x.S":[{"exists":false}]}"#, false),
+            (r#"{"dynamodb.NewImage.m.M.z.S":[{"exists":false}]}"#, true),
+            (r#"{"$or":[{"dynamodb.Keys.id.S":["b"]},{"dynamodb.NewImage.m.M.y.S":["2"]}]}"#, true),
+            (r#"{"dynamodb.NewImage.l.L.M.x.S":["3"],"dynamodb.NewImage.l.L.M.y.S":["4"]}"#, true),
+            (r#"{"dynamodb.NewImage.l.L.M.x.S":["3"],"dynamodb.NewImage.l.L.M.y.S":["2"]}"#, false),
+            (
+                r#"{"dynamodb.NewImage.l.L.M.x.S":["3"],"dynamodb":{"NewImage.kind.S":["job"],"NewImage.l.L.M.y.S":["2"]}}"#,
+                false,
+            ),
+        ],
+    );
+}
+
+#[test]
+fn attributes_with_dots_in_their_names_match() {
+    let long = ["x"; 150].join(".");
+    let new = json!({
+        "a": {"S": "0"}, "a-b": {"S": "1"}, "a.b": {"S": "2"}, "a.S": {"N": "3"}, ".": {"S": "4"}, &long: {"S": "5"},
+        "m": {"M": {"x": {"S": "6"}}}, "m.M.x": {"S": "7"}, "l": {"L": [{"S": "8"}]}, "l.L": {"S": "9"},
+    });
+    let record = record(&keys(), &Value::Null, &new);
+    for (fields, wanted) in [
+        (r#""a.b":{"S":["2"]}"#, true),
+        (r#""a.b":{"S":["0"]}"#, false),
+        (r#""a":{"b":{"S":["2"]}}"#, true),
+        (r#""a.b.S":["2"],"a.S":["0"],"a-b.S":["1"],"a.S.N":["3"]"#, true),
+        (r#""a":{"S":["0"],"b.S":["2"]}"#, true),
+        (r#""a.b.S":[{"exists":false}]"#, false),
+        (r#""a.S":[{"exists":false}]"#, false),
+        (r#""a.c.S":[{"exists":false}]"#, true),
+        (r#"".":{"S":["4"]}"#, true),
+        (&format!(r#""{long}":{{"S":["5"]}}"#), true),
+        (r#""m.M.x.S":["6"]"#, true),
+        (r#""m.M.x.S":["7"]"#, true),
+        (r#""l.L.S":["8"]"#, true),
+        (r#""l.L.S":["9"]"#, true),
+        (r#""l.L.S":["7"]"#, false),
+    ] {
+        let pattern = format!(r#"{{"dynamodb":{{"NewImage":{{{fields}}}}}}}"#);
+        assert_eq!(passes(&pattern, &subject(&record)), wanted, "{pattern}");
+    }
 }
 
 #[test]

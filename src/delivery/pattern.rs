@@ -16,6 +16,10 @@ pub const PATTERN_CHARS_MAX: usize = 4096;
 /// Most names on the path to a leaf, `$or` included. Our limit: bounds the stack. No leaf of an event is as deep.
 const DEPTH_MAX: usize = 100;
 
+/// The depth from which a name with dots stays one name, so that dots do not make a pattern too deep. No event has
+/// names as deep.
+const SPLIT_DEPTH_MAX: usize = 80;
+
 /// Most fields of a pattern after its `$or` are multiplied out where necessary. Our limit: bounds memory and time.
 const FIELDS_MAX: usize = 4096;
 
@@ -137,7 +141,7 @@ impl Parser {
         if self.path.len() >= DEPTH_MAX {
             return self.wrong(format!("more than {DEPTH_MAX} names lie on the way"));
         }
-        let (mut object, mut choices) = (Object::default(), Vec::new());
+        let (mut object, mut choices, mut dotted) = (Object::default(), Vec::new(), Vec::new());
         for (name, value) in map {
             if name == OR
                 && let Some(branches) = branches(value)
@@ -146,6 +150,12 @@ impl Parser {
                 let parse =
                     |(at, branch)| self.below(format!("{OR}[{at}]"), |parser| parser.object(branch, top));
                 choices.push(branches.map(parse).collect::<Result<_, _>>()?);
+                continue;
+            }
+            if let Some((first, rest)) = name.split_once('.').filter(|_| self.path.len() < SPLIT_DEPTH_MAX) {
+                // The nested form. It is merged below, because other names may begin the same.
+                let inner = Value::Object(Map::from_iter([(rest.to_owned(), value.clone())]));
+                dotted.push(self.object(&Map::from_iter([(first.to_owned(), inner)]), top)?);
                 continue;
             }
             self.below(name.clone(), |parser| {
@@ -168,7 +178,8 @@ impl Parser {
             choices.push(lists.collect());
         }
         object.fields.sort_by(|a, b| a.name.cmp(&b.name));
-        self.settle(object, choices)
+        let settled = self.settle(object, choices)?;
+        dotted.iter().try_fold(settled, |all, nested| self.merge(&all, nested))
     }
 
     /// Expands an object into objects without choices: it matches where any of them does.

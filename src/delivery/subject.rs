@@ -56,6 +56,56 @@ pub(super) enum Place<'a> {
     Item(Entries<'a>),
     /// A stored attribute value. In the event: an object with one member, named by its type.
     Value(&'a [u8]),
+    /// Inside the name of an attribute, after one of its dots: the rest of the name, and the stored value.
+    Dotted {
+        rest: &'a [u8],
+        value: &'a [u8],
+    },
+    /// Places that have the same path, as `a` and `a.b` have the path `a`. None is `Nothing` or `Several`.
+    Several(Vec<Place<'a>>),
+}
+
+impl<'a> Place<'a> {
+    /// The attributes of an item or a map that have a name, or begin with it and a dot. Moves `entries` past the smaller
+    /// names. Errors: `Corrupt` if an entry does not decode.
+    pub(super) fn of_attributes(entries: &mut Entries<'a>, name: &str) -> Result<Self, Corrupt> {
+        let (mut place, mut ahead) = (Self::Nothing, entries.clone());
+        while let Some(entry) = ahead.next().transpose()? {
+            if entry.name.starts_with(name.as_bytes()) {
+                place = place.and(Self::within_name(entry.name, entry.value, name));
+            } else if entry.name < name.as_bytes() {
+                *entries = ahead.clone();
+            } else {
+                break;
+            }
+        }
+        Ok(place)
+    }
+
+    /// Where `name` leads in what is left of an attribute's name.
+    fn within_name(left: &'a [u8], value: &'a [u8], name: &str) -> Self {
+        match left.strip_prefix(name.as_bytes()) {
+            Some([]) => Self::Value(value),
+            Some([b'.', rest @ ..]) => Self::Dotted { rest, value },
+            Some(_) | None => Self::Nothing,
+        }
+    }
+
+    /// Both places together.
+    fn and(self, other: Self) -> Self {
+        match (self, other) {
+            (Self::Nothing, only) | (only, Self::Nothing) => only,
+            (Self::Several(mut all), Self::Several(more)) => {
+                all.extend(more);
+                Self::Several(all)
+            }
+            (Self::Several(mut all), one) | (one, Self::Several(mut all)) => {
+                all.push(one);
+                Self::Several(all)
+            }
+            (one, other) => Self::Several(vec![one, other]),
+        }
+    }
 }
 
 /// A value of the event that is neither an object nor an array.
@@ -110,7 +160,12 @@ impl<'a> Subject<'a> {
                 (kind, value) if kind == name => value,
                 _ => Place::Nothing,
             },
-            Place::Item(entries) => entries.clone().find(name)?.map_or(Place::Nothing, Place::Value),
+            Place::Item(entries) => Place::of_attributes(&mut entries.clone(), name)?,
+            Place::Dotted { rest, value } => Place::within_name(rest, value, name),
+            Place::Several(places) => {
+                let mut children = places.iter().map(|place| self.child(place, name));
+                children.try_fold(Place::Nothing, |all, child| child.map(|child| all.and(child)))?
+            }
             Place::Nothing | Place::One(_) | Place::Set(..) | Place::List(_) => Place::Nothing,
         })
     }

@@ -145,6 +145,7 @@ fn shown<'a>(subject: &Subject<'a>, place: &Place<'a>, like: &Value) -> Value {
                 .map(|(element, like)| shown(subject, &Place::Value(element.expect("sound")), like))
                 .collect()
         }
+        Place::Dotted { .. } | Place::Several(_) => panic!("no name here has a dot"),
         Place::Event | Place::Change | Place::Identity(_) | Place::Item(_) | Place::Value(_) => {
             let names = like.as_object().expect("an object where there is one").keys();
             names
