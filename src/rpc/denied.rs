@@ -10,8 +10,10 @@ use ipnet::IpNet;
 
 use super::{Connector, Io};
 
-/// Link-local addresses, and the others at which clouds have their metadata services.
-const METADATA: &str = "169.254.0.0/16 fe80::/10 fd00:ec2::254 fd20:ce::254 100.100.100.200 168.63.129.16";
+/// Link-local addresses, and the others at which clouds have their metadata services and hand out credentials: AWS
+/// (instances and EKS), Google, Alibaba, Azure, Oracle, Akamai and Scaleway.
+const METADATA: &str = "169.254.0.0/16 fe80::/10 fd00:ec2::254 fd00:ec2::23 fd20:ce::254 100.100.100.200 168.63.129.16 \
+                        192.0.0.192 fd00:c1::a9fe:a9fe fd00:a9fe:a9fe::1 fd00:42::42";
 /// A connection to an unspecified address reaches this machine, too.
 const LOOPBACK: &str = "127.0.0.0/8 0.0.0.0/8 ::1 ::";
 /// Sources: RFC 1918, 6598, 4193.
@@ -42,6 +44,10 @@ impl DeniedAddresses {
         lists.flat_map(|list| list.split(' ')).map(range).collect::<Result<_, _>>().map(Self)
     }
 
+    fn contains(&self, address: IpAddr) -> bool {
+        self.0.iter().any(|range| range.contains(&address.to_canonical()))
+    }
+
     /// A connector that refuses these addresses.
     pub fn around(self, below: Arc<dyn Connector>) -> Arc<dyn Connector> {
         if self.0.is_empty() { below } else { Arc::new(Filtering(self, below)) }
@@ -52,12 +58,12 @@ struct Filtering(DeniedAddresses, Arc<dyn Connector>);
 
 impl Connector for Filtering {
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Io>> {
-        let (DeniedAddresses(denied), below) = (self.0.clone(), self.1.clone());
+        let (denied, below) = (self.0.clone(), self.1.clone());
         Box::pin(async move {
             let why = "the operator has forbidden calls to this address (--function-deny)";
             let mut result = Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
             for found in tokio::net::lookup_host(address).await? {
-                if result.is_err() && !denied.iter().any(|range| range.contains(&found.ip().to_canonical())) {
+                if result.is_err() && !denied.contains(found.ip()) {
                     result = below.connect(found.to_string()).await;
                 }
             }
@@ -70,6 +76,24 @@ impl Connector for Filtering {
 mod tests {
     use super::*;
     use crate::rpc::TcpConnector;
+
+    #[test]
+    fn metadata_names_the_clouds_services_and_not_their_neighbours() {
+        let denied = DeniedAddresses::parse(&["metadata".to_owned()]).unwrap();
+        for (address, is_denied) in [
+            ("169.254.170.23", true),
+            ("::ffff:169.254.169.254", true),
+            ("fd00:ec2::23", true),
+            ("fd00:ec2::254", true),
+            ("192.0.0.192", true),
+            ("fd00:c1::a9fe:a9fe", true),
+            ("fd00:42::42", true),
+            ("fd00:42::43", false),
+            ("10.0.0.1", false),
+        ] {
+            assert_eq!(denied.contains(address.parse().unwrap()), is_denied, "{address}");
+        }
+    }
 
     #[tokio::test]
     async fn no_spelling_reaches_a_denied_address() {
