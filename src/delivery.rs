@@ -11,6 +11,7 @@
 //!   read, the time and the answers, and decides the next step.
 //! - A lane delivers records in order and skips none. What is saved of it ([`LaneProgress`]) is enough for another
 //!   node to continue with the same batches and counts of attempts.
+//! - [`Turns`] keep the calls of all lanes, on all nodes, within a trigger's [`CallLimit`].
 //!
 //! A [`Filter`] is a few patterns in the language of AWS Lambda's event filtering, which is EventBridge's ("event
 //! ruler"). A [`Subject`] is a record seen as the event Lambda would deliver for it. A record passes if any pattern
@@ -67,6 +68,7 @@ mod progress;
 mod settings;
 mod subject;
 mod text;
+mod turns;
 
 pub use answer::{Answer, Asked, Face, Failure, STATE_BYTES_MAX, Verdict};
 pub use event::{GivenUp, event_of};
@@ -74,7 +76,8 @@ pub use lane::{BATCH_BYTES_MAX, Batch, Condition, Lane, Parcel, Rules, Step, Win
 pub use pattern::{FILTERS_MAX, Filter, PATTERN_CHARS_MAX, PatternError};
 pub use progress::{LaneProgress, Try};
 pub use settings::{
-    BATCH_RECORDS_MAX, BATCHING_WINDOW_MS_MAX, Destination, PARALLEL_MAX, RECORD_AGE_MS, RETRIES_MAX, Secret,
+    BATCH_RECORDS_MAX, BATCHING_WINDOW_MS_MAX, CONCURRENCY_MAX, Concurrency, Destination, Echoed, PARALLEL_MAX, RECORD_AGE_MS, RETRIES_MAX, Secret,
     Settings, SettingsError, TIMEOUT_MS_MAX, TUMBLING_MS_MAX, check_target,
 };
 pub use subject::{Identity, Subject};
+pub use turns::{CallLimit, CallPhase, TURN_RENEWAL_MS, TurnRequest, Turns};

@@ -27,6 +27,7 @@ mod progress;
 mod sealed;
 mod trigger;
 mod triggers;
+mod turn;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -42,7 +43,7 @@ pub use triggers::{Redriven, StartTrigger};
 use crate::{
     catalog::ConsumerKey,
     node::{Error, Node},
-    telemetry::gauge,
+    telemetry::duration_gauge,
 };
 
 /// A node with its feeds. Cheap to clone.
@@ -56,6 +57,7 @@ pub struct Feeds {
 #[derive(Default)]
 struct Own {
     progress: progress::Progress,
+    lines: turn::Lines,
     /// The ids of consumer members served here.
     members: Mutex<BTreeSet<u64>>,
     /// Held while items are copied into a new index.
@@ -89,6 +91,7 @@ impl Feeds {
         feeds.spawn("progress", progress::run(feeds.clone()));
         feeds.spawn("indexes", indexes::run(feeds.clone()));
         feeds.spawn("triggers", triggers::run(feeds.clone()));
+        feeds.spawn("turns", feeds.node.clone().grant_turns());
         feeds.spawn("consumers", consumers::run(feeds.clone()));
         feeds
     }
@@ -96,15 +99,15 @@ impl Feeds {
     /// All metrics of the node and its feeds, in Prometheus' text format.
     pub fn render_metrics(&self) -> String {
         let out = &mut self.node.render_metrics();
-        gauge(
+        duration_gauge(
             out,
-            "trigger_lag_milliseconds",
+            "trigger_lag",
             "Age of the oldest record that a trigger has read and not delivered, of the shards delivered here.",
             &self.trigger_lags(),
         );
-        gauge(
+        duration_gauge(
             out,
-            "consumer_lag_milliseconds",
+            "consumer_lag",
             "Age of the oldest record that is not acknowledged, of the shards led here.",
             &self.consumer_lags(),
         );

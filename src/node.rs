@@ -57,6 +57,7 @@ mod steps;
 mod streams;
 mod term;
 mod trimmer;
+mod turns;
 
 pub use crate::raft::Role;
 pub use attempts::answer_within;

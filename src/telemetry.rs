@@ -15,7 +15,7 @@ mod process;
 
 pub use calls::{FunctionCall, FunctionCalls};
 pub use deprecated::with_former_names;
-pub use exposition::{Histogram, counter, gauge, unlabelled};
+pub use exposition::{Histogram, counter, duration_gauge, gauge, unlabelled};
 pub use load::{LoadHistory, LoadSample, SAMPLE_MS};
 pub use operations::OperationCounts;
 pub use process::render_process;

@@ -34,7 +34,7 @@ pub struct Trigger {
     pub streams: Streams,
     /// The address of its function.
     pub target: String,
-    /// The name of its function, if it was given by name.
+    /// The name of its function, with its version or alias, if it was given by name. Since format 8 also an ARN.
     pub function: Option<String>,
     /// How it delivers.
     pub settings: Settings,

@@ -21,6 +21,10 @@ pub(super) struct Settings {
     /// Concurrent calls per shard, 1 to 10; each partition key stays in order [default: 1].
     #[arg(long, value_name = "N")]
     parallel: Option<u32>,
+    /// Concurrent calls over all shards, 1 to 1000; -1: no limit; 0: 1 for Lambda's runtime emulator, else no limit
+    /// [default: 0].
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    concurrency: Option<i32>,
     /// How often to retry a failed batch; -1: until its records are too old [default: -1].
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     retries: Option<i32>,
@@ -81,6 +85,7 @@ impl Settings {
             on_failure: self.on_failure.clone(),
             timeout_millis: self.call_timeout.map(ms),
             secret: self.secret.clone(),
+            maximum_concurrency: self.concurrency,
         }
     }
 

@@ -150,8 +150,8 @@ async fn deliver(
 
 /// Interprets an answer by the rules for functions.
 fn verdict(answer: &str, batch: &[Record]) -> Verdict {
-    let answer =
-        Answer { status: 200, function_error: None, body: Bytes::copy_from_slice(answer.as_bytes()) };
+    let body = Bytes::copy_from_slice(answer.as_bytes());
+    let answer = Answer { status: 200, function_error: None, has_error_type: false, body };
     let contains = |number: streams::SequenceNumber| {
         let number = number.to_string();
         batch.iter().any(|record| record.sequence_number.as_str() == number)

@@ -37,6 +37,8 @@ pub struct Answer {
     pub status: u16,
     /// The header `X-Amz-Function-Error`: the kind of failure, if the function failed.
     pub function_error: Option<String>,
+    /// Whether it has the header `X-Amzn-ErrorType`, by which an error of Lambda itself is known.
+    pub has_error_type: bool,
     /// What the function returned.
     pub body: Bytes,
 }
@@ -58,7 +60,7 @@ pub enum Verdict {
     },
     /// The function failed, and with it the whole batch.
     Failed(Failure),
-    /// The function was not called, because it was throttled or unreachable. This does not count as an attempt.
+    /// The function was not called, because it was throttled, unreachable or not ready. This does not count as an attempt.
     Busy(Failure),
 }
 
@@ -125,11 +127,23 @@ impl Answer {
         }
     }
 
+    /// Whether the answer is an error from before the function ran. Source: AWS Lambda Developer Guide, "Retain
+    /// discarded records for a DynamoDB event source".
+    fn was_not_called(&self, face: Face) -> bool {
+        match (face, self.status) {
+            (_, 429 | 503) => true,
+            // From a proxy in front of it. From Lambda's runtime emulator, 502 is a crashed runtime.
+            (Face::Webhook, status) => status == 502,
+            (Face::Lambda, _) if self.function_error.is_some() => false,
+            // The emulator does not name its errors.
+            (Face::Lambda, 404 | 409) => true,
+            (Face::Lambda, status) => status >= 400 && self.has_error_type,
+        }
+    }
+
     /// The failure shown by status, header or an error object.
     fn failure(&self, face: Face) -> Option<Verdict> {
-        // From a webhook, 502 is the answer of a proxy in front of it; from Lambda's runtime emulator, it is a
-        // crashed runtime.
-        if matches!(self.status, 429 | 503) || (face == Face::Webhook && self.status == 502) {
+        if self.was_not_called(face) {
             let error = format!("the function was not called: status {}{}", self.status, self.excerpt());
             return Some(Verdict::Busy(self.because(error, None)));
         }
@@ -193,6 +207,7 @@ fn lowest_failure(
 ) -> Result<Option<SequenceNumber>, &'static str> {
     let failures = match value {
         Value::Null => return Ok(None),
+        Value::Array(list) if list.is_empty() => return Ok(None),
         Value::Object(members) => match members.get("batchItemFailures") {
             None | Some(Value::Null) => return Ok(None),
             Some(Value::Array(failures)) => failures,
@@ -221,7 +236,8 @@ mod tests {
 
     fn verdict(face: Face, status: u16, error: Option<&str>, body: &str, state: bool) -> Verdict {
         let body = body.replace("#5", &number(5).to_string()).replace("#7", &number(7).to_string());
-        let answer = Answer { status, function_error: error.map(str::to_owned), body: body.into() };
+        let function_error = error.map(str::to_owned);
+        let answer = Answer { status, function_error, has_error_type: false, body: body.into() };
         let contains = |at: SequenceNumber| (3..8).contains(&at.index);
         answer.verdict(Asked { face, report_failures: true, wants_state: state, contains: &contains })
     }
@@ -233,6 +249,7 @@ mod tests {
             " ",
             "null",
             "{}",
+            "[]",
             r#"{"batchItemFailures":[]}"#,
             r#"{"batchItemFailures":null}"#,
             r#"{"x":1}"#,
@@ -290,6 +307,8 @@ mod tests {
         for (face, status, busy) in [
             (Face::Lambda, 429, true),
             (Face::Lambda, 503, true),
+            (Face::Lambda, 404, true),
+            (Face::Lambda, 409, true),
             (Face::Lambda, 500, false),
             (Face::Lambda, 502, false),
             (Face::Lambda, 400, false),
@@ -302,6 +321,18 @@ mod tests {
             assert_eq!(matches!(verdict, Verdict::Busy(_)), busy, "{face:?} {status}");
             assert_eq!(matches!(verdict, Verdict::Failed(_)), !busy, "{face:?} {status}");
         }
+    }
+
+    #[test]
+    fn errors_that_lambda_names_come_before_the_invocation() {
+        for status in [400, 403, 404, 409, 500, 502] {
+            let answer = Answer { status, function_error: None, has_error_type: true, body: Bytes::new() };
+            assert!(matches!(answer.failure(Face::Lambda), Some(Verdict::Busy(_))), "{status}");
+            let ran = Answer { function_error: Some("Unhandled".to_owned()), ..answer };
+            assert!(matches!(ran.failure(Face::Lambda), Some(Verdict::Failed(_))), "{status}");
+        }
+        let gateway = Answer { status: 500, function_error: None, has_error_type: true, body: Bytes::new() };
+        assert!(matches!(gateway.failure(Face::Webhook), Some(Verdict::Failed(_))));
     }
 
     #[test]

@@ -11,6 +11,8 @@ pub const BATCH_RECORDS_MAX: u32 = 10_000;
 pub const BATCHING_WINDOW_MS_MAX: u64 = 300_000;
 /// Most batches of one shard that are delivered at once.
 pub const PARALLEL_MAX: u32 = 10;
+/// The largest limit of calls at once that can be set. Source: the same, "ScalingConfig".
+pub const CONCURRENCY_MAX: u32 = 1000;
 /// Most retries that can be set.
 pub const RETRIES_MAX: u32 = 10_000;
 /// Smallest and largest age limit that can be set, milliseconds.
@@ -52,6 +54,36 @@ pub struct Settings {
     pub timeout_ms: u64,
     /// The secret that calls are signed with.
     pub secret: Option<Secret>,
+    /// How many calls may run at once, over all shards. Since format 8.
+    #[serde(default)]
+    pub concurrency: Concurrency,
+    /// What Lambda's API shows again. Since format 8.
+    #[serde(default)]
+    pub echoed: Echoed,
+}
+
+/// How many calls of a trigger may run at once.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Concurrency {
+    /// One if the target is Lambda's runtime interface emulator, which crashes at a second; else any number.
+    #[default]
+    ByTarget,
+    /// Any number.
+    Unlimited,
+    /// 1 to 1,000.
+    AtMost(u32),
+}
+
+/// Parameters of an event source mapping that have no effect here. Tools such as Terraform compare them with what they
+/// have asked for.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Echoed {
+    /// `MetricsConfig.Metrics`.
+    pub metrics: Vec<String>,
+    /// `LoggingConfig.SystemLogLevel`.
+    pub log_level: Option<String>,
+    /// `KMSKeyArn`.
+    pub kms_key_arn: Option<String>,
 }
 
 /// The secret that calls are signed with. Never shown to clients.
@@ -79,6 +111,8 @@ impl Default for Settings {
             on_failure: None,
             timeout_ms: 60_000,
             secret: None,
+            concurrency: Concurrency::ByTarget,
+            echoed: Echoed::default(),
         }
     }
 }
@@ -114,6 +148,15 @@ pub enum SettingsError {
 }
 
 impl Settings {
+    /// How many calls of the function at this address may run at once; `None`: any number.
+    pub fn calls_max(&self, target: &str) -> Option<u32> {
+        match self.concurrency {
+            Concurrency::ByTarget => emulator_of(target).map(|_| 1),
+            Concurrency::Unlimited => None,
+            Concurrency::AtMost(calls) => Some(calls),
+        }
+    }
+
     /// Checks the settings and returns their filter. Errors: the first setting that is invalid.
     pub fn check(&self) -> Result<Filter, SettingsError> {
         let within = |name, value: u64, (min, max): (u64, u64)| match (min..=max).contains(&value) {
@@ -123,6 +166,9 @@ impl Settings {
         within("BatchSize", self.batch_size.into(), (1, BATCH_RECORDS_MAX.into()))?;
         within("MaximumBatchingWindow (milliseconds)", self.batching_window_ms, (0, BATCHING_WINDOW_MS_MAX))?;
         within("ParallelizationFactor", self.parallel.into(), (1, PARALLEL_MAX.into()))?;
+        if let Concurrency::AtMost(calls) = self.concurrency {
+            within("MaximumConcurrency", calls.into(), (1, CONCURRENCY_MAX.into()))?;
+        }
         if let Some(retries) = self.retries_max {
             within("MaximumRetryAttempts", retries.into(), (0, RETRIES_MAX.into()))?;
         }
@@ -144,6 +190,11 @@ impl Settings {
         }
         Ok(Filter::parse(&self.filters)?)
     }
+}
+
+/// What comes before the path of Lambda's runtime interface emulator, if an address has that path.
+pub(super) fn emulator_of(target: &str) -> Option<&str> {
+    target.split('?').next()?.strip_suffix("/2015-03-31/functions/function/invocations")
 }
 
 /// Checks the address of a function. Errors: what is wrong with it.
@@ -218,6 +269,10 @@ mod tests {
         assert_eq!(
             wrong(|it| it.record_age_ms_max = Some(59_999)),
             "MaximumRecordAge (milliseconds) must be from 60000 to 604800000, not 59999"
+        );
+        assert_eq!(
+            wrong(|it| it.concurrency = Concurrency::AtMost(1001)),
+            "MaximumConcurrency must be from 1 to 1000, not 1001"
         );
         assert_eq!(wrong(|it| it.filters = vec!["[]".to_owned()]), "Invalid filter pattern definition.");
         assert!(wrong(|it| (it.parallel, it.tumbling_ms) = (2, 1000)).starts_with("a tumbling window"));

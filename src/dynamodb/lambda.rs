@@ -24,9 +24,10 @@ use super::http::{Admitted, admit_to, has_json};
 use crate::{
     access::signature::{decode_path, query_parameter, query_parameters},
     catalog::{Catalog, StartAsked, Trigger},
-    delivery::{Destination, Settings},
+    delivery::{Destination, Echoed, Settings, TIMEOUT_MS_MAX},
     feeds::StartTrigger,
     guard::{Guard, Guarded},
+    model::format,
     node::Error,
     operations::triggers::{self, find},
     stream::StreamArn,
@@ -37,6 +38,10 @@ const TAGS_PATH: &str = "/2017-03-31/tags/";
 const ARN: &str = "arn:aws:lambda:us-east-1:000000000000";
 /// Maximum mappings in a page. Source: AWS Lambda API Reference, "ListEventSourceMappings".
 const LIST_MAX: usize = 100;
+/// Most bytes of the parameters that are only shown again. Our limit: they are in the catalog.
+const ECHOED_BYTES_MAX: usize = 4096;
+/// Longest `FunctionName` that is no address, bytes. Our limit: more than Lambda allows.
+const NAME_BYTES_MAX: usize = 512;
 
 /// Adds the endpoint to the routes of the port.
 pub fn routes(router: Router, node: Guard) -> Router {
@@ -223,8 +228,24 @@ struct Ask {
     function_response_types: Option<Vec<String>>,
     filter_criteria: Option<FilterCriteria>,
     tags: Option<BTreeMap<String, String>>,
+    metrics_config: Option<MetricsConfig>,
+    logging_config: Option<LoggingConfig>,
+    #[serde(rename = "KMSKeyArn")]
+    kms_key_arn: Option<String>,
     #[serde(flatten)]
     unread: Map<String, Value>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct MetricsConfig {
+    metrics: Option<Vec<String>>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct LoggingConfig {
+    system_log_level: Option<String>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -252,12 +273,29 @@ struct FilterOf {
     pattern: Option<String>,
 }
 
-/// Parameters that a mapping of a DynamoDB stream may have, but that have no effect here.
-const IGNORED: &[&str] = &["KMSKeyArn", "LoggingConfig", "MetricsConfig"];
-
 impl Ask {
-    fn settings(&self, mut settings: Settings) -> Result<Settings, Refused> {
-        if let Some(name) = self.unread.keys().find(|name| !IGNORED.contains(&name.as_str())) {
+    /// Applies the parameters that have no effect. An empty one removes what was there.
+    fn echoed(&self, mut echoed: Echoed) -> Result<Echoed, Refused> {
+        if let Some(config) = &self.metrics_config {
+            echoed.metrics = config.metrics.clone().unwrap_or_default();
+        }
+        if let Some(config) = &self.logging_config {
+            echoed.log_level.clone_from(&config.system_log_level);
+        }
+        if let Some(arn) = &self.kms_key_arn {
+            echoed.kms_key_arn = Some(arn.clone()).filter(|arn| !arn.is_empty());
+        }
+        let texts = echoed.metrics.iter().chain(&echoed.log_level).chain(&echoed.kms_key_arn);
+        if texts.map(|text| text.len() + 1).sum::<usize>() > ECHOED_BYTES_MAX {
+            return Err(Refused::invalid(format!(
+                "MetricsConfig, LoggingConfig and KMSKeyArn must have at most {ECHOED_BYTES_MAX} bytes together"
+            )));
+        }
+        Ok(echoed)
+    }
+
+    fn settings(&self, node: &Guarded, mut settings: Settings) -> Result<Settings, Refused> {
+        if let Some(name) = self.unread.keys().next() {
             return Err(Refused::invalid(format!("Unsupported parameter for a DynamoDB stream: {name}")));
         }
         let natural = |name: &str, value: i64, range: (i64, i64)| match (range.0..=range.1).contains(&value) {
@@ -303,6 +341,9 @@ impl Ask {
         if let Some(config) = &self.destination_config {
             settings.on_failure = destination(config)?;
         }
+        if keeps_all_parameters(node) {
+            settings.echoed = self.echoed(settings.echoed)?;
+        }
         settings.check().map_err(|error| Refused::invalid(error.to_string()))?;
         Ok(settings)
     }
@@ -331,27 +372,65 @@ fn destination(config: &DestinationConfig) -> Result<Option<Destination>, Refuse
     Destination::parse(&text).map(Some).map_err(|error| Refused::invalid(error.to_string()))
 }
 
-/// The address of a function, and its name if it was given by name.
+/// Whether the catalog takes the parameters that version 0.2 drops. Until then all nodes drop them.
+fn keeps_all_parameters(node: &Guarded) -> bool {
+    node.catalog().format >= format::TURNS
+}
+
+/// A function as Lambda names it: by name, partial ARN or ARN, each with or without a version or an alias.
+struct FunctionName<'a> {
+    /// What an ARN has before `:function:`, or the account of a partial ARN.
+    owner: Option<&'a str>,
+    /// `name` or `name:qualifier`.
+    qualified: &'a str,
+}
+
+impl<'a> FunctionName<'a> {
+    fn parse(text: &'a str) -> Option<Self> {
+        let is_of = |text: &str, more: &[u8]| {
+            !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || more.contains(&byte))
+        };
+        let (owner, qualified) =
+            text.split_once(":function:").map_or((None, text), |(owner, rest)| (Some(owner), rest));
+        let (name, qualifier) = qualified.split_once(':').unwrap_or((qualified, "$LATEST"));
+        let is_valid = text.len() <= NAME_BYTES_MAX
+            && owner.is_none_or(|owner| is_of(owner, b"-:"))
+            && is_of(name, b"-_")
+            && is_of(qualifier, b"-_$.");
+        is_valid.then_some(Self { owner, qualified })
+    }
+
+    fn address(&self, endpoint: &str) -> String {
+        let (name, query) = match self.qualified.split_once(':') {
+            Some((name, qualifier)) => (name, format!("?Qualifier={}", qualifier.replace('$', "%24"))),
+            None => (self.qualified, String::new()),
+        };
+        format!("{}/2015-03-31/functions/{name}/invocations{query}", endpoint.trim_end_matches('/'))
+    }
+
+    /// Its ARN, if at least a part of one was given.
+    fn arn(&self) -> Option<String> {
+        let owner = self.owner?;
+        let start = if owner.starts_with("arn:") { "" } else { "arn:aws:lambda:us-east-1:" };
+        Some(format!("{start}{owner}:function:{}", self.qualified))
+    }
+}
+
+/// The address of a function, and its name or ARN if it was given so.
 fn function(node: &Guarded, name: &str) -> Result<(String, Option<String>), Refused> {
     if name.starts_with("http://") || name.starts_with("https://") {
         return Ok((name.to_owned(), None));
     }
-    let bare = match name.split(":function:").nth(1) {
-        Some(rest) => rest.split(':').next().unwrap_or(rest),
-        None => name.split(':').next().unwrap_or(name),
-    };
-    let is_name = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
-    if bare.is_empty() || !bare.bytes().all(is_name) {
-        return Err(Refused::invalid(format!("Invalid function name: {name}")));
-    }
+    let invalid = || Refused::invalid(format!("Invalid function name: {name}"));
+    let function = FunctionName::parse(name).ok_or_else(invalid)?;
     let Some(endpoint) = node.function_endpoint() else {
         return Err(Refused::invalid(format!(
             "Function does not exist: {name} is no address, and this node knows no endpoint of functions \
              (--function-endpoint)"
         )));
     };
-    let address = format!("{}/2015-03-31/functions/{bare}/invocations", endpoint.trim_end_matches('/'));
-    Ok((address, Some(bare.to_owned())))
+    let arn = function.arn().filter(|_| keeps_all_parameters(node));
+    Ok((function.address(endpoint), Some(arn.unwrap_or_else(|| function.qualified.to_owned()))))
 }
 
 async fn create(node: &Guarded, ask: Ask) -> Result<Value, Refused> {
@@ -377,12 +456,13 @@ async fn create(node: &Guarded, ask: Ask) -> Result<Value, Refused> {
         }
     };
     let (target, function) = function(node, name)?;
+    // This API has no timeout: a function has its own, and may take as long as Lambda allows.
     let asked = StartTrigger {
         table: stream.table.clone(),
         only: Some(stream),
         target,
         function,
-        settings: ask.settings(Settings::default())?,
+        settings: ask.settings(node, Settings { timeout_ms: TIMEOUT_MS_MAX, ..Settings::default() })?,
         enabled: ask.enabled.unwrap_or(true),
         start,
         tags: ask.tags.unwrap_or_default(),
@@ -397,7 +477,7 @@ async fn update(node: &Guarded, id: &str, ask: Ask) -> Result<Value, Refused> {
         return Err(Refused::invalid("EventSourceArn and StartingPosition cannot be changed"));
     }
     let target = ask.function_name.as_deref().map(|name| function(node, name)).transpose()?;
-    let to = ask.settings(trigger.settings.clone())?;
+    let to = ask.settings(node, trigger.settings.clone())?;
     let state = match ask.enabled {
         Some(true) if !trigger.enabled => "Enabling",
         Some(false) if trigger.enabled => "Disabling",
@@ -445,6 +525,7 @@ fn mapping(catalog: &Catalog, trigger: &Trigger, state: Option<&str>) -> Value {
     let settings = &trigger.settings;
     let source = triggers::source(catalog, trigger).map(|(_, arn)| arn.to_string());
     let function = match &trigger.function {
+        Some(arn) if arn.starts_with("arn:") => arn.clone(),
         Some(name) => format!("{ARN}:function:{name}"),
         None => trigger.target.clone(),
     };
@@ -484,5 +565,40 @@ fn mapping(catalog: &Catalog, trigger: &Trigger, state: Option<&str>) -> Value {
         let filters = settings.filters.iter().map(|pattern| json!({ "Pattern": pattern }));
         out["FilterCriteria"] = json!({ "Filters": filters.collect::<Vec<_>>() });
     }
+    let Echoed { metrics, log_level, kms_key_arn } = &settings.echoed;
+    if !metrics.is_empty() {
+        out["MetricsConfig"] = json!({ "Metrics": metrics });
+    }
+    if let Some(level) = log_level {
+        out["LoggingConfig"] = json!({ "SystemLogLevel": level });
+    }
+    if let Some(arn) = kms_key_arn {
+        out["KMSKeyArn"] = arn.as_str().into();
+    }
     out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_function_keeps_its_qualifier_and_its_arn() {
+        let arn = "arn:aws:lambda:eu-central-1:123456789012:function:f";
+        for (text, path, shown) in [
+            ("f", "f/invocations", "f"),
+            ("f:prod", "f/invocations?Qualifier=prod", "f:prod"),
+            ("f:$LATEST", "f/invocations?Qualifier=%24LATEST", "f:$LATEST"),
+            (arn, "f/invocations", arn),
+            (&format!("{arn}:7"), "f/invocations?Qualifier=7", &format!("{arn}:7")),
+            ("123456789012:function:f", "f/invocations", &arn.replace("eu-central-1", "us-east-1")),
+        ] {
+            let name = FunctionName::parse(text).expect(text);
+            assert_eq!(name.address("http://e/"), format!("http://e/2015-03-31/functions/{path}"));
+            assert_eq!(name.arn().unwrap_or(name.qualified.to_owned()), shown);
+        }
+        for text in ["", "f:", ":a", "f:a:b", "f:a&b=c", "f/g", "a b:function:f", &"f".repeat(513)] {
+            assert!(FunctionName::parse(text).is_none(), "{text}");
+        }
+    }
 }

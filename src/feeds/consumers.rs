@@ -247,16 +247,19 @@ impl Feeds {
         Ok((Streams::Since(first_ms.unwrap_or(0)), position.places))
     }
 
-    /// How far each consumer is behind in the shards led here: Prometheus labels and milliseconds.
+    /// How far each consumer is behind in the shards led here: Prometheus labels and milliseconds. A deleted table and
+    /// a new one of its name have the same labels, so the larger lag stands for both.
     pub(super) fn consumer_lags(&self) -> Vec<(String, u64)> {
         let catalog = self.catalog();
-        let behind = self.own.behind();
-        let lags = behind.iter().filter_map(|((table, name), behind)| {
-            let table = catalog.tables.get(table)?.label(self.is_encrypted());
+        let mut lags: BTreeMap<String, u64> = BTreeMap::new();
+        for ((table, name), behind) in self.own.behind().iter() {
+            let Some(table) = catalog.tables.get(table) else { continue };
+            let table = table.label(self.is_encrypted());
             let name = name.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-            Some((format!("{{consumer=\"{name}\",table=\"{table}\"}}"), behind.oldest_ms))
-        });
-        lags.collect()
+            let lag = lags.entry(format!("{{consumer=\"{name}\",table=\"{table}\"}}")).or_default();
+            *lag = behind.oldest_ms.max(*lag);
+        }
+        lags.into_iter().collect()
     }
 }
 

@@ -1,18 +1,18 @@
 //! Calls a trigger's function, and sends records that were given up to their destination.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use hmac::{Hmac, Mac};
 use hyper::header::{HeaderName, HeaderValue};
 use sha2::Sha256;
-use tokio::time::Instant;
+use tokio::{sync::oneshot, time::Instant};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::failures;
+use super::{failures, turn::Turn};
 use crate::{
-    delivery::{Answer, Asked, Batch, Destination, Face, Failure, GivenUp, Settings, Verdict},
+    delivery::{Answer, Asked, Batch, CallLimit, Destination, Face, Failure, GivenUp, Settings, Verdict},
     model::id::TriggerId,
     node::Node,
     rpc::HttpError,
@@ -30,6 +30,7 @@ const BATCH: HeaderName = HeaderName::from_static("x-watertable-batch");
 const CLIENT_CONTEXT: HeaderName = HeaderName::from_static("x-amz-client-context");
 const INVOCATION_TYPE: HeaderName = HeaderName::from_static("x-amz-invocation-type");
 const FUNCTION_ERROR: &str = "x-amz-function-error";
+const ERROR_TYPE: &str = "x-amzn-errortype";
 /// How long a destination may take to answer.
 const DESTINATION_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -59,8 +60,28 @@ impl Caller {
         Self { rewinds, ..self }
     }
 
-    /// Calls the function with a batch.
-    pub async fn call(&self, node: &Node, batch: &Batch) -> Verdict {
+    /// The trigger's limit of calls at once, if it has one.
+    pub fn limit(&self) -> Option<CallLimit> {
+        CallLimit::of(self.id, &self.target, &self.settings)
+    }
+
+    /// Calls the function with a batch. A call in a turn goes on if this future is dropped, because the function does.
+    pub async fn call(self: Arc<Self>, node: &Node, batch: Batch, turn: Option<Turn>) -> Verdict {
+        let Some(turn) = turn else { return self.post(node, &batch).await };
+        let (answered, verdict) = oneshot::channel();
+        let owned = node.clone();
+        node.spawn("call", async move {
+            let started = Instant::now();
+            let _ = answered.send(self.post(&owned, &batch).await); // nobody may wait any more
+            if started.elapsed() >= Duration::from_millis(self.settings.timeout_ms) {
+                tokio::time::sleep(turn.grace).await;
+            }
+            drop(turn);
+        });
+        verdict.await.unwrap_or_else(|_| Verdict::Busy(Failure::new("the node stops")))
+    }
+
+    async fn post(&self, node: &Node, batch: &Batch) -> Verdict {
         let body = batch.event(self.shard, &self.stream_arn);
         let timeout = Duration::from_millis(self.settings.timeout_ms);
         let mut headers = self.headers(node, &body);
@@ -74,7 +95,8 @@ impl Caller {
                 call.answer = FunctionCall::excerpt(&answer.body, FunctionCall::ANSWER_BYTES_MAX);
                 let function_error = answer.headers.get(FUNCTION_ERROR).and_then(|kind| kind.to_str().ok());
                 let function_error = function_error.map(str::to_owned);
-                let answer = Answer { status: answer.status, function_error, body: answer.body };
+                let has_error_type = answer.headers.contains_key(ERROR_TYPE);
+                let answer = Answer { status: answer.status, function_error, has_error_type, body: answer.body };
                 let asked = Asked {
                     face: self.face,
                     report_failures: self.settings.report_failures,

@@ -6,7 +6,8 @@
 //!
 //! A delivery ends when
 //! - the trigger is changed, disabled or rewound: running calls of its function are awaited;
-//! - the trigger is deleted, or the partition is no longer led here: running calls are dropped;
+//! - the trigger is deleted, or the partition is no longer led here: running calls are dropped, or end by themselves
+//!   if they have a turn (`turn`);
 //! - the shard is closed and everything is delivered.
 //!
 //! If the shard needs more delivery, `triggers` starts it again.
@@ -25,6 +26,7 @@ use super::{
     events::Events,
     function::Caller,
     progress::{kept, place_of, trigger_in},
+    turn::{self, Turn},
 };
 use crate::{
     catalog::{
@@ -61,6 +63,12 @@ enum Landed {
     Discarded(Condition),
 }
 
+/// A batch with which the function is to be called.
+struct Due {
+    lane: usize,
+    batch: Batch,
+}
+
 /// Whether the catalog lets a delivery continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Standing {
@@ -93,6 +101,8 @@ pub(super) struct Delivery {
     /// Whether delivery is blocked by data that cannot be read.
     is_stuck: bool,
     reading: Option<Reading>,
+    /// Batches that wait for a turn.
+    queued: FuturesUnordered<BoxFuture<'static, (Due, Option<Turn>)>>,
     /// Running calls and discards, with their lanes.
     calls: FuturesUnordered<BoxFuture<'static, (usize, Landed)>>,
     /// How many of them are calls of the function.
@@ -172,6 +182,7 @@ impl Delivery {
             has_ended: false,
             is_stuck: false,
             reading: None,
+            queued: FuturesUnordered::new(),
             calls: FuturesUnordered::new(),
             answering: 0,
             delivered_ms: progress.delivered_ms,
@@ -190,7 +201,10 @@ impl Delivery {
         loop {
             match self.standing(&catalog.borrow_and_update()) {
                 Standing::Void => return,
-                Standing::Changed => standing = Standing::Changed,
+                Standing::Changed => {
+                    standing = Standing::Changed;
+                    self.queued.clear();
+                }
                 Standing::Valid => {}
             }
             if self.term.is_none() || self.replica.served_term() != self.term {
@@ -209,6 +223,7 @@ impl Delivery {
                 told = catalog.changed() => if told.is_err() {
                     return;
                 },
+                Some((due, turn)) = self.queued.next() => self.call(due, turn),
                 (asked_ms, page) = finished(&mut self.reading) => {
                     self.reading = None;
                     self.take(asked_ms, page).await;
@@ -302,7 +317,7 @@ impl Delivery {
                 self.lanes[index].hurry();
             }
             match self.lanes[index].step(now_ms) {
-                Step::Call(batch) => self.call(index, batch),
+                Step::Call(batch) => self.queue(Due { lane: index, batch }),
                 Step::Discard(batch, condition, failure) => self.discard(index, batch, condition, failure),
                 Step::Wait(Some(until_ms)) => {
                     wake_ms = Some(wake_ms.map_or(until_ms, |wake| wake.min(until_ms)))
@@ -391,12 +406,17 @@ impl Delivery {
         }
     }
 
-    fn call(&mut self, lane: usize, batch: Batch) {
+    fn queue(&mut self, due: Due) {
+        let (node, limit) = (self.node.clone(), self.caller.limit());
+        self.queued.push(async move { (due, turn::take(&node, limit).await) }.boxed());
+    }
+
+    fn call(&mut self, Due { lane, batch }: Due, turn: Option<Turn>) {
         let (node, caller) = (self.node.clone(), self.caller.clone());
         let call = async move {
-            let started = Instant::now();
-            let verdict = caller.call(&node, &batch).await;
-            node.metrics().trigger_call(started.elapsed(), batch.parcels.len(), &verdict);
+            let (started, records) = (Instant::now(), batch.parcels.len());
+            let verdict = caller.call(&node, batch, turn).await;
+            node.metrics().trigger_call(started.elapsed(), records, &verdict);
             (lane, Landed::Answered(verdict))
         };
         self.answering += 1;

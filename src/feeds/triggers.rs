@@ -11,16 +11,16 @@ use super::{
     failures::{self, Failed},
     function::Caller,
     progress::{place_of, trigger_in},
-    trigger,
+    trigger, turn,
 };
 use crate::{
     catalog::{
         Catalog, Command, NewTrigger, Outcome, SettingsChange, ShardKey, ShardProgress, ShardStart,
         StartAsked, Streams, Table, Trigger, TriggerCommand,
     },
-    delivery::{Batch, Destination, Failure, Parcel, Settings, Verdict, check_target},
+    delivery::{Batch, Concurrency, Destination, Failure, Parcel, Settings, Verdict, check_target},
     model::{
-        StreamViewType, TableName,
+        StreamViewType, TableName, format,
         id::{GroupId, TriggerId},
     },
     stream::{ShardId, Start, StreamArn},
@@ -264,6 +264,9 @@ impl Feeds {
         view_type: Option<StreamViewType>,
     ) -> Result<(), Error> {
         let filter = settings.check()?;
+        if settings.concurrency != Concurrency::ByTarget {
+            self.require_format(format::TURNS, "limits of calls at once")?;
+        }
         if filter.needs_both_images() && view_type.is_some_and(|it| it != StreamViewType::NewAndOldImages) {
             let why = "a filter that asks what has \"changed\" needs a stream with the view type NEW_AND_OLD_IMAGES";
             return Err(Error::Invalid(why.to_owned()));
@@ -393,9 +396,16 @@ impl Feeds {
     /// accepted the call.
     pub async fn test_trigger(&self, id: TriggerId) -> Result<Option<String>, Error> {
         let mut trigger = self.trigger(id).await?;
-        trigger.settings.timeout_ms = trigger.settings.timeout_ms.min(TEST_TIMEOUT_MS);
+        // A call in a turn is not cut short: the function would go on with it during the next turn.
+        if trigger.settings.calls_max(&trigger.target).is_none() {
+            trigger.settings.timeout_ms = trigger.settings.timeout_ms.min(TEST_TIMEOUT_MS);
+        }
         let shard = ShardId { created_ms: trigger.streams.first_ms(), group: GroupId::CATALOG };
-        Ok(match self.call_once(&trigger, Some(shard), &[]).await {
+        let call = self.call_once(&trigger, Some(shard), &[]);
+        let Ok(verdict) = tokio::time::timeout(Duration::from_millis(TEST_TIMEOUT_MS), call).await else {
+            return Ok(Some(format!("the function did not answer within {TEST_TIMEOUT_MS} ms")));
+        };
+        Ok(match verdict {
             Verdict::Delivered { .. } => None,
             Verdict::FailedFrom { number, .. } => Some(format!("the function reports a failure at {number}")),
             Verdict::Failed(failure) | Verdict::Busy(failure) => Some(failure.error),
@@ -419,7 +429,8 @@ impl Feeds {
             Some(Parcel { number: failed.number?, created_ms: 0, event: failed.record.clone().into() })
         };
         let parcels = batch.iter().filter_map(parcel).collect();
-        caller.call(self, &Batch { parcels, calls: 0, window: None }).await
+        let turn = turn::take(self, caller.limit()).await;
+        Arc::new(caller).call(self, Batch { parcels, calls: 0, window: None }, turn).await
     }
 }
 

@@ -5,7 +5,7 @@ use tonic::Request;
 use super::face::{Face, Reply, Services, reply};
 use crate::{
     catalog::StartAsked,
-    delivery::{Destination, Secret, Settings},
+    delivery::{Concurrency, Destination, Secret, Settings},
     feeds::{Failed, StartTrigger},
     node::Error,
     operations::{
@@ -27,6 +27,7 @@ fn settings_in(asked: Option<v1::TriggerSettings>, mut settings: Settings) -> Re
     set(&mut settings.batch_size, asked.batch_size);
     set(&mut settings.batching_window_ms, asked.maximum_batching_window_millis);
     set(&mut settings.parallel, asked.parallelization_factor);
+    set(&mut settings.concurrency, asked.maximum_concurrency.map(concurrency_in).transpose()?);
     let retries = asked.maximum_retry_attempts.map(|asked| limit_in("MaximumRetryAttempts", asked));
     set(&mut settings.retries_max, retries.transpose()?);
     let age = asked.maximum_record_age_seconds.map(|asked| limit_in("MaximumRecordAgeSeconds", asked));
@@ -58,7 +59,15 @@ fn limit_in(name: &str, asked: i32) -> Result<Option<u32>, Error> {
     }
 }
 
-fn settings_out(settings: &Settings) -> v1::TriggerSettings {
+fn concurrency_in(asked: i32) -> Result<Concurrency, Error> {
+    Ok(match limit_in("MaximumConcurrency", asked)? {
+        None => Concurrency::Unlimited,
+        Some(0) => Concurrency::ByTarget,
+        Some(calls) => Concurrency::AtMost(calls),
+    })
+}
+
+fn settings_out(settings: &Settings, target: &str) -> v1::TriggerSettings {
     let limit = |limit: Option<u64>| limit.map_or(-1, |limit| i32::try_from(limit).unwrap_or(i32::MAX));
     v1::TriggerSettings {
         batch_size: Some(settings.batch_size),
@@ -73,6 +82,7 @@ fn settings_out(settings: &Settings) -> v1::TriggerSettings {
         on_failure: Some(settings.on_failure.as_ref().map(ToString::to_string).unwrap_or_default()),
         timeout_millis: Some(settings.timeout_ms),
         secret: None,
+        maximum_concurrency: Some(limit(settings.calls_max(target).map(u64::from))),
     }
 }
 
@@ -99,7 +109,7 @@ fn trigger_out(described: Described) -> v1::Trigger {
         table_name: described.table_name,
         stream_arn: described.only.map(|arn| arn.to_string()),
         enabled: trigger.enabled,
-        settings: Some(settings_out(&trigger.settings)),
+        settings: Some(settings_out(&trigger.settings, &trigger.target)),
         target: trigger.target,
         created_millis: trigger.created_ms,
         updated_millis: trigger.updated_ms,

@@ -23,7 +23,7 @@ use crate::{
     model::id::{GroupId, NodeId, Position, TableId, TriggerId},
     raft::{Group, Published, Status},
     rpc::is_one_machine,
-    telemetry::{FunctionCall, LoadSample, SAMPLE_MS, gauge, render_process, unlabelled},
+    telemetry::{FunctionCall, LoadSample, SAMPLE_MS, duration_gauge, gauge, render_process, unlabelled},
 };
 
 impl Node {
@@ -315,9 +315,9 @@ impl Node {
             "Disk taken by the items.",
             &unlabelled(self.shared.items.size_bytes()),
         );
-        gauge(
+        duration_gauge(
             &mut out,
-            "clock_jump_milliseconds",
+            "clock_jump",
             "How far the machine's clock has jumped, ahead or back, while the node does not follow it.",
             &unlabelled(self.shared.clock.jump_ms().unsigned_abs()),
         );

@@ -19,6 +19,7 @@ use super::{
     requests::Replica,
     rest::Resting,
     steps::Tokens,
+    turns::Granter,
 };
 use crate::{
     catalog::Catalog,
@@ -76,6 +77,7 @@ pub(super) struct Shared {
     pub http: HttpClient,
     pub readers: Served,
     pub following: Arc<Following>,
+    pub granter: Granter,
     pub tokens: Tokens,
     /// The last condition that each node reported.
     pub conditions: Mutex<BTreeMap<NodeId, Condition>>,

@@ -12,6 +12,7 @@ use super::{
 };
 use crate::{
     catalog::{Command, Outcome},
+    delivery::TurnRequest,
     expression::ast::Projection,
     health::Condition,
     model::{
@@ -91,6 +92,8 @@ pub(super) enum Operation {
     Load(u64),
     /// The asked node's last calls of a trigger's function. Older versions do not answer.
     FunctionCalls(TriggerId),
+    /// Asks for a turn to call a function, renews it or ends it; done by the catalog's leader. Since format 8.
+    Turn(TurnRequest),
 }
 
 impl Operation {
@@ -196,6 +199,8 @@ pub(super) enum Done {
     Inventory(Inventory),
     Load(Vec<LoadSample>),
     FunctionCalls(Vec<FunctionCall>),
+    /// Whether the call has a turn.
+    Turn(bool),
 }
 
 /// The counters of a node since it started, and its sizes.

@@ -119,7 +119,7 @@ impl Node {
     }
 
     /// Has the catalog's leader do an operation; retries while it is certain that nothing was done.
-    fn on_catalog_leader(
+    pub(super) fn on_catalog_leader(
         &self,
         operation: Operation,
         deadline: Instant,
@@ -197,6 +197,7 @@ impl Node {
                 debug_assert!(applied.term >= term, "entries of former leaders may not be applied yet");
                 Ok(Done::CatalogIndex(applied.index))
             }
+            Operation::Turn(request) => self.turn_here(term, request).await.map(Done::Turn),
             Operation::Write(_)
             | Operation::Step(_)
             | Operation::Together(_)
@@ -477,7 +478,7 @@ impl Node {
                 self.confirm(&replica, replica.serves()).await?;
                 Ok(Done::Progress(self.progress_here(&replica, reader)))
             }
-            Operation::Command(_) | Operation::CatalogIndex => Err(Error::Internal),
+            Operation::Command(_) | Operation::CatalogIndex | Operation::Turn(_) => Err(Error::Internal),
             Operation::Vitals | Operation::Condition | Operation::Inventory => Err(Error::Internal),
             Operation::Load(_) | Operation::FunctionCalls(_) => Err(Error::Internal),
         }

@@ -150,13 +150,12 @@ pub fn start(
 }
 
 async fn run(settings: Settings, mut environment: Environment) -> Result<Starting, StartError> {
-    let data = settings.data.clone();
+    let (data, metrics) = (settings.data.clone(), Arc::<Metrics>::default());
     let at = data.display().to_string();
     environment.files.create_dir(&data).map_err(failed(format!("the data directory {at} cannot be made")))?;
     environment.encryption = encryption_of(&data, settings.master_keys.as_ref(), &environment)?;
     let clock = Clock::new(&environment, &data);
     let environment = clock.told_to(environment);
-    let metrics = Arc::<Metrics>::default();
     let log = open_log(&settings, &environment, &metrics)?;
     let listening = (environment.listen)(settings.listen.clone()).await;
     let listening = listening.map_err(failed(format!("cannot listen at {}", settings.listen)))?;
@@ -209,6 +208,7 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Startin
         http,
         readers: Default::default(),
         following: Default::default(),
+        granter: Default::default(),
         tokens: Default::default(),
         conditions: Default::default(),
         readiness: Default::default(),

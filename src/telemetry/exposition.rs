@@ -70,7 +70,7 @@ fn lines(out: &mut String, name: &str, values: &[(String, impl Display)]) {
     }
 }
 
-/// Writes a counter. Each value comes with its labels, in braces.
+/// Writes a counter. Each value comes with its labels, in braces. No two may have the same labels.
 pub fn counter(out: &mut String, name: &str, help: &str, values: &[(String, impl Display)]) {
     let name = head(out, name, help, "counter");
     lines(out, &name, values);
@@ -82,7 +82,28 @@ pub fn gauge(out: &mut String, name: &str, help: &str, values: &[(String, impl D
     lines(out, &name, values);
 }
 
+/// Writes a gauge of milliseconds twice: as `<stem>_seconds`, in Prometheus' base unit, and under its released name,
+/// `<stem>_milliseconds`.
+pub fn duration_gauge(out: &mut String, stem: &str, help: &str, values_ms: &[(String, u64)]) {
+    let in_seconds = |(labels, ms): &(String, u64)| (labels.clone(), seconds(ms.saturating_mul(1000)));
+    gauge(out, &format!("{stem}_seconds"), help, &values_ms.iter().map(in_seconds).collect::<Vec<_>>());
+    gauge(out, &format!("{stem}_milliseconds"), help, values_ms);
+}
+
 /// The values of a metric that has only one.
 pub fn unlabelled<T>(value: T) -> [(String, T); 1] {
     [(String::new(), value)]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_duration_is_written_in_both_units() {
+        let mut out = String::new();
+        duration_gauge(&mut out, "lag", "Lag.", &unlabelled(1500));
+        let values: Vec<_> = out.lines().filter(|line| !line.starts_with('#')).collect();
+        assert_eq!(values, ["watertable_lag_seconds 1.5", "watertable_lag_milliseconds 1500"]);
+    }
 }

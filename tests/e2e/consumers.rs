@@ -477,3 +477,31 @@ async fn what_cannot_be_is_refused() {
     }
     assert!(client.list_consumers(None).await.expect("consumers").is_empty());
 }
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn no_two_series_have_the_same_labels_after_a_table_is_created_again() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client();
+    let first = create_table(&client, &cluster, "again", 1).await;
+    put(&client, &first, "key", 0).await;
+    drop(client.consume(open(&first, "reader", ConsumerStart::TrimHorizon)).await.expect("it joins"));
+    client.delete_table(&first).await.expect("it is deleted");
+    until("the name being free", async || client.describe_table(&first).await.err()).await;
+    let second = create_table(&client, &cluster, "again", 1).await;
+    // Once the lag of the last consumer is measured, so are those of the others.
+    for name in ["reader", "last"] {
+        drop(client.consume(open(&second, name, ConsumerStart::TrimHorizon)).await.expect("it joins"));
+    }
+    let metrics = until("the lags being measured", async || {
+        Some(cluster.nodes[0].http("/metrics")).filter(|text| text.contains("{consumer=\"last\""))
+    })
+    .await;
+    let samples = metrics.lines().filter(|line| line.starts_with("watertable_"));
+    let mut series = BTreeMap::new();
+    for (name, value) in samples.filter_map(|line| line.rsplit_once(' ')) {
+        assert_eq!(series.insert(name, value), None, "{name} appears twice");
+    }
+    let lag = series["watertable_consumer_lag_seconds{consumer=\"reader\",table=\"again\"}"];
+    assert_ne!(lag, "0", "the record of the deleted table is not acknowledged");
+}

@@ -1,12 +1,13 @@
-//! Triggers that are changed while their function is called, and batches of thousands.
+//! Triggers that are changed while their function is called, batches of thousands, and limits of calls at once.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use tokio::sync::watch;
 use watertable::client::{Client, Kind, NewTable, StreamViewType, TriggerChange, TriggerSettings};
 use watertable::model::{AttributeName, KeyAttribute, KeySchema, KeyType, TableName};
 
+use super::consumers::background;
 use super::triggers::{all_delivered, create, create_table, new, put_all};
 use crate::support::cluster::{Cluster, until};
 use crate::support::function::{Function, Reply, assert_in_order};
@@ -154,4 +155,92 @@ async fn what_is_given_up_does_not_feed_its_own_trigger() {
     let refused = client.create_trigger(&new(&table, &function.url, settings)).await;
     let refused = refused.expect_err("it would never end");
     assert!(refused.kind() == Kind::Invalid && refused.message().contains("failures itself"), "{refused}");
+}
+
+/// Counts the calls of a function that run at once. They are answered while it is open.
+#[derive(Clone)]
+struct Turnstile {
+    is_open: watch::Sender<bool>,
+    running: Arc<AtomicUsize>,
+    most: Arc<AtomicUsize>,
+}
+
+impl Turnstile {
+    fn closed() -> Self {
+        Self { is_open: watch::Sender::new(false), running: Arc::default(), most: Arc::default() }
+    }
+
+    async fn serve(&self, path: &str) -> Function {
+        let this = self.clone();
+        Function::serve(path, move |_| {
+            let Self { is_open, running, most } = this.clone();
+            most.fetch_max(running.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
+            // Like a real function, it goes on if its caller hangs up.
+            Reply::ok_after(background(async move {
+                is_open.subscribe().wait_for(|is_open| *is_open).await.expect("the sender is here");
+                running.fetch_sub(1, Ordering::SeqCst);
+            }))
+        })
+        .await
+    }
+
+    async fn holds(&self, calls: usize) {
+        until("calls running", async || (self.running.load(Ordering::SeqCst) >= calls).then_some(())).await;
+    }
+}
+
+const EMULATOR: &str = "/2015-03-31/functions/function/invocations";
+
+/// Waits until a new trigger without a limit has delivered the whole table. By then the others would have called, too.
+async fn others_have_had_time(client: &Client, table: &TableName, keys: usize, count: u64) {
+    let marker = Function::serve("/hook", |_| Reply::ok()).await;
+    let id = create(client, &new(table, &marker.url, TriggerSettings::default())).await.trigger_id;
+    all_delivered(&marker, keys, count).await;
+    client.delete_trigger(&id).await.expect("it is deleted");
+}
+
+#[tokio::test]
+async fn calls_at_once_are_limited_over_all_shards_and_nodes() {
+    let cluster = Cluster::start(3).await;
+    let client = cluster.client();
+    let table = create_table(&client, &cluster, "orders", 6).await;
+    put_all(&client, &table, 24, 0..2).await;
+    for (path, asked, limit) in [(EMULATOR, None, 1), ("/hook", Some(2), 2)] {
+        let turnstile = Turnstile::closed();
+        let function = turnstile.serve(path).await;
+        let settings = TriggerSettings {
+            maximum_concurrency: asked,
+            parallelization_factor: Some(2),
+            maximum_retry_attempts: Some(0),
+            ..TriggerSettings::default()
+        };
+        let trigger = create(&client, &new(&table, &function.url, settings)).await;
+        assert_eq!(trigger.settings.expect("settings").maximum_concurrency, Some(limit as i32));
+        turnstile.holds(limit).await;
+        others_have_had_time(&client, &table, 24, 2).await;
+        turnstile.is_open.send_replace(true);
+        client.test_trigger(&trigger.trigger_id).await.expect("a test call takes its turn, too");
+        all_delivered(&function, 24, 2).await;
+        assert_in_order(&function.delivered("id", "n"), 24, 2);
+        assert_eq!(turnstile.most.load(Ordering::SeqCst), limit, "{path}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn the_call_of_a_node_that_has_died_keeps_its_turn() {
+    let mut cluster = Cluster::start(1).await;
+    let client = cluster.client();
+    let table = create_table(&client, &cluster, "orders", 2).await;
+    put_all(&client, &table, 8, 0..1).await;
+    let turnstile = Turnstile::closed();
+    let function = turnstile.serve(EMULATOR).await;
+    create(&client, &new(&table, &function.url, TriggerSettings::default())).await;
+    turnstile.holds(1).await;
+    cluster.kill(0);
+    cluster.start_all().await;
+    others_have_had_time(&cluster.client(), &table, 8, 1).await;
+    turnstile.is_open.send_replace(true);
+    all_delivered(&function, 8, 1).await;
+    assert_eq!(turnstile.most.load(Ordering::SeqCst), 1);
 }

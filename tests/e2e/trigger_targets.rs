@@ -1,7 +1,11 @@
-//! What triggers call: functions that do not run, that accept only small calls, and that use TLS.
+//! What triggers call: functions that do not run, that accept only small calls, that use TLS, and that
+//! are named as in Lambda.
 
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use serde_json::{Value, json};
 use watertable::client::{TriggerSettings, WriteOptions};
 
 use super::triggers::{all_delivered, create, create_table, new, put_all};
@@ -97,4 +101,56 @@ async fn large_records_go_in_calls_that_are_not_too_large() {
     let calls = function.calls();
     assert!(calls.len() > 1, "9 MB of images do not go at once");
     assert!(calls.iter().all(|call| call.event.to_string().len() < 6 * 1024 * 1024));
+}
+
+/// Calls Lambda's API of event source mappings, and returns the body of the response.
+fn mappings(cluster: &Cluster, method: &str, id: &str, body: &Value) -> Value {
+    let headers = "Content-Type: application/json\r\nX-Amz-Date: 20260101T000000Z\r\nAuthorization: AWS4-HMAC-SHA256 \
+                   Credential=a/20260101/us-east-1/lambda/aws4_request, SignedHeaders=host, Signature=00\r\n";
+    let line = format!("{method} /2015-03-31/event-source-mappings/{id} HTTP/1.1");
+    let response = cluster.nodes[0].request(&line, headers, &body.to_string());
+    assert!(response.starts_with("HTTP/1.1 20"), "{response}");
+    serde_json::from_str(response.split_once("\r\n\r\n").expect("a body").1).expect("JSON")
+}
+
+#[tokio::test]
+async fn a_mapping_keeps_what_it_was_given_and_waits_for_its_function() {
+    let is_ready = Arc::new(AtomicBool::new(false));
+    let ready = is_ready.clone();
+    let path = "/2015-03-31/functions/mailer/invocations";
+    let function = Function::serve(path, move |_| match ready.swap(true, Ordering::SeqCst) {
+        false => Reply::Status(409, "the function is pending".to_owned()),
+        true => Reply::Status(200, "[]".to_owned()),
+    })
+    .await;
+    let endpoint = function.url.trim_end_matches(path).to_owned();
+    let mut cluster = Cluster::unstarted(1).await;
+    cluster.nodes[0].flags.extend(["--function-endpoint".to_owned(), endpoint]);
+    cluster.start_all().await;
+    let client = cluster.client();
+    let table = create_table(&client, &cluster, "mapped", 1).await;
+    let stream = cluster.everywhere(&table).await.latest_stream_arn.expect("a stream").to_string();
+    let arn = "arn:aws:lambda:eu-central-1:123456789012:function:mailer:prod";
+    let mut asked = json!({
+        "FunctionName": arn, "EventSourceArn": stream, "StartingPosition": "TRIM_HORIZON", "MaximumRetryAttempts": 0,
+        "FunctionResponseTypes": ["ReportBatchItemFailures"], "MetricsConfig": {"Metrics": ["EventCount"]},
+    });
+    let id = mappings(&cluster, "POST", "", &asked)["UUID"].as_str().expect("an id").to_owned();
+    (asked["FunctionName"], asked["Enabled"]) = ("mailer:canary".into(), false.into());
+    let other = mappings(&cluster, "POST", "", &asked);
+    assert_eq!(other["FunctionArn"], "arn:aws:lambda:us-east-1:000000000000:function:mailer:canary");
+
+    put_all(&client, &table, 1, 0..1).await;
+    let trigger = until("the record being delivered", async || {
+        Some(client.trigger(&id).await.expect("there")).filter(|trigger| trigger.last_result == "OK")
+    })
+    .await;
+    assert_eq!(function.calls().len(), 2, "no retry was used, and the empty list is a success");
+    assert_eq!(trigger.target, format!("{}?Qualifier=prod", function.url));
+    assert_eq!(trigger.settings.expect("settings").timeout_millis, Some(900_000));
+
+    let changed = mappings(&cluster, "PUT", &id, &json!({"BatchSize": 7}));
+    assert_eq!((&changed["FunctionArn"], &changed["MetricsConfig"]), (&json!(arn), &asked["MetricsConfig"]));
+    let changed = mappings(&cluster, "PUT", &id, &json!({"MetricsConfig": {"Metrics": []}}));
+    assert_eq!(changed.get("MetricsConfig"), None);
 }
