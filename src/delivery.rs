@@ -74,10 +74,11 @@ pub use answer::{Answer, Asked, Face, Failure, STATE_BYTES_MAX, Verdict};
 pub use event::{GivenUp, event_of};
 pub use lane::{BATCH_BYTES_MAX, Batch, Condition, Lane, Parcel, Rules, Step, WindowView};
 pub use pattern::{FILTERS_MAX, Filter, PATTERN_CHARS_MAX, PatternError};
-pub use progress::{LaneProgress, Try};
+pub use progress::{LaneProgress, Try, WindowProgress};
 pub use settings::{
-    BATCH_RECORDS_MAX, BATCHING_WINDOW_MS_MAX, CONCURRENCY_MAX, Concurrency, Destination, Echoed, PARALLEL_MAX, RECORD_AGE_MS, RETRIES_MAX, Secret,
-    Settings, SettingsError, TIMEOUT_MS_MAX, TUMBLING_MS_MAX, check_target,
+    BATCH_RECORDS_MAX, BATCHING_WINDOW_MS_MAX, CONCURRENCY_MAX, Concurrency, Destination, Echoed,
+    PARALLEL_MAX, RECORD_AGE_MS, RETRIES_MAX, Secret, Settings, SettingsError, TIMEOUT_MS_MAX,
+    TUMBLING_MS_MAX, check_target,
 };
 pub use subject::{Identity, Subject};
 pub use turns::{CallLimit, CallPhase, TURN_RENEWAL_MS, TurnRequest, Turns};

@@ -8,7 +8,7 @@
 //!
 //! - A trigger's shard is delivered by the node that leads its partition. A consumer's shard belongs to one member at a
 //!   time, and any node may serve that member.
-//! - If progress was not stored, records are delivered again, never skipped.
+//! - If progress was not stored, records are delivered again, never skipped; a trigger's in the same batch.
 //! - The catalog knows which triggers and consumers exist and who owns which shard. How far each has come is kept in
 //!   the logs (`progress`).
 //!

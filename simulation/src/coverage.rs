@@ -87,6 +87,7 @@ const DELIVERY: &[&str] = &[
     "fault: partition",
     "fault: cut_off",
     "fault: misreads",
+    "invariant: batch_names",
     "invariant: delivered",
     "invariant: exactly_one",
 ];

@@ -257,6 +257,8 @@ pub struct Receipt {
     pub records: Vec<Received>,
     /// How many of them, from the first on, the receiver had then finished.
     pub done: usize,
+    /// The name of their batch, if the receiver is a function that counts each name once.
+    pub batch: Option<String>,
 }
 
 /// A function or a consumer. Every record of a table is delivered to it, from the oldest on.

@@ -7,6 +7,7 @@
 //! Every invariant counts the facts that it judged in the mark `invariant: <file>`. If a mark stays at 0 over many
 //! seeds, its invariant is never exercised and proves nothing.
 
+mod batch_names;
 mod chain;
 mod counted_once;
 pub mod delivered;
@@ -44,7 +45,7 @@ use crate::verdict::{Marks, Violation};
 type Check = fn(&History, &mut Marks) -> Result<(), Violation>;
 
 /// Simple checks come first: if several fail, their messages are the most useful.
-const CHECKS: [Check; 19] = [
+const CHECKS: [Check; 20] = [
     expiry::check,
     retention::check,
     sequence_rises::check,
@@ -53,6 +54,7 @@ const CHECKS: [Check; 19] = [
     empty_pages::check,
     given_out::check,
     delivered::check,
+    batch_names::check,
     time_to_live::check,
     transactions::check,
     counted_once::check,

@@ -297,7 +297,7 @@ impl ShardProgress {
             ShardStart::Horizon => None,
             ShardStart::At(cursor) => Some(cursor),
         };
-        Self { lanes: vec![LaneProgress { next, tries: Vec::new() }], ..Self::default() }
+        Self { lanes: vec![LaneProgress::at(next)], ..Self::default() }
     }
 
     /// How often the shard was rewound.
@@ -308,7 +308,7 @@ impl ShardProgress {
     /// Replaces the lanes by a single one that stands for all, at the position of the slowest.
     pub fn join_lanes(&mut self) {
         let next = self.lanes.iter().map(|lane| lane.next).min().flatten();
-        self.lanes = vec![LaneProgress { next, tries: Vec::new() }];
+        self.lanes = vec![LaneProgress::at(next)];
     }
 }
 
@@ -431,12 +431,14 @@ impl Catalog {
 
     fn claim(&mut self, id: TriggerId, shard: ShardKey, node: NodeId) -> Result<Outcome, Refusal> {
         let trigger = self.triggers.get_mut(&id).ok_or(Refusal::NoTrigger(id))?;
+        // A claim that arrives late, or twice, must not outrank the progress in the log.
+        let is_listed = self.format >= format::TURNS && trigger.shards.contains_key(&shard);
         let horizon = || ShardProgress::starting(ShardStart::Horizon);
         let progress = trigger.shards.entry(shard).or_insert_with(horizon);
         if progress.lanes.len() != trigger.settings.parallel as usize {
             progress.join_lanes();
         }
-        progress.epoch += 1;
+        progress.epoch += u64::from(!is_listed);
         progress.node = Some(node);
         let claim = Claim {
             settings: trigger.settings.clone(),

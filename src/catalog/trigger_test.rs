@@ -90,8 +90,7 @@ fn tell(catalog: &mut Catalog, id: u128, stream_ms: u64, progress: &ShardProgres
 }
 
 fn lanes(indexes: &[u64]) -> Vec<LaneProgress> {
-    let lane =
-        |index: &u64| LaneProgress { next: Some(Cursor { index: *index, ordinal: 0 }), tries: Vec::new() };
+    let lane = |index: &u64| LaneProgress::at(Some(Cursor { index: *index, ordinal: 0 }));
     indexes.iter().map(lane).collect()
 }
 
@@ -119,6 +118,14 @@ fn a_rewind_voids_claims() {
     let told = tell(&mut catalog, 1, stream_ms, &ShardProgress { lanes: lanes(&[50]), ..claimed });
     assert_eq!(told.lanes, [LaneProgress::default()], "at the trim horizon");
     assert_eq!(catalog.triggers[&TriggerId(1)].updated_ms, 300);
+}
+
+#[test]
+fn a_late_claim_does_not_outrank_the_progress_in_the_log() {
+    let (mut catalog, stream_ms) = with_stream();
+    catalog.apply(Command::Knows { node: NodeId(1), format: format::TURNS });
+    create(&mut catalog, NewTrigger { starts: BTreeMap::new(), ..new(1, stream_ms, "http://a") });
+    assert_eq!([2, 1].map(|node| claim(&mut catalog, 1, stream_ms, node).epoch), [1, 1]);
 }
 
 #[test]

@@ -15,14 +15,14 @@
 //! - If a function names the first record of a batch as failed, nothing was delivered, and bisecting halves the
 //!   batch.
 //! - A tumbling window is closed one second after its end at the earliest, because an entry may still be on its way.
-//!   Its state is not saved, so a node that takes the shard over restarts the window with all its records.
+//!   A large state is not saved, so a node that takes the shard over restarts such a window with all its records.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 
 use super::answer::{Failure, STATE_BYTES_MAX, Verdict};
-use super::progress::{LaneProgress, Try};
+use super::progress::{LaneProgress, Try, WindowProgress};
 use super::settings::Settings;
 use crate::stream::{Cursor, SequenceNumber};
 
@@ -33,6 +33,8 @@ const PAUSE_MS_MIN: u64 = 100;
 const PAUSE_MS_MAX: u64 = 30_000;
 /// How long after the end of a tumbling window its records may still come, milliseconds.
 const WINDOW_GRACE_MS: u64 = 1000;
+/// Largest state of a tumbling window that is saved, bytes. Our limit: it is logged with every call.
+const SAVED_STATE_BYTES_MAX: usize = 64 * 1024;
 
 /// A record in a lane.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -160,7 +162,7 @@ impl Trying {
 #[derive(Clone, Debug)]
 struct Window {
     start_ms: u64,
-    /// Its first record, from which the window restarts on another node.
+    /// Its first record, from which the window restarts on another node if its state is not saved.
     from: Cursor,
     state: Bytes,
     is_closing: bool,
@@ -198,7 +200,14 @@ pub struct Lane {
 
 impl Lane {
     /// A lane that continues from saved progress.
-    pub fn new(rules: Rules, progress: LaneProgress) -> Self {
+    pub fn new(rules: Rules, mut progress: LaneProgress) -> Self {
+        let mut window = None;
+        let saved = progress.window.take().filter(|saved| saved.length_ms == rules.tumbling_ms);
+        if let (Some(saved), Some(from)) = (saved, progress.next) {
+            let WindowProgress { start_ms, state, is_closing, within, .. } = *saved;
+            window = Some(Window { start_ms, from, state, is_closing, is_early: false });
+            progress = within;
+        }
         Self {
             rules,
             parcels: VecDeque::new(),
@@ -210,19 +219,24 @@ impl Lane {
             gathering_ms: None,
             is_hurried: false,
             busy: None,
-            window: None,
+            window,
         }
     }
 
     /// What another node needs in order to continue.
     pub fn progress(&self) -> LaneProgress {
-        if let Some(window) = &self.window {
-            return LaneProgress { next: Some(window.from), tries: Vec::new() };
-        }
         let next = self.parcels.front().map(Parcel::at).or(self.read_to);
-        // Batches that were cut but not tried yet may be cut differently on another node.
-        let tried = self.tries.iter().take_while(|trying| trying.what.calls > 0);
-        LaneProgress { next, tries: tried.map(|trying| trying.what).collect() }
+        let tries = self.tries.iter().map(|trying| trying.what).collect();
+        let within = LaneProgress { next, tries, window: None };
+        let Some(window) = &self.window else { return within };
+        let saved = (window.state.len() <= SAVED_STATE_BYTES_MAX).then(|| WindowProgress {
+            start_ms: window.start_ms,
+            length_ms: self.rules.tumbling_ms,
+            state: window.state.clone(),
+            is_closing: window.is_closing,
+            within,
+        });
+        LaneProgress { window: saved.map(Box::new), ..LaneProgress::at(Some(window.from)) }
     }
 
     /// The time of the oldest record in the lane, ms since 1970.

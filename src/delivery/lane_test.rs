@@ -128,7 +128,8 @@ fn what_was_not_called_for_does_not_count() {
         assert_eq!(lane.step(now_ms), Step::Wait(Some(now_ms + pause_ms)));
         now_ms += pause_ms;
     }
-    assert_eq!(lane.progress().tries, [], "it was never called for");
+    let untried = Try { to: Cursor::at(number(0)), attempts: 0, calls: 0 };
+    assert_eq!(lane.progress().tries, [untried], "it was never called for");
 }
 
 #[test]
@@ -342,6 +343,47 @@ fn batches_that_are_to_be_smaller_are_split_however_often_they_were_tried() {
     assert_eq!(call(&mut after, 0), [0, 1, 2]);
     after.answered(delivered(), 0);
     assert_eq!(call(&mut after, 0), [3, 4, 5]);
+}
+
+/// The lane of another node, which has read the shard's first `count` records, all written at 5,100 ms.
+fn successor(settings: &Settings, progress: LaneProgress, count: u64) -> Lane {
+    let mut lane = Lane::new(Rules::new(settings, RETENTION_MS), progress);
+    offer(&mut lane, 0..count, 5_100);
+    lane
+}
+
+#[test]
+fn a_batch_that_was_cut_comes_again_with_the_same_borders() {
+    let mut first = successor(&settings(), LaneProgress::default(), 1);
+    let uncut = first.progress();
+    assert_eq!(call(&mut first, 5_100), [0]);
+    assert!(!uncut.has_same_batch(&first.progress()));
+    let mut second = successor(&settings(), first.progress(), 5);
+    assert_eq!(call(&mut second, 5_100), [0], "though more records would fit now");
+    second.answered(failed(), 5_100);
+    assert!(first.progress().has_same_batch(&second.progress()), "a retry has the same borders");
+}
+
+#[test]
+fn a_window_goes_on_with_its_state_and_borders_unless_the_state_is_large() {
+    let settings = Settings { tumbling_ms: 1000, ..settings() };
+    for (saved, goes_on) in [("{\"a\":1}".to_owned(), true), (" ".repeat(SAVED_STATE_BYTES_MAX + 1), false)] {
+        let mut first = successor(&settings, LaneProgress::default(), 1);
+        window_call(&mut first, 5_100);
+        first.answered(Verdict::Delivered { state: saved.clone().into() }, 5_100);
+        offer(&mut first, 1..2, 5_100);
+        let running = window_call(&mut first, 5_100);
+        let anew = (5_000, false, "{}".to_owned(), vec![0, 1, 2]);
+        let again = window_call(&mut successor(&settings, first.progress(), 4), 5_100);
+        assert_eq!(again, if goes_on { running } else { anew.clone() });
+        let longer = Settings { tumbling_ms: 5000, ..settings.clone() };
+        assert_eq!(window_call(&mut successor(&longer, first.progress(), 4), 5_100), anew);
+
+        first.answered(state("{\"a\":2}"), 5_100);
+        first.drained(7_000);
+        let last = window_call(&mut first, 7_000);
+        assert_eq!(window_call(&mut successor(&settings, first.progress(), 2), 7_000), last);
+    }
 }
 
 #[test]

@@ -79,7 +79,8 @@ fn fields_are_all_and_alternatives_any() {
 #[test]
 fn dots_in_a_name_mean_the_nested_form() {
     let pair = |x: &str, y: &str| json!({"M": {"x": {"S": x}, "y": {"S": y}}});
-    let new = json!({"kind": {"S": "job"}, "m": pair("1", "2"), "l": {"L": [pair("1", "2"), pair("3", "4")]}});
+    let new =
+        json!({"kind": {"S": "job"}, "m": pair("1", "2"), "l": {"L": [pair("1", "2"), pair("3", "4")]}});
     let record = record(&keys(), &Value::Null, &new);
     check(
         &subject(&record),

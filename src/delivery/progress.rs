@@ -1,5 +1,6 @@
 //! How far a trigger has come in a shard: what another node needs in order to continue.
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::stream::Cursor;
@@ -14,9 +15,44 @@ pub struct LaneProgress {
     pub next: Option<Cursor>,
     /// The batches being tried, in order. They follow each other without a gap.
     pub tries: Vec<Try>,
+    /// The open tumbling window, if its state is small. `next` is its first record then: without this field, as in
+    /// version 0.2, the window begins again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub window: Option<Box<WindowProgress>>,
 }
 
-/// A batch, or a part of one, with which the function was called at least once.
+/// How far a tumbling window has come.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WindowProgress {
+    /// Its first moment, ms since 1970.
+    pub start_ms: u64,
+    /// Its length, milliseconds.
+    pub length_ms: u64,
+    /// The state that the function returned last, as JSON.
+    pub state: Bytes,
+    /// Whether the next call is its last.
+    pub is_closing: bool,
+    /// The records that the state includes, and the batches after them.
+    pub within: LaneProgress,
+}
+
+impl LaneProgress {
+    /// A lane that has cut no batch after this place.
+    pub fn at(next: Option<Cursor>) -> Self {
+        Self { next, ..Self::default() }
+    }
+
+    /// Whether lanes that continue from either would call the function with the same records first.
+    pub fn has_same_batch(&self, other: &Self) -> bool {
+        let borders = |lane: &Self| {
+            let lane = lane.window.as_ref().map_or(lane, |window| &window.within);
+            (lane.next, lane.tries.first().map(|batch| batch.to))
+        };
+        borders(self) == borders(other)
+    }
+}
+
+/// A batch, or a part of one, with which the function is to be called, or was.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Try {
     /// Its last record.

@@ -96,7 +96,8 @@ impl Caller {
                 let function_error = answer.headers.get(FUNCTION_ERROR).and_then(|kind| kind.to_str().ok());
                 let function_error = function_error.map(str::to_owned);
                 let has_error_type = answer.headers.contains_key(ERROR_TYPE);
-                let answer = Answer { status: answer.status, function_error, has_error_type, body: answer.body };
+                let answer =
+                    Answer { status: answer.status, function_error, has_error_type, body: answer.body };
                 let asked = Asked {
                     face: self.face,
                     report_failures: self.settings.report_failures,

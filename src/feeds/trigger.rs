@@ -2,7 +2,10 @@
 //!
 //! A delivery continues from the progress in the partition's log, then runs `select → apply` over reads, running calls
 //! and time. Lanes (`delivery::Lane`) decide what to do with records; this file reads and filters them, encodes them as
-//! JSON once, and sends them. Progress goes to the same log a moment later, which only the leader can write.
+//! JSON once, and sends them. Progress goes to the same log, which only the leader can write.
+//!
+//! A batch passes three stages: its borders are stored, it waits for a turn, and the function is called. So a record that
+//! the function may have seen is either behind the stored progress, or in the batch that the next delivery begins with.
 //!
 //! A delivery ends when
 //! - the trigger is changed, disabled or rewound: running calls of its function are awaited;
@@ -47,8 +50,8 @@ const WAITING_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// leads.
 const WAIT_MS: u64 = 1000;
 const RETRY: Duration = Duration::from_millis(100);
-/// How soon progress is stored after a call. If the node dies, records delivered since then are delivered again. Storing
-/// takes an entry in the partition's log, on every replica: more often, a busy trigger would cost as much as the writes.
+/// How soon progress is stored after a call, unless the next batch stores it. If the node dies before, the call is made
+/// again. Storing at once would double the entries that a trigger adds to the log.
 const STORED_AFTER: Duration = Duration::from_secs(1);
 /// How long to wait before unreadable data is read again: the disk may have misread it.
 const STUCK: Duration = Duration::from_secs(1);
@@ -101,6 +104,8 @@ pub(super) struct Delivery {
     /// Whether delivery is blocked by data that cannot be read.
     is_stuck: bool,
     reading: Option<Reading>,
+    /// Batches whose borders are not stored yet.
+    unstored: Vec<Due>,
     /// Batches that wait for a turn.
     queued: FuturesUnordered<BoxFuture<'static, (Due, Option<Turn>)>>,
     /// Running calls and discards, with their lanes.
@@ -182,6 +187,7 @@ impl Delivery {
             has_ended: false,
             is_stuck: false,
             reading: None,
+            unstored: Vec::new(),
             queued: FuturesUnordered::new(),
             calls: FuturesUnordered::new(),
             answering: 0,
@@ -203,6 +209,7 @@ impl Delivery {
                 Standing::Void => return,
                 Standing::Changed => {
                     standing = Standing::Changed;
+                    self.unstored.clear();
                     self.queued.clear();
                 }
                 Standing::Valid => {}
@@ -212,6 +219,7 @@ impl Delivery {
             }
             let wake_ms = if standing == Standing::Valid { self.advance() } else { None };
             self.tell();
+            self.queue_stored();
             let keep = self.keep();
             if self.told.is_done || (standing == Standing::Changed && self.answering == 0) {
                 return self.settle().await;
@@ -232,7 +240,7 @@ impl Delivery {
                     self.keeping = None;
                     match kept {
                         Ok(kept) => self.kept = kept,
-                        Err(_) => self.has_read = true,
+                        Err(error) => self.on_store_failed(&error),
                     }
                 }
                 () = reached(wake) => {}
@@ -249,12 +257,13 @@ impl Delivery {
         if self.told == self.kept && !self.told.is_done {
             return;
         }
-        loop {
+        // In a later term, another node may have stored newer progress.
+        while self.replica.served_term() == self.term {
             let told = self.told.clone();
             let kept = keep(self.node.clone(), self.replica.clone(), self.caller.id, self.shard, told).await;
             let Err(error) = kept else { return };
             tracing::debug!(%error, trigger = %self.caller.id, group = self.shard.1.0, "could not store the last progress");
-            if !self.told.is_done || self.replica.served_term() != self.term {
+            if !self.told.is_done {
                 return; // what was delivered since progress was last stored is delivered again
             }
             tokio::time::sleep(RETRY).await;
@@ -266,7 +275,10 @@ impl Delivery {
         if self.keeping.is_some() {
             return None;
         }
-        let patience = patience(&self.kept, &self.told, self.has_read)?;
+        let patience = match self.unstored.is_empty() {
+            true => patience(&self.kept, &self.told, self.has_read)?,
+            false => Duration::ZERO,
+        };
         let due = *self.unkept.get_or_insert_with(|| tick(&self.node)) + patience;
         if due > Instant::now() {
             return Some(due);
@@ -284,6 +296,15 @@ impl Delivery {
         };
         self.keeping = Some(keeping.boxed());
         None
+    }
+
+    fn on_store_failed(&mut self, error: &Error) {
+        const FULL: &str = "delivery waits for space: the disk is full, so the next batch cannot be logged";
+        self.has_read = true;
+        let is_shown = self.trouble.as_ref().is_some_and(|trouble| !trouble.is_over && trouble.error == FULL);
+        if matches!(error, Error::DiskFull) && !self.unstored.is_empty() && !is_shown {
+            self.trouble = Some(Trouble::new(FULL.to_owned(), self.node.now_ms()));
+        }
     }
 
     fn until(&self, at_ms: u64) -> Duration {
@@ -317,7 +338,7 @@ impl Delivery {
                 self.lanes[index].hurry();
             }
             match self.lanes[index].step(now_ms) {
-                Step::Call(batch) => self.queue(Due { lane: index, batch }),
+                Step::Call(batch) => self.unstored.push(Due { lane: index, batch }),
                 Step::Discard(batch, condition, failure) => self.discard(index, batch, condition, failure),
                 Step::Wait(Some(until_ms)) => {
                     wake_ms = Some(wake_ms.map_or(until_ms, |wake| wake.min(until_ms)))
@@ -406,9 +427,15 @@ impl Delivery {
         }
     }
 
-    fn queue(&mut self, due: Due) {
-        let (node, limit) = (self.node.clone(), self.caller.limit());
-        self.queued.push(async move { (due, turn::take(&node, limit).await) }.boxed());
+    /// Lets the batches whose borders are stored wait for a turn.
+    fn queue_stored(&mut self) {
+        let (stored, current) = (&self.kept.lanes, &self.told.lanes);
+        let is_stored =
+            |due: &mut Due| stored.get(due.lane).is_some_and(|lane| lane.has_same_batch(&current[due.lane]));
+        for due in self.unstored.extract_if(.., is_stored) {
+            let (node, limit) = (self.node.clone(), self.caller.limit());
+            self.queued.push(async move { (due, turn::take(&node, limit).await) }.boxed());
+        }
     }
 
     fn call(&mut self, Due { lane, batch }: Due, turn: Option<Turn>) {
@@ -607,7 +634,7 @@ mod tests {
 
     #[test]
     fn entries_that_keep_progress_are_not_followed_by_more() {
-        let at = |index| LaneProgress { next: Some(Cursor { index, ordinal: 0 }), tries: Vec::new() };
+        let at = |index| LaneProgress::at(Some(Cursor { index, ordinal: 0 }));
         let progress = |index| ShardProgress { lanes: vec![at(index)], ..ShardProgress::default() };
         let (kept, passed_by) = (progress(7), progress(9));
         assert_eq!(patience(&kept, &passed_by, false), None);

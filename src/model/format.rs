@@ -24,7 +24,8 @@ pub const NEWEST: u8 = NUMBERING;
 pub const NUMBERING: u8 = 8;
 /// The first format in which a message between nodes may have a dictionary of the names and values in its expressions.
 pub const DICTIONARIES: u8 = 8;
-/// The first format in which a trigger has a limit of calls at once, and keeps all parameters of Lambda's API.
+/// The first format in which a trigger has a limit of calls at once, keeps all parameters of Lambda's API, and claims a
+/// shard only once.
 pub const TURNS: u8 = 8;
 /// The first format with policies, audit events and the rotation of secrets.
 pub const ACCESS: u8 = 7;

@@ -121,7 +121,8 @@ impl Node {
         let (catalog, now_ms, mut turns) = (self.catalog(), self.now_ms(), Turns::default());
         for trigger in catalog.triggers.values() {
             let Some(limit) = CallLimit::of(trigger.id, &trigger.target, &trigger.settings) else { continue };
-            if trigger.enabled || now_ms < trigger.updated_ms + trigger.settings.timeout_ms + limit.lease_ms() {
+            if trigger.enabled || now_ms < trigger.updated_ms + trigger.settings.timeout_ms + limit.lease_ms()
+            {
                 turns.inherit(&limit, 0);
             }
         }

@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use watertable::client::{Client, TriggerSettings};
 use watertable::model::TableName;
 
-use super::triggers::{create, create_table, new, put};
+use super::triggers::{all_delivered, create, create_table, new, put};
 use crate::support::cluster::{Cluster, until};
 use crate::support::function::{Function, Reply, assert_in_order};
 
@@ -219,4 +219,32 @@ async fn whatever_step_a_node_dies_at_nothing_is_skipped_or_tried_anew() {
         assert!(*times <= RETRIES as usize + 2, "{record} was tried {times} times");
     }
     println!("{} calls for {} records", function.calls().len(), rounds * (ROUND + 1) * KEYS as u64);
+}
+
+#[tokio::test]
+async fn after_a_crash_a_record_comes_again_under_the_same_batch_name() {
+    let mut cluster = Cluster::start(1).await;
+    let client = cluster.client();
+    let table = create_table(&client, &cluster, "counted", 1).await;
+    let plain = Function::serve("/hook", |_| Reply::ok()).await;
+    let windowed = Function::serve("/hook", |_| Reply::Status(200, r#"{"state":{}}"#.to_owned())).await;
+    create(&client, &new(&table, &plain.url, TriggerSettings::default())).await;
+    let settings = TriggerSettings { tumbling_window_seconds: Some(900), ..TriggerSettings::default() };
+    create(&client, &new(&table, &windowed.url, settings)).await;
+    for number in 0..=10 {
+        if number == 10 {
+            cluster.kill(0);
+            cluster.start_all().await;
+        }
+        put(&client, &table, "key", number).await;
+        all_delivered(&plain, 1, number + 1).await;
+        all_delivered(&windowed, 1, number + 1).await;
+    }
+    for function in [plain, windowed] {
+        let named = function
+            .calls()
+            .into_iter()
+            .filter_map(|call| Some((call.headers.get("x-watertable-batch")?.clone(), call.records().len())));
+        assert_eq!(named.collect::<BTreeMap<_, _>>().values().sum::<usize>(), 11, "each name counts once");
+    }
 }

@@ -1,5 +1,6 @@
 //! A function that a trigger calls. It runs on a clients' host. Now and then it fails, is slow, reports which record
-//! failed, or does not answer. It also receives the records that the trigger gives up.
+//! failed, or does not answer. It also receives the records that the trigger gives up. If its trigger never splits a batch,
+//! it counts records by the names of their batches.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -11,7 +12,7 @@ use axum::{
     Router,
     body::Bytes,
     extract::{DefaultBodyLimit, State},
-    http::StatusCode,
+    http::{HeaderMap, StatusCode},
     routing::post,
     serve::Listener,
 };
@@ -92,6 +93,7 @@ fn new_trigger(table: usize, target: String, lost: String, plan: &FunctionPlan) 
         batch_size: Some(plan.batch_size),
         maximum_batching_window_millis: Some(plan.window_ms),
         parallelization_factor: Some(plan.parallel),
+        maximum_concurrency: plan.concurrency,
         maximum_retry_attempts: plan.retries,
         bisect_batch_on_function_error: Some(plan.bisects),
         report_batch_item_failures: Some(plan.habits == Habits::Reports),
@@ -146,41 +148,47 @@ impl Function {
         }
     }
 
-    fn note(&self, at: u64, records: Vec<Received>, done: usize) {
+    fn note(&self, at: u64, records: Vec<Received>, done: usize, batch: Option<String>) {
         let ended = now();
-        tracing::debug!(receiver = self.receiver, at, records = records.len(), done, "records came");
-        let receipt = Receipt { at, ended, records, done };
+        tracing::debug!(receiver = self.receiver, at, records = records.len(), done, batch, "records came");
+        let receipt = Receipt { at, ended, records, done, batch };
         self.shared.history(|history| history.receivers[self.receiver].receipts.push(receipt));
     }
 }
 
-async fn called(State(function): State<Arc<Function>>, body: Bytes) -> (StatusCode, String) {
+async fn called(
+    State(function): State<Arc<Function>>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> (StatusCode, String) {
     let at = now();
     let event: Value = serde_json::from_slice(&body).expect("an event is JSON");
     let records = received(function.table, &event);
     let count = records.len();
+    let name = headers["x-watertable-batch"].to_str().expect("a name is text");
+    let batch = function.plan.counts_by_name().then(|| name.to_owned());
     let fine = (StatusCode::OK, String::new());
     match function.decide(count) {
         Reply::Fine => {
-            function.note(at, records, count);
+            function.note(at, records, count, batch);
             fine
         }
         Reply::Status(status) => {
-            function.note(at, records, 0);
+            function.note(at, records, 0, batch);
             (status, String::new())
         }
         Reply::Late(pause) => {
             tokio::time::sleep(pause).await;
-            function.note(at, records, count);
+            function.note(at, records, count, batch);
             fine
         }
         Reply::Failed(first) => {
             let number = records[first].number.to_string();
-            function.note(at, records, first);
+            function.note(at, records, first, batch);
             (StatusCode::OK, json!({"batchItemFailures": [{"itemIdentifier": number}]}).to_string())
         }
         Reply::Never => {
-            function.note(at, records, 0);
+            function.note(at, records, 0, batch);
             tokio::time::sleep(FOREVER).await;
             fine
         }
@@ -196,7 +204,7 @@ async fn given_up(State(function): State<Arc<Function>>, body: Bytes) -> StatusC
     }
     assert!(function.plan.retries.is_some(), "a trigger that tries without end gives nothing up: {document}");
     let count = records.len();
-    function.note(at, records, count);
+    function.note(at, records, count, None);
     StatusCode::OK
 }
 

@@ -104,6 +104,6 @@ fn note(cast: &Cast, receiver: usize, batch: &ConsumedBatch) {
     let done = records.len();
     let (first, last) = (&records[0].number, &records[done - 1].number);
     tracing::debug!(member = cast.number, shard = batch.shard_id, %first, %last, "records came");
-    let receipt = Receipt { at, ended: at, records, done };
+    let receipt = Receipt { at, ended: at, records, done, batch: None };
     cast.shared.history(|history| history.receivers[receiver].receipts.push(receipt));
 }

@@ -152,7 +152,8 @@ mod tests {
         let receipts = receipts.iter().map(|((at, ended), numbers, done)| {
             let place =
                 |number: &u64| Received { place: "s0".to_owned(), key: KEY, number: sequence(number * 10) };
-            Receipt { at: *at, ended: *ended, records: numbers.iter().map(place).collect(), done: *done }
+            let records = numbers.iter().map(place).collect();
+            Receipt { at: *at, ended: *ended, records, done: *done, batch: None }
         });
         let (name, created) = ("f".to_owned(), Some((0, 1)));
         history.receivers.push(Receiver { name, table: 0, created, receipts: receipts.collect() });

@@ -32,6 +32,9 @@ pub struct FunctionPlan {
     pub habits: Habits,
     /// How long a call may take, ms.
     pub timeout_ms: u64,
+    /// How many calls may run at once over all shards; `None`: any number.
+    #[serde(default)]
+    pub concurrency: Option<i32>,
 }
 
 impl Plan {
@@ -81,15 +84,23 @@ impl Plan {
 }
 
 impl FunctionPlan {
+    /// Whether the function may count on a record always coming in the same batch.
+    pub fn counts_by_name(&self) -> bool {
+        !self.bisects && self.habits == Habits::Fails
+    }
+
     fn any(random: &mut Random) -> Self {
+        let batch_size = *random.pick(&[1, 3, 10, 100]);
         Self {
-            batch_size: *random.pick(&[1, 3, 10, 100]),
+            batch_size,
             parallel: *random.pick(&[1, 1, 2, 10]),
             window_ms: *random.pick(&[0, 0, 100, 1_000]),
             retries: *random.pick(&[None, Some(0), Some(2)]),
             bisects: random.percent(50),
             habits: *random.pick(&[Habits::Fails, Habits::Reports]),
             timeout_ms: *random.pick(&[200, 1_000, 4_000]),
+            // Smaller batches would take longer than the run waits.
+            concurrency: random.pick(&[None, Some(1), Some(3)]).filter(|_| batch_size == 100),
         }
     }
 }
