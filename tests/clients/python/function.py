@@ -1,18 +1,17 @@
-"""A function of AWS Lambda's Python runtime, unchanged, called by a trigger: `awslambdaric` behind the Runtime API.
+"""A function as in Lambda's container images, called by a trigger: `awslambdaric` behind AWS's runtime interface emulator.
 
-The emulator here is what is around a runtime in a container: the Invoke API on one side, the Runtime API on the other, one
-call at a time."""
+    function.py EMULATOR
+
+The emulator ends if it gets two calls at once."""
 
 import contextlib
 import json
+import os
 import pathlib
-import queue
+import socket
 import subprocess
 import sys
 import tempfile
-import threading
-import uuid
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import session
 from session import NODES_DIE, until
@@ -21,113 +20,54 @@ DYNAMODB = session.client("dynamodb")
 LAMBDA = session.client("lambda")
 HANDLER = '''
 import json
+import time
 
 def handler(event, context):
-    for record in event["Records"]:
-        image = record["dynamodb"].get("NewImage", {})
-        if image.get("mood", {}).get("S") == "angry":
-            raise ValueError("an angry record")
-    return {"seen": len(event["Records"])}
+    images = [record["dynamodb"]["NewImage"] for record in event["Records"]]
+    failed = any(image.get("mood", {}).get("S") == "angry" for image in images)
+    time.sleep(0.02)  # its work, during which the other shards have records, too
+    with open("calls", "a") as calls:
+        print(json.dumps([failed, context.client_context.custom["batch"], images]), file=calls)
+    if failed:
+        raise ValueError("an angry record")
+    return {"seen": len(images)}
 '''
 
 
-class Emulator(ThreadingHTTPServer):
-    """Both APIs at one address."""
-
-    daemon_threads = True
-
-    def __init__(self):
-        super().__init__(("127.0.0.1", 0), Exchange)
-        self.events, self.answers, self.turn = queue.Queue(), {}, threading.Lock()
-        self.log = []
-        threading.Thread(target=self.serve_forever, daemon=True).start()
-
-    def invoke(self, event):
-        """What the runtime answers: whether it failed, and the body."""
-        call = uuid.uuid4().hex
-        with self.turn:
-            self.answers[call] = queue.Queue()
-            self.events.put((call, event))
-            return self.answers[call].get(timeout=30)
-
-
-class Exchange(BaseHTTPRequestHandler):
-    protocol_version = "HTTP/1.1"
-
-    def answer(self, status, body=b"", **headers):
-        self.send_response(status)
-        for name, value in headers.items():
-            self.send_header(name.replace("_", "-"), value)
-        self.send_header("content-length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body)
-
-    def do_GET(self):
-        assert self.path == "/2018-06-01/runtime/invocation/next", self.path
-        call, event = self.server.events.get()
-        self.answer(
-            200,
-            event,
-            Content_Type="application/json",
-            Lambda_Runtime_Aws_Request_Id=call,
-            Lambda_Runtime_Deadline_Ms="9999999999999",
-            Lambda_Runtime_Invoked_Function_Arn="arn:aws:lambda:us-east-1:000000000000:function:function",
-            Lambda_Runtime_Trace_Id="Root=1-00000000-000000000000000000000000;Sampled=0",
-        )
-
-    def do_POST(self):
-        body = self.rfile.read(int(self.headers["content-length"])) if "content-length" in self.headers else self.chunks()
-        if self.path == "/2015-03-31/functions/function/invocations":
-            failed, answer = self.server.invoke(body)
-            self.server.log.append((failed, json.loads(body)))
-            # As the emulator of AWS does: a failure has status 200, too, and no header.
-            return self.answer(200, answer)
-        *_, call, kind = self.path.split("/")
-        self.server.answers.pop(call).put((kind == "error", body))
-        self.answer(202)
-
-    def chunks(self):
-        body = b""
-        while size := int(self.rfile.readline(), 16):
-            body += self.rfile.read(size)
-            self.rfile.readline()
-        self.rfile.readline()
-        return body
-
-    def log_message(self, *_):
-        pass
+def is_listening(port):
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
 @contextlib.contextmanager
-def runtime(emulator):
-    """The runtime of AWS, with the handler."""
-    with tempfile.TemporaryDirectory() as folder:
-        pathlib.Path(folder, "function.py").write_text(HANDLER)
-        address = f"127.0.0.1:{emulator.server_port}"
-        variables = {
-            "AWS_LAMBDA_RUNTIME_API": address,
-            "AWS_LAMBDA_FUNCTION_NAME": "function",
-            "AWS_LAMBDA_FUNCTION_VERSION": "$LATEST",
-            "AWS_LAMBDA_FUNCTION_MEMORY_SIZE": "128",
-            "LAMBDA_TASK_ROOT": folder,
-            "PYTHONPATH": folder,
-        }
-        command = [sys.executable, "-m", "awslambdaric", "function.handler"]
-        quiet = {"stdout": subprocess.DEVNULL}
-        process = subprocess.Popen(command, cwd=folder, env=variables, **quiet)
-        try:
-            yield address
-        finally:
-            process.kill()
-            process.wait()
+def emulator(folder):
+    """The emulator with the runtime and the handler: its process, and the address of the function."""
+    (folder / "function.py").write_text(HANDLER)
+    (folder / "calls").touch()
+    with socket.create_server(("127.0.0.1", 0)) as invoke, socket.create_server(("127.0.0.1", 0)) as runtime:
+        port, runtime_port = invoke.getsockname()[1], runtime.getsockname()[1]
+    command = [sys.argv[1], f"--runtime-interface-emulator-address=127.0.0.1:{port}"]
+    command += [f"--runtime-api-address=127.0.0.1:{runtime_port}", sys.executable, "-m", "awslambdaric", "function.handler"]
+    variables = os.environ | {"LAMBDA_TASK_ROOT": str(folder), "PYTHONPATH": str(folder)}
+    process = subprocess.Popen(command, cwd=folder, env=variables, stdout=subprocess.DEVNULL)
+    try:
+        until("the emulator listening", lambda: is_listening(port))
+        yield process, f"http://127.0.0.1:{port}/2015-03-31/functions/function/invocations"
+    finally:
+        process.terminate()  # it ends the runtime
+        process.wait()
 
 
-def told(emulator):
-    """The numbers of each key that calls which succeeded told of, in order."""
+def calls(folder):
+    """For each call: whether it failed, the name of its batch, and its images."""
+    return [json.loads(line) for line in (folder / "calls").read_text().split("\n")[:-1]]
+
+
+def told(folder):
+    """The numbers of each key that calls which succeeded told of, in order. A batch counts once."""
     numbers = {}
-    for failed, event in emulator.log:
-        for record in event["Records"] if not failed else []:
-            image = record["dynamodb"]["NewImage"]
+    for images in {name: images for failed, name, images in calls(folder) if not failed}.values():
+        for image in images:
             numbers.setdefault(image["station"]["S"], []).append(int(image["minute"]["N"]))
     return numbers
 
@@ -137,36 +77,39 @@ def write(table, station, minute, **more):
     DYNAMODB.put_item(TableName=table, Item=item)
 
 
-def main():
+def main(folder):
     table = session.new_name("function")
     session.create_table(DYNAMODB, table)
     stream = session.set_stream(DYNAMODB, table, True)
-    emulator = Emulator()
-    with runtime(emulator) as address:
+    with emulator(folder) as (process, address):
         mapping = LAMBDA.create_event_source_mapping(
-            FunctionName=f"http://{address}/2015-03-31/functions/function/invocations",
+            FunctionName=address,
             EventSourceArn=stream,
             StartingPosition="TRIM_HORIZON",
             BatchSize=10,
             BisectBatchOnFunctionError=True,
             MaximumRetryAttempts=1,
         )
-        for minute in range(50):
-            for station in ("a", "b", "c"):
-                write(table, station, minute, **({"mood": "angry"} if (station, minute) == ("b", 20) else {}))
-        expected = {station: list(range(50)) for station in "abc"}
-        expected["b"].remove(20)
+        stations = "abcdefghij"
+        for minute in range(15):
+            for station in stations:
+                write(table, station, minute, **({"mood": "angry"} if (station, minute) == ("b", 7) else {}))
+        expected = {station: list(range(15)) for station in stations}
+        expected["b"].remove(7)
 
-        def in_order():
-            return {station: list(dict.fromkeys(numbers)) for station, numbers in told(emulator).items()}
+        def is_delivered():
+            assert process.poll() is None, "the emulator has crashed"
+            return told(folder) == expected
 
-        until("every record but one being delivered", lambda: in_order() == expected)
+        until("every record but one being delivered", is_delivered)
         if not NODES_DIE:
-            assert told(emulator) == expected, "nothing is delivered twice"
-        assert any(failed for failed, _ in emulator.log), "the runtime has told of a failure"
+            names = [name for failed, name, _ in calls(folder) if not failed]
+            assert len(names) == len(set(names)), "nothing is delivered twice"
+        assert any(failed for failed, *_ in calls(folder)), "the runtime has told of a failure"
         LAMBDA.delete_event_source_mapping(UUID=mapping["UUID"])
     session.delete_table(DYNAMODB, table)
-    print(f"{len(emulator.log)} calls of the runtime, {sum(failed for failed, _ in emulator.log)} of them failed")
+    print(f"{len(calls(folder))} calls of the runtime, {sum(failed for failed, *_ in calls(folder))} of them failed")
 
 
-main()
+with tempfile.TemporaryDirectory() as temporary:
+    main(pathlib.Path(temporary))
