@@ -22,5 +22,5 @@ mod recorder;
 mod resume;
 mod rust_client;
 mod rust_model;
-mod shim;
+pub mod shim;
 mod surface;

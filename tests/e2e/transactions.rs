@@ -1,12 +1,17 @@
 //! Transactions while nodes fail and clients give up.
 
+use std::ops::{Bound, ControlFlow};
+
+use futures::StreamExt;
 use serde_json::{Value, json};
 use watertable::client::{
     Client, Consumed, ConsumerStart, Expression, Kind, OpenConsumer, Scan, Statement, StreamViewType,
 };
-use watertable::model::{AttributeValue, TableName};
+use watertable::model::{AttributeValue, TableName, id::TableId};
+use watertable::{partition, storage};
 
 use super::consumers::{background, open, text};
+use super::released::shim::Shim;
 use super::triggers::{create_table, put_all};
 use crate::support::cluster::{Cluster, until};
 use crate::support::history::key_in_each;
@@ -59,6 +64,62 @@ async fn a_transaction_that_was_given_up_is_not_done_later() {
     assert_eq!(read(&keys[0]).await, Value::Null);
     assert_eq!(read(&keys[other]).await, json!({"id": {"S": keys[other]}, "newer": {"N": "2"}}));
     cluster.nodes[frozen].thaw();
+}
+
+/// Stops all nodes. Returns how many decisions each has stored for the only partition of the only table.
+async fn stored_decisions(cluster: &mut Cluster) -> Vec<usize> {
+    for at in 0..cluster.nodes.len() {
+        cluster.level(at).await;
+    }
+    cluster.nodes.iter().for_each(|node| node.signal_stop());
+    let (from, to) = partition::old_decisions(TableId(1), 0, u64::MAX);
+    let mut counts = Vec::new();
+    for node in &mut cluster.nodes {
+        assert!(node.stopped().await.success());
+        let items = storage::open(None, &node.data.join("items"), 1 << 20, None).expect("it opens").items;
+        let (to, mut count) = (Bound::Excluded(to.as_deref().expect("an end")), 0);
+        let counted = items.range(Bound::Included(&from), to, false, &mut |_, _| {
+            count += 1;
+            ControlFlow::Continue(())
+        });
+        counted.expect("they are read");
+        counts.push(count);
+    }
+    counts
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn all_old_decisions_are_forgotten_at_once_and_no_new_ones() {
+    const OLD: usize = 1200;
+    let mut cluster = Cluster::unstarted(3).await;
+    let mut shim = Shim::default();
+    shim.set_clock(shim.now_ms() - 2 * 60 * 60 * 1000);
+    cluster.nodes.iter().for_each(|node| shim.redirect(&node.address, &node.address));
+    cluster.nodes.iter_mut().for_each(|node| node.env = shim.env());
+    cluster.start_all().await;
+    let client = cluster.client();
+    let new = watertable::client::NewTable { partitions: 1, ..sample::table("decided", None) };
+    client.create_table(&new).await.expect("a table");
+    let table = cluster.everywhere(&new.name).await.name;
+    let commit = async |at: usize| {
+        let put = client.transaction().put(&table, &key(at.to_string()), None);
+        put.commit().await.expect("it is committed");
+    };
+    futures::stream::iter(0..OLD).for_each_concurrent(32, &commit).await;
+    let committed = stored_decisions(&mut cluster).await;
+    assert!(committed.iter().all(|count| *count >= OLD), "{committed:?}");
+
+    let filter = ("WATERTABLE_LOG".to_owned(), "info,watertable::controller::locks=debug".to_owned());
+    cluster.nodes.iter_mut().for_each(|node| node.env = vec![filter.clone()]);
+    cluster.start_all().await;
+    cluster.leader_of(&client, &table, 0).await;
+    commit(OLD).await;
+    until("a leader having forgotten", async || {
+        cluster.nodes.iter().any(|node| node.log().contains("forgot old decisions")).then_some(())
+    })
+    .await;
+    assert_eq!(stored_decisions(&mut cluster).await, [1; 3]);
 }
 
 /// Takes part in a consumer, and counts its records in an item for each shard.
