@@ -29,6 +29,8 @@
 //!   (vote, floor, last, lane) never needs an older segment.
 //! - A file gets its name `*.segment` in a lane only after its header and checkpoint are synced, and the lane's
 //!   previous segment is sealed and synced. So only the last segment of a lane may have a torn tail.
+//! - A sealed segment never changes. But unless it is the last of its lane, its file may be replaced, atomically, by one
+//!   without the frames that no longer count (`compact`).
 //! - A frame's checksum covers its segment's sequence number, and each opening of the log writes under a new *life*
 //!   number. So old frames in a recycled segment, or behind a cut tail, are never taken for new ones.
 //!
@@ -51,15 +53,17 @@
 //!   trusted, so the log accepts nothing more.
 //!
 //! # Deliberately absent
-//! Async, compression, checksummed batches, deletion inside a segment, and any knowledge of what an entry contains.
+//! Async, compression, checksummed batches, and any knowledge of what an entry contains.
 //! Time comes from `Options::clock`, only for measurements. There is no index file: the index is in the segments.
 //!
 //! # Price
-//! A segment stays while any group has an entry in it. That is why there are two lanes, and why a group that writes
-//! little must be trimmed for the sake of the others ([`Log::pinning`]). An idle lane keeps its last segment, trimmed
-//! or not. The in-memory index takes about 80 bytes per group and segment, and 24 bytes per frame in unsealed segments.
+//! A segment stays while any group has an entry in it, and compacting it means copying. That is why there are two lanes,
+//! and why a group that writes little must be trimmed for the sake of the others ([`Log::pinning`]). An idle lane keeps its
+//! last segment, trimmed or not.
+//! The in-memory index takes about 80 bytes per group and segment, and 24 bytes per frame in unsealed segments.
 
 mod commit;
+mod compact;
 mod error;
 mod files;
 mod frame;
@@ -75,6 +79,7 @@ mod roll;
 mod run;
 mod scan;
 mod segment;
+mod sparse;
 mod submit;
 mod tail;
 mod writer;
@@ -87,6 +92,8 @@ pub use memory::{Crash, MemoryFiles};
 pub use segment::Lane;
 pub use submit::Deferred;
 
+#[cfg(test)]
+mod compact_test;
 #[cfg(test)]
 mod crash_test;
 #[cfg(test)]

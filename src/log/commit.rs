@@ -140,6 +140,9 @@ impl Writer {
     pub fn release_dead(&mut self) {
         let last = |lane: Lane| self.live.values().rfind(|live| live.segment.lane == lane);
         let kept = Lane::ALL.map(|lane| last(lane).map(|live| live.segment.sequence));
+        for (last, sequence) in self.shared.counters.lasts.iter().zip(kept) {
+            last.store(sequence.unwrap_or(0), Ordering::Release);
+        }
         let is_dead = |live: &Live| live.sealed && live.runs == 0;
         let dead: Vec<u64> = self
             .live

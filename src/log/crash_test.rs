@@ -1,5 +1,5 @@
-//! Crash tests. The workload uses several groups and both lanes, with segments so small that it rolls, seals and
-//! recycles all the time. The tests crash at each of its syncs and start the log again. Then each group must be in a
+//! Crash tests. The workload uses several groups and both lanes, with segments so small that it rolls, seals,
+//! compacts and recycles all the time. The tests crash at each of its syncs and start the log again. Then each group must be in a
 //! state after some operation submitted for it, and not before the last acknowledged one. The workload goes on, and
 //! crashes again.
 
@@ -185,6 +185,10 @@ impl Workload {
     pub fn run(&mut self, log: &Log, disk: &MemoryFiles, random: &mut Random, batches: u64) {
         for batch in 1..=batches {
             self.batch(log, random);
+            if batch % 3 == 0 && !self.has_failed() {
+                // The next batch goes first: it may trim, truncate or remove what has been copied.
+                compact_all(log);
+            }
             if self.has_failed() || disk.has_crashed() {
                 return;
             }
@@ -311,6 +315,12 @@ impl Group {
     }
 }
 
+/// Copies every segment that would shrink. The next write puts the copies in place.
+fn compact_all(log: &Log) {
+    let end = log.0.shared.counters.sequence.load(Ordering::Relaxed);
+    (0..end).for_each(|sequence| log.compact(sequence, Box::new(drop)));
+}
+
 /// The state of a group as the log shows it.
 pub(super) fn observe(log: &Log, id: GroupId) -> Group {
     let Some(GroupState { vote, floor, last, lane, first_index }) = log.state(id) else {
@@ -402,12 +412,12 @@ fn nor_with_whole_pages() {
 }
 
 #[test]
-fn the_workload_rolls_and_recycles_in_both_lanes() {
+fn the_workload_rolls_compacts_and_recycles_in_both_lanes() {
     let disk = MemoryFiles::new();
     let log = Workload::new().open(&disk).expect("the log opens");
     Workload::new().run(&log, &disk, &mut Random(1), 60);
     let stats = log.stats();
-    assert!(stats.rolls > 10 && stats.freed > 5, "{stats:?}");
+    assert!(stats.rolls > 10 && stats.freed > 5 && stats.compacted > 5, "{stats:?}");
     assert!(stats.plain.segments > 0 && stats.stream.segments > 0, "{stats:?}");
     assert!(2 * stats.frames > 3 * stats.batches, "batches hold several frames: {stats:?}");
 }

@@ -93,6 +93,19 @@ fn a_disk_that_fills_up_refuses_writes_long_before_appends() {
 }
 
 #[test]
+fn writes_are_refused_while_the_reserve_of_others_does_not_fit() {
+    let disk = MemoryFiles::new();
+    let log = opened(&disk);
+    disk.set_capacity(Some(100_000));
+    let is_full = |bytes| {
+        log.reserve(bytes);
+        log.look_at_disk();
+        log.is_full()
+    };
+    assert_eq!([50_000, 100_000, u64::MAX, 0].map(is_full), [false, true, true, false]);
+}
+
+#[test]
 fn a_disk_full_at_any_byte_loses_nothing() {
     let mut refusals = 0;
     for seed in 0..60 {

@@ -15,6 +15,7 @@ use std::{
 use bytes::Bytes;
 
 use super::{
+    compact::Compacted,
     error::Error,
     files::{Files, FilesLock},
     group::{Cell, GroupState, lock},
@@ -25,6 +26,7 @@ use super::{
     recover,
     run::{Frames, Run},
     segment::{Lane, lane_dir},
+    sparse::Survey,
     writer::Writer,
 };
 use crate::{
@@ -156,6 +158,8 @@ pub struct Stats {
     pub rolls: u64,
     /// Segments freed.
     pub freed: u64,
+    /// Segments replaced by a smaller copy.
+    pub compacted: u64,
 }
 
 /// A segment is long left behind once so many others have been begun after it.
@@ -166,9 +170,13 @@ const PINNED_AGE_MIN: u64 = 8;
 pub(super) struct Counters {
     pub disk_low: AtomicBool,
     pub disk_lower: AtomicBool,
+    /// Free space that others need, bytes.
+    pub reserved: AtomicU64,
     /// Whether there is little room left in the segments being written.
     pub crammed: AtomicBool,
     pub lanes: [(AtomicU64, AtomicU64); 2],
+    /// The sequence number of each lane's last segment. All before it are sealed.
+    pub lasts: [AtomicU64; 2],
     /// The sequence number that the next segment gets.
     pub sequence: AtomicU64,
     pub tail_bytes: AtomicUsize,
@@ -179,6 +187,7 @@ pub(super) struct Counters {
     pub syncs: AtomicU64,
     pub rolls: AtomicU64,
     pub freed: AtomicU64,
+    pub compacted: AtomicU64,
 }
 
 /// State that callers, the writer and the keeper share.
@@ -191,6 +200,9 @@ pub(super) struct Shared {
     pub keeper: Keeper,
     pub cache: FrameCache,
     pub counters: Counters,
+    pub survey: Mutex<Survey>,
+    /// Copies that wait for the writer to put them in place of their segments.
+    pub compacted: Mutex<Vec<Compacted>>,
 }
 
 impl Shared {
@@ -198,6 +210,11 @@ impl Shared {
     pub fn cell(&self, group: GroupId) -> Option<Arc<Cell>> {
         let cells = self.cells.read().unwrap_or_else(std::sync::PoisonError::into_inner);
         cells.get(&group).cloned()
+    }
+
+    /// The cells of all groups.
+    pub fn all_cells(&self) -> Vec<Arc<Cell>> {
+        self.cells.read().unwrap_or_else(std::sync::PoisonError::into_inner).values().cloned().collect()
     }
 
     /// The map of cells, locked for changes. Lock order: group, then this.
@@ -263,6 +280,8 @@ impl Log {
             keeper,
             cache: FrameCache::default(),
             counters: Counters::default(),
+            survey: Mutex::default(),
+            compacted: Mutex::default(),
             cells: RwLock::new(cells),
             dir,
             options,
@@ -383,15 +402,22 @@ impl Log {
         self.0.shared.queue.is_refused()
     }
 
+    /// Sets the free space that others on this disk need. From the next [look](Self::look_at_disk) on, [`is_full`](Self::is_full)
+    /// counts it instead of `free_bytes_min` if it is more. Entries that free space are not held up by it.
+    pub fn reserve(&self, bytes: u64) {
+        self.0.shared.counters.reserved.store(bytes, Ordering::Relaxed);
+    }
+
     /// Measures the disk's free space, and accepts appends again if there is some. Call it a few times a second, so
     /// that writes are refused before appends are: a refused append ends a Raft group, a refused write is tried
     /// again.
     pub fn look_at_disk(&self) {
         let shared = &self.0.shared;
         let (least, segment) = (shared.options.free_bytes_min, shared.options.segment_bytes);
+        let reserved = least.max(shared.counters.reserved.load(Ordering::Relaxed));
         let spares = shared.keeper.spares() as u64 * segment; // space that the log already has
         let free = shared.files.free_bytes(&shared.dir).map_or(u64::MAX, |free| free.saturating_add(spares));
-        shared.counters.disk_low.store(free < least.saturating_add(2 * segment), Ordering::Relaxed);
+        shared.counters.disk_low.store(free < reserved.saturating_add(2 * segment), Ordering::Relaxed);
         shared
             .counters
             .disk_lower
@@ -423,6 +449,7 @@ impl Log {
             syncs: get(&counters.syncs),
             rolls: get(&counters.rolls),
             freed: get(&counters.freed),
+            compacted: get(&counters.compacted),
         }
     }
 

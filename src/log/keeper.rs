@@ -169,6 +169,14 @@ impl Keeper {
         self.wake.notify_one();
     }
 
+    /// Hands over a segment whose file has durably lost its name.
+    pub fn discard(&self, shared: &Shared, segment: Arc<Segment>) {
+        if let (Ok(segment), Writing::Threads) = (Arc::try_unwrap(segment), &shared.options.writing) {
+            lock(&self.jobs).removed.push((segment.file, segment.capacity));
+            self.wake.notify_one();
+        }
+    }
+
     pub fn stop(&self) {
         lock(&self.jobs).stop = true;
         self.wake.notify_one();
@@ -227,7 +235,7 @@ impl Keeper {
             if left > 0 && file.set_length(left).is_ok() {
                 removed.push((file, left));
             }
-            lock(&self.jobs).removed = removed;
+            lock(&self.jobs).removed.append(&mut removed);
         }
         true
     }

@@ -168,6 +168,7 @@ impl Writer {
         if let Err(error) = outcome {
             self.give_up(&error, operations);
         }
+        self.install_compacted();
         self.publish();
     }
 
