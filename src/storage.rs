@@ -16,13 +16,18 @@
 //!   range from readers (`store`) ensure that. `Items::import_begin` says exactly what a crash leaves.
 //! - *Nothing is silently emptied.* A damaged item store is renamed, logged and reported (`Opened`), then an empty one
 //!   is opened. A locked store, or one of another engine, is refused. A damaged catalog store is always refused.
+//! - *A full disk harms nothing.* A round or a merge that finds no room is tried again, and reads go on. The node refuses
+//!   writes meanwhile (`Items::trouble`), and earlier if the next merge might not fit (`Items::reserve_bytes`).
+//! - *Space comes back.* Removals count what they delete, on disk, until `Items::reclaim` has returned it to the file
+//!   system.
 //! - *One process.* We lock the directory ourselves, in the same way for all engines.
 //!
 //! # The parts
 //! `items` is the interface. `store` implements it once, on `disk`, the closed set of engines: `fjall` and `redb` (with
 //! `rounds` and `recent` before them), `sled` (whose views are made by `undo`) and `memory` (for simulation: no threads,
 //! deterministic, and `crash` makes it forget what was not flushed). `keys` defines the layout of keys, `open` that of
-//! the directory. Three parts keep fjall's work from holding up clients: `levels` reads its tables without its
+//! the directory. `merger` runs fjall's merges, `redb_copy` shrinks redb's file, and `blobs` syncs sled's large pages.
+//! Three parts keep fjall's work from holding up clients: `levels` reads its tables without its
 //! lock, `writeback` writes new tables to the disk in small steps with pauses, and `reaper` frees obsolete ones in small steps.
 //! `catalog` is the control plane's small store. `contract` and `store_test` test that all engines behave the same.
 //!
@@ -44,6 +49,7 @@
 //! write buffers would cost memory by the thousand, and a split would move data).
 
 mod aside;
+mod blobs;
 mod catalog;
 mod disk;
 mod error;
@@ -53,13 +59,16 @@ mod items;
 mod keys;
 mod levels;
 mod memory;
+mod merger;
 mod open;
 mod reaper;
 mod recent;
 mod redb;
+mod redb_copy;
 mod rounds;
 mod sealed;
 mod sled;
+mod space;
 mod store;
 mod undo;
 mod writeback;
@@ -69,11 +78,13 @@ mod contract;
 #[cfg(test)]
 mod open_test;
 #[cfg(test)]
+mod space_test;
+#[cfg(test)]
 mod store_test;
 
 pub use aside::aside;
 pub use catalog::CatalogStore;
 pub use error::{Damage, Error};
-pub use items::{Items, ItemsView};
+pub use items::{Items, ItemsView, Reclaimed, Trouble};
 pub use memory::MemoryItems;
 pub use open::{Engine, Opened, UnknownEngine, condemn, open};

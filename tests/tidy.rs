@@ -43,7 +43,7 @@ const LAYERS: &[(&str, &str)] = &[
         "node",
         "model expression partition stream delivery catalog log storage rpc raft runtime health access encryption tls telemetry",
     ),
-    ("controller", "model catalog rpc partition raft health node runtime tls"),
+    ("controller", "model catalog rpc partition storage raft health node runtime tls"),
     ("recovery", "model catalog log raft runtime storage node"),
     ("feeds", "model expression partition stream delivery catalog rpc runtime node telemetry"),
     ("guard", "model stream access catalog rpc tls node feeds"),

@@ -126,9 +126,9 @@ async fn discard(global: &Global, client: &Client, table: &str, yes: bool) -> Re
     }
     match global.output {
         Output::Json => Ok(print_json(&json!({ "streamArns": arns, "discarded": true }))?),
-        Output::Table => {
-            Ok(print_line(&format!("{what}\nThe records are given up: their room is free in a moment."))?)
-        }
+        Output::Table => Ok(print_line(&format!(
+            "{what}\nThe records are given up: their disk space returns in a minute or two."
+        ))?),
     }
 }
 

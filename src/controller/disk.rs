@@ -1,17 +1,44 @@
-//! Checks whether the disk has room and the items are undamaged. This task never waits for a group: a group may itself
-//! wait for this node to accept entries, which the node does only after this task has found free space.
+//! Checks whether the disk has room and the items are undamaged, and returns the space of what was deleted. This task never
+//! waits for a group: a group may itself wait for this node to accept entries, which the node does only after this task has
+//! found free space.
 
-use tokio::time::Duration;
+use tokio::{sync::oneshot, time::Duration};
 
-use crate::{catalog::Partition, model::id::NodeId, node::Node};
+use crate::{
+    catalog::Partition,
+    model::id::NodeId,
+    node::Node,
+    storage::{Reclaimed, Trouble},
+};
 
-/// Checks at this interval until the node stops.
+/// Pause between two looks for garbage in the item store, and between two steps of reclaiming it.
+const ITEMS_PAUSE: Duration = Duration::from_secs(1);
+const STEP_PAUSE: Duration = Duration::from_millis(20);
+/// Pause between two looks for segments to compact, and after reclaiming items has failed.
+const LOG_PAUSE: Duration = Duration::from_secs(10);
+
+/// Runs until the node stops.
 pub(super) async fn run(node: Node, every: Duration) {
+    futures::future::join3(check(&node, every), reclaim_items(&node), compact_log(&node)).await;
+}
+
+/// Checks at this interval.
+async fn check(node: &Node, every: Duration) {
     let mut ticks = tokio::time::interval(every);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let (mut was_full, mut was_damaged) = (false, false);
+    let (mut was_full, mut was_damaged, mut has_failed) = (false, false, false);
     loop {
         ticks.tick().await;
+        let trouble = node.items().trouble();
+        let is_starved = trouble == Some(Trouble::Full);
+        node.log().reserve(if is_starved { u64::MAX } else { node.items().reserve_bytes() });
+        if let Some(Trouble::Failed(reason)) = trouble
+            && !has_failed
+            && !node.items().is_damaged()
+        {
+            has_failed = true;
+            node.fail(format!("{reason}: check the disk, and start the node again"));
+        }
         node.log().look_at_disk();
         let full = node.log().is_full();
         match (was_full, full) {
@@ -20,8 +47,60 @@ pub(super) async fn run(node: Node, every: Duration) {
             _ => {}
         }
         was_full = full;
-        if !was_damaged && node.items().is_damaged() && are_others_alive(&node) {
-            was_damaged = give_up_items(&node).await;
+        if !was_damaged && node.items().is_damaged() && are_others_alive(node) {
+            was_damaged = give_up_items(node).await;
+        }
+    }
+}
+
+/// Has the item store return the space of removed items.
+async fn reclaim_items(node: &Node) {
+    let (mut pause, mut was_full) = (ITEMS_PAUSE, false);
+    loop {
+        tokio::time::sleep(pause).await;
+        pause = ITEMS_PAUSE;
+        // A part of the store's reserve is for what it has not flushed yet.
+        let is_full = node.log().is_full();
+        let flushes = is_full && !was_full && node.items().reserve_bytes() > 0;
+        was_full = is_full;
+        if !flushes && !node.items().has_garbage() {
+            continue;
+        }
+        let items = node.items().clone();
+        let step = node.environment().blocking(move || {
+            if flushes { items.flush().map(|()| Reclaimed::Later) } else { items.reclaim() }
+        });
+        match step.await.and_then(|step| step.map_err(std::io::Error::other)) {
+            Ok(Reclaimed::Partly) => pause = STEP_PAUSE,
+            // That may have ended the refusal, and the next one may begin before the next look.
+            Ok(Reclaimed::Later) if flushes => was_full = node.items().reserve_bytes() > 0,
+            Ok(Reclaimed::Later) => {}
+            Ok(Reclaimed::Done(_)) => tracing::info!("the space of removed items is returned"),
+            Err(error) => {
+                tracing::warn!(
+                    error = &error as &dyn std::error::Error,
+                    "could not free space in the item store"
+                );
+                pause = LOG_PAUSE;
+            }
+        }
+    }
+}
+
+/// Compacts the segments of the log that are kept for a part of their entries.
+async fn compact_log(node: &Node) {
+    loop {
+        tokio::time::sleep(LOG_PAUSE).await;
+        let log = node.log().clone();
+        let sparse = node.environment().blocking(move || log.sparse_segments()).await.unwrap_or_default();
+        for sequence in sparse {
+            let (log, (sender, done)) = (node.log().clone(), oneshot::channel());
+            let compact = move || log.compact(sequence, Box::new(move |result| drop(sender.send(result))));
+            if node.environment().blocking(compact).await.is_ok()
+                && let Ok(Err(error)) = done.await
+            {
+                tracing::warn!(sequence, %error, "could not compact a segment of the log");
+            }
         }
     }
 }

@@ -4,11 +4,15 @@ use std::{
     collections::BTreeMap,
     fmt,
     str::FromStr,
-    sync::{Arc, PoisonError, RwLock},
+    sync::{
+        Arc, PoisonError, RwLock,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     Needed, Sealer,
@@ -76,7 +80,9 @@ struct Keys {
     data: Key,
     /// As of the start: a key that is forgotten on disk stays here for reads that are under way.
     tables: TableKeys,
-    items: Cache<Sealer>,
+    items: Cache<(Key, Sealer)>,
+    /// Whether each item is sealed with a key of its own.
+    has_item_keys: AtomicBool,
     logs: Cache<Key>,
     random: Random,
 }
@@ -105,7 +111,8 @@ impl Encryption {
     pub fn open(wrapped: &Wrapped, master: &MasterKey, random: Random) -> Option<Self> {
         let data: Key = unwrap(&master.0, DATA_KEY, &wrapped.data_key, &random)?.try_into().ok()?;
         let tables = format::decode(&unwrap(&data, TABLE_KEYS, &wrapped.table_keys, &random)?).ok()?;
-        Some(Self(Arc::new(Keys { data, tables, items: Cache::default(), logs: Cache::default(), random })))
+        let (items, has_item_keys, logs) = Default::default();
+        Some(Self(Arc::new(Keys { data, tables, items, has_item_keys, logs, random })))
     }
 
     /// Encrypts the stored keys with another master key.
@@ -136,10 +143,38 @@ impl Encryption {
         Sealer::new(&derive(&key, file, number), self.0.random.clone())
     }
 
-    /// The cipher for the items of a table.
-    pub fn of_table(&self, table: TableId) -> Sealer {
-        let make = || Sealer::new(&self.leaf(&self.0.tables.items, table.0), self.0.random.clone());
-        cached(&self.0.items, table.0, make)
+    /// From now on, seals each item with a key of its own. Only for format 8 and later: version 0.2 cannot open those.
+    pub fn use_item_keys(&self) {
+        self.0.has_item_keys.store(true, Ordering::Relaxed);
+    }
+
+    /// Encrypts the item that is stored at `key`.
+    pub fn seal_item(&self, table: TableId, key: &[u8], item: &[u8]) -> Vec<u8> {
+        self.of_item(table, key, self.0.has_item_keys.load(Ordering::Relaxed)).sealed(key, item)
+    }
+
+    /// Decrypts an item, whichever of the two keys has sealed it; `None` if it was changed or belongs elsewhere.
+    pub fn open_item(&self, table: TableId, key: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
+        let likely = self.0.has_item_keys.load(Ordering::Relaxed);
+        [likely, !likely].into_iter().find_map(|is_own| self.of_item(table, key, is_own).opened(key, sealed))
+    }
+
+    /// The cipher for an item: its own, or that of its table. A key may seal 2³² times with random nonces (NIST SP 800-38D,
+    /// 8.3). A busy table gets there in days; an item, which is sealed once for each flush, never does.
+    fn of_item(&self, table: TableId, key: &[u8], is_own: bool) -> Sealer {
+        let (table_key, of_table) = self.of_table(table);
+        if is_own {
+            Sealer::new(&derive(&table_key, "item", xxh3_64(key)), self.0.random.clone())
+        } else {
+            of_table
+        }
+    }
+
+    fn of_table(&self, table: TableId) -> (Key, Sealer) {
+        cached(&self.0.items, table.0, || {
+            let key = self.leaf(&self.0.tables.items, table.0);
+            (key, Sealer::new(&key, self.0.random.clone()))
+        })
     }
 
     /// In place of a forgotten key there is one that opens nothing of what that has sealed.
@@ -193,7 +228,7 @@ mod tests {
     fn keys_outlive_a_new_master_key_but_not_their_table() {
         let (encryption, mut wrapped) = Encryption::new(&master("a"), random());
         let ciphers = |keys: &Encryption| {
-            [1, 2].map(|id| [keys.of_table(TableId(id)), keys.of_group(GroupId(id), "log", 7)]).concat()
+            [1, 2].map(|id| [keys.of_table(TableId(id)).1, keys.of_group(GroupId(id), "log", 7)]).concat()
         };
         let sealed: Vec<_> =
             ciphers(&encryption).iter().map(|cipher| cipher.sealed(b"", b"secret")).collect();
@@ -213,6 +248,24 @@ mod tests {
         let needed = Needed { live: [2].into(), last: 2 };
         encryption.prune(&mut wrapped, &needed, &needed);
         assert_eq!(readable(&wrapped, "b"), Some(vec![false, false, true, true]));
+    }
+
+    #[test]
+    fn items_get_keys_of_their_own_and_older_ones_stay_readable() {
+        let (encryption, wrapped) = Encryption::new(&master("a"), random());
+        let (table, (_, of_table)) = (TableId(1), encryption.of_table(TableId(1)));
+        let old = encryption.seal_item(table, b"key", b"old");
+        encryption.use_item_keys();
+        let new = encryption.seal_item(table, b"key", b"new");
+        assert!(of_table.opened(b"key", &old).is_some(), "version 0.2 reads it");
+        assert_eq!(of_table.opened(b"key", &new), None);
+        let restarted = Encryption::open(&wrapped, &master("a"), random()).expect("the same master key");
+        for keys in [&encryption, &restarted] {
+            let opened = [&old, &new].map(|sealed| keys.open_item(table, b"key", sealed));
+            assert_eq!(opened, [Some(b"old".to_vec()), Some(b"new".to_vec())]);
+            assert_eq!(keys.open_item(table, b"other", &new), None);
+            assert_eq!(keys.open_item(TableId(2), b"key", &new), None);
+        }
     }
 
     #[test]

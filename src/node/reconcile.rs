@@ -9,7 +9,6 @@
 //! Votes alone would not do: a group whose members had voted but had no entry would never get one.
 
 use std::{
-    cell::LazyCell,
     collections::BTreeSet,
     io,
     sync::{Arc, PoisonError},
@@ -29,7 +28,7 @@ use crate::{
     encryption::Needed,
     log::Log,
     model::{
-        HashRange,
+        HashRange, format,
         id::{GroupId, TableId},
     },
     partition,
@@ -58,6 +57,11 @@ pub(super) async fn run(node: Node, options: Options) {
         let is_settled = *settled.borrow_and_update();
         let now = catalog.borrow_and_update().clone();
         connect(&node, &now);
+        if let Some(encryption) =
+            node.shared.environment.encryption.as_ref().filter(|_| now.format >= format::NUMBERING)
+        {
+            encryption.use_item_keys();
+        }
         node.shared.resting.rouse_due(&node, &now);
         let mut all_begun = true;
         for partition in now.partitions.values() {
@@ -248,40 +252,44 @@ async fn stop(node: &Node, catalog: &Catalog) -> Vec<Stopped> {
 
 /// Deletes the items and the logs of groups that no longer exist. Returns `gone`, the groups with a log.
 async fn remove(node: Node, stopped: Vec<Stopped>, gone: Vec<GroupId>) -> Vec<GroupId> {
-    let (shared, groups) = (node.shared.clone(), gone.clone());
-    let removed = node.shared.environment.blocking(move || {
-        let warn = |group: &GroupId, removed: Result<(), storage::Error>| {
-            if let Err(error) = removed {
-                tracing::warn!(%group, %error, "could not delete the items of a removed replica");
-            }
-        };
+    let warn = |removed: Result<(), storage::Error>| {
+        if let Err(error) = removed {
+            tracing::warn!(%error, "could not delete the items of a removed replica");
+        }
+    };
+    let (items, groups) = (node.shared.items.clone(), gone.clone());
+    let with_items: Vec<GroupId> = stopped.iter().map(|(group, _)| *group).collect();
+    let begun = node.shared.environment.blocking(move || {
         // All are begun first: after a restart, only the store knows their ranges.
         for (group, (table, range)) in &stopped {
             tracing::info!(%group, "replica removed");
-            warn(group, shared.items.remove_begin(*group, &partition::all_ranges(*table, *range)));
-        }
-        let is_saved = LazyCell::new(|| shared.items.flush().is_ok()); // before the first pause
-        let is_urgent = || shared.tasks.is_stopping() || shared.log.is_full() || !*is_saved;
-        for (group, _) in &stopped {
-            warn(group, shared.items.remove_finish(*group, &is_urgent));
+            warn(items.remove_begin(*group, &partition::all_ranges(*table, *range)));
         }
         for group in &groups {
-            if matches!(shared.items.state(*group), Ok(Some(_))) {
-                warn(group, shared.items.remove(*group, &[])); // the ranges of its items are unknown: they stay
+            if matches!(items.state(*group), Ok(Some(_))) {
+                warn(items.remove(*group, &[])); // the ranges of its items are unknown: they stay
             }
         }
-        // Delete the items durably first: items without a log look like a node that has lost its votes.
-        shared.items.flush().map_err(io::Error::other)
+        // Delete the states durably first: a state without a log looks like a node that has lost its votes.
+        items.flush().map_err(io::Error::other)
     });
-    let is_done = match removed.await.flatten() {
-        Ok(()) => join_all(gone.iter().map(|group| remove_log(&node.shared.log, *group))).await,
+    // The logs go before the items: that is quick, and on a full disk it makes room for the rest.
+    let is_done = match begun.await.flatten() {
+        Ok(()) => {
+            !join_all(gone.iter().map(|group| remove_log(&node.shared.log, *group))).await.contains(&false)
+        }
         Err(error) => {
             tracing::warn!(%error, "could not delete the items of removed replicas");
-            vec![false]
+            false
         }
     };
-    if is_done.contains(&false) {
-        tokio::time::sleep(RETRY).await; // it is tried again then
+    let shared = node.shared.clone();
+    let finished = node.shared.environment.blocking(move || {
+        let is_urgent = || shared.tasks.is_stopping() || shared.log.is_full() || !is_done;
+        warn(shared.items.remove_finish(&with_items, &is_urgent));
+    });
+    if finished.await.is_err() || !is_done {
+        tokio::time::sleep(RETRY).await; // what has a log is tried again then
     }
     gone
 }
@@ -293,8 +301,12 @@ async fn forget_keys(node: &Node, catalog: &Catalog) -> bool {
     let groups = catalog.partitions.keys().chain([&GroupId::CATALOG]);
     let groups = Needed { live: groups.map(|id| id.0).collect(), last: catalog.last_group };
     let shared = node.shared.clone();
-    let prune = move || prune_keys(&shared.data, &shared.environment, &tables, &groups);
-    let pruned = node.environment().blocking(prune).await.flatten();
+    let pruned = node.environment().blocking(move || {
+        // After a crash, the store could not finish a removal whose items it cannot decrypt.
+        shared.items.flush().map_err(io::Error::other)?;
+        prune_keys(&shared.data, &shared.environment, &tables, &groups)
+    });
+    let pruned = pruned.await.flatten();
     match &pruned {
         Ok(()) => tracing::debug!("removed the keys of deleted tables"),
         Err(error) => tracing::warn!(%error, "could not remove the keys of deleted tables"),

@@ -16,6 +16,7 @@ use super::open::DirectoryLock;
 use super::redb::Redb;
 use super::rounds::Rounds;
 use super::sled::Sled;
+use super::space::FreeBytes;
 use crate::encryption::Encryption;
 
 /// The catalog is read only when the node starts, and sled takes several times what it is allowed.
@@ -32,7 +33,12 @@ impl CatalogStore {
         let disk = match encryption {
             None => Disk::Sled(Sled::open(&path.join("sled"), CACHE_BYTES, lock)?),
             Some(encryption) => {
-                let redb = Redb::open(&path.join("redb"), CACHE_BYTES, (encryption, "catalog"))?;
+                let redb = Redb::open(
+                    &path.join("redb"),
+                    CACHE_BYTES,
+                    (encryption, "catalog"),
+                    FreeBytes::of(path),
+                )?;
                 Disk::Redb(Rounds::new(redb, lock)?)
             }
         };

@@ -5,12 +5,12 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::Error;
 use super::fjall::Fjall;
 use super::memory::{Memory, MemoryView};
 use super::redb::Redb;
 use super::rounds::{Rounds, RoundsView};
 use super::sled::{Sled, SledView};
+use super::{Error, Reclaimed, Trouble};
 use crate::partition::Visit;
 
 /// Tests write less than nodes do, so there everything is smaller.
@@ -64,6 +64,39 @@ impl Disk {
             Self::Fjall(fjall) => fjall.drop_range(bounds),
             Self::Redb(redb) => redb.drop_range(bounds),
             Self::Sled(_) | Self::Memory(_) => Ok(()),
+        }
+    }
+
+    /// Whether the engine needs [`reclaim`](Self::reclaim).
+    pub fn keeps_garbage(&self) -> bool {
+        matches!(self, Self::Fjall(_) | Self::Redb(_))
+    }
+
+    /// One step towards returning the space of `garbage_bytes` of items whose deletion is flushed.
+    pub fn reclaim(&self, garbage_bytes: u64) -> Result<Reclaimed, Error> {
+        match self {
+            Self::Fjall(fjall) => fjall.reclaim(garbage_bytes),
+            Self::Redb(redb) => redb.reclaim(garbage_bytes),
+            Self::Sled(_) | Self::Memory(_) => Ok(Reclaimed::Done(garbage_bytes)),
+        }
+    }
+
+    /// How much free space the work in the background may need soon.
+    pub fn reserve_bytes(&self) -> u64 {
+        match self {
+            Self::Fjall(fjall) => fjall.reserve_bytes(),
+            Self::Redb(redb) => redb.reserve_bytes(),
+            Self::Sled(_) | Self::Memory(_) => 0,
+        }
+    }
+
+    /// Why the work in the background fails.
+    pub fn trouble(&self) -> Option<Trouble> {
+        match self {
+            Self::Fjall(fjall) => fjall.trouble(),
+            Self::Redb(redb) => redb.trouble(),
+            Self::Sled(sled) => sled.trouble(),
+            Self::Memory(_) => None,
         }
     }
 

@@ -8,19 +8,21 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::fjall::compaction::Leveled;
 use ::fjall::config::{BlockSizePolicy, BloomConstructionPolicy, FilterPolicy, FilterPolicyEntry};
-use ::fjall::{AbstractTree, Database, Keyspace, KeyspaceCreateOptions, LsmError, PersistMode};
+use ::fjall::{AbstractTree, Database, Keyspace, KeyspaceCreateOptions, LsmError};
 use bytes::Bytes;
 
-use super::Error;
-use super::disk::{Bounds, SCALE};
+use super::disk::Bounds;
 use super::error::Damage;
 use super::levels::{Levels, Published};
+use super::merger::{Merger, strategy};
+use super::open::sync_names;
 use super::reaper::Reaper;
 use super::recent::Runs;
 use super::rounds::{Tables, TablesView, Urgency};
+use super::space::FreeBytes;
 use super::writeback::Writeback;
+use super::{Error, Reclaimed, Trouble};
 use crate::partition::Visit;
 
 /// Tables not yet merged into the tree's levels. Every read looks into all of them, so beyond this number the next
@@ -28,22 +30,17 @@ use crate::partition::Visit;
 const UNMERGED_TABLES_MAX: usize = 12;
 /// Pause between checks whether tables were merged.
 const PAUSE: Duration = Duration::from_millis(20);
-/// Target size of a table.
-const TABLE_BYTES: u64 = 32 * 1024 * 1024 / SCALE as u64;
-/// fjall's own threads, which merge tables.
-const WORKER_THREADS: usize = 1;
 /// How many table files stay open.
 const OPEN_FILES_MAX: usize = 256;
-/// A key that `keys` never makes.
-const NO_KEY: &[u8] = b"none";
 /// Size of a block: blocks are read, checked and cached whole.
 const BLOCK_BYTES: u32 = 4 * 1024;
 
 /// An open fjall.
 pub(super) struct Fjall {
-    /// Stops first, as it uses the others.
+    /// These two stop first, as they use the others.
+    merger: Merger,
     _reaper: Reaper,
-    database: Database,
+    _database: Database,
     keyspace: Keyspace,
     levels: Published,
     writeback: Writeback,
@@ -51,22 +48,25 @@ pub(super) struct Fjall {
 
 impl Fjall {
     /// Opens or creates the store in `path`.
-    pub fn open(path: &Path, cache_bytes: u64) -> Result<Self, Error> {
+    pub fn open(path: &Path, cache_bytes: u64, free_bytes: FreeBytes) -> Result<Self, Error> {
         let opened = || -> Result<Self, ::fjall::Error> {
             let levels = Published::default();
-            let writeback = Writeback::new(levels.clone());
+            let writeback = Writeback::new(levels.clone(), free_bytes.clone());
             let merges = writeback.clone();
             let database = Database::builder(path)
                 .with_compaction_filter_factories(Arc::new(move |_| Some(Arc::new(merges.clone()))))
                 .cache_size(cache_bytes)
-                .worker_threads(WORKER_THREADS)
+                .worker_threads_unchecked(0) // see `merger`
                 .max_cached_files(Some(OPEN_FILES_MAX))
                 .open()?;
             let keyspace = database.keyspace("items", options)?;
+            sync_names(keyspace.path())?;
+            sync_names(path)?;
             levels.update(&keyspace);
             writeback.begin(keyspace.path());
             let reaper = Reaper::start(keyspace.clone(), levels.clone())?;
-            Ok(Self { _reaper: reaper, database, keyspace, levels, writeback })
+            let merger = Merger::start(keyspace.clone(), levels.clone(), writeback.clone(), free_bytes)?;
+            Ok(Self { merger, _reaper: reaper, _database: database, keyspace, levels, writeback })
         };
         match opened() {
             Ok(opened) => Ok(opened),
@@ -77,14 +77,6 @@ impl Fjall {
     }
 
     fn ingest(&self, round: &Runs, urgency: &dyn Fn() -> Urgency) -> Result<(), ::fjall::Error> {
-        while self.keyspace.l0_table_count() > UNMERGED_TABLES_MAX && urgency() != Urgency::Stopping {
-            // An error, if a failed merge has ended fjall's worker: nothing would merge any more.
-            self.database.persist(PersistMode::Buffer)?;
-            if self.database.active_compactions() == 0 {
-                self.merge()?;
-            }
-            std::thread::sleep(PAUSE); // fjall does not signal when it has merged
-        }
         let mut ingestion = self.keyspace.start_ingestion()?;
         let mut steps = self.writeback.steps();
         round.for_each(|key, value| {
@@ -94,21 +86,7 @@ impl Fjall {
                 None => ingestion.write_tombstone(key.clone()),
             }
         })?;
-        ingestion.finish()?;
-        self.levels.update(&self.keyspace);
-        Ok(())
-    }
-
-    /// Has fjall merge once more. It merges once after each ingestion, even an empty one like this. That may be in deeper
-    /// levels, and then the newest tables stay as they are: without this, a round could wait for them for ever.
-    fn merge(&self) -> Result<(), ::fjall::Error> {
-        self.keyspace.start_ingestion()?.finish()
-    }
-}
-
-impl Drop for Fjall {
-    fn drop(&mut self) {
-        self.writeback.stop(); // the database waits for its merge
+        ingestion.finish()
     }
 }
 
@@ -120,18 +98,31 @@ impl Tables for Fjall {
     }
 
     fn store(&self, round: &Runs, urgency: &dyn Fn() -> Urgency) -> Result<(), Error> {
-        self.ingest(round, urgency).map_err(failed("write a table"))
+        // Not while merges fail: the round may hold the deletions that make room for them.
+        while self.levels.get().unmerged > UNMERGED_TABLES_MAX
+            && urgency() != Urgency::Stopping
+            && self.merger.trouble().is_none()
+        {
+            std::thread::sleep(PAUSE);
+        }
+        self.merger.change("write a table", || self.ingest(round, urgency))
     }
 
     /// Deletes the tables that have no keys outside of the range.
     fn drop_range(&self, bounds: Bounds) -> Result<(), Error> {
-        let keyspace = &self.keyspace;
-        let dropped = keyspace.tree.drop_range(bounds).map_err(::fjall::Error::from);
-        // fjall deletes the files of dropped tables with its next flush, so it needs something to flush.
-        let flushed =
-            dropped.and_then(|()| keyspace.remove(NO_KEY)).and_then(|()| keyspace.rotate_memtable());
-        self.levels.update(keyspace);
-        flushed.map(drop).map_err(failed("delete tables"))
+        self.merger.change("delete tables", || Ok(self.keyspace.tree.drop_range(bounds)?))
+    }
+
+    fn reclaim(&self, garbage_bytes: u64) -> Result<Reclaimed, Error> {
+        Ok(self.merger.reclaim(garbage_bytes))
+    }
+
+    fn reserve_bytes(&self, _: usize) -> u64 {
+        self.merger.reserve_bytes()
+    }
+
+    fn trouble(&self) -> Option<Trouble> {
+        self.merger.trouble()
     }
 
     fn view(&self) -> Arc<Levels> {
@@ -147,7 +138,7 @@ fn options() -> KeyspaceCreateOptions {
     KeyspaceCreateOptions::default()
         .data_block_size_policy(BlockSizePolicy::all(BLOCK_BYTES))
         .filter_policy(FilterPolicy::all(FilterPolicyEntry::Bloom(BloomConstructionPolicy::BitsPerKey(10.0))))
-        .compaction_strategy(Arc::new(Leveled::default().with_table_target_size(TABLE_BYTES)))
+        .compaction_strategy(strategy())
 }
 
 impl TablesView for Arc<Levels> {
@@ -165,7 +156,7 @@ impl TablesView for Arc<Levels> {
 
 /// Sorts fjall's errors by what the caller does next. A database is poisoned after a failed write or sync. Its files
 /// are intact up to there, so that is a failure of the disk, not damage.
-fn failed(doing: &'static str) -> impl FnOnce(::fjall::Error) -> Error {
+pub(super) fn failed(doing: &'static str) -> impl FnOnce(::fjall::Error) -> Error {
     move |error| match error {
         ::fjall::Error::Io(source) | ::fjall::Error::Storage(LsmError::Io(source))
             if !Damage::explains(&source) =>
@@ -199,7 +190,8 @@ mod tests {
     #[test]
     fn reads_do_not_wait_while_fjall_changes_its_tables() {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let fjall = Fjall::open(directory.path(), 1024 * 1024).expect("it opens");
+        let fjall =
+            Fjall::open(directory.path(), 1024 * 1024, FreeBytes::of(directory.path())).expect("it opens");
         for round in [[("a", Some("old")), ("b", Some("old"))], [("a", None), ("b", Some("new"))]] {
             let mut recent = Recent::default();
             recent.add(round.map(|(key, value)| (key.into(), value.map(Bytes::from))).into());
@@ -228,7 +220,9 @@ mod tests {
     fn a_large_load_does_not_stop_and_is_dropped_at_once() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let lock = Arc::new(DirectoryLock::take(directory.path()).expect("it is free"));
-        let fjall = Fjall::open(&directory.path().join("fjall"), 1024 * 1024).expect("it opens");
+        let fjall =
+            Fjall::open(&directory.path().join("fjall"), 1024 * 1024, FreeBytes::of(directory.path()))
+                .expect("it opens");
         let fjall = Rounds::new(fjall, lock).expect("it starts");
         let path = directory.path().join("fjall/keyspaces");
         let noise = |n: u64| n.wrapping_mul(0x9E37_79B9_7F4A_7C15).to_be_bytes();

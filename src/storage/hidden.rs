@@ -22,6 +22,19 @@ impl KeyRange {
         ranges.filter(|range| !range.is_empty()).collect()
     }
 
+    /// The same keys in as few ranges as possible. The ranges must not overlap.
+    pub fn joined(mut ranges: Vec<Self>) -> Vec<Self> {
+        ranges.sort_by(|a, b| a.from.cmp(&b.from));
+        ranges.dedup_by(|next, joined| {
+            let touches = joined.to.as_ref() == Some(&next.from);
+            if touches {
+                joined.to = next.to.take();
+            }
+            touches
+        });
+        ranges
+    }
+
     /// Whether `key` lies in it.
     pub fn contains(&self, key: &[u8]) -> bool {
         *self.from <= *key && self.to.as_ref().is_none_or(|to| *key < **to)

@@ -59,14 +59,27 @@ pub trait Items: View<Error = Error> + Send + Sync + 'static {
     /// next [`flush`](Self::flush).
     fn remove(&self, group: GroupId, ranges: &[Span]) -> Result<(), Error> {
         self.remove_begin(group, ranges)?;
-        self.remove_finish(group, &|| true)
+        self.remove_finish(&[group], &|| true)
     }
 
     /// The quick first half of [`remove`](Self::remove). Once it is flushed, a crash cannot leave the items behind.
     fn remove_begin(&self, group: GroupId, ranges: &[Span]) -> Result<(), Error>;
 
-    /// The second half, which frees the space. While `is_urgent` is false, it pauses often, so that clients do not feel it.
-    fn remove_finish(&self, group: GroupId, is_urgent: &dyn Fn() -> bool) -> Result<(), Error>;
+    /// The second half, which deletes the items. That is much faster for neighbouring groups together than for one at a
+    /// time. While `is_urgent` is false, it pauses often, so that clients do not feel it.
+    fn remove_finish(&self, groups: &[GroupId], is_urgent: &dyn Fn() -> bool) -> Result<(), Error>;
+
+    /// Whether removed items may still take space, so that [`reclaim`](Self::reclaim) should be called. Never blocks.
+    fn has_garbage(&self) -> bool;
+
+    /// Takes one short step towards returning the space of removed items to the file system.
+    fn reclaim(&self) -> Result<Reclaimed, Error>;
+
+    /// How much free space the store's work in the background may need soon, bytes. Never blocks.
+    fn reserve_bytes(&self) -> u64;
+
+    /// Why that work fails at present, if it does. Never blocks.
+    fn trouble(&self) -> Option<Trouble>;
 
     /// Whether any call since the store was opened has found it damaged.
     fn is_damaged(&self) -> bool;
@@ -76,6 +89,55 @@ pub trait Items: View<Error = Error> + Send + Sync + 'static {
 
     /// About how many bytes the items take on disk.
     fn size_bytes(&self) -> u64;
+}
+
+/// The result of a step of [`Items::reclaim`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reclaimed {
+    /// The work is under way: call again in a moment.
+    Partly,
+    /// It is not worth its cost yet, or cannot be done now.
+    Later,
+    /// The space of so many bytes of items was returned.
+    Done(u64),
+}
+
+/// Why a store cannot write in the background, by what its node does next.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Trouble {
+    /// The disk has no room. The store tries again by itself: refuse writes meanwhile.
+    Full,
+    /// Its files are damaged: see [`Items::is_damaged`].
+    Damaged,
+    /// The disk has failed, for this reason: stop the process.
+    Failed(String),
+}
+
+impl Trouble {
+    /// What an error means. `None`: too many files are open, which passes.
+    pub(super) fn of(error: &Error) -> Option<Self> {
+        use std::io::ErrorKind::{QuotaExceeded, StorageFull};
+        match error {
+            Error::Io { source, .. } if matches!(source.kind(), StorageFull | QuotaExceeded) => {
+                Some(Self::Full)
+            }
+            Error::Io { source, .. }
+                if matches!(source.raw_os_error(), Some(libc::EMFILE | libc::ENFILE)) =>
+            {
+                None
+            }
+            _ => Some(Self::lasting(error)),
+        }
+    }
+
+    /// What an error means for a store that cannot try again.
+    pub(super) fn lasting(error: &Error) -> Self {
+        match error {
+            Error::Io { source, .. } => Self::Failed(format!("{error}: {source}")),
+            Error::Corrupt { .. } => Self::Damaged,
+            _ => Self::Failed(error.to_string()),
+        }
+    }
 }
 
 /// All items and states as of one moment.

@@ -5,6 +5,7 @@
 //! | `i`        | item key             | stored item                                                  |
 //! | `s`        | group id, u64 BE     | the group's state                                            |
 //! | `x`        | group id, u64 BE     | ranges being emptied, see below                              |
+//! | `z`        | nothing              | bytes of removed items that may still take space, u64 BE     |
 //!
 //! The first byte is on disk, so a value, once used, keeps its meaning for ever. An `x` exists from the beginning of an
 //! import or a removal to its end. If a store has one when it is opened, its ranges are emptied. Each of them is the
@@ -21,6 +22,8 @@ use crate::model::id::GroupId;
 const ITEM: u8 = b'i';
 const STATE: u8 = b's';
 const EMPTYING: u8 = b'x';
+/// The stored key of the count of garbage. Versions that do not know it never look there.
+pub(super) const GARBAGE: &[u8] = b"z";
 
 const NO_END: u8 = 0;
 /// Written by versions with one range for each group.

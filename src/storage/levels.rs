@@ -6,8 +6,9 @@
 //! holds the same items.
 
 use std::{
+    collections::BTreeSet,
     ops::Bound,
-    sync::{Arc, PoisonError, RwLock},
+    sync::{Arc, Mutex, PoisonError, RwLock, Weak},
 };
 
 use ::fjall::{AbstractTree, Keyspace};
@@ -25,18 +26,24 @@ pub(super) struct Levels {
     pub version: u64,
     /// How many tables rounds have made that are not merged yet.
     pub unmerged: usize,
+    /// The levels that have tables, from the top: fjall's number of each, and its size in bytes.
+    pub sizes: Vec<(u8, u64)>,
     /// Newest first. The tables of a run are in the order of their keys, and do not overlap.
     runs: Vec<Vec<Table>>,
 }
 
 /// The newest [`Levels`] that were read from fjall. Cheap to clone.
 #[derive(Clone, Default)]
-pub(super) struct Published(Arc<RwLock<Arc<Levels>>>);
+pub(super) struct Published {
+    newest: Arc<RwLock<Arc<Levels>>>,
+    /// All that views may still have.
+    all: Arc<Mutex<Vec<Weak<Levels>>>>,
+}
 
 impl Published {
     /// Never waits for the disk.
     pub fn get(&self) -> Arc<Levels> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.newest.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Publishes the present tables, and returns them. Waits while fjall changes them.
@@ -45,14 +52,28 @@ impl Published {
         if version.id() > self.get().version {
             let runs = version.iter_levels().flat_map(|level| level.iter()).map(|run| run.to_vec());
             let unmerged = version.iter_levels().next().map_or(0, |level| level.table_count());
-            let mut levels = Arc::new(Levels { version: version.id(), unmerged, runs: runs.collect() });
-            let mut published = self.0.write().unwrap_or_else(PoisonError::into_inner);
+            let filled = (0..).zip(version.iter_levels()).filter(|(_, level)| !level.is_empty());
+            let sizes = filled.map(|(number, level)| (number, level.size())).collect();
+            let mut levels =
+                Arc::new(Levels { version: version.id(), unmerged, sizes, runs: runs.collect() });
+            let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
+            all.retain(|levels| levels.strong_count() > 0);
+            all.push(Arc::downgrade(&levels));
+            drop(all);
+            let mut published = self.newest.write().unwrap_or_else(PoisonError::into_inner);
             if levels.version > published.version {
                 std::mem::swap(&mut *published, &mut levels);
             }
             drop(published); // first: dropping the older list may delete files
         }
         self.get()
+    }
+
+    /// The numbers of all tables that may still be read.
+    pub fn in_use(&self) -> BTreeSet<u64> {
+        let all = self.all.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let all: Vec<Arc<Levels>> = all.iter().filter_map(Weak::upgrade).collect();
+        all.iter().flat_map(|levels| levels.tables()).map(Table::id).collect()
     }
 }
 

@@ -20,6 +20,7 @@ use super::fjall::Fjall;
 use super::redb::Redb;
 use super::rounds::Rounds;
 use super::sled::Sled;
+use super::space::FreeBytes;
 use super::store::Store;
 use super::{Error, Items, MemoryItems};
 use crate::encryption::Encryption;
@@ -159,9 +160,17 @@ fn open_engine(
 ) -> Result<Arc<dyn Items>, Error> {
     let open = || {
         let disk = match engine {
-            Engine::Fjall => Disk::Fjall(Rounds::new(Fjall::open(directory, cache_bytes)?, lock.clone())?),
+            Engine::Fjall => Disk::Fjall(Rounds::new(
+                Fjall::open(directory, cache_bytes, FreeBytes::of(directory))?,
+                lock.clone(),
+            )?),
             Engine::Redb => Disk::Redb(Rounds::new(
-                Redb::open(directory, cache_bytes, (encryption.ok_or(Error::NoKey)?, "items"))?,
+                Redb::open(
+                    directory,
+                    cache_bytes,
+                    (encryption.ok_or(Error::NoKey)?, "items"),
+                    FreeBytes::of(directory),
+                )?,
                 lock.clone(),
             )?),
             Engine::Sled => Disk::Sled(Sled::open(directory, cache_bytes, lock.clone())?),
@@ -194,6 +203,11 @@ fn put_aside(directory: &Path) -> std::io::Result<PathBuf> {
         File::open(parent)?.sync_all()?;
     }
     Ok(aside)
+}
+
+/// Makes the names in an engine's directory durable, and those that lead to it from the data directory.
+pub(super) fn sync_names(directory: &Path) -> std::io::Result<()> {
+    directory.ancestors().take(3).filter(|it| it.is_dir()).try_for_each(|it| File::open(it)?.sync_all())
 }
 
 /// Locks a store's directory until dropped. The system releases the lock when the process ends.

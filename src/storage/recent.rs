@@ -76,6 +76,11 @@ impl Recent {
         self.bytes + self.leaving_bytes
     }
 
+    /// About how many keys there are in all.
+    pub fn keys(&self) -> usize {
+        self.open.len() + self.sealed.0.iter().chain(&self.leaving.0).map(|run| run.len()).sum::<usize>()
+    }
+
     /// Looks up a key: `None` if it is not here, `Some(None)` if it was deleted.
     pub fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
         let key = Bytes::copy_from_slice(key).into();
@@ -213,6 +218,12 @@ impl Runs {
                 return Ok(());
             }
         }
+    }
+
+    /// The size of all keys and values.
+    pub fn bytes(&self) -> usize {
+        let entries = self.0.iter().flat_map(|run| run.iter());
+        entries.map(|(key, value)| key.bytes.len() + value.as_ref().map_or(0, Bytes::len)).sum()
     }
 
     /// The same as one run.

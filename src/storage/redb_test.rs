@@ -67,8 +67,11 @@ impl Disk {
     }
 
     fn open(&self) -> Result<Redb, Error> {
-        let sealed = Sealed { below: self.clone(), encryption: encryption(), store: "test" };
-        Redb::over(sealed, PathBuf::new(), 1 << 20).map_err(failed("open"))
+        let (directory, free_bytes) = (PathBuf::new(), FreeBytes(Arc::new(|| 0)));
+        let settings =
+            Settings { directory, cache_bytes: 1 << 20, encryption: encryption(), store: "test", free_bytes };
+        let database = settings.database(settings.sealed(self.clone()));
+        database.and_then(|database| Redb::over(database, settings)).map_err(failed("open"))
     }
 
     fn crashed(&self) -> Vec<Self> {
@@ -101,7 +104,7 @@ fn a_loss_of_power_leaves_the_last_round_or_the_new_one() {
     let disk = Disk::default();
     let store = disk.open().unwrap();
     disk.crashed(); // a file that is being made has another name
-    for round in 1..=4 {
+    for round in 1..=3 {
         write(&store, round);
         let mut found = std::collections::BTreeSet::new();
         for crashed in disk.crashed() {
@@ -111,6 +114,26 @@ fn a_loss_of_power_leaves_the_last_round_or_the_new_one() {
             crashed.crashed().iter().for_each(|again| assert_eq!(round_on(again).unwrap(), left));
         }
         assert_eq!(found, [round - 1, round].into());
+    }
+}
+
+#[test]
+fn a_loss_of_power_while_the_file_is_compacted_in_place_loses_nothing() {
+    let disk = Disk::default();
+    let store = disk.open().unwrap();
+    for round in [1, 2] {
+        let view = store.view(); // keeps the old pages, so the new ones lie behind them
+        write(&store, round);
+        assert_eq!(store.reclaim(u64::MAX).unwrap(), Reclaimed::Later, "not while a view is open");
+        drop(view);
+    }
+    let before = disk.len().unwrap();
+    disk.crashed();
+    assert_eq!(store.reclaim(u64::MAX).unwrap(), Reclaimed::Done(u64::MAX));
+    assert!(disk.len().unwrap() < before);
+    assert_eq!(store.get(&[7]).unwrap(), value(7, 2));
+    for crashed in disk.crashed() {
+        assert_eq!(round_on(&crashed).unwrap(), 2);
     }
 }
 

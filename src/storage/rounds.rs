@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::Error;
 use super::aside::{Reads, aside};
 use super::disk::{Bounds, SCALE, Writes};
 use super::open::DirectoryLock;
 use super::recent::{Recent, Runs};
+use super::{Error, Reclaimed, Trouble};
 use crate::partition::Visit;
 
 /// This much collects before it is written to tables. As much again may collect meanwhile. Beyond that commits are slowed
@@ -54,6 +54,12 @@ pub(super) trait Tables: Send + Sync + 'static {
     fn store(&self, round: &Runs, urgency: &dyn Fn() -> Urgency) -> Result<(), Error>;
     /// Deletes most of a range at once, if the engine can. Some keys may stay, also with older values.
     fn drop_range(&self, bounds: Bounds) -> Result<(), Error>;
+    /// One short step towards returning the space of `garbage_bytes` of deleted items.
+    fn reclaim(&self, garbage_bytes: u64) -> Result<Reclaimed, Error>;
+    /// How much free space a round of so many keys may need, with the work that it causes. Never waits for the disk.
+    fn reserve_bytes(&self, keys: usize) -> u64;
+    /// What is wrong, apart from what `store` has returned. Never waits for the disk.
+    fn trouble(&self) -> Option<Trouble>;
     /// A view of everything stored so far.
     fn view(&self) -> Self::View;
     /// Bytes on disk.
@@ -93,6 +99,8 @@ struct Progress {
     ended: u64,
     /// Why the last round failed, if it did.
     failed: Option<Error>,
+    /// What that means for the node. It stays when a caller has taken the error.
+    trouble: Option<Trouble>,
     /// Whether runs in memory are due to be merged.
     merging: bool,
     stopping: bool,
@@ -154,6 +162,22 @@ impl<T: Tables> Rounds<T> {
     /// See [`Tables::drop_range`].
     pub fn drop_range(&self, bounds: Bounds) -> Result<(), Error> {
         self.shared.tables.drop_range(bounds)
+    }
+
+    /// See [`Tables::reclaim`].
+    pub fn reclaim(&self, garbage_bytes: u64) -> Result<Reclaimed, Error> {
+        self.shared.tables.reclaim(garbage_bytes)
+    }
+
+    pub fn reserve_bytes(&self) -> u64 {
+        let keys = self.shared.recent().keys();
+        self.shared.tables.reserve_bytes(keys)
+    }
+
+    /// The worse of the rounds' trouble and the engine's.
+    pub fn trouble(&self) -> Option<Trouble> {
+        let of_rounds = self.shared.progress().trouble.clone();
+        of_rounds.max(self.shared.tables.trouble())
     }
 
     pub fn flush(&self) -> Result<(), Error> {
@@ -236,6 +260,7 @@ impl<T: Tables> Shared<T> {
             let written = self.write_out();
             let refused = written.is_err();
             let mut progress = self.progress();
+            progress.trouble = written.as_ref().err().and_then(Trouble::of);
             match written {
                 Ok(()) => {
                     self.reads.measured(self.tables.size_bytes());

@@ -4,10 +4,14 @@
 //! its own key, so no key seals enough pages for a random nonce to repeat. redb's first page says only where the trees
 //! begin, has checksums of its own, and is not encrypted.
 //!
-//! A crash may leave a page without its seal. That does no harm: redb never overwrites a page in use, and with two-phase
-//! commits it refers to no page that was not synced. The seals also reveal damage, which redb does not look for in reads.
+//! A crash may leave a page without its seal. That does no harm: redb never overwrites a page in use, and the first
+//! page is written only once all others are synced. (redb would do that itself for our commits, but not for those with
+//! which it compacts.) The seals also reveal damage, which redb does not look for in reads.
 
-use std::io;
+use std::{
+    io,
+    sync::{Mutex, MutexGuard, PoisonError},
+};
 
 use ::redb::{BackendError, StorageBackend};
 
@@ -22,10 +26,44 @@ const _: () = assert!(Sealer::OVERHEAD_BYTES as u64 <= SEAL);
 /// A file, as redb sees it: decrypted.
 #[derive(Debug)]
 pub(super) struct Sealed<B> {
-    pub below: B,
-    pub encryption: Encryption,
+    below: B,
+    encryption: Encryption,
     /// The name from which its keys are derived.
-    pub store: &'static str,
+    store: &'static str,
+    unsynced: Mutex<Unsynced>,
+}
+
+#[derive(Debug, Default)]
+struct Unsynced {
+    /// Whether encrypted pages have been written.
+    has_pages: bool,
+    /// Writes to the first page that wait for the next sync, with their offsets.
+    first_page: Vec<(u64, Vec<u8>)>,
+}
+
+impl<B> Sealed<B> {
+    pub fn new(below: B, encryption: Encryption, store: &'static str) -> Self {
+        Self { below, encryption, store, unsynced: Mutex::default() }
+    }
+
+    fn unsynced(&self) -> MutexGuard<'_, Unsynced> {
+        self.unsynced.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<B: StorageBackend> Sealed<B> {
+    /// Does the writes to the first page that wait.
+    fn write_first_page(&self) -> Result<(), BackendError> {
+        let mut unsynced = self.unsynced();
+        if unsynced.has_pages && !unsynced.first_page.is_empty() {
+            self.below.sync_data()?;
+            unsynced.has_pages = false;
+        }
+        unsynced
+            .first_page
+            .drain(..)
+            .try_for_each(|(offset, data)| self.below.write(places(0).0 + offset, &data))
+    }
 }
 
 /// Where a page is in the file, and where its seal is.
@@ -56,11 +94,17 @@ impl<B: StorageBackend> StorageBackend for Sealed<B> {
     }
 
     fn sync_data(&self) -> Result<(), BackendError> {
+        self.write_first_page()?;
         self.below.sync_data()
+    }
+
+    fn close(&self) -> Result<(), BackendError> {
+        self.write_first_page()
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         if offset + out.len() as u64 <= PAGE {
+            self.write_first_page()?;
             return self.below.read(places(0).0 + offset, out);
         }
         let mut sealed = [0; PAGE as usize + Sealer::OVERHEAD_BYTES];
@@ -84,8 +128,10 @@ impl<B: StorageBackend> StorageBackend for Sealed<B> {
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         if offset + data.len() as u64 <= PAGE {
-            return self.below.write(places(0).0 + offset, data);
+            self.unsynced().first_page.push((offset, data.to_vec()));
+            return Ok(());
         }
+        self.unsynced().has_pages = true;
         for (page, plain) in (first_page(offset, data.len())?..).zip(data.chunks(PAGE as usize)) {
             let sealed =
                 self.encryption.of_pages(self.store, page / EXTENT).sealed(&page.to_le_bytes(), plain);

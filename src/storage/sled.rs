@@ -4,17 +4,18 @@
 use std::fs::{File, TryLockError};
 use std::ops::Bound;
 use std::path::Path;
-use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::Error;
-use super::aside::Reads;
+use super::aside::{Reads, aside};
+use super::blobs::Blobs;
 use super::disk::{Bounds, Writes};
 use super::error::Damage;
-use super::open::DirectoryLock;
+use super::open::{DirectoryLock, sync_names};
 use super::undo::{Page, Undos};
+use super::{Error, Trouble};
 use crate::partition::Visit;
 
 /// How many keys a view reads under the lock, at first and at most. Few: pages are often short, and writers wait.
@@ -32,6 +33,9 @@ struct Open {
     database: ::sled::Db,
     /// sled's file, opened a second time to sync it.
     file: File,
+    blobs: Mutex<Blobs>,
+    /// Why a flush has failed. No later one can be trusted: the system may have dropped what it could not write.
+    failure: OnceLock<Trouble>,
     /// Held exclusively by writers, shared by the reads of views.
     undos: RwLock<Undos>,
     reads: Reads,
@@ -44,9 +48,16 @@ impl Sled {
         wait_for_predecessor(&path.join("db"))?;
         let config = ::sled::Config::new().path(path).cache_capacity(cache_bytes).flush_every_ms(None);
         let database = config.open().map_err(failed("open"))?;
-        let file = File::open(path.join("db")).map_err(|source| Error::Io { doing: "open", source })?;
+        let synced = || {
+            let file = File::open(path.join("db"))?;
+            let blobs = Blobs::open(path.join("blobs"), file.try_clone()?)?;
+            File::open(path.join("conf"))?.sync_all()?;
+            sync_names(path).map(|()| (file, Mutex::new(blobs)))
+        };
+        let (file, blobs) = synced().map_err(|source| Error::Io { doing: "open", source })?;
         let reads = Reads::new(size_bytes(&file));
-        Ok(Self(Arc::new(Open { database, file, undos: RwLock::default(), reads, _lock: lock })))
+        let (failure, undos) = Default::default();
+        Ok(Self(Arc::new(Open { database, file, blobs, failure, undos, reads, _lock: lock })))
     }
 
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
@@ -63,15 +74,44 @@ impl Sled {
                 None => batch.remove(&key[..]),
             }
         }
-        self.0.database.apply_batch(batch).map_err(failed("commit"))
+        self.0.database.apply_batch(batch).map_err(failed("commit"))?;
+        drop(undos);
+        let mut blobs = self.0.blobs();
+        if blobs.has_changed() {
+            aside(|| blobs.sync_new()).map_err(|source| Error::Io { doing: "commit", source })?;
+        }
+        Ok(())
+    }
+
+    pub fn flush(&self) -> Result<(), Error> {
+        if self.0.failure.get().is_some() {
+            return Err(Error::Io {
+                doing: "flush",
+                source: std::io::Error::other("an earlier flush has failed"),
+            });
+        }
+        self.sync().inspect_err(|error| {
+            if Trouble::of(error).is_some() {
+                self.0.failure.get_or_init(|| Trouble::lasting(error));
+            }
+        })
+    }
+
+    pub fn trouble(&self) -> Option<Trouble> {
+        self.0.failure.get().cloned()
     }
 
     /// Syncs a second time: on Linux sled only calls `sync_file_range`, which guarantees neither the file's length nor
     /// that the disk's own cache is written.
-    pub fn flush(&self) -> Result<(), Error> {
+    fn sync(&self) -> Result<(), Error> {
+        let unsynced = |source| Error::Io { doing: "flush", source };
+        let mut blobs = self.0.blobs();
+        blobs.sync_new().map_err(unsynced)?;
         self.0.database.flush().map_err(failed("flush"))?;
+        blobs.settle().and_then(|()| blobs.sync_new()).map_err(unsynced)?;
+        drop(blobs);
         self.0.reads.measured(self.size_bytes());
-        self.0.file.sync_all().map_err(|source| Error::Io { doing: "flush", source })
+        self.0.file.sync_all().map_err(unsynced)
     }
 
     pub fn view(&self) -> SledView {
@@ -92,6 +132,10 @@ impl Open {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         let value = self.reads.read(|| self.database.get(key)).map_err(failed("read an item"))?;
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
+    }
+
+    fn blobs(&self) -> MutexGuard<'_, Blobs> {
+        self.blobs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn reading(&self) -> RwLockReadGuard<'_, Undos> {

@@ -6,7 +6,7 @@
 //! before anything reads it.
 
 use std::ops::{Bound, ControlFlow};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use bytes::Bytes;
 use super::disk::{Disk, DiskView, Writes};
 use super::error::Damage;
 use super::hidden::{Hidden, KeyRange};
-use super::{Error, Items, ItemsView, keys};
+use super::{Error, Items, ItemsView, Reclaimed, Trouble, keys};
 use crate::model::id::GroupId;
 use crate::partition::{Batch, Span, View, Visit};
 
@@ -28,8 +28,11 @@ const EMPTY_BATCH_BYTES: usize = 128 * 1024;
 const DROPPED_BYTES_MIN: usize = 32 * 1024 * 1024 / super::disk::SCALE;
 
 /// After each write, a removal pauses for this long for every item and for every KiB that it has read. It then takes
-/// about 1 % of a core, and reads 2.5 MiB a second.
-const PAUSE: Duration = Duration::from_micros(192 / super::disk::SCALE as u64);
+/// less than a tenth of a core, and reads up to 40 MiB or 40,000 items a second.
+const PAUSE: Duration = Duration::from_nanos(24_000 / super::disk::SCALE as u64);
+
+/// Less garbage than this is left where it is.
+const GARBAGE_BYTES_MIN: u64 = 1024 * 1024 / super::disk::SCALE as u64;
 
 /// Makes the next open quarantine the store.
 pub(super) type Condemn = Box<dyn Fn() -> Result<(), Error> + Send + Sync>;
@@ -58,13 +61,19 @@ pub(super) struct Store {
     /// How many marks were written since the store was opened, and how many of them are durable.
     marks: AtomicU64,
     marks_flushed: AtomicU64,
+    /// Bytes of removed items that may still take space. Stored with each deletion, so that a crash does not forget them.
+    garbage: AtomicU64,
+    /// How many removals are deleting items. Their space is reclaimed when all have finished.
+    removals: AtomicUsize,
 }
 
 impl Store {
     /// Opens the store on an engine, and cleans up what a crash interrupted.
     pub fn open(disk: Disk, condemn: Option<Condemn>) -> Result<Self, Error> {
-        let (damage, hidden, marks, marks_flushed) = Default::default();
-        let store = Self { disk, condemn, damage, hidden, marks, marks_flushed };
+        let (damage, hidden, marks, marks_flushed, removals) = Default::default();
+        let stored = disk.get(keys::GARBAGE)?.and_then(|value| value.first_chunk().copied());
+        let garbage = AtomicU64::new(stored.map_or(0, u64::from_be_bytes));
+        let store = Self { disk, condemn, damage, hidden, marks, marks_flushed, garbage, removals };
         store.recover()?;
         Ok(store)
     }
@@ -82,7 +91,7 @@ impl Store {
                 return Err(Error::Corrupt { doing: "open", source: Damage::Alien });
             };
             tracing::info!(%group, "completing an import or a removal that was interrupted");
-            self.empty(&ranges)?;
+            self.empty_removed(&ranges, &|| true)?;
             self.disk.write(Writes::from([(keys::emptying(group), None)]))?;
         }
         Ok(())
@@ -123,16 +132,26 @@ impl Store {
 
     /// Gives up the group's unfinished import, if there is one, and deletes its items.
     fn give_up(&self, group: GroupId) -> Result<(), Error> {
-        self.remove_finish(group, &|| true)
+        self.remove_finish(&[group], &|| true)
     }
 
-    /// Deletes the items of hidden ranges.
-    fn empty(&self, ranges: &[KeyRange]) -> Result<(), Error> {
-        ranges.iter().try_for_each(|range| self.empty_one(range, &|| true))
+    /// Deletes the items of hidden ranges that will stay empty.
+    fn empty_removed(&self, ranges: &[KeyRange], is_urgent: &dyn Fn() -> bool) -> Result<(), Error> {
+        self.removals.fetch_add(1, Ordering::AcqRel);
+        let is_garbage = self.disk.keeps_garbage();
+        let emptied = ranges.iter().try_for_each(|range| self.empty(range, is_garbage, is_urgent));
+        // The engine can only reclaim what it knows to be deleted. After a failure the round is tried again.
+        if self.garbage.load(Ordering::Acquire) >= GARBAGE_BYTES_MIN
+            && let Err(error) = self.flush()
+        {
+            tracing::warn!(%error, "removed items may keep their space");
+        }
+        self.removals.fetch_sub(1, Ordering::AcqRel);
+        emptied
     }
 
-    /// Deletes the items of a range, in several writes; if they are many, most of them at once.
-    fn empty_one(&self, range: &KeyRange, is_urgent: &dyn Fn() -> bool) -> Result<(), Error> {
+    /// Deletes the items of a hidden range, in several writes; if they are many, most of them at once.
+    fn empty(&self, range: &KeyRange, is_garbage: bool, is_urgent: &dyn Fn() -> bool) -> Result<(), Error> {
         let to = range.to.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let mut bounds = keys::item_bounds(Bound::Included(&range.from), to);
         let (mut bytes, mut is_dropped) = (0, false);
@@ -151,6 +170,10 @@ impl Store {
             // Continue after the deleted keys: an LSM would otherwise read all its tombstones again.
             bounds.0 = Bound::Excluded(last.clone());
             let pause = PAUSE * (writes.len() + (bytes - before) / 1024) as u32;
+            if is_garbage {
+                let more = (bytes - before) as u64;
+                writes.extend([garbage_write(self.garbage.fetch_add(more, Ordering::AcqRel) + more)]);
+            }
             self.disk.write(writes)?;
             if !matches!(self.disk, Disk::Memory(_)) && !is_urgent() {
                 std::thread::sleep(pause);
@@ -167,6 +190,10 @@ impl Store {
             }
         }
     }
+}
+
+fn garbage_write(bytes: u64) -> (Bytes, Option<Bytes>) {
+    (Bytes::from_static(keys::GARBAGE), (bytes > 0).then(|| Bytes::copy_from_slice(&bytes.to_be_bytes())))
 }
 
 impl View for Store {
@@ -227,7 +254,7 @@ impl Items for Store {
         self.give_up(group)?;
         let ranges = KeyRange::all(ranges);
         self.begin(group, ranges.clone())?;
-        self.empty(&ranges)
+        ranges.iter().try_for_each(|range| self.empty(range, false, &|| true))
     }
 
     fn import_chunk(&self, group: GroupId, items: &[(Bytes, Bytes)]) -> Result<(), Error> {
@@ -257,15 +284,43 @@ impl Items for Store {
         self.begin(group, ranges)
     }
 
-    fn remove_finish(&self, group: GroupId, is_urgent: &dyn Fn() -> bool) -> Result<(), Error> {
-        let ranges = self.shown().of(group).cloned();
-        let Some(ranges) = ranges else { return Ok(()) };
-        ranges.iter().try_for_each(|range| self.empty_one(range, is_urgent))?;
-        self.finish(group, None)
+    fn remove_finish(&self, groups: &[GroupId], is_urgent: &dyn Fn() -> bool) -> Result<(), Error> {
+        let hidden = self.shown().clone();
+        let begun = || groups.iter().filter_map(|group| Some((*group, hidden.of(*group)?)));
+        if begun().next().is_none() {
+            return Ok(());
+        }
+        let ranges = KeyRange::joined(begun().flat_map(|(_, ranges)| ranges.clone()).collect());
+        self.empty_removed(&ranges, is_urgent)?;
+        begun().try_for_each(|(group, _)| self.finish(group, None))
+    }
+
+    fn has_garbage(&self) -> bool {
+        self.garbage.load(Ordering::Acquire) >= GARBAGE_BYTES_MIN
+    }
+
+    fn reclaim(&self) -> Result<Reclaimed, Error> {
+        if !self.has_garbage() || self.removals.load(Ordering::Acquire) > 0 {
+            return Ok(Reclaimed::Later);
+        }
+        let reclaimed = self.damage.over(self.disk.reclaim(self.garbage.load(Ordering::Acquire)))?;
+        if let Reclaimed::Done(bytes) = reclaimed {
+            let left = self.garbage.fetch_sub(bytes, Ordering::AcqRel) - bytes;
+            self.disk.write(Writes::from([garbage_write(left)]))?;
+        }
+        Ok(reclaimed)
+    }
+
+    fn reserve_bytes(&self) -> u64 {
+        self.disk.reserve_bytes()
+    }
+
+    fn trouble(&self) -> Option<Trouble> {
+        self.disk.trouble()
     }
 
     fn is_damaged(&self) -> bool {
-        self.damage.0.load(Ordering::Relaxed)
+        self.damage.0.load(Ordering::Relaxed) || self.disk.trouble() == Some(Trouble::Damaged)
     }
 
     fn condemn(&self) -> Result<(), Error> {

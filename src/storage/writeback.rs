@@ -3,6 +3,8 @@
 //! fjall syncs a table when it is complete. The disk then gets tens of megabytes at once, and the next sync of the log waits
 //! behind all of them. So the thread that writes a table also syncs it after each step, and then pauses, to leave disk and
 //! core to the commits. As merges fall behind, first the pauses end and then the syncs: commits would soon have to wait.
+//!
+//! A merge is also given up here: when the store closes, and before it takes the last free space of the disk.
 
 use std::{
     fs::{self, File},
@@ -19,7 +21,7 @@ use ::fjall::compaction::filter::{
     CompactionFilter, CompactionFilterResult, Context, Factory, ItemAccessor, Verdict,
 };
 
-use super::{disk::SCALE, levels::Published};
+use super::{disk::SCALE, levels::Published, space::FreeBytes};
 
 /// A table is synced whenever this much has been added to it.
 const STEP_BYTES: usize = 1024 * 1024 / SCALE;
@@ -31,6 +33,9 @@ const UNMERGED_TABLES_FEW: usize = 6;
 /// Merges count as behind at this depth of the tables.
 const BEHIND_DEPTH: usize = 12;
 
+/// A merge leaves this much of the disk free, for rounds and for the log.
+pub(super) const FREE_BYTES_MIN: u64 = 64 * 1024 * 1024;
+
 /// Makes the [`Steps`] of a store. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Writeback {
@@ -38,19 +43,22 @@ pub(super) struct Writeback {
     directory: Arc<OnceLock<PathBuf>>,
     levels: Published,
     is_stopping: Arc<AtomicBool>,
+    free_bytes: FreeBytes,
 }
 
 /// The steps of one round or merge.
 pub(super) struct Steps {
     writeback: Writeback,
     bytes: usize,
+    /// What a merge has read since it last checked whether it may go on.
+    unchecked_bytes: usize,
     /// The table that is being written, and its length at the last step.
     table: Option<(File, u64)>,
 }
 
 impl Writeback {
-    pub fn new(levels: Published) -> Self {
-        Self { directory: Arc::default(), levels, is_stopping: Arc::default() }
+    pub fn new(levels: Published, free_bytes: FreeBytes) -> Self {
+        Self { directory: Arc::default(), levels, is_stopping: Arc::default(), free_bytes }
     }
 
     /// Begins to sync the tables of the keyspace at `path`.
@@ -58,13 +66,13 @@ impl Writeback {
         self.directory.get_or_init(|| path.join(lsm_tree::file::TABLES_FOLDER));
     }
 
-    /// Ends the pauses for good: the store is being closed.
+    /// Ends the pauses and merges for good: the store is being closed.
     pub fn stop(&self) {
         self.is_stopping.store(true, Ordering::Relaxed);
     }
 
     pub fn steps(&self) -> Steps {
-        Steps { writeback: self.clone(), bytes: 0, table: None }
+        Steps { writeback: self.clone(), bytes: 0, unchecked_bytes: STEP_BYTES, table: None }
     }
 }
 
@@ -90,6 +98,22 @@ impl Steps {
             return Ok(());
         }
         self.growing().map_or(Ok(()), File::sync_data)
+    }
+
+    /// Fails if a merge, which has read so many more bytes, must be given up.
+    fn check_merge(&mut self, bytes: usize) -> io::Result<()> {
+        self.unchecked_bytes += bytes;
+        if self.unchecked_bytes < STEP_BYTES {
+            return Ok(());
+        }
+        self.unchecked_bytes = 0;
+        if self.writeback.is_stopping.load(Ordering::Relaxed) {
+            return Err(io::Error::other("the store is being closed"));
+        }
+        if self.writeback.free_bytes.get() < FREE_BYTES_MIN {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        Ok(())
     }
 
     /// The table that is being written. fjall does not say which that is: when one stops growing, it is the newest. If a
@@ -123,7 +147,9 @@ impl Factory for Writeback {
 
 impl CompactionFilter for Steps {
     fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> CompactionFilterResult {
-        self.add(item.key().len() + item.value()?.len(), &|| true)?;
+        let bytes = item.key().len() + item.value()?.len();
+        self.check_merge(bytes)?;
+        self.add(bytes, &|| true)?;
         Ok(Verdict::Keep)
     }
 }
@@ -137,7 +163,7 @@ mod tests {
         let keyspace = tempfile::tempdir()?;
         let tables = keyspace.path().join(lsm_tree::file::TABLES_FOLDER);
         fs::create_dir(&tables)?;
-        let writeback = Writeback::new(Published::default());
+        let writeback = Writeback::new(Published::default(), FreeBytes::of(keyspace.path()));
         writeback.begin(keyspace.path());
         let mut steps = writeback.steps();
         // Tables are told apart by their lengths.

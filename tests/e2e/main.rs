@@ -26,6 +26,7 @@ mod consumers;
 mod corpus;
 mod deprecated;
 mod discard;
+mod disk;
 mod docs;
 mod dynamodb;
 mod expiry;
