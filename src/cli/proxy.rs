@@ -1,16 +1,17 @@
 //! `proxy`: one address for a whole cluster, for clients that know only one, as AWS's SDKs do.
 //!
-//! Each request goes to a node that says it is `/ready`, or waits for one. Requests pass unchanged, so signatures stay
-//! valid and the proxy needs no key. It never sends a request twice: if a node is lost during one, the answer is
-//! *unknown*, and the client's own retry goes to another node and counts once.
+//! Each request goes to a node that says it is `/ready`, or waits for one. A client stays with one node for as long as
+//! that is ready (`affinity`).
+//!
+//! Requests pass unchanged, so signatures stay valid and the proxy needs no key. It never sends a request twice: if a
+//! node is lost during one, the answer is *unknown*, and the client's own retry goes to another node and counts once.
+
+mod affinity;
 
 use std::{
     convert::Infallible,
-    net::SocketAddr,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
+    net::{IpAddr, SocketAddr},
+    sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
@@ -39,6 +40,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
+use self::affinity::Affinity;
 use super::{Error, Global, logging, serve};
 use crate::rpc::{Connector, Remote, SecureConnector, TcpConnector, describe_connect_error};
 
@@ -70,7 +72,7 @@ pub(super) struct Arguments {
 struct Proxy {
     /// The connection to each node, while that is ready.
     nodes: watch::Sender<Vec<Option<SendRequest<Body>>>>,
-    turn: AtomicUsize,
+    affinity: Mutex<Affinity>,
     connector: Arc<dyn Connector>,
     /// How long a request waits for a node.
     patience: Duration,
@@ -101,7 +103,8 @@ pub(super) async fn run(global: &Global, Arguments { listen }: Arguments) -> Res
     logging::log_to_stderr("info", "text")?;
     tracing::info!(%address, "listening");
     let nodes = watch::Sender::new(vec![None; addresses.len()]);
-    let proxy = Arc::new(Proxy { nodes, turn: AtomicUsize::new(0), connector, patience: global.timeout });
+    let affinity = Mutex::new(Affinity::new());
+    let proxy = Arc::new(Proxy { nodes, affinity, connector, patience: global.timeout });
     let watched = addresses.iter().enumerate().map(|(at, address)| proxy.watch(at, address));
     tokio::select! {
         _ = futures::future::join_all(watched) => {}
@@ -164,17 +167,25 @@ impl Proxy {
             .send_if_modified(|nodes| node.is_some() != std::mem::replace(&mut nodes[at], node).is_some())
     }
 
-    /// The next node that is ready.
-    async fn next_node(&self) -> Option<SendRequest<Body>> {
-        let is_open = |node: &&SendRequest<Body>| !node.is_closed();
-        let mut nodes = self.nodes.subscribe();
-        let nodes =
-            timeout(self.patience, nodes.wait_for(|all| all.iter().flatten().any(|node| is_open(&node))))
-                .await
-                .ok()?
-                .ok()?;
-        let ready: Vec<_> = nodes.iter().flatten().filter(is_open).collect();
-        Some(ready[self.turn.fetch_add(1, Ordering::Relaxed).checked_rem(ready.len())?].clone())
+    /// The node of a client. Waits until one is ready.
+    async fn node_for(&self, client: IpAddr) -> Option<SendRequest<Body>> {
+        let mut offers = self.nodes.subscribe();
+        let chosen = async {
+            loop {
+                if let Some(node) = self.choose(client, &offers.borrow_and_update()) {
+                    return Some(node);
+                }
+                offers.changed().await.ok()?;
+            }
+        };
+        timeout(self.patience, chosen).await.ok()?
+    }
+
+    fn choose(&self, client: IpAddr, nodes: &[Option<SendRequest<Body>>]) -> Option<SendRequest<Body>> {
+        let is_open = |at: &usize| nodes[*at].as_ref().is_some_and(|node| !node.is_closed());
+        let ready: Vec<usize> = (0..nodes.len()).filter(is_open).collect();
+        let mut affinity = self.affinity.lock().unwrap_or_else(PoisonError::into_inner);
+        nodes[affinity.node_for(client, &ready)?].clone()
     }
 
     async fn accept(self: &Arc<Self>, listener: TcpListener) {
@@ -204,7 +215,7 @@ impl Proxy {
             if !is_local {
                 request.headers_mut().append(FORWARDED, forwarded.clone());
             }
-            self.clone().forward(request.map(Body::new))
+            self.clone().forward(from.ip(), request.map(Body::new))
         });
         let mut server = auto::Builder::new(TokioExecutor::new());
         server.http1().timer(TokioTimer::new()).header_read_timeout(IDLE);
@@ -212,7 +223,11 @@ impl Proxy {
         server.serve_connection(TokioIo::new(client), service).await
     }
 
-    async fn forward(self: Arc<Self>, mut request: Request<Body>) -> Result<Response, axum::http::Error> {
+    async fn forward(
+        self: Arc<Self>,
+        client: IpAddr,
+        mut request: Request<Body>,
+    ) -> Result<Response, axum::http::Error> {
         let is_grpc = request
             .headers()
             .get(CONTENT_TYPE)
@@ -231,7 +246,7 @@ impl Proxy {
         {
             return Ok(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE.into_response());
         }
-        while let Some(mut node) = self.next_node().await {
+        while let Some(mut node) = self.node_for(client).await {
             match node.try_send_request(request).await.map_err(|mut error| error.take_message()) {
                 Ok(answer) => return Ok(answer.map(Body::new)),
                 Err(Some(unsent)) => request = unsent,

@@ -39,6 +39,7 @@ mod json;
 mod legacy;
 mod membership;
 mod pages;
+mod proxy;
 mod random;
 mod recovery;
 mod refusals;
