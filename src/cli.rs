@@ -9,6 +9,13 @@
 //! Decision: items are plain JSON by default, because that is what people have and can read. It cannot express
 //! everything DynamoDB has (binary, sets), so commands for items also have `--dynamodb-json`.
 
+/// Takes the place of the standard macro in all commands, so that none can forget to escape what it says.
+macro_rules! eprintln {
+    ($($text:tt)*) => {
+        std::eprintln!("{}", $crate::terminal::escape::escape(&format!($($text)*)))
+    };
+}
+
 mod access_key;
 mod cluster;
 mod consumer;
@@ -38,4 +45,4 @@ mod weather;
 
 pub use program::main;
 
-use crate::terminal::{Error, Global, Output, error, global, json, key, output, time, view};
+use crate::terminal::{Error, Global, Output, error, escape, global, json, key, output, time, view};

@@ -4,7 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use serde_json::{Value, json};
 
-use super::output::{Output, print_json, print_line, print_pairs, print_table};
+use super::output::{Output, print_json, print_line, print_lines, print_pairs, print_table};
 use super::{Error, Global, serve, time};
 use crate::{
     client::{AccessKey, AccessKeyChange, AccessKeySecret, Client, NewAccessKey, Options},
@@ -209,7 +209,8 @@ fn print_policy(global: &Global, asked: &str, keys: Vec<AccessKey>) -> Result<()
     let key = keys.into_iter().find(|key| key.access_key_id == asked || key.name.as_deref() == Some(asked));
     let key = key.ok_or_else(|| Error::Negative(format!("there is no access key {asked}")))?;
     Ok(match (key.policy, global.output) {
-        (Some(policy), _) => print_line(policy.trim()),
+        // In JSON, these are white space between the parts, where no escape may stand.
+        (Some(policy), _) => print_lines(&policy.trim().replace('\t', "    ").replace('\r', "")),
         (None, Output::Json) => print_json(&Value::Null),
         (None, Output::Table) => print_line(&format!("{asked} has no policy: it may do everything")),
     }?)

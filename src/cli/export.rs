@@ -3,7 +3,10 @@
 use std::{
     fs::{self, File},
     io::{self, BufWriter, Write},
-    os::unix::fs::{MetadataExt, OpenOptionsExt},
+    os::{
+        fd::AsFd,
+        unix::fs::{MetadataExt, OpenOptionsExt},
+    },
     path::{Path, PathBuf},
 };
 
@@ -13,6 +16,7 @@ use tokio::time::Instant;
 
 use super::{
     Error, Global,
+    escape::Escaping,
     json::Form,
     output::{Output, print_json, print_line, progress},
 };
@@ -60,7 +64,11 @@ pub(super) async fn run(global: &Global, Arguments { file, table, plain }: Argum
         output: global.output,
     };
     if file == Path::new("-") {
-        return export.write(&mut io::stdout().lock()).await.map(drop);
+        let mut out = io::stdout().lock();
+        // A pipe may end at a terminal.
+        let is_file = File::from(out.as_fd().try_clone_to_owned()?).metadata()?.is_file();
+        let out: &mut dyn Write = if is_file { &mut out } else { &mut Escaping(out) };
+        return export.write(out).await.map(drop);
     }
     if file.exists() && !file.is_file() {
         return Err(Error::Invalid(format!(

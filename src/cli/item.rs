@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::json::Form;
-use super::output::{Output, print_line};
+use super::output::{Output, print_line, print_lines};
 use super::pages::{self, PageFlags, SegmentFlags};
 use super::placeholders::{Expressions, Placeholders};
 use super::{Error, Global, transact};
@@ -367,7 +367,7 @@ fn show(
         return Ok(print_line(&document.to_string())?);
     }
     if let Some(item) = item {
-        print_line(&if output == Output::Json { item.to_string() } else { format!("{item:#}") })?;
+        print_lines(&if output == Output::Json { item.to_string() } else { format!("{item:#}") })?;
     }
     if let Some(capacity) = &capacity {
         tell_capacity(capacity);

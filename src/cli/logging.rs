@@ -1,13 +1,23 @@
 //! What a node logs, and in which form.
 
+use std::io::{self, IsTerminal, Write};
+
 use tracing_subscriber::{
+    Layer, Registry,
+    field::RecordFields,
     filter::{LevelFilter, Targets},
-    fmt,
+    fmt::{
+        self, FormatFields,
+        format::{DefaultFields, Writer},
+    },
     prelude::*,
     registry,
 };
 
-use super::Error;
+use super::{
+    Error,
+    escape::{Escaping, escape},
+};
 
 /// The packages of the program. Log lines name the package and the module that they are from.
 const PACKAGES: [&str; 5] = ["core", "wire", "engine", "apis", "commands"];
@@ -20,12 +30,7 @@ const OTHER_TARGETS: [&str; 12] = [
 /// Starts logging to standard error.
 pub(super) fn log_to_stderr(filter: &str, format: &str) -> Result<(), Error> {
     let Filter { targets, unknown } = Filter::parse(filter)?;
-    let lines = fmt::layer().with_writer(std::io::stderr);
-    let lines = match format {
-        "text" => lines.with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr())).boxed(),
-        "json" => lines.json().boxed(),
-        other => return Err(Error::Invalid(format!("log_format must be text or json, not {other}"))),
-    };
+    let lines = layer(format, io::stderr, io::stderr().is_terminal())?;
     let set = registry().with(lines.with_filter(targets)).try_init();
     set.map_err(|error| Error::Node(error.to_string()))?;
     for word in unknown {
@@ -35,6 +40,30 @@ pub(super) fn log_to_stderr(filter: &str, format: &str) -> Result<(), Error> {
         );
     }
     Ok(())
+}
+
+/// Writes events in a format.
+fn layer<W: Write + 'static>(
+    format: &str,
+    out: impl Fn() -> W + Send + Sync + 'static,
+    has_colours: bool,
+) -> Result<Box<dyn Layer<Registry> + Send + Sync>, Error> {
+    match format {
+        "text" => Ok(fmt::layer().with_writer(out).with_ansi(has_colours).fmt_fields(EscapedFields).boxed()),
+        "json" => Ok(fmt::layer().with_writer(move || Escaping(out())).json().boxed()),
+        other => Err(Error::Invalid(format!("log_format must be text or json, not {other}"))),
+    }
+}
+
+/// The message and the fields of an event, in one line. They may hold what clients and functions have sent.
+struct EscapedFields;
+
+impl<'writer> FormatFields<'writer> for EscapedFields {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'writer>, fields: R) -> std::fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        writer.write_str(&escape(&text))
+    }
 }
 
 /// A filter such as `info,watertable::node=debug`.
@@ -116,6 +145,22 @@ mod tests {
         let filter = Filter::parse("info,fjall,nothing,[span{a=1}]=debug").expect("a good filter");
         assert_eq!(filter.unknown, ["nothing", "[span{a=1}]=debug"]);
         assert_eq!(filter.targets.default_level(), Some(LevelFilter::INFO));
+    }
+
+    #[test]
+    fn an_event_is_one_line_without_control_characters() {
+        let name = "a\x1b\r\n\u{9b}\u{202e}";
+        for format in ["text", "json"] {
+            let (reader, writer) = io::pipe().unwrap();
+            let lines = layer(format, move || writer.try_clone().unwrap(), false).unwrap();
+            tracing::subscriber::with_default(registry().with(lines), || tracing::warn!(%name, "of {name}"));
+            let line = io::read_to_string(reader).unwrap();
+            assert!(line.trim_end().bytes().all(|byte| (b' '..=b'~').contains(&byte)), "{line:?}");
+            assert_eq!(line.matches(r"\u202e").count(), 2, "{line}");
+            if format == "json" {
+                assert_eq!(serde_json::from_str::<serde_json::Value>(&line).unwrap()["fields"]["name"], name);
+            }
+        }
     }
 
     #[test]

@@ -7,8 +7,8 @@ use futures::future::LocalBoxFuture;
 use tokio::runtime::Builder;
 
 use super::{
-    Error, Global, access_key, cluster, consumer, demo, error, export, item, load, proxy, recover, serve,
-    sql, stream, table, trigger, verify,
+    Error, Global, access_key, cluster, consumer, demo, error, escape::escape, export, item, load, proxy,
+    recover, serve, sql, stream, table, trigger, verify,
 };
 use crate::bench;
 
@@ -104,12 +104,26 @@ impl Arguments {
 
 /// Parses the arguments of the program and runs the command.
 pub fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+    let arguments = match Arguments::try_parse() {
+        Ok(arguments) => arguments,
+        Err(error) => return refuse(&error),
+    };
     let outcome = match arguments.runtime().enable_all().build() {
         Ok(runtime) => runtime.block_on(run(arguments)),
         Err(error) => Err(Error::Node(format!("no threads to run on: {error}"))),
     };
     error::exit_code(outcome)
+}
+
+/// Prints the help that was asked for, or what is wrong with the arguments.
+fn refuse(error: &clap::Error) -> ExitCode {
+    let is_plain = |argument: &str| escape(argument) == argument;
+    if !error.use_stderr() || std::env::args_os().all(|argument| is_plain(&argument.to_string_lossy())) {
+        error.exit();
+    }
+    // clap repeats arguments as they are, between its own colours and line breaks.
+    eprintln!("{}", error.to_string().trim_end().replace("\n\n", ". "));
+    ExitCode::from(2)
 }
 
 fn run(arguments: Arguments) -> LocalBoxFuture<'static, Result<(), Error>> {

@@ -139,7 +139,7 @@ impl Arguments {
     /// The configuration: the file, overridden by the flags.
     fn config(self) -> Result<Config, Error> {
         let mut config = match &self.config {
-            Some(path) => Config::read(path).map_err(|error| Error::Invalid(error.to_string()))?,
+            Some(path) => Config::read(path).map_err(|error| Error::Configuration(error.to_string()))?,
             None => Config::default(),
         };
         config.listen = with_port(self.listen.unwrap_or(config.listen));

@@ -14,7 +14,7 @@ use rustyline::{Config, Context, Editor, Helper};
 
 use super::item::FormFlag;
 use super::json::Form;
-use super::output::{Output, print_line};
+use super::output::{Output, print_line, print_lines};
 use super::pages::{Source, print_items};
 use super::{Error, Global};
 use crate::client::{Client, Statement};
@@ -167,7 +167,7 @@ impl Session {
             };
             match line.trim().trim_end_matches(';') {
                 "exit" | "quit" => break,
-                "help" => print_line(HELP)?,
+                "help" => print_lines(HELP)?,
                 "tables" => tables.iter().try_for_each(|table| print_line(table.as_str()))?,
                 _ => {
                     for statement in partiql::statements(&line) {

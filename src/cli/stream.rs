@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::global::PATIENCE;
-use super::output::{Output, confirm, print_json, print_line, print_pairs, print_table};
+use super::output::{Output, confirm, print_json, print_line, print_lines, print_pairs, print_table};
 use super::table::show;
 use super::view::{parse_view, short_name, view_name};
 use super::{Error, Global, key, tail, time};
@@ -126,7 +126,7 @@ async fn discard(global: &Global, client: &Client, table: &str, yes: bool) -> Re
     }
     match global.output {
         Output::Json => Ok(print_json(&json!({ "streamArns": arns, "discarded": true }))?),
-        Output::Table => Ok(print_line(&format!(
+        Output::Table => Ok(print_lines(&format!(
             "{what}\nThe records are given up: their disk space returns in a minute or two."
         ))?),
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use super::escape::escape;
 use super::item::FormFlag;
 use super::json::Form;
 use super::output::{Output, lines};
@@ -102,7 +103,8 @@ pub(super) fn line(output: Output, form: Form, shard: &str, record: &Record) -> 
             if record.is_expiry {
                 change += " (expired)";
             }
-            format!("{at} {name:<6} {} {change}", form.write(&record.keys)).trim_end().to_owned()
+            let line = format!("{at} {name:<6} {} {change}", form.write(&record.keys));
+            escape(&line).trim_end().to_owned()
         }
     }
 }

@@ -128,18 +128,23 @@ export async function importFile(table, file, onDone) {
 }
 
 const csvLine = (fields) => fields.map((text) => (/[",;\t\r\n]/.test(text) ? `"${text.replaceAll('"', '""')}"` : text)).join();
-const csvField = (value) => (value ? value.S ?? value.B ?? line(value) : "");
+/** Spreadsheets run a cell that begins like a formula, unless an apostrophe comes first. */
+const csvText = (text) => (/^[\t\r\n]|^[\s\0]*[=+\-@＝＋－＠]/.test(text) ? `'${text}` : text);
+const csvField = (value) => (!value ? "" : value.N ? line(value) : csvText(value.S ?? value.B ?? line(value)));
+/** Without it, Excel does not read a file as UTF-8. */
+const BYTE_ORDER_MARK = "\ufeff";
 
 /** Saves the items that are shown. */
 export function exportItems(tableName, items, columns, isOfIndex) {
     const formats = {
         json: ["DynamoDB JSON: all attributes, with their types", () => items.map((Item) => JSON.stringify({ Item }))],
         csv: ["CSV: the columns shown",
-            () => [columns, ...items.map((item) => columns.map((name) => csvField(memberOf(item, name))))].map(csvLine)],
+            () => [columns.map(csvText), ...items.map((item) => columns.map((name) => csvField(memberOf(item, name))))].map(csvLine)],
     };
     const format = select("export-format", Object.entries(formats).map(([ending, [text]]) => [ending, text]));
     const run = () => {
-        const href = URL.createObjectURL(new Blob(formats[format.value][1]().map((text) => `${text}\n`)));
+        const lines = formats[format.value][1]().map((text) => `${text}\n`);
+        const href = URL.createObjectURL(new Blob([format.value === "csv" ? BYTE_ORDER_MARK : "", ...lines]));
         el("a", { href, download: `${tableName}.${format.value}` }).click();
         URL.revokeObjectURL(href);
     };

@@ -4,6 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use super::escape::{escape, escape_lines};
 use crate::client;
 
 /// Why a command failed. The exit code says which kind of error it was; see `terminal`.
@@ -15,6 +16,9 @@ pub enum Error {
     /// The arguments or the data are invalid.
     #[error("{0}")]
     Invalid(String),
+    /// The configuration file is invalid. The text quotes it, in several lines.
+    #[error("{0}")]
+    Configuration(String),
     /// The answer is no: not found, not equal.
     #[error("{0}")]
     Negative(String),
@@ -50,7 +54,7 @@ impl Error {
                 client::Kind::Unknown | client::Kind::Fatal => 4,
             },
             Self::Negative(_) | Self::Node(_) => 1,
-            Self::Invalid(_) | Self::File { .. } => 2,
+            Self::Invalid(_) | Self::Configuration(_) | Self::File { .. } => 2,
             Self::Output(_) => 4,
         }
     }
@@ -66,7 +70,8 @@ pub(crate) fn exit_code(outcome: Result<(), Error>) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if error.is_reader_gone() => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("error: {error}");
+            let escape = if matches!(error, Error::Configuration(_)) { escape_lines } else { escape };
+            eprintln!("error: {}", escape(&error.to_string()));
             if let Error::Client(client::Error::Unknown(_)) = error {
                 eprintln!("The write may have happened, or may still happen.");
             }

@@ -7,6 +7,8 @@ use comfy_table::presets::NOTHING;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;
 
+use super::escape::{Escaping, escape, escape_lines};
+
 /// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Output {
@@ -19,7 +21,7 @@ pub enum Output {
 
 /// Prints one document.
 pub(crate) fn print_json(value: &Value) -> io::Result<()> {
-    let mut out = io::stdout().lock();
+    let mut out = lines();
     serde_json::to_writer_pretty(&mut out, value)?;
     writeln!(out)?;
     out.flush()
@@ -40,9 +42,9 @@ pub(crate) fn print_columns(
 ) -> io::Result<()> {
     let mut table = Table::new();
     table.load_style(NOTHING);
-    table.set_header(heading);
+    table.set_header(heading.iter().map(|name| escape(name)));
     for row in rows {
-        table.add_row(row);
+        table.add_row(row.iter().map(|cell| escape(cell)));
     }
     // Without borders the first column would begin with its padding.
     if let Some(first) = table.column_mut(0) {
@@ -60,29 +62,34 @@ pub(crate) fn print_pairs(pairs: &[(&str, String)]) -> io::Result<()> {
     let width = pairs.iter().map(|(name, _)| name.len()).max().unwrap_or(0) + 1;
     let mut out = io::stdout().lock();
     for (name, value) in pairs {
-        writeln!(out, "{:width$} {value}", format!("{name}:"))?;
+        writeln!(out, "{:width$} {}", format!("{name}:"), escape(value))?;
     }
     out.flush()
 }
 
-/// Prints one line.
+/// Prints one line. A line break in it is escaped.
 pub(crate) fn print_line(line: &str) -> io::Result<()> {
-    let mut out = io::stdout().lock();
-    writeln!(out, "{line}")?;
+    print_lines(&escape(line))
+}
+
+/// Prints text whose line breaks are not a user's.
+pub(crate) fn print_lines(text: &str) -> io::Result<()> {
+    let mut out = lines();
+    writeln!(out, "{text}")?;
     out.flush()
 }
 
 /// Asks the user, on standard error, whether to go on.
 pub(crate) fn confirm(question: &str) -> io::Result<bool> {
-    eprint!("{question}\nGo on? [y/N] ");
+    eprint!("{}\nGo on? [y/N] ", escape_lines(question));
     let mut answer = String::new();
     io::stdin().read_line(&mut answer)?;
     Ok(["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str()))
 }
 
 /// Buffered standard output for many lines; flush it before waiting.
-pub(crate) fn lines() -> BufWriter<StdoutLock<'static>> {
-    BufWriter::new(io::stdout().lock())
+pub(crate) fn lines() -> Escaping<BufWriter<StdoutLock<'static>>> {
+    Escaping(BufWriter::new(io::stdout().lock()))
 }
 
 /// A progress display on standard error. Hidden if that is not a terminal, or if the output is JSON. `length` 0:

@@ -86,8 +86,24 @@ test("filters, order and columns are in the address, and become code", async () 
     await press(page, "Export");
     await page.getByLabel("Format").selectOption("csv");
     const [file] = await Promise.all([page.waitForEvent("download"), press(page, "Download")]);
-    assert.equal(readFileSync(await file.path(), "utf8"), "id,price\nassam,10\nchai,9.75\n");
+    assert.equal(readFileSync(await file.path(), "utf8"), "\ufeffid,price\nassam,10\nchai,9.75\n");
     assert.deepEqual(stage.browser.faults, []);
+});
+
+test("no text in a CSV file starts a formula, and JSON stays exact", async () => {
+    await createTable(stage.cluster.origins[0], "formulas");
+    const Item = { id: { S: "=1+1" }, "@name": { S: " -2,ä" }, number: { N: "-3" }, tab: { S: "\t+4" } };
+    await ask("PutItem", { TableName: "formulas", Item });
+    const page = await open("tables/formulas?sort=id");
+    await shows(page, "=1+1");
+    const exported = async (format) => {
+        await press(page, "Export");
+        await page.getByLabel("Format").selectOption(format);
+        const [file] = await Promise.all([page.waitForEvent("download"), press(page, "Download")]);
+        return readFileSync(await file.path(), "utf8");
+    };
+    assert.equal(await exported("csv"), `\ufeffid,'@name,number,tab\n'=1+1,"' -2,ä",-3,"'\t+4"\n`);
+    assert.deepEqual(JSON.parse(await exported("json")), { Item });
 });
 
 test("items are edited in place, duplicated, imported and deleted together", async () => {

@@ -29,6 +29,7 @@ mod discard;
 mod disk;
 mod docs;
 mod dynamodb;
+mod escapes;
 mod expiry;
 mod failover;
 mod growth;
