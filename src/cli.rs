@@ -34,6 +34,7 @@ mod program;
 mod proxy;
 mod recover;
 mod serve;
+mod signals;
 mod sql;
 mod stream;
 mod table;

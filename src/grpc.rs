@@ -26,5 +26,6 @@ mod transactions;
 mod triggers;
 
 pub(crate) use error::status;
+pub(crate) use face::SERVICES;
 pub use face::routes;
 pub use json::{Json, operation};

@@ -3,12 +3,17 @@
 //!
 //! - Connections and requests are limited in number, size and time (`connections`, `deadline`).
 //! - Every request is authenticated before it is routed (`access`). [`OPEN`] lists what needs no key.
-//! - `/ready`, `/health` and `/metrics` (`probes`) and the console are HTTP on that port.
+//! - `/ready`, `/health` and `/metrics` (`probes`) and the console are HTTP on that port. gRPC's health service says
+//!   what `/ready` says (`grpc_health`).
 
 mod access;
+mod catch_up;
 mod connections;
 mod deadline;
+mod grpc_health;
 mod probes;
+
+use std::sync::Arc;
 
 pub use access::OPEN;
 use futures::future::BoxFuture;
@@ -32,10 +37,12 @@ async fn run(settings: Settings, environment: Environment) -> Result<Node, Start
     let Starting { node, connections } = node::start(settings, environment).await?;
     controller::start(&node, timing);
     let feeds = Feeds::start(node.clone());
-    let services = grpc::routes(feeds.clone()).await;
+    let services = grpc::routes();
     let own = grpc::Json::new(services.clone());
+    let probes = Arc::new(probes::Probes::new(feeds.clone()));
+    let services = services.add_service(grpc_health::start(&node, probes.clone()));
     let services = services.add_service(node.peer_service()).into_axum_router();
-    let router = probes::routes(services, feeds.clone()).merge(console::routes());
+    let router = probes::routes(services, probes).merge(console::routes());
     let guard = Guard::start(feeds);
     let dynamodb = dynamodb::Endpoint { node: guard.clone(), own };
     let router = dynamodb.clone().routes(dynamodb::lambda_routes(router, guard.clone()));

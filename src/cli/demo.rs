@@ -53,7 +53,7 @@ pub(super) async fn run(arguments: Arguments) -> Result<(), Error> {
     let mut cluster = Cluster { folder: folder.0.clone(), nodes: Vec::new() };
     let outcome = tokio::select! {
         outcome = play(&stage, &mut cluster, &arguments) => outcome,
-        () = serve::signalled() => if arguments.keep { Ok(()) } else { Err(Error::Negative("interrupted".to_owned())) },
+        () = super::signals::signalled() => if arguments.keep { Ok(()) } else { Err(Error::Negative("interrupted".to_owned())) },
     };
     stage.bar.finish_and_clear();
     cluster.stop().await;

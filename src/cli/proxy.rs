@@ -41,7 +41,7 @@ use tokio::{
 };
 
 use self::affinity::Affinity;
-use super::{Error, Global, logging, serve};
+use super::{Error, Global, logging, serve, signals::signalled};
 use crate::rpc::{Connector, Remote, SecureConnector, TcpConnector, describe_connect_error};
 
 /// How often each node is asked whether it is ready.
@@ -109,7 +109,7 @@ pub(super) async fn run(global: &Global, Arguments { listen }: Arguments) -> Res
     tokio::select! {
         _ = futures::future::join_all(watched) => {}
         () = proxy.accept(listener) => {}
-        () = serve::signalled() => {}
+        () = signalled() => {}
     }
     Ok(())
 }

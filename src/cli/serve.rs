@@ -11,7 +11,11 @@ use std::{
 
 use tokio::time::Instant;
 
-use super::{Error, founding, logging::log_to_stderr};
+use super::{
+    Error, founding,
+    logging::log_to_stderr,
+    signals::{Signals, unless_signalled},
+};
 use crate::{
     catalog::{AccessKey, Command, Private},
     client::Credentials,
@@ -352,12 +356,16 @@ pub(super) fn chain(error: &dyn std::error::Error) -> String {
 
 /// Runs a node until a signal or an error stops it.
 pub(super) async fn run(arguments: Arguments, first_key: Option<Credentials>) -> Result<(), Error> {
+    let mut signals = Signals::listen();
     let mut config = arguments.config()?;
     log_to_stderr(&config.log, &config.log_format)?;
     tracing::info!(version = env!("CARGO_PKG_VERSION"), "starting");
     tracing::debug!(?config);
-    founding::agree(&mut config).await?;
-    let node = start(&config).await?;
+    let node = unless_signalled(async {
+        founding::agree(&mut config).await?;
+        start(&config).await
+    });
+    let node = node.await?;
     let console =
         format!("{}://{}/console/", if node.tls().is_some() { "https" } else { "http" }, node.address());
     tracing::info!(
@@ -374,7 +382,7 @@ pub(super) async fn run(arguments: Arguments, first_key: Option<Credentials>) ->
     }
     let failure = tokio::select! {
         reason = node.failed() => Some(reason),
-        () = signalled() => None,
+        () = signals.next() => None,
         () = see_to_keys(&node, first_key) => None,
     };
     match failure {
@@ -388,7 +396,7 @@ pub(super) async fn run(arguments: Arguments, first_key: Option<Credentials>) ->
             tracing::info!("stopping; a second signal stops at once");
             tokio::select! {
                 () = node.shutdown() => {}
-                () = signalled() => tracing::warn!("stopped at once: the next start replays more of the log"),
+                () = signals.next() => tracing::warn!("stopped at once: the next start replays more of the log"),
             }
             Ok(())
         }
@@ -439,14 +447,4 @@ async fn see_to_keys(node: &Node, first: Option<Credentials>) {
         );
     }
     std::future::pending().await
-}
-
-/// Waits for a signal to stop.
-pub(super) async fn signalled() {
-    use tokio::signal::unix::{SignalKind, signal};
-    let mut terminate = signal(SignalKind::terminate()).expect("a handler of SIGTERM can be installed");
-    tokio::select! {
-        _ = tokio::signal::ctrl_c() => {}
-        _ = terminate.recv() => {}
-    }
 }

@@ -1,11 +1,9 @@
-//! The services of `watertable.v1`, with health and reflection.
+//! The services of `watertable.v1`, with reflection.
 
 use tonic::{Request, Response, Status, service::Routes};
-use tonic_health::ServingStatus;
 
 use super::error::status;
 use crate::{
-    feeds::Feeds,
     guard::Guarded,
     model::limits::REQUEST_BYTES_MAX,
     node::Error,
@@ -25,7 +23,7 @@ const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
 const SOUND: &str = "descriptors decode";
 
 /// The services whose health is reported; "" is the node as a whole.
-const SERVICES: [&str; 10] = [
+pub(crate) const SERVICES: [&str; 10] = [
     "",
     items_server::SERVICE_NAME,
     tables_server::SERVICE_NAME,
@@ -38,19 +36,8 @@ const SERVICES: [&str; 10] = [
     cluster_server::SERVICE_NAME,
 ];
 
-/// All services.
-pub async fn routes(node: Feeds) -> Routes {
-    let (health, health_service) = tonic_health::server::health_reporter();
-    for service in SERVICES {
-        health.set_service_status(service, ServingStatus::NotServing).await;
-    }
-    let starting = node.clone();
-    node.spawn("health", async move {
-        starting.ready().await;
-        for service in SERVICES {
-            health.set_service_status(service, ServingStatus::Serving).await;
-        }
-    });
+/// All services but that of health, which `server` adds.
+pub fn routes() -> Routes {
     let reflection = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(DESCRIPTORS)
@@ -65,8 +52,7 @@ pub async fn routes(node: Feeds) -> Routes {
                 .max_encoding_message_size(RESPONSE_BYTES_MAX)
         };
     }
-    Routes::new(health_service)
-        .add_service(reflection().build_v1().expect(SOUND))
+    Routes::new(reflection().build_v1().expect(SOUND))
         .add_service(reflection().build_v1alpha().expect(SOUND)) // what many tools still ask for
         .add_service(service!(items_server::ItemsServer<Services>))
         .add_service(service!(tables_server::TablesServer<Services>))

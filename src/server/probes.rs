@@ -8,13 +8,14 @@ use std::sync::Arc;
 use axum::{
     Extension, Router,
     body::Body,
-    http::{HeaderMap, Response, StatusCode, header},
+    http::{HeaderMap, Response, StatusCode, Uri, header},
     response::IntoResponse,
     routing::get,
 };
 use serde_json::json;
 use tokio::{sync::Mutex, time::Instant};
 
+use super::catch_up::CatchUp;
 use crate::{
     dynamodb,
     feeds::Feeds,
@@ -46,15 +47,48 @@ impl<T: Clone> Kept<T> {
     }
 }
 
+/// What a node tells those who ask whether to send it clients.
+pub(super) struct Probes {
+    node: Feeds,
+    judged: Kept<Arc<Health>>,
+    catch_up: Mutex<CatchUp>,
+    caught_up: Kept<bool>,
+}
+
+impl Probes {
+    pub fn new(node: Feeds) -> Self {
+        Self {
+            node,
+            judged: Kept(Mutex::default()),
+            catch_up: Mutex::default(),
+            caught_up: Kept(Mutex::default()),
+        }
+    }
+
+    /// `false` if clients are better off at another node.
+    pub async fn is_ready(&self) -> bool {
+        self.node.readiness().wants_clients()
+            && self.node.is_ready()
+            && self.health().await.groups.iter().any(GroupHealth::is_writable)
+    }
+
+    async fn health(&self) -> Arc<Health> {
+        self.judged.get(async { Arc::new(self.node.health(false).await) }).await
+    }
+
+    async fn has_caught_up(&self) -> bool {
+        self.caught_up.get(async { self.catch_up.lock().await.is_done(&self.node).await }).await
+    }
+}
+
 /// Adds `/ready`, `/health` and `/metrics` to the routes of the port.
-pub(super) fn routes(router: Router, node: Feeds) -> Router {
-    let (asked, judged) = (node.clone(), Arc::new(Kept(Mutex::default())));
-    let (probed, kept) = (node.clone(), judged.clone());
-    let ready = move || async move { ready(&probed, &kept).await };
+pub(super) fn routes(router: Router, probes: Arc<Probes>) -> Router {
+    let (node, probed) = (probes.node.clone(), probes.clone());
+    let ready = move |uri: Uri| async move { ready(&probed, &uri).await };
     let health = move |caller: Option<Extension<Guarded>>, headers: HeaderMap| async move {
         match caller {
-            Some(_) => health(&asked, &judged, &headers).await,
-            None => dynamodb::health(&asked, "ready\n".to_owned()),
+            Some(_) => health(&probes, &headers).await,
+            None => dynamodb::health(&probes.node, "ready\n".to_owned()),
         }
     };
     let rendered = Arc::new(Kept(Mutex::default()));
@@ -68,17 +102,17 @@ pub(super) fn routes(router: Router, node: Feeds) -> Router {
     router.route("/ready", get(ready)).route("/health", get(health)).route("/metrics", get(metrics))
 }
 
-/// Answers `/ready`: 503 if clients are better off at another node.
-async fn ready(node: &Feeds, judged: &Kept<Arc<Health>>) -> (StatusCode, &'static str) {
-    let is_ready = node.readiness().wants_clients()
-        && node.is_ready()
-        && judged
-            .get(async { Arc::new(node.health(false).await) })
-            .await
-            .groups
-            .iter()
-            .any(GroupHealth::is_writable);
-    if is_ready { (StatusCode::OK, "ready\n") } else { (StatusCode::SERVICE_UNAVAILABLE, "not ready\n") }
+/// Answers `/ready` and `/ready?caught-up`.
+async fn ready(probes: &Probes, uri: &Uri) -> (StatusCode, &'static str) {
+    let mut parameters = uri.query().unwrap_or_default().split('&');
+    let awaits_replicas = parameters.any(|parameter| parameter.split('=').next() == Some("caught-up"));
+    if !probes.is_ready().await {
+        (StatusCode::SERVICE_UNAVAILABLE, "not ready\n")
+    } else if awaits_replicas && !probes.has_caught_up().await {
+        (StatusCode::SERVICE_UNAVAILABLE, "catching up\n")
+    } else {
+        (StatusCode::OK, "ready\n")
+    }
 }
 
 /// The metrics of the node, of its machine, and of the cluster as it sees it.
@@ -130,11 +164,12 @@ fn is_foreign(node: &Feeds, headers: &HeaderMap) -> bool {
 
 /// Answers `/health`. The status is 200 once this node is ready, even if the cluster has problems: sending clients to
 /// other nodes would not help. The text describes the cluster's health.
-async fn health(node: &Feeds, judged: &Kept<Arc<Health>>, headers: &HeaderMap) -> Response<Body> {
+async fn health(probes: &Probes, headers: &HeaderMap) -> Response<Body> {
+    let node = &probes.node;
     if !node.is_ready() {
         return dynamodb::health(node, String::new());
     }
-    let health = judged.get(async { Arc::new(node.health(false).await) }).await;
+    let health = probes.health().await;
     if is_foreign(node, headers) {
         return format!("{}\n", health.state()).into_response();
     }

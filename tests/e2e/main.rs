@@ -40,6 +40,7 @@ mod json;
 mod legacy;
 mod membership;
 mod pages;
+mod probes;
 mod proxy;
 mod random;
 mod recovery;

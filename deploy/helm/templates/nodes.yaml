@@ -9,7 +9,7 @@ spec:
   replicas: {{ .Values.replicas }}
   # After a restart of all, no node is ready before a majority runs.
   podManagementPolicy: Parallel
-  # Time to catch up before an upgrade stops the next one.
+  # Time for leaders and clients to return before an upgrade stops the next one.
   minReadySeconds: 30
   selector:
     matchLabels: {{ include "labels" . }}
@@ -55,8 +55,9 @@ spec:
           envFrom:
             - secretRef: { name: {{ .Values.existingSecret | default .Release.Name }} }
           ports: [{ name: api, containerPort: 8000 }]
+          # Upgrades and drains stop the next pod once this one is ready, so its replicas must have caught up by then.
           readinessProbe:
-            httpGet: { path: /ready, port: api, scheme: {{ if .Values.tlsSecret }}HTTPS{{ else }}HTTP{{ end }} }
+            httpGet: { path: "/ready?caught-up", port: api, scheme: {{ if .Values.tlsSecret }}HTTPS{{ else }}HTTP{{ end }} }
             periodSeconds: 1
             timeoutSeconds: 3
             failureThreshold: 2
