@@ -2,7 +2,7 @@
 //!
 //! - [`Environment`] is everything a node uses of the outside world: clocks, random numbers, files, stores, the network,
 //!   threads. There is one for production; the simulator has its own.
-//! - What a node stores is encrypted if its operator gives it a master key (`master_key`, `data_key`).
+//! - What a node stores is encrypted if its operator gives it a master key (`master_key`, `kms`, `data_key`).
 //! - A new node gets its identity from the cluster that it joins (`join`, `identity`).
 //! - The node's time is not that of the machine's clock, which may jump (`clock`, `time`).
 //! - Every task has a name and an owner, which notices when one of them panics (`tasks`).
@@ -12,6 +12,7 @@ mod data_key;
 mod environment;
 mod identity;
 mod join;
+mod kms;
 mod master_key;
 mod pulse;
 mod readiness;

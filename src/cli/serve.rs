@@ -24,7 +24,7 @@ use crate::{
     node::{Node, Settings, StartError},
     raft,
     rpc::{DeniedAddresses, Secret, stands_for_all},
-    runtime::{Environment, Identity, JoinError, KeySource, MasterKeys, encryption_of},
+    runtime::{Environment, Identity, JoinError, KeySource, KeySourceError, MasterKeys, encryption_of},
     server,
     storage::{self, Engine},
     tls::{Certificate, CertificateSource, Invitation},
@@ -34,6 +34,8 @@ use crate::{
 const TLS_MARK: &str = "uses-tls";
 /// How long to wait for the data directory: a process that was killed a moment ago may still have it.
 const PREDECESSOR_PATIENCE: Duration = Duration::from_secs(3);
+/// How long to retry a source of the master key: after a power cut, it may come back later than the node.
+const KEY_PATIENCE: Duration = Duration::from_secs(60);
 /// How often a node that is not ready says what it waits for.
 const WAITING_REPORT: Duration = Duration::from_secs(5);
 
@@ -188,7 +190,7 @@ fn with_port(address: String) -> String {
 
 /// Starts a node with this configuration. If a new node fails, the directories made for it are removed again.
 pub(super) async fn start(config: &Config) -> Result<Node, Error> {
-    let (environment, master_keys) = environment_of(config).await?;
+    let (environment, master_keys) = environment_of(config, KEY_PATIENCE).await?;
     if config.token.is_some() && config.join.is_empty() && !Identity::exists(&environment, &config.data) {
         return Err(invalid("--token needs --join with the address of a node"));
     }
@@ -280,7 +282,10 @@ fn invalid(error: impl ToString) -> Error {
 }
 
 /// The environment of a node, and the master keys of its data directory.
-async fn environment_of(config: &Config) -> Result<(Environment, Option<MasterKeys>), Error> {
+async fn environment_of(
+    config: &Config,
+    patience: Duration,
+) -> Result<(Environment, Option<MasterKeys>), Error> {
     if config.memory {
         return match config.join.is_empty() && config.tls.is_none() {
             true => Ok((Environment::in_memory(), None)),
@@ -294,7 +299,12 @@ async fn environment_of(config: &Config) -> Result<(Environment, Option<MasterKe
         (Some(_), Some(engine @ (Engine::Fjall | Engine::Sled))) => {
             return Err(invalid(storage::Error::Plain { engine }));
         }
-        (Some(source), _) => Some(source.keys(former, &config.data, &environment).await.map_err(invalid)?),
+        (Some(source), _) => match source.keys(former, &config.data, &environment, patience).await {
+            Ok(keys) => Some(keys),
+            // Unlike exit code 2, this lets a service start the node again.
+            Err(error @ KeySourceError::Unavailable(..)) => return Err(Error::Node(error.to_string())),
+            Err(error) => return Err(invalid(error)),
+        },
         (None, _) if former.is_some() => {
             return Err(invalid("--former-encryption-key needs --encryption-key"));
         }
@@ -305,7 +315,11 @@ async fn environment_of(config: &Config) -> Result<(Environment, Option<MasterKe
 
 /// The environment in which the existing data directory of a node can be read.
 pub(super) async fn unlock(config: &Config) -> Result<Environment, Error> {
-    let (mut environment, keys) = environment_of(config).await?;
+    let (mut environment, mut keys) = environment_of(config, Duration::ZERO).await?;
+    if config.former_encryption_key.is_none() {
+        // Only the node follows a moved alias: a file that another user writes would be closed to it.
+        keys = keys.map(MasterKeys::without_rotation);
+    }
     if Identity::exists(&environment, &config.data) {
         environment.encryption = encryption_of(&config.data, keys.as_ref(), &environment)
             .map_err(|error| invalid(chain(&error)))?;

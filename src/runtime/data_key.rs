@@ -24,10 +24,17 @@ pub struct MasterKeys {
     pub envelope: Option<Envelope>,
 }
 
+impl MasterKeys {
+    /// Keys that open the data directory as it is, and leave its master key unchanged.
+    pub fn without_rotation(self) -> Self {
+        Self { current: self.former.unwrap_or(self.current), former: None, envelope: None }
+    }
+}
+
 /// A master key that only a key management service can decrypt.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Envelope {
-    /// The service's key that has encrypted it.
+    /// The name by which the operator last gave the service's key.
     pub key_id: String,
     /// The encrypted master key, in base64.
     pub ciphertext: String,
@@ -102,8 +109,12 @@ pub fn encryption_of(
             write(files, data, FILE, &Stored { keys, envelope: envelope.clone() })?;
             Ok(Some(encryption))
         }
-        (Some(Stored { mut keys, .. }), Some(MasterKeys { current, former, envelope })) => {
+        (Some(Stored { mut keys, envelope: before }), Some(MasterKeys { current, former, envelope })) => {
             if let Some(encryption) = Encryption::open(&keys, current, random.clone()) {
+                // The same key has another name now. If that is an alias, its move must be recognized.
+                if envelope.is_some() && *envelope != before {
+                    write(files, data, FILE, &Stored { keys, envelope: envelope.clone() })?;
+                }
                 return Ok(Some(encryption));
             }
             let opened = former.as_ref().and_then(|former| Encryption::open(&keys, former, random));

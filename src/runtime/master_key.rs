@@ -1,29 +1,26 @@
 //! Where the operator's master key comes from: a file, a variable, a command, or a key management service. It never reaches
 //! the data directory in the clear.
 
-use std::{fmt, io, path::Path, str::FromStr, time::Duration};
+use std::{fmt, io, path::Path, process::Output, str::FromStr, time::Duration};
 
-use base64::{Engine, engine::general_purpose::STANDARD};
-use hyper::{
-    Uri,
-    header::{HeaderName, HeaderValue},
-};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
-use tokio::{process::Command, time::timeout};
+use tokio::{
+    process::Command,
+    time::{Instant, sleep, timeout},
+};
 
 use super::{
     Environment, MasterKeys,
     data_key::{Envelope, envelope_of},
+    kms::Kms,
 };
-use crate::{
-    access::{Credentials, Unsigned},
-    encryption::MasterKey,
-    rpc::HttpClient,
-};
+use crate::encryption::MasterKey;
 
-/// How long a command or a service may take.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// How long a command may take.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
+/// The pause after a failure doubles from the first to the longest.
+const PAUSE_FIRST: Duration = Duration::from_millis(100);
+const PAUSE_LONGEST: Duration = Duration::from_secs(5);
 
 /// Where a master key comes from. As text: `file:PATH`, `env:NAME`, `command:PROGRAM ARGUMENTS` or `kms:URL#KEY`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,7 +30,7 @@ pub enum KeySource {
     File(String),
     /// An environment variable.
     Variable(String),
-    /// What a program prints. Run by the shell.
+    /// What a program prints. Run by the shell, if there is one.
     Command(String),
     /// The endpoint of a service with the API of AWS KMS, and the id of a key there.
     Kms(String, String),
@@ -48,6 +45,20 @@ pub enum KeySourceError {
     /// The source does not give one.
     #[error("no master key from {0:?}: {1}")]
     Failed(KeySource, io::Error),
+    /// The source does not give one now, but may later.
+    #[error("no master key from {0:?}: {1}")]
+    Unavailable(KeySource, io::Error),
+}
+
+/// Why one attempt to get a key has failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Failure {
+    /// Another attempt would end the same way.
+    #[error(transparent)]
+    Permanent(#[from] io::Error),
+    /// Another attempt may succeed.
+    #[error(transparent)]
+    Transient(io::Error),
 }
 
 impl FromStr for KeySource {
@@ -95,124 +106,113 @@ impl fmt::Debug for KeySource {
 }
 
 impl KeySource {
-    /// Gets the master key of a data directory; with `former`, also the one that it replaces.
+    /// Gets the master key of a data directory, and the one that it replaces: that of `former`, or that from before an alias
+    /// was moved. Retries transient failures for `patience`.
     pub async fn keys(
         &self,
         former: Option<&Self>,
         data: &Path,
         environment: &Environment,
+        patience: Duration,
     ) -> Result<MasterKeys, KeySourceError> {
-        let read = async |source: &Self| {
-            source
-                .read(data, environment)
-                .await
-                .map_err(|error| KeySourceError::Failed(source.clone(), error))
-        };
-        let (current, envelope) = read(self).await?;
-        let former = match former {
-            Some(former) => Some(read(former).await?.0),
-            None => None,
-        };
-        Ok(MasterKeys { current, former, envelope })
+        let stored =
+            envelope_of(data, environment).map_err(|error| KeySourceError::Failed(self.clone(), error))?;
+        let (stored, deadline) = (stored.as_ref(), Instant::now() + patience);
+        let mut keys = self.retry(deadline, || self.current(stored, former.is_some(), environment)).await?;
+        if let Some(former) = former.filter(|_| keys.former.is_none()) {
+            keys.former = former.retry(deadline, || former.former(stored, environment)).await?;
+        }
+        Ok(keys)
     }
 
-    async fn read(
+    async fn retry<T, F: Future<Output = Result<T, Failure>>>(
         &self,
-        data: &Path,
+        deadline: Instant,
+        attempt: impl Fn() -> F,
+    ) -> Result<T, KeySourceError> {
+        let mut pause = PAUSE_FIRST;
+        loop {
+            match attempt().await {
+                Ok(found) => return Ok(found),
+                Err(Failure::Permanent(error)) => return Err(KeySourceError::Failed(self.clone(), error)),
+                Err(Failure::Transient(error)) if Instant::now() >= deadline => {
+                    return Err(KeySourceError::Unavailable(self.clone(), error));
+                }
+                Err(Failure::Transient(error)) => {
+                    tracing::warn!(source = ?self, %error, "could not get the master key; retrying");
+                }
+            }
+            sleep(pause).await;
+            pause = PAUSE_LONGEST.min(pause * 2);
+        }
+    }
+
+    async fn current(
+        &self,
+        stored: Option<&Envelope>,
+        has_former: bool,
         environment: &Environment,
-    ) -> io::Result<(MasterKey, Option<Envelope>)> {
+    ) -> Result<MasterKeys, Failure> {
         let text = match self {
             Self::File(path) => tokio::fs::read_to_string(path).await?,
             Self::Variable(name) => variable(name)?,
-            Self::Command(command) => {
-                let output =
-                    timeout(PATIENCE, Command::new("sh").args(["-c", command]).kill_on_drop(true).output());
-                let output = output.await??;
-                if !output.status.success() {
-                    let said = String::from_utf8_lossy(&output.stderr);
-                    return Err(io::Error::other(format!("{}: {}", output.status, said.trim())));
-                }
-                String::from_utf8_lossy(&output.stdout).into_owned()
-            }
+            Self::Command(command) => printed_by(command).await?,
             Self::Kms(url, key_id) => {
-                let stored = envelope_of(data, environment)?.filter(|stored| stored.key_id == *key_id);
-                let (operation, request) = match &stored {
-                    Some(stored) => {
-                        ("Decrypt", json!({ "KeyId": key_id, "CiphertextBlob": stored.ciphertext }))
-                    }
-                    None => ("GenerateDataKey", json!({ "KeyId": key_id, "KeySpec": "AES_256" })),
-                };
-                let answer = call_kms(url, operation, &request, environment).await?;
-                let made = || {
-                    Some(Envelope {
-                        key_id: key_id.clone(),
-                        ciphertext: answer["CiphertextBlob"].as_str()?.to_owned(),
-                    })
-                };
-                let key =
-                    answer["Plaintext"].as_str().and_then(|key| STANDARD.decode(key).ok()?.try_into().ok());
-                let found =
-                    key.zip(stored.or_else(made)).map(|(key, envelope)| (MasterKey(key), Some(envelope)));
-                return found.ok_or_else(|| {
-                    io::Error::other(format!("the answer to {operation} has no key of 32 bytes"))
-                });
+                return Kms { url, key_id, environment }.keys(stored, has_former).await;
             }
         };
-        Ok((text.parse().map_err(io::Error::other)?, None))
+        Ok(MasterKeys { current: text.parse().map_err(io::Error::other)?, former: None, envelope: None })
     }
+
+    /// The key of a source that is being replaced. A service has none once the data directory has got the new key.
+    async fn former(
+        &self,
+        stored: Option<&Envelope>,
+        environment: &Environment,
+    ) -> Result<Option<MasterKey>, Failure> {
+        match (self, stored) {
+            (Self::Kms(url, key_id), Some(stored)) => Kms { url, key_id, environment }.former(stored).await,
+            (Self::Kms(..), None) => Ok(None),
+            _ => Ok(Some(self.current(None, false, environment).await?.current)),
+        }
+    }
+}
+
+/// What a command prints. Without a shell, as in the container image, the command is a program and its arguments.
+async fn printed_by(command: &str) -> Result<String, Failure> {
+    let ran = async {
+        match run("sh", &["-c".to_owned(), command.to_owned()]).await {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => run_without_shell(command).await,
+            ran => ran,
+        }
+    };
+    let output = timeout(COMMAND_TIMEOUT, ran).await.map_err(|late| Failure::Transient(late.into()))??;
+    let said = String::from_utf8_lossy(&output.stderr);
+    let error = || io::Error::other(format!("{}: {}", output.status, said.trim()));
+    match output.status.code() {
+        Some(0) => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
+        // The shell cannot execute the program, or find it.
+        Some(126 | 127) => Err(Failure::Permanent(error())),
+        _ => Err(Failure::Transient(error())),
+    }
+}
+
+async fn run_without_shell(command: &str) -> io::Result<Output> {
+    let words = shlex::split(command).unwrap_or_default();
+    let is_operator = |word: &String| ["|", "||", "&&", ";", "<", ">"].contains(&word.as_str());
+    match words.split_first() {
+        Some((program, arguments)) if !words.iter().any(is_operator) => run(program, arguments).await,
+        _ => Err(io::Error::other("there is no shell here, so it must be one program with its arguments")),
+    }
+}
+
+async fn run(program: &str, arguments: &[String]) -> io::Result<Output> {
+    Command::new(program).args(arguments).kill_on_drop(true).output().await
 }
 
 #[expect(clippy::disallowed_methods, reason = "here the world comes in")]
-fn variable(name: &str) -> io::Result<String> {
+pub(super) fn variable(name: &str) -> io::Result<String> {
     std::env::var(name).map_err(|_| io::Error::other(format!("the variable {name} is not set")))
-}
-
-/// Calls an operation of AWS KMS, with the credentials and the region in AWS's usual variables.
-async fn call_kms(
-    url: &str,
-    operation: &str,
-    request: &Value,
-    environment: &Environment,
-) -> io::Result<Value> {
-    let uri: Uri = url.parse().map_err(io::Error::other)?;
-    let credentials = format!("{}:{}", variable("AWS_ACCESS_KEY_ID")?, variable("AWS_SECRET_ACCESS_KEY")?);
-    let credentials: Credentials = credentials.parse().map_err(io::Error::other)?;
-    let (region, token) = (variable("AWS_REGION")?, variable("AWS_SESSION_TOKEN").ok());
-    let (target, body) = (format!("TrentService.{operation}"), request.to_string());
-    let mut headers: Vec<_> = token.iter().map(|token| ("x-amz-security-token", token.as_str())).collect();
-    headers.push(("x-amz-target", &target));
-    let host = uri.authority().map_or("", |authority| authority.as_str());
-    let unsigned = Unsigned {
-        region: &region,
-        service: "kms",
-        method: "POST",
-        path: uri.path(),
-        host,
-        headers: &headers,
-        body: Some(body.as_bytes()),
-    };
-    let (date, authorization) = credentials.sign_request(&unsigned, environment.now_ms());
-    headers.extend([
-        ("host", host),
-        ("x-amz-date", &date),
-        ("authorization", &authorization),
-        ("content-type", "application/x-amz-json-1.1"),
-    ]);
-    let typed =
-        |(name, value)| HeaderValue::from_str(value).map(|value| (HeaderName::from_static(name), value));
-    let headers: Vec<_> =
-        headers.into_iter().map(typed).collect::<Result<_, _>>().map_err(io::Error::other)?;
-    let answer =
-        HttpClient::new(environment.connector.clone()).post(url, &headers, body.into(), PATIENCE).await;
-    let answer = answer.map_err(|error| io::Error::other(format!("the service {error}")))?;
-    if answer.status != 200 {
-        let said = String::from_utf8_lossy(&answer.body);
-        return Err(io::Error::other(format!(
-            "{operation} was answered with {}: {said:.300}",
-            answer.status
-        )));
-    }
-    Ok(serde_json::from_slice(&answer.body)?)
 }
 
 #[cfg(test)]
@@ -225,8 +225,9 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), format!("{digits}\n")).unwrap();
         let environment = Environment::production(None, 0);
-        let read =
-            async |text: &str| text.parse::<KeySource>()?.keys(None, Path::new(""), &environment).await;
+        let read = async |text: &str| {
+            text.parse::<KeySource>()?.keys(None, Path::new(""), &environment, Duration::ZERO).await
+        };
         for source in [format!("file:{}", file.path().display()), format!("command:echo {digits}")] {
             assert_eq!(read(&source).await.unwrap().current, MasterKey([0x55; 32]));
         }

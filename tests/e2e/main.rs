@@ -38,6 +38,7 @@ mod item_refusals;
 mod items;
 mod json;
 mod legacy;
+mod master_keys;
 mod membership;
 mod pages;
 mod probes;
