@@ -7,6 +7,7 @@ pub mod guard;
 pub mod log;
 pub mod node;
 pub mod operations;
+mod platform;
 pub mod raft;
 pub mod recovery;
 pub mod runtime;

@@ -10,6 +10,7 @@
 //! - [`delivery`]: which records are delivered: filter patterns.
 //! - [`catalog`]: the cluster state machine: nodes, tables, placement.
 //! - [`encryption`]: encryption at rest: ciphers and keys.
+//! - `platform`: all that differs between operating systems.
 //! - [`log`]: the segmented log that all groups of a node share.
 //! - [`storage`]: the stores for items and for the catalog.
 //! - [`rpc`]: communication between nodes: generated messages, connections.

@@ -3,6 +3,8 @@
 
 use std::{fs, io, os::unix::fs::FileExt, path::Path, sync::Arc, thread, time::Duration};
 
+use crate::platform;
+
 /// A file system. Names become durable with `sync_dir` of their directory, contents with `File::sync_data`. Until
 /// then a crash may keep or lose them, in part and in any order.
 pub trait Files: Send + Sync + 'static {
@@ -53,7 +55,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 /// Whether an error means that the process or machine has too many files open. That is temporary and harms no data.
 pub(super) fn is_exhausted(error: &io::Error) -> bool {
-    matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
+    platform::is_out_of_files(error)
 }
 
 /// Opens a file. While too many are open, waits for others to be closed, for at most `pauses` pauses.
@@ -81,15 +83,8 @@ impl Files for StdFiles {
         Ok(Arc::new(patiently(PATIENCE, open)?))
     }
 
-    #[cfg(target_os = "linux")]
     fn open_direct(&self, path: &Path) -> Option<Arc<dyn File>> {
-        use std::os::unix::fs::OpenOptionsExt;
-        Some(Arc::new(fs::File::options().write(true).custom_flags(libc::O_DIRECT).open(path).ok()?))
-    }
-
-    #[cfg(not(target_os = "linux"))]
-    fn open_direct(&self, _: &Path) -> Option<Arc<dyn File>> {
-        None
+        Some(Arc::new(platform::open_direct(path)?))
     }
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {

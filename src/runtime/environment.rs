@@ -18,6 +18,7 @@ use tokio::net::TcpListener;
 use crate::{
     encryption::Encryption,
     log::{Files, MemoryFiles, StdFiles, Writing},
+    platform,
     rpc::{Connector, Io, Remote, TcpConnector},
     storage::{self, CatalogStore, Engine, Items, MemoryItems},
 };
@@ -81,11 +82,11 @@ pub struct Environment {
 impl Environment {
     /// The real world, with items in `engine` (`None`: the one that suits), of which about `cache_bytes` are cached.
     pub fn production(engine: Option<Engine>, cache_bytes: u64) -> Self {
-        keep_files_private();
+        platform::keep_files_private(); // they contain secrets
         Self {
             clock: Arc::new(unix_ms),
             is_clock_synchronised: Arc::new(is_clock_synchronised),
-            monotonic: Arc::new(monotonic_ms),
+            monotonic: Arc::new(platform::monotonic_ms),
             random: Arc::new(random),
             files: Arc::new(StdFiles),
             encryption: None,
@@ -97,7 +98,9 @@ impl Environment {
             }),
             connector: Arc::new(TcpConnector),
             listen: Arc::new(|address| Box::pin(listen(address))),
-            connections_max: usize::try_from(files_max() / 2).unwrap_or(usize::MAX).min(CONNECTIONS_MAX),
+            connections_max: usize::try_from(platform::raise_files_max() / 2)
+                .unwrap_or(usize::MAX)
+                .min(CONNECTIONS_MAX),
             blocking: Arc::new(spawn_blocking),
         }
     }
@@ -139,60 +142,15 @@ impl Environment {
 /// connections may take half of the files; the rest is for the log, the stores and calls to other nodes.
 const CONNECTIONS_MAX: usize = 10_000;
 
-/// Makes all files that this process creates from now on private to its user: they contain secrets.
-// The standard library does not know this call.
-#[allow(unsafe_code)]
-fn keep_files_private() {
-    // SAFETY: it takes a number, and cannot fail.
-    unsafe { libc::umask(0o077) };
-}
-
-/// Raises the number of files that this process may have open as far as the system allows, and returns it.
-// The standard library does not know these calls.
-#[allow(unsafe_code)]
-fn files_max() -> u64 {
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: `limit` is ours and writable.
-    if unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit) } != 0 {
-        return 1024; // what a process usually gets
-    }
-    let raised = libc::rlimit { rlim_cur: limit.rlim_max, ..limit };
-    // SAFETY: `raised` outlives the call. A refusal changes nothing.
-    if limit.rlim_cur < limit.rlim_max && unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &raised) } == 0 {
-        limit = raised;
-    }
-    limit.rlim_cur
-}
-
 #[expect(clippy::disallowed_methods, reason = "here the world comes in")]
 fn unix_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Whether the kernel's clock is synchronised, and is the one that this process sees. Whoever sets the clock by hand ends
-/// its synchronisation. Source: `adjtimex(2)`.
-#[expect(unsafe_code, reason = "the standard library does not know this call")]
+/// Whether the kernel's clock is synchronised, and is the one that this process sees.
 fn is_clock_synchronised() -> bool {
-    // SAFETY: the structure holds nothing but numbers, and zeros ask for no change.
-    let mut clock: libc::timex = unsafe { std::mem::zeroed() };
-    // SAFETY: `clock` is writable, and outlives the call.
-    let state = unsafe { libc::adjtimex(&raw mut clock) };
-    let kernel_s = clock.time.tv_sec.cast_unsigned();
-    state >= 0 && state != libc::TIME_ERROR && kernel_s.abs_diff(unix_ms() / 1000) <= 1
-}
-
-/// Milliseconds since the machine was booted.
-#[expect(
-    unsafe_code,
-    reason = "the standard library's monotonic clock stands still while the machine sleeps"
-)]
-fn monotonic_ms() -> u64 {
-    let mut now = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: `now` is writable, and outlives the call.
-    let failed = unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &raw mut now) };
-    assert!(failed == 0, "this system has no clock that counts from its boot");
-    now.tv_sec.cast_unsigned() * 1000 + now.tv_nsec.cast_unsigned() / 1_000_000
+    platform::synchronised_seconds().is_some_and(|seconds| seconds.abs_diff(unix_ms() / 1000) <= 1)
 }
 
 #[expect(clippy::disallowed_methods, reason = "here the world comes in")]

@@ -1,11 +1,10 @@
 //! Blocking work on the stores, done on the calling thread without holding up the other tasks of the runtime.
 
-use std::{
-    fs,
-    sync::atomic::{AtomicBool, Ordering},
-};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::runtime::{Handle, RuntimeFlavor};
+
+use crate::platform::memory_bytes;
 
 /// Does work that may block. On a multi-threaded runtime, the other tasks of this thread continue on other threads
 /// meanwhile. A simulation has only one thread.
@@ -40,17 +39,6 @@ impl Reads {
     pub fn read<T>(&self, work: impl FnOnce() -> T) -> T {
         if self.from_disk.load(Ordering::Relaxed) { aside(work) } else { work() }
     }
-}
-
-/// The memory of this machine, or of its container.
-fn memory_bytes() -> u64 {
-    let total = fs::read_to_string("/proc/meminfo").ok().and_then(|text| {
-        let line = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
-        line.trim().strip_suffix(" kB")?.parse::<u64>().ok()
-    });
-    let limit =
-        fs::read_to_string("/sys/fs/cgroup/memory.max").ok().and_then(|text| text.trim().parse().ok());
-    total.map_or(u64::MAX, |kib| kib * 1024).min(limit.unwrap_or(u64::MAX))
 }
 
 #[cfg(test)]
