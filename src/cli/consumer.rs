@@ -141,7 +141,8 @@ async fn read(output: Output, client: &Client, reading: Reading) -> Result<(), E
                 Err(_) => break,
             }
         } else {
-            next.await?
+            let Some(next) = tail::unless_unavailable(next.await)? else { continue };
+            next
         };
         match next {
             Some(Consumed::Batch(batch)) => {

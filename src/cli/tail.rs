@@ -11,7 +11,7 @@ use super::item::FormFlag;
 use super::json::Form;
 use super::output::{Output, lines};
 use super::{Error, Global, stream, time, view};
-use crate::client::{Client, Delivery, EventName, Record, Start};
+use crate::client::{self, Client, Delivery, EventName, Record, Start};
 
 /// With `--until-idle`: also end after this time without news.
 const IDLE: Duration = Duration::from_secs(3);
@@ -56,7 +56,8 @@ pub(super) async fn run(global: &Global, client: &Client, arguments: Arguments) 
                 Err(_) => return Ok(()),
             }
         } else {
-            next.await?
+            let Some(delivery) = unless_unavailable(next.await)? else { continue };
+            delivery
         };
         match delivery {
             Some(Delivery::Records(shard, records)) => {
@@ -76,6 +77,17 @@ pub(super) async fn run(global: &Global, client: &Client, arguments: Arguments) 
         }
     }
     Ok(())
+}
+
+/// For a reader that follows until it is stopped: an outage is reported and gives `None`, because reading can go on after it.
+pub(super) fn unless_unavailable<T>(result: Result<T, client::Error>) -> Result<Option<T>, client::Error> {
+    match result {
+        Err(error @ client::Error::Unavailable(_)) => {
+            eprintln!("{error}; trying again");
+            Ok(None)
+        }
+        result => result.map(Some),
+    }
 }
 
 /// One line for a record.

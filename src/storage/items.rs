@@ -121,11 +121,7 @@ impl Trouble {
             Error::Io { source, .. } if matches!(source.kind(), StorageFull | QuotaExceeded) => {
                 Some(Self::Full)
             }
-            Error::Io { source, .. }
-                if matches!(source.raw_os_error(), Some(libc::EMFILE | libc::ENFILE)) =>
-            {
-                None
-            }
+            Error::Io { source, .. } if crate::platform::is_out_of_files(source) => None,
             _ => Some(Self::lasting(error)),
         }
     }

@@ -3,12 +3,14 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::TcpStream;
+use std::path::PathBuf;
 use std::process::Command;
 
 use watertable::client::{Client, StreamViewType, Table, WriteOptions};
 
 use crate::support::cluster::{Cluster, run_in, until};
 use crate::support::history::{key_in_each, verified};
+use crate::support::program::watertable;
 use crate::support::sample;
 use crate::support::workload::Workload;
 
@@ -317,4 +319,35 @@ async fn a_lone_survivor_is_brought_back() {
     let (code, said) = run(&cluster, survivor, &["cluster", "status", "--wait=1m"]);
     assert_eq!((code, said.lines().next()), (0, Some("All is well.")), "{said}");
     assert!(voters(&cluster, survivor).await.iter().all(|voters| voters.len() == 3), "{said}");
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn readers_on_the_command_line_outlast_an_outage() {
+    let mut cluster = Cluster::start(1).await;
+    let (table, ids) = table_with_items(&cluster, "outlasted").await;
+    let (endpoint, limit) = (format!("http://{}", cluster.nodes[0].address), (ids.len() + 1).to_string());
+    let readers = ["consumer read outlasted reader", "stream tail outlasted"].map(|command| {
+        let path = cluster.root().join(command);
+        let output = fs::File::create(&path).expect("a file");
+        let mut reader = tokio::process::Command::from(watertable());
+        reader.args(command.split(' ')).args(["--from", "trim-horizon", "--timeout", "3s"]);
+        reader.args(["--limit", &limit, "--endpoint", &endpoint]);
+        reader.stdout(output.try_clone().expect("a second descriptor")).stderr(output);
+        (reader.kill_on_drop(true).spawn().expect("it starts"), path)
+    });
+    let all_say = async |text: &str| {
+        let says =
+            |(_, path): &(_, _)| fs::read_to_string::<&PathBuf>(path).is_ok_and(|said| said.contains(text));
+        until(text, async || readers.iter().all(says).then_some(())).await;
+    };
+    all_say("INSERT").await;
+    cluster.kill(0);
+    all_say("trying again").await;
+    cluster.start_all().await;
+    put(&cluster.client(), &table, "after").await;
+    for (mut reader, _) in readers {
+        let status = until("the reader ending", async || reader.try_wait().expect("a child")).await;
+        assert!(status.success());
+    }
 }
