@@ -45,7 +45,7 @@ const LAYERS: &[(&str, &str)] = &[
         "model expression partition stream delivery catalog log storage rpc raft runtime health access encryption tls telemetry",
     ),
     ("controller", "model catalog rpc partition storage raft health node runtime tls"),
-    ("recovery", "model catalog log raft runtime storage node"),
+    ("recovery", "model partition stream catalog log raft runtime storage node"),
     ("feeds", "model expression partition stream delivery catalog rpc runtime node telemetry"),
     ("guard", "model stream access catalog rpc tls node feeds"),
     (

@@ -66,8 +66,7 @@ impl Client {
         let mut attempt = 0;
         let key = (method.intent == Intent::WriteOnce).then(|| self.shared.keys.next());
         let mut may_have_happened = false;
-        // What a node has last said. The last attempt is short, and that it timed out would not tell why.
-        let mut reason: Option<String> = None;
+        let mut reason = None;
         let tell = |failure: Failure, may_have_happened| match failure.into_error(method.intent) {
             error if may_have_happened => error.after_unknown(),
             error => error,
@@ -98,13 +97,7 @@ impl Client {
                 }
                 return Err(tell(failure, may_have_happened));
             }
-            match &reason {
-                _ if !failure.answer.reason.is_empty() => reason = Some(failure.answer.message.clone()),
-                Some(reason) => {
-                    failure.answer.message = format!("{reason}; then: {}", failure.answer.message)
-                }
-                None => {}
-            }
+            failure.explain(&mut reason);
             may_have_happened |= method.intent != Intent::Read && failure.may_have_happened();
             let pause = retry::pause(attempt, retry::chance(&self.shared.jitter), failure.after);
             // What has certainly not happened would become unknown if the last attempt got no answer in time.

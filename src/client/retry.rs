@@ -94,6 +94,16 @@ impl Failure {
         Error::new(kind_of(self.answer.code, intent, self.sent), self.answer)
     }
 
+    /// Keeps a node's answer in `reason`, or adds what a node has said before to a failure without one. The last attempt of
+    /// a call is short, and that it timed out would not tell why.
+    pub fn explain(&mut self, reason: &mut Option<String>) {
+        if !self.answer.reason.is_empty() {
+            *reason = Some(self.answer.message.clone());
+        } else if let Some(reason) = reason {
+            self.answer.message = format!("{reason}; then: {}", self.answer.message);
+        }
+    }
+
     /// Whether this attempt may have been executed.
     pub fn may_have_happened(&self) -> bool {
         let unknown = matches!(self.answer.code, Code::Aborted | Code::DeadlineExceeded | Code::Cancelled);

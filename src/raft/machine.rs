@@ -207,7 +207,7 @@ impl PartitionMachine {
         state.applied = Some(at);
         state.trim(at.index, None, readers);
         self.commit(Vec::new())?;
-        self.items.flush().map_err(io::Error::other)?;
+        aside(|| self.items.flush()).map_err(io::Error::other)?;
         Ok(Some(at))
     }
 
