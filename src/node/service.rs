@@ -102,6 +102,8 @@ impl PeerService {
                     jump_ms,
                     is_full,
                     generation,
+                    sought: Vec::new(),
+                    located: node.shared.peers.locate_all(&ping.sought),
                 }))
             }
             body => match node.group(GroupId(group)) {

@@ -25,7 +25,7 @@ use super::{
     exchange::NOTICE,
     is_of_tls,
     wire::peer::{
-        CallRequest, Frame, Generation, Hello, Message, Ping, message::Body, peer_client::PeerClient,
+        CallRequest, Frame, Generation, Hello, Member, Message, Ping, message::Body, peer_client::PeerClient,
     },
 };
 use crate::model::{
@@ -87,6 +87,24 @@ struct Shared {
 impl Shared {
     fn up_ms(&self) -> u64 {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// The nodes that were not reached since this one started.
+    fn sought(&self) -> Vec<u64> {
+        lock(&self.peers)
+            .values()
+            .filter(|peer| lock(&peer.state).heard.is_none())
+            .map(|peer| peer.node.0)
+            .collect()
+    }
+
+    /// Takes the address at which another node reaches one of those: it may have moved while this one did.
+    fn on_located(&self, Member { node, address }: Member) {
+        if let Some(peer) =
+            lock(&self.peers).get(&NodeId(node)).filter(|peer| lock(&peer.state).heard.is_none())
+        {
+            peer.address.send_if_modified(|known| std::mem::replace(known, address.clone()) != address);
+        }
     }
 
     /// A node silent for longer than this counts as dead (until it is heard again): four pings, and half of one for
@@ -171,6 +189,13 @@ impl Peers {
     /// Names addresses at which other nodes may be, if all have moved and none knows where the others are.
     pub fn set_hints(&self, addresses: &[String]) {
         *lock(&self.shared.hints) = addresses.to_vec();
+    }
+
+    /// Where this node reaches these nodes, as far as it does.
+    pub fn locate_all(&self, nodes: &[u64]) -> Vec<Member> {
+        let reached = nodes.iter().map(|node| NodeId(*node)).filter(|node| self.reaches(*node));
+        let peers = reached.filter_map(|node| self.peer(node).ok());
+        peers.map(|peer| Member { node: peer.node.0, address: peer.address.borrow().clone() }).collect()
     }
 
     /// The generation of this node's data directory.
@@ -521,7 +546,7 @@ async fn exchange(shared: &Shared, peer: &Peer, address: &str, queued: &mut mpsc
             },
             _ = pings.tick() => {
                 let silence = lock(&peer.state).heard.is_none_or(|heard| heard.elapsed() > shared.silence_max());
-                let ping = Body::Ping(Ping { now_ms: shared.up_ms(), ..Ping::default() });
+                let ping = Body::Ping(Ping { now_ms: shared.up_ms(), sought: shared.sought(), ..Ping::default() });
                 let ping = Frame { messages: vec![Message { group: 0, id: 0, body: Some(ping) }] };
                 if silence {
                     return;
@@ -578,6 +603,7 @@ fn receive(shared: &Shared, peer: &Peer, frame: Frame) {
                 state.note_generation(ping.generation.unwrap_or_default());
                 let changed = std::mem::replace(&mut state.reaches_us, ping.reaches_you) != ping.reaches_you;
                 drop(state);
+                ping.located.into_iter().for_each(|member| shared.on_located(member));
                 if changed {
                     shared.liveness.send_modify(|count| *count += 1);
                 }

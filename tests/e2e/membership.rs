@@ -215,7 +215,7 @@ async fn nodes_that_have_all_moved_find_each_other_by_join() {
         node.kill();
         node.change_address();
     }
-    // The second and the third know only the first, and learn of each other from the catalog.
+    // The second and the third know only the first, and learn of each other from it.
     let addresses: Vec<String> = cluster.nodes.iter().map(|node| node.address.clone()).collect();
     cluster.nodes[1..].iter_mut().for_each(|node| node.join = addresses[..1].to_vec());
     cluster.start_all().await;
