@@ -25,9 +25,17 @@ fn what_is_right_is_accepted_and_judged() {
     }
     // The model has no trimming, old iterators, deliveries, repeated calls, items that expire, probes or transactions:
     // these are tested elsewhere.
-    let elsewhere =
-        ["counted_once", "delivered", "expiry", "retention", "served", "time_to_live", "transactions"]
-            .map(|name| format!("invariant: {name}"));
+    let elsewhere = [
+        "batch_names",
+        "counted_once",
+        "delivered",
+        "expiry",
+        "retention",
+        "served",
+        "time_to_live",
+        "transactions",
+    ]
+    .map(|name| format!("invariant: {name}"));
     let judged = |mark: &str| mark.starts_with("invariant: ") && !elsewhere.iter().any(|other| other == mark);
     let invariants: Vec<_> = marks.0.iter().filter(|(mark, _)| judged(mark)).collect();
     assert_eq!(invariants.len(), 13, "{invariants:?}");
