@@ -75,7 +75,7 @@ struct Proxy {
     affinity: Mutex<Affinity>,
     connector: Arc<dyn Connector>,
     /// How long a request waits for a node.
-    patience: Duration,
+    node_timeout: Duration,
 }
 
 pub(super) async fn run(global: &Global, Arguments { listen }: Arguments) -> Result<(), Error> {
@@ -104,7 +104,7 @@ pub(super) async fn run(global: &Global, Arguments { listen }: Arguments) -> Res
     tracing::info!(%address, "listening");
     let nodes = watch::Sender::new(vec![None; addresses.len()]);
     let affinity = Mutex::new(Affinity::new());
-    let proxy = Arc::new(Proxy { nodes, affinity, connector, patience: global.timeout });
+    let proxy = Arc::new(Proxy { nodes, affinity, connector, node_timeout: global.timeout });
     let watched = addresses.iter().enumerate().map(|(at, address)| proxy.watch(at, address));
     tokio::select! {
         _ = futures::future::join_all(watched) => {}
@@ -178,7 +178,7 @@ impl Proxy {
                 offers.changed().await.ok()?;
             }
         };
-        timeout(self.patience, chosen).await.ok()?
+        timeout(self.node_timeout, chosen).await.ok()?
     }
 
     fn choose(&self, client: IpAddr, nodes: &[Option<SendRequest<Body>>]) -> Option<SendRequest<Body>> {

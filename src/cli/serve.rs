@@ -35,7 +35,7 @@ const TLS_MARK: &str = "uses-tls";
 /// How long to wait for the data directory: a process that was killed a moment ago may still have it.
 const PREDECESSOR_PATIENCE: Duration = Duration::from_secs(3);
 /// How long to retry a source of the master key: after a power cut, it may come back later than the node.
-const KEY_PATIENCE: Duration = Duration::from_secs(60);
+const KEY_SOURCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often a node that is not ready says what it waits for.
 const WAITING_REPORT: Duration = Duration::from_secs(5);
 
@@ -190,7 +190,7 @@ fn with_port(address: String) -> String {
 
 /// Starts a node with this configuration. If a new node fails, the directories made for it are removed again.
 pub(super) async fn start(config: &Config) -> Result<Node, Error> {
-    let (environment, master_keys) = environment_of(config, KEY_PATIENCE).await?;
+    let (environment, master_keys) = environment_of(config, KEY_SOURCE_TIMEOUT).await?;
     if config.token.is_some() && config.join.is_empty() && !Identity::exists(&environment, &config.data) {
         return Err(invalid("--token needs --join with the address of a node"));
     }
@@ -284,7 +284,7 @@ fn invalid(error: impl ToString) -> Error {
 /// The environment of a node, and the master keys of its data directory.
 async fn environment_of(
     config: &Config,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<(Environment, Option<MasterKeys>), Error> {
     if config.memory {
         return match config.join.is_empty() && config.tls.is_none() {
@@ -299,7 +299,7 @@ async fn environment_of(
         (Some(_), Some(engine @ (Engine::Fjall | Engine::Sled))) => {
             return Err(invalid(storage::Error::Plain { engine }));
         }
-        (Some(source), _) => match source.keys(former, &config.data, &environment, patience).await {
+        (Some(source), _) => match source.keys(former, &config.data, &environment, timeout).await {
             Ok(keys) => Some(keys),
             // Unlike exit code 2, this lets a service start the node again.
             Err(error @ KeySourceError::Unavailable(..)) => return Err(Error::Node(error.to_string())),

@@ -275,11 +275,11 @@ impl Delivery {
         if self.keeping.is_some() {
             return None;
         }
-        let patience = match self.unstored.is_empty() {
-            true => patience(&self.kept, &self.told, self.has_read)?,
+        let delay = match self.unstored.is_empty() {
+            true => store_delay(&self.kept, &self.told, self.has_read)?,
             false => Duration::ZERO,
         };
-        let due = *self.unkept.get_or_insert_with(|| tick(&self.node)) + patience;
+        let due = *self.unkept.get_or_insert_with(|| tick(&self.node)) + delay;
         if due > Instant::now() {
             return Some(due);
         }
@@ -613,7 +613,7 @@ async fn keep(
 
 /// How soon progress must be stored; `None`: it is not worth a log entry. Passing entries without changes is not:
 /// stored progress is such an entry itself, so each would cause the next.
-fn patience(kept: &ShardProgress, told: &ShardProgress, has_read: bool) -> Option<Duration> {
+fn store_delay(kept: &ShardProgress, told: &ShardProgress, has_read: bool) -> Option<Duration> {
     let tries = |progress: &ShardProgress| -> Vec<_> {
         progress.lanes.iter().map(|lane| lane.tries.clone()).collect()
     };
@@ -637,11 +637,11 @@ mod tests {
         let at = |index| LaneProgress::at(Some(Cursor { index, ordinal: 0 }));
         let progress = |index| ShardProgress { lanes: vec![at(index)], ..ShardProgress::default() };
         let (kept, passed_by) = (progress(7), progress(9));
-        assert_eq!(patience(&kept, &passed_by, false), None);
-        assert_eq!(patience(&kept, &passed_by, true), Some(QUIET), "there were changes that nobody wants");
+        assert_eq!(store_delay(&kept, &passed_by, false), None);
+        assert_eq!(store_delay(&kept, &passed_by, true), Some(QUIET), "there were changes that nobody wants");
         let delivered = ShardProgress { delivered_ms: Some(1), ..progress(9) };
-        assert_eq!(patience(&kept, &delivered, true), Some(STORED_AFTER));
+        assert_eq!(store_delay(&kept, &delivered, true), Some(STORED_AFTER));
         let failed = ShardProgress { trouble: Some(Trouble::new("no".to_owned(), 1)), ..progress(7) };
-        assert_eq!(patience(&kept, &failed, true), Some(Duration::ZERO), "before it is tried again");
+        assert_eq!(store_delay(&kept, &failed, true), Some(Duration::ZERO), "before it is tried again");
     }
 }

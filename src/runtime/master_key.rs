@@ -107,17 +107,17 @@ impl fmt::Debug for KeySource {
 
 impl KeySource {
     /// Gets the master key of a data directory, and the one that it replaces: that of `former`, or that from before an alias
-    /// was moved. Retries transient failures for `patience`.
+    /// was moved. Retries transient failures for `timeout`.
     pub async fn keys(
         &self,
         former: Option<&Self>,
         data: &Path,
         environment: &Environment,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<MasterKeys, KeySourceError> {
         let stored =
             envelope_of(data, environment).map_err(|error| KeySourceError::Failed(self.clone(), error))?;
-        let (stored, deadline) = (stored.as_ref(), Instant::now() + patience);
+        let (stored, deadline) = (stored.as_ref(), Instant::now() + timeout);
         let mut keys = self.retry(deadline, || self.current(stored, former.is_some(), environment)).await?;
         if let Some(former) = former.filter(|_| keys.former.is_none()) {
             keys.former = former.retry(deadline, || former.former(stored, environment)).await?;
