@@ -7,7 +7,7 @@ pub mod server;
 
 pub use watertable_core::{access, catalog, delivery, expression, health, model, partiql, partition, stream};
 pub use watertable_engine::{
-    controller, encryption, feeds, guard, log, node, operations, raft, recovery, runtime, storage, telemetry,
-    tls,
+    controller, encryption, feeds, guard, import, log, node, operations, raft, recovery, runtime, storage,
+    telemetry, tls,
 };
 pub use watertable_wire::{client, rpc};

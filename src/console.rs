@@ -2,7 +2,8 @@
 //!
 //! Plain HTML, CSS and JavaScript modules, compiled into the program. There is no build step, nothing is fetched from
 //! elsewhere, and it works without internet. The page uses only the public API (`dynamodb`), with signed requests
-//! like any client, so it may do what its user's access key may. This module only serves files.
+//! like any client, so it may do what its user's access key may. One operation exists for it
+//! alone: `dynamodb::files` reads the files that it imports. This module only serves files.
 //!
 //! Data from tables never becomes markup: the page builds text nodes (`dom.js`), and its content security policy
 //! forbids other origins, frames, and all inline scripts and styles but the page's own.

@@ -17,6 +17,7 @@
 
 mod dispatch;
 mod error;
+mod files;
 mod http;
 mod indexes;
 mod items;

@@ -4,6 +4,7 @@ pub mod controller;
 pub mod encryption;
 pub mod feeds;
 pub mod guard;
+pub mod import;
 pub mod log;
 pub mod node;
 pub mod operations;

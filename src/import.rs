@@ -1,22 +1,39 @@
-//! Reads the files that people have, and yields their items. The format is found by content, never by name.
+//! Reads the files that people have, and yields their items. `load` and the console both read with this module.
 //!
 //! ```text
-//! file, folder or `-` ─`source`─► text ─┬─ `values` ─► JSON values ─`shapes`─┬─► entries, each with its place
-//!    (gzip, zstd, byte order mark)      └─ `rows`: CSV ──────────────────────┘
+//! source ─► compression ─┬─► encoding ─► buffer ─┬─► json (JSON and Ion) ──────┬─► reader ─► events
+//!                        │                       └─► sheet::csv ─┬─► sheet ────┘
+//!                        └─────────────────────────► sheet::xlsx ┘
 //! ```
 //!
+//! - The format is found by content, never by name.
+//! - An ordinary file gives the same items as a clean one. Whatever is guessed or left out is reported as an [`Event`]. An
+//!   ambiguous file is refused, with the flag that decides it.
 //! - A bad entry does not end the reading. The caller decides whether to go on.
-//! - Guessing is safe, because the key of an item is a scalar: an object without scalars is typed JSON or a wrapper.
-//! - Lines, arrays and CSV are read piece by piece. An object that wraps many items is held in memory as text.
+//! - Everything is read piece by piece, within [`Limits`]. All of it blocks.
 //!
-//! Deliberately absent: Amazon Ion, and access to S3 (`aws s3 sync` fetches an export).
+//! Deliberately absent: binary Ion, `.xls` and `.ods` (their readers hold a whole sheet in memory), and access to S3.
 
+mod buffer;
+mod compression;
+mod duplicates;
+mod encoding;
 mod entry;
-mod rows;
-mod shapes;
+mod export;
+mod json;
+mod options;
+mod reader;
+mod schema;
+mod sheet;
 mod source;
-mod values;
+#[cfg(test)]
+mod tests;
 
-pub(crate) use entry::{Change, Entry, Origin, Wanted};
-pub(crate) use rows::{ColumnType, parse_column};
-pub(crate) use source::Source;
+pub use duplicates::Duplicates;
+pub use entry::{Change, Column, Entry, Error, Event, Origin, Place};
+pub use json::{parse_item, parse_value};
+pub use options::{
+    ColumnType, Decimal, Encoding, Limits, Options, parse_column, parse_delimiter, parse_encoding,
+};
+pub use schema::{IndexDefinition, Schema};
+pub use source::Source;

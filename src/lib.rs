@@ -18,6 +18,7 @@
 //! - [`raft`]: consensus: groups on top of log, storage and rpc.
 //! - [`runtime`]: what a node needs to run: the outside world, tasks, time.
 //! - [`health`]: judges the health of a cluster.
+//! - [`import`]: reads files of items.
 //! - [`telemetry`]: metrics, and what a node remembers of its recent work.
 //! - [`node`]: a node: replicas, routing, reading, trimming.
 //! - [`controller`]: cares for a node's groups: members, leaders, sleep; and for the cluster.
@@ -30,7 +31,7 @@
 //! - [`client`]: the Rust client.
 //! - [`config`]: a node's configuration.
 //! - [`terminal`]: code that the commands share.
-//! - [`import`]: reads files of items. [`mod@bench`]: measures a running cluster.
+//! - [`mod@bench`]: measures a running cluster.
 //! - [`cli`]: the commands.
 //!
 //! The modules are in five packages, so that they build in parallel, and a change rebuilds little: `core`, `wire`,
@@ -43,11 +44,11 @@
 #[cfg(feature = "server")]
 pub use watertable_apis::{console, dynamodb, grpc, server};
 #[cfg(feature = "server")]
-pub use watertable_commands::{bench, cli, config, import, terminal};
+pub use watertable_commands::{bench, cli, config, terminal};
 pub use watertable_core::{access, catalog, delivery, expression, health, model, partiql, partition, stream};
 #[cfg(feature = "server")]
 pub use watertable_engine::{
-    controller, encryption, feeds, guard, log, node, operations, raft, recovery, runtime, storage, telemetry,
-    tls,
+    controller, encryption, feeds, guard, import, log, node, operations, raft, recovery, runtime, storage,
+    telemetry, tls,
 };
 pub use watertable_wire::{client, rpc};

@@ -18,6 +18,7 @@ pub mod batch;
 pub mod collections;
 pub mod consumers;
 mod coordinator;
+pub mod files;
 pub mod indexes;
 pub mod items;
 pub mod parameters;

@@ -39,6 +39,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("raft", "model expression partition stream catalog encryption log storage rpc"),
     ("runtime", "model encryption log storage rpc access tls platform"),
     ("health", "model stream catalog"),
+    ("import", "model"),
     ("telemetry", "model platform"),
     (
         "node",
@@ -50,7 +51,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("guard", "model stream access catalog rpc tls node feeds"),
     (
         "operations",
-        "model expression partiql partition stream delivery catalog health node feeds access rpc tls guard telemetry",
+        "model expression partiql partition stream delivery catalog health node feeds access rpc tls guard telemetry import",
     ),
     (
         "grpc",
@@ -58,7 +59,7 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     (
         "dynamodb",
-        "model access expression partition stream delivery catalog rpc node feeds operations grpc guard",
+        "model access expression partition stream delivery catalog rpc node feeds operations grpc guard import",
     ),
     ("console", ""),
     (
@@ -67,8 +68,7 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     ("client", "model stream access rpc"),
     ("config", "rpc runtime tls"),
-    ("terminal", "model stream client"),
-    ("import", "model terminal"),
+    ("terminal", "model stream client import"),
     ("bench", "model rpc client terminal"),
     (
         "cli",

@@ -1,6 +1,6 @@
 //! The placeholders `#name` and `:value` of expressions, and updates that are built from clauses.
 
-use serde_json::Value;
+use serde_json::value::RawValue;
 
 use super::Error;
 use super::json::Form;
@@ -114,8 +114,10 @@ fn pair<'a>(flag: &str, text: &'a str) -> Result<(&'a str, &'a str), Error> {
     })
 }
 
-fn json(text: &str) -> Result<Value, String> {
+/// The text, if it is JSON.
+fn json(text: &str) -> Result<&str, String> {
     serde_json::from_str(text)
+        .map(RawValue::get)
         .map_err(|error| format!("the value is not JSON ({error}); strings need quotes: '\"text\"'"))
 }
 

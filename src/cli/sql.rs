@@ -89,10 +89,10 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
     let mut session =
         Session { client, output, form, limit: arguments.limit, consistent: !arguments.eventual };
     if let Some(statement) = &arguments.statement {
-        let parameters = arguments.parameters.iter().map(|text| {
-            let wrong = |error| Error::Invalid(format!("{text}: not JSON: {error}"));
-            form.value(serde_json::from_str(text).map_err(wrong)?)
-        });
+        let parameters = arguments
+            .parameters
+            .iter()
+            .map(|text| form.value(text).map_err(|error| Error::Invalid(format!("{text}: {error}"))));
         return session.execute(statement, parameters.collect::<Result<_, _>>()?).await.map(drop);
     }
     if std::io::stdin().is_terminal() {

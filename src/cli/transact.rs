@@ -1,6 +1,6 @@
 //! `item transact`: writes or reads several items together.
 
-use serde_json::{Deserializer, Value, json};
+use serde_json::{Deserializer, Value, json, value::RawValue};
 
 use super::item::{self, FormFlag};
 use super::json::Form;
@@ -98,9 +98,9 @@ impl Action {
         let table = TableName::parse(words.next().unwrap_or_default());
         let table = table.map_err(|error| wrong(&error.to_string()))?;
         let rest = words.next().unwrap_or_default();
-        let mut values = Deserializer::from_str(rest).into_iter::<Value>();
+        let mut values = Deserializer::from_str(rest).into_iter::<&RawValue>();
         let item = match values.next() {
-            Some(Ok(item)) => form.item(item)?,
+            Some(Ok(item)) => form.parse(item.get())?,
             Some(Err(error)) => return Err(wrong(&format!("the item or key is not JSON: {error}"))),
             None => return Err(wrong("there is no item or key behind the table")),
         };

@@ -264,15 +264,18 @@ impl Client {
     /// The map of a table. If it is old, one caller renews it while the others use the old one.
     async fn map(&self, table: &TableName) -> Option<Arc<Map>> {
         let known = self.known_map(table);
+        if known.as_ref().is_some_and(|map| map.asked.elapsed() < MAP_LIFE) {
+            return known;
+        }
+        let deadline = Instant::now() + MAP_WAIT.min(self.shared.options.deadline);
         match &known {
-            Some(map) if map.asked.elapsed() < MAP_LIFE => known,
             Some(_) => {
                 let Ok(_turn) = self.shared.refresh.try_lock() else { return known };
-                self.ask_map(table).await;
+                let _ = tokio::time::timeout_at(deadline, self.ask_map(table)).await; // the old one will do
                 self.known_map(table)
             }
             None => {
-                self.refresh(table, Instant::now() + MAP_WAIT).await;
+                self.refresh(table, deadline).await;
                 self.known_map(table)
             }
         }

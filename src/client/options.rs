@@ -16,7 +16,8 @@ pub struct Options {
     /// on both sides. But all are answered with the slowest, which may wait half a second for the lock of a transaction, or
     /// some seconds for a leader. Once a node is that slow, only calls of the same partition travel together.
     pub bundles: bool,
-    /// The longest a call may take, with all its attempts.
+    /// The longest a call may take, with all its attempts. Before that, a call may spend up to a second, or this
+    /// long if it is less, fetching its table's partitions.
     pub deadline: Duration,
     /// The longest time to establish a connection.
     pub connect_timeout: Duration,

@@ -68,6 +68,9 @@ const isIdle = () => document.hidden || state.signIn !== null;
 // ---- operations
 
 const DEADLINE_MILLIS = 10_000;
+/** The one operation that carries a file, and has more time. */
+const UPLOAD = "ReadFile";
+const UPLOAD_DEADLINE_MILLIS = 120_000;
 const BACKOFF_MILLIS_MAX = 15_000;
 const SETTLED_MILLIS_MAX = 30_000;
 const STREAM_OPERATIONS = new Set(["ListStreams", "DescribeStream", "GetShardIterator"]);
@@ -78,6 +81,9 @@ const SIGN_IN_ERRORS = new Set([
 
 /** Operations of DynamoDB have their plain names, Watertable's own those of gRPC with their service: `Triggers.GetTrigger`. */
 function targetOf(operation) {
+    if (operation === UPLOAD) {
+        return `WatertableConsole.${operation}`;
+    }
     if (operation.includes(".")) {
         return `watertable.v1.${operation}`;
     }
@@ -110,7 +116,8 @@ async function headersOf(target, body) {
 async function exchange(operation, body, signal) {
     const controller = new AbortController();
     const stop = () => controller.abort();
-    const timer = setTimeout(stop, DEADLINE_MILLIS);
+    const millis = operation === UPLOAD ? UPLOAD_DEADLINE_MILLIS : DEADLINE_MILLIS;
+    const timer = setTimeout(stop, millis);
     signal?.addEventListener("abort", stop);
     try {
         const headers = await headersOf(targetOf(operation), body);
@@ -122,7 +129,7 @@ async function exchange(operation, body, signal) {
             throw failure("Aborted", "No longer needed");
         }
         const late = controller.signal.aborted;
-        throw failure("NoAnswer", late ? "No answer within 10 seconds" : `No connection (${error.message})`);
+        throw failure("NoAnswer", late ? `No answer within ${millis / 1000} seconds` : `No connection (${error.message})`);
     } finally {
         clearTimeout(timer);
         signal?.removeEventListener("abort", stop);

@@ -18,10 +18,9 @@ export function errorAt(text, at, message) {
 
 /**
  * Reads a text into nodes: `{kind, at, ...}` with `value` of strings, booleans and null, `text` of numbers, `items` of
- * arrays, and `members` (name, node and place of the name) of objects. If `isMany`, the text has any number of values, and
- * the result is a list.
+ * arrays, and `members` (name, node and place of the name) of objects.
  */
-export function parse(text, isMany = false) {
+export function parse(text) {
     let at = 0;
     let depth = 0;
     const fail = (message) => { throw errorAt(text, at, message); };
@@ -91,13 +90,6 @@ export function parse(text, isMany = false) {
         const number = take(NUMBER) || fail(at >= text.length ? "Unexpected end of the text" : "Expected a value");
         return { kind: "number", at: start, text: number };
     };
-    if (isMany) {
-        const nodes = [];
-        for (take(SPACE); at < text.length; take(SPACE)) {
-            nodes.push(value());
-        }
-        return nodes;
-    }
     const node = value();
     take(SPACE);
     return at === text.length ? node : fail("Unexpected text after the end");

@@ -1,17 +1,21 @@
 // Items from a file and into one. A file is checked completely before anything is written.
 
 import { call } from "./cluster.js";
-import { field, openForm, select } from "./dialog.js";
-import { count, dataTable, el, plural, tell } from "./dom.js";
+import { checkbox, field, input, openForm, select } from "./dialog.js";
+import { count, dataTable, el, plural, problem, tell } from "./dom.js";
 import { namesOf, valueView } from "./grid.js";
-import { errorAt, parse } from "./json.js";
 import { memberOf } from "./merge.js";
-import { idOf, itemAt, keyFault, line, numberFault } from "./value.js";
+import { idOf, line } from "./value.js";
 
 const FILE_BYTES_MAX = 50 * 2 ** 20;
+/** As much as fits a request in base64. */
+const UPLOAD_BYTES_MAX = 11 * 2 ** 20;
 const BATCH = 25;
 const TRIES = 8;
-const ADVICE = "The command `watertable load` takes more formats, and any size.";
+const ADVICE = "The command `watertable load` takes folders, and files of any size.";
+const TYPES = [["S", "Text"], ["N", "Number"], ["BOOL", "Boolean"], ["B", "Binary, in base64"], ["JSON", "JSON"], ["TYPED", "Typed JSON or text"]];
+const TEXT_SETTINGS = [["Delimiter", "; or tab"], ["Decimal", "point or comma"], ["Encoding", "windows-1250"], ["Sheet", "its name"], ["Missing", "n/a"]];
+const FLAG_SETTINGS = [["NoQuotes", "Quotation marks are ordinary characters (--no-quotes)"], ["KeepSpaces", "Keep spaces around values (--keep-spaces)"]];
 
 /** Does the requests of BatchWriteItem. `goesOn` hears how many are done, and may return false to stop. */
 export async function writeAll(tableName, requests, goesOn = () => true) {
@@ -27,107 +31,88 @@ export async function writeAll(tableName, requests, goesOn = () => true) {
     }
 }
 
-/** The items of a JSON text, `{at, item}`: in lines, in an array, or wrapped as AWS's tools do. */
-function fromJson(text, table) {
-    const unwrap = (node) => {
-        const member = (name) => node.members?.find((one) => one.name === name)?.node;
-        const inner = !member(table.keys[0].name) && ["Items", "Item", "PutRequest", table.name].map(member).find(Boolean);
-        return node.items?.flatMap(unwrap) ?? (inner ? unwrap(inner) : [node]);
-    };
-    const formOf = ({ members }) => (members?.every(({ node }) => node.kind === "object") ? "typed" : "untyped");
-    return parse(text, true).flatMap(unwrap).map((node) => ({ at: node.at, item: itemAt(text, node, formOf(node)) }));
-}
-
-/** The rows of CSV: `{at, fields}`. Source: RFC 4180. */
-function rowsOf(text) {
-    const delimiter = /^(?:"[^"]*"|[^",;\t\n])*([,;\t])/.exec(text)?.[1] ?? ",";
-    const pattern = new RegExp(`(?:"([^"]*(?:""[^"]*)*)"|(?!")([^${delimiter}\\r\\n]*))(${delimiter}|[\\r\\n]+|$)`, "y");
-    const rows = [];
-    for (let end = ""; pattern.lastIndex < text.length || end === delimiter;) {
-        const at = pattern.lastIndex;
-        const found = pattern.exec(text);
-        if (!found) {
-            throw errorAt(text, at, "A quotation mark is not closed");
-        }
-        if (end !== delimiter) {
-            rows.push({ at, fields: [] });
-        }
-        rows.at(-1).fields.push(found[1]?.replaceAll('""', '"') ?? found[2]);
-        end = found[3];
+/** The file in base64. One that is too large for a request is compressed. */
+async function contentOf(file) {
+    const isLarge = file.size > UPLOAD_BYTES_MAX && file.size <= FILE_BYTES_MAX;
+    const blob = isLarge ? await new Response(file.stream().pipeThrough(new CompressionStream("gzip"))).blob() : file;
+    if (blob.size > UPLOAD_BYTES_MAX) {
+        throw new Error(`${file.name} is too large. ${ADVICE}`);
     }
-    return rows;
+    const reader = new FileReader();
+    await new Promise((onload, fail) => Object.assign(reader, { onload, onerror: () => fail(reader.error) }).readAsDataURL(blob));
+    return reader.result.split("base64,").slice(1).at(-1) ?? "";
 }
 
-/** The items of CSV. Keys have the types that the table gives them; those of other columns are guessed. */
-function fromCsv(text, table) {
-    const [{ fields: header }, ...rows] = rowsOf(text);
-    const names = header.map((name) => name.trim());
-    if (names.includes("") || new Set(names).size < names.length) {
-        throw errorAt(text, 0, "Each column needs a name of its own");
-    }
-    const types = names.map((name, i) => {
-        const all = (fits) => rows.every(({ fields }) => !fields[i] || fits(fields[i]));
-        return table.types.get(name) ?? (all((one) => !numberFault(one) && !/^0\d|^\d+e\d/i.test(one)) ? "N"
-            : all((one) => /^(true|false)$/i.test(one)) ? "BOOL" : "S");
-    });
-    return rows.map(({ at, fields }) => {
-        const fault = fields.length !== names.length ? `The header has ${names.length} fields, and this row ${fields.length}`
-            : fields.map((one, i) => one && types[i] === "N" && numberFault(one)).find(Boolean);
-        if (fault) {
-            throw errorAt(text, at, fault);
-        }
-        const members = fields.map((one, i) => one && [names[i], { [types[i]]: types[i] === "BOOL" ? /^t/i.test(one) : one }]);
-        return { at, item: Object.fromEntries(members.filter(Boolean)) };
-    });
+/** The requests of a page. A batch may have a key only once, and of two the later one counts. */
+function distinct(requests, table) {
+    const idOfRequest = (request) => idOf(request.PutRequest?.Item ?? request.DeleteRequest.Key, table.keys);
+    return [...new Map(requests.map((request) => [idOfRequest(request), request])).values()];
 }
 
-async function textOf(file) {
-    const [first, second] = new Uint8Array(await file.slice(0, 2).arrayBuffer());
-    const bytes = first === 0x1f && second === 0x8b ? file.stream().pipeThrough(new DecompressionStream("gzip")) : file.stream();
-    const reader = bytes.pipeThrough(new TextDecoderStream("utf-8", { fatal: true })).getReader();
-    let text = "";
-    for (let piece = await reader.read(); !piece.done; piece = await reader.read()) {
-        text += piece.value;
-        if (text.length > FILE_BYTES_MAX) {
-            throw new Error("It has more than 50 MiB");
-        }
-    }
-    return text;
-}
-
-/** The items of a file. Of two with the same key, the later one counts. */
-async function itemsOf(table, file) {
-    const text = await textOf(file);
-    const items = new Map();
-    for (const { at, item } of /^\s*([{[]|$)/.test(text) ? fromJson(text, table) : fromCsv(text, table)) {
-        const fault = keyFault(item, table.keys);
-        if (fault) {
-            throw errorAt(text, at, fault);
-        }
-        items.set(idOf(item, table.keys), item);
-    }
-    return [...items.values()];
-}
-
-/** Shows what a file contains, and imports it if the person agrees. */
-export async function importFile(table, file, onDone) {
-    const items = await itemsOf(table, file).catch((error) => { throw new Error(`${file.name}: ${error.message}. ${ADVICE}`); });
-    const [what, first] = [plural(items.length, "item"), items.slice(0, 5)];
+/** What the node has made of a file: its columns, what it has assumed, and the first items. */
+function previewOf(table, page, types, onChange) {
+    const first = page.Requests.filter((request) => request.PutRequest).slice(0, 5).map((request) => request.PutRequest.Item);
     const names = namesOf(first, table.keys);
-    const progress = el("progress", { max: items.length, hidden: true, "aria-label": "Imported" });
+    const typeOf = ({ Name, Type }, i) => (table.types.has(Name) ? Type : select(`import-type-${i}`, TYPES, Type, {
+        "aria-label": `Type of ${Name}`, onchange: ({ target }) => { types.set(Name, target.value); onChange(); },
+    }));
+    const replaced = `${page.ReplacedIsEstimate ? "About " : ""}${count(page.Replaced)} of ${plural(page.Items, "row")}`;
+    return [
+        page.Columns.length > 0 && dataTable("The columns", ["Column", "Type", "Why"],
+            page.Columns.map((column, i) => ({ cells: [column.Name, typeOf(column, i), column.Reason] }))),
+        page.Notices.map((notice) => el("p.muted", notice)),
+        dataTable("The first items", names, first.map((item) => ({ cells: names.map((name) => valueView(memberOf(item, name))) }))),
+        page.Replaced > 0 && el("p.caution", `${replaced} replace an earlier one with the same key.`),
+        page.Deletions > 0 && el("p.caution", `The file also deletes ${plural(page.Deletions, "item")}.`),
+        el("p.muted", "They replace items that have the same key."),
+    ];
+}
+
+/** Shows what a file contains, and imports it if the person agrees. The node reads it, as `watertable load` would. */
+export async function importFile(table, file, onDone) {
+    const [Content, types] = [await contentOf(file), new Map()];
+    const texts = TEXT_SETTINGS.map(([name, example]) => [name, input(`import-${name}`, { placeholder: example })]);
+    const boxes = FLAG_SETTINGS.map(([name, label]) => [name, checkbox(`import-${name}`, label)]);
+    const settings = () => Object.fromEntries([
+        ...texts.filter(([, { value }]) => value).map(([name, { value }]) => [name, name === "Missing" ? [value] : value]),
+        ...boxes.map(([name, { box }]) => [name, box.checked]), ["Types", [...types].map((pair) => pair.join(":"))],
+    ]);
+    const read = (chosen, Start) => call("ReadFile", { TableName: table.name, FileName: file.name, Content, Start, ...chosen });
+    const [preview, progress] = [el("div"), el("progress", { hidden: true, "aria-label": "Imported" })];
+    let shown;
+    const show = async () => {
+        const own = shown = { chosen: settings() };
+        action.disabled = true;
+        own.page = await read(own.chosen).catch((error) => { own.error = error; });
+        if (own === shown) {
+            const { page, error } = own;
+            preview.replaceChildren(el("div", page ? previewOf(table, page, types, show) : [problem(error), el("p.muted", ADVICE)]));
+            details.open ||= !page;
+            // A type that does not fit must not stay chosen while its list is gone.
+            page || types.clear();
+            Object.assign(action, { disabled: !page, textContent: page ? `Import ${plural(page.Items - page.Replaced, "item")}` : "Import" });
+        }
+    };
     const run = async () => {
-        progress.hidden = false;
-        const goesOn = (done) => { progress.value = done; return dialog.open; };
-        await writeAll(table.name, items.map((Item) => ({ PutRequest: { Item } })), goesOn).finally(onDone);
+        let { chosen, page } = shown;
+        const what = plural(page.Items - page.Replaced, "item");
+        Object.assign(progress, { hidden: false, max: page.Items + page.Deletions });
+        try {
+            for (let start = 0; page && dialog.open; start = page.Next, page = start && await read(chosen, start)) {
+                await writeAll(table.name, distinct(page.Requests, table), (done) => { progress.value = start + done; return dialog.open; });
+            }
+        } finally {
+            onDone();
+        }
         tell(dialog.open ? `${what} imported` : "The import is stopped. What it has written stays.");
     };
-    const { dialog } = openForm(`Import ${file.name}`, [
-        dataTable("The first items", names, first.map((item) => ({ cells: names.map((name) => valueView(memberOf(item, name))) }))),
-        el("p.muted", "They replace items that have the same key."), progress,
-    ], { submit: `Import ${what}`, run, wide: true });
+    const details = el("details", { onchange: show }, el("summary", "How the file is read"),
+        texts.map(([name, box]) => field(name, box, `--${name.toLowerCase()}`)), boxes.map(([, { element }]) => element));
+    const { dialog, action } = openForm(`Import ${file.name}`, [preview, details, progress], { submit: "Import", run, wide: true });
+    await show();
 }
 
-const csvLine = (fields) => fields.map((text) => (/[",;\t\r\n]/.test(text) ? `"${text.replaceAll('"', '""')}"` : text)).join();
+const csvLine = (fields) => fields.map((text) => (/[",;|\t\r\n]|^\s|\s$/.test(text) ? `"${text.replaceAll('"', '""')}"` : text)).join();
 /** Spreadsheets run a cell that begins like a formula, unless an apostrophe comes first. */
 const csvText = (text) => (/^[\t\r\n]|^[\s\0]*[=+\-@＝＋－＠]/.test(text) ? `'${text}` : text);
 const csvField = (value) => (!value ? "" : value.N ? line(value) : csvText(value.S ?? value.B ?? line(value)));

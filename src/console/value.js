@@ -108,7 +108,7 @@ export const keyText = (key, names = Object.keys(key)) =>
 export const parseItem = (text, form) => itemAt(text, parse(text), form);
 
 /** The same for a node of a text. In the form "untyped", `{"S": "a"}` is a map like any other. */
-export function itemAt(text, node, form) {
+function itemAt(text, node, form) {
     const reader = readerOf(text, form);
     if (node.kind !== "object") {
         throw errorAt(text, node.at, "An item is a JSON object");

@@ -6,7 +6,7 @@ use futures::future::BoxFuture;
 use super::error::Fault;
 use super::shape::{At, Checked};
 use super::violations::{Violations, Wording};
-use super::{items, json, policies, statements, streams, tables, tags, transactions};
+use super::{files, items, json, policies, statements, streams, tables, tags, transactions};
 use crate::grpc;
 use crate::guard::Guarded;
 use crate::model::id::CallId;
@@ -14,6 +14,7 @@ use crate::node::Error;
 
 const TABLES: &str = "DynamoDB_20120810";
 const STREAMS: &str = "DynamoDBStreams_20120810";
+const CONSOLE: &str = "WatertableConsole";
 
 /// Parses a request and checks it against its shapes.
 fn request<'a, T: json::FromJson<'a> + Checked>(body: &'a [u8], wording: Wording) -> Result<T, Fault> {
@@ -138,4 +139,5 @@ operations! {
     (STREAMS, "GetRecords", Model) => streams::records,
     (STREAMS, "GetShardIterator", Model) => streams::iterator,
     (STREAMS, "ListStreams", Model) => streams::list,
+    (CONSOLE, "ReadFile", Model) => files::read,
 }

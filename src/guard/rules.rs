@@ -46,6 +46,7 @@ rules! {
     // Items need the action of their `Verb`.
     "dynamodb", Resources, audited: false =>
         GetItem, PutItem, UpdateItem, DeleteItem, BatchGetItem, BatchWriteItem, Query, Scan, Bundle,
+        ReadFile as BatchWriteItem,
         TransactGetItems, TransactWriteItems, ExecuteStatement, BatchExecuteStatement, ExecuteTransaction,
         DescribeTable, DescribePartitions as DescribeTable, DescribeTimeToLive, DescribeContinuousBackups,
         ListTagsOfResource, GetResourcePolicy,
@@ -95,7 +96,7 @@ impl Rule {
         let is_statement =
             matches!(self.operation, "ExecuteStatement" | "BatchExecuteStatement" | "ExecuteTransaction");
         match (verb, is_statement) {
-            _ if matches!(self.operation, "BatchGetItem" | "BatchWriteItem") => self.action,
+            _ if matches!(self.operation, "BatchGetItem" | "BatchWriteItem" | "ReadFile") => self.action,
             (Verb::Get | Verb::Check | Verb::Query | Verb::Scan, true) => "dynamodb:PartiQLSelect",
             (Verb::Put, true) => "dynamodb:PartiQLInsert",
             (Verb::Update, true) => "dynamodb:PartiQLUpdate",

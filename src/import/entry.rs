@@ -1,79 +1,136 @@
-//! What is read from a file, and where it was found.
+//! What reading yields, and where it was found.
 
-use std::{collections::BTreeMap, io, path::Path, sync::Arc};
-
-use super::ColumnType;
-use crate::{
-    model::{Item, TableName},
-    terminal::Error,
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
 };
 
-/// What a file cannot say itself.
-pub struct Wanted {
-    /// The table. Files for `batch-write-item` may have items of several.
-    pub table: TableName,
-    /// Whether JSON must be typed.
-    pub is_typed: bool,
-    /// The key attributes of the table and its indexes.
-    pub keys: BTreeMap<String, ColumnType>,
-    /// Types of CSV columns that the user has given.
-    pub told: BTreeMap<String, ColumnType>,
-    /// Those of the other columns. What is guessed in one file holds for the next.
-    pub guessed: BTreeMap<String, ColumnType>,
+use super::{ColumnType, Schema};
+use crate::model::{Item, ItemKey};
+
+/// A result of reading, in the order of the files.
+#[derive(Debug)]
+pub enum Event {
+    /// The file defines its table. Comes before all entries, and only if the options have no key.
+    Schema(Schema),
+    /// What the columns of the following rows are taken for.
+    Columns(Vec<Column>),
+    /// Something was assumed or left out, and the user should know. It begins with the file's name.
+    Notice(String),
+    /// An item, a deletion, or a bad piece of the file.
+    Entry(Entry),
+}
+
+/// What a column is taken for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Column {
+    /// The attribute that it becomes.
+    pub name: String,
+    /// Its type.
+    pub kind: ColumnType,
+    /// Why it has that type.
+    pub reason: String,
+    /// The flag that decides otherwise, if the type is a guess.
+    pub otherwise: Option<String>,
+}
+
+/// A piece of a file.
+#[derive(Debug)]
+pub struct Entry {
+    /// Where it is.
+    pub origin: Origin,
+    /// What it says, or why it is bad.
+    pub change: Result<Change, String>,
 }
 
 /// What to do to the table.
-pub enum Change {
-    Put(Item),
-    /// Deletes the item with this key.
-    Delete(Item),
+#[derive(Debug)]
+pub struct Change {
+    /// The item to put, which is valid; or the key to delete.
+    pub item: Item,
+    /// Whether the item is to be deleted.
+    pub is_deletion: bool,
+    /// Its key; `None` if the table's key is unknown.
+    pub key: Option<ItemKey>,
 }
 
 /// A place in a text. Lines and columns count from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {
+    /// In a workbook, the row.
     pub line: u64,
-    /// In JSON a byte, in CSV a field.
+    /// In JSON a byte, in a spreadsheet a cell.
     pub column: u64,
 }
 
 impl Place {
-    /// The place after a text that begins here.
-    pub fn after(self, text: &[u8]) -> Self {
-        match memchr::memrchr(b'\n', text) {
-            Some(last) => Self {
-                line: self.line + memchr::memchr_iter(b'\n', text).count() as u64,
-                column: (text.len() - last) as u64,
-            },
-            None => Self { column: self.column + text.len() as u64, ..self },
+    pub(super) const START: Self = Self { line: 1, column: 1 };
+
+    /// The place after a text that begins here. Lines end with LF, CRLF or CR.
+    pub(super) fn after(self, text: &[u8]) -> Self {
+        let ends = memchr::memchr2_iter(b'\n', b'\r', text).filter(|at| !text[*at..].starts_with(b"\r\n"));
+        match ends.fold((0, 0), |(count, _), at| (count + 1, at)) {
+            (0, _) => Self { column: self.column + text.len() as u64, ..self },
+            (count, last) => Self { line: self.line + count, column: (text.len() - last) as u64 },
         }
     }
 }
 
 /// Where an entry comes from.
+#[derive(Debug)]
 pub struct Origin {
+    /// The file.
     pub file: Arc<Path>,
     /// Where it begins, or where its fault is.
     pub place: Place,
-    /// Its text.
+    /// Its text, in UTF-8. A workbook's row is given as CSV.
     pub text: Vec<u8>,
-    /// The header, if that text is a row of CSV.
+    /// The lines that must stand above that text for it to be read the same way again.
     pub header: Option<Arc<[u8]>>,
 }
 
 impl Origin {
-    /// An error that names the place.
-    pub fn fault(&self, why: &str) -> Error {
+    /// A message that names the place.
+    pub fn describe(&self, why: &str) -> String {
         let Place { line, column } = self.place;
-        Error::Invalid(format!("{}: line {line}, column {column}: {why}", self.file.display()))
+        format!("{}: line {line}, column {column}: {why}", self.file.display())
     }
 }
 
-/// A change, or why a piece of the file is none.
-pub struct Entry {
-    pub origin: Origin,
-    pub change: Result<Change, String>,
+/// Why a file cannot be read.
+#[derive(Debug, thiserror::Error)]
+#[error("{}: {source}", path.display())]
+pub struct Error {
+    /// The file.
+    pub path: PathBuf,
+    /// The cause.
+    pub source: io::Error,
 }
 
-/// Takes entries. An error ends the reading.
-pub type Sink<'a> = dyn FnMut(Entry) -> io::Result<()> + 'a;
+impl Error {
+    /// Adds the name of a file to an error.
+    pub(super) fn of(path: &Path) -> impl FnOnce(io::Error) -> Self + '_ {
+        |source| Self { path: path.to_owned(), source }
+    }
+}
+
+/// Refuses a file.
+pub(super) fn refuse<T>(why: impl Into<String>) -> io::Result<T> {
+    Err(io::Error::other(why.into()))
+}
+
+/// A user's text for a message, cut to a length that fits a line.
+pub(super) fn excerpt(text: &str) -> String {
+    match text.char_indices().nth(40) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text.to_owned(),
+    }
+}
+
+/// The first few names, for a message.
+pub(super) fn list<T: AsRef<str>>(names: impl IntoIterator<Item = T>) -> String {
+    let mut names = names.into_iter();
+    let first: Vec<_> = names.by_ref().take(10).map(|name| excerpt(name.as_ref())).collect();
+    first.join(", ") + if names.next().is_some() { ", …" } else { "" }
+}

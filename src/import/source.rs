@@ -1,132 +1,199 @@
-//! Finds the files behind a path, and unpacks them.
+//! Finds the files behind a path.
 
 use std::{
+    collections::BTreeMap,
     fs::{self, File},
-    io::{self, BufRead, BufReader, Cursor, Read},
+    io::{self, Cursor, Read},
     path::{Path, PathBuf},
 };
 
-use flate2::read::MultiGzDecoder;
-use indicatif::ProgressBar;
-use ruzstd::decoding::{FrameDecoder, StreamingDecoder};
+use bytes::Bytes;
 use serde_json::Value;
 
-use super::{Wanted, entry::Sink, rows, shapes::Shapes, values::Values};
-use crate::terminal::Error;
+use super::{
+    Error, Event, Options, Schema,
+    entry::{list, refuse},
+    export::{self, DataFile},
+    reader::Reader,
+};
+use crate::model::TableName;
 
-/// Lists the files of an export. Source: Amazon DynamoDB Developer Guide, "DynamoDB table export output format".
-const MANIFEST: &str = "manifest-files.json";
-/// How much of a text is looked at to find its format.
-const HEAD_BYTES: u64 = 4096;
-const BUFFER_BYTES: usize = 32 * 1024;
+/// Longest description of a table or an export.
+const DESCRIPTION_BYTES_MAX: u64 = 1024 * 1024;
+/// Operating systems and archivers leave these in folders.
+const LITTER: [&str; 3] = ["Thumbs.db", "desktop.ini", "__MACOSX"];
 
 /// Files to be read, in order.
-pub struct Source(Vec<PathBuf>);
+#[derive(Default)]
+pub struct Source {
+    inputs: Vec<Input>,
+    /// What the manifests of exports say about those files.
+    manifested: Vec<DataFile>,
+    schema: Option<Schema>,
+    notices: Vec<String>,
+}
+
+enum Input {
+    Path(PathBuf),
+    Stdin,
+    Memory(PathBuf, Bytes),
+}
 
 impl Source {
-    /// A file; standard input for `-`; of a folder, the files that its manifests list, or else all.
-    pub fn find(path: &Path) -> Result<Self, Error> {
+    /// A file, or standard input for `-`. Of a folder: the files of the export or dump in it, or else all.
+    pub fn find(path: &Path, table: &TableName) -> Result<Self, Error> {
+        if path == Path::new("-") {
+            return Ok(Self { inputs: vec![Input::Stdin], ..Self::default() });
+        }
+        let path = export::root(path).map_err(Error::of(path))?;
         let mut files = Vec::new();
-        walk(path, &mut files).map_err(Error::of_file(path))?;
-        let manifests = files.iter().filter(|file| file.ends_with(MANIFEST));
-        let lists = manifests
-            .map(|file| listed(file).map_err(Error::of_file(file)))
-            .collect::<Result<Vec<_>, _>>()?;
-        Ok(Self(if lists.is_empty() { files } else { lists.concat() }))
+        walk(&path, &mut files).map_err(Error::of(&path))?;
+        let mut source = Self::default();
+        if path.is_dir() {
+            files = match export::plan(&path, &files, table, &mut source.notices)? {
+                Some(manifested) => {
+                    source.manifested = manifested;
+                    source.manifested.iter().map(|file| file.path.clone()).collect()
+                }
+                None => source.of_dump(files, table).and_then(of_pipeline).map_err(Error::of(&path))?,
+            };
+        }
+        Ok(Self { inputs: files.into_iter().map(Input::Path).collect(), ..source })
+    }
+
+    /// A file in memory.
+    pub fn of_bytes(name: &str, content: Bytes) -> Self {
+        Self { inputs: vec![Input::Memory(name.into(), content)], ..Self::default() }
+    }
+
+    /// Of a folder from dynamodump, the data files of one table; of any other, all files.
+    fn of_dump(&mut self, mut files: Vec<PathBuf>, table: &TableName) -> io::Result<Vec<PathBuf>> {
+        let mut tables = BTreeMap::<String, Vec<_>>::new();
+        for path in files.iter().filter(|path| path.ends_with("schema.json")) {
+            let Ok(description) = read_description(path) else { continue };
+            if let Some(schema) = Schema::of(&description["Table"]) {
+                let name = description["Table"]["TableName"].as_str().unwrap_or_default();
+                tables.entry(name.to_owned()).or_default().push((path.clone(), schema));
+            }
+        }
+        if tables.is_empty() {
+            return Ok(files);
+        }
+        let names: Vec<_> = tables.keys().cloned().collect();
+        let name = &names[select_table(&names, table)?];
+        let [(path, schema)] = &tables[name][..] else {
+            return refuse(format!("it has several dumps of the table {name}: load the folder of one"));
+        };
+        files.retain(|file| file != path && file.starts_with(path.with_file_name("")));
+        self.schema = Some(schema.clone());
+        Ok(files)
     }
 
     /// The size of all files; 0 if it is unknown.
     pub fn bytes(&self) -> u64 {
-        self.0.iter().filter_map(|file| file.metadata().ok()).map(|known| known.len()).sum()
+        let size = |input: &Input| match input {
+            Input::Path(path) => path.metadata().map_or(0, |metadata| metadata.len()),
+            Input::Stdin => 0,
+            Input::Memory(_, content) => content.len() as u64,
+        };
+        self.inputs.iter().map(size).sum()
     }
 
-    /// Passes all entries to `sink`, and counts the bytes in `bar`. Blocks.
-    pub fn read(&self, wanted: &mut Wanted, bar: &ProgressBar, sink: &mut Sink<'_>) -> Result<(), Error> {
-        self.0.iter().try_for_each(|path| {
-            let (name, file): (_, Box<dyn Read>) = match path == Path::new("-") {
-                true => (Path::new("standard input"), Box::new(io::stdin())),
-                false => (path, Box::new(File::open(path).map_err(Error::of_file(path))?)),
-            };
-            read(name, Box::new(bar.wrap_read(file)), wanted, sink).map_err(Error::of_file(name))
+    /// Whether it has files that [`verify`](Self::verify) reads.
+    pub fn has_manifests(&self) -> bool {
+        !self.manifested.is_empty()
+    }
+
+    /// Compares the files of exports with their manifests. `progress` gets the size of each piece that is read.
+    pub fn verify(&self, options: &Options, progress: &dyn Fn(u64)) -> Result<(), Error> {
+        let verify = |file: &DataFile| file.verify(options.limits, progress).map_err(Error::of(&file.path));
+        self.manifested.iter().try_for_each(verify)
+    }
+
+    /// Passes everything to `sink`, until that fails. `progress` gets the size of each piece that is read.
+    pub fn read(
+        &self,
+        options: &Options,
+        progress: &dyn Fn(u64),
+        sink: &mut dyn FnMut(Event) -> io::Result<()>,
+    ) -> Result<(), Error> {
+        let start = Path::new("");
+        self.notices
+            .iter()
+            .try_for_each(|notice| sink(Event::Notice(notice.clone())))
+            .map_err(Error::of(start))?;
+        let mut reader = Reader::new(options, self.has_manifests(), progress, sink);
+        if let Some(schema) = &self.schema {
+            reader.schema(schema.clone()).map_err(Error::of(start))?;
+        }
+        self.inputs.iter().try_for_each(|input| match input {
+            Input::Path(path) => {
+                let read = File::open(path).and_then(|file| match file.metadata()?.is_file() {
+                    true => reader.read_file(path, file),
+                    false => reader.read_stream(path, file),
+                });
+                read.map_err(Error::of(path))
+            }
+            Input::Stdin => {
+                let name = Path::new("standard input");
+                reader.read_stream(name, io::stdin()).map_err(Error::of(name))
+            }
+            Input::Memory(name, content) => {
+                reader.read_file(name, Cursor::new(content)).map_err(Error::of(name))
+            }
         })
     }
 }
 
-/// Collects files in the order of their names, without hidden ones. The names of exports begin with their time.
+/// Collects files in the order of their names, without hidden ones.
 fn walk(path: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
-    if path == Path::new("-") || !path.metadata()?.is_dir() {
+    if !path.metadata()?.is_dir() {
         files.push(path.to_owned());
         return Ok(());
     }
     let mut names =
         fs::read_dir(path)?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>()?;
-    names.retain(|name| !name.as_encoded_bytes().starts_with(b"."));
+    // Excel's lock files begin with `~$`.
+    names.retain(|name| {
+        !matches!(name.as_encoded_bytes(), [b'.', ..] | [b'~', b'$', ..])
+            && !LITTER.iter().any(|it| name == it)
+    });
     names.sort_unstable();
     names.iter().try_for_each(|name| walk(&path.join(name), files))
 }
 
-/// The files that a manifest lists. A full export has them below itself; incremental ones share a folder.
-fn listed(manifest: &Path) -> io::Result<Vec<PathBuf>> {
-    let text = fs::read(manifest)?;
-    let files = serde_json::Deserializer::from_slice(&text).into_iter::<Value>().map(|line| {
-        let line = line?;
-        let key =
-            line["dataFileS3Key"].as_str().ok_or_else(|| io::Error::other("a line has no dataFileS3Key"))?;
-        let name = key.rsplit('/').next().unwrap_or(key);
-        let places = ["data", "../data"].map(|folder| manifest.with_file_name(folder).join(name));
-        let missing = || io::Error::other(format!("the export is incomplete: data/{name} is missing"));
-        places.into_iter().find(|file| file.is_file()).ok_or_else(missing)
+/// Of a folder from AWS Data Pipeline, the files that its manifest lists; of any other, all files.
+fn of_pipeline(files: Vec<PathBuf>) -> io::Result<Vec<PathBuf>> {
+    let manifests = files.iter().filter(|path| path.ends_with("manifest"));
+    let manifests = manifests.filter_map(|path| Some((path, read_description(path).ok()?)));
+    let manifests: Vec<_> = manifests.filter(|(_, manifest)| manifest["name"] == "DynamoDB-export").collect();
+    let (path, manifest) = match &manifests[..] {
+        [] => return Ok(files),
+        [only] => only,
+        _ => return refuse("it has several exports of Data Pipeline: load the folder of one"),
+    };
+    let listed = manifest["entries"].as_array().into_iter().flatten().map(|entry| {
+        let name = entry["url"].as_str().and_then(|url| url.rsplit('/').next()).unwrap_or_default();
+        match path.with_file_name(name) {
+            file if file.is_file() => Ok(file),
+            _ => refuse(format!("the export is incomplete: {name} is missing")),
+        }
     });
-    files.collect()
+    listed.collect()
 }
 
-fn read(name: &Path, mut file: Box<dyn Read>, wanted: &mut Wanted, sink: &mut Sink<'_>) -> io::Result<()> {
-    let mut head = Vec::new();
-    file.by_ref().take(HEAD_BYTES).read_to_end(&mut head)?;
-    let head = head.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&head);
-    let whole = BufReader::with_capacity(BUFFER_BYTES, Cursor::new(head.to_vec()).chain(file));
-    let refused = |why| Err(io::Error::other(why));
-    match head.trim_ascii_start() {
-        [0x1f, 0x8b, ..] => read(name, Box::new(MultiGzDecoder::new(whole)), wanted, sink),
-        [0x28, 0xb5, 0x2f, 0xfd, ..] => read(name, Box::new(Zstd::new(whole)?), wanted, sink),
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => {
-            refused("this is UTF-16: convert it with `iconv -f UTF-16 -t UTF-8`")
-        }
-        [b'$', b'i', b'o', b'n', ..] => refused("this is Amazon Ion: export the table as DynamoDB JSON"),
-        [b'{' | b'[', ..] | [] => {
-            let mut shapes = Shapes { file: name.into(), wanted, sink };
-            Values::new(whole).each(&mut |place, text| shapes.read(place, text))
-        }
-        _ if head.contains(&0) => refused("this is neither JSON nor CSV, nor packed with gzip or zstd"),
-        head => rows::read(name.into(), (head, whole), wanted, sink),
-    }
+/// Reads a small file of JSON.
+pub(super) fn read_description(path: &Path) -> io::Result<Value> {
+    let mut text = Vec::new();
+    File::open(path)?.take(DESCRIPTION_BYTES_MAX).read_to_end(&mut text)?;
+    Ok(serde_json::from_slice(&text)?)
 }
 
-/// Unpacks all frames of zstd, and compares their checksums.
-struct Zstd<R: Read>(Option<StreamingDecoder<R, FrameDecoder>>);
-
-impl<R: BufRead> Zstd<R> {
-    fn new(mut packed: R) -> io::Result<Self> {
-        let has_more = !packed.fill_buf()?.is_empty();
-        has_more.then(|| StreamingDecoder::new(packed)).transpose().map(Self).map_err(io::Error::other)
-    }
-}
-
-impl<R: BufRead> Read for Zstd<R> {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        while let Some(mut frame) = self.0.take() {
-            let count = frame.read(into)?;
-            if count > 0 || into.is_empty() {
-                self.0 = Some(frame);
-                return Ok(count);
-            }
-            let (rest, frame) = frame.into_parts();
-            if frame.get_checksum_from_data().is_some_and(|sum| Some(sum) != frame.get_calculated_checksum())
-            {
-                return Err(io::Error::other("the checksum does not match: the file is damaged"));
-            }
-            *self = Self::new(rest)?;
-        }
-        Ok(0)
+/// Of the tables that a file has, the only one, or the one that is being loaded.
+pub(super) fn select_table<T: AsRef<str>>(names: &[T], table: &TableName) -> io::Result<usize> {
+    match names.iter().position(|name| name.as_ref() == table.as_str()) {
+        Some(at) => Ok(at),
+        None if names.len() == 1 => Ok(0),
+        None => refuse(format!("it has items of several tables: --table must be one of {}", list(names))),
     }
 }

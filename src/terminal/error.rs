@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use super::escape::{escape, escape_lines};
-use crate::client;
+use crate::{client, import};
 
 /// Why a command failed. The exit code says which kind of error it was; see `terminal`.
 #[derive(Debug, thiserror::Error)]
@@ -36,6 +36,12 @@ pub enum Error {
     /// A node could not run.
     #[error("{0}")]
     Node(String),
+}
+
+impl From<import::Error> for Error {
+    fn from(import::Error { path, source }: import::Error) -> Self {
+        Self::File { path, source }
+    }
 }
 
 impl Error {

@@ -15,7 +15,8 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use serde_json::{Map, Value};
 
 use super::Error;
-use crate::model::{self, AttributeName, AttributeValue, Item, Number};
+use crate::import;
+use crate::model::{AttributeValue, Item, Number};
 
 /// One of the two forms; see the top of this file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,32 +33,14 @@ impl Form {
         if dynamodb_json { Self::Typed } else { Self::Plain }
     }
 
-    /// Parses an item from JSON text.
+    /// Parses an item.
     pub fn parse(self, text: &str) -> Result<Item, Error> {
-        let value =
-            serde_json::from_str(text).map_err(|error| Error::Invalid(format!("not JSON: {error}")))?;
-        self.item(value)
+        import::parse_item(text, self == Self::Typed).map_err(Error::Invalid)
     }
 
-    /// Converts a JSON object to an item.
-    pub fn item(self, value: Value) -> Result<Item, Error> {
-        let Value::Object(object) = value else {
-            return Err(Error::Invalid("an item is a JSON object".into()));
-        };
-        let attribute = |(name, value): (String, Value)| {
-            let value =
-                self.value(value).map_err(|error| Error::Invalid(format!("attribute {name}: {error}")))?;
-            Ok((parse_name(&name)?, value))
-        };
-        object.into_iter().map(attribute).collect()
-    }
-
-    /// Converts a JSON value to an attribute value.
-    pub fn value(self, value: Value) -> Result<AttributeValue, Error> {
-        match self {
-            Self::Plain => from_plain(value),
-            Self::Typed => from_typed(value),
-        }
+    /// Parses an attribute value.
+    pub fn value(self, text: &str) -> Result<AttributeValue, Error> {
+        import::parse_value(text, self == Self::Typed).map_err(Error::Invalid)
     }
 
     /// Converts an item to a JSON object.
@@ -71,22 +54,6 @@ impl Form {
         });
         Value::Object(attributes.collect())
     }
-}
-
-fn from_plain(value: Value) -> Result<AttributeValue, Error> {
-    Ok(match value {
-        Value::Null => AttributeValue::Null,
-        Value::Bool(value) => AttributeValue::Bool(value),
-        Value::Number(number) => AttributeValue::N(parse_number(number.as_str())?),
-        Value::String(text) => AttributeValue::S(text),
-        Value::Array(values) => {
-            AttributeValue::L(values.into_iter().map(from_plain).collect::<Result<_, _>>()?)
-        }
-        Value::Object(object) => {
-            let member = |(name, value): (String, Value)| Ok((parse_name(&name)?, from_plain(value)?));
-            AttributeValue::M(object.into_iter().map(member).collect::<Result<_, Error>>()?)
-        }
-    })
 }
 
 fn to_plain(value: &AttributeValue) -> Value {
@@ -112,45 +79,6 @@ fn plain_number(number: &Number) -> Value {
     serde_json::from_str(&text).unwrap_or(Value::String(text))
 }
 
-fn from_typed(value: Value) -> Result<AttributeValue, Error> {
-    let wrong = || Error::Invalid("a typed value is an object with one member, named after its type".into());
-    let Value::Object(object) = value else { return Err(wrong()) };
-    let mut members = object.into_iter();
-    let (Some((kind, value)), None) = (members.next(), members.next()) else { return Err(wrong()) };
-    let refused = || Error::Invalid(format!("not a value of type {kind}"));
-    Ok(match (kind.as_str(), value) {
-        ("S", Value::String(text)) => AttributeValue::S(text),
-        ("N", Value::String(text)) => AttributeValue::N(parse_number(&text)?),
-        ("B", Value::String(text)) => {
-            AttributeValue::B(STANDARD.decode(&text).map_err(|_| refused())?.into())
-        }
-        ("BOOL", Value::Bool(value)) => AttributeValue::Bool(value),
-        ("NULL", Value::Bool(true)) => AttributeValue::Null,
-        ("M", Value::Object(object)) => {
-            let member = |(name, value): (String, Value)| Ok((parse_name(&name)?, from_typed(value)?));
-            AttributeValue::M(object.into_iter().map(member).collect::<Result<_, Error>>()?)
-        }
-        ("L", Value::Array(values)) => {
-            AttributeValue::L(values.into_iter().map(from_typed).collect::<Result<_, _>>()?)
-        }
-        ("SS", Value::Array(values)) => {
-            AttributeValue::string_set(texts(values).ok_or_else(refused)?).map_err(invalid)?
-        }
-        ("NS", Value::Array(values)) => {
-            let numbers = texts(values).ok_or_else(refused)?;
-            let numbers = numbers.iter().map(|text| parse_number(text)).collect::<Result<_, _>>()?;
-            AttributeValue::number_set(numbers).map_err(invalid)?
-        }
-        ("BS", Value::Array(values)) => {
-            let members = texts(values).ok_or_else(refused)?;
-            let members =
-                members.iter().map(|text| STANDARD.decode(text).ok().map(Into::into)).collect::<Option<_>>();
-            AttributeValue::binary_set(members.ok_or_else(refused)?).map_err(invalid)?
-        }
-        _ => return Err(refused()),
-    })
-}
-
 fn to_typed(value: &AttributeValue) -> Value {
     let inner = match value {
         AttributeValue::S(text) => Value::String(text.clone()),
@@ -169,23 +97,6 @@ fn to_typed(value: &AttributeValue) -> Value {
     let mut object = Map::new();
     object.insert(value.type_name().to_owned(), inner);
     Value::Object(object)
-}
-
-fn texts(values: Vec<Value>) -> Option<Vec<String>> {
-    let text = |value| if let Value::String(text) = value { Some(text) } else { None };
-    values.into_iter().map(text).collect()
-}
-
-fn parse_name(text: &str) -> Result<AttributeName, Error> {
-    AttributeName::parse(text).map_err(invalid)
-}
-
-fn parse_number(text: &str) -> Result<Number, Error> {
-    Number::parse(text).map_err(|error| Error::Invalid(format!("{text}: {error}")))
-}
-
-fn invalid(error: model::Error) -> Error {
-    Error::Invalid(error.to_string())
 }
 
 #[cfg(test)]
@@ -212,6 +123,8 @@ mod tests {
             );
         }
         assert_eq!(through(Form::Plain, r#"{"n":1.50e2}"#), r#"{"n":150}"#);
+        let name_in_serde = r#"{"m":{"$serde_json::private::Number":"1"}}"#;
+        assert_eq!(through(Form::Plain, name_in_serde), name_in_serde);
     }
 
     #[test]

@@ -32,6 +32,7 @@ mod dynamodb;
 mod escapes;
 mod expiry;
 mod failover;
+mod files;
 mod growth;
 mod indexes;
 mod item_refusals;

@@ -1,5 +1,6 @@
 //! Requests that would take much more memory than their size if they were decoded to trees, or copied for each use.
 
+use base64::{Engine, engine::general_purpose::STANDARD};
 use prost::encoding::encode_varint;
 
 use crate::{Random, texts::fill};
@@ -61,6 +62,10 @@ fn json(target: &'static str, members: &str) -> Request {
     Request { target, body: format!(r#"{{"TableName":"tab",{members}}}"#).into() }
 }
 
+fn file(content: &str) -> Request {
+    json("WatertableConsole.ReadFile", &format!(r#""FileName":"f","Content":"{}""#, STANDARD.encode(content)))
+}
+
 fn key(name: usize) -> String {
     format!(r#"{{"k":{{"S":"{name}"}}}}"#)
 }
@@ -98,6 +103,15 @@ type Make = fn(&mut Random) -> Request;
 pub const ALL: &[(&str, Make)] = &[
     ("an item", |it| {
         json("PutItem", &format!(r#""Item":{{"k":{{"S":"a"}},"v":{}}}"#, value(it, BYTES).json))
+    }),
+    ("a file of JSON", |it| file(&format!(r#"{{"k":{{"S":"a"}},"v":{}}}"#, value(it, 2 * BYTES).json))),
+    ("a file with cells of JSON", |it| {
+        let cell = format!(",\"{}\"", value(it, BYTES / 2).json.replace('"', "\"\""));
+        file(&format!("k,a,b,c\na{}", cell.repeat(3)))
+    }),
+    ("a file with many columns", |_| {
+        let header: String = (0..15_000).map(|at| format!(",{at}")).collect();
+        file(&format!("k{header}{}", format!("\na{}", ",1".repeat(15_000)).repeat(20)))
     }),
     ("a key", |it| json("GetItem", &format!(r#""Key":{{"k":{}}}"#, value(it, BYTES).json))),
     ("a batch of valid items", |it| {

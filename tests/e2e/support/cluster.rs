@@ -411,6 +411,7 @@ impl Node {
             "DescribeStream" | "GetRecords" | "GetShardIterator" | "ListStreams" => {
                 "DynamoDBStreams_20120810"
             }
+            "ReadFile" => "WatertableConsole",
             _ if operation.contains('.') => "watertable.v1",
             _ => "DynamoDB_20120810",
         };
