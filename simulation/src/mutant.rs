@@ -1,48 +1,119 @@
-//! Mutants: deliberate bugs of the product, each a patch in `mutants/`, and the results of running them.
+//! Mutants: deliberate bugs of the product, each a file in `mutants/`, and the results of running them.
 //!
-//! A patch begins with four lines: a sentence that says what is wrong; `expected: ` and the invariants that may notice;
-//! `scenario: ` and the scenario to run; an empty line. The file is named after the mutant.
+//! A mutant names no file and no line: each edit's `old` is searched in all sources, without regard to white space, and must
+//! occur exactly once. So it survives moves, reformatting, and edits nearby.
 
-use std::{fs, path::Path};
+use std::{
+    collections::BTreeMap,
+    fs,
+    ops::Range,
+    path::{Path, PathBuf},
+};
 
 use anyhow::{Context, bail, ensure};
 use clap::ValueEnum;
-use serde::Serialize;
+use serde::{Deserialize, Deserializer, Serialize, de};
 
 use crate::{child::Failure, plan::Scenario};
 
 /// One deliberate bug.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Mutant {
+    /// That of its file.
+    #[serde(skip)]
     pub name: String,
     /// What is wrong, in one sentence.
     pub bug: String,
     /// The invariants that may notice: one of them should fail first.
     pub expected: Vec<String>,
     /// The scenario in which its seeds run.
+    #[serde(deserialize_with = "scenario")]
     pub scenario: Scenario,
-    /// The whole file, which is a patch.
-    pub patch: String,
+    #[serde(rename = "edit")]
+    pub edits: Vec<Edit>,
+}
+
+/// Replaces a text of the product.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Edit {
+    old: String,
+    new: String,
+}
+
+/// A replacement in a file of the product.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Replacement {
+    pub file: PathBuf,
+    pub range: Range<usize>,
+    pub new: String,
+}
+
+/// The Rust files of the product, each also without its white space.
+pub struct Sources(BTreeMap<PathBuf, (String, String)>);
+
+impl Sources {
+    pub fn new(files: impl IntoIterator<Item = (PathBuf, String)>) -> Self {
+        Self(files.into_iter().map(|(path, text)| (path, (squeeze(&text), text))).collect())
+    }
+
+    pub fn text(&self, file: &Path) -> &str {
+        &self.0[file].1
+    }
+
+    /// The files that replacements change.
+    pub fn apply(&self, replacements: &[Replacement]) -> BTreeMap<PathBuf, String> {
+        let mut last_first: Vec<_> = replacements.iter().collect();
+        last_first.sort_by_key(|replacement| std::cmp::Reverse(replacement.range.start));
+        let mut files = BTreeMap::new();
+        for Replacement { file, range, new } in last_first {
+            files
+                .entry(file.clone())
+                .or_insert_with(|| self.text(file).to_owned())
+                .replace_range(range.clone(), new);
+        }
+        files
+    }
+}
+
+fn squeeze(text: &str) -> String {
+    text.split_ascii_whitespace().collect()
+}
+
+fn scenario<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Scenario, D::Error> {
+    Scenario::from_str(&String::deserialize(deserializer)?, false).map_err(de::Error::custom)
 }
 
 impl Mutant {
-    /// Parses the text of the patch of this name.
     fn parse(name: &str, text: &str) -> anyhow::Result<Self> {
-        let mut lines = text.lines();
-        let bug = lines.next().unwrap_or_default();
-        ensure!(bug.ends_with('.'), "it does not begin with a sentence that says what is wrong");
-        let expected = lines.next().and_then(|line| line.strip_prefix("expected: "));
-        let expected = expected.context("its second line does not say what is `expected: `")?;
-        let expected: Vec<String> = expected.split(',').map(|name| name.trim().to_owned()).collect();
-        ensure!(expected.iter().all(|name| !name.is_empty()), "an expected invariant has no name");
-        let scenario = lines.next().and_then(|line| line.strip_prefix("scenario: "));
-        let scenario = scenario.context("its third line does not say which `scenario: ` it needs")?;
-        let Ok(scenario) = Scenario::from_str(scenario, false) else {
-            bail!("there is no scenario `{scenario}`");
+        let mutant: Self = toml::from_str(text)?;
+        ensure!(!mutant.expected.is_empty(), "it expects no invariant to notice");
+        ensure!(
+            mutant.edits.iter().any(|edit| squeeze(&edit.old) != squeeze(&edit.new)),
+            "it changes nothing"
+        );
+        Ok(Self { name: name.to_owned(), ..mutant })
+    }
+
+    /// Finds the places of its edits.
+    pub fn locate(&self, sources: &Sources) -> anyhow::Result<Vec<Replacement>> {
+        let locate = |Edit { old, new }: &Edit| {
+            let wanted = squeeze(old);
+            let found = sources.0.iter().flat_map(|(file, (squeezed, text))| {
+                squeezed.match_indices(&wanted).map(move |(at, _)| (file, text, at))
+            });
+            let found: Vec<_> = found.collect();
+            let [(file, text, at)] = found[..] else {
+                bail!("{}: the product has this {} times, not once: {}", self.name, found.len(), old.trim());
+            };
+            let offsets = text.bytes().enumerate().filter(|(_, byte)| !byte.is_ascii_whitespace());
+            let offsets: Vec<_> = offsets.map(|(offset, _)| offset).skip(at).take(wanted.len()).collect();
+            // The line break ends a comment in the new text.
+            let new = format!("{}{}", new.trim(), if new.contains("//") { "\n" } else { "" });
+            Ok(Replacement { file: file.clone(), range: offsets[0]..offsets[offsets.len() - 1] + 1, new })
         };
-        ensure!(lines.next() == Some(""), "its fourth line is not empty");
-        ensure!(lines.any(|line| line.starts_with("@@ ")), "it changes nothing");
-        Ok(Self { name: name.to_owned(), bug: bug.to_owned(), expected, scenario, patch: text.to_owned() })
+        self.edits.iter().map(locate).collect()
     }
 }
 
@@ -51,7 +122,7 @@ pub fn read_all(folder: &Path, only: &[String]) -> anyhow::Result<Vec<Mutant>> {
     let mut names = Vec::new();
     for file in fs::read_dir(folder).with_context(|| format!("looking into {}", folder.display()))? {
         let file = file?.file_name();
-        names.extend(file.to_str().and_then(|file| file.strip_suffix(".patch")).map(str::to_owned));
+        names.extend(file.to_str().and_then(|file| file.strip_suffix(".toml")).map(str::to_owned));
     }
     names.sort_unstable();
     if let Some(unknown) = only.iter().find(|name| !names.contains(name)) {
@@ -62,7 +133,7 @@ pub fn read_all(folder: &Path, only: &[String]) -> anyhow::Result<Vec<Mutant>> {
 }
 
 fn read(folder: &Path, name: &str) -> anyhow::Result<Mutant> {
-    let file = folder.join(format!("{name}.patch"));
+    let file = folder.join(format!("{name}.toml"));
     let text = fs::read_to_string(&file).with_context(|| format!("reading {}", file.display()))?;
     Mutant::parse(name, &text).with_context(|| file.display().to_string())
 }
@@ -89,7 +160,7 @@ pub enum End {
     Caught(Catch),
     /// No run failed that passes without the mutant.
     Missed,
-    /// The mutant does not compile, for this reason: its patch must be updated.
+    /// The mutant does not compile, for this reason: it must be updated.
     Broken(String),
 }
 
@@ -117,36 +188,37 @@ mod tests {
     use super::*;
     use crate::verdict::Violation;
 
-    const TEXT: &str = "Reads are old.\nexpected: strong_reads, linearizable\nscenario: trimming\n\n\
-                        diff --git a/a b/a\n--- a/a\n+++ b/a\n@@ -1 +1 @@\n-a\n+b\n";
+    const TEXT: &str = r#"
+        bug = "Reads are old."
+        expected = ["strong_reads", "linearizable"]
+        scenario = "trimming"
+        edit = [{ old = "read(a, b);", new = "guess();" }, { old = "fn f", new = "fn g" }]"#;
 
     fn mutant(scenario: &str) -> Mutant {
-        let text = TEXT.replace("trimming", scenario);
-        Mutant::parse("old-reads", &text).expect("it is well formed")
+        Mutant::parse("old-reads", &TEXT.replace("trimming", scenario)).expect("it is well formed")
     }
 
     #[test]
-    fn the_head_of_a_patch_says_what_it_is() {
-        let mutant = mutant("trimming");
-        assert_eq!((mutant.name.as_str(), mutant.bug.as_str()), ("old-reads", "Reads are old."));
-        assert_eq!(mutant.expected, ["strong_reads", "linearizable"]);
-        assert_eq!(mutant.scenario, Scenario::Trimming);
-        assert_eq!(mutant.patch, TEXT);
+    fn an_edit_is_found_in_any_file_and_any_layout_but_only_once() {
+        let apply = |texts: [&str; 2]| {
+            let sources =
+                Sources::new(["a.rs", "b.rs"].map(PathBuf::from).into_iter().zip(texts.map(str::to_owned)));
+            let replacements = mutant("short").locate(&sources).map_err(|error| error.to_string())?;
+            Ok(sources.apply(&replacements).into_values().collect::<String>())
+        };
+        assert_eq!(apply(["// é", "fn f() { read(\n  a,\n  b\n); }"]), Ok("fn g() { guess(); }".to_owned()));
+        let unfit =
+            |count| Err(format!("old-reads: the product has this {count} times, not once: read(a, b);"));
+        assert_eq!(apply(["fn f", ""]), unfit(0));
+        assert_eq!(apply(["read(a, b);", "read(a,b);"]), unfit(2));
     }
 
     #[test]
-    fn a_head_that_says_too_little_is_refused() {
-        for (right, wrong, why) in [
-            ("old.", "old", "it does not begin with a sentence that says what is wrong"),
-            ("expected:", "wanted:", "its second line does not say what is `expected: `"),
-            ("strong_reads,", ",", "an expected invariant has no name"),
-            ("scenario:", "needs:", "its third line does not say which `scenario: ` it needs"),
-            ("trimming", "long", "there is no scenario `long`"),
-            ("\n\n", "\n", "its fourth line is not empty"),
-            ("@@ -1 +1 @@", "", "it changes nothing"),
-        ] {
-            let error = Mutant::parse("x", &TEXT.replace(right, wrong)).expect_err(wrong);
-            assert_eq!(error.to_string(), why);
+    fn a_mutant_that_says_too_little_is_refused() {
+        for (right, wrong) in
+            [("bug", "wrong"), ("trimming", "long"), (r#""strong_reads", "linearizable""#, "")]
+        {
+            assert!(Mutant::parse("x", &TEXT.replace(right, wrong)).is_err(), "{wrong}");
         }
     }
 

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     fs::{self, File, TryLockError},
-    io::{self, Write},
+    io,
     path::{Path, PathBuf},
     process::{Command, Stdio},
 };
@@ -11,7 +11,7 @@ use std::{
 use anyhow::{Context, bail, ensure};
 use serde::Deserialize;
 
-use crate::switches::Changed;
+use crate::mutant::Sources;
 
 /// The simulator's own profile, but with a faster product: one build runs thousands of seeds.
 const PROFILE: &str = "simulation";
@@ -111,33 +111,13 @@ impl Scratch {
         Ok(())
     }
 
-    /// Checks that a patch applies.
-    pub fn check(&self, patch: &str) -> anyhow::Result<()> {
-        self.git_apply(&["--check"], patch)
-    }
-
-    /// Applies a patch to the copy.
-    pub fn apply(&self, patch: &str) -> anyhow::Result<()> {
-        self.git_apply(&[], patch)
-    }
-
-    /// The files that a patch changes. The copy stays as it is.
-    pub fn changed(&self, patch: &str) -> anyhow::Result<BTreeMap<PathBuf, Changed>> {
-        self.apply(patch)?;
-        let names = patch.lines().filter_map(|line| line.strip_prefix("+++ b/")).map(PathBuf::from);
-        let changed = names.map(|name| {
-            let before = self.original(&name)?;
-            let after = fs::read_to_string(self.tree.join(&name)).context("reading what was changed")?;
-            fs::write(self.tree.join(&name), &before).context("restoring it")?;
-            Ok((name, Changed { before, after }))
-        });
-        changed.collect()
-    }
-
-    /// A file as it was when the copy was made.
-    pub fn original(&self, name: &Path) -> anyhow::Result<String> {
-        let bytes = self.files.get(name).with_context(|| format!("there is no {}", name.display()))?;
-        String::from_utf8(bytes.clone()).with_context(|| format!("{} is not text", name.display()))
+    /// The product's Rust files as they were when the copy was made.
+    pub fn sources(&self) -> Sources {
+        let rust = self
+            .files
+            .iter()
+            .filter(|(name, _)| name.starts_with("src") && name.extension().is_some_and(|it| it == "rs"));
+        Sources::new(rust.map(|(name, bytes)| (name.clone(), String::from_utf8_lossy(bytes).into_owned())))
     }
 
     /// Changes files of the copy, all others being as they were when it was made.
@@ -146,23 +126,6 @@ impl Scratch {
         for (name, text) in files {
             fs::write(self.tree.join(name), text).with_context(|| format!("writing {}", name.display()))?;
         }
-        Ok(())
-    }
-
-    fn git_apply(&self, options: &[&str], patch: &str) -> anyhow::Result<()> {
-        let mut git = Command::new("git");
-        git.arg("apply").args(options).current_dir(&self.tree);
-        // The copy may be inside a repository. Without this, git would look for the files there.
-        git.env("GIT_CEILING_DIRECTORIES", self.tree.parent().unwrap_or(&self.tree));
-        git.env_remove("GIT_DIR").env_remove("GIT_WORK_TREE").env_remove("GIT_INDEX_FILE");
-        git.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
-        let mut child = git.spawn().context("starting git")?;
-        let mut stdin = child.stdin.take().expect("it is piped");
-        // If git ended before it read everything, its exit status and output say why.
-        let _ = stdin.write_all(patch.as_bytes());
-        drop(stdin);
-        let ended = child.wait_with_output().context("waiting for git")?;
-        ensure!(ended.status.success(), "{}", String::from_utf8_lossy(&ended.stderr).trim());
         Ok(())
     }
 
@@ -204,9 +167,6 @@ mod tests {
     use super::*;
     use crate::mutant;
 
-    const PATCH: &str = "What is wrong.\n\ndiff --git a/src/a.txt b/src/a.txt\n--- a/src/a.txt\n+++ b/src/a.txt\n\
-                         @@ -1,2 +1,2 @@\n one\n-two\n+three\n";
-
     fn files() -> BTreeMap<PathBuf, Vec<u8>> {
         [("src/a.txt", "one\ntwo\n"), ("b.txt", "b\n")]
             .map(|(name, text)| (PathBuf::from(name), text.as_bytes().to_vec()))
@@ -217,31 +177,16 @@ mod tests {
         fs::read_to_string(scratch.tree.join(name)).expect("it is there")
     }
 
-    /// If this fails, the product has changed where a mutant does: update the mutant's patch.
+    /// If this fails, the product has changed where a mutant does: update the mutant.
     #[test]
     fn all_mutants_fit() {
         let here = Path::new(env!("CARGO_MANIFEST_DIR"));
         let directory = tempfile::tempdir().expect("a directory");
         let workspace = here.parent().expect("it is a member");
-        let scratch = Scratch::make(workspace, directory.path()).expect("a copy");
+        let sources = Scratch::make(workspace, directory.path()).expect("a copy").sources();
         for mutant in mutant::read_all(&here.join("mutants"), &[]).expect("they are well formed") {
-            scratch.check(&mutant.patch).unwrap_or_else(|error| panic!("{}: {error}", mutant.name));
+            mutant.locate(&sources).unwrap_or_else(|error| panic!("{error}"));
         }
-    }
-
-    #[test]
-    fn a_patch_is_applied_and_taken_back_within_a_repository_too() {
-        let directory = tempfile::tempdir().expect("a directory");
-        output(Command::new("git").arg("init").current_dir(directory.path())).expect("git is there");
-        let scratch = Scratch::open(&directory.path().join("scratch"), files()).expect("a copy");
-        scratch.check(PATCH).expect("it fits");
-        assert_eq!(read(&scratch, "src/a.txt"), "one\ntwo\n");
-        scratch.apply(PATCH).expect("it fits");
-        assert_eq!(read(&scratch, "src/a.txt"), "one\nthree\n");
-        let error = scratch.check(PATCH).expect_err("it fits once");
-        assert!(error.to_string().contains("patch does not apply"), "{error}");
-        scratch.restore().expect("all is put right");
-        assert_eq!(read(&scratch, "src/a.txt"), "one\ntwo\n");
     }
 
     #[test]

@@ -18,7 +18,7 @@ use crate::{
     pool,
     scratch::{Scratch, Workspace},
     seeds::Seeds,
-    switches::{ROOTS, Switches},
+    switches::Switches,
 };
 
 /// The folder of the mutants in the workspace.
@@ -66,11 +66,9 @@ impl Mutants {
         ensure!(!mutants.is_empty(), "there is no mutant in {FOLDER}");
         let directory = self.scratch.clone().unwrap_or_else(|| workspace.target.join("mutants"));
         let scratch = Scratch::make(&workspace.root, &directory)?;
-        let unfit = mutants.iter().filter_map(|mutant| {
-            let error = scratch.check(&mutant.patch).err()?;
-            Some(format!("{}: {error}", mutant.name))
-        });
-        let unfit: Vec<String> = unfit.collect();
+        let sources = scratch.sources();
+        let unfit: Vec<_> =
+            mutants.iter().filter_map(|mutant| Some(mutant.locate(&sources).err()?.to_string())).collect();
         ensure!(unfit.is_empty(), "not every mutant fits the product any more:\n{}", unfit.join("\n"));
 
         let template = "{bar:30} {pos}/{len} mutants, {elapsed} {msg}";
@@ -108,25 +106,21 @@ impl Mutants {
         mutants: &[Mutant],
         kept: &Path,
     ) -> anyhow::Result<(Program, BTreeSet<usize>)> {
-        let mut switches = Switches::default();
+        let (mut switches, sources) = (Switches::default(), scratch.sources());
         for (number, mutant) in mutants.iter().enumerate() {
-            switches.add(number, scratch.changed(&mutant.patch)?);
-        }
-        let mut roots = <[String; ROOTS.len()]>::default();
-        for (text, root) in roots.iter_mut().zip(ROOTS) {
-            *text = scratch.original(Path::new(root))?;
+            switches.add(number, &mutant.locate(&sources)?, &sources);
         }
         let program = loop {
-            scratch.write(&switches.merged(roots.clone()))?;
+            scratch.write(&switches.merged(&sources))?;
             match scratch.build(self.children.jobs()) {
                 Ok(program) => break program,
-                Err(error) if switches.remove_broken(&error.to_string()) => {}
+                Err(error) if switches.remove_broken(&error.to_string(), &sources) => {}
                 Err(error) => return Err(error.context("without any mutant")),
             }
         };
         fs::copy(&program, kept).with_context(|| format!("keeping {}", kept.display()))?;
         scratch.restore()?;
-        Ok((Program { path: kept.to_owned(), mutant: None }, switches.numbers().clone()))
+        Ok((Program { path: kept.to_owned(), mutant: None }, switches.numbers()))
     }
 
     fn must_pass(&self, without: &Program, mutants: &[Mutant]) -> anyhow::Result<()> {
@@ -155,7 +149,8 @@ impl Mutants {
         let built = match switched {
             Some(_) => Ok(without.path.clone()),
             None => {
-                scratch.apply(&mutant.patch).with_context(|| mutant.name.clone())?;
+                let sources = scratch.sources();
+                scratch.write(&sources.apply(&mutant.locate(&sources)?))?;
                 let built = scratch.build(self.children.jobs());
                 scratch.restore()?;
                 built

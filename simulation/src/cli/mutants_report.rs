@@ -146,7 +146,7 @@ mod tests {
                 bug: "It is wrong.".to_owned(),
                 expected: Vec::new(),
                 scenario: Scenario::Short,
-                patch: String::new(),
+                edits: Vec::new(),
             };
             report.add(&mutant, tried(name, end.clone()));
         }
