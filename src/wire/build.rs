@@ -4,8 +4,8 @@ use std::{env, error::Error, fs, path::PathBuf};
 
 use prost::Message;
 
-/// Seen from `src/wire`, the package that this builds.
-const PROTO: &str = "../../proto";
+/// A link to the top folder `proto`, so that `cargo package` takes the files along.
+const PROTO: &str = "proto";
 
 #[expect(clippy::disallowed_methods, reason = "this is how cargo talks to a build script")]
 fn main() -> Result<(), Box<dyn Error>> {

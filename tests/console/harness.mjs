@@ -11,7 +11,7 @@ import { after, afterEach, before } from "node:test";
 import axe from "axe-core";
 import { chromium } from "playwright-core";
 
-import { signedHeaders } from "../../src/console/sign.js";
+import { signedHeaders } from "../../src/apis/src/console/assets/sign.js";
 
 const PROGRAM = process.env.WATERTABLE ?? "target/debug/watertable";
 const CHROMIUM = process.env.CHROMIUM ?? "/usr/bin/chromium";

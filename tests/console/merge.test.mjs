@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { changeOf, merge } from "../../src/console/merge.js";
+import { changeOf, merge } from "../../src/apis/src/console/assets/merge.js";
 
 const KEYS = [{ name: "id", type: "S", role: "HASH" }];
 const s = (text) => ({ S: text });

@@ -5,11 +5,12 @@ use tokio::{
     net::TcpStream,
 };
 use tonic::{client::Grpc, transport::Endpoint};
+use watertable::http_client::DeniedAddresses;
 use watertable::{
     model::format,
     node::{Node, Settings},
     raft,
-    rpc::{Codec, DeniedAddresses, Secret, item::Item},
+    rpc::{Codec, Secret, item::Item},
     runtime::Environment,
     server,
 };

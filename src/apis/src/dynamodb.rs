@@ -15,31 +15,24 @@
 
 #![cfg_attr(not(test), warn(clippy::wildcard_enum_match_arm))] // handle each new variant explicitly
 
+mod cors;
 mod dispatch;
 mod error;
 mod files;
-mod http;
+pub(crate) mod http;
 mod indexes;
 mod items;
 mod json;
-mod kind;
-mod lambda;
 mod options;
-mod pages;
 mod policies;
 mod requests;
 mod shape;
-mod shapes;
 mod statements;
 mod streams;
 mod tables;
 mod tags;
 mod transactions;
-mod value;
-mod violations;
 mod warm;
 
 pub use http::Endpoint;
 pub(crate) use http::{health, lets_in, not_found};
-pub(crate) use lambda::is_its_path as is_lambda_path;
-pub use lambda::routes as lambda_routes;

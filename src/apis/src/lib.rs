@@ -3,11 +3,5 @@
 pub mod console;
 pub mod dynamodb;
 pub mod grpc;
+pub mod lambda;
 pub mod server;
-
-pub use watertable_core::{access, catalog, delivery, expression, health, model, partiql, partition, stream};
-pub use watertable_engine::{
-    controller, encryption, feeds, guard, import, log, node, operations, raft, recovery, runtime, storage,
-    telemetry, tls,
-};
-pub use watertable_wire::{client, rpc};

@@ -17,15 +17,15 @@ use std::sync::Arc;
 
 pub use access::OPEN;
 use futures::future::BoxFuture;
-
-use crate::{
-    console, controller, dynamodb,
+use watertable_engine::{
+    controller,
     feeds::Feeds,
-    grpc,
     guard::Guard,
     node::{self, Node, Settings, StartError, Starting},
     runtime::Environment,
 };
+
+use crate::{console, dynamodb, grpc, lambda};
 
 /// Starts a node that serves clients and other nodes.
 pub fn start(settings: Settings, environment: Environment) -> BoxFuture<'static, Result<Node, StartError>> {
@@ -45,7 +45,7 @@ async fn run(settings: Settings, environment: Environment) -> Result<Node, Start
     let router = probes::routes(services, probes).merge(console::routes());
     let guard = Guard::start(feeds);
     let dynamodb = dynamodb::Endpoint { node: guard.clone(), own };
-    let router = dynamodb.clone().routes(dynamodb::lambda_routes(router, guard.clone()));
+    let router = dynamodb.clone().routes(lambda::routes(router, guard.clone()));
     node.spawn("server", connections::run(connections, connections::Port::new(guard, dynamodb, router)));
     Ok(node)
 }

@@ -23,18 +23,13 @@ mod delivery;
 mod demo;
 mod dev;
 mod export;
-mod founding;
 mod index;
 mod item;
 mod load;
-mod logging;
+mod node;
 mod pages;
 mod placeholders;
 mod program;
-mod proxy;
-mod recover;
-mod serve;
-mod signals;
 mod sql;
 mod stream;
 mod table;
@@ -42,7 +37,6 @@ mod tail;
 mod transact;
 mod trigger;
 mod verify;
-mod weather;
 
 pub use program::main;
 

@@ -4,8 +4,8 @@ use std::num::NonZero;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-
-use crate::{rpc::Secret, runtime::KeySource, tls::Invitation};
+use watertable_engine::{runtime::KeySource, tls::Invitation};
+use watertable_wire::rpc::Secret;
 
 /// A node's configuration. Flags override the file; unknown keys of the file are refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

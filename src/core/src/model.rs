@@ -38,9 +38,9 @@ pub mod limits;
 pub mod lookup;
 pub mod name;
 pub mod number;
-#[cfg(test)]
-#[path = "model/samples_test.rs"]
-mod samples;
+#[cfg(any(test, feature = "samples"))]
+#[doc(hidden)]
+pub mod samples;
 mod transcode;
 mod unpack;
 pub mod value;

@@ -14,20 +14,10 @@
 //!
 //! Deliberately absent: when a batch is due, how often it is tried and what an answer means. That is `delivery`.
 
-mod acknowledgement;
 mod consumers;
-mod events;
-mod failures;
-mod function;
-mod held;
 mod indexes;
-mod member;
-mod position;
 mod progress;
-mod sealed;
-mod trigger;
 mod triggers;
-mod turn;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,13 +25,16 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+pub use consumers::member::{ConsumedBatch, Delivered, Said};
 pub use consumers::{CONSUMER_NAME_BYTES_MAX, Membership, OpenConsumer, is_at_risk};
-pub use failures::{Failed, PARTITION_KEY as FAILURES_PARTITION_KEY, SORT_KEY as FAILURES_SORT_KEY};
-pub use member::{ConsumedBatch, Delivered, Said};
+pub use triggers::failures::{
+    Failed, PARTITION_KEY as FAILURES_PARTITION_KEY, SORT_KEY as FAILURES_SORT_KEY,
+};
 pub use triggers::{Redriven, StartTrigger};
 
+use watertable_core::catalog::ConsumerKey;
+
 use crate::{
-    catalog::ConsumerKey,
     node::{Error, Node},
     telemetry::duration_gauge,
 };
@@ -57,7 +50,7 @@ pub struct Feeds {
 #[derive(Default)]
 struct Own {
     progress: progress::Progress,
-    lines: turn::Lines,
+    lines: triggers::turn::Lines,
     /// The ids of consumer members served here.
     members: Mutex<BTreeSet<u64>>,
     /// Held while items are copied into a new index.
@@ -94,6 +87,11 @@ impl Feeds {
         feeds.spawn("turns", feeds.node.clone().grant_turns());
         feeds.spawn("consumers", consumers::run(feeds.clone()));
         feeds
+    }
+
+    /// The node that the feeds run on.
+    pub fn node(&self) -> &Node {
+        &self.node
     }
 
     /// All metrics of the node and its feeds, in Prometheus' text format.

@@ -29,53 +29,36 @@
 //! Deliberately absent: wire encodings of the public API (those are `dynamodb` and `grpc`), and any knowledge of the
 //! contents of items.
 
-mod attempts;
-mod bodies;
+mod admission;
 mod cluster;
 mod error;
-mod follow;
 mod generation;
 mod handle;
 mod identity;
-mod items;
 mod metrics;
-mod operation;
-mod queue;
-mod reader;
 mod reconcile;
-mod repeats;
 mod replica;
-mod reporter;
-mod requests;
-mod rest;
-mod router;
-mod service;
-mod sharing;
-mod snapshots;
+mod routing;
+mod shards;
 mod start;
-mod steps;
-mod streams;
-mod term;
-mod trimmer;
-mod turns;
 
 pub use crate::raft::Role;
-pub use attempts::answer_within;
-pub use bodies::Share;
+pub use admission::Share;
 pub use cluster::Inspected;
 pub use error::{Error, cancellation_code};
 pub use handle::{Inventory, Node, NodeView, ReplicaView};
 pub use metrics::Metrics;
-pub use operation::{Read, RecordsPage, Vitals};
+pub use routing::attempts::answer_within;
+pub use routing::request::{Read, RecordsPage, Vitals};
+pub use shards::{ShardView, StreamView};
 pub use start::{Settings, StartError, Starting, start};
-pub use streams::{ShardView, StreamView};
 
 // For `feeds`, which reads logs, `controller`, `recovery` and `server`.
-pub use bodies::{BYTES_MAX, Bodies};
-pub(crate) use follow::Progress;
-pub(crate) use operation::{Changes, LoggedChange, RecordsRequest, decode, encode};
-pub(crate) use reader::time_of;
-pub(crate) use requests::Replica;
-pub(crate) use snapshots::{Copied, CopyRequest};
+pub use admission::{BYTES_MAX, Bodies};
+pub(crate) use replica::handle::Replica;
+pub(crate) use routing::request::{Changes, LoggedChange, RecordsRequest, decode, encode};
+pub(crate) use shards::copy::{Copied, CopyRequest};
+pub(crate) use shards::follow::Progress;
+pub(crate) use shards::reader::time_of;
+pub(crate) use shards::{PAGE_BYTES, project};
 pub(crate) use start::failed;
-pub(crate) use streams::{PAGE_BYTES, project};

@@ -5,7 +5,7 @@
 //! `rpc` ([`Network`]).
 //!
 //! How openraft is used, and why:
-//! - *Leader ids are terms only* (`leader_id_std`), so a log id is a [`Position`](crate::model::id::Position), and an
+//! - *Leader ids are terms only* (`leader_id_std`), so a log id is a [`Position`](watertable_core::model::id::Position), and an
 //!   entry's term identifies the leader that evaluated it.
 //! - *Proposals are fenced*: [`Group::propose`] names the term in which the entry was evaluated. If the leader has
 //!   changed since, openraft refuses the entry before appending it. A refusal means *it did not happen*; every later

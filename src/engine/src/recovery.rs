@@ -16,15 +16,18 @@ mod transactions;
 use std::{collections::BTreeMap, io, path::Path, sync::Arc};
 
 use self::{replica::Replica, transactions::Commit};
-use crate::{
+use watertable_core::{
     catalog::{Catalog, Command, MemberCommand},
-    log::{self, Log},
     model::{
         TableName, format,
         id::{GroupId, NodeId, TableId},
     },
-    node::{StartError, failed},
     partition::entry::Encoder,
+};
+
+use crate::{
+    log::{self, Log},
+    node::{StartError, failed},
     raft::{CatalogMachine, LogStore, PartitionMachine, Proposal},
     runtime::{Environment, Identity},
     storage::Items,

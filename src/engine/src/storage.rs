@@ -49,7 +49,6 @@
 //! write buffers would cost memory by the thousand, and a split would move data).
 
 mod aside;
-mod blobs;
 mod catalog;
 mod disk;
 mod error;
@@ -57,21 +56,14 @@ mod fjall;
 mod hidden;
 mod items;
 mod keys;
-mod levels;
 mod memory;
-mod merger;
 mod open;
-mod reaper;
 mod recent;
 mod redb;
-mod redb_copy;
 mod rounds;
-mod sealed;
 mod sled;
 mod space;
 mod store;
-mod undo;
-mod writeback;
 
 #[cfg(test)]
 mod contract;

@@ -88,13 +88,15 @@ pub use table::{NewTable, Partition, Table};
 pub use transactions::Transaction;
 pub use triggers::*;
 
+pub use crate::rpc::Authorities;
 pub use crate::rpc::wire::v1::{
     ConsumedCapacity, EventName, GetClusterStatusResponse as ClusterStatus, IndexKind, IndexStatus,
     ReturnConsumedCapacity, ReturnValues, Select, StreamStatus, StreamViewType, TableStatus,
 };
-pub use crate::{access::Credentials, rpc::Authorities};
+pub use watertable_core::access::Credentials;
 
-use crate::model::TableName;
+use watertable_core::model::TableName;
+
 use crate::rpc::{Connector, TcpConnector};
 use pool::Pool;
 

@@ -2,5 +2,3 @@
 
 pub mod client;
 pub mod rpc;
-
-pub use watertable_core::{access, catalog, delivery, expression, health, model, partiql, partition, stream};

@@ -18,7 +18,7 @@ use super::first::FIRST;
 
 macro_rules! files {
     ($($name:literal,)*) => {
-        const FILES: &[(&str, &str)] = &[$(($name, include_str!($name)),)*];
+        const FILES: &[(&str, &str)] = &[$(($name, include_str!(concat!("assets/", $name))),)*];
     };
 }
 
@@ -128,10 +128,10 @@ mod tests {
 
     #[test]
     fn every_file_is_served_and_small() {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../console");
+        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/console/assets");
         let there = fs::read_dir(folder).expect("the folder is there");
         let there = there.map(|file| file.expect("a file").file_name().to_string_lossy().into_owned());
-        let there: BTreeSet<String> = there.filter(|name| !name.ends_with(".rs")).collect();
+        let there: BTreeSet<String> = there.collect();
         let served: BTreeSet<String> =
             FILES.iter().chain(&PARTS).map(|(name, _)| (*name).to_owned()).collect();
         assert_eq!(there, served);

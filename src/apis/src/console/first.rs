@@ -9,11 +9,11 @@ use sha2::{Digest, Sha256};
 /// The style, then the modules, each after those that it imports. They become one module, so they must not declare the same
 /// name.
 pub(super) const PARTS: [(&str, &str); 5] = [
-    ("console.css", include_str!("console.css")),
-    ("cluster.js", include_str!("cluster.js")),
-    ("dom.js", include_str!("dom.js")),
-    ("overview.js", include_str!("overview.js")),
-    ("main.js", include_str!("main.js")),
+    ("console.css", include_str!("assets/console.css")),
+    ("cluster.js", include_str!("assets/cluster.js")),
+    ("dom.js", include_str!("assets/dom.js")),
+    ("overview.js", include_str!("assets/overview.js")),
+    ("main.js", include_str!("assets/main.js")),
 ];
 
 pub(super) static FIRST: LazyLock<First> = LazyLock::new(First::new);
@@ -38,7 +38,9 @@ impl First {
             hash(&style),
         );
         Self {
-            html: include_str!("index.html").replacen("{script}", &script, 1).replacen("{style}", &style, 1),
+            html: include_str!("assets/index.html")
+                .replacen("{script}", &script, 1)
+                .replacen("{style}", &style, 1),
             policy: HeaderValue::try_from(policy).expect("it is printable"),
         }
     }

@@ -2,15 +2,19 @@
 //! answer to an unknown operation.
 
 use futures::future::BoxFuture;
+use watertable_core::model::id::CallId;
+use watertable_engine::{guard::Guarded, node::Error};
 
-use super::error::Fault;
-use super::shape::{At, Checked};
-use super::violations::{Violations, Wording};
-use super::{files, items, json, policies, statements, streams, tables, tags, transactions};
+use super::{
+    error::Fault,
+    files, items, json, policies,
+    shape::{
+        At, Checked,
+        violations::{Violations, Wording},
+    },
+    statements, streams, tables, tags, transactions,
+};
 use crate::grpc;
-use crate::guard::Guarded;
-use crate::model::id::CallId;
-use crate::node::Error;
 
 const TABLES: &str = "DynamoDB_20120810";
 const STREAMS: &str = "DynamoDBStreams_20120810";

@@ -1,18 +1,18 @@
 //! Errors as clients of the DynamoDB protocol see them: status, type and message.
 
 use bytes::Bytes;
-
-use super::json;
-use crate::{
+use watertable_core::{
     access::signature,
     model::{self, json::Object},
-    node::{Error, cancellation_code},
     partition::{Reason, Rejected},
 };
+use watertable_engine::node::{Error, cancellation_code};
+
+use super::json;
 
 /// Why a request of the DynamoDB protocol failed.
 #[derive(Debug)]
-pub(super) enum Fault {
+pub(crate) enum Fault {
     /// The operation failed.
     Node(Error),
     /// An attribute value is invalid.
@@ -61,7 +61,7 @@ impl From<json::Fault> for Fault {
 
 /// A fault as a client of the DynamoDB protocol sees it.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Exception<'a> {
+pub(crate) struct Exception<'a> {
     /// The HTTP status.
     pub status: u16,
     /// The namespace of the type.

@@ -1,18 +1,18 @@
 //! `WatertableConsole.ReadFile`: the console's import. It is in this protocol because its response has items.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
+use watertable_core::model::TableName;
+use watertable_engine::{
+    guard::Guarded,
+    import::{self, Options, Source},
+    node::Error,
+    operations::files,
+};
 
 use super::{
     items::{Answer, answer},
     json::{Boolean, List, Long, Text},
     shape::{given, structure},
-};
-use crate::{
-    guard::Guarded,
-    import::{self, Options, Source},
-    model::TableName,
-    node::Error,
-    operations::files,
 };
 
 /// Most bytes of the request besides the file.

@@ -26,16 +26,18 @@ use flate2::{
 };
 use futures::{StreamExt, future::BoxFuture};
 use tokio::time::timeout;
-
-use super::{dispatch, error::Fault, json, pages};
-use crate::{
+use watertable_core::{
     access::signature,
-    grpc::Json,
-    guard::{Guard, Guarded, Principal},
     model::{id::CallId, json::Object, limits::REQUEST_BYTES_MAX},
-    node::{Error, Node, Share},
-    rpc::Remote,
 };
+use watertable_engine::{
+    guard::{Guard, Guarded, Principal},
+    node::{Error, Node, Share},
+};
+use watertable_wire::rpc::Remote;
+
+use super::{cors, dispatch, error::Fault, json};
+use crate::grpc::Json;
 
 /// The content type of DynamoDB's JSON.
 const CONTENT_TYPE: &str = "application/x-amz-json-1.0";
@@ -149,7 +151,7 @@ async fn root(node: &Guard, own: &Json, request: Request) -> Response<Body> {
 
 /// Whether a request may use this node as far as web pages are concerned. If there are access keys, they alone decide.
 pub(crate) fn lets_in(node: &Node, headers: &HeaderMap) -> bool {
-    !node.catalog().access_keys.is_empty() || pages::is_welcome(headers, node.address(), node.cors())
+    !node.catalog().access_keys.is_empty() || cors::is_welcome(headers, node.address(), node.cors())
 }
 
 /// Whether a person has opened the address in a browser. Java's HTTP client lists HTML among other types, but not XHTML.
@@ -249,7 +251,7 @@ fn call_of(headers: &HeaderMap, body: &[u8]) -> Option<(CallId, u32)> {
 }
 
 /// Whether the headers say that the body is JSON.
-pub(super) fn has_json(headers: &HeaderMap) -> bool {
+pub(crate) fn has_json(headers: &HeaderMap) -> bool {
     let kind = headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
     let kind = kind.split(';').next().unwrap_or_default().trim();
     kind.eq_ignore_ascii_case(CONTENT_TYPE) || kind.eq_ignore_ascii_case("application/json")
@@ -340,7 +342,7 @@ fn signed<'a>(service: &'static str, parts: &'a Parts, body: &'a [u8]) -> signat
 }
 
 /// A request to another service than DynamoDB; its client is authenticated.
-pub(super) struct Admitted {
+pub(crate) struct Admitted {
     pub node: Guarded,
     pub method: Method,
     pub path: String,
@@ -350,7 +352,7 @@ pub(super) struct Admitted {
 }
 
 /// Reads a request to another service and authenticates its client.
-pub(super) async fn admit_to(
+pub(crate) async fn admit_to(
     node: &Guard,
     (service, operation): (&'static str, &'static str),
     request: Request,

@@ -3,23 +3,31 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::json::List;
-use super::options::{capacity_out, maximum, throughput, units_out};
-use super::requests::{
-    AttributeDefinition, GlobalSecondaryIndex, GlobalSecondaryIndexUpdate, KeySchemaElement,
-    LocalSecondaryIndex, Projection, UpdateGlobalSecondaryIndexAction,
+use watertable_core::{
+    catalog::{Billing, IndexCapacity, NewIndex, Table, TableIndex, TableStatus},
+    model::{AttributeName, Corrupt, KeyAttribute, KeySchema, KeyType, Projected, json::Object},
+    partition::{Place, Size},
+    stream::table_arn,
 };
-use super::shape::given;
-use super::tables::{invalid, wrong};
-use super::warm;
-use crate::catalog::{Billing, IndexCapacity, NewIndex, Table, TableIndex, TableStatus};
-use crate::model::json::Object;
-use crate::model::{AttributeName, Corrupt, KeyAttribute, KeySchema, KeyType, Projected};
-use crate::node::Error;
-use crate::operations::indexes::{Asked, Definitions, Elements, check_added, check_all, key_attributes};
-use crate::operations::tables::{IndexChange, IndexChanges};
-use crate::partition::{Place, Size};
-use crate::stream::table_arn;
+use watertable_engine::{
+    node::Error,
+    operations::{
+        indexes::{Asked, Definitions, Elements, check_added, check_all, key_attributes},
+        tables::{IndexChange, IndexChanges},
+    },
+};
+
+use super::{
+    json::List,
+    options::{capacity_out, maximum, throughput, units_out},
+    requests::{
+        AttributeDefinition, GlobalSecondaryIndex, GlobalSecondaryIndexUpdate, KeySchemaElement,
+        LocalSecondaryIndex, Projection, UpdateGlobalSecondaryIndexAction,
+    },
+    shape::given,
+    tables::{invalid, wrong},
+    warm,
+};
 
 fn elements(schema: Vec<KeySchemaElement>) -> Elements {
     schema.into_iter().map(|element| (given(element.name).0.0, given(element.kind).0.0 == "HASH")).collect()

@@ -3,31 +3,38 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-
-use super::error::Fault;
-use super::json::{Attributes, Boolean, List, Map, Text, Value};
-use super::requests::{
-    AttributeValueUpdate, BatchGetItem, BatchWriteItem, Condition, DeleteItem, ExpectedAttributeValue,
-    GetItem, KeysAndAttributes, PutItem, Query, Scan, UpdateItem, WriteRequest,
+use watertable_core::{
+    expression::{self, MapFault, legacy},
+    model::{self, AttributeName, Corrupt, EncodedItem, Item, SharedValue, codec, id::CallId, json::Object},
+    partition::{Returns, Units},
 };
-use super::shape::{Shape, Shaped, given};
-use super::shapes::{Select, WriteRequests};
-use super::violations::{Violations, envelope, enveloped};
-
-use crate::expression::{self, MapFault, legacy};
-use crate::guard::{Guarded, Verb};
-use crate::model::json::Object;
-use crate::model::{self, AttributeName, Corrupt, EncodedItem, Item, SharedValue, codec, id::CallId};
-use crate::node::Error;
-use crate::operations::{
-    batch,
-    collections::{self, Collection},
-    items::{self, WriteAsk, Written},
-    parameters::{self, Consumed, Counting, Parameters},
-    query::{self, PageAsk, Showing},
-    tables,
+use watertable_engine::{
+    guard::{Guarded, Verb},
+    node::Error,
+    operations::{
+        batch,
+        collections::{self, Collection},
+        items::{self, WriteAsk, Written},
+        parameters::{self, Consumed, Counting, Parameters},
+        query::{self, PageAsk, Showing},
+        tables,
+    },
 };
-use crate::partition::{Returns, Units};
+
+use super::{
+    error::Fault,
+    json::{Attributes, Boolean, List, Map, Text, Value},
+    requests::{
+        AttributeValueUpdate, BatchGetItem, BatchWriteItem, Condition, DeleteItem, ExpectedAttributeValue,
+        GetItem, KeysAndAttributes, PutItem, Query, Scan, UpdateItem, WriteRequest,
+    },
+    shape::{
+        Shape, Shaped,
+        constraints::{Select, WriteRequests},
+        given,
+        violations::{Violations, envelope, enveloped},
+    },
+};
 
 pub(super) type Answer = Result<Vec<u8>, Fault>;
 

@@ -18,6 +18,9 @@
 //!
 //! `FromJson` is not serde's `Deserialize`, because DynamoDB's texts depend on where a value is (`Place`).
 
+pub(super) mod kind;
+pub(super) mod value;
+
 use std::borrow::Cow;
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -26,16 +29,15 @@ use std::marker::PhantomData;
 
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::error::Category;
+use watertable_core::model::limits::REQUEST_ENCODED_BYTES_MAX;
 
-use super::kind::{Found, Numeral, Place, Wanted, wrong_kind};
+use self::kind::{Found, Numeral, Place, Wanted, wrong_kind};
 
-use crate::model::limits::REQUEST_ENCODED_BYTES_MAX;
-
-pub(super) use super::value::{Attributes, Value};
+pub(super) use super::json::value::{Attributes, Value};
 
 /// Why a body cannot be parsed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Fault {
+pub(crate) enum Fault {
     /// Not JSON, or not an object.
     Syntax,
     /// A value has another kind than expected. The text is for the client.

@@ -1,14 +1,18 @@
 //! The options of a table in the DynamoDB protocol: billing, throughput, class, stream and encryption, as requests give
 //! them and as descriptions show them.
 
-use super::json::{Boolean, Long};
-use super::requests::{OnDemandThroughput, ProvisionedThroughput, SSESpecification, StreamSpecification};
-use super::shape::given;
-use super::tables::{invalid, word, wrong};
-use crate::catalog::{Billing, Encryption, Maximum, Options, TableClass, Throughput};
-use crate::model::json::Object;
-use crate::model::{Corrupt, StreamViewType};
-use crate::node::Error;
+use watertable_core::{
+    catalog::{Billing, Encryption, Maximum, Options, TableClass, Throughput},
+    model::{Corrupt, StreamViewType, json::Object},
+};
+use watertable_engine::node::Error;
+
+use super::{
+    json::{Boolean, Long},
+    requests::{OnDemandThroughput, ProvisionedThroughput, SSESpecification, StreamSpecification},
+    shape::given,
+    tables::{invalid, word, wrong},
+};
 
 /// Maximum capacity units of a table. Source: DynamoDB's message for larger numbers.
 const UNITS_MAX: i64 = 1_000_000_000_000;

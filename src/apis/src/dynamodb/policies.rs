@@ -1,11 +1,14 @@
 //! Resource policies in the DynamoDB protocol.
 
-use super::error::Fault;
-use super::items::{Answer, answer};
-use super::requests::{DeleteResourcePolicy, GetResourcePolicy, PutResourcePolicy};
-use super::shape::given;
-use super::tables::word;
-use crate::{guard::Guarded, node::Error, operations::policies::Resource};
+use watertable_engine::{guard::Guarded, node::Error, operations::policies::Resource};
+
+use super::{
+    error::Fault,
+    items::{Answer, answer},
+    requests::{DeleteResourcePolicy, GetResourcePolicy, PutResourcePolicy},
+    shape::given,
+    tables::word,
+};
 
 fn revision_out(revision: Option<u64>) -> Answer {
     answer(|object| {

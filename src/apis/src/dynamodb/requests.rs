@@ -2,18 +2,24 @@
 //! and of indexes stand in the order in which DynamoDB lists their violations. Members we do not support yet (vector indexes, global
 //! tables) are listed as `Unread`, so that requests with them are rejected instead of misunderstood.
 
-use super::json::{Attributes, Boolean, List, Long, Map, Text, Timestamp, Value};
-use super::shape::{Shaped, Unread, structure};
-use super::shapes::{
-    AttributeAction, AttributeNameList, BatchGetRequestMap, BatchWriteItemRequestMap, BillingMode,
-    ClientRequestToken, ComparisonOperator, ConditionalOperator, IndexName, KeyList, KeySchema,
-    KeySchemaAttributeName, KeyType, ListTablesInputLimit, NonKeyAttributeNameList, ParameterizedStatements,
-    PartiQLBatchRequest, PartiQLNextToken, PartiQLStatement, PolicyRevisionId, PositiveIntegerObject,
-    PositiveLongObject, PreparedStatementParameters, ProjectionType, ResourceArnString,
-    ReturnConsumedCapacity, ReturnItemCollectionMetrics, ReturnValue, ReturnValuesOnConditionCheckFailure,
-    ScalarAttributeType, ScanSegment, ScanTotalSegments, Select, SequenceNumber, ShardFilterType, ShardId,
-    ShardIterator, ShardIteratorType, StreamArn, StreamViewType, TableArn, TableClass, TableName,
-    TagKeyString, TagValueString, TimeToLiveAttributeName, TransactGetItemList, TransactWriteItemList,
+use super::{
+    json::{Attributes, Boolean, List, Long, Map, Text, Timestamp, Value},
+    shape::{
+        Shaped, Unread,
+        constraints::{
+            AttributeAction, AttributeNameList, BatchGetRequestMap, BatchWriteItemRequestMap, BillingMode,
+            ClientRequestToken, ComparisonOperator, ConditionalOperator, IndexName, KeyList, KeySchema,
+            KeySchemaAttributeName, KeyType, ListTablesInputLimit, NonKeyAttributeNameList,
+            ParameterizedStatements, PartiQLBatchRequest, PartiQLNextToken, PartiQLStatement,
+            PolicyRevisionId, PositiveIntegerObject, PositiveLongObject, PreparedStatementParameters,
+            ProjectionType, ResourceArnString, ReturnConsumedCapacity, ReturnItemCollectionMetrics,
+            ReturnValue, ReturnValuesOnConditionCheckFailure, ScalarAttributeType, ScanSegment,
+            ScanTotalSegments, Select, SequenceNumber, ShardFilterType, ShardId, ShardIterator,
+            ShardIteratorType, StreamArn, StreamViewType, TableArn, TableClass, TableName, TagKeyString,
+            TagValueString, TimeToLiveAttributeName, TransactGetItemList, TransactWriteItemList,
+        },
+        structure,
+    },
 };
 
 // ---- tables

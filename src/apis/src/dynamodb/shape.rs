@@ -9,14 +9,18 @@
 //!
 //! Sources: Smithy, "Constraint traits"; DynamoDB's texts.
 
+pub(super) mod constraints;
+pub(super) mod violations;
+
 use std::fmt::{self, Display, Write};
 
 use serde::{Deserialize, Deserializer, de::IgnoredAny};
+use watertable_core::model::{Error, TableName};
 
-use super::json::{Attributes, Boolean, FromJson, Integer, List, Long, Map, Text, Timestamp, Value};
-use super::kind::Place;
-use super::violations::{Rule, Violations};
-use crate::model::{Error, TableName};
+use self::violations::{Rule, Violations};
+use super::json::{
+    Attributes, Boolean, FromJson, Integer, List, Long, Map, Text, Timestamp, Value, kind::Place,
+};
 
 /// What a shape requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -355,7 +359,7 @@ macro_rules! structure {
     ($(#[$doc:meta])* $name:ident { $($field:ident: $wire:literal $need:ident $type:ty,)* }) => {
         $(#[$doc])*
         #[derive(Default)]
-        pub(super) struct $name {
+        pub(in crate::dynamodb) struct $name {
             $(pub $field: Option<$type>,)*
         }
 
@@ -363,7 +367,7 @@ macro_rules! structure {
             fn check(
                 &self,
                 at: &$crate::dynamodb::shape::At<'_>,
-                violations: &mut $crate::dynamodb::violations::Violations,
+                violations: &mut $crate::dynamodb::shape::violations::Violations,
             ) {
                 let _ = (at, &violations); // a structure may have no members
                 $($crate::dynamodb::shape::check_member(
@@ -394,7 +398,7 @@ macro_rules! shapes {
     ($($name:ident: $type:ty, $constraint:ident $arguments:tt;)*) => {
         $(
             #[doc = concat!("`", stringify!($name), "`")]
-            pub(super) struct $name;
+            pub(in crate::dynamodb) struct $name;
 
             impl $crate::dynamodb::shape::Shape for $name {
                 type Value = $type;

@@ -1,9 +1,13 @@
 //! Tests of constraint violations, and of the places that their messages name.
 
 use super::*;
-use crate::dynamodb::json::{self, Fault};
-use crate::dynamodb::shapes::{KeyType, PositiveIntegerObject, TableName, TagKeyString};
-use crate::dynamodb::violations::Wording;
+use crate::dynamodb::{
+    json::{self, Fault},
+    shape::{
+        constraints::{KeyType, PositiveIntegerObject, TableName, TagKeyString},
+        violations::Wording,
+    },
+};
 
 structure! { Inner {
     kind: "KeyType" required Shaped<KeyType>,

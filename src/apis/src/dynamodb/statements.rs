@@ -1,19 +1,19 @@
 //! PartiQL in the DynamoDB protocol: converts requests for `operations::statements`, and results to JSON.
 
-use super::{
-    error::Fault,
-    items::{self, Answer, answer, counting, flag, owned, small, word},
-    requests::{BatchExecuteStatement, ExecuteStatement, ExecuteTransaction},
-    shape::{Shaped, given},
-    shapes::PreparedStatementParameters,
-};
-use crate::{
+use watertable_core::model::{SharedValue, codec, id::CallId};
+use watertable_engine::{
     guard::Guarded,
-    model::{SharedValue, codec, id::CallId},
     operations::{
         statements::{self, Ask},
         transactions::Options,
     },
+};
+
+use super::{
+    error::Fault,
+    items::{self, Answer, answer, counting, flag, owned, small, word},
+    requests::{BatchExecuteStatement, ExecuteStatement, ExecuteTransaction},
+    shape::{Shaped, constraints::PreparedStatementParameters, given},
 };
 
 fn parameters(given: Option<Shaped<PreparedStatementParameters>>) -> Result<Vec<SharedValue>, Fault> {

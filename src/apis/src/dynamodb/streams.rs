@@ -1,17 +1,23 @@
 //! Operations on streams in the DynamoDB protocol.
 
-use super::error::Fault;
-use super::items::{Answer, answer};
-use super::requests::{DescribeStream, GetRecords, GetShardIterator, ListStreams, ShardFilter};
-use super::shape::{Shape, Shaped, given};
-use super::tables::key_schema_out;
-use crate::catalog::StreamStatus;
-use crate::guard::Guarded;
-use crate::model::Corrupt;
-use crate::model::json::Object;
-use crate::node::{Error, ShardView};
-use crate::operations::streams::{self, Ask};
-use crate::stream::{identity_out, label_of};
+use watertable_core::{
+    catalog::StreamStatus,
+    model::{Corrupt, json::Object},
+    stream::{identity_out, label_of},
+};
+use watertable_engine::{
+    guard::Guarded,
+    node::{Error, ShardView},
+    operations::streams::{self, Ask},
+};
+
+use super::{
+    error::Fault,
+    items::{Answer, answer},
+    requests::{DescribeStream, GetRecords, GetShardIterator, ListStreams, ShardFilter},
+    shape::{Shape, Shaped, given},
+    tables::key_schema_out,
+};
 
 fn invalid(message: &str) -> Error {
     Error::Invalid(message.to_owned())

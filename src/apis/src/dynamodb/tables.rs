@@ -1,27 +1,36 @@
 //! Operations on tables in the DynamoDB protocol. Vector indexes and global tables are not supported
 //! yet: requests for them are rejected as a whole.
 
-use super::error::Fault;
-use super::indexes::{self, Changing, Sizes};
-use super::items::{Answer, answer};
-use super::json::{List, Text};
-use super::options::{
-    Changes, billing, billing_out, check_maximum, class, encryption, maximum, new_billing, options_out,
-    stream, units_out,
+use watertable_core::{
+    catalog::{Billing, Options, OptionsChange, Table, TableStatus, Throughput},
+    model::{AttributeName, Corrupt, KeySchema, json::Object},
+    stream::{StreamArn, label_of, table_arn},
 };
-use super::requests::{
-    CreateTable, ListTables, Nothing, OfTable, TimeToLiveSpecification, UpdateTable, UpdateTimeToLive,
+use watertable_engine::{
+    guard::Guarded,
+    node::Error,
+    operations::{
+        policies,
+        tables::{self, NewTable},
+    },
 };
-use super::shape::{Shape, Shaped, given};
-use super::{tags::tags, warm};
-use crate::catalog::{Billing, Options, OptionsChange, Table, TableStatus, Throughput};
-use crate::guard::Guarded;
-use crate::model::json::Object;
-use crate::model::{AttributeName, Corrupt, KeySchema};
-use crate::node::Error;
-use crate::operations::policies;
-use crate::operations::tables::{self, NewTable};
-use crate::stream::{StreamArn, label_of, table_arn};
+
+use super::{
+    error::Fault,
+    indexes::{self, Changing, Sizes},
+    items::{Answer, answer},
+    json::{List, Text},
+    options::{
+        Changes, billing, billing_out, check_maximum, class, encryption, maximum, new_billing, options_out,
+        stream, units_out,
+    },
+    requests::{
+        CreateTable, ListTables, Nothing, OfTable, TimeToLiveSpecification, UpdateTable, UpdateTimeToLive,
+    },
+    shape::{Shape, Shaped, given},
+    tags::tags,
+    warm,
+};
 
 /// Quotas of an account. Source: Amazon DynamoDB Developer Guide, "Service, account, and table quotas".
 const ACCOUNT_UNITS_MAX: u64 = 80_000;

@@ -2,18 +2,21 @@
 
 use std::collections::BTreeMap;
 
-use super::error::Fault;
-use super::items::{Answer, answer};
-use super::json::List;
-use super::requests::{ListTagsOfResource, Tag, TagResource, UntagResource};
-use super::shape::given;
-use super::tables::{invalid, wrong};
-use crate::catalog::{TAGS_MAX, Table};
-use crate::guard::Guarded;
-use crate::model::TableName;
-use crate::node::Error;
-use crate::operations::tables;
-use crate::stream::{StreamArn, table_arn};
+use watertable_core::{
+    catalog::{TAGS_MAX, Table},
+    model::TableName,
+    stream::{StreamArn, table_arn},
+};
+use watertable_engine::{guard::Guarded, node::Error, operations::tables};
+
+use super::{
+    error::Fault,
+    items::{Answer, answer},
+    json::List,
+    requests::{ListTagsOfResource, Tag, TagResource, UntagResource},
+    shape::given,
+    tables::{invalid, wrong},
+};
 
 /// Maximum tags in a page.
 const TAGS_PAGE: usize = 10;

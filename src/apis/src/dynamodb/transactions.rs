@@ -1,20 +1,21 @@
 //! Transactions in the DynamoDB protocol: converts requests for `operations::transactions`, and results to JSON.
 
-use super::{
-    error::Fault,
-    items::{self, Answer, answer, counting, names, owned, text, values, word},
-    requests::{Get, TransactGetItem, TransactGetItems, TransactWriteItem, TransactWriteItems},
-    shape::given,
-};
-use crate::{
+use watertable_core::model::{id::CallId, lookup};
+use watertable_engine::{
     guard::{Guarded, Verb},
-    model::{id::CallId, lookup},
     node::Error,
     operations::{
         items::admit,
         parameters::{self, Parameters},
         transactions::{self, Act, Action, Options},
     },
+};
+
+use super::{
+    error::Fault,
+    items::{self, Answer, answer, counting, names, owned, text, values, word},
+    requests::{Get, TransactGetItem, TransactGetItems, TransactWriteItem, TransactWriteItems},
+    shape::given,
 };
 
 const NO_ACTION: &str = "1 validation error detected: Value '' at 'transactItems' failed to satisfy constraint: \

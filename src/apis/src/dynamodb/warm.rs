@@ -1,10 +1,10 @@
 //! Warm throughput of tables and global indexes. It limits nothing here, but programs see DynamoDB's rules: it begins at
 //! what the table or index can take anyway, and never falls.
 
-use super::requests::WarmThroughput;
-use super::tables::wrong;
-use crate::catalog::{Options, Throughput};
-use crate::node::Error;
+use watertable_core::catalog::{Options, Throughput};
+use watertable_engine::node::Error;
+
+use super::{requests::WarmThroughput, tables::wrong};
 
 /// Of a new on-demand table. Source: Amazon DynamoDB Developer Guide, "Understanding DynamoDB warm throughput".
 const ON_DEMAND: Throughput = Throughput { read: 12_000, write: 4_000 };

@@ -6,16 +6,14 @@ use bytes::Bytes;
 use futures::future::join_all;
 use prost::Message;
 use tonic::Request;
+use watertable_core::model::{
+    id::CallId,
+    limits::{BUNDLE_ANSWER_BYTES_MAX, BUNDLE_CALLS_MAX, BUNDLED_REQUEST_BYTES_MAX},
+};
+use watertable_engine::node::{Error, Share};
+use watertable_wire::rpc::wire::v1::{self, BundledOperation};
 
 use super::{error::status, face::Face};
-use crate::{
-    model::{
-        id::CallId,
-        limits::{BUNDLE_ANSWER_BYTES_MAX, BUNDLE_CALLS_MAX, BUNDLED_REQUEST_BYTES_MAX},
-    },
-    node::{Error, Share},
-    rpc::wire::v1::{self, BundledOperation},
-};
 
 /// What a call takes of the node's memory for requests, besides its own bytes: as much as the head of one that comes alone.
 const CALL_BYTES: usize = 2 * 1024;

@@ -3,19 +3,21 @@
 use std::collections::BTreeMap;
 
 use tonic::{Request, Response};
+use watertable_core::{
+    catalog::AuditEvent,
+    health::{Finding, GroupHealth, Health, Severity},
+    model::id::NodeId,
+};
+use watertable_engine::{
+    node::{Inventory, Role, Vitals},
+    operations::access,
+    telemetry::LoadSample,
+};
+use watertable_wire::rpc::wire::v1::{self, cluster_server};
 
 use super::{
     error::status,
     face::{Face, Reply, Services, reply},
-};
-use crate::{
-    catalog::AuditEvent,
-    health::{Finding, GroupHealth, Health, Severity},
-    model::id::NodeId,
-    node::{Inventory, Role, Vitals},
-    operations::access,
-    rpc::wire::v1::{self, cluster_server},
-    telemetry::LoadSample,
 };
 
 #[tonic::async_trait]

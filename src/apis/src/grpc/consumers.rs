@@ -6,15 +6,12 @@ use futures::{Stream, StreamExt};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
-
-use super::{
-    error::status,
-    face::{Face, Reply, Services, reply},
-    streams::record_out,
-};
-use crate::{
+use watertable_core::{
     catalog::ConsumerStart,
     delivery::Filter,
+    stream::{ShardId, StreamArn},
+};
+use watertable_engine::{
     feeds::{ConsumedBatch, Delivered, OpenConsumer, Said},
     node::Error,
     operations::{
@@ -22,11 +19,16 @@ use crate::{
         parameters::{self, Parameters},
         tables,
     },
-    rpc::{
-        item::Item,
-        wire::v1::{self, consume_request, consume_response, consumer_shard, consumers_server},
-    },
-    stream::{ShardId, StreamArn},
+};
+use watertable_wire::rpc::{
+    item::Item,
+    wire::v1::{self, consume_request, consume_response, consumer_shard, consumers_server},
+};
+
+use super::{
+    error::status,
+    face::{Face, Reply, Services, reply},
+    streams::record_out,
 };
 
 fn start_in(open: &v1::OpenConsumer) -> Result<ConsumerStart, Error> {

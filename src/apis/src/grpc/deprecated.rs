@@ -6,9 +6,10 @@
 
 use prost::Message;
 use serde_json::{Value, json};
+use watertable_engine::{guard::Guarded, node::Error};
+use watertable_wire::rpc::wire::v1;
 
 use super::{Json, error, json::check_length};
-use crate::{guard::Guarded, node::Error, rpc::wire::v1};
 
 mod requests;
 mod responses;

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
-
-use crate::node::Error;
+use watertable_engine::node::Error;
 
 const DOMAIN: &str = "watertable";
 /// When to try again after a refusal for overload.

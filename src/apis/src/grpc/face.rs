@@ -1,20 +1,17 @@
 //! The services of `watertable.v1`, with reflection.
 
 use tonic::{Request, Response, Status, service::Routes};
-
-use super::error::status;
-use crate::{
-    guard::Guarded,
-    model::limits::REQUEST_BYTES_MAX,
-    node::Error,
-    rpc::wire::{
-        DESCRIPTORS,
-        v1::{
-            access_keys_server, cluster_server, consumers_server, items_server, statements_server,
-            streams_server, tables_server, transactions_server, triggers_server,
-        },
+use watertable_core::model::limits::REQUEST_BYTES_MAX;
+use watertable_engine::{guard::Guarded, node::Error};
+use watertable_wire::rpc::wire::{
+    DESCRIPTORS,
+    v1::{
+        access_keys_server, cluster_server, consumers_server, items_server, statements_server,
+        streams_server, tables_server, transactions_server, triggers_server,
     },
 };
+
+use super::error::status;
 
 /// Largest answer to one call, bytes.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;

@@ -2,19 +2,22 @@
 
 use std::collections::BTreeMap;
 
-use super::{
-    face::Face,
-    tables::{key_attribute_in, key_attribute_out, table_out},
-};
-use crate::{
+use watertable_core::{
     catalog::{Billing, IndexCapacity, NewIndex, OptionsChange, Table, Throughput},
     model::{KeyAttribute, KeySchema, Projected},
+};
+use watertable_engine::{
     node::Error,
     operations::{
         indexes::{Asked, Measured, check_added, check_all, defined, key_attributes},
         tables::{self, IndexChange},
     },
-    rpc::wire::v1,
+};
+use watertable_wire::rpc::wire::v1;
+
+use super::{
+    face::Face,
+    tables::{key_attribute_in, key_attribute_out, table_out},
 };
 
 /// An index as requested, and the attributes of its key.

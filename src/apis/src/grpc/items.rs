@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use tonic::Request;
-
-use super::face::{Face, Reply, Services, reply};
-use crate::{
+use watertable_core::{
     expression::{self, MapFault, legacy},
-    guard::{Guarded, Verb},
     model::{self, AttributeName, EncodedItem, SharedValue, id::CallId, limits::REQUEST_ENCODED_BYTES_MAX},
+    partition::Returns,
+};
+use watertable_engine::{
+    guard::{Guarded, Verb},
     node::Error,
     operations::{
         batch,
@@ -17,12 +18,13 @@ use crate::{
         parameters::{self, Consumed, Counting, IndexUnits, Parameters},
         query::{self, PageAsk, Showing},
     },
-    partition::Returns,
-    rpc::{
-        item::{Item, shared_from_wire},
-        wire::v1::{self, items_server},
-    },
 };
+use watertable_wire::rpc::{
+    item::{Item, shared_from_wire},
+    wire::v1::{self, items_server},
+};
+
+use super::face::{Face, Reply, Services, reply};
 
 // ---- what comes in
 

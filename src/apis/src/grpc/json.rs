@@ -11,16 +11,13 @@ use prost_reflect::{DynamicMessage, MessageDescriptor, MethodDescriptor, Seriali
 use serde_json::{Deserializer, Serializer};
 use tonic::{Code, Status, service::Routes};
 use tower::ServiceExt;
+use watertable_engine::{guard::Guarded, node::Error};
+use watertable_wire::rpc::{
+    DESCRIBED,
+    wire::v1::{access_keys_server, items_server, statements_server, transactions_server},
+};
 
 use super::error;
-use crate::{
-    guard::Guarded,
-    node::Error,
-    rpc::{
-        DESCRIBED,
-        wire::v1::{access_keys_server, items_server, statements_server, transactions_server},
-    },
-};
 
 const PACKAGE: &str = "watertable.v1.";
 /// Before each message: whether it is compressed, and its length. Source: gRPC over HTTP2, "Length-Prefixed-Message".

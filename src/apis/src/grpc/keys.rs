@@ -1,15 +1,14 @@
 //! `watertable.v1.AccessKeys`: converts between proto and model.
 
 use tonic::Request;
-
-use super::face::{Face, Reply, Services, reply};
-use crate::{
+use watertable_core::{
     access::{Policy, PolicyKind},
     catalog::{KeyChange, Private},
-    node::Error,
-    operations::access,
-    rpc::wire::v1::{self, access_keys_server, update_access_key_request::Change},
 };
+use watertable_engine::{node::Error, operations::access};
+use watertable_wire::rpc::wire::v1::{self, access_keys_server, update_access_key_request::Change};
+
+use super::face::{Face, Reply, Services, reply};
 
 fn secret_out((access_key_id, Private(secret_access_key)): (String, Private)) -> v1::CreateAccessKeyResponse {
     v1::CreateAccessKeyResponse { access_key_id, secret_access_key }

@@ -3,23 +3,23 @@
 //! Deliberately absent: a batch of independent statements. One gRPC connection carries many calls at once.
 
 use tonic::Request;
-
-use super::{
-    face::{Face, Reply, Services, reply},
-    items::{all_consumed_out, called, called_again, consumed_out, counting_in, items_out},
-    transactions::{check_count, reasons_out, token_in},
-};
-use crate::{
-    model::{SharedValue, id::CallId},
+use watertable_core::model::{SharedValue, id::CallId};
+use watertable_engine::{
     node::Error,
     operations::{
         statements::{self, Ask},
         transactions::Options,
     },
-    rpc::{
-        item::{Item, shared_from_wire},
-        wire::v1::{self, statements_server},
-    },
+};
+use watertable_wire::rpc::{
+    item::{Item, shared_from_wire},
+    wire::v1::{self, statements_server},
+};
+
+use super::{
+    face::{Face, Reply, Services, reply},
+    items::{all_consumed_out, called, called_again, consumed_out, counting_in, items_out},
+    transactions::{check_count, reasons_out, token_in},
 };
 
 fn statement_in(statement: v1::Statement) -> Result<(String, Vec<SharedValue>), Error> {

@@ -5,6 +5,18 @@ use std::pin::Pin;
 use futures::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status};
+use watertable_core::{
+    catalog::StreamStatus,
+    stream::{EventName, Record},
+};
+use watertable_engine::{
+    node::Error,
+    operations::streams::{self, Ask},
+};
+use watertable_wire::rpc::{
+    item::Item,
+    wire::v1::{self, streams_server},
+};
 
 use super::{
     error::status,
@@ -12,16 +24,6 @@ use super::{
     items::key_in,
     subscribe,
     tables::{key_schema_out, view_type_out},
-};
-use crate::{
-    catalog::StreamStatus,
-    node::Error,
-    operations::streams::{self, Ask},
-    rpc::{
-        item::Item,
-        wire::v1::{self, streams_server},
-    },
-    stream::{EventName, Record},
 };
 
 /// Converts a record to proto.
@@ -87,7 +89,7 @@ impl Face {
         });
         Ok(v1::DescribeStreamResponse {
             stream_arn: stream.arn.to_string(),
-            stream_label: crate::stream::label_of(stream.arn.stream_ms),
+            stream_label: watertable_core::stream::label_of(stream.arn.stream_ms),
             status: status.into(),
             view_type: view_type_out(stream.view_type).into(),
             created_ms: stream.arn.stream_ms,
@@ -148,7 +150,7 @@ impl streams_server::Streams for Services {
                     .map(|arn| v1::StreamSummary {
                         stream_arn: arn.to_string(),
                         table_name: arn.table.to_string(),
-                        stream_label: crate::stream::label_of(arn.stream_ms),
+                        stream_label: watertable_core::stream::label_of(arn.stream_ms),
                     })
                     .collect(),
                 last_evaluated_stream_arn,

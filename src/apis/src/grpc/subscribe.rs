@@ -4,16 +4,18 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tonic::Status;
-
-use super::{error::status, streams::record_out};
-use crate::{
+use watertable_core::{
     catalog::StreamStatus,
+    stream::{Cursor, ShardId, StreamArn},
+};
+use watertable_engine::{
     guard::Guarded,
     node::{Error, RecordsPage},
     operations::streams::{Ask, subscribe_at},
-    rpc::wire::v1,
-    stream::{Cursor, ShardId, StreamArn},
 };
+use watertable_wire::rpc::wire::v1;
+
+use super::{error::status, streams::record_out};
 
 /// Most pages queued for a subscriber, over all its shards. If it does not read, reading of the shards stops.
 const PAGES_MAX: usize = 4;

@@ -1,19 +1,21 @@
 //! Tables, and turning their streams on and off.
 
 use tonic::Request;
+use watertable_core::{
+    catalog::{Options, Partition, Table, TableStatus},
+    model::{AttributeName, KeyAttribute, KeySchema, KeyType, StreamViewType, TableName},
+    stream::{StreamArn, table_arn},
+};
+use watertable_engine::{
+    guard::Guarded,
+    node::Error,
+    operations::{indexes::measure, tables},
+};
+use watertable_wire::rpc::wire::v1::{self, tables_server};
 
 use super::{
     face::{Face, Reply, Services, reply},
     indexes::{indexes_in, indexes_out, measured_out},
-};
-use crate::{
-    catalog::{Options, Partition, Table, TableStatus},
-    guard::Guarded,
-    model::{AttributeName, KeyAttribute, KeySchema, KeyType, StreamViewType, TableName},
-    node::Error,
-    operations::{indexes::measure, tables},
-    rpc::wire::v1::{self, tables_server},
-    stream::{StreamArn, table_arn},
 };
 
 fn view_type_in(view_type: i32) -> Result<StreamViewType, Error> {
@@ -120,7 +122,7 @@ pub(super) fn table_out(node: &Guarded, table: &Table) -> v1::TableDescription {
             view_type: view_type_out(stream.view_type).into(),
         }),
         latest_stream_arn: latest.map(|stream| arn(stream.stream_ms)),
-        latest_stream_label: latest.map(|stream| crate::stream::label_of(stream.stream_ms)),
+        latest_stream_label: latest.map(|stream| watertable_core::stream::label_of(stream.stream_ms)),
         partitions: partitions.map(|partition| partition_out(node, partition)).collect(),
         retention_ms: table.retention_ms,
         table_arn: table_arn(&table.name),

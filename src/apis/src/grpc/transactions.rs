@@ -1,26 +1,28 @@
 //! `watertable.v1.Transactions`: converts between proto and model.
 
 use tonic::Request;
-
-use super::{
-    face::{Face, Reply, Services, reply},
-    items::{
-        Items, all_consumed_out, called_again, counting_in, given, key_in, shows_rejected_in, values_in,
-    },
-};
-use crate::{
-    guard::Verb,
+use watertable_core::{
     model::{id::CallId, limits::TRANSACTION_ITEMS_MAX},
+    partition::{Reason, Rejected},
+};
+use watertable_engine::{
+    guard::Verb,
     node::{Error, cancellation_code},
     operations::{
         items::admit,
         parameters::{self, Parameters},
         transactions::{self, Act, Action, Options},
     },
-    partition::{Reason, Rejected},
-    rpc::{
-        item::Item,
-        wire::v1::{self, transactions_server},
+};
+use watertable_wire::rpc::{
+    item::Item,
+    wire::v1::{self, transactions_server},
+};
+
+use super::{
+    face::{Face, Reply, Services, reply},
+    items::{
+        Items, all_consumed_out, called_again, counting_in, given, key_in, shows_rejected_in, values_in,
     },
 };
 

@@ -1,20 +1,22 @@
 //! `watertable.v1.Triggers`: converts between proto and the triggers of the catalog.
 
 use tonic::Request;
-
-use super::face::{Face, Reply, Services, reply};
-use crate::{
+use watertable_core::{
     catalog::StartAsked,
     delivery::{Concurrency, Destination, Secret, Settings},
+};
+use watertable_engine::{
     feeds::{Failed, StartTrigger},
     node::Error,
     operations::{
         tables,
         triggers::{self, Described, DescribedShard},
     },
-    rpc::wire::v1::{self, triggers_server},
     telemetry::FunctionCall,
 };
+use watertable_wire::rpc::wire::v1::{self, triggers_server};
+
+use super::face::{Face, Reply, Services, reply};
 
 /// Applies the requested settings to existing ones. What is absent stays the same.
 fn settings_in(asked: Option<v1::TriggerSettings>, mut settings: Settings) -> Result<Settings, Error> {

@@ -20,17 +20,18 @@ use axum::{
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use tonic::{Code, Status};
-
-use crate::{
+use watertable_core::{
     access::signature,
     catalog::{AuditOutcome, Catalog},
-    dynamodb,
-    grpc::status,
-    guard::{Guard, Guarded, Principal},
     model::id::NodeId,
-    rpc::{Remote, Secret},
+};
+use watertable_engine::{
+    guard::{Guard, Guarded, Principal},
     tls::Invitation,
 };
+use watertable_wire::rpc::{Remote, Secret};
+
+use crate::{dynamodb, grpc::status, lambda};
 
 const PEER: &str = "/watertable.peer.v1.Peer/";
 const JOIN: &str = "/watertable.peer.v1.Peer/Join";
@@ -92,7 +93,7 @@ pub(super) async fn admit(
         _ if is_grpc => admit_call(guard, head, remote).await.map_err(Status::into_http),
         "/health" => Ok(admit_client(guard, head, remote, "GetClusterStatus").await.ok()),
         "/metrics" => admit_client(guard, head, remote, "GetMetrics").await.map(Some).map_err(refuse_metrics),
-        path if is_open(path) || dynamodb::is_lambda_path(path) => Ok(None),
+        path if is_open(path) || lambda::is_its_path(path) => Ok(None),
         _ => Err(dynamodb::not_found()),
     };
     admitted.map_err(Box::new)
@@ -226,7 +227,7 @@ mod tests {
     use axum::http::Request;
 
     use super::*;
-    use crate::{
+    use watertable_core::{
         access::Credentials,
         catalog::{AccessKey, Command, Private},
     };

@@ -4,7 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::{model::id::GroupId, node::Node};
+use watertable_core::model::id::GroupId;
+use watertable_engine::node::Node;
 
 /// Under load, every follower has this many entries left to apply.
 const UNAPPLIED_MAX: u64 = 100;

@@ -2,7 +2,7 @@
 //!
 //! Clients and other nodes use the same port. Every connection takes one of the files that the process may have open,
 //! which the log, the stores and calls to other nodes need, too. So connections have a limit of their own
-//! ([`Environment::connections_max`](crate::runtime::Environment)). When it is reached:
+//! ([`Environment::connections_max`](watertable_engine::runtime::Environment)). When it is reached:
 //!
 //! - Connections that wait for no answer are closed: first those without a successful request, then the longest idle. A
 //!   request waits for its answer once it has arrived whole; before, it counts only for a moment ([`FRESH`]). A health
@@ -49,18 +49,17 @@ use tokio::{
 };
 use tonic::Status;
 use tower::ServiceExt;
+use watertable_engine::{
+    guard::{Guard, Guarded},
+    node::Share,
+};
+use watertable_wire::rpc::{FRAME_BYTES_MAX, Io, Remote};
 
 use super::{
     access::{self, is_grpc, is_of_health},
     deadline,
 };
-use crate::{
-    dynamodb::Endpoint,
-    grpc::status,
-    guard::{Guard, Guarded},
-    node::Share,
-    rpc::{FRAME_BYTES_MAX, Io, Remote},
-};
+use crate::{dynamodb::Endpoint, grpc::status};
 
 /// How long a connection may take to make its first request.
 const FIRST_REQUEST: Duration = Duration::from_secs(30);

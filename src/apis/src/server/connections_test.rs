@@ -1,7 +1,8 @@
 //! Which connections are closed when there are too many.
 
+use watertable_engine::node::{BYTES_MAX, Bodies};
+
 use super::*;
-use crate::node::{BYTES_MAX, Bodies};
 
 fn guests(max: usize) -> Guests {
     Guests { max, open: Mutex::default() }

@@ -8,8 +8,7 @@
 use std::time::Duration;
 
 use axum::http::HeaderMap;
-
-use crate::node;
+use watertable_engine::node;
 
 /// How long the client of a request waits for its answer, if it says so.
 pub(super) fn of_request(headers: &HeaderMap) -> Option<Duration> {

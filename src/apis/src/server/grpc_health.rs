@@ -11,9 +11,10 @@ use tonic_health::pb::{
     health_check_response::ServingStatus,
     health_server::{Health, HealthServer},
 };
+use watertable_engine::node::Node;
 
 use super::probes::Probes;
-use crate::{grpc::SERVICES, node::Node};
+use crate::grpc::SERVICES;
 
 /// How often readiness is judged while somebody watches it.
 const INTERVAL: Duration = Duration::from_millis(250);

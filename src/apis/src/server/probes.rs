@@ -14,16 +14,18 @@ use axum::{
 };
 use serde_json::json;
 use tokio::{sync::Mutex, time::Instant};
-
-use super::catch_up::CatchUp;
-use crate::{
-    dynamodb,
-    feeds::Feeds,
-    guard::Guarded,
+use watertable_core::{
     health::{GroupHealth, Health, Severity},
     model::id::GroupId,
+};
+use watertable_engine::{
+    feeds::Feeds,
+    guard::Guarded,
     telemetry::{gauge, unlabelled, with_former_names},
 };
+
+use super::catch_up::CatchUp;
+use crate::dynamodb;
 
 /// An answer is cached for this many times the time it took to compute. So computing answers takes at most a twentieth
 /// of a processor.

@@ -17,15 +17,18 @@ use hdrhistogram::Histogram;
 use prost::Message;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
+use watertable_core::model::{TableName, limits::BATCH_WRITE_ITEMS_MAX};
+use watertable_wire::{
+    client::{self, Client, Kind, Table},
+    rpc::wire::v1,
+};
 
-use super::dynamodb::{self, Connection, Dialer};
-use super::output::progress;
-use super::requests::{Keys, Operation, Random, Template};
-use super::{Error, Output};
-use crate::client::{self, Client, Kind, Table};
-use crate::model::TableName;
-use crate::model::limits::BATCH_WRITE_ITEMS_MAX;
-use crate::rpc::wire::v1;
+use super::{
+    Error, Output,
+    dynamodb::{self, Connection, Dialer},
+    output::progress,
+    requests::{Keys, Operation, Random, Template},
+};
 
 const WAKE_SLACK: Duration = Duration::from_millis(2);
 

@@ -6,18 +6,21 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use tokio::time::Instant;
+use watertable_core::model::{KeySchema, KeyType, TableName, limits::PAGE_BYTES_MAX};
+use watertable_wire::client::{Client, NewTable, Options, StreamViewType, Table};
 
-use super::clients::{self, Plan, Work};
-use super::dynamodb::{self, Dialer};
-use super::global::PATIENCE;
-use super::output::progress;
-use super::report::{Measured, Moment, Report};
-use super::requests::{Keys, Operation, QUERY_ITEMS, Subject, Template};
-use super::view::parse_view;
-use super::{Error, Global, key, streams, time, trigger};
-use crate::client::{Client, NewTable, Options, StreamViewType, Table};
-use crate::model::limits::PAGE_BYTES_MAX;
-use crate::model::{KeySchema, KeyType, TableName};
+use super::{
+    Error, Global,
+    clients::{self, Plan, Work},
+    dynamodb::{self, Dialer},
+    global::PATIENCE,
+    key,
+    output::progress,
+    report::{Measured, Moment, Report},
+    requests::{Keys, Operation, QUERY_ITEMS, Subject, Template},
+    streams, time, trigger,
+    view::parse_view,
+};
 
 /// Bytes of an item besides its value, by DynamoDB's rules: two keys and three names, rounded up.
 const ITEM_OVERHEAD_BYTES: usize = 100;

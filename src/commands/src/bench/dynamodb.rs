@@ -22,14 +22,15 @@ use hyper_util::rt::TokioIo;
 use serde_json::json;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
+use watertable_core::model::{AttributeName, Item, limits::RECORDS_PER_PAGE_MAX};
+use watertable_wire::client::{Expression, Kind};
 
-use super::Error;
-use super::clients::Failure;
-use super::json::Form;
-use super::requests::{Operation, Subject, Template};
-use crate::client::{Expression, Kind};
-use crate::model::limits::RECORDS_PER_PAGE_MAX;
-use crate::model::{AttributeName, Item};
+use super::{
+    Error,
+    clients::Failure,
+    json::Form,
+    requests::{Operation, Subject, Template},
+};
 
 const CONTENT_TYPE: &str = "application/x-amz-json-1.0";
 

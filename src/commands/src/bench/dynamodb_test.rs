@@ -3,11 +3,13 @@
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
+use watertable_core::model::{KeySchema, TableName};
 
-use super::super::key::parse_attribute;
-use super::super::requests::{Keys, Random};
 use super::*;
-use crate::model::{KeySchema, TableName};
+use crate::bench::{
+    key::parse_attribute,
+    requests::{Keys, Random},
+};
 
 fn schema(sort: Option<&str>) -> KeySchema {
     let attribute = |text| parse_attribute(text).expect("a good attribute");

@@ -7,13 +7,15 @@ use std::fs;
 
 use hdrhistogram::Histogram;
 use serde_json::{Map, Value, json};
+use watertable_wire::client::Table;
 
-use super::clients::Tally;
-use super::commands::Arguments;
-use super::output::{print_json, print_pairs};
-use super::view::view_name;
-use super::{Error, Output};
-use crate::client::Table;
+use super::{
+    Error, Output,
+    clients::Tally,
+    commands::Arguments,
+    output::{print_json, print_pairs},
+    view::view_name,
+};
 
 /// The unit of `/proc`'s times: USER_HZ, which is 100 on all machines Linux runs on today.
 const TICKS_PER_SECOND: f64 = 100.0;

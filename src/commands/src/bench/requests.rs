@@ -2,12 +2,13 @@
 
 use bytes::{Bytes, BytesMut};
 use prost::Message;
+use watertable_core::model::{AttributeName, AttributeValue, Item, KeySchema, TableName};
+use watertable_wire::{
+    client::{BatchWrite, Expression, Method, Prepared, ReadOptions, WriteOptions},
+    rpc::{self, item::value_to_wire, wire::v1},
+};
 
 use super::Error;
-use crate::client::{BatchWrite, Expression, Method, Prepared, ReadOptions, WriteOptions};
-use crate::model::{AttributeName, AttributeValue, Item, KeySchema, TableName};
-use crate::rpc::wire::v1;
-use crate::rpc::{self, item::value_to_wire};
 
 /// A key: 'k' and 16 hex digits.
 pub(super) const KEY_BYTES: usize = 17;

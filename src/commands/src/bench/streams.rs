@@ -8,19 +8,21 @@ use hdrhistogram::Histogram;
 use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-
-use super::clients::{Failure, Plan, Tally, latencies, record};
-use super::commands::{Arguments, run_plan};
-use super::dynamodb::{Connection, Dialer};
-use super::output::{print_json, print_line, progress};
-use super::report::{Measured, Moment, Report};
-use super::requests::{VALUE_NAME, read_stamp};
-use super::{Error, Output};
-use crate::client::{
-    self, Client, Consumed, ConsumerStart, OpenConsumer, Start, Stream, Subscription, Table,
+use watertable_core::model::AttributeValue;
+use watertable_wire::{
+    client::{self, Client, Consumed, ConsumerStart, OpenConsumer, Start, Stream, Subscription, Table},
+    rpc::wire::v1,
 };
-use crate::model::AttributeValue;
-use crate::rpc::wire::v1;
+
+use super::{
+    Error, Output,
+    clients::{Failure, Plan, Tally, latencies, record},
+    commands::{Arguments, run_plan},
+    dynamodb::{Connection, Dialer},
+    output::{print_json, print_line, progress},
+    report::{Measured, Moment, Report},
+    requests::{VALUE_NAME, read_stamp},
+};
 
 /// A shard counts as read to its end after this many empty pages in a row.
 const EMPTY_PAGES: u32 = 3;

@@ -8,13 +8,15 @@ use hdrhistogram::Histogram;
 use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio::time::Instant;
+use watertable_wire::client::{NewTrigger, StartingPosition, Table, TriggerSettings};
 
-use super::clients::{Plan, latencies, record};
-use super::commands::{Arguments, run_plan};
-use super::report::Measured;
-use super::requests::{VALUE_NAME, read_stamp};
-use super::{Error, Output};
-use crate::client::{NewTrigger, StartingPosition, Table, TriggerSettings};
+use super::{
+    Error, Output,
+    clients::{Plan, latencies, record},
+    commands::{Arguments, run_plan},
+    report::Measured,
+    requests::{VALUE_NAME, read_stamp},
+};
 
 /// How long to wait for the calls of the last writes after the run.
 const LINGER: Duration = Duration::from_secs(1);

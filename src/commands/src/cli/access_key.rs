@@ -3,16 +3,17 @@
 use std::{path::PathBuf, time::Duration};
 
 use serde_json::{Value, json};
+use watertable_core::{model::TableName, stream::table_arn};
+use watertable_engine::runtime::{Identity, KeySource};
+use watertable_wire::client::{AccessKey, AccessKeyChange, AccessKeySecret, Client, NewAccessKey, Options};
 
-use super::output::{Output, print_json, print_line, print_lines, print_pairs, print_table};
-use super::{Error, Global, serve, time};
-use crate::{
-    client::{AccessKey, AccessKeyChange, AccessKeySecret, Client, NewAccessKey, Options},
-    config::Config,
-    model::TableName,
-    runtime::{Identity, KeySource},
-    stream::table_arn,
+use super::{
+    Error, Global,
+    node::serve,
+    output::{Output, print_json, print_line, print_lines, print_pairs, print_table},
+    time,
 };
+use crate::config::Config;
 
 /// The actions of `--read-only`.
 const READS: &str = "dynamodb:GetItem dynamodb:BatchGetItem dynamodb:Query dynamodb:Scan dynamodb:PartiQLSelect \

@@ -4,11 +4,16 @@ use std::{collections::BTreeMap, time::Duration};
 
 use serde_json::{Value, json};
 use tokio::time::Instant;
+use watertable_wire::{
+    client::{AuditEvent, Client, ClusterStatus},
+    rpc::wire::v1::{Finding, Health, Inventory, Severity},
+};
 
-use super::output::{Output, print_json, print_line, print_pairs, print_table};
-use super::{Error, Global, time};
-use crate::client::{AuditEvent, Client, ClusterStatus};
-use crate::rpc::wire::v1::{Finding, Health, Inventory, Severity};
+use super::{
+    Error, Global,
+    output::{Output, print_json, print_line, print_pairs, print_table},
+    time,
+};
 
 /// Pause between two checks of the cluster's status.
 const LOOK: Duration = Duration::from_millis(250);
@@ -368,7 +373,7 @@ fn health_json(health: &Health) -> Value {
 }
 
 fn replicas_json(said: &Inventory) -> Vec<Value> {
-    let replica = |replica: &crate::rpc::wire::v1::ReplicaStatus| {
+    let replica = |replica: &watertable_wire::rpc::wire::v1::ReplicaStatus| {
         json!({
             "group": replica.group_id, "tableName": replica.table_name, "role": replica.role, "term": replica.term,
             "lastIndex": replica.last_index, "appliedIndex": replica.applied_index,

@@ -4,15 +4,18 @@ use std::io::Write;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-
-use super::item::FormFlag;
-use super::json::Form;
-use super::output::{Output, lines, print_json, print_line, print_pairs, print_table};
-use super::{Error, Global, tail, time};
-use crate::client::{
+use watertable_core::model::TableName;
+use watertable_wire::client::{
     Client, Consumed, ConsumedBatch, Consumer, ConsumerPhase, ConsumerShard, ConsumerStart, OpenConsumer,
 };
-use crate::model::TableName;
+
+use super::{
+    Error, Global,
+    item::FormFlag,
+    json::Form,
+    output::{Output, lines, print_json, print_line, print_pairs, print_table},
+    tail, time,
+};
 
 /// With `--until-idle`: end after this time without records.
 const IDLE: Duration = Duration::from_secs(1);

@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
+use watertable_core::model::{AttributeName, KeyAttribute, KeySchema, KeyType, TableName};
+use watertable_engine::feeds::{FAILURES_PARTITION_KEY, FAILURES_SORT_KEY};
+use watertable_wire::client::{self, Client, NewTable, TriggerFilters, TriggerSettings};
+
 use super::{Error, time};
-use crate::{
-    client::{self, Client, NewTable, TriggerFilters, TriggerSettings},
-    feeds::{FAILURES_PARTITION_KEY, FAILURES_SORT_KEY},
-    model::{AttributeName, KeyAttribute, KeySchema, KeyType, TableName},
-};
 
 /// The settings of a trigger.
 #[derive(Debug, Default, clap::Args)]

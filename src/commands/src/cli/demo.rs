@@ -4,6 +4,8 @@
 //! over its leaderships (`Node::halt`); it comes back with the same folder and address. At the end, the table must be
 //! the fold of its stream, by the rules of `verify`.
 
+pub(super) mod data;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,17 +14,22 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::{Instant, sleep};
-
-use super::verify::{Fold, scan};
-use super::weather::{attribute, fill, write};
-use super::{Error, Output, json::Form, output::progress, serve, time};
-use crate::client::{
+use watertable_core::model::{AttributeValue, Item, KeyAttribute, KeySchema, KeyType, TableName, id::NodeId};
+use watertable_engine::node::Node;
+use watertable_wire::client::{
     Client, Delivery, EventName, NewTable, Options, Record, Start, StreamViewType, Subscription, Table,
 };
+
+use self::data::{attribute, fill, write};
+use super::{
+    Error, Output,
+    json::Form,
+    node::serve,
+    output::progress,
+    time,
+    verify::{Fold, scan},
+};
 use crate::config::Config;
-use crate::model::id::NodeId;
-use crate::model::{AttributeValue, Item, KeyAttribute, KeySchema, KeyType, TableName};
-use crate::node::Node;
 
 /// The arguments.
 #[derive(Debug, clap::Args)]
@@ -53,7 +60,7 @@ pub(super) async fn run(arguments: Arguments) -> Result<(), Error> {
     let mut cluster = Cluster { folder: folder.0.clone(), nodes: Vec::new() };
     let outcome = tokio::select! {
         outcome = play(&stage, &mut cluster, &arguments) => outcome,
-        () = super::signals::signalled() => if arguments.keep { Ok(()) } else { Err(Error::Negative("interrupted".to_owned())) },
+        () = super::node::signals::signalled() => if arguments.keep { Ok(()) } else { Err(Error::Negative("interrupted".to_owned())) },
     };
     stage.bar.finish_and_clear();
     cluster.stop().await;
@@ -563,7 +570,7 @@ impl Stage {
 
 #[cfg(test)]
 mod tests {
-    use super::super::weather::{PLACES, weather};
+    use super::super::demo::data::{PLACES, weather};
     use super::*;
 
     #[test]

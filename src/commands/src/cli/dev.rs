@@ -12,13 +12,13 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
+use watertable_core::{
+    delivery::{Answer, Asked, Face, Verdict},
+    stream as streams,
+};
+use watertable_wire::client::{Client, Delivery, Record, Start, StreamViewType};
 
-use super::json::Form;
-use super::tail::parse_start;
-use super::{Error, stream, view};
-use crate::client::{Client, Delivery, Record, Start, StreamViewType};
-use crate::delivery::{Answer, Asked, Face, Verdict};
-use crate::stream as streams;
+use super::{Error, json::Form, stream, tail::parse_start, view};
 
 const RETRY: Duration = Duration::from_millis(500);
 

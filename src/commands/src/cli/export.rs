@@ -13,16 +13,14 @@ use std::{
 use flate2::{Compression, write::GzEncoder};
 use serde_json::json;
 use tokio::time::Instant;
+use watertable_core::model::TableName;
+use watertable_wire::client::{Client, Scan, Table};
 
 use super::{
     Error, Global,
     escape::Escaping,
     json::Form,
     output::{Output, print_json, print_line, progress},
-};
-use crate::{
-    client::{Client, Scan, Table},
-    model::TableName,
 };
 
 /// The arguments.

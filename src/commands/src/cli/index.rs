@@ -7,12 +7,15 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use watertable_core::model::{AttributeName, KeyAttribute, Projected, TableName};
+use watertable_wire::client::{Client, Index, IndexKind, IndexStatus, Kind, Table, TableIndex};
 
-use super::output::{Output, print_json, print_line, print_table, progress};
-use super::view::short_name;
-use super::{Error, Global, key, table};
-use crate::client::{Client, Index, IndexKind, IndexStatus, Kind, Table, TableIndex};
-use crate::model::{AttributeName, KeyAttribute, Projected, TableName};
+use super::{
+    Error, Global, key,
+    output::{Output, print_json, print_line, print_table, progress},
+    table,
+    view::short_name,
+};
 
 /// How often to show how much of a table is copied into a new index.
 const SHOW_EVERY: Duration = Duration::from_millis(500);

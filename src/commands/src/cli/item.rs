@@ -1,17 +1,20 @@
 //! `item`: reading and writing items.
 
 use serde_json::json;
-
-use super::json::Form;
-use super::output::{Output, print_line, print_lines};
-use super::pages::{self, PageFlags, SegmentFlags};
-use super::placeholders::{Expressions, Placeholders};
-use super::{Error, Global, transact};
-use crate::client::{
+use watertable_core::model::{Item, TableName};
+use watertable_wire::client::{
     Client, ConsumedCapacity, Expression, ReadOptions, ReturnConsumedCapacity, ReturnValues, WriteOptions,
     Written,
 };
-use crate::model::{Item, TableName};
+
+use super::{
+    Error, Global,
+    json::Form,
+    output::{Output, print_line, print_lines},
+    pages::{self, PageFlags, SegmentFlags},
+    placeholders::{Expressions, Placeholders},
+    transact,
+};
 
 /// The commands.
 #[derive(Debug, clap::Subcommand)]
@@ -324,7 +327,11 @@ impl WriteFlags {
         Ok(WriteOptions { condition, return_values, show_rejected, capacity })
     }
 
-    fn show(&self, output: Output, written: Result<Written, crate::client::Error>) -> Result<(), Error> {
+    fn show(
+        &self,
+        output: Output,
+        written: Result<Written, watertable_wire::client::Error>,
+    ) -> Result<(), Error> {
         let form = self.form.form();
         match written {
             Ok(written) => show(output, form, "attributes", (written.attributes, written.capacity)),

@@ -10,14 +10,12 @@ use std::path::PathBuf;
 use indicatif::ProgressBar;
 use rejects::Rejects;
 use summary::Summary;
+use watertable_core::model::{KeyAttribute, KeySchema, TableName};
+use watertable_engine::import::{self, ColumnType, Decimal, Encoding, Entry, Event, Options, Schema, Source};
+use watertable_wire::client::{Client, Index, IndexKind, NewTable};
 use writer::Writer;
 
 use super::{Error, Global, Output, global::PATIENCE, key, output::progress, table::Shape};
-use crate::{
-    client::{Client, Index, IndexKind, NewTable},
-    import::{self, ColumnType, Decimal, Encoding, Entry, Event, Options, Schema, Source},
-    model::{KeyAttribute, KeySchema, TableName},
-};
 
 /// The arguments.
 #[derive(Debug, clap::Args)]

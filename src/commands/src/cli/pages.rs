@@ -6,14 +6,18 @@ use std::pin::pin;
 
 use futures::{Stream, TryStreamExt};
 use serde_json::{Value, json};
+use watertable_core::model::{AttributeName, Item, TableName};
+use watertable_wire::client::{
+    self, Client, ConsumedCapacity, Expression, IndexKind, Page, Query, Scan, Select,
+};
 
-use super::Error;
-use super::item::{CapacityFlag, FormFlag, capacity_json, tell_capacity};
-use super::json::Form;
-use super::output::{Output, lines, print_columns, print_line};
-use super::placeholders::{Expressions, Placeholders};
-use crate::client::{self, Client, ConsumedCapacity, Expression, IndexKind, Page, Query, Scan, Select};
-use crate::model::{AttributeName, Item, TableName};
+use super::{
+    Error,
+    item::{CapacityFlag, FormFlag, capacity_json, tell_capacity},
+    json::Form,
+    output::{Output, lines, print_columns, print_line},
+    placeholders::{Expressions, Placeholders},
+};
 
 /// Maximum columns of a table for people, including the key.
 const COLUMNS_MAX: usize = 8;

@@ -1,10 +1,9 @@
 //! The placeholders `#name` and `:value` of expressions, and updates that are built from clauses.
 
 use serde_json::value::RawValue;
+use watertable_wire::client::Expression;
 
-use super::Error;
-use super::json::Form;
-use crate::client::Expression;
+use super::{Error, json::Form};
 
 /// The placeholders of a command; all its expressions share them.
 #[derive(Debug, Default, clap::Args)]
@@ -129,7 +128,7 @@ fn with_sign(sign: char, key: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::AttributeValue;
+    use watertable_core::model::AttributeValue;
 
     fn read(names: &[&str], values: &[&str]) -> Result<Expressions, Error> {
         let texts = |texts: &[&str]| texts.iter().map(ToString::to_string).collect();

@@ -7,8 +7,11 @@ use futures::future::LocalBoxFuture;
 use tokio::runtime::Builder;
 
 use super::{
-    Error, Global, access_key, cluster, consumer, demo, error, escape::escape, export, item, load, proxy,
-    recover, serve, sql, stream, table, trigger, verify,
+    Error, Global, access_key, cluster, consumer, demo, error,
+    escape::escape,
+    export, item, load,
+    node::{proxy, recover, serve},
+    sql, stream, table, trigger, verify,
 };
 use crate::bench;
 

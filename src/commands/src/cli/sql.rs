@@ -11,15 +11,19 @@ use rustyline::hint::Hinter;
 use rustyline::history::FileHistory;
 use rustyline::validate::{ValidationContext, ValidationResult, Validator};
 use rustyline::{Config, Context, Editor, Helper};
+use watertable_core::{
+    model::{AttributeValue, TableName},
+    partiql,
+};
+use watertable_wire::client::{Client, Statement};
 
-use super::item::FormFlag;
-use super::json::Form;
-use super::output::{Output, print_line, print_lines};
-use super::pages::{Source, print_items};
-use super::{Error, Global};
-use crate::client::{Client, Statement};
-use crate::model::{AttributeValue, TableName};
-use crate::partiql;
+use super::{
+    Error, Global,
+    item::FormFlag,
+    json::Form,
+    output::{Output, print_line, print_lines},
+    pages::{Source, print_items},
+};
 
 /// How many items a SELECT prints at the prompt, unless `--limit` says otherwise.
 const SHOWN_MAX: usize = 100;

@@ -1,14 +1,18 @@
 //! `stream`: turns streams on and off, and shows them. Following them is in `tail`.
 
 use serde_json::{Value, json};
+use watertable_core::model::TableName;
+use watertable_wire::client::{Client, Shard, Stream, StreamName, StreamStatus, StreamViewType};
 
-use super::global::PATIENCE;
-use super::output::{Output, confirm, print_json, print_line, print_lines, print_pairs, print_table};
-use super::table::show;
-use super::view::{parse_view, short_name, view_name};
-use super::{Error, Global, key, tail, time};
-use crate::client::{Client, Shard, Stream, StreamName, StreamStatus, StreamViewType};
-use crate::model::TableName;
+use super::{
+    Error, Global,
+    global::PATIENCE,
+    key,
+    output::{Output, confirm, print_json, print_line, print_lines, print_pairs, print_table},
+    table::show,
+    tail, time,
+    view::{parse_view, short_name, view_name},
+};
 
 /// The commands.
 #[derive(Debug, clap::Subcommand)]

@@ -6,13 +6,17 @@ use std::{
 };
 
 use serde_json::{Value, json};
+use watertable_core::model::{AttributeName, KeyAttribute, KeySchema, TableName};
+use watertable_wire::client::{Index, NewTable, Partition, StreamViewType, Table};
 
-use super::global::PATIENCE;
-use super::output::{Output, confirm, print_json, print_line, print_pairs, print_table};
-use super::view::{parse_view, short_name, view_name};
-use super::{Error, Global, index, key, time};
-use crate::client::{Index, NewTable, Partition, StreamViewType, Table};
-use crate::model::{AttributeName, KeyAttribute, KeySchema, TableName};
+use super::{
+    Error, Global,
+    global::PATIENCE,
+    index, key,
+    output::{Output, confirm, print_json, print_line, print_pairs, print_table},
+    time,
+    view::{parse_view, short_name, view_name},
+};
 
 /// The commands.
 #[derive(Debug, clap::Subcommand)]

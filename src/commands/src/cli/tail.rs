@@ -5,13 +5,16 @@ use std::io::Write;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use watertable_wire::client::{self, Client, Delivery, EventName, Record, Start};
 
-use super::escape::escape;
-use super::item::FormFlag;
-use super::json::Form;
-use super::output::{Output, lines};
-use super::{Error, Global, stream, time, view};
-use crate::client::{self, Client, Delivery, EventName, Record, Start};
+use super::{
+    Error, Global,
+    escape::escape,
+    item::FormFlag,
+    json::Form,
+    output::{Output, lines},
+    stream, time, view,
+};
 
 /// With `--until-idle`: also end after this time without news.
 const IDLE: Duration = Duration::from_secs(3);
@@ -147,7 +150,7 @@ fn changes(form: Form, record: &Record) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::SequenceNumber;
+    use watertable_wire::client::SequenceNumber;
 
     fn record(old: Option<&str>, new: Option<&str>) -> Record {
         let item = |text: &str| Form::Plain.parse(text).expect("a good item");

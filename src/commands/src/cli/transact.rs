@@ -1,14 +1,16 @@
 //! `item transact`: writes or reads several items together.
 
 use serde_json::{Deserializer, Value, json, value::RawValue};
+use watertable_core::model::{Item, TableName};
+use watertable_wire::client::{Client, Expression, Transaction};
 
-use super::item::{self, FormFlag};
-use super::json::Form;
-use super::output::{Output, print_json, print_line};
-use super::placeholders::{Expressions, Placeholders};
-use super::{Error, Global};
-use crate::client::{Client, Expression, Transaction};
-use crate::model::{Item, TableName};
+use super::{
+    Error, Global,
+    item::{self, FormFlag},
+    json::Form,
+    output::{Output, print_json, print_line},
+    placeholders::{Expressions, Placeholders},
+};
 
 /// The arguments.
 #[derive(Debug, clap::Args)]
@@ -154,7 +156,7 @@ fn used(mut expression: Expression) -> Expression {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::AttributeValue;
+    use watertable_core::model::AttributeValue;
 
     fn parse(text: &str) -> Result<Action, Error> {
         let placeholders =

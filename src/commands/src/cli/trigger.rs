@@ -3,13 +3,19 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-
-use super::output::{Output, print_json, print_line, print_pairs, print_table, progress};
-use super::{Error, Global, delivery::Settings, dev, tail::parse_start, time};
-use crate::client::{
+use watertable_core::model::{TableName, id::TriggerId};
+use watertable_wire::client::{
     Client, FailedRecord, NewTrigger, Start, StartingPosition, Trigger, TriggerChange, TriggerShard,
 };
-use crate::model::{TableName, id::TriggerId};
+
+use super::{
+    Error, Global,
+    delivery::Settings,
+    dev,
+    output::{Output, print_json, print_line, print_pairs, print_table, progress},
+    tail::parse_start,
+    time,
+};
 
 /// Records that one call delivers again or lists.
 const REDRIVE_PAGE: u32 = 100;

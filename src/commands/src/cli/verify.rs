@@ -11,14 +11,18 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use serde_json::json;
 use tokio::time::Instant;
-
-use super::json::Form;
-use super::output::{Output, print_json, print_line, progress};
-use super::{Error, Global, key, stream};
-use crate::client::{
+use watertable_core::model::{Item, ItemKey, KeySchema, TableName};
+use watertable_wire::client::{
     Client, Delivery, EventName, Record, Scan, SequenceNumber, Start, StreamViewType, Subscription,
 };
-use crate::model::{Item, ItemKey, KeySchema, TableName};
+
+use super::{
+    Error, Global,
+    json::Form,
+    key,
+    output::{Output, print_json, print_line, progress},
+    stream,
+};
 
 /// Silence after which the stream counts as read to its end.
 const IDLE: Duration = Duration::from_secs(3);

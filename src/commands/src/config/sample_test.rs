@@ -12,7 +12,7 @@ fn unknown_keys_are_refused_by_name() {
 
 #[test]
 fn the_sample_shows_every_key_with_its_default() {
-    let sample = include_str!("../../deploy/watertable.toml");
+    let sample = include_str!("../../../../deploy/watertable.toml");
     assert_eq!(toml::from_str::<Config>(sample).expect("the sample parses"), Config::default());
     let keys: Vec<&str> = sample
         .lines()

@@ -4,8 +4,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use watertable_engine::import;
+use watertable_wire::client;
+
 use super::escape::{escape, escape_lines};
-use crate::{client, import};
 
 /// Why a command failed. The exit code says which kind of error it was; see `terminal`.
 #[derive(Debug, thiserror::Error)]

@@ -2,8 +2,9 @@
 
 use std::{path::PathBuf, time::Duration};
 
+use watertable_wire::client::{Authorities, Client, Credentials, Options};
+
 use super::{Error, Output, time};
-use crate::client::{Authorities, Client, Credentials, Options};
 
 /// How long to wait for a table to be created or deleted.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);

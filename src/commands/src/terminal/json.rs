@@ -13,10 +13,10 @@
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use serde_json::{Map, Value};
+use watertable_core::model::{AttributeValue, Item, Number};
+use watertable_engine::import;
 
 use super::Error;
-use crate::import;
-use crate::model::{AttributeValue, Item, Number};
 
 /// One of the two forms; see the top of this file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,7 +1,8 @@
 //! Key schemas as people write them: "iata:S".
 
-use crate::model::limits::KEY_NAME_BYTES_MAX;
-use crate::model::{AttributeName, Item, KeyAttribute, KeySchema, KeyType};
+use watertable_core::model::{
+    AttributeName, Item, KeyAttribute, KeySchema, KeyType, limits::KEY_NAME_BYTES_MAX,
+};
 
 /// A key attribute from "name:S", "name:N" or "name:B".
 pub(crate) fn parse_attribute(text: &str) -> Result<KeyAttribute, String> {

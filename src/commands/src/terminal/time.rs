@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use chrono::DateTime;
-
-use crate::stream::label_of;
+use watertable_core::stream::label_of;
 
 const MS_PER_DAY: i64 = 86_400_000;
 

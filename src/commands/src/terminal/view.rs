@@ -1,6 +1,6 @@
 //! View types of streams as people write them.
 
-use crate::client::StreamViewType;
+use watertable_wire::client::StreamViewType;
 
 /// Parses DynamoDB's name of a view type, in any case, also with dashes.
 pub(crate) fn parse_view(text: &str) -> Result<StreamViewType, String> {

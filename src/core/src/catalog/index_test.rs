@@ -125,7 +125,7 @@ fn a_recovered_cluster_makes_the_indexes_of_lost_partitions_anew() {
     let mut catalog = with_table(vec![index("one", false)]);
     let before = table(&catalog).clone();
     let held = catalog.partitions.keys().copied().filter(|group| *group != before.partitions[0]).collect();
-    let command = super::super::MemberCommand::Recover {
+    let command = crate::catalog::MemberCommand::Recover {
         cluster_id: "d".to_owned(),
         node: NodeId(1),
         held,
@@ -145,7 +145,8 @@ fn a_recovered_cluster_makes_indexes_anew_in_a_revision_that_its_partitions_take
     let before = table(&catalog).clone();
     let (held, known) = (catalog.partitions.keys().copied().collect(), before.index_revision + 5);
     let (cluster_id, index_revisions) = ("d".to_owned(), [(before.id, known)].into());
-    let command = super::super::MemberCommand::Recover { cluster_id, node: NodeId(1), held, index_revisions };
+    let command =
+        crate::catalog::MemberCommand::Recover { cluster_id, node: NodeId(1), held, index_revisions };
     catalog.apply(Command::Member(command));
     let after = table(&catalog);
     assert_eq!(after.partitions, before.partitions);

@@ -2,11 +2,15 @@
 
 use serde_json::{Value, json};
 
-use super::super::subject::Identity;
-use super::super::subject::tests::{everything, record, subject};
 use super::*;
-use crate::model::StreamViewType;
-use crate::stream::Record;
+use crate::{
+    delivery::subject::{
+        Identity,
+        tests::{everything, record, subject},
+    },
+    model::StreamViewType,
+    stream::Record,
+};
 
 fn passes(pattern: &str, subject: &Subject<'_>) -> bool {
     let filter =

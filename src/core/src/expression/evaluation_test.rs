@@ -277,7 +277,7 @@ impl Runner for Script {
 }
 
 fn run(prefix: &str) {
-    let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../expression/scripts");
+    let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/expression/scripts");
     let mut scripts: Vec<_> = std::fs::read_dir(directory)
         .expect("the scripts")
         .map(|entry| entry.expect("an entry").path())

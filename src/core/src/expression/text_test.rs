@@ -205,7 +205,7 @@ impl Runner for Script {
 
 #[test]
 fn scripts() {
-    let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../expression/scripts");
+    let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/expression/scripts");
     let mut count = 0;
     for entry in std::fs::read_dir(directory).expect("scripts") {
         let path = entry.expect("a script").path();

@@ -328,7 +328,7 @@ impl Runner for Script {
 
 #[test]
 fn scripts() {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../partition/scripts");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/partition/scripts");
     let mut count = 0;
     for file in std::fs::read_dir(directory).expect("scripts") {
         let path = file.expect("a script").path();

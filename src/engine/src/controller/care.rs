@@ -3,12 +3,10 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use tokio::time::Instant;
+use watertable_core::model::id::NodeId;
 
 use super::voters::{self, Step};
-use crate::{
-    model::id::NodeId,
-    raft::{Role, Status},
-};
+use crate::raft::{Role, Status};
 
 /// A group may sleep after this time without a new entry. Waking it costs as much as one heartbeat.
 const IDLE: Duration = Duration::from_millis(400);
@@ -157,7 +155,7 @@ pub mod sample {
     //! Groups to decide on.
 
     use super::*;
-    use crate::model::id::Position;
+    use watertable_core::model::id::Position;
 
     pub fn nodes(ids: &[u64]) -> BTreeSet<NodeId> {
         ids.iter().copied().map(NodeId).collect()

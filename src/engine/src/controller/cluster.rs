@@ -3,17 +3,17 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use watertable_core::{
+    catalog::{CATALOG_VOTERS_MAX, Catalog, Command, grown},
+    model::id::NodeId,
+};
+
 use super::{
     groups::change,
     leaving,
     voters::{Step, is_close},
 };
-use crate::{
-    catalog::{CATALOG_VOTERS_MAX, Catalog, Command, grown},
-    model::id::NodeId,
-    node::Node,
-    raft::Status,
-};
+use crate::{node::Node, raft::Status};
 
 /// A node votes in the catalog once it lacks at most this many entries.
 const CLOSE: u64 = 4;

@@ -2,11 +2,14 @@
 
 use std::{io, time::Duration};
 
-use crate::{
+use watertable_core::{
     catalog::{AccessCommand, Command, Rotation},
     model::format,
+};
+use watertable_wire::rpc::host_of;
+
+use crate::{
     node::{Error, Node},
-    rpc::host_of,
     runtime::write_bytes,
     tls::{Certificate, CertificateSource, Tls, new_authority},
 };

@@ -3,10 +3,9 @@
 //! found free space.
 
 use tokio::{sync::oneshot, time::Duration};
+use watertable_core::{catalog::Partition, model::id::NodeId};
 
 use crate::{
-    catalog::Partition,
-    model::id::NodeId,
     node::Node,
     storage::{Reclaimed, Trouble},
 };

@@ -14,12 +14,12 @@ use std::{
 
 use bytes::Bytes;
 use futures::future::join_all;
-
-use crate::{
+use watertable_core::{
     model::id::{GroupId, TableId},
-    node::{Error, Node, Replica},
     partition::{Control, Expiry, Span, Write, expired_item, get, left_before},
 };
+
+use crate::node::{Error, Node, Replica};
 
 /// Pause between two looks at all partitions.
 const TICK: Duration = Duration::from_secs(1);

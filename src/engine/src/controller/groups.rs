@@ -8,17 +8,19 @@ use std::{
 };
 
 use tokio::time::Instant;
+use watertable_core::{
+    catalog::Catalog,
+    model::id::{GroupId, NodeId},
+};
+use watertable_wire::rpc::wire::peer::{Quiet, message::Body};
 
 use super::{
     care::{Care, Seen, Sight},
     voters::Step,
 };
 use crate::{
-    catalog::Catalog,
-    model::id::{GroupId, NodeId},
     node::{Node, Replica},
     raft::{Group, Status},
-    rpc::wire::peer::{Quiet, message::Body},
 };
 
 /// While this many groups are awake without work, few more are woken. When a node dies or starts, thousands may lack a

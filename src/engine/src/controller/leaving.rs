@@ -3,17 +3,17 @@
 
 use std::collections::BTreeSet;
 
+use watertable_core::{
+    catalog::{Catalog, Command, MOVES_MAX, MemberCommand},
+    health::GroupHealth,
+    model::id::{GroupId, NodeId},
+};
+
 use super::{
     groups::change,
     voters::{Step, is_close},
 };
-use crate::{
-    catalog::{Catalog, Command, MOVES_MAX, MemberCommand},
-    health::GroupHealth,
-    model::id::{GroupId, NodeId},
-    node::Node,
-    raft::Status,
-};
+use crate::{node::Node, raft::Status};
 
 /// A node may replace the leaving one as a voter if it lacks at most this many entries.
 const CLOSE: u64 = 4;

@@ -12,12 +12,12 @@ use std::{
 
 use bytes::Bytes;
 use futures::{StreamExt, future::join_all};
-
-use crate::{
+use watertable_core::{
     model::id::{GroupId, TransactionId},
-    node::{Error, Node, Replica},
     partition::{Attempt, Decision, Span, Step, TRANSACTION_KEPT_MS, old_decisions},
 };
+
+use crate::node::{Error, Node, Replica};
 
 /// Pause between two looks at all partitions.
 const TICK: Duration = Duration::from_secs(1);

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use crate::{health::Severity, node::Node};
+use watertable_core::health::Severity;
+
+use crate::node::Node;
 
 /// How often the nodes are asked for their condition, in heartbeats: every 2 s by default.
 const LOOK_BEATS: u32 = 20;

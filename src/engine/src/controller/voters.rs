@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::{model::id::NodeId, raft::Status};
+use watertable_core::model::id::NodeId;
+
+use crate::raft::Status;
 
 /// A new member of a partition votes once it lacks at most this many entries: then it does not delay commits.
 const CLOSE: u64 = 16;

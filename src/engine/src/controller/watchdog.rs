@@ -9,9 +9,9 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use tokio::time::Instant;
+use watertable_core::model::id::GroupId;
 
 use crate::{
-    model::id::GroupId,
     node::{Node, Replica},
     raft,
 };

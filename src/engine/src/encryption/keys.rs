@@ -12,15 +12,15 @@ use std::{
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use serde::{Deserialize, Serialize};
+use watertable_core::model::{
+    format,
+    id::{GroupId, TableId},
+};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     Needed, Sealer,
     tree::{Key, Tree, derive},
-};
-use crate::model::{
-    format,
-    id::{GroupId, TableId},
 };
 
 const KEY_BYTES: usize = 32;

@@ -3,20 +3,19 @@
 //! A program joins by a call to a node, which runs a `member` for it. A member that disappears without leaving is
 //! removed by its own node, if that no longer serves it, or by the catalog's leader, if the node is gone.
 
+pub(super) mod acknowledgement;
+pub(super) mod held;
+pub(super) mod member;
+pub(super) mod position;
+pub(super) mod token;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
 use tokio::{sync::mpsc, time::Instant};
-
-use super::{
-    Error, Feeds,
-    member::{self, Delivered, Said},
-    position::TablePosition,
-    progress::{consumer_in, place_of},
-};
-use crate::{
+use watertable_core::{
     catalog::{
         Catalog, Command, Consumer, ConsumerCommand, ConsumerKey, ConsumerStart, Join, Outcome, Place,
         ShardKey, ShardStart, StartAsked, StreamStatus, Streams, Table,
@@ -28,6 +27,15 @@ use crate::{
         id::{NodeId, TableId},
     },
     stream::{Cursor, ShardId, Start, StreamArn},
+};
+
+use self::{
+    member::{Delivered, Said},
+    position::TablePosition,
+};
+use super::{
+    Error, Feeds,
+    progress::{consumer_in, place_of},
 };
 
 /// Longest name of a consumer, bytes. Our own limit.

@@ -18,17 +18,17 @@ use std::{
 use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::{Instant, timeout};
-
-use super::{Error, Feeds};
-use crate::{
+use watertable_core::{
     catalog::{Catalog, Command, IndexCommand},
     model::{
         HashRange, IndexSchema,
         id::{GroupId, TableId},
     },
-    node::{CopyRequest, Progress, Replica},
     partition::{Change, Feed, Followed, Origin, Space, moves, stored_in, table_and_hash},
 };
+
+use super::{Error, Feeds};
+use crate::node::{CopyRequest, Progress, Replica};
 
 /// How often to look for indexes that nobody feeds, while there are any.
 const TICK: Duration = Duration::from_secs(1);
@@ -140,7 +140,7 @@ impl<'a> Feeder<'a> {
         schema: &'a IndexSchema,
     ) -> Option<Self> {
         let (term, catalog) = (replica.served_term()?, node.catalog());
-        let target = |partition: &crate::catalog::Partition| Target {
+        let target = |partition: &watertable_core::catalog::Partition| Target {
             group: partition.group,
             range: partition.range,
             at: None,
@@ -254,7 +254,8 @@ impl<'a> Feeder<'a> {
 
     /// Adds what a change does to the index to what is to be sent.
     fn add(&mut self, at: u64, change: &Change) -> Result<(), Error> {
-        let corrupt = |error: crate::model::Corrupt| Error::internal("a change does not decode", &error);
+        let corrupt =
+            |error: watertable_core::model::Corrupt| Error::internal("a change does not decode", &error);
         let new = change.new_image();
         let (old, new) =
             moves(self.schema, &change.key, (change.old.as_deref(), new.as_deref())).map_err(corrupt)?;

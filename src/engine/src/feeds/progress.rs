@@ -19,18 +19,18 @@ use futures::{
 };
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::{sync::Notify, time::timeout};
-use xxhash_rust::xxh3::xxh3_128;
-
-use super::{Error, Feeds};
-use crate::{
+use watertable_core::{
     catalog::{
         Catalog, Command, Consumed, ConsumedReport, Consumer, ConsumerCommand, ConsumerKey, Place, ShardKey,
         ShardProgress,
     },
     model::id::{GroupId, TriggerId},
-    node::{Replica, decode, encode},
     partition::{Control, Kept, Reader},
 };
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::{Error, Feeds};
+use crate::node::{Replica, decode, encode};
 
 /// How long reports on consumers are collected before they are stored together.
 const COLLECT: Duration = Duration::from_millis(100);

@@ -1,19 +1,18 @@
 //! Triggers: creating and changing them, and starting the delivery of the shards whose partitions are led here.
 
+pub(super) mod events;
+pub(super) mod failures;
+pub(super) mod function;
+pub(super) mod shard;
+pub(super) mod turn;
+
 use std::{
     collections::BTreeMap,
     sync::{Arc, Weak},
     time::Duration,
 };
 
-use super::{
-    Error, Feeds,
-    failures::{self, Failed},
-    function::Caller,
-    progress::{place_of, trigger_in},
-    trigger, turn,
-};
-use crate::{
+use watertable_core::{
     catalog::{
         Catalog, Command, NewTrigger, Outcome, SettingsChange, ShardKey, ShardProgress, ShardStart,
         StartAsked, Streams, Table, Trigger, TriggerCommand,
@@ -24,6 +23,12 @@ use crate::{
         id::{GroupId, TriggerId},
     },
     stream::{ShardId, Start, StreamArn},
+};
+
+use self::{failures::Failed, function::Caller};
+use super::{
+    Error, Feeds,
+    progress::{place_of, trigger_in},
 };
 
 /// How often to look for deliveries that have ended and must start again, while there are triggers.
@@ -45,7 +50,7 @@ pub(super) async fn run(node: Feeds) {
             }
             let here = Arc::new(());
             running.insert((id, shard), Arc::downgrade(&here));
-            node.spawn("delivery", trigger::run(node.clone(), replica, id, shard, here));
+            node.spawn("delivery", shard::run(node.clone(), replica, id, shard, here));
         }
         let changed = catalog.changed();
         let told = if now.triggers.is_empty() {

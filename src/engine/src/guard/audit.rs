@@ -10,12 +10,12 @@ use std::{
 };
 
 use tokio::sync::Notify;
-
-use crate::{
+use watertable_core::{
     catalog::{AccessCommand, AuditEvent, AuditOutcome, Catalog, Command},
     model::format,
-    node::Node,
 };
+
+use crate::node::Node;
 
 /// Most events that wait for the catalog. Failures may take a tenth.
 const QUEUE_MAX: usize = 500;

@@ -5,23 +5,23 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
 };
 
+use watertable_core::{
+    access::{Detail, ItemAccess, Policy, Request, User, decide},
+    catalog::{AuditEvent, AuditOutcome, Catalog, Table},
+    model::{
+        TableName,
+        id::{CallId, TableId, TriggerId},
+    },
+    stream::{StreamArn, table_arn},
+};
+use watertable_wire::rpc::Remote;
+
 use super::{
     Principal, Verb,
     audit::Audit,
     rules::{Rule, Scope, rule},
 };
-use crate::{
-    access::{Detail, ItemAccess, Policy, Request, User, decide},
-    catalog::{AuditEvent, AuditOutcome, Catalog, Table},
-    feeds::Feeds,
-    model::{
-        TableName,
-        id::{CallId, TableId, TriggerId},
-    },
-    node::Error,
-    rpc::Remote,
-    stream::{StreamArn, table_arn},
-};
+use crate::{feeds::Feeds, node::Error};
 
 /// Longest text of a client in an audit event.
 const RESOURCE_LEN_MAX: usize = 200;

@@ -1,12 +1,12 @@
 //! Who makes a request.
 
 use hyper::header::HeaderValue;
-
-use crate::{
+use watertable_core::{
     access::signature::{self, Fault},
     catalog::{Catalog, Private},
-    tls::Invitation,
 };
+
+use crate::tls::Invitation;
 
 /// An authenticated caller.
 #[derive(Clone, Debug, PartialEq, Eq)]

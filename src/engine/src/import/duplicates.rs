@@ -2,9 +2,8 @@
 
 use std::collections::HashSet;
 
+use watertable_core::model::ItemKey;
 use xxhash_rust::xxh3::xxh3_64;
-
-use crate::model::ItemKey;
 
 /// As many as fit a hash table of 2^20 slots, which takes 9 MiB.
 const KEYS_MAX: usize = 900_000;

@@ -6,8 +6,9 @@ use std::{
     sync::Arc,
 };
 
+use watertable_core::model::{Item, ItemKey};
+
 use super::{ColumnType, Schema};
-use crate::model::{Item, ItemKey};
 
 /// A result of reading, in the order of the files.
 #[derive(Debug)]

@@ -13,6 +13,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use chrono::{DateTime, FixedOffset};
 use md5::{Digest, Md5};
 use serde_json::Value;
+use watertable_core::model::TableName;
 
 use super::{
     Error, Limits,
@@ -20,7 +21,6 @@ use super::{
     entry::{list, refuse},
     source::{read_description, select_table},
 };
-use crate::model::TableName;
 
 const FILES: &str = "manifest-files.json";
 const SUMMARY: &str = "manifest-summary.json";

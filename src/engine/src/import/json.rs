@@ -10,6 +10,7 @@ use std::io;
 use convert::{Converter, Dialect, tag};
 use shapes::{Shapes, Wrapper, is_partial};
 use tape::{Kind, Stop, Syntax, Token, Value, blank_length};
+use watertable_core::model::{AttributeValue, Item};
 
 use super::{
     Limits, Origin, Place,
@@ -17,7 +18,6 @@ use super::{
     entry::refuse,
     reader::{Reader, Request},
 };
-use crate::model::{AttributeValue, Item};
 
 const ION_MARKER: &[u8] = b"$ion_1_0";
 
@@ -75,7 +75,7 @@ fn parse_whole<T>(text: &str, convert: impl FnOnce(Value<'_>) -> Result<T, Strin
         Ok(length) => Err(format!("not JSON: there is more after the value, at column {}", length + 1)),
         Err(Stop::Broken(at, why)) => Err(format!("not JSON: {why} at column {}", at + 1)),
         Err(Stop::Incomplete) => Err("not JSON: the value does not end".to_owned()),
-        Err(Stop::Full) => Err(crate::model::Error::ItemTooLarge.to_string()),
+        Err(Stop::Full) => Err(watertable_core::model::Error::ItemTooLarge.to_string()),
     }
 }
 
@@ -313,7 +313,7 @@ impl Stream<'_, '_, '_> {
         let format = if syntax == Syntax::Ion { "Ion" } else { "JSON" };
         let (at, why) = match *stop {
             Stop::Broken(at, why) if at < text.len() => (at, format!("not {format}: {why}")),
-            Stop::Full => (0, crate::model::Error::ItemTooLarge.to_string()),
+            Stop::Full => (0, watertable_core::model::Error::ItemTooLarge.to_string()),
             _ => (text.len().saturating_sub(1), format!("not {format}: the value does not end")),
         };
         self.entry(length.max(1), place.after(&text[..at]), Err(why))

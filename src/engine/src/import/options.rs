@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt, str::FromStr};
 
 pub use encoding_rs::Encoding;
 
-use crate::model::{KeySchema, KeyType, TableName};
+use watertable_core::model::{KeySchema, KeyType, TableName};
 
 const MIB: usize = 1024 * 1024;
 

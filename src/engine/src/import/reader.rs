@@ -7,6 +7,8 @@ use std::{
     sync::Arc,
 };
 
+use watertable_core::model::{Item, KeySchema, KeyType};
+
 use super::{
     Change, Column, ColumnType, Entry, Event, Options, Origin, Schema,
     buffer::Buffer,
@@ -16,7 +18,6 @@ use super::{
     json,
     sheet::{csv, xlsx},
 };
-use crate::model::{Item, KeySchema, KeyType};
 
 const ZIP: &[u8] = b"PK\x03\x04";
 /// Formats that are not read, by their first bytes.

@@ -1,8 +1,7 @@
 //! The definition of a table, as DescribeTable (and so dynamodump) and NoSQL Workbench write it.
 
 use serde_json::Value;
-
-use crate::model::{AttributeName, KeyAttribute, KeySchema, KeyType, Projected, TableName};
+use watertable_core::model::{AttributeName, KeyAttribute, KeySchema, KeyType, Projected, TableName};
 
 /// What a file says about its table.
 #[derive(Clone, Debug, PartialEq, Eq)]

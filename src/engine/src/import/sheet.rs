@@ -15,6 +15,7 @@ use guess::Rule;
 use header::{Header, TYPE_PREFIX};
 use numbers::{Reading, assume, code_trait, doubt};
 use row::{Cell, CellKind, Row};
+use watertable_core::model::{AttributeName, AttributeValue, Item, KeyType, Number};
 
 use super::{
     ColumnType, Decimal, Origin, Place,
@@ -22,7 +23,6 @@ use super::{
     json::{parse_plain_cell, parse_typed_cell},
     reader::{Reader, Request},
 };
-use crate::model::{AttributeName, AttributeValue, Item, KeyType, Number};
 
 /// What a row of totals begins with.
 const TOTAL_WORDS: [&str; 8] =

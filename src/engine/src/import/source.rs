@@ -9,6 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use serde_json::Value;
+use watertable_core::model::TableName;
 
 use super::{
     Error, Event, Options, Schema,
@@ -16,7 +17,6 @@ use super::{
     export::{self, DataFile},
     reader::Reader,
 };
-use crate::model::TableName;
 
 /// Longest description of a table or an export.
 const DESCRIPTION_BYTES_MAX: u64 = 1024 * 1024;

@@ -10,9 +10,9 @@ use std::io::Write;
 
 use bytes::Bytes;
 use flate2::{Compression, write::GzEncoder};
+use watertable_core::model::{AttributeName, Item, KeyAttribute, KeySchema, KeyType, TableName};
 
 use super::*;
-use crate::model::{AttributeName, Item, KeyAttribute, KeySchema, KeyType, TableName};
 
 /// All that reading has yielded.
 #[derive(Debug, Default)]

@@ -7,6 +7,8 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
+use watertable_core::model::id::Position;
+
 use super::{
     error::Error,
     group::{Cell, Hard},
@@ -15,7 +17,6 @@ use super::{
     segment::Lane,
     writer::{Durable, Encoded, LaneFile, Live, Placed, Writer},
 };
-use crate::model::id::Position;
 
 impl Writer {
     /// Commits the current batch. Operations of lanes that could not be written (`failed`) are refused.

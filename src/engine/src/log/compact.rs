@@ -13,6 +13,8 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
+use watertable_core::model::id::GroupId;
+
 use super::{
     error::Error,
     files::File,
@@ -27,7 +29,6 @@ use super::{
     },
     writer::Writer,
 };
-use crate::model::id::GroupId;
 
 /// A copy is written and synced in steps of this size, so that the writer's syncs never wait for all of it.
 const STEP_BYTES: usize = 1 << 20;

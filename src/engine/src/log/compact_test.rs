@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use watertable_core::model::id::{GroupId, Position};
+
 use super::{
     Crash, Lane, Log, MemoryFiles, Options, Writing,
     crash_test::{encryption, observe, small},
     log_test::{G, append, ask, opened, opened_to_be_told},
 };
-use crate::model::id::{GroupId, Position};
 
 const QUIET: GroupId = GroupId(1);
 const ROUNDS: u64 = 60;

@@ -13,12 +13,10 @@ use std::{
 };
 
 use bytes::Bytes;
+use watertable_core::model::id::{GroupId, Position};
 
 use super::{Crash, Done, Error, GroupState, Lane, Log, MemoryFiles, Options, Writing};
-use crate::{
-    encryption::Encryption,
-    model::id::{GroupId, Position},
-};
+use crate::encryption::Encryption;
 
 /// Options without threads, with tiny segments and tails.
 pub(super) fn small() -> Options {

@@ -2,8 +2,9 @@
 
 use std::{io, path::PathBuf, sync::Arc};
 
+use watertable_core::model::id::{GroupId, Position};
+
 use super::files::is_exhausted;
-use crate::model::id::{GroupId, Position};
 
 /// Why a call to the log failed. Cheap to clone: one failure may answer many callers.
 #[derive(Clone, Debug, thiserror::Error)]

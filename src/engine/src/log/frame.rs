@@ -27,11 +27,9 @@
 //! | 7 open     | 0; group 0 | -; begins a new life in a segment that is continued |
 
 use bytes::Bytes;
+use watertable_core::model::id::{GroupId, Position};
 
-use crate::{
-    encryption::Sealer,
-    model::id::{GroupId, Position},
-};
+use crate::encryption::Sealer;
 
 /// Bytes before a frame's payload.
 pub(super) const FRAME_HEADER_BYTES: usize = 56;

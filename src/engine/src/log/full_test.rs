@@ -2,12 +2,13 @@
 
 use std::{path::Path, sync::Arc};
 
+use watertable_core::model::id::{GroupId, Position};
+
 use super::{
     Crash, Error, Files, Log, MemoryFiles, Options,
     crash_test::{Random, Workload, small},
     log_test::{G, append, ask, indexes, opened},
 };
-use crate::model::id::{GroupId, Position};
 
 #[test]
 fn a_full_disk_refuses_appends_and_a_trim_makes_space() {

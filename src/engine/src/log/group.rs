@@ -7,13 +7,13 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use watertable_core::model::id::{GroupId, Position};
 
 use super::{
     run::{Index, first_index},
     segment::Lane,
     tail::Tail,
 };
-use crate::model::id::{GroupId, Position};
 
 /// A group's state besides its entries. Every segment's checkpoint has it for all groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -13,6 +13,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use watertable_core::model::id::{GroupId, Position};
 
 use super::{
     compact::Compacted,
@@ -29,10 +30,7 @@ use super::{
     sparse::Survey,
     writer::Writer,
 };
-use crate::{
-    encryption::Encryption,
-    model::id::{GroupId, Position},
-};
+use crate::encryption::Encryption;
 
 /// Called once with the result, outside any lock, by the thread that writes (see [`Writing`]).
 pub type Done = Box<dyn FnOnce(Result<(), Error>) + Send>;

@@ -13,16 +13,14 @@ use std::{
 
 use bytes::Bytes;
 use proptest::prelude::*;
+use watertable_core::model::id::{GroupId, Position};
 
 use super::{
     Crash, Done, Error, Files, Lane, Log, MemoryFiles, Options, StdFiles, WriteBatch, Writing,
     crash_test::{Random, Workload, encryption, small, told},
     polling::until,
 };
-use crate::{
-    encryption::Encryption,
-    model::id::{GroupId, Position},
-};
+use crate::encryption::Encryption;
 
 pub(super) const G: GroupId = GroupId(7);
 

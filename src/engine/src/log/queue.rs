@@ -10,6 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use watertable_core::model::id::Position;
 
 use super::{
     error::Error,
@@ -17,7 +18,6 @@ use super::{
     handle::Done,
     segment::Lane,
 };
-use crate::model::id::Position;
 
 /// Bytes an operation counts in the queue besides its entries.
 const OPERATION_BYTES: usize = 64;

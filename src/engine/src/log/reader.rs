@@ -8,6 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use watertable_core::model::id::{GroupId, Position};
 
 use super::{
     error::Error,
@@ -17,7 +18,6 @@ use super::{
     run::{FrameAt, Frames},
     segment::{SealedFrames, Segment},
 };
-use crate::model::id::{GroupId, Position};
 
 /// Most bytes read from disk at once, unless one frame is larger.
 const READ_BYTES_MAX: u64 = 4 << 20;

@@ -15,6 +15,8 @@ use std::{
     sync::Arc,
 };
 
+use watertable_core::model::id::{GroupId, Position};
+
 use super::{
     error::Error,
     files::Files,
@@ -28,10 +30,7 @@ use super::{
     },
     writer::{Active, Durable, Live},
 };
-use crate::{
-    encryption::Encryption,
-    model::id::{GroupId, Position},
-};
+use crate::encryption::Encryption;
 
 /// What the writer starts from.
 pub(super) struct Recovered {

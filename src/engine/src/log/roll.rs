@@ -6,6 +6,8 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
+use watertable_core::model::id::GroupId;
+
 use super::{
     error::Error,
     files::File,
@@ -19,7 +21,6 @@ use super::{
     },
     writer::{Active, Live, Writer},
 };
-use crate::model::id::GroupId;
 
 /// One part in this many of a segment is kept for frames without entries: a full disk must still accept a trim.
 const RESERVE_DIVISOR: u64 = 64;

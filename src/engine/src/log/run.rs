@@ -3,8 +3,9 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
+use watertable_core::model::id::Position;
+
 use super::segment::{SealedFrames, Segment};
-use crate::model::id::Position;
 
 /// One entries frame of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,13 +1,13 @@
 //! Scans the last segment of a lane frame by frame: the only segment whose end is unknown.
 
 use bytes::Bytes;
+use watertable_core::model::id::GroupId;
 
 use super::{
     error::Error,
     frame::{self, FRAME_ALIGN, FRAME_HEADER_BYTES, Head, Kind, align, narrow},
     segment::{Header, Segment},
 };
-use crate::model::id::GroupId;
 
 /// An intact frame.
 pub(super) struct Scanned {

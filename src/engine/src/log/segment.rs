@@ -63,6 +63,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use watertable_core::model::id::{GroupId, Position};
 
 use super::{
     error::Error,
@@ -72,10 +73,7 @@ use super::{
     pages::{PAGE_BYTES, Pages},
     run::FrameAt,
 };
-use crate::{
-    encryption::{Encryption, Sealer},
-    model::id::{GroupId, Position},
-};
+use crate::encryption::{Encryption, Sealer};
 
 /// Bytes before the checkpoint.
 pub(super) const HEADER_BYTES: u64 = 64;

@@ -4,6 +4,7 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use bytes::Bytes;
+use watertable_core::model::id::{GroupId, Position};
 
 use super::{
     group::{Cell, Group, Hard},
@@ -12,7 +13,6 @@ use super::{
     run::{Index, first_index},
     segment::Lane,
 };
-use crate::model::id::{GroupId, Position};
 
 /// All entries of one append go into one segment, whose offsets have 4 bytes.
 const APPEND_BYTES_MAX: usize = 1 << 30;

@@ -4,8 +4,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-
-use crate::model::id::Position;
+use watertable_core::model::id::Position;
 
 /// What an entry costs in memory besides its bytes.
 const OVERHEAD_BYTES: usize = 64;

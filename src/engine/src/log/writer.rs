@@ -7,6 +7,8 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
+use watertable_core::model::id::{GroupId, Position};
+
 use super::{
     error::Error,
     frame::{self, FRAME_HEADER_BYTES, Head, Kind, align, narrow},
@@ -18,10 +20,7 @@ use super::{
     run::{FrameAt, first_index},
     segment::{FRAME_AT_BYTES, Lane, RUN_BYTES, Segment, TRAILER_BYTES},
 };
-use crate::{
-    encryption::Sealer,
-    model::id::{GroupId, Position},
-};
+use crate::encryption::Sealer;
 
 /// Most bytes of an entries frame, unless one entry is larger. A read verifies whole frames, so they are kept small.
 const FRAME_BYTES_MAX: u64 = 1 << 20;

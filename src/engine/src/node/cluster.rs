@@ -9,20 +9,22 @@ use std::{
 
 use bytes::Bytes;
 use tokio::time::Instant;
+use watertable_core::{
+    catalog::{Catalog, Command, MemberCommand},
+    health::{Condition, Health, Holding, Known, judge},
+    model::id::{GroupId, NodeId, Position, TableId, TriggerId},
+};
+use watertable_wire::rpc::is_one_machine;
 
 use super::{
     Error, Node, Role,
     handle::{Inventory, NodeView, ReplicaView},
-    operation::{Done, Operation, Vitals},
-    requests::Replica,
+    replica::handle::Replica,
+    routing::request::{Done, Operation, Vitals},
 };
 use crate::{
-    catalog::{Catalog, Command, MemberCommand},
-    health::{Condition, Health, Holding, Known, judge},
     log,
-    model::id::{GroupId, NodeId, Position, TableId, TriggerId},
     raft::{Group, Published, Status},
-    rpc::is_one_machine,
     telemetry::{FunctionCall, LoadSample, SAMPLE_MS, duration_gauge, gauge, render_process, unlabelled},
 };
 

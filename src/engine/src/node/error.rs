@@ -2,8 +2,13 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use watertable_core::{
+    access, catalog, delivery, expression, model,
+    partition::{self, Reason},
+    stream,
+};
 
-use crate::{access, catalog, delivery, expression, model, partition, partition::Reason, raft, stream};
+use crate::raft;
 
 /// Why an operation was not done. The five kinds differ in what the caller does next.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]

@@ -10,30 +10,30 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-
-use super::{
-    Error, Metrics,
-    bodies::Bodies,
-    follow::{Following, Served},
-    reporter::Reporter,
-    requests::Replica,
-    rest::Resting,
-    steps::Tokens,
-    turns::Granter,
-};
-use crate::{
+use watertable_core::{
     catalog::Catalog,
     expression,
     health::Condition,
-    log::Log,
     model::{
         TableName,
         id::{GroupId, NodeId},
     },
+};
+use watertable_wire::rpc::Secrets;
+
+use super::{
+    Error, Metrics,
+    admission::Bodies,
+    replica::{handle::Replica, reporter::Reporter, rest::Resting},
+    routing::{transactions::Tokens, turns::Granter},
+    shards::follow::{Following, Served},
+};
+use crate::{
+    http_client::HttpClient,
+    log::Log,
+    peers::Peers,
     raft::{Group, Role},
-    rpc::{HttpClient, Peers, Secrets},
-    runtime::Readiness,
-    runtime::{Clock, Environment, Identity, Pulse, Tasks},
+    runtime::{Clock, Environment, Identity, Pulse, Readiness, Tasks},
     storage::Items,
     tls::Tls,
 };
@@ -305,7 +305,10 @@ impl Node {
     }
 
     /// Looks up a table that is not deleted. The error is that of item operations.
-    pub async fn table(&self, name: &TableName) -> Result<(Arc<Catalog>, crate::model::id::TableId), Error> {
+    pub async fn table(
+        &self,
+        name: &TableName,
+    ) -> Result<(Arc<Catalog>, watertable_core::model::id::TableId), Error> {
         self.look_up(|catalog| {
             let id = catalog.table(name).ok_or_else(Error::no_table)?.id;
             Ok((catalog.clone(), id))

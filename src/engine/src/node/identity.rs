@@ -5,12 +5,12 @@ use std::{path::Path, sync::Arc};
 use hmac::{Hmac, Mac};
 use sha2::Sha256;
 use tokio::sync::watch;
+use watertable_core::{catalog::Catalog, model::id::NodeId};
+use watertable_wire::rpc::{Secret, Secrets, wire::peer::JoinRequest};
 
 use super::{Node, Settings, StartError, start::failed};
 use crate::{
-    catalog::Catalog,
-    model::id::NodeId,
-    rpc::{Secret, Secrets, Self_, wire::peer::JoinRequest},
+    peers::Self_,
     runtime::{self, Environment, Identity, Joining},
 };
 

@@ -5,12 +5,11 @@ use std::{
     time::Duration,
 };
 
-use super::{Error, operation::Vitals};
+use watertable_core::{delivery::Verdict, partition::Answer, stream::Record};
+
+use super::{Error, routing::request::Vitals};
 use crate::{
-    delivery::Verdict,
     log::WriteBatch,
-    partition::Answer,
-    stream::Record,
     telemetry::{FunctionCalls, Histogram, LoadHistory, OperationCounts, counter, unlabelled},
 };
 

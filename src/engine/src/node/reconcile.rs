@@ -17,21 +17,22 @@ use std::{
 
 use futures::{FutureExt, StreamExt, future::join_all, stream::FuturesUnordered};
 use tokio::sync::oneshot;
-
-use super::{
-    Node,
-    replica::{Context, ReplicaLoop},
-    rest,
-};
-use crate::{
+use watertable_core::{
     catalog::{Catalog, Partition},
-    encryption::Needed,
-    log::Log,
     model::{
         HashRange, format,
         id::{GroupId, TableId},
     },
     partition,
+};
+
+use super::{
+    Node,
+    replica::{Context, ReplicaLoop, rest},
+};
+use crate::{
+    encryption::Needed,
+    log::Log,
     raft::{Group, LogStore, Machine, Options, PartitionMachine, Role, Start},
     runtime::prune_keys,
     storage,

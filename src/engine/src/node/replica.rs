@@ -10,6 +10,13 @@
 //! than its lease), and the next one, evaluated on top of it, might then be accepted. A second entry in flight would
 //! also make entries smaller, which costs more CPU per write.
 
+pub(super) mod handle;
+pub(super) mod queue;
+pub(super) mod repeats;
+pub(super) mod reporter;
+pub(super) mod rest;
+pub(super) mod term;
+
 use std::{
     collections::VecDeque,
     sync::{
@@ -24,21 +31,8 @@ use tokio::{
     sync::{Notify, watch},
     time::Instant,
 };
-
-use super::{
-    Error, Metrics,
-    follow::Following,
-    queue::{Queue, Rounds, has_room},
-    repeats::{Repeats, Told},
-    reporter::{Reporter, report_of},
-    requests::{
-        ControlReply, InFlight, Replica, Request, Reserved, fail, frees_space, landing, with_more_progress,
-    },
-    term::{Term, knows_indexes},
-};
-use crate::{
+use watertable_core::{
     catalog::{Catalog, Report},
-    log::Log,
     model::{
         HashRange, StreamViewType, format,
         id::{NodeId, Position, TableId},
@@ -48,6 +42,20 @@ use crate::{
         Change, Control, Evaluated, Here, Hidden, Indexes, Indexing, Overlay, Readers, Resized, Step,
         Stepped, Write, entry, evaluate, lock_of, survey, table_range, take_step,
     },
+};
+
+use self::{
+    handle::{
+        ControlReply, InFlight, Replica, Request, Reserved, fail, frees_space, landing, with_more_progress,
+    },
+    queue::{Queue, Rounds, has_room},
+    repeats::{Repeats, Told},
+    reporter::{Reporter, report_of},
+    term::{Term, knows_indexes},
+};
+use super::{Error, Metrics, shards::follow::Following};
+use crate::{
+    log::Log,
     raft::{Group, KnownCalls, Leadership, Outcome, ProposeError, Published},
     runtime::{Environment, reached},
     storage::Items,

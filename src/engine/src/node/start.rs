@@ -11,25 +11,31 @@ use tokio::{
     sync::{mpsc, watch},
     time::timeout,
 };
+use watertable_core::{
+    catalog::{Catalog, Command, Report},
+    expression,
+    model::id::{GroupId, NodeId},
+};
+use watertable_wire::rpc::{Io, Secret, stands_for_all};
 
 use super::{
     Metrics, Node,
-    bodies::Bodies,
+    admission::Bodies,
     generation,
     handle::Shared,
     identity::{self, History, SecretChoice},
     reconcile,
-    reporter::{self, Reporter},
-    requests::Replica,
-    trimmer,
+    replica::{
+        handle::Replica,
+        reporter::{self, Reporter},
+    },
+    shards::trimmer,
 };
 use crate::{
-    catalog::{Catalog, Command, Report},
-    expression,
+    http_client::{DeniedAddresses, HttpClient},
     log::{self, Log},
-    model::id::{GroupId, NodeId},
+    peers::{Peers, Self_},
     raft::{self, CatalogMachine, Group, LogStore, Machine},
-    rpc::{DeniedAddresses, HttpClient, Io, Peers, Secret, Self_, stands_for_all},
     runtime::{
         Clock, DataKeyError, Environment, Identity, JoinError, MasterKeys, Milliseconds, Other, Pulse,
         Readiness, Tasks, encryption_of,

@@ -1,14 +1,13 @@
 //! Operations that give or take access: access keys, invitations for nodes, and the rotation of their secret.
 
-use crate::{
+use watertable_core::{
     access::{Policy, PolicyKind},
     catalog::{AccessCommand, AccessKey, Command, KeyChange, Private, Refusal},
-    guard::Guarded,
     model::format,
-    node::Error,
-    rpc::Secret,
-    tls::Invitation,
 };
+use watertable_wire::rpc::Secret;
+
+use crate::{guard::Guarded, node::Error, tls::Invitation};
 
 /// Marks an id as one of ours.
 const ID_PREFIX: &str = "WT";

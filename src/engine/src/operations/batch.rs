@@ -3,21 +3,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use watertable_core::{
+    expression::{Subject, ast::Projection, sharing::Leaves},
+    model::{
+        self, EncodedItem, Item,
+        id::CallId,
+        limits::{BATCH_GET_ITEMS_MAX, BATCH_WRITE_ITEMS_MAX},
+    },
+    partition::{self, Call, Units, Write, read_units, write_units},
+};
 
 use super::{
     items::{Target, admit},
     parameters::{self, Consumed, Counting, Meaning, Parameters},
 };
 use crate::{
-    expression::{Subject, ast::Projection, sharing::Leaves},
     guard::{Guarded, Verb},
-    model::{
-        self, EncodedItem, Item,
-        id::CallId,
-        limits::{BATCH_GET_ITEMS_MAX, BATCH_WRITE_ITEMS_MAX},
-    },
     node::Error,
-    partition::{self, Call, Units, Write, read_units, write_units},
 };
 
 /// Bytes of items a batch of reads returns at most (AWS: 16 MB).

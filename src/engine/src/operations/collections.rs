@@ -5,13 +5,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-
-use super::{items::Target, tables};
-use crate::{
+use watertable_core::{
     model::{codec, outline_of_item},
-    node::{Error, Node},
     partition::{collection_bytes, collection_key},
 };
+
+use super::{items::Target, tables};
+use crate::node::{Error, Node};
 
 const GIGABYTE: u64 = 1 << 30;
 

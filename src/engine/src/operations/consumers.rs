@@ -1,16 +1,18 @@
 //! Describes consumers to clients.
 
 use futures::future::join_all;
+use watertable_core::{
+    access::ItemAccess,
+    catalog::{Catalog, Consumed, Consumer, ConsumerKey, ConsumerStart, Place, ShardKey},
+    model::{TableName, id::NodeId},
+    stream::{SequenceNumber, ShardId, StreamArn},
+};
 
 use super::{tables, triggers::lag_ms};
 use crate::{
-    access::ItemAccess,
-    catalog::{Catalog, Consumed, Consumer, ConsumerKey, ConsumerStart, Place, ShardKey},
     feeds::is_at_risk,
     guard::{Guarded, Verb},
-    model::{TableName, id::NodeId},
     node::Error,
-    stream::{SequenceNumber, ShardId, StreamArn},
 };
 
 /// A consumer and its current progress.

@@ -14,12 +14,12 @@ use tokio::{
     sync::{oneshot, watch},
     time::Instant,
 };
-
-use crate::{
+use watertable_core::{
     model::id::{CallId, GroupId, TransactionId},
-    node::{Error, Node},
     partition::{Answer, Attempt, Reason, Step, Stepped, Write},
 };
+
+use crate::node::{Error, Node};
 
 /// How long a transaction that meets locks is tried again.
 pub(super) const PATIENCE: Duration = Duration::from_secs(1);

@@ -4,12 +4,12 @@
 use std::io;
 
 use bytes::Bytes;
+use watertable_core::model::codec;
 
 use super::tables;
 use crate::{
     guard::{Guarded, Verb},
     import::{Column, Duplicates, Entry, Event, Limits, Options, Source},
-    model::codec,
     node::Error,
 };
 

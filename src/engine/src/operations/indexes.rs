@@ -7,16 +7,16 @@ use std::{
 
 use futures::future::join_all;
 use tokio::time::timeout;
-
-use super::tables::{check_key_name, index_sizes};
-use crate::{
+use watertable_core::{
     catalog::{GLOBAL_INDEXES_MAX, IndexCapacity, NewIndex, Table, Throughput},
     model::{
         AttributeName, IndexSchema, KeyAttribute, KeySchema, KeyType, Projected, TableName, id::GroupId,
     },
-    node::{Error, Node},
     partition::{LOCAL_INDEXES_MAX, Place, Size, table_and_hash},
 };
+
+use super::tables::{check_key_name, index_sizes};
+use crate::node::{Error, Node};
 
 /// Most attributes in a partition key or a sort key of a global index.
 const KEY_ATTRIBUTES_MAX: usize = 4;

@@ -3,6 +3,22 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
+use watertable_core::{
+    catalog::{Catalog, Table, TableIndex},
+    expression::{
+        Refused, Subject,
+        ast::{Condition, Path, Update},
+    },
+    model::{
+        self, EncodedItem, Item, KeySchema, TableName, codec,
+        id::{CallId, TableId},
+        limits::ITEM_BYTES_MAX,
+    },
+    partition::{
+        Action, Call, Place, Returns, Units, Write, are_too_large, check_put, item_key, stored_key,
+        write_units,
+    },
+};
 
 use super::{
     indexes::key_attributes,
@@ -10,22 +26,8 @@ use super::{
     tables,
 };
 use crate::{
-    catalog::{Catalog, Table, TableIndex},
-    expression::{
-        Refused, Subject,
-        ast::{Condition, Path, Update},
-    },
     guard::{Guarded, Verb},
-    model::{
-        self, EncodedItem, Item, KeySchema, TableName, codec,
-        id::{CallId, TableId},
-        limits::ITEM_BYTES_MAX,
-    },
     node::{Error, Node},
-    partition::{
-        Action, Call, Place, Returns, Units, Write, are_too_large, check_put, item_key, stored_key,
-        write_units,
-    },
 };
 
 /// The table of an operation, with the catalog in which it was found.

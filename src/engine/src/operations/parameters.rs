@@ -6,8 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::items::Target;
-use crate::{
+use watertable_core::{
     expression::{
         self, Kind, MapFault, Placeholders,
         ast::{Condition, IndexCondition, KeyCondition, Projection, Update},
@@ -16,9 +15,11 @@ use crate::{
         sharing::{Leaf, Leaves, REPEATED_BYTES_MAX},
     },
     model::{self, AttributeName, IndexSchema, KeySchema, SharedValue, format, limits::NESTING_MAX},
-    node::{Error, Node},
     partition::{Units, read_units},
 };
+
+use super::items::Target;
+use crate::node::{Error, Node};
 
 /// The parameters of a request. Those that its operation does not have are absent.
 #[derive(Debug, Default, PartialEq)]

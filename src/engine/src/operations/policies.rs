@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use super::tables;
-use crate::{
+use watertable_core::{
     access::{Policy, PolicyKind},
     catalog::{AccessCommand, Catalog, Command, ResourcePolicy},
-    guard::Guarded,
     model::{TableName, format},
-    node::Error,
     stream::{StreamArn, table_in_arn},
 };
+
+use super::tables;
+use crate::{guard::Guarded, node::Error};
 
 /// The revision that a request expects of a resource without a policy.
 const NO_POLICY: &str = "NO_POLICY";

@@ -1,6 +1,10 @@
 //! Query and scan: pages of items, with one partition key or of a whole table.
 
 use bytes::Bytes;
+use watertable_core::{
+    model::{Item, limits::PAGE_BYTES_MAX},
+    partition::{Limits, Page, Select, behind, segment_of_hash, table_and_hash},
+};
 
 use super::{
     items::{Target, admit},
@@ -9,9 +13,7 @@ use super::{
 };
 use crate::{
     guard::{Guarded, Verb},
-    model::{Item, limits::PAGE_BYTES_MAX},
     node::{Error, Read},
-    partition::{Limits, Page, Select, behind, segment_of_hash, table_and_hash},
 };
 
 /// Most segments of a scan. Source: Amazon DynamoDB API Reference, "Scan".

@@ -2,6 +2,15 @@
 
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
+use watertable_core::{
+    model::{
+        Builder, Corrupt, Item, KeyAttribute, codec, format,
+        limits::PAGE_BYTES_MAX,
+        lookup::{Entries, Stored},
+    },
+    partiql::{Branch, Path, Plan, Select, Source, Step, Text, plan},
+    partition::Place,
+};
 
 use super::{
     items::Target,
@@ -11,14 +20,7 @@ use super::{
 };
 use crate::{
     guard::{Guarded, Verb},
-    model::{
-        Builder, Corrupt, Item, KeyAttribute, codec, format,
-        limits::PAGE_BYTES_MAX,
-        lookup::{Entries, Stored},
-    },
     node::Error,
-    partiql::{Branch, Path, Plan, Select, Source, Step, Text, plan},
-    partition::Place,
 };
 
 /// The partition key and the sort key of a source.

@@ -6,6 +6,15 @@
 use std::{collections::BTreeSet, ops::RangeBounds};
 
 use bytes::Bytes;
+use watertable_core::{
+    catalog::TableIndex,
+    expression::ast::{IndexCondition, KeyCondition, Path, SortCondition},
+    model::{IndexSchema, Item, KeyAttribute, KeySchema, Projected, id::TableId, limits::KEY_NAME_BYTES_MAX},
+    partition::{
+        Fetch, KeyRange, Page, Place, Space, StartFault, check_put, check_start, index_range, item_key,
+        query_range, read_units, segment_range, stored_in,
+    },
+};
 
 use super::{
     items::Target,
@@ -14,15 +23,8 @@ use super::{
     usage,
 };
 use crate::{
-    catalog::TableIndex,
-    expression::ast::{IndexCondition, KeyCondition, Path, SortCondition},
     guard::{Guarded, Verb},
-    model::{IndexSchema, Item, KeyAttribute, KeySchema, Projected, id::TableId, limits::KEY_NAME_BYTES_MAX},
     node::Error,
-    partition::{
-        Fetch, KeyRange, Page, Place, Space, StartFault, check_put, check_start, index_range, item_key,
-        query_range, read_units, segment_range, stored_in,
-    },
 };
 
 /// See the top of this file.

@@ -4,6 +4,14 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use watertable_core::{
+    model::{Item, KeySchema, SharedValue, format, id::CallId},
+    partiql::{
+        Comparison, Condition, Operand, Path, Returning, Source, Statement, Step, Text, check_key,
+        is_equality, parse, parts,
+    },
+    partition::{Reason, Rejected, Returns},
+};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
@@ -14,13 +22,7 @@ use super::{
 };
 use crate::{
     guard::{Guarded, Verb},
-    model::{Item, KeySchema, SharedValue, format, id::CallId},
     node::Error,
-    partiql::{
-        Comparison, Condition, Operand, Path, Returning, Source, Statement, Step, Text, check_key,
-        is_equality, parse, parts,
-    },
-    partition::{Reason, Rejected, Returns},
 };
 
 /// Most characters of a statement. Source: Amazon DynamoDB API Reference, "ExecuteStatement".

@@ -3,14 +3,16 @@
 use std::{ops::Range, time::Duration};
 
 use tokio::time::Instant;
+use watertable_core::{
+    catalog::{Command, StreamStatus},
+    model::{Item, TableName, codec::decode_item},
+    stream::{Cursor, Position, Record, SequenceNumber, ShardId, Start, StreamArn, Token},
+};
 
 use super::tables;
 use crate::{
-    catalog::{Command, StreamStatus},
     guard::Guarded,
-    model::{Item, TableName, codec::decode_item},
     node::{Error, RecordsPage, ShardView, StreamView},
-    stream::{Cursor, Position, Record, SequenceNumber, ShardId, Start, StreamArn, Token},
 };
 
 /// Most entries in a page of streams or shards.

@@ -4,22 +4,24 @@ use std::{collections::BTreeMap, time::Duration};
 
 use futures::future::join_all;
 use tokio::time::timeout;
-use xxhash_rust::xxh3::xxh3_128;
-
-use super::triggers::lag_ms;
-use crate::{
+use watertable_core::{
     catalog::{
         Billing, Command, IndexCapacity, IndexCommand, NewIndex, Options, OptionsChange, Outcome, Partition,
         StreamStatus, Table, TableStatus, Throughput,
     },
-    guard::Guarded,
     model::{
         AttributeName, KeySchema, StreamViewType, TableName, format,
         limits::{KEY_NAME_BYTES_MAX, RETENTION_MS},
     },
-    node::{Error, Node},
     partition::{Place, Size},
     stream::{ShardId, StreamArn, table_in_arn},
+};
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::triggers::lag_ms;
+use crate::{
+    guard::Guarded,
+    node::{Error, Node},
 };
 
 const PARTITIONS_MAX: u32 = 256;

@@ -8,6 +8,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::Instant;
+use watertable_core::{
+    expression::{
+        Refused, Subject,
+        ast::Projection,
+        sharing::{Dictionary, Leaves, REPEATED_BYTES_MAX},
+    },
+    model::{
+        EncodedItem, Item, codec, format,
+        id::{CallId, TransactionId},
+        limits::{REQUEST_ENCODED_BYTES_MAX, TRANSACTION_BYTES_MAX},
+        lookup,
+    },
+    partition::{self, Answer, Reason, Rejected, Returns, Write, read_units, table_and_hash, write_units},
+};
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_128};
 
 use super::{
@@ -17,20 +31,8 @@ use super::{
     parameters::{self, Consumed, Counting, Parameters, Parsed, Spent},
 };
 use crate::{
-    expression::{
-        Refused, Subject,
-        ast::Projection,
-        sharing::{Dictionary, Leaves, REPEATED_BYTES_MAX},
-    },
     guard::{Guarded, Verb},
-    model::{
-        EncodedItem, Item, codec, format,
-        id::{CallId, TransactionId},
-        limits::{REQUEST_ENCODED_BYTES_MAX, TRANSACTION_BYTES_MAX},
-        lookup,
-    },
     node::Error,
-    partition::{self, Answer, Reason, Rejected, Returns, Write, read_units, table_and_hash, write_units},
 };
 
 /// What to do with one item.
@@ -370,7 +372,7 @@ fn write_of(
         Act::Check(key) => target.check(key)?,
         Act::Update(key) => {
             let (update, legacy) = meaning.update.unwrap_or_default();
-            if update.set_bytes() > crate::model::limits::ITEM_BYTES_MAX {
+            if update.set_bytes() > watertable_core::model::limits::ITEM_BYTES_MAX {
                 return Err(Error::Invalid(Refused::TooLarge.to_string()).into());
             }
             target.refuse_empty_keys(&update)?;

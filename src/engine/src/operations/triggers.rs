@@ -3,17 +3,19 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use futures::future::join_all;
-
-use super::tables;
-use crate::{
+use watertable_core::{
     access::ItemAccess,
     catalog::{Catalog, SettingsChange, ShardKey, ShardProgress, StartAsked, Streams, Trigger, Trouble},
     delivery::{Destination, Settings},
+    model::id::{NodeId, TriggerId},
+    stream::{SequenceNumber, ShardId, StreamArn},
+};
+
+use super::tables;
+use crate::{
     feeds::{Failed, Redriven, StartTrigger},
     guard::{Guarded, Verb},
-    model::id::{NodeId, TriggerId},
     node::Error,
-    stream::{SequenceNumber, ShardId, StreamArn},
     telemetry::FunctionCall,
 };
 
@@ -165,7 +167,7 @@ pub async fn lag_ms(
     node: &Guarded,
     arn: &StreamArn,
     shard: ShardId,
-    next: Option<crate::stream::Cursor>,
+    next: Option<watertable_core::stream::Cursor>,
 ) -> Option<u64> {
     let mut read = tokio::time::timeout(LAG_PATIENCE, node.records(arn, shard, next, 1, 0)).await;
     if matches!(read, Ok(Err(Error::Trimmed))) {

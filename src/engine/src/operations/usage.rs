@@ -3,15 +3,17 @@
 use std::collections::BTreeSet;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
+use watertable_core::{
+    access::ItemAccess,
+    expression::Subject,
+    model::{AttributeValue, Item, lookup::Entries, outline_of_item},
+    partition::Returns,
+};
 
 use super::{items::Target, parameters::Meaning};
 use crate::{
-    access::ItemAccess,
-    expression::Subject,
     guard::{Guarded, Verb},
-    model::{AttributeValue, Item, lookup::Entries, outline_of_item},
     node::Error,
-    partition::Returns,
 };
 
 /// The attributes that the expressions of a request name.

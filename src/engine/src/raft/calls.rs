@@ -5,11 +5,12 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use crate::{
-    log::Log,
+use watertable_core::{
     model::id::GroupId,
     partition::{self, Calls, entry},
 };
+
+use crate::log::Log;
 
 /// Log entries per read when a replica starts. The log is read from its end backwards.
 const ENTRIES: u64 = 16;

@@ -125,10 +125,8 @@ mod tests {
     use tokio::time::{Instant, sleep_until};
 
     use super::*;
-    use crate::{
-        model::id::Position,
-        raft::type_config::{Entry, log_id, vote},
-    };
+    use crate::raft::type_config::{Entry, log_id, vote};
+    use watertable_core::model::id::Position;
 
     /// Takes requests that come at these times, ms, with or without an entry. Returns when which of them is sent.
     async fn sent((is_steady, is_unread): (bool, bool), requests: &[(u64, bool)]) -> Vec<(u128, u64)> {

@@ -22,6 +22,8 @@ use openraft::{
     vote::leader_id_std::CommittedLeaderId,
 };
 use tokio::{sync::oneshot, time::Instant};
+use watertable_core::model::id::{GroupId, NodeId, Position};
+use watertable_wire::rpc::wire::peer::{self, message::Body};
 
 use super::{
     commits::Reads,
@@ -36,13 +38,7 @@ use super::{
     status::{Role, Status},
     type_config::{Outcome, Proposal, SnapshotMeta, TypeConfig, log_id, position, vote},
 };
-use crate::{
-    model::id::{GroupId, NodeId, Position},
-    rpc::{
-        Answer, Peers,
-        wire::peer::{self, message::Body},
-    },
-};
+use crate::peers::{Answer, Peers};
 
 /// Timing of a group.
 #[derive(Clone, Copy, Debug)]

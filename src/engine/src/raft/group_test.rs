@@ -1,11 +1,13 @@
 //! Tests of when a member has failed, how it gives up leadership, and when it sleeps.
 
+use watertable_core::model::{HashRange, id::TableId};
+use watertable_wire::rpc::{Secret, TcpConnector};
+
 use super::*;
 use crate::{
     log::{self, Log, MemoryFiles, Writing},
-    model::{HashRange, id::TableId},
+    peers::Self_,
     raft::{machine::PartitionMachine, type_config::Entry},
-    rpc::{Secret, Self_, TcpConnector},
     storage::MemoryItems,
 };
 

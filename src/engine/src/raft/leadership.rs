@@ -4,9 +4,9 @@ use openraft::{
     ServerState, async_runtime::watch::WatchReceiver, metrics::RaftServerMetrics,
     type_config::alias::WatchReceiverOf,
 };
+use watertable_core::model::id::NodeId;
 
 use super::type_config::TypeConfig;
-use crate::model::id::NodeId;
 
 /// Watches who leads a group.
 #[derive(Clone)]

@@ -15,16 +15,13 @@ use openraft::{
     storage::{IOFlushed, RaftLogStorage},
 };
 use tokio::sync::{oneshot, watch};
+use watertable_core::model::id::{GroupId, NodeId, Position};
 
 use super::type_config::{
     Entry, LogId, Members, Proposal, TypeConfig, Vote, decode_entry, decode_vote, encode_entry, encode_vote,
     log_id, position, vote,
 };
-use crate::{
-    log::Log,
-    model::id::{GroupId, NodeId, Position},
-    storage::aside,
-};
+use crate::{log::Log, storage::aside};
 
 /// Bytes of entries per replication message: well below the limit of an RPC.
 const READ_BYTES: usize = 2 * 1024 * 1024;

@@ -12,11 +12,11 @@ use openraft::{
     type_config::alias::SnapshotOf,
 };
 use tempfile::TempDir;
+use watertable_core::model::id::Position;
 
 use super::*;
 use crate::{
     log::{Options, StdFiles},
-    model::id::Position,
     raft::{
         Outcome,
         type_config::{SnapshotMeta, StoredMembership},

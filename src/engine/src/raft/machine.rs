@@ -11,6 +11,16 @@ use openraft::{
 };
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
+use watertable_core::{
+    catalog::{self, Catalog},
+    model::{
+        HashRange,
+        format::{self, Unreadable},
+        format1,
+        id::{GroupId, Position, TableId},
+    },
+    partition::{self, Batch, Calls, Indexing, Readers, entry},
+};
 
 use super::{
     calls::{KnownCalls, calls_in},
@@ -21,15 +31,7 @@ use super::{
     },
 };
 use crate::{
-    catalog::{self, Catalog},
     log::{Lane, Log},
-    model::{
-        HashRange,
-        format::{self, Unreadable},
-        format1,
-        id::{GroupId, Position, TableId},
-    },
-    partition::{self, Batch, Calls, Indexing, Readers, entry},
     storage::{CatalogStore, Items, ItemsView, aside},
 };
 

@@ -20,6 +20,8 @@ use openraft::{
         TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
+use watertable_core::model::id::{GroupId, NodeId};
+use watertable_wire::rpc::wire::peer::{OfferSnapshotRequest, message::Body};
 
 use super::{
     commits::Telling,
@@ -28,13 +30,7 @@ use super::{
     snapshot::Received,
     type_config::{TypeConfig, Vote},
 };
-use crate::{
-    model::id::{GroupId, NodeId},
-    rpc::{
-        Error, Peers,
-        wire::peer::{OfferSnapshotRequest, message::Body},
-    },
-};
+use crate::peers::{Error, Peers};
 
 /// Most append requests in flight to one replica.
 const PIPELINE: usize = 32;

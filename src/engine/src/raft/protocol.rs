@@ -8,12 +8,10 @@ use openraft::{
         TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
+use watertable_core::model::id::Position;
+use watertable_wire::rpc::wire::peer::{self, append_answer};
 
 use super::type_config::{LogId, TypeConfig, Vote, decode_entry, encode_entry, log_id, position, vote};
-use crate::{
-    model::id::Position,
-    rpc::wire::peer::{self, append_answer},
-};
 
 pub(super) fn vote_out(vote: &Vote) -> peer::VoteState {
     peer::VoteState { term: vote.leader_id.term, node: vote.leader_id.voted_for, committed: vote.committed }

@@ -21,9 +21,9 @@ use std::{
 };
 
 use tokio::time::Instant;
+use watertable_core::model::id::{NodeId, Position};
 
 use super::Group;
-use crate::model::id::{NodeId, Position};
 
 /// Whether a member sleeps, and what that depends on.
 pub(super) struct Sleep {

@@ -11,17 +11,19 @@ use std::{
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-
-use super::type_config::Members;
-use crate::{
-    encryption::Sealer,
-    log::{File, Files},
+use watertable_core::{
     model::{
         format,
         id::{GroupId, Position},
     },
     partition::Span,
-    rpc::wire::peer::{SnapshotChunk, StoredItem},
+};
+use watertable_wire::rpc::wire::peer::{SnapshotChunk, StoredItem};
+
+use super::type_config::Members;
+use crate::{
+    encryption::Sealer,
+    log::{File, Files},
     storage::{self, ItemsView},
 };
 

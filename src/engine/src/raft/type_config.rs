@@ -11,8 +11,7 @@ use openraft::{
     vote::leader_id_std,
 };
 use serde::{Deserialize, Serialize};
-
-use crate::{
+use watertable_core::{
     catalog,
     model::{format, format1, id::Position},
 };

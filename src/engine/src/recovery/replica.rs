@@ -8,20 +8,22 @@ use std::{
 };
 
 use bytes::Bytes;
-
-use crate::{
+use watertable_core::{
     catalog::Partition,
-    log::Log,
     model::id::GroupId,
-    node::time_of,
     partition::{
         Control, Space, Span, Traces, View, Visit,
         entry::{self, Body, Entry},
         range_of,
     },
+    stream::last_before,
+};
+
+use crate::{
+    log::Log,
+    node::time_of,
     raft::{are_items_ahead, state_in},
     storage::{self, Items},
-    stream::last_before,
 };
 
 /// Bytes of log that are read at once.

@@ -15,9 +15,7 @@ use std::{
 };
 
 use bytes::Bytes;
-
-use super::replica::Replica;
-use crate::{
+use watertable_core::{
     catalog::Catalog,
     model::{
         Item, TableName,
@@ -29,6 +27,8 @@ use crate::{
         item_key, read_lock, table_and_hash,
     },
 };
+
+use super::replica::Replica;
 
 /// How many transactions that lack a step are examined. It bounds the memory.
 const SUSPECTS_MAX: usize = 100_000;

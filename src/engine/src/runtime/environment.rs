@@ -14,12 +14,12 @@ use futures::{
     stream::{self, BoxStream},
 };
 use tokio::net::TcpListener;
+use watertable_wire::rpc::{Connector, Io, Remote, TcpConnector};
 
 use crate::{
     encryption::Encryption,
     log::{Files, MemoryFiles, StdFiles, Writing},
     platform,
-    rpc::{Connector, Io, Remote, TcpConnector},
     storage::{self, CatalogStore, Engine, Items, MemoryItems},
 };
 

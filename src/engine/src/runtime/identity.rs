@@ -4,13 +4,11 @@
 use std::{io, path::Path};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use watertable_core::model::id::NodeId;
+use watertable_wire::rpc::{Secret, Secrets};
 
 use super::Environment;
-use crate::{
-    log::Files,
-    model::id::NodeId,
-    rpc::{Secret, Secrets},
-};
+use crate::log::Files;
 
 /// A node's identity. Written when the node founds or joins a cluster, and when its secret changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

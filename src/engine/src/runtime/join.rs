@@ -4,16 +4,14 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::time::{Instant, timeout};
 use tonic::{Code, Request};
+use watertable_core::model::{format, id::NodeId};
+use watertable_wire::rpc::{
+    Connector, Presenting, Secret, Secrets, channel, connect_error, describe_connect_error, is_of_tls,
+    wire::peer::{JoinRequest, JoinResponse, peer_client::PeerClient},
+};
 
 use super::Identity;
-use crate::{
-    model::{format, id::NodeId},
-    rpc::{
-        Connector, Presenting, Secret, Secrets, channel, connect_error, describe_connect_error, is_of_tls,
-        wire::peer::{JoinRequest, JoinResponse, peer_client::PeerClient},
-    },
-    tls::{Invitation, connector_with},
-};
+use crate::tls::{Invitation, connector_with};
 
 /// How long a node tries to join its cluster.
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -12,16 +12,13 @@ use hyper::{
     header::{HeaderName, HeaderValue},
 };
 use serde_json::{Value, json};
+use watertable_core::access::{Credentials, Unsigned};
 
 use super::{
     Envelope, Environment, MasterKeys,
     master_key::{Failure, variable},
 };
-use crate::{
-    access::{Credentials, Unsigned},
-    encryption::MasterKey,
-    rpc::HttpClient,
-};
+use crate::{encryption::MasterKey, http_client::HttpClient};
 
 /// How long one call may take.
 const TIMEOUT: Duration = Duration::from_secs(15);

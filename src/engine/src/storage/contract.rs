@@ -7,11 +7,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tempfile::TempDir;
+use watertable_core::{
+    model::id::GroupId,
+    partition::{Batch, Span, View},
+};
 
 use super::{Engine, Error, Items, MemoryItems, Opened, open};
 use crate::encryption::Encryption;
-use crate::model::id::GroupId;
-use crate::partition::{Batch, Span, View};
 
 pub(super) const CACHE_BYTES: u64 = 4 * 1024 * 1024;
 pub(super) const ONE: GroupId = GroupId(1);

@@ -4,14 +4,16 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
+use watertable_core::partition::Visit;
 
-use super::fjall::Fjall;
-use super::memory::{Memory, MemoryView};
-use super::redb::Redb;
-use super::rounds::{Rounds, RoundsView};
-use super::sled::{Sled, SledView};
-use super::{Error, Reclaimed, Trouble};
-use crate::partition::Visit;
+use super::{
+    Error, Reclaimed, Trouble,
+    fjall::Fjall,
+    memory::{Memory, MemoryView},
+    redb::Redb,
+    rounds::{Rounds, RoundsView},
+    sled::{Sled, SledView},
+};
 
 /// Tests write less than nodes do, so there everything is smaller.
 pub(super) const SCALE: usize = if cfg!(test) { 64 } else { 1 };

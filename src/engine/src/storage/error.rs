@@ -2,8 +2,9 @@
 
 use std::path::PathBuf;
 
+use watertable_core::model::id::GroupId;
+
 use super::Engine;
-use crate::model::id::GroupId;
 
 /// Why an operation on the item store failed.
 #[derive(Debug, thiserror::Error)]

@@ -4,6 +4,11 @@
 //!
 //! One keyspace holds everything, because items and states must become visible at the same moment.
 
+pub(super) mod levels;
+pub(super) mod merger;
+pub(super) mod reaper;
+pub(super) mod writeback;
+
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,19 +16,23 @@ use std::time::Duration;
 use ::fjall::config::{BlockSizePolicy, BloomConstructionPolicy, FilterPolicy, FilterPolicyEntry};
 use ::fjall::{AbstractTree, Database, Keyspace, KeyspaceCreateOptions, LsmError};
 use bytes::Bytes;
+use watertable_core::partition::Visit;
 
-use super::disk::Bounds;
-use super::error::Damage;
-use super::levels::{Levels, Published};
-use super::merger::{Merger, strategy};
-use super::open::sync_names;
-use super::reaper::Reaper;
-use super::recent::Runs;
-use super::rounds::{Tables, TablesView, Urgency};
-use super::space::FreeBytes;
-use super::writeback::Writeback;
-use super::{Error, Reclaimed, Trouble};
-use crate::partition::Visit;
+use self::{
+    levels::{Levels, Published},
+    merger::{Merger, strategy},
+    reaper::Reaper,
+    writeback::Writeback,
+};
+use super::{
+    Error, Reclaimed, Trouble,
+    disk::Bounds,
+    error::Damage,
+    open::sync_names,
+    recent::Runs,
+    rounds::{Tables, TablesView, Urgency},
+    space::FreeBytes,
+};
 
 /// Tables not yet merged into the tree's levels. Every read looks into all of them, so beyond this number the next
 /// round waits for merging.

@@ -3,8 +3,7 @@
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
 use bytes::Bytes;
-
-use crate::{model::id::GroupId, partition::Span};
+use watertable_core::{model::id::GroupId, partition::Span};
 
 /// A range of item keys.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use watertable_core::{
+    model::id::GroupId,
+    partition::{Batch, Span, View},
+};
 
 use super::Error;
-use crate::model::id::GroupId;
-use crate::partition::{Batch, Span, View};
 
 /// The items of all groups of a node, and each group's state. Reading it directly ([`View`]) reads the live items: a
 /// single `get` or `range` sees only whole batches, but there may be a commit between two of them.

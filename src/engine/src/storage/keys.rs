@@ -15,9 +15,9 @@
 use std::ops::Bound;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use watertable_core::model::id::GroupId;
 
 use super::hidden::KeyRange;
-use crate::model::id::GroupId;
 
 const ITEM: u8 = b'i';
 const STATE: u8 = b's';

@@ -5,11 +5,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
+use watertable_core::partition::Visit;
 
-use super::disk::{Bounds, Disk, Writes};
-use super::store::Store;
-use super::{Error, Items};
-use crate::partition::Visit;
+use super::{
+    Error, Items,
+    disk::{Bounds, Disk, Writes},
+    store::Store,
+};
 
 /// Items in memory. The test holds this handle; the process under test uses [`items`](Self::items).
 #[derive(Clone)]

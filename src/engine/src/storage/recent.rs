@@ -11,9 +11,9 @@ use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use watertable_core::partition::Visit;
 
 use super::disk::{Bounds, SCALE, Writes};
-use crate::partition::Visit;
 
 /// A run with this many entries is large.
 const LARGE_ENTRIES: usize = 1024 / SCALE;

@@ -6,6 +6,9 @@
 //!
 //! After a failed read or write, redb refuses everything until it is opened again.
 
+pub(super) mod copy;
+pub(super) mod sealed;
+
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -18,22 +21,26 @@ use ::redb::{
     WriteTransaction, backends::FileBackend,
 };
 use bytes::Bytes;
-
-use super::disk::{Bounds, SCALE};
-use super::error::Damage;
-use super::keys::parse_item;
-use super::open::sync_names;
-use super::recent::Runs;
-use super::redb_copy::{FileCopy, Temporary};
-use super::rounds::{Tables, TablesView, Urgency};
-use super::sealed::Sealed;
-use super::space::FreeBytes;
-use super::{Error, Reclaimed, Trouble};
-use crate::{
-    encryption::Encryption,
+use watertable_core::{
     model::id::TableId,
     partition::{Visit, table_and_hash},
 };
+
+use self::{
+    copy::{FileCopy, Temporary},
+    sealed::Sealed,
+};
+use super::{
+    Error, Reclaimed, Trouble,
+    disk::{Bounds, SCALE},
+    error::Damage,
+    keys::parse_item,
+    open::sync_names,
+    recent::Runs,
+    rounds::{Tables, TablesView, Urgency},
+    space::FreeBytes,
+};
+use crate::encryption::Encryption;
 
 pub(super) const TABLE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("items");
 

@@ -12,13 +12,15 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
+use watertable_core::partition::Visit;
 
-use super::aside::{Reads, aside};
-use super::disk::{Bounds, SCALE, Writes};
-use super::open::DirectoryLock;
-use super::recent::{Recent, Runs};
-use super::{Error, Reclaimed, Trouble};
-use crate::partition::Visit;
+use super::{
+    Error, Reclaimed, Trouble,
+    aside::{Reads, aside},
+    disk::{Bounds, SCALE, Writes},
+    open::DirectoryLock,
+    recent::{Recent, Runs},
+};
 
 /// This much collects before it is written to tables. As much again may collect meanwhile. Beyond that commits are slowed
 /// down, and at twice as much they wait.

@@ -1,6 +1,9 @@
 //! Items on sled: a B+ tree on a log. sled 0.34 has no views, so they are made here: while a view is open,
 //! every write first notes what it overwrites (`undo`), and the view reads the live tree through its notes.
 
+pub(super) mod blobs;
+pub(super) mod undo;
+
 use std::fs::{File, TryLockError};
 use std::ops::Bound;
 use std::path::Path;
@@ -8,15 +11,19 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockRea
 use std::time::Duration;
 
 use bytes::Bytes;
+use watertable_core::partition::Visit;
 
-use super::aside::{Reads, aside};
-use super::blobs::Blobs;
-use super::disk::{Bounds, Writes};
-use super::error::Damage;
-use super::open::{DirectoryLock, sync_names};
-use super::undo::{Page, Undos};
-use super::{Error, Trouble};
-use crate::partition::Visit;
+use self::{
+    blobs::Blobs,
+    undo::{Page, Undos},
+};
+use super::{
+    Error, Trouble,
+    aside::{Reads, aside},
+    disk::{Bounds, Writes},
+    error::Damage,
+    open::{DirectoryLock, sync_names},
+};
 
 /// How many keys a view reads under the lock, at first and at most. Few: pages are often short, and writers wait.
 const PAGE_KEYS_MIN: usize = 8;

@@ -11,6 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use watertable_core::{model::id::GroupId, partition::Batch};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
@@ -24,7 +25,7 @@ use super::{
     space::FreeBytes,
     store::Store,
 };
-use crate::{log::polling::until, model::id::GroupId, partition::Batch};
+use crate::log::polling::until;
 
 const ITEM_BYTES: u64 = 2000;
 /// The groups that are removed. Those before and after them stay.

@@ -11,13 +11,18 @@ use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
+use watertable_core::{
+    model::id::GroupId,
+    partition::{Batch, Span, View, Visit},
+};
 
-use super::disk::{Disk, DiskView, Writes};
-use super::error::Damage;
-use super::hidden::{Hidden, KeyRange};
-use super::{Error, Items, ItemsView, Reclaimed, Trouble, keys};
-use crate::model::id::GroupId;
-use crate::partition::{Batch, Span, View, Visit};
+use super::{
+    Error, Items, ItemsView, Reclaimed, Trouble,
+    disk::{Disk, DiskView, Writes},
+    error::Damage,
+    hidden::{Hidden, KeyRange},
+    keys,
+};
 
 /// How many items are deleted in one write when a range is emptied.
 const EMPTY_BATCH_ITEMS: usize = 512;

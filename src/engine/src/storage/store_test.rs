@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use proptest::prelude::*;
+use watertable_core::{model::id::GroupId, partition::Batch};
 
-use super::contract::{Subject, all, read, span};
-use super::{Engine, ItemsView};
-use crate::model::id::GroupId;
-use crate::partition::Batch;
+use super::{
+    Engine, ItemsView,
+    contract::{Subject, all, read, span},
+};
 
 /// The number of groups. Each owns the keys that begin with its number.
 const GROUPS: u8 = 3;

@@ -6,8 +6,7 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-
-use crate::model::id::TriggerId;
+use watertable_core::model::id::TriggerId;
 
 /// Most triggers whose calls are kept: about 20 MiB at worst.
 const TRIGGERS_MAX: usize = 200;

@@ -5,8 +5,9 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
+use watertable_core::model::id::TableId;
+
 use super::counter;
-use crate::model::id::TableId;
 
 /// The counts. Only tables that exist get their own label, so clients cannot make up labels.
 #[derive(Default)]

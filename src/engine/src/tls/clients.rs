@@ -17,8 +17,7 @@ use tokio_rustls::rustls::{
         pem::{self, PemObject},
     },
 };
-
-use crate::catalog::{Authority, Private};
+use watertable_core::catalog::{Authority, Private};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// For how many days a certificate that a node makes is valid. Browsers refuse those for years.

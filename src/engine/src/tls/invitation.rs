@@ -11,9 +11,9 @@ use std::{fmt, str::FromStr, sync::Arc};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use ring::hmac;
 use serde::{Deserialize, Serialize};
+use watertable_wire::rpc::{Connector, Secret, Secrets, SecureConnector};
 
 use super::nodes::{PublicKey, connector_to, mac_key};
-use crate::rpc::{Connector, Secret, Secrets, SecureConnector};
 
 const PREFIX: &str = "wt1-";
 

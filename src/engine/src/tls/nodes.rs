@@ -8,9 +8,9 @@ use tokio_rustls::rustls::{
     ClientConfig, RootCertStore, ServerConfig, pki_types::PrivateKeyDer, server::WebPkiClientVerifier,
     version::TLS13,
 };
+use watertable_wire::rpc::{Connector, Secret, Secrets, SecureConnector};
 
 use super::clients::authority_named;
-use crate::rpc::{Connector, Secret, Secrets, SecureConnector};
 
 /// The name in the certificates of all nodes. No machine has it (RFC 6761).
 pub(super) const NAME: &str = "node.watertable.invalid";

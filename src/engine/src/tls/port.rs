@@ -11,12 +11,12 @@ use tokio::{
     sync::watch,
 };
 use tokio_rustls::{LazyConfigAcceptor, rustls::server::Acceptor};
+use watertable_wire::rpc::{Connector, Io, Remote, Secrets, SecureConnector};
 
 use super::{
     Certificate, CertificateSource,
     nodes::{Mutual, NAME},
 };
-use crate::rpc::{Connector, Io, Remote, Secrets, SecureConnector};
 
 /// The first byte of a connection with TLS: the content type of a handshake. Source: RFC 8446, 5.1.
 const HANDSHAKE: u8 = 22;

@@ -21,12 +21,14 @@ use prost::Message;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 use tonic::{Code, Status, metadata::AsciiMetadataValue};
+use watertable_core::model::limits::{BUNDLE_CALLS_MAX, BUNDLED_REQUEST_BYTES_MAX};
 
-use super::Client;
-use super::method::{Intent, Method};
-use super::pool::Node;
-use super::retry::{Failure, Sent};
-use crate::model::limits::{BUNDLE_CALLS_MAX, BUNDLED_REQUEST_BYTES_MAX};
+use super::{
+    Client,
+    method::{Intent, Method},
+    pool::Node,
+    retry::{Failure, Sent},
+};
 use crate::rpc::wire::v1::{self, BundledOperation};
 
 /// The task of a bundle keeps the time limit, unless its runtime stands still. So much later, callers give up by themselves.

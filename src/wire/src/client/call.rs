@@ -11,16 +11,18 @@ use tonic::client::Grpc;
 use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder, Streaming};
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Request, Status};
+use watertable_core::model::{Item, ItemKey, KeySchema, TableName};
 
-use super::Client;
-use super::bundles::{Leader, Leaders};
-use super::error::Error;
-use super::map::{MAP_AGE_MIN, MAP_LIFE, PartitionMap};
-use super::method::{Intent, Method};
-use super::pool::{MESSAGE_BYTES_MAX, Node};
-use super::retry::{self, Decision, Failure, Sent};
-use super::subscribe::wall_ms;
-use crate::model::{Item, ItemKey, KeySchema, TableName};
+use super::{
+    Client,
+    bundles::{Leader, Leaders},
+    error::Error,
+    map::{MAP_AGE_MIN, MAP_LIFE, PartitionMap},
+    method::{Intent, Method},
+    pool::{MESSAGE_BYTES_MAX, Node},
+    retry::{self, Decision, Failure, Sent},
+    subscribe::wall_ms,
+};
 use crate::rpc::{connect_error, describe_connect_error, wire::v1};
 
 /// Longest wait for a partition map. Short, because the map is only a hint.

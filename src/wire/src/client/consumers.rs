@@ -10,16 +10,12 @@ use prost::Message;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
+use watertable_core::model::{Item, TableName};
 
-use super::call::Target;
-use super::error::Error;
-use super::items::decode;
-use super::method::Method;
-use super::pool::Node;
-use super::reopening::Reopening;
-use super::retry::Failure;
-use super::{Client, Record};
-use crate::model::{Item, TableName};
+use super::{
+    Client, Record, call::Target, error::Error, items::decode, method::Method, pool::Node,
+    reopening::Reopening, retry::Failure,
+};
 use crate::rpc::wire::v1::{self, consume_request, consume_response};
 
 pub use v1::{

@@ -2,10 +2,9 @@
 
 use tonic::{Code, Status};
 use tonic_types::StatusExt;
+use watertable_core::model::Item;
 
-use super::method::Intent;
-use super::retry::Sent;
-use crate::model::Item;
+use super::{method::Intent, retry::Sent};
 
 const CONDITION_FAILED: &str = "ConditionalCheckFailedException";
 

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use watertable_core::model::{AttributeName, AttributeValue, Item};
+
 use super::error::{Error, Kind};
-use crate::model::{AttributeName, AttributeValue, Item};
-use crate::rpc::item::value_to_wire;
-use crate::rpc::wire::v1;
+use crate::rpc::{item::value_to_wire, wire::v1};
 
 /// An expression: a condition, filter, key condition, update or projection. Only the cluster parses and checks it.
 ///

@@ -2,13 +2,16 @@
 
 use std::time::Duration;
 
-use super::call::Target;
-use super::error::Error;
-use super::method::Method;
-use super::table::{attribute_from_wire, attribute_to_wire};
-use super::tables::described;
-use super::{Client, IndexKind, IndexStatus, Table};
-use crate::model::{AttributeName, KeyAttribute, KeySchema, Projected, TableName};
+use watertable_core::model::{AttributeName, KeyAttribute, KeySchema, Projected, TableName};
+
+use super::{
+    Client, IndexKind, IndexStatus, Table,
+    call::Target,
+    error::Error,
+    method::Method,
+    table::{attribute_from_wire, attribute_to_wire},
+    tables::described,
+};
 use crate::rpc::wire::v1;
 
 /// A secondary index: finds the items of a table by other attributes than its key. It has an entry for each item that has
@@ -193,7 +196,7 @@ impl Client {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::KeyType;
+    use watertable_core::model::KeyType;
 
     #[test]
     fn indexes_survive_the_wire() {

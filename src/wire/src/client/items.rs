@@ -1,16 +1,17 @@
 //! Reading and writing single items, and batches of them.
 
 use tokio::time::Instant;
+use watertable_core::model::{Item, TableName};
 
-use super::call::Target;
-use super::error::{Answer, Error, Kind};
-use super::expression::Expression;
-use super::method::Method;
-use super::retry;
-use super::{Client, ConsumedCapacity, ReturnConsumedCapacity, ReturnValues, requests};
-use crate::model::{Item, TableName};
-use crate::rpc::item::Item as WireItem;
-use crate::rpc::wire::v1;
+use super::{
+    Client, ConsumedCapacity, ReturnConsumedCapacity, ReturnValues,
+    call::Target,
+    error::{Answer, Error, Kind},
+    expression::Expression,
+    method::Method,
+    requests, retry,
+};
+use crate::rpc::{item::Item as WireItem, wire::v1};
 
 /// Options of a write.
 #[derive(Clone, Debug, Default)]

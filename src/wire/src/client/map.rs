@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
-
-use crate::model::KeySchema;
+use watertable_core::model::KeySchema;
 
 /// Age at which a map is renewed.
 pub(super) const MAP_LIFE: Duration = Duration::from_secs(10);
@@ -39,7 +38,7 @@ impl<N> PartitionMap<N> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{AttributeName, KeyAttribute, KeyType};
+    use watertable_core::model::{AttributeName, KeyAttribute, KeyType};
 
     #[test]
     fn each_hash_has_the_leader_of_its_range() {

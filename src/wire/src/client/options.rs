@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use crate::{
-    access::Credentials,
-    rpc::{Authorities, Secret},
-};
+use watertable_core::access::Credentials;
+
+use crate::rpc::{Authorities, Secret};
 
 /// Options of a client.
 #[derive(Clone, Debug)]

@@ -2,14 +2,17 @@
 
 use bytes::Bytes;
 use prost::Message;
+use watertable_core::model::Item;
 
-use super::call::Target;
-use super::error::Error;
-use super::expression::Expression;
-use super::items::{BatchWrite, ReadOptions, WriteOptions};
-use super::method::Method;
-use super::{Client, ReturnConsumedCapacity, TableName, requests};
-use crate::model::Item;
+use super::{
+    Client, ReturnConsumedCapacity, TableName,
+    call::Target,
+    error::Error,
+    expression::Expression,
+    items::{BatchWrite, ReadOptions, WriteOptions},
+    method::Method,
+    requests,
+};
 use crate::rpc::wire::v1;
 
 /// An encoded request.

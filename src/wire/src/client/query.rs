@@ -1,16 +1,13 @@
 //! Reading many items page by page: those with one partition key, or a whole table.
 
 use futures::Stream;
+use watertable_core::model::{Item, ItemKey, TableName};
 
-use super::call::Target;
-use super::error::Error;
-use super::expression::Expression;
-use super::items::decode;
-use super::method::Method;
-use super::{Client, ConsumedCapacity, ReturnConsumedCapacity, Select, requests};
-use crate::model::{Item, ItemKey, TableName};
-use crate::rpc::item::Item as WireItem;
-use crate::rpc::wire::v1;
+use super::{
+    Client, ConsumedCapacity, ReturnConsumedCapacity, Select, call::Target, error::Error,
+    expression::Expression, items::decode, method::Method, requests,
+};
+use crate::rpc::{item::Item as WireItem, wire::v1};
 
 /// Which items with one partition key to read.
 #[derive(Clone, Debug, Default)]

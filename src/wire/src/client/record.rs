@@ -3,10 +3,9 @@
 use std::cmp::Ordering;
 use std::fmt;
 
-use super::EventName;
-use super::error::Error;
-use super::items::decode;
-use crate::model::Item;
+use watertable_core::model::Item;
+
+use super::{EventName, error::Error, items::decode};
 use crate::rpc::wire::v1;
 
 /// One change of one item.

@@ -1,11 +1,13 @@
 //! Builds the request messages.
 
-use super::error::Error;
-use super::expression::{Expression, Placeholders};
-use super::{BatchGet, BatchWrite, Query, ReadOptions, Scan, WriteOptions};
-use crate::model::{Item, TableName};
-use crate::rpc::item::Item as WireItem;
-use crate::rpc::wire::v1;
+use watertable_core::model::{Item, TableName};
+
+use super::{
+    BatchGet, BatchWrite, Query, ReadOptions, Scan, WriteOptions,
+    error::Error,
+    expression::{Expression, Placeholders},
+};
+use crate::rpc::{item::Item as WireItem, wire::v1};
 
 /// Whether to return the existing item if the condition fails, as the wire value.
 fn on_failure(options: &WriteOptions) -> i32 {

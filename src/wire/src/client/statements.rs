@@ -1,14 +1,11 @@
 //! PartiQL statements.
 
-use super::Client;
-use super::call::Target;
-use super::error::Error;
-use super::items::decode;
-use super::method::Method;
-use super::transactions::refuse_cancelled;
-use crate::model::{AttributeValue, Item};
-use crate::rpc::item::value_to_wire;
-use crate::rpc::wire::v1;
+use watertable_core::model::{AttributeValue, Item};
+
+use super::{
+    Client, call::Target, error::Error, items::decode, method::Method, transactions::refuse_cancelled,
+};
+use crate::rpc::{item::value_to_wire, wire::v1};
 
 /// A PartiQL statement, such as `SELECT * FROM airports WHERE iata = ?`.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -1,11 +1,11 @@
 //! Streams, their shards, and reading a shard page by page.
 
-use super::call::Target;
-use super::error::Error;
-use super::method::Method;
-use super::table::key_from_wire;
-use super::{Client, Record, SequenceNumber, StreamStatus, StreamViewType};
-use crate::model::{KeySchema, TableName};
+use watertable_core::model::{KeySchema, TableName};
+
+use super::{
+    Client, Record, SequenceNumber, StreamStatus, StreamViewType, call::Target, error::Error, method::Method,
+    table::key_from_wire,
+};
 use crate::rpc::wire::v1;
 
 /// A stream in a list.

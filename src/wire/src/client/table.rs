@@ -1,9 +1,11 @@
 //! Descriptions of tables, and their wire format.
 
-use super::error::Error;
-use super::{Index, StreamViewType, TableIndex, TableStatus};
-use crate::model::id::{GroupId, NodeId};
-use crate::model::{AttributeName, HashRange, KeyAttribute, KeySchema, KeyType, TableName};
+use watertable_core::model::{
+    AttributeName, HashRange, KeyAttribute, KeySchema, KeyType, TableName,
+    id::{GroupId, NodeId},
+};
+
+use super::{Index, StreamViewType, TableIndex, TableStatus, error::Error};
 use crate::rpc::wire::v1;
 
 /// A table to be created.

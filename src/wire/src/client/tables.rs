@@ -3,13 +3,15 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
+use watertable_core::model::{AttributeName, TableName};
 
-use super::call::Target;
-use super::error::{Error, Kind};
-use super::method::Method;
-use super::table::key_to_wire;
-use super::{Client, ClusterStatus, Index, NewTable, StreamViewType, Table, TableStatus};
-use crate::model::{AttributeName, TableName};
+use super::{
+    Client, ClusterStatus, Index, NewTable, StreamViewType, Table, TableStatus,
+    call::Target,
+    error::{Error, Kind},
+    method::Method,
+    table::key_to_wire,
+};
 use crate::rpc::wire::v1;
 
 /// Pauses between two checks of a table.

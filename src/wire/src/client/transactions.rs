@@ -1,15 +1,17 @@
 //! Transactions: several items written or read together, all or nothing.
 
-use super::Client;
-use super::call::Target;
-use super::consumers::ConsumedBatch;
-use super::error::{Answer, Error, Kind};
-use super::expression::{Expression, Placeholders};
-use super::items::decode;
-use super::method::Method;
-use crate::model::{Item, TableName};
-use crate::rpc::item::Item as WireItem;
-use crate::rpc::wire::v1;
+use watertable_core::model::{Item, TableName};
+
+use super::{
+    Client,
+    call::Target,
+    consumers::ConsumedBatch,
+    error::{Answer, Error, Kind},
+    expression::{Expression, Placeholders},
+    items::decode,
+    method::Method,
+};
+use crate::rpc::{item::Item as WireItem, wire::v1};
 
 const CANCELLED: &str = "TransactionCanceledException";
 /// The reason for an acknowledgement that comes too late.

@@ -1,10 +1,8 @@
 //! Triggers: functions that are fed by the streams of a table. The types are those of the wire protocol.
 
-use super::Client;
-use super::call::Target;
-use super::error::Error;
-use super::method::Method;
-use crate::model::TableName;
+use watertable_core::model::TableName;
+
+use super::{Client, call::Target, error::Error, method::Method};
 use crate::rpc::wire::v1;
 
 pub use v1::{

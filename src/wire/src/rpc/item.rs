@@ -16,11 +16,15 @@ use std::mem;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::encoding::{self, DecodeContext, WireType};
 use prost::{DecodeError, Message};
+use watertable_core::model::{
+    self, AttributeValue, Builder, EncodedItem, Error, KeyType, Number, SharedValue, codec,
+    limits::NESTING_MAX,
+};
 
-use super::wire::v1;
-use super::wire::v1::attribute_value::{self as wire, Value};
-use crate::model::limits::NESTING_MAX;
-use crate::model::{self, AttributeValue, Builder, EncodedItem, Error, KeyType, Number, SharedValue, codec};
+use super::wire::v1::{
+    self,
+    attribute_value::{self as wire, Value},
+};
 
 /// The bytes of a message `watertable.v1.Item`. Equality is of bytes: two encodings of one item differ.
 #[derive(Clone, Default)]

@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
+use watertable_core::model::AttributeName;
 
 use super::*;
-use crate::model::AttributeName;
 use samples::{SAMPLE, items, nested_lists, sample, values, wire_byte};
 
-#[path = "../model/samples_test.rs"]
-mod samples;
+use watertable_core::model::samples;
 
 /// The message as prost would generate it.
 #[derive(Clone, PartialEq, prost::Message)]

@@ -8,8 +8,7 @@ use tonic::{
     metadata::{Ascii, MetadataValue},
     service::Interceptor,
 };
-
-use crate::catalog::Rotation;
+use watertable_core::catalog::Rotation;
 
 /// The secret of a cluster. Every call from node to node carries it. It is stored in files and never logged.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]

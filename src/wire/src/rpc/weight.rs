@@ -96,13 +96,11 @@ mod tests {
     use prost::{Message, Name};
 
     use super::*;
-    use crate::{
-        model::{AttributeValue, Item as ModelItem},
-        rpc::{
-            item::{Item, value_to_wire},
-            wire::v1,
-        },
+    use crate::rpc::{
+        item::{Item, value_to_wire},
+        wire::v1,
     };
+    use watertable_core::model::{AttributeValue, Item as ModelItem};
 
     fn is_taken<M: Message + Name>(message: &M) -> bool {
         check(M::PACKAGE, M::NAME, &message.encode_to_vec()).is_ok()
@@ -138,7 +136,7 @@ mod tests {
             expression_attribute_values: values,
             ..Default::default()
         }));
-        let name = crate::model::AttributeName::parse("v").expect("a name");
+        let name = watertable_core::model::AttributeName::parse("v").expect("a name");
         let item =
             Item::encode(&ModelItem::from(std::collections::BTreeMap::from([(name, nulls(2_000_000))])));
         assert!(

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
-
-use crate::{node::Error, rpc::wire::v1};
+use watertable_engine::node::Error;
+use watertable_wire::rpc::wire::v1;
 
 /// A message that replaces a request of 0.1.
 pub(super) trait FromFormer: Sized {

@@ -1,8 +1,7 @@
 //! The responses of version 0.1, made from the messages of `watertable.v1`. Each function also gets the request.
 
 use serde_json::{Value, json};
-
-use crate::rpc::wire::v1::{self, consumer_shard::Phase};
+use watertable_wire::rpc::wire::v1::{self, consumer_shard::Phase};
 
 pub(super) fn cluster_status<R>(_: &R, status: v1::GetClusterStatusResponse) -> Value {
     json!({

@@ -4,9 +4,10 @@ use std::io;
 
 use indicatif::ProgressBar;
 use tokio::sync::{mpsc, oneshot};
+use watertable_engine::import::{self, Entry, Event, Options, Source};
 
-use super::{super::Error, writer::weight};
-use crate::import::{self, Entry, Event, Options, Source};
+use super::writer::weight;
+use crate::cli::Error;
 
 /// Events pass between the threads together, up to this many or this much memory.
 const CHUNK_EVENTS: usize = 100;

@@ -3,9 +3,9 @@
 use std::{fs::File, io::Write, path::PathBuf, sync::Arc};
 
 use indicatif::ProgressBar;
+use watertable_engine::import::Origin;
 
-use super::super::Error;
-use crate::import::Origin;
+use crate::cli::Error;
 
 /// Bad entries. Their file is created for the first.
 pub(super) struct Rejects {

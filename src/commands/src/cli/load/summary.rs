@@ -4,15 +4,13 @@ use std::io;
 
 use serde_json::{Value, json};
 use tokio::time::Instant;
+use watertable_core::model::{ItemKey, TableName};
+use watertable_engine::import::{Change, Column, Duplicates};
 
-use super::super::{
+use crate::cli::{
     Output,
     json::Form,
     output::{print_json, print_line},
-};
-use crate::{
-    import::{Change, Column, Duplicates},
-    model::{ItemKey, TableName},
 };
 
 /// How many items a dry run shows.

@@ -6,13 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::task::JoinSet;
-
-use super::{super::Error, rejects::Rejects, summary::Summary};
-use crate::{
-    client::{self, BatchWrite, Client, Table},
-    import::{Change, Origin},
-    model::{AttributeName, AttributeValue, Item, ItemKey, TableName, limits::BATCH_WRITE_ITEMS_MAX},
+use watertable_core::model::{
+    AttributeName, AttributeValue, Item, ItemKey, TableName, limits::BATCH_WRITE_ITEMS_MAX,
 };
+use watertable_engine::import::{Change, Origin};
+use watertable_wire::client::{self, BatchWrite, Client, Table};
+
+use super::{rejects::Rejects, summary::Summary};
+use crate::cli::Error;
 
 /// How often a batch is sent while its outcome is unknown or the cluster is unavailable.
 const ATTEMPTS_MAX: u32 = 5;

@@ -3,12 +3,10 @@
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use chrono::{DateTime, SecondsFormat};
+use watertable_core::model::{self, AttributeName, AttributeValue, Item, Number, limits::ITEM_BYTES_MAX};
 
 use super::tape::{Kind, Value};
-use crate::{
-    import::entry::excerpt,
-    model::{self, AttributeName, AttributeValue, Item, Number, limits::ITEM_BYTES_MAX},
-};
+use crate::import::entry::excerpt;
 
 /// How values are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

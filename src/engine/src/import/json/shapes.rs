@@ -16,14 +16,13 @@
 
 use std::io;
 
+use watertable_core::model::TableName;
+
 use super::{
     convert::tag,
     tape::{Kind, Value},
 };
-use crate::{
-    import::{Schema, entry::refuse, source::select_table},
-    model::TableName,
-};
+use crate::import::{Schema, entry::refuse, source::select_table};
 
 /// What responses have besides their items. SDKs add members that begin with `$`.
 const OF_RESPONSE: [&str; 11] = [

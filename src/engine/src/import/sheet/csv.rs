@@ -3,15 +3,13 @@
 use std::{cmp::Reverse, io};
 
 use csv_core::ReadRecordResult;
+use watertable_core::model::KeySchema;
 
 use super::{
     header,
     row::{CELLS_MAX, Cell, CellKind, Row},
 };
-use crate::{
-    import::{Options, buffer::Buffer, entry::refuse, reader::Reader},
-    model::KeySchema,
-};
+use crate::import::{Options, buffer::Buffer, entry::refuse, reader::Reader};
 
 /// The delimiters that are detected. Of two that fit as well, the earlier one is less likely to be part of a name.
 const DELIMITERS: [u8; 4] = *b"\t;|,";

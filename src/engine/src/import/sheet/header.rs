@@ -2,14 +2,13 @@
 
 use std::{collections::BTreeSet, io};
 
+use watertable_core::model::{AttributeName, KeySchema};
+
 use super::row::Row;
-use crate::{
-    import::{
-        ColumnType, Decimal,
-        entry::{excerpt, list, refuse},
-        reader::Reader,
-    },
-    model::{AttributeName, KeySchema},
+use crate::import::{
+    ColumnType, Decimal,
+    entry::{excerpt, list, refuse},
+    reader::Reader,
 };
 
 /// Most rows of a title.

@@ -2,7 +2,9 @@
 
 use std::borrow::Cow;
 
-use crate::{import::Decimal, model::Number};
+use watertable_core::model::Number;
+
+use crate::import::Decimal;
 
 /// What a text is as a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

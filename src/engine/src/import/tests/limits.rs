@@ -2,9 +2,9 @@
 
 use proptest::prelude::*;
 use ruzstd::encoding::{CompressionLevel, compress_to_vec};
+use watertable_core::model::ItemKey;
 
 use super::*;
-use crate::model::ItemKey;
 
 fn small() -> Options {
     let limits =

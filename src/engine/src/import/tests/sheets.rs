@@ -139,7 +139,7 @@ fn column(name: &str, delimiter: char, cells: &[&str], options: &Options) -> Out
 fn assert_values(outcome: &Outcome, name: &str, expected: &str) {
     let values = outcome.items.iter().filter_map(|item| item.get(name).cloned()).collect();
     assert_eq!(
-        (outcome.fault(), crate::model::AttributeValue::L(values)),
+        (outcome.fault(), watertable_core::model::AttributeValue::L(values)),
         (None, parse_value(expected, false).unwrap())
     );
 }

@@ -1,0 +1,299 @@
+//! `proxy`: one address for a whole cluster, for clients that know only one, as AWS's SDKs do.
+//!
+//! Each request goes to a node that says it is `/ready`, or waits for one. A client stays with one node for as long as
+//! that is ready (`affinity`).
+//!
+//! Requests pass unchanged, so signatures stay valid and the proxy needs no key. It never sends a request twice: if a
+//! node is lost during one, the answer is *unknown*, and the client's own retry goes to another node and counts once.
+
+mod affinity;
+
+use std::{
+    convert::Infallible,
+    net::{IpAddr, SocketAddr},
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use axum::{
+    BoxError,
+    body::Body,
+    response::{IntoResponse, Response},
+};
+use http_body_util::BodyExt;
+use hyper::{
+    Request, StatusCode, Uri,
+    body::Incoming,
+    client::conn::http2::{self, SendRequest},
+    header::{CONNECTION, CONTENT_TYPE, FORWARDED, HOST, HeaderValue},
+    service::service_fn,
+};
+use hyper_util::{
+    rt::{TokioExecutor, TokioIo, TokioTimer},
+    server::conn::auto,
+};
+use serde_json::json;
+use tokio::{
+    net::{TcpListener, TcpStream},
+    sync::watch,
+    task::JoinSet,
+    time::{sleep, timeout},
+};
+
+use self::affinity::Affinity;
+use watertable_wire::rpc::{Connector, Remote, SecureConnector, TcpConnector, describe_connect_error};
+
+use super::{logging, serve, signals::signalled};
+use crate::cli::{Error, Global};
+
+/// How often each node is asked whether it is ready.
+const PROBE: Duration = Duration::from_millis(250);
+/// A node that is silent for this long is lost.
+const SILENCE: Duration = Duration::from_secs(3);
+/// How long a connection may take to send its first byte.
+const FIRST_BYTE: Duration = Duration::from_secs(30);
+/// How long a connection may be idle, as at a node.
+const IDLE: Duration = Duration::from_secs(650);
+/// More clients wait until others have left.
+const CONNECTIONS_MAX: usize = 10_000;
+/// A node ends a connection with a much larger head, and with it the requests of all clients.
+const HEAD_BYTES_MAX: usize = 12 * 1024;
+/// All requests share one connection to a node. Clients that do not read their answers must not use up its window.
+const STREAM_WINDOW_BYTES: u32 = 128 * 1024;
+const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
+
+/// The arguments.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  watertable proxy --endpoint 10.0.0.1:8000,10.0.0.2:8000,10.0.0.3:8000")]
+pub(crate) struct Arguments {
+    /// Address to listen on, without TLS. If the nodes have TLS, it must be a loopback address.
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:8000")]
+    listen: String,
+}
+
+struct Proxy {
+    /// The connection to each node, while that is ready.
+    nodes: watch::Sender<Vec<Option<SendRequest<Body>>>>,
+    affinity: Mutex<Affinity>,
+    connector: Arc<dyn Connector>,
+    /// How long a request waits for a node.
+    node_timeout: Duration,
+}
+
+pub(crate) async fn run(global: &Global, Arguments { listen }: Arguments) -> Result<(), Error> {
+    global.client()?; // checks the addresses
+    let addresses: Vec<&str> = global.endpoint.iter().map(|url| serve::address_in(url)).collect();
+    if addresses.contains(&listen.as_str()) {
+        return Err(Error::Invalid(format!(
+            "the proxy would call itself at {listen}: name the nodes with --endpoint, or set --listen"
+        )));
+    }
+    let failed = |error| Error::Node(format!("cannot listen at {listen}: {error}"));
+    let listener = TcpListener::bind(&listen).await.map_err(failed)?;
+    let address = listener.local_addr().map_err(failed)?;
+    let connector: Arc<dyn Connector> = match global.options()?.authorities {
+        None => Arc::new(TcpConnector),
+        Some(trusted) if address.ip().is_loopback() => {
+            Arc::new(SecureConnector::new(Arc::new(TcpConnector), trusted, "h2"))
+        }
+        Some(_) => {
+            return Err(Error::Invalid(
+                "the nodes have TLS and the proxy has none: it must listen at 127.0.0.1".to_owned(),
+            ));
+        }
+    };
+    logging::log_to_stderr("info", "text")?;
+    tracing::info!(%address, "listening");
+    let nodes = watch::Sender::new(vec![None; addresses.len()]);
+    let affinity = Mutex::new(Affinity::new());
+    let proxy = Arc::new(Proxy { nodes, affinity, connector, node_timeout: global.timeout });
+    let watched = addresses.iter().enumerate().map(|(at, address)| proxy.watch(at, address));
+    tokio::select! {
+        _ = futures::future::join_all(watched) => {}
+        () = proxy.accept(listener) => {}
+        () = signalled() => {}
+    }
+    Ok(())
+}
+
+impl Proxy {
+    /// Keeps a connection to one node.
+    async fn watch(&self, at: usize, address: &str) {
+        let mut told = String::new();
+        loop {
+            let Err(error) = self.probe(at, address).await;
+            let why = describe_connect_error(address, &*error);
+            if self.offer(at, None) || why != told {
+                tracing::warn!("{why}");
+            }
+            told = why;
+            sleep(PROBE).await;
+        }
+    }
+
+    /// Connects to a node, and offers it whenever it is ready, until the connection is lost.
+    async fn probe(&self, at: usize, address: &str) -> Result<Infallible, BoxError> {
+        let io = timeout(SILENCE, self.connector.connect(address.to_owned())).await??;
+        let (mut node, connection) = http2::Builder::new(TokioExecutor::new())
+            .timer(TokioTimer::new())
+            .keep_alive_interval(PROBE * 2)
+            .keep_alive_timeout(SILENCE)
+            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .handshake(TokioIo::new(io))
+            .await?;
+        let probing = async {
+            loop {
+                let request = Request::get(format!("http://{address}/ready")).body(Body::empty())?;
+                let mut is_ready = false;
+                if let Ok(answer) = timeout(SILENCE, node.send_request(request)).await {
+                    let answer = answer?;
+                    is_ready = answer.status().is_success();
+                    answer.collect().await?; // an answer that is dropped counts as an abuse of the connection
+                }
+                if self.offer(at, is_ready.then(|| node.clone())) {
+                    tracing::info!(node = address, "{}", if is_ready { "ready" } else { "not ready" });
+                }
+                sleep(PROBE).await;
+            }
+        };
+        tokio::select! {
+            failed = probing => failed,
+            _ = connection => Err("the connection has ended".into()),
+        }
+    }
+
+    /// Returns whether that is news.
+    fn offer(&self, at: usize, node: Option<SendRequest<Body>>) -> bool {
+        self.nodes
+            .send_if_modified(|nodes| node.is_some() != std::mem::replace(&mut nodes[at], node).is_some())
+    }
+
+    /// The node of a client. Waits until one is ready.
+    async fn node_for(&self, client: IpAddr) -> Option<SendRequest<Body>> {
+        let mut offers = self.nodes.subscribe();
+        let chosen = async {
+            loop {
+                if let Some(node) = self.choose(client, &offers.borrow_and_update()) {
+                    return Some(node);
+                }
+                offers.changed().await.ok()?;
+            }
+        };
+        timeout(self.node_timeout, chosen).await.ok()?
+    }
+
+    fn choose(&self, client: IpAddr, nodes: &[Option<SendRequest<Body>>]) -> Option<SendRequest<Body>> {
+        let is_open = |at: &usize| nodes[*at].as_ref().is_some_and(|node| !node.is_closed());
+        let ready: Vec<usize> = (0..nodes.len()).filter(is_open).collect();
+        let mut affinity = self.affinity.lock().unwrap_or_else(PoisonError::into_inner);
+        nodes[affinity.node_for(client, &ready)?].clone()
+    }
+
+    async fn accept(self: &Arc<Self>, listener: TcpListener) {
+        let mut clients = JoinSet::new();
+        loop {
+            tokio::select! {
+                Some(_) = clients.join_next() => {}
+                accepted = listener.accept(), if clients.len() < CONNECTIONS_MAX => match accepted {
+                    Ok((client, from)) => drop(clients.spawn(self.clone().attend(client, from))),
+                    Err(error) => {
+                        tracing::warn!(%error, "could not accept a connection");
+                        sleep(PROBE).await;
+                    }
+                },
+            }
+        }
+    }
+
+    async fn attend(self: Arc<Self>, client: TcpStream, from: SocketAddr) -> Result<(), BoxError> {
+        client.set_nodelay(true)?;
+        timeout(FIRST_BYTE, client.peek(&mut [0])).await??;
+        // Nodes without access keys trust their own machine. A stranger must not borrow that trust.
+        let is_local = Remote::new(from, client.local_addr().ok()).is_local;
+        let forwarded = HeaderValue::try_from(format!("for=\"{from}\""))?;
+        let service = service_fn(move |mut request: Request<Incoming>| {
+            request.headers_mut().remove(CONNECTION); // the headers that it names would be dropped
+            if !is_local {
+                request.headers_mut().append(FORWARDED, forwarded.clone());
+            }
+            self.clone().forward(from.ip(), request.map(Body::new))
+        });
+        let mut server = auto::Builder::new(TokioExecutor::new());
+        server.http1().timer(TokioTimer::new()).header_read_timeout(IDLE);
+        server.http2().timer(TokioTimer::new()).keep_alive_interval(FIRST_BYTE);
+        server.serve_connection(TokioIo::new(client), service).await
+    }
+
+    async fn forward(
+        self: Arc<Self>,
+        client: IpAddr,
+        mut request: Request<Body>,
+    ) -> Result<Response, axum::http::Error> {
+        let is_grpc = request
+            .headers()
+            .get(CONTENT_TYPE)
+            .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
+        if request.uri().authority().is_none() {
+            let host = request.headers().get(HOST).map_or(&b"localhost"[..], HeaderValue::as_bytes);
+            *request.uri_mut() = Uri::builder()
+                .scheme("http")
+                .authority(host)
+                .path_and_query(request.uri().to_string())
+                .build()?;
+        }
+        let headers = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len());
+        if request.uri().to_string().len() + request.method().as_str().len() + headers.sum::<usize>()
+            > HEAD_BYTES_MAX
+        {
+            return Ok(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE.into_response());
+        }
+        while let Some(mut node) = self.node_for(client).await {
+            match node.try_send_request(request).await.map_err(|mut error| error.take_message()) {
+                Ok(answer) => return Ok(answer.map(Body::new)),
+                Err(Some(unsent)) => request = unsent,
+                Err(None) => return Ok(UNKNOWN.answer(is_grpc)),
+            }
+            tokio::task::yield_now().await;
+        }
+        Ok(UNAVAILABLE.answer(is_grpc))
+    }
+}
+
+/// An answer of the proxy itself, with the codes that a node would give.
+struct Refusal {
+    status: StatusCode,
+    exception: &'static str,
+    grpc_status: &'static str,
+    message: &'static str,
+}
+
+const UNKNOWN: Refusal = Refusal {
+    status: StatusCode::INTERNAL_SERVER_ERROR,
+    exception: "InternalServerError",
+    grpc_status: "10",
+    message: "the node was lost during the request: it may have happened",
+};
+const UNAVAILABLE: Refusal = Refusal {
+    status: StatusCode::SERVICE_UNAVAILABLE,
+    exception: "ServiceUnavailable",
+    grpc_status: "14",
+    message: "no node is ready: nothing happened",
+};
+
+impl Refusal {
+    fn answer(self, is_grpc: bool) -> Response {
+        let Self { status, exception, grpc_status, message } = self;
+        if is_grpc {
+            return [
+                ("content-type", "application/grpc"),
+                ("grpc-status", grpc_status),
+                ("grpc-message", message),
+            ]
+            .into_response();
+        }
+        let body =
+            json!({ "__type": format!("com.amazonaws.dynamodb.v20120810#{exception}"), "message": message });
+        (status, [(CONTENT_TYPE, "application/x-amz-json-1.0")], body.to_string()).into_response()
+    }
+}

@@ -1,0 +1,164 @@
+//! `recover`: makes the last node of a cluster continue alone.
+
+use std::path::PathBuf;
+
+use serde_json::json;
+use watertable_engine::{
+    recovery::{PartialTransaction, Recovery, Survey, TableKey, Transactions},
+    runtime::KeySource,
+};
+
+use super::serve;
+use crate::{
+    cli::{
+        Error, Global,
+        json::Form,
+        output::{Output, print_json, print_line, print_table, progress},
+        time,
+    },
+    config::Config,
+};
+
+/// The arguments.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:
+  watertable recover --data /var/lib/watertable          says what would be lost, and changes no data
+  watertable recover --data /var/lib/watertable --yes
+
+Only for when the other nodes are lost for good: what only they had is lost with them.")]
+pub(crate) struct Arguments {
+    /// Configuration file of the node.
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Data directory of the node [default: ./watertable-data].
+    #[arg(long, value_name = "DIR")]
+    data: Option<PathBuf>,
+    /// Storage engine of the node, if it has one of its own choice.
+    #[arg(long)]
+    engine: Option<String>,
+    /// Master key of the data directory, if that is encrypted: as for `serve`.
+    #[arg(long, env = "WATERTABLE_ENCRYPTION_KEY", hide_env_values = true, value_name = "SOURCE")]
+    encryption_key: Option<KeySource>,
+    /// Carry out the recovery; without this option, only show what would be lost.
+    #[arg(long)]
+    yes: bool,
+}
+
+pub(crate) async fn run(global: &Global, arguments: Arguments) -> Result<(), Error> {
+    let mut config = match &arguments.config {
+        Some(path) => Config::read(path).map_err(|error| Error::Invalid(error.to_string()))?,
+        None => Config::default(),
+    };
+    config.data = arguments.data.unwrap_or(config.data);
+    config.engine = arguments.engine.or(config.engine);
+    config.encryption_key = arguments.encryption_key.or(config.encryption_key);
+    let environment = serve::unlock(&config).await?;
+    let failed = |error| Error::Node(serve::chain(&error));
+    let recovery = Recovery::open(&config.data, &environment).map_err(failed)?;
+    let bar = progress(global.output, recovery.survey_steps(), "reading logs {bar:30} {percent} % {elapsed}");
+    let survey = recovery.survey(&|| bar.inc(1)).map_err(failed)?;
+    bar.finish_and_clear();
+    if global.output == Output::Table {
+        show(&survey)?;
+    }
+    if !arguments.yes {
+        if global.output == Output::Json {
+            print_json(&to_json(&survey, None))?;
+        }
+        return Err(Error::Invalid(
+            "no data was changed: add --yes to continue with this node alone".to_owned(),
+        ));
+    }
+    let cluster_id = recovery.recover(&survey, &config.data, &environment).await.map_err(failed)?;
+    match global.output {
+        Output::Json => print_json(&to_json(&survey, Some(&cluster_id)))?,
+        Output::Table => print_line(&format!(
+            "Node {} is cluster {cluster_id} now. Start it as before, then others with --join and empty data directories.",
+            survey.node
+        ))?,
+    }
+    Ok(())
+}
+
+fn show(survey: &Survey) -> Result<(), Error> {
+    let others: Vec<String> =
+        survey.others.iter().map(|(node, address)| format!("{node} ({address})")).collect();
+    print_line(&format!("Node {} of cluster {} would go on alone.", survey.node, survey.cluster_id))?;
+    if !others.is_empty() {
+        print_line(&format!("Its other nodes could not come back: {}.", others.join(", ")))?;
+    }
+    print_line(
+        "Lost is what only they had: changes after the time until which a table is complete, and partitions not here.",
+    )?;
+    print_line("")?;
+    let rows = survey.tables.iter().map(|table| {
+        let lost = table.partitions - table.held;
+        [
+            table.name.to_string(),
+            format!("{} of {}", table.held, table.partitions),
+            table.newest_ms.map_or("-".to_owned(), time::format_rfc3339),
+            table.complete_until_ms.map_or("-".to_owned(), time::format_rfc3339),
+            if lost == 0 { String::new() } else { format!("{lost} partitions are lost: they will be empty") },
+        ]
+    });
+    print_table(["table", "partitions here", "newest change here", "complete until", ""], rows)?;
+    print_line("")?;
+    print_line("Global indexes are built anew when the node starts.")?;
+    show_transactions(&survey.transactions)?;
+    Ok(print_line("")?)
+}
+
+fn show_transactions(transactions: &Transactions) -> Result<(), Error> {
+    let Transactions { completed, partial, unlisted_until_ms } = transactions;
+    print_line(&format!("Transactions under way: {completed} can be completed, {} cannot.", partial.len()))?;
+    let list = |keys: &[TableKey]| {
+        let keys = keys.iter().map(|it| format!("{} {}", it.table, Form::Plain.write(&it.key)));
+        Some(keys.collect::<Vec<_>>().join(", "))
+            .filter(|list| !list.is_empty())
+            .unwrap_or("unknown".to_owned())
+    };
+    for PartialTransaction { id, at_ms, changes, kept, lost } in partial {
+        let (at, kept, lost) = (time::format_rfc3339(*at_ms), list(kept), list(lost));
+        print_line(&format!(
+            "  transaction {id} of {at}, with {changes} changes. Kept: {kept}. Lost: {lost}."
+        ))?;
+    }
+    if let Some(until) = unlisted_until_ms.map(time::format_rfc3339) {
+        print_line(&format!(
+            "Other transactions until {until} may be partial, too: the logs here do not tell."
+        ))?;
+    }
+    Ok(())
+}
+
+fn transactions_json(transactions: &Transactions) -> serde_json::Value {
+    let list = |keys: &[TableKey]| -> Vec<_> {
+        keys.iter()
+            .map(|it| json!({"tableName": it.table.as_str(), "key": Form::Typed.write(&it.key)}))
+            .collect()
+    };
+    let partial = transactions.partial.iter().map(|partial| {
+        json!({
+            "transactionId": partial.id.to_string(), "committedMs": partial.at_ms, "changes": partial.changes,
+            "kept": list(&partial.kept), "lost": list(&partial.lost),
+        })
+    });
+    json!({
+        "completed": transactions.completed, "partial": partial.collect::<Vec<_>>(),
+        "unlistedUntilMs": transactions.unlisted_until_ms,
+    })
+}
+
+fn to_json(survey: &Survey, recovered: Option<&str>) -> serde_json::Value {
+    let tables = survey.tables.iter().map(|table| {
+        json!({
+            "tableName": table.name.as_str(), "partitions": table.partitions, "partitionsHere": table.held,
+            "newestChangeMs": table.newest_ms, "completeUntilMs": table.complete_until_ms,
+        })
+    });
+    json!({
+        "node": survey.node.0, "cluster": survey.cluster_id, "newCluster": recovered,
+        "lostNodes": survey.others.iter().map(|(node, _)| node.0).collect::<Vec<_>>(),
+        "tables": tables.collect::<Vec<_>>(), "transactions": transactions_json(&survey.transactions),
+    })
+}

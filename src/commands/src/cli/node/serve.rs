@@ -1,0 +1,469 @@
+//! `serve`: runs a node until it is stopped.
+
+use std::{
+    fs::Permissions,
+    io::ErrorKind,
+    num::NonZero,
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use tokio::time::Instant;
+use watertable_apis::server;
+use watertable_core::{
+    catalog::{AccessKey, Command, Private},
+    model::format,
+};
+use watertable_engine::{
+    http_client::DeniedAddresses,
+    node::{Node, Settings, StartError},
+    raft,
+    runtime::{Environment, Identity, JoinError, KeySource, KeySourceError, MasterKeys, encryption_of},
+    storage::{self, Engine},
+    tls::{Certificate, CertificateSource, Invitation},
+};
+use watertable_wire::{
+    client::Credentials,
+    rpc::{Secret, stands_for_all},
+};
+
+use super::{
+    founding,
+    logging::log_to_stderr,
+    signals::{Signals, unless_signalled},
+};
+use crate::{cli::Error, config::Config};
+
+/// This file in a data directory says that the node has used TLS. A forgotten flag must not send its secrets in the clear.
+const TLS_MARK: &str = "uses-tls";
+/// How long to wait for the data directory: a process that was killed a moment ago may still have it.
+const PREDECESSOR_PATIENCE: Duration = Duration::from_secs(3);
+/// How long to retry a source of the master key: after a power cut, it may come back later than the node.
+const KEY_SOURCE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often a node that is not ready says what it waits for.
+const WAITING_REPORT: Duration = Duration::from_secs(5);
+
+/// The arguments. They override the configuration file.
+#[derive(Debug, Default, clap::Args)]
+#[command(after_help = "Examples:
+  watertable serve                                          one node, data in ./watertable-data
+  watertable serve --bootstrap --listen 10.0.0.1:8000       the first node of a cluster
+  watertable serve --join 10.0.0.1:8000 --listen 10.0.0.2:8000   another one
+
+A node that has founded or joined a cluster once goes on in it, whatever --bootstrap and --join say.
+With --access-key ID:SECRET, a cluster that has no access keys gets this one.")]
+pub(crate) struct Arguments {
+    /// Configuration file (TOML; see deploy/watertable.toml); options override it.
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Address to listen on [default: 127.0.0.1:8000].
+    #[arg(long, value_name = "HOST:PORT")]
+    listen: Option<String>,
+    /// Address at which other nodes and clients reach this node [default: the --listen address].
+    #[arg(long, value_name = "HOST:PORT")]
+    advertise: Option<String>,
+    /// Data directory [default: ./watertable-data].
+    #[arg(long, value_name = "DIR")]
+    data: Option<PathBuf>,
+    /// Keep everything in memory, for tests: no file is written, and all data is gone when the node stops.
+    #[arg(long, conflicts_with_all = ["data", "engine"])]
+    memory: bool,
+    /// Start a new cluster with this node; the default if there is no cluster to join.
+    #[arg(long, conflicts_with = "join")]
+    bootstrap: bool,
+    /// Join the cluster of these nodes, separated by commas; one that answers is enough.
+    ///
+    /// All nodes may have the same list. Then the first in it founds the cluster, once all others wait for it.
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
+    join: Vec<String>,
+    /// Zone of this node; replicas of a partition go to different zones if possible.
+    #[arg(long)]
+    zone: Option<String>,
+    /// Storage engine for items: fjall, redb, sled or memory [default: fjall, or redb if they are encrypted].
+    #[arg(long)]
+    engine: Option<String>,
+    /// Threads for requests and Raft [default: one less than there are cores].
+    #[arg(long)]
+    threads: Option<NonZero<usize>>,
+    /// Partitions of a new table if its creator gives no number, 1 to 256 [default: 4].
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=256))]
+    partitions: Option<u32>,
+    /// Endpoint for functions given by an AWS name or ARN.
+    ///
+    /// AWS Lambda's API of event source mappings uses such names.
+    #[arg(long, value_name = "URL")]
+    function_endpoint: Option<String>,
+    /// Addresses that triggers must not call: ranges, `private`, `loopback`, `metadata`; separated by commas.
+    #[arg(long, value_name = "ADDRESSES", value_delimiter = ',')]
+    function_deny: Vec<String>,
+    /// Use TLS: a PEM file with the certificate for clients, or `self` to make one.
+    ///
+    /// The file is read again when it changes. With `self`, clients must trust ca.pem in the data directory. Either all
+    /// nodes of a cluster have TLS, or none.
+    #[arg(long, value_name = "FILE|self")]
+    tls: Option<PathBuf>,
+    /// PEM file with the private key of the certificate [default: the file of --tls].
+    #[arg(long, value_name = "FILE")]
+    tls_key: Option<PathBuf>,
+    /// Token from `watertable cluster invite`, to join a cluster with TLS.
+    #[arg(long, env = "WATERTABLE_TOKEN", hide_env_values = true)]
+    token: Option<Invitation>,
+    /// Secret shared by the nodes of the cluster, at least 16 characters.
+    ///
+    /// If the first node gets none, it generates one and keeps it in node.json in its data directory. Nodes that join
+    /// without a token need it, except on the same machine while there are no access keys.
+    #[arg(long, env = "WATERTABLE_CLUSTER_SECRET", hide_env_values = true, value_name = "SECRET")]
+    cluster_secret: Option<Secret>,
+    /// Master key that encrypts the data directory: file:PATH, env:NAME, command:PROGRAM or kms:URL#KEY.
+    ///
+    /// The key is 64 hexadecimal digits (`openssl rand -hex 32`). Without it, nobody can read the data directory again.
+    #[arg(long, env = "WATERTABLE_ENCRYPTION_KEY", hide_env_values = true, value_name = "SOURCE")]
+    encryption_key: Option<KeySource>,
+    /// Master key used until now, to replace it by the one in --encryption-key.
+    #[arg(long, value_name = "SOURCE")]
+    former_encryption_key: Option<KeySource>,
+    /// Let everyone use gRPC without an access key.
+    ///
+    /// Whoever can reach the port can then read and write everything.
+    #[arg(long)]
+    insecure_grpc: bool,
+    /// Let web pages of this origin use the node while there are no access keys; `*`: all.
+    #[arg(long, value_name = "ORIGIN", value_delimiter = ',')]
+    cors: Vec<String>,
+    /// Log level: error, warn, info, debug, or a filter [default: info].
+    ///
+    /// A filter sets levels by module, for example `info,watertable::node=debug`.
+    #[arg(long, env = "WATERTABLE_LOG")]
+    log: Option<String>,
+}
+
+impl Arguments {
+    /// How many threads the runtime has. One core is left to those that write the log and the items: passing work between
+    /// threads that compete for a core costs more than it gains.
+    pub fn threads(&self) -> usize {
+        let in_file = || Config::read(self.config.as_ref()?).ok()?.threads; // `config` reports errors
+        let usual = || std::thread::available_parallelism().map_or(1, |cores| (cores.get() - 1).max(1));
+        self.threads.or_else(in_file).map_or_else(usual, NonZero::get)
+    }
+
+    /// The configuration: the file, overridden by the flags.
+    fn config(self) -> Result<Config, Error> {
+        let mut config = match &self.config {
+            Some(path) => Config::read(path).map_err(|error| Error::Configuration(error.to_string()))?,
+            None => Config::default(),
+        };
+        config.listen = with_port(self.listen.unwrap_or(config.listen));
+        config.data = self.data.unwrap_or(config.data);
+        config.zone = self.zone.unwrap_or(config.zone);
+        config.partitions = self.partitions.unwrap_or(config.partitions);
+        config.log = self.log.unwrap_or(config.log);
+        config.advertise = self.advertise.or(config.advertise).map(with_port);
+        config.engine = self.engine.or(config.engine);
+        config.function_endpoint = self.function_endpoint.or(config.function_endpoint);
+        config.tls = self.tls.or(config.tls);
+        config.tls_key = self.tls_key.or(config.tls_key);
+        config.token = self.token.or(config.token);
+        config.cluster_secret = self.cluster_secret.or(config.cluster_secret);
+        config.encryption_key = self.encryption_key.or(config.encryption_key);
+        config.former_encryption_key = self.former_encryption_key.or(config.former_encryption_key);
+        config.memory |= self.memory;
+        config.insecure_grpc |= self.insecure_grpc;
+        if !self.join.is_empty() || self.bootstrap {
+            config.join = self.join;
+        }
+        config.join = config.join.iter().map(|url| with_port(address_in(url).to_owned())).collect();
+        if !self.cors.is_empty() {
+            config.cors = self.cors;
+        }
+        if !self.function_deny.is_empty() {
+            config.function_deny = self.function_deny;
+        }
+        Ok(config)
+    }
+}
+
+/// The "host:port" in a URL.
+pub(crate) fn address_in(url: &str) -> &str {
+    url.trim_start_matches("http://").trim_start_matches("https://").trim_end_matches('/')
+}
+
+/// Adds the usual port to an address without one.
+fn with_port(address: String) -> String {
+    if address.contains(':') && !address.ends_with(']') { address } else { address + ":8000" }
+}
+
+/// Starts a node with this configuration. If a new node fails, the directories made for it are removed again.
+pub(crate) async fn start(config: &Config) -> Result<Node, Error> {
+    let (environment, master_keys) = environment_of(config, KEY_SOURCE_TIMEOUT).await?;
+    if config.token.is_some() && config.join.is_empty() && !Identity::exists(&environment, &config.data) {
+        return Err(invalid("--token needs --join with the address of a node"));
+    }
+    let had_tls = config.data.join(TLS_MARK);
+    if !config.memory && config.tls.is_none() && had_tls.exists() {
+        return Err(invalid(format!(
+            "this node has used TLS: start it with --tls, or delete {} to turn TLS off",
+            had_tls.display()
+        )));
+    }
+    if !config.memory {
+        close_to_others(&config.data);
+    }
+    let settings = settings_of(config, master_keys)?;
+    let new_directories = if config.memory { Vec::new() } else { create_directories(&config.data) };
+    let new_log = Some(config.data.join("log")).filter(|log| {
+        !config.memory && log.symlink_metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound)
+    });
+    let since = Instant::now();
+    loop {
+        match server::start(settings.clone(), environment.clone()).await {
+            Err(error) if error.is_locked() && since.elapsed() < PREDECESSOR_PATIENCE => {
+                tracing::info!("another process still has the data directory");
+                tokio::time::sleep(PREDECESSOR_PATIENCE / 30).await;
+            }
+            Ok(node) if config.tls.is_some() => {
+                if let Err(error) = std::fs::write(&had_tls, "") {
+                    tracing::warn!(%error, "a start without --tls would not be refused");
+                }
+                return Ok(node);
+            }
+            Ok(node) => return Ok(node),
+            Err(error) => {
+                let is_needed = error.is_locked()
+                    || matches!(error, StartError::Join(JoinError::Unknown(_)))
+                    || Identity::exists(&environment, &config.data);
+                if let Some(log) = new_log.filter(|_| !is_needed) {
+                    let _ = std::fs::remove_dir_all(log); // it may not exist yet
+                }
+                if let [parents @ .., data] = &new_directories[..]
+                    && *data == config.data
+                    && !is_needed
+                {
+                    // The error of the start matters more.
+                    let _ = std::fs::remove_dir_all(data)
+                        .and_then(|()| parents.iter().rev().try_for_each(std::fs::remove_dir));
+                }
+                return Err(Error::Node(chain(&error)));
+            }
+        }
+    }
+}
+
+/// Creates a directory and its parents durably, and returns those that were not there. The start reports what fails.
+fn create_directories(path: &Path) -> Vec<&Path> {
+    let mut created: Vec<&Path> = path.ancestors().collect();
+    created.reverse();
+    created.retain(|path| {
+        std::fs::create_dir(path).and_then(|()| std::fs::File::open(path.join(".."))?.sync_all()).is_ok()
+    });
+    created
+}
+
+fn settings_of(config: &Config, master_keys: Option<MasterKeys>) -> Result<Settings, Error> {
+    Ok(Settings {
+        listen: config.listen.clone(),
+        advertise: config.advertise.clone(),
+        data: config.data.clone(),
+        join: config.join.clone(),
+        zone: config.zone.clone(),
+        partitions: config.partitions,
+        function_endpoint: config.function_endpoint.clone(),
+        cluster_secret: config.cluster_secret.clone(),
+        insecure_grpc: config.insecure_grpc,
+        master_keys,
+        token: config.token.clone(),
+        tls: certificate_of(config)?,
+        function_deny: DeniedAddresses::parse(&config.function_deny).map_err(invalid)?,
+        format: format::NEWEST,
+        cors: config.cors.clone(),
+        tail_bytes: config.tail_mib << 20,
+        segment_bytes: None,
+        timing: raft::Options::default(),
+    })
+}
+
+fn invalid(error: impl ToString) -> Error {
+    Error::Invalid(error.to_string())
+}
+
+/// The environment of a node, and the master keys of its data directory.
+async fn environment_of(
+    config: &Config,
+    timeout: Duration,
+) -> Result<(Environment, Option<MasterKeys>), Error> {
+    if config.memory {
+        return match config.join.is_empty() && config.tls.is_none() {
+            true => Ok((Environment::in_memory(), None)),
+            false => Err(invalid("--memory is for a single node without TLS")),
+        };
+    }
+    let engine: Option<Engine> = config.engine.as_deref().map(str::parse).transpose().map_err(invalid)?;
+    let environment = Environment::production(engine, config.cache_mib << 20);
+    let former = config.former_encryption_key.as_ref();
+    let keys = match (&config.encryption_key, engine) {
+        (Some(_), Some(engine @ (Engine::Fjall | Engine::Sled))) => {
+            return Err(invalid(storage::Error::Plain { engine }));
+        }
+        (Some(source), _) => match source.keys(former, &config.data, &environment, timeout).await {
+            Ok(keys) => Some(keys),
+            // Unlike exit code 2, this lets a service start the node again.
+            Err(error @ KeySourceError::Unavailable(..)) => return Err(Error::Node(error.to_string())),
+            Err(error) => return Err(invalid(error)),
+        },
+        (None, _) if former.is_some() => {
+            return Err(invalid("--former-encryption-key needs --encryption-key"));
+        }
+        (None, _) => None,
+    };
+    Ok((environment, keys))
+}
+
+/// The environment in which the existing data directory of a node can be read.
+pub(crate) async fn unlock(config: &Config) -> Result<Environment, Error> {
+    let (mut environment, mut keys) = environment_of(config, Duration::ZERO).await?;
+    if config.former_encryption_key.is_none() {
+        // Only the node follows a moved alias: a file that another user writes would be closed to it.
+        keys = keys.map(MasterKeys::without_rotation);
+    }
+    if Identity::exists(&environment, &config.data) {
+        environment.encryption = encryption_of(&config.data, keys.as_ref(), &environment)
+            .map_err(|error| invalid(chain(&error)))?;
+    }
+    Ok(environment)
+}
+
+/// Where the certificate for clients comes from. Files are checked now, before anything is changed.
+fn certificate_of(config: &Config) -> Result<Option<CertificateSource>, Error> {
+    match (&config.tls, &config.tls_key) {
+        (Some(chain), key) if chain != Path::new("self") => {
+            let (chain, key) = (chain.clone(), key.as_ref().unwrap_or(chain).clone());
+            Certificate::read(&chain, &key).map_err(invalid)?;
+            Ok(Some(CertificateSource::Files { chain, key }))
+        }
+        (_, Some(_)) => Err(invalid("--tls-key needs --tls with the file of a certificate")),
+        (own, None) => Ok(own.as_ref().map(|_| CertificateSource::Own)),
+    }
+}
+
+/// Removes other users' access to a data directory that an older version has created. Leaves other directories alone,
+/// as they may be shared.
+fn close_to_others(data: &Path) {
+    let Ok(known) = std::fs::metadata(data) else { return };
+    let mode = known.permissions().mode();
+    if mode & 0o077 == 0 || !data.join("node.json").exists() {
+        return;
+    }
+    let closed = std::fs::set_permissions(data, Permissions::from_mode(mode & !0o077));
+    if let Err(error) = closed {
+        tracing::warn!(%error, data = %data.display(), "other users of this machine may read the data directory");
+    }
+}
+
+/// An error with its causes.
+pub(crate) fn chain(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    let mut source = error.source();
+    while let Some(cause) = source {
+        let cause_text = cause.to_string();
+        if !text.ends_with(&cause_text) {
+            text = format!("{text}: {cause_text}");
+        }
+        source = cause.source();
+    }
+    text
+}
+
+/// Runs a node until a signal or an error stops it.
+pub(crate) async fn run(arguments: Arguments, first_key: Option<Credentials>) -> Result<(), Error> {
+    let mut signals = Signals::listen();
+    let mut config = arguments.config()?;
+    log_to_stderr(&config.log, &config.log_format)?;
+    tracing::info!(version = env!("CARGO_PKG_VERSION"), "starting");
+    tracing::debug!(?config);
+    let node = unless_signalled(async {
+        founding::agree(&mut config).await?;
+        start(&config).await
+    });
+    let node = node.await?;
+    let console =
+        format!("{}://{}/console/", if node.tls().is_some() { "https" } else { "http" }, node.address());
+    tracing::info!(
+        node = node.id().0,
+        cluster = node.cluster_id(),
+        address = node.address(),
+        console,
+        "ready"
+    );
+    if stands_for_all(node.address()) {
+        tracing::warn!(
+            "other machines cannot join this node until --advertise names an address that they can reach"
+        );
+    }
+    let failure = tokio::select! {
+        reason = node.failed() => Some(reason),
+        () = signals.next() => None,
+        () = see_to_keys(&node, first_key) => None,
+    };
+    match failure {
+        Some(reason) => {
+            let has_left = node.has_left();
+            node.halt().await;
+            // A restart would end the same way. Services do not restart the node after this exit code.
+            Err(if has_left { Error::Invalid(reason) } else { Error::Node(reason) })
+        }
+        None => {
+            tracing::info!("stopping; a second signal stops at once");
+            tokio::select! {
+                () = node.shutdown() => {}
+                () = signals.next() => tracing::warn!("stopped at once: the next start replays more of the log"),
+            }
+            Ok(())
+        }
+    }
+}
+
+/// Gives this key to a cluster that has none. One that has keys is left alone, so a deleted key does not come back.
+async fn add_first_key(node: &Node, first: &Credentials) {
+    let (id, secret) = first.reveal();
+    while node.catalog().access_keys.is_empty() {
+        let key = AccessKey {
+            secret: Private(secret.to_owned()),
+            created_ms: node.now_ms(),
+            ..AccessKey::default()
+        };
+        match node.command(Command::PutAccessKey { id: id.to_owned(), key }).await {
+            Ok(_) => {
+                return tracing::info!(target: "audit", key = id, "the first access key was created from --access-key");
+            }
+            Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
+        }
+    }
+    if node.catalog().access_keys.get(id).is_none_or(|key| key.secret.0 != secret) {
+        tracing::warn!("--access-key is ignored, because the cluster has other keys: see `watertable key`");
+    }
+}
+
+/// Adds the first access key, or warns if there is none. Never returns.
+async fn see_to_keys(node: &Node, first: Option<Credentials>) {
+    let prepared = async {
+        while tokio::time::timeout(WAITING_REPORT, node.ready()).await.is_err() {
+            let absent: Vec<String> = node
+                .node_views()
+                .into_iter()
+                .filter(|other| !other.alive)
+                .map(|other| other.address)
+                .collect();
+            tracing::warn!(absent = absent.join(","), "waiting for a majority of the nodes");
+        }
+        if let Some(first) = first {
+            add_first_key(node, &first).await;
+        }
+    };
+    node.readiness().after(prepared).await;
+    if node.catalog().access_keys.is_empty() {
+        tracing::warn!(
+            "no access keys: the DynamoDB endpoint takes any signature, and only from this machine; see `watertable key`"
+        );
+    }
+    std::future::pending().await
+}

@@ -1,0 +1,227 @@
+//! Tests that what a consumer is sent adds up to the table, whatever happens between its reads.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use proptest::prelude::*;
+use watertable_core::{
+    catalog::{ConsumerStart, Options, Shard},
+    delivery::Filter,
+    model::{
+        AttributeName, AttributeValue, HashRange, Item, KeyAttribute, KeySchema, KeyType, TableName, codec,
+        id::{NodeId, TableId},
+    },
+    partition::stored_key,
+    stream::EventName,
+};
+
+use super::*;
+
+const GROUP: GroupId = GroupId(7);
+const TABLE: TableId = TableId(1);
+const STREAM_MS: u64 = 10;
+
+fn schema() -> KeySchema {
+    let name = AttributeName::parse("id").expect("valid");
+    KeySchema { partition: KeyAttribute { name, kind: KeyType::S }, sort: None }
+}
+
+fn item(id: u8, value: u64) -> (Bytes, Bytes) {
+    let mut item = Item::default();
+    item.insert(AttributeName::parse("id").expect("valid"), AttributeValue::S(id.to_string()));
+    item.insert(AttributeName::parse("value").expect("valid"), AttributeValue::S(value.to_string()));
+    let key = stored_key(TABLE, &schema().key_of_item(&item).expect("it has its key"));
+    (key, codec::encoded(&item))
+}
+
+/// A partition: its items, and the log of their changes, one per entry; entry 1 opened the shard.
+#[derive(Default)]
+struct Source {
+    items: BTreeMap<Bytes, Bytes>,
+    log: Vec<LoggedChange>,
+}
+
+impl Source {
+    fn last(&self) -> u64 {
+        1 + self.log.len() as u64
+    }
+
+    fn write(&mut self, id: u8, is_there: bool) {
+        let index = self.last() + 1;
+        let (key, new) = item(id, index);
+        let old =
+            if is_there { self.items.insert(key.clone(), new.clone()) } else { self.items.remove(&key) };
+        if is_there || old.is_some() {
+            let new = is_there.then_some(new);
+            self.log.push(LoggedChange {
+                index,
+                ordinal: 0,
+                now_ms: 1,
+                key,
+                existed: old.is_some(),
+                old,
+                new,
+                is_expiry: false,
+                together: None,
+            });
+        }
+    }
+
+    fn answer(&self, ask: Ask) -> Reading {
+        match ask {
+            Ask::Copy(CopyRequest { behind, items_max, at_least }) => {
+                assert!(at_least <= self.last(), "nobody has entry {at_least}");
+                let rest = self.items.iter().filter(|(key, _)| Some(*key) > behind.as_ref());
+                let items: Vec<_> = rest.map(|(key, item)| (key.clone(), item.clone())).collect();
+                let (is_last, index) = (items.len() <= items_max, self.last());
+                let items = items.into_iter().take(items_max).collect();
+                Reading::Copied(Ok(Copied { index, items, is_last }))
+            }
+            Ask::Changes(RecordsRequest { cursor, records_max, .. }) => {
+                let from = cursor.unwrap_or(Cursor { index: 2, ordinal: 0 });
+                let later = self.log.iter().filter(|change| change.index >= from.index);
+                let changes: Vec<_> = later.take(records_max).cloned().collect();
+                let next = changes.last().map_or(from.index.max(self.last() + 1), |last| last.index + 1);
+                Reading::Changes(Ok(Changes { changes, next: Some(Cursor { index: next, ordinal: 0 }) }))
+            }
+        }
+    }
+}
+
+fn held(consumed: &Consumed) -> Held {
+    let shard = Shard { opened: 1, closed: None, trimmed: false };
+    let stream = Stream {
+        stream_ms: STREAM_MS,
+        view_type: StreamViewType::NewImage,
+        ended_ms: None,
+        shards: BTreeMap::from([(GROUP, shard)]),
+    };
+    let table = Table {
+        id: TABLE,
+        name: TableName::parse("orders").expect("valid"),
+        key_schema: schema(),
+        created_ms: 1,
+        retention_ms: 1000,
+        partitions: vec![GROUP],
+        streams: vec![stream.clone()],
+        deleted_ms: None,
+        options: Options::default(),
+        indexes: BTreeMap::new(),
+        index_revision: 0,
+        expiry: None,
+        index_of: None,
+    };
+    let partition = Partition {
+        group: GROUP,
+        table: TABLE,
+        range: HashRange::FULL,
+        generation: 0,
+        replicas: vec![NodeId(1)],
+        founders: 0,
+        leader: None,
+    };
+    Held::new(Streams::Since(STREAM_MS), &table, &stream, &partition, Numbering::new(GROUP, 0), consumed)
+}
+
+/// A program that applies what it is sent to its own copy of the table.
+struct Program {
+    held: Held,
+    asked: OpenConsumer,
+    copy: BTreeMap<Bytes, Bytes>,
+    /// The number of the last batch.
+    last: u64,
+    /// A read that was begun, as it was answered: the source may have changed since.
+    reading: Option<Reading>,
+}
+
+impl Program {
+    fn step(&mut self, source: &Source, credit: u64) {
+        if let Some(read) = self.reading.take() {
+            self.held.take(read, &self.asked, 1).expect("it can be read");
+        }
+        while self.held.is_ready(credit) {
+            self.last += 1;
+            let Some(Sending { records, has_gap, .. }) = self.held.send(self.last, credit) else { break };
+            if has_gap {
+                self.copy.clear(); // the copy begins again
+            }
+            assert!(records.len() as u64 <= credit, "more than the program wants");
+            for record in records {
+                match record.new_image.filter(|_| record.event_name != EventName::Remove) {
+                    Some(image) => drop(self.copy.insert(record.keys, image)),
+                    None => drop(self.copy.remove(&record.keys)),
+                }
+            }
+        }
+        self.reading = self.held.read(credit).map(|ask| source.answer(ask));
+    }
+
+    /// Another member continues where this one's acknowledgements end.
+    fn pass_on(&mut self, epoch: u64) {
+        let place = self.held.acknowledged.clone();
+        self.held = held(&Consumed { epoch, owner: Some(epoch), heir: Some(epoch), place });
+        self.reading = None;
+    }
+}
+
+#[derive(Clone, Debug)]
+enum Event {
+    Write(u8, bool),
+    Step(u64),
+    Acknowledge,
+    PassOn,
+}
+
+fn event() -> impl Strategy<Value = Event> {
+    prop_oneof![
+        4 => (0..6_u8, any::<bool>()).prop_map(|(id, is_there)| Event::Write(id, is_there)),
+        4 => (1..4_u64).prop_map(Event::Step),
+        1 => Just(Event::Acknowledge),
+        1 => Just(Event::PassOn),
+    ]
+}
+
+proptest! {
+    #[test]
+    fn a_copy_and_the_changes_after_it_add_up_to_the_table(
+        before in proptest::collection::vec(0..6_u8, 0..6),
+        events in proptest::collection::vec(event(), 0..60),
+    ) {
+        let mut source = Source::default();
+        before.into_iter().for_each(|id| source.write(id, true));
+        let place = Place::Copying { behind: None, next: None };
+        let first = Consumed { epoch: 1, owner: Some(1), heir: Some(1), place };
+        let asked = OpenConsumer {
+            table: TableName::parse("orders").expect("valid"),
+            name: "copy".to_owned(),
+            start: ConsumerStart::Snapshot,
+            position: None,
+            filter: Filter::default(),
+            projection: None,
+            credit: 1,
+            positions: false,
+            transactions: false,
+        };
+        let mut program = Program { held: held(&first), asked, copy: BTreeMap::new(), last: 0, reading: None };
+        let mut epoch = 1;
+        for event in events {
+            match event {
+                Event::Write(id, is_there) => source.write(id, is_there),
+                Event::Step(credit) => program.step(&source, credit),
+                Event::Acknowledge => program.held.acknowledge(program.last),
+                Event::PassOn => {
+                    epoch += 1;
+                    program.pass_on(epoch);
+                }
+            }
+        }
+        let end = Some(Cursor { index: source.last() + 1, ordinal: 0 });
+        for _ in 0..200 {
+            program.step(&source, 2);
+            program.held.acknowledge(program.last);
+        }
+        prop_assert_eq!(&program.held.acknowledged, &Place::At(end));
+        let items: BTreeSet<&Bytes> = source.items.values().collect();
+        let copied: BTreeSet<&Bytes> = program.copy.values().collect();
+        prop_assert_eq!(items, copied);
+    }
+}

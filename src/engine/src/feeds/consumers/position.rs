@@ -1,0 +1,57 @@
+//! A position in all shards of a table at once, as text. Programs save it with their own data, and start a consumer
+//! from it.
+//!
+//! It does not expire, but the records behind it may be trimmed.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use watertable_core::{
+    catalog::{Place, ShardKey},
+    model::id::TableId,
+};
+
+use super::token;
+
+const PURPOSE: &str = "position";
+
+/// See the top of this file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TablePosition {
+    pub table: TableId,
+    pub places: BTreeMap<ShardKey, Place>,
+}
+
+impl TablePosition {
+    pub fn seal(&self, secret: &[u8]) -> String {
+        token::seal(self, PURPOSE, secret)
+    }
+
+    /// Parses a position; `None` if this cluster did not issue it.
+    pub fn open(text: &str, secret: &[u8]) -> Option<Self> {
+        token::open(text, PURPOSE, secret)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use watertable_core::{model::id::GroupId, stream::Cursor};
+
+    #[test]
+    fn positions_open_with_their_secret_only() {
+        let copying = Place::Copying { behind: Some(b"key"[..].into()), next: None };
+        let places = BTreeMap::from([
+            ((7, GroupId(2)), Place::At(Some(Cursor { index: 9, ordinal: 1 }))),
+            ((7, GroupId(3)), copying),
+            ((8, GroupId(3)), Place::Done),
+        ]);
+        let position = TablePosition { table: TableId(4), places };
+        let text = position.seal(b"secret");
+        assert_eq!(TablePosition::open(&text, b"secret"), Some(position));
+        assert_eq!(TablePosition::open(&text, b"other"), None);
+        for bad in ["", "1|", "1|AAAA", "x", &text[..text.len() - 2], &text[2..]] {
+            assert_eq!(TablePosition::open(bad, b"secret"), None, "{bad}");
+        }
+    }
+}

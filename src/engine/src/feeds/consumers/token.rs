@@ -1,0 +1,36 @@
+//! Values as text for clients, signed with a secret of the cluster, so that they cannot be forged.
+//!
+//! The text is `1|<base64 of the value and its signature>`. The number names the form of the value. A new form gets a new
+//! number, issued once the cluster uses a format (`model::format`) whose nodes all read it.
+
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use hmac::{Hmac, Mac};
+use serde::{Serialize, de::DeserializeOwned};
+use sha2::Sha256;
+
+const SIGNATURE_BYTES: usize = 16;
+const PREFIX: &str = "1|";
+
+/// Writes a value as text. `purpose`: what the text is for; it is of no use for anything else.
+pub(crate) fn seal(value: &impl Serialize, purpose: &str, secret: &[u8]) -> String {
+    let mut bytes = postcard::to_allocvec(value).expect("plain values serialize");
+    let signature = mac(purpose, secret, &bytes).finalize().into_bytes();
+    bytes.extend_from_slice(&signature[..SIGNATURE_BYTES]);
+    format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
+}
+
+/// Reads the text; `None` if this cluster did not write it for this purpose.
+pub(crate) fn open<T: DeserializeOwned>(text: &str, purpose: &str, secret: &[u8]) -> Option<T> {
+    let bytes = URL_SAFE_NO_PAD.decode(text.strip_prefix(PREFIX)?).ok()?;
+    let (body, signature) = bytes.split_at_checked(bytes.len().checked_sub(SIGNATURE_BYTES)?)?;
+    mac(purpose, secret, body).verify_truncated_left(signature).ok()?;
+    postcard::from_bytes(body).ok()
+}
+
+fn mac(purpose: &str, secret: &[u8], body: &[u8]) -> Hmac<Sha256> {
+    let mut mac = Hmac::<Sha256>::new_from_slice(secret).expect("HMAC takes keys of any length");
+    mac.update(purpose.as_bytes());
+    mac.update(b"|");
+    mac.update(body);
+    mac
+}

@@ -1,0 +1,98 @@
+//! Turns changes into the events that a trigger's function receives.
+
+use watertable_core::{
+    delivery::{Filter, Identity, Parcel, Subject, event_of},
+    model::Corrupt,
+    stream::{Cursor, Projection},
+};
+
+use crate::node::{LoggedChange, project};
+
+/// How the changes of one shard become events.
+pub(crate) struct Events {
+    /// Which records pass.
+    pub filter: Filter,
+    /// How changes become records.
+    pub projection: Projection,
+    /// The stream that events name as their source.
+    pub stream_arn: String,
+}
+
+impl Events {
+    /// Passes the stored key and the event of each change that passes the filter to `offer`. Errors: the place of the
+    /// first change that does not decode, and why; the changes before it were offered.
+    pub fn read(
+        &self,
+        changes: Vec<LoggedChange>,
+        mut offer: impl FnMut(&[u8], Parcel),
+    ) -> Result<(), (Cursor, Corrupt)> {
+        for change in changes {
+            let place = Cursor { index: change.index, ordinal: change.ordinal };
+            let key = change.key.clone();
+            if let Some(parcel) = self.parcel(change).map_err(|error| (place, error))? {
+                offer(&key, parcel);
+            }
+        }
+        Ok(())
+    }
+
+    fn parcel(&self, change: LoggedChange) -> Result<Option<Parcel>, Corrupt> {
+        let record = project(&self.projection, change)?;
+        let (view_type, stream_arn) = (self.projection.view_type, self.stream_arn.as_str());
+        let identity = record.is_expiry.then_some(Identity::TIME_TO_LIVE);
+        if !self.filter.matches(&Subject { record: &record, view_type, stream_arn, identity })? {
+            return Ok(None);
+        }
+        let event = event_of(&record, view_type, stream_arn)?;
+        Ok(Some(Parcel { number: record.sequence_number, created_ms: record.created_ms, event }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use watertable_core::model::{
+        AttributeName, AttributeValue, Item, KeyAttribute, KeySchema, KeyType, StreamViewType, codec,
+        id::GroupId,
+    };
+
+    #[test]
+    fn a_change_that_does_not_decode_is_named_and_nothing_behind_it_is_offered() {
+        let name = AttributeName::parse("id").expect("valid");
+        let item = Item::from_iter([(name.clone(), AttributeValue::S("Fred".into()))]);
+        let key_schema = KeySchema { partition: KeyAttribute { name, kind: KeyType::S }, sort: None };
+        let mut encoded = Vec::new();
+        codec::encode_item(&item, &mut encoded);
+        let key = [&[0; 8], key_schema.key_of_item(&item).expect("a key").as_bytes()].concat();
+        let change = |index, new: &[u8]| LoggedChange {
+            index,
+            ordinal: 0,
+            now_ms: 99,
+            key: key.clone().into(),
+            existed: false,
+            old: None,
+            new: Some(Bytes::copy_from_slice(new)),
+            is_expiry: false,
+            together: None,
+        };
+        let view_type = StreamViewType::NewImage;
+        let events = Events {
+            filter: Filter::default(),
+            projection: Projection {
+                group: GroupId(7),
+                numbering: watertable_core::stream::Numbering::new(GroupId(7), 0),
+                view_type,
+                key_schema,
+            },
+            stream_arn: "arn".to_owned(),
+        };
+        let mut offered = Vec::new();
+        let changes =
+            vec![change(4, &encoded), change(5, &encoded[..encoded.len() - 1]), change(6, &encoded)];
+        let read = events.read(changes, |_, parcel| offered.push(parcel.number.index));
+        assert_eq!(read.map_err(|(place, _)| place.index), Err(5));
+        assert_eq!(offered, [4]);
+    }
+}

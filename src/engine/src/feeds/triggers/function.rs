@@ -1,0 +1,192 @@
+//! Calls a trigger's function, and sends records that were given up to their destination.
+
+use std::{sync::Arc, time::Duration};
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use bytes::Bytes;
+use hmac::{Hmac, Mac};
+use hyper::header::{HeaderName, HeaderValue};
+use sha2::Sha256;
+use tokio::{sync::oneshot, time::Instant};
+use watertable_core::{
+    delivery::{Answer, Asked, Batch, CallLimit, Destination, Face, Failure, GivenUp, Settings, Verdict},
+    model::id::TriggerId,
+    stream::{ShardId, StreamArn},
+};
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::{failures, turn::Turn};
+use crate::{http_client::HttpError, node::Node, telemetry::FunctionCall};
+
+/// The header with a call's signature: `t=<ms since 1970>,v1=<HMAC-SHA-256 of "t.body" in hex>`.
+const SIGNATURE: HeaderName = HeaderName::from_static("x-watertable-signature");
+const TRIGGER: HeaderName = HeaderName::from_static("x-watertable-trigger");
+/// The header that names the batch: the same whenever the same records are delivered together. A function that writes to
+/// tables uses it as the token of its transaction, which then takes effect once.
+const BATCH: HeaderName = HeaderName::from_static("x-watertable-batch");
+/// What Lambda's runtimes hand to functions as the client context: JSON in base64.
+const CLIENT_CONTEXT: HeaderName = HeaderName::from_static("x-amz-client-context");
+const INVOCATION_TYPE: HeaderName = HeaderName::from_static("x-amz-invocation-type");
+const FUNCTION_ERROR: &str = "x-amz-function-error";
+const ERROR_TYPE: &str = "x-amzn-errortype";
+/// How long a destination may take to answer.
+const DESTINATION_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// What all calls for one shard share.
+#[derive(Clone, Debug)]
+pub(crate) struct Caller {
+    pub id: TriggerId,
+    pub target: String,
+    pub face: Face,
+    pub settings: Settings,
+    pub shard: ShardId,
+    pub stream: StreamArn,
+    pub stream_arn: String,
+    /// How often the shard was rewound: its batches then have new names, so that they count again.
+    pub rewinds: u32,
+}
+
+impl Caller {
+    /// Creates the caller of a trigger's function for one shard.
+    pub fn new(id: TriggerId, target: String, settings: Settings, shard: ShardId, stream: StreamArn) -> Self {
+        let (face, stream_arn) = (Face::of(&target), stream.to_string());
+        Self { id, target, face, settings, shard, stream, stream_arn, rewinds: 0 }
+    }
+
+    /// Counts the rewinds of the shard.
+    pub fn after(self, rewinds: u32) -> Self {
+        Self { rewinds, ..self }
+    }
+
+    /// The trigger's limit of calls at once, if it has one.
+    pub fn limit(&self) -> Option<CallLimit> {
+        CallLimit::of(self.id, &self.target, &self.settings)
+    }
+
+    /// Calls the function with a batch. A call in a turn goes on if this future is dropped, because the function does.
+    pub async fn call(self: Arc<Self>, node: &Node, batch: Batch, turn: Option<Turn>) -> Verdict {
+        let Some(turn) = turn else { return self.post(node, &batch).await };
+        let (answered, verdict) = oneshot::channel();
+        let owned = node.clone();
+        node.spawn("call", async move {
+            let started = Instant::now();
+            let _ = answered.send(self.post(&owned, &batch).await); // nobody may wait any more
+            if started.elapsed() >= Duration::from_millis(self.settings.timeout_ms) {
+                tokio::time::sleep(turn.grace).await;
+            }
+            drop(turn);
+        });
+        verdict.await.unwrap_or_else(|_| Verdict::Busy(Failure::new("the node stops")))
+    }
+
+    async fn post(&self, node: &Node, batch: &Batch) -> Verdict {
+        let body = batch.event(self.shard, &self.stream_arn);
+        let timeout = Duration::from_millis(self.settings.timeout_ms);
+        let mut headers = self.headers(node, &body);
+        headers.extend(self.name(batch));
+        let payload = FunctionCall::excerpt(&body, FunctionCall::PAYLOAD_BYTES_MAX);
+        let (began, records) = (Instant::now(), batch.parcels.len() as u32);
+        let mut call = FunctionCall { at_ms: node.now_ms(), records, payload, ..FunctionCall::default() };
+        let verdict = match node.http().post(&self.target, &headers, body, timeout).await {
+            Ok(answer) => {
+                call.status = Some(answer.status);
+                call.answer = FunctionCall::excerpt(&answer.body, FunctionCall::ANSWER_BYTES_MAX);
+                let function_error = answer.headers.get(FUNCTION_ERROR).and_then(|kind| kind.to_str().ok());
+                let function_error = function_error.map(str::to_owned);
+                let has_error_type = answer.headers.contains_key(ERROR_TYPE);
+                let answer =
+                    Answer { status: answer.status, function_error, has_error_type, body: answer.body };
+                let asked = Asked {
+                    face: self.face,
+                    report_failures: self.settings.report_failures,
+                    wants_state: batch.window.as_ref().is_some_and(|window| !window.is_final),
+                    contains: &|number| batch.parcels.iter().any(|parcel| parcel.number == number),
+                };
+                answer.verdict(asked)
+            }
+            Err(error @ HttpError::Unreachable(_)) => Verdict::Busy(failure(&error)),
+            Err(error @ (HttpError::TimedOut(_) | HttpError::Broken(_))) => Verdict::Failed(failure(&error)),
+        };
+        call.took_us = began.elapsed().as_micros() as u64;
+        call.error = match &verdict {
+            Verdict::Delivered { .. } => None,
+            Verdict::FailedFrom { number, .. } => Some(format!("the function has failed at record {number}")),
+            Verdict::Failed(failure) | Verdict::Busy(failure) => Some(failure.error.clone()),
+        };
+        node.metrics().function_calls.add(self.id, call);
+        verdict
+    }
+
+    /// The headers that name a batch; none if it has no records.
+    fn name(&self, batch: &Batch) -> Vec<(HeaderName, HeaderValue)> {
+        if batch.parcels.is_empty() {
+            return Vec::new();
+        }
+        let numbers =
+            batch.parcels.iter().map(|parcel| parcel.number.to_string()).collect::<Vec<_>>().join(" ");
+        let name = format!(
+            "{:032x}",
+            xxh3_128(format!("{} {} {} {numbers}", self.id, self.rewinds, self.shard).as_bytes())
+        );
+        let text = |text: &str| HeaderValue::from_str(text).expect("digits and letters make a header");
+        let mut headers = vec![(BATCH, text(&name))];
+        if self.face == Face::Lambda {
+            let context = format!(r#"{{"custom":{{"batch":"{name}"}}}}"#);
+            headers.push((CLIENT_CONTEXT, text(&STANDARD.encode(context))));
+        }
+        headers
+    }
+
+    fn headers(&self, node: &Node, body: &Bytes) -> Vec<(HeaderName, HeaderValue)> {
+        let text = |text: String| HeaderValue::from_str(&text).expect("digits and letters make a header");
+        let mut headers = vec![(TRIGGER, text(self.id.to_string()))];
+        if self.face == Face::Lambda {
+            headers.push((INVOCATION_TYPE, HeaderValue::from_static("RequestResponse")));
+        }
+        if let Some(secret) = &self.settings.secret {
+            headers.push((SIGNATURE, text(signature(&secret.0, node.now_ms(), body))));
+        }
+        headers
+    }
+
+    /// Sends records that were given up to the trigger's destination, if it has one. Errors: some or all did not
+    /// arrive.
+    pub async fn give_up(&self, node: &Node, given_up: &GivenUp<'_>) -> Result<(), String> {
+        match &self.settings.on_failure {
+            None => Ok(()),
+            Some(Destination::Url(url)) => self.tell(node, url, given_up.document()).await,
+            Some(Destination::Table(table)) => {
+                let kept = failures::keep(node, table, self.id, given_up).await;
+                kept.map_err(|error| match node.is_encrypted() {
+                    true => format!(
+                        "the failure table: {}",
+                        error.to_string().replace(table.as_str(), "(hidden)")
+                    ), // it is logged
+                    false => format!("table {table}: {error}"),
+                })
+            }
+        }
+    }
+
+    async fn tell(&self, node: &Node, url: &str, document: Bytes) -> Result<(), String> {
+        let headers = self.headers(node, &document);
+        match node.http().post(url, &headers, document, DESTINATION_TIMEOUT).await {
+            Ok(answer) if (200..300).contains(&answer.status) => Ok(()),
+            Ok(answer) => Err(format!("{url} answered {}", answer.status)),
+            Err(error) => Err(format!("{url} {error}")),
+        }
+    }
+}
+
+fn failure(error: &HttpError) -> Failure {
+    Failure::new(format!("the function {error}"))
+}
+
+fn signature(secret: &str, now_ms: u64, body: &[u8]) -> String {
+    let mut mac = Hmac::<Sha256>::new_from_slice(secret.as_bytes()).expect("HMAC takes keys of any length");
+    mac.update(format!("{now_ms}.").as_bytes());
+    mac.update(body);
+    let digest = mac.finalize().into_bytes();
+    let hex: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
+    format!("t={now_ms},v1={hex}")
+}

@@ -1,0 +1,252 @@
+//! The service that other nodes call: Raft messages, operations, snapshots, joining.
+
+use std::{pin::Pin, time::Duration};
+
+use futures::{FutureExt, Stream, StreamExt};
+use tonic::{Request, Response, Status, Streaming};
+use watertable_core::{
+    catalog::{Command, Outcome},
+    model::{
+        format,
+        id::{GroupId, NodeId},
+        limits::RPC_BYTES_MAX,
+    },
+};
+use watertable_wire::rpc::{
+    Secrets, is_one_machine, stands_for_all,
+    wire::peer::{
+        CallRequest, CallRequests, CallResponse, CallResponses, Frame, JoinRequest, JoinResponse, Member,
+        OfferSnapshotRequest, OfferSnapshotResponse, Ping, PullSnapshotRequest, Refused, SnapshotChunk,
+        message::Body,
+        peer_server::{Peer, PeerServer},
+    },
+};
+
+use super::request::{Done, Operation, encode};
+use crate::{
+    node::{Error, Node},
+    peers::{Answer, answer, answer_calls},
+};
+
+/// The longest time limit another node may set, milliseconds: its estimate of this node's clock may be wrong.
+const CALL_MS_MAX: u64 = 60_000;
+
+/// How long a call may still take; `None`: it arrived too late. Deadlines are moments, so a call does not get new time on
+/// its way. `begin_ms`: when it must have begun; 0: whenever.
+fn time_left(deadline_ms: u64, begin_ms: u64, now_ms: u64) -> Option<Duration> {
+    let is_late = deadline_ms <= now_ms || (begin_ms > 0 && begin_ms < now_ms);
+    (!is_late).then(|| Duration::from_millis((deadline_ms - now_ms).min(CALL_MS_MAX)))
+}
+
+/// Performs the call of another node.
+async fn perform(node: Node, call: CallRequest) -> Result<CallResponse, Status> {
+    let unknown = |error| Status::invalid_argument(format!("this node does not know the operation: {error}"));
+    let operation = Operation::from_message(&call.operation).map_err(unknown)?;
+    let (group, writes) = (GroupId(call.group), operation.writes());
+    let result: Result<Done, Error> = match time_left(call.deadline_ms, call.begin_ms, node.now_ms()) {
+        None => Err(Error::Unavailable("the call arrived too late".to_owned())),
+        Some(left) => {
+            let performed = node.perform(group, operation);
+            tokio::time::timeout(left, performed).await.unwrap_or(Err(Error::Unknown))
+        }
+    };
+    let written = writes.then(|| node.running(group)).flatten();
+    Ok(CallResponse {
+        result: encode(&result),
+        id: 0,
+        applied_index: written.map_or(0, |replica| replica.applied_index()),
+    })
+}
+
+impl Node {
+    /// The service that other nodes call.
+    pub fn peer_service(&self) -> PeerServer<PeerService> {
+        PeerServer::new(PeerService { node: self.clone() })
+            .max_decoding_message_size(4 * RPC_BYTES_MAX)
+            .max_encoding_message_size(4 * RPC_BYTES_MAX)
+    }
+}
+
+pub struct PeerService {
+    node: Node,
+}
+
+type Frames = Pin<Box<dyn Stream<Item = Result<Frame, Status>> + Send>>;
+type Responses = Pin<Box<dyn Stream<Item = Result<CallResponses, Status>> + Send>>;
+type Chunks = Pin<Box<dyn Stream<Item = Result<SnapshotChunk, Status>> + Send>>;
+
+impl PeerService {
+    /// Refuses a node that does not know the format the cluster uses: it could not apply what is in the logs.
+    fn refuse_older(&self, address: &str, knows: u32) -> Result<(), Status> {
+        let uses = u32::from(self.node.catalog().format.max(format::OLDEST));
+        if knows >= uses {
+            return Ok(());
+        }
+        Err(Status::failed_precondition(format!(
+            "the node at {address} knows formats up to {knows}, and this cluster uses {uses}: start it with the version of \
+             Watertable that the others run, {}",
+            env!("CARGO_PKG_VERSION")
+        )))
+    }
+
+    /// Answers one message of a stream.
+    fn handle(node: &Node, from: NodeId, group: u64, body: Body) -> Answer {
+        match body {
+            Body::Ping(ping) => {
+                let (clock, reaches_you) = (&node.shared.clock, node.shared.peers.reaches(from));
+                let (now_ms, jump_ms) = (clock.now_ms(), clock.jump_ms());
+                let (is_full, generation) = (node.shared.log.is_full(), Some(node.shared.peers.generation()));
+                Answer::Now(Body::Ping(Ping {
+                    now_ms,
+                    echo_ms: ping.now_ms,
+                    reaches_you,
+                    jump_ms,
+                    is_full,
+                    generation,
+                    sought: Vec::new(),
+                    located: node.shared.peers.locate_all(&ping.sought),
+                }))
+            }
+            body => match node.group(GroupId(group)) {
+                Some(member) => {
+                    // The catalog is small, and its commands may make room.
+                    let log = &node.shared.log;
+                    let full = if group == GroupId::CATALOG.0 { log.is_crammed() } else { log.is_packed() };
+                    member.handle(body, full)
+                }
+                None => Answer::Now(Body::Refused(Refused { reason: "the group is not here".to_owned() })),
+            },
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl Peer for PeerService {
+    type ExchangeStream = Frames;
+    type CallsStream = Responses;
+    type PullSnapshotStream = Chunks;
+
+    async fn exchange(&self, request: Request<Streaming<Frame>>) -> Result<Response<Frames>, Status> {
+        let mut inbound = request.into_inner();
+        let first = inbound.message().await?.and_then(|frame| frame.messages.into_iter().next());
+        let Some(Body::Hello(hello)) = first.and_then(|message| message.body) else {
+            return Err(Status::invalid_argument("the first message of a stream must be a hello"));
+        };
+        let own = &self.node.shared.identity.cluster_id;
+        if hello.cluster_id != *own {
+            return Err(Status::failed_precondition(format!(
+                "node {} at {} belongs to cluster {}, this one to {own}",
+                hello.node, hello.address, hello.cluster_id
+            )));
+        }
+        if hello.to != self.node.id().0 {
+            return Err(Status::failed_precondition(format!(
+                "this is node {}, not node {}",
+                self.node.id(),
+                hello.to
+            )));
+        }
+        self.refuse_older(&hello.address, hello.format)?;
+        let node = self.node.clone();
+        let from = NodeId(hello.node);
+        if node.catalog().has_left(from) {
+            return Err(Status::not_found(format!(
+                "node {from} was removed from cluster {own}. To use its machine again, delete its data directory and start it \
+                 with --join: it joins as a new node"
+            )));
+        }
+        if hello.generation.is_some_and(|generation| !node.shared.peers.admit_generation(from, generation)) {
+            return Err(Status::not_found(format!(
+                "node {from} was started on an old copy of its data directory, and could undo acknowledged writes. Start it \
+                 on the directory that it last ran on. If that is lost, let it join with an empty one, and run `watertable \
+                 cluster remove {from}`"
+            )));
+        }
+        // Connect back: each has to know that it reaches the other, also if the other has moved.
+        if let Some(connection) = self.node.shared.peers.introduced(from, &hello.address) {
+            self.node.shared.tasks.spawn("connection", connection);
+        }
+        let left = node.left(from);
+        let frames = answer(inbound, move |group, body| Self::handle(&node, from, group, body));
+        Ok(Response::new(Box::pin(frames.take_until(Box::pin(left)))))
+    }
+
+    async fn call(&self, request: Request<CallRequest>) -> Result<Response<CallResponse>, Status> {
+        perform(self.node.clone(), request.into_inner()).await.map(Response::new)
+    }
+
+    async fn calls(&self, request: Request<Streaming<CallRequests>>) -> Result<Response<Responses>, Status> {
+        let node = self.node.clone();
+        let responses = answer_calls(request.into_inner(), move |call| {
+            perform(node.clone(), call).map(Result::ok).boxed()
+        });
+        Ok(Response::new(Box::pin(responses)))
+    }
+
+    async fn pull_snapshot(&self, request: Request<PullSnapshotRequest>) -> Result<Response<Chunks>, Status> {
+        let group = GroupId(request.into_inner().group);
+        let chunks = self.node.send_snapshot(group).await?;
+        Ok(Response::new(Box::pin(chunks)))
+    }
+
+    async fn offer_snapshot(
+        &self,
+        request: Request<OfferSnapshotRequest>,
+    ) -> Result<Response<OfferSnapshotResponse>, Status> {
+        let installed = self.node.take_snapshot(request.into_inner()).await;
+        let vote = installed.map_err(|error| {
+            tracing::warn!(%error, "a snapshot was not installed");
+            Status::unavailable(error.to_string())
+        })?;
+        Ok(Response::new(OfferSnapshotResponse { vote: Some(vote) }))
+    }
+
+    async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
+        let JoinRequest { address, zone, nonce, format } = request.into_inner();
+        let format = u8::try_from(format).unwrap_or(u8::MAX);
+        tracing::info!(address, "a node asks to join");
+        if stands_for_all(self.node.address()) && !is_one_machine(&address, "localhost") {
+            return Err(Status::failed_precondition(
+                "other nodes cannot reach this one at the address it listens at: it has to be started with --advertise \
+                 HOST:PORT first",
+            ));
+        }
+        let outcome = self.node.command(Command::Join { address, zone, nonce, format }).await;
+        let node = match outcome {
+            Ok(Outcome::Node(node)) => node,
+            Ok(_) => return Err(Status::internal("unexpected answer from the catalog")),
+            Err(Error::Invalid(why)) => return Err(Status::failed_precondition(why)),
+            Err(error @ Error::Unknown) => return Err(Status::aborted(error.to_string())),
+            Err(error) => return Err(Status::unavailable(error.to_string())),
+        };
+        let catalog = self.node.catalog();
+        let Secrets { current, other, step } = self.node.secrets().borrow().clone();
+        let members = catalog.nodes.values();
+        let members = members.map(|member| Member { node: member.id.0, address: member.address.clone() });
+        let mut response = Response::new(JoinResponse {
+            cluster_id: self.node.shared.identity.cluster_id.clone(),
+            node: node.0,
+            members: members.collect(),
+            cluster_secret: current.into(),
+            other_secret: other.map(String::from),
+            rotation_step: step,
+            format: format::NEWEST.into(),
+        });
+        response.extensions_mut().insert(node); // for the audit event
+        Ok(response)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_call_has_the_time_until_its_deadline() {
+        assert_eq!(time_left(5000, 0, 1000), Some(Duration::from_secs(4)));
+        assert_eq!(time_left(5000, 1000, 1000), Some(Duration::from_secs(4)));
+        assert_eq!(time_left(5000, 999, 1000), None, "it should have begun earlier");
+        assert_eq!(time_left(1000, 0, 1000), None, "its client has given up");
+        assert_eq!(time_left(u64::MAX, 0, 1000), Some(Duration::from_millis(CALL_MS_MAX)));
+    }
+}

@@ -1,0 +1,116 @@
+//! Operations as messages between nodes. Since format 8, a message has each large name and value of its expressions once.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use watertable_core::{
+    expression::sharing::{Dictionary, Leaf, Leaves},
+    model::format::{self, Unreadable},
+    partition::{Action, Write},
+};
+
+use super::request::{Operation, decode, encode};
+
+/// With fewer repeated bytes, a dictionary is not worth its time.
+const REPEATED_BYTES_MIN: usize = 16 * 1024;
+
+/// Takes the place of an [`Operation`], which has no variant of this name.
+#[derive(Serialize, Deserialize)]
+enum Message {
+    WithDictionary(Dictionary, Operation),
+}
+
+impl Leaves for Operation {
+    fn visit(&mut self, visit: &mut dyn FnMut(Leaf<'_>)) {
+        match self {
+            Self::Write(writes) => writes.visit(visit),
+            Self::Step(step) => step.visit(visit),
+            Self::Get { projection, .. } => projection.visit(visit),
+            Self::Read(read) => read.select.visit(visit),
+            _ => {}
+        }
+    }
+}
+
+impl Operation {
+    /// Encodes it for another node of a cluster that uses this format.
+    pub fn to_message(&self, cluster_format: u8) -> Bytes {
+        if cluster_format >= format::DICTIONARIES && self.may_have_expressions() {
+            let mut operation = self.clone();
+            if operation.repeated_bytes() >= REPEATED_BYTES_MIN {
+                return encode(&Message::WithDictionary(Dictionary::extract(&mut operation), operation));
+            }
+        }
+        encode(self)
+    }
+
+    /// Decodes the message of a node of any version.
+    pub fn from_message(bytes: &[u8]) -> Result<Self, Unreadable> {
+        decode(bytes).or_else(|error| {
+            let Ok(Message::WithDictionary(dictionary, mut operation)) = decode(bytes) else {
+                return Err(error);
+            };
+            let incomplete = || Unreadable::Unknown("its dictionary is incomplete".to_owned());
+            dictionary.restore(&mut operation).map(|()| operation).ok_or_else(incomplete)
+        })
+    }
+
+    fn may_have_expressions(&self) -> bool {
+        let has_any =
+            |write: &Write| write.condition.is_some() || matches!(write.action, Action::Update { .. });
+        match self {
+            Self::Write(writes) => writes.iter().any(has_any),
+            Self::Get { projection, .. } => projection.is_some(),
+            Self::Step(_) | Self::Read(_) => true,
+            _ => false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use watertable_core::{
+        expression::{Kind, Placeholders, parse},
+        model::AttributeValue,
+        partition::Returns,
+    };
+
+    /// A write that uses a name and a value of 10 KB, each a hundred times.
+    fn write() -> Write {
+        let names = [("#n".to_owned(), "n".repeat(10_000))];
+        let large = AttributeValue::L(vec![AttributeValue::S("v".repeat(10_000))]);
+        let values = [(":v".to_owned(), large), (":w".to_owned(), AttributeValue::Null)];
+        let mut placeholders = Placeholders::new(Some(names.into()), Some(values.into())).unwrap();
+        let condition = parse(Kind::Condition, &["a.#n = :v"; 99].join(" OR ")).unwrap();
+        let update = parse(Kind::Update, "SET #n = if_not_exists(b, :v), c = :w REMOVE d[1]").unwrap();
+        Write {
+            key: Bytes::new(),
+            action: Action::Update {
+                key: Bytes::new(),
+                update: placeholders.update(&update).unwrap(),
+                legacy: false,
+            },
+            condition: Some(placeholders.condition(&condition).unwrap()),
+            returns: Returns::Nothing,
+            shows_rejected: false,
+            measures: false,
+            call: None,
+        }
+    }
+
+    #[test]
+    fn a_message_has_each_name_and_value_once_and_its_receiver_shares_them() {
+        let message = Operation::Write(vec![write()]).to_message(format::DICTIONARIES);
+        assert!(message.len() < 40_000, "{} bytes", message.len());
+        let Ok(Operation::Write(mut writes)) = Operation::from_message(&message) else { panic!("no write") };
+        assert_eq!(writes, [write()]);
+        assert_eq!(writes.repeated_bytes(), write().repeated_bytes());
+    }
+
+    #[test]
+    fn an_older_cluster_gets_no_dictionary() {
+        let message = Operation::Write(vec![write()]).to_message(format::DICTIONARIES - 1);
+        assert!(matches!(decode(&message), Ok(Operation::Write(writes)) if writes == [write()]));
+        assert!(Operation::from_message(&message).is_ok());
+    }
+}

@@ -1,0 +1,206 @@
+//! Copies of a partition's items.
+//!
+//! - For another replica, a snapshot: the receiver pulls an offered one into a spool file and installs it.
+//! - For readers, pages: each shows the items as of one index of the log.
+
+use std::{
+    io,
+    ops::{Bound, ControlFlow},
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures::{Stream, stream};
+use serde::{Deserialize, Serialize};
+use tonic::Status;
+use watertable_core::{
+    model::id::{GroupId, NodeId},
+    partition::{View, stored_item, table_range},
+};
+use watertable_wire::rpc::wire::peer::{OfferSnapshotRequest, PullSnapshotRequest, SnapshotChunk, VoteState};
+
+use crate::{
+    node::{
+        Error, Node,
+        replica::handle::Replica,
+        routing::request::{Done, Operation},
+    },
+    raft::{self, Group, Receive, Spool, send},
+    runtime::Environment,
+};
+
+/// How long the log is not cut after a snapshot was sent, so that its receiver can catch up.
+const HOLD: Duration = Duration::from_secs(10);
+
+/// Keeps the log from being cut while a snapshot is being sent, and for [`HOLD`] after that.
+struct Hold(Node, Arc<Replica>);
+
+impl Hold {
+    fn new(node: Node, replica: Arc<Replica>) -> Self {
+        replica.sending.fetch_add(1, Ordering::AcqRel);
+        Self(node, replica)
+    }
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        let replica = self.1.clone();
+        self.0.shared.tasks.spawn("hold", async move {
+            tokio::time::sleep(HOLD).await;
+            replica.sending.fetch_sub(1, Ordering::AcqRel);
+        });
+    }
+}
+
+impl Node {
+    pub(crate) fn group(&self, group: GroupId) -> Option<Group> {
+        if group == GroupId::CATALOG {
+            return Some(self.shared.catalog_group.clone());
+        }
+        self.replica(group).map(|replica| replica.group.clone())
+    }
+
+    /// Sends a snapshot of this node's replica, chunk by chunk.
+    pub(crate) async fn send_snapshot(
+        &self,
+        group: GroupId,
+    ) -> Result<impl Stream<Item = Result<SnapshotChunk, Status>> + Send + 'static, Status> {
+        let hold = self.replica(group).map(|replica| Hold::new(self.clone(), replica));
+        let member = self.group(group).ok_or_else(|| Status::not_found("the group is not on this node"))?;
+        let sending = member.sending().await.map_err(|error| Status::unavailable(error.to_string()))?;
+        let environment = self.shared.environment.clone();
+        tracing::info!(group = group.0, "sending a snapshot");
+        Ok(stream::unfold(Some((sending, hold, environment)), |state| async move {
+            let (mut sending, hold, environment) = state?;
+            let read = environment.blocking(move || {
+                let chunk = send(&mut sending);
+                (sending, chunk)
+            });
+            match read.await {
+                Ok((sending, Ok(Some(chunk)))) => Some((Ok(chunk), Some((sending, hold, environment)))),
+                Ok((_, Ok(None))) => None,
+                Ok((_, Err(error))) => Some((Err(Status::internal(error.to_string())), None)),
+                Err(error) => Some((Err(Status::internal(error.to_string())), None)),
+            }
+        }))
+    }
+
+    /// Accepts an offer: pulls the snapshot, then installs it.
+    pub(crate) async fn take_snapshot(&self, offer: OfferSnapshotRequest) -> io::Result<VoteState> {
+        let group = GroupId(offer.group);
+        let member = self.group(group).ok_or_else(|| io::Error::other("the group is not on this node"))?;
+        let spool = self.pull_snapshot(group, NodeId(offer.from)).await?;
+        let vote = member.install(offer.vote, spool).await?;
+        tracing::info!(group = group.0, from = offer.from, "snapshot installed");
+        Ok(vote)
+    }
+
+    pub(crate) async fn pull_snapshot(&self, group: GroupId, from: NodeId) -> io::Result<Spool> {
+        let shared = &self.shared;
+        let directory = shared.data.join("snapshots");
+        let Environment { files, encryption, random, .. } = &shared.environment;
+        let number = random();
+        let path = directory.join(format!("{}-{number}", group.0));
+        files.create_dir(&directory)?;
+        let sealer = encryption.as_ref().map(|encryption| encryption.of_group(group, "snapshot", number));
+        let mut receive = Receive::new(files.clone(), path, sealer)?;
+        let mut client = shared.peers.client(from).map_err(io::Error::other)?;
+        let request = PullSnapshotRequest { group: group.0 };
+        let mut chunks = client.pull_snapshot(request).await.map_err(io::Error::other)?.into_inner();
+        while let Some(chunk) = chunks.message().await.map_err(io::Error::other)? {
+            let written = shared.environment.blocking(move || {
+                let pushed = receive.push(&chunk);
+                (receive, pushed)
+            });
+            let (given_back, pushed) = written.await?;
+            pushed?;
+            receive = given_back;
+        }
+        receive.finish()
+    }
+}
+
+/// Bytes of items in a page, about.
+const PAGE_BYTES: usize = 1024 * 1024;
+
+/// Asks for a page of a partition's items.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CopyRequest {
+    /// The last stored key of the previous page; `None`: start at the first item.
+    pub behind: Option<Bytes>,
+    /// Maximum number of items.
+    pub items_max: usize,
+    /// The page must be as of this index of the log or a later one.
+    pub at_least: u64,
+}
+
+/// A page of items.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Copied {
+    /// The page shows the items as of this index of the log.
+    pub index: u64,
+    /// Stored keys and encoded items, in the order of the keys.
+    pub items: Vec<(Bytes, Bytes)>,
+    /// Whether this is the last page.
+    pub is_last: bool,
+}
+
+impl Node {
+    /// Reads a page of a partition's items on any replica.
+    pub(crate) async fn copy(&self, group: GroupId, request: CopyRequest) -> Result<Copied, Error> {
+        match self.operate_on_any(group, Operation::Copy(request)).await? {
+            Done::Copied(page) => Ok(page),
+            _ => Err(Error::Internal),
+        }
+    }
+
+    /// Reads a page of this replica's items. Items and index come from one view of the store.
+    pub(crate) async fn copy_here(&self, replica: &Replica, request: CopyRequest) -> Result<Copied, Error> {
+        let catalog = self.catalog();
+        let group = replica.group.id();
+        let partition = catalog.partitions.get(&group).ok_or_else(Error::no_leader)?;
+        let range = table_range(partition.table, partition.range);
+        let items = self.shared.items.clone();
+        let read = move || {
+            let view = items.view().map_err(|error| Error::internal("items could not be read", &error))?;
+            let state = raft::state_in(&*view, group)
+                .map_err(|error| Error::internal("a partition's state could not be read", &error))?;
+            // After a snapshot the items are newer than the applied index.
+            let index = state.applied.max(state.items_at).map_or(0, |at| at.index);
+            if index < request.at_least {
+                return Err(Error::Unavailable("the replica is behind".to_owned()));
+            }
+            page(&*view, index, &range, &request)
+        };
+        let read = self.shared.environment.blocking(read).await;
+        read.map_err(|error| Error::internal("a read was cut short", &error))?
+    }
+}
+
+fn page<V: View + ?Sized>(
+    view: &V,
+    index: u64,
+    (first, end): &(Bytes, Option<Bytes>),
+    request: &CopyRequest,
+) -> Result<Copied, Error> {
+    let from = match &request.behind {
+        Some(behind) => Bound::Excluded(&behind[..]),
+        None => Bound::Included(&first[..]),
+    };
+    let to = end.as_ref().map_or(Bound::Unbounded, |end| Bound::Excluded(&end[..]));
+    let mut page = Copied { index, items: Vec::new(), is_last: true };
+    let mut bytes = 0;
+    let read = view.range(from, to, false, &mut |key, stored| {
+        if page.items.len() >= request.items_max || bytes >= PAGE_BYTES {
+            page.is_last = false;
+            return ControlFlow::Break(());
+        }
+        bytes += stored.len();
+        let item = stored_item(&Bytes::copy_from_slice(stored));
+        page.items.push((Bytes::copy_from_slice(key), item));
+        ControlFlow::Continue(())
+    });
+    read.map_err(|error| Error::internal("items could not be read", &error))?;
+    Ok(page)
+}

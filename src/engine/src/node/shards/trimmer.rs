@@ -1,0 +1,411 @@
+//! Retention: leaders move the trim horizon with an entry in the log; every node then cuts its logs there.
+//!
+//! A log without a stream is kept only for replicas that fall behind for a moment, and for repeated calls
+//! ([`PLAIN_MS`]). A log with a stream is kept for the table's retention, and a little longer if the table has
+//! triggers, which may have to give up records. The horizon is replicated, so all replicas agree on it. A node cuts its
+//! log at the horizon or at the last entry its item store has flushed, whichever is lower.
+//!
+//! A log is also kept until all global indexes of the table have followed it.
+//!
+//! All groups without a stream share their segments, so a few entries of a quiet one can keep gigabytes of the others on
+//! the disk. Such a log is trimmed as soon as it pins old segments, and so is the catalog's, by each node for itself.
+//!
+//! While the clock of this machine has jumped and may be right (`time`), horizons do not move.
+
+use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
+
+use futures::StreamExt;
+use tokio::time::Instant;
+use watertable_core::{
+    catalog::Stream,
+    model::id::{GroupId, NodeId, Position},
+    partition::{
+        Calls, Control,
+        entry::{self, Body, Entry},
+    },
+    stream::{CLOCK_OFFSET_MS_MAX, Watched, cutoff, last_before},
+};
+
+use super::reader::time_of;
+use crate::{
+    log::Log,
+    node::{Node, replica::handle::Replica},
+    raft::{Published, Status},
+};
+
+/// Pause between two rounds over all groups.
+const TICK: Duration = Duration::from_secs(1);
+/// How long to wait for a group to log its new horizon.
+const PATIENCE: Duration = Duration::from_secs(2);
+/// How many horizons are moved at once.
+const MOVES_MAX: usize = 16;
+/// How long the log is kept for a follower that makes no progress; after that it will need a snapshot.
+const STANDING: Duration = Duration::from_secs(60);
+/// How long a log without a stream is kept, milliseconds.
+const PLAIN_MS: u64 = Calls::KEPT_MS;
+/// A log without a stream is trimmed by at least this many entries, unless it pins segments: the trim is an entry itself.
+const PLAIN_ENTRIES_MIN: u64 = 64;
+/// How many entries without changes (new leaders, progress of readers) are searched for the last change. If there are
+/// more, they are trimmed although they hold no records.
+const OTHER_ENTRIES_MAX: u64 = 16 * 1024;
+/// How many entries are read at once to find the last change.
+const ENTRIES: u64 = 16;
+/// How many bytes of a log are searched for its oldest timestamp: only a few of Raft's own entries come before it.
+const OLDEST_BYTES: usize = 65_536;
+/// How much longer a log with triggers is kept, as a part (1/20) of its retention: more than an hour for a day.
+const GIVING_UP_PART: u64 = 20;
+/// The longest time between two looks at a group, milliseconds.
+const LOOK_MS_MAX: u64 = 300_000;
+/// How many times at most a replica at rest is started again while its records are kept.
+const RESTS_MAX: u64 = 20;
+
+/// Trims until the node stops.
+pub(crate) async fn run(node: Node) {
+    let mut due: BTreeMap<GroupId, Instant> = BTreeMap::new();
+    let mut ahead: BTreeMap<GroupId, Watched> = BTreeMap::new();
+    let mut followers = Followers::default();
+    let mut warned = false;
+    loop {
+        tokio::time::sleep(TICK).await;
+        let offset_ms = clock_offset_ms_max(&node);
+        let (replicas, in_doubt) = (node.replicas(), node.shared.clock.is_in_doubt());
+        let runs = |group: &GroupId| node.running(*group).is_some();
+        ahead.retain(|group, _| runs(group));
+        due.retain(|group, _| runs(group));
+        followers.0.retain(|(group, _), _| runs(group));
+        let mut moves = Vec::new();
+        for replica in &replicas {
+            let group = replica.group.id();
+            replica.calls.lock().forget(node.now_ms());
+            let seen = watch(&node, replica, &mut ahead);
+            if in_doubt || !replica.serves() {
+                continue;
+            }
+            let discarded = discarded(&node, replica);
+            if discarded.is_none() && due.get(&group).is_some_and(|due| *due > Instant::now()) {
+                continue;
+            }
+            let keep_ms = keep_ms(&node, replica);
+            due.insert(group, Instant::now() + Duration::from_millis(look_ms(keep_ms)));
+            match cutoff(node.certain_ms(), keep_ms, offset_ms) {
+                Some(cutoff_ms) => {
+                    warned = false;
+                    moves.push((replica, (cutoff_ms, seen.max(discarded))));
+                }
+                None if !warned => {
+                    warned = true;
+                    tracing::warn!(
+                        offset_ms,
+                        "clocks are too far apart: nothing is trimmed until they agree"
+                    );
+                }
+                None => {}
+            }
+        }
+        let moved = futures::stream::iter(moves).for_each_concurrent(MOVES_MAX, async |(replica, old)| {
+            // A group without a majority accepts no entry until it has one again: the others do not wait for it.
+            let _ = tokio::time::timeout(PATIENCE, move_horizon(&node, replica, old)).await;
+        });
+        moved.await;
+        cut(&node, &mut followers).await;
+        cut_catalog(&node).await;
+    }
+}
+
+/// Cuts the catalog's log if it pins segments. A node that lacks those entries gets the whole catalog, which is small.
+async fn cut_catalog(node: &Node) {
+    let log = &node.shared.log;
+    if let Some(state) = log.state(GroupId::CATALOG)
+        && let Some(index) = log.pinning(GroupId::CATALOG, state.first_index)
+    {
+        node.shared.catalog_group.cut(index).await;
+    }
+}
+
+/// Watches a log whose timestamps are in the future; returns the last index seen long enough ago to be trimmed.
+fn watch(node: &Node, replica: &Replica, ahead: &mut BTreeMap<GroupId, Watched>) -> Option<u64> {
+    let (stamped_ms, applied) = {
+        let published = replica.published.borrow();
+        (published.now_ms, published.applied?.index)
+    };
+    let group = replica.group.id();
+    if stamped_ms <= node.now_ms() + CLOCK_OFFSET_MS_MAX {
+        ahead.remove(&group);
+        return None;
+    }
+    let monotonic_ms = (node.shared.environment.monotonic)();
+    ahead.entry(group).or_default().look(monotonic_ms, applied, keep_ms(node, replica))
+}
+
+/// The largest offset between the clocks of this node and another, milliseconds. For a node not measured since this one
+/// started, the largest tolerated offset counts: even a node that is gone has stamped entries.
+fn clock_offset_ms_max(node: &Node) -> u64 {
+    let (catalog, peers) = (node.catalog(), &node.shared.peers);
+    let offset_ms = |id| peers.clock_offset_ms(id).map_or(CLOCK_OFFSET_MS_MAX, i64::unsigned_abs);
+    catalog.nodes.keys().map(|id| offset_ms(*id)).max().unwrap_or(0)
+}
+
+/// How long this replica's log is kept, milliseconds.
+fn keep_ms(node: &Node, replica: &Replica) -> u64 {
+    if replica.published.borrow().shards.is_empty() {
+        return PLAIN_MS;
+    }
+    let catalog = node.catalog();
+    let retention_ms = catalog
+        .tables
+        .get(&replica.table)
+        .map_or(watertable_core::model::limits::RETENTION_MS, |table| table.retention_ms);
+    // Triggers give up records older than the retention: that takes time, and the records must still be there.
+    let has_triggers = catalog.triggers.values().any(|trigger| trigger.table == replica.table);
+    if has_triggers { retention_ms + retention_ms / GIVING_UP_PART } else { retention_ms }
+}
+
+/// The time between two looks at a group, milliseconds.
+fn look_ms(keep_ms: u64) -> u64 {
+    (keep_ms / 20).clamp(1, LOOK_MS_MAX)
+}
+
+/// When a log that no longer grows must be looked at again, ms since 1970: when its oldest record is too old, or all
+/// are. `None`: the log could not be read.
+pub(crate) async fn due_ms(node: &Node, replica: &Replica) -> Option<u64> {
+    let (group, log, keep_ms) = (replica.group.id(), node.shared.log.clone(), keep_ms(node, replica));
+    let state = replica.published.borrow().clone();
+    if state.shards.is_empty() {
+        return Some(u64::MAX); // nothing is left to trim
+    }
+    let (now_ms, newest_ms) = (node.now_ms(), state.now_ms);
+    let oldest_ms = move || {
+        let entries =
+            log.read(group, first_kept(&log, group, &state), state.applied?.index + 1, OLDEST_BYTES);
+        entries.ok()?.iter().find_map(|(_, payload)| entry::time_of(payload))
+    };
+    let oldest_ms = node.shared.environment.blocking(oldest_ms).await.ok()??;
+    let too_old_ms = |stamped_ms: u64| stamped_ms + keep_ms + look_ms(keep_ms);
+    let some_ms = too_old_ms(oldest_ms).max(now_ms + keep_ms / RESTS_MAX);
+    let all_ms = too_old_ms(newest_ms);
+    Some(if all_ms > now_ms { some_ms.min(all_ms) } else { some_ms })
+}
+
+/// What is old enough to trim: entries stamped before this time (ms since 1970), and all entries up to this index.
+type Old = (u64, Option<u64>);
+
+/// On the leader: proposes the new horizon if there is something to trim.
+async fn move_horizon(node: &Node, replica: &Replica, old: Old) {
+    let state = replica.published.borrow().clone();
+    let (log, group) = (node.shared.log.clone(), replica.group.id());
+    let trimmed = state.trimmed;
+    let pins = pins_needlessly(&log, replica, &state);
+    let find = move || horizon(&log, group, &state, old, pins);
+    let found = match node.shared.environment.blocking(find).await {
+        Ok(Ok(found)) => found,
+        Ok(Err(error)) => return tracing::warn!(group = group.0, %error, "the horizon was not found"),
+        Err(error) => return tracing::warn!(group = group.0, %error, "the horizon was not found"),
+    };
+    let needless = node.unneeded_by_indexes(replica);
+    let found = found.zip(needless).map(|(found, needless)| found.min(needless));
+    // An unchanged horizon would add a useless entry at every look.
+    if let Some(index) = found.filter(|index| Some(*index) > trimmed) {
+        let changes_end = node.changes_end(replica, index).await;
+        match replica.control(Control::Trim { index, changes_end }).await {
+            Ok(_) => tracing::debug!(group = group.0, index, "trimmed"),
+            Err(error) => tracing::debug!(group = group.0, %error, "not trimmed yet"),
+        }
+    }
+}
+
+/// Whether a log without a stream pins segments although every replica has all of it. While one is away, the log stays:
+/// otherwise that one would have to copy all items of a partition in which little or nothing has changed.
+fn pins_needlessly(log: &Log, replica: &Replica, state: &Published) -> bool {
+    let (group, applied) = (replica.group.id(), state.applied.map(|applied| applied.index));
+    state.shards.is_empty()
+        && log.pinning(group, first_kept(log, group, state)).is_some()
+        && replica.group.status().matched.values().all(|matched| *matched >= applied)
+}
+
+/// Where the discarded shards at the start of the log end; `None`: there are none.
+fn discarded(node: &Node, replica: &Replica) -> Option<u64> {
+    let (catalog, state) = (node.catalog(), replica.published.borrow());
+    let table = catalog.tables.get(&replica.table)?;
+    let is_discarded = |stream_ms| table.stream(stream_ms).is_some_and(Stream::is_discarded);
+    let shards = state.shards.iter().take_while(|shard| is_discarded(shard.stream_ms));
+    shards.filter_map(|shard| shard.closed).last()
+}
+
+/// The first index after both the cut and the trim horizon.
+fn first_kept(log: &Log, group: GroupId, state: &Published) -> u64 {
+    let floor = log.state(group).and_then(|state| state.floor).map(|floor| floor.index);
+    floor.max(state.trimmed).map_or(0, |index| index + 1)
+}
+
+/// The last index that may be trimmed, if trimming is worth an entry. It always is if the log `pins` segments.
+fn horizon(
+    log: &Log,
+    group: GroupId,
+    state: &Published,
+    (cutoff_ms, seen): Old,
+    pins: bool,
+) -> Result<Option<u64>, crate::log::Error> {
+    let first = first_kept(log, group, state);
+    let Some(applied) = state.applied.map(|applied| applied.index) else { return Ok(None) };
+    let entries_min = if pins { 0 } else { PLAIN_ENTRIES_MIN };
+    if applied < first || (state.shards.is_empty() && applied - first < entries_min) {
+        return Ok(None);
+    }
+    if pins && state.now_ms < cutoff_ms {
+        return Ok(Some(applied)); // with Raft's own entries at the end, which have no time
+    }
+    let found = last_before(first, applied, cutoff_ms, |index| time_of(log, group, index))?;
+    let Some(last) = found.max(seen.filter(|seen| *seen >= first)) else { return Ok(None) };
+    let count = last + 1 - first;
+    if state.shards.is_empty() {
+        return Ok(Some(last).filter(|_| count >= entries_min));
+    }
+    // Trim no further than the last old change or the last closed shard: a reader that has got there has missed
+    // nothing.
+    let closed = state.shards.iter().filter_map(|shard| shard.closed).filter(|closed| *closed <= last).max();
+    let needed = last_change(log, group, first, last)?.max(closed);
+    Ok(needed.or(Some(last).filter(|_| count > OTHER_ENTRIES_MAX)))
+}
+
+/// The last entry with changes in `first..=last`; gives up after [`OTHER_ENTRIES_MAX`] entries without any.
+fn last_change(log: &Log, group: GroupId, first: u64, last: u64) -> Result<Option<u64>, crate::log::Error> {
+    let is_change = |payload: bytes::Bytes| {
+        Entry::decode(payload).is_ok_and(|entry| matches!(entry.body, Body::Changes(_)))
+    };
+    let mut end = last + 1;
+    while end > first && last + 1 - end < OTHER_ENTRIES_MAX {
+        let from = end.saturating_sub(ENTRIES).max(first);
+        let entries = log.read(group, from, end, usize::MAX)?;
+        let found = entries.into_iter().rev().find(|(_, payload)| is_change(payload.clone()));
+        if let Some((at, _)) = found {
+            return Ok(Some(at.index));
+        }
+        end = from;
+    }
+    Ok(None)
+}
+
+/// On every replica: cuts the log at the trim horizon.
+async fn cut(node: &Node, followers: &mut Followers) {
+    let wanting: Vec<_> = node
+        .replicas()
+        .into_iter()
+        .filter_map(|replica| {
+            let (trimmed, applied) = {
+                let published = replica.published.borrow();
+                (published.trimmed?, published.applied?.index)
+            };
+            let floor = node.shared.log.state(replica.group.id()).and_then(|state| state.floor);
+            let is_full = node.shared.log.is_full();
+            let is_held =
+                replica.sending.load(Ordering::Acquire) > 0 || (replica.group.is_offering() && !is_full);
+            let slowest = if is_held || is_full || !replica.serves() {
+                followers.forget(replica.group.id());
+                u64::MAX
+            } else {
+                let goes_on = |other| other != node.id() && node.shared.peers.is_alive(other);
+                followers.slowest(replica.group.id(), &replica.group.status(), goes_on)
+            };
+            let target = trimmed.min(applied).min(slowest);
+            (!is_held && floor.is_none_or(|floor| floor.index < target)).then_some((replica, target))
+        })
+        .collect();
+    if wanting.is_empty() {
+        return;
+    }
+    let items = node.shared.items.clone();
+    match node.shared.environment.blocking(move || items.flush()).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => return tracing::warn!(%error, "items were not flushed: logs are kept"),
+        Err(error) => return tracing::warn!(%error, "items were not flushed: logs are kept"),
+    }
+    for (replica, index) in wanting {
+        let group = replica.group.id();
+        match node.shared.log.term_of(group, index) {
+            Ok(Some(term)) => {
+                replica.group.set_floor(Position::new(term, index)).await;
+            }
+            Ok(None) => {}
+            Err(error) => tracing::warn!(group = group.0, %error, "could not trim the log"),
+        }
+    }
+}
+
+/// The last index each follower has, and since when it has not moved.
+#[derive(Default)]
+struct Followers(BTreeMap<(GroupId, NodeId), (u64, Instant)>);
+
+impl Followers {
+    /// On the leader: the index of the slowest live follower that makes progress; cutting beyond it would cost a
+    /// snapshot. A follower that stands still behind the others does not hold up their logs: its disk may be full, and
+    /// stay so.
+    fn slowest(&mut self, group: GroupId, status: &Status, is_alive: impl Fn(NodeId) -> bool) -> u64 {
+        let goes_on = |(follower, matched): (&NodeId, &Option<u64>)| {
+            let matched = matched.unwrap_or(0);
+            let seen = self.0.entry((group, *follower)).or_insert((matched, Instant::now()));
+            if seen.0 != matched || Some(matched) == status.last_index {
+                *seen = (matched, Instant::now());
+            }
+            (is_alive(*follower) && seen.1.elapsed() < STANDING).then_some(matched)
+        };
+        status.matched.iter().filter_map(goes_on).min().unwrap_or(u64::MAX)
+    }
+
+    /// Restarts the time for all followers of a group: a snapshot is being sent, or no follower is waited for now.
+    fn forget(&mut self, group: GroupId) {
+        self.0.extract_if((group, NodeId(0))..=(group, NodeId(u64::MAX)), |_, _| true).for_each(drop);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GROUP: GroupId = GroupId(7);
+
+    fn status(matched: [(u64, u64); 2]) -> Status {
+        Status {
+            role: crate::raft::Role::Leader,
+            term: 1,
+            saved_term: 1,
+            leader: Some(NodeId(1)),
+            last_index: Some(100),
+            applied: None,
+            voters: Default::default(),
+            majorities: Vec::new(),
+            matched: matched.map(|(node, index)| (NodeId(node), Some(index))).into(),
+        }
+    }
+
+    #[test]
+    fn a_quiet_log_is_trimmed_only_if_it_pins_segments() {
+        use crate::log::{MemoryFiles, Options, Writing};
+        let options = Options { writing: Writing::Inline, ..Options::default() };
+        let log = Log::open(std::sync::Arc::new(MemoryFiles::new()), "/log", options).expect("it opens");
+        let stamped =
+            |now_ms| entry::encode_control(1, now_ms, &Control::Trim { index: 0, changes_end: None });
+        let entries = [stamped(100), stamped(200), bytes::Bytes::from_static(&[0])];
+        log.append(GROUP, (0..).map(|index| Position::new(1, index)).zip(entries).collect(), Box::new(drop));
+        let state = Published { applied: Some(Position::new(1, 2)), now_ms: 200, ..Published::default() };
+        let horizons = |pins| {
+            [100, 101, 201]
+                .map(|cutoff_ms| horizon(&log, GROUP, &state, (cutoff_ms, None), pins).expect("it is read"))
+        };
+        assert_eq!((horizons(false), horizons(true)), ([None; 3], [None, Some(0), Some(2)]));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_log_waits_for_followers_that_go_on_and_after_a_snapshot_for_its_receiver() {
+        let mut followers = Followers::default();
+        let mut slowest = |at: u64| followers.slowest(GROUP, &status([(2, 100), (3, at)]), |_| true);
+        assert_eq!(slowest(40), 40);
+        tokio::time::advance(STANDING / 2).await;
+        assert_eq!(slowest(41), 41, "it goes on");
+        tokio::time::advance(STANDING).await;
+        assert_eq!(slowest(41), 100, "it stands still: it will need a snapshot");
+        // It receives a snapshot, however long that takes; then its time starts anew.
+        followers.forget(GROUP);
+        assert_eq!(followers.slowest(GROUP, &status([(2, 100), (3, 41)]), |_| true), 41);
+        assert_eq!(followers.slowest(GROUP, &status([(2, 100), (3, 41)]), |node| node != NodeId(3)), 100);
+    }
+}

@@ -1,0 +1,70 @@
+//! Tests that a busy stream keeps the order of its messages, and which are answered.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
+};
+
+use tokio::sync::mpsc;
+use watertable_wire::rpc::wire::peer::Ping;
+
+use super::*;
+
+/// Messages in two frames: many more than a tokio task may receive or send before it has to yield (128).
+const MESSAGES: u64 = 1000;
+
+fn message(id: u64) -> Message {
+    Message { group: 1, id: id + 1, body: Some(Body::Ping(Ping { now_ms: id, ..Ping::default() })) }
+}
+
+#[tokio::test]
+async fn messages_are_handed_on_in_the_order_they_came_however_many_come_at_once() {
+    let (queue, mut queued) = mpsc::channel(MESSAGES as usize);
+    let inbound = stream::iter([
+        Ok(Frame { messages: (0..MESSAGES / 2).map(message).collect() }),
+        Ok(Frame { messages: (MESSAGES / 2..MESSAGES).map(message).collect() }),
+    ]);
+    let handled = Arc::new(AtomicU64::new(0));
+    let counted = handled.clone();
+    let answers = answer(inbound.chain(stream::pending()), move |_, body| {
+        let queue = queue.clone();
+        let counted = counted.clone();
+        Answer::Later(
+            async move {
+                let Body::Ping(ping) = body else { unreachable!("only pings are sent") };
+                queue.send(ping.now_ms).await.expect("the queue is open");
+                // The answer comes later, as if it waited for a disk.
+                tokio::task::yield_now().await;
+                counted.fetch_add(1, Ordering::Relaxed);
+                Body::Ping(ping)
+            }
+            .boxed(),
+        )
+    });
+    let answered = answers.map(|frame| frame.expect("no answer fails").messages.len() as u64);
+    let mut answered = Box::pin(answered);
+    let mut count = 0;
+    while count < MESSAGES {
+        count += answered.next().await.expect("the stream is open");
+    }
+    assert_eq!(handled.load(Ordering::Relaxed), MESSAGES);
+    let mut seen = Vec::new();
+    queued.recv_many(&mut seen, MESSAGES as usize).await;
+    let expected: Vec<u64> = (0..MESSAGES).collect();
+    assert_eq!(seen, expected);
+}
+
+#[tokio::test]
+async fn a_notice_is_handled_and_not_answered() {
+    let frame = Frame { messages: vec![Message { id: NOTICE, ..message(7) }, message(8)] };
+    let handled = Arc::new(AtomicU64::new(0));
+    let counted = handled.clone();
+    let answers = answer(stream::iter([Ok(frame)]).chain(stream::pending()), move |_, body| {
+        let counted = counted.clone();
+        let later = tokio::task::yield_now().map(move |()| counted.fetch_add(1, Ordering::Relaxed));
+        Answer::Later(later.map(|_| body).boxed())
+    });
+    let answered = Box::pin(answers).next().await.expect("the stream is open").expect("no answer fails");
+    assert_eq!(answered.messages, [message(8)]);
+    assert_eq!(handled.load(Ordering::Relaxed), 2);
+}
