@@ -3,7 +3,6 @@
 use std::fs;
 use std::path::Path;
 
-#[path = "../fuzz/checks.rs"]
 mod checks;
 
 fn corpus(target: &str) -> Vec<Vec<u8>> {

@@ -1,168 +1,62 @@
-//! Splits a source file into code and comments, and finds its tests and imports.
+//! Reduces a Rust file to the code of the product, and finds the paths in it.
 
-/// A Rust file, split into code and comments. Both keep its lines and columns, with the other one and all literals
-/// blank.
-pub struct Source<'a> {
-    pub path: &'a str,
+/// A file whose comments, literals and tests are blank. It keeps its lines.
+pub struct Source {
     pub code: String,
-    pub comments: String,
-    /// For each line, whether it belongs to a test.
-    pub test: Vec<bool>,
-    /// Modules declared below `#[cfg(test)]`; their files are tests, too.
-    pub test_modules: Vec<String>,
 }
 
-#[derive(Clone, Copy, PartialEq)]
-enum Part {
-    Code,
-    Comment,
-    Literal,
-}
-
-impl<'a> Source<'a> {
-    pub fn new(path: &'a str, text: &'a str) -> Self {
-        let parts = parts(text);
-        let only = |wanted: Part| -> String {
-            let keep = |(byte, part): (u8, &Part)| if *part == wanted || byte == b'\n' { byte } else { b' ' };
-            let bytes = text.bytes().zip(&parts).map(keep).collect();
-            String::from_utf8(bytes).expect("characters are blanked whole")
-        };
-        let (code, comments) = (only(Part::Code), only(Part::Comment));
-        let mut test =
-            vec![path.starts_with("tests/") || path.ends_with("_test.rs"); text.lines().count() + 1];
-        let mut test_modules = Vec::new();
-        for (at, _) in code.match_indices("#[cfg(test)]") {
-            let (end, module) = item_end(&code, at);
-            test[line_of(&code, at) - 1..line_of(&code, end)].fill(true);
-            test_modules.extend(module);
+impl Source {
+    pub fn new(text: &str) -> Self {
+        let blank = |text: &str| text.chars().map(|it| if it == '\n' { it } else { ' ' }).collect::<String>();
+        let (mut code, mut rest) = (String::new(), text);
+        while let Some(first) = rest.chars().next() {
+            let skipped = skipped_length(rest, code.bytes().next_back().is_some_and(is_word));
+            let piece;
+            (piece, rest) = rest.split_at(skipped.unwrap_or(first.len_utf8()));
+            code += &skipped.map_or_else(|| piece.to_owned(), |_| blank(piece));
         }
-        Self { path, code, comments, test, test_modules }
+        while let Some(start) = code.find("#[cfg(test)]") {
+            let test = start..item_end(&code, start);
+            code.replace_range(test.clone(), &blank(&code[test]));
+        }
+        Self { code }
     }
 
-    /// The top-level module that the file belongs to, if it is in `src`.
-    pub fn module(&self) -> Option<&'a str> {
-        let inside = self.path.strip_prefix("src/")?;
-        Some(inside.split('/').next()?.trim_end_matches(".rs"))
-    }
-
-    pub fn is_module_root(&self) -> bool {
-        self.path.strip_prefix("src/").is_some_and(|inside| !inside.contains('/'))
-    }
-
-    pub fn is_test(&self, line: usize) -> bool {
-        self.test[line - 1]
-    }
-
-    /// The words of its code outside tests, with their lines.
+    /// Its words, with their lines.
     pub fn words(&self) -> impl Iterator<Item = (usize, &str)> {
-        let words = |line: &'_ str| -> Vec<(usize, usize)> {
-            let mut found = Vec::new();
-            let mut begin = None;
-            for (at, byte) in line.bytes().chain([b' ']).enumerate() {
-                match (is_word(byte), begin) {
-                    (true, None) => begin = Some(at),
-                    (false, Some(from)) => {
-                        found.push((from, at));
-                        begin = None;
-                    }
-                    _ => {}
-                }
-            }
-            found
-        };
-        let lines = self.code.lines().enumerate().filter(|(at, _)| !self.test[*at]);
-        lines.flat_map(move |(at, line)| words(line).into_iter().map(move |(a, b)| (at + 1, &line[a..b])))
+        let is_break = |it: char| !u8::try_from(it).is_ok_and(is_word);
+        self.code
+            .lines()
+            .zip(1..)
+            .flat_map(move |(text, line)| text.split(is_break).map(move |word| (line, word)))
     }
 
-    /// The paths below `root` ("crate", "std") in its code outside tests, with groups expanded.
+    /// The paths below `root` ("crate", "std"), with groups expanded, and their lines.
     pub fn paths(&self, root: &str) -> Vec<(usize, String)> {
-        let mut paths = Vec::new();
-        let from = format!("{root}::");
+        let (mut paths, from) = (Vec::new(), format!("{root}::"));
         for (at, _) in self.code.match_indices(&from) {
-            let before = self.code[..at].bytes().next_back();
-            let line = line_of(&self.code, at);
-            if !before.is_some_and(|byte| is_word(byte) || byte == b':') && !self.is_test(line) {
+            if !self.code[..at].bytes().next_back().is_some_and(|byte| is_word(byte) || byte == b':') {
                 let mut names = Vec::new();
                 use_tree(self.code.as_bytes(), &mut (at + from.len()), "", &mut names);
+                let line = self.code[..at].matches('\n').count() + 1;
                 paths.extend(names.into_iter().map(|name| (line, name)));
             }
         }
         paths
     }
-
-    /// Its functions outside tests: line, name, number of lines.
-    pub fn functions(&self) -> Vec<(usize, &str, usize)> {
-        self.all_functions().into_iter().filter(|(line, ..)| !self.is_test(*line)).collect()
-    }
-
-    /// The innermost function that contains a line: its first line and its name.
-    pub fn function_around(&self, line: usize) -> Option<(usize, &str)> {
-        let mut functions = self.all_functions().into_iter();
-        let (first, name, _) =
-            functions.rfind(|(first, _, length)| (*first..first + length).contains(&line))?;
-        Some((first, name))
-    }
-
-    fn all_functions(&self) -> Vec<(usize, &str, usize)> {
-        let mut functions = Vec::new();
-        for (at, _) in self.code.match_indices("fn ") {
-            let line = line_of(&self.code, at);
-            let name = self.code[at + 3..].split(|c: char| !c.is_alphanumeric() && c != '_').next();
-            let word = !self.code[..at].bytes().next_back().is_some_and(is_word);
-            if let (true, Some(name)) = (word, name.filter(|name| !name.is_empty())) {
-                let (end, _) = item_end(&self.code, at);
-                functions.push((line, name, line_of(&self.code, end) - line + 1));
-            }
-        }
-        functions
-    }
 }
 
-/// The part that each byte belongs to.
-fn parts(text: &str) -> Vec<Part> {
-    let bytes = text.as_bytes();
-    let mut parts = vec![Part::Code; bytes.len()];
-    let mut at = 0;
-    while at < bytes.len() {
-        let rest = &text[at..];
-        let free = at == 0 || !is_word(bytes[at - 1]);
-        let (part, length) = if rest.starts_with("//") {
-            (Part::Comment, rest.find('\n').unwrap_or(rest.len()))
-        } else if rest.starts_with("/*") {
-            (Part::Comment, block_comment(rest))
-        } else if let Some(length) = raw_string(rest).filter(|_| free) {
-            (Part::Literal, length)
-        } else if rest.starts_with('"') {
-            (Part::Literal, quoted(rest, '"'))
-        } else if rest.starts_with("'\\") || is_character(rest) {
-            (Part::Literal, quoted(rest, '\''))
-        } else {
-            (Part::Code, rest.chars().next().map_or(1, char::len_utf8))
-        };
-        parts[at..at + length].fill(part);
-        at += length;
+/// The length of the comment or literal that a text begins with.
+fn skipped_length(rest: &str, is_in_word: bool) -> Option<usize> {
+    let is_character =
+        rest.starts_with("'\\") || (rest.starts_with('\'') && rest.chars().nth(2) == Some('\''));
+    match rest.as_bytes() {
+        [b'/', b'/', ..] => rest.find('\n').or(Some(rest.len())),
+        [b'/', b'*', ..] => rest.find("*/").map(|end| end + 2),
+        [b'"', ..] => Some(quoted(rest, '"')),
+        _ if is_character => Some(quoted(rest, '\'')),
+        _ => raw_string(rest).filter(|_| !is_in_word),
     }
-    parts
-}
-
-fn is_character(rest: &str) -> bool {
-    let mut chars = rest.chars();
-    chars.next() == Some('\'') && chars.next().is_some() && chars.next() == Some('\'')
-}
-
-fn block_comment(rest: &str) -> usize {
-    let (mut depth, mut at) = (0, 0);
-    while at < rest.len() {
-        match &rest.as_bytes()[at..rest.len().min(at + 2)] {
-            b"/*" => (depth, at) = (depth + 1, at + 2),
-            b"*/" => (depth, at) = (depth - 1, at + 2),
-            _ => at += 1,
-        }
-        if depth == 0 {
-            return at;
-        }
-    }
-    rest.len()
 }
 
 fn raw_string(rest: &str) -> Option<usize> {
@@ -189,30 +83,14 @@ fn is_word(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_'
 }
 
-fn line_of(text: &str, at: usize) -> usize {
-    text[..at].bytes().filter(|byte| *byte == b'\n').count() + 1
-}
-
-/// The end of the item that begins at `from`, and its name if it is a module in another file.
-fn item_end(code: &str, from: usize) -> (usize, Option<String>) {
+/// Where the item that begins at `from` ends.
+fn item_end(code: &str, from: usize) -> usize {
     let mut depth = 0;
-    for (at, byte) in code.bytes().enumerate().skip(from) {
-        match byte {
-            b'(' | b'[' | b'{' => depth += 1,
-            b')' | b']' | b'}' => {
-                depth -= 1;
-                if depth == 0 && byte == b'}' {
-                    return (at, None);
-                }
-            }
-            b';' if depth == 0 => {
-                let module = code[from..at].split("mod ").nth(1).map(|name| name.trim().to_owned());
-                return (at, module);
-            }
-            _ => {}
-        }
-    }
-    (code.len(), None)
+    let is_last = |byte: u8| {
+        depth += i32::from(b"([{".contains(&byte)) - i32::from(b")]}".contains(&byte));
+        depth <= 0 && b"};".contains(&byte)
+    };
+    code[from..].bytes().position(is_last).map_or(code.len(), |at| from + at + 1)
 }
 
 /// Adds the paths of a `use` tree, or the path in an expression, to `found`.

@@ -23,6 +23,7 @@ mod delivery;
 mod demo;
 mod dev;
 mod export;
+mod flags;
 mod index;
 mod item;
 mod load;

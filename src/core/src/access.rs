@@ -14,6 +14,7 @@
 
 mod condition;
 mod credentials;
+mod error;
 mod pattern;
 mod policy;
 mod request;
@@ -24,5 +25,6 @@ mod timestamp;
 mod policy_test;
 
 pub use credentials::{Credentials, CredentialsError, Unsigned};
-pub use policy::{Denial, Policy, PolicyError, PolicyKind, decide};
+pub use error::PolicyError;
+pub use policy::{Denial, Policy, PolicyKind, decide};
 pub use request::{Detail, ItemAccess, Request, User};

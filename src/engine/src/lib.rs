@@ -1,5 +1,7 @@
 //! The modules of a node: log, storage, consensus, and the operations on them.
 
+#![cfg_attr(not(test), warn(clippy::too_many_lines))]
+
 pub mod controller;
 pub mod encryption;
 pub mod feeds;

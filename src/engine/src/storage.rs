@@ -24,12 +24,13 @@
 //!
 //! # The parts
 //! `items` is the interface. `store` implements it once, on `disk`, the closed set of engines: `fjall` and `redb` (with
-//! `rounds` and `recent` before them), `sled` (whose views are made by `undo`) and `memory` (for simulation: no threads,
-//! deterministic, and `crash` makes it forget what was not flushed). `keys` defines the layout of keys, `open` that of
-//! the directory. `merger` runs fjall's merges, `redb_copy` shrinks redb's file, and `blobs` syncs sled's large pages.
-//! Three parts keep fjall's work from holding up clients: `levels` reads its tables without its
-//! lock, `writeback` writes new tables to the disk in small steps with pauses, and `reaper` frees obsolete ones in small steps.
-//! `catalog` is the control plane's small store. `contract` and `store_test` test that all engines behave the same.
+//! `rounds` and `recent` before them), `sled`, and `memory` (for simulation: no threads, deterministic, and `crash` makes it
+//! forget what was not flushed). `keys` defines the layout of keys, `open` that of the directory. `catalog` is the control
+//! plane's small store. `contract` and `store_test` test that all engines behave the same.
+//!
+//! What an engine needs beyond its library is in its folder. That of `fjall` keeps its work from holding up clients:
+//! `merger` runs merges, `levels` reads tables without fjall's lock, `writeback` writes new tables to the disk in small steps
+//! with pauses, and `reaper` frees obsolete ones in small steps.
 //!
 //! # The engine: fjall
 //! fjall is the default: it writes much faster than sled, takes less disk, stays fast when the data outgrow the cache,
@@ -42,15 +43,18 @@
 //! # With encryption: redb
 //! fjall has no place to encrypt its blocks. Its fork `coordinode-lsm-tree` has, but that is a tree without fjall's
 //! workers and snapshots, which we would have to write, and its format changes: four major versions in 2026, one with an
-//! offline conversion. redb takes any `StorageBackend`, so the encryption is a page of code (`sealed`), and losses of power
+//! offline conversion. redb takes any `StorageBackend`, so the encryption is a page of code (`redb::sealed`), and losses of power
 //! can be tested through the same seam (`redb_test`). The price: a B+ tree writes a page for each scattered item.
 //!
 //! Deliberately absent: secondary indexes, expiry, counters of items, a keyspace for each table or group (its
 //! write buffers would cost memory by the thousand, and a split would move data).
 
 mod aside;
+mod batch;
 mod catalog;
+mod directory;
 mod disk;
+mod engine;
 mod error;
 mod fjall;
 mod hidden;
@@ -76,7 +80,8 @@ mod store_test;
 
 pub use aside::aside;
 pub use catalog::CatalogStore;
+pub use engine::{Engine, UnknownEngine};
 pub use error::{Damage, Error};
 pub use items::{Items, ItemsView, Reclaimed, Trouble};
 pub use memory::MemoryItems;
-pub use open::{Engine, Opened, UnknownEngine, condemn, open};
+pub use open::{Opened, condemn, open};

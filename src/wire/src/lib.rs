@@ -1,4 +1,6 @@
-//! What nodes and clients say to each other: messages, connections, and the Rust client.
+//! What clients need: messages, connections, and the Rust client.
+
+#![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
 pub mod client;
 pub mod rpc;

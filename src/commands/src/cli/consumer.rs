@@ -11,7 +11,7 @@ use watertable_wire::client::{
 
 use super::{
     Error, Global,
-    item::FormFlag,
+    flags::FormFlag,
     json::Form,
     output::{Output, lines, print_json, print_line, print_pairs, print_table},
     tail, time,

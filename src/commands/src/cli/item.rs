@@ -3,10 +3,10 @@
 use serde_json::json;
 use watertable_core::model::{Item, TableName};
 use watertable_wire::client::{
-    Client, ConsumedCapacity, Expression, ReadOptions, ReturnConsumedCapacity, ReturnValues, WriteOptions,
-    Written,
+    Client, ConsumedCapacity, Expression, ReadOptions, ReturnValues, WriteOptions, Written,
 };
 
+use super::flags::{CapacityFlag, FormFlag, capacity_json, tell_capacity};
 use super::{
     Error, Global,
     json::Form,
@@ -215,36 +215,6 @@ impl From<Returns> for ReturnValues {
     }
 }
 
-/// Whether to count capacity.
-#[derive(Clone, Copy, Debug, clap::Args)]
-pub(super) struct CapacityFlag {
-    /// Report the consumed capacity, in DynamoDB's units.
-    ///
-    /// It is printed on standard error, or with `--output json` as part of the JSON.
-    #[arg(long)]
-    capacity: bool,
-}
-
-impl CapacityFlag {
-    pub(super) fn asked(self) -> ReturnConsumedCapacity {
-        if self.capacity { ReturnConsumedCapacity::Total } else { ReturnConsumedCapacity::Unspecified }
-    }
-}
-
-/// The form of items in JSON.
-#[derive(Clone, Copy, Debug, clap::Args)]
-pub(super) struct FormFlag {
-    /// Read and print items in DynamoDB's JSON, with types: {"iata": {"S": "TXL"}}.
-    #[arg(long)]
-    dynamodb_json: bool,
-}
-
-impl FormFlag {
-    pub(super) fn form(self) -> Form {
-        Form::of(self.dynamodb_json)
-    }
-}
-
 pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> {
     let client = global.client()?;
     let output = global.output;
@@ -380,14 +350,4 @@ fn show(
         tell_capacity(capacity);
     }
     Ok(())
-}
-
-/// The consumed capacity as JSON.
-pub(super) fn capacity_json(capacity: &ConsumedCapacity) -> serde_json::Value {
-    json!({ "tableName": capacity.table_name, "capacityUnits": capacity.capacity_units })
-}
-
-/// Prints the consumed capacity on standard error.
-pub(super) fn tell_capacity(capacity: &ConsumedCapacity) {
-    eprintln!("capacity units of table {}: {}", capacity.table_name, capacity.capacity_units);
 }

@@ -13,7 +13,7 @@ use watertable_wire::client::{
 
 use super::{
     Error,
-    item::{CapacityFlag, FormFlag, capacity_json, tell_capacity},
+    flags::{CapacityFlag, FormFlag, capacity_json, tell_capacity},
     json::Form,
     output::{Output, lines, print_columns, print_line},
     placeholders::{Expressions, Placeholders},

@@ -19,7 +19,7 @@ use watertable_wire::client::{Client, Statement};
 
 use super::{
     Error, Global,
-    item::FormFlag,
+    flags::FormFlag,
     json::Form,
     output::{Output, print_line, print_lines},
     pages::{Source, print_items},

@@ -10,7 +10,7 @@ use watertable_wire::client::{self, Client, Delivery, EventName, Record, Start};
 use super::{
     Error, Global,
     escape::escape,
-    item::FormFlag,
+    flags::FormFlag,
     json::Form,
     output::{Output, lines},
     stream, time, view,

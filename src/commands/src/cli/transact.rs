@@ -6,7 +6,8 @@ use watertable_wire::client::{Client, Expression, Transaction};
 
 use super::{
     Error, Global,
-    item::{self, FormFlag},
+    flags::FormFlag,
+    item,
     json::Form,
     output::{Output, print_json, print_line},
     placeholders::{Expressions, Placeholders},

@@ -7,6 +7,7 @@ use serde::{
     de::{self, MapAccess, SeqAccess, Visitor},
 };
 
+use super::error::PolicyError;
 use super::{Request, condition::Condition, pattern::Pattern};
 
 /// Longest policy, bytes: DynamoDB's limit for those of tables.
@@ -28,11 +29,6 @@ pub enum PolicyKind {
     /// A table or a stream. Each statement has a `Principal`.
     Resource,
 }
-
-/// Why a text is not a valid policy.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("Invalid policy document: {0}")]
-pub struct PolicyError(pub(super) String);
 
 /// Why a request is denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

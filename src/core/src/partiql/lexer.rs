@@ -1,7 +1,5 @@
 //! Divides a statement into tokens.
 
-use super::parser::malformed;
-
 /// A token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Token {
@@ -181,6 +179,11 @@ impl<'a> Lexer<'a> {
         }
         self.take(end)
     }
+}
+
+/// An error in DynamoDB's words.
+pub(super) fn malformed(why: &str) -> String {
+    format!("Statement wasn't well formed, can't be processed: {why}")
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use super::lexer::malformed;
 use super::{
     ast::{Change, Comparison, Condition, Operand, Path, Returning, Select, Source, Statement},
     lexer::{Placed, Token, tokens},
@@ -72,11 +73,6 @@ const KEYWORDS: [&str; 43] = [
 const TYPES: &str = "N,BS,L,B,NULL,M,S,SS,NS,BOOL";
 
 const IS_TYPE: &str = "Unsupported operation: IsType";
-
-/// An error in DynamoDB's words.
-pub(super) fn malformed(why: &str) -> String {
-    format!("Statement wasn't well formed, can't be processed: {why}")
-}
 
 /// Parses a statement; `parameters` are the values for its question marks. Errors: DynamoDB's text.
 pub fn parse(statement: &str, parameters: Vec<impl Into<SharedValue>>) -> Result<Statement, String> {

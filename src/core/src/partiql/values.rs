@@ -2,8 +2,8 @@
 
 use super::{
     ast::{Operand, Path, Step},
-    lexer::{Placed, Token},
-    parser::{DEPTH_MAX, Parser, UNEVEN, is_keyword, is_operator, malformed},
+    lexer::{Placed, Token, malformed},
+    parser::{DEPTH_MAX, Parser, UNEVEN, is_keyword, is_operator},
 };
 use crate::model::{AttributeName, AttributeValue, Builder, Number, SharedValue};
 

@@ -19,7 +19,7 @@ use super::{
     Error, Limits,
     compression::{Counting, unpack},
     entry::{list, refuse},
-    source::{read_description, select_table},
+    schema::{read_description, select_table},
 };
 
 const FILES: &str = "manifest-files.json";

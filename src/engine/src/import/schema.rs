@@ -1,7 +1,15 @@
-//! The definition of a table, as DescribeTable (and so dynamodump) and NoSQL Workbench write it.
+//! The definition of a table, as DescribeTable (and so dynamodump) and NoSQL Workbench write it; and which of several is meant.
+
+use std::{
+    fs::File,
+    io::{self, Read},
+    path::Path,
+};
 
 use serde_json::Value;
 use watertable_core::model::{AttributeName, KeyAttribute, KeySchema, KeyType, Projected, TableName};
+
+use super::entry::{list, refuse};
 
 /// What a file says about its table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,4 +89,23 @@ fn projected(projection: &Value) -> Option<Projected> {
         ),
         _ => Projected::All,
     })
+}
+
+/// Longest description of a table or an export.
+pub(super) const DESCRIPTION_BYTES_MAX: u64 = 1024 * 1024;
+
+/// Reads a small file of JSON.
+pub(super) fn read_description(path: &Path) -> io::Result<Value> {
+    let mut text = Vec::new();
+    File::open(path)?.take(DESCRIPTION_BYTES_MAX).read_to_end(&mut text)?;
+    Ok(serde_json::from_slice(&text)?)
+}
+
+/// Of the tables that a file has, the only one, or the one that is being loaded.
+pub(super) fn select_table<T: AsRef<str>>(names: &[T], table: &TableName) -> io::Result<usize> {
+    match names.iter().position(|name| name.as_ref() == table.as_str()) {
+        Some(at) => Ok(at),
+        None if names.len() == 1 => Ok(0),
+        None => refuse(format!("it has items of several tables: --table must be one of {}", list(names))),
+    }
 }

@@ -3,23 +3,21 @@
 use std::{
     collections::BTreeMap,
     fs::{self, File},
-    io::{self, Cursor, Read},
+    io::{self, Cursor},
     path::{Path, PathBuf},
 };
 
 use bytes::Bytes;
-use serde_json::Value;
 use watertable_core::model::TableName;
 
+use super::schema::{read_description, select_table};
 use super::{
     Error, Event, Options, Schema,
-    entry::{list, refuse},
+    entry::refuse,
     export::{self, DataFile},
     reader::Reader,
 };
 
-/// Longest description of a table or an export.
-const DESCRIPTION_BYTES_MAX: u64 = 1024 * 1024;
 /// Operating systems and archivers leave these in folders.
 const LITTER: [&str; 3] = ["Thumbs.db", "desktop.ini", "__MACOSX"];
 
@@ -180,20 +178,4 @@ fn of_pipeline(files: Vec<PathBuf>) -> io::Result<Vec<PathBuf>> {
         }
     });
     listed.collect()
-}
-
-/// Reads a small file of JSON.
-pub(super) fn read_description(path: &Path) -> io::Result<Value> {
-    let mut text = Vec::new();
-    File::open(path)?.take(DESCRIPTION_BYTES_MAX).read_to_end(&mut text)?;
-    Ok(serde_json::from_slice(&text)?)
-}
-
-/// Of the tables that a file has, the only one, or the one that is being loaded.
-pub(super) fn select_table<T: AsRef<str>>(names: &[T], table: &TableName) -> io::Result<usize> {
-    match names.iter().position(|name| name.as_ref() == table.as_str()) {
-        Some(at) => Ok(at),
-        None if names.len() == 1 => Ok(0),
-        None => refuse(format!("it has items of several tables: --table must be one of {}", list(names))),
-    }
 }

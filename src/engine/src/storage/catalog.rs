@@ -9,14 +9,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::Error;
-use super::disk::{Disk, Writes};
-use super::memory::Memory;
-use super::open::DirectoryLock;
-use super::redb::Redb;
-use super::rounds::Rounds;
-use super::sled::Sled;
-use super::space::FreeBytes;
+use super::{
+    Error, batch::Writes, directory::DirectoryLock, disk::Disk, memory::Memory, redb::Redb, rounds::Rounds,
+    sled::Sled, space::FreeBytes,
+};
 use crate::encryption::Encryption;
 
 /// The catalog is read only when the node starts, and sled takes several times what it is allowed.

@@ -1,11 +1,11 @@
 //! The closed set of engines: ordered keys and values, atomic writes, consistent views. `store` defines the keys.
 
-use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
 use watertable_core::partition::Visit;
 
+use super::batch::{Bounds, Writes};
 use super::{
     Error, Reclaimed, Trouble,
     fjall::Fjall,
@@ -14,15 +14,6 @@ use super::{
     rounds::{Rounds, RoundsView},
     sled::{Sled, SledView},
 };
-
-/// Tests write less than nodes do, so there everything is smaller.
-pub(super) const SCALE: usize = if cfg!(test) { 64 } else { 1 };
-
-/// What one atomic write stores (`None` deletes). Sorted and without duplicates, as the engines prefer.
-pub(super) type Writes = BTreeMap<Bytes, Option<Bytes>>;
-
-/// The two ends of a range of stored keys.
-pub(super) type Bounds = (Bound<Bytes>, Bound<Bytes>);
 
 /// An open engine.
 pub(super) enum Disk {

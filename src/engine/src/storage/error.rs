@@ -133,3 +133,7 @@ impl Error {
         }
     }
 }
+
+pub(super) fn io(doing: &'static str) -> impl FnOnce(std::io::Error) -> Error {
+    move |source| Error::Io { doing, source }
+}

@@ -18,20 +18,21 @@ use ::fjall::{AbstractTree, Database, Keyspace, KeyspaceCreateOptions, LsmError}
 use bytes::Bytes;
 use watertable_core::partition::Visit;
 
+use super::{
+    Error, Reclaimed, Trouble,
+    batch::Bounds,
+    directory::sync_names,
+    error::Damage,
+    recent::Runs,
+    rounds::{Tables, TablesView, Urgency},
+    space::FreeBytes,
+};
+
 use self::{
     levels::{Levels, Published},
     merger::{Merger, strategy},
     reaper::Reaper,
     writeback::Writeback,
-};
-use super::{
-    Error, Reclaimed, Trouble,
-    disk::Bounds,
-    error::Damage,
-    open::sync_names,
-    recent::Runs,
-    rounds::{Tables, TablesView, Urgency},
-    space::FreeBytes,
 };
 
 /// Tables not yet merged into the tree's levels. Every read looks into all of them, so beyond this number the next
@@ -183,7 +184,7 @@ mod tests {
 
     use super::*;
     use crate::log::polling::{TIMEOUT, until};
-    use crate::storage::{open::DirectoryLock, recent::Recent, rounds::Rounds};
+    use crate::storage::{directory::DirectoryLock, recent::Recent, rounds::Rounds};
 
     /// The size of all files below a directory.
     fn files_bytes(directory: &Path) -> u64 {

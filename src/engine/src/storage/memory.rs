@@ -9,7 +9,8 @@ use watertable_core::partition::Visit;
 
 use super::{
     Error, Items,
-    disk::{Bounds, Disk, Writes},
+    batch::{Bounds, Writes},
+    disk::Disk,
     store::Store,
 };
 

@@ -7,15 +7,16 @@
 //! | `<engine>.condemned`        | the store was found damaged: quarantine it at next open |
 //! | `<engine>.quarantined-<n>`  | a store that did not open; for a human to look at      |
 
-use std::fmt;
-use std::fs::{File, TryLockError};
+use std::fs::File;
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
-use std::str::FromStr;
 use std::sync::Arc;
 
+use super::directory::DirectoryLock;
 use super::disk::Disk;
+use super::engine::Engine;
 use super::error::Damage;
+use super::error::io;
 use super::fjall::Fjall;
 use super::redb::Redb;
 use super::rounds::Rounds;
@@ -24,53 +25,6 @@ use super::space::FreeBytes;
 use super::store::Store;
 use super::{Error, Items, MemoryItems};
 use crate::encryption::Encryption;
-
-/// The storage engine of the items.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Engine {
-    /// A log-structured merge tree.
-    #[default]
-    Fjall,
-    /// A copy-on-write B+ tree: the only one that encrypts, and it always does.
-    Redb,
-    /// A B+ tree on a log.
-    Sled,
-    /// A map in memory: for tests and demonstrations, empty at every start.
-    Memory,
-}
-
-impl Engine {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Fjall => "fjall",
-            Self::Redb => "redb",
-            Self::Sled => "sled",
-            Self::Memory => "memory",
-        }
-    }
-}
-
-impl fmt::Display for Engine {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
-    }
-}
-
-/// The text is not the name of an engine.
-#[derive(Debug, thiserror::Error)]
-#[error("`{0}` is no storage engine: say fjall, redb, sled or memory")]
-pub struct UnknownEngine(String);
-
-impl FromStr for Engine {
-    type Err = UnknownEngine;
-
-    fn from_str(text: &str) -> Result<Self, UnknownEngine> {
-        [Self::Fjall, Self::Redb, Self::Sled, Self::Memory]
-            .into_iter()
-            .find(|engine| engine.name() == text)
-            .ok_or_else(|| UnknownEngine(text.to_owned()))
-    }
-}
 
 /// An open store.
 pub struct Opened {
@@ -121,10 +75,6 @@ pub fn open(
         std::fs::remove_file(&condemned).map_err(io("quarantine"))?;
     }
     Ok(Opened { items, quarantined })
-}
-
-fn io(doing: &'static str) -> impl FnOnce(std::io::Error) -> Error {
-    move |source| Error::Io { doing, source }
 }
 
 /// Makes the next [`open`] quarantine the store. For a process that got [`Error::Corrupt`], before it stops.
@@ -203,30 +153,4 @@ fn put_aside(directory: &Path) -> std::io::Result<PathBuf> {
         File::open(parent)?.sync_all()?;
     }
     Ok(aside)
-}
-
-/// Makes the names in an engine's directory durable, and those that lead to it from the data directory.
-pub(super) fn sync_names(directory: &Path) -> std::io::Result<()> {
-    directory.ancestors().take(3).filter(|it| it.is_dir()).try_for_each(|it| File::open(it)?.sync_all())
-}
-
-/// Locks a store's directory until dropped. The system releases the lock when the process ends.
-pub(super) struct DirectoryLock {
-    _file: File,
-}
-
-impl DirectoryLock {
-    /// Creates the directory, if missing, and locks it.
-    pub fn take(path: &Path) -> Result<Self, Error> {
-        let create = || {
-            std::fs::create_dir_all(path)?;
-            File::create(path.join("lock"))
-        };
-        let file = create().map_err(io("open"))?;
-        match file.try_lock() {
-            Ok(()) => Ok(Self { _file: file }),
-            Err(TryLockError::WouldBlock) => Err(Error::Locked { path: path.to_path_buf() }),
-            Err(TryLockError::Error(source)) => Err(io("lock")(source)),
-        }
-    }
 }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use watertable_core::partition::Visit;
 
-use super::disk::{Bounds, SCALE, Writes};
+use super::batch::{Bounds, SCALE, Writes};
 
 /// A run with this many entries is large.
 const LARGE_ENTRIES: usize = 1024 / SCALE;

@@ -26,21 +26,22 @@ use watertable_core::{
     partition::{Visit, table_and_hash},
 };
 
-use self::{
-    copy::{FileCopy, Temporary},
-    sealed::Sealed,
-};
 use super::{
     Error, Reclaimed, Trouble,
-    disk::{Bounds, SCALE},
+    batch::{Bounds, SCALE},
+    directory::sync_names,
     error::Damage,
     keys::parse_item,
-    open::sync_names,
     recent::Runs,
     rounds::{Tables, TablesView, Urgency},
     space::FreeBytes,
 };
 use crate::encryption::Encryption;
+
+use self::{
+    copy::{FileCopy, Temporary},
+    sealed::Sealed,
+};
 
 pub(super) const TABLE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("items");
 

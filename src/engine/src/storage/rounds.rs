@@ -17,8 +17,8 @@ use watertable_core::partition::Visit;
 use super::{
     Error, Reclaimed, Trouble,
     aside::{Reads, aside},
-    disk::{Bounds, SCALE, Writes},
-    open::DirectoryLock,
+    batch::{Bounds, SCALE, Writes},
+    directory::DirectoryLock,
     recent::{Recent, Runs},
 };
 

@@ -13,16 +13,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use watertable_core::partition::Visit;
 
-use self::{
-    blobs::Blobs,
-    undo::{Page, Undos},
-};
 use super::{
     Error, Trouble,
     aside::{Reads, aside},
-    disk::{Bounds, Writes},
+    batch::{Bounds, Writes},
+    directory::{DirectoryLock, sync_names},
     error::Damage,
-    open::{DirectoryLock, sync_names},
+};
+
+use self::{
+    blobs::Blobs,
+    undo::{Page, Undos},
 };
 
 /// How many keys a view reads under the lock, at first and at most. Few: pages are often short, and writers wait.

@@ -12,20 +12,20 @@ use std::{
 
 use bytes::Bytes;
 use watertable_core::{model::id::GroupId, partition::Batch};
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     Engine, Items, Reclaimed, Trouble,
     contract::{CACHE_BYTES, Subject, encryption, span},
+    directory::DirectoryLock,
     disk::Disk,
     fjall::Fjall,
-    open::DirectoryLock,
     redb::Redb,
     rounds::Rounds,
     space::FreeBytes,
     store::Store,
 };
 use crate::log::polling::until;
+use xxhash_rust::xxh3::xxh3_64;
 
 const ITEM_BYTES: u64 = 2000;
 /// The groups that are removed. Those before and after them stay.

@@ -18,7 +18,8 @@ use watertable_core::{
 
 use super::{
     Error, Items, ItemsView, Reclaimed, Trouble,
-    disk::{Disk, DiskView, Writes},
+    batch::Writes,
+    disk::{Disk, DiskView},
     error::Damage,
     hidden::{Hidden, KeyRange},
     keys,
@@ -30,14 +31,14 @@ const EMPTY_BATCH_ITEMS: usize = 512;
 const EMPTY_BATCH_BYTES: usize = 128 * 1024;
 
 /// Ranges with more bytes than this are emptied by dropping whole tables first.
-const DROPPED_BYTES_MIN: usize = 32 * 1024 * 1024 / super::disk::SCALE;
+const DROPPED_BYTES_MIN: usize = 32 * 1024 * 1024 / super::batch::SCALE;
 
 /// After each write, a removal pauses for this long for every item and for every KiB that it has read. It then takes
 /// less than a tenth of a core, and reads up to 40 MiB or 40,000 items a second.
-const PAUSE: Duration = Duration::from_nanos(24_000 / super::disk::SCALE as u64);
+const PAUSE: Duration = Duration::from_nanos(24_000 / super::batch::SCALE as u64);
 
 /// Less garbage than this is left where it is.
-const GARBAGE_BYTES_MIN: u64 = 1024 * 1024 / super::disk::SCALE as u64;
+const GARBAGE_BYTES_MIN: u64 = 1024 * 1024 / super::batch::SCALE as u64;
 
 /// Makes the next open quarantine the store.
 pub(super) type Condemn = Box<dyn Fn() -> Result<(), Error> + Send + Sync>;

@@ -25,9 +25,10 @@ use watertable_core::model::limits::{BUNDLE_CALLS_MAX, BUNDLED_REQUEST_BYTES_MAX
 
 use super::{
     Client,
+    error::Sent,
     method::{Intent, Method},
     pool::Node,
-    retry::{Failure, Sent},
+    retry::Failure,
 };
 use crate::rpc::wire::v1::{self, BundledOperation};
 

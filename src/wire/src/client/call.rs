@@ -16,11 +16,11 @@ use watertable_core::model::{Item, ItemKey, KeySchema, TableName};
 use super::{
     Client,
     bundles::{Leader, Leaders},
-    error::Error,
+    error::{Error, Sent},
     map::{MAP_AGE_MIN, MAP_LIFE, PartitionMap},
     method::{Intent, Method},
     pool::{MESSAGE_BYTES_MAX, Node},
-    retry::{self, Decision, Failure, Sent},
+    retry::{self, Decision, Failure},
     subscribe::wall_ms,
 };
 use crate::rpc::{connect_error, describe_connect_error, wire::v1};

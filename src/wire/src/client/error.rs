@@ -4,7 +4,7 @@ use tonic::{Code, Status};
 use tonic_types::StatusExt;
 use watertable_core::model::Item;
 
-use super::{method::Intent, retry::Sent};
+use super::method::Intent;
 
 const CONDITION_FAILED: &str = "ConditionalCheckFailedException";
 
@@ -216,6 +216,17 @@ impl From<&Status> for Answer {
         }
         Self { code: status.code(), reason, message, item: None }
     }
+}
+
+/// How far a failed call got.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Sent {
+    /// There was no connection, so nothing was sent.
+    No,
+    /// The connection broke or time ran out when the request may already have been sent.
+    Maybe,
+    /// The node answered.
+    Answered,
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::{Code, ConnectError, Status, TimeoutExpired};
 use tonic_types::StatusExt;
 
+use super::error::Sent;
 use super::error::{Answer, Error, kind_of};
 use super::method::Intent;
 
@@ -35,17 +36,6 @@ impl Keys {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         format!("{}-{number:x}", self.client).parse().expect("hexadecimal digits are ASCII")
     }
-}
-
-/// How far a failed call got.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Sent {
-    /// There was no connection, so nothing was sent.
-    No,
-    /// The connection broke or time ran out when the request may already have been sent.
-    Maybe,
-    /// The node answered.
-    Answered,
 }
 
 /// A failed call.

@@ -22,7 +22,7 @@ use super::{
     convert::tag,
     tape::{Kind, Value},
 };
-use crate::import::{Schema, entry::refuse, source::select_table};
+use crate::import::{Schema, entry::refuse, schema::select_table};
 
 /// What responses have besides their items. SDKs add members that begin with `$`.
 const OF_RESPONSE: [&str; 11] = [

@@ -17,7 +17,7 @@ use lsm_tree::{
     table::filter::standard_bloom,
 };
 
-use crate::storage::disk::Bounds;
+use crate::storage::batch::Bounds;
 
 /// The tables as of one moment. Their files stay as long as it does.
 #[derive(Default)]

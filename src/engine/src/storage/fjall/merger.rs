@@ -25,7 +25,7 @@ use super::{
     levels::Published,
     writeback::{FREE_BYTES_MIN, Writeback},
 };
-use crate::storage::{Error, Reclaimed, Trouble, disk::SCALE, space::FreeBytes};
+use crate::storage::{Error, Reclaimed, Trouble, batch::SCALE, space::FreeBytes};
 
 /// Target size of a table.
 const TABLE_BYTES: u64 = 32 * 1024 * 1024 / SCALE as u64;

@@ -22,7 +22,7 @@ use ::fjall::compaction::filter::{
 };
 
 use super::levels::Published;
-use crate::storage::{disk::SCALE, space::FreeBytes};
+use crate::storage::{batch::SCALE, space::FreeBytes};
 
 /// A table is synced whenever this much has been added to it.
 const STEP_BYTES: usize = 1024 * 1024 / SCALE;

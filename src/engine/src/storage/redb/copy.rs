@@ -8,7 +8,7 @@ use std::{fs, ops::Bound, path::PathBuf};
 use ::redb::{Database, ReadOnlyTable};
 
 use super::{TABLE, begin};
-use crate::storage::disk::SCALE;
+use crate::storage::batch::SCALE;
 
 /// How much one step copies. Rounds wait for it, and syncs of the log for its sync.
 const STEP_BYTES: usize = 4 * 1024 * 1024 / SCALE;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::storage::{
     Error,
-    disk::{Bounds, Writes},
+    batch::{Bounds, Writes},
 };
 
 /// A view whose notes take more than this expires, so that a forgotten view does not use up the memory.

@@ -1,0 +1,45 @@
+//! Flags that several commands for items share.
+
+use super::json::Form;
+use serde_json::json;
+use watertable_wire::client::{ConsumedCapacity, ReturnConsumedCapacity};
+
+/// The form of items in JSON.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(super) struct FormFlag {
+    /// Read and print items in DynamoDB's JSON, with types: {"iata": {"S": "TXL"}}.
+    #[arg(long)]
+    dynamodb_json: bool,
+}
+
+impl FormFlag {
+    pub(super) fn form(self) -> Form {
+        Form::of(self.dynamodb_json)
+    }
+}
+
+/// Whether to count capacity.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(super) struct CapacityFlag {
+    /// Report the consumed capacity, in DynamoDB's units.
+    ///
+    /// It is printed on standard error, or with `--output json` as part of the JSON.
+    #[arg(long)]
+    capacity: bool,
+}
+
+impl CapacityFlag {
+    pub(super) fn asked(self) -> ReturnConsumedCapacity {
+        if self.capacity { ReturnConsumedCapacity::Total } else { ReturnConsumedCapacity::Unspecified }
+    }
+}
+
+/// The consumed capacity as JSON.
+pub(super) fn capacity_json(capacity: &ConsumedCapacity) -> serde_json::Value {
+    json!({ "tableName": capacity.table_name, "capacityUnits": capacity.capacity_units })
+}
+
+/// Prints the consumed capacity on standard error.
+pub(super) fn tell_capacity(capacity: &ConsumedCapacity) {
+    eprintln!("capacity units of table {}: {}", capacity.table_name, capacity.capacity_units);
+}

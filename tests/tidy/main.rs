@@ -1,0 +1,225 @@
+//! Checks the rules that Clippy cannot: which module may import which, that `core` is pure, and that nothing blocks the
+//! threads that carry Raft. It reads the sources as text.
+
+mod source;
+
+use std::{fs, path::Path};
+
+use source::Source;
+
+/// The top-level modules of all packages, and what each may import. Cargo keeps the packages in order; this keeps the modules.
+const LAYERS: &[(&str, &str)] = &[
+    ("model", ""),
+    ("expression", "model"),
+    ("partiql", "model"),
+    ("partition", "model expression"),
+    ("stream", "model"),
+    ("access", "stream"),
+    ("delivery", "model stream"),
+    ("catalog", "model stream delivery access"),
+    ("encryption", "model"),
+    ("platform", ""),
+    ("log", "model::id encryption platform"),
+    ("storage", "model partition encryption platform"),
+    ("rpc", "model expression partition stream catalog"),
+    ("peers", "model rpc"),
+    ("http_client", "rpc"),
+    ("tls", "catalog rpc"),
+    ("raft", "model expression partition stream catalog encryption log storage rpc peers"),
+    ("runtime", "model encryption log storage rpc access tls platform http_client"),
+    ("health", "model stream catalog"),
+    ("import", "model"),
+    ("telemetry", "model platform"),
+    (
+        "node",
+        "model expression partition stream delivery catalog log storage rpc raft runtime health access encryption tls telemetry peers http_client",
+    ),
+    ("controller", "model catalog rpc partition storage raft health node runtime tls peers"),
+    ("recovery", "model partition stream catalog log raft runtime storage node"),
+    ("feeds", "model expression partition stream delivery catalog rpc runtime node telemetry http_client"),
+    ("guard", "model stream access catalog rpc tls node feeds"),
+    (
+        "operations",
+        "model expression partiql partition stream delivery catalog health node feeds access rpc tls guard telemetry import",
+    ),
+    (
+        "grpc",
+        "model expression partition stream delivery catalog health rpc node feeds operations access guard telemetry",
+    ),
+    (
+        "dynamodb",
+        "model access expression partition stream delivery catalog rpc node feeds operations grpc guard import",
+    ),
+    ("lambda", "model access stream delivery catalog node feeds operations guard dynamodb"),
+    ("console", ""),
+    (
+        "server",
+        "model access catalog rpc runtime health node controller feeds operations dynamodb lambda grpc console tls guard telemetry",
+    ),
+    ("client", "model stream access rpc"),
+    ("config", "rpc runtime tls"),
+    ("terminal", "model stream client import"),
+    ("bench", "model rpc client terminal"),
+    (
+        "cli",
+        "model partiql partition stream delivery rpc runtime node recovery feeds server client config terminal bench tls import catalog storage raft http_client",
+    ),
+];
+
+/// The package without side effects: time, randomness and ids are arguments. Its manifest keeps out the libraries that have
+/// some, which leaves the standard library.
+const PURE: &str = "core";
+const IMPURE_WORDS: &[&str] = &["async", "await", "Instant", "SystemTime"];
+const IMPURE_STD: &[&str] = &["fs", "net", "thread", "env", "process"];
+
+/// Modules whose code runs on the threads that also carry Raft's heartbeats.
+const ON_THE_RUNTIME: &[&str] = &[
+    "peers",
+    "raft",
+    "node",
+    "controller",
+    "feeds",
+    "guard",
+    "operations",
+    "grpc",
+    "dynamodb",
+    "lambda",
+    "server",
+];
+/// Calls that wait for the disk or for another thread.
+const BLOCKING: &[&str] = &[
+    ".import_begin(",
+    ".import_chunk(",
+    ".import_finish(",
+    "items.remove(",
+    "items.flush(",
+    "items.condemn(",
+    "thread::sleep(",
+    "std::fs",
+    "Condvar",
+    "blocking_recv(",
+    "block_on(",
+];
+
+#[test]
+fn the_sources_follow_the_rules() {
+    let (mut findings, mut checked) = (Vec::new(), 0);
+    let mut folders = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("src")];
+    while let Some(folder) = folders.pop() {
+        for path in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
+            let name = path.strip_prefix(env!("CARGO_MANIFEST_DIR")).unwrap().to_string_lossy().into_owned();
+            if path.is_dir() {
+                folders.push(path);
+            } else if name.ends_with(".rs") {
+                findings.extend(check(&name, &fs::read_to_string(path).unwrap()));
+                checked += 1;
+            }
+        }
+    }
+    assert!(checked > 100, "the sources were not found");
+    assert!(findings.is_empty(), "{}", findings.join("\n"));
+}
+
+/// What is wrong with a file, such as `src/engine/src/node/start.rs`.
+fn check(path: &str, text: &str) -> Vec<String> {
+    let parts: Vec<_> = path.trim_end_matches(".rs").split('/').collect();
+    let ["src", package, "src", module, ..] = parts[..] else { return Vec::new() };
+    let is_test = |part: &&str| part.ends_with("_test") || ["tests", "contract", "samples"].contains(part);
+    if module == "lib" || parts.iter().any(is_test) {
+        return Vec::new();
+    }
+    let source = Source::new(text);
+    let mut findings = imports(&source, module, parts.len() - 3);
+    if package == PURE {
+        findings.extend(impurities(&source));
+    }
+    if ON_THE_RUNTIME.contains(&module) {
+        findings.extend(blocking_calls(&source));
+    }
+    findings.into_iter().map(|(line, what)| format!("{path}:{line}: {what}")).collect()
+}
+
+fn is_within(path: &str, module: &str) -> bool {
+    path.strip_prefix(module).is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
+}
+
+/// `depth`: how many times `super` leads to the package's root.
+fn imports(source: &Source, module: &str, depth: usize) -> Vec<(usize, String)> {
+    let Some((_, allowed)) = LAYERS.iter().find(|(name, _)| *name == module) else {
+        return vec![(1, format!("give the module {module} its place in LAYERS"))];
+    };
+    let up = vec!["super"; depth].join("::");
+    let roots = ["crate", &up, "watertable_core", "watertable_wire", "watertable_engine", "watertable_apis"];
+    let paths = roots.into_iter().flat_map(|root| source.paths(root));
+    let is_allowed = |path: &str| allowed.split_whitespace().chain([module]).any(|it| is_within(path, it));
+    let mut findings: Vec<_> = paths
+        .filter(|(_, path)| !is_allowed(path))
+        .map(|(line, path)| {
+            (line, format!("{module} may not import {path}: move what it needs to a lower layer"))
+        })
+        .collect();
+    let openraft = source.words().filter(|(_, word)| word.starts_with("openraft") && module != "raft");
+    findings.extend(openraft.map(|(line, _)| (line, "only raft may use openraft".to_owned())));
+    findings
+}
+
+fn impurities(source: &Source) -> Vec<(usize, String)> {
+    let words = source
+        .words()
+        .filter(|(_, word)| IMPURE_WORDS.contains(word))
+        .map(|(line, word)| (line, word.to_owned()));
+    let paths =
+        source.paths("std").into_iter().filter(|(_, path)| IMPURE_STD.iter().any(|it| is_within(path, it)));
+    words
+        .chain(paths)
+        .map(|(line, what)| (line, format!("{PURE} may not use {what}: pass its result as an argument")))
+        .collect()
+}
+
+fn blocking_calls(source: &Source) -> Vec<(usize, String)> {
+    let lines: Vec<_> = source.code.lines().collect();
+    let blocks = |(at, line): (usize, &&str)| {
+        let call = BLOCKING.iter().find(|call| line.contains(**call))?;
+        let function = lines[..=at].iter().rposition(|line| line.contains("fn ")).unwrap_or(at);
+        // A function that is itself called `block_on` is found where it is called.
+        let is_excused =
+            |line: &&str| ["aside(", "blocking(", "fn block_on<"].iter().any(|it| line.contains(it));
+        let advice =
+            format!("`{call}` may block the runtime: call it in `Environment::blocking` or `storage::aside`");
+        (!lines[function..=at].iter().any(is_excused)).then_some((at + 1, advice))
+    };
+    lines.iter().enumerate().filter_map(blocks).collect()
+}
+
+#[test]
+fn each_rule_finds_its_fault() {
+    for (file, text, finding) in [
+        ("core/src/model", "use crate::partition::View;", "may not import partition::View"),
+        (
+            "core/src/stream/a",
+            "use super::super::{model::Item, catalog::Table};",
+            "may not import catalog::Table",
+        ),
+        ("engine/src/log", "use watertable_core::model::{Item, id::NodeId};", "may not import model::Item"),
+        ("apis/src/dynamodb/a", "fn f() { crate::grpc::routes() }", "may not import grpc::routes"),
+        ("engine/src/node", "use openraft::Raft;", "only raft"),
+        ("engine/src/attic", "", "LAYERS"),
+        ("core/src/model", "async fn f() {}", "may not use async"),
+        ("core/src/stream", "use std::{fmt, fs::File};", "may not use fs::File"),
+        (
+            "engine/src/node/a",
+            "fn f() { blocking(g) }\nfn g() { items.flush() }",
+            ":2: `items.flush(` may block",
+        ),
+    ] {
+        let findings = check(&format!("src/{file}.rs"), text);
+        assert!(matches!(&findings[..], [only] if only.contains(finding)), "{text}: {findings:?}");
+    }
+}
+
+#[test]
+fn comments_literals_and_tests_are_not_code() {
+    let text = "// async\nconst A: &str = r#\"\"crate::catalog\"#; const B: char = '\"';\n#[cfg(test)]\nmod tests { async fn f() {} }";
+    assert_eq!(check("src/core/src/model.rs", text), [""; 0]);
+    assert_eq!(check("src/engine/src/node.rs", "fn f() { blocking(|| items.flush()) }"), [""; 0]);
+}
