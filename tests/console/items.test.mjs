@@ -135,6 +135,17 @@ test("items are edited in place, duplicated, imported and deleted together", asy
         await page.getByRole("dialog").waitFor({ state: "detached" });
     }
     assert.deepEqual(await get("7"), { id: { S: "7" }, price: { N: "1.5" }, zip: { S: "01067" }, note: { S: 'a;"b"' } });
+    const ambiguous = Buffer.from("id;count;code;note\n7;12.000;1;Zo\u00eb\n7;12.000;2;Zo\u00eb\n", "latin1");
+    await page.locator("input[type=file]").setInputFiles({ name: "teas.csv", mimeType: "text/csv", buffer: ambiguous });
+    await page.getByText("12000 with --decimal comma").waitFor();
+    await page.getByLabel("Decimal").fill("comma");
+    await page.getByLabel("Decimal").blur();
+    await page.getByText("1 of 2 rows replace an earlier one").waitFor();
+    await page.getByLabel("Type of code").selectOption("S");
+    await cell(page, "as given").waitFor();
+    await press(page, "Import 1 item");
+    await page.getByRole("dialog").waitFor({ state: "detached" });
+    assert.deepEqual(await get("7"), { id: { S: "7" }, count: { N: "12000" }, code: { S: "2" }, note: { S: "Zo\u00eb" } });
     await page.getByLabel("Select all").check();
     await page.getByLabel("Select chai").uncheck();
     await press(page, "Delete 5 selected…");
