@@ -1,29 +1,34 @@
-//! Nodes and their replicas, and the routing of each operation to a replica that can do it.
+//! A node: its replicas, and the routing of each request to a replica that can serve it.
 //!
 //! ```text
-//!   operations ──► items, router: key → partition → leader here? ──no──► the same operation, on its node (service)
+//!   operations ──► routing: key → partition → is the leader here? ──no──► the same request, on the leader's node
 //!                         │ yes
 //!                         ▼
-//!           replica loop: drain queue → evaluate over items + overlay → one entry → propose, fenced by term
+//!           replica: drain queue → evaluate over items + overlay → one entry → propose, fenced by term
 //!                         │                                                  │ applied
-//!                         └── no change or rejected: answered once the ◄─────┘ answers, in order
+//!                         └── no change or rejected: responds once the ◄─────┘ responds, in order
 //!                             entry they were evaluated on is committed
-//!           reader: iterator → log range ≤ applied → records
-//!           trimmer, reconciler: background, per node; replicas of deleted tables rest
+//!           shards: cursor → log range ≤ applied → records
 //! ```
 //!
+//! | module | job |
+//! |---|---|
+//! | `routing/` | typed requests, their retries, and calls to and from other nodes |
+//! | `replica/` | the write loop of one partition's replica |
+//! | `shards/` | reading the log as a stream, copying items, trimming the log |
+//! | `start`, `reconcile` | starting the node; starting and removing replicas as the catalog changes |
+//! | `admission`, `cluster`, `metrics` | limits on requests; status and health; counters |
+//!
 //! Invariants:
-//! - One task owns the writes of a replica (`replica`): overlay, batch, answers. Other tasks send to its bounded queue.
-//!   When the queue is full, a write is refused at once ([`Error::Overloaded`]) and has changed nothing. The partitions of
-//!   a busy table take from their queues at the same moments (`queue`).
+//! - One task owns the writes of a replica: overlay, batch, responses. Other tasks send to its bounded queue. When the
+//!   queue is full, a write is refused at once ([`Error::Overloaded`]) and has changed nothing. The partitions of a busy
+//!   table drain their queues at the same moments (`replica::queue`).
 //! - A write refused before it reached the log is *unavailable*. A write that reached the log but was not seen applied
-//!   is *unknown*. Unavailable operations are retried for a while, unless a queue or a disk is full. Unknown writes are
-//!   retried by the id of their call, so that none is applied twice (`repeats`); unknown commands to the catalog are
-//!   not retried.
-//! - No node contradicts what another has shown of tables and streams. "Not found" is answered only from a catalog as
-//!   new as its leader's, and the end of a shard only by the partition's leader, while there is one. A node that starts
-//!   brings its catalog up to date before it answers from it, and a replica that starts first applies what its log
-//!   holds.
+//!   is *unknown*. Unavailable requests are retried for a while, unless a queue or a disk is full. Unknown writes are
+//!   retried with the id of their call, so that none is applied twice; unknown commands to the catalog are not retried.
+//! - No node contradicts what another has returned about tables and streams. "Not found" comes only from a catalog as
+//!   new as its leader's, and the end of a shard only from the partition's leader, while there is one. A node that starts
+//!   brings its catalog up to date before it serves from it, and a replica that starts first applies what its log holds.
 //! - A node reaches the outside world only through its environment (`runtime`).
 //!
 //! Deliberately absent: wire encodings of the public API (those are `dynamodb` and `grpc`), and any knowledge of the
@@ -49,15 +54,16 @@ pub use error::{Error, cancellation_code};
 pub use handle::{Inventory, Node, NodeView, ReplicaView};
 pub use metrics::Metrics;
 pub use routing::attempts::answer_within;
-pub use routing::request::{Read, RecordsPage, Vitals};
-pub use shards::{ShardView, StreamView};
+pub use routing::request::{Read, Vitals};
+pub use shards::{RecordsPage, ShardView, StreamView};
 pub use start::{Settings, StartError, Starting, start};
 
 // For `feeds`, which reads logs, `controller`, `recovery` and `server`.
 pub use admission::{BYTES_MAX, Bodies};
 pub(crate) use replica::handle::Replica;
-pub(crate) use routing::request::{Changes, LoggedChange, RecordsRequest, decode, encode};
-pub(crate) use shards::copy::{Copied, CopyRequest};
+pub(crate) use routing::request::{
+    Changes, Copied, CopyRequest, LoggedChange, RecordsRequest, decode, encode,
+};
 pub(crate) use shards::follow::Progress;
 pub(crate) use shards::reader::time_of;
 pub(crate) use shards::{PAGE_BYTES, project};

@@ -3,10 +3,10 @@
 //! - [`Peers`] keeps one connection to every other node. All Raft messages of all groups to that node share one
 //!   long-lived stream; messages that wait are sent together as one [`Frame`]. Responses come back on the same stream,
 //!   matched by id. Pings on it show which nodes are alive and how far their clocks are apart.
-//! - [`answer`] is the other end of such a stream.
-//! - A second stream on that connection carries small forwarded calls ([`Peers::call`]), which [`answer_calls`] performs.
+//! - [`serve_messages`] is the other end of such a stream.
+//! - A second stream on that connection carries small forwarded calls ([`Peers::call`]), which [`serve_calls`] executes.
 //!
-//! Every request has a deadline, chosen by the caller. The queue to a node is bounded: when it is full, a request fails at
+//! Every request has a timeout, chosen by the caller. The queue to a node is bounded: when it is full, a request fails at
 //! once as [`Error::Unreachable`]. Without a connection it fails when the next attempt to connect does. Raft retries by
 //! itself.
 //!
@@ -19,7 +19,6 @@ mod exchange;
 
 use std::{
     collections::{BTreeMap, HashMap},
-    future::Future,
     pin::pin,
     sync::{
         Arc, Mutex, PoisonError,
@@ -40,28 +39,27 @@ use watertable_core::model::{
     limits::RPC_BYTES_MAX,
 };
 use watertable_wire::rpc::{
-    Connector, channel, is_of_tls,
+    Connector, Presenting, Secrets, channel, is_of_tls,
     wire::peer::{
         CallRequest, Frame, Generation, Hello, Member, Message, Ping, message::Body, peer_client::PeerClient,
     },
 };
 
-use self::{calls::Calls, exchange::NOTICE};
+use self::{calls::Calls, exchange::NOTIFICATION_ID};
 pub use self::{
-    calls::{Call, answer_calls},
+    calls::{Call, serve_calls},
     error::Error,
-    exchange::{Answer, answer},
+    exchange::{Answer, serve_messages},
 };
-use watertable_wire::rpc::{Presenting, Secrets};
 
-/// Most messages that may wait for one node; more are refused.
+/// Maximum number of messages that may wait for one node; more are refused.
 const QUEUE_MESSAGES_MAX: usize = 4096;
-/// Most messages in one frame.
+/// Maximum number of messages in one frame.
 const FRAME_MESSAGES_MAX: usize = 256;
 
 /// How long a node may take to accept a stream.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How many pings apart a node that was never reached is looked for at other addresses.
+/// The interval, in pings, at which a node that was never reached is looked for at other addresses.
 const SEARCH_PINGS: u32 = 10;
 
 /// This node, as it introduces itself to the others.
@@ -110,24 +108,24 @@ impl Shared {
     }
 
     /// The nodes that were not reached since this one started.
-    fn sought(&self) -> Vec<u64> {
+    fn never_reached(&self) -> Vec<u64> {
         lock(&self.peers)
             .values()
-            .filter(|peer| lock(&peer.state).heard.is_none())
+            .filter(|peer| lock(&peer.state).last_heard.is_none())
             .map(|peer| peer.node.0)
             .collect()
     }
 
-    /// Takes the address at which another node reaches one of those: it may have moved while this one did.
+    /// Adopts the address at which another node reaches a node that this one never has: both may have moved at once.
     fn on_located(&self, Member { node, address }: Member) {
         if let Some(peer) =
-            lock(&self.peers).get(&NodeId(node)).filter(|peer| lock(&peer.state).heard.is_none())
+            lock(&self.peers).get(&NodeId(node)).filter(|peer| lock(&peer.state).last_heard.is_none())
         {
-            peer.address.send_if_modified(|known| std::mem::replace(known, address.clone()) != address);
+            peer.move_to(&address);
         }
     }
 
-    /// A node silent for longer than this counts as dead (until it is heard again): four pings, and half of one for
+    /// A node silent for longer than this counts as dead (until it responds again): four pings, and half of one for
     /// transit.
     fn silence_max(&self) -> Duration {
         self.ping * 9 / 2
@@ -143,21 +141,27 @@ struct Peer {
     stop: watch::Sender<bool>,
 }
 
+impl Peer {
+    fn move_to(&self, address: &str) {
+        self.address.send_if_modified(|known| std::mem::replace(known, address.to_owned()) != address);
+    }
+}
+
 #[derive(Default)]
 struct PeerState {
-    /// Its address in the catalog, as far as this is known.
+    /// Its address in the catalog, if known.
     listed: Option<String>,
-    heard: Option<Instant>,
-    /// Whether its last ping said that it reaches this node, too.
+    last_heard: Option<Instant>,
+    /// Whether its last ping reported that it reaches this node, too.
     reaches_us: bool,
     /// Its clock minus this node's uptime, ms: stays right when this node's clock is set.
     clock_ahead_ms: Option<i64>,
     clock_jump_ms: i64,
     is_full: bool,
-    /// The highest generation that it has told.
+    /// The highest generation that it has reported.
     generation: Generation,
     channel: Option<(String, Channel)>,
-    /// The stream for calls of the present connection.
+    /// The stream for calls of the current connection.
     calls: Calls,
     /// Why it last refused this node. Kept to log each reason once, not at every attempt.
     refusal: Option<String>,
@@ -165,7 +169,7 @@ struct PeerState {
 
 impl PeerState {
     /// Returns whether the generation can be that of the newest data directory.
-    fn note_generation(&mut self, generation: Generation) -> bool {
+    fn record_generation(&mut self, generation: Generation) -> bool {
         if generation.number >= self.generation.number {
             self.generation = generation;
         }
@@ -206,12 +210,12 @@ impl Peers {
         &self.shared.me
     }
 
-    /// Names addresses at which other nodes may be, if all have moved and none knows where the others are.
+    /// Sets addresses at which other nodes may be, if all have moved and none knows where the others are.
     pub fn set_hints(&self, addresses: &[String]) {
         *lock(&self.shared.hints) = addresses.to_vec();
     }
 
-    /// Where this node reaches these nodes, as far as it does.
+    /// The addresses of those of `nodes` that this node reaches.
     pub fn locate_all(&self, nodes: &[u64]) -> Vec<Member> {
         let reached = nodes.iter().map(|node| NodeId(*node)).filter(|node| self.reaches(*node));
         let peers = reached.filter_map(|node| self.peer(node).ok());
@@ -223,14 +227,14 @@ impl Peers {
         *lock(&self.shared.generation)
     }
 
-    /// Sets the number that this node tells the others. It must be on its disk.
+    /// Sets the generation number that this node reports. It must be durable already.
     pub fn set_generation(&self, number: u64) {
         lock(&self.shared.generation).number = number;
     }
 
-    /// Notes the generation with which a node introduces itself. `false`: it had come further before it was restarted.
+    /// Records the generation with which a node introduces itself. `false`: it had a newer one before its restart.
     pub fn admit_generation(&self, node: NodeId, generation: Generation) -> bool {
-        self.peer(node).map_or(true, |peer| lock(&peer.state).note_generation(generation))
+        self.peer(node).map_or(true, |peer| lock(&peer.state).record_generation(generation))
     }
 
     /// Sets the address of a node in the catalog. Returns a future for a new node: it keeps the connection open and must
@@ -240,20 +244,16 @@ impl Peers {
         node: NodeId,
         address: &str,
     ) -> Option<impl Future<Output = ()> + Send + 'static> {
-        self.locate(node, address, true)
+        self.update_address(node, address, true)
     }
 
-    /// Sets the address that a node sends when it connects to this one. It counts until the address in the catalog changes:
+    /// Sets the address that a node sends when it connects to this one. It applies until the address in the catalog changes:
     /// a node that has moved is in the catalog with its old address. Returns the same as `set_address`.
-    pub fn introduced(
-        &self,
-        node: NodeId,
-        address: &str,
-    ) -> Option<impl Future<Output = ()> + Send + 'static> {
-        self.locate(node, address, false)
+    pub fn on_hello(&self, node: NodeId, address: &str) -> Option<impl Future<Output = ()> + Send + 'static> {
+        self.update_address(node, address, false)
     }
 
-    fn locate(
+    fn update_address(
         &self,
         node: NodeId,
         address: &str,
@@ -270,13 +270,7 @@ impl Peers {
                     return None; // the node may have moved since
                 }
             }
-            peer.address.send_if_modified(|known| {
-                let moved = known != address;
-                if moved {
-                    address.clone_into(known);
-                }
-                moved
-            });
+            peer.move_to(address);
             return None;
         }
         let (queue, queued) = mpsc::channel(QUEUE_MESSAGES_MAX);
@@ -298,51 +292,57 @@ impl Peers {
     /// Closes the connections to nodes that are no longer members of the cluster.
     pub fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
         lock(&self.shared.peers).retain(|node, peer| {
-            let stays = is_member(*node);
-            if !stays {
+            let keep = is_member(*node);
+            if !keep {
                 peer.stop.send_replace(true);
             }
-            stays
+            keep
         });
     }
 
-    /// Waits until another node says that this one has left the cluster, and returns its message.
+    /// Waits until another node reports that this one has left the cluster, and returns its message.
     pub async fn expelled(&self) -> String {
         let mut expelled = self.shared.expelled.subscribe();
-        let said = expelled.wait_for(Option::is_some).await.map(|reason| reason.clone());
-        said.ok().flatten().unwrap_or_default()
+        let reason = expelled.wait_for(Option::is_some).await.map(|reason| reason.clone());
+        reason.ok().flatten().unwrap_or_default()
     }
 
-    /// Whether another node has said that this one has left the cluster.
+    /// Whether another node has reported that this one has left the cluster.
     pub fn is_expelled(&self) -> bool {
         self.shared.expelled.borrow().is_some()
     }
 
     /// Closes all connections.
     pub fn close(&self) {
-        let peers = std::mem::take(&mut *lock(&self.shared.peers));
-        for peer in peers.into_values() {
-            peer.stop.send_replace(true);
-        }
+        self.retain(|_| false);
     }
 
     fn peer(&self, node: NodeId) -> Result<Arc<Peer>, Error> {
         lock(&self.shared.peers).get(&node).cloned().ok_or(Error::Unreachable(node.0))
     }
 
-    /// Sends a message; the future returns the answer, or fails at the deadline. The message is queued when this
+    /// Sends a message; the future returns the response, or fails after `timeout`. The message is queued when this
     /// returns.
     pub fn request(
         &self,
         node: NodeId,
         group: GroupId,
         body: Body,
-        deadline: Duration,
+        timeout: Duration,
     ) -> impl Future<Output = Result<Body, Error>> + Send + 'static {
-        let sent = self.send(node, group, body);
+        let id = self.shared.ids.fetch_add(1, Ordering::Relaxed);
+        let (sender, response) = oneshot::channel();
+        let queued = self.peer(node).and_then(|peer| {
+            lock(&peer.waiting).insert(id, sender);
+            if peer.queue.try_send(Message { group: group.0, id, body: Some(body) }).is_err() {
+                lock(&peer.waiting).remove(&id);
+                return Err(Error::Unreachable(node.0));
+            }
+            Ok(peer)
+        });
         async move {
-            let (peer, id, answer) = sent?;
-            match timeout(deadline, answer).await {
+            let peer = queued?;
+            match tokio::time::timeout(timeout, response).await {
                 Ok(Ok(Body::Refused(refused))) => {
                     Err(Error::Refused { node: node.0, reason: refused.reason })
                 }
@@ -356,33 +356,15 @@ impl Peers {
         }
     }
 
-    fn send(
-        &self,
-        node: NodeId,
-        group: GroupId,
-        body: Body,
-    ) -> Result<(Arc<Peer>, u64, oneshot::Receiver<Body>), Error> {
-        let peer = self.peer(node)?;
-        let id = self.shared.ids.fetch_add(1, Ordering::Relaxed);
-        let (sender, answer) = oneshot::channel();
-        lock(&peer.waiting).insert(id, sender);
-        let message = Message { group: group.0, id, body: Some(body) };
-        if peer.queue.try_send(message).is_err() {
-            lock(&peer.waiting).remove(&id);
-            return Err(Error::Unreachable(node.0));
-        }
-        Ok((peer, id, answer))
-    }
-
-    /// Sends a message that has no answer, if there is room for it.
+    /// Sends a message that has no response, unless the queue is full.
     pub fn notify(&self, node: NodeId, group: GroupId, body: Body) {
         if let Ok(peer) = self.peer(node) {
-            // A notice that does not fit is lost, as it may be on the network: all notices are only hints.
-            let _ = peer.queue.try_send(Message { group: group.0, id: NOTICE, body: Some(body) });
+            // A notification that does not fit is lost, as it may be on the network: all notifications are only hints.
+            let _ = peer.queue.try_send(Message { group: group.0, id: NOTIFICATION_ID, body: Some(body) });
         }
     }
 
-    /// Sends a call on the stream for calls. `None`: nothing was sent, because that stream is not open or does not take the
+    /// Sends a call on the stream for calls. `None`: nothing was sent, because that stream is not open or does not accept the
     /// call; use [`client`](Self::client).
     pub fn call(&self, node: NodeId, request: &CallRequest) -> Option<Call> {
         let peer = self.peer(node).ok()?;
@@ -406,22 +388,22 @@ impl Peers {
         Ok(client(&self.shared.me, channel))
     }
 
-    /// Whether a node was heard of recently and also hears this one; always true for this node. A node that is
+    /// Whether a node has responded recently and also reaches this one; always true for this node. A node that is
     /// reached but reaches nobody cannot lead anything.
     pub fn is_alive(&self, node: NodeId) -> bool {
         node == self.shared.me.node
             || (self.reaches(node) && self.peer(node).is_ok_and(|peer| lock(&peer.state).reaches_us))
     }
 
-    /// Whether a node has answered recently.
+    /// Whether a node has responded recently.
     pub fn reaches(&self, node: NodeId) -> bool {
         let silence_max = self.shared.silence_max();
-        let heard = self.peer(node).ok().and_then(|peer| lock(&peer.state).heard);
+        let heard = self.peer(node).ok().and_then(|peer| lock(&peer.state).last_heard);
         heard.is_some_and(|heard| heard.elapsed() < silence_max)
     }
 
     /// Waits until a node is not alive.
-    pub async fn lost(&self, node: NodeId) {
+    pub async fn wait_until_dead(&self, node: NodeId) {
         let mut liveness = self.liveness();
         while self.is_alive(node) {
             // When a node falls silent its connection ends, which changes `liveness`.
@@ -446,12 +428,12 @@ impl Peers {
         self.peer(node).map_or(0, |peer| lock(&peer.state).clock_jump_ms)
     }
 
-    /// Whether that node's disk has no room for more writes.
+    /// Whether that node's disk is too full for more writes.
     pub fn is_full(&self, node: NodeId) -> bool {
         self.peer(node).is_ok_and(|peer| lock(&peer.state).is_full)
     }
 
-    /// Changes whenever a connection is made, fails or is lost, or a node begins or ceases to reach this one.
+    /// Changes whenever a connection is made, fails or is lost, or a node starts or stops reaching this one.
     pub fn liveness(&self) -> watch::Receiver<u64> {
         self.shared.liveness.subscribe()
     }
@@ -469,9 +451,9 @@ async fn keep_connected(shared: Arc<Shared>, peer: Arc<Peer>, mut queued: mpsc::
     let dial = async {
         loop {
             let address = peer.address.borrow().clone();
-            exchange(&shared, &peer, &address, &mut queued).await;
+            run_stream(&shared, &peer, &address, &mut queued).await;
             lock(&peer.waiting).clear();
-            // What has broken the stream may have broken the connection for calls, too. Its keep-alive would take seconds to notice.
+            // Whatever broke the stream may have broken the connection for calls, too. Its keep-alive would take seconds to notification.
             lock(&peer.state).channel = None;
             while queued.try_recv().is_ok() {}
             shared.liveness.send_modify(|count| *count += 1);
@@ -484,21 +466,21 @@ async fn keep_connected(shared: Arc<Shared>, peer: Arc<Peer>, mut queued: mpsc::
     }
 }
 
-/// Until a node has been reached once, greets it at the hinted addresses. If it is at one, it connects back and tells its
-/// address. A hint is not taken for that: it may be the name of a load balancer.
+/// Until a node has been reached once, sends it a hello at the hinted addresses. If it is at one, it connects back and
+/// reports its address. The hint itself is not used as its address: it may be the name of a load balancer.
 async fn search(shared: &Shared, peer: &Peer) {
     loop {
         tokio::time::sleep(shared.ping * SEARCH_PINGS).await;
-        if lock(&peer.state).heard.is_some() {
+        if lock(&peer.state).last_heard.is_some() {
             return;
         }
         let known = peer.address.borrow().clone();
         let hints = lock(&shared.hints).clone();
         for hint in hints.iter().filter(|hint| ![&known, &shared.me.address].contains(hint)) {
             let Ok(channel) = channel(shared.connector.clone(), hint) else { continue };
-            let greeting = tokio_stream::once(hello(shared, peer));
-            // Any other node refuses a greeting that is not for it.
-            let _ = timeout(CONNECT_TIMEOUT, client(&shared.me, channel).exchange(greeting)).await;
+            let frames = tokio_stream::once(hello(shared, peer));
+            // Any other node refuses a hello that is not addressed to it.
+            let _ = timeout(CONNECT_TIMEOUT, client(&shared.me, channel).exchange(frames)).await;
         }
     }
 }
@@ -517,7 +499,7 @@ fn hello(shared: &Shared, peer: &Peer) -> Frame {
 }
 
 /// Runs one stream until it breaks.
-async fn exchange(shared: &Shared, peer: &Peer, address: &str, queued: &mut mpsc::Receiver<Message>) {
+async fn run_stream(shared: &Shared, peer: &Peer, address: &str, queued: &mut mpsc::Receiver<Message>) {
     let Ok(channel) = channel(shared.connector.clone(), address) else { return };
     let (frames, outbound) = mpsc::channel(8);
     if frames.send(hello(shared, peer)).await.is_err() {
@@ -527,15 +509,13 @@ async fn exchange(shared: &Shared, peer: &Peer, address: &str, queued: &mut mpsc
     let connecting = client.exchange(ReceiverStream::new(outbound));
     let mut inbound = match timeout(CONNECT_TIMEOUT, connecting).await {
         Ok(Ok(response)) => response.into_inner(),
-        Ok(Err(status)) => {
-            return refused(shared, peer, address, &status);
-        }
+        Ok(Err(status)) => return on_refused(shared, peer, address, &status),
         Err(_) => return,
     };
     tracing::info!(node = peer.node.0, address, "connected");
     {
         let mut state = lock(&peer.state);
-        (state.heard, state.refusal) = (Some(Instant::now()), None);
+        (state.last_heard, state.refusal) = (Some(Instant::now()), None);
     }
     shared.liveness.send_modify(|count| *count += 1);
     let mut moved = peer.address.subscribe();
@@ -544,12 +524,12 @@ async fn exchange(shared: &Shared, peer: &Peer, address: &str, queued: &mut mpsc
     let mut pings = tokio::time::interval_at(shared.started, shared.ping);
     pings.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let mut batch = Vec::with_capacity(FRAME_MESSAGES_MAX);
-    let mut calls = pin!(carry_calls(peer, client));
+    let mut calls = pin!(run_call_stream(peer, client));
     loop {
         tokio::select! {
-            // Wait for room here, not in `send`: silence must be noticed meanwhile.
-            room = frames.reserve(), if !batch.is_empty() => match room {
-                Ok(room) => room.send(Frame { messages: std::mem::take(&mut batch) }),
+            // Wait for capacity here, not in `send`: silence must be noticed meanwhile.
+            permit = frames.reserve(), if !batch.is_empty() => match permit {
+                Ok(permit) => permit.send(Frame { messages: std::mem::take(&mut batch) }),
                 Err(_) => return,
             },
             count = queued.recv_many(&mut batch, FRAME_MESSAGES_MAX), if batch.is_empty() => {
@@ -557,18 +537,18 @@ async fn exchange(shared: &Shared, peer: &Peer, address: &str, queued: &mut mpsc
                     return;
                 }
                 tokio::task::yield_now().await; // groups that are ready to run may add their messages
-                let room = FRAME_MESSAGES_MAX - count;
-                batch.extend(std::iter::from_fn(|| queued.try_recv().ok()).take(room));
+                let capacity = FRAME_MESSAGES_MAX - count;
+                batch.extend(std::iter::from_fn(|| queued.try_recv().ok()).take(capacity));
             }
             frame = inbound.message() => match frame {
-                Ok(Some(frame)) => receive(shared, peer, frame),
+                Ok(Some(frame)) => on_frame(shared, peer, frame),
                 Ok(None) | Err(_) => return,
             },
             _ = pings.tick() => {
-                let silence = lock(&peer.state).heard.is_none_or(|heard| heard.elapsed() > shared.silence_max());
-                let ping = Body::Ping(Ping { now_ms: shared.up_ms(), sought: shared.sought(), ..Ping::default() });
+                let is_silent = lock(&peer.state).last_heard.is_none_or(|heard| heard.elapsed() > shared.silence_max());
+                let ping = Body::Ping(Ping { now_ms: shared.up_ms(), sought: shared.never_reached(), ..Ping::default() });
                 let ping = Frame { messages: vec![Message { group: 0, id: 0, body: Some(ping) }] };
-                if silence {
+                if is_silent {
                     return;
                 }
                 let _ = frames.try_send(ping); // a stream too busy for a ping shows anyway that this node is alive
@@ -580,8 +560,8 @@ async fn exchange(shared: &Shared, peer: &Peer, address: &str, queued: &mut mpsc
 }
 
 /// Runs the stream for calls until it breaks.
-async fn carry_calls(peer: &Peer, mut client: NodeClient) {
-    let (calls, end) = Calls::new();
+async fn run_call_stream(peer: &Peer, mut client: NodeClient) {
+    let (calls, guard) = Calls::new();
     let mut inbound = match client.calls(calls.outbound()).await {
         Ok(response) => response.into_inner(),
         Err(status) if status.code() == Code::Unimplemented => return std::future::pending().await, // an older version
@@ -589,12 +569,12 @@ async fn carry_calls(peer: &Peer, mut client: NodeClient) {
     };
     lock(&peer.state).calls = calls;
     while let Ok(Some(responses)) = inbound.message().await {
-        end.receive(responses);
+        guard.on_responses(responses);
     }
 }
 
 /// Handles the refusal of a connection by another node.
-fn refused(shared: &Shared, peer: &Peer, address: &str, status: &tonic::Status) {
+fn on_refused(shared: &Shared, peer: &Peer, address: &str, status: &tonic::Status) {
     match status.code() {
         Code::NotFound => drop(shared.expelled.send_replace(Some(status.message().to_owned()))),
         code if matches!(code, Code::FailedPrecondition | Code::PermissionDenied) || is_of_tls(status) => {
@@ -608,9 +588,9 @@ fn refused(shared: &Shared, peer: &Peer, address: &str, status: &tonic::Status) 
     }
 }
 
-fn receive(shared: &Shared, peer: &Peer, frame: Frame) {
+fn on_frame(shared: &Shared, peer: &Peer, frame: Frame) {
     let heard = Instant::now();
-    lock(&peer.state).heard = Some(heard);
+    lock(&peer.state).last_heard = Some(heard);
     for Message { id, body, .. } in frame.messages {
         match body {
             Some(Body::Ping(ping)) => {
@@ -620,7 +600,7 @@ fn receive(shared: &Shared, peer: &Peer, frame: Frame) {
                 let mut state = lock(&peer.state);
                 state.clock_ahead_ms = Some(ping.now_ms.wrapping_sub(read_ms).cast_signed());
                 (state.clock_jump_ms, state.is_full) = (ping.jump_ms, ping.is_full);
-                state.note_generation(ping.generation.unwrap_or_default());
+                state.record_generation(ping.generation.unwrap_or_default());
                 let changed = std::mem::replace(&mut state.reaches_us, ping.reaches_you) != ping.reaches_you;
                 drop(state);
                 ping.located.into_iter().for_each(|member| shared.on_located(member));
@@ -645,7 +625,7 @@ mod tests {
     use watertable_wire::rpc::TcpConnector;
 
     #[tokio::test]
-    async fn a_node_that_hears_nothing_of_us_is_reached_and_not_alive() {
+    async fn a_node_that_cannot_reach_us_is_reachable_but_not_alive() {
         let secrets = tokio::sync::watch::Sender::new(watertable_wire::rpc::Secret::of([0; 4]).into());
         let me = Self_ { cluster_id: String::new(), node: NodeId(1), address: String::new(), secrets };
         let peers = Peers::new(me, Arc::new(TcpConnector), Arc::new(|| 0), Duration::from_secs(1));
@@ -655,7 +635,7 @@ mod tests {
         for reaches_you in [false, true, false] {
             let ping = Body::Ping(Ping { reaches_you, ..Ping::default() });
             let frame = Frame { messages: vec![Message { group: 0, id: 0, body: Some(ping) }] };
-            receive(&peers.shared, &peer, frame);
+            on_frame(&peers.shared, &peer, frame);
             assert!(peers.reaches(NodeId(2)));
             assert_eq!(peers.is_alive(NodeId(2)), reaches_you);
         }

@@ -1,4 +1,4 @@
-//! Limits on the memory and the processors that requests take.
+//! Admission control: limits on the memory and the processors that requests take.
 //!
 //! A request may have 16 MiB, and a few KiB of compressed data can unpack to as much. Unpacking and parsing that on the
 //! threads that carry Raft would delay heartbeats for every table of the node. So large bodies are processed on other
@@ -6,7 +6,6 @@
 //! further requests are refused before anything has happened.
 
 use std::{
-    future::Future,
     num::NonZero,
     sync::{
         Arc, Mutex, PoisonError,
@@ -27,31 +26,31 @@ pub const BYTES_MAX: usize = 256 * 1024 * 1024;
 pub struct Bodies {
     bytes: Arc<AtomicUsize>,
     /// Permits to process a large body.
-    turns: Semaphore,
+    large_bodies: Semaphore,
     /// Permits to read a page with a filter, which may read many items to return a few.
-    pub reads: Semaphore,
+    pub(super) filtered_reads: Semaphore,
 }
 
 impl Default for Bodies {
     fn default() -> Self {
         // Raft keeps at least half of the processors.
         let threads = thread::available_parallelism().map_or(1, NonZero::get);
-        let turns = || Semaphore::new((threads / 2).max(1));
-        Self { bytes: Arc::default(), turns: turns(), reads: turns() }
+        let permits = || Semaphore::new((threads / 2).max(1));
+        Self { bytes: Arc::default(), large_bodies: permits(), filtered_reads: permits() }
     }
 }
 
 impl Bodies {
     /// Reserves memory for a new request whose head takes `head` bytes.
     pub fn share(&self, head: usize) -> Result<Share, Error> {
-        take(&self.bytes, head)?;
-        Ok(Share(Arc::new(Taken { all: self.bytes.clone(), head, own: Mutex::new(Some(0)) })))
+        reserve(&self.bytes, head)?;
+        Ok(Share { usage: Arc::new(Usage { total: self.bytes.clone(), head, body: Mutex::new(Some(0)) }) })
     }
 }
 
-fn take(all: &AtomicUsize, bytes: usize) -> Result<(), Error> {
-    if all.fetch_add(bytes, Ordering::Relaxed) + bytes > BYTES_MAX {
-        all.fetch_sub(bytes, Ordering::Relaxed);
+fn reserve(total: &AtomicUsize, bytes: usize) -> Result<(), Error> {
+    if total.fetch_add(bytes, Ordering::Relaxed) + bytes > BYTES_MAX {
+        total.fetch_sub(bytes, Ordering::Relaxed);
         return Err(Error::Overloaded);
     }
     Ok(())
@@ -59,37 +58,39 @@ fn take(all: &AtomicUsize, bytes: usize) -> Result<(), Error> {
 
 /// The memory reserved for one request. Cheap to clone.
 #[derive(Clone)]
-pub struct Share(Arc<Taken>);
+pub struct Share {
+    usage: Arc<Usage>,
+}
 
-struct Taken {
-    all: Arc<AtomicUsize>,
+struct Usage {
+    total: Arc<AtomicUsize>,
     /// Bytes of its head, reserved until the last clone is dropped.
     head: usize,
     /// Bytes of its body. `None`: they were released, and no more are counted.
-    own: Mutex<Option<usize>>,
+    body: Mutex<Option<usize>>,
 }
 
 impl Share {
     /// Reserves `bytes` more for the body, or fails with [`Error::Overloaded`].
     pub fn take(&self, bytes: usize) -> Result<(), Error> {
-        let mut own = self.0.own.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(own) = own.as_mut() else { return Ok(()) };
-        take(&self.0.all, bytes)?;
-        *own += bytes;
+        let mut body = self.usage.body.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(body) = body.as_mut() else { return Ok(()) };
+        reserve(&self.usage.total, bytes)?;
+        *body += bytes;
         Ok(())
     }
 
     /// Releases the memory of the body. After that the client can only send a stream of small, short-lived messages.
     pub fn release(&self) {
-        let own = self.0.own.lock().unwrap_or_else(PoisonError::into_inner).take();
-        self.0.all.fetch_sub(own.unwrap_or_default(), Ordering::Relaxed);
+        let body = self.usage.body.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.usage.total.fetch_sub(body.unwrap_or_default(), Ordering::Relaxed);
     }
 }
 
-impl Drop for Taken {
+impl Drop for Usage {
     fn drop(&mut self) {
-        let own = self.own.get_mut().unwrap_or_else(PoisonError::into_inner).take();
-        self.all.fetch_sub(self.head + own.unwrap_or_default(), Ordering::Relaxed);
+        let body = self.body.get_mut().unwrap_or_else(PoisonError::into_inner).take();
+        self.total.fetch_sub(self.head + body.unwrap_or_default(), Ordering::Relaxed);
     }
 }
 
@@ -106,26 +107,35 @@ impl Node {
         work: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, Error> {
         let mut work = Box::pin(work);
-        let begun = self.heavy(&self.shared.bodies.turns, move || match (&mut work).now_or_never() {
-            Some(done) => Ok(done),
-            None => Err(work),
-        });
-        match begun.await? {
-            Ok(done) => Ok(done),
+        let first_poll =
+            self.run_heavy(&self.shared.bodies.large_bodies, move || match (&mut work).now_or_never() {
+                Some(output) => Ok(output),
+                None => Err(work),
+            });
+        match first_poll.await? {
+            Ok(output) => Ok(output),
             Err(waiting) => Ok(waiting.await),
         }
     }
 
     /// Runs heavy work on a thread for blocking work, once a permit is free.
-    pub(super) async fn heavy<T: Send + 'static>(
+    pub(super) async fn run_heavy<T: Send + 'static>(
         &self,
-        turns: &Semaphore,
+        permits: &Semaphore,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
-        let _turn = turns.acquire().await;
-        self.shared.metrics.heavy();
-        let done = self.shared.environment.blocking(work).await;
-        done.map_err(|error| Error::internal("a request was not processed", &error))
+        let _permit = permits.acquire().await;
+        self.shared.metrics.record_heavy_work();
+        self.run_blocking(work).await
+    }
+
+    /// Runs work on a thread that may block.
+    pub(super) async fn run_blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        let result = self.shared.environment.blocking(work).await;
+        result.map_err(|error| Error::internal("a blocking task failed", &error))
     }
 }
 
@@ -135,19 +145,19 @@ mod tests {
 
     #[test]
     fn all_requests_share_one_budget() {
-        let bodies = Bodies::default();
-        let share = |head| bodies.share(head).expect("there is room");
+        let admission = Bodies::default();
+        let share = |head| admission.share(head).expect("it fits");
         let (first, second) = (share(0), share(100));
-        assert_eq!(first.take(BYTES_MAX), Err(Error::Overloaded), "there is the head of another one");
+        assert_eq!(first.take(BYTES_MAX), Err(Error::Overloaded), "another request's head counts too");
         drop(second);
         let second = share(0);
         first.take(BYTES_MAX).expect("all of it");
-        assert!(bodies.share(1).is_err());
+        assert!(admission.share(1).is_err());
         assert_eq!(second.take(1), Err(Error::Overloaded));
         first.release();
         first.take(BYTES_MAX).expect("it is not counted any more");
         second.take(BYTES_MAX).expect("all of it again");
         drop(second);
-        assert_eq!(bodies.bytes.load(Ordering::Relaxed), 0, "what is forgotten is given back");
+        assert_eq!(admission.bytes.load(Ordering::Relaxed), 0, "dropping a reservation releases it");
     }
 }

@@ -20,7 +20,10 @@ use super::{
     Error, Node, Role,
     handle::{Inventory, NodeView, ReplicaView},
     replica::handle::Replica,
-    routing::request::{Done, Operation, Vitals},
+    routing::{
+        broadcast::NodeRequest,
+        request::{GetCondition, GetFunctionCalls, GetInventory, GetLoad, GetVitals, Vitals},
+    },
 };
 use crate::{
     log,
@@ -34,19 +37,16 @@ impl Node {
         &self.shared.identity.cluster_id
     }
 
-    /// Errors: `Unavailable` while the node, having just joined, has not received the catalog that lists it. What it
-    /// could say of the cluster would be wrong.
+    /// Errors: `Unavailable` while the node, having just joined, has not received the catalog that lists it. Its view
+    /// of the cluster would be wrong.
     pub fn knows_cluster(&self) -> Result<(), Error> {
-        match self.catalog().nodes.contains_key(&self.id()) {
-            true => Ok(()),
-            false => Err(Error::Unavailable(
-                "the node has just joined and does not know the cluster yet".to_owned(),
-            )),
-        }
+        let is_listed = self.catalog().nodes.contains_key(&self.id());
+        let joining = || Error::unavailable("the node has just joined and does not know the cluster yet");
+        is_listed.then_some(()).ok_or_else(joining)
     }
 
     /// The address at which this node's clients reach another node by gRPC. `None`: it is unknown, or that node would
-    /// refuse them; this node then asks it on their behalf.
+    /// refuse them; this node then forwards their requests.
     pub fn grpc_address_of(&self, node: NodeId) -> Option<String> {
         let address = self.address_of(node)?;
         (self.shared.insecure_grpc || is_one_machine(self.address(), &address)).then_some(address)
@@ -87,24 +87,24 @@ impl Node {
         peers.clock_offset_ms(node).unwrap_or(0).saturating_add(peers.clock_jump_ms(node))
     }
 
-    /// Removes a node for good. Returns once that is decided; its replicas move afterwards.
+    /// Removes a node permanently. Returns once that is decided; its replicas move afterwards.
     pub async fn remove_node(&self, node: NodeId) -> Result<(), Error> {
         let health = self.health(true).await;
         let catalog = health.groups.iter().find(|group| group.group == GroupId::CATALOG);
         if catalog.is_some_and(|group| !group.is_writable()) {
-            let why = health.findings.first().map(|finding| finding.text.clone()).unwrap_or_default();
-            return Err(Error::Unavailable(format!("no node can be removed now. {why}")));
+            let reason = health.findings.first().map(|finding| finding.text.clone()).unwrap_or_default();
+            return Err(Error::Unavailable(format!("no node can be removed now. {reason}")));
         }
         self.command(Command::Member(MemberCommand::Leave { node })).await.map(drop)
     }
 
-    /// Whether another node has said that this one has left the cluster, or runs on an old copy of its data.
+    /// Whether another node has reported that this one has left the cluster, or runs on an old copy of its data.
     pub fn has_left(&self) -> bool {
         self.shared.peers.is_expelled()
     }
 
     /// Returns once a node has left the cluster.
-    pub(super) fn left(&self, node: NodeId) -> impl Future<Output = ()> + Send + 'static {
+    pub(super) fn wait_until_removed(&self, node: NodeId) -> impl Future<Output = ()> + Send + 'static {
         let mut catalog = self.shared.catalog.clone();
         async move {
             let _ = catalog.wait_for(|catalog| catalog.has_left(node)).await; // or this one stops
@@ -117,62 +117,50 @@ impl Node {
         self.shared.catalog.borrow().nodes.keys().copied().filter(is_absent).collect()
     }
 
-    /// Adds the nodes that are absent now to a command, as the catalog's leader does before it proposes it.
-    pub(super) fn taken(&self, command: &Command) -> Command {
-        Command::Taken { absent: self.absent(), command: Box::new(command.clone()) }
+    /// The counters of all nodes that respond.
+    pub async fn vitals(&self) -> BTreeMap<NodeId, Vitals> {
+        self.broadcast(GetVitals).await.into_iter().collect()
     }
 
-    /// The inventories of all nodes that answer; if not `of_all`, of this node alone.
-    pub async fn inventories(&self, of_all: bool) -> BTreeMap<NodeId, Inventory> {
-        let said = if of_all { self.ask_others(&Operation::Inventory).await } else { Vec::new() };
-        let others = said.into_iter().filter_map(|(node, done)| match done {
-            Done::Inventory(inventory) => Some((node, inventory)),
-            _ => None,
-        });
-        others.chain([(self.id(), self.inventory())]).collect()
-    }
-
-    /// The inventory of this node.
-    pub(super) fn inventory(&self) -> Inventory {
-        let version = env!("CARGO_PKG_VERSION").to_owned();
-        Inventory { version, log_bytes: self.log_bytes(), replicas: self.replica_views() }
+    /// The inventories of all nodes that respond, or of this node alone.
+    pub async fn inventories(&self, all_nodes: bool) -> BTreeMap<NodeId, Inventory> {
+        if !all_nodes {
+            return [(self.id(), GetInventory.handle(self))].into();
+        }
+        self.broadcast(GetInventory).await.into_iter().collect()
     }
 
     fn replica_views(&self) -> Vec<ReplicaView> {
         let catalog = self.catalog();
-        let view = |it: &Inspected| ReplicaView {
-            group: it.group,
-            table: it.table.and_then(|table| Some(catalog.tables.get(&table)?.name.clone())),
-            role: it.status.role,
-            term: it.status.term,
-            last_index: it.status.last_index.unwrap_or(0),
-            applied_index: it.status.applied.map_or(0, |applied| applied.index),
-            floor_index: it.floor.map_or(0, |floor| floor.index),
-            trim_index: it.published.as_ref().and_then(|published| published.trimmed).unwrap_or(0),
-            leader: it.status.leader,
+        let view = |member: &Inspected| ReplicaView {
+            group: member.group,
+            table: member.table.and_then(|table| Some(catalog.tables.get(&table)?.name.clone())),
+            role: member.status.role,
+            term: member.status.term,
+            last_index: member.status.last_index.unwrap_or(0),
+            applied_index: member.status.applied.map_or(0, |applied| applied.index),
+            floor_index: member.floor.map_or(0, |floor| floor.index),
+            trim_index: member.published.as_ref().and_then(|published| published.trimmed).unwrap_or(0),
+            leader: member.status.leader,
         };
         self.inspect_as(view)
     }
 
-    /// Judges the health of the cluster. `is_fresh`: asks all nodes now; otherwise uses their last answers, some
+    /// Assesses the health of the cluster. `is_fresh`: queries all nodes now; otherwise uses their last responses, a few
     /// seconds old.
     pub async fn health(&self, is_fresh: bool) -> Health {
-        self.judge(is_fresh, false).await
+        self.assess_health(is_fresh, false).await
     }
 
-    /// Judges it afresh, in words that may be logged.
+    /// The current health, without the names of tables if those must stay out of the log.
     pub(crate) async fn health_for_log(&self) -> Health {
-        self.judge(true, self.is_encrypted()).await
+        self.assess_health(true, self.is_encrypted()).await
     }
 
-    async fn judge(&self, is_fresh: bool, hides_names: bool) -> Health {
+    async fn assess_health(&self, is_fresh: bool, hides_names: bool) -> Health {
         if is_fresh {
-            let said = self.ask_others(&Operation::Condition).await.into_iter();
-            let said = said.filter_map(|(node, done)| match done {
-                Done::Condition(condition) => Some((node, condition)),
-                _ => None,
-            });
-            *self.shared.conditions.lock().unwrap_or_else(PoisonError::into_inner) = said.collect();
+            let conditions = self.send_to_others(&GetCondition).await.into_iter().collect();
+            *self.shared.conditions.lock().unwrap_or_else(PoisonError::into_inner) = conditions;
         }
         let catalog = self.catalog();
         let alive = |node: &NodeId| self.shared.peers.is_alive(*node);
@@ -183,62 +171,28 @@ impl Node {
             clock_offsets_ms: catalog.nodes.keys().copied().filter_map(offset).collect(),
             conditions: self.shared.conditions.lock().unwrap_or_else(PoisonError::into_inner).clone(),
         };
-        known.conditions.insert(self.id(), self.own_condition());
+        known.conditions.insert(self.id(), GetCondition.handle(self));
         let mut health = judge(&catalog, &known);
         health.is_level &= self.is_ready(); // an old catalog may lack nodes and partitions
         health
     }
 
-    /// The condition of this node and its replicas.
-    pub(super) fn own_condition(&self) -> Condition {
-        let holding = |Inspected { group, status, .. }: &Inspected| {
-            let holding = Holding {
-                leads: status.role == Role::Leader,
-                term: status.term,
-                last_index: status.last_index.unwrap_or(0),
-                applied_index: status.applied.map_or(0, |applied| applied.index),
-                majorities: status.majorities.clone(),
-            };
-            (*group, holding)
-        };
-        let replicas = self.inspect_as(holding).into_iter().collect();
-        Condition { is_full: self.shared.log.is_full(), is_encrypted: self.is_encrypted(), replicas }
-    }
-
-    /// The counters and sizes of this node.
-    pub(super) fn own_vitals(&self) -> Vitals {
-        let stats = self.shared.log.stats();
-        let lag = self.lags().into_iter().map(|(_, lag)| lag).max();
-        Vitals {
-            log_bytes: stats.plain.bytes + stats.stream.bytes,
-            items_bytes: self.shared.items.size_bytes(),
-            stream_lag_entries: lag.unwrap_or(0),
-            ..self.metrics().vitals()
-        }
-    }
-
-    /// The load of all nodes that answer, from this time on, ms since 1970.
+    /// The total load of all nodes that respond, from this time on, ms since 1970.
     pub async fn load_since(&self, since_ms: u64) -> Vec<LoadSample> {
-        let said = self.ask_others(&Operation::Load(since_ms)).await.into_iter();
-        let others =
-            said.flat_map(|(_, done)| if let Done::Load(samples) = done { samples } else { Vec::new() });
-        LoadSample::sum(others.chain(self.metrics().load.since(since_ms)))
+        let responses = self.broadcast(GetLoad { since_ms }).await;
+        LoadSample::sum(responses.into_iter().flat_map(|(_, samples)| samples))
     }
 
-    /// The last calls of a trigger's function by all nodes that answer, newest first.
+    /// The latest calls of a trigger's function by all nodes that respond, newest first.
     pub async fn function_calls(&self, trigger: TriggerId) -> Vec<FunctionCall> {
-        let mut calls = self.metrics().function_calls.of(trigger);
-        for (_, done) in self.ask_others(&Operation::FunctionCalls(trigger)).await {
-            if let Done::FunctionCalls(more) = done {
-                calls.extend(more);
-            }
-        }
+        let responses = self.broadcast(GetFunctionCalls(trigger)).await;
+        let mut calls: Vec<_> = responses.into_iter().flat_map(|(_, calls)| calls).collect();
         calls.sort_by_key(|call| std::cmp::Reverse(call.at_ms));
         calls.truncate(FunctionCall::KEPT_MAX);
         calls
     }
 
-    /// Takes samples of the load, and forgets the telemetry of what is deleted, until the node stops.
+    /// Takes samples of the load, and drops the telemetry of deleted tables and triggers, until the node stops.
     pub(super) async fn sample(self) {
         let (mut before, mut since) = (Vitals::default(), Instant::now());
         loop {
@@ -253,7 +207,7 @@ impl Node {
                 writes: rate(now.writes - before.writes),
                 reads: rate(now.reads - before.reads),
                 records: rate(now.stream_records - before.stream_records),
-                lag: self.lags().into_iter().map(|(_, lag)| lag).max().unwrap_or(0) as f32,
+                lag: self.max_lag() as f32,
             });
             (before, since) = (now, Instant::now());
             metrics.operations.retain(|table| catalog.tables.contains_key(&table));
@@ -274,6 +228,10 @@ impl Node {
         rendered.await.unwrap_or_default()
     }
 
+    fn max_lag(&self) -> u64 {
+        self.lags().into_iter().map(|(_, lag)| lag).max().unwrap_or(0)
+    }
+
     /// Entries logged here and not yet readable, by partition. Sleeping partitions are left out.
     fn lags(&self) -> Vec<(GroupId, u64)> {
         let replicas = self.replicas_that(|replica| !replica.group.is_asleep()).into_iter();
@@ -283,11 +241,6 @@ impl Node {
             (replica.group.id(), status.last_index.unwrap_or(0).saturating_sub(applied))
         };
         replicas.map(lag).collect()
-    }
-
-    fn log_bytes(&self) -> (u64, u64) {
-        let stats = self.shared.log.stats();
-        (stats.plain.bytes, stats.stream.bytes)
     }
 
     /// Everything this node measures, in Prometheus' text format.
@@ -304,69 +257,105 @@ impl Node {
         let catalog = self.catalog();
         let existing = |table| catalog.tables.get(&table).filter(|table| table.deleted_ms.is_none());
         self.metrics().operations.render(&mut out, |table| Some(existing(table)?.label(self.is_encrypted())));
-        gauge(&mut out, "log_tail_bytes", "Recent entries kept in memory.", &unlabelled(stats.tail_bytes));
-        gauge(
-            &mut out,
-            "log_full",
-            "1 while the disk is full and writes are refused.",
-            &unlabelled(u64::from(stats.full)),
-        );
-        gauge(
-            &mut out,
-            "storage_items_bytes",
-            "Disk taken by the items.",
-            &unlabelled(self.shared.items.size_bytes()),
-        );
-        duration_gauge(
-            &mut out,
-            "clock_jump",
-            "How far the machine's clock has jumped, ahead or back, while the node does not follow it.",
-            &unlabelled(self.shared.clock.jump_ms().unsigned_abs()),
-        );
-        let serving = self.replicas().iter().filter(|replica| replica.serves()).count() as u64;
-        gauge(&mut out, "raft_leaderships", "Partitions this node leads.", &unlabelled(serving));
-        let serving = self.replicas().into_iter().filter(|replica| replica.serves());
-        let locked: u64 = serving.map(|replica| replica.published.borrow().locks).sum();
+        let mut plain = |name, help, value: u64| gauge(&mut out, name, help, &unlabelled(value));
+        plain("log_tail_bytes", "Recent entries kept in memory.", stats.tail_bytes);
+        plain("log_full", "1 while the disk is full and writes are refused.", u64::from(stats.full));
+        plain("storage_items_bytes", "Disk taken by the items.", self.shared.items.size_bytes());
+        let help =
+            "How far the machine's clock has jumped, ahead or back, while the node does not follow it.";
+        duration_gauge(&mut out, "clock_jump", help, &unlabelled(self.shared.clock.jump_ms().unsigned_abs()));
+        self.render_replica_metrics(&mut out);
+        out
+    }
+
+    fn render_replica_metrics(&self, out: &mut String) {
+        let replicas = self.replicas();
+        let led = || replicas.iter().filter(|replica| replica.serves());
+        let mut plain = |name, help, value: u64| gauge(out, name, help, &unlabelled(value));
+        plain("raft_leaderships", "Partitions this node leads.", led().count() as u64);
         let help = "Items locked by transactions, in the partitions this node leads.";
-        gauge(&mut out, "transactions_locked_items", help, &unlabelled(locked));
-        let awake = self.replicas().iter().filter(|replica| !replica.group.is_asleep()).count() as u64;
-        gauge(
-            &mut out,
-            "raft_replicas_awake",
-            "Replicas that send or expect heartbeats.",
-            &unlabelled(awake),
-        );
-        gauge(
-            &mut out,
-            "raft_replicas_resting",
-            "Replicas of deleted tables that have stopped until somebody needs them.",
-            &unlabelled(self.shared.resting.count()),
-        );
+        plain("transactions_locked_items", help, led().map(|replica| replica.published.borrow().locks).sum());
+        let awake = replicas.iter().filter(|replica| !replica.group.is_asleep()).count();
+        plain("raft_replicas_awake", "Replicas that send or expect heartbeats.", awake as u64);
+        let help = "Replicas of deleted tables that have stopped until somebody needs them.";
+        plain("raft_replicas_resting", help, self.shared.resting.count());
         // A replica that sleeps has no lag. It keeps its series, because one that comes and goes is hard to alert on.
         let mut lags: BTreeMap<GroupId, u64> =
-            self.replicas().iter().map(|replica| (replica.group.id(), 0)).collect();
+            replicas.iter().map(|replica| (replica.group.id(), 0)).collect();
         lags.extend(self.lags());
         let lag = |(group, lag): (GroupId, u64)| (format!("{{partition=\"{group}\"}}"), lag);
         let lag: Vec<_> = lags.into_iter().map(lag).collect();
-        gauge(&mut out, "stream_lag_entries", "Entries logged here and not yet readable.", &lag);
-        out
+        gauge(out, "stream_lag_entries", "Entries logged here and not yet readable.", &lag);
     }
 }
 
-/// One group's member on this node.
+impl NodeRequest for GetVitals {
+    fn handle(self, node: &Node) -> Vitals {
+        let stats = node.shared.log.stats();
+        Vitals {
+            log_bytes: stats.plain.bytes + stats.stream.bytes,
+            items_bytes: node.shared.items.size_bytes(),
+            stream_lag_entries: node.max_lag(),
+            ..node.metrics().vitals()
+        }
+    }
+}
+
+impl NodeRequest for GetCondition {
+    fn handle(self, node: &Node) -> Condition {
+        let holding = |Inspected { group, status, .. }: &Inspected| {
+            let holding = Holding {
+                leads: status.role == Role::Leader,
+                term: status.term,
+                last_index: status.last_index.unwrap_or(0),
+                applied_index: status.applied.map_or(0, |applied| applied.index),
+                majorities: status.majorities.clone(),
+            };
+            (*group, holding)
+        };
+        let replicas = node.inspect_as(holding).into_iter().collect();
+        Condition { is_full: node.shared.log.is_full(), is_encrypted: node.is_encrypted(), replicas }
+    }
+}
+
+impl NodeRequest for GetInventory {
+    fn handle(self, node: &Node) -> Inventory {
+        let (version, stats) = (env!("CARGO_PKG_VERSION").to_owned(), node.shared.log.stats());
+        Inventory {
+            version,
+            log_bytes: (stats.plain.bytes, stats.stream.bytes),
+            replicas: node.replica_views(),
+        }
+    }
+}
+
+impl NodeRequest for GetLoad {
+    fn handle(self, node: &Node) -> Vec<LoadSample> {
+        node.metrics().load.since(self.since_ms)
+    }
+}
+
+impl NodeRequest for GetFunctionCalls {
+    fn handle(self, node: &Node) -> Vec<FunctionCall> {
+        let Self(trigger) = self;
+        node.metrics().function_calls.of(trigger)
+    }
+}
+
+/// The state of one group's member on this node.
 #[derive(Clone, Debug)]
 pub struct Inspected {
     /// The group.
     pub group: GroupId,
     /// Its table; absent for the catalog.
     pub table: Option<TableId>,
-    /// Whether it rests. Then everything here is as it was when it stopped.
+    /// Whether it is stopped until needed. Then the other fields are as they were when it stopped.
     pub rests: bool,
     /// Its Raft state.
     pub status: Status,
-    /// Whether it answers writes and consistent reads.
+    /// Whether it serves writes and consistent reads.
     pub serves: bool,
-    /// Whether it answers eventually consistent reads, and readers of its stream.
+    /// Whether it serves eventually consistent reads, and readers of its stream.
     pub shows: bool,
     /// The last position cut from its log.
     pub floor: Option<Position>,
@@ -384,7 +373,7 @@ impl Node {
         self.inspect_as(Inspected::clone)
     }
 
-    /// A view of each of them: there may be too many to copy all that is known.
+    /// Maps each member to a smaller value: there may be too many to copy their whole state.
     fn inspect_as<T>(&self, view: impl Fn(&Inspected) -> T) -> Vec<T> {
         let (replicas, catalog) = (self.replicas(), self.catalog());
         let mut members = vec![view(&self.inspect_group(&self.shared.catalog_group))];
@@ -421,14 +410,14 @@ impl Node {
         }
     }
 
-    /// Hands leadership of a partition to another member, if this node leads it.
+    /// Transfers leadership of a partition to another member, if this node leads it.
     pub async fn hand_over(&self, group: GroupId, to: NodeId) {
         if let Some(replica) = self.replica(group) {
             replica.group.transfer(to).await;
         }
     }
 
-    /// Entries of a group's log here, from `from` on and below `end`.
+    /// Entries of a group's log here, in `from..end`.
     pub fn logged(&self, group: GroupId, from: u64, end: u64) -> Result<Vec<(Position, Bytes)>, log::Error> {
         self.shared.log.read(group, from, end, usize::MAX)
     }

@@ -10,7 +10,7 @@ use watertable_core::{
 
 use crate::raft;
 
-/// Why an operation was not done. The five kinds differ in what the caller does next.
+/// Why a request failed. The five kinds differ in what the caller does next.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum Error {
     /// *Invalid*: the request is wrong and changed nothing. The message is for the user.
@@ -38,7 +38,7 @@ pub enum Error {
     /// *Rejected*: the condition did not hold.
     #[error("The conditional request failed")]
     ConditionFailed {
-        /// The encoded item that failed the condition, if it was asked for and exists.
+        /// The encoded item that failed the condition, if it was requested and exists.
         item: Option<Bytes>,
     },
     /// *Rejected*: there is an item with the key of the one to be inserted.
@@ -47,16 +47,16 @@ pub enum Error {
     /// *Rejected*: a transaction has locked the item.
     #[error("Transaction is ongoing for the item")]
     Conflict,
-    /// *Rejected*: a transaction was cancelled. For each of its items why, or nothing.
+    /// *Rejected*: a transaction was cancelled. Holds the reason, if any, for each of its items.
     #[error(
         "Transaction cancelled, please refer cancellation reasons for specific reasons [{}]",
         .0.iter().map(|reason| cancellation_code(reason.as_ref())).collect::<Vec<_>>().join(", ")
     )]
     Cancelled(Vec<Option<Reason>>),
-    /// *Unknown*: an earlier attempt of the same transaction is still under way. Try again.
+    /// *Unknown*: an earlier attempt of the same transaction is still in progress. Try again.
     #[error("The transaction with the given request token is already in progress.")]
     InProgress,
-    /// *Rejected*: another transaction has had the same token.
+    /// *Rejected*: another transaction has used the same token.
     #[error(
         "Specified idempotent token was used with different request parameters within the idempotency window"
     )]
@@ -70,7 +70,7 @@ pub enum Error {
     /// *Unavailable*: it did not happen; try again, perhaps elsewhere.
     #[error("unavailable: {0}")]
     Unavailable(String),
-    /// *Unavailable*: the disk of the partition's leader is full. Reads go on; trying again at once does not help.
+    /// *Unavailable*: the disk of the partition's leader is full. Reads still work; retrying immediately does not help.
     #[error("unavailable: the disk of the partition's leader is full")]
     DiskFull,
     /// *Unavailable*: refused early, because too many requests are waiting.
@@ -79,7 +79,7 @@ pub enum Error {
     /// *Unknown*: it may have happened, or may happen still.
     #[error("unknown: the write may have happened or may still happen")]
     Unknown,
-    /// *Fatal* for this operation: stored data is corrupt or a disk failed. Details are in the node's log.
+    /// *Fatal* for this request: stored data is corrupt or a disk failed. Made by [`Self::internal`], which logs the cause.
     #[error("internal error")]
     Internal,
 }
@@ -99,7 +99,7 @@ pub fn cancellation_code(reason: Option<&Reason>) -> &'static str {
 }
 
 impl Error {
-    /// Whether the operation certainly did not happen, and trying again may help.
+    /// Whether the request certainly did not happen, and trying again may help.
     pub fn is_unavailable(&self) -> bool {
         matches!(self, Self::Unavailable(_) | Self::DiskFull | Self::Overloaded)
     }
@@ -110,52 +110,39 @@ impl Error {
         Self::Internal
     }
 
-    /// There is no leader at the moment.
-    pub fn no_leader() -> Self {
-        Self::Unavailable("the partition has no leader at the moment".to_owned())
+    pub(super) fn unreadable_items(error: impl std::fmt::Display) -> Self {
+        Self::internal("could not read items", &error)
     }
 
-    /// There is no such table, in the words that item operations use.
+    /// The request did not happen, for this reason.
+    pub fn unavailable(cause: impl Into<String>) -> Self {
+        Self::Unavailable(cause.into())
+    }
+
+    /// The partition has no leader. Any other cause gets its own message: [`Self::unavailable`].
+    pub fn no_leader() -> Self {
+        Self::unavailable("the partition has no leader at the moment")
+    }
+
+    /// There is no such table, with DynamoDB's message for item operations.
     pub fn no_table() -> Self {
         Self::NotFound("Requested resource not found".to_owned())
     }
 }
 
-impl From<model::Error> for Error {
-    fn from(error: model::Error) -> Self {
-        Self::Invalid(error.to_string())
-    }
+/// Converts errors that mean a wrong request, and whose messages are for the user.
+macro_rules! invalid_from {
+    ($($source:ty),*) => {$(
+        impl From<$source> for Error {
+            fn from(error: $source) -> Self {
+                Self::Invalid(error.to_string())
+            }
+        }
+    )*};
 }
 
-impl From<access::PolicyError> for Error {
-    fn from(error: access::PolicyError) -> Self {
-        Self::Invalid(error.to_string())
-    }
-}
-
-impl From<expression::Error> for Error {
-    fn from(error: expression::Error) -> Self {
-        Self::Invalid(error.to_string())
-    }
-}
-
-impl From<expression::legacy::Invalid> for Error {
-    fn from(invalid: expression::legacy::Invalid) -> Self {
-        Self::Invalid(invalid.to_string())
-    }
-}
-
-impl From<delivery::SettingsError> for Error {
-    fn from(error: delivery::SettingsError) -> Self {
-        Self::Invalid(error.to_string())
-    }
-}
-
-impl From<partition::StartFault> for Error {
-    fn from(fault: partition::StartFault) -> Self {
-        Self::Invalid(fault.to_string())
-    }
-}
+invalid_from!(model::Error, expression::Error, expression::legacy::Invalid);
+invalid_from!(access::PolicyError, delivery::SettingsError, partition::StartFault);
 
 impl From<partition::Rejected> for Error {
     fn from(rejected: partition::Rejected) -> Self {
@@ -179,7 +166,9 @@ impl From<stream::Error> for Error {
 impl From<raft::ProposeError> for Error {
     fn from(error: raft::ProposeError) -> Self {
         match error {
-            raft::ProposeError::Refused | raft::ProposeError::Uncertain => Self::no_leader(),
+            raft::ProposeError::Refused | raft::ProposeError::Uncertain => {
+                Self::unavailable("the leader has lost its term or its quorum")
+            }
             raft::ProposeError::Unknown => Self::Unknown,
         }
     }

@@ -1,4 +1,4 @@
-//! What a node counts.
+//! A node's counters and histograms.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
@@ -44,71 +44,63 @@ pub struct Metrics {
     consumer_records: AtomicU64,
 }
 
+fn add(counter: &AtomicU64, count: usize) {
+    counter.fetch_add(count as u64, Ordering::Relaxed);
+}
+
 impl Metrics {
-    pub(super) fn write(&self, took: Duration, result: &Result<Answer, Error>) {
+    pub(super) fn record_write(&self, elapsed: Duration, result: &Result<Answer, Error>) {
         match result {
-            Ok(_) => self.writes.record(took),
-            Err(Error::Unavailable(_) | Error::DiskFull | Error::Overloaded) => {
-                self.writes_unavailable.fetch_add(1, Ordering::Relaxed);
-            }
-            Err(Error::Unknown | Error::Internal) => {
-                self.writes_unknown.fetch_add(1, Ordering::Relaxed);
-            }
-            Err(_) => {
-                self.writes_rejected.fetch_add(1, Ordering::Relaxed);
-            }
+            Ok(_) => self.writes.record(elapsed),
+            Err(error) if error.is_unavailable() => add(&self.writes_unavailable, 1),
+            Err(Error::Unknown | Error::Internal) => add(&self.writes_unknown, 1),
+            Err(_) => add(&self.writes_rejected, 1),
         }
     }
 
-    pub(super) fn read(&self, took: Duration) {
-        self.reads.record(took);
+    pub(super) fn record_read(&self, elapsed: Duration) {
+        self.reads.record(elapsed);
     }
 
-    pub(super) fn heavy(&self) {
-        self.heavy.fetch_add(1, Ordering::Relaxed);
+    pub(super) fn record_heavy_work(&self) {
+        add(&self.heavy, 1);
     }
 
     pub(super) fn entry(&self, changes: usize, bytes: usize) {
         if changes > 0 {
-            self.entries.fetch_add(1, Ordering::Relaxed);
-            self.entry_changes.fetch_add(changes as u64, Ordering::Relaxed);
-            self.entry_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+            add(&self.entries, 1);
+            add(&self.entry_changes, changes);
+            add(&self.entry_bytes, bytes);
         }
     }
 
     pub(super) fn log_written(&self, batch: &WriteBatch) {
         self.fsyncs.record(batch.sync);
-        self.log_frames.fetch_add(batch.frames as u64, Ordering::Relaxed);
-        self.log_bytes.fetch_add(batch.bytes as u64, Ordering::Relaxed);
+        add(&self.log_frames, batch.frames as usize);
+        add(&self.log_bytes, batch.bytes);
     }
 
     pub(crate) fn records(&self, records: &[Record]) {
         let bytes: usize = records.iter().map(|record| record.size_bytes).sum();
-        self.stream_records.fetch_add(records.len() as u64, Ordering::Relaxed);
-        self.stream_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        add(&self.stream_records, records.len());
+        add(&self.stream_bytes, bytes);
     }
 
-    pub(crate) fn trigger_call(&self, took: Duration, records: usize, verdict: &Verdict) {
-        self.trigger_calls.record(took);
+    pub(crate) fn trigger_call(&self, elapsed: Duration, records: usize, verdict: &Verdict) {
+        self.trigger_calls.record(elapsed);
         match verdict {
-            Verdict::Delivered { .. } => {
-                self.trigger_records.fetch_add(records as u64, Ordering::Relaxed);
-            }
-            Verdict::Failed(_) | Verdict::FailedFrom { .. } => {
-                self.trigger_calls_failed.fetch_add(1, Ordering::Relaxed);
-            }
-            Verdict::Busy(_) => {
-                self.trigger_calls_busy.fetch_add(1, Ordering::Relaxed);
-            }
+            Verdict::Delivered { .. } => add(&self.trigger_records, records),
+            Verdict::Failed(_) | Verdict::FailedFrom { .. } => add(&self.trigger_calls_failed, 1),
+            Verdict::Busy(_) => add(&self.trigger_calls_busy, 1),
         }
     }
 
     pub(crate) fn consumed(&self, records: usize) {
-        self.consumer_records.fetch_add(records as u64, Ordering::Relaxed);
+        add(&self.consumer_records, records);
     }
 
     pub(crate) fn trigger_discarded(&self, records: usize) {
-        self.trigger_records_discarded.fetch_add(records as u64, Ordering::Relaxed);
+        add(&self.trigger_records_discarded, records);
     }
 
     pub(super) fn vitals(&self) -> Vitals {
@@ -124,7 +116,7 @@ impl Metrics {
         }
     }
 
-    /// The counters as text.
+    /// Appends the counters in Prometheus' text format.
     pub fn render(&self, out: &mut String) {
         self.writes.write(out, "node_write_seconds", "Time from a write's arrival to its answer.");
         self.reads.write(out, "node_read_seconds", "Time of a read of items.");

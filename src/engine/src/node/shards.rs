@@ -8,15 +8,19 @@ pub(super) mod trimmer;
 use std::sync::Arc;
 
 use watertable_core::{
-    catalog::{Catalog, Partition, Stream, StreamStatus, Table},
-    model::{Item, KeySchema, StreamViewType, id::GroupId, limits::RECORDS_PER_PAGE_MAX},
+    catalog::{Catalog, Stream, StreamStatus, Table},
+    model::{
+        Corrupt, Item, KeySchema, StreamViewType, TableName,
+        id::{GroupId, TableId},
+        limits::RECORDS_PER_PAGE_MAX,
+    },
     partition::item_key,
     stream::{Cursor, Projection, Record, SequenceNumber, ShardId, Start, StreamArn},
 };
 
 use super::{
     Error, Node,
-    routing::request::{Changes, Done, LoggedChange, Operation, RecordsPage, RecordsRequest},
+    routing::request::{Changes, Locate, LoggedChange, RecordsRequest},
 };
 
 /// Approximate limit for the images in a page of records, bytes (AWS: 1 MB).
@@ -50,24 +54,34 @@ pub struct ShardView {
     pub parent: Option<ShardId>,
 }
 
-/// A stream found in the catalog.
-struct Found {
+/// A page of records.
+#[derive(Clone, Debug)]
+pub struct RecordsPage {
+    /// The records.
+    pub records: Vec<Record>,
+    /// Which images the records contain.
+    pub view_type: StreamViewType,
+    /// Where to continue; `None`: the shard is closed and has no more records.
+    pub next: Option<Cursor>,
+}
+
+/// A stream in one version of the catalog.
+struct StreamRef {
     catalog: Arc<Catalog>,
-    table: watertable_core::model::id::TableId,
+    table: TableId,
     stream_ms: u64,
 }
 
-impl Found {
+impl StreamRef {
     fn table(&self) -> &Table {
         &self.catalog.tables[&self.table]
     }
 
     fn stream(&self) -> Result<&Stream, Error> {
-        self.table().stream(self.stream_ms).ok_or(Error::Internal)
+        let missing = || Error::internal("a stream is missing from its table", &self.stream_ms);
+        self.table().stream(self.stream_ms).ok_or_else(missing)
     }
-}
 
-impl Found {
     /// Finds the stream of an ARN.
     fn find(catalog: &Arc<Catalog>, arn: &StreamArn) -> Result<Self, Error> {
         let missing = || Error::NotFound(format!("Requested resource not found: Stream: {arn} not found"));
@@ -77,30 +91,26 @@ impl Found {
         Ok(Self { catalog: catalog.clone(), table, stream_ms: arn.stream_ms })
     }
 
-    /// The partition of a shard.
-    fn partition(&self, shard: ShardId) -> Result<&Partition, Error> {
-        let missing = || Error::NotFound("Requested resource not found: Shard does not exist".to_owned());
+    fn has_shard(&self, shard: ShardId) -> Result<bool, Error> {
         let stream = self.stream()?;
-        if shard.created_ms != stream.stream_ms || !stream.shards.contains_key(&shard.group) {
-            return Err(missing());
-        }
-        self.catalog.partitions.get(&shard.group).ok_or_else(missing)
+        let is_listed = shard.created_ms == stream.stream_ms && stream.shards.contains_key(&shard.group);
+        Ok(is_listed && self.catalog.partitions.contains_key(&shard.group))
     }
 }
 
 impl Node {
-    /// Finds a stream and the partition of one of its shards.
-    async fn find_shard(&self, arn: &StreamArn, shard: ShardId) -> Result<(Found, Partition), Error> {
+    /// Finds a stream that has this shard.
+    async fn find_shard(&self, arn: &StreamArn, shard: ShardId) -> Result<StreamRef, Error> {
+        let missing = || Error::NotFound("Requested resource not found: Shard does not exist".to_owned());
         self.look_up(|catalog| {
-            let found = Found::find(catalog, arn)?;
-            let partition = found.partition(shard)?.clone();
-            Ok((found, partition))
+            let resolved = StreamRef::find(catalog, arn)?;
+            resolved.has_shard(shard)?.then_some(resolved).ok_or_else(missing)
         })
         .await
     }
 
     /// All streams, of one table or of all, sorted by ARN.
-    pub fn streams(&self, table: Option<&watertable_core::model::TableName>) -> Vec<StreamArn> {
+    pub fn streams(&self, table: Option<&TableName>) -> Vec<StreamArn> {
         let catalog = self.catalog();
         let tables =
             catalog.tables.values().filter(|candidate| table.is_none_or(|name| candidate.name == *name));
@@ -117,14 +127,14 @@ impl Node {
 
     /// A stream with all its shards.
     pub async fn stream(&self, arn: &StreamArn) -> Result<StreamView, Error> {
-        let found = self.look_up(|catalog| Found::find(catalog, arn)).await?;
-        let (table, stream) = (found.table(), found.stream()?);
+        let resolved = self.look_up(|catalog| StreamRef::find(catalog, arn)).await?;
+        let (table, stream) = (resolved.table(), resolved.stream()?);
         let mut shards = Vec::new();
         for (group, shard) in &stream.shards {
-            if !found.catalog.partitions.contains_key(group) {
+            if !resolved.catalog.partitions.contains_key(group) {
                 continue;
             }
-            let number = |index| found.catalog.numbering(stream.stream_ms, *group).number(index, 0);
+            let number = |index| resolved.catalog.numbering(stream.stream_ms, *group).number(index, 0);
             shards.push(ShardView {
                 id: ShardId { created_ms: stream.stream_ms, group: *group },
                 starting: number(shard.opened),
@@ -144,9 +154,9 @@ impl Node {
 
     /// The shard with the records of an item.
     pub async fn shard_of(&self, arn: &StreamArn, key: &Item) -> Result<ShardId, Error> {
-        let found = self.look_up(|catalog| Found::find(catalog, arn)).await?;
-        let hash = found.table().key_schema.key_of_key(key)?.hash();
-        let partition = found.catalog.partition_of(found.table(), hash).ok_or_else(Error::no_table)?;
+        let resolved = self.look_up(|catalog| StreamRef::find(catalog, arn)).await?;
+        let hash = resolved.table().key_schema.key_of_key(key)?.hash();
+        let partition = resolved.catalog.partition_of(resolved.table(), hash).ok_or_else(Error::no_table)?;
         Ok(ShardId { created_ms: arn.stream_ms, group: partition.group })
     }
 
@@ -157,9 +167,9 @@ impl Node {
         shard: ShardId,
         start: Start,
     ) -> Result<Option<Cursor>, Error> {
-        let (found, partition) = self.find_shard(arn, shard).await?;
-        let (group, stream_ms) = (partition.group, arn.stream_ms);
-        let opened = found.stream()?.shards.get(&group).map(|shard| shard.opened);
+        let (group, stream_ms) = (shard.group, arn.stream_ms);
+        let resolved = self.find_shard(arn, shard).await?;
+        let opened = resolved.stream()?.shards.get(&group).map(|shard| shard.opened);
         match start {
             Start::TrimHorizon => Ok(None),
             // No record has the starting sequence number of its shard: a reader that starts there wants all records.
@@ -175,7 +185,7 @@ impl Node {
                     wait_ms: 0,
                     consistent: false,
                 };
-                self.records_anywhere(probe).await?;
+                self.send(group, probe).await?;
                 Ok(Some(cursor))
             }
             Start::Latest | Start::Timestamp(_) => {
@@ -184,24 +194,21 @@ impl Node {
         }
     }
 
-    /// Asks the leader where a reader of a shard starts now.
+    /// Finds where a reader of a shard starts now, on the leader.
     pub(crate) async fn locate_on_leader(
         &self,
         group: GroupId,
         stream_ms: u64,
         start: Start,
     ) -> Result<Cursor, Error> {
-        match self.operate_on_leader(group, Operation::Locate { stream_ms, start }).await? {
-            Done::Locate(cursor) => Ok(cursor),
-            _ => Err(Error::Internal),
-        }
+        self.send(group, Locate { stream_ms, start }).await
     }
 
     /// Returns the records of a shard from a cursor on (`None`: from the trim horizon); waits up to `wait_ms` for the
     /// first.
     ///
     /// An empty page is confirmed by the leader, if there is one: it misses no record of a write acknowledged before
-    /// the call, and none that another node has shown. Records are the same on every replica, so any replica may return
+    /// the call, and none that another node has returned. Records are the same on every replica, so any replica may return
     /// them.
     pub async fn records(
         &self,
@@ -211,9 +218,9 @@ impl Node {
         records_max: usize,
         wait_ms: u64,
     ) -> Result<RecordsPage, Error> {
-        let (found, partition) = self.find_shard(arn, shard).await?;
+        let resolved = self.find_shard(arn, shard).await?;
         let request = RecordsRequest {
-            group: partition.group,
+            group: shard.group,
             stream_ms: arn.stream_ms,
             cursor,
             records_max: records_max.min(RECORDS_PER_PAGE_MAX),
@@ -223,55 +230,44 @@ impl Node {
         };
         let page = self.records_to_the_end(request).await?;
         let projection = Projection {
-            group: partition.group,
-            numbering: found.catalog.numbering(arn.stream_ms, partition.group),
-            view_type: found.stream()?.view_type,
-            key_schema: found.table().key_schema.clone(),
+            group: shard.group,
+            numbering: resolved.catalog.numbering(arn.stream_ms, shard.group),
+            view_type: resolved.stream()?.view_type,
+            key_schema: resolved.table().key_schema.clone(),
         };
         let records: Result<Vec<Record>, _> =
             page.changes.into_iter().map(|change| project(&projection, change)).collect();
-        let records = records.map_err(|error| Error::internal("a logged change does not decode", &error))?;
+        let records = records.map_err(|error| Error::internal("could not decode a logged change", &error))?;
         self.shared.metrics.records(&records);
         Ok(RecordsPage { records, view_type: projection.view_type, next: page.next })
     }
 
+    /// Reads records on any replica, and has the leader confirm an empty page.
     pub(crate) async fn records_to_the_end(&self, request: RecordsRequest) -> Result<Changes, Error> {
-        let here = self.replica(request.group);
-        let page = match &here {
-            // Read here if this replica knows the shard; otherwise ask another one.
+        let local = self.replica(request.group);
+        let page = match &local {
+            // Read locally if this replica knows the shard; otherwise use another one.
             Some(replica)
                 if self.shows(replica) && replica.published.borrow().shard(request.stream_ms).is_some() =>
             {
                 self.records_here(replica, request).await?
             }
-            _ => self.records_anywhere(request).await?,
+            _ => self.send_to_any(request.group, request).await?,
         };
-        if !page.changes.is_empty() || page.next.is_none() || !self.may_be_led(request.group) {
+        if !page.changes.is_empty() || page.next.is_none() || !self.has_live_quorum(request.group) {
             return Ok(page);
         }
         // The leader's trim horizon may be ahead of this replica's: a request for the oldest records stays one.
         let cursor = request.cursor.and(page.next);
         let rest = RecordsRequest { cursor, wait_ms: 0, consistent: true, ..request };
-        match self.operate_on_leader(request.group, Operation::Records(rest)).await {
-            Ok(Done::Records(rest)) => Ok(rest),
-            Ok(_) => Err(Error::Internal),
-            Err(Error::Unavailable(_)) => Ok(page), // no leader for a while: return what is known here
-            Err(error) => Err(error),
-        }
-    }
-
-    async fn records_anywhere(&self, request: RecordsRequest) -> Result<Changes, Error> {
-        match self.operate_on_any(request.group, Operation::Records(request)).await? {
-            Done::Records(changes) => Ok(changes),
-            _ => Err(Error::Internal),
+        match self.send(request.group, rest).await {
+            Err(Error::Unavailable(_)) => Ok(page), // no leader for a while: return what is known locally
+            result => result,
         }
     }
 }
 
-pub(crate) fn project(
-    projection: &Projection,
-    change: LoggedChange,
-) -> Result<Record, watertable_core::model::Corrupt> {
+pub(crate) fn project(projection: &Projection, change: LoggedChange) -> Result<Record, Corrupt> {
     let LoggedChange { index, ordinal, now_ms, key, existed, old, new, is_expiry, together } = change;
     let record = projection.record((index, ordinal), now_ms, item_key(&key), existed, old, new)?;
     Ok(Record { is_expiry, together, ..record })

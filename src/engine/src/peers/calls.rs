@@ -1,8 +1,8 @@
 //! Calls to another node that share one long-lived stream.
 //!
 //! A gRPC call of its own costs both nodes more than reading or writing an item does. On the stream, the calls that are
-//! made at the same moment travel in one message, and so do their answers. Each is still performed and answered by
-//! itself, and is cancelled when its caller stops waiting.
+//! made at the same moment travel in one message, and so do their responses. Each is still executed
+//! independently, and is cancelled when its caller stops waiting.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -18,11 +18,11 @@ use tokio::{
 use tonic::Status;
 use watertable_wire::rpc::wire::peer::{CallRequest, CallRequests, CallResponse, CallResponses};
 
-/// Most calls that are unanswered on one stream.
+/// Maximum number of pending calls on one stream.
 const CALLS_MAX: usize = 4096;
-/// The largest operation that a stream takes, bytes. A larger one would hold up the calls behind it.
-const OPERATION_BYTES_MAX: usize = 64 * 1024;
-/// A message is sent once its operations or results have this many bytes.
+/// The largest request that a stream accepts, bytes. A larger one would delay the calls after it.
+const REQUEST_BYTES_MAX: usize = 64 * 1024;
+/// A message is sent once its requests or responses have this many bytes.
 const MESSAGE_BYTES: usize = 256 * 1024;
 
 /// The calling end of a stream; by default, of a closed one. Cheap to clone.
@@ -40,15 +40,17 @@ struct Shared {
 struct State {
     is_open: bool,
     last_id: u64,
-    /// Calls that are not sent yet, by rising id.
+    /// Calls that are not sent yet, in ascending order of id.
     unsent: VecDeque<CallRequest>,
-    /// Calls that were sent, and given up since the last message.
+    /// Calls that were sent, and abandoned since the last message.
     cancelled: Vec<u64>,
-    unanswered: HashMap<u64, oneshot::Sender<CallResponse>>,
+    pending: HashMap<u64, oneshot::Sender<CallResponse>>,
 }
 
-/// Keeps a stream open. Dropping it ends all unanswered calls without a result.
-pub(crate) struct Open(Calls);
+/// Keeps a stream open. Dropping it ends all pending calls without a result.
+pub(crate) struct StreamGuard {
+    calls: Calls,
+}
 
 /// A call on a stream. Dropping it cancels the call.
 pub struct Call {
@@ -62,23 +64,23 @@ impl Calls {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A stream that takes calls until its [`Open`] is dropped.
-    pub fn new() -> (Self, Open) {
+    /// A stream that accepts calls until its [`StreamGuard`] is dropped.
+    pub fn new() -> (Self, StreamGuard) {
         let calls = Self::default();
         calls.state().is_open = true;
-        (calls.clone(), Open(calls))
+        (calls.clone(), StreamGuard { calls })
     }
 
-    /// Queues a call. `None`: the stream is not open, is full, or the operation is too large; nothing was sent.
+    /// Queues a call. `None`: the stream is not open, is full, or the request is too large; nothing was sent.
     pub fn call(&self, request: &CallRequest) -> Option<Call> {
         let mut state = self.state();
-        let is_full = state.unanswered.len() + state.cancelled.len() >= CALLS_MAX;
-        if !state.is_open || is_full || request.operation.len() > OPERATION_BYTES_MAX {
+        let is_full = state.pending.len() + state.cancelled.len() >= CALLS_MAX;
+        if !state.is_open || is_full || request.operation.len() > REQUEST_BYTES_MAX {
             return None;
         }
         state.last_id += 1;
         let (id, (sender, response)) = (state.last_id, oneshot::channel());
-        state.unanswered.insert(id, sender);
+        state.pending.insert(id, sender);
         state.unsent.push_back(CallRequest { id, ..request.clone() });
         drop(state);
         self.0.changed.notify_one();
@@ -114,27 +116,27 @@ impl Calls {
     }
 }
 
-impl Open {
+impl StreamGuard {
     /// Hands responses to their callers.
-    pub fn receive(&self, message: CallResponses) {
-        let mut state = self.0.state();
+    pub fn on_responses(&self, message: CallResponses) {
+        let mut state = self.calls.state();
         for response in message.responses {
-            if let Some(caller) = state.unanswered.remove(&response.id) {
+            if let Some(caller) = state.pending.remove(&response.id) {
                 let _ = caller.send(response); // it may be giving up at this moment
             }
         }
     }
 }
 
-impl Drop for Open {
+impl Drop for StreamGuard {
     fn drop(&mut self) {
-        *self.0.state() = State::default();
-        self.0.0.changed.notify_one();
+        *self.calls.state() = State::default();
+        self.calls.0.changed.notify_one();
     }
 }
 
 impl Call {
-    /// Waits for the response. `None`: the stream broke, or the other node has no result; the call may have been performed.
+    /// Waits for the response. `None`: the stream broke, or the other node has no result; the call may have been executed.
     pub async fn response(mut self) -> Option<CallResponse> {
         (&mut self.response).await.ok().filter(|response| !response.result.is_empty())
     }
@@ -143,7 +145,7 @@ impl Call {
 impl Drop for Call {
     fn drop(&mut self) {
         let mut state = self.calls.state();
-        if state.unanswered.remove(&self.id).is_none() {
+        if state.pending.remove(&self.id).is_none() {
             return;
         }
         match state.unsent.binary_search_by_key(&self.id, |call| call.id) {
@@ -156,19 +158,19 @@ impl Drop for Call {
     }
 }
 
-/// A call that is being performed. `None`: it has no result.
-type Performed = BoxFuture<'static, Option<CallResponse>>;
+/// A call that is being executed. `None`: it has no result.
+type Execution = BoxFuture<'static, Option<CallResponse>>;
 
-/// The answering end of a stream: performs each call of `inbound` in a task of its own. When `inbound` ends, or the result
+/// The serving end of a stream: executes each call of `inbound` in a task of its own. When `inbound` ends, or the result
 /// is dropped, the calls that still run are cancelled.
-pub fn answer_calls(
+pub fn serve_calls(
     inbound: impl Stream<Item = Result<CallRequests, Status>> + Send + Unpin + 'static,
-    perform: impl Fn(CallRequest) -> Performed + Send + 'static,
+    execute: impl Fn(CallRequest) -> Execution + Send + 'static,
 ) -> impl Stream<Item = Result<CallResponses, Status>> + Send + 'static {
     let (sender, ready) = mpsc::channel(CALLS_MAX);
-    // A task of its own, so that cancellations are read also while the network takes no responses.
+    // A task of its own, so that cancellations are read even while the network accepts no responses.
     let mut reader = JoinSet::new();
-    reader.spawn(perform_all(inbound, perform, sender));
+    reader.spawn(execute_all(inbound, execute, sender));
     stream::unfold((ready, reader), |(mut ready, reader)| async move {
         let first = ready.recv().await?;
         yield_now().await; // tasks that are ready to run may add their responses
@@ -184,9 +186,9 @@ pub fn answer_calls(
 }
 
 /// Starts and cancels calls until `inbound` ends. While `responses` is full, calls that have ended wait.
-async fn perform_all(
+async fn execute_all(
     mut inbound: impl Stream<Item = Result<CallRequests, Status>> + Unpin,
-    perform: impl Fn(CallRequest) -> Performed,
+    execute: impl Fn(CallRequest) -> Execution,
     responses: mpsc::Sender<CallResponse>,
 ) {
     let (mut tasks, mut running) = (JoinSet::new(), HashMap::<u64, AbortHandle>::new());
@@ -195,10 +197,10 @@ async fn perform_all(
             running.remove(&id);
         }
         for call in message.calls {
-            let (id, performed, responses) = (call.id, perform(call), responses.clone());
+            let (id, execution, responses) = (call.id, execute(call), responses.clone());
             let task = tasks.spawn(async move {
                 // A panic is a bug, but ends only this call.
-                let response = AssertUnwindSafe(performed).catch_unwind().await.ok().flatten();
+                let response = AssertUnwindSafe(execution).catch_unwind().await.ok().flatten();
                 let _ = responses.send(CallResponse { id, ..response.unwrap_or_default() }).await; // the stream may end
                 id
             });

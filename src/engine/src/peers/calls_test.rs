@@ -26,23 +26,23 @@ fn ids(message: &CallRequests) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn calls_of_one_moment_share_a_message_and_each_gets_its_own_result() {
-    let (calls, end) = Calls::new();
+async fn simultaneous_calls_share_a_message_and_each_gets_its_own_result() {
+    let (calls, guard) = Calls::new();
     let made = ["a", "b", "c"].map(|name| calls.call(&request(name)).expect("it is open"));
     let message = pin!(calls.outbound()).next().await.expect("it is open");
     assert_eq!(ids(&message), [1, 2, 3]);
     let inbound = stream::iter([Ok(message)]).chain(stream::pending());
     let echo = |call| async { echo(call) }.boxed();
     let mut responses =
-        pin!(answer_calls(inbound, echo)).next().await.expect("it is open").expect("none fails");
+        pin!(serve_calls(inbound, echo)).next().await.expect("it is open").expect("none fails");
     responses.responses.reverse();
-    end.receive(responses);
+    guard.on_responses(responses);
     assert_eq!(join_all(made.map(result)).await, ["a", "b", "c"].map(|name| Some(name.into())));
 }
 
 #[tokio::test]
-async fn a_call_that_is_given_up_is_not_sent_or_is_cancelled() {
-    let (calls, _end) = Calls::new();
+async fn an_abandoned_call_is_not_sent_or_is_cancelled() {
+    let (calls, _guard) = Calls::new();
     let mut outbound = pin!(calls.outbound());
     let [early, late] = ["early", "late"].map(|name| calls.call(&request(name)).expect("it is open"));
     drop(early);
@@ -59,11 +59,11 @@ async fn calls_stop_running_when_they_are_cancelled_or_the_stream_ends() {
     let (started, mut running) = mpsc::channel(2);
     let never = move |_| {
         let (alive, ended) = oneshot::channel::<()>();
-        started.try_send(ended).expect("there is room");
+        started.try_send(ended).expect("the queue is not full");
         std::future::pending().inspect(|_| drop(alive)).boxed()
     };
     // Nobody takes responses, as on a network that is congested.
-    let answering = answer_calls(ReceiverStream::new(inbound), never);
+    let serving = serve_calls(ReceiverStream::new(inbound), never);
     let calling = async {
         let calls = [1, 2].map(|id| CallRequest { id, ..request("") }).into();
         send.send(Ok(CallRequests { calls, cancelled: vec![] })).await.expect("it is open");
@@ -71,7 +71,7 @@ async fn calls_stop_running_when_they_are_cancelled_or_the_stream_ends() {
         send.send(Ok(CallRequests { calls: vec![], cancelled: vec![1] })).await.expect("it is open");
         first.await.expect_err("it is dropped");
         assert_eq!(second.try_recv(), Err(oneshot::error::TryRecvError::Empty), "the other still runs");
-        drop(answering);
+        drop(serving);
         second.await.expect_err("it is dropped");
     };
     tokio::time::timeout(std::time::Duration::from_secs(60), calling).await.expect("the calls end");
@@ -79,27 +79,27 @@ async fn calls_stop_running_when_they_are_cancelled_or_the_stream_ends() {
 
 #[tokio::test]
 async fn a_call_that_panics_has_no_result_and_the_others_have_theirs() {
-    let (calls, end) = Calls::new();
+    let (calls, guard) = Calls::new();
     let made = ["bad", "good"].map(|name| calls.call(&request(name)).expect("it is open"));
     let echo = |call: CallRequest| {
-        let performed = async move {
+        let execution = async move {
             assert!(call.operation != "bad", "a bug");
             echo(call)
         };
-        performed.boxed()
+        execution.boxed()
     };
-    let answering = answer_calls(Box::pin(calls.outbound().map(Ok)), echo);
+    let serving = serve_calls(Box::pin(calls.outbound().map(Ok)), echo);
     tokio::select! {
-        () = answering.for_each(async |responses| end.receive(responses.unwrap())) => panic!("the stream has ended"),
+        () = serving.for_each(async |responses| guard.on_responses(responses.unwrap())) => panic!("the stream has ended"),
         results = join_all(made.map(result)) => assert_eq!(results, [None, Some("good".into())]),
     }
 }
 
 #[tokio::test]
 async fn a_broken_stream_ends_its_calls_and_takes_no_more() {
-    let (calls, end) = Calls::new();
+    let (calls, guard) = Calls::new();
     let call = calls.call(&request("a")).expect("it is open");
-    drop(end);
+    drop(guard);
     assert_eq!(result(call).await, None);
     assert!(calls.call(&request("b")).is_none());
     assert!(pin!(calls.outbound()).next().await.is_none());
@@ -107,11 +107,11 @@ async fn a_broken_stream_ends_its_calls_and_takes_no_more() {
 
 #[tokio::test]
 async fn calls_and_messages_are_bounded() {
-    let (calls, _end) = Calls::new();
-    assert!(calls.call(&request(vec![0; OPERATION_BYTES_MAX + 1])).is_none());
-    let largest = request(vec![0; OPERATION_BYTES_MAX]);
+    let (calls, _guard) = Calls::new();
+    assert!(calls.call(&request(vec![0; REQUEST_BYTES_MAX + 1])).is_none());
+    let largest = request(vec![0; REQUEST_BYTES_MAX]);
     let made: Vec<Call> = std::iter::from_fn(|| calls.call(&largest)).take(2 * CALLS_MAX).collect();
     assert_eq!(made.len(), CALLS_MAX);
     let counts = calls.outbound().take(2).map(|message| message.calls.len());
-    assert_eq!(counts.collect::<Vec<_>>().await, [MESSAGE_BYTES / OPERATION_BYTES_MAX; 2]);
+    assert_eq!(counts.collect::<Vec<_>>().await, [MESSAGE_BYTES / REQUEST_BYTES_MAX; 2]);
 }

@@ -1,4 +1,4 @@
-//! The answering end of a stream between two nodes.
+//! The serving end of a stream between two nodes.
 
 use futures::{
     FutureExt, Stream, StreamExt,
@@ -9,12 +9,12 @@ use tokio::task::{unconstrained, yield_now};
 use tonic::Status;
 use watertable_wire::rpc::wire::peer::{Frame, Message, message::Body};
 
-/// The id of a message whose sender waits for no answer. It gets one only if that is known at once, as to a ping.
-pub(crate) const NOTICE: u64 = 0;
+/// The id of a message whose sender expects no response. It gets one only if that is known at once, as to a ping.
+pub(crate) const NOTIFICATION_ID: u64 = 0;
 
-/// How to answer a message.
+/// How to respond to a message.
 pub enum Answer {
-    /// No answer.
+    /// No response.
     Nothing,
     /// This body, at once.
     Now(Body),
@@ -22,10 +22,10 @@ pub enum Answer {
     Later(BoxFuture<'static, Body>),
 }
 
-/// Answers the messages of `inbound`. `handle` is called for each in order of arrival. The future it may return is
+/// Responds to the messages of `inbound`. `handle` is called for each in order of arrival. The future it may return is
 /// polled once immediately, so that what it first puts into a queue is queued in that order too, and then runs
 /// alongside the others. All messages ready to be sent go out as one frame.
-pub fn answer(
+pub fn serve_messages(
     inbound: impl Stream<Item = Result<Frame, Status>> + Send + Unpin + 'static,
     handle: impl FnMut(u64, Body) -> Answer + Send + 'static,
 ) -> impl Stream<Item = Result<Frame, Status>> + Send + 'static {
@@ -48,24 +48,24 @@ where
     I: Stream<Item = Result<Frame, Status>> + Unpin,
     H: FnMut(u64, Body) -> Answer,
 {
-    /// The next frame to send; `None` once the other end is gone. Answers still pending are then dropped.
+    /// The next frame to send; `None` once the other end is gone. Pending responses are then dropped.
     async fn next_frame(&mut self) -> Option<Frame> {
         let mut messages = Vec::new();
         loop {
             tokio::select! {
                 biased;
                 frame = self.inbound.next(), if self.open => match frame {
-                    Some(Ok(frame)) => self.take(frame, &mut messages),
+                    Some(Ok(frame)) => self.on_frame(frame, &mut messages),
                     Some(Err(_)) | None => self.open = false,
                 },
                 Some(message) = self.pending.next(), if !self.pending.is_empty() => messages.extend(message),
                 else => return (!messages.is_empty()).then_some(Frame { messages }),
             }
             if !self.open {
-                return None; // nobody would receive the answers
+                return None; // nobody would receive the responses
             }
             if !messages.is_empty() && !self.pending.is_empty() {
-                yield_now().await; // groups that are ready to run may add their answers
+                yield_now().await; // groups that are ready to run may add their responses
             }
             while let Some(Some(message)) = self.pending.next().now_or_never() {
                 messages.extend(message);
@@ -76,21 +76,23 @@ where
         }
     }
 
-    fn take(&mut self, frame: Frame, messages: &mut Vec<Message>) {
+    fn on_frame(&mut self, frame: Frame, messages: &mut Vec<Message>) {
         for Message { group, id, body } in frame.messages {
             let Some(body) = body else { continue };
             match (self.handle)(group, body) {
                 Answer::Nothing => {}
                 Answer::Now(body) => messages.push(Message { group, id, body: Some(body) }),
-                Answer::Later(answer) => {
-                    let mut answer = answer
-                        .map(move |body| (id != NOTICE).then_some(Message { group, id, body: Some(body) }))
+                Answer::Later(response) => {
+                    let mut response = response
+                        .map(move |body| {
+                            (id != NOTIFICATION_ID).then_some(Message { group, id, body: Some(body) })
+                        })
                         .boxed();
                     // Unconstrained: once a tokio task has used up its budget, every queue seems full until the task
-                    // yields. A message that waited for that would be queued behind later ones.
-                    match unconstrained(&mut answer).now_or_never() {
+                    // yields. A message that waited for that would be queued after later ones.
+                    match unconstrained(&mut response).now_or_never() {
                         Some(message) => messages.extend(message),
-                        None => self.pending.push(answer),
+                        None => self.pending.push(response),
                     }
                 }
             }

@@ -1,4 +1,4 @@
-//! Tests that a busy stream keeps the order of its messages, and which are answered.
+//! Tests that a busy stream keeps the order of its messages, and which get a response.
 
 use std::sync::{
     Arc,
@@ -18,7 +18,7 @@ fn message(id: u64) -> Message {
 }
 
 #[tokio::test]
-async fn messages_are_handed_on_in_the_order_they_came_however_many_come_at_once() {
+async fn messages_are_handled_in_order_however_many_arrive_at_once() {
     let (queue, mut queued) = mpsc::channel(MESSAGES as usize);
     let inbound = stream::iter([
         Ok(Frame { messages: (0..MESSAGES / 2).map(message).collect() }),
@@ -26,14 +26,14 @@ async fn messages_are_handed_on_in_the_order_they_came_however_many_come_at_once
     ]);
     let handled = Arc::new(AtomicU64::new(0));
     let counted = handled.clone();
-    let answers = answer(inbound.chain(stream::pending()), move |_, body| {
+    let responses = serve_messages(inbound.chain(stream::pending()), move |_, body| {
         let queue = queue.clone();
         let counted = counted.clone();
         Answer::Later(
             async move {
                 let Body::Ping(ping) = body else { unreachable!("only pings are sent") };
                 queue.send(ping.now_ms).await.expect("the queue is open");
-                // The answer comes later, as if it waited for a disk.
+                // The response comes later, as if it waited for a disk.
                 tokio::task::yield_now().await;
                 counted.fetch_add(1, Ordering::Relaxed);
                 Body::Ping(ping)
@@ -41,11 +41,11 @@ async fn messages_are_handed_on_in_the_order_they_came_however_many_come_at_once
             .boxed(),
         )
     });
-    let answered = answers.map(|frame| frame.expect("no answer fails").messages.len() as u64);
-    let mut answered = Box::pin(answered);
+    let received = responses.map(|frame| frame.expect("no response fails").messages.len() as u64);
+    let mut received = Box::pin(received);
     let mut count = 0;
     while count < MESSAGES {
-        count += answered.next().await.expect("the stream is open");
+        count += received.next().await.expect("the stream is open");
     }
     assert_eq!(handled.load(Ordering::Relaxed), MESSAGES);
     let mut seen = Vec::new();
@@ -55,16 +55,16 @@ async fn messages_are_handed_on_in_the_order_they_came_however_many_come_at_once
 }
 
 #[tokio::test]
-async fn a_notice_is_handled_and_not_answered() {
-    let frame = Frame { messages: vec![Message { id: NOTICE, ..message(7) }, message(8)] };
+async fn a_notification_is_handled_and_gets_no_response() {
+    let frame = Frame { messages: vec![Message { id: NOTIFICATION_ID, ..message(7) }, message(8)] };
     let handled = Arc::new(AtomicU64::new(0));
     let counted = handled.clone();
-    let answers = answer(stream::iter([Ok(frame)]).chain(stream::pending()), move |_, body| {
+    let responses = serve_messages(stream::iter([Ok(frame)]).chain(stream::pending()), move |_, body| {
         let counted = counted.clone();
         let later = tokio::task::yield_now().map(move |()| counted.fetch_add(1, Ordering::Relaxed));
         Answer::Later(later.map(|_| body).boxed())
     });
-    let answered = Box::pin(answers).next().await.expect("the stream is open").expect("no answer fails");
-    assert_eq!(answered.messages, [message(8)]);
+    let received = Box::pin(responses).next().await.expect("the stream is open").expect("no response fails");
+    assert_eq!(received.messages, [message(8)]);
     assert_eq!(handled.load(Ordering::Relaxed), 2);
 }

@@ -25,7 +25,7 @@ use super::{
 use crate::{
     node::{
         Error,
-        routing::{items::Forwarded, request::Operation},
+        routing::{items::Forwarded, partition::PartitionRequest},
     },
     raft::{Group, KnownCalls, Outcome, ProposeError, Proposed, Published},
 };
@@ -111,8 +111,8 @@ impl Replica {
     }
 
     /// Whether a read here might miss a write that this node has forwarded and answered.
-    pub(crate) fn lacks_own_writes(&self, read: &Operation) -> bool {
-        self.forwarded.index_for(read) > self.applied_index()
+    pub(crate) fn lacks_own_writes(&self, read: &impl PartitionRequest) -> bool {
+        read.min_index(&self.forwarded) > self.applied_index()
     }
 
     /// Returns once this replica has applied everything it now knows to be committed. Other replicas may commit and

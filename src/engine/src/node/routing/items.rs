@@ -1,11 +1,11 @@
-//! Reads and writes items by their stored keys. The partition of a key is looked up again at every attempt, since it
-//! may have changed.
+//! Reads and writes items by their stored keys.
 //!
-//! A follower learns of a commit a moment after the leader has answered. A client that writes and then reads would often
+//! A follower learns of a commit a moment after the leader has responded. A client that writes and then reads would often
 //! miss its own write there. DynamoDB allows that too, but it is so rare that programs do not expect it. So an eventually
-//! consistent read goes to the leader while the replica here lacks a write that this node has answered ([`Forwarded`]).
+//! consistent read goes to the leader while the local replica lacks a write that this node has forwarded ([`Forwarded`]).
 
 use std::{
+    collections::BTreeMap,
     ops::Bound,
     sync::atomic::{AtomicU64, Ordering},
 };
@@ -14,25 +14,27 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::{Instant, timeout_at};
 use watertable_core::{
+    catalog::Table,
     expression::{ast::Projection, sharing::Leaves},
     model::id::{CallId, GroupId, TableId},
-    partition::{Answer, Call, Found, KeyRange, Limits, Page, Write, part_of, table_and_hash},
+    partition::{self, Answer, Call, Found, KeyRange, Limits, Page, Size, Write, part_of, table_and_hash},
 };
 
 use super::{
-    Whom,
-    attempts::{Attempts, RETRY},
-    request::{Done, Operation, Read},
+    attempts::{Attempts, RETRY_DELAY},
+    partition::{PartitionRequest, ReadFrom},
+    request::{CountItems, GetItems, GetLocalIndexSizes, Read, WriteItems},
+    wire::AnyRequest,
 };
-use crate::node::{Error, Node};
+use crate::node::{Error, Node, replica::handle::Replica};
 
-/// Maximum number of partitions that a scan reads at once, if those before held little.
+/// Maximum number of partitions that a scan reads at once, if the previous ones held few items.
 const READS_MAX: usize = 8;
 /// Each read has its own copy of the expressions. With larger ones, partitions are read one after another.
 const EXPRESSION_BYTES_MAX: usize = 256 * 1024;
 
-/// Partition keys share this many slots of [`Forwarded`]. Under load, some tens of writes to a partition are not yet applied
-/// by a follower; most reads must not meet them.
+/// Partition keys share this many slots of [`Forwarded`]. Under load, dozens of writes to a partition are not yet applied
+/// by a follower; most reads should not share a slot with them.
 const SLOTS: usize = 256;
 
 /// The writes to one partition that this node has forwarded: for each slot of partition keys, an index of the log that
@@ -46,104 +48,211 @@ impl Default for Forwarded {
 }
 
 impl Forwarded {
-    /// Notes that the leader had applied the entry at `index` when it answered a write.
-    pub fn note(&self, write: &Operation, index: u64) {
-        self.for_slots(write, |slot| {
+    /// Records that the leader had applied the entry at `index` when it responded to a request.
+    pub fn record(&self, request: &AnyRequest, index: u64) {
+        let raise = |slot: &AtomicU64| {
             slot.fetch_max(index, Ordering::AcqRel);
-        });
-    }
-
-    /// The index that a replica must have applied for a read to see these writes.
-    pub fn index_for(&self, read: &Operation) -> u64 {
-        let mut index = 0;
-        self.for_slots(read, |slot| index = index.max(slot.load(Ordering::Acquire)));
-        index
-    }
-
-    /// Visits the slots of the items that an operation may read or write.
-    fn for_slots(&self, operation: &Operation, mut visit: impl FnMut(&AtomicU64)) {
-        let slot = |(_, hash): (TableId, u64)| &self.0[hash as usize % SLOTS];
-        let slot_of = |key: &Bytes| table_and_hash(key).map(slot);
-        match operation {
-            Operation::Write(writes) => writes.iter().filter_map(|write| slot_of(&write.key)).for_each(visit),
-            Operation::Get { keys, .. } => keys.iter().filter_map(slot_of).for_each(visit),
-            Operation::Read(Read { range: (from, to), .. }) => match (place_of(from), place_of(to)) {
-                (Some(first), Some(last)) if first == last => visit(slot(first)),
-                _ => self.0.iter().for_each(visit),
-            },
-            Operation::Step(_) => self.0.iter().for_each(visit),
+        };
+        match request {
+            AnyRequest::Write(WriteItems(writes)) => {
+                writes.iter().filter_map(|write| self.slot(&write.key)).for_each(raise);
+            }
+            AnyRequest::Step(_) => self.0.iter().for_each(raise),
             _ => {}
         }
     }
+
+    fn slot(&self, key: &[u8]) -> Option<&AtomicU64> {
+        table_and_hash(key).map(|(_, hash)| &self.0[hash as usize % SLOTS])
+    }
 }
 
-/// The table and the hash at which a range of stored keys begins or ends.
-fn place_of(bound: &Bound<Bytes>) -> Option<(TableId, u64)> {
+fn max_index<'a>(slots: impl IntoIterator<Item = &'a AtomicU64>) -> u64 {
+    slots.into_iter().map(|slot| slot.load(Ordering::Acquire)).max().unwrap_or(0)
+}
+
+/// The stored key at which a range begins or ends; empty if it is unbounded.
+fn key_of(bound: &Bound<Bytes>) -> &[u8] {
     match bound {
-        Bound::Included(key) | Bound::Excluded(key) => table_and_hash(key),
-        Bound::Unbounded => None,
+        Bound::Included(key) | Bound::Excluded(key) => key,
+        Bound::Unbounded => &[],
+    }
+}
+
+fn parse_key(key: &[u8]) -> Result<(TableId, u64), Error> {
+    table_and_hash(key).ok_or_else(|| Error::internal("could not route a request", &"malformed stored key"))
+}
+
+impl PartitionRequest for WriteItems {
+    async fn handle(self, node: &Node, replica: &Replica) -> Result<Vec<Result<Answer, Error>>, Error> {
+        node.ensure_leader(replica)?;
+        let Self(writes) = self;
+        let queued: Vec<_> = writes.into_iter().map(|write| replica.write(write)).collect();
+        let results = queued.into_iter().map(|queued| async { queued?.await.unwrap_or(Err(Error::Unknown)) });
+        Ok(join_all(results).await)
+    }
+}
+
+impl PartitionRequest for GetItems {
+    fn read_from(&self) -> ReadFrom {
+        ReadFrom::for_consistency(self.consistent)
+    }
+
+    fn min_index(&self, forwarded: &Forwarded) -> u64 {
+        max_index(self.keys.iter().filter_map(|key| forwarded.slot(key)))
+    }
+
+    async fn handle(self, node: &Node, replica: &Replica) -> Result<Vec<Option<Found>>, Error> {
+        node.ensure_readable(replica, self.consistent).await?;
+        let (store, projection) = (&*node.shared.items, self.projection.as_ref());
+        let items: Result<_, _> =
+            self.keys.iter().map(|key| partition::find(store, key, projection)).collect();
+        items.map_err(Error::unreadable_items)
+    }
+}
+
+impl PartitionRequest for Read {
+    fn read_from(&self) -> ReadFrom {
+        ReadFrom::for_consistency(self.consistent)
+    }
+
+    fn min_index(&self, forwarded: &Forwarded) -> u64 {
+        let (from, to) = &self.range;
+        match forwarded.slot(key_of(from)) {
+            Some(slot) if table_and_hash(key_of(from)) == table_and_hash(key_of(to)) => max_index([slot]),
+            _ => max_index(&forwarded.0),
+        }
+    }
+
+    async fn handle(self, node: &Node, replica: &Replica) -> Result<Page, Error> {
+        let Read { range: (from, to), reverse, limits, select, consistent } = self;
+        node.ensure_readable(replica, consistent).await?;
+        let (items, is_heavy) = (node.shared.items.clone(), select.filter.is_some());
+        let read = move || {
+            let (from, to) = (from.as_ref().map(Bytes::as_ref), to.as_ref().map(Bytes::as_ref));
+            match &select.fetch {
+                None => partition::page(&*items, from, to, reverse, limits, &select),
+                // Index entries and their items must be read as of the same moment.
+                Some(_) => {
+                    let view = items.view().map_err(partition::Error::View)?;
+                    partition::page(&*view, from, to, reverse, limits, &select)
+                }
+            }
+        };
+        let page =
+            if is_heavy { node.run_heavy(&node.shared.bodies.filtered_reads, read).await? } else { read() };
+        page.map_err(Error::unreadable_items)
+    }
+}
+
+impl PartitionRequest for CountItems {
+    fn read_from(&self) -> ReadFrom {
+        ReadFrom::AnyReplica
+    }
+
+    async fn handle(self, node: &Node, replica: &Replica) -> Result<(u64, u64), Error> {
+        node.ensure_readable(replica, false).await?;
+        let published = replica.published.borrow();
+        Ok((published.items, published.bytes))
+    }
+}
+
+impl PartitionRequest for GetLocalIndexSizes {
+    fn read_from(&self) -> ReadFrom {
+        ReadFrom::AnyReplica
+    }
+
+    async fn handle(self, node: &Node, replica: &Replica) -> Result<BTreeMap<u8, Size>, Error> {
+        node.ensure_readable(replica, false).await?;
+        Ok(replica.published.borrow().indexing.sizes.clone())
     }
 }
 
 impl Node {
     /// The partition that a stored key belongs to now.
     pub(crate) fn partition_of(&self, stored_key: &[u8]) -> Result<GroupId, Error> {
-        let (table, hash) = table_and_hash(stored_key).ok_or(Error::Internal)?;
+        let (id, hash) = parse_key(stored_key)?;
         let catalog = self.catalog();
-        let table = catalog.tables.get(&table).filter(|table| table.deleted_ms.is_none());
+        let table = catalog.tables.get(&id).filter(|table| table.deleted_ms.is_none());
         let partition = catalog.partition_of(table.ok_or_else(Error::no_table)?, hash);
-        partition.map(|partition| partition.group).ok_or(Error::Internal)
+        Ok(partition.ok_or_else(|| Error::internal("no partition of a table covers a key", &id.0))?.group)
+    }
+
+    /// The number of items in a table, and their bytes as DynamoDB counts them; may be slightly out of date.
+    pub async fn count(&self, table: &Table) -> Result<(u64, u64), Error> {
+        let (mut items, mut bytes) = (0, 0);
+        for response in join_all(table.partitions.iter().map(|group| self.send(*group, CountItems))).await {
+            let (more_items, more_bytes) = response?;
+            items += more_items;
+            bytes += more_bytes;
+        }
+        Ok((items, bytes))
+    }
+
+    /// The sizes of a table's local indexes, by number; may be slightly out of date.
+    pub async fn local_index_sizes(&self, table: &Table) -> Result<BTreeMap<u8, Size>, Error> {
+        let mut sizes: BTreeMap<u8, Size> = BTreeMap::new();
+        if table.indexes_in_order(true).is_empty() {
+            return Ok(sizes);
+        }
+        let requests = table.partitions.iter().map(|group| self.send(*group, GetLocalIndexSizes));
+        for response in join_all(requests).await {
+            for (number, Size { items, bytes }) in response? {
+                let size = sizes.entry(number).or_default();
+                size.items += items;
+                size.bytes += bytes;
+            }
+        }
+        Ok(sizes)
     }
 
     /// Writes one item.
     pub async fn write(&self, write: Write) -> Result<Answer, Error> {
         let started = Instant::now();
-        let result = self.write_since(write, started).await;
-        self.shared.metrics.write(started.elapsed(), &result);
+        let result = self.write_with_retries(write, started).await;
+        self.shared.metrics.record_write(started.elapsed(), &result);
         result
     }
 
-    /// Writes several items, each independently; returns the answers in their order. Writes to one partition can share
+    /// Writes several items, each independently; returns the results in their order. Writes to one partition can share
     /// an entry.
     pub async fn write_many(&self, writes: Vec<Write>) -> Vec<Result<Answer, Error>> {
         let started = Instant::now();
-        let results = join_all(writes.into_iter().map(|write| self.write_since(write, started))).await;
+        let results = join_all(writes.into_iter().map(|write| self.write_with_retries(write, started))).await;
         for result in &results {
-            self.shared.metrics.write(started.elapsed(), result);
+            self.shared.metrics.record_write(started.elapsed(), result);
         }
         results
     }
 
     /// Retries a write that did not happen, and also one that may have happened: the next leader recognises the id of
     /// its call, and does not apply it twice.
-    async fn write_since(&self, mut write: Write, started: Instant) -> Result<Answer, Error> {
+    async fn write_with_retries(&self, mut write: Write, started: Instant) -> Result<Answer, Error> {
         self.shared.pulse.steady().await;
-        let mut attempts = Attempts::of_write(started);
+        let mut attempts = Attempts::for_write(started);
         let id = write.call.map_or_else(|| CallId(self.random_id()), |call| call.id);
         loop {
             write.call = Some(Call { id, tried_ms: attempts.tried_ms(Instant::now()) });
-            let attempt = match self.partition_of(&write.key) {
+            let result = match self.partition_of(&write.key) {
                 Ok(group) => self.write_once(group, write.clone(), attempts.deadline).await,
-                Err(_) if attempts.may_be_done() => return Err(Error::Unknown),
+                Err(_) if attempts.may_have_succeeded() => return Err(Error::Unknown),
                 Err(error) => return Err(error),
             };
-            match attempt {
-                Err(error) => attempts.judge(error, Instant::now())?,
-                done => return done,
+            match result {
+                Ok(response) => return Ok(response),
+                Err(error) => attempts.on_failure(error, Instant::now())?,
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
     async fn write_once(&self, group: GroupId, write: Write, deadline: Instant) -> Result<Answer, Error> {
         let Some(replica) = self.replica(group).filter(|replica| replica.serves()) else {
-            let write = Operation::Write(vec![write]);
-            return match self.forward(group, Whom::Leader, write, deadline).await? {
-                Done::Write(mut results) => results.pop().unwrap_or(Err(Error::Unknown)),
-                _ => Err(Error::Unknown),
-            };
+            let mut results =
+                self.forward(group, ReadFrom::Leader, WriteItems(vec![write]), deadline).await?;
+            return results.pop().unwrap_or(Err(Error::Unknown));
         };
-        // Once the write is queued, only its answer says whether it happened.
+        // Once the write is queued, only its result says whether it happened.
         match timeout_at(deadline, replica.write(write)?).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) | Err(_) => Err(Error::Unknown),
@@ -162,30 +271,27 @@ impl Node {
         consistent: bool,
     ) -> Result<Option<Found>, Error> {
         let started = Instant::now();
-        let find = || self.partition_of(&key);
-        let get = Operation::Get { keys: vec![key.clone()], projection, consistent };
-        let done = self.operate(Whom::that_shows(consistent), find, get).await?;
-        self.shared.metrics.read(started.elapsed());
-        match done {
-            Done::Get(mut items) => Ok(items.pop().flatten()),
-            _ => Err(Error::Internal),
-        }
+        let request = GetItems { keys: vec![key.clone()], projection, consistent };
+        let mut items = self.send_by_key(&key, request).await?;
+        self.shared.metrics.record_read(started.elapsed());
+        Ok(items.pop().flatten())
     }
 
     /// Reads a page of a table's items in a range of stored keys, which may lie in many partitions.
     pub async fn read(&self, read: Read) -> Result<Page, Error> {
         let started = Instant::now();
-        let parts = self.parts(&read)?;
+        let parts = self.split_by_partition(&read)?;
         let page = self.read_parts(&parts, &read).await?;
-        self.shared.metrics.read(started.elapsed());
+        self.shared.metrics.record_read(started.elapsed());
         Ok(page)
     }
 
     /// Splits the range of keys by partition, in the order of reading.
-    fn parts(&self, read: &Read) -> Result<Vec<KeyRange>, Error> {
-        let (id, first) = place_of(&read.range.0).ok_or(Error::Internal)?;
+    fn split_by_partition(&self, read: &Read) -> Result<Vec<KeyRange>, Error> {
+        let (from, to) = &read.range;
+        let (id, first) = parse_key(key_of(from))?;
         let last =
-            place_of(&read.range.1).filter(|(table, _)| *table == id).map_or(u64::MAX, |(_, hash)| hash);
+            table_and_hash(key_of(to)).filter(|(table, _)| *table == id).map_or(u64::MAX, |(_, hash)| hash);
         let catalog = self.catalog();
         let table = catalog.tables.get(&id).ok_or_else(Error::no_table)?;
         let partitions = table.partitions.iter().filter_map(|group| catalog.partitions.get(group));
@@ -200,7 +306,7 @@ impl Node {
         Ok(hashes.into_iter().filter_map(|hashes| part_of(&read.range, hashes)).collect())
     }
 
-    /// Reads parts in order into one page. While they hold little, it reads more and more of them at once: otherwise a
+    /// Reads parts in order into one page. While they hold few items, it reads more and more of them at once: otherwise a
     /// table of many small partitions would cost a round trip for each.
     async fn read_parts(&self, parts: &[KeyRange], read: &Read) -> Result<Page, Error> {
         let Limits { items_max, bytes_max } = read.limits;
@@ -209,14 +315,12 @@ impl Node {
         let is_light = parts.len() > 2 && read.select.clone().message_bytes() <= EXPRESSION_BYTES_MAX;
         while next < parts.len() {
             let limits = Limits { items_max: items_max - page.scanned, bytes_max: bytes_max - page.bytes };
-            let reads = parts[next..].iter().take(width);
-            let reads =
-                reads.map(|part| self.read_part(Read { range: part.clone(), limits, ..read.clone() }));
+            let reads = parts[next..].iter().take(width).map(|part| self.read_part(part, limits, read));
             for (at, read) in join_all(reads).await.into_iter().enumerate() {
                 let read = read?;
                 let fits = read.scanned < items_max - page.scanned && read.bytes < bytes_max - page.bytes;
                 if at > 0 && !fits {
-                    break; // the parts before used some of the limits: read it again with what is left
+                    break; // earlier parts used some of the limits: read it again with what is left
                 }
                 page.items.extend(read.items);
                 page.count += read.count;
@@ -229,21 +333,14 @@ impl Node {
                     return Ok(page);
                 }
             }
-            let little = page.bytes < bytes_max / 4 && page.scanned < items_max / 4;
-            width = if little && is_light { (2 * width).min(READS_MAX) } else { 1 };
+            let is_sparse = page.bytes < bytes_max / 4 && page.scanned < items_max / 4;
+            width = if is_sparse && is_light { (2 * width).min(READS_MAX) } else { 1 };
         }
         Ok(page)
     }
 
-    async fn read_part(&self, read: Read) -> Result<Page, Error> {
-        let from = match &read.range.0 {
-            Bound::Included(key) | Bound::Excluded(key) => key.clone(),
-            Bound::Unbounded => return Err(Error::Internal),
-        };
-        let whom = Whom::that_shows(read.consistent);
-        match self.operate(whom, || self.partition_of(&from), Operation::Read(read)).await? {
-            Done::Page(page) => Ok(page),
-            _ => Err(Error::Internal),
-        }
+    async fn read_part(&self, range: &KeyRange, limits: Limits, read: &Read) -> Result<Page, Error> {
+        let (from, _) = range;
+        self.send_by_key(key_of(from), Read { range: range.clone(), limits, ..read.clone() }).await
     }
 }

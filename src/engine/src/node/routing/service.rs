@@ -1,8 +1,9 @@
-//! The service that other nodes call: Raft messages, operations, snapshots, joining.
+//! The service that other nodes call: Raft messages, requests, snapshots, joining.
 
 use std::{pin::Pin, time::Duration};
 
 use futures::{FutureExt, Stream, StreamExt};
+use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 use watertable_core::{
     catalog::{Command, Outcome},
@@ -22,37 +23,34 @@ use watertable_wire::rpc::{
     },
 };
 
-use super::request::{Done, Operation, encode};
+use super::wire::{AnyRequest, encode_error};
 use crate::{
     node::{Error, Node},
-    peers::{Answer, answer, answer_calls},
+    peers::{Answer, serve_calls, serve_messages},
 };
 
-/// The longest time limit another node may set, milliseconds: its estimate of this node's clock may be wrong.
+/// The longest timeout that another node may set: its estimate of this node's clock may be wrong.
 const CALL_MS_MAX: u64 = 60_000;
 
-/// How long a call may still take; `None`: it arrived too late. Deadlines are moments, so a call does not get new time on
-/// its way. `begin_ms`: when it must have begun; 0: whenever.
+/// How long a call may still take; `None`: it arrived too late. Deadlines are absolute, so time in transit counts.
+/// `begin_ms`: when it must have started at the latest; 0: no limit.
 fn time_left(deadline_ms: u64, begin_ms: u64, now_ms: u64) -> Option<Duration> {
     let is_late = deadline_ms <= now_ms || (begin_ms > 0 && begin_ms < now_ms);
     (!is_late).then(|| Duration::from_millis((deadline_ms - now_ms).min(CALL_MS_MAX)))
 }
 
-/// Performs the call of another node.
-async fn perform(node: Node, call: CallRequest) -> Result<CallResponse, Status> {
+/// Executes the request of another node.
+async fn execute(node: Node, call: CallRequest) -> Result<CallResponse, Status> {
     let unknown = |error| Status::invalid_argument(format!("this node does not know the operation: {error}"));
-    let operation = Operation::from_message(&call.operation).map_err(unknown)?;
-    let (group, writes) = (GroupId(call.group), operation.writes());
-    let result: Result<Done, Error> = match time_left(call.deadline_ms, call.begin_ms, node.now_ms()) {
-        None => Err(Error::Unavailable("the call arrived too late".to_owned())),
-        Some(left) => {
-            let performed = node.perform(group, operation);
-            tokio::time::timeout(left, performed).await.unwrap_or(Err(Error::Unknown))
-        }
+    let request = AnyRequest::from_message(&call.operation).map_err(unknown)?;
+    let (group, is_write) = (GroupId(call.group), request.is_write());
+    let result = match time_left(call.deadline_ms, call.begin_ms, node.now_ms()) {
+        None => Err(Error::unavailable("the call arrived too late")),
+        Some(left) => timeout(left, request.execute(&node, group)).await.unwrap_or(Err(Error::Unknown)),
     };
-    let written = writes.then(|| node.running(group)).flatten();
+    let written = is_write.then(|| node.running(group)).flatten();
     Ok(CallResponse {
-        result: encode(&result),
+        result: result.unwrap_or_else(encode_error),
         id: 0,
         applied_index: written.map_or(0, |replica| replica.applied_index()),
     })
@@ -77,20 +75,20 @@ type Chunks = Pin<Box<dyn Stream<Item = Result<SnapshotChunk, Status>> + Send>>;
 
 impl PeerService {
     /// Refuses a node that does not know the format the cluster uses: it could not apply what is in the logs.
-    fn refuse_older(&self, address: &str, knows: u32) -> Result<(), Status> {
-        let uses = u32::from(self.node.catalog().format.max(format::OLDEST));
-        if knows >= uses {
+    fn check_format(&self, address: &str, supported: u32) -> Result<(), Status> {
+        let required = u32::from(self.node.catalog().format.max(format::OLDEST));
+        if supported >= required {
             return Ok(());
         }
         Err(Status::failed_precondition(format!(
-            "the node at {address} knows formats up to {knows}, and this cluster uses {uses}: start it with the version of \
+            "the node at {address} knows formats up to {supported}, and this cluster uses {required}: start it with the version of \
              Watertable that the others run, {}",
             env!("CARGO_PKG_VERSION")
         )))
     }
 
-    /// Answers one message of a stream.
-    fn handle(node: &Node, from: NodeId, group: u64, body: Body) -> Answer {
+    /// Handles one message of a stream.
+    fn on_message(node: &Node, from: NodeId, group: u64, body: Body) -> Answer {
         match body {
             Body::Ping(ping) => {
                 let (clock, reaches_you) = (&node.shared.clock, node.shared.peers.reaches(from));
@@ -109,12 +107,14 @@ impl PeerService {
             }
             body => match node.group(GroupId(group)) {
                 Some(member) => {
-                    // The catalog is small, and its commands may make room.
+                    // The catalog is small, and its commands may free disk space.
                     let log = &node.shared.log;
                     let full = if group == GroupId::CATALOG.0 { log.is_crammed() } else { log.is_packed() };
                     member.handle(body, full)
                 }
-                None => Answer::Now(Body::Refused(Refused { reason: "the group is not here".to_owned() })),
+                None => {
+                    Answer::Now(Body::Refused(Refused { reason: "the group is not on this node".to_owned() }))
+                }
             },
         }
     }
@@ -132,10 +132,10 @@ impl Peer for PeerService {
         let Some(Body::Hello(hello)) = first.and_then(|message| message.body) else {
             return Err(Status::invalid_argument("the first message of a stream must be a hello"));
         };
-        let own = &self.node.shared.identity.cluster_id;
-        if hello.cluster_id != *own {
+        let cluster_id = &self.node.shared.identity.cluster_id;
+        if hello.cluster_id != *cluster_id {
             return Err(Status::failed_precondition(format!(
-                "node {} at {} belongs to cluster {}, this one to {own}",
+                "node {} at {} belongs to cluster {}, this one to {cluster_id}",
                 hello.node, hello.address, hello.cluster_id
             )));
         }
@@ -146,12 +146,12 @@ impl Peer for PeerService {
                 hello.to
             )));
         }
-        self.refuse_older(&hello.address, hello.format)?;
+        self.check_format(&hello.address, hello.format)?;
         let node = self.node.clone();
         let from = NodeId(hello.node);
         if node.catalog().has_left(from) {
             return Err(Status::not_found(format!(
-                "node {from} was removed from cluster {own}. To use its machine again, delete its data directory and start it \
+                "node {from} was removed from cluster {cluster_id}. To use its machine again, delete its data directory and start it \
                  with --join: it joins as a new node"
             )));
         }
@@ -162,23 +162,23 @@ impl Peer for PeerService {
                  cluster remove {from}`"
             )));
         }
-        // Connect back: each has to know that it reaches the other, also if the other has moved.
-        if let Some(connection) = self.node.shared.peers.introduced(from, &hello.address) {
+        // Connect back: each must know that it reaches the other, even if the other has moved.
+        if let Some(connection) = self.node.shared.peers.on_hello(from, &hello.address) {
             self.node.shared.tasks.spawn("connection", connection);
         }
-        let left = node.left(from);
-        let frames = answer(inbound, move |group, body| Self::handle(&node, from, group, body));
-        Ok(Response::new(Box::pin(frames.take_until(Box::pin(left)))))
+        let removed = node.wait_until_removed(from);
+        let frames = serve_messages(inbound, move |group, body| Self::on_message(&node, from, group, body));
+        Ok(Response::new(Box::pin(frames.take_until(Box::pin(removed)))))
     }
 
     async fn call(&self, request: Request<CallRequest>) -> Result<Response<CallResponse>, Status> {
-        perform(self.node.clone(), request.into_inner()).await.map(Response::new)
+        execute(self.node.clone(), request.into_inner()).await.map(Response::new)
     }
 
     async fn calls(&self, request: Request<Streaming<CallRequests>>) -> Result<Response<Responses>, Status> {
         let node = self.node.clone();
-        let responses = answer_calls(request.into_inner(), move |call| {
-            perform(node.clone(), call).map(Result::ok).boxed()
+        let responses = serve_calls(request.into_inner(), move |call| {
+            execute(node.clone(), call).map(Result::ok).boxed()
         });
         Ok(Response::new(Box::pin(responses)))
     }
@@ -193,9 +193,9 @@ impl Peer for PeerService {
         &self,
         request: Request<OfferSnapshotRequest>,
     ) -> Result<Response<OfferSnapshotResponse>, Status> {
-        let installed = self.node.take_snapshot(request.into_inner()).await;
+        let installed = self.node.install_snapshot(request.into_inner()).await;
         let vote = installed.map_err(|error| {
-            tracing::warn!(%error, "a snapshot was not installed");
+            tracing::warn!(%error, "could not install a snapshot");
             Status::unavailable(error.to_string())
         })?;
         Ok(Response::new(OfferSnapshotResponse { vote: Some(vote) }))
@@ -204,7 +204,7 @@ impl Peer for PeerService {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
         let JoinRequest { address, zone, nonce, format } = request.into_inner();
         let format = u8::try_from(format).unwrap_or(u8::MAX);
-        tracing::info!(address, "a node asks to join");
+        tracing::info!(address, "received a join request");
         if stands_for_all(self.node.address()) && !is_one_machine(&address, "localhost") {
             return Err(Status::failed_precondition(
                 "other nodes cannot reach this one at the address it listens at: it has to be started with --advertise \
@@ -214,8 +214,11 @@ impl Peer for PeerService {
         let outcome = self.node.command(Command::Join { address, zone, nonce, format }).await;
         let node = match outcome {
             Ok(Outcome::Node(node)) => node,
-            Ok(_) => return Err(Status::internal("unexpected answer from the catalog")),
-            Err(Error::Invalid(why)) => return Err(Status::failed_precondition(why)),
+            Ok(outcome) => {
+                tracing::error!(?outcome, "unexpected outcome of a join");
+                return Err(Status::internal("unexpected response from the catalog"));
+            }
+            Err(Error::Invalid(reason)) => return Err(Status::failed_precondition(reason)),
             Err(error @ Error::Unknown) => return Err(Status::aborted(error.to_string())),
             Err(error) => return Err(Status::unavailable(error.to_string())),
         };

@@ -1,9 +1,9 @@
-//! Transactions, as far as nodes take part: steps go to the leader of a partition, and items of several partitions are
+//! The requests that transactions send: steps go to the leader of a partition, and items of several partitions are
 //! read as of one moment. `operations::transactions` coordinates them.
 
 use std::{
     collections::{BTreeSet, HashMap},
-    ops::ControlFlow,
+    ops::{Bound, ControlFlow},
     sync::{Mutex, PoisonError},
     time::Duration,
 };
@@ -18,25 +18,25 @@ use watertable_core::{
 };
 
 use super::{
-    Whom,
     attempts::Attempts,
-    request::{Done, Operation},
+    partition::{PartitionRequest, ReadFrom},
+    request::{CheckUnchanged, GetAtomically, GetOldestLock},
 };
 use crate::node::{Error, Node, replica::handle::Replica};
 
-/// Reading items together fails if more entries than about this many pages of the log have followed meanwhile.
+/// Items count as changed if more than this many pages of the log would have to be read to tell.
 const PAGES_MAX: usize = 4;
 
-/// The tokens of transactions that this node has committed lately, with what identifies their requests. The partition that
-/// decides knows its own tokens. But a wrong request with the same token may be decided elsewhere.
+/// The tokens of transactions that this node has committed recently, with the digests of their requests. The
+/// deciding partition knows its own tokens, but a different request with the same token may be decided elsewhere.
 #[derive(Default)]
 pub(crate) struct Tokens(Mutex<[HashMap<TransactionId, (u128, Instant)>; 2]>);
 
-/// How many tokens are remembered at least, and half of how many at most.
+/// The size of each of the two generations of [`Tokens`].
 const TOKENS_MAX: usize = 50_000;
 
 impl Node {
-    /// Whether this node has committed another request with the same token lately.
+    /// Whether this node has committed another request with the same token recently.
     pub fn is_token_used(&self, token: TransactionId, digest: u128) -> bool {
         let tokens = self.shared.tokens.0.lock().unwrap_or_else(PoisonError::into_inner);
         let known = tokens.iter().find_map(|tokens| tokens.get(&token));
@@ -53,46 +53,40 @@ impl Node {
         tokens[0].insert(token, (digest, Instant::now()));
     }
 
-    /// Takes a step of a transaction at the leader of the partition that has `key`. Steps can be repeated. Errors:
-    /// *unknown* if the step may have been taken.
+    /// Executes a step of a transaction at the leader of the partition that has `key`. Steps can be repeated. Errors:
+    /// *unknown* if the step may have been executed.
     pub(crate) async fn step(&self, key: &[u8], step: Step) -> Result<Stepped, Error> {
-        let mut attempts = Attempts::of_write(Instant::now());
+        let mut attempts = Attempts::for_write(Instant::now());
         let Step::Commit { attempt, .. } = &step else {
             return self.send_step(&mut attempts, key, step).await;
         };
         let abort = Step::Outcome { attempt: attempt.clone(), since_ms: self.now_ms() };
-        let stepped = self.send_step(&mut attempts, key, step).await?;
-        if !(attempts.may_be_done() && matches!(stepped, Stepped::Refused(_))) {
-            return Ok(stepped);
+        let result = self.send_step(&mut attempts, key, step).await?;
+        if !(attempts.may_have_succeeded() && matches!(result, Stepped::Refused(_))) {
+            return Ok(result);
         }
-        // A refusal is in no log. An earlier copy of the commit may still arrive, and succeed when the locks elsewhere are gone.
+        // A refusal is not logged. An earlier copy of the commit may still arrive, and succeed when the locks elsewhere are gone.
         let outcome = self.send_step(&mut attempts, key, abort).await?;
-        Ok(if outcome == Stepped::Aborted { stepped } else { outcome })
+        Ok(if outcome == Stepped::Aborted { result } else { outcome })
     }
 
     async fn send_step(&self, attempts: &mut Attempts, key: &[u8], step: Step) -> Result<Stepped, Error> {
-        match self
-            .operate_as(attempts, Whom::Leader, || self.partition_of(key), Operation::Step(step))
-            .await?
-        {
-            Done::Step(stepped) => Ok(stepped),
-            _ => Err(Error::Internal),
-        }
+        self.route(attempts, ReadFrom::Leader, || self.partition_of(key), step).await
     }
 
-    /// Asks the home of an attempt how it ended: the number of changes if it is committed. If nothing is decided yet, the
-    /// attempt is aborted. `since_ms`: when it began, ms since 1970.
+    /// Gets an attempt's outcome from its deciding partition: the number of changes if it is committed. If nothing is
+    /// decided yet, the attempt is aborted. `since_ms`: when it began, ms since 1970.
     pub(crate) async fn outcome(&self, attempt: &Attempt, since_ms: u64) -> Result<Option<u32>, Error> {
-        let asked = async {
-            // A copy of the catalog that is behind may lack the table. That must not be taken for its deletion.
+        let request = async {
+            // A copy of the catalog that is stale may lack the table. That must not be mistaken for its deletion.
             self.look_up(|_| self.partition_of(&attempt.home)).await?;
             self.step(&attempt.home, Step::Outcome { attempt: attempt.clone(), since_ms }).await
         };
-        match asked.await {
+        match request.await {
             Ok(Stepped::Committed { changes, .. }) => Ok(Some(changes)),
-            // Or the table that decides is deleted: then nobody sees the part of the transaction that was there.
+            // If the deciding table is deleted, nobody can see the part of the transaction that was there.
             Ok(Stepped::Aborted) | Err(Error::NotFound(_)) => Ok(None),
-            Ok(_) => Err(Error::Internal),
+            Ok(result) => Err(unexpected(&result)),
             Err(error) => Err(error),
         }
     }
@@ -110,7 +104,7 @@ impl Node {
                 Ok(Stepped::Done { changes: finished, .. }) if finished > 0 => {
                     keys.drain(..keys.len().min(finished as usize));
                 }
-                Ok(_) => return Err(Error::Internal),
+                Ok(result) => return Err(unexpected(&result)),
                 Err(Error::NotFound(_)) => return Ok(()), // the table is deleted, and its locks with it
                 Err(error) => return Err(error),
             }
@@ -121,92 +115,19 @@ impl Node {
     /// Reads items of one partition as of one moment: encoded items, and an index of the log that they are at least as
     /// new as. `None`: a transaction has locked some of them.
     pub async fn together(&self, keys: Vec<Bytes>) -> Result<Option<(Vec<Option<Bytes>>, u64)>, Error> {
-        let first = keys.first().cloned().ok_or(Error::Internal)?;
-        match self.operate(Whom::Leader, || self.partition_of(&first), Operation::Together(keys)).await? {
-            Done::Together(read) => Ok(read),
-            _ => Err(Error::Internal),
-        }
+        let first = keys.first().cloned().unwrap_or_default();
+        self.send_by_key(&first, GetAtomically(keys)).await
     }
 
     /// Whether items of one partition have not changed since an index of the log, and are not locked.
     pub async fn unchanged(&self, keys: Vec<Bytes>, since: u64) -> Result<bool, Error> {
-        let first = keys.first().cloned().ok_or(Error::Internal)?;
-        let operation = Operation::Unchanged { keys, since };
-        match self.operate(Whom::Leader, || self.partition_of(&first), operation).await? {
-            Done::Unchanged(is_so) => Ok(is_so),
-            _ => Err(Error::Internal),
-        }
+        let first = keys.first().cloned().unwrap_or_default();
+        self.send_by_key(&first, CheckUnchanged { keys, since }).await
     }
 
-    /// When the oldest lock in the partition of a key was made, ms since 1970.
+    /// When the oldest lock in the partition of a key was taken, ms since 1970.
     pub(crate) async fn oldest_lock(&self, key: &[u8]) -> Result<Option<u64>, Error> {
-        match self.operate(Whom::Leader, || self.partition_of(key), Operation::OldestLock).await? {
-            Done::OldestLock(since_ms) => Ok(since_ms),
-            _ => Err(Error::Internal),
-        }
-    }
-
-    pub(crate) async fn step_here(&self, replica: &Replica, step: Step) -> Result<Stepped, Error> {
-        if replica.serves() { replica.step(step).await } else { Err(Error::no_leader()) }
-    }
-
-    pub(crate) async fn together_here(
-        &self,
-        replica: &Replica,
-        keys: &[Bytes],
-    ) -> Result<Option<(Vec<Option<Bytes>>, u64)>, Error> {
-        self.confirm(replica, true).await?;
-        let index = replica.applied_index();
-        let unread = |error: &dyn std::fmt::Display| Error::internal("items could not be read", error);
-        let view = self.shared.items.view().map_err(|error| unread(&error))?;
-        let mut items = Vec::with_capacity(keys.len());
-        for key in keys {
-            if lock_of(&*view, key).map_err(|error| unread(&error))?.is_some() {
-                return Ok(None);
-            }
-            items.push(view.get(key).map_err(|error| unread(&error))?.map(|stored| stored_item(&stored)));
-        }
-        Ok(Some((items, index)))
-    }
-
-    pub(crate) async fn unchanged_here(
-        &self,
-        replica: &Replica,
-        keys: &[Bytes],
-        since: u64,
-    ) -> Result<bool, Error> {
-        self.confirm(replica, true).await?;
-        for key in keys {
-            let lock = lock_of(&*self.shared.items, key);
-            if lock.map_err(|error| Error::internal("an item could not be read", &error))?.is_some() {
-                return Ok(false);
-            }
-        }
-        // A transaction that has just ended had its locks a moment ago, and its changes are in the log. So the end of the
-        // log is looked up after the locks. Entries that are not committed yet do no harm.
-        let state = self.shared.log.state(replica.group.id());
-        let last = state.and_then(|state| state.last).map_or(0, |last| last.index);
-        let keys: BTreeSet<&Bytes> = keys.iter().collect();
-        let mut from = since + 1;
-        for _ in 0..PAGES_MAX {
-            if from > last {
-                return Ok(true);
-            }
-            let Ok(entries) = self.logged_changes(replica.group.id(), from, last + 1).await else {
-                return Ok(false); // the log is cut already
-            };
-            let Some((read, _)) = entries.last() else { return Ok(false) };
-            from = read + 1;
-            if entries.iter().flat_map(|(_, changes)| changes).any(|change| keys.contains(&change.key)) {
-                return Ok(false);
-            }
-        }
-        Ok(false)
-    }
-
-    pub(crate) async fn oldest_lock_here(&self, replica: &Replica) -> Result<Option<u64>, Error> {
-        self.confirm(replica, true).await?;
-        Ok(self.locks(replica, usize::MAX).await?.iter().map(|(_, lock)| lock.since_ms).min())
+        self.send_by_key(key, GetOldestLock).await
     }
 
     /// The locks in this replica, at most `max`, with the stored keys of their items.
@@ -214,22 +135,90 @@ impl Node {
         if replica.published.borrow().locks == 0 {
             return Ok(Vec::new());
         }
-        let (items, span) = (self.shared.items.clone(), range_of(Space::Locks, replica.table, replica.range));
+        let (items, (first, end)) =
+            (self.shared.items.clone(), range_of(Space::Locks, replica.table, replica.range));
         let read = move || {
             let (mut locks, mut corrupt) = (Vec::new(), None);
-            let (from, to) = (std::ops::Bound::Included(&span.0[..]), span.1.as_ref());
-            let to = to.map_or(std::ops::Bound::Unbounded, |to| std::ops::Bound::Excluded(&to[..]));
-            let read = items.range(from, to, false, &mut |key, stored| {
+            let to = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+            let read = items.range(Bound::Included(&first[..]), to, false, &mut |key, stored| {
                 match read_lock(key, stored) {
                     Ok(lock) => locks.push(lock),
                     Err(error) => corrupt = Some(error),
                 }
                 if locks.len() < max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             });
-            read.map_err(|error| Error::internal("locks could not be read", &error))?;
-            corrupt.map_or(Ok(locks), |error| Err(Error::internal("a lock does not decode", &error)))
+            read.map_err(|error| Error::internal("could not read locks", &error))?;
+            corrupt.map_or(Ok(locks), |error| Err(Error::internal("could not decode a lock", &error)))
         };
-        let read = self.shared.environment.blocking(read).await;
-        read.map_err(|error| Error::internal("a read was cut short", &error))?
+        self.run_blocking(read).await?
+    }
+}
+
+fn unexpected(result: &Stepped) -> Error {
+    // Only the variant: its fields may hold items, which must stay out of the log.
+    let variant = std::mem::discriminant(result);
+    Error::internal("a transaction step had an unexpected result", &format_args!("{variant:?}"))
+}
+
+impl PartitionRequest for Step {
+    async fn handle(self, node: &Node, replica: &Replica) -> Result<Stepped, Error> {
+        node.ensure_leader(replica)?;
+        replica.step(self).await
+    }
+}
+
+impl PartitionRequest for GetAtomically {
+    async fn handle(self, node: &Node, replica: &Replica) -> Result<Self::Response, Error> {
+        let Self(keys) = self;
+        node.ensure_readable(replica, true).await?;
+        let index = replica.applied_index();
+        let view = node.shared.items.view().map_err(Error::unreadable_items)?;
+        let mut items = Vec::with_capacity(keys.len());
+        for key in &keys {
+            if lock_of(&*view, key).map_err(Error::unreadable_items)?.is_some() {
+                return Ok(None);
+            }
+            items.push(view.get(key).map_err(Error::unreadable_items)?.map(|stored| stored_item(&stored)));
+        }
+        Ok(Some((items, index)))
+    }
+}
+
+impl PartitionRequest for CheckUnchanged {
+    async fn handle(self, node: &Node, replica: &Replica) -> Result<bool, Error> {
+        let Self { keys, since } = self;
+        node.ensure_readable(replica, true).await?;
+        for key in &keys {
+            if lock_of(&*node.shared.items, key).map_err(Error::unreadable_items)?.is_some() {
+                return Ok(false);
+            }
+        }
+        // A transaction that has just ended had its locks a moment ago, and its changes are in the log. So the end of the
+        // log is looked up after the locks. Entries that are not committed yet do no harm.
+        let state = node.shared.log.state(replica.group.id());
+        let last = state.and_then(|state| state.last).map_or(0, |last| last.index);
+        let keys: BTreeSet<&Bytes> = keys.iter().collect();
+        let mut from = since + 1;
+        for _ in 0..PAGES_MAX {
+            if from > last {
+                return Ok(true);
+            }
+            let Ok(entries) = node.logged_changes(replica.group.id(), from, last + 1).await else {
+                return Ok(false); // the log is trimmed already
+            };
+            let Some((last_read, _)) = entries.last() else { return Ok(false) };
+            from = last_read + 1;
+            if entries.iter().flat_map(|(_, changes)| changes).any(|change| keys.contains(&change.key)) {
+                return Ok(false);
+            }
+        }
+        Ok(false)
+    }
+}
+
+impl PartitionRequest for GetOldestLock {
+    async fn handle(self, node: &Node, replica: &Replica) -> Result<Option<u64>, Error> {
+        node.ensure_readable(replica, true).await?;
+        Ok(node.locks(replica, usize::MAX).await?.iter().map(|(_, lock)| lock.since_ms).min())
     }
 }

@@ -1,4 +1,4 @@
-//! The catalog's leader grants the turns of triggers that have a limit of calls at once (`delivery::Turns`).
+//! The catalog's leader grants the turns of triggers that limit their concurrent calls (`delivery::Turns`).
 
 use std::{
     sync::{Mutex, MutexGuard, PoisonError},
@@ -15,75 +15,63 @@ use watertable_core::{
 };
 
 use super::{
-    attempts::{RETRY, millis},
-    request::{Done, Operation},
+    attempts::{RETRY_DELAY, millis},
+    catalog::{CatalogRequest, no_catalog_leader},
 };
 use crate::node::{Error, Node};
 
-/// How long the leader holds back its answer while there is no turn.
-const POLL: Duration = Duration::from_millis(500);
+/// How long the leader delays its response while there is no turn.
+const LONG_POLL: Duration = Duration::from_millis(500);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The turns that this node grants.
 #[derive(Default)]
 pub(crate) struct Granter {
     /// Absent while it does not lead the catalog.
-    granting: Mutex<Option<Granting>>,
-    ended: Notify,
+    state: Mutex<Option<TermState>>,
+    call_ended: Notify,
 }
 
-struct Granting {
+struct TermState {
     term: u64,
     since: Instant,
     turns: Turns,
 }
 
 impl Granter {
-    fn lock(&self) -> MutexGuard<'_, Option<Granting>> {
-        self.granting.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Option<TermState>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn term(&self) -> Option<u64> {
-        self.lock().as_ref().map(|granting| granting.term)
+        self.lock().as_ref().map(|state| state.term)
     }
 
     fn update(&self, term: u64, request: &TurnRequest) -> Result<bool, Error> {
-        let mut granting = self.lock();
-        let granting = granting.as_mut().filter(|it| it.term == term).ok_or_else(Error::no_leader)?;
-        Ok(granting.turns.update(request, millis(granting.since.elapsed())))
+        let mut state = self.lock();
+        let state = state.as_mut().filter(|state| state.term == term).ok_or_else(no_catalog_leader)?;
+        Ok(state.turns.update(request, millis(state.since.elapsed())))
     }
 }
 
-impl Node {
-    /// Tells the catalog's leader how far a call is. Returns whether the call has a turn; if not, only after a while.
-    /// Version 0.2 grants no turns: while it is in the cluster, every call has one.
-    pub(crate) async fn request_turn(&self, request: TurnRequest) -> Result<bool, Error> {
-        if self.catalog().format < format::TURNS {
-            return Ok(true);
-        }
-        match self.on_catalog_leader(Operation::Turn(request), Instant::now() + REQUEST_TIMEOUT).await? {
-            Done::Turn(has_turn) => Ok(has_turn),
-            _ => Err(Error::Internal),
-        }
-    }
-
-    /// Answers [`request_turn`](Self::request_turn), as the catalog's leader in a term.
-    pub(crate) async fn turn_here(&self, term: u64, request: &TurnRequest) -> Result<bool, Error> {
-        let granter = &self.shared.granter;
-        if request.phase != CallPhase::Waiting {
-            let has_turn = granter.update(term, request);
-            if request.phase == CallPhase::Ended {
-                granter.ended.notify_waiters();
+/// Responds with whether the call has a turn.
+impl CatalogRequest for TurnRequest {
+    async fn handle(self, node: &Node, term: u64) -> Result<bool, Error> {
+        let granter = &node.shared.granter;
+        if self.phase != CallPhase::Waiting {
+            let has_turn = granter.update(term, &self);
+            if self.phase == CallPhase::Ended {
+                granter.call_ended.notify_waiters();
             }
             return has_turn;
         }
-        if !self.shared.catalog_group.read_barrier().await {
-            return Err(Error::no_leader());
+        if !node.shared.catalog_group.read_barrier().await {
+            return Err(no_catalog_leader());
         }
-        let deadline = Instant::now() + POLL;
+        let deadline = Instant::now() + LONG_POLL;
         loop {
-            let ended = granter.ended.notified();
-            if granter.update(term, request)? {
+            let ended = granter.call_ended.notified();
+            if granter.update(term, &self)? {
                 return Ok(true);
             }
             if timeout_at(deadline, ended).await.is_err() {
@@ -91,23 +79,34 @@ impl Node {
             }
         }
     }
+}
+
+impl Node {
+    /// Tells the catalog's leader which phase a call is in. Returns whether the call has a turn; if not, only after a while.
+    /// Version 0.2 grants no turns: while it is in the cluster, every call has one.
+    pub(crate) async fn request_turn(&self, request: TurnRequest) -> Result<bool, Error> {
+        if self.catalog().format < format::TURNS {
+            return Ok(true);
+        }
+        self.send_to_catalog(request, REQUEST_TIMEOUT).await
+    }
 
     /// Begins to grant turns whenever this node becomes the catalog's leader. Runs until the node stops.
     pub(crate) async fn grant_turns(self) {
         let (granter, group) = (&self.shared.granter, &self.shared.catalog_group);
         let mut leadership = group.leadership();
         loop {
-            let led = leadership.led_term();
-            if led != granter.term() {
+            let led_term = leadership.led_term();
+            if led_term != granter.term() {
                 *granter.lock() = None;
-                if let Some(term) = led {
-                    // Then the catalog here has every trigger that an earlier leader knew.
+                if let Some(term) = led_term {
+                    // After this, the local catalog has every trigger that an earlier leader knew.
                     if group.read_index().await.is_none() {
-                        tokio::time::sleep(RETRY).await;
+                        tokio::time::sleep(RETRY_DELAY).await;
                         continue;
                     }
                     let turns = self.inherited_turns();
-                    *granter.lock() = Some(Granting { term, since: Instant::now(), turns });
+                    *granter.lock() = Some(TermState { term, since: Instant::now(), turns });
                 }
             }
             if !leadership.changed().await {

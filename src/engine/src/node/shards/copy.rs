@@ -12,7 +12,6 @@ use std::{
 
 use bytes::Bytes;
 use futures::{Stream, stream};
-use serde::{Deserialize, Serialize};
 use tonic::Status;
 use watertable_core::{
     model::id::{GroupId, NodeId},
@@ -24,30 +23,36 @@ use crate::{
     node::{
         Error, Node,
         replica::handle::Replica,
-        routing::request::{Done, Operation},
+        routing::{
+            partition::{PartitionRequest, ReadFrom},
+            request::{Copied, CopyRequest},
+        },
     },
     raft::{self, Group, Receive, Spool, send},
     runtime::Environment,
 };
 
-/// How long the log is not cut after a snapshot was sent, so that its receiver can catch up.
-const HOLD: Duration = Duration::from_secs(10);
+/// How long the log is not trimmed after a snapshot was sent, so that its receiver can catch up.
+const CATCH_UP_TIME: Duration = Duration::from_secs(10);
 
-/// Keeps the log from being cut while a snapshot is being sent, and for [`HOLD`] after that.
-struct Hold(Node, Arc<Replica>);
+/// Keeps the log from being trimmed while a snapshot is being sent, and for [`CATCH_UP_TIME`] after that.
+struct TrimGuard {
+    node: Node,
+    replica: Arc<Replica>,
+}
 
-impl Hold {
+impl TrimGuard {
     fn new(node: Node, replica: Arc<Replica>) -> Self {
         replica.sending.fetch_add(1, Ordering::AcqRel);
-        Self(node, replica)
+        Self { node, replica }
     }
 }
 
-impl Drop for Hold {
+impl Drop for TrimGuard {
     fn drop(&mut self) {
-        let replica = self.1.clone();
-        self.0.shared.tasks.spawn("hold", async move {
-            tokio::time::sleep(HOLD).await;
+        let replica = self.replica.clone();
+        self.node.shared.tasks.spawn("hold", async move {
+            tokio::time::sleep(CATCH_UP_TIME).await;
             replica.sending.fetch_sub(1, Ordering::AcqRel);
         });
     }
@@ -66,7 +71,7 @@ impl Node {
         &self,
         group: GroupId,
     ) -> Result<impl Stream<Item = Result<SnapshotChunk, Status>> + Send + 'static, Status> {
-        let hold = self.replica(group).map(|replica| Hold::new(self.clone(), replica));
+        let hold = self.replica(group).map(|replica| TrimGuard::new(self.clone(), replica));
         let member = self.group(group).ok_or_else(|| Status::not_found("the group is not on this node"))?;
         let sending = member.sending().await.map_err(|error| Status::unavailable(error.to_string()))?;
         let environment = self.shared.environment.clone();
@@ -87,7 +92,7 @@ impl Node {
     }
 
     /// Accepts an offer: pulls the snapshot, then installs it.
-    pub(crate) async fn take_snapshot(&self, offer: OfferSnapshotRequest) -> io::Result<VoteState> {
+    pub(crate) async fn install_snapshot(&self, offer: OfferSnapshotRequest) -> io::Result<VoteState> {
         let group = GroupId(offer.group);
         let member = self.group(group).ok_or_else(|| io::Error::other("the group is not on this node"))?;
         let spool = self.pull_snapshot(group, NodeId(offer.from)).await?;
@@ -113,82 +118,69 @@ impl Node {
                 let pushed = receive.push(&chunk);
                 (receive, pushed)
             });
-            let (given_back, pushed) = written.await?;
+            let (returned, pushed) = written.await?;
             pushed?;
-            receive = given_back;
+            receive = returned;
         }
         receive.finish()
     }
 }
 
-/// Bytes of items in a page, about.
+/// Approximate limit for the items in a page, bytes.
 const PAGE_BYTES: usize = 1024 * 1024;
 
-/// Asks for a page of a partition's items.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct CopyRequest {
-    /// The last stored key of the previous page; `None`: start at the first item.
-    pub behind: Option<Bytes>,
-    /// Maximum number of items.
-    pub items_max: usize,
-    /// The page must be as of this index of the log or a later one.
-    pub at_least: u64,
-}
+impl PartitionRequest for CopyRequest {
+    fn read_from(&self) -> ReadFrom {
+        ReadFrom::AnyReplica
+    }
 
-/// A page of items.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Copied {
-    /// The page shows the items as of this index of the log.
-    pub index: u64,
-    /// Stored keys and encoded items, in the order of the keys.
-    pub items: Vec<(Bytes, Bytes)>,
-    /// Whether this is the last page.
-    pub is_last: bool,
+    async fn handle(self, node: &Node, replica: &Replica) -> Result<Copied, Error> {
+        node.ensure_readable(replica, false).await?;
+        node.copy_here(replica, self).await
+    }
 }
 
 impl Node {
     /// Reads a page of a partition's items on any replica.
     pub(crate) async fn copy(&self, group: GroupId, request: CopyRequest) -> Result<Copied, Error> {
-        match self.operate_on_any(group, Operation::Copy(request)).await? {
-            Done::Copied(page) => Ok(page),
-            _ => Err(Error::Internal),
-        }
+        self.send(group, request).await
     }
 
     /// Reads a page of this replica's items. Items and index come from one view of the store.
     pub(crate) async fn copy_here(&self, replica: &Replica, request: CopyRequest) -> Result<Copied, Error> {
         let catalog = self.catalog();
         let group = replica.group.id();
-        let partition = catalog.partitions.get(&group).ok_or_else(Error::no_leader)?;
-        let range = table_range(partition.table, partition.range);
+        let missing = || Error::unavailable("the partition is not in this node's catalog");
+        let partition = catalog.partitions.get(&group).ok_or_else(missing)?;
+        let (first, end) = table_range(partition.table, partition.range);
         let items = self.shared.items.clone();
         let read = move || {
-            let view = items.view().map_err(|error| Error::internal("items could not be read", &error))?;
+            let view = items.view().map_err(Error::unreadable_items)?;
             let state = raft::state_in(&*view, group)
-                .map_err(|error| Error::internal("a partition's state could not be read", &error))?;
+                .map_err(|error| Error::internal("could not read a partition's state", &error))?;
             // After a snapshot the items are newer than the applied index.
             let index = state.applied.max(state.items_at).map_or(0, |at| at.index);
             if index < request.at_least {
-                return Err(Error::Unavailable("the replica is behind".to_owned()));
+                return Err(Error::unavailable("the replica is behind"));
             }
-            page(&*view, index, &range, &request)
+            read_page(&*view, index, &first, end.as_deref(), &request)
         };
-        let read = self.shared.environment.blocking(read).await;
-        read.map_err(|error| Error::internal("a read was cut short", &error))?
+        self.run_blocking(read).await?
     }
 }
 
-fn page<V: View + ?Sized>(
+fn read_page<V: View + ?Sized>(
     view: &V,
     index: u64,
-    (first, end): &(Bytes, Option<Bytes>),
+    first: &[u8],
+    end: Option<&[u8]>,
     request: &CopyRequest,
 ) -> Result<Copied, Error> {
     let from = match &request.behind {
-        Some(behind) => Bound::Excluded(&behind[..]),
-        None => Bound::Included(&first[..]),
+        Some(key) => Bound::Excluded(&key[..]),
+        None => Bound::Included(first),
     };
-    let to = end.as_ref().map_or(Bound::Unbounded, |end| Bound::Excluded(&end[..]));
+    let to = end.map_or(Bound::Unbounded, Bound::Excluded);
     let mut page = Copied { index, items: Vec::new(), is_last: true };
     let mut bytes = 0;
     let read = view.range(from, to, false, &mut |key, stored| {
@@ -201,6 +193,6 @@ fn page<V: View + ?Sized>(
         page.items.push((Bytes::copy_from_slice(key), item));
         ControlFlow::Continue(())
     });
-    read.map_err(|error| Error::internal("items could not be read", &error))?;
+    read.map_err(Error::unreadable_items)?;
     Ok(page)
 }

@@ -31,7 +31,7 @@ use crate::node::{
         ReplicaLoop,
         handle::{ControlReply, Replica, Request},
     },
-    routing::request::{Done, Operation},
+    routing::request::{GetCheckpoint, GetIndexPosition, SaveCheckpoints},
 };
 
 /// How long a query of a global index waits at most for changes that this node has already applied to the table.
@@ -79,18 +79,12 @@ impl Node {
     /// Sends changes to a partition of a global index. Returns how far that has followed the source: other than expected
     /// if it refused them.
     pub(crate) async fn feed(&self, group: GroupId, feed: Feed) -> Result<Option<Followed>, Error> {
-        match self.operate_on_leader(group, Operation::Feed(feed)).await? {
-            Done::Followed(followed) => Ok(followed),
-            _ => Err(Error::Internal),
-        }
+        self.send(group, feed).await
     }
 
     /// How far a partition of a global index has followed a partition of the table.
     pub(crate) async fn followed(&self, group: GroupId, source: GroupId) -> Result<Option<Followed>, Error> {
-        match self.operate_on_leader(group, Operation::Followed(source)).await? {
-            Done::Followed(followed) => Ok(followed),
-            _ => Err(Error::Internal),
-        }
+        self.send(group, GetIndexPosition { source }).await
     }
 
     pub(crate) async fn feed_here(&self, replica: &Replica, feed: Feed) -> Result<Option<Followed>, Error> {
@@ -200,19 +194,16 @@ impl Node {
         group: GroupId,
         progress: Vec<(Reader, Option<Kept>)>,
     ) -> Result<(), Error> {
-        self.operate_on_leader(group, Operation::Keep(progress)).await.map(drop)
+        self.send(group, SaveCheckpoints(progress)).await
     }
 
     /// The progress of a reader in a partition, from the partition's leader or, if that does not answer, any replica.
     pub(crate) async fn progress_of(&self, group: GroupId, reader: Reader) -> Result<Option<Kept>, Error> {
-        let ask = Operation::Progress(reader);
-        let done = match timeout(READER_PATIENCE, self.operate_on_leader(group, ask.clone())).await {
-            Ok(Ok(done)) => done,
-            _ => timeout(READER_PATIENCE, self.operate_on_any(group, ask))
-                .await
-                .unwrap_or(Err(Error::no_leader()))?,
-        };
-        if let Done::Progress(kept) = done { Ok(kept) } else { Err(Error::Internal) }
+        if let Ok(Ok(checkpoint)) = timeout(READER_PATIENCE, self.send(group, GetCheckpoint(reader))).await {
+            return Ok(checkpoint);
+        }
+        let response = timeout(READER_PATIENCE, self.send_to_any(group, GetCheckpoint(reader))).await;
+        response.map_err(|_| Error::unavailable("no replica of the partition responded in time"))?
     }
 
     /// The progress of a reader, as far as this node knows it.

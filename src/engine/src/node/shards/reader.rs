@@ -1,11 +1,15 @@
-//! Reads a shard: decodes the log from an iterator up to the last applied entry into changes.
+//! Serves the readers of a shard: decodes the log into changes, from a cursor up to the last applied entry.
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use watertable_core::{
-    model::id::GroupId,
+    model::{
+        Corrupt,
+        id::{GroupId, Position},
+    },
     partition::{
-        Change, Offset, ShardState,
+        Change, Control, Feed, Followed, Kept, Limits, Offset, ShardState,
         entry::{self, Body, Entry},
     },
     stream::{Cursor, Start, last_before},
@@ -16,7 +20,13 @@ use crate::{
     node::{
         Error, Node,
         replica::handle::Replica,
-        routing::request::{Changes, LoggedChange, RecordsRequest},
+        routing::{
+            partition::{PartitionRequest, ReadFrom},
+            request::{
+                Changes, GetCheckpoint, GetIndexPosition, Locate, LoggedChange, RecordsRequest,
+                SaveCheckpoints,
+            },
+        },
     },
     raft::Published,
 };
@@ -24,41 +34,72 @@ use crate::{
 /// Bytes of log read at once.
 const READ_BYTES: usize = 2 * 1024 * 1024;
 
-impl Node {
-    /// Finds where a reader of a shard starts, on the leader: the position of LATEST, of a timestamp or of the trim
-    /// horizon.
-    pub(crate) async fn locate_here(
-        &self,
-        replica: &Replica,
-        stream_ms: u64,
-        start: Start,
-    ) -> Result<Cursor, Error> {
-        self.confirm(replica, true).await?;
+impl PartitionRequest for Locate {
+    async fn handle(self, node: &Node, replica: &Replica) -> Result<Cursor, Error> {
+        node.ensure_readable(replica, true).await?;
         let published = replica.published.borrow().clone();
-        let shard = published.shard(stream_ms).ok_or(Error::Trimmed)?;
-        let (first, last) = readable(&published, shard);
+        let shard = published.shard(self.stream_ms).ok_or(Error::Trimmed)?;
+        let (first, last) = readable_range(&published, shard);
         let at = |index| Cursor { index, ordinal: 0 };
-        match start {
+        match self.start {
             Start::TrimHorizon => Ok(at(first)),
             Start::Latest => Ok(at(last + 1)),
             Start::At(cursor) | Start::After(cursor) => Ok(cursor),
-            Start::Timestamp(ms) if first > last => {
-                let _ = ms;
-                Ok(at(first))
-            }
+            Start::Timestamp(_) if first > last => Ok(at(first)),
             Start::Timestamp(ms) => {
-                let (log, group) = (self.shared.log.clone(), replica.group.id());
+                let (log, group) = (node.shared.log.clone(), replica.group.id());
                 let search = move || last_before(first, last, ms, |index| time_of(&log, group, index));
-                let found = self.shared.environment.blocking(search).await;
-                match found.map_err(|error| Error::internal("a search was cut short", &error))? {
-                    Ok(found) => Ok(at(found.map_or(first, |index| index + 1))),
+                match node.run_blocking(search).await? {
+                    Ok(before) => Ok(at(before.map_or(first, |index| index + 1))),
                     Err(log::Error::Trimmed { .. }) => Ok(at(first)),
-                    Err(error) => Err(Error::internal("the log could not be read", &error)),
+                    Err(error) => Err(Error::internal("could not read the log", &error)),
                 }
             }
         }
     }
+}
 
+impl PartitionRequest for RecordsRequest {
+    fn read_from(&self) -> ReadFrom {
+        ReadFrom::for_consistency(self.consistent)
+    }
+
+    async fn handle(self, node: &Node, replica: &Replica) -> Result<Changes, Error> {
+        node.ensure_readable(replica, self.consistent).await?;
+        node.records_here(replica, self).await
+    }
+}
+
+impl PartitionRequest for SaveCheckpoints {
+    async fn handle(self, node: &Node, replica: &Replica) -> Result<(), Error> {
+        node.ensure_leader(replica)?;
+        let Self(checkpoints) = self;
+        replica.control(Control::Progress(checkpoints)).await.map(drop)
+    }
+}
+
+impl PartitionRequest for GetCheckpoint {
+    async fn handle(self, node: &Node, replica: &Replica) -> Result<Option<Kept>, Error> {
+        node.ensure_readable(replica, replica.serves()).await?;
+        let Self(reader) = self;
+        Ok(node.progress_here(replica, reader))
+    }
+}
+
+impl PartitionRequest for Feed {
+    async fn handle(self, node: &Node, replica: &Replica) -> Result<Option<Followed>, Error> {
+        node.feed_here(replica, self).await
+    }
+}
+
+impl PartitionRequest for GetIndexPosition {
+    async fn handle(self, node: &Node, replica: &Replica) -> Result<Option<Followed>, Error> {
+        node.ensure_readable(replica, true).await?;
+        Ok(replica.published.borrow().indexing.followed.get(&self.source).cloned())
+    }
+}
+
+impl Node {
     /// Returns the records of a shard that this replica has applied; waits up to `wait_ms` for the first.
     pub(crate) async fn records_here(
         &self,
@@ -71,7 +112,8 @@ impl Node {
         loop {
             replica.group.note_read();
             let state = published.borrow_and_update().clone();
-            let page = self.page(replica.group.id(), &state, RecordsRequest { cursor, ..request }).await;
+            let page =
+                self.read_records(replica.group.id(), &state, RecordsRequest { cursor, ..request }).await;
             let page = match page {
                 // The log was cut while its oldest records were being read: start again at the new oldest.
                 Err(Error::Trimmed) if cursor.is_none() && published.borrow().trimmed > state.trimmed => {
@@ -85,13 +127,13 @@ impl Node {
             cursor = page.next;
             match tokio::time::timeout_at(deadline, published.changed()).await {
                 Ok(Ok(())) => {}
-                Ok(Err(_)) => return Err(Error::no_leader()),
+                Ok(Err(_)) => return Err(Error::unavailable("the replica has stopped")),
                 Err(_) => return Ok(page),
             }
         }
     }
 
-    async fn page(
+    async fn read_records(
         &self,
         group: GroupId,
         state: &Published,
@@ -101,7 +143,7 @@ impl Node {
             return match request.cursor {
                 // This replica has not applied the entry that opens the shard yet.
                 _ if request.stream_ms > state.newest_stream_ms => {
-                    Err(Error::Unavailable("the shard is not here yet".to_owned()))
+                    Err(Error::unavailable("the replica has not opened the shard yet"))
                 }
                 // The shard was closed and is trimmed completely: nothing follows the trim horizon.
                 None => Ok(Changes { changes: Vec::new(), next: None }),
@@ -113,7 +155,7 @@ impl Node {
                 Some(_) => Err(Error::Trimmed),
             };
         };
-        let (first, last) = readable(state, shard);
+        let (first, last) = readable_range(state, shard);
         let mut cursor = match request.cursor {
             None => Cursor { index: first, ordinal: 0 },
             // Records between the cursor and the oldest record were trimmed.
@@ -134,21 +176,25 @@ impl Node {
                 break;
             }
             for (at, payload) in entries {
-                let room = (request.records_max, request.bytes_max.saturating_sub(bytes));
-                let (taken, next) = match take(at.index, cursor.ordinal, payload, room, &mut page.changes) {
-                    Err(_) if !page.changes.is_empty() => {
-                        let last = page.changes.last().filter(|last| last.index == at.index);
-                        let behind =
-                            last.map(|last| Cursor { index: last.index, ordinal: last.ordinal }.next());
-                        cursor = behind.unwrap_or(cursor);
-                        break 'page;
-                    }
-                    taken => taken?,
+                let limits = Limits {
+                    items_max: request.records_max,
+                    bytes_max: request.bytes_max.saturating_sub(bytes),
                 };
-                bytes += taken;
+                let (appended, next) =
+                    match append_changes(at.index, cursor.ordinal, payload, limits, &mut page.changes) {
+                        Err(_) if !page.changes.is_empty() => {
+                            let last = page.changes.last().filter(|last| last.index == at.index);
+                            let after =
+                                last.map(|last| Cursor { index: last.index, ordinal: last.ordinal }.next());
+                            cursor = after.unwrap_or(cursor);
+                            break 'page;
+                        }
+                        appended => appended?,
+                    };
+                bytes += appended;
                 cursor = next;
                 if cursor.index == at.index {
-                    break 'page; // there was no room for the whole entry
+                    break 'page; // the entry did not fit completely
                 }
             }
         }
@@ -157,8 +203,8 @@ impl Node {
         Ok(page)
     }
 
-    /// Where the changes end that a trim up to `index` removes, with those trimmed before. `None`: that is unknown, or no
-    /// reader can ask.
+    /// Where the changes end that a trim up to `index` removes, with those trimmed before. `None`: that is unknown, or the
+    /// partition has no shards.
     pub(crate) async fn changes_end(&self, replica: &Replica, index: u64) -> Option<Offset> {
         let state = Some(replica.published.borrow().clone()).filter(|state| !state.shards.is_empty())?;
         let (log, group) = (self.shared.log.clone(), replica.group.id());
@@ -176,15 +222,13 @@ impl Node {
         self.shared.environment.blocking(search).await.ok()?
     }
 
-    /// The changes in a partition's log from `from` on and below `end`, entry by entry; about as many as are read at once.
+    /// The changes in a partition's log in `from..end`, entry by entry, up to about [`READ_BYTES`].
     pub(crate) async fn logged_changes(
         &self,
         group: GroupId,
         from: u64,
         end: u64,
     ) -> Result<Vec<(u64, Vec<Change>)>, Error> {
-        let corrupt =
-            |error: watertable_core::model::Corrupt| Error::internal("an entry does not decode", &error);
         let entries = self.read_log(group, from, end).await?.into_iter();
         let changes = entries.map(|(at, payload)| {
             if entry::time_of(&payload).is_none() {
@@ -199,75 +243,71 @@ impl Node {
     }
 
     /// Reads log entries: at once if they are in memory, else on a thread that may block.
-    async fn read_log(
-        &self,
-        group: GroupId,
-        from: u64,
-        end: u64,
-    ) -> Result<Vec<(watertable_core::model::id::Position, bytes::Bytes)>, Error> {
+    async fn read_log(&self, group: GroupId, from: u64, end: u64) -> Result<Vec<(Position, Bytes)>, Error> {
         let log = &self.shared.log;
         let read = if log.is_in_tail(group, from) {
             log.read(group, from, end, READ_BYTES)
         } else {
             let log = log.clone();
-            let read = self.shared.environment.blocking(move || log.read(group, from, end, READ_BYTES)).await;
-            read.map_err(|error| Error::internal("a read was cut short", &error))?
+            self.run_blocking(move || log.read(group, from, end, READ_BYTES)).await?
         };
         read.map_err(|error| match error {
             log::Error::Trimmed { .. } => Error::Trimmed,
-            error => Error::internal("the log could not be read", &error),
+            error => Error::internal("could not read the log", &error),
         })
     }
 }
 
 /// The first and last index that may hold records of a shard now. There are none if the first is above the last.
-fn readable(state: &Published, shard: &ShardState) -> (u64, u64) {
+fn readable_range(state: &Published, shard: &ShardState) -> (u64, u64) {
     let first = (shard.opened + 1).max(state.trimmed.map_or(0, |trimmed| trimmed + 1));
     let applied = state.applied.map_or(0, |applied| applied.index);
     (first, shard.closed.map_or(applied, |closed| applied.min(closed - 1)))
 }
 
-/// Takes the changes of one entry from `ordinal` on while there is room, but always the first of a page. Returns their
+/// Appends the changes of one entry from `ordinal` on while they fit, and always the first of a page. Returns their
 /// bytes and where to continue.
-fn take(
+fn append_changes(
     index: u64,
     ordinal: u32,
-    payload: bytes::Bytes,
-    (records_max, bytes_max): (usize, usize),
+    payload: Bytes,
+    limits: Limits,
     into: &mut Vec<LoggedChange>,
 ) -> Result<(usize, Cursor), Error> {
-    let behind = Cursor { index: index + 1, ordinal: 0 };
+    let after = Cursor { index: index + 1, ordinal: 0 };
     if entry::time_of(&payload).is_none() {
-        return Ok((0, behind)); // one of Raft's own entries
+        return Ok((0, after)); // one of Raft's own entries
     }
-    let corrupt =
-        |error: watertable_core::model::Corrupt| Error::internal("an entry does not decode", &error);
     let Entry { now_ms, body, hidden, .. } = Entry::decode(payload).map_err(corrupt)?;
-    let Body::Changes(changes) = body else { return Ok((0, behind)) };
+    let Body::Changes(changes) = body else { return Ok((0, after)) };
     let mut bytes = 0;
-    for (place, change) in (0..).zip(changes) {
-        if place < ordinal {
+    for (position, change) in (0..).zip(changes) {
+        if position < ordinal {
             continue;
         }
         let change = change.map_err(corrupt)?;
-        let fits = into.len() < records_max && bytes + change.encoded_len() <= bytes_max;
+        let fits = into.len() < limits.items_max && bytes + change.encoded_len() <= limits.bytes_max;
         if !fits && !into.is_empty() {
-            return Ok((bytes, Cursor { index, ordinal: place }));
+            return Ok((bytes, Cursor { index, ordinal: position }));
         }
         bytes += change.encoded_len();
         into.push(LoggedChange {
             index,
-            ordinal: place,
+            ordinal: position,
             now_ms,
             existed: change.version_before.is_some(),
             new: change.new_image(),
             key: change.key,
             old: change.old,
             is_expiry: change.is_expiry,
-            together: hidden.together(place),
+            together: hidden.together(position),
         });
     }
-    Ok((bytes, behind))
+    Ok((bytes, after))
+}
+
+fn corrupt(error: Corrupt) -> Error {
+    Error::internal("could not decode a log entry", &error)
 }
 
 /// The timestamp of an entry; Raft's own entries have none.

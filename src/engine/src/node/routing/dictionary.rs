@@ -1,4 +1,4 @@
-//! Operations as messages between nodes. Since format 8, a message has each large name and value of its expressions once.
+//! Encodes requests for other nodes. Since format 8, large names and values that expressions repeat are sent only once.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -8,36 +8,39 @@ use watertable_core::{
     partition::{Action, Write},
 };
 
-use super::request::{Operation, decode, encode};
+use super::{
+    request::{GetItems, WriteItems, decode, encode},
+    wire::AnyRequest,
+};
 
 /// With fewer repeated bytes, a dictionary is not worth its time.
 const REPEATED_BYTES_MIN: usize = 16 * 1024;
 
-/// Takes the place of an [`Operation`], which has no variant of this name.
+/// Takes the place of an [`AnyRequest`], which has no variant of this name.
 #[derive(Serialize, Deserialize)]
 enum Message {
-    WithDictionary(Dictionary, Operation),
+    WithDictionary(Dictionary, AnyRequest),
 }
 
-impl Leaves for Operation {
+impl Leaves for AnyRequest {
     fn visit(&mut self, visit: &mut dyn FnMut(Leaf<'_>)) {
         match self {
-            Self::Write(writes) => writes.visit(visit),
+            Self::Write(WriteItems(writes)) => writes.visit(visit),
             Self::Step(step) => step.visit(visit),
-            Self::Get { projection, .. } => projection.visit(visit),
+            Self::Get(GetItems { projection, .. }) => projection.visit(visit),
             Self::Read(read) => read.select.visit(visit),
             _ => {}
         }
     }
 }
 
-impl Operation {
+impl AnyRequest {
     /// Encodes it for another node of a cluster that uses this format.
     pub fn to_message(&self, cluster_format: u8) -> Bytes {
         if cluster_format >= format::DICTIONARIES && self.may_have_expressions() {
-            let mut operation = self.clone();
-            if operation.repeated_bytes() >= REPEATED_BYTES_MIN {
-                return encode(&Message::WithDictionary(Dictionary::extract(&mut operation), operation));
+            let mut request = self.clone();
+            if request.repeated_bytes() >= REPEATED_BYTES_MIN {
+                return encode(&Message::WithDictionary(Dictionary::extract(&mut request), request));
             }
         }
         encode(self)
@@ -46,11 +49,11 @@ impl Operation {
     /// Decodes the message of a node of any version.
     pub fn from_message(bytes: &[u8]) -> Result<Self, Unreadable> {
         decode(bytes).or_else(|error| {
-            let Ok(Message::WithDictionary(dictionary, mut operation)) = decode(bytes) else {
+            let Ok(Message::WithDictionary(dictionary, mut request)) = decode(bytes) else {
                 return Err(error);
             };
             let incomplete = || Unreadable::Unknown("its dictionary is incomplete".to_owned());
-            dictionary.restore(&mut operation).map(|()| operation).ok_or_else(incomplete)
+            dictionary.restore(&mut request).map(|()| request).ok_or_else(incomplete)
         })
     }
 
@@ -58,8 +61,8 @@ impl Operation {
         let has_any =
             |write: &Write| write.condition.is_some() || matches!(write.action, Action::Update { .. });
         match self {
-            Self::Write(writes) => writes.iter().any(has_any),
-            Self::Get { projection, .. } => projection.is_some(),
+            Self::Write(WriteItems(writes)) => writes.iter().any(has_any),
+            Self::Get(GetItems { projection, .. }) => projection.is_some(),
             Self::Step(_) | Self::Read(_) => true,
             _ => false,
         }
@@ -100,17 +103,19 @@ mod tests {
 
     #[test]
     fn a_message_has_each_name_and_value_once_and_its_receiver_shares_them() {
-        let message = Operation::Write(vec![write()]).to_message(format::DICTIONARIES);
+        let message = AnyRequest::from(WriteItems(vec![write()])).to_message(format::DICTIONARIES);
         assert!(message.len() < 40_000, "{} bytes", message.len());
-        let Ok(Operation::Write(mut writes)) = Operation::from_message(&message) else { panic!("no write") };
+        let Ok(AnyRequest::Write(WriteItems(mut writes))) = AnyRequest::from_message(&message) else {
+            panic!("no write")
+        };
         assert_eq!(writes, [write()]);
         assert_eq!(writes.repeated_bytes(), write().repeated_bytes());
     }
 
     #[test]
     fn an_older_cluster_gets_no_dictionary() {
-        let message = Operation::Write(vec![write()]).to_message(format::DICTIONARIES - 1);
-        assert!(matches!(decode(&message), Ok(Operation::Write(writes)) if writes == [write()]));
-        assert!(Operation::from_message(&message).is_ok());
+        let message = AnyRequest::from(WriteItems(vec![write()])).to_message(format::DICTIONARIES - 1);
+        assert!(matches!(decode(&message), Ok(AnyRequest::Write(WriteItems(writes))) if writes == [write()]));
+        assert!(AnyRequest::from_message(&message).is_ok());
     }
 }

@@ -1,0 +1,173 @@
+//! Requests to a partition: picks the replica, on this node or another, and retries.
+
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use tokio::time::{Instant, timeout_at};
+use watertable_core::model::id::{GroupId, NodeId};
+
+use super::{
+    attempts::{Attempts, RETRY_DELAY},
+    items::Forwarded,
+    wire::{Request, ResultOf},
+};
+use crate::node::{Error, Node, replica::handle::Replica};
+
+/// How long a read waits for the leader if the local replica can serve it, too.
+const LEADER_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// Which replicas may serve a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReadFrom {
+    Leader,
+    AnyReplica,
+}
+
+impl ReadFrom {
+    pub fn for_consistency(consistent: bool) -> Self {
+        if consistent { Self::Leader } else { Self::AnyReplica }
+    }
+}
+
+/// A request to a replica of a partition.
+pub(crate) trait PartitionRequest: Request {
+    fn read_from(&self) -> ReadFrom {
+        ReadFrom::Leader
+    }
+
+    /// The index that a follower must have applied for this request to see the writes that its node has forwarded.
+    fn min_index(&self, _: &Forwarded) -> u64 {
+        0
+    }
+
+    /// Runs on the chosen replica. The sender's view may be stale, so a handler checks that the replica may serve it.
+    fn handle(self, node: &Node, replica: &Replica) -> impl Future<Output = ResultOf<Self>> + Send;
+}
+
+/// Executes a request on this node's replica, without retries.
+pub(super) async fn execute<R: PartitionRequest>(node: &Node, group: GroupId, request: R) -> ResultOf<R> {
+    let missing = || Error::unavailable(format!("node {} runs no replica of the partition", node.id()));
+    let replica = node.replica(group).ok_or_else(missing)?;
+    request.handle(node, &replica).await
+}
+
+impl Node {
+    /// Sends a request that is safe to repeat to a partition; retries while that may help.
+    pub(crate) async fn send<R: PartitionRequest>(&self, group: GroupId, request: R) -> ResultOf<R> {
+        let mut attempts = Attempts::for_read(Instant::now());
+        self.route(&mut attempts, request.read_from(), || Ok(group), request).await
+    }
+
+    /// Like [`send`](Self::send), to any replica, even if the request prefers the leader.
+    pub(crate) async fn send_to_any<R: PartitionRequest>(&self, group: GroupId, request: R) -> ResultOf<R> {
+        self.route(&mut Attempts::for_read(Instant::now()), ReadFrom::AnyReplica, || Ok(group), request).await
+    }
+
+    /// Like [`send`](Self::send), to the partition of a stored key.
+    pub(super) async fn send_by_key<R: PartitionRequest>(&self, key: &[u8], request: R) -> ResultOf<R> {
+        let mut attempts = Attempts::for_read(Instant::now());
+        self.route(&mut attempts, request.read_from(), || self.partition_of(key), request).await
+    }
+
+    /// Sends a request until it succeeds or `attempts` gives up. The partition is looked up again for every attempt.
+    pub(super) async fn route<R: PartitionRequest>(
+        &self,
+        attempts: &mut Attempts,
+        read_from: ReadFrom,
+        find_partition: impl Fn() -> Result<GroupId, Error>,
+        request: R,
+    ) -> ResultOf<R> {
+        let deadline = attempts.deadline;
+        let mut is_first = true;
+        loop {
+            let group = find_partition()?;
+            // Only the first attempt avoids a lagging follower: if the leader fails, an older item is better than none.
+            let is_fresh =
+                |replica: &Replica| self.shows(replica) && !(is_first && replica.lacks_own_writes(&request));
+            let local = self.replica(group).filter(|replica| {
+                replica.serves() || (read_from == ReadFrom::AnyReplica && is_fresh(replica))
+            });
+            if let Some(leader) = local.as_ref().and_then(|replica| self.leader_if_lagging(replica))
+                && is_first
+                && let Ok(response) =
+                    self.call(leader, group, request.clone(), Instant::now() + LEADER_TIMEOUT).await
+            {
+                return Ok(response);
+            }
+            let result = if local.is_some() {
+                let execution: BoxFuture<'_, _> = Box::pin(execute(self, group, request.clone()));
+                timeout_at(deadline, execution).await.unwrap_or(Err(Error::Unknown))
+            } else {
+                self.forward(group, read_from, request.clone(), deadline).await
+            };
+            match result {
+                Ok(response) => return Ok(response),
+                Err(error) => attempts.on_failure(error, Instant::now())?,
+            }
+            is_first = false;
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Records a read from a replica. Returns the leader if this follower may have missed commit notifications, which
+    /// are not sent while nobody reads.
+    fn leader_if_lagging(&self, replica: &Replica) -> Option<NodeId> {
+        let (min_index, applied) = (replica.group.note_read(), replica.applied_index());
+        let last = || self.shared.log.state(replica.group.id())?.last.map(|last| last.index);
+        let lags = min_index > applied && last() > Some(applied);
+        lags.then(|| replica.leader()).flatten().filter(|leader| *leader != self.id())
+    }
+
+    /// Makes one attempt on another node's replica.
+    pub(super) async fn forward<R: PartitionRequest>(
+        &self,
+        group: GroupId,
+        read_from: ReadFrom,
+        request: R,
+        deadline: Instant,
+    ) -> ResultOf<R> {
+        let catalog = self.catalog();
+        let leader = self.leader_of(&catalog, group).filter(|leader| *leader != self.id());
+        let target = match read_from {
+            ReadFrom::Leader => leader.ok_or_else(Error::no_leader)?,
+            ReadFrom::AnyReplica => {
+                let replicas =
+                    catalog.partitions.get(&group).map_or(&[][..], |partition| &partition.replicas);
+                let mut candidates = leader.iter().chain(replicas).copied();
+                let live = candidates.find(|node| *node != self.id() && self.shared.peers.is_alive(*node));
+                live.ok_or_else(|| Error::unavailable("no up-to-date replica of the partition is reachable"))?
+            }
+        };
+        self.call(target, group, request, deadline).await
+    }
+
+    /// Whether enough of a partition's replicas are alive to elect a leader.
+    pub(crate) fn has_live_quorum(&self, group: GroupId) -> bool {
+        let catalog = self.catalog();
+        let Some(partition) = catalog.partitions.get(&group) else { return false };
+        let alive = partition.replicas.iter().filter(|node| self.shared.peers.is_alive(**node));
+        2 * alive.count() > partition.replicas.len()
+    }
+
+    /// For a consistent read: ensures that this replica leads and has applied everything that was acknowledged, or
+    /// returned by any replica. Otherwise: ensures that it is no older than it was before it was restarted.
+    pub(crate) async fn ensure_readable(&self, replica: &Replica, consistent: bool) -> Result<(), Error> {
+        if !consistent {
+            let stale = || Error::unavailable(format!("the replica on node {} is out of date", self.id()));
+            return self.shows(replica).then_some(()).ok_or_else(stale);
+        }
+        let leads = replica.serves() && replica.group.read_barrier().await;
+        if leads && replica.applies_committed().await && replica.serves() {
+            return Ok(());
+        }
+        Err(self.not_leader())
+    }
+
+    pub(crate) fn ensure_leader(&self, replica: &Replica) -> Result<(), Error> {
+        replica.serves().then_some(()).ok_or_else(|| self.not_leader())
+    }
+
+    fn not_leader(&self) -> Error {
+        Error::unavailable(format!("node {} is not the leader, or has lost its quorum", self.id()))
+    }
+}

@@ -1,0 +1,150 @@
+//! The table of all requests between nodes, and their encoding.
+//!
+//! A request travels as a variant of [`AnyRequest`], and its response as a `Result` around a variant of its own. The
+//! variants' names and shapes are the wire format, which nodes of older versions use too.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use serde::{Deserialize, Serialize};
+use watertable_core::{
+    catalog::{Command, Outcome},
+    delivery::TurnRequest,
+    health::Condition,
+    model::{format::Unreadable, id::GroupId},
+    partition::{Answer, Feed, Followed, Found, Kept, Page, Size, Step, Stepped},
+    stream::Cursor,
+};
+
+use super::{broadcast, catalog, partition, request::*};
+use crate::{
+    node::{Error, Node, handle::Inventory},
+    telemetry::{FunctionCall, LoadSample},
+};
+
+/// A request that can be sent to another node. Implemented by the table below.
+pub(crate) trait Request: Clone + Send + Sync + Into<AnyRequest> + 'static {
+    type Response: Send;
+
+    fn encode_response(response: Self::Response) -> Bytes;
+
+    /// The response to a different request does not decode.
+    fn decode_response(bytes: &[u8]) -> Result<ResultOf<Self>, Unreadable>;
+}
+
+/// The response to a request, or why there is none.
+pub(crate) type ResultOf<R> = Result<<R as Request>::Response, Error>;
+
+/// Takes rows of `Variant(RequestType) -> Variant(ResponseType)`, grouped by the module that executes them. A variant
+/// whose value is marked `#[serde(skip)]` is encoded as its bare name.
+macro_rules! requests {
+    ($($addressee:ident {
+        $($name:ident($(#[$attribute:meta])? $request:ty)
+            -> $response_name:ident($(#[$response_attribute:meta])? $response:ty),)*
+    })*) => {
+        /// A request as it travels between nodes.
+        #[derive(Clone, Debug, Serialize, Deserialize)]
+        pub(crate) enum AnyRequest {
+            $($($name($(#[$attribute])? $request),)*)*
+        }
+
+        impl AnyRequest {
+            /// Executes the request on this node, and encodes its response.
+            pub fn execute(self, node: &Node, group: GroupId) -> BoxFuture<'_, Result<Bytes, Error>> {
+                match self {
+                    $($(Self::$name(request) => Box::pin(async move {
+                        $addressee::execute(node, group, request).await.map(<$request>::encode_response)
+                    }),)*)*
+                }
+            }
+        }
+
+        $($(const _: () = {
+            #[derive(Serialize, Deserialize)]
+            enum Tagged {
+                $response_name($(#[$response_attribute])? $response),
+            }
+
+            impl From<$request> for AnyRequest {
+                fn from(request: $request) -> Self {
+                    Self::$name(request)
+                }
+            }
+
+            impl Request for $request {
+                type Response = $response;
+
+                fn encode_response(response: $response) -> Bytes {
+                    encode(&Ok::<_, Error>(Tagged::$response_name(response)))
+                }
+
+                fn decode_response(bytes: &[u8]) -> Result<ResultOf<Self>, Unreadable> {
+                    let result: Result<Tagged, Error> = decode(bytes)?;
+                    Ok(result.map(|Tagged::$response_name(response)| response))
+                }
+            }
+        };)*)*
+    };
+}
+
+requests! {
+    partition {
+        Write(WriteItems) -> Write(Vec<Result<Answer, Error>>),
+        Get(GetItems) -> Get(Vec<Option<Found>>),
+        Read(Read) -> Page(Page),
+        Count(#[serde(skip)] CountItems) -> Count((u64, u64)),
+        LocalIndexSizes(#[serde(skip)] GetLocalIndexSizes) -> LocalIndexSizes(BTreeMap<u8, Size>),
+        Locate(Locate) -> Locate(Cursor),
+        Records(RecordsRequest) -> Records(Changes),
+        Copy(CopyRequest) -> Copied(Copied),
+        Keep(SaveCheckpoints) -> Kept(#[serde(skip)] ()),
+        Progress(GetCheckpoint) -> Progress(Option<Kept>),
+        Feed(Feed) -> Followed(Option<Followed>),
+        Followed(GetIndexPosition) -> Followed(Option<Followed>),
+        // Since format 5:
+        Step(Step) -> Step(Stepped),
+        Together(GetAtomically) -> Together(Option<(Vec<Option<Bytes>>, u64)>),
+        Unchanged(CheckUnchanged) -> Unchanged(bool),
+        OldestLock(#[serde(skip)] GetOldestLock) -> OldestLock(Option<u64>),
+    }
+    catalog {
+        Command(Command) -> Command((Outcome, u64)),
+        CatalogIndex(#[serde(skip)] GetCatalogIndex) -> CatalogIndex(u64),
+        // Since format 8:
+        Turn(TurnRequest) -> Turn(bool),
+    }
+    broadcast {
+        Vitals(#[serde(skip)] GetVitals) -> Vitals(Vitals),
+        Condition(#[serde(skip)] GetCondition) -> Condition(Condition),
+        Inventory(#[serde(skip)] GetInventory) -> Inventory(Inventory),
+        // Older versions reject these:
+        Load(GetLoad) -> Load(Vec<LoadSample>),
+        FunctionCalls(GetFunctionCalls) -> FunctionCalls(Vec<FunctionCall>),
+    }
+}
+
+impl AnyRequest {
+    /// Whether it may change items.
+    pub fn is_write(&self) -> bool {
+        matches!(self, Self::Write(_) | Self::Step(_))
+    }
+
+    /// Whether its response holds one item at most, so that it can share a stream with other calls.
+    pub fn is_small(&self) -> bool {
+        match self {
+            Self::Write(WriteItems(writes)) => writes.len() == 1,
+            Self::Get(GetItems { keys, .. }) => keys.len() == 1,
+            _ => false,
+        }
+    }
+}
+
+/// Encodes the failure of any request.
+pub(super) fn encode_error(error: Error) -> Bytes {
+    encode(&Err::<(), _>(error))
+}
+
+#[cfg(test)]
+#[path = "wire_test.rs"]
+mod tests;
