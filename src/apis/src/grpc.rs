@@ -3,7 +3,7 @@
 //!
 //! - `error` is the only place that maps errors.
 //! - `json` offers the same operations in JSON, and `deprecated` some of them in the JSON of version 0.1.
-//! - Items are sent as they are stored: their bytes are spliced into the answer (`rpc::item`).
+//! - Items are sent as they are stored: their bytes are spliced into the response (`rpc::item`).
 //! - `server` authenticates each call, and `guard` decides what it may do.
 
 #![cfg_attr(not(test), warn(clippy::wildcard_enum_match_arm))] // each match that matters must handle a new variant
@@ -13,11 +13,11 @@ mod cluster;
 mod consumers;
 pub mod deprecated;
 mod error;
-mod face;
 mod indexes;
 mod items;
 mod json;
 mod keys;
+mod services;
 mod statements;
 mod streams;
 mod subscribe;
@@ -26,6 +26,6 @@ mod transactions;
 mod triggers;
 
 pub(crate) use error::status;
-pub(crate) use face::SERVICES;
-pub use face::routes;
 pub use json::{Json, operation};
+pub(crate) use services::SERVICES;
+pub use services::routes;

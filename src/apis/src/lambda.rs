@@ -5,7 +5,7 @@
 //! bound to one stream. A function is given by its address, or by a name as in Lambda. A name is looked up below the
 //! endpoint given to the node (`--function-endpoint`).
 //!
-//! Sources: AWS Lambda API Reference, "CreateEventSourceMapping" and related operations; recorded answers of AWS.
+//! Sources: AWS Lambda API Reference, "CreateEventSourceMapping" and related operations; recorded responses of AWS.
 //! Parameters that do not apply to DynamoDB streams are rejected.
 
 use std::collections::BTreeMap;
@@ -14,14 +14,15 @@ use axum::{
     Router,
     body::Body,
     extract::{Request, State},
-    http::{HeaderValue, Method, Response, StatusCode, header},
+    http::{HeaderValue, Method, Response, StatusCode, header, request::Parts},
     routing::any,
 };
+use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use watertable_core::{
     access::signature::{decode_path, query_parameter, query_parameters},
-    catalog::{Catalog, StartAsked, Trigger},
+    catalog::{StartAsked, Trigger},
     delivery::{Destination, Echoed, Settings, TIMEOUT_MS_MAX},
     model::format,
     stream::StreamArn,
@@ -30,14 +31,24 @@ use watertable_engine::{
     feeds::StartTrigger,
     guard::{Guard, Guarded},
     node::Error,
-    operations::triggers::{self, find},
+    operations::{
+        mappings::{self, Mapping},
+        triggers::{self, find},
+    },
 };
 
-use crate::dynamodb::http::{Admitted, admit_to, has_json};
+use crate::aws::{
+    compression::decompress,
+    error::Fault,
+    request::{self, has_json, remote, verify},
+};
 
 const PATH: &str = "/2015-03-31/event-source-mappings";
 const TAGS_PATH: &str = "/2017-03-31/tags/";
 const ARN: &str = "arn:aws:lambda:us-east-1:000000000000";
+const SERVICE: &str = "lambda";
+/// Largest request, which is parsed as a tree of many times its size. Ten of the longest filters fit.
+const REQUEST_BYTES_MAX: usize = 256 * 1024;
 /// Maximum mappings in a page. Source: AWS Lambda API Reference, "ListEventSourceMappings".
 const LIST_MAX: usize = 100;
 /// Most bytes of the parameters that are only shown again. Our limit: they are in the catalog.
@@ -46,21 +57,21 @@ const ECHOED_BYTES_MAX: usize = 4096;
 const NAME_BYTES_MAX: usize = 512;
 
 /// Adds the endpoint to the routes of the port.
-pub fn routes(router: Router, node: Guard) -> Router {
-    let handler = any(answer);
+pub fn routes(router: Router, guard: Guard) -> Router {
+    let handler = any(respond);
     let mappings = Router::new()
         .route(PATH, handler.clone())
         .route(&format!("{PATH}/"), handler.clone())
         .route(&format!("{PATH}/{{id}}"), handler.clone())
         .route(&format!("{TAGS_PATH}{{arn}}"), handler)
-        .with_state(node);
+        .with_state(guard);
     router.merge(mappings)
 }
 
 /// Why a request is rejected: the name of the exception, its status and message.
-struct Refused(&'static str, u16, String);
+struct Exception(&'static str, u16, String);
 
-impl From<Error> for Refused {
+impl From<Error> for Exception {
     fn from(error: Error) -> Self {
         let message = error.to_string();
         match error {
@@ -84,16 +95,16 @@ impl From<Error> for Refused {
     }
 }
 
-impl Refused {
+impl Exception {
     fn invalid(message: impl Into<String>) -> Self {
         Self("InvalidParameterValueException", 400, message.into())
     }
 }
 
-async fn answer(State(node): State<Guard>, request: Request) -> Response<Body> {
-    let (status, body, exception) = match handle(&node, request).await {
+async fn respond(State(guard): State<Guard>, request: Request) -> Response<Body> {
+    let (status, body, exception) = match handle(&guard, request).await {
         Ok((status, body)) => (status, body, None),
-        Err(Refused(name, status, message)) => {
+        Err(Exception(name, status, message)) => {
             let body = json!({ "Type": if status < 500 { "User" } else { "Service" }, "Message": message, "message": message });
             (status, body, Some(name))
         }
@@ -109,23 +120,40 @@ async fn answer(State(node): State<Guard>, request: Request) -> Response<Body> {
     response
 }
 
-async fn handle(node: &Guard, request: Request) -> Result<(u16, Value), Refused> {
+async fn handle(guard: &Guard, request: Request) -> Result<(u16, Value), Exception> {
     // Browsers let any page post plain text, but send a preflight request before they post JSON.
     if matches!(*request.method(), Method::POST | Method::PUT) && !has_json(request.headers()) {
         let message = "the body must be application/json".to_owned();
-        return Err(Refused("UnsupportedMediaTypeException", 415, message));
+        return Err(Exception("UnsupportedMediaTypeException", 415, message));
     }
-    let operation = operation(request.method(), request.uri().path());
-    let admitted = admit_to(node, ("lambda", operation), request).await.map_err(|fault| {
+    let (caller, parts, body) = admit(guard, request).await.map_err(|fault| {
         let exception = fault.exception();
         let status = if exception.name == "AccessDeniedException" { 403 } else { exception.status };
-        Refused(exception.name, status, exception.message.unwrap_or_default())
+        Exception(exception.name, status, exception.message.unwrap_or_default())
     })?;
-    let node = admitted.node.clone();
-    let answer = run(admitted).await;
-    let (Ok((status, _)) | Err(Refused(_, status, _))) = &answer;
-    node.answered(*status);
-    answer
+    let result = execute(&caller, &parts, &body).await;
+    let (Ok((status, _)) | Err(Exception(_, status, _))) = &result;
+    caller.record_status(*status);
+    result
+}
+
+/// Reads a request and authenticates its client.
+async fn admit(guard: &Guard, request: Request) -> Result<(Guarded, Parts, Bytes), Fault> {
+    let (parts, body) = request.into_parts();
+    let received = request::read(guard.node(), SERVICE, Ok(()), &parts, body)
+        .await
+        .map_err(|rejection| rejection.fault)?;
+    let owned = guard.clone();
+    let admit = async move {
+        let principal = verify(owned.node(), SERVICE, &parts, &received)?;
+        let caller = owned.admit(principal, remote(&parts), operation(&parts.method, parts.uri.path()))?;
+        let body = decompress(&parts, received)?;
+        if body.len() > REQUEST_BYTES_MAX {
+            return Err(Fault::Plain(format!("the request is longer than {REQUEST_BYTES_MAX} bytes")));
+        }
+        Ok((caller, parts, body))
+    };
+    guard.node().aside(admit).await?
 }
 
 /// Whether a path belongs to this API.
@@ -148,39 +176,34 @@ fn operation(method: &Method, path: &str) -> &'static str {
     }
 }
 
-async fn run(Admitted { node, method, path, query, body }: Admitted) -> Result<(u16, Value), Refused> {
-    let node = &node;
+async fn execute(caller: &Guarded, parts: &Parts, body: &[u8]) -> Result<(u16, Value), Exception> {
+    let (method, path, query) =
+        (parts.method.clone(), parts.uri.path(), parts.uri.query().unwrap_or_default());
     if let Some(arn) = path.strip_prefix(TAGS_PATH) {
-        return tags(node, (method, &decode_path(arn)), &query, &body).await;
+        return tags(caller, method, &decode_path(arn), query, body).await;
     }
     let id = path.strip_prefix(PATH).unwrap_or_default().trim_matches('/');
     match (method, id) {
-        (Method::POST, "") => create(node, read(&body)?).await.map(|mapping| (202, mapping)),
-        (Method::GET, "") => list(node, &query).await.map(|listed| (200, listed)),
-        (Method::GET, id) => {
-            let trigger = node.with_progress(find(node, id).await?).await;
-            Ok((200, mapping(&node.catalog(), &trigger, None)))
-        }
-        (Method::PUT, id) => update(node, id, read(&body)?).await.map(|mapping| (202, mapping)),
-        (Method::DELETE, id) => {
-            let trigger = find(node, id).await?;
-            let deleted = mapping(&node.catalog(), &trigger, Some("Deleting"));
-            node.delete_trigger(trigger.id).await?;
-            Ok((202, deleted))
-        }
-        _ => Err(Refused("ResourceNotFoundException", 404, "there is no such operation".to_owned())),
+        (Method::POST, "") => create(caller, read(body)?).await.map(|mapping| (202, mapping)),
+        (Method::GET, "") => list(caller, query).await.map(|listed| (200, listed)),
+        (Method::GET, id) => Ok((200, mapping_out(mappings::get(caller, id).await?, None))),
+        (Method::PUT, id) => update(caller, id, read(body)?).await.map(|mapping| (202, mapping)),
+        (Method::DELETE, id) => Ok((202, mapping_out(mappings::delete(caller, id).await?, Some("Deleting")))),
+        _ => Err(Exception("ResourceNotFoundException", 404, "there is no such operation".to_owned())),
     }
 }
 
 /// Lists, sets or removes the tags of the mapping with this ARN.
 async fn tags(
-    node: &Guarded,
-    (method, arn): (Method, &str),
+    caller: &Guarded,
+    method: Method,
+    arn: &str,
     query: &str,
     body: &[u8],
-) -> Result<(u16, Value), Refused> {
+) -> Result<(u16, Value), Exception> {
     let id = arn.split_once(":event-source-mapping:").map(|(_, id)| id);
-    let trigger = find(node, id.ok_or_else(|| Refused::invalid(format!("Unknown resource: {arn}")))?).await?;
+    let trigger =
+        find(caller, id.ok_or_else(|| Exception::invalid(format!("Unknown resource: {arn}")))?).await?;
     let tags = match method {
         Method::GET => return Ok((200, json!({ "Tags": trigger.tags }))),
         Method::POST => {
@@ -188,9 +211,11 @@ async fn tags(
             tags.into_iter().map(|(key, value)| (key, Some(value))).collect()
         }
         Method::DELETE => query_parameters(query, "tagKeys").into_iter().map(|key| (key, None)).collect(),
-        _ => return Err(Refused("ResourceNotFoundException", 404, "there is no such operation".to_owned())),
+        _ => {
+            return Err(Exception("ResourceNotFoundException", 404, "there is no such operation".to_owned()));
+        }
     };
-    node.tag_trigger(trigger.id, tags).await?;
+    mappings::tag(caller, &trigger, tags).await?;
     Ok((204, Value::Null))
 }
 
@@ -201,9 +226,9 @@ struct Tagged {
     tags: BTreeMap<String, String>,
 }
 
-fn read<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Refused> {
+fn read<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Exception> {
     serde_json::from_slice(body).map_err(|error| {
-        Refused(
+        Exception(
             "InvalidRequestContentException",
             400,
             format!("Could not parse request body into json: {error}"),
@@ -213,8 +238,8 @@ fn read<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Refused> {
 
 /// The parameters of a mapping that are used; `unread` holds all others.
 #[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-struct Ask {
+#[serde(rename_all = "PascalCase", default, expecting = "struct Ask")] // clients see this text in errors
+struct MappingRequest {
     event_source_arn: Option<String>,
     function_name: Option<String>,
     enabled: Option<bool>,
@@ -275,9 +300,9 @@ struct FilterOf {
     pattern: Option<String>,
 }
 
-impl Ask {
+impl MappingRequest {
     /// Applies the parameters that have no effect. An empty one removes what was there.
-    fn echoed(&self, mut echoed: Echoed) -> Result<Echoed, Refused> {
+    fn echoed(&self, mut echoed: Echoed) -> Result<Echoed, Exception> {
         if let Some(config) = &self.metrics_config {
             echoed.metrics = config.metrics.clone().unwrap_or_default();
         }
@@ -289,20 +314,20 @@ impl Ask {
         }
         let texts = echoed.metrics.iter().chain(&echoed.log_level).chain(&echoed.kms_key_arn);
         if texts.map(|text| text.len() + 1).sum::<usize>() > ECHOED_BYTES_MAX {
-            return Err(Refused::invalid(format!(
+            return Err(Exception::invalid(format!(
                 "MetricsConfig, LoggingConfig and KMSKeyArn must have at most {ECHOED_BYTES_MAX} bytes together"
             )));
         }
         Ok(echoed)
     }
 
-    fn settings(&self, node: &Guarded, mut settings: Settings) -> Result<Settings, Refused> {
+    fn settings(&self, caller: &Guarded, mut settings: Settings) -> Result<Settings, Exception> {
         if let Some(name) = self.unread.keys().next() {
-            return Err(Refused::invalid(format!("Unsupported parameter for a DynamoDB stream: {name}")));
+            return Err(Exception::invalid(format!("Unsupported parameter for a DynamoDB stream: {name}")));
         }
-        let natural = |name: &str, value: i64, range: (i64, i64)| match (range.0..=range.1).contains(&value) {
+        let natural = |name: &str, value: i64, (min, max): (i64, i64)| match (min..=max).contains(&value) {
             true => Ok(value.unsigned_abs()),
-            false => Err(constraint(name, value, range)),
+            false => Err(constraint(name, value, min, max)),
         };
         let small = |number: u64| u32::try_from(number).unwrap_or(u32::MAX);
         if let Some(size) = self.batch_size {
@@ -322,7 +347,7 @@ impl Ask {
         if let Some(seconds) = self.maximum_record_age_in_seconds {
             let age = natural("maximumRecordAgeInSeconds", seconds, (-1, 604_800))?;
             if (0..60).contains(&seconds) {
-                return Err(Refused::invalid("MaximumRecordAgeInSeconds must be -1 or from 60 to 604800"));
+                return Err(Exception::invalid("MaximumRecordAgeInSeconds must be -1 or from 60 to 604800"));
             }
             settings.record_age_ms_max = (seconds >= 0).then_some(age * 1000);
         }
@@ -332,7 +357,7 @@ impl Ask {
         settings.bisect = self.bisect_batch_on_function_error.unwrap_or(settings.bisect);
         if let Some(types) = &self.function_response_types {
             if let Some(other) = types.iter().find(|kind| *kind != "ReportBatchItemFailures") {
-                return Err(Refused::invalid(format!("Invalid function response type: {other}")));
+                return Err(Exception::invalid(format!("Invalid function response type: {other}")));
             }
             settings.report_failures = !types.is_empty();
         }
@@ -343,15 +368,15 @@ impl Ask {
         if let Some(config) = &self.destination_config {
             settings.on_failure = destination(config)?;
         }
-        if keeps_all_parameters(node) {
+        if keeps_all_parameters(caller) {
             settings.echoed = self.echoed(settings.echoed)?;
         }
-        settings.check().map_err(|error| Refused::invalid(error.to_string()))?;
+        settings.check().map_err(|error| Exception::invalid(error.to_string()))?;
         Ok(settings)
     }
 }
 
-fn constraint(name: &str, value: i64, (min, max): (i64, i64)) -> Refused {
+fn constraint(name: &str, value: i64, min: i64, max: i64) -> Exception {
     let demand = if value < min {
         format!("Member must have value greater than or equal to {min}")
     } else {
@@ -360,23 +385,23 @@ fn constraint(name: &str, value: i64, (min, max): (i64, i64)) -> Refused {
     let message = format!(
         "1 validation error detected: Value '{value}' at '{name}' failed to satisfy constraint: {demand}"
     );
-    Refused("ValidationException", 400, message)
+    Exception("ValidationException", 400, message)
 }
 
-fn destination(config: &DestinationConfig) -> Result<Option<Destination>, Refused> {
+fn destination(config: &DestinationConfig) -> Result<Option<Destination>, Exception> {
     let of = |which: &Option<DestinationOf>| which.as_ref().and_then(|it| it.destination.clone());
     if of(&config.on_success).is_some() {
-        return Err(Refused::invalid(
+        return Err(Exception::invalid(
             "Unsupported DestinationConfig parameter for given event source mapping type.",
         ));
     }
     let Some(text) = of(&config.on_failure).filter(|text| !text.is_empty()) else { return Ok(None) };
-    Destination::parse(&text).map(Some).map_err(|error| Refused::invalid(error.to_string()))
+    Destination::parse(&text).map(Some).map_err(|error| Exception::invalid(error.to_string()))
 }
 
 /// Whether the catalog takes the parameters that version 0.2 drops. Until then all nodes drop them.
-fn keeps_all_parameters(node: &Guarded) -> bool {
-    node.catalog().format >= format::TURNS
+fn keeps_all_parameters(caller: &Guarded) -> bool {
+    caller.supports(format::TURNS)
 }
 
 /// A function as Lambda names it: by name, partial ARN or ARN, each with or without a version or an alias.
@@ -419,113 +444,105 @@ impl<'a> FunctionName<'a> {
 }
 
 /// The address of a function, and its name or ARN if it was given so.
-fn function(node: &Guarded, name: &str) -> Result<(String, Option<String>), Refused> {
+fn function(caller: &Guarded, name: &str) -> Result<(String, Option<String>), Exception> {
     if name.starts_with("http://") || name.starts_with("https://") {
         return Ok((name.to_owned(), None));
     }
-    let invalid = || Refused::invalid(format!("Invalid function name: {name}"));
+    let invalid = || Exception::invalid(format!("Invalid function name: {name}"));
     let function = FunctionName::parse(name).ok_or_else(invalid)?;
-    let Some(endpoint) = node.function_endpoint() else {
-        return Err(Refused::invalid(format!(
+    let Some(endpoint) = mappings::function_endpoint(caller) else {
+        return Err(Exception::invalid(format!(
             "Function does not exist: {name} is no address, and this node knows no endpoint of functions \
              (--function-endpoint)"
         )));
     };
-    let arn = function.arn().filter(|_| keeps_all_parameters(node));
+    let arn = function.arn().filter(|_| keeps_all_parameters(caller));
     Ok((function.address(endpoint), Some(arn.unwrap_or_else(|| function.qualified.to_owned()))))
 }
 
-async fn create(node: &Guarded, ask: Ask) -> Result<Value, Refused> {
-    let name = ask.function_name.as_deref().ok_or_else(|| Refused::invalid("FunctionName is required"))?;
-    let arn =
-        ask.event_source_arn.as_deref().ok_or_else(|| Refused::invalid("EventSourceArn is required"))?;
+async fn create(caller: &Guarded, request: MappingRequest) -> Result<Value, Exception> {
+    let name =
+        request.function_name.as_deref().ok_or_else(|| Exception::invalid("FunctionName is required"))?;
+    let arn = request
+        .event_source_arn
+        .as_deref()
+        .ok_or_else(|| Exception::invalid("EventSourceArn is required"))?;
     let stream = StreamArn::parse(arn);
     let stream = stream.ok_or_else(|| {
-        Refused::invalid(format!("Unrecognized event source, must be a DynamoDB stream: {arn}"))
+        Exception::invalid(format!("Unrecognized event source, must be a DynamoDB stream: {arn}"))
     })?;
-    let start = match ask.starting_position.as_deref() {
+    let start = match request.starting_position.as_deref() {
         Some("TRIM_HORIZON") => StartAsked::TrimHorizon,
         Some("LATEST") => StartAsked::Latest,
         Some("AT_TIMESTAMP") => {
-            return Err(Refused::invalid("Unsupported starting position for arn type: AT_TIMESTAMP"));
+            return Err(Exception::invalid("Unsupported starting position for arn type: AT_TIMESTAMP"));
         }
-        Some(other) => return Err(Refused::invalid(format!("Unknown starting position: {other}"))),
+        Some(other) => return Err(Exception::invalid(format!("Unknown starting position: {other}"))),
         None => {
-            return Err(Refused::invalid(
+            return Err(Exception::invalid(
                 "1 validation error detected: Value null at 'startingPosition' failed to satisfy constraint: Member must \
                  not be null.",
             ));
         }
     };
-    let (target, function) = function(node, name)?;
+    let (target, function) = function(caller, name)?;
     // This API has no timeout: a function has its own, and may take as long as Lambda allows.
-    let asked = StartTrigger {
+    let requested = StartTrigger {
         table: stream.table.clone(),
         only: Some(stream),
         target,
         function,
-        settings: ask.settings(node, Settings { timeout_ms: TIMEOUT_MS_MAX, ..Settings::default() })?,
-        enabled: ask.enabled.unwrap_or(true),
+        settings: request.settings(caller, Settings { timeout_ms: TIMEOUT_MS_MAX, ..Settings::default() })?,
+        enabled: request.enabled.unwrap_or(true),
         start,
-        tags: ask.tags.unwrap_or_default(),
+        tags: request.tags.unwrap_or_default(),
     };
-    let trigger = triggers::start(node, asked).await?;
-    Ok(mapping(&node.catalog(), &trigger, Some("Creating")))
+    let trigger = triggers::start(caller, requested).await?;
+    Ok(mapping_out(mappings::describe(caller, trigger), Some("Creating")))
 }
 
-async fn update(node: &Guarded, id: &str, ask: Ask) -> Result<Value, Refused> {
-    let trigger = find(node, id).await?;
-    if ask.event_source_arn.is_some() || ask.starting_position.is_some() {
-        return Err(Refused::invalid("EventSourceArn and StartingPosition cannot be changed"));
+async fn update(caller: &Guarded, id: &str, request: MappingRequest) -> Result<Value, Exception> {
+    let trigger = find(caller, id).await?;
+    if request.event_source_arn.is_some() || request.starting_position.is_some() {
+        return Err(Exception::invalid("EventSourceArn and StartingPosition cannot be changed"));
     }
-    let target = ask.function_name.as_deref().map(|name| function(node, name)).transpose()?;
-    let to = ask.settings(node, trigger.settings.clone())?;
-    let state = match ask.enabled {
+    let target = request.function_name.as_deref().map(|name| function(caller, name)).transpose()?;
+    let to = request.settings(caller, trigger.settings.clone())?;
+    let state = match request.enabled {
         Some(true) if !trigger.enabled => "Enabling",
         Some(false) if trigger.enabled => "Disabling",
         _ => "Updating",
     };
-    let updated = triggers::change(node, trigger, target, to, ask.enabled).await?;
-    Ok(mapping(&node.catalog(), &updated, Some(state)))
+    let updated = triggers::change(caller, trigger, target, to, request.enabled).await?;
+    Ok(mapping_out(mappings::describe(caller, updated), Some(state)))
 }
 
-async fn list(node: &Guarded, query: &str) -> Result<Value, Refused> {
+async fn list(caller: &Guarded, query: &str) -> Result<Value, Exception> {
     let (source, marker) = (query_parameter(query, "EventSourceArn"), query_parameter(query, "Marker"));
     let max = match query_parameter(query, "MaxItems").map(|max| max.parse::<usize>()) {
         None => LIST_MAX,
         Some(Ok(max @ 1..=10_000)) => max.min(LIST_MAX),
-        Some(_) => return Err(Refused::invalid("MaxItems must be from 1 to 10000")),
+        Some(_) => return Err(Exception::invalid("MaxItems must be from 1 to 10000")),
     };
-    node.settled().await?;
-    let catalog = node.catalog();
-    let named = match query_parameter(query, "FunctionName") {
-        None => None,
-        Some(name) => Some(function(node, &name)?.0),
-    };
-    let is_asked_for = |trigger: &&Trigger| {
-        let arn = triggers::source(&catalog, trigger).map(|(_, arn)| arn.to_string());
-        source.as_ref().is_none_or(|asked| arn.as_ref() == Some(asked))
-            && triggers::authorize_source(node, trigger).is_ok()
-            && named.as_ref().is_none_or(|asked| trigger.target == *asked)
+    let function = query_parameter(query, "FunctionName").map(|name| function(caller, &name)).transpose()?;
+    let filter = |trigger: &Trigger| {
+        function.as_ref().is_none_or(|(address, _)| trigger.target == *address)
             && marker.as_ref().is_none_or(|marker| trigger.id.to_string() > *marker)
     };
-    let found: Vec<&Trigger> = catalog.triggers.values().filter(is_asked_for).collect();
-    let page = &found[..found.len().min(max)];
-    let told =
-        futures::future::join_all(page.iter().map(|trigger| node.with_progress((*trigger).clone()))).await;
-    let mut listed = json!({
-        "EventSourceMappings": told.iter().map(|trigger| mapping(&catalog, trigger, None)).collect::<Vec<_>>(),
-    });
-    if let Some(last) = page.last().filter(|_| found.len() > page.len()) {
-        listed["NextMarker"] = last.id.to_string().into();
+    let (page, has_more) = mappings::list(caller, source.as_deref(), filter, max).await?;
+    let next = page.last().filter(|_| has_more).map(|last| last.trigger.id.to_string());
+    let page: Vec<_> = page.into_iter().map(|mapping| mapping_out(mapping, None)).collect();
+    let mut listed = json!({ "EventSourceMappings": page });
+    if let Some(next) = next {
+        listed["NextMarker"] = next.into();
     }
     Ok(listed)
 }
 
 /// A trigger as Lambda describes a mapping. `state`: the state to report while a change is under way.
-fn mapping(catalog: &Catalog, trigger: &Trigger, state: Option<&str>) -> Value {
+fn mapping_out(Mapping { trigger, source, last_result }: Mapping, state: Option<&str>) -> Value {
     let settings = &trigger.settings;
-    let source = triggers::source(catalog, trigger).map(|(_, arn)| arn.to_string());
+
     let function = match &trigger.function {
         Some(arn) if arn.starts_with("arn:") => arn.clone(),
         Some(name) => format!("{ARN}:function:{name}"),
@@ -552,7 +569,7 @@ fn mapping(catalog: &Catalog, trigger: &Trigger, state: Option<&str>) -> Value {
         "FunctionArn": function,
         "State": state.unwrap_or(steady),
         "StateTransitionReason": "User action",
-        "LastProcessingResult": triggers::last_result(catalog, trigger),
+        "LastProcessingResult": last_result,
         "LastModified": trigger.updated_ms as f64 / 1000.0,
         "BatchSize": settings.batch_size,
         "MaximumBatchingWindowInSeconds": seconds(settings.batching_window_ms),

@@ -1,9 +1,10 @@
-//! The APIs of a node: gRPC, the DynamoDB protocol and the console, on one port.
+//! The APIs of a node: gRPC, the DynamoDB protocol, Lambda's event source mappings and the console, on one port.
 
 #![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
+mod aws;
 pub mod console;
-pub mod dynamodb;
-pub mod grpc;
-pub mod lambda;
+mod dynamodb;
+mod grpc;
+mod lambda;
 pub mod server;

@@ -1,8 +1,9 @@
-//! Assembles a running node: the node, its feeds and its faces, on one port. `serve`, `demo` and the simulator all
+//! Assembles a running node: the node, its feeds and its APIs, on one port. `serve`, `demo` and the simulator all
 //! start it here.
 //!
 //! - Connections and requests are limited in number, size and time (`connections`, `deadline`).
 //! - Every request is authenticated before it is routed (`access`). [`OPEN`] lists what needs no key.
+//! - `/` serves the DynamoDB protocol and the JSON calls (`endpoint`).
 //! - `/ready`, `/health` and `/metrics` (`probes`) and the console are HTTP on that port. gRPC's health service says
 //!   what `/ready` says (`grpc_health`).
 
@@ -10,6 +11,7 @@ mod access;
 mod catch_up;
 mod connections;
 mod deadline;
+mod endpoint;
 mod grpc_health;
 mod probes;
 
@@ -25,7 +27,7 @@ use watertable_engine::{
     runtime::Environment,
 };
 
-use crate::{console, dynamodb, grpc, lambda};
+use crate::{console, grpc, lambda};
 
 /// Starts a node that serves clients and other nodes.
 pub fn start(settings: Settings, environment: Environment) -> BoxFuture<'static, Result<Node, StartError>> {
@@ -38,14 +40,14 @@ async fn run(settings: Settings, environment: Environment) -> Result<Node, Start
     controller::start(&node, timing);
     let feeds = Feeds::start(node.clone());
     let services = grpc::routes();
-    let own = grpc::Json::new(services.clone());
+    let json = grpc::Json::new(services.clone());
     let probes = Arc::new(probes::Probes::new(feeds.clone()));
     let services = services.add_service(grpc_health::start(&node, probes.clone()));
     let services = services.add_service(node.peer_service()).into_axum_router();
     let router = probes::routes(services, probes).merge(console::routes());
     let guard = Guard::start(feeds);
-    let dynamodb = dynamodb::Endpoint { node: guard.clone(), own };
-    let router = dynamodb.clone().routes(lambda::routes(router, guard.clone()));
-    node.spawn("server", connections::run(connections, connections::Port::new(guard, dynamodb, router)));
+    let endpoint = endpoint::Endpoint { guard: guard.clone(), json };
+    let router = endpoint.clone().routes(lambda::routes(router, guard));
+    node.spawn("server", connections::run(connections, connections::Port::new(endpoint, router)));
     Ok(node)
 }

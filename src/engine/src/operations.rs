@@ -1,12 +1,12 @@
 //! The operations that clients can call on a node, whatever protocol they use.
 //!
 //! This module parses names, checks limits and takes keys from items, then calls the node. `parameters` turns expressions
-//! and legacy parameters into what partitions evaluate, for all operations. The faces (`grpc`, `dynamodb`) decode
-//! requests and encode answers.
+//! and legacy parameters into what partitions evaluate, for all operations. The APIs (`grpc`, `dynamodb`,
+//! `lambda`) decode requests and encode responses.
 //!
 //! - Each operation authorizes what it uses (`guard`) before it changes or reveals anything.
 //! - Nothing here decides semantics: `partition` defines what a write means, `node` where it goes.
-//! - Items are not decoded on their way out: a face splices the stored bytes into its answer.
+//! - Items are not decoded on their way out: an API splices the stored bytes into its response.
 //!
 //! Deliberately absent: state, and retries (the router repeats what is safe; the client decides about the rest).
 
@@ -15,12 +15,15 @@
 
 pub mod access;
 pub mod batch;
+pub mod capacity;
+pub mod cluster;
 pub mod collections;
 pub mod consumers;
 mod coordinator;
 pub mod files;
 pub mod indexes;
 pub mod items;
+pub mod mappings;
 pub mod parameters;
 pub mod policies;
 pub mod query;
@@ -29,6 +32,17 @@ mod source;
 pub mod statements;
 pub mod streams;
 pub mod tables;
+mod target;
 pub mod transactions;
 pub mod triggers;
-mod usage;
+
+use crate::node::Error;
+
+fn invalid(message: impl Into<String>) -> Error {
+    Error::Invalid(message.into())
+}
+
+/// The error for a case that earlier checks rule out.
+fn bug(cause: &'static str) -> Error {
+    Error::internal("an operation reached an impossible state", &cause)
+}

@@ -97,7 +97,7 @@ COMMON = {
     "UnrecognizedClientException",
     "ValidationException",
 }
-TABLE_OF_ERRORS = [pathlib.Path(__file__).parents[3] / "src" / name for name in ("dynamodb/error.rs", "access/signature.rs")]
+TABLE_OF_ERRORS = [pathlib.Path(__file__).parents[3] / "src" / name for name in ("apis/src/aws/error.rs", "core/src/access/signature.rs")]
 
 
 def answered_errors():

@@ -1,12 +1,10 @@
-//! The operations of the DynamoDB protocol, by `X-Amz-Target`. An operation that is not in the list gets DynamoDB's
-//! answer to an unknown operation.
+//! The operations of the DynamoDB protocol, by `X-Amz-Target`.
 
 use futures::future::BoxFuture;
 use watertable_core::model::id::CallId;
 use watertable_engine::{guard::Guarded, node::Error};
 
 use super::{
-    error::Fault,
     files, items, json, policies,
     shape::{
         At, Checked,
@@ -14,7 +12,7 @@ use super::{
     },
     statements, streams, tables, tags, transactions,
 };
-use crate::grpc;
+use crate::aws::error::Fault;
 
 const TABLES: &str = "DynamoDB_20120810";
 const STREAMS: &str = "DynamoDBStreams_20120810";
@@ -38,62 +36,41 @@ macro_rules! operations {
         all others: $(($service:ident, $operation:literal, $wording:ident) => $run:path,)*
     ) => {
         /// Whether a target names an operation.
-        pub(super) fn exists(target: &str) -> bool {
-            match split(target) {
-                (TABLES, "DescribeEndpoints") => true,
-                known => {
-                    NAMES.contains(&known)
-                        || grpc::operation(target).is_some()
-                        || grpc::deprecated::replacement(target).is_some()
-                }
-            }
+        pub fn exists(target: &str) -> bool {
+            const NAMES: &[(&str, &str)] =
+                &[$(($write_service, $write),)* $(($whole_service, $whole),)* $(($service, $operation),)*];
+            split(target) == (TABLES, "DescribeEndpoints") || NAMES.contains(&split(target))
         }
 
-        /// The operations of the list: service and name. `DescribeEndpoints` and Watertable's own operations are
-        /// not in it.
-        pub(super) const NAMES: &[(&str, &str)] =
-            &[$(($write_service, $write),)* $(($whole_service, $whole),)* $(($service, $operation),)*];
-
-        /// Runs an operation; returns the body of the answer. `host`: the address at which the client reached this
-        /// node. `call`: the id of the call and the number of the attempt, if the client marks attempts that belong
-        /// together.
-        pub(super) fn run<'a>(
-            (node, own): (&'a Guarded, &'a grpc::Json),
+        /// Executes an operation, if the target names one; returns the body of the response.
+        /// `host`: the address at which the client reached this node.
+        /// `call`: the id of the call and the number of the attempt, if the client marks attempts that belong together.
+        pub fn execute<'a>(
+            caller: &'a Guarded,
             target: &'a str,
-            (host, call): (&'a str, Option<(CallId, u32)>),
+            host: &'a str,
+            call: Option<(CallId, u32)>,
             body: &'a [u8],
-        ) -> BoxFuture<'a, Result<Vec<u8>, Fault>> {
-            match split(target) {
+        ) -> Option<BoxFuture<'a, Result<Vec<u8>, Fault>>> {
+            Some(match split(target) {
                 $(($write_service, $write) => Box::pin(async move {
                     let call = call.map(|(id, _)| id);
-                    $run_write(node, request(body, Wording::$write_wording)?, call).await
+                    $run_write(caller, request(body, Wording::$write_wording)?, call).await
                 }),)*
                 $(($whole_service, $whole) => Box::pin(async move {
-                    $run_whole(node, request(body, Wording::$whole_wording)?, call).await
+                    $run_whole(caller, request(body, Wording::$whole_wording)?, call).await
                 }),)*
                 $(($service, $operation) => Box::pin(async move {
-                    $run(node, request(body, Wording::$wording)?).await
+                    $run(caller, request(body, Wording::$wording)?).await
                 }),)*
                 (TABLES, "DescribeEndpoints") => Box::pin(async move {
                     json::parse::<super::requests::Nothing>(body)?;
                     tables::endpoints(host)
                 }),
-                _ => Box::pin(async move {
-                    match grpc::operation(target) {
-                        Some(operation) => Ok(own.call(node, &operation, body).await?),
-                        None => grpc::deprecated::call(own, node, target, body)
-                            .await?
-                            .ok_or_else(|| Fault::UnknownOperation(target.to_owned())),
-                    }
-                }),
-            }
+                _ => return None,
+            })
         }
     };
-}
-
-/// The name by which the guard knows the operation of a target.
-pub(super) fn operation_name(target: &str) -> &str {
-    grpc::deprecated::replacement(target).unwrap_or_else(|| target.rsplit('.').next().unwrap_or_default())
 }
 
 fn split(target: &str) -> (&str, &str) {
@@ -101,8 +78,17 @@ fn split(target: &str) -> (&str, &str) {
 }
 
 /// Checks that a body is JSON. This fault is reported before any fault of operation or signature.
-pub(super) fn check_json(body: &[u8]) -> Result<(), Fault> {
-    json::parse::<super::requests::Nothing>(body).map(|_| ()).map_err(Fault::Body)
+pub fn check_json(body: &[u8]) -> Result<(), Fault> {
+    json::parse::<super::requests::Nothing>(body).map(drop).map_err(Fault::from)
+}
+
+impl From<json::Fault> for Fault {
+    fn from(fault: json::Fault) -> Self {
+        match fault {
+            json::Fault::Syntax => Self::Serialization(None),
+            json::Fault::Kind(message) => Self::Serialization(Some(message)),
+        }
+    }
 }
 
 operations! {
@@ -115,7 +101,7 @@ operations! {
     (TABLES, "UpdateItem", UpdateItem) => items::update,
 
     transactions of writes:
-    (TABLES, "ExecuteTransaction", Transaction) => statements::execute_together,
+    (TABLES, "ExecuteTransaction", Transaction) => statements::execute_transaction,
     (TABLES, "TransactWriteItems", Transaction) => transactions::write,
 
     all others:

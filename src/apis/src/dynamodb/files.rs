@@ -10,7 +10,7 @@ use watertable_engine::{
 };
 
 use super::{
-    items::{Answer, answer},
+    items::{Response, respond},
     json::{Boolean, List, Long, Text},
     shape::{given, structure},
 };
@@ -34,15 +34,15 @@ structure! { ReadFile {
     keep_spaces: "KeepSpaces" optional Boolean,
 }}
 
-pub(super) async fn read(node: &Guarded, mut request: ReadFile) -> Answer {
+pub(super) async fn read(caller: &Guarded, mut request: ReadFile) -> Response {
     let content = STANDARD.decode(given(request.content.take()).0);
     let content = content.map_err(|_| Error::Invalid("Content is not base64".to_owned()))?;
     let (name, start) =
         (given(request.name.take()).0, request.start.take().map_or(0, |start| start.0.max(0)));
     let options = options(request, name.len()).map_err(Error::Invalid)?;
-    let page = files::read(node, Source::of_bytes(&name, content.into()), options, start as u64).await?;
+    let page = files::read(caller, Source::of_bytes(&name, content.into()), options, start as u64).await?;
     let write = async move {
-        answer(|object| {
+        respond(|object| {
             object.objects("Columns", &page.columns, |object, column| {
                 object.text("Name", &column.name);
                 object.text("Type", column.kind.name());
@@ -63,7 +63,7 @@ pub(super) async fn read(node: &Guarded, mut request: ReadFile) -> Answer {
             })
         })
     };
-    node.aside(write).await?
+    caller.aside(write).await?
 }
 
 fn options(request: ReadFile, name_bytes: usize) -> Result<Options, String> {

@@ -12,7 +12,7 @@ use watertable_core::{
 use watertable_engine::{
     node::Error,
     operations::{
-        indexes::{Asked, Definitions, Elements, check_added, check_all, key_attributes},
+        indexes::{Definitions, Elements, IndexSpec, ProjectionSpec, check_added, check_all, key_attributes},
         tables::{IndexChange, IndexChanges},
     },
 };
@@ -25,7 +25,7 @@ use super::{
         LocalSecondaryIndex, Projection, UpdateGlobalSecondaryIndexAction,
     },
     shape::given,
-    tables::{invalid, wrong},
+    tables::{invalid, invalid_parameter},
     warm,
 };
 
@@ -49,9 +49,9 @@ fn definitions(definitions: List<AttributeDefinition>) -> Result<Definitions, Er
     Ok(kinds)
 }
 
-fn local(index: LocalSecondaryIndex) -> Asked {
+fn local(index: LocalSecondaryIndex) -> IndexSpec {
     let (name, keys) = (given(index.name).0.0, elements(given(index.key_schema).0.0));
-    Asked {
+    IndexSpec {
         name,
         keys,
         projection: projection(index.projection),
@@ -61,25 +61,28 @@ fn local(index: LocalSecondaryIndex) -> Asked {
 }
 
 /// `is_provisioned`: whether the table has provisioned throughput.
-fn global(index: GlobalSecondaryIndex, is_provisioned: bool) -> Asked {
+fn global(index: GlobalSecondaryIndex, is_provisioned: bool) -> IndexSpec {
     let (name, keys) = (given(index.name).0.0, elements(given(index.key_schema).0.0));
     let throughput = match (index.throughput, is_provisioned) {
         (Some(booked), true) => throughput(booked).map(Some),
-        (None, true) => Err(wrong(&format!("ProvisionedThroughput is not specified for index: {name}"))),
-        (Some(_), false) => Err(wrong(&format!(
+        (None, true) => {
+            Err(invalid_parameter(&format!("ProvisionedThroughput is not specified for index: {name}")))
+        }
+        (Some(_), false) => Err(invalid_parameter(&format!(
             "ProvisionedThroughput should not be specified for index: {name} when BillingMode is PAY_PER_REQUEST"
         ))),
         (None, false) => Ok(None),
     };
     let throughput = throughput.and_then(|throughput| {
-        let warm =
-            index.warm_throughput.map(|asked| warm::initial(&asked, throughput, &format!("index {name}")));
+        let warm = index
+            .warm_throughput
+            .map(|requested| warm::initial(&requested, throughput, &format!("index {name}")));
         Ok((
             throughput,
             IndexCapacity { on_demand: maximum(index.on_demand_throughput), warm: warm.transpose()? },
         ))
     });
-    Asked { name, keys, projection: projection(index.projection), throughput, is_local: false }
+    IndexSpec { name, keys, projection: projection(index.projection), throughput, is_local: false }
 }
 
 /// Checks the number of attributes in a key.
@@ -98,17 +101,18 @@ fn check_length(keys: &Elements, max: usize) -> Result<(), Error> {
     )))
 }
 
-fn projection(projection: Option<Projection>) -> (Option<String>, Option<Vec<String>>) {
+fn projection(projection: Option<Projection>) -> ProjectionSpec {
     let Projection { kind, names } = given(projection);
     let names = names.map(|names| names.0.0.into_iter().map(|name| name.0.0).collect());
-    (kind.map(|kind| kind.0.0), names)
+    ProjectionSpec { kind: kind.map(|kind| kind.0.0), names }
 }
 
 /// Checks the keys and indexes of a new table. `is_provisioned`: whether the table has provisioned throughput.
 pub(super) fn of_new_table(
     defined: Option<List<AttributeDefinition>>,
     schema: Option<Vec<KeySchemaElement>>,
-    (locals, globals): (Option<List<LocalSecondaryIndex>>, Option<List<GlobalSecondaryIndex>>),
+    locals: Option<List<LocalSecondaryIndex>>,
+    globals: Option<List<GlobalSecondaryIndex>>,
     is_provisioned: bool,
 ) -> Result<(KeySchema, Vec<NewIndex>), Error> {
     let missing = |member| {
@@ -125,17 +129,17 @@ pub(super) fn of_new_table(
     check_roles(&schema)?;
     let empty_local = locals.as_ref().is_some_and(|list| list.0.is_empty());
     let empty_global = globals.as_ref().is_some_and(|list| list.0.is_empty());
-    let mut asked: Vec<Asked> = locals.into_iter().flat_map(|list| list.0).map(local).collect();
-    asked.extend(globals.into_iter().flat_map(|list| list.0).map(|index| global(index, is_provisioned)));
-    asked.iter().try_for_each(|index| check_length(&index.keys, if index.is_local { 2 } else { 8 }))?;
+    let mut requested: Vec<IndexSpec> = locals.into_iter().flat_map(|list| list.0).map(local).collect();
+    requested.extend(globals.into_iter().flat_map(|list| list.0).map(|index| global(index, is_provisioned)));
+    requested.iter().try_for_each(|index| check_length(&index.keys, if index.is_local { 2 } else { 8 }))?;
     let keys: Vec<&Elements> =
-        std::iter::once(&schema).chain(asked.iter().map(|index| &index.keys)).collect();
+        std::iter::once(&schema).chain(requested.iter().map(|index| &index.keys)).collect();
     check_defined(&defined, &keys)?;
     check_used(&defined, &keys)?;
     for (kind, is_empty) in [("LocalSecondaryIndexes", empty_local), ("GlobalSecondaryIndexes", empty_global)]
     {
         if is_empty {
-            return Err(wrong(&format!("List of {kind} is empty")));
+            return Err(invalid_parameter(&format!("List of {kind} is empty")));
         }
     }
     let key = |name: &str| -> Result<KeyAttribute, Error> {
@@ -143,7 +147,7 @@ pub(super) fn of_new_table(
     };
     let sort = schema.get(1).map(|(name, _)| key(name)).transpose()?;
     let table = KeySchema { partition: key(&schema[0].0)?, sort };
-    let indexes = check_all(asked, &table, &defined)?;
+    let indexes = check_all(requested, &table, &defined)?;
     Ok((table, indexes))
 }
 
@@ -170,7 +174,7 @@ fn check_defined(defined: &Definitions, keys: &[&Elements]) -> Result<(), Error>
     let Some(keys) = keys.iter().find(is_undefined) else { return Ok(()) };
     let keys: Vec<&str> = keys.iter().map(|(name, _)| name.as_str()).collect();
     let defined: Vec<&str> = defined.keys().map(String::as_str).collect();
-    Err(wrong(&format!(
+    Err(invalid_parameter(&format!(
         "Some index key attributes are not defined in AttributeDefinitions. Keys: [{}], AttributeDefinitions: [{}]",
         keys.join(", "),
         defined.join(", ")
@@ -184,14 +188,14 @@ fn check_used(defined: &Definitions, keys: &[&Elements]) -> Result<(), Error> {
         return Ok(());
     }
     if keys.len() == 1 {
-        return Err(wrong(
+        return Err(invalid_parameter(
             "Number of attributes in KeySchema does not exactly match number of attributes defined in \
              AttributeDefinitions",
         ));
     }
     let defined: Vec<&str> = defined.keys().map(String::as_str).collect();
     let used: Vec<&str> = used.into_iter().collect();
-    Err(wrong(&format!(
+    Err(invalid_parameter(&format!(
         "Some AttributeDefinitions are not used. AttributeDefinitions: [{}], keys used: [{}]",
         defined.join(", "),
         used.join(", ")
@@ -207,7 +211,8 @@ pub(super) fn is_change(update: &UpdateGlobalSecondaryIndexAction) -> bool {
 pub(super) fn of_update(
     updates: Vec<GlobalSecondaryIndexUpdate>,
     defined: Option<List<AttributeDefinition>>,
-    (table, billing): (&Table, Billing),
+    table: &Table,
+    billing: Billing,
 ) -> Result<IndexChanges, Error> {
     let is_provisioned = billing != Billing::OnDemand;
     let (mut changes, mut all) = (Vec::new(), IndexChanges::default());
@@ -216,26 +221,28 @@ pub(super) fn of_update(
     for update in updates {
         let name = changed(&update)?;
         if !names.insert(name.clone()) {
-            return Err(wrong(&format!(
+            return Err(invalid_parameter(&format!(
                 "Only one global secondary index update per index is allowed simultaneously. Index: {name}"
             )));
         }
         let GlobalSecondaryIndexUpdate { create, update, .. } = update;
         if let Some(create) = create {
             if is_provisioned && create.throughput.is_none() {
-                return Err(wrong(&format!(
+                return Err(invalid_parameter(&format!(
                     "Both ReadCapacityUnits and WriteCapacityUnits must be specified for index: {name}"
                 )));
             }
             let index = global(create, is_provisioned);
             let Some(defined) = defined.clone() else {
-                return Err(wrong(&format!("AttributeDefinitions is not specified for index: {name}")));
+                return Err(invalid_parameter(&format!(
+                    "AttributeDefinitions is not specified for index: {name}"
+                )));
             };
             check_defined(&defined, &[&index.keys])?;
             let index = check_added(index, table, defined)?;
             changes.push(IndexChange::Create(Box::new(index)));
         } else if let Some(update) = update {
-            take_capacity(update, (&name, table, is_provisioned), &mut all)?;
+            take_capacity(update, &name, table, is_provisioned, &mut all)?;
         } else {
             changes.push(IndexChange::Delete(name));
         }
@@ -254,14 +261,14 @@ pub(super) fn of_update(
 fn changed(update: &GlobalSecondaryIndexUpdate) -> Result<String, Error> {
     let GlobalSecondaryIndexUpdate { create, update, delete } = update;
     match (create, update, delete) {
-        (None, None, None) => Err(wrong(
+        (None, None, None) => Err(invalid_parameter(
             "One of GlobalSecondaryIndexUpdate.Update, GlobalSecondaryIndexUpdate.Create, \
              GlobalSecondaryIndexUpdate.Delete must not be null",
         )),
         (Some(create), None, None) => Ok(given(create.name.as_ref()).0.0.clone()),
         (None, Some(update), None) => Ok(given(update.name.as_ref()).0.0.clone()),
         (None, None, Some(delete)) => Ok(given(delete.name.as_ref()).0.0.clone()),
-        _ => Err(wrong(
+        _ => Err(invalid_parameter(
             "Only one global secondary index action is allowed per GlobalSecondaryIndexUpdate object",
         )),
     }
@@ -270,24 +277,26 @@ fn changed(update: &GlobalSecondaryIndexUpdate) -> Result<String, Error> {
 /// Adds the new capacities of an index.
 fn take_capacity(
     update: UpdateGlobalSecondaryIndexAction,
-    (name, table, is_provisioned): (&str, &Table, bool),
+    name: &str,
+    table: &Table,
+    is_provisioned: bool,
     all: &mut IndexChanges,
 ) -> Result<(), Error> {
     if table.indexes.get(name).is_some_and(|index| matches!(index.place, Place::Local(_))) {
         return Err(invalid(format!("Cannot update an index that is not a GlobalSecondaryIndex: {name}")));
     }
-    if let Some(asked) = update.throughput {
+    if let Some(requested) = update.throughput {
         if !is_provisioned {
-            return Err(wrong(&format!(
+            return Err(invalid_parameter(&format!(
                 "The only Updates for index: {name} when TableThroughputMode is PAY_PER_REQUEST can be to \
                  OnDemandThroughput, WarmThroughput"
             )));
         }
-        all.throughput.insert(name.to_owned(), throughput(asked)?);
+        all.throughput.insert(name.to_owned(), throughput(requested)?);
     }
     // A missing index is reported later.
     let current = table.indexes.get(name).map(|index| warm::current(index.capacity.warm, index.throughput));
-    let raised = |asked| warm::raised(&asked, current.unwrap_or_default(), &format!("index {name}"));
+    let raised = |requested| warm::raised(&requested, current.unwrap_or_default(), &format!("index {name}"));
     let warm = update.warm_throughput.map(raised).transpose()?;
     let capacity = IndexCapacity { on_demand: maximum(update.on_demand_throughput), warm };
     if capacity != IndexCapacity::default() {
@@ -302,12 +311,14 @@ pub(super) fn check_all_booked(updates: &[GlobalSecondaryIndexUpdate], table: &T
     let booked = booked.filter(|update| update.throughput.is_some());
     let booked: BTreeSet<&str> = booked.map(|update| given(update.name.as_ref()).0.0.as_str()).collect();
     match table.indexes_in_order(false).iter().find(|(name, _)| !booked.contains(name)) {
-        Some((name, _)) => Err(wrong(&format!("ProvisionedThroughput must be specified for index: {name}"))),
+        Some((name, _)) => {
+            Err(invalid_parameter(&format!("ProvisionedThroughput must be specified for index: {name}")))
+        }
         None => Ok(()),
     }
 }
 
-// ---- answers
+// ---- responses
 
 pub(super) fn definitions_out(object: &mut Object<'_>, table: &Table) -> Result<(), Corrupt> {
     let keys: BTreeMap<&AttributeName, KeyType> =
@@ -325,7 +336,7 @@ pub(super) type Sizes = BTreeMap<String, Size>;
 /// The `IndexStatus` of the indexes that a call is changing, by name.
 pub(super) type Changing = BTreeMap<String, &'static str>;
 
-/// A table as the answer to a change of its indexes shows it. Here the change is done by then, but DynamoDB has only begun.
+/// A table as the response to a change of its indexes shows it. Here the change is done by then, but DynamoDB has only begun.
 pub(super) fn just_begun(before: Table, mut after: Table) -> (Table, TableStatus, Changing) {
     let is_same = before.indexes.len() == after.indexes.len();
     let mut changing = Changing::new();
@@ -348,7 +359,8 @@ pub(super) fn just_begun(before: Table, mut after: Table) -> (Table, TableStatus
 pub(super) fn indexes_out(
     object: &mut Object<'_>,
     table: &Table,
-    (sizes, status): (&Sizes, TableStatus),
+    sizes: &Sizes,
+    status: TableStatus,
     changing: &Changing,
 ) -> Result<(), Corrupt> {
     for (member, is_local) in [("LocalSecondaryIndexes", true), ("GlobalSecondaryIndexes", false)] {
@@ -413,5 +425,5 @@ fn status_out(
         units_out(object, booked, ["ReadCapacityUnits", "WriteCapacityUnits"]);
         Ok(())
     })?;
-    capacity_out(object, (index.capacity.on_demand, index.capacity.warm), index.throughput)
+    capacity_out(object, index.capacity.on_demand, index.capacity.warm, index.throughput)
 }

@@ -13,16 +13,16 @@ use watertable_engine::{
     node::Error,
     operations::{
         batch,
+        capacity::{ConsumedCapacity, ReturnCapacity},
         collections::{self, Collection},
-        items::{self, WriteAsk, Written},
-        parameters::{self, Consumed, Counting, Parameters},
-        query::{self, PageAsk, Showing},
+        items::{self, WriteOptions, WriteOutput},
+        parameters::{self, Parameters},
+        query::{self, PageOptions, Selection},
         tables,
     },
 };
 
 use super::{
-    error::Fault,
     json::{Attributes, Boolean, List, Map, Text, Value},
     requests::{
         AttributeValueUpdate, BatchGetItem, BatchWriteItem, Condition, DeleteItem, ExpectedAttributeValue,
@@ -35,14 +35,15 @@ use super::{
         violations::{Violations, envelope, enveloped},
     },
 };
+use crate::aws::error::Fault;
 
-pub(super) type Answer = Result<Vec<u8>, Fault>;
+pub(super) type Response = Result<Vec<u8>, Fault>;
 
-/// Builds an answer: one JSON object.
-pub(super) fn answer(write: impl FnOnce(&mut Object<'_>) -> Result<(), Corrupt>) -> Answer {
+/// Builds a response: one JSON object.
+pub(super) fn respond(write: impl FnOnce(&mut Object<'_>) -> Result<(), Corrupt>) -> Response {
     let mut out = Vec::with_capacity(256);
     let mut object = Object::begin(&mut out);
-    write(&mut object).map_err(|error| Error::internal("a stored thing does not decode", &error))?;
+    write(&mut object).map_err(|error| Error::internal("stored data does not decode", &error))?;
     object.end();
     Ok(out)
 }
@@ -132,27 +133,27 @@ fn returns(word: &str) -> Returns {
     }
 }
 
-pub(super) fn counting(word: &str) -> Counting {
+pub(super) fn return_capacity(word: &str) -> ReturnCapacity {
     match word {
-        "TOTAL" => Counting::Total,
-        "INDEXES" => Counting::Indexes,
-        _ => Counting::None,
+        "TOTAL" => ReturnCapacity::Total,
+        "INDEXES" => ReturnCapacity::Indexes,
+        _ => ReturnCapacity::None,
     }
 }
 
-fn showing(word: &str) -> Showing {
+fn selection(word: &str) -> Selection {
     match word {
-        "ALL_ATTRIBUTES" => Showing::All,
-        "ALL_PROJECTED_ATTRIBUTES" => Showing::AllProjected,
-        "SPECIFIC_ATTRIBUTES" => Showing::Specific,
-        "COUNT" => Showing::Count,
-        _ => Showing::Default,
+        "ALL_ATTRIBUTES" => Selection::All,
+        "ALL_PROJECTED_ATTRIBUTES" => Selection::AllProjected,
+        "SPECIFIC_ATTRIBUTES" => Selection::Specific,
+        "COUNT" => Selection::Count,
+        _ => Selection::Default,
     }
 }
 
 /// The word for `Select`, if DynamoDB does not know it.
 fn unknown(select: Option<Shaped<Select>>) -> Option<String> {
-    owned(select).filter(|word| showing(word) == Showing::Default)
+    owned(select).filter(|word| selection(word) == Selection::Default)
 }
 
 fn start_key(start: Option<Attributes>) -> Result<Option<Item>, Fault> {
@@ -169,9 +170,9 @@ pub(super) fn small<S: Shape<Value = super::json::Integer>>(number: &Option<Shap
     number.as_ref().map(|number| u32::try_from(number.0.0).unwrap_or(u32::MAX))
 }
 
-// ---- answers
+// ---- responses
 
-fn consumed_out(consumed: &Consumed, object: &mut Object<'_>) -> Result<(), Corrupt> {
+fn consumed_out(consumed: &ConsumedCapacity, object: &mut Object<'_>) -> Result<(), Corrupt> {
     let units_out = |object: &mut Object<'_>, units: Units| {
         object.double("CapacityUnits", units.as_f64());
         if let Some(is_write) = consumed.is_write {
@@ -196,12 +197,15 @@ fn consumed_out(consumed: &Consumed, object: &mut Object<'_>) -> Result<(), Corr
     Ok(())
 }
 
-pub(super) fn one_consumed(consumed: Option<&Consumed>, object: &mut Object<'_>) -> Result<(), Corrupt> {
+pub(super) fn one_consumed(
+    consumed: Option<&ConsumedCapacity>,
+    object: &mut Object<'_>,
+) -> Result<(), Corrupt> {
     let Some(consumed) = consumed else { return Ok(()) };
     object.object("ConsumedCapacity", |object| consumed_out(consumed, object))
 }
 
-pub(super) fn all_consumed(consumed: &[Consumed], object: &mut Object<'_>) -> Result<(), Corrupt> {
+pub(super) fn all_consumed(consumed: &[ConsumedCapacity], object: &mut Object<'_>) -> Result<(), Corrupt> {
     if consumed.is_empty() {
         return Ok(());
     }
@@ -209,8 +213,8 @@ pub(super) fn all_consumed(consumed: &[Consumed], object: &mut Object<'_>) -> Re
 }
 
 /// The capacity consumed in each table.
-pub(super) fn summed(all: Vec<Consumed>) -> Vec<Consumed> {
-    let mut sums: BTreeMap<String, Consumed> = BTreeMap::new();
+pub(super) fn summed(all: Vec<ConsumedCapacity>) -> Vec<ConsumedCapacity> {
+    let mut sums: BTreeMap<String, ConsumedCapacity> = BTreeMap::new();
     for consumed in all {
         match sums.get_mut(&consumed.table) {
             Some(sum) => sum.add(consumed),
@@ -228,10 +232,10 @@ pub(super) fn collection_out(collection: &Collection, object: &mut Object<'_>) -
 }
 
 /// `item`: the item that was written, or its key, encoded, if the client asks for the size of its collection.
-async fn written_out(node: &Guarded, table: &str, written: Written, item: Option<Bytes>) -> Answer {
+async fn written_out(caller: &Guarded, table: &str, written: WriteOutput, item: Option<Bytes>) -> Response {
     let collections =
-        collections::of_written(node, item.map(|item| (table, item)).into_iter().collect()).await;
-    answer(|object| {
+        collections::of_written(caller, item.map(|item| (table, item)).into_iter().collect()).await;
+    respond(|object| {
         if let Some(attributes) = &written.attributes {
             object.item("Attributes", attributes)?;
         }
@@ -246,8 +250,8 @@ async fn written_out(node: &Guarded, table: &str, written: Written, item: Option
 }
 
 /// The options of a write. `$parameter`: parameters that only one operation has.
-macro_rules! write_ask {
-    ($node:ident, $request:ident, $call:ident $(, $parameter:ident: $value:expr)*) => {{
+macro_rules! write_options {
+    ($caller:ident, $request:ident, $call:ident $(, $parameter:ident: $value:expr)*) => {{
         let parameters = Parameters {
             condition: text($request.condition),
             names: names($request.names),
@@ -257,11 +261,11 @@ macro_rules! write_ask {
             $($parameter: $value,)*
             ..Parameters::default()
         };
-        WriteAsk {
-            parsed: parameters::parse(parameters.given(), $node)?,
+        WriteOptions {
+            parsed: parameters::parse(parameters.given(), $caller)?,
             returns: returns(word(&$request.returns)),
             shows_rejected: word(&$request.shows_rejected) == "ALL_OLD",
-            counting: counting(word(&$request.counting)),
+            return_capacity: return_capacity(word(&$request.return_capacity)),
             call: $call,
         }
     }};
@@ -274,44 +278,46 @@ fn read<T>(write: impl FnOnce() -> Result<T, Fault>) -> Result<T, Fault> {
     write().map_err(enveloped)
 }
 
-pub(super) async fn put(node: &Guarded, request: PutItem, call: Option<CallId>) -> Answer {
+pub(super) async fn put(caller: &Guarded, request: PutItem, call: Option<CallId>) -> Response {
     let table = given(request.table_name).0.0;
-    items::admit(node, Verb::Put, &table, None).await?;
-    let (item, ask) =
-        read(|| Ok((given(request.item).0?, write_ask!(node, request, call).old_or_nothing()?)))?;
+    items::admit(caller, Verb::Put, &table, None).await?;
+    let (item, options) =
+        read(|| Ok((given(request.item).0?, write_options!(caller, request, call).old_or_nothing()?)))?;
     let shown = (word(&request.metrics) == "SIZE").then(|| item.bytes().clone());
-    let written = items::put(node, &table, &item, ask).await?;
-    written_out(node, &table, written, shown).await
+    let written = items::put(caller, &table, &item, options).await?;
+    written_out(caller, &table, written, shown).await
 }
 
-pub(super) async fn delete(node: &Guarded, request: DeleteItem, call: Option<CallId>) -> Answer {
+pub(super) async fn delete(caller: &Guarded, request: DeleteItem, call: Option<CallId>) -> Response {
     let table = given(request.table_name).0.0;
-    items::admit(node, Verb::Delete, &table, None).await?;
-    let (key, ask) =
-        read(|| Ok((given(request.key).key()?, write_ask!(node, request, call).old_or_nothing()?)))?;
-    let written = items::delete(node, &table, &key, ask).await?;
-    written_out(node, &table, written, (word(&request.metrics) == "SIZE").then(|| codec::encoded(&key))).await
+    items::admit(caller, Verb::Delete, &table, None).await?;
+    let (key, options) =
+        read(|| Ok((given(request.key).key()?, write_options!(caller, request, call).old_or_nothing()?)))?;
+    let written = items::delete(caller, &table, &key, options).await?;
+    written_out(caller, &table, written, (word(&request.metrics) == "SIZE").then(|| codec::encoded(&key)))
+        .await
 }
 
-pub(super) async fn update(node: &Guarded, request: UpdateItem, call: Option<CallId>) -> Answer {
+pub(super) async fn update(caller: &Guarded, request: UpdateItem, call: Option<CallId>) -> Response {
     let table = given(request.table_name).0.0;
-    items::admit(node, Verb::Update, &table, None).await?;
-    let (key, ask) = read(|| {
+    items::admit(caller, Verb::Update, &table, None).await?;
+    let (key, options) = read(|| {
         let key = given(request.key).key()?;
-        let ask = write_ask!(
-            node,
+        let options = write_options!(
+            caller,
             request,
             call,
             update: text(request.update),
             attribute_updates: by_attribute(request.updates, attribute_update)?
         );
-        Ok((key, ask))
+        Ok((key, options))
     })?;
-    let written = items::update(node, &table, &key, ask).await?;
-    written_out(node, &table, written, (word(&request.metrics) == "SIZE").then(|| codec::encoded(&key))).await
+    let written = items::update(caller, &table, &key, options).await?;
+    written_out(caller, &table, written, (word(&request.metrics) == "SIZE").then(|| codec::encoded(&key)))
+        .await
 }
 
-pub(super) async fn get(node: &Guarded, request: GetItem) -> Answer {
+pub(super) async fn get(caller: &Guarded, request: GetItem) -> Response {
     let (table, key) = (given(request.table_name).0.0, given(request.key).key()?);
     let parameters = Parameters {
         projection: text(request.projection),
@@ -320,31 +326,32 @@ pub(super) async fn get(node: &Guarded, request: GetItem) -> Answer {
         ..Parameters::default()
     }
     .given();
-    let ask = (parameters, counting(word(&request.counting)));
-    let got = items::get(node, &table, &key, flag(request.consistent), ask).await?;
-    answer(|object| {
-        if let Some(item) = &got.item {
+    let return_capacity = return_capacity(word(&request.return_capacity));
+    let output =
+        items::get(caller, &table, &key, flag(request.consistent), parameters, return_capacity).await?;
+    respond(|object| {
+        if let Some(item) = &output.item {
             object.item("Item", item)?;
         }
-        one_consumed(got.consumed.as_ref(), object)
+        one_consumed(output.consumed.as_ref(), object)
     })
 }
 
 /// A write of a batch, kept so that it can be returned as unprocessed: the encoded item or key.
-enum Again {
+enum UnprocessedWrite {
     Put(Bytes),
     Delete(Bytes),
 }
 
-fn write_asked(request: WriteRequest) -> Result<(batch::Asked, Again), Fault> {
+fn write_request(request: WriteRequest) -> Result<(batch::WriteRequest, UnprocessedWrite), Fault> {
     match (request.put, request.delete) {
         (Some(put), None) => {
             let item = given(put.item).0?;
-            Ok((batch::Asked::Put(item.clone()), Again::Put(item.bytes().clone())))
+            Ok((batch::WriteRequest::Put(item.clone()), UnprocessedWrite::Put(item.bytes().clone())))
         }
         (None, Some(delete)) => {
             let key = given(delete.key).0?;
-            Ok((batch::Asked::Delete(key.key()), Again::Delete(key.bytes().clone())))
+            Ok((batch::WriteRequest::Delete(key.key()), UnprocessedWrite::Delete(key.bytes().clone())))
         }
         (Some(_), Some(_)) => Err(model::Error::ValueAmbiguous.into()),
         (None, None) => Err(model::Error::ValueEmpty.into()),
@@ -397,11 +404,11 @@ fn write_shown(request: &WriteRequest) -> String {
     }
 }
 
-pub(super) async fn write_batch(node: &Guarded, request: BatchWriteItem, call: Option<CallId>) -> Answer {
+pub(super) async fn write_batch(caller: &Guarded, request: BatchWriteItem, call: Option<CallId>) -> Response {
     let words = Violations::words_of_batch(&request);
     let tables = given(request.items).0.0;
     let shows_collections = word(&request.metrics) == "SIZE";
-    let (mut asked, mut again, mut shown) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut requested, mut unprocessed, mut shown) = (Vec::new(), Vec::new(), Vec::new());
     let names: Vec<String> = tables.keys().cloned().collect();
     check_tables(&names, words, || {
         let requests =
@@ -418,28 +425,33 @@ pub(super) async fn write_batch(node: &Guarded, request: BatchWriteItem, call: O
             )])?;
         }
         for request in requests.0.0 {
-            let (write, repeat) = write_asked(request).map_err(in_older_words)?;
+            let (write, repeat) = write_request(request).map_err(in_older_words)?;
             if shows_collections {
-                let (Again::Put(item) | Again::Delete(item)) = &repeat;
+                let (UnprocessedWrite::Put(item) | UnprocessedWrite::Delete(item)) = &repeat;
                 shown.push((names[table].as_str(), item.clone()));
             }
-            asked.push((names[table].as_str(), write));
-            again.push((names[table].as_str(), repeat));
+            requested.push((names[table].as_str(), write));
+            unprocessed.push((names[table].as_str(), repeat));
         }
     }
-    let written = batch::write(node, asked, (counting(word(&request.counting)), call)).await?;
+    let written =
+        batch::write(caller, requested, return_capacity(word(&request.return_capacity)), call).await?;
     let shown = shown.into_iter().zip(&written.done).filter(|(_, done)| **done).map(|(item, _)| item);
-    let collections = collections::of_written(node, shown.collect()).await;
-    let mut undone: BTreeMap<&str, Vec<Again>> = BTreeMap::new();
-    for ((table, repeat), _) in again.into_iter().zip(&written.done).filter(|(_, done)| !**done) {
+    let collections = collections::of_written(caller, shown.collect()).await;
+    let mut undone: BTreeMap<&str, Vec<UnprocessedWrite>> = BTreeMap::new();
+    for ((table, repeat), _) in unprocessed.into_iter().zip(&written.done).filter(|(_, done)| !**done) {
         undone.entry(table).or_default().push(repeat);
     }
-    answer(|object| {
+    respond(|object| {
         object.object("UnprocessedItems", |object| {
             undone.iter().try_for_each(|(table, repeats)| {
                 object.objects(table, repeats, |object, repeat| match repeat {
-                    Again::Put(item) => object.object("PutRequest", |object| object.item("Item", item)),
-                    Again::Delete(key) => object.object("DeleteRequest", |object| object.item("Key", key)),
+                    UnprocessedWrite::Put(item) => {
+                        object.object("PutRequest", |object| object.item("Item", item))
+                    }
+                    UnprocessedWrite::Delete(key) => {
+                        object.object("DeleteRequest", |object| object.item("Key", key))
+                    }
                 })
             })
         })?;
@@ -455,7 +467,7 @@ pub(super) async fn write_batch(node: &Guarded, request: BatchWriteItem, call: O
 }
 
 /// The keys requested of one table, kept so that they can be returned as unprocessed.
-struct KeysAgain {
+struct UnprocessedKeys {
     table: String,
     keys: Vec<Bytes>,
     attributes: Option<Vec<String>>,
@@ -464,30 +476,33 @@ struct KeysAgain {
     names: Option<BTreeMap<String, String>>,
 }
 
-fn keys_asked(table: String, asked: KeysAndAttributes) -> Result<(batch::Keys, KeysAgain), Fault> {
+fn keys_request(
+    table: String,
+    requested: KeysAndAttributes,
+) -> Result<(batch::Keys, UnprocessedKeys), Fault> {
     let keys: Vec<EncodedItem> =
-        given(asked.keys).0.0.into_iter().map(|key: Attributes| key.0).collect::<Result<_, _>>()?;
-    let again = KeysAgain {
+        given(requested.keys).0.0.into_iter().map(|key: Attributes| key.0).collect::<Result<_, _>>()?;
+    let unprocessed = UnprocessedKeys {
         table: table.clone(),
         keys: keys.iter().map(|key| key.bytes().clone()).collect(),
-        attributes: attributes(asked.attributes),
-        consistent: asked.consistent.map(|flag| flag.0),
-        projection: text(asked.projection),
-        names: names(asked.names),
+        attributes: attributes(requested.attributes),
+        consistent: requested.consistent.map(|flag| flag.0),
+        projection: text(requested.projection),
+        names: names(requested.names),
     };
     let parameters = Parameters {
-        projection: again.projection.clone(),
-        names: again.names.clone(),
-        attributes_to_get: again.attributes.clone(),
+        projection: unprocessed.projection.clone(),
+        names: unprocessed.names.clone(),
+        attributes_to_get: unprocessed.attributes.clone(),
         ..Parameters::default()
     }
     .given();
-    let consistent = again.consistent.unwrap_or(false);
+    let consistent = unprocessed.consistent.unwrap_or(false);
     let keys = keys.iter().map(EncodedItem::key).collect();
-    Ok((batch::Keys { table, keys, consistent, parameters }, again))
+    Ok((batch::Keys { table, keys, consistent, parameters }, unprocessed))
 }
 
-impl KeysAgain {
+impl UnprocessedKeys {
     /// Writes the keys that were not read.
     fn out(&self, unread: &[usize], object: &mut Object<'_>) -> Result<(), Corrupt> {
         object.items("Keys", unread.iter().map(|at| &self.keys[*at]))?;
@@ -510,27 +525,27 @@ impl KeysAgain {
     }
 }
 
-pub(super) async fn get_batch(node: &Guarded, request: BatchGetItem) -> Answer {
+pub(super) async fn get_batch(caller: &Guarded, request: BatchGetItem) -> Response {
     let words = Violations::words_of_batch(&request);
-    let (mut asked, mut again) = (Vec::new(), Vec::new());
+    let (mut requested, mut unprocessed) = (Vec::new(), Vec::new());
     for (table, keys) in given(request.items).0.0 {
-        let (keys, repeat) = keys_asked(table, keys)?;
-        asked.push(keys);
-        again.push(repeat);
+        let (keys, repeat) = keys_request(table, keys)?;
+        requested.push(keys);
+        unprocessed.push(repeat);
     }
-    let names: Vec<String> = again.iter().map(|keys: &KeysAgain| keys.table.clone()).collect();
+    let names: Vec<String> = unprocessed.iter().map(|keys: &UnprocessedKeys| keys.table.clone()).collect();
     check_tables(&names, words, || {
-        let shown = answer(|object| {
-            again.iter().try_for_each(|keys| {
+        let shown = respond(|object| {
+            unprocessed.iter().try_for_each(|keys| {
                 let all: Vec<usize> = (0..keys.keys.len()).collect();
                 object.object(&keys.table, |object| keys.out(&all, object))
             })
         })?;
         Ok(String::from_utf8_lossy(&shown).into_owned())
     })?;
-    let got = batch::get(node, asked, counting(word(&request.counting))).await?;
-    let found: Vec<_> = again.iter().zip(&got.found).collect();
-    answer(|object| {
+    let output = batch::get(caller, requested, return_capacity(word(&request.return_capacity))).await?;
+    let found: Vec<_> = unprocessed.iter().zip(&output.found).collect();
+    respond(|object| {
         object.object("Responses", |object| {
             found.iter().try_for_each(|(keys, found)| object.items(&keys.table, &found.items))
         })?;
@@ -540,14 +555,14 @@ pub(super) async fn get_batch(node: &Guarded, request: BatchGetItem) -> Answer {
                 object.object(&keys.table, |object| keys.out(&found.unread, object))
             })
         })?;
-        all_consumed(&got.consumed, object)
+        all_consumed(&output.consumed, object)
     })
 }
 
 /// The options of a query or scan. `$parameter`: parameters that only one operation has.
-macro_rules! page_ask {
+macro_rules! page_options {
     ($request:ident $(, $parameter:ident: $value:expr)*) => {
-        PageAsk {
+        PageOptions {
             parameters: Parameters {
                 filter: text($request.filter),
                 projection: text($request.projection),
@@ -563,16 +578,16 @@ macro_rules! page_ask {
             limit: small(&$request.limit),
             start: start_key($request.start)?,
             consistent: flag($request.consistent),
-            showing: showing(word(&$request.select)),
+            selection: selection(word(&$request.select)),
             unknown_select: unknown($request.select),
-            counting: counting(word(&$request.counting)),
-            ..PageAsk::default()
+            return_capacity: return_capacity(word(&$request.return_capacity)),
+            ..PageOptions::default()
         }
     };
 }
 
-fn page_out(page: &query::Answer, counts_only: bool) -> Answer {
-    answer(|object| {
+fn page_out(page: &query::PageOutput, counts_only: bool) -> Response {
+    respond(|object| {
         if !counts_only {
             object.items("Items", &page.items)?;
         }
@@ -585,23 +600,23 @@ fn page_out(page: &query::Answer, counts_only: bool) -> Answer {
     })
 }
 
-pub(super) async fn query(node: &Guarded, request: Query) -> Answer {
+pub(super) async fn query(caller: &Guarded, request: Query) -> Response {
     let table = given(request.table_name).0.0;
     let forward = request.forward.is_none_or(|forward| forward.0);
-    let ask = page_ask!(
+    let options = page_options!(
         request,
         key_condition: text(request.key_condition),
         key_conditions: by_attribute(request.key_conditions, filter)?,
         query_filter: by_attribute(request.query_filter, filter)?
     );
-    let counts_only = ask.showing == Showing::Count;
-    page_out(&query::query(node, &table, forward, ask).await?, counts_only)
+    let counts_only = options.selection == Selection::Count;
+    page_out(&query::query(caller, &table, forward, options).await?, counts_only)
 }
 
-pub(super) async fn scan(node: &Guarded, request: Scan) -> Answer {
+pub(super) async fn scan(caller: &Guarded, request: Scan) -> Response {
     let table = given(request.table_name).0.0;
-    let segment = (small(&request.segment), small(&request.segments));
-    let ask = page_ask!(request, scan_filter: by_attribute(request.scan_filter, filter)?);
-    let counts_only = ask.showing == Showing::Count;
-    page_out(&query::scan(node, &table, segment, ask).await?, counts_only)
+    let (segment, total) = (small(&request.segment), small(&request.segments));
+    let options = page_options!(request, scan_filter: by_attribute(request.scan_filter, filter)?);
+    let counts_only = options.selection == Selection::Count;
+    page_out(&query::scan(caller, &table, segment, total, options).await?, counts_only)
 }

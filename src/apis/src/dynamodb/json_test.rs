@@ -222,10 +222,10 @@ fn check_kinds(before: &str, after: &str, texts: [Option<&str>; 6]) {
 fn scalars_of_wrong_kinds() {
     // The authors of dynalite have recorded the texts here and below.
     for (member, name, good) in [("Text", "String", 3), ("Integer", "Integer", 1), ("Long", "Long", 1)] {
-        let said = |token: &str| format!("{token}_VALUE cannot be converted to {name}");
+        let message = |token: &str| format!("{token}_VALUE cannot be converted to {name}");
         let list = format!("Unrecognized collection type class java.lang.{name}");
         let (boolean, integer, decimal, text) =
-            (said("TRUE"), said("NUMBER"), said("DECIMAL"), said("STRING"));
+            (message("TRUE"), message("NUMBER"), message("DECIMAL"), message("STRING"));
         let mut texts =
             [Some(&*boolean), Some(&*integer), Some(&*decimal), Some(&*text), Some(&*list), Some(START)];
         texts[good] = None;

@@ -11,7 +11,7 @@ use super::{
     json::{Boolean, Long},
     requests::{OnDemandThroughput, ProvisionedThroughput, SSESpecification, StreamSpecification},
     shape::given,
-    tables::{invalid, word, wrong},
+    tables::{invalid, invalid_parameter, word},
 };
 
 /// Maximum capacity units of a table. Source: DynamoDB's message for larger numbers.
@@ -37,11 +37,11 @@ pub(super) fn billing(
 ) -> Result<Billing, Error> {
     match (mode, provisioned) {
         (Some("PAY_PER_REQUEST"), None) => Ok(Billing::OnDemand),
-        (Some("PAY_PER_REQUEST"), Some(_)) => Err(wrong(
+        (Some("PAY_PER_REQUEST"), Some(_)) => Err(invalid_parameter(
             "Neither ReadCapacityUnits nor WriteCapacityUnits can be specified when BillingMode is PAY_PER_REQUEST",
         )),
         (_, Some(provisioned)) => Ok(Billing::Provisioned(throughput(provisioned)?)),
-        (_, None) => Err(wrong(
+        (_, None) => Err(invalid_parameter(
             "ReadCapacityUnits and WriteCapacityUnits must both be specified when BillingMode is PROVISIONED",
         )),
     }
@@ -55,9 +55,9 @@ pub(super) fn new_billing(
 ) -> Result<Option<Billing>, Error> {
     match (is, mode, &provisioned) {
         (_, None, None) | (Billing::Provisioned(_), Some("PROVISIONED"), None) => Ok(None),
-        (_, Some("PAY_PER_REQUEST"), Some(_)) => {
-            Err(wrong("ProvisionedThroughput cannot be specified when BillingMode is PAY_PER_REQUEST"))
-        }
+        (_, Some("PAY_PER_REQUEST"), Some(_)) => Err(invalid_parameter(
+            "ProvisionedThroughput cannot be specified when BillingMode is PAY_PER_REQUEST",
+        )),
         (Billing::OnDemand, None, Some(_)) => billing(Some("PAY_PER_REQUEST"), provisioned).map(Some),
         (Billing::OnDemand | Billing::Provisioned(_), _, _) => billing(mode, provisioned).map(Some),
     }
@@ -72,12 +72,12 @@ pub(super) fn stream(
     match (given(specification.enabled).0, view_type) {
         (true, Some(view_type)) => Ok(Some(view_type)),
         (false, None) => Ok(None),
-        (true, None) => Err(wrong("If stream is being enabled then UpdateViewType is required")),
-        (false, Some(_)) if is_new => Err(wrong(
+        (true, None) => Err(invalid_parameter("If stream is being enabled then UpdateViewType is required")),
+        (false, Some(_)) if is_new => Err(invalid_parameter(
             "Table is being created with a stream disabled, UpdateViewType should not be specified",
         )),
         (false, Some(_)) => {
-            Err(wrong("If stream is being disabled, then UpdateViewType must not be specified"))
+            Err(invalid_parameter("If stream is being disabled, then UpdateViewType must not be specified"))
         }
     }
 }
@@ -100,7 +100,7 @@ pub(super) fn maximum(throughput: Option<OnDemandThroughput>) -> Option<Maximum>
 /// Checks the maximum throughput of a new table. The text is ours.
 pub(super) fn check_maximum(maximum: Maximum) -> Result<Maximum, Error> {
     match [maximum.read, maximum.write].into_iter().flatten().find(|units| *units < 1) {
-        Some(units) => Err(wrong(&format!("OnDemandThroughput must be at least 1, not {units}"))),
+        Some(units) => Err(invalid_parameter(&format!("OnDemandThroughput must be at least 1, not {units}"))),
         None => Ok(maximum),
     }
 }
@@ -110,9 +110,13 @@ pub(super) fn encryption(specification: SSESpecification) -> Result<Encryption, 
     let SSESpecification { enabled, kind, key } = specification;
     match (enabled.is_some_and(|Boolean(enabled)| enabled), kind.as_ref().map(|kind| kind.0.as_str())) {
         (true, None | Some("KMS")) => Ok(Encryption::Kms { key: key.map(|key| key.0) }),
-        (true, Some(other)) => Err(wrong(&format!("SSEType {other} is not supported, only KMS is"))),
+        (true, Some(other)) => {
+            Err(invalid_parameter(&format!("SSEType {other} is not supported, only KMS is")))
+        }
         (false, None) if key.is_none() => Ok(Encryption::Own),
-        (false, _) => Err(wrong("SSEType and KMSMasterKeyId can only be specified when SSE is enabled")),
+        (false, _) => {
+            Err(invalid_parameter("SSEType and KMSMasterKeyId can only be specified when SSE is enabled"))
+        }
     }
 }
 
@@ -161,7 +165,7 @@ impl Changes {
             ));
         }
         if let Some((_, what)) = alone.iter().find(|(is_made, _)| *is_made && count > 1) {
-            return Err(wrong(&format!("{what} must be the only operation in the request")));
+            return Err(invalid_parameter(&format!("{what} must be the only operation in the request")));
         }
         let why = if self.on_demand_throughput
             && (self.throughput || self.index_capacity || self.stream || self.indexes)
@@ -176,11 +180,11 @@ impl Changes {
         } else {
             return Ok(());
         };
-        Err(wrong(why))
+        Err(invalid_parameter(why))
     }
 }
 
-// ---- answers
+// ---- responses
 
 pub(super) fn units_out(object: &mut Object<'_>, throughput: Throughput, names: [&str; 2]) {
     object.unsigned(names[0], throughput.read);
@@ -235,17 +239,14 @@ pub(super) fn options_out(object: &mut Object<'_>, options: &Options, now_ms: u6
             Ok(())
         })?;
     }
-    capacity_out(
-        object,
-        (options.on_demand_throughput, options.warm_throughput),
-        options.billing.provisioned(),
-    )
+    capacity_out(object, options.on_demand_throughput, options.warm_throughput, options.billing.provisioned())
 }
 
 /// Describes the other capacities of a table or an index. `provisioned`: its provisioned throughput, if it has one.
 pub(super) fn capacity_out(
     object: &mut Object<'_>,
-    (on_demand, warm): (Option<Maximum>, Option<Throughput>),
+    on_demand: Option<Maximum>,
+    warm: Option<Throughput>,
     provisioned: Option<Throughput>,
 ) -> Result<(), Corrupt> {
     if let Some(Maximum { read, write }) = on_demand {

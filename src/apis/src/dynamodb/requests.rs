@@ -208,7 +208,7 @@ structure! { PutItem {
     table_name: "TableName" required Shaped<TableArn>,
     item: "Item" required Attributes,
     shows_rejected: "ReturnValuesOnConditionCheckFailure" optional Shaped<ReturnValuesOnConditionCheckFailure>,
-    counting: "ReturnConsumedCapacity" optional Shaped<ReturnConsumedCapacity>,
+    return_capacity: "ReturnConsumedCapacity" optional Shaped<ReturnConsumedCapacity>,
     metrics: "ReturnItemCollectionMetrics" optional Shaped<ReturnItemCollectionMetrics>,
     expected: "Expected" optional Map<ExpectedAttributeValue>,
     condition: "ConditionExpression" optional Text,
@@ -220,7 +220,7 @@ structure! { DeleteItem {
     returns: "ReturnValues" optional Shaped<ReturnValue>,
     operator: "ConditionalOperator" optional Shaped<ConditionalOperator>,
     shows_rejected: "ReturnValuesOnConditionCheckFailure" optional Shaped<ReturnValuesOnConditionCheckFailure>,
-    counting: "ReturnConsumedCapacity" optional Shaped<ReturnConsumedCapacity>,
+    return_capacity: "ReturnConsumedCapacity" optional Shaped<ReturnConsumedCapacity>,
     metrics: "ReturnItemCollectionMetrics" optional Shaped<ReturnItemCollectionMetrics>,
     table_name: "TableName" required Shaped<TableArn>,
     key: "Key" required Attributes,
@@ -231,7 +231,7 @@ structure! { DeleteItem {
 }}
 
 structure! { UpdateItem {
-    counting: "ReturnConsumedCapacity" optional Shaped<ReturnConsumedCapacity>,
+    return_capacity: "ReturnConsumedCapacity" optional Shaped<ReturnConsumedCapacity>,
     table_name: "TableName" required Shaped<TableArn>,
     returns: "ReturnValues" optional Shaped<ReturnValue>,
     operator: "ConditionalOperator" optional Shaped<ConditionalOperator>,
@@ -268,14 +268,14 @@ structure! { GetItem {
     key: "Key" required Attributes,
     attributes: "AttributesToGet" optional Shaped<AttributeNameList>,
     consistent: "ConsistentRead" optional Boolean,
-    counting: "ReturnConsumedCapacity" optional Shaped<ReturnConsumedCapacity>,
+    return_capacity: "ReturnConsumedCapacity" optional Shaped<ReturnConsumedCapacity>,
     projection: "ProjectionExpression" optional Text,
     names: "ExpressionAttributeNames" optional Map<Text>,
 }}
 
 structure! { BatchGetItem {
     items: "RequestItems" required Shaped<BatchGetRequestMap>,
-    counting: "ReturnConsumedCapacity" optional Shaped<ReturnConsumedCapacity>,
+    return_capacity: "ReturnConsumedCapacity" optional Shaped<ReturnConsumedCapacity>,
 }}
 
 structure! { KeysAndAttributes {
@@ -288,7 +288,7 @@ structure! { KeysAndAttributes {
 
 structure! { BatchWriteItem {
     items: "RequestItems" required Shaped<BatchWriteItemRequestMap>,
-    counting: "ReturnConsumedCapacity" optional Shaped<ReturnConsumedCapacity>,
+    return_capacity: "ReturnConsumedCapacity" optional Shaped<ReturnConsumedCapacity>,
     metrics: "ReturnItemCollectionMetrics" optional Shaped<ReturnItemCollectionMetrics>,
 }}
 
@@ -308,7 +308,7 @@ structure! { DeleteRequest {
 structure! { TransactWriteItems {
     token: "ClientRequestToken" optional Shaped<ClientRequestToken>,
     items: "TransactItems" required Shaped<TransactWriteItemList>,
-    counting: "ReturnConsumedCapacity" optional Shaped<ReturnConsumedCapacity>,
+    return_capacity: "ReturnConsumedCapacity" optional Shaped<ReturnConsumedCapacity>,
     metrics: "ReturnItemCollectionMetrics" optional Shaped<ReturnItemCollectionMetrics>,
 }}
 
@@ -358,7 +358,7 @@ structure! { Update {
 
 structure! { TransactGetItems {
     items: "TransactItems" required Shaped<TransactGetItemList>,
-    counting: "ReturnConsumedCapacity" optional Shaped<ReturnConsumedCapacity>,
+    return_capacity: "ReturnConsumedCapacity" optional Shaped<ReturnConsumedCapacity>,
 }}
 
 structure! { TransactGetItem {
@@ -374,7 +374,7 @@ structure! { Get {
 
 structure! { Query {
     select: "Select" optional Shaped<Select>,
-    counting: "ReturnConsumedCapacity" optional Shaped<ReturnConsumedCapacity>,
+    return_capacity: "ReturnConsumedCapacity" optional Shaped<ReturnConsumedCapacity>,
     table_name: "TableName" required Shaped<TableArn>,
     operator: "ConditionalOperator" optional Shaped<ConditionalOperator>,
     key_conditions: "KeyConditions" optional Map<Condition>,
@@ -395,7 +395,7 @@ structure! { Query {
 structure! { Scan {
     select: "Select" optional Shaped<Select>,
     segments: "TotalSegments" optional Shaped<ScanTotalSegments>,
-    counting: "ReturnConsumedCapacity" optional Shaped<ReturnConsumedCapacity>,
+    return_capacity: "ReturnConsumedCapacity" optional Shaped<ReturnConsumedCapacity>,
     table_name: "TableName" required Shaped<TableArn>,
     operator: "ConditionalOperator" optional Shaped<ConditionalOperator>,
     scan_filter: "ScanFilter" optional Map<Condition>,
@@ -418,14 +418,14 @@ structure! { ExecuteStatement {
     parameters: "Parameters" optional Shaped<PreparedStatementParameters>,
     consistent: "ConsistentRead" optional Boolean,
     next: "NextToken" optional Shaped<PartiQLNextToken>,
-    counting: "ReturnConsumedCapacity" optional Shaped<ReturnConsumedCapacity>,
+    return_capacity: "ReturnConsumedCapacity" optional Shaped<ReturnConsumedCapacity>,
     limit: "Limit" optional Shaped<PositiveIntegerObject>,
     shows_rejected: "ReturnValuesOnConditionCheckFailure" optional Shaped<ReturnValuesOnConditionCheckFailure>,
 }}
 
 structure! { BatchExecuteStatement {
     statements: "Statements" required Shaped<PartiQLBatchRequest>,
-    counting: "ReturnConsumedCapacity" optional Shaped<ReturnConsumedCapacity>,
+    return_capacity: "ReturnConsumedCapacity" optional Shaped<ReturnConsumedCapacity>,
 }}
 
 structure! { BatchStatementRequest {
@@ -438,7 +438,7 @@ structure! { BatchStatementRequest {
 structure! { ExecuteTransaction {
     statements: "TransactStatements" required Shaped<ParameterizedStatements>,
     token: "ClientRequestToken" optional Shaped<ClientRequestToken>,
-    counting: "ReturnConsumedCapacity" optional Shaped<ReturnConsumedCapacity>,
+    return_capacity: "ReturnConsumedCapacity" optional Shaped<ReturnConsumedCapacity>,
 }}
 
 structure! { ParameterizedStatement {

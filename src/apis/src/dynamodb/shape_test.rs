@@ -26,7 +26,7 @@ structure! { Outer {
     anything: "Anything" optional Unread,
 }}
 
-fn said(body: &str) -> Option<String> {
+fn message(body: &str) -> Option<String> {
     let outer: Outer = json::parse(body.as_bytes()).expect("it is of the right kinds");
     let mut violations = Violations::default();
     outer.check(&At::REQUEST, &mut violations);
@@ -90,14 +90,14 @@ fn every_violation_is_told_with_its_place() {
             ),
         ),
     ] {
-        assert_eq!(said(body).as_deref(), text, "{body}");
+        assert_eq!(message(body).as_deref(), text, "{body}");
     }
 }
 
 #[test]
 fn no_more_than_ten_violations_are_told() {
     let keys = vec!["\"\""; 14].join(",");
-    let text = said(&format!(r#"{{"TableName": "abc", "TagKeys": [{keys}]}}"#)).expect("they are wrong");
+    let text = message(&format!(r#"{{"TableName": "abc", "TagKeys": [{keys}]}}"#)).expect("they are wrong");
     assert!(text.starts_with("10 validation errors detected: "), "{text}");
     assert_eq!(text.matches("Value '").count(), 10);
 }
@@ -106,7 +106,7 @@ fn no_more_than_ten_violations_are_told() {
 fn kinds_come_before_constraints_and_the_unknown_is_read_over() {
     let wrong: Result<Outer, Fault> = json::parse(br#"{"Limit": {}}"#);
     assert!(matches!(wrong, Err(Fault::Kind(_))));
-    assert_eq!(said(r#"{"TableName": "abc", "Unknown": [{"x": {}}], "Anything": [1]}"#), None);
+    assert_eq!(message(r#"{"TableName": "abc", "Unknown": [{"x": {}}], "Anything": [1]}"#), None);
     let outer: Outer =
         json::parse(br#"{"TableName": "abc", "Anything": 1, "TableName": "xyz"}"#).expect("the last counts");
     assert!(outer.anything.is_some());

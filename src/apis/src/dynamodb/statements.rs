@@ -4,44 +4,44 @@ use watertable_core::model::{SharedValue, codec, id::CallId};
 use watertable_engine::{
     guard::Guarded,
     operations::{
-        statements::{self, Ask},
+        statements::{self, StatementRequest},
         transactions::Options,
     },
 };
 
 use super::{
-    error::Fault,
-    items::{self, Answer, answer, counting, flag, owned, small, word},
+    items::{self, Response, flag, owned, respond, return_capacity, small, word},
     requests::{BatchExecuteStatement, ExecuteStatement, ExecuteTransaction},
     shape::{Shaped, constraints::PreparedStatementParameters, given},
 };
+use crate::aws::error::Fault;
 
 fn parameters(given: Option<Shaped<PreparedStatementParameters>>) -> Result<Vec<SharedValue>, Fault> {
     let values = given.map(|list| list.0.0).unwrap_or_default().into_iter();
     Ok(values.map(|value| value.0).collect::<Result<_, _>>()?)
 }
 
-pub(super) async fn execute(node: &Guarded, request: ExecuteStatement, call: Option<CallId>) -> Answer {
-    let ask = Ask {
+pub(super) async fn execute(caller: &Guarded, request: ExecuteStatement, call: Option<CallId>) -> Response {
+    let statement = StatementRequest {
         statement: given(request.statement).0.0,
         parameters: parameters(request.parameters)?,
         consistent: flag(request.consistent),
         limit: small(&request.limit),
         next: owned(request.next),
-        counting: counting(word(&request.counting)),
+        return_capacity: return_capacity(word(&request.return_capacity)),
         shows_rejected: word(&request.shows_rejected) == "ALL_OLD",
         call,
     };
-    let done = statements::execute(node, ask).await?;
-    answer(|object| {
-        object.items("Items", &done.items)?;
-        if let Some(next) = &done.next {
+    let result = statements::execute(caller, statement).await?;
+    respond(|object| {
+        object.items("Items", &result.items)?;
+        if let Some(next) = &result.next {
             object.text("NextToken", next);
         }
-        if let Some(key) = &done.last_key {
+        if let Some(key) = &result.last_key {
             object.item("LastEvaluatedKey", &codec::encoded(key))?;
         }
-        items::one_consumed(done.consumed.as_ref(), object)
+        items::one_consumed(result.consumed.as_ref(), object)
     })
 }
 
@@ -56,31 +56,31 @@ fn code(name: &str) -> &str {
 }
 
 pub(super) async fn execute_batch(
-    node: &Guarded,
+    caller: &Guarded,
     request: BatchExecuteStatement,
     call: Option<CallId>,
-) -> Answer {
-    let counting = counting(word(&request.counting));
-    let asks = given(request.statements).0.0.into_iter().enumerate().map(|(at, member)| {
-        Ok(Ask {
+) -> Response {
+    let return_capacity = return_capacity(word(&request.return_capacity));
+    let requests = given(request.statements).0.0.into_iter().enumerate().map(|(at, member)| {
+        Ok(StatementRequest {
             statement: given(member.statement).0.0,
             parameters: parameters(member.parameters)?,
             consistent: flag(member.consistent),
-            counting,
+            return_capacity,
             shows_rejected: word(&member.shows_rejected) == "ALL_OLD",
             call: call.map(|call| call.of_key(&at.to_be_bytes())),
-            ..Ask::default()
+            ..StatementRequest::default()
         })
     });
-    let done = statements::batch(node, asks.collect::<Result<_, Fault>>()?).await?;
-    let consumed = done.iter().filter_map(|(_, done)| done.as_ref().ok()?.consumed.clone());
+    let result = statements::batch(caller, requests.collect::<Result<_, Fault>>()?).await?;
+    let consumed = result.iter().filter_map(|(_, result)| result.as_ref().ok()?.consumed.clone());
     let consumed = items::summed(consumed.collect());
-    answer(|object| {
-        object.objects("Responses", done, |object, (table, done)| {
+    respond(|object| {
+        object.objects("Responses", result, |object, (table, result)| {
             let mut has_run = true;
-            match done {
-                Ok(done) => {
-                    if let Some(item) = done.items.first() {
+            match result {
+                Ok(result) => {
+                    if let Some(item) = result.items.first() {
                         object.item("Item", item)?;
                     }
                 }
@@ -104,25 +104,29 @@ pub(super) async fn execute_batch(
     })
 }
 
-pub(super) async fn execute_together(
-    node: &Guarded,
+pub(super) async fn execute_transaction(
+    caller: &Guarded,
     request: ExecuteTransaction,
     call: Option<(CallId, u32)>,
-) -> Answer {
+) -> Response {
     let all = given(request.statements).0.0.into_iter().map(|member| {
-        let shows_rejected = word(&member.shows_rejected) == "ALL_OLD";
-        Ok((given(member.statement).0.0, parameters(member.parameters)?, shows_rejected))
+        Ok(StatementRequest {
+            statement: given(member.statement).0.0,
+            parameters: parameters(member.parameters)?,
+            shows_rejected: word(&member.shows_rejected) == "ALL_OLD",
+            ..StatementRequest::default()
+        })
     });
     let options = Options {
         token: owned(request.token),
-        counting: counting(word(&request.counting)),
+        return_capacity: return_capacity(word(&request.return_capacity)),
         shows_collections: false,
         call,
         ..Options::default()
     };
     let all = all.collect::<Result<Vec<_>, Fault>>()?;
-    let (found, consumed) = statements::transact(node, all, options).await?;
-    answer(|object| {
+    let (found, consumed) = statements::transact(caller, all, options).await?;
+    respond(|object| {
         object.objects("Responses", &found, |object, item| match item {
             Some(item) => object.item("Item", item),
             None => Ok(()),

@@ -12,12 +12,12 @@ use watertable_engine::{
 };
 
 use super::{
-    error::Fault,
-    items::{Answer, answer},
+    items::{Response, respond},
     requests::{DescribeStream, GetRecords, GetShardIterator, ListStreams, ShardFilter},
     shape::{Shape, Shaped, given},
     tables::key_schema_out,
 };
+use crate::aws::error::Fault;
 
 fn invalid(message: &str) -> Error {
     Error::Invalid(message.to_owned())
@@ -35,12 +35,12 @@ fn limit<S: Shape<Value = super::json::Integer>>(limit: Option<Shaped<S>>, max: 
     }
 }
 
-pub(super) async fn list(node: &Guarded, request: ListStreams) -> Answer {
+pub(super) async fn list(caller: &Guarded, request: ListStreams) -> Response {
     let limit = limit(request.limit, 100)?;
     let table = request.table_name.map(|name| name.0.0).unwrap_or_default();
     let start = request.start.map(|arn| arn.0.0);
-    let (arns, last) = streams::list(node, &table, limit, start.as_deref()).await?;
-    answer(|object| {
+    let (arns, last) = streams::list(caller, &table, limit, start.as_deref()).await?;
+    respond(|object| {
         object.objects("Streams", &arns, |object, arn| {
             object.text("StreamArn", &arn.to_string());
             object.text("TableName", arn.table.as_str());
@@ -94,12 +94,12 @@ fn parent(filter: Option<ShardFilter>) -> Result<Option<String>, Error> {
     }
 }
 
-pub(super) async fn describe(node: &Guarded, request: DescribeStream) -> Answer {
+pub(super) async fn describe(caller: &Guarded, request: DescribeStream) -> Response {
     let limit = limit(request.limit, 100)?;
     let (arn, parent) = (given(request.stream).0.0, parent(request.filter)?);
     let start = request.start.map(|shard| shard.0.0);
-    let (view, last) = streams::describe(node, &arn, limit, start.as_deref(), parent.as_deref()).await?;
-    answer(|object| {
+    let (view, last) = streams::describe(caller, &arn, limit, start.as_deref(), parent.as_deref()).await?;
+    respond(|object| {
         object.object("StreamDescription", |object| {
             object.text("StreamArn", &view.arn.to_string());
             object.text("StreamLabel", &label_of(view.arn.stream_ms));
@@ -117,12 +117,12 @@ pub(super) async fn describe(node: &Guarded, request: DescribeStream) -> Answer 
     })
 }
 
-pub(super) async fn iterator(node: &Guarded, request: GetShardIterator) -> Answer {
+pub(super) async fn iterator(caller: &Guarded, request: GetShardIterator) -> Response {
     let (arn, shard) = (given(request.stream).0.0, given(request.shard).0.0);
     let kind = given(request.kind).0.0;
     let number = request.sequence_number.map(|number| number.0.0);
     let timestamp = request.timestamp.map(|timestamp| timestamp.0);
-    let ask = match (kind.as_str(), number.as_deref(), timestamp) {
+    let start = match (kind.as_str(), number.as_deref(), timestamp) {
         ("TRIM_HORIZON", None, None) => Ask::TrimHorizon,
         ("LATEST", None, None) => Ask::Latest,
         ("AT_SEQUENCE_NUMBER", Some(number), None) => Ask::At(number),
@@ -146,17 +146,17 @@ pub(super) async fn iterator(node: &Guarded, request: GetShardIterator) -> Answe
             return Err(Error::Invalid(message).into());
         }
     };
-    let iterator = streams::iterator(node, &arn, &shard, ask).await?;
-    answer(|object| {
+    let iterator = streams::iterator(caller, &arn, &shard, start).await?;
+    respond(|object| {
         object.text("ShardIterator", &iterator);
         Ok(())
     })
 }
 
-pub(super) async fn records(node: &Guarded, request: GetRecords) -> Result<Vec<u8>, Fault> {
+pub(super) async fn records(caller: &Guarded, request: GetRecords) -> Result<Vec<u8>, Fault> {
     let limit = limit(request.limit, 1000)?;
-    let (page, next) = streams::records(node, &given(request.iterator).0.0, limit).await?;
-    answer(|object| {
+    let (page, next) = streams::records(caller, &given(request.iterator).0.0, limit).await?;
+    respond(|object| {
         let (records, view_type) = (&page.records, page.view_type);
         object.objects("Records", records, |object, record| {
             record.write_event(view_type, object)?;

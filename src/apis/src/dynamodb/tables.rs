@@ -4,6 +4,7 @@
 use watertable_core::{
     catalog::{Billing, Options, OptionsChange, Table, TableStatus, Throughput},
     model::{AttributeName, Corrupt, KeySchema, json::Object},
+    partition::Size,
     stream::{StreamArn, label_of, table_arn},
 };
 use watertable_engine::{
@@ -16,9 +17,8 @@ use watertable_engine::{
 };
 
 use super::{
-    error::Fault,
     indexes::{self, Changing, Sizes},
-    items::{Answer, answer},
+    items::{Response, respond},
     json::{List, Text},
     options::{
         Changes, billing, billing_out, check_maximum, class, encryption, maximum, new_billing, options_out,
@@ -31,6 +31,9 @@ use super::{
     tags::tags,
     warm,
 };
+use crate::aws::error::Fault;
+
+pub(super) use watertable_engine::operations::indexes::invalid_parameter;
 
 /// Quotas of an account. Source: Amazon DynamoDB Developer Guide, "Service, account, and table quotas".
 const ACCOUNT_UNITS_MAX: u64 = 80_000;
@@ -40,10 +43,6 @@ pub(super) fn invalid(message: impl Into<String>) -> Error {
     Error::Invalid(message.into())
 }
 
-pub(super) fn wrong(why: &str) -> Error {
-    invalid(format!("One or more parameter values were invalid: {why}"))
-}
-
 // ---- requests
 
 pub(super) fn word<S: Shape<Value = Text>>(word: &Option<Shaped<S>>) -> Option<&str> {
@@ -51,14 +50,14 @@ pub(super) fn word<S: Shape<Value = Text>>(word: &Option<Shaped<S>>) -> Option<&
 }
 
 fn refuse(what: &str, is_asked: bool) -> Result<(), Error> {
-    if is_asked { Err(wrong(&format!("{what} are not available here"))) } else { Ok(()) }
+    if is_asked { Err(invalid_parameter(&format!("{what} are not available here"))) } else { Ok(()) }
 }
 
 fn is_given<T>(list: &Option<List<T>>) -> bool {
     list.as_ref().is_some_and(|list| !list.0.is_empty())
 }
 
-// ---- answers
+// ---- responses
 
 pub(super) fn key_schema_out(object: &mut Object<'_>, schema: &KeySchema) -> Result<(), Corrupt> {
     let keys = [Some((&schema.partition, "HASH")), schema.sort.as_ref().map(|key| (key, "RANGE"))];
@@ -94,32 +93,32 @@ fn stream_out(object: &mut Object<'_>, table: &Table) -> Result<(), Corrupt> {
 }
 
 /// Describes a table with its current status.
-async fn table_out(node: &Guarded, name: &'static str, table: &Table) -> Answer {
-    described(node, name, table, node.catalog().status(table), &Changing::new()).await
+async fn table_out(caller: &Guarded, name: &'static str, table: &Table) -> Response {
+    described(caller, name, table, tables::status(caller, table), &Changing::new()).await
 }
 
-/// Describes a table with this status. Sizes that are unknown at the moment are 0: the description may be the answer to a
+/// Describes a table with this status. Sizes that are unknown at the moment are 0: the description may be the response to a
 /// change that is made, whatever becomes of this.
 async fn described(
-    node: &Guarded,
+    caller: &Guarded,
     name: &'static str,
     table: &Table,
     status: TableStatus,
     changing: &Changing,
-) -> Answer {
-    let (items, bytes) = match status {
-        TableStatus::Active | TableStatus::Updating => node.count(table).await.unwrap_or_default(),
-        TableStatus::Creating | TableStatus::Deleting => (0, 0),
+) -> Response {
+    let Size { items, bytes } = match status {
+        TableStatus::Active | TableStatus::Updating => tables::size(caller, table).await.unwrap_or_default(),
+        TableStatus::Creating | TableStatus::Deleting => Size::default(),
     };
     let sizes = match status {
         TableStatus::Active if !table.indexes.is_empty() => {
-            tables::index_sizes(node, table).await.unwrap_or_default()
+            tables::index_sizes(caller, table).await.unwrap_or_default()
         }
         TableStatus::Creating | TableStatus::Active | TableStatus::Updating | TableStatus::Deleting => {
             Sizes::default()
         }
     };
-    answer(|object| {
+    respond(|object| {
         object.object(name, |object| {
             indexes::definitions_out(object, table)?;
             object.text("TableName", table.name.as_str());
@@ -129,9 +128,9 @@ async fn described(
             object.unsigned("TableSizeBytes", bytes);
             object.unsigned("ItemCount", items);
             object.text("TableArn", &table_arn(&table.name));
-            object.text("TableId", &tables::uuid(node, table));
-            options_out(object, &table.options, node.now_ms())?;
-            indexes::indexes_out(object, table, (&sizes, status), changing)?;
+            object.text("TableId", &tables::uuid(caller, table));
+            options_out(object, &table.options, caller.now_ms())?;
+            indexes::indexes_out(object, table, &sizes, status, changing)?;
             stream_out(object, table)
         })
     })
@@ -139,23 +138,24 @@ async fn described(
 
 // ---- the operations
 
-pub(super) async fn create(node: &Guarded, request: CreateTable) -> Answer {
+pub(super) async fn create(caller: &Guarded, request: CreateTable) -> Response {
     let name = tables::name(&given(request.table_name).0.0)?.to_string();
     refuse("VectorIndexes", is_given(&request.vector_indexes))?;
     refuse("Global tables", request.global_table_source.is_some() || request.global_table_mode.is_some())?;
-    let policy = request.resource_policy.map(|text| policies::parse(node, &text.0, false)).transpose()?;
+    let policy = request.resource_policy.map(|text| policies::parse(caller, &text.0, false)).transpose()?;
     let billing = billing(word(&request.billing_mode), request.throughput)?;
     let (key_schema, indexes) = indexes::of_new_table(
         request.attribute_definitions,
         request.key_schema.map(|schema| schema.0.0),
-        (request.local_indexes, request.global_indexes),
+        request.local_indexes,
+        request.global_indexes,
         billing != Billing::OnDemand,
     )?;
     let new = NewTable {
         name,
         key_schema,
         indexes,
-        stream: request.stream.map(|asked| stream(asked, true)).transpose()?.flatten(),
+        stream: request.stream.map(|requested| stream(requested, true)).transpose()?.flatten(),
         partitions: 0,
         retention_ms: 0,
         options: Options {
@@ -165,7 +165,7 @@ pub(super) async fn create(node: &Guarded, request: CreateTable) -> Answer {
             on_demand_throughput: maximum(request.on_demand_throughput).map(check_maximum).transpose()?,
             warm_throughput: request
                 .warm_throughput
-                .map(|asked| warm::initial(&asked, billing.provisioned(), "table"))
+                .map(|requested| warm::initial(&requested, billing.provisioned(), "table"))
                 .transpose()?,
             encryption: request.encryption.map(encryption).transpose()?,
             tags: request.tags.map(tags).transpose()?.unwrap_or_default(),
@@ -173,12 +173,12 @@ pub(super) async fn create(node: &Guarded, request: CreateTable) -> Answer {
             ..Options::default()
         },
     };
-    let table = tables::create(node, new).await?;
-    // The answer says CREATING even if the table is active by the time it arrives.
-    described(node, "TableDescription", &table, TableStatus::Creating, &Changing::new()).await
+    let table = tables::create(caller, new).await?;
+    // The response says CREATING even if the table is active by the time it arrives.
+    described(caller, "TableDescription", &table, TableStatus::Creating, &Changing::new()).await
 }
 
-pub(super) async fn update(node: &Guarded, request: UpdateTable) -> Answer {
+pub(super) async fn update(caller: &Guarded, request: UpdateTable) -> Response {
     let name = given(request.table_name).0.0;
     tables::name(&name)?;
     refuse("VectorIndexes", is_given(&request.vector_indexes))?;
@@ -189,7 +189,7 @@ pub(super) async fn update(node: &Guarded, request: UpdateTable) -> Answer {
     let index_updates = request.global_indexes.map_or(Vec::new(), |updates| updates.0);
     let mode = word(&request.billing_mode);
     let warm_throughput =
-        request.warm_throughput.filter(|asked| asked.read.is_some() || asked.write.is_some());
+        request.warm_throughput.filter(|requested| requested.read.is_some() || requested.write.is_some());
     let on_demand_throughput = maximum(request.on_demand_throughput);
     let changes = Changes {
         encryption: request.encryption.is_some(),
@@ -208,20 +208,22 @@ pub(super) async fn update(node: &Guarded, request: UpdateTable) -> Answer {
     };
     if has_index_updates && index_updates.is_empty() && (changes.check().is_ok() || request.stream.is_some())
     {
-        return Err(wrong("List of GlobalSecondaryIndexUpdates is empty").into());
+        return Err(invalid_parameter("List of GlobalSecondaryIndexUpdates is empty").into());
     }
     if index_updates.is_empty() || changes.count() > 0 {
         changes.check()?;
     }
-    let stream = request.stream.map(|asked| stream(asked, false)).transpose()?;
-    let now = tables::find(node, &tables::name(&name)?).await?;
+    let stream = request.stream.map(|requested| stream(requested, false)).transpose()?;
+    let now = tables::find(caller, &tables::name(&name)?).await?;
     let is = now.options.billing;
     let change = OptionsChange {
         billing: new_billing(is, mode, request.throughput)?,
         class: class(word(&request.class)),
         deletion_protected: request.deletion_protected.map(|flag| flag.0),
         on_demand_throughput,
-        warm_throughput: warm_throughput.map(|asked| warm::of_table(&asked, &now.options)).transpose()?,
+        warm_throughput: warm_throughput
+            .map(|requested| warm::of_table(&requested, &now.options))
+            .transpose()?,
         encryption: request.encryption.map(encryption).transpose()?,
     };
     if is == Billing::OnDemand && matches!(change.billing, Some(Billing::Provisioned(_))) {
@@ -229,36 +231,36 @@ pub(super) async fn update(node: &Guarded, request: UpdateTable) -> Answer {
     }
     if !index_updates.is_empty() {
         let billing = change.billing.unwrap_or(is);
-        let updated = indexes::of_update(index_updates, request.attribute_definitions, (&now, billing))?;
-        if !updated.are_none() {
-            let table = tables::change_indexes(node, now.name.clone(), updated, change).await?;
+        let updated = indexes::of_update(index_updates, request.attribute_definitions, &now, billing)?;
+        if !updated.is_empty() {
+            let table = tables::change_indexes(caller, now.name.clone(), updated, change).await?;
             let (table, status, changing) = indexes::just_begun(now, table);
-            return described(node, "TableDescription", &table, status, &changing).await;
+            return described(caller, "TableDescription", &table, status, &changing).await;
         }
         changes.check()?;
     }
     // The stream first: it may be refused, and then nothing has changed.
     let with_stream = match stream {
-        Some(stream) => Some(tables::update_stream(node, &name, stream).await?),
+        Some(stream) => Some(tables::update_stream(caller, &name, stream).await?),
         None => None,
     };
     let table = match with_stream {
         Some(table) if change == OptionsChange::default() => table,
-        Some(_) | None => tables::update_options(node, &name, change).await?,
+        Some(_) | None => tables::update_options(caller, &name, change).await?,
     };
-    table_out(node, "TableDescription", &table).await
+    table_out(caller, "TableDescription", &table).await
 }
 
-pub(super) async fn delete(node: &Guarded, request: OfTable) -> Answer {
-    let table = tables::delete(node, &given(request.table_name).0.0).await?;
-    answer(|object| {
+pub(super) async fn delete(caller: &Guarded, request: OfTable) -> Response {
+    let table = tables::delete(caller, &given(request.table_name).0.0).await?;
+    respond(|object| {
         object.object("TableDescription", |object| {
             object.text("TableName", table.name.as_str());
             object.text("TableStatus", "DELETING");
             object.unsigned("TableSizeBytes", 0);
             object.unsigned("ItemCount", 0);
             object.text("TableArn", &table_arn(&table.name));
-            object.text("TableId", &tables::uuid(node, &table));
+            object.text("TableId", &tables::uuid(caller, &table));
             object.object("ProvisionedThroughput", |object| {
                 object.unsigned("NumberOfDecreasesToday", 0);
                 let booked = match table.options.billing {
@@ -275,20 +277,20 @@ pub(super) async fn delete(node: &Guarded, request: OfTable) -> Answer {
     })
 }
 
-async fn found(node: &Guarded, request: OfTable) -> Result<Table, Fault> {
+async fn found(caller: &Guarded, request: OfTable) -> Result<Table, Fault> {
     let name = tables::name(&given(request.table_name).0.0)?;
-    Ok(tables::find(node, &name).await?)
+    Ok(tables::find(caller, &name).await?)
 }
 
-pub(super) async fn describe(node: &Guarded, request: OfTable) -> Answer {
-    let table = found(node, request).await?;
-    table_out(node, "Table", &table).await
+pub(super) async fn describe(caller: &Guarded, request: OfTable) -> Response {
+    let table = found(caller, request).await?;
+    table_out(caller, "Table", &table).await
 }
 
-pub(super) async fn list(node: &Guarded, request: ListTables) -> Answer {
+pub(super) async fn list(caller: &Guarded, request: ListTables) -> Response {
     let limit = request.limit.map_or(0, |limit| u32::try_from(limit.0.0).unwrap_or(0));
-    let (names, last) = tables::list(node, word(&request.start), limit).await?;
-    answer(|object| {
+    let (names, last) = tables::list(caller, word(&request.start), limit).await?;
+    respond(|object| {
         object.texts("TableNames", names.iter().map(String::as_str));
         if let Some(last) = &last {
             object.text("LastEvaluatedTableName", last);
@@ -297,15 +299,15 @@ pub(super) async fn list(node: &Guarded, request: ListTables) -> Answer {
     })
 }
 
-pub(super) async fn time_to_live(node: &Guarded, request: OfTable) -> Answer {
-    let table = found(node, request).await?;
-    if node.catalog().status(&table) == TableStatus::Creating {
+pub(super) async fn time_to_live(caller: &Guarded, request: OfTable) -> Response {
+    let table = found(caller, request).await?;
+    if tables::status(caller, &table) == TableStatus::Creating {
         return Err(invalid(
             "Cannot describe time to live while table is in CREATING state: Current table state is CREATING",
         )
         .into());
     }
-    answer(|object| {
+    respond(|object| {
         object.object("TimeToLiveDescription", |object| {
             object.text("TimeToLiveStatus", if table.expiry.is_some() { "ENABLED" } else { "DISABLED" });
             if let Some((attribute, _)) = &table.expiry {
@@ -316,11 +318,11 @@ pub(super) async fn time_to_live(node: &Guarded, request: OfTable) -> Answer {
     })
 }
 
-pub(super) async fn update_time_to_live(node: &Guarded, request: UpdateTimeToLive) -> Answer {
+pub(super) async fn update_time_to_live(caller: &Guarded, request: UpdateTimeToLive) -> Response {
     let TimeToLiveSpecification { enabled, attribute } = given(request.specification);
     let (enabled, attribute) = (given(enabled).0, AttributeName::parse(&given(attribute).0.0)?);
-    tables::expire(node, &given(request.table_name).0.0, attribute.clone(), enabled).await?;
-    answer(|object| {
+    tables::expire(caller, &given(request.table_name).0.0, attribute.clone(), enabled).await?;
+    respond(|object| {
         object.object("TimeToLiveSpecification", |object| {
             object.boolean("Enabled", enabled);
             object.text("AttributeName", attribute.as_str());
@@ -329,13 +331,13 @@ pub(super) async fn update_time_to_live(node: &Guarded, request: UpdateTimeToLiv
     })
 }
 
-pub(super) async fn continuous_backups(node: &Guarded, request: OfTable) -> Answer {
+pub(super) async fn continuous_backups(caller: &Guarded, request: OfTable) -> Response {
     let name = given(request.table_name).0.0;
-    match tables::find(node, &tables::name(&name)?).await {
+    match tables::find(caller, &tables::name(&name)?).await {
         Err(Error::NotFound(_)) => return Err(Fault::NoTable(name)),
         found => drop(found?),
     }
-    answer(|object| {
+    respond(|object| {
         object.object("ContinuousBackupsDescription", |object| {
             object.text("ContinuousBackupsStatus", "DISABLED");
             object.object("PointInTimeRecoveryDescription", |object| {
@@ -346,8 +348,8 @@ pub(super) async fn continuous_backups(node: &Guarded, request: OfTable) -> Answ
     })
 }
 
-pub(super) async fn limits(_: &Guarded, _: Nothing) -> Answer {
-    answer(|object| {
+pub(super) async fn limits(_: &Guarded, _: Nothing) -> Response {
+    respond(|object| {
         object.unsigned("AccountMaxReadCapacityUnits", ACCOUNT_UNITS_MAX);
         object.unsigned("AccountMaxWriteCapacityUnits", ACCOUNT_UNITS_MAX);
         object.unsigned("TableMaxReadCapacityUnits", TABLE_UNITS_MAX);
@@ -357,8 +359,8 @@ pub(super) async fn limits(_: &Guarded, _: Nothing) -> Answer {
 }
 
 /// `host`: the address at which the client reached this node.
-pub(super) fn endpoints(host: &str) -> Answer {
-    answer(|object| {
+pub(super) fn endpoints(host: &str) -> Response {
+    respond(|object| {
         object.objects("Endpoints", [host], |object, host| {
             object.text("Address", host);
             object.unsigned("CachePeriodInMinutes", 1440);

@@ -10,13 +10,13 @@ use watertable_core::{
 use watertable_engine::{guard::Guarded, node::Error, operations::tables};
 
 use super::{
-    error::Fault,
-    items::{Answer, answer},
+    items::{Response, respond},
     json::List,
     requests::{ListTagsOfResource, Tag, TagResource, UntagResource},
     shape::given,
-    tables::{invalid, wrong},
+    tables::{invalid, invalid_parameter},
 };
+use crate::aws::error::Fault;
 
 /// Maximum tags in a page.
 const TAGS_PAGE: usize = 10;
@@ -32,29 +32,31 @@ pub(super) fn tags(tags: List<Tag>) -> Result<BTreeMap<String, String>, Error> {
             })
         };
         if !allowed(&key) {
-            return Err(wrong(&format!("The Tag Key provided is invalid, Key: {key}")));
+            return Err(invalid_parameter(&format!("The Tag Key provided is invalid, Key: {key}")));
         }
         let Some(value) = value.as_ref().filter(|value| allowed(value)) else {
             let shown = value.as_deref().unwrap_or("null");
-            return Err(wrong(&format!("The Tag Value provided is invalid, Value: {shown}")));
+            return Err(invalid_parameter(&format!("The Tag Value provided is invalid, Value: {shown}")));
         };
         if key.to_ascii_lowercase().starts_with("aws:") {
-            return Err(wrong(&format!("Tag Key cannot be prefixed with aws:, Key: {key}")));
+            return Err(invalid_parameter(&format!("Tag Key cannot be prefixed with aws:, Key: {key}")));
         }
         if named.contains_key(&key) {
             let why = format!("Duplicate Tag Keys provided as input: Duplicate Tag Key found {key}");
-            return Err(wrong(&why));
+            return Err(invalid_parameter(&why));
         }
         named.insert(key, value.clone());
     }
     if count > TAGS_MAX {
-        return Err(wrong("Number of Tags exceed the current limit for the provided ResourceArn"));
+        return Err(invalid_parameter(
+            "Number of Tags exceed the current limit for the provided ResourceArn",
+        ));
     }
     Ok(named)
 }
 
 /// Finds the table for its own ARN or the ARN of one of its streams.
-async fn resource(node: &Guarded, arn: &str) -> Result<Table, Fault> {
+async fn resource(caller: &Guarded, arn: &str) -> Result<Table, Fault> {
     let wrong_arn =
         |why: &str| invalid(format!("Invalid TableArn: Invalid ResourceArn provided as input: {why}: {arn}"));
     if !arn.starts_with("arn:") {
@@ -73,45 +75,45 @@ async fn resource(node: &Guarded, arn: &str) -> Result<Table, Fault> {
             name
         }
     };
-    match tables::find(node, &name).await {
+    match tables::find(caller, &name).await {
         Err(Error::NotFound(_)) => Err(missing().into()),
         found => Ok(found?),
     }
 }
 
-pub(super) async fn tag(node: &Guarded, request: TagResource) -> Answer {
+pub(super) async fn tag(caller: &Guarded, request: TagResource) -> Response {
     let set = tags(given(request.tags))?;
-    let table = resource(node, &given(request.resource).0.0).await?;
+    let table = resource(caller, &given(request.resource).0.0).await?;
     if set.is_empty() {
-        return Err(wrong("Atleast one Tag needs to be provided as Input.").into());
+        return Err(invalid_parameter("Atleast one Tag needs to be provided as Input.").into());
     }
-    tables::tag(node, table.name, set, Vec::new()).await?;
+    tables::tag(caller, table.name, set, Vec::new()).await?;
     Ok(Vec::new())
 }
 
-pub(super) async fn untag(node: &Guarded, request: UntagResource) -> Answer {
+pub(super) async fn untag(caller: &Guarded, request: UntagResource) -> Response {
     let keys: Vec<String> = given(request.keys).0.into_iter().map(|key| key.0.0).collect();
-    let table = resource(node, &given(request.resource).0.0).await?;
+    let table = resource(caller, &given(request.resource).0.0).await?;
     if keys.is_empty() {
-        return Err(wrong("Atleast one Tag Key needs to be provided as Input.").into());
+        return Err(invalid_parameter("Atleast one Tag Key needs to be provided as Input.").into());
     }
-    tables::tag(node, table.name, BTreeMap::new(), keys).await?;
+    tables::tag(caller, table.name, BTreeMap::new(), keys).await?;
     Ok(Vec::new())
 }
 
-pub(super) async fn list_tags(node: &Guarded, request: ListTagsOfResource) -> Answer {
-    let table = resource(node, &given(request.resource).0.0).await?;
+pub(super) async fn list_tags(caller: &Guarded, request: ListTagsOfResource) -> Response {
+    let table = resource(caller, &given(request.resource).0.0).await?;
     let next = request.next.map(|next| next.0);
     let tags = table.options.tags.iter();
-    let behind: Vec<_> = tags.filter(|(key, _)| next.as_ref().is_none_or(|next| *key > next)).collect();
-    let page = &behind[..behind.len().min(TAGS_PAGE)];
-    answer(|object| {
+    let after: Vec<_> = tags.filter(|(key, _)| next.as_ref().is_none_or(|next| *key > next)).collect();
+    let page = &after[..after.len().min(TAGS_PAGE)];
+    respond(|object| {
         object.objects("Tags", page, |object, (key, value)| {
             object.text("Key", key);
             object.text("Value", value);
             Ok(())
         })?;
-        if let Some((last, _)) = page.last().filter(|_| page.len() < behind.len()) {
+        if let Some((last, _)) = page.last().filter(|_| page.len() < after.len()) {
             object.text("NextToken", last);
         }
         Ok(())

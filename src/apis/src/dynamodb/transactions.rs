@@ -7,24 +7,24 @@ use watertable_engine::{
     operations::{
         items::admit,
         parameters::{self, Parameters},
-        transactions::{self, Act, Action, Options},
+        transactions::{self, Action, ActionKind, Options},
     },
 };
 
 use super::{
-    error::Fault,
-    items::{self, Answer, answer, counting, names, owned, text, values, word},
+    items::{self, Response, names, owned, respond, return_capacity, text, values, word},
     requests::{Get, TransactGetItem, TransactGetItems, TransactWriteItem, TransactWriteItems},
     shape::given,
 };
+use crate::aws::error::Fault;
 
 const NO_ACTION: &str = "1 validation error detected: Value '' at 'transactItems' failed to satisfy constraint: \
                          TransactWriteRequest should contain Delete or Put or Update or ConditionCheck";
 const SEVERAL_ACTIONS: &str = "TransactItems can only contain one of Check, Put, Update or Delete";
 
-/// Reads an action. `$act`: what to do with its item or key; `$condition` and `$update`: its expressions.
+/// Reads an action. `$kind`: what to do with its item or key; `$condition` and `$update`: its expressions.
 macro_rules! action {
-    ($node:ident, $action:ident, $act:expr, $condition:expr, $update:expr) => {{
+    ($caller:ident, $action:ident, $kind:expr, $condition:expr, $update:expr) => {{
         let parameters = Parameters {
             condition: $condition,
             update: $update,
@@ -35,15 +35,15 @@ macro_rules! action {
         parameters.check_nesting()?;
         Ok(Action {
             table: given($action.table_name).0.0,
-            act: $act,
-            parsed: parameters::parse(parameters.given(), $node)?,
+            kind: $kind,
+            parsed: parameters::parse(parameters.given(), $caller)?,
             shows_rejected: word(&$action.shows_rejected) == "ALL_OLD",
         })
     }};
 }
 
 /// Checks that the caller may use the tables of these actions.
-async fn admit_all(node: &Guarded, actions: &[TransactWriteItem]) -> Result<(), Error> {
+async fn admit_all(caller: &Guarded, actions: &[TransactWriteItem]) -> Result<(), Error> {
     for action in actions {
         let tables = [
             (Verb::Check, action.check.as_ref().map(|it| &it.table_name)),
@@ -53,31 +53,31 @@ async fn admit_all(node: &Guarded, actions: &[TransactWriteItem]) -> Result<(), 
         ];
         for (verb, table) in tables {
             if let Some(table) = table {
-                admit(node, verb, word(table), None).await?;
+                admit(caller, verb, word(table), None).await?;
             }
         }
     }
     Ok(())
 }
 
-fn action(node: &Guarded, request: TransactWriteItem) -> Result<Action, Fault> {
+fn action(caller: &Guarded, request: TransactWriteItem) -> Result<Action, Fault> {
     match (request.check, request.put, request.delete, request.update) {
         (Some(check), None, None, None) => {
             let key = given(check.key).key()?;
-            action!(node, check, Act::Check(key), text(check.condition), None)
+            action!(caller, check, ActionKind::Check(key), text(check.condition), None)
         }
         (None, Some(put), None, None) => {
             let item = given(put.item).0?;
             item.validate().map_err(Error::from)?; // before the faults of later actions
-            action!(node, put, Act::Put(item), text(put.condition), None)
+            action!(caller, put, ActionKind::Put(item), text(put.condition), None)
         }
         (None, None, Some(delete), None) => {
             let key = given(delete.key).key()?;
-            action!(node, delete, Act::Delete(key), text(delete.condition), None)
+            action!(caller, delete, ActionKind::Delete(key), text(delete.condition), None)
         }
         (None, None, None, Some(update)) => {
             let key = given(update.key).key()?;
-            action!(node, update, Act::Update(key), text(update.condition), text(update.update))
+            action!(caller, update, ActionKind::Update(key), text(update.condition), text(update.update))
         }
         (None, None, None, None) => Err(Fault::Plain(NO_ACTION.to_owned())),
         _ => Err(Fault::Plain(SEVERAL_ACTIONS.to_owned())),
@@ -85,23 +85,23 @@ fn action(node: &Guarded, request: TransactWriteItem) -> Result<Action, Fault> {
 }
 
 pub(super) async fn write(
-    node: &Guarded,
+    caller: &Guarded,
     request: TransactWriteItems,
     call: Option<(CallId, u32)>,
-) -> Answer {
+) -> Response {
     let actions = given(request.items).0.0;
-    admit_all(node, &actions).await?;
-    let actions = actions.into_iter().map(|item| action(node, item));
+    admit_all(caller, &actions).await?;
+    let actions = actions.into_iter().map(|item| action(caller, item));
     let actions = actions.collect::<Result<Vec<_>, _>>()?;
     let options = Options {
         token: owned(request.token),
-        counting: counting(word(&request.counting)),
+        return_capacity: return_capacity(word(&request.return_capacity)),
         shows_collections: word(&request.metrics) == "SIZE",
         call,
         ..Options::default()
     };
-    let written = transactions::write(node, actions, options).await?;
-    answer(|object| {
+    let written = transactions::write(caller, actions, options).await?;
+    respond(|object| {
         items::all_consumed(&written.consumed, object)?;
         if written.collections.is_empty() {
             return Ok(());
@@ -114,28 +114,28 @@ pub(super) async fn write(
     })
 }
 
-fn get_of(node: &Guarded, request: TransactGetItem) -> Result<transactions::Get, Fault> {
+fn get_of(caller: &Guarded, request: TransactGetItem) -> Result<transactions::Get, Fault> {
     let Get { key, table_name, projection, names: given_names } = given(request.get);
     let parameters =
         Parameters { projection: text(projection), names: names(given_names), ..Parameters::default() };
-    let parsed = parameters::parse(parameters.given(), node)?;
+    let parsed = parameters::parse(parameters.given(), caller)?;
     Ok(transactions::Get { table: given(table_name).0.0, key: given(key).key()?, parsed })
 }
 
-pub(super) async fn get(node: &Guarded, request: TransactGetItems) -> Answer {
+pub(super) async fn get(caller: &Guarded, request: TransactGetItems) -> Response {
     let gets = given(request.items).0.0;
     for get in &gets {
-        admit(node, Verb::Get, word(&given(get.get.as_ref()).table_name), None).await?;
+        admit(caller, Verb::Get, word(&given(get.get.as_ref()).table_name), None).await?;
     }
-    let gets = gets.into_iter().map(|item| get_of(node, item));
+    let gets = gets.into_iter().map(|item| get_of(caller, item));
     let gets = gets.collect::<Result<Vec<_>, _>>()?;
-    let got = transactions::get(node, gets, counting(word(&request.counting))).await?;
-    answer(|object| {
-        object.objects("Responses", &got.items, |object, item| match item {
+    let output = transactions::get(caller, gets, return_capacity(word(&request.return_capacity))).await?;
+    respond(|object| {
+        object.objects("Responses", &output.items, |object, item| match item {
             // An item of which the projection leaves nothing is not shown.
             Some(item) if lookup::item_size(item)? > 0 => object.item("Item", item),
             Some(_) | None => Ok(()),
         })?;
-        items::all_consumed(&got.consumed, object)
+        items::all_consumed(&output.consumed, object)
     })
 }

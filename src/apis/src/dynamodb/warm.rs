@@ -4,7 +4,7 @@
 use watertable_core::catalog::{Options, Throughput};
 use watertable_engine::node::Error;
 
-use super::{requests::WarmThroughput, tables::wrong};
+use super::{requests::WarmThroughput, tables::invalid_parameter};
 
 /// Of a new on-demand table. Source: Amazon DynamoDB Developer Guide, "Understanding DynamoDB warm throughput".
 const ON_DEMAND: Throughput = Throughput { read: 12_000, write: 4_000 };
@@ -13,18 +13,18 @@ const BELOW_ON_DEMAND: &str = "initial throughput for OnDemand. See: \
 const BELOW_CURRENT: &str = "current WarmThroughput, decreasing WarmThroughput is not supported";
 
 /// The warm throughput that a table or an index has: what was asked for, and at least what is provisioned.
-pub(super) fn current(asked: Option<Throughput>, provisioned: Option<Throughput>) -> Throughput {
-    match (asked, provisioned) {
-        (Some(asked), Some(least)) => {
-            Throughput { read: asked.read.max(least.read), write: asked.write.max(least.write) }
+pub(super) fn current(requested: Option<Throughput>, provisioned: Option<Throughput>) -> Throughput {
+    match (requested, provisioned) {
+        (Some(requested), Some(least)) => {
+            Throughput { read: requested.read.max(least.read), write: requested.write.max(least.write) }
         }
-        (asked, provisioned) => asked.or(provisioned).unwrap_or(ON_DEMAND),
+        (requested, provisioned) => requested.or(provisioned).unwrap_or(ON_DEMAND),
     }
 }
 
 /// Checks the warm throughput of a new table or index. `subject`: `table`, or `index` and its name.
 pub(super) fn initial(
-    asked: &WarmThroughput,
+    requested: &WarmThroughput,
     provisioned: Option<Throughput>,
     subject: &str,
 ) -> Result<Throughput, Error> {
@@ -34,41 +34,48 @@ pub(super) fn initial(
         }
         None => [BELOW_ON_DEMAND; 2],
     };
-    at_least(asked, current(None, provisioned), least, subject)
+    at_least(requested, current(None, provisioned), least, subject)
 }
 
 /// Checks a change of the warm throughput of a table with these options.
-pub(super) fn of_table(asked: &WarmThroughput, options: &Options) -> Result<Throughput, Error> {
-    raised(asked, current(options.warm_throughput, options.billing.provisioned()), "table")
+pub(super) fn of_table(requested: &WarmThroughput, options: &Options) -> Result<Throughput, Error> {
+    raised(requested, current(options.warm_throughput, options.billing.provisioned()), "table")
 }
 
 /// Checks a change of warm throughput.
 pub(super) fn raised(
-    asked: &WarmThroughput,
+    requested: &WarmThroughput,
     current: Throughput,
     subject: &str,
 ) -> Result<Throughput, Error> {
-    at_least(asked, current, [BELOW_CURRENT; 2], subject)
+    at_least(requested, current, [BELOW_CURRENT; 2], subject)
 }
 
 /// What is not asked for is `least`. `names`: what messages call its units for reads and for writes.
 fn at_least(
-    asked: &WarmThroughput,
+    requested: &WarmThroughput,
     least: Throughput,
     names: [&str; 2],
     subject: &str,
 ) -> Result<Throughput, Error> {
-    let units = |asked: Option<i64>, least: u64, member: &str, name: &str| {
+    let units = |requested: Option<i64>, least: u64, member: &str, name: &str| {
         let units =
-            asked.map_or(Some(least), |units| u64::try_from(units).ok().filter(|units| *units >= least));
+            requested.map_or(Some(least), |units| u64::try_from(units).ok().filter(|units| *units >= least));
         units.ok_or_else(|| {
-            wrong(&format!("Requested {member} for WarmThroughput for {subject} is lower than {name}"))
+            invalid_parameter(&format!(
+                "Requested {member} for WarmThroughput for {subject} is lower than {name}"
+            ))
         })
     };
     Ok(Throughput {
-        read: units(asked.read.as_ref().map(|units| units.0), least.read, "ReadUnitsPerSecond", names[0])?,
+        read: units(
+            requested.read.as_ref().map(|units| units.0),
+            least.read,
+            "ReadUnitsPerSecond",
+            names[0],
+        )?,
         write: units(
-            asked.write.as_ref().map(|units| units.0),
+            requested.write.as_ref().map(|units| units.0),
             least.write,
             "WriteUnitsPerSecond",
             names[1],

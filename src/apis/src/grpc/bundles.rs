@@ -1,4 +1,4 @@
-//! `Items.Bundle`: calls on single items that travel together. Each is authorized, done and answered as if it came alone.
+//! `Items.Bundle`: calls on single items that travel together. Each is authorized and executed as if it came alone.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -10,62 +10,65 @@ use watertable_core::model::{
     id::CallId,
     limits::{BUNDLE_ANSWER_BYTES_MAX, BUNDLE_CALLS_MAX, BUNDLED_REQUEST_BYTES_MAX},
 };
-use watertable_engine::node::{Error, Share};
+use watertable_engine::{
+    guard::Guarded,
+    node::{Error, Share},
+};
 use watertable_wire::rpc::wire::v1::{self, BundledOperation};
 
-use super::{error::status, face::Face};
+use super::{error::status, items};
 
 /// What a call takes of the node's memory for requests, besides its own bytes: as much as the head of one that comes alone.
 const CALL_BYTES: usize = 2 * 1024;
 
-impl Face {
-    pub(super) async fn bundle(
-        &self,
-        request: Request<v1::BundleRequest>,
-    ) -> Result<v1::BundleResponse, Error> {
-        let count = request.get_ref().calls.len();
-        if count > BUNDLE_CALLS_MAX {
-            return Err(Error::Invalid(format!(
-                "a bundle has {count} calls, but may have {BUNDLE_CALLS_MAX}"
-            )));
-        }
-        request.extensions().get::<Share>().map_or(Ok(()), |share| share.take(count * CALL_BYTES))?;
-        let room = Room(BUNDLE_ANSWER_BYTES_MAX.into());
-        let results =
-            join_all(request.into_inner().calls.into_iter().map(|call| self.bundled(call, &room))).await;
-        Ok(v1::BundleResponse { answers: results.into_iter().map(answer_out).collect() })
-    }
+pub(super) fn share_of<T>(request: &Request<T>) -> Option<Share> {
+    request.extensions().get().cloned()
+}
 
-    /// Does one call; returns its encoded response.
-    async fn bundled(&self, call: v1::BundledCall, room: &Room) -> Result<Vec<u8>, Error> {
-        let v1::BundledCall { operation, request, idempotency_key } = call;
-        let id = idempotency_key.map(|key| self.node.own_call(CallId::of(&key, &[])));
-        let face = |operation| self.node.admit_also(operation).map(|node| Self { node });
-        // A write without room for its response is done, and its client must ask again.
-        match BundledOperation::try_from(operation) {
-            Ok(BundledOperation::GetItem) => {
-                room.encode(&face("GetItem")?.get(decoded(request)?).await?).ok_or(Error::Overloaded)
-            }
-            Ok(BundledOperation::PutItem) => {
-                room.encode(&face("PutItem")?.put((decoded(request)?, id)).await?).ok_or(Error::Unknown)
-            }
-            Ok(BundledOperation::UpdateItem) => {
-                room.encode(&face("UpdateItem")?.update((decoded(request)?, id)).await?).ok_or(Error::Unknown)
-            }
-            Ok(BundledOperation::DeleteItem) => {
-                room.encode(&face("DeleteItem")?.delete((decoded(request)?, id)).await?).ok_or(Error::Unknown)
-            }
-            Ok(BundledOperation::Unspecified) | Err(_) => {
-                Err(Error::Invalid(format!("operation has no value {operation}")))
-            }
+pub(super) async fn bundle(
+    caller: &Guarded,
+    share: Option<Share>,
+    request: v1::BundleRequest,
+) -> Result<v1::BundleResponse, Error> {
+    let count = request.calls.len();
+    if count > BUNDLE_CALLS_MAX {
+        return Err(Error::Invalid(format!("a bundle has {count} calls, but may have {BUNDLE_CALLS_MAX}")));
+    }
+    share.map_or(Ok(()), |share| share.take(count * CALL_BYTES))?;
+    let budget = Budget(BUNDLE_ANSWER_BYTES_MAX.into());
+    let results = join_all(request.calls.into_iter().map(|call| execute(caller, call, &budget))).await;
+    Ok(v1::BundleResponse { answers: results.into_iter().map(result_out).collect() })
+}
+
+/// Does one call; returns its encoded response.
+async fn execute(caller: &Guarded, call: v1::BundledCall, budget: &Budget) -> Result<Vec<u8>, Error> {
+    let v1::BundledCall { operation, request, idempotency_key } = call;
+    let id = idempotency_key.map(|key| caller.scope_call_id(CallId::of(&key, &[])));
+    let admit = |operation| caller.for_operation(operation);
+    // A write whose response does not fit has been applied, and its client must retry.
+    match BundledOperation::try_from(operation) {
+        Ok(BundledOperation::GetItem) => {
+            budget.encode(&items::get(&admit("GetItem")?, decode(request)?).await?).ok_or(Error::Overloaded)
+        }
+        Ok(BundledOperation::PutItem) => {
+            budget.encode(&items::put(&admit("PutItem")?, id, decode(request)?).await?).ok_or(Error::Unknown)
+        }
+        Ok(BundledOperation::UpdateItem) => budget
+            .encode(&items::update(&admit("UpdateItem")?, id, decode(request)?).await?)
+            .ok_or(Error::Unknown),
+        Ok(BundledOperation::DeleteItem) => budget
+            .encode(&items::delete(&admit("DeleteItem")?, id, decode(request)?).await?)
+            .ok_or(Error::Unknown),
+        Ok(BundledOperation::Unspecified) | Err(_) => {
+            Err(Error::Invalid(format!("operation has no value {operation}")))
         }
     }
 }
 
 /// The bytes that are left for the responses of a bundle.
-struct Room(AtomicUsize);
+struct Budget(AtomicUsize);
 
-impl Room {
+impl Budget {
     /// Encodes a response if it fits.
     fn encode(&self, response: &impl Message) -> Option<Vec<u8>> {
         let bytes = response.encoded_len();
@@ -74,7 +77,7 @@ impl Room {
     }
 }
 
-fn decoded<T: Message + Default>(request: Bytes) -> Result<T, Error> {
+fn decode<T: Message + Default>(request: Bytes) -> Result<T, Error> {
     if request.len() > BUNDLED_REQUEST_BYTES_MAX {
         let bytes = request.len();
         return Err(Error::Invalid(format!(
@@ -84,7 +87,7 @@ fn decoded<T: Message + Default>(request: Bytes) -> Result<T, Error> {
     T::decode(request).map_err(|error| Error::Invalid(format!("invalid request: {error}")))
 }
 
-fn answer_out(result: Result<Vec<u8>, Error>) -> v1::BundledAnswer {
+fn result_out(result: Result<Vec<u8>, Error>) -> v1::BundledAnswer {
     match result.map_err(|error| status(&error)) {
         Ok(response) => v1::BundledAnswer { response: response.into(), ..v1::BundledAnswer::default() },
         Err(status) => v1::BundledAnswer {

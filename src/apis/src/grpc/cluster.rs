@@ -1,7 +1,5 @@
 //! The cluster's status, its members and its audit events.
 
-use std::collections::BTreeMap;
-
 use tonic::{Request, Response};
 use watertable_core::{
     catalog::AuditEvent,
@@ -10,14 +8,14 @@ use watertable_core::{
 };
 use watertable_engine::{
     node::{Inventory, Role, Vitals},
-    operations::access,
+    operations::{access, cluster},
     telemetry::LoadSample,
 };
 use watertable_wire::rpc::wire::v1::{self, cluster_server};
 
 use super::{
     error::status,
-    face::{Face, Reply, Services, reply},
+    services::{Reply, Services, caller_of, reply},
 };
 
 #[tonic::async_trait]
@@ -26,15 +24,16 @@ impl cluster_server::Cluster for Services {
         &self,
         request: Request<v1::GetClusterStatusRequest>,
     ) -> Reply<v1::GetClusterStatusResponse> {
-        let node = &Face::of(&request)?.node;
-        node.knows_cluster().map_err(|error| status(&error))?;
-        let v1::GetClusterStatusRequest { fresh: is_fresh, counters, summary } = request.into_inner();
-        let counted = async { if counters { node.vitals().await } else { BTreeMap::new() } };
-        let (health, mut inventories, counted) =
-            tokio::join!(node.health(is_fresh), node.inventories(is_fresh), counted);
-        let own = inventories.remove(&node.id()).map(|own| inventory_out(node.id(), own)).unwrap_or_default();
-        let others = inventories.into_iter().map(|(id, inventory)| inventory_out(id, inventory));
-        let nodes = node.node_views().into_iter().map(|view| v1::NodeStatus {
+        let caller = caller_of(&request)?;
+        let v1::GetClusterStatusRequest { fresh, counters, summary } = request.into_inner();
+        let mut cluster = cluster::status(&caller, fresh, counters).await.map_err(|error| status(&error))?;
+        let own = cluster
+            .inventories
+            .remove(&cluster.node)
+            .map(|own| inventory_out(cluster.node, own))
+            .unwrap_or_default();
+        let others = cluster.inventories.into_iter().map(|(id, inventory)| inventory_out(id, inventory));
+        let nodes = cluster.nodes.into_iter().map(|view| v1::NodeStatus {
             node_id: view.node.0,
             address: view.address,
             zone: view.zone,
@@ -42,21 +41,21 @@ impl cluster_server::Cluster for Services {
             leads: u32::try_from(view.leads).unwrap_or(u32::MAX),
             replicas: u32::try_from(view.replicas).unwrap_or(u32::MAX),
             clock_offset_ms: view.clock_offset_ms,
-            counters: counted.get(&view.node).map(counters_out),
+            counters: cluster.counters.get(&view.node).map(counters_out),
         });
         Ok(Response::new(v1::GetClusterStatusResponse {
-            cluster_id: node.cluster_id().to_owned(),
-            node_id: node.id().0,
-            catalog_leader: node.catalog_leader_id().map_or(0, |leader| leader.0),
+            cluster_id: cluster.cluster_id,
+            node_id: cluster.node.0,
+            catalog_leader: cluster.catalog_leader.map_or(0, |leader| leader.0),
             nodes: nodes.collect(),
             replicas: if summary { Vec::new() } else { own.replicas },
             version: own.version,
             log_plain_bytes: own.log_plain_bytes,
             log_stream_bytes: own.log_stream_bytes,
             others: others.collect(),
-            health: Some(health_out(health, summary)),
-            now_ms: node.now_ms(),
-            rotation_awaits: node.catalog().rotation_awaits().iter().map(|node| node.0).collect(),
+            health: Some(health_out(cluster.health, summary)),
+            now_ms: caller.now_ms(),
+            rotation_awaits: cluster.rotation_awaits.iter().map(|node| node.0).collect(),
         }))
     }
 
@@ -64,8 +63,7 @@ impl cluster_server::Cluster for Services {
         &self,
         request: Request<v1::GetLoadHistoryRequest>,
     ) -> Reply<v1::GetLoadHistoryResponse> {
-        let node = Face::of(&request)?.node;
-        let samples = node.load_since(node.now_ms().saturating_sub(request.get_ref().span_ms)).await;
+        let samples = cluster::load_history(&caller_of(&request)?, request.get_ref().span_ms).await;
         let sample = |LoadSample { at_ms, writes, reads, records, lag }| v1::LoadSample {
             at_ms,
             writes,
@@ -77,9 +75,7 @@ impl cluster_server::Cluster for Services {
     }
 
     async fn remove_node(&self, request: Request<v1::RemoveNodeRequest>) -> Reply<v1::RemoveNodeResponse> {
-        let node = Face::of(&request)?.node;
-        node.concerns(format!("node/{}", request.get_ref().node_id));
-        let removed = node.remove_node(NodeId(request.into_inner().node_id)).await;
+        let removed = cluster::remove_node(&caller_of(&request)?, request.get_ref().node_id).await;
         reply(removed.map(|()| v1::RemoveNodeResponse {}))
     }
 
@@ -87,8 +83,7 @@ impl cluster_server::Cluster for Services {
         &self,
         request: Request<v1::CreateInvitationRequest>,
     ) -> Reply<v1::CreateInvitationResponse> {
-        let node = Face::of(&request)?.node;
-        let made = access::invite(&node, request.get_ref().valid_ms);
+        let made = access::invite(&caller_of(&request)?, request.get_ref().valid_ms);
         reply(
             made.map(|(token, expires_ms)| v1::CreateInvitationResponse { token: token.into(), expires_ms }),
         )
@@ -98,17 +93,14 @@ impl cluster_server::Cluster for Services {
         &self,
         request: Request<v1::RotateSecretRequest>,
     ) -> Reply<v1::RotateSecretResponse> {
-        let node = Face::of(&request)?.node;
-        reply(access::rotate_secret(&node).await.map(|()| v1::RotateSecretResponse {}))
+        reply(access::rotate_secret(&caller_of(&request)?).await.map(|()| v1::RotateSecretResponse {}))
     }
 
     async fn list_audit_events(
         &self,
         request: Request<v1::ListAuditEventsRequest>,
     ) -> Reply<v1::ListAuditEventsResponse> {
-        let node = Face::of(&request)?.node;
-        let mut events: Vec<_> = node.catalog().audit.values().rev().cloned().map(event_out).collect();
-        events.sort_by_key(|event| std::cmp::Reverse(event.at_ms));
+        let events = access::audit_events(&caller_of(&request)?).into_iter().map(event_out).collect();
         reply(Ok(v1::ListAuditEventsResponse { events }))
     }
 }

@@ -13,6 +13,7 @@ use watertable_core::{
 };
 use watertable_engine::{
     feeds::{ConsumedBatch, Delivered, OpenConsumer, Said},
+    guard::Guarded,
     node::Error,
     operations::{
         consumers::{self, Described, DescribedShard, Phase},
@@ -27,7 +28,7 @@ use watertable_wire::rpc::{
 
 use super::{
     error::status,
-    face::{Face, Reply, Services, reply},
+    services::{Reply, Services, caller_of, reply},
     streams::record_out,
 };
 
@@ -58,12 +59,12 @@ fn start_out(start: ConsumerStart) -> v1::ConsumerStart {
     }
 }
 
-fn said_in(request: v1::ConsumeRequest) -> Result<Said, Error> {
+fn request_in(request: v1::ConsumeRequest) -> Result<Said, Error> {
     match request.request {
         Some(consume_request::Request::Credit(more)) => Ok(Said::Credit(more)),
         Some(consume_request::Request::Acknowledge(v1::Acknowledge { shard_id, batch, committed })) => {
-            let wrong = || Error::Invalid(format!("invalid shard_id: {shard_id}"));
-            let shard = ShardId::parse(&shard_id).ok_or_else(wrong)?;
+            let invalid = || Error::Invalid(format!("invalid shard_id: {shard_id}"));
+            let shard = ShardId::parse(&shard_id).ok_or_else(invalid)?;
             Ok(if committed { Said::Committed(shard, batch) } else { Said::Acknowledge(shard, batch) })
         }
         Some(consume_request::Request::Open(_)) => {
@@ -73,12 +74,12 @@ fn said_in(request: v1::ConsumeRequest) -> Result<Said, Error> {
     }
 }
 
-fn told_out(told: Delivered) -> v1::ConsumeResponse {
+fn response_out(delivered: Delivered) -> v1::ConsumeResponse {
     let shard = |stream: &StreamArn, shard: ShardId| v1::ConsumedShard {
         stream_arn: stream.to_string(),
         shard_id: shard.to_string(),
     };
-    let response = match told {
+    let response = match delivered {
         Delivered::Opened { member, created } => {
             consume_response::Response::Opened(v1::ConsumerOpened { member_id: member, created })
         }
@@ -147,73 +148,69 @@ fn consumer_out(consumer: Described) -> v1::Consumer {
     }
 }
 
-impl Face {
-    fn opening(&self, open: v1::OpenConsumer) -> Result<OpenConsumer, Error> {
-        let start = start_in(&open)?;
-        let projection = Some(open.projection_expression).filter(|text| !text.is_empty());
-        let names = Some(open.expression_attribute_names).filter(|names| !names.is_empty());
-        let given = Parameters { names, projection, ..Parameters::default() }.given();
-        let projection = parameters::parse(given, &self.node)?.projection();
-        let patterns = Filter::parse(&open.filters);
-        Ok(OpenConsumer {
-            table: tables::name(&open.table_name)?,
-            name: open.name,
-            start,
-            position: open.position,
-            filter: patterns.map_err(|error| Error::Invalid(error.to_string()))?,
-            projection,
-            credit: open.credit,
-            positions: open.positions,
-            transactions: open.transactions,
-        })
-    }
-
-    async fn take_part(&self, mut requests: Streaming<v1::ConsumeRequest>) -> Result<Told, Status> {
-        let first = requests.message().await?.and_then(|first| first.request);
-        let Some(consume_request::Request::Open(open)) = first else {
-            return Err(status(&Error::Invalid("the first message must be an open request".to_owned())));
-        };
-        let open = self.opening(open).map_err(|error| status(&error))?;
-        let (node, table) = (self.node.clone(), open.table.clone());
-        consumers::authorize_member(&node, &table, open.start == ConsumerStart::Snapshot)
-            .map_err(|error| status(&error))?;
-        let membership = self.node.open_consumer(open).await.map_err(|error| status(&error))?;
-        let (wrong, told_wrong) = mpsc::channel(1);
-        self.node.spawn("consumer requests", listen(requests, membership.said, wrong));
-        let told = ReceiverStream::new(membership.told);
-        let told = told.map(move |told| {
-            let copies = matches!(&told, Ok(Delivered::Batch(batch)) if batch.is_copy);
-            consumers::authorize_member(&node, &table, copies)
-                .and(told)
-                .map(told_out)
-                .map_err(|error| status(&error))
-        });
-        Ok(Box::pin(futures::stream::select(told, ReceiverStream::new(told_wrong))))
-    }
+fn open_in(caller: &Guarded, open: v1::OpenConsumer) -> Result<OpenConsumer, Error> {
+    let start = start_in(&open)?;
+    let projection = Some(open.projection_expression).filter(|text| !text.is_empty());
+    let names = Some(open.expression_attribute_names).filter(|names| !names.is_empty());
+    let given = Parameters { names, projection, ..Parameters::default() }.given();
+    let projection = parameters::parse(given, caller)?.projection();
+    let patterns = Filter::parse(&open.filters);
+    Ok(OpenConsumer {
+        table: tables::name(&open.table_name)?,
+        name: open.name,
+        start,
+        position: open.position,
+        filter: patterns.map_err(|error| Error::Invalid(error.to_string()))?,
+        projection,
+        credit: open.credit,
+        positions: open.positions,
+        transactions: open.transactions,
+    })
 }
 
-type Told = Pin<Box<dyn Stream<Item = Result<v1::ConsumeResponse, Status>> + Send>>;
+async fn join(caller: Guarded, mut requests: Streaming<v1::ConsumeRequest>) -> Result<Responses, Status> {
+    let first = requests.message().await?.and_then(|first| first.request);
+    let Some(consume_request::Request::Open(open)) = first else {
+        return Err(status(&Error::Invalid("the first message must be an open request".to_owned())));
+    };
+    let open = open_in(&caller, open).map_err(|error| status(&error))?;
+    let table = open.table.clone();
+    let membership = consumers::open(&caller, open).await.map_err(|error| status(&error))?;
+    let (invalid, invalid_receiver) = mpsc::channel(1);
+    caller.spawn("consumer requests", listen(requests, membership.said, invalid));
+    let responses = ReceiverStream::new(membership.told);
+    let responses = responses.map(move |delivered| {
+        let copies = matches!(&delivered, Ok(Delivered::Batch(batch)) if batch.is_copy);
+        consumers::authorize_member(&caller, &table, copies)
+            .and(delivered)
+            .map(response_out)
+            .map_err(|error| status(&error))
+    });
+    Ok(Box::pin(futures::stream::select(responses, ReceiverStream::new(invalid_receiver))))
+}
+
+type Responses = Pin<Box<dyn Stream<Item = Result<v1::ConsumeResponse, Status>> + Send>>;
 
 /// Forwards a program's messages to its member, until either is gone or a message is invalid.
 async fn listen(
     mut requests: Streaming<v1::ConsumeRequest>,
-    said: mpsc::Sender<Said>,
-    wrong: mpsc::Sender<Result<v1::ConsumeResponse, Status>>,
+    member: mpsc::Sender<Said>,
+    invalid: mpsc::Sender<Result<v1::ConsumeResponse, Status>>,
 ) {
     loop {
         let request = tokio::select! {
             request = requests.message() => request,
-            () = said.closed() => return,
+            () = member.closed() => return,
         };
         let Ok(Some(request)) = request else { return };
-        match said_in(request) {
-            Ok(heard) => {
-                if said.send(heard).await.is_err() {
+        match request_in(request) {
+            Ok(message) => {
+                if member.send(message).await.is_err() {
                     return;
                 }
             }
             Err(error) => {
-                let _ = wrong.send(Err(status(&error))).await; // the member may be gone
+                let _ = invalid.send(Err(status(&error))).await; // the member may be gone
                 return;
             }
         }
@@ -222,25 +219,24 @@ async fn listen(
 
 #[tonic::async_trait]
 impl consumers_server::Consumers for Services {
-    type ConsumeStream = Told;
+    type ConsumeStream = Responses;
 
     async fn consume(&self, request: Request<Streaming<v1::ConsumeRequest>>) -> Reply<Self::ConsumeStream> {
-        let face = Face::of(&request)?;
-        face.take_part(request.into_inner()).await.map(Response::new)
+        join(caller_of(&request)?, request.into_inner()).await.map(Response::new)
     }
 
     async fn get_consumer(&self, request: Request<v1::GetConsumerRequest>) -> Reply<v1::Consumer> {
-        let node = Face::of(&request)?.node;
+        let caller = caller_of(&request)?;
         let v1::GetConsumerRequest { table_name, name } = request.into_inner();
-        reply(consumers::get(&node, &table_name, &name).await.map(consumer_out))
+        reply(consumers::get(&caller, &table_name, &name).await.map(consumer_out))
     }
 
     async fn list_consumers(
         &self,
         request: Request<v1::ListConsumersRequest>,
     ) -> Reply<v1::ListConsumersResponse> {
-        let node = Face::of(&request)?.node;
-        let listed = consumers::list(&node, &request.get_ref().table_name).await;
+        let caller = caller_of(&request)?;
+        let listed = consumers::list(&caller, &request.get_ref().table_name).await;
         reply(listed.map(|listed| {
             let consumers = listed.into_iter().map(consumer_out).collect();
             v1::ListConsumersResponse { consumers }
@@ -251,9 +247,9 @@ impl consumers_server::Consumers for Services {
         &self,
         request: Request<v1::DeleteConsumerRequest>,
     ) -> Reply<v1::DeleteConsumerResponse> {
-        let node = Face::of(&request)?.node;
+        let caller = caller_of(&request)?;
         let v1::DeleteConsumerRequest { table_name, name } = request.into_inner();
-        let deleted = consumers::delete(&node, &table_name, &name).await;
+        let deleted = consumers::delete(&caller, &table_name, &name).await;
         reply(deleted.map(|()| v1::DeleteConsumerResponse {}))
     }
 }

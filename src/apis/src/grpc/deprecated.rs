@@ -27,13 +27,13 @@ macro_rules! operations {
         }
 
         /// Does the operation of a target of 0.1; `None` if there is no such operation.
-        pub async fn call(services: &Json, node: &Guarded, target: &str, body: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+        pub async fn call(services: &Json, caller: &Guarded, target: &str, body: &[u8]) -> Result<Option<Vec<u8>>, Error> {
             check_length(body)?;
             let response: Value = match target.strip_prefix(PREFIX) {
                 $(Some(stringify!($name)) => {
                     let request = requests::parse::<$request>(body)?;
                     let path = concat!("/watertable.v1.", stringify!($service), "/", stringify!($method));
-                    let response = exchange(services, node, path, &request).await?;
+                    let response = exchange(services, caller, path, &request).await?;
                     $respond(&request, response)
                 })*
                 _ => return Ok(None),
@@ -62,11 +62,11 @@ operations! {
 
 async fn exchange<Response: Message + Default>(
     services: &Json,
-    node: &Guarded,
+    caller: &Guarded,
     path: &str,
     request: &impl Message,
 ) -> Result<Response, Error> {
-    let response = services.exchange(node, path, &request.encode_to_vec()).await;
+    let response = services.exchange(caller, path, &request.encode_to_vec()).await;
     let response = Response::decode(response.map_err(|status| error::of(&status))?);
     response.map_err(|error| Error::internal("a response does not decode", &error))
 }

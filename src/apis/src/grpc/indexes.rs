@@ -7,25 +7,23 @@ use watertable_core::{
     model::{KeyAttribute, KeySchema, Projected},
 };
 use watertable_engine::{
+    guard::Guarded,
     node::Error,
     operations::{
-        indexes::{Asked, Measured, check_added, check_all, defined, key_attributes},
+        indexes::{IndexSpec, IndexStats, ProjectionSpec, check_added, check_all, defined, key_attributes},
         tables::{self, IndexChange},
     },
 };
 use watertable_wire::rpc::wire::v1;
 
-use super::{
-    face::Face,
-    tables::{key_attribute_in, key_attribute_out, table_out},
-};
+use super::tables::{key_attribute_in, key_attribute_out, table_out};
 
 /// An index as requested, and the attributes of its key.
 fn index_in(
     index: v1::Index,
     table: &KeySchema,
     throughput: Option<Throughput>,
-) -> Result<(Asked, Vec<KeyAttribute>), Error> {
+) -> Result<(IndexSpec, Vec<KeyAttribute>), Error> {
     let unknown = |what, value| Error::Invalid(format!("{what} has no value {value}"));
     let is_local = match v1::IndexKind::try_from(index.kind) {
         Ok(v1::IndexKind::Local) => true,
@@ -47,14 +45,17 @@ fn index_in(
     let sort = read(index.sort_key)?;
     let roles = partition.iter().map(|key| (key, true)).chain(sort.iter().map(|key| (key, false)));
     let names = index.non_key_attributes;
-    let asked = Asked {
+    let requested = IndexSpec {
         name: index.index_name,
         keys: roles.map(|(key, is_hash)| (key.name.to_string(), is_hash)).collect(),
-        projection: (Some(kind.to_owned()), (!names.is_empty()).then_some(names)),
+        projection: ProjectionSpec {
+            kind: Some(kind.to_owned()),
+            names: (!names.is_empty()).then_some(names),
+        },
         throughput: Ok((throughput, IndexCapacity::default())),
         is_local,
     };
-    Ok((asked, [partition, sort].concat()))
+    Ok((requested, [partition, sort].concat()))
 }
 
 /// Checks the indexes of a new table.
@@ -62,12 +63,13 @@ pub(super) fn indexes_in(indexes: Vec<v1::Index>, table: &KeySchema) -> Result<V
     if indexes.is_empty() {
         return Ok(Vec::new());
     }
-    let asked = indexes.into_iter().map(|index| index_in(index, table, None));
-    let (mut asked, keys): (Vec<_>, Vec<_>) = asked.collect::<Result<Vec<_>, _>>()?.into_iter().unzip();
+    let requested = indexes.into_iter().map(|index| index_in(index, table, None));
+    let (mut requested, keys): (Vec<_>, Vec<_>) =
+        requested.collect::<Result<Vec<_>, _>>()?.into_iter().unzip();
     let own = std::iter::once(&table.partition).chain(&table.sort);
     let defined = defined(own.chain(keys.iter().flatten()))?;
-    asked.sort_by_key(|index| !index.is_local);
-    check_all(asked, table, &defined)
+    requested.sort_by_key(|index| !index.is_local);
+    check_all(requested, table, &defined)
 }
 
 /// Describes the indexes of a table, without their sizes.
@@ -106,7 +108,7 @@ pub(super) fn indexes_out(table: &Table) -> Vec<v1::IndexDescription> {
 }
 
 /// Adds what was measured to the descriptions of indexes.
-pub(super) fn measured_out(indexes: &mut [v1::IndexDescription], measured: &BTreeMap<String, Measured>) {
+pub(super) fn measured_out(indexes: &mut [v1::IndexDescription], measured: &BTreeMap<String, IndexStats>) {
     for described in indexes {
         let name = described.index.as_ref().map(|index| index.index_name.as_str());
         let measured = name.and_then(|name| measured.get(name)).copied().unwrap_or_default();
@@ -116,39 +118,33 @@ pub(super) fn measured_out(indexes: &mut [v1::IndexDescription], measured: &BTre
     }
 }
 
-impl Face {
-    pub(super) async fn add_index(
-        &self,
-        request: v1::CreateIndexRequest,
-    ) -> Result<v1::CreateIndexResponse, Error> {
-        let table = tables::find(&self.node, &tables::name(&request.table_name)?).await?;
-        let index = request.index.ok_or_else(|| Error::Invalid("index is missing".to_owned()))?;
-        let throughput = match table.options.billing {
-            Billing::OnDemand => None,
-            Billing::Provisioned(throughput) => Some(throughput),
-        };
-        let (asked, keys) = index_in(index, &table.key_schema, throughput)?;
-        if asked.is_local {
-            return Err(Error::Invalid(
-                "a local index can only be created together with its table".to_owned(),
-            ));
-        }
-        let defined = defined(key_attributes(&table).chain(&keys))?;
-        let index = check_added(asked, &table, defined)?;
-        let change = IndexChange::Create(Box::new(index));
-        let table =
-            tables::change_indexes(&self.node, table.name, change.into(), OptionsChange::default()).await?;
-        Ok(v1::CreateIndexResponse { table: Some(table_out(&self.node, &table)) })
+pub(super) async fn add_index(
+    caller: &Guarded,
+    request: v1::CreateIndexRequest,
+) -> Result<v1::CreateIndexResponse, Error> {
+    let table = tables::find(caller, &tables::name(&request.table_name)?).await?;
+    let index = request.index.ok_or_else(|| Error::Invalid("index is missing".to_owned()))?;
+    let throughput = match table.options.billing {
+        Billing::OnDemand => None,
+        Billing::Provisioned(throughput) => Some(throughput),
+    };
+    let (requested, keys) = index_in(index, &table.key_schema, throughput)?;
+    if requested.is_local {
+        return Err(Error::Invalid("a local index can only be created together with its table".to_owned()));
     }
+    let defined = defined(key_attributes(&table).chain(&keys))?;
+    let index = check_added(requested, &table, defined)?;
+    let change = IndexChange::Create(Box::new(index));
+    let table = tables::change_indexes(caller, table.name, change.into(), OptionsChange::default()).await?;
+    Ok(v1::CreateIndexResponse { table: Some(table_out(caller, &table)) })
+}
 
-    pub(super) async fn remove_index(
-        &self,
-        request: v1::DeleteIndexRequest,
-    ) -> Result<v1::DeleteIndexResponse, Error> {
-        let table = tables::name(&request.table_name)?;
-        let change = IndexChange::Delete(request.index_name);
-        let table =
-            tables::change_indexes(&self.node, table, change.into(), OptionsChange::default()).await?;
-        Ok(v1::DeleteIndexResponse { table: Some(table_out(&self.node, &table)) })
-    }
+pub(super) async fn remove_index(
+    caller: &Guarded,
+    request: v1::DeleteIndexRequest,
+) -> Result<v1::DeleteIndexResponse, Error> {
+    let table = tables::name(&request.table_name)?;
+    let change = IndexChange::Delete(request.index_name);
+    let table = tables::change_indexes(caller, table, change.into(), OptionsChange::default()).await?;
+    Ok(v1::DeleteIndexResponse { table: Some(table_out(caller, &table)) })
 }

@@ -14,9 +14,10 @@ use watertable_engine::{
     node::Error,
     operations::{
         batch,
-        items::{self, WriteAsk, Written},
-        parameters::{self, Consumed, Counting, IndexUnits, Parameters},
-        query::{self, PageAsk, Showing},
+        capacity::{ConsumedCapacity, IndexUnits, ReturnCapacity},
+        items::{self, WriteOptions, WriteOutput},
+        parameters::{self, Parameters},
+        query::{self, PageOptions, Selection},
     },
 };
 use watertable_wire::rpc::{
@@ -24,7 +25,8 @@ use watertable_wire::rpc::{
     wire::v1::{self, items_server},
 };
 
-use super::face::{Face, Reply, Services, reply};
+use super::bundles;
+use super::services::unary_service;
 
 // ---- what comes in
 
@@ -140,22 +142,22 @@ pub(super) fn shows_rejected_in(returns: i32) -> Result<bool, Error> {
     }
 }
 
-pub(super) fn counting_in(counting: i32) -> Result<Counting, Error> {
-    match v1::ReturnConsumedCapacity::try_from(counting) {
-        Ok(v1::ReturnConsumedCapacity::Unspecified) => Ok(Counting::None),
-        Ok(v1::ReturnConsumedCapacity::Total) => Ok(Counting::Total),
-        Ok(v1::ReturnConsumedCapacity::Indexes) => Ok(Counting::Indexes),
-        Err(_) => Err(Error::Invalid(format!("return_consumed_capacity has no value {counting}"))),
+pub(super) fn capacity_in(return_capacity: i32) -> Result<ReturnCapacity, Error> {
+    match v1::ReturnConsumedCapacity::try_from(return_capacity) {
+        Ok(v1::ReturnConsumedCapacity::Unspecified) => Ok(ReturnCapacity::None),
+        Ok(v1::ReturnConsumedCapacity::Total) => Ok(ReturnCapacity::Total),
+        Ok(v1::ReturnConsumedCapacity::Indexes) => Ok(ReturnCapacity::Indexes),
+        Err(_) => Err(Error::Invalid(format!("return_consumed_capacity has no value {return_capacity}"))),
     }
 }
 
-fn showing_in(select: i32) -> Result<Showing, Error> {
+fn selection_in(select: i32) -> Result<Selection, Error> {
     match v1::Select::try_from(select) {
-        Ok(v1::Select::Unspecified) => Ok(Showing::Default),
-        Ok(v1::Select::AllAttributes) => Ok(Showing::All),
-        Ok(v1::Select::AllProjectedAttributes) => Ok(Showing::AllProjected),
-        Ok(v1::Select::SpecificAttributes) => Ok(Showing::Specific),
-        Ok(v1::Select::Count) => Ok(Showing::Count),
+        Ok(v1::Select::Unspecified) => Ok(Selection::Default),
+        Ok(v1::Select::AllAttributes) => Ok(Selection::All),
+        Ok(v1::Select::AllProjectedAttributes) => Ok(Selection::AllProjected),
+        Ok(v1::Select::SpecificAttributes) => Ok(Selection::Specific),
+        Ok(v1::Select::Count) => Ok(Selection::Count),
         Err(_) => Err(Error::Invalid(format!("select has no value {select}"))),
     }
 }
@@ -166,7 +168,7 @@ pub(super) fn items_out(items: Vec<Bytes>) -> Vec<Item> {
     items.into_iter().map(Item::from_encoded).collect()
 }
 
-pub(super) fn consumed_out(consumed: Consumed) -> v1::ConsumedCapacity {
+pub(super) fn consumed_out(consumed: ConsumedCapacity) -> v1::ConsumedCapacity {
     let mut wire = v1::ConsumedCapacity {
         table_name: consumed.table,
         capacity_units: consumed.units.as_f64(),
@@ -185,19 +187,19 @@ pub(super) fn consumed_out(consumed: Consumed) -> v1::ConsumedCapacity {
     wire
 }
 
-pub(super) fn all_consumed_out(consumed: Vec<Consumed>) -> Vec<v1::ConsumedCapacity> {
+pub(super) fn all_consumed_out(consumed: Vec<ConsumedCapacity>) -> Vec<v1::ConsumedCapacity> {
     consumed.into_iter().map(consumed_out).collect()
 }
 
-/// A failed condition becomes part of the answer, not an error, if the client asked for the item.
+/// A failed condition becomes part of the response, not an error, if the client asked for the item.
 fn or_failed(
-    written: Result<Written, Error>,
+    written: Result<WriteOutput, Error>,
     shows_rejected: bool,
-) -> Result<(Written, Option<v1::ConditionFailed>), Error> {
+) -> Result<(WriteOutput, Option<v1::ConditionFailed>), Error> {
     match written {
         Err(Error::ConditionFailed { item }) if shows_rejected => {
             let failed = v1::ConditionFailed { item: item.map(Item::from_encoded) };
-            Ok((Written { attributes: None, consumed: None }, Some(failed)))
+            Ok((WriteOutput { attributes: None, consumed: None }, Some(failed)))
         }
         written => written.map(|written| (written, None)),
     }
@@ -205,7 +207,7 @@ fn or_failed(
 
 macro_rules! written_out {
     ($response:ident, $written:expr, $shows:expr) => {{
-        let (Written { attributes, consumed }, condition_failed) = or_failed($written, $shows)?;
+        let (WriteOutput { attributes, consumed }, condition_failed) = or_failed($written, $shows)?;
         Ok(v1::$response {
             attributes: attributes.map(Item::from_encoded),
             consumed_capacity: consumed.map(consumed_out),
@@ -217,8 +219,8 @@ macro_rules! written_out {
 // ---- shared by requests of one kind, whose messages are different types
 
 /// The options of a write; each `$parameter` is one that only its operation has.
-macro_rules! write_ask {
-    ($node:expr, $request:ident, $call:ident $(, $parameter:ident: $value:expr)*) => {{
+macro_rules! write_options {
+    ($caller:expr, $request:ident, $call:ident $(, $parameter:ident: $value:expr)*) => {{
         let parameters = Parameters {
             condition: $request.condition_expression,
             names: given($request.expression_attribute_names),
@@ -228,20 +230,20 @@ macro_rules! write_ask {
             $($parameter: $value,)*
             ..Parameters::default()
         };
-        WriteAsk {
-            parsed: parameters::parse(parameters.given(), $node)?,
+        WriteOptions {
+            parsed: parameters::parse(parameters.given(), $caller)?,
             returns: returns_in($request.return_values)?,
             shows_rejected: shows_rejected_in($request.return_values_on_condition_check_failure)?,
-            counting: counting_in($request.return_consumed_capacity)?,
+            return_capacity: capacity_in($request.return_consumed_capacity)?,
             call: $call,
         }
     }};
 }
 
 /// The options of a query or a scan; each `$parameter` is one that only its operation has.
-macro_rules! page_ask {
+macro_rules! page_options {
     ($request:ident, $($parameter:ident: $value:expr),*) => {
-        PageAsk {
+        PageOptions {
             parameters: Parameters {
                 filter: $request.filter_expression,
                 projection: $request.projection_expression,
@@ -257,17 +259,17 @@ macro_rules! page_ask {
             limit: $request.limit,
             start: start_in($request.exclusive_start_key)?,
             consistent: $request.consistent_read,
-            showing: showing_in($request.select)?,
+            selection: selection_in($request.select)?,
             unknown_select: None,
-            counting: counting_in($request.return_consumed_capacity)?,
-            ..PageAsk::default()
+            return_capacity: capacity_in($request.return_consumed_capacity)?,
+            ..PageOptions::default()
         }
     };
 }
 
 macro_rules! page_out {
     ($response:ident, $page:expr) => {{
-        let page: query::Answer = $page;
+        let page: query::PageOutput = $page;
         v1::$response {
             items: items_out(page.items),
             count: u32::try_from(page.count).unwrap_or(u32::MAX),
@@ -285,203 +287,175 @@ const IDEMPOTENCY_KEY: &str = "idempotency-key";
 /// The request metadata in which a client numbers the attempts of a call, from 1.
 const ATTEMPT: &str = "attempt";
 
-/// A write request, and the client's id for the call, if it sent one.
-type Called<T> = (T, Option<CallId>);
-
-pub(super) fn called<T>(request: Request<T>) -> Called<T> {
-    let key = request.metadata().get(IDEMPOTENCY_KEY).map(|key| CallId::of(key.as_encoded_bytes(), &[]));
-    let call = key.zip(request.extensions().get::<Guarded>()).map(|(call, node)| node.own_call(call));
-    (request.into_inner(), call)
+/// The client's id for a call, if it sent one.
+pub(super) fn call_id<T>(request: &Request<T>) -> Option<CallId> {
+    let key = request.metadata().get(IDEMPOTENCY_KEY)?;
+    Some(request.extensions().get::<Guarded>()?.scope_call_id(CallId::of(key.as_encoded_bytes(), &[])))
 }
 
-/// A write request, the client's id for the call, and the number of this attempt, from 1.
-pub(super) fn called_again<T>(request: Request<T>) -> (T, Option<(CallId, u32)>) {
+/// The client's id for a call, and the number of this attempt, from 1.
+pub(super) fn call_attempt<T>(request: &Request<T>) -> Option<(CallId, u32)> {
     let number = request.metadata().get(ATTEMPT).and_then(|number| number.to_str().ok()?.parse().ok());
-    let (request, call) = called(request);
-    (request, call.map(|call| (call, number.unwrap_or(1))))
+    Some((call_id(request)?, number.unwrap_or(1)))
 }
 
-impl Face {
-    pub(super) async fn put(
-        &self,
-        (request, call): Called<v1::PutItemRequest>,
-    ) -> Result<v1::PutItemResponse, Error> {
-        items::admit(&self.node, Verb::Put, &request.table_name, None).await?;
-        let ask = write_ask!(&self.node, request, call).old_or_nothing()?;
-        let shows_rejected = ask.shows_rejected;
-        let item = item_in(request.item, "item")?.encoded()?;
-        let written = items::put(&self.node, &request.table_name, &item, ask).await;
-        written_out!(PutItemResponse, written, shows_rejected)
-    }
+pub(super) async fn put(
+    caller: &Guarded,
+    call: Option<CallId>,
+    request: v1::PutItemRequest,
+) -> Result<v1::PutItemResponse, Error> {
+    items::admit(caller, Verb::Put, &request.table_name, None).await?;
+    let options = write_options!(caller, request, call).old_or_nothing()?;
+    let shows_rejected = options.shows_rejected;
+    let item = item_in(request.item, "item")?.encoded()?;
+    let written = items::put(caller, &request.table_name, &item, options).await;
+    written_out!(PutItemResponse, written, shows_rejected)
+}
 
-    pub(super) async fn get(&self, request: v1::GetItemRequest) -> Result<v1::GetItemResponse, Error> {
-        let parameters = Parameters {
-            projection: request.projection_expression,
-            names: given(request.expression_attribute_names),
-            attributes_to_get: given(request.attributes_to_get),
-            ..Parameters::default()
-        }
-        .given();
-        let (key, table) = (key_in(request.key)?, &request.table_name);
-        let ask = (parameters, counting_in(request.return_consumed_capacity)?);
-        let got = items::get(&self.node, table, &key, request.consistent_read, ask).await?;
-        Ok(v1::GetItemResponse {
-            item: got.item.map(Item::from_encoded),
-            consumed_capacity: got.consumed.map(consumed_out),
-        })
+pub(super) async fn get(caller: &Guarded, request: v1::GetItemRequest) -> Result<v1::GetItemResponse, Error> {
+    let parameters = Parameters {
+        projection: request.projection_expression,
+        names: given(request.expression_attribute_names),
+        attributes_to_get: given(request.attributes_to_get),
+        ..Parameters::default()
     }
+    .given();
+    let (key, table) = (key_in(request.key)?, &request.table_name);
+    let return_capacity = capacity_in(request.return_consumed_capacity)?;
+    let output =
+        items::get(caller, table, &key, request.consistent_read, parameters, return_capacity).await?;
+    Ok(v1::GetItemResponse {
+        item: output.item.map(Item::from_encoded),
+        consumed_capacity: output.consumed.map(consumed_out),
+    })
+}
 
-    pub(super) async fn update(
-        &self,
-        (request, call): Called<v1::UpdateItemRequest>,
-    ) -> Result<v1::UpdateItemResponse, Error> {
-        items::admit(&self.node, Verb::Update, &request.table_name, None).await?;
-        let ask = write_ask!(
-            &self.node,
-            request,
-            call,
-            update: request.update_expression,
-            attribute_updates: by_attribute(request.attribute_updates, attribute_update_in)?
-        );
-        let shows_rejected = ask.shows_rejected;
-        let written = items::update(&self.node, &request.table_name, &key_in(request.key)?, ask).await;
-        written_out!(UpdateItemResponse, written, shows_rejected)
-    }
+pub(super) async fn update(
+    caller: &Guarded,
+    call: Option<CallId>,
+    request: v1::UpdateItemRequest,
+) -> Result<v1::UpdateItemResponse, Error> {
+    items::admit(caller, Verb::Update, &request.table_name, None).await?;
+    let options = write_options!(
+        caller,
+        request,
+        call,
+        update: request.update_expression,
+        attribute_updates: by_attribute(request.attribute_updates, attribute_update_in)?
+    );
+    let shows_rejected = options.shows_rejected;
+    let written = items::update(caller, &request.table_name, &key_in(request.key)?, options).await;
+    written_out!(UpdateItemResponse, written, shows_rejected)
+}
 
-    pub(super) async fn delete(
-        &self,
-        (request, call): Called<v1::DeleteItemRequest>,
-    ) -> Result<v1::DeleteItemResponse, Error> {
-        items::admit(&self.node, Verb::Delete, &request.table_name, None).await?;
-        let ask = write_ask!(&self.node, request, call).old_or_nothing()?;
-        let shows_rejected = ask.shows_rejected;
-        let written = items::delete(&self.node, &request.table_name, &key_in(request.key)?, ask).await;
-        written_out!(DeleteItemResponse, written, shows_rejected)
-    }
+pub(super) async fn delete(
+    caller: &Guarded,
+    call: Option<CallId>,
+    request: v1::DeleteItemRequest,
+) -> Result<v1::DeleteItemResponse, Error> {
+    items::admit(caller, Verb::Delete, &request.table_name, None).await?;
+    let options = write_options!(caller, request, call).old_or_nothing()?;
+    let shows_rejected = options.shows_rejected;
+    let written = items::delete(caller, &request.table_name, &key_in(request.key)?, options).await;
+    written_out!(DeleteItemResponse, written, shows_rejected)
+}
 
-    async fn write_batch(
-        &self,
-        (request, call): Called<v1::BatchWriteItemRequest>,
-    ) -> Result<v1::BatchWriteItemResponse, Error> {
-        use v1::write_request::Request;
-        let counting = counting_in(request.return_consumed_capacity)?;
-        batch::check_writes(request.requests.len())?;
-        let mut items = Items::default();
-        let asked = request.requests.iter().map(|one| {
-            let asked = match &one.request {
-                Some(Request::Put(item)) => batch::Asked::Put(items.read(item)?),
-                Some(Request::Delete(key)) => batch::Asked::Delete(key.encoded()?.key()),
-                None => {
-                    let message = "a request of a batch is neither a put nor a delete";
-                    return Err(Error::Invalid(message.to_owned()));
-                }
-            };
-            Ok((one.table_name.as_str(), asked))
-        });
-        let asked = asked.collect::<Result<Vec<_>, _>>()?;
-        let batch::Written { done, consumed } = batch::write(&self.node, asked, (counting, call)).await?;
-        let undone = request.requests.into_iter().zip(done).filter(|(_, done)| !done);
-        Ok(v1::BatchWriteItemResponse {
-            unprocessed: undone.map(|(one, _)| one).collect(),
-            consumed_capacity: all_consumed_out(consumed),
-        })
-    }
-
-    async fn get_batch(&self, request: v1::BatchGetItemRequest) -> Result<v1::BatchGetItemResponse, Error> {
-        let counting = counting_in(request.return_consumed_capacity)?;
-        batch::check_reads(request.requests.iter().map(|keys| keys.keys.len()))?;
-        let mut asked = Vec::with_capacity(request.requests.len());
-        for keys in &request.requests {
-            asked.push(batch::Keys {
-                table: keys.table_name.clone(),
-                keys: keys.keys.iter().map(|key| Ok(key.encoded()?.key())).collect::<Result<_, Error>>()?,
-                consistent: keys.consistent_read,
-                parameters: Parameters {
-                    projection: keys.projection_expression.clone(),
-                    names: given(keys.expression_attribute_names.clone()),
-                    attributes_to_get: given(keys.attributes_to_get.clone()),
-                    ..Parameters::default()
-                }
-                .given(),
-            });
-        }
-        let batch::Got { found, consumed } = batch::get(&self.node, asked, counting).await?;
-        let mut response = v1::BatchGetItemResponse {
-            consumed_capacity: all_consumed_out(consumed),
-            ..v1::BatchGetItemResponse::default()
-        };
-        for (keys, found) in request.requests.into_iter().zip(found) {
-            let table_name = keys.table_name.clone();
-            if !found.unread.is_empty() {
-                let unread = found.unread.iter().map(|at| keys.keys[*at].clone()).collect();
-                response.unprocessed.push(v1::KeysOfTable { keys: unread, ..keys });
+async fn write_batch(
+    caller: &Guarded,
+    call: Option<CallId>,
+    request: v1::BatchWriteItemRequest,
+) -> Result<v1::BatchWriteItemResponse, Error> {
+    use v1::write_request::Request;
+    let return_capacity = capacity_in(request.return_consumed_capacity)?;
+    batch::check_writes(request.requests.len())?;
+    let mut items = Items::default();
+    let requested = request.requests.iter().map(|one| {
+        let requested = match &one.request {
+            Some(Request::Put(item)) => batch::WriteRequest::Put(items.read(item)?),
+            Some(Request::Delete(key)) => batch::WriteRequest::Delete(key.encoded()?.key()),
+            None => {
+                let message = "a request of a batch is neither a put nor a delete";
+                return Err(Error::Invalid(message.to_owned()));
             }
-            response.responses.push(v1::ItemsOfTable { table_name, items: items_out(found.items) });
-        }
-        Ok(response)
-    }
-
-    async fn query_page(&self, request: v1::QueryRequest) -> Result<v1::QueryResponse, Error> {
-        let ask = page_ask!(
-            request,
-            key_condition: request.key_condition_expression,
-            key_conditions: by_attribute(request.key_conditions, filter_in)?,
-            query_filter: by_attribute(request.query_filter, filter_in)?
-        );
-        let forward = request.scan_index_forward.unwrap_or(true);
-        let page = query::query(&self.node, &request.table_name, forward, ask).await?;
-        Ok(page_out!(QueryResponse, page))
-    }
-
-    async fn scan_page(&self, request: v1::ScanRequest) -> Result<v1::ScanResponse, Error> {
-        let ask = page_ask!(request, scan_filter: by_attribute(request.scan_filter, filter_in)?);
-        let segment = (request.segment, request.total_segments);
-        let page = query::scan(&self.node, &request.table_name, segment, ask).await?;
-        Ok(page_out!(ScanResponse, page))
-    }
+        };
+        Ok((one.table_name.as_str(), requested))
+    });
+    let requested = requested.collect::<Result<Vec<_>, _>>()?;
+    let batch::BatchWriteOutput { done, consumed } =
+        batch::write(caller, requested, return_capacity, call).await?;
+    let undone = request.requests.into_iter().zip(done).filter(|(_, done)| !done);
+    Ok(v1::BatchWriteItemResponse {
+        unprocessed: undone.map(|(one, _)| one).collect(),
+        consumed_capacity: all_consumed_out(consumed),
+    })
 }
 
-#[tonic::async_trait]
-impl items_server::Items for Services {
-    async fn put_item(&self, request: Request<v1::PutItemRequest>) -> Reply<v1::PutItemResponse> {
-        reply(Face::of(&request)?.put(called(request)).await)
+async fn get_batch(
+    caller: &Guarded,
+    request: v1::BatchGetItemRequest,
+) -> Result<v1::BatchGetItemResponse, Error> {
+    let return_capacity = capacity_in(request.return_consumed_capacity)?;
+    batch::check_reads(request.requests.iter().map(|keys| keys.keys.len()))?;
+    let mut requested = Vec::with_capacity(request.requests.len());
+    for keys in &request.requests {
+        requested.push(batch::Keys {
+            table: keys.table_name.clone(),
+            keys: keys.keys.iter().map(|key| Ok(key.encoded()?.key())).collect::<Result<_, Error>>()?,
+            consistent: keys.consistent_read,
+            parameters: Parameters {
+                projection: keys.projection_expression.clone(),
+                names: given(keys.expression_attribute_names.clone()),
+                attributes_to_get: given(keys.attributes_to_get.clone()),
+                ..Parameters::default()
+            }
+            .given(),
+        });
     }
+    let batch::BatchGetOutput { found, consumed } = batch::get(caller, requested, return_capacity).await?;
+    let mut response = v1::BatchGetItemResponse {
+        consumed_capacity: all_consumed_out(consumed),
+        ..v1::BatchGetItemResponse::default()
+    };
+    for (keys, found) in request.requests.into_iter().zip(found) {
+        let table_name = keys.table_name.clone();
+        if !found.unread.is_empty() {
+            let unread = found.unread.iter().map(|at| keys.keys[*at].clone()).collect();
+            response.unprocessed.push(v1::KeysOfTable { keys: unread, ..keys });
+        }
+        response.responses.push(v1::ItemsOfTable { table_name, items: items_out(found.items) });
+    }
+    Ok(response)
+}
 
-    async fn get_item(&self, request: Request<v1::GetItemRequest>) -> Reply<v1::GetItemResponse> {
-        reply(Face::of(&request)?.get(request.into_inner()).await)
-    }
+async fn query_page(caller: &Guarded, request: v1::QueryRequest) -> Result<v1::QueryResponse, Error> {
+    let options = page_options!(
+        request,
+        key_condition: request.key_condition_expression,
+        key_conditions: by_attribute(request.key_conditions, filter_in)?,
+        query_filter: by_attribute(request.query_filter, filter_in)?
+    );
+    let forward = request.scan_index_forward.unwrap_or(true);
+    let page = query::query(caller, &request.table_name, forward, options).await?;
+    Ok(page_out!(QueryResponse, page))
+}
 
-    async fn update_item(&self, request: Request<v1::UpdateItemRequest>) -> Reply<v1::UpdateItemResponse> {
-        reply(Face::of(&request)?.update(called(request)).await)
-    }
+async fn scan_page(caller: &Guarded, request: v1::ScanRequest) -> Result<v1::ScanResponse, Error> {
+    let options = page_options!(request, scan_filter: by_attribute(request.scan_filter, filter_in)?);
 
-    async fn delete_item(&self, request: Request<v1::DeleteItemRequest>) -> Reply<v1::DeleteItemResponse> {
-        reply(Face::of(&request)?.delete(called(request)).await)
-    }
+    let page =
+        query::scan(caller, &request.table_name, request.segment, request.total_segments, options).await?;
+    Ok(page_out!(ScanResponse, page))
+}
 
-    async fn batch_write_item(
-        &self,
-        request: Request<v1::BatchWriteItemRequest>,
-    ) -> Reply<v1::BatchWriteItemResponse> {
-        reply(Face::of(&request)?.write_batch(called(request)).await)
-    }
-
-    async fn batch_get_item(
-        &self,
-        request: Request<v1::BatchGetItemRequest>,
-    ) -> Reply<v1::BatchGetItemResponse> {
-        reply(Face::of(&request)?.get_batch(request.into_inner()).await)
-    }
-
-    async fn query(&self, request: Request<v1::QueryRequest>) -> Reply<v1::QueryResponse> {
-        reply(Face::of(&request)?.query_page(request.into_inner()).await)
-    }
-
-    async fn scan(&self, request: Request<v1::ScanRequest>) -> Reply<v1::ScanResponse> {
-        reply(Face::of(&request)?.scan_page(request.into_inner()).await)
-    }
-
-    async fn bundle(&self, request: Request<v1::BundleRequest>) -> Reply<v1::BundleResponse> {
-        reply(Face::of(&request)?.bundle(request).await)
-    }
+unary_service! {
+    items_server::Items:
+    put_item(PutItemRequest) -> PutItemResponse = put, with call_id;
+    get_item(GetItemRequest) -> GetItemResponse = get;
+    update_item(UpdateItemRequest) -> UpdateItemResponse = update, with call_id;
+    delete_item(DeleteItemRequest) -> DeleteItemResponse = delete, with call_id;
+    batch_write_item(BatchWriteItemRequest) -> BatchWriteItemResponse = write_batch, with call_id;
+    batch_get_item(BatchGetItemRequest) -> BatchGetItemResponse = get_batch;
+    query(QueryRequest) -> QueryResponse = query_page;
+    scan(ScanRequest) -> ScanResponse = scan_page;
+    bundle(BundleRequest) -> BundleResponse = bundles::bundle, with bundles::share_of;
 }

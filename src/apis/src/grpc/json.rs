@@ -25,7 +25,7 @@ const PREFIX_BYTES: usize = 5;
 
 /// Most bytes of a request. Read, it takes many times that.
 const REQUEST_BYTES_MAX: usize = 128 * 1024;
-/// Larger answers are translated on other threads.
+/// Larger responses are translated on other threads.
 const HEAVY_BYTES_MIN: usize = 64 * 1024;
 
 /// The services, to be called in JSON.
@@ -64,7 +64,7 @@ impl Json {
     /// Does an operation.
     pub async fn call(
         &self,
-        node: &Guarded,
+        caller: &Guarded,
         operation: &MethodDescriptor,
         request: &[u8],
     ) -> Result<Vec<u8>, Error> {
@@ -74,35 +74,40 @@ impl Json {
         let read = read.and_then(|message| reader.end().map(|()| message));
         let request = read.map_err(|error| Error::Invalid(format!("invalid request: {error}")))?;
         let path = format!("/{}/{}", operation.parent_service().full_name(), operation.name());
-        let answer = self.exchange(node, &path, &request.encode_to_vec()).await;
-        let answer = answer.map_err(|status| error::of(&status))?;
+        let response = self.exchange(caller, &path, &request.encode_to_vec()).await;
+        let response = response.map_err(|status| error::of(&status))?;
         let kind = operation.output();
-        if answer.len() < HEAVY_BYTES_MIN {
-            return written(kind, answer);
+        if response.len() < HEAVY_BYTES_MIN {
+            return to_json(kind, response);
         }
-        node.aside(async { written(kind, answer) }).await?
+        caller.aside(async { to_json(kind, response) }).await?
     }
 
     /// Calls the service as a gRPC client does, within the process.
-    pub(super) async fn exchange(&self, node: &Guarded, path: &str, message: &[u8]) -> Result<Bytes, Status> {
+    pub(super) async fn exchange(
+        &self,
+        caller: &Guarded,
+        path: &str,
+        message: &[u8],
+    ) -> Result<Bytes, Status> {
         let length = message.len();
         let mut body = BytesMut::with_capacity(PREFIX_BYTES + length);
         body.put_u8(0);
         body.put_u32(u32::try_from(length).map_err(|_| Status::out_of_range("the request is too large"))?);
         body.put_slice(message);
         let request =
-            Request::post(path).extension(node.clone()).header(header::CONTENT_TYPE, "application/grpc");
+            Request::post(path).extension(caller.clone()).header(header::CONTENT_TYPE, "application/grpc");
         let request = request.body(Body::from(body.freeze())).expect("names make a path");
         let Ok(response) = self.services.clone().oneshot(request).await;
         let (head, body) = response.into_parts();
-        refused(&head.headers)?;
+        check_status(&head.headers)?;
         let body = body.collect().await.map_err(|error| Status::internal(error.to_string()))?;
-        body.trailers().map_or(Ok(()), refused)?;
-        let mut answer = body.to_bytes();
-        if answer.len() < PREFIX_BYTES {
-            return Err(Status::internal("an answer without a message"));
+        body.trailers().map_or(Ok(()), check_status)?;
+        let mut response = body.to_bytes();
+        if response.len() < PREFIX_BYTES {
+            return Err(Status::internal("a response without a message"));
         }
-        Ok(answer.split_off(PREFIX_BYTES))
+        Ok(response.split_off(PREFIX_BYTES))
     }
 }
 
@@ -114,19 +119,19 @@ pub(super) fn check_length(request: &[u8]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Writes an answer as JSON.
-fn written(kind: MessageDescriptor, answer: Bytes) -> Result<Vec<u8>, Error> {
-    let answer = DynamicMessage::decode(kind, answer);
-    let answer = answer.map_err(|error| Error::internal("an answer does not decode", &error))?;
+/// Writes a response as JSON.
+fn to_json(kind: MessageDescriptor, response: Bytes) -> Result<Vec<u8>, Error> {
+    let response = DynamicMessage::decode(kind, response);
+    let response = response.map_err(|error| Error::internal("a response does not decode", &error))?;
     let options = SerializeOptions::new().skip_default_fields(false).stringify_64_bit_integers(false);
     let mut json = Vec::new();
-    let written = answer.serialize_with_options(&mut Serializer::new(&mut json), &options);
-    written.map_err(|error| Error::internal("could not write an answer as JSON", &error))?;
+    let written = response.serialize_with_options(&mut Serializer::new(&mut json), &options);
+    written.map_err(|error| Error::internal("could not write a response as JSON", &error))?;
     Ok(json)
 }
 
 /// The status in headers or trailers, if the call failed.
-fn refused(headers: &hyper::HeaderMap) -> Result<(), Status> {
+fn check_status(headers: &hyper::HeaderMap) -> Result<(), Status> {
     match Status::from_header_map(headers) {
         Some(status) if status.code() != Code::Ok => Err(status),
         _ => Ok(()),

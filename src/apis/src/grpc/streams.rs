@@ -10,6 +10,7 @@ use watertable_core::{
     stream::{EventName, Record},
 };
 use watertable_engine::{
+    guard::Guarded,
     node::Error,
     operations::streams::{self, Ask},
 };
@@ -20,8 +21,8 @@ use watertable_wire::rpc::{
 
 use super::{
     error::status,
-    face::{Face, Reply, Services, reply},
     items::key_in,
+    services::{Reply, Services, caller_of, reply},
     subscribe,
     tables::{key_schema_out, view_type_out},
 };
@@ -50,7 +51,7 @@ pub(super) fn record_out(record: Record) -> v1::Record {
     }
 }
 
-fn ask_in(request: &v1::GetShardIteratorRequest) -> Result<Ask<'_>, Error> {
+fn start_in(request: &v1::GetShardIteratorRequest) -> Result<Ask<'_>, Error> {
     use v1::ShardIteratorType::{AfterSequenceNumber, AtSequenceNumber, AtTimestamp, Latest, TrimHorizon};
     let kind = v1::ShardIteratorType::try_from(request.r#type);
     match (kind, request.sequence_number.as_deref(), request.timestamp_ms) {
@@ -67,63 +68,62 @@ fn ask_in(request: &v1::GetShardIteratorRequest) -> Result<Ask<'_>, Error> {
     }
 }
 
-impl Face {
-    async fn describe(
-        &self,
-        request: &v1::DescribeStreamRequest,
-    ) -> Result<v1::DescribeStreamResponse, Error> {
-        let start = request.exclusive_start_shard_id.as_deref();
-        let (stream, last) =
-            streams::describe(&self.node, &request.stream_arn, request.limit, start, None).await?;
-        let status = match stream.status {
-            StreamStatus::Enabling => v1::StreamStatus::Enabling,
-            StreamStatus::Enabled => v1::StreamStatus::Enabled,
-            StreamStatus::Disabling => v1::StreamStatus::Disabling,
-            StreamStatus::Disabled => v1::StreamStatus::Disabled,
-        };
-        let shards = stream.shards.iter().map(|shard| v1::Shard {
-            shard_id: shard.id.to_string(),
-            starting_sequence_number: shard.starting.to_string(),
-            ending_sequence_number: shard.ending.map(|number| number.to_string()),
-            parent_shard_id: shard.parent.map(|parent| parent.to_string()),
-        });
-        Ok(v1::DescribeStreamResponse {
-            stream_arn: stream.arn.to_string(),
-            stream_label: watertable_core::stream::label_of(stream.arn.stream_ms),
-            status: status.into(),
-            view_type: view_type_out(stream.view_type).into(),
-            created_ms: stream.arn.stream_ms,
-            table_name: stream.arn.table.to_string(),
-            key_schema: Some(key_schema_out(&stream.key_schema)),
-            shards: shards.collect(),
-            last_evaluated_shard_id: last.map(|shard| shard.to_string()),
-        })
-    }
+async fn describe(
+    caller: &Guarded,
+    request: &v1::DescribeStreamRequest,
+) -> Result<v1::DescribeStreamResponse, Error> {
+    let start = request.exclusive_start_shard_id.as_deref();
+    let (stream, last) = streams::describe(caller, &request.stream_arn, request.limit, start, None).await?;
+    let status = match stream.status {
+        StreamStatus::Enabling => v1::StreamStatus::Enabling,
+        StreamStatus::Enabled => v1::StreamStatus::Enabled,
+        StreamStatus::Disabling => v1::StreamStatus::Disabling,
+        StreamStatus::Disabled => v1::StreamStatus::Disabled,
+    };
+    let shards = stream.shards.iter().map(|shard| v1::Shard {
+        shard_id: shard.id.to_string(),
+        starting_sequence_number: shard.starting.to_string(),
+        ending_sequence_number: shard.ending.map(|number| number.to_string()),
+        parent_shard_id: shard.parent.map(|parent| parent.to_string()),
+    });
+    Ok(v1::DescribeStreamResponse {
+        stream_arn: stream.arn.to_string(),
+        stream_label: watertable_core::stream::label_of(stream.arn.stream_ms),
+        status: status.into(),
+        view_type: view_type_out(stream.view_type).into(),
+        created_ms: stream.arn.stream_ms,
+        table_name: stream.arn.table.to_string(),
+        key_schema: Some(key_schema_out(&stream.key_schema)),
+        shards: shards.collect(),
+        last_evaluated_shard_id: last.map(|shard| shard.to_string()),
+    })
+}
 
-    async fn changes(
-        &self,
-        request: v1::ListItemChangesRequest,
-    ) -> Result<v1::ListItemChangesResponse, Error> {
-        let (key, time_ms) = (key_in(request.key)?, request.since_ms..request.before_ms.unwrap_or(u64::MAX));
-        let after = request.exclusive_start_sequence_number.as_deref();
-        let (records, last) =
-            streams::changes_of_item(&self.node, &request.stream_arn, &key, time_ms, after).await?;
-        Ok(v1::ListItemChangesResponse {
-            records: records.into_iter().map(record_out).collect(),
-            last_evaluated_sequence_number: last.map(|number| number.to_string()),
-        })
-    }
+async fn changes(
+    caller: &Guarded,
+    request: v1::ListItemChangesRequest,
+) -> Result<v1::ListItemChangesResponse, Error> {
+    let (key, time_ms) = (key_in(request.key)?, request.since_ms..request.before_ms.unwrap_or(u64::MAX));
+    let after = request.exclusive_start_sequence_number.as_deref();
+    let (records, last) = streams::changes_of_item(caller, &request.stream_arn, &key, time_ms, after).await?;
+    Ok(v1::ListItemChangesResponse {
+        records: records.into_iter().map(record_out).collect(),
+        last_evaluated_sequence_number: last.map(|number| number.to_string()),
+    })
+}
 
-    async fn begin(&self, request: v1::SubscribeRequest) -> Result<ReceiverStream<Pushed>, Error> {
-        let arn = match (request.stream_arn.as_str(), request.table_name.as_str()) {
-            (arn, "") => streams::authorized(&self.node, arn)?,
-            ("", name) => streams::latest(&self.node, name).await?,
-            _ => return Err(Error::Invalid("give either stream_arn or table_name".to_owned())),
-        };
-        let start = v1::ShardIteratorType::try_from(request.start).unwrap_or_default();
-        let from = subscribe::From { start, timestamp_ms: request.timestamp_ms, resume: request.resume };
-        Ok(ReceiverStream::new(subscribe::subscribe(&self.node, arn, from).await?))
-    }
+async fn start_subscription(
+    caller: &Guarded,
+    request: v1::SubscribeRequest,
+) -> Result<ReceiverStream<Pushed>, Error> {
+    let arn = match (request.stream_arn.as_str(), request.table_name.as_str()) {
+        (arn, "") => streams::authorized(caller, arn)?,
+        ("", name) => streams::latest(caller, name).await?,
+        _ => return Err(Error::Invalid("give either stream_arn or table_name".to_owned())),
+    };
+    let start = v1::ShardIteratorType::try_from(request.start).unwrap_or_default();
+    let from = subscribe::From { start, timestamp_ms: request.timestamp_ms, resume: request.resume };
+    Ok(ReceiverStream::new(subscribe::subscribe(caller, arn, from).await?))
 }
 
 type Pushed = Result<v1::SubscribeResponse, Status>;
@@ -136,13 +136,13 @@ impl streams_server::Streams for Services {
         &self,
         request: Request<v1::ListItemChangesRequest>,
     ) -> Reply<v1::ListItemChangesResponse> {
-        reply(Face::of(&request)?.changes(request.into_inner()).await)
+        reply(changes(&caller_of(&request)?, request.into_inner()).await)
     }
 
     async fn list_streams(&self, request: Request<v1::ListStreamsRequest>) -> Reply<v1::ListStreamsResponse> {
-        let node = Face::of(&request)?.node;
+        let caller = caller_of(&request)?;
         let v1::ListStreamsRequest { table_name, limit, exclusive_start_stream_arn } = request.into_inner();
-        let listed = streams::list(&node, &table_name, limit, exclusive_start_stream_arn.as_deref()).await;
+        let listed = streams::list(&caller, &table_name, limit, exclusive_start_stream_arn.as_deref()).await;
         reply(listed.map(|(arns, last_evaluated_stream_arn)| {
             v1::ListStreamsResponse {
                 streams: arns
@@ -162,24 +162,24 @@ impl streams_server::Streams for Services {
         &self,
         request: Request<v1::DescribeStreamRequest>,
     ) -> Reply<v1::DescribeStreamResponse> {
-        reply(Face::of(&request)?.describe(request.get_ref()).await)
+        reply(describe(&caller_of(&request)?, request.get_ref()).await)
     }
 
     async fn get_shard_iterator(
         &self,
         request: Request<v1::GetShardIteratorRequest>,
     ) -> Reply<v1::GetShardIteratorResponse> {
-        let node = Face::of(&request)?.node;
+        let caller = caller_of(&request)?;
         let request = request.into_inner();
-        let ask = ask_in(&request).map_err(|error| status(&error))?;
-        let iterator = streams::iterator(&node, &request.stream_arn, &request.shard_id, ask).await;
+        let start = start_in(&request).map_err(|error| status(&error))?;
+        let iterator = streams::iterator(&caller, &request.stream_arn, &request.shard_id, start).await;
         reply(iterator.map(|shard_iterator| v1::GetShardIteratorResponse { shard_iterator }))
     }
 
     async fn get_records(&self, request: Request<v1::GetRecordsRequest>) -> Reply<v1::GetRecordsResponse> {
-        let node = Face::of(&request)?.node;
+        let caller = caller_of(&request)?;
         let v1::GetRecordsRequest { shard_iterator, limit } = request.into_inner();
-        let page = streams::records(&node, &shard_iterator, limit).await;
+        let page = streams::records(&caller, &shard_iterator, limit).await;
         reply(page.map(|(page, next_shard_iterator)| v1::GetRecordsResponse {
             records: page.records.into_iter().map(record_out).collect(),
             next_shard_iterator,
@@ -190,14 +190,13 @@ impl streams_server::Streams for Services {
         &self,
         request: Request<v1::DiscardStreamRequest>,
     ) -> Reply<v1::DiscardStreamResponse> {
-        let node = Face::of(&request)?.node;
-        let discarded = streams::discard(&node, &request.get_ref().stream_arn).await;
+        let caller = caller_of(&request)?;
+        let discarded = streams::discard(&caller, &request.get_ref().stream_arn).await;
         reply(discarded.map(|()| v1::DiscardStreamResponse {}))
     }
 
     async fn subscribe(&self, request: Request<v1::SubscribeRequest>) -> Reply<Self::SubscribeStream> {
-        let face = Face::of(&request)?;
-        let pushed = face.begin(request.into_inner()).await;
+        let pushed = start_subscription(&caller_of(&request)?, request.into_inner()).await;
         reply(pushed.map(|pushed| Box::pin(pushed) as Self::SubscribeStream))
     }
 }

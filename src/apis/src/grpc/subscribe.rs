@@ -11,7 +11,7 @@ use watertable_core::{
 use watertable_engine::{
     guard::Guarded,
     node::{Error, RecordsPage},
-    operations::streams::{Ask, subscribe_at},
+    operations::streams::{self, Ask, subscribe_at},
 };
 use watertable_wire::rpc::wire::v1;
 
@@ -55,10 +55,10 @@ pub(super) async fn subscribe(
     arn: StreamArn,
     from: From,
 ) -> Result<mpsc::Receiver<Result<v1::SubscribeResponse, Status>>, Error> {
-    let mut view = node.stream(&arn).await?;
+    let mut view = streams::view(node, &arn).await?;
     while view.status == StreamStatus::Enabling {
         tokio::time::sleep(RETRY).await;
-        view = node.stream(&arn).await?;
+        view = streams::view(node, &arn).await?;
     }
     let (pages, receiver) = mpsc::channel(PAGES_MAX);
     for shard in view.shards {
@@ -82,10 +82,10 @@ async fn follow(
     loop {
         let wait_ms = if last_records == 0 { WAIT_MS } else { 0 };
         let read = tokio::select! {
-            read = node.records(&arn, shard, cursor, PAGE_RECORDS_MAX, wait_ms) => read,
+            read = streams::poll(&node, &arn, shard, cursor, PAGE_RECORDS_MAX, wait_ms) => read,
             () = pages.closed() => return,
         };
-        match node.authorize_stream(&arn).and(read) {
+        match read {
             Ok(RecordsPage { records, next, .. }) => {
                 let records: Vec<_> = records.into_iter().map(record_out).collect();
                 (last_records, cursor) = (records.len(), next);

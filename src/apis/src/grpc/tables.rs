@@ -1,21 +1,23 @@
 //! Tables, and turning their streams on and off.
 
-use tonic::Request;
 use watertable_core::{
-    catalog::{Options, Partition, Table, TableStatus},
+    catalog::{Options, Table, TableStatus},
     model::{AttributeName, KeyAttribute, KeySchema, KeyType, StreamViewType, TableName},
     stream::{StreamArn, table_arn},
 };
 use watertable_engine::{
     guard::Guarded,
     node::Error,
-    operations::{indexes::measure, tables},
+    operations::{
+        indexes::measure,
+        tables::{self, PartitionView},
+    },
 };
 use watertable_wire::rpc::wire::v1::{self, tables_server};
 
 use super::{
-    face::{Face, Reply, Services, reply},
-    indexes::{indexes_in, indexes_out, measured_out},
+    indexes::{add_index, indexes_in, indexes_out, measured_out, remove_index},
+    services::unary_service,
 };
 
 fn view_type_in(view_type: i32) -> Result<StreamViewType, Error> {
@@ -85,23 +87,19 @@ pub(super) fn key_schema_out(schema: &KeySchema) -> v1::KeySchema {
     }
 }
 
-fn partition_out(node: &Guarded, partition: &Partition) -> v1::Partition {
-    let leader = node.leader(partition.group);
-    let address_of =
-        |leader| if node.has_key() { node.address_of(leader) } else { node.grpc_address_of(leader) };
+fn partition_out(PartitionView { partition, leader, leader_address }: PartitionView) -> v1::Partition {
     v1::Partition {
         group_id: partition.group.0,
         first_hash: partition.range.first,
         last_hash: partition.range.last,
         replicas: partition.replicas.iter().map(|node| node.0).collect(),
         leader: leader.map_or(0, |leader| leader.0),
-        leader_address: leader.and_then(address_of).unwrap_or_default(),
+        leader_address: leader_address.unwrap_or_default(),
     }
 }
 
-pub(super) fn table_out(node: &Guarded, table: &Table) -> v1::TableDescription {
-    let catalog = node.catalog();
-    let status = match catalog.status(table) {
+pub(super) fn table_out(caller: &Guarded, table: &Table) -> v1::TableDescription {
+    let status = match tables::status(caller, table) {
         TableStatus::Creating => v1::TableStatus::Creating,
         TableStatus::Active => v1::TableStatus::Active,
         TableStatus::Updating => v1::TableStatus::Updating,
@@ -110,10 +108,10 @@ pub(super) fn table_out(node: &Guarded, table: &Table) -> v1::TableDescription {
     let latest = table.latest_stream();
     let arn = |stream_ms| StreamArn { table: table.name.clone(), stream_ms }.to_string();
     let on = latest.filter(|stream| tables::is_on(table.stream_status(stream)));
-    let partitions = table.partitions.iter().filter_map(|group| catalog.partitions.get(group));
+
     v1::TableDescription {
         table_name: table.name.to_string(),
-        table_id: tables::uuid(node, table),
+        table_id: tables::uuid(caller, table),
         status: status.into(),
         key_schema: Some(key_schema_out(&table.key_schema)),
         created_ms: table.created_ms,
@@ -123,7 +121,7 @@ pub(super) fn table_out(node: &Guarded, table: &Table) -> v1::TableDescription {
         }),
         latest_stream_arn: latest.map(|stream| arn(stream.stream_ms)),
         latest_stream_label: latest.map(|stream| watertable_core::stream::label_of(stream.stream_ms)),
-        partitions: partitions.map(|partition| partition_out(node, partition)).collect(),
+        partitions: tables::partition_views(caller, table).into_iter().map(partition_out).collect(),
         retention_ms: table.retention_ms,
         table_arn: table_arn(&table.name),
         indexes: indexes_out(table),
@@ -134,134 +132,99 @@ pub(super) fn table_out(node: &Guarded, table: &Table) -> v1::TableDescription {
     }
 }
 
-impl Face {
-    async fn create(&self, request: v1::CreateTableRequest) -> Result<v1::CreateTableResponse, Error> {
-        let key_schema = key_schema_in(request.key_schema)?;
-        let new = tables::NewTable {
-            name: request.table_name,
-            indexes: indexes_in(request.indexes, &key_schema)?,
-            key_schema,
-            stream: request.stream.as_ref().map(specification_in).transpose()?.flatten(),
-            partitions: request.partitions,
-            retention_ms: request.retention_ms,
-            options: Options::default(),
-        };
-        let table = tables::create(&self.node, new).await?;
-        Ok(v1::CreateTableResponse { table: Some(table_out(&self.node, &table)) })
-    }
+async fn create(caller: &Guarded, request: v1::CreateTableRequest) -> Result<v1::CreateTableResponse, Error> {
+    let key_schema = key_schema_in(request.key_schema)?;
+    let new = tables::NewTable {
+        name: request.table_name,
+        indexes: indexes_in(request.indexes, &key_schema)?,
+        key_schema,
+        stream: request.stream.as_ref().map(specification_in).transpose()?.flatten(),
+        partitions: request.partitions,
+        retention_ms: request.retention_ms,
+        options: Options::default(),
+    };
+    let table = tables::create(caller, new).await?;
+    Ok(v1::CreateTableResponse { table: Some(table_out(caller, &table)) })
+}
 
-    async fn describe_one(
-        &self,
-        request: v1::DescribeTableRequest,
-    ) -> Result<v1::DescribeTableResponse, Error> {
-        let name = TableName::parse(&request.table_name)?;
-        let table = tables::find(&self.node, &name).await?;
-        let mut described = table_out(&self.node, &table);
-        if request.measure_indexes && !table.indexes.is_empty() {
-            measured_out(&mut described.indexes, &measure(&self.node, &table).await);
+async fn describe(
+    caller: &Guarded,
+    request: v1::DescribeTableRequest,
+) -> Result<v1::DescribeTableResponse, Error> {
+    let name = TableName::parse(&request.table_name)?;
+    let table = tables::find(caller, &name).await?;
+    let mut described = table_out(caller, &table);
+    if request.measure_indexes && !table.indexes.is_empty() {
+        measured_out(&mut described.indexes, &measure(caller, &table).await);
+    }
+    Ok(v1::DescribeTableResponse { table: Some(described) })
+}
+
+async fn update(caller: &Guarded, request: v1::UpdateTableRequest) -> Result<v1::UpdateTableResponse, Error> {
+    let v1::UpdateTableRequest { table_name: name, stream, time_to_live } = request;
+    let table = match (stream, time_to_live) {
+        (Some(stream), None) => tables::update_stream(caller, &name, specification_in(&stream)?).await?,
+        (None, Some(time_to_live)) => expire(caller, &name, time_to_live).await?,
+        (None, None) | (Some(_), Some(_)) => {
+            return Err(Error::Invalid("an update needs either stream or time_to_live".to_owned()));
         }
-        Ok(v1::DescribeTableResponse { table: Some(described) })
-    }
-
-    async fn change(&self, request: v1::UpdateTableRequest) -> Result<v1::UpdateTableResponse, Error> {
-        let v1::UpdateTableRequest { table_name: name, stream, time_to_live } = request;
-        let table = match (stream, time_to_live) {
-            (Some(stream), None) => {
-                tables::update_stream(&self.node, &name, specification_in(&stream)?).await?
-            }
-            (None, Some(time_to_live)) => self.expire(&name, time_to_live).await?,
-            (None, None) | (Some(_), Some(_)) => {
-                return Err(Error::Invalid("an update needs either stream or time_to_live".to_owned()));
-            }
-        };
-        Ok(v1::UpdateTableResponse { table: Some(table_out(&self.node, &table)) })
-    }
-
-    async fn expire(&self, name: &str, change: v1::TimeToLiveSpecification) -> Result<Table, Error> {
-        let table = tables::find(&self.node, &tables::name(name)?).await?;
-        let attribute = match table.expiry {
-            Some((attribute, _)) if !change.enabled && change.attribute_name.is_empty() => attribute,
-            None if !change.enabled => {
-                return Err(Error::Invalid("TimeToLive is already disabled".to_owned()));
-            }
-            Some(_) | None => AttributeName::parse(&change.attribute_name)?,
-        };
-        tables::expire(&self.node, name, attribute, change.enabled).await
-    }
+    };
+    Ok(v1::UpdateTableResponse { table: Some(table_out(caller, &table)) })
 }
 
-impl Face {
-    async fn partitions(&self, name: &str) -> Result<v1::DescribePartitionsResponse, Error> {
-        let (table, described) = tables::partitions(&self.node, name).await?;
-        let partitions = described.into_iter().map(|(partition, shards)| v1::PartitionDescription {
-            term: partition.leader.map_or(0, |(_, term)| term),
-            partition: Some(partition_out(&self.node, &partition)),
-            shards: shards
-                .into_iter()
-                .map(|shard| v1::PartitionShard {
-                    stream_arn: shard.stream.to_string(),
-                    shard_id: shard.id.to_string(),
-                    open: shard.is_open,
-                    oldest_ms: shard.oldest_ms,
-                })
-                .collect(),
-        });
-        Ok(v1::DescribePartitionsResponse {
-            partitions: partitions.collect(),
-            retention_ms: table.retention_ms,
-        })
-    }
+async fn expire(caller: &Guarded, name: &str, change: v1::TimeToLiveSpecification) -> Result<Table, Error> {
+    let table = tables::find(caller, &tables::name(name)?).await?;
+    let attribute = match table.expiry {
+        Some((attribute, _)) if !change.enabled && change.attribute_name.is_empty() => attribute,
+        None if !change.enabled => {
+            return Err(Error::Invalid("TimeToLive is already disabled".to_owned()));
+        }
+        Some(_) | None => AttributeName::parse(&change.attribute_name)?,
+    };
+    tables::expire(caller, name, attribute, change.enabled).await
 }
 
-#[tonic::async_trait]
-impl tables_server::Tables for Services {
-    async fn create_table(&self, request: Request<v1::CreateTableRequest>) -> Reply<v1::CreateTableResponse> {
-        reply(Face::of(&request)?.create(request.into_inner()).await)
-    }
+async fn partitions(
+    caller: &Guarded,
+    request: v1::DescribePartitionsRequest,
+) -> Result<v1::DescribePartitionsResponse, Error> {
+    let (table, described) = tables::partitions(caller, &request.table_name).await?;
+    let partitions = described.into_iter().map(|(view, shards)| v1::PartitionDescription {
+        term: view.partition.leader.map_or(0, |(_, term)| term),
+        partition: Some(partition_out(view)),
+        shards: shards
+            .into_iter()
+            .map(|shard| v1::PartitionShard {
+                stream_arn: shard.stream.to_string(),
+                shard_id: shard.id.to_string(),
+                open: shard.is_open,
+                oldest_ms: shard.oldest_ms,
+            })
+            .collect(),
+    });
+    Ok(v1::DescribePartitionsResponse { partitions: partitions.collect(), retention_ms: table.retention_ms })
+}
 
-    async fn describe_table(
-        &self,
-        request: Request<v1::DescribeTableRequest>,
-    ) -> Reply<v1::DescribeTableResponse> {
-        reply(Face::of(&request)?.describe_one(request.into_inner()).await)
-    }
+async fn list(caller: &Guarded, request: v1::ListTablesRequest) -> Result<v1::ListTablesResponse, Error> {
+    let start = request.exclusive_start_table_name.as_deref();
+    let (table_names, last_evaluated_table_name) = tables::list(caller, start, request.limit).await?;
+    Ok(v1::ListTablesResponse { table_names, last_evaluated_table_name })
+}
 
-    async fn describe_partitions(
-        &self,
-        request: Request<v1::DescribePartitionsRequest>,
-    ) -> Reply<v1::DescribePartitionsResponse> {
-        reply(Face::of(&request)?.partitions(&request.get_ref().table_name).await)
-    }
+async fn delete(caller: &Guarded, request: v1::DeleteTableRequest) -> Result<v1::DeleteTableResponse, Error> {
+    let table = table_out(caller, &tables::delete(caller, &request.table_name).await?);
+    let table = v1::TableDescription { status: v1::TableStatus::Deleting.into(), ..table };
+    Ok(v1::DeleteTableResponse { table: Some(table) })
+}
 
-    async fn list_tables(&self, request: Request<v1::ListTablesRequest>) -> Reply<v1::ListTablesResponse> {
-        let node = Face::of(&request)?.node;
-        let v1::ListTablesRequest { exclusive_start_table_name, limit } = request.into_inner();
-        let listed = tables::list(&node, exclusive_start_table_name.as_deref(), limit).await;
-        reply(listed.map(|(table_names, last_evaluated_table_name)| v1::ListTablesResponse {
-            table_names,
-            last_evaluated_table_name,
-        }))
-    }
-
-    async fn update_table(&self, request: Request<v1::UpdateTableRequest>) -> Reply<v1::UpdateTableResponse> {
-        reply(Face::of(&request)?.change(request.into_inner()).await)
-    }
-
-    async fn create_index(&self, request: Request<v1::CreateIndexRequest>) -> Reply<v1::CreateIndexResponse> {
-        reply(Face::of(&request)?.add_index(request.into_inner()).await)
-    }
-
-    async fn delete_index(&self, request: Request<v1::DeleteIndexRequest>) -> Reply<v1::DeleteIndexResponse> {
-        reply(Face::of(&request)?.remove_index(request.into_inner()).await)
-    }
-
-    async fn delete_table(&self, request: Request<v1::DeleteTableRequest>) -> Reply<v1::DeleteTableResponse> {
-        let node = Face::of(&request)?.node;
-        let deleted = tables::delete(&node, &request.get_ref().table_name).await;
-        reply(deleted.map(|table| {
-            let table =
-                v1::TableDescription { status: v1::TableStatus::Deleting.into(), ..table_out(&node, &table) };
-            v1::DeleteTableResponse { table: Some(table) }
-        }))
-    }
+unary_service! {
+    tables_server::Tables:
+    create_table(CreateTableRequest) -> CreateTableResponse = create;
+    describe_table(DescribeTableRequest) -> DescribeTableResponse = describe;
+    describe_partitions(DescribePartitionsRequest) -> DescribePartitionsResponse = partitions;
+    list_tables(ListTablesRequest) -> ListTablesResponse = list;
+    update_table(UpdateTableRequest) -> UpdateTableResponse = update;
+    create_index(CreateIndexRequest) -> CreateIndexResponse = add_index;
+    delete_index(DeleteIndexRequest) -> DeleteIndexResponse = remove_index;
+    delete_table(DeleteTableRequest) -> DeleteTableResponse = delete;
 }

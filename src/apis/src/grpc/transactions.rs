@@ -1,17 +1,16 @@
 //! `watertable.v1.Transactions`: converts between proto and model.
 
-use tonic::Request;
 use watertable_core::{
     model::{id::CallId, limits::TRANSACTION_ITEMS_MAX},
     partition::{Reason, Rejected},
 };
 use watertable_engine::{
-    guard::Verb,
+    guard::{Guarded, Verb},
     node::{Error, cancellation_code},
     operations::{
         items::admit,
         parameters::{self, Parameters},
-        transactions::{self, Act, Action, Options},
+        transactions::{self, Action, ActionKind, Options},
     },
 };
 use watertable_wire::rpc::{
@@ -20,10 +19,10 @@ use watertable_wire::rpc::{
 };
 
 use super::{
-    face::{Face, Reply, Services, reply},
     items::{
-        Items, all_consumed_out, called_again, counting_in, given, key_in, shows_rejected_in, values_in,
+        Items, all_consumed_out, call_attempt, capacity_in, given, key_in, shows_rejected_in, values_in,
     },
+    services::unary_service,
 };
 
 const TOKEN_LEN_MAX: usize = 36;
@@ -44,7 +43,7 @@ pub(super) fn check_count(count: usize) -> Result<(), Error> {
     }
 }
 
-/// The reasons as part of the answer; any other error stays one.
+/// The reasons as part of the response; any other error stays one.
 pub(super) fn reasons_out(error: Error) -> Result<Vec<v1::CancellationReason>, Error> {
     let Error::Cancelled(reasons) = error else { return Err(error) };
     let reasons = reasons.into_iter().map(|reason| {
@@ -67,103 +66,91 @@ pub(super) fn reasons_out(error: Error) -> Result<Vec<v1::CancellationReason>, E
     Ok(reasons.collect())
 }
 
-impl Face {
-    async fn action(&self, write: v1::TransactWrite, items: &mut Items) -> Result<Action, Error> {
-        use v1::transact_write::Action as Asked;
-        let (verb, act) = match write.action {
-            Some(Asked::Put(item)) => (Verb::Put, Act::Put(items.read(&item)?)),
-            Some(Asked::Update(key)) => (Verb::Update, Act::Update(key.encoded()?.key())),
-            Some(Asked::Delete(key)) => (Verb::Delete, Act::Delete(key.encoded()?.key())),
-            Some(Asked::Check(key)) => (Verb::Check, Act::Check(key.encoded()?.key())),
-            None => return Err(Error::Invalid("an action of the transaction does nothing".to_owned())),
-        };
-        admit(&self.node, verb, &write.table_name, None).await?;
-        if matches!(act, Act::Check(_)) && write.condition_expression.is_none() {
-            return Err(Error::Invalid("a check needs a condition_expression".to_owned()));
-        }
-        let parameters = Parameters {
-            condition: write.condition_expression,
-            update: write.update_expression,
-            names: given(write.expression_attribute_names),
-            values: values_in(write.expression_attribute_values)?,
-            ..Parameters::default()
-        };
-        Ok(Action {
-            table: write.table_name,
-            act,
-            parsed: parameters::parse(parameters.given(), &self.node)?,
-            shows_rejected: shows_rejected_in(write.return_values_on_condition_check_failure)?,
-        })
+async fn action(caller: &Guarded, write: v1::TransactWrite, items: &mut Items) -> Result<Action, Error> {
+    use v1::transact_write::Action as WireAction;
+    let (verb, kind) = match write.action {
+        Some(WireAction::Put(item)) => (Verb::Put, ActionKind::Put(items.read(&item)?)),
+        Some(WireAction::Update(key)) => (Verb::Update, ActionKind::Update(key.encoded()?.key())),
+        Some(WireAction::Delete(key)) => (Verb::Delete, ActionKind::Delete(key.encoded()?.key())),
+        Some(WireAction::Check(key)) => (Verb::Check, ActionKind::Check(key.encoded()?.key())),
+        None => return Err(Error::Invalid("an action of the transaction does nothing".to_owned())),
+    };
+    admit(caller, verb, &write.table_name, None).await?;
+    if matches!(kind, ActionKind::Check(_)) && write.condition_expression.is_none() {
+        return Err(Error::Invalid("a check needs a condition_expression".to_owned()));
     }
-
-    async fn write_together(
-        &self,
-        (request, call): (v1::TransactWriteItemsRequest, Option<(CallId, u32)>),
-    ) -> Result<v1::TransactWriteItemsResponse, Error> {
-        check_count(request.writes.len() + request.acknowledgements.len())?;
-        let token = token_in(request.client_request_token)?;
-        let acknowledgements = request.acknowledgements.iter();
-        let acknowledgements = acknowledgements.map(|text| self.node.acknowledge_in_transaction(text));
-        let acknowledgements = acknowledgements.collect::<Result<_, _>>()?;
-        let counting = counting_in(request.return_consumed_capacity)?;
-        let (mut actions, mut items) = (Vec::with_capacity(request.writes.len()), Items::default());
-        for write in request.writes {
-            actions.push(self.action(write, &mut items).await?);
-        }
-        let options = Options { token, counting, call, acknowledgements, ..Options::default() };
-        let mut response = v1::TransactWriteItemsResponse::default();
-        match transactions::write(&self.node, actions, options).await {
-            Ok(written) => response.consumed_capacity = all_consumed_out(written.consumed),
-            Err(error) => response.cancellation_reasons = reasons_out(error)?,
-        }
-        Ok(response)
-    }
-
-    async fn read_together(
-        &self,
-        request: v1::TransactGetItemsRequest,
-    ) -> Result<v1::TransactGetItemsResponse, Error> {
-        check_count(request.gets.len())?;
-        let counting = counting_in(request.return_consumed_capacity)?;
-        for get in &request.gets {
-            admit(&self.node, Verb::Get, &get.table_name, None).await?;
-        }
-        let gets = request.gets.into_iter().map(|get| {
-            let parameters = Parameters {
-                projection: get.projection_expression,
-                names: given(get.expression_attribute_names),
-                ..Parameters::default()
-            };
-            let parsed = parameters::parse(parameters.given(), &self.node)?;
-            Ok(transactions::Get { table: get.table_name, key: key_in(get.key)?, parsed })
-        });
-        let gets = gets.collect::<Result<Vec<_>, Error>>()?;
-        let mut response = v1::TransactGetItemsResponse::default();
-        match transactions::get(&self.node, gets, counting).await {
-            Ok(got) => {
-                let found = got.items.into_iter().map(|item| item.map(Item::from_encoded));
-                response.results = found.map(|item| v1::TransactGetResult { item }).collect();
-                response.consumed_capacity = all_consumed_out(got.consumed);
-            }
-            Err(error) => response.cancellation_reasons = reasons_out(error)?,
-        }
-        Ok(response)
-    }
+    let parameters = Parameters {
+        condition: write.condition_expression,
+        update: write.update_expression,
+        names: given(write.expression_attribute_names),
+        values: values_in(write.expression_attribute_values)?,
+        ..Parameters::default()
+    };
+    Ok(Action {
+        table: write.table_name,
+        kind,
+        parsed: parameters::parse(parameters.given(), caller)?,
+        shows_rejected: shows_rejected_in(write.return_values_on_condition_check_failure)?,
+    })
 }
 
-#[tonic::async_trait]
-impl transactions_server::Transactions for Services {
-    async fn transact_write_items(
-        &self,
-        request: Request<v1::TransactWriteItemsRequest>,
-    ) -> Reply<v1::TransactWriteItemsResponse> {
-        reply(Face::of(&request)?.write_together(called_again(request)).await)
+async fn transact_write(
+    caller: &Guarded,
+    call: Option<(CallId, u32)>,
+    request: v1::TransactWriteItemsRequest,
+) -> Result<v1::TransactWriteItemsResponse, Error> {
+    check_count(request.writes.len() + request.acknowledgements.len())?;
+    let token = token_in(request.client_request_token)?;
+    let acknowledgements = request.acknowledgements.iter();
+    let acknowledgements = acknowledgements.map(|text| transactions::acknowledgement(caller, text));
+    let acknowledgements = acknowledgements.collect::<Result<_, _>>()?;
+    let return_capacity = capacity_in(request.return_consumed_capacity)?;
+    let (mut actions, mut items) = (Vec::with_capacity(request.writes.len()), Items::default());
+    for write in request.writes {
+        actions.push(action(caller, write, &mut items).await?);
     }
+    let options = Options { token, return_capacity, call, acknowledgements, ..Options::default() };
+    let mut response = v1::TransactWriteItemsResponse::default();
+    match transactions::write(caller, actions, options).await {
+        Ok(written) => response.consumed_capacity = all_consumed_out(written.consumed),
+        Err(error) => response.cancellation_reasons = reasons_out(error)?,
+    }
+    Ok(response)
+}
 
-    async fn transact_get_items(
-        &self,
-        request: Request<v1::TransactGetItemsRequest>,
-    ) -> Reply<v1::TransactGetItemsResponse> {
-        reply(Face::of(&request)?.read_together(request.into_inner()).await)
+async fn transact_get(
+    caller: &Guarded,
+    request: v1::TransactGetItemsRequest,
+) -> Result<v1::TransactGetItemsResponse, Error> {
+    check_count(request.gets.len())?;
+    let return_capacity = capacity_in(request.return_consumed_capacity)?;
+    for get in &request.gets {
+        admit(caller, Verb::Get, &get.table_name, None).await?;
     }
+    let gets = request.gets.into_iter().map(|get| {
+        let parameters = Parameters {
+            projection: get.projection_expression,
+            names: given(get.expression_attribute_names),
+            ..Parameters::default()
+        };
+        let parsed = parameters::parse(parameters.given(), caller)?;
+        Ok(transactions::Get { table: get.table_name, key: key_in(get.key)?, parsed })
+    });
+    let gets = gets.collect::<Result<Vec<_>, Error>>()?;
+    let mut response = v1::TransactGetItemsResponse::default();
+    match transactions::get(caller, gets, return_capacity).await {
+        Ok(output) => {
+            let found = output.items.into_iter().map(|item| item.map(Item::from_encoded));
+            response.results = found.map(|item| v1::TransactGetResult { item }).collect();
+            response.consumed_capacity = all_consumed_out(output.consumed);
+        }
+        Err(error) => response.cancellation_reasons = reasons_out(error)?,
+    }
+    Ok(response)
+}
+
+unary_service! {
+    transactions_server::Transactions:
+    transact_write_items(TransactWriteItemsRequest) -> TransactWriteItemsResponse = transact_write, with call_attempt;
+    transact_get_items(TransactGetItemsRequest) -> TransactGetItemsResponse = transact_get;
 }

@@ -7,6 +7,7 @@ use watertable_core::{
 };
 use watertable_engine::{
     feeds::{Failed, StartTrigger},
+    guard::Guarded,
     node::Error,
     operations::{
         tables,
@@ -16,34 +17,39 @@ use watertable_engine::{
 };
 use watertable_wire::rpc::wire::v1::{self, triggers_server};
 
-use super::face::{Face, Reply, Services, reply};
+use super::services::{Reply, Services, caller_of, reply};
 
 /// Applies the requested settings to existing ones. What is absent stays the same.
-fn settings_in(asked: Option<v1::TriggerSettings>, mut settings: Settings) -> Result<Settings, Error> {
-    fn set<T>(to: &mut T, asked: Option<T>) {
-        if let Some(asked) = asked {
-            *to = asked;
+fn settings_in(requested: Option<v1::TriggerSettings>, mut settings: Settings) -> Result<Settings, Error> {
+    fn set<T>(to: &mut T, requested: Option<T>) {
+        if let Some(requested) = requested {
+            *to = requested;
         }
     }
-    let asked = asked.unwrap_or_default();
-    set(&mut settings.batch_size, asked.batch_size);
-    set(&mut settings.batching_window_ms, asked.maximum_batching_window_millis);
-    set(&mut settings.parallel, asked.parallelization_factor);
-    set(&mut settings.concurrency, asked.maximum_concurrency.map(concurrency_in).transpose()?);
-    let retries = asked.maximum_retry_attempts.map(|asked| limit_in("MaximumRetryAttempts", asked));
+    let requested = requested.unwrap_or_default();
+    set(&mut settings.batch_size, requested.batch_size);
+    set(&mut settings.batching_window_ms, requested.maximum_batching_window_millis);
+    set(&mut settings.parallel, requested.parallelization_factor);
+    set(&mut settings.concurrency, requested.maximum_concurrency.map(concurrency_in).transpose()?);
+    let retries =
+        requested.maximum_retry_attempts.map(|requested| limit_in("MaximumRetryAttempts", requested));
     set(&mut settings.retries_max, retries.transpose()?);
-    let age = asked.maximum_record_age_seconds.map(|asked| limit_in("MaximumRecordAgeSeconds", asked));
+    let age =
+        requested.maximum_record_age_seconds.map(|requested| limit_in("MaximumRecordAgeSeconds", requested));
     let in_ms = |age: Option<u32>| age.map(|seconds| u64::from(seconds) * 1000);
     set(&mut settings.record_age_ms_max, age.transpose()?.map(in_ms));
-    set(&mut settings.bisect, asked.bisect_batch_on_function_error);
-    set(&mut settings.report_failures, asked.report_batch_item_failures);
-    set(&mut settings.tumbling_ms, asked.tumbling_window_seconds.map(|seconds| u64::from(seconds) * 1000));
-    set(&mut settings.filters, asked.filters.map(|filters| filters.patterns));
-    if let Some(text) = asked.on_failure {
+    set(&mut settings.bisect, requested.bisect_batch_on_function_error);
+    set(&mut settings.report_failures, requested.report_batch_item_failures);
+    set(
+        &mut settings.tumbling_ms,
+        requested.tumbling_window_seconds.map(|seconds| u64::from(seconds) * 1000),
+    );
+    set(&mut settings.filters, requested.filters.map(|filters| filters.patterns));
+    if let Some(text) = requested.on_failure {
         settings.on_failure = if text.is_empty() { None } else { Some(Destination::parse(&text)?) };
     }
-    set(&mut settings.timeout_ms, asked.timeout_millis);
-    if let Some(secret) = asked.secret {
+    set(&mut settings.timeout_ms, requested.timeout_millis);
+    if let Some(secret) = requested.secret {
         settings.secret = Some(secret).filter(|secret| !secret.is_empty()).map(Secret);
     }
     settings.check()?;
@@ -51,18 +57,18 @@ fn settings_in(asked: Option<v1::TriggerSettings>, mut settings: Settings) -> Re
 }
 
 /// Parses a limit; -1 means none.
-fn limit_in(name: &str, asked: i32) -> Result<Option<u32>, Error> {
-    match asked {
+fn limit_in(name: &str, requested: i32) -> Result<Option<u32>, Error> {
+    match requested {
         -1 => Ok(None),
-        _ => match u32::try_from(asked) {
+        _ => match u32::try_from(requested) {
             Ok(limit) => Ok(Some(limit)),
-            Err(_) => Err(Error::Invalid(format!("{name} must not be below -1, but is {asked}"))),
+            Err(_) => Err(Error::Invalid(format!("{name} must not be below -1, but is {requested}"))),
         },
     }
 }
 
-fn concurrency_in(asked: i32) -> Result<Concurrency, Error> {
-    Ok(match limit_in("MaximumConcurrency", asked)? {
+fn concurrency_in(requested: i32) -> Result<Concurrency, Error> {
+    Ok(match limit_in("MaximumConcurrency", requested)? {
         None => Concurrency::Unlimited,
         Some(0) => Concurrency::ByTarget,
         Some(calls) => Concurrency::AtMost(calls),
@@ -164,54 +170,52 @@ fn start_in(position: i32, timestamp_ms: Option<u64>) -> Result<StartAsked, Erro
     }
 }
 
-impl Face {
-    async fn create_one(&self, request: v1::CreateTriggerRequest) -> Result<v1::Trigger, Error> {
-        let new = StartTrigger {
-            table: tables::name(&request.table_name)?,
-            only: None,
-            target: request.target,
-            function: None,
-            settings: settings_in(request.settings, Settings::default())?,
-            enabled: request.enabled.unwrap_or(true),
-            start: start_in(request.starting_position, request.starting_timestamp_millis)?,
-            tags: triggers::tags_of_name(request.name)?,
-        };
-        triggers::create(&self.node, new).await.map(trigger_out)
-    }
+async fn create_one(caller: &Guarded, request: v1::CreateTriggerRequest) -> Result<v1::Trigger, Error> {
+    let new = StartTrigger {
+        table: tables::name(&request.table_name)?,
+        only: None,
+        target: request.target,
+        function: None,
+        settings: settings_in(request.settings, Settings::default())?,
+        enabled: request.enabled.unwrap_or(true),
+        start: start_in(request.starting_position, request.starting_timestamp_millis)?,
+        tags: triggers::tags_of_name(request.name)?,
+    };
+    triggers::create(caller, new).await.map(trigger_out)
+}
 
-    async fn rewind(&self, request: v1::RewindTriggerRequest) -> Result<v1::Trigger, Error> {
-        let start = start_in(request.starting_position, request.starting_timestamp_millis)?;
-        triggers::rewind(&self.node, &request.trigger_id, start).await.map(trigger_out)
-    }
+async fn rewind(caller: &Guarded, request: v1::RewindTriggerRequest) -> Result<v1::Trigger, Error> {
+    let start = start_in(request.starting_position, request.starting_timestamp_millis)?;
+    triggers::rewind(caller, &request.trigger_id, start).await.map(trigger_out)
 }
 
 #[tonic::async_trait]
 impl triggers_server::Triggers for Services {
     async fn create_trigger(&self, request: Request<v1::CreateTriggerRequest>) -> Reply<v1::Trigger> {
-        reply(Face::of(&request)?.create_one(request.into_inner()).await)
+        reply(create_one(&caller_of(&request)?, request.into_inner()).await)
     }
 
     async fn get_trigger(&self, request: Request<v1::GetTriggerRequest>) -> Reply<v1::Trigger> {
-        let node = Face::of(&request)?.node;
-        reply(triggers::get(&node, &request.get_ref().trigger_id).await.map(trigger_out))
+        let caller = caller_of(&request)?;
+        reply(triggers::get(&caller, &request.get_ref().trigger_id).await.map(trigger_out))
     }
 
     async fn list_triggers(
         &self,
         request: Request<v1::ListTriggersRequest>,
     ) -> Reply<v1::ListTriggersResponse> {
-        let node = Face::of(&request)?.node;
-        let listed = triggers::list(&node, &request.get_ref().table_name).await;
+        let caller = caller_of(&request)?;
+        let listed = triggers::list(&caller, &request.get_ref().table_name).await;
         reply(listed.map(|listed| v1::ListTriggersResponse {
             triggers: listed.into_iter().map(trigger_out).collect(),
         }))
     }
 
     async fn update_trigger(&self, request: Request<v1::UpdateTriggerRequest>) -> Reply<v1::Trigger> {
-        let node = Face::of(&request)?.node;
+        let caller = caller_of(&request)?;
         let v1::UpdateTriggerRequest { trigger_id, target, settings, enabled } = request.into_inner();
         let settings = |present| settings_in(settings, present);
-        let updated = triggers::update(&node, &trigger_id, target, enabled, settings).await;
+        let updated = triggers::update(&caller, &trigger_id, target, enabled, settings).await;
         reply(updated.map(trigger_out))
     }
 
@@ -219,23 +223,23 @@ impl triggers_server::Triggers for Services {
         &self,
         request: Request<v1::DeleteTriggerRequest>,
     ) -> Reply<v1::DeleteTriggerResponse> {
-        let node = Face::of(&request)?.node;
-        let deleted = triggers::delete(&node, &request.get_ref().trigger_id).await;
+        let caller = caller_of(&request)?;
+        let deleted = triggers::delete(&caller, &request.get_ref().trigger_id).await;
         reply(deleted.map(|()| v1::DeleteTriggerResponse {}))
     }
 
     async fn rewind_trigger(&self, request: Request<v1::RewindTriggerRequest>) -> Reply<v1::Trigger> {
-        reply(Face::of(&request)?.rewind(request.into_inner()).await)
+        reply(rewind(&caller_of(&request)?, request.into_inner()).await)
     }
 
     async fn list_failures(
         &self,
         request: Request<v1::ListFailuresRequest>,
     ) -> Reply<v1::ListFailuresResponse> {
-        let node = Face::of(&request)?.node;
+        let caller = caller_of(&request)?;
         let v1::ListFailuresRequest { trigger_id, limit, exclusive_start_failure_id } = request.into_inner();
-        let behind = exclusive_start_failure_id.as_deref();
-        let listed = triggers::failures(&node, &trigger_id, limit, behind).await;
+        let after = exclusive_start_failure_id.as_deref();
+        let listed = triggers::failures(&caller, &trigger_id, limit, after).await;
         reply(listed.map(|(failed, more)| {
             let last_failure_id = failed.last().filter(|_| more).map(|last| last.failure_id.clone());
             v1::ListFailuresResponse {
@@ -249,11 +253,11 @@ impl triggers_server::Triggers for Services {
         &self,
         request: Request<v1::RedriveTriggerRequest>,
     ) -> Reply<v1::RedriveTriggerResponse> {
-        let node = Face::of(&request)?.node;
+        let caller = caller_of(&request)?;
         let v1::RedriveTriggerRequest { trigger_id, limit, exclusive_start_failure_id } =
             request.into_inner();
-        let behind = exclusive_start_failure_id.as_deref();
-        let redriven = triggers::redrive(&node, &trigger_id, limit, behind).await;
+        let after = exclusive_start_failure_id.as_deref();
+        let redriven = triggers::redrive(&caller, &trigger_id, limit, after).await;
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         reply(redriven.map(|redriven| v1::RedriveTriggerResponse {
             redriven: count(redriven.delivered),
@@ -267,8 +271,8 @@ impl triggers_server::Triggers for Services {
         &self,
         request: Request<v1::ListTriggerCallsRequest>,
     ) -> Reply<v1::ListTriggerCallsResponse> {
-        let node = Face::of(&request)?.node;
-        let calls = triggers::calls(&node, &request.get_ref().trigger_id).await;
+        let caller = caller_of(&request)?;
+        let calls = triggers::calls(&caller, &request.get_ref().trigger_id).await;
         reply(
             calls.map(|calls| v1::ListTriggerCallsResponse {
                 calls: calls.into_iter().map(call_out).collect(),
@@ -277,8 +281,8 @@ impl triggers_server::Triggers for Services {
     }
 
     async fn test_trigger(&self, request: Request<v1::TestTriggerRequest>) -> Reply<v1::TestTriggerResponse> {
-        let node = Face::of(&request)?.node;
-        let tested = triggers::test(&node, &request.into_inner().trigger_id).await;
+        let caller = caller_of(&request)?;
+        let tested = triggers::test(&caller, &request.into_inner().trigger_id).await;
         reply(tested.map(|error| v1::TestTriggerResponse { error }))
     }
 }

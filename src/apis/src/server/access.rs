@@ -1,11 +1,11 @@
 //! Authenticates the requests that reach the port. `guard` then decides what each caller may do.
 //!
-//! | path | who may ask |
+//! | path | who may call |
 //! |---|---|
 //! | those in [`OPEN`] | anyone |
 //! | the service of the nodes | a caller with the cluster's secret and, if there is TLS, the certificate of a node |
 //! | `Join` | also a caller with an invitation; or one on this machine, while there are neither keys nor TLS |
-//! | `POST /`, Lambda's API | their signatures cover the body, so `dynamodb` authenticates them once it has that |
+//! | `POST /`, Lambda's API | their signatures cover the body, so `aws` authenticates them once it has that |
 //! | other gRPC methods, `/metrics` | a [`Principal`] |
 //! | any other | nobody: it is not routed, so a new route is closed until it is listed here |
 
@@ -27,11 +27,13 @@ use watertable_core::{
 };
 use watertable_engine::{
     guard::{Guard, Guarded, Principal},
+    node::Node,
     tls::Invitation,
 };
 use watertable_wire::rpc::{Remote, Secret};
 
-use crate::{dynamodb, grpc::status, lambda};
+use super::endpoint;
+use crate::{grpc::status, lambda};
 
 const PEER: &str = "/watertable.peer.v1.Peer/";
 const JOIN: &str = "/watertable.peer.v1.Peer/Join";
@@ -57,19 +59,19 @@ fn is_open(path: &str) -> bool {
 }
 
 /// The principal of a request that carries the cluster's secret.
-fn owner(guard: &Guard, head: &Parts) -> Option<Principal> {
+fn owner(node: &Node, head: &Parts) -> Option<Principal> {
     let given = head.headers.get(Secret::HEADER)?;
-    guard.secrets().borrow().accept(given.as_bytes()).then(|| Principal::Owner(given.clone()))
+    node.secrets().borrow().accept(given.as_bytes()).then(|| Principal::Owner(given.clone()))
 }
 
 /// Whether a request is a call of another node.
-pub(super) fn is_node(guard: &Guard, head: &Parts, remote: Remote) -> bool {
+pub(super) fn is_node(node: &Node, head: &Parts, remote: Remote) -> bool {
     head.uri.path().starts_with(PEER)
-        && (remote.is_certified || guard.tls().is_none())
-        && owner(guard, head).is_some()
+        && (remote.is_certified || node.tls().is_none())
+        && owner(node, head).is_some()
 }
 
-/// Admits a request, or returns the answer that refuses it. `None`: it needs no [`Guarded`] node, or gets it later.
+/// Admits a request, or returns the response that refuses it. `None`: it needs no [`Guarded`] caller, or gets it later.
 pub(super) async fn admit(
     guard: &Guard,
     head: &mut Parts,
@@ -83,7 +85,7 @@ pub(super) async fn admit(
         head.headers.entry(HOST).or_insert(host);
     }
     let admitted = match head.uri.path() {
-        _ if guard.tls().is_some() && !remote.is_secure => Err(match is_grpc {
+        _ if guard.node().tls().is_some() && !remote.is_secure => Err(match is_grpc {
             true => {
                 Status::permission_denied("this port needs TLS: use https or --ca; start a node with --tls")
                     .into_http()
@@ -94,7 +96,7 @@ pub(super) async fn admit(
         "/health" => Ok(admit_client(guard, head, remote, "GetClusterStatus").await.ok()),
         "/metrics" => admit_client(guard, head, remote, "GetMetrics").await.map(Some).map_err(refuse_metrics),
         path if is_open(path) || lambda::is_its_path(path) => Ok(None),
-        _ => Err(dynamodb::not_found()),
+        _ => Err(endpoint::not_found()),
     };
     admitted.map_err(Box::new)
 }
@@ -108,7 +110,7 @@ fn refuse_metrics(refusal: Status) -> Response<Body> {
 }
 
 async fn admit_call(guard: &Guard, head: &Parts, remote: Remote) -> Result<Option<Guarded>, Status> {
-    let path = head.uri.path();
+    let (node, path) = (guard.node(), head.uri.path());
     if head.version != Version::HTTP_2 {
         return Err(Status::unimplemented("gRPC requires HTTP/2"));
     }
@@ -119,7 +121,7 @@ async fn admit_call(guard: &Guard, head: &Parts, remote: Remote) -> Result<Optio
     if is_open(path) {
         return Ok(None);
     }
-    if head.headers.contains_key(Secret::HEADER) && owner(guard, head).is_none() {
+    if head.headers.contains_key(Secret::HEADER) && owner(node, head).is_none() {
         return Err(Status::permission_denied("this is not the secret of this cluster"));
     }
     let method = path.rsplit('/').next().unwrap_or_default();
@@ -131,18 +133,17 @@ async fn admit_call(guard: &Guard, head: &Parts, remote: Remote) -> Result<Optio
             "only nodes of this cluster may call this: start the joining node with --cluster-secret, or --token",
         )
     };
-    let node = owner(guard, head).filter(|_| is_node(guard, head, remote));
-    let principal = match (node, path == JOIN, head.headers.get(Invitation::HEADER)) {
-        (Some(node), ..) => node,
+    let peer = owner(node, head).filter(|_| is_node(node, head, remote));
+    let principal = match (peer, path == JOIN, head.headers.get(Invitation::HEADER)) {
+        (Some(peer), ..) => peer,
         (None, true, Some(token)) => {
-            let verify = |token: Invitation| {
-                token.verify(&guard.secrets().borrow(), guard.machine_ms()).map(|()| token)
-            };
+            let verify =
+                |token: Invitation| token.verify(&node.secrets().borrow(), node.machine_ms()).map(|()| token);
             let verified = token.to_str().unwrap_or_default().parse().and_then(verify);
             Principal::Invited(verified.map_err(|error| Status::permission_denied(error.to_string()))?)
         }
         (None, true, None) if remote.is_local && !remote.is_secure => {
-            guard.settled().await.map_err(|error| status(&error))?;
+            node.settled().await.map_err(|error| status(&error))?;
             Principal::Local
         }
         (None, ..) => return Err(stranger()),
@@ -156,14 +157,15 @@ async fn admit_client(
     remote: Remote,
     operation: &str,
 ) -> Result<Guarded, Status> {
+    let node = guard.node();
     // The keys that a node finds on its disk may be out of date. But an operator needs these two most when there is no
     // leader to confirm them.
     if !matches!(operation, "GetClusterStatus" | "GetMetrics") {
-        guard.settled().await.map_err(|error| status(&error))?;
+        node.settled().await.map_err(|error| status(&error))?;
     }
-    let principal = match owner(guard, head) {
+    let principal = match owner(node, head) {
         Some(owner) => owner,
-        None => authenticate(head, remote, (&guard.catalog(), guard.machine_ms()), guard.is_grpc_insecure())?,
+        None => authenticate(head, remote, &node.catalog(), node.machine_ms(), node.is_grpc_insecure())?,
     };
     guard.admit(principal, remote, operation).map_err(|error| status(&error))
 }
@@ -171,7 +173,8 @@ async fn admit_client(
 fn authenticate(
     head: &Parts,
     remote: Remote,
-    (catalog, now_ms): (&Catalog, u64),
+    catalog: &Catalog,
+    now_ms: u64,
     is_insecure: bool,
 ) -> Result<Principal, Status> {
     let has_keys = !catalog.access_keys.is_empty();
@@ -183,11 +186,11 @@ fn authenticate(
                 let pair =
                     String::from_utf8(STANDARD.decode(encoded).unwrap_or_default()).unwrap_or_default();
                 let (id, secret) = pair.split_once(':').unwrap_or_default();
-                Principal::of_password(id, secret, catalog, now_ms)
+                Principal::from_password(id, secret, catalog, now_ms)
             }
             _ => {
                 let call = signature::Request::of_call(head.uri.path(), &head.headers);
-                Principal::of_signed(&call, catalog, now_ms)
+                Principal::from_signature(&call, catalog, now_ms)
             }
         },
         _ if is_insecure => Ok(Principal::Anyone),
@@ -210,16 +213,18 @@ fn authenticate(
     verified.map_err(|fault| Status::unauthenticated(fault.to_string()))
 }
 
-/// Records how a gRPC call has ended. An error is in the head of its answer.
+/// Records how a gRPC call has ended. An error is in the head of its response.
 pub(super) fn audit<B>(call: &Guarded, response: &Response<B>) {
     if let Some(joined) = response.extensions().get::<NodeId>() {
         call.concerns(format!("node/{joined}"));
     }
-    call.ended(match response.headers().get("grpc-status").map(|code| Code::from_bytes(code.as_bytes())) {
-        None | Some(Code::Ok) => AuditOutcome::Done,
-        Some(Code::Aborted | Code::DeadlineExceeded | Code::Internal) => AuditOutcome::Unknown,
-        Some(_) => AuditOutcome::Rejected,
-    });
+    call.record_outcome(
+        match response.headers().get("grpc-status").map(|code| Code::from_bytes(code.as_bytes())) {
+            None | Some(Code::Ok) => AuditOutcome::Done,
+            Some(Code::Aborted | Code::DeadlineExceeded | Code::Internal) => AuditOutcome::Unknown,
+            Some(_) => AuditOutcome::Rejected,
+        },
+    );
 }
 
 #[cfg(test)]
@@ -269,7 +274,7 @@ mod tests {
             }
             let (head, remote) =
                 (request.body(()).unwrap().into_parts().0, Remote { is_local, ..Remote::default() });
-            let found = authenticate(&head, remote, (catalog, NOW_MS), is_insecure);
+            let found = authenticate(&head, remote, catalog, NOW_MS, is_insecure);
             assert_eq!(found.map_err(|status| status.code()), expected, "{is_local} {key:?}");
         }
     }

@@ -1,6 +1,6 @@
 //! Whether the replicas of a node have caught up since it started, so that another node may be stopped.
 //!
-//! Once they have, the answer stays: a node that falls behind under load must not lose its clients to the others.
+//! Once they have, the result stays: a node that falls behind under load must not lose its clients to the others.
 
 use std::collections::BTreeMap;
 

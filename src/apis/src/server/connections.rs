@@ -4,10 +4,10 @@
 //! which the log, the stores and calls to other nodes need, too. So connections have a limit of their own
 //! ([`Environment::connections_max`](watertable_engine::runtime::Environment)). When it is reached:
 //!
-//! - Connections that wait for no answer are closed: first those without a successful request, then the longest idle. A
-//!   request waits for its answer once it has arrived whole; before, it counts only for a moment ([`FRESH`]). A health
+//! - Connections that wait for no response are closed: first those without a successful request, then the longest idle. A
+//!   request waits for its response once it has arrived whole; before, it counts only for a moment ([`FRESH`]). A health
 //!   check never does.
-//! - If all connections wait for answers, a new one is accepted, but its requests are refused unless it is another
+//! - If all connections wait for responses, a new one is accepted, but its requests are refused unless it is another
 //!   node.
 //! - Connections from other nodes are never closed: without them nothing can be written.
 //!
@@ -49,17 +49,15 @@ use tokio::{
 };
 use tonic::Status;
 use tower::ServiceExt;
-use watertable_engine::{
-    guard::{Guard, Guarded},
-    node::Share,
-};
+use watertable_engine::{guard::Guarded, node::Share};
 use watertable_wire::rpc::{FRAME_BYTES_MAX, Io, Remote};
 
 use super::{
     access::{self, is_grpc, is_of_health},
     deadline,
+    endpoint::Endpoint,
 };
-use crate::{dynamodb::Endpoint, grpc::status};
+use crate::grpc::status;
 
 /// How long a connection may take to make its first request.
 const FIRST_REQUEST: Duration = Duration::from_secs(30);
@@ -75,11 +73,11 @@ const FRESH_DIVISOR: usize = 4;
 const HEAD_BYTES: usize = 2 * 1024;
 const HEADER_BYTES: usize = 128;
 /// How long a connection that is being closed may take to finish its last requests.
-const FAREWELL: Duration = Duration::from_secs(1);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to wait after the system has refused a connection, usually because too many files are open.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// When there is no room, this part of the maximum is closed at once: choosing connections means looking at all.
-const LEAVING_DIVISOR: usize = 16;
+/// At the limit, this part of the maximum is closed at once: choosing connections means looking at all.
+const EVICTION_DIVISOR: usize = 16;
 /// Maximum size of the head of an HTTP/1.1 request, and of a piece of its body.
 const BUFFER_BYTES_MAX: usize = 64 * 1024;
 const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
@@ -90,23 +88,22 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What answers the requests.
+/// The handlers of the port.
 pub(super) struct Port {
-    node: Guard,
-    /// The router knows it, too. But its calls are many, and are spared the way through the router.
-    dynamodb: Endpoint,
+    /// The router has it, too, but its many calls bypass the router.
+    endpoint: Endpoint,
     router: Router,
 }
 
 impl Port {
-    pub fn new(node: Guard, dynamodb: Endpoint, router: Router) -> Arc<Self> {
-        Arc::new(Self { node, dynamodb, router: router.with_state(()) }) // once for all requests
+    pub fn new(endpoint: Endpoint, router: Router) -> Arc<Self> {
+        Arc::new(Self { endpoint, router: router.with_state(()) }) // once for all requests
     }
 }
 
 /// Accepts and serves connections until the node stops.
 pub(super) async fn run(mut connections: BoxStream<'static, io::Result<Io>>, port: Arc<Port>) {
-    let node = &port.node;
+    let node = port.endpoint.guard.node();
     let max = node.environment().connections_max;
     let server = server();
     let guests = Arc::new(Guests { max, open: Mutex::default() });
@@ -117,7 +114,7 @@ pub(super) async fn run(mut connections: BoxStream<'static, io::Result<Io>>, por
     loop {
         // If some connections are closing already, wait for them: closing more would hit those that have just come.
         if places.available_permits() == 0 && guests.count() == places_max {
-            guests.make_room();
+            guests.evict();
         }
         let place = places.clone().acquire_owned().await.expect("it is never closed");
         let Some(connection) = connections.next().await else { break };
@@ -125,7 +122,7 @@ pub(super) async fn run(mut connections: BoxStream<'static, io::Result<Io>>, por
             Ok(io) => {
                 is_refused = false;
                 let guest = guests.enter(Instant::now());
-                let attended = attend(port.clone(), server.clone(), guests.clone(), guest, io);
+                let attended = serve(port.clone(), server.clone(), guests.clone(), guest, io);
                 node.spawn("connection", async move {
                     attended.await;
                     drop(place);
@@ -135,7 +132,7 @@ pub(super) async fn run(mut connections: BoxStream<'static, io::Result<Io>>, por
                 if !std::mem::replace(&mut is_refused, true) {
                     tracing::warn!(%error, "could not accept a connection: closing idle ones");
                 }
-                guests.make_room();
+                guests.evict();
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }
@@ -158,7 +155,7 @@ fn server() -> auto::Builder<TokioExecutor> {
 }
 
 /// Serves one connection until either side closes it.
-async fn attend(
+async fn serve(
     port: Arc<Port>,
     server: auto::Builder<TokioExecutor>,
     guests: Arc<Guests>,
@@ -166,7 +163,7 @@ async fn attend(
     io: Io,
 ) {
     let served = async {
-        let io = match port.node.tls() {
+        let io = match port.endpoint.guard.node().tls() {
             None => io,
             Some(tls) => tokio::select! {
                 secured = tls.accept(io) => secured?,
@@ -175,16 +172,16 @@ async fn attend(
             },
         };
         let remote = io.remote();
-        let service = service_fn(|request| answer(port.clone(), (guest.clone(), remote), request));
+        let service = service_fn(|request| handle(port.clone(), guest.clone(), remote, request));
         let mut connection = pin!(server.serve_connection(TokioIo::new(io), service));
         tokio::select! {
             ended = after_others(&mut connection, &guest.is_multiplexed) => return ended,
             () = guest.is_overdue() => return Ok(()),
             () = guest.leave.notified() => {}
         }
-        if guest.has_asked() {
+        if guest.has_request() {
             connection.as_mut().graceful_shutdown();
-            return tokio::time::timeout(FAREWELL, connection).await.unwrap_or(Ok(()));
+            return tokio::time::timeout(SHUTDOWN_TIMEOUT, connection).await.unwrap_or(Ok(()));
         }
         Ok(())
     };
@@ -197,7 +194,7 @@ async fn attend(
     guests.leave(&guest);
 }
 
-/// Runs a connection. Once it is `multiplexed`, it lets the tasks that are ready run first whenever it is woken: the answers
+/// Runs a connection. Once it is `multiplexed`, it lets the tasks that are ready run first whenever it is woken: the responses
 /// that they add leave with one system call.
 async fn after_others<F: Future + Unpin>(mut connection: F, multiplexed: &AtomicBool) -> F::Output {
     let mut has_waited = false;
@@ -212,12 +209,13 @@ async fn after_others<F: Future + Unpin>(mut connection: F, multiplexed: &Atomic
     polled.await
 }
 
-async fn answer(
+async fn handle(
     port: Arc<Port>,
-    (guest, remote): (Arc<Guest>, Remote),
+    guest: Arc<Guest>,
+    remote: Remote,
     request: Request<Incoming>,
-) -> Result<Response<Attended>, Infallible> {
-    let (node, (head, body)) = (&port.node, request.into_parts());
+) -> Result<Response<ResponseBody>, Infallible> {
+    let (node, (head, body)) = (port.endpoint.guard.node(), request.into_parts());
     guest.is_multiplexed.store(head.version == Version::HTTP_2, Ordering::Relaxed);
     // A proxy on this machine says so of clients that are not.
     let remote =
@@ -231,12 +229,12 @@ async fn answer(
     let response = match (!is_node).then(|| node.share(bytes)).transpose() {
         _ if guest.is_surplus && !is_node => {
             guest.leave.notify_one();
-            busy_node(path, "this node has too many connections: use another one, or try again")
+            overloaded(path, "this node has too many connections: use another one, or try again")
         }
-        Err(_) => busy_node(path, "this node has too many requests at once: nothing happened, try again"),
+        Err(_) => overloaded(path, "this node has too many requests at once: nothing happened, try again"),
         Ok(share) => {
             let (timeout, is_of_health) = (deadline::of_request(&head.headers), is_of_health(path));
-            let body = Arriving {
+            let body = RequestBody {
                 body,
                 share: share.clone(),
                 caller: None,
@@ -244,7 +242,7 @@ async fn answer(
             };
             let late = || Status::deadline_exceeded("the call took longer than its client waits").into_http();
             let response =
-                deadline::within(timeout, route(&port, remote, (head, body))).await.unwrap_or_else(late);
+                deadline::within(timeout, route(&port, remote, head, body)).await.unwrap_or_else(late);
             if let Some(share) = share {
                 share.release();
             }
@@ -255,12 +253,12 @@ async fn answer(
             response
         }
     };
-    Ok(response.map(|body| Attended { body, _busy: busy }))
+    Ok(response.map(|body| ResponseBody { body, _busy: busy }))
 }
 
 /// Passes a request through the guard to its handler.
-async fn route(port: &Port, remote: Remote, (mut head, mut body): (Parts, Arriving)) -> Response<Body> {
-    let guarded = match access::admit(&port.node, &mut head, remote).await {
+async fn route(port: &Port, remote: Remote, mut head: Parts, mut body: RequestBody) -> Response<Body> {
+    let guarded = match access::admit(&port.endpoint.guard, &mut head, remote).await {
         Ok(guarded) => guarded,
         Err(refusal) => return *refusal,
     };
@@ -278,7 +276,7 @@ async fn route(port: &Port, remote: Remote, (mut head, mut body): (Parts, Arrivi
     body.caller.clone_from(&guarded);
     let request = Request::from_parts(head, Body::new(body));
     if guarded.is_none() && request.method() == Method::POST && request.uri().path() == "/" {
-        return port.dynamodb.answer(request).await;
+        return port.endpoint.handle(request).await;
     }
     let Ok(response) = port.router.clone().oneshot(request).await;
     if let Some(guarded) = guarded {
@@ -287,8 +285,8 @@ async fn route(port: &Port, remote: Remote, (mut head, mut body): (Parts, Arrivi
     response
 }
 
-/// The answer to a client that there is no room for.
-fn busy_node(path: &str, reason: &'static str) -> Response<Body> {
+/// The response to a client of an overloaded node.
+fn overloaded(path: &str, reason: &'static str) -> Response<Body> {
     if is_grpc(path) {
         return Status::unavailable(reason).into_http();
     }
@@ -314,12 +312,12 @@ impl Guests {
     /// Adds a new connection, and closes others if there are too many.
     fn enter(&self, now: Instant) -> Arc<Guest> {
         let mut open = lock(&self.open);
-        let is_full = open.guests.len() >= self.max && !open.make_room(self.max, now);
+        let is_full = open.guests.len() >= self.max && !open.evict(self.max, now);
         let id = open.next;
         open.next += 1;
         let guest = Arc::new(Guest {
             id,
-            came: now,
+            accepted_at: now,
             is_surplus: is_full,
             is_served: AtomicBool::new(false),
             is_multiplexed: AtomicBool::new(false),
@@ -328,7 +326,7 @@ impl Guests {
                 since: now,
                 waiting: 0,
                 arriving: None,
-                has_asked: false,
+                has_request: false,
                 is_node: false,
             }),
         });
@@ -341,9 +339,9 @@ impl Guests {
         lock(&self.open).guests.len()
     }
 
-    /// Closes some connections that wait for no answer.
-    fn make_room(&self) {
-        lock(&self.open).make_room(self.max, Instant::now());
+    /// Closes some connections that wait for no response.
+    fn evict(&self) {
+        lock(&self.open).evict(self.max, Instant::now());
     }
 
     fn leave(&self, guest: &Guest) {
@@ -352,8 +350,8 @@ impl Guests {
 }
 
 impl Open {
-    /// Closes a part of `max` connections that wait for no answer; `false`: there are none.
-    fn make_room(&mut self, max: usize, now: Instant) -> bool {
+    /// Closes a part of `max` connections that wait for no response; `false`: there are none.
+    fn evict(&mut self, max: usize, now: Instant) -> bool {
         // The oldest first.
         let mut fresh: Vec<u64> =
             self.guests.values().filter(|it| it.is_fresh(now)).map(|it| it.id).collect();
@@ -364,7 +362,7 @@ impl Open {
         });
         let mut idle: Vec<_> = idle.collect();
         idle.sort_unstable();
-        for (.., id) in idle.iter().take((max / LEAVING_DIVISOR).max(1)) {
+        for (.., id) in idle.iter().take((max / EVICTION_DIVISOR).max(1)) {
             if let Some(guest) = self.guests.remove(id) {
                 guest.leave.notify_one();
             }
@@ -376,8 +374,8 @@ impl Open {
 /// One connection.
 struct Guest {
     id: u64,
-    came: Instant,
-    /// It came when there was no room: it is served only if it is another node.
+    accepted_at: Instant,
+    /// It arrived at the limit: it is served only if it is another node.
     is_surplus: bool,
     /// Whether one of its requests has succeeded, other than health checks.
     is_served: AtomicBool,
@@ -391,15 +389,15 @@ struct Guest {
 struct GuestState {
     /// When it was accepted, or its last request ended.
     since: Instant,
-    /// Requests that wait for their answers.
+    /// Requests that wait for their responses.
     waiting: usize,
     /// When the newest request began that has not arrived whole.
     arriving: Option<Instant>,
-    has_asked: bool,
+    has_request: bool,
     is_node: bool,
 }
 
-/// The order in which connections are closed that wait for no answer: the lowest first.
+/// The order in which connections are closed that wait for no response: the lowest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Claim {
     Silent(Instant),
@@ -407,7 +405,7 @@ enum Claim {
 }
 
 impl Guest {
-    /// `None`: it must stay, as it is another node or waits for an answer.
+    /// `None`: it must stay, as it is another node or waits for a response.
     fn claim(&self, now: Instant) -> Option<Claim> {
         let state = lock(&self.state);
         let is_arriving = state.arriving.is_some_and(|begun| now.duration_since(begun) < FRESH);
@@ -421,17 +419,17 @@ impl Guest {
 
     /// Whether it is new, and none of its requests has succeeded yet.
     fn is_fresh(&self, now: Instant) -> bool {
-        !self.is_served.load(Ordering::Relaxed) && now.duration_since(self.came) < FRESH
+        !self.is_served.load(Ordering::Relaxed) && now.duration_since(self.accepted_at) < FRESH
     }
 
-    fn has_asked(&self) -> bool {
-        lock(&self.state).has_asked
+    fn has_request(&self) -> bool {
+        lock(&self.state).has_request
     }
 
     /// Returns if no request arrives in time; otherwise never.
     async fn is_overdue(&self) {
         tokio::time::sleep(FIRST_REQUEST).await;
-        if self.has_asked() {
+        if self.has_request() {
             std::future::pending().await
         }
     }
@@ -439,7 +437,7 @@ impl Guest {
     /// Begins a request.
     fn begin(self: &Arc<Self>, is_node: bool) -> Arc<Busy> {
         let mut state = lock(&self.state);
-        state.has_asked = true;
+        state.has_request = true;
         state.arriving = Some(Instant::now());
         state.is_node |= is_node;
         Arc::new(Busy { guest: self.clone(), waits: AtomicBool::new(false) })
@@ -449,12 +447,12 @@ impl Guest {
 /// A request that is not answered yet.
 struct Busy {
     guest: Arc<Guest>,
-    /// Whether it waits for its answer.
+    /// Whether it waits for its response.
     waits: AtomicBool,
 }
 
 impl Busy {
-    /// Counts the request as waiting for its answer from now on.
+    /// Counts the request as waiting for its response from now on.
     fn wait(&self) {
         if !self.waits.swap(true, Ordering::Relaxed) {
             let mut state = lock(&self.guest.state);
@@ -476,8 +474,8 @@ impl Drop for Busy {
 }
 
 /// The body of a request. Its bytes are taken from the budget as they arrive. Once all have arrived, the request waits
-/// for its answer.
-struct Arriving<B = Incoming> {
+/// for its response.
+struct RequestBody<B = Incoming> {
     body: B,
     /// `None`: a request from another node, whose bytes are not counted.
     share: Option<Share>,
@@ -486,7 +484,7 @@ struct Arriving<B = Incoming> {
     caller: Option<Guarded>,
 }
 
-impl<B: HttpBody<Data = Bytes, Error: Into<axum::BoxError>> + Unpin> HttpBody for Arriving<B> {
+impl<B: HttpBody<Data = Bytes, Error: Into<axum::BoxError>> + Unpin> HttpBody for RequestBody<B> {
     type Data = Bytes;
     type Error = Status;
 
@@ -495,7 +493,7 @@ impl<B: HttpBody<Data = Bytes, Error: Into<axum::BoxError>> + Unpin> HttpBody fo
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let frame = std::task::ready!(Pin::new(&mut self.body).poll_frame(cx));
-        if let Some(Err(denied)) = self.caller.as_ref().map(Guarded::confirm) {
+        if let Some(Err(denied)) = self.caller.as_ref().map(Guarded::reauthorize) {
             return Poll::Ready(Some(Err(status(&denied))));
         }
         if (frame.is_none() || self.body.is_end_stream())
@@ -522,13 +520,13 @@ impl<B: HttpBody<Data = Bytes, Error: Into<axum::BoxError>> + Unpin> HttpBody fo
     }
 }
 
-/// The body of an answer. The request ends when it is dropped.
-struct Attended {
+/// The body of a response. The request ends when it is dropped.
+struct ResponseBody {
     body: Body,
     _busy: Arc<Busy>,
 }
 
-impl HttpBody for Attended {
+impl HttpBody for ResponseBody {
     type Data = Bytes;
     type Error = axum::Error;
 

@@ -14,7 +14,7 @@ fn ids(guests: &Guests) -> Vec<u64> {
 }
 
 /// A request that has come whole.
-fn ask(guest: &Arc<Guest>) -> Arc<Busy> {
+fn begin_request(guest: &Arc<Guest>) -> Arc<Busy> {
     let busy = guest.begin(false);
     busy.wait();
     busy
@@ -22,7 +22,7 @@ fn ask(guest: &Arc<Guest>) -> Arc<Busy> {
 
 /// A request that is answered successfully.
 fn serve(guest: &Arc<Guest>) {
-    drop(ask(guest));
+    drop(begin_request(guest));
     guest.is_served.store(true, Ordering::Relaxed);
 }
 
@@ -34,10 +34,10 @@ async fn whoever_sends_half_a_request_or_is_refused_goes_before_those_who_are_se
     let half = guests.enter(Instant::now());
     let _never_whole = half.begin(false);
     let refused = guests.enter(Instant::now());
-    drop(ask(&refused));
+    drop(begin_request(&refused));
     tokio::time::advance(2 * FRESH).await;
     serve(&guests.enter(Instant::now()));
-    assert_eq!(ids(&guests), [0, 2, 3], "half a request waits for no answer");
+    assert_eq!(ids(&guests), [0, 2, 3], "half a request waits for no response");
     guests.enter(Instant::now());
     assert_eq!(ids(&guests), [0, 3, 4]);
 }
@@ -49,8 +49,8 @@ async fn the_silent_go_first_then_the_longest_idle_and_nodes_never() {
     drop(node.begin(true));
     let idle = guests.enter(Instant::now());
     serve(&idle);
-    let asking = guests.enter(Instant::now());
-    let answer = ask(&asking);
+    let active = guests.enter(Instant::now());
+    let handle = begin_request(&active);
     guests.enter(Instant::now());
     tokio::time::advance(2 * FRESH).await;
 
@@ -59,33 +59,34 @@ async fn the_silent_go_first_then_the_longest_idle_and_nodes_never() {
     let sixth = guests.enter(Instant::now());
     assert_eq!(ids(&guests), [0, 2, 4, 5], "the idle one is gone, the newest may be a node");
     assert!(!fifth.is_surplus && !sixth.is_surplus);
-    let requests = [ask(&fifth), ask(&sixth)];
-    assert!(guests.enter(Instant::now()).is_surplus, "all others wait for answers");
+    let requests = [begin_request(&fifth), begin_request(&sixth)];
+    assert!(guests.enter(Instant::now()).is_surplus, "all others wait for responses");
     assert!(!guests.enter(Instant::now()).is_surplus, "the one before waits for nothing");
     assert_eq!(ids(&guests).len(), 5);
-    drop((answer, requests));
+    drop((handle, requests));
 }
 
 #[tokio::test(start_paused = true)]
 async fn whoever_asks_for_nothing_in_time_is_overdue() {
     let guests = guests(1);
     let silent = guests.enter(Instant::now());
-    let asking = guests.enter(Instant::now());
-    drop(ask(&asking));
-    let asks = async |guest: &Guest| tokio::time::timeout(2 * FIRST_REQUEST, guest.is_overdue()).await;
-    assert!(asks(&silent).await.is_ok());
-    assert!(asks(&asking).await.is_err());
+    let active = guests.enter(Instant::now());
+    drop(begin_request(&active));
+    let wait_overdue =
+        async |guest: &Guest| tokio::time::timeout(2 * FIRST_REQUEST, guest.is_overdue()).await;
+    assert!(wait_overdue(&silent).await.is_ok());
+    assert!(wait_overdue(&active).await.is_err());
 }
 
 #[tokio::test]
 async fn the_bytes_of_a_body_are_taken_from_the_budget_as_they_come() {
     let bodies = Bodies::default();
-    let others = bodies.share(0).expect("there is room");
-    others.take(BYTES_MAX - 100).expect("there is room");
+    let others = bodies.share(0).expect("it fits");
+    others.take(BYTES_MAX - 100).expect("it fits");
     let read = async |bytes: usize| {
-        let share = bodies.share(0).expect("there is room for a head");
+        let share = bodies.share(0).expect("a head fits");
         let body =
-            Arriving { body: Body::from(vec![0; bytes]), share: Some(share), busy: None, caller: None };
+            RequestBody { body: Body::from(vec![0; bytes]), share: Some(share), busy: None, caller: None };
         axum::body::to_bytes(Body::new(body), usize::MAX).await
     };
     assert!(read(101).await.is_err());
@@ -101,5 +102,5 @@ async fn many_that_come_at_once_and_are_silent_send_nobody_away() {
     for _ in 0..1000 {
         assert!(!guests.enter(Instant::now()).is_surplus);
     }
-    assert_eq!(ids(&guests)[0], 0, "it has asked for something");
+    assert_eq!(ids(&guests)[0], 0, "it has made a request");
 }

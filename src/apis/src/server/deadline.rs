@@ -1,4 +1,4 @@
-//! Deadlines of gRPC calls. With each call a client sends how long it waits for the answer (`grpc-timeout`). After that
+//! Deadlines of gRPC calls. With each call a client sends how long it waits for the response (`grpc-timeout`). After that
 //! time the node drops the call, as it does when the client hangs up. The node cannot rely on seeing the client hang
 //! up: while the network is cut it does not, and a write done later could undo a newer one of the same client.
 //!
@@ -10,19 +10,19 @@ use std::time::Duration;
 use axum::http::HeaderMap;
 use watertable_engine::node;
 
-/// How long the client of a request waits for its answer, if it says so.
+/// How long the client of a request waits for its response, if it says so.
 pub(super) fn of_request(headers: &HeaderMap) -> Option<Duration> {
     parse(headers.get("grpc-timeout")?.to_str().ok()?)
 }
 
 /// Returns the result of a future, or `None` if it takes longer than `timeout`.
-pub(super) async fn within<T>(timeout: Option<Duration>, answer: impl Future<Output = T>) -> Option<T> {
+pub(super) async fn within<T>(timeout: Option<Duration>, response: impl Future<Output = T>) -> Option<T> {
     match timeout {
         Some(timeout) => {
-            let answer = node::answer_within(timeout * 3 / 4, answer);
-            tokio::time::timeout(timeout, answer).await.ok()
+            let response = node::answer_within(timeout * 3 / 4, response);
+            tokio::time::timeout(timeout, response).await.ok()
         }
-        None => Some(answer.await),
+        None => Some(response.await),
     }
 }
 

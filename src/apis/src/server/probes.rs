@@ -1,7 +1,7 @@
 //! `/ready`, `/health` and `/metrics`. Without a key, `/health` says only whether the node is ready.
 //!
-//! The more tables there are, the longer an answer takes to compute, so it is cached for a while ([`Kept`]). While the
-//! cluster has no access keys, web pages from elsewhere (`dynamodb::pages`) must not learn the names of tables here.
+//! The more tables there are, the longer a response takes to compute, so it is cached for a while ([`Cache`]). While the
+//! cluster has no access keys, web pages from elsewhere (`aws::cors`) must not learn the names of tables here.
 
 use std::sync::Arc;
 
@@ -21,85 +21,86 @@ use watertable_core::{
 use watertable_engine::{
     feeds::Feeds,
     guard::Guarded,
+    node::Node,
     telemetry::{gauge, unlabelled, with_former_names},
 };
 
-use super::catch_up::CatchUp;
-use crate::dynamodb;
+use super::{catch_up::CatchUp, endpoint};
+use crate::aws::cors;
 
-/// An answer is cached for this many times the time it took to compute. So computing answers takes at most a twentieth
+/// A response is cached for this many times the time it took to compute. So computing responses takes at most a twentieth
 /// of a processor.
-const KEPT_TIMES: u32 = 20;
+const CACHE_FACTOR: u32 = 20;
 
-/// Caches the last answer for a while.
-struct Kept<T>(Mutex<Option<(Instant, T)>>);
+/// Caches the last response for a while.
+struct Cache<T>(Mutex<Option<(Instant, T)>>);
 
-impl<T: Clone> Kept<T> {
+impl<T: Clone> Cache<T> {
     async fn get(&self, make: impl Future<Output = T>) -> T {
-        let mut kept = self.0.lock().await;
+        let mut cached = self.0.lock().await;
         let now = Instant::now();
-        if let Some((until, value)) = &*kept
+        if let Some((until, value)) = &*cached
             && now < *until
         {
             return value.clone();
         }
         let value = make.await;
-        *kept = Some((Instant::now() + now.elapsed() * KEPT_TIMES, value.clone()));
+        *cached = Some((Instant::now() + now.elapsed() * CACHE_FACTOR, value.clone()));
         value
     }
 }
 
-/// What a node tells those who ask whether to send it clients.
+/// The health of a node, for load balancers.
 pub(super) struct Probes {
-    node: Feeds,
-    judged: Kept<Arc<Health>>,
+    feeds: Feeds,
+    health: Cache<Arc<Health>>,
     catch_up: Mutex<CatchUp>,
-    caught_up: Kept<bool>,
+    caught_up: Cache<bool>,
 }
 
 impl Probes {
-    pub fn new(node: Feeds) -> Self {
+    pub fn new(feeds: Feeds) -> Self {
         Self {
-            node,
-            judged: Kept(Mutex::default()),
+            feeds,
+            health: Cache(Mutex::default()),
             catch_up: Mutex::default(),
-            caught_up: Kept(Mutex::default()),
+            caught_up: Cache(Mutex::default()),
         }
     }
 
     /// `false` if clients are better off at another node.
     pub async fn is_ready(&self) -> bool {
-        self.node.readiness().wants_clients()
-            && self.node.is_ready()
+        self.feeds.node().readiness().wants_clients()
+            && self.feeds.node().is_ready()
             && self.health().await.groups.iter().any(GroupHealth::is_writable)
     }
 
     async fn health(&self) -> Arc<Health> {
-        self.judged.get(async { Arc::new(self.node.health(false).await) }).await
+        self.health.get(async { Arc::new(self.feeds.node().health(false).await) }).await
     }
 
     async fn has_caught_up(&self) -> bool {
-        self.caught_up.get(async { self.catch_up.lock().await.is_done(&self.node).await }).await
+        self.caught_up.get(async { self.catch_up.lock().await.is_done(self.feeds.node()).await }).await
     }
 }
 
 /// Adds `/ready`, `/health` and `/metrics` to the routes of the port.
 pub(super) fn routes(router: Router, probes: Arc<Probes>) -> Router {
-    let (node, probed) = (probes.node.clone(), probes.clone());
+    let (feeds, probed) = (probes.feeds.clone(), probes.clone());
     let ready = move |uri: Uri| async move { ready(&probed, &uri).await };
     let health = move |caller: Option<Extension<Guarded>>, headers: HeaderMap| async move {
         match caller {
             Some(_) => health(&probes, &headers).await,
-            None => dynamodb::health(&probes.node, "ready\n".to_owned()),
+            None => endpoint::health(probes.feeds.node(), "ready\n".to_owned()),
         }
     };
-    let rendered = Arc::new(Kept(Mutex::default()));
+    let rendered = Arc::new(Cache(Mutex::default()));
     let metrics = move |headers: HeaderMap| async move {
-        if is_foreign(&node, &headers) {
+        if is_foreign(feeds.node(), &headers) {
             let why = "web pages of other origins may not read the metrics: see --cors\n";
             return (StatusCode::FORBIDDEN, why).into_response();
         }
-        rendered.get(metrics(&node)).await.into_response()
+        rendered.get(metrics(&feeds)).await.into_response()
     };
     router.route("/ready", get(ready)).route("/health", get(health)).route("/metrics", get(metrics))
 }
@@ -118,9 +119,10 @@ async fn ready(probes: &Probes, uri: &Uri) -> (StatusCode, &'static str) {
 }
 
 /// The metrics of the node, of its machine, and of the cluster as it sees it.
-async fn metrics(node: &Feeds) -> String {
+async fn metrics(feeds: &Feeds) -> String {
+    let node = feeds.node();
     let (health, nodes) = (node.health(false).await, node.node_views());
-    let mut out = node.render_metrics() + &node.render_machine().await;
+    let mut out = feeds.render_metrics() + &node.render_machine().await;
     let partitions = || health.groups.iter().filter(|group| group.group != GroupId::CATALOG);
     let leaderless = partitions()
         .filter(|group| {
@@ -159,17 +161,17 @@ fn health_json(health: &Health) -> serde_json::Value {
 
 /// Whether the request may come from a web page that is not let in. Browsers always send `Accept-Language`, other
 /// programs hardly ever.
-fn is_foreign(node: &Feeds, headers: &HeaderMap) -> bool {
+fn is_foreign(node: &Node, headers: &HeaderMap) -> bool {
     let languages = headers.get(header::ACCEPT_LANGUAGE);
-    languages.is_some_and(|languages| languages != "*") && !dynamodb::lets_in(node, headers)
+    languages.is_some_and(|languages| languages != "*") && !cors::allows(node, headers)
 }
 
 /// Answers `/health`. The status is 200 once this node is ready, even if the cluster has problems: sending clients to
 /// other nodes would not help. The text describes the cluster's health.
 async fn health(probes: &Probes, headers: &HeaderMap) -> Response<Body> {
-    let node = &probes.node;
+    let node = probes.feeds.node();
     if !node.is_ready() {
-        return dynamodb::health(node, String::new());
+        return endpoint::health(node, String::new());
     }
     let health = probes.health().await;
     if is_foreign(node, headers) {
@@ -194,15 +196,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_answer_that_took_long_to_make_is_given_for_long() {
-        let kept = Kept(Mutex::default());
-        let make = async |answer: u32| {
+        let cached = Cache(Mutex::default());
+        let make = async |response: u32| {
             tokio::time::advance(Duration::from_millis(10)).await; // the time it takes to compute
-            answer
+            response
         };
-        assert_eq!(kept.get(make(1)).await, 1);
+        assert_eq!(cached.get(make(1)).await, 1);
         tokio::time::advance(Duration::from_millis(190)).await;
-        assert_eq!(kept.get(make(2)).await, 1);
+        assert_eq!(cached.get(make(2)).await, 1);
         tokio::time::advance(Duration::from_millis(20)).await;
-        assert_eq!(kept.get(make(3)).await, 3);
+        assert_eq!(cached.get(make(3)).await, 3);
     }
 }

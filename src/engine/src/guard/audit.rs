@@ -19,45 +19,45 @@ use crate::node::Node;
 
 /// Most events that wait for the catalog. Failures may take a tenth.
 const QUEUE_MAX: usize = 500;
-/// Pause between two commands.
-const PAUSE: Duration = Duration::from_secs(1);
+
+const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 /// How old the stored time of a key's last use may get, ms.
-const USE_MS: u64 = 60_000;
+const LAST_USE_PRECISION_MS: u64 = 60_000;
 
 /// What is not in the catalog yet.
 #[derive(Default)]
 pub(super) struct Audit {
-    queued: Mutex<Queued>,
+    queue: Mutex<Queue>,
     has_more: Notify,
 }
 
 #[derive(Default)]
-struct Queued {
+struct Queue {
     events: Vec<AuditEvent>,
     used_ms: BTreeMap<String, u64>,
 }
 
 impl Audit {
-    fn queued(&self) -> MutexGuard<'_, Queued> {
-        self.queued.lock().unwrap_or_else(PoisonError::into_inner)
+    fn queue(&self) -> MutexGuard<'_, Queue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records an event. `resource`: what the log calls its resource.
+    /// Records an event. `resource`: the name of its resource in the log.
     pub fn record(&self, event: AuditEvent, resource: &str) {
         let AuditEvent { user, source, operation, outcome, .. } = &event;
         tracing::info!(target: "audit", user, source, operation, resource, outcome = outcome.name());
-        let room = if *outcome != AuditOutcome::Done { QUEUE_MAX / 10 } else { QUEUE_MAX };
-        let mut queued = self.queued();
-        if queued.events.len() < room {
-            queued.events.push(event);
+        let capacity = if *outcome != AuditOutcome::Done { QUEUE_MAX / 10 } else { QUEUE_MAX };
+        let mut queue = self.queue();
+        if queue.events.len() < capacity {
+            queue.events.push(event);
             self.has_more.notify_one();
         }
     }
 
     /// Records the use of an access key.
-    pub fn used(&self, id: &str, catalog: &Catalog, now_ms: u64) {
-        if catalog.used_ms.get(id).is_none_or(|used_ms| now_ms > used_ms + USE_MS) {
-            self.queued().used_ms.insert(id.to_owned(), now_ms);
+    pub fn record_key_use(&self, id: &str, catalog: &Catalog, now_ms: u64) {
+        if catalog.used_ms.get(id).is_none_or(|used_ms| now_ms > used_ms + LAST_USE_PRECISION_MS) {
+            self.queue().used_ms.insert(id.to_owned(), now_ms);
             self.has_more.notify_one();
         }
     }
@@ -66,14 +66,14 @@ impl Audit {
     pub async fn run(&self, node: &Node) {
         loop {
             self.has_more.notified().await;
-            let Queued { events, used_ms } = std::mem::take(&mut *self.queued());
+            let Queue { events, used_ms } = std::mem::take(&mut *self.queue());
             if node.catalog().format >= format::ACCESS
                 && let Err(error) =
                     node.command(Command::Access(AccessCommand::Record { events, used_ms })).await
             {
                 tracing::debug!(%error, "could not store audit events in the catalog");
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(FLUSH_INTERVAL).await;
         }
     }
 }

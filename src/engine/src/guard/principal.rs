@@ -17,15 +17,15 @@ pub enum Principal {
     Local,
     /// A client of a node with `--insecure-grpc`. It may do everything but give or take access.
     Anyone,
-    /// Has shown this secret of the cluster, and may do everything.
+    /// Has presented this secret of the cluster, and may do everything.
     Owner(HeaderValue),
-    /// Has shown an invitation, with which it asks to join.
+    /// Has presented an invitation to join the cluster.
     Invited(Invitation),
 }
 
 impl Principal {
     /// Verifies the signature of a request. `now_ms`: by the machine's clock.
-    pub fn of_signed(
+    pub fn from_signature(
         request: &signature::Request<'_>,
         catalog: &Catalog,
         now_ms: u64,
@@ -43,7 +43,7 @@ impl Principal {
     }
 
     /// Verifies an id and a secret that were sent as they are.
-    pub fn of_password(id: &str, password: &str, catalog: &Catalog, now_ms: u64) -> Result<Self, Fault> {
+    pub fn from_password(id: &str, password: &str, catalog: &Catalog, now_ms: u64) -> Result<Self, Fault> {
         // Hashes are compared, so the time that takes says nothing about the secret.
         let hash = |text: &str| <sha2::Sha256 as sha2::Digest>::digest(text);
         let mut secrets = catalog.access_keys.get(id).into_iter().flat_map(|key| key.secrets(now_ms));
@@ -51,7 +51,7 @@ impl Principal {
         Ok(Self::Key(id.to_owned(), Private(secret.to_owned())))
     }
 
-    /// What audit events call it.
+    /// Its name in audit events.
     pub(super) fn name<'a>(&'a self, catalog: &'a Catalog) -> &'a str {
         match self {
             Self::Key(id, _) => catalog.access_keys.get(id).and_then(|key| key.name.as_deref()).unwrap_or(id),

@@ -10,12 +10,15 @@ use watertable_core::{
         id::CallId,
         limits::{BATCH_GET_ITEMS_MAX, BATCH_WRITE_ITEMS_MAX},
     },
-    partition::{self, Call, Units, Write, read_units, write_units},
+    partition::{self, Call, Returns, Units, Write, read_units, write_units},
 };
 
 use super::{
-    items::{Target, admit},
-    parameters::{self, Consumed, Counting, Meaning, Parameters},
+    capacity::{ConsumedCapacity, ReturnCapacity, Tally},
+    invalid,
+    items::admit,
+    parameters::{self, Expressions, Parameters},
+    target::Target,
 };
 use crate::{
     guard::{Guarded, Verb},
@@ -28,7 +31,7 @@ const GET_BYTES_MAX: usize = 16 * 1024 * 1024;
 const PROJECTION_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// One write of a batch.
-pub enum Asked {
+pub enum WriteRequest {
     /// Put this item.
     Put(EncodedItem),
     /// Delete the item with this key.
@@ -36,10 +39,10 @@ pub enum Asked {
 }
 
 /// The result of a batch of writes.
-pub struct Written {
+pub struct BatchWriteOutput {
     /// Whether each write was done, in the order of the request.
     pub done: Vec<bool>,
-    pub consumed: Vec<Consumed>,
+    pub consumed: Vec<ConsumedCapacity>,
 }
 
 /// Performs a batch of writes, each with the name of its table. Fails as a whole if all of them were unavailable. Also fails
@@ -49,46 +52,48 @@ pub struct Written {
 /// unknown. Returned as unprocessed, such a write would be sent again as a new one, and could overwrite later writes of
 /// others. The client can retry the whole call safely, with the same id.
 pub async fn write(
-    node: &Guarded,
-    asked: Vec<(&str, Asked)>,
-    (counting, call): (Counting, Option<CallId>),
-) -> Result<Written, Error> {
-    check_writes(asked.len())?;
-    for (_, asked) in &asked {
-        if let Asked::Put(item) = asked {
+    caller: &Guarded,
+    requests: Vec<(&str, WriteRequest)>,
+    return_capacity: ReturnCapacity,
+    call: Option<CallId>,
+) -> Result<BatchWriteOutput, Error> {
+    check_writes(requests.len())?;
+    for (_, request) in &requests {
+        if let WriteRequest::Put(item) = request {
             item.validate()?; // DynamoDB checks this before it looks for the table
         }
     }
     let mut targets = BTreeMap::new();
-    for (table, asked) in &asked {
-        let write = match asked {
-            Asked::Put(item) => (Verb::Put, Subject::Encoded(item.bytes())),
-            Asked::Delete(key) => (Verb::Delete, Subject::Item(key)),
+    for (table, request) in &requests {
+        let (verb, item) = match request {
+            WriteRequest::Put(item) => (Verb::Put, Subject::Encoded(item.bytes())),
+            WriteRequest::Delete(key) => (Verb::Delete, Subject::Item(key)),
         };
         if !targets.contains_key(table) {
-            targets.insert(*table, Target::find(node, write.0, table).await?);
+            targets.insert(*table, Target::find(caller, verb, table).await?);
         }
-        targets[table].authorize_write(node, write, &Meaning::default(), Default::default())?;
+        let no_expressions = Expressions::default();
+        targets[table].authorize_write(caller, verb, item, &no_expressions, Returns::Nothing, false)?;
     }
-    let tables: Vec<&str> = asked.iter().map(|(table, _)| *table).collect();
-    let writes = asked.into_iter().map(|(table, asked)| match asked {
-        Asked::Put(item) => targets[table].put(&item).map_err(|error| {
+    let tables: Vec<&str> = requests.iter().map(|(table, _)| *table).collect();
+    let writes = requests.into_iter().map(|(table, request)| match request {
+        WriteRequest::Put(item) => targets[table].put(&item).map_err(|error| {
             let is_mismatch = matches!(error, model::Error::KeyMissing { .. } | model::Error::KeyType { .. });
-            if is_mismatch { model::Error::KeyMismatch.into() } else { error.into() }
+            if is_mismatch { model::Error::KeyMismatch } else { error }
         }),
-        Asked::Delete(key) => targets[table].delete(&key),
+        WriteRequest::Delete(key) => targets[table].delete(&key),
     });
     let mut writes: Vec<Write> = writes.collect::<Result<_, _>>()?;
     for write in &mut writes {
-        write.measures = counting != Counting::None;
+        write.measures = return_capacity != ReturnCapacity::None;
         write.call = call.map(|call| Call::first(call.of_key(&write.key)));
     }
     let distinct: BTreeSet<&Bytes> = writes.iter().map(|write| &write.key).collect();
     if distinct.len() < writes.len() {
-        return Err(Error::Invalid("Provided list of item keys contains duplicates".to_owned()));
+        return Err(invalid("Provided list of item keys contains duplicates"));
     }
-    let results = node.write_many(writes).await;
-    refuse_none(&results)?;
+    let results = caller.node().write_many(writes).await;
+    check_available(&results)?;
     if call.is_some() && results.iter().any(|result| matches!(result, Err(Error::Unknown))) {
         return Err(Error::Unknown);
     }
@@ -96,44 +101,37 @@ pub async fn write(
         return Err(Error::CollectionFull); // as unprocessed, the write would be sent again for ever
     }
     let done = results.iter().map(Result::is_ok).collect();
-    let mut spent: BTreeMap<&str, (Units, BTreeMap<String, Units>)> =
-        targets.keys().map(|table| (*table, Default::default())).collect();
-    for (table, answer) in
-        tables.iter().zip(results).filter_map(|(table, result)| Some((table, result.ok()?)))
-    {
-        let (own, indexes) = spent.entry(table).or_default();
-        *own += write_units(answer.bytes);
-        for (index, units) in answer.index_units {
-            *indexes.entry(index).or_default() += units;
-        }
+    let mut tally = Tally::default();
+    for (table, result) in tables.iter().zip(results) {
+        let cost = result.map(|result| (write_units(result.bytes), result.index_units));
+        let (own, indexes) = cost.unwrap_or_default();
+        tally.add(table, own, indexes);
     }
-    let told =
-        |(table, (own, indexes)): (&str, _)| counting.told(table, own, targets[table].index_units(indexes));
-    Ok(Written { done, consumed: spent.into_iter().filter_map(told).collect() })
+    Ok(BatchWriteOutput { done, consumed: tally.report(return_capacity, None, |name| targets[name].table()) })
 }
 
 /// Checks the number of writes in a batch.
 pub fn check_writes(count: usize) -> Result<(), Error> {
-    let why = match count {
+    let message = match count {
         0 => "The batch write request list for a table cannot be null or empty",
         1..=BATCH_WRITE_ITEMS_MAX => return Ok(()),
         _ => "Too many items requested for the BatchWriteItem call",
     };
-    Err(Error::Invalid(why.to_owned()))
+    Err(invalid(message))
 }
 
 /// Checks the numbers of keys that a batch reads from each of its tables.
 pub fn check_reads(mut counts: impl Iterator<Item = usize>) -> Result<(), Error> {
-    let why = match counts.try_fold(0, |total, count| (count > 0).then_some(total + count)) {
+    let message = match counts.try_fold(0, |total, count| (count > 0).then_some(total + count)) {
         None | Some(0) => "The batch get request list for a table cannot be null or empty",
         Some(1..=BATCH_GET_ITEMS_MAX) => return Ok(()),
         Some(_) => "Too many items requested for the BatchGetItem call",
     };
-    Err(Error::Invalid(why.to_owned()))
+    Err(invalid(message))
 }
 
-/// Fails with the first error if all results are unavailable. Otherwise the answer lists what was not done.
-fn refuse_none<T>(results: &[Result<T, Error>]) -> Result<(), Error> {
+/// Fails with the first error if all results are unavailable. Otherwise the response lists what was not done.
+fn check_available<T>(results: &[Result<T, Error>]) -> Result<(), Error> {
     let unavailable = |result: &Result<T, Error>| result.as_ref().is_err_and(Error::is_unavailable);
     match results {
         [Err(error), ..] if results.iter().all(unavailable) => Err(error.clone()),
@@ -151,20 +149,20 @@ pub struct Keys {
 
 /// The items that a batch found in one table, and the indexes of the keys that were not read.
 #[derive(Default)]
-pub struct Found {
+pub struct TableItems {
     pub items: Vec<Bytes>,
     pub unread: Vec<usize>,
 }
 
 /// The result of a batch of reads.
-pub struct Got {
+pub struct BatchGetOutput {
     /// One for each table, in the order of the request.
-    pub found: Vec<Found>,
-    pub consumed: Vec<Consumed>,
+    pub found: Vec<TableItems>,
+    pub consumed: Vec<ConsumedCapacity>,
 }
 
 /// The reads of one table, with stored keys.
-struct Located {
+struct TableReads {
     table: String,
     keys: Vec<Bytes>,
     projection: Option<Projection>,
@@ -172,60 +170,64 @@ struct Located {
 }
 
 /// Reads a batch of items.
-pub async fn get(node: &Guarded, mut asked: Vec<Keys>, counting: Counting) -> Result<Got, Error> {
-    check_reads(asked.iter().map(|keys| keys.keys.len()))?;
-    for keys in &asked {
-        admit(node, Verb::Get, &keys.table, None).await?;
+pub async fn get(
+    caller: &Guarded,
+    mut requests: Vec<Keys>,
+    return_capacity: ReturnCapacity,
+) -> Result<BatchGetOutput, Error> {
+    check_reads(requests.iter().map(|keys| keys.keys.len()))?;
+    for keys in &requests {
+        admit(caller, Verb::Get, &keys.table, None).await?;
     }
-    let parsed = parameters::parse_all(asked.iter_mut().map(|keys| keys.parameters.take()), node)?;
+    let parsed = parameters::parse_all(requests.iter_mut().map(|keys| keys.parameters.take()), caller)?;
     let mut tables = BTreeSet::new();
-    let mut located = Vec::with_capacity(asked.len());
-    for (Keys { table, keys, consistent, .. }, parsed) in asked.into_iter().zip(parsed) {
-        let target = Target::find(node, Verb::Get, &table).await?;
-        let meaning = parsed.of(target.schema())?;
-        keys.iter().try_for_each(|key| target.authorize_get(node, key, &meaning))?;
-        target.check_read(&meaning)?;
+    let mut table_reads = Vec::with_capacity(requests.len());
+    for (Keys { table, keys, consistent, .. }, parsed) in requests.into_iter().zip(parsed) {
+        let target = Target::find(caller, Verb::Get, &table).await?;
+        let expressions = parsed.bind(target.schema())?;
+        keys.iter().try_for_each(|key| target.authorize_get(caller, key, &expressions))?;
+        target.check_read(&expressions)?;
         let keys = keys.iter().map(|key| target.stored_key(key)).collect::<Result<Vec<_>, _>>()?;
         if keys.iter().collect::<BTreeSet<_>>().len() < keys.len() || !tables.insert(table.clone()) {
-            return Err(Error::Invalid("Provided list of item keys contains duplicates".to_owned()));
+            return Err(invalid("Provided list of item keys contains duplicates"));
         }
-        located.push(Located { table, keys, projection: meaning.projection, consistent });
+        table_reads.push(TableReads { table, keys, projection: expressions.projection, consistent });
     }
-    let largest = located.iter_mut().map(|asked| asked.projection.message_bytes()).max().unwrap_or(0);
+    let largest = table_reads.iter_mut().map(|table| table.projection.message_bytes()).max().unwrap_or(0);
     let reads: Vec<_> =
-        located.iter().flat_map(|asked| asked.keys.iter().map(move |key| (asked, key))).collect();
+        table_reads.iter().flat_map(|table| table.keys.iter().map(move |key| (table, key))).collect();
     let mut results = Vec::with_capacity(reads.len());
     for reads in reads.chunks((PROJECTION_BYTES_MAX / largest.max(1)).max(1)) {
         let reads = reads
             .iter()
-            .map(|&(asked, key)| node.get(key.clone(), asked.projection.clone(), asked.consistent));
+            .map(|&(table, key)| caller.node().get(key.clone(), table.projection.clone(), table.consistent));
         results.extend(futures::future::join_all(reads).await);
     }
-    refuse_none(&results)?;
+    check_available(&results)?;
     let mut results = results.into_iter();
-    let mut got = Got { found: Vec::new(), consumed: Vec::new() };
+    let mut output = BatchGetOutput { found: Vec::new(), consumed: Vec::new() };
     let mut bytes = 0;
-    for asked in &located {
-        let (found, units) = take(asked, results.by_ref().take(asked.keys.len()), &mut bytes)?;
-        got.found.push(found);
-        got.consumed.extend(counting.told(&asked.table, units, Vec::new()));
+    for reads in &table_reads {
+        let (found, units) = collect_results(reads, results.by_ref().take(reads.keys.len()), &mut bytes)?;
+        output.found.push(found);
+        output.consumed.extend(return_capacity.report(&reads.table, units, Vec::new()));
     }
-    Ok(got)
+    Ok(output)
 }
 
-/// Collects the results of the reads of one table. `bytes` is the size of the answer so far; items that would exceed
+/// Collects the results of the reads of one table. `bytes` is the size of the response so far; items that would exceed
 /// its limit count as not read.
-fn take(
-    asked: &Located,
+fn collect_results(
+    reads: &TableReads,
     results: impl Iterator<Item = Result<Option<partition::Found>, Error>>,
     bytes: &mut usize,
-) -> Result<(Found, Units), Error> {
-    let (mut found, mut units) = (Found::default(), Units::ZERO);
+) -> Result<(TableItems, Units), Error> {
+    let (mut found, mut units) = (TableItems::default(), Units::ZERO);
     for (at, result) in results.enumerate() {
         match result {
             Ok(Some(item)) if *bytes + item.item.len() > GET_BYTES_MAX => found.unread.push(at),
             Ok(item) => {
-                units += read_units(item.as_ref().map_or(0, |item| item.bytes), asked.consistent);
+                units += read_units(item.as_ref().map_or(0, |item| item.bytes), reads.consistent);
                 if let Some(item) = item {
                     *bytes += item.item.len();
                     found.items.push(item.item);

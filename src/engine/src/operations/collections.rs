@@ -10,8 +10,8 @@ use watertable_core::{
     partition::{collection_bytes, collection_key},
 };
 
-use super::{items::Target, tables};
-use crate::node::{Error, Node};
+use super::{tables, target::Target};
+use crate::{guard::Guarded, node::Error};
 
 const GIGABYTE: u64 = 1 << 30;
 
@@ -19,21 +19,21 @@ const GIGABYTE: u64 = 1 << 30;
 pub struct Collection {
     /// The partition key, encoded as an item.
     pub key: Bytes,
-    /// It has at most so many gigabytes, rounded up.
+    /// Its size in gigabytes, rounded up.
     pub gigabytes_max: u64,
 }
 
 /// The collections of items that were written, by table; each is given encoded, whole or as its key.
 ///
-/// Tables without local indexes have none. Neither do those whose
-/// size is unknown at the moment: the writes are done, whatever becomes of this.
+/// Tables without local indexes have none. Collections whose size is unknown at the moment are left out: the
+/// writes have succeeded either way.
 pub async fn of_written<'a>(
-    node: &Node,
+    caller: &Guarded,
     written: Vec<(&'a str, Bytes)>,
 ) -> BTreeMap<&'a str, Vec<Collection>> {
     let mut collections: BTreeMap<&'a str, Vec<Collection>> = BTreeMap::new();
     for (table, item) in written {
-        if let Ok(Some(collection)) = of_item(node, table, item).await {
+        if let Ok(Some(collection)) = of_item(caller, table, item).await {
             let known = collections.entry(table).or_default();
             if known.iter().all(|other| other.key != collection.key) {
                 known.push(collection);
@@ -43,8 +43,8 @@ pub async fn of_written<'a>(
     collections
 }
 
-async fn of_item(node: &Node, table: &str, item: Bytes) -> Result<Option<Collection>, Error> {
-    let target = Target::look_up(node, &tables::name(table)?).await?;
+async fn of_item(caller: &Guarded, table: &str, item: Bytes) -> Result<Option<Collection>, Error> {
+    let target = Target::look_up(caller, &tables::name(table)?).await?;
     if target.table().indexes_in_order(true).is_empty() {
         return Ok(None);
     }
@@ -52,7 +52,7 @@ async fn of_item(node: &Node, table: &str, item: Bytes) -> Result<Option<Collect
     let corrupt = |error| Error::internal("the size of an item collection does not decode", &error);
     let attributes = outline_of_item(&item, schema.names()).map_err(corrupt)?;
     let key = collection_key(&target.stored_key(&attributes)?).map_err(corrupt)?;
-    let found = node.get(key, None, false).await?;
+    let found = caller.node().get(key, None, false).await?;
     let bytes = found.map_or(Ok(0), |found| collection_bytes(&found.item)).map_err(corrupt)?;
     let partition = attributes.into_iter().filter(|(name, _)| *name == schema.partition.name).collect();
     Ok(Some(Collection { key: codec::encoded(&partition), gigabytes_max: bytes.div_ceil(GIGABYTE).max(1) }))

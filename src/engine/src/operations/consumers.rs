@@ -10,7 +10,7 @@ use watertable_core::{
 
 use super::{tables, triggers::lag_ms};
 use crate::{
-    feeds::is_at_risk,
+    feeds::{Membership, OpenConsumer, is_at_risk},
     guard::{Guarded, Verb},
     node::Error,
 };
@@ -59,53 +59,59 @@ pub enum Phase {
 }
 
 /// Authorizes taking part in a consumer of a table. To be sent a copy of the table is to scan it.
-pub fn authorize_member(node: &Guarded, table: &TableName, copies: bool) -> Result<(), Error> {
-    node.authorize_table(table)?;
-    node.authorize_records(table)?;
+pub fn authorize_member(caller: &Guarded, table: &TableName, copies: bool) -> Result<(), Error> {
+    caller.authorize_table(table)?;
+    caller.authorize_records(table)?;
     let scan = || Some(ItemAccess { is_scan: true, select: Some("ALL_ATTRIBUTES"), ..ItemAccess::default() });
-    if copies { node.authorize_items(Verb::Scan, (table, None), &scan) } else { Ok(()) }
+    if copies { caller.authorize_items(Verb::Scan, table, None, &scan) } else { Ok(()) }
+}
+
+/// Joins a consumer as a member.
+pub async fn open(caller: &Guarded, request: OpenConsumer) -> Result<Membership, Error> {
+    authorize_member(caller, &request.table, request.start == ConsumerStart::Snapshot)?;
+    caller.feeds().open_consumer(request).await
 }
 
 /// A consumer of a table.
-pub async fn get(node: &Guarded, table: &str, name: &str) -> Result<Described, Error> {
-    let (consumer, table) = node.consumer(&tables::authorized(node, table)?, name).await?;
+pub async fn get(caller: &Guarded, table: &str, name: &str) -> Result<Described, Error> {
+    let (consumer, table) = caller.feeds().consumer(&tables::authorized(caller, table)?, name).await?;
     let key = (table.id, name.to_owned());
-    describe(node, &node.catalog(), &key, &consumer).await.ok_or_else(Error::no_table)
+    describe(caller, &caller.node().catalog(), &key, &consumer).await.ok_or_else(Error::no_table)
 }
 
 /// The consumers of a table; of all tables if `table` is empty.
-pub async fn list(node: &Guarded, table: &str) -> Result<Vec<Described>, Error> {
+pub async fn list(caller: &Guarded, table: &str) -> Result<Vec<Described>, Error> {
     let only = if table.is_empty() {
-        node.authorize_cluster()?;
+        caller.authorize_cluster()?;
         None
     } else {
-        Some(tables::find(node, &tables::name(table)?).await?.id)
+        Some(tables::find(caller, &tables::name(table)?).await?.id)
     };
-    node.settled().await?;
-    let catalog = node.catalog();
+    caller.node().settled().await?;
+    let catalog = caller.node().catalog();
     let wanted = catalog.consumers.iter().filter(|((table, _), _)| only.is_none_or(|only| only == *table));
-    let described = wanted.map(|(key, consumer)| describe(node, &catalog, key, consumer));
+    let described = wanted.map(|(key, consumer)| describe(caller, &catalog, key, consumer));
     let mut listed: Vec<Described> = join_all(described).await.into_iter().flatten().collect();
     listed.sort_by(|one, other| (&one.table_name, &one.name).cmp(&(&other.table_name, &other.name)));
     Ok(listed)
 }
 
 /// Deletes a consumer.
-pub async fn delete(node: &Guarded, table: &str, name: &str) -> Result<(), Error> {
-    node.concerns(format!("consumer/{name}"));
-    node.delete_consumer(&tables::authorized(node, table)?, name).await
+pub async fn delete(caller: &Guarded, table: &str, name: &str) -> Result<(), Error> {
+    caller.concerns(format!("consumer/{name}"));
+    caller.feeds().delete_consumer(&tables::authorized(caller, table)?, name).await
 }
 
 async fn describe(
-    node: &Guarded,
+    caller: &Guarded,
     catalog: &Catalog,
     key @ (id, name): &ConsumerKey,
     consumer: &Consumer,
 ) -> Option<Described> {
     let table = catalog.tables.get(id)?;
-    let consumer = &node.with_places(key, consumer.clone()).await;
+    let consumer = &caller.feeds().with_places(key, consumer.clone()).await;
     let shards =
-        consumer.shards.iter().map(|(shard, it)| describe_shard(node, catalog, &table.name, *shard, it));
+        consumer.shards.iter().map(|(shard, it)| describe_shard(caller, catalog, &table.name, *shard, it));
     let shards = join_all(shards).await;
     let owned = |member: &u64| consumer.shards.values().filter(|it| it.owner == Some(*member)).count();
     let members = consumer.members.iter().map(|(id, member)| DescribedMember {
@@ -124,16 +130,16 @@ async fn describe(
         lag_ms,
         at_risk: is_at_risk(lag_ms, table.retention_ms),
         // During a copy, it contains keys of items.
-        position: node
+        position: caller
             .authorize_records(&table.name)
-            .map(|()| node.position(*id, consumer))
+            .map(|()| caller.feeds().position(*id, consumer))
             .unwrap_or_default(),
         shards,
     })
 }
 
 async fn describe_shard(
-    node: &Guarded,
+    caller: &Guarded,
     catalog: &Catalog,
     table: &TableName,
     (stream_ms, group): ShardKey,
@@ -147,6 +153,6 @@ async fn describe_shard(
         Place::Done => (Phase::Done, None),
     };
     let number = next.map(|at| catalog.numbering(stream_ms, group).number(at.index, at.ordinal));
-    let lag_ms = if phase == Phase::Done { Some(0) } else { lag_ms(node, &stream, shard, next).await };
+    let lag_ms = if phase == Phase::Done { Some(0) } else { lag_ms(caller, &stream, shard, next).await };
     DescribedShard { stream, id: shard, member: consumed.owner, phase, number, lag_ms }
 }

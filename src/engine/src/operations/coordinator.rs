@@ -1,9 +1,9 @@
 //! The coordinator of a transaction of writes: it takes the steps of the two-phase commit that `partition::transaction`
 //! describes, at the partitions of the items.
 //!
-//! It keeps nothing: if it is gone, the leaders of the partitions finish what it has begun (`controller::locks`).
+//! It stores nothing: if it fails, the leaders of the partitions finish what it has begun (`controller::locks`).
 //!
-//! A step that finds a lock fails at once. Then the whole transaction is tried again, for [`PATIENCE`]. That ends when the
+//! A step that finds a lock fails at once. Then the whole transaction is tried again, for [`RETRY_TIMEOUT`]. That ends when the
 //! client gives up: it may write something newer then, which the transaction must not undo.
 
 use std::{collections::BTreeMap, time::Duration};
@@ -19,15 +19,16 @@ use watertable_core::{
     partition::{Answer, Attempt, Reason, Step, Stepped, Write},
 };
 
+use super::bug;
 use crate::node::{Error, Node};
 
-/// How long a transaction that meets locks is tried again.
-pub(super) const PATIENCE: Duration = Duration::from_secs(1);
-/// Longest pause before that, ms; the first pauses are shorter.
-const PAUSE_MS_MAX: u64 = 64;
+/// How long a transaction that conflicts with locks is retried.
+pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(1);
+/// Longest backoff between attempts, ms.
+const BACKOFF_MS_MAX: u64 = 64;
 
 /// The writes of a transaction, with stored keys.
-pub(super) struct Call {
+pub(super) struct Transaction {
     pub writes: Vec<Write>,
     pub token: Option<TransactionId>,
     /// Identifies the request.
@@ -37,14 +38,14 @@ pub(super) struct Call {
 }
 
 /// How an attempt ended.
-enum Tried {
-    /// It is committed, with these answers.
+enum Outcome {
+    /// It is committed, with these results.
     Committed(Vec<Answer>),
     /// An earlier call with the same token was committed.
     Repeated,
     /// Nothing was done, for these reasons.
     Refused(Vec<Option<Reason>>),
-    /// Somebody took it for given up.
+    /// Another node considered it abandoned, and aborted it.
     Aborted,
 }
 
@@ -53,90 +54,97 @@ struct Client(watch::Receiver<()>);
 
 impl Client {
     /// Returns once the client has given up.
-    async fn gone(&self) {
+    async fn disconnected(&self) {
         let _ = self.0.clone().changed().await; // nothing is ever sent
     }
 }
 
-/// Commits a transaction; returns the answers to the writes, unless an earlier call with the same token had done it.
-pub(super) async fn commit(node: &Node, call: Call) -> Result<Option<Vec<Answer>>, Error> {
-    let (ended, result) = oneshot::channel();
-    let (_waits, client) = watch::channel(()); // ends with this future
+/// Commits a transaction; returns the results of the writes, unless an earlier call with the same token had done it.
+pub(super) async fn commit(node: &Node, transaction: Transaction) -> Result<Option<Vec<Answer>>, Error> {
+    let (sender, result) = oneshot::channel();
+    let (_connected, client) = watch::channel(()); // ends with this future
     let coordinator = node.clone();
     // A task of its own: locks must not stay because a client hangs up.
     node.spawn("transaction", async move {
-        let _ = ended.send(attempts(&coordinator, &call, &Client(client)).await); // the client may be gone
+        let _ = sender.send(retry(&coordinator, &transaction, &Client(client)).await); // the client may be gone
     });
     result.await.map_err(|_| Error::Unknown)?
 }
 
-async fn attempts(node: &Node, call: &Call, client: &Client) -> Result<Option<Vec<Answer>>, Error> {
-    if call.token.is_some_and(|token| node.is_token_used(token, call.digest)) {
+async fn retry(
+    node: &Node,
+    transaction: &Transaction,
+    client: &Client,
+) -> Result<Option<Vec<Answer>>, Error> {
+    if transaction.token.is_some_and(|token| node.is_token_used(token, transaction.digest)) {
         return Err(Error::TokenUsed);
     }
-    let began = Instant::now();
-    for round in 0.. {
+    let (started, mut round) = (Instant::now(), 0);
+    loop {
         let id = TransactionId(u128::from(node.random()) << 64 | u128::from(node.random()));
-        let (token, home) = (call.token.unwrap_or(id), call.writes[0].key.clone());
-        let attempt = Attempt { id, token, home, call: call.attempt };
-        let is_late = began.elapsed() >= PATIENCE;
-        let (coordinator, since_ms) = (Coordinator { node, call, attempt }, node.now_ms());
-        let tried = tokio::select! {
+        let (token, home) = (transaction.token.unwrap_or(id), transaction.writes[0].key.clone());
+        let attempt = Attempt { id, token, home, call: transaction.attempt };
+        let is_late = started.elapsed() >= RETRY_TIMEOUT;
+        let (coordinator, since_ms) = (Coordinator { node, transaction, attempt }, node.now_ms());
+        let outcome = tokio::select! {
             biased; // nothing more is begun once the client is gone
-            () = client.gone() => {
-                coordinator.settle(since_ms).await?;
+            () = client.disconnected() => {
+                coordinator.resolve(since_ms).await?;
                 return Err(Error::Unknown);
             }
-            tried = coordinator.run() => tried?,
+            outcome = coordinator.run() => outcome?,
         };
-        match tried {
-            Tried::Committed(answers) => {
-                if let Some(token) = call.token {
-                    node.use_token(token, call.digest);
+        match outcome {
+            Outcome::Committed(results) => {
+                if let Some(token) = transaction.token {
+                    node.use_token(token, transaction.digest);
                 }
-                return Ok(Some(answers));
+                return Ok(Some(results));
             }
-            Tried::Repeated => return Ok(None),
-            Tried::Refused(reasons) if is_late && reasons.contains(&Some(Reason::InProgress)) => {
+            Outcome::Repeated => return Ok(None),
+            Outcome::Refused(reasons) if is_late && reasons.contains(&Some(Reason::InProgress)) => {
                 return Err(Error::InProgress);
             }
-            Tried::Refused(reasons) if is_late || !are_conflicts(&reasons) => {
+            Outcome::Refused(reasons) if is_late || !are_conflicts(&reasons) => {
                 return match coordinator.forbid_earlier().await? {
                     true => Err(Error::Cancelled(reasons)),
                     false => Ok(None),
                 };
             }
-            Tried::Aborted if is_late => {
+            Outcome::Aborted if is_late => {
                 return Err(Error::Unavailable("the transaction took too long, and was given up".to_owned()));
             }
-            Tried::Refused(_) | Tried::Aborted => pause(node, round).await,
+            Outcome::Refused(_) | Outcome::Aborted => back_off(node, round).await,
         }
+        round += 1;
     }
-    Err(Error::Internal)
 }
 
-/// Waits a random time, so that transactions that meet each other do not meet again.
-pub(super) async fn pause(node: &Node, round: u32) {
-    let most = (2 << round.min(5)).min(PAUSE_MS_MAX);
-    tokio::time::sleep(Duration::from_millis(1 + node.random() % most)).await;
+/// Waits a random time, so that conflicting transactions do not conflict again.
+pub(super) async fn back_off(node: &Node, round: u32) {
+    let max_ms = (2 << round.min(5)).min(BACKOFF_MS_MAX);
+    tokio::time::sleep(Duration::from_millis(1 + node.random() % max_ms)).await;
 }
 
 fn are_conflicts(reasons: &[Option<Reason>]) -> bool {
     reasons.iter().flatten().all(|reason| matches!(reason, Reason::Conflict | Reason::InProgress))
 }
 
-/// The writes or reads of one partition: their places in the request.
+/// The writes or reads of one partition: their positions in the request.
 pub(super) type Part = Vec<usize>;
 
 /// Groups keys by partition; the first group is that of the first key.
-pub(super) fn parts<'a>(node: &Node, keys: impl Iterator<Item = &'a Bytes>) -> Result<Vec<Part>, Error> {
+pub(super) fn group_by_partition<'a>(
+    node: &Node,
+    keys: impl Iterator<Item = &'a Bytes>,
+) -> Result<Vec<Part>, Error> {
     let (mut groups, mut parts) = (BTreeMap::<GroupId, usize>::new(), Vec::<Part>::new());
     for (at, key) in keys.enumerate() {
-        let place = *groups.entry(node.partition_of(key)?).or_insert(parts.len());
-        if place == parts.len() {
+        let position = *groups.entry(node.partition_of(key)?).or_insert(parts.len());
+        if position == parts.len() {
             parts.push(Vec::new());
         }
-        parts[place].push(at);
+        parts[position].push(at);
     }
     Ok(parts)
 }
@@ -144,57 +152,68 @@ pub(super) fn parts<'a>(node: &Node, keys: impl Iterator<Item = &'a Bytes>) -> R
 /// One attempt.
 struct Coordinator<'a> {
     node: &'a Node,
-    call: &'a Call,
+    transaction: &'a Transaction,
     attempt: Attempt,
 }
 
 impl Coordinator<'_> {
-    fn writes(&self, part: &Part) -> Vec<Write> {
-        part.iter().map(|at| self.call.writes[*at].clone()).collect()
+    fn parts(&self) -> Result<Vec<Part>, Error> {
+        group_by_partition(self.node, self.transaction.writes.iter().map(|write| &write.key))
     }
 
-    async fn run(&self) -> Result<Tried, Error> {
-        let parts = parts(self.node, self.call.writes.iter().map(|write| &write.key))?;
-        let (home, others) = parts.split_first().ok_or(Error::Internal)?;
-        let mut answers = vec![Answer::default(); self.call.writes.len()];
-        let mut reasons = vec![None; self.call.writes.len()];
+    fn keys(&self, part: &Part) -> Vec<Bytes> {
+        part.iter().map(|at| self.transaction.writes[*at].key.clone()).collect()
+    }
+
+    fn writes(&self, part: &Part) -> Vec<Write> {
+        part.iter().map(|at| self.transaction.writes[*at].clone()).collect()
+    }
+
+    async fn run(&self) -> Result<Outcome, Error> {
+        let parts = self.parts()?;
+        let (home, others) = parts.split_first().ok_or_else(|| bug("a transaction has no writes"))?;
+        let mut results = vec![Answer::default(); self.transaction.writes.len()];
+        let mut reasons = vec![None; self.transaction.writes.len()];
         let prepares = others.iter().map(|part| {
             let step = Step::Prepare { attempt: self.attempt.clone(), writes: self.writes(part) };
-            self.node.step(&self.call.writes[part[0]].key, step)
+            self.node.step(&self.transaction.writes[part[0]].key, step)
         });
         let (mut prepared, mut failed, mut is_refused, mut is_aborted) = (0, None, false, false);
         for (part, result) in others.iter().zip(join_all(prepares).await) {
             match result {
-                Ok(Stepped::Done { answers: some, changes }) => {
+                Ok(Stepped::Done { answers: part_results, changes }) => {
                     prepared += changes;
-                    part.iter().zip(some).for_each(|(at, answer)| answers[*at] = answer);
+                    part.iter().zip(part_results).for_each(|(at, result)| results[*at] = result);
                 }
-                Ok(Stepped::Refused(some)) => {
+                Ok(Stepped::Refused(part_results)) => {
                     is_refused = true;
-                    part.iter().zip(some).for_each(|(at, reason)| reasons[*at] = reason);
+                    part.iter().zip(part_results).for_each(|(at, reason)| reasons[*at] = reason);
                 }
                 Ok(Stepped::Aborted) => is_aborted = true,
-                Ok(Stepped::Committed { .. } | Stepped::TokenUsed) => failed = Some(Error::Internal),
+                Ok(Stepped::Committed { .. } | Stepped::TokenUsed) => {
+                    failed = Some(bug("unexpected result of Prepare"))
+                }
                 Err(error) => failed = Some(error),
             }
         }
         if let Some(error) = failed {
-            self.give_up(others);
+            self.unlock_in_background(others);
             // Nothing is committed yet.
-            return Err(if error == Error::Unknown { Error::no_leader() } else { error });
+            let unconfirmed = || Error::Unavailable("a partition did not confirm its locks".to_owned());
+            return Err(if error == Error::Unknown { unconfirmed() } else { error });
         }
         if is_aborted {
             self.finish(self.attempt.id, others, None).await?;
-            return Ok(Tried::Aborted);
+            return Ok(Outcome::Aborted);
         }
         if is_refused {
             self.finish(self.attempt.id, others, None).await?;
             if are_conflicts(&reasons) {
-                return Ok(Tried::Refused(reasons));
+                return Ok(Outcome::Refused(reasons));
             }
-            return self.judge(home, others, reasons).await;
+            return self.collect_reasons(home, others, reasons).await;
         }
-        self.decide(home, others, prepared, (answers, reasons)).await
+        self.commit(home, others, prepared, results).await
     }
 
     /// Makes sure that no earlier attempt of the call commits after this refusal. Returns whether none has.
@@ -202,100 +221,101 @@ impl Coordinator<'_> {
         if self.attempt.call.is_none_or(|(_, number)| number <= 1) {
             return Ok(true);
         }
-        let step = Step::Forbid { attempt: self.attempt.clone(), digest: self.call.digest };
+        let step = Step::Forbid { attempt: self.attempt.clone(), digest: self.transaction.digest };
         match self.node.step(&self.attempt.home, step).await? {
             Stepped::Done { .. } => Ok(true),
             Stepped::Committed { by, changes } => {
-                let parts = parts(self.node, self.call.writes.iter().map(|write| &write.key))?;
+                let parts = self.parts()?;
                 self.finish(by, parts.get(1..).unwrap_or_default(), Some(changes)).await?;
                 Ok(false)
             }
             Stepped::TokenUsed => Err(Error::TokenUsed),
-            Stepped::Refused(_) | Stepped::Aborted => Err(Error::Internal),
+            Stepped::Refused(_) | Stepped::Aborted => Err(bug("unexpected result of Forbid")),
         }
     }
 
-    /// Collects the reasons of the home, too. An earlier call with the same token may be why the writes cannot be done.
-    async fn judge(
+    /// Collects the home partition's reasons, too. An earlier call with the same token may be why the writes cannot be done.
+    async fn collect_reasons(
         &self,
         home: &Part,
         others: &[Part],
         mut reasons: Vec<Option<Reason>>,
-    ) -> Result<Tried, Error> {
-        let (attempt, writes, digest) = (self.attempt.clone(), self.writes(home), self.call.digest);
+    ) -> Result<Outcome, Error> {
+        let (attempt, writes, digest) = (self.attempt.clone(), self.writes(home), self.transaction.digest);
         match self.node.step(&self.attempt.home, Step::Judge { attempt, writes, digest }).await? {
             Stepped::Committed { by, changes } => {
                 self.finish(by, others, Some(changes)).await?;
-                Ok(Tried::Repeated)
+                Ok(Outcome::Repeated)
             }
             Stepped::TokenUsed => Err(Error::TokenUsed),
-            Stepped::Refused(some) => {
-                home.iter().zip(some).for_each(|(at, reason)| reasons[*at] = reason);
-                Ok(Tried::Refused(reasons))
+            Stepped::Refused(part_results) => {
+                home.iter().zip(part_results).for_each(|(at, reason)| reasons[*at] = reason);
+                Ok(Outcome::Refused(reasons))
             }
-            Stepped::Done { .. } | Stepped::Aborted => Ok(Tried::Refused(reasons)),
+            Stepped::Done { .. } | Stepped::Aborted => Ok(Outcome::Refused(reasons)),
         }
     }
 
-    /// Commits at the home, and tells the other partitions.
-    async fn decide(
+    /// Commits at the home partition, then at the others.
+    async fn commit(
         &self,
         home: &Part,
         others: &[Part],
         prepared: u32,
-        (mut answers, mut reasons): (Vec<Answer>, Vec<Option<Reason>>),
-    ) -> Result<Tried, Error> {
+        mut results: Vec<Answer>,
+    ) -> Result<Outcome, Error> {
         let step = Step::Commit {
             attempt: self.attempt.clone(),
             writes: self.writes(home),
-            digest: self.call.digest,
+            digest: self.transaction.digest,
             prepared,
-            others: others.iter().map(|part| self.call.writes[part[0]].key.clone()).collect(),
+            others: others.iter().map(|part| self.transaction.writes[part[0]].key.clone()).collect(),
         };
         match self.node.step(&self.attempt.home, step).await {
-            Ok(Stepped::Done { answers: some, changes }) => {
-                home.iter().zip(some).for_each(|(at, answer)| answers[*at] = answer);
+            Ok(Stepped::Done { answers: part_results, changes }) => {
+                home.iter().zip(part_results).for_each(|(at, result)| results[*at] = result);
                 self.finish(self.attempt.id, others, Some(changes)).await?;
-                Ok(Tried::Committed(answers))
+                Ok(Outcome::Committed(results))
             }
             Ok(Stepped::Committed { by, changes }) => {
                 if by != self.attempt.id {
                     self.finish(self.attempt.id, others, None).await?;
                 }
                 self.finish(by, others, Some(changes)).await?;
-                Ok(if by == self.attempt.id { Tried::Committed(answers) } else { Tried::Repeated })
+                Ok(if by == self.attempt.id { Outcome::Committed(results) } else { Outcome::Repeated })
             }
-            Ok(Stepped::Refused(some)) => {
+            Ok(Stepped::Refused(part_results)) => {
                 self.finish(self.attempt.id, others, None).await?;
-                home.iter().zip(some).for_each(|(at, reason)| reasons[*at] = reason);
-                Ok(Tried::Refused(reasons))
+                let mut reasons = vec![None; self.transaction.writes.len()];
+                home.iter().zip(part_results).for_each(|(at, reason)| reasons[*at] = reason);
+                Ok(Outcome::Refused(reasons))
             }
             Ok(Stepped::TokenUsed) => {
-                self.give_up(others);
+                self.unlock_in_background(others);
                 Err(Error::TokenUsed)
             }
             Ok(Stepped::Aborted) => {
                 self.finish(self.attempt.id, others, None).await?;
-                Ok(Tried::Aborted)
+                Ok(Outcome::Aborted)
             }
-            // Whether it is committed will be found out by those who meet its locks.
+            // Whoever runs into its locks finds out whether it is committed.
             Err(Error::Unknown) => Err(Error::Unknown),
             Err(error) => {
-                self.give_up(others);
+                self.unlock_in_background(others);
                 Err(error)
             }
         }
     }
 
-    /// Does what an attempt has prepared in other partitions, or (without `changes`) removes its locks.
+    /// Applies what an attempt has prepared in other partitions, or (without `changes`) removes its locks.
     async fn finish(
         &self,
         attempt: TransactionId,
         parts: &[Part],
         changes: Option<u32>,
     ) -> Result<(), Error> {
-        let keys = parts.iter().map(|part| part.iter().map(|at| self.call.writes[*at].key.clone()).collect());
-        let finished = join_all(keys.map(|keys| self.node.finish(attempt, keys, changes))).await;
+        let finished =
+            join_all(parts.iter().map(|part| self.node.finish(attempt, self.keys(part), changes))).await;
         // Those that are not finished will be, by their leaders. Until then, reads may show the state before.
         finished.into_iter().collect::<Result<(), _>>().map_err(|error| match changes {
             Some(_) => Error::Unknown,
@@ -304,8 +324,8 @@ impl Coordinator<'_> {
     }
 
     /// Ends an attempt that was interrupted: it is aborted, unless it is committed already.
-    async fn settle(&self, since_ms: u64) -> Result<(), Error> {
-        let parts = parts(self.node, self.call.writes.iter().map(|write| &write.key))?;
+    async fn resolve(&self, since_ms: u64) -> Result<(), Error> {
+        let parts = self.parts()?;
         let others = parts.get(1..).unwrap_or_default();
         if others.is_empty() {
             return Ok(()); // nothing is locked
@@ -315,10 +335,9 @@ impl Coordinator<'_> {
     }
 
     /// Removes the locks without keeping the client waiting.
-    fn give_up(&self, parts: &[Part]) {
+    fn unlock_in_background(&self, parts: &[Part]) {
         for part in parts {
-            let keys: Vec<Bytes> = part.iter().map(|at| self.call.writes[*at].key.clone()).collect();
-            let (node, attempt) = (self.node.clone(), self.attempt.id);
+            let (node, attempt, keys) = (self.node.clone(), self.attempt.id, self.keys(part));
             self.node.spawn("locks", async move {
                 let _ = node.finish(attempt, keys, None).await; // else they are removed when they are old
             });

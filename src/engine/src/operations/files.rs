@@ -1,4 +1,4 @@
-//! Reads an uploaded file for the console, with the readers of `load`. Nothing is written or kept: the console sends the
+//! Reads an uploaded file for the console, with the readers of `load`. Nothing is written or stored: the console sends the
 //! file again for each page, and writes the items itself.
 
 use std::io;
@@ -6,7 +6,7 @@ use std::io;
 use bytes::Bytes;
 use watertable_core::model::codec;
 
-use super::tables;
+use super::{invalid, tables};
 use crate::{
     guard::{Guarded, Verb},
     import::{Column, Duplicates, Entry, Event, Limits, Options, Source},
@@ -44,33 +44,34 @@ pub struct FilePage {
 
 /// Reads the changes from number `start` on. For the first page the whole file is checked. The key, the indexes and the
 /// limits in `options` are replaced.
-pub async fn read(node: &Guarded, file: Source, options: Options, start: u64) -> Result<FilePage, Error> {
-    node.authorize_items(Verb::Put, (&options.table, None), &|| None)?;
-    let table = tables::look_up(node, &options.table).await?;
+pub async fn read(caller: &Guarded, file: Source, options: Options, start: u64) -> Result<FilePage, Error> {
+    caller.authorize_items(Verb::Put, &options.table, None, &|| None)?;
+    let table = tables::look_up(caller, &options.table).await?;
     let index_keys =
         table.indexes.values().flat_map(|index| index.schema.partition.iter().chain(&index.schema.sort));
     let index_keys = index_keys.map(|key| (key.name.to_string(), key.kind)).collect();
     let options = Options { key: Some(table.key_schema), index_keys, limits: Limits::UPLOAD, ..options };
-    node.aside(async move {
-        let (mut page, mut fault) = (FilePage::default(), None);
-        let outcome = file.read(&options, &|_| (), &mut |event| {
-            fault = page.add(event, start).err();
-            let is_done = fault.is_some() || (start > 0 && page.next.is_some());
-            if is_done { Err(io::ErrorKind::ConnectionAborted.into()) } else { Ok(()) }
-        });
-        match (fault, outcome) {
-            (Some(why), _) => Err(Error::Invalid(why)),
-            (None, Err(error)) if start == 0 || page.next.is_none() => Err(Error::Invalid(error.to_string())),
-            (None, _) => Ok(page),
-        }
-    })
-    .await?
+    caller
+        .aside(async move {
+            let (mut page, mut fault) = (FilePage::default(), None);
+            let outcome = file.read(&options, &|_| (), &mut |event| {
+                fault = page.add(event, start).err();
+                let is_done = fault.is_some() || (start > 0 && page.next.is_some());
+                if is_done { Err(io::ErrorKind::ConnectionAborted.into()) } else { Ok(()) }
+            });
+            match (fault, outcome) {
+                (Some(message), _) => Err(invalid(message)),
+                (None, Err(error)) if start == 0 || page.next.is_none() => Err(invalid(error.to_string())),
+                (None, _) => Ok(page),
+            }
+        })
+        .await?
 }
 
 impl FilePage {
     fn add(&mut self, event: Event, start: u64) -> Result<(), String> {
         let change = match event {
-            Event::Entry(Entry { origin, change }) => change.map_err(|why| origin.describe(&why))?,
+            Event::Entry(Entry { origin, change }) => change.map_err(|message| origin.describe(&message))?,
             Event::Columns(columns) => {
                 self.columns = columns;
                 return Ok(());

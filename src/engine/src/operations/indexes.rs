@@ -15,15 +15,18 @@ use watertable_core::{
     partition::{LOCAL_INDEXES_MAX, Place, Size, table_and_hash},
 };
 
-use super::tables::{check_key_name, index_sizes};
-use crate::node::{Error, Node};
+use super::{
+    invalid,
+    tables::{check_key_name, index_sizes},
+};
+use crate::{guard::Guarded, node::Error};
 
 /// Most attributes in a partition key or a sort key of a global index.
 const KEY_ATTRIBUTES_MAX: usize = 4;
 /// Most names in the projections of all indexes of a table.
 const PROJECTED_NAMES_MAX: usize = 100;
 /// How long a description waits for the sizes of indexes.
-const SIZES_PATIENCE: Duration = Duration::from_secs(1);
+const STATS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The types of key attributes, by name.
 pub type Definitions = BTreeMap<String, KeyType>;
@@ -31,22 +34,23 @@ pub type Definitions = BTreeMap<String, KeyType>;
 pub type Elements = Vec<(String, bool)>;
 
 /// An index as requested.
-pub struct Asked {
+pub struct IndexSpec {
     pub name: String,
     pub keys: Elements,
-    /// `ProjectionType` and `NonKeyAttributes`.
-    pub projection: (Option<String>, Option<Vec<String>>),
+    pub projection: ProjectionSpec,
     /// Its provisioned throughput and other capacities, or what is wrong with them: reported only if the rest is right.
     pub throughput: Result<(Option<Throughput>, IndexCapacity), Error>,
     pub is_local: bool,
 }
 
-fn invalid(message: impl Into<String>) -> Error {
-    Error::Invalid(message.into())
+/// A projection as requested: `ProjectionType` and `NonKeyAttributes`.
+pub struct ProjectionSpec {
+    pub kind: Option<String>,
+    pub names: Option<Vec<String>>,
 }
 
-fn wrong(why: &str) -> Error {
-    invalid(format!("One or more parameter values were invalid: {why}"))
+pub fn invalid_parameter(message: &str) -> Error {
+    invalid(format!("One or more parameter values were invalid: {message}"))
 }
 
 /// The types of these key attributes. Errors: one has two types.
@@ -56,7 +60,9 @@ pub fn defined<'a>(keys: impl IntoIterator<Item = &'a KeyAttribute>) -> Result<D
         let before = defined.insert(name.to_string(), *kind);
         if let Some(other) = before.filter(|other| other != kind) {
             let (kind, other) = (kind.type_name(), other.type_name());
-            return Err(wrong(&format!("the key attribute {name} has two types: {other} and {kind}")));
+            return Err(invalid_parameter(&format!(
+                "the key attribute {name} has two types: {other} and {kind}"
+            )));
         }
     }
     Ok(defined)
@@ -72,39 +78,39 @@ pub fn key_attributes(table: &Table) -> impl Iterator<Item = &KeyAttribute> {
 
 /// Checks the indexes of a new table, local ones first. All their key attributes are `defined`.
 pub fn check_all(
-    asked: Vec<Asked>,
+    specs: Vec<IndexSpec>,
     table: &KeySchema,
     defined: &Definitions,
 ) -> Result<Vec<NewIndex>, Error> {
-    let count = |is_local| asked.iter().filter(|index| index.is_local == is_local).count();
+    let count = |is_local| specs.iter().filter(|index| index.is_local == is_local).count();
     let (locals, globals) = (count(true), count(false));
     let mut indexes = Vec::new();
-    for (at, index) in asked.into_iter().enumerate() {
-        indexes.push(checked(index, table, defined)?);
+    for (at, index) in specs.into_iter().enumerate() {
+        indexes.push(check_index(index, table, defined)?);
         if at + 1 == locals && locals > usize::from(LOCAL_INDEXES_MAX) {
-            return Err(wrong(&format!(
+            return Err(invalid_parameter(&format!(
                 "Number of LocalSecondaryIndexes exceeds per-table limit of {LOCAL_INDEXES_MAX}"
             )));
         }
     }
     if globals > GLOBAL_INDEXES_MAX {
-        return Err(wrong(&format!(
+        return Err(invalid_parameter(&format!(
             "GlobalSecondaryIndex count exceeds the per-table limit of {GLOBAL_INDEXES_MAX}"
         )));
     }
     let mut names = BTreeSet::new();
-    if let Some(twice) = indexes.iter().find(|index| !names.insert(index.name.as_str())) {
-        return Err(wrong(&format!("Duplicate index name: {}", twice.name)));
+    if let Some(duplicate) = indexes.iter().find(|index| !names.insert(index.name.as_str())) {
+        return Err(invalid_parameter(&format!("Duplicate index name: {}", duplicate.name)));
     }
     check_projected(indexes.iter().map(|index| &index.schema.projected))?;
     Ok(indexes)
 }
 
 /// Checks an index to be added to a table. All its key attributes are `defined`.
-pub fn check_added(asked: Asked, table: &Table, mut defined: Definitions) -> Result<NewIndex, Error> {
+pub fn check_added(spec: IndexSpec, table: &Table, mut defined: Definitions) -> Result<NewIndex, Error> {
     // An attribute that is already used keeps its type, whatever the request says.
     defined.extend(key_attributes(table).map(|key| (key.name.to_string(), key.kind)));
-    let index = checked(asked, &table.key_schema, &defined)?;
+    let index = check_index(spec, &table.key_schema, &defined)?;
     let known = table.indexes.values().map(|index| &index.schema.projected);
     check_projected(known.chain([&index.schema.projected]))?;
     Ok(index)
@@ -115,7 +121,7 @@ fn check_projected<'a>(all: impl Iterator<Item = &'a Projected>) -> Result<(), E
         |projected: &Projected| if let Projected::Include(names) = projected { names.len() } else { 0 };
     match all.map(count).sum() {
         0..=PROJECTED_NAMES_MAX => Ok(()),
-        count => Err(wrong(&format!(
+        count => Err(invalid_parameter(&format!(
             "Number of projected attributes in all indexes exceeds limit of {PROJECTED_NAMES_MAX}, number of projected \
              attributes:{count}"
         ))),
@@ -123,10 +129,10 @@ fn check_projected<'a>(all: impl Iterator<Item = &'a Projected>) -> Result<(), E
 }
 
 /// Checks one index of a table.
-fn checked(index: Asked, table: &KeySchema, defined: &Definitions) -> Result<NewIndex, Error> {
-    let Asked { name, keys, projection, throughput, is_local } = index;
+fn check_index(index: IndexSpec, table: &KeySchema, defined: &Definitions) -> Result<NewIndex, Error> {
+    let IndexSpec { name, keys, projection, throughput, is_local } = index;
     if TableName::parse(&name).is_err() {
-        return Err(wrong(&format!(
+        return Err(invalid_parameter(&format!(
             "the name of an index has 3 to 255 characters of a-z A-Z 0-9 _ . -: {name}"
         )));
     }
@@ -135,7 +141,7 @@ fn checked(index: Asked, table: &KeySchema, defined: &Definitions) -> Result<New
     }
     let names: BTreeSet<&str> = keys.iter().map(|(name, _)| name.as_str()).collect();
     if names.len() < keys.len() {
-        return Err(invalid(if keys.len() == 2 && !keys[1].1 {
+        return Err(invalid(if matches!(keys[..], [_, (_, false)]) {
             "Both the Hash Key and the Range Key element in the KeySchema have the same name"
         } else {
             "The KeySchema contains multiple key attributes with the same name"
@@ -166,7 +172,7 @@ fn checked(index: Asked, table: &KeySchema, defined: &Definitions) -> Result<New
 
 fn check_local(name: &str, keys: &Elements, table: &KeySchema) -> Result<(), Error> {
     if table.sort.is_none() {
-        return Err(wrong(
+        return Err(invalid_parameter(
             "Table KeySchema does not have a range key, which is required when specifying a LocalSecondaryIndex",
         ));
     }
@@ -174,23 +180,25 @@ fn check_local(name: &str, keys: &Elements, table: &KeySchema) -> Result<(), Err
         [_, (_, true)] => {
             Err(invalid("Invalid KeySchema: The second KeySchemaElement is not a RANGE key type"))
         }
-        [(hash, _), _] if *hash != table.partition.name.as_str() => Err(wrong(&format!(
+        [(hash, _), _] if *hash != table.partition.name.as_str() => Err(invalid_parameter(&format!(
             "Index KeySchema does not have the same leading hash key as table KeySchema for index: {name}. index hash key: \
              {hash}, table hash key: {}",
             table.partition.name
         ))),
         [_, _] => Ok(()),
-        _ => Err(wrong(&format!("Index KeySchema does not have a range key for index: {name}"))),
+        _ => Err(invalid_parameter(&format!("Index KeySchema does not have a range key for index: {name}"))),
     }
 }
 
 fn check_global(keys: &Elements) -> Result<(), Error> {
-    if keys.windows(2).any(|pair| !pair[0].1 && pair[1].1) {
-        return Err(wrong("All HASH key attributes must precede RANGE key attributes in the KeySchema"));
+    if keys.windows(2).any(|pair| matches!(pair, [(_, false), (_, true)])) {
+        return Err(invalid_parameter(
+            "All HASH key attributes must precede RANGE key attributes in the KeySchema",
+        ));
     }
     for (role, is_hash) in [("HASH", true), ("RANGE", false)] {
         if keys.iter().filter(|(_, role)| *role == is_hash).count() > KEY_ATTRIBUTES_MAX {
-            return Err(wrong(&format!(
+            return Err(invalid_parameter(&format!(
                 "The KeySchema exceeds the maximum allowed number of {role} key attributes"
             )));
         }
@@ -198,72 +206,78 @@ fn check_global(keys: &Elements) -> Result<(), Error> {
     Ok(())
 }
 
-fn projected((kind, names): (Option<String>, Option<Vec<String>>)) -> Result<Projected, Error> {
-    let Some(kind) = kind else { return Err(wrong("Unknown ProjectionType: null")) };
+fn projected(ProjectionSpec { kind, names }: ProjectionSpec) -> Result<Projected, Error> {
+    let Some(kind) = kind else { return Err(invalid_parameter("Unknown ProjectionType: null")) };
     match (kind.as_str(), names) {
-        ("INCLUDE", None) => Err(wrong("ProjectionType is INCLUDE, but NonKeyAttributes is not specified")),
+        ("INCLUDE", None) => {
+            Err(invalid_parameter("ProjectionType is INCLUDE, but NonKeyAttributes is not specified"))
+        }
         ("INCLUDE", Some(names)) => {
-            let mut held = BTreeSet::new();
+            let mut included = BTreeSet::new();
             for name in names {
-                if !held.insert(AttributeName::parse(&name)?) {
-                    return Err(wrong(&format!("Duplicate element in NonKeyAttributes: {name}")));
+                if !included.insert(AttributeName::parse(&name)?) {
+                    return Err(invalid_parameter(&format!("Duplicate element in NonKeyAttributes: {name}")));
                 }
             }
-            Ok(Projected::Include(held))
+            Ok(Projected::Include(included))
         }
-        (_, Some(_)) => Err(wrong(&format!("ProjectionType is {kind}, but NonKeyAttributes is specified"))),
+        (_, Some(_)) => {
+            Err(invalid_parameter(&format!("ProjectionType is {kind}, but NonKeyAttributes is specified")))
+        }
         ("ALL", None) => Ok(Projected::All),
         (_, None) => Ok(Projected::KeysOnly),
     }
 }
 
-// ---- how far an index is
-
 /// What is known of an index at the moment.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Measured {
+pub struct IndexStats {
     /// Its size; `None`: unknown.
     pub size: Option<Size>,
     /// How much of the older items is copied, in percent; `None`: unknown.
     pub copied_percent: Option<u32>,
 }
 
-/// Measures the indexes of a table, by name. What cannot be found out soon is left out.
-pub async fn measure(node: &Node, table: &Table) -> BTreeMap<String, Measured> {
-    let sizes = timeout(SIZES_PATIENCE, index_sizes(node, table));
+/// Measures the indexes of a table, by name. Values that take too long to get are left out.
+pub async fn measure(caller: &Guarded, table: &Table) -> BTreeMap<String, IndexStats> {
+    let sizes = timeout(STATS_TIMEOUT, index_sizes(caller, table));
     let copied = table.indexes.iter().map(|(name, index)| async move {
         let Place::Global(place) = index.place else { return None };
         if index.missing.is_empty() {
             return None;
         }
-        let target = *node.catalog().tables.get(&place)?.partitions.first()?;
+        let target = *caller.node().catalog().tables.get(&place)?.partitions.first()?;
         let parts = table.partitions.iter().map(|source| async move {
-            if index.missing.contains(source) { copied_part(node, target, *source).await } else { Some(1.0) }
+            if index.missing.contains(source) {
+                backfill_progress(caller, target, *source).await
+            } else {
+                Some(1.0)
+            }
         });
-        let parts = timeout(SIZES_PATIENCE, join_all(parts)).await.ok()?;
+        let parts = timeout(STATS_TIMEOUT, join_all(parts)).await.ok()?;
         let sum = parts.iter().copied().sum::<Option<f64>>()?;
         Some((name.clone(), (sum / parts.len() as f64 * 100.0) as u32))
     });
     let (sizes, copied) = futures::join!(sizes, join_all(copied));
     let sizes = sizes.ok().and_then(Result::ok).unwrap_or_default();
     let copied: BTreeMap<String, u32> = copied.into_iter().flatten().collect();
-    let measured = |name: &String| Measured {
+    let stats = |name: &String| IndexStats {
         size: sizes.get(name).copied(),
         copied_percent: copied.get(name).copied(),
     };
-    table.indexes.keys().map(|name| (name.clone(), measured(name))).collect()
+    table.indexes.keys().map(|name| (name.clone(), stats(name))).collect()
 }
 
 /// Which part of a partition's older items is in an index, as one partition of that knows it: 0 to 1. Items are copied in
 /// the order of their hashes, which are spread evenly.
-async fn copied_part(node: &Node, target: GroupId, source: GroupId) -> Option<f64> {
-    let Some(followed) = node.followed(target, source).await.ok()? else { return Some(0.0) };
+async fn backfill_progress(caller: &Guarded, target: GroupId, source: GroupId) -> Option<f64> {
+    let Some(followed) = caller.node().followed(target, source).await.ok()? else { return Some(0.0) };
     if followed.is_whole {
         return Some(1.0);
     }
     let Some(last) = followed.copied else { return Some(0.0) };
     let (_, hash) = table_and_hash(&last)?;
-    let range = node.catalog().partitions.get(&source)?.range;
+    let range = caller.node().catalog().partitions.get(&source)?.range;
     Some(hash.saturating_sub(range.first) as f64 / (range.last - range.first).max(1) as f64)
 }
 
@@ -275,10 +289,10 @@ mod tests {
         KeyAttribute { name: AttributeName::parse(text).expect("a name"), kind }
     }
 
-    fn asked(name: &str, keys: &[(&str, bool)], is_local: bool) -> Asked {
+    fn spec(name: &str, keys: &[(&str, bool)], is_local: bool) -> IndexSpec {
         let keys = keys.iter().map(|(name, is_hash)| ((*name).to_owned(), *is_hash)).collect();
-        let projection = (Some("ALL".to_owned()), None);
-        Asked { name: name.to_owned(), keys, projection, throughput: Ok(Default::default()), is_local }
+        let projection = ProjectionSpec { kind: Some("ALL".to_owned()), names: None };
+        IndexSpec { name: name.to_owned(), keys, projection, throughput: Ok(Default::default()), is_local }
     }
 
     #[test]
@@ -286,24 +300,25 @@ mod tests {
         let table = KeySchema { partition: key("id", KeyType::S), sort: Some(key("at", KeyType::N)) };
         let defined = defined([&table.partition, &key("at", KeyType::N), &key("city", KeyType::S)]);
         let defined = defined.expect("each has one type");
-        let refusal = |asked: Vec<Asked>| match check_all(asked, &table, &defined) {
-            Err(Error::Invalid(why)) => why,
+        let refusal = |specs: Vec<IndexSpec>| match check_all(specs, &table, &defined) {
+            Err(Error::Invalid(message)) => message,
             other => panic!("not refused: {other:?}"),
         };
-        let by_city = || asked("by-city", &[("city", true), ("at", false)], false);
+        let by_city = || spec("by-city", &[("city", true), ("at", false)], false);
         assert_eq!(check_all(vec![by_city()], &table, &defined).expect("a good index").len(), 1);
-        for (asked, why) in [
+        for (specs, message) in [
             (vec![by_city(), by_city()], "Duplicate index name: by-city"),
-            (vec![asked("a", &[("city", true)], false)], "the name of an index has 3 to 255"),
-            (vec![asked("by-city", &[], false)], "The first KeySchemaElement is not a HASH"),
-            (vec![asked("by-city", &[("id", true)], true)], "does not have a range key for index"),
-            (vec![asked("by-city", &[("city", true), ("at", false)], true)], "the same leading hash key"),
-            (vec![asked("by-city", &[("city", true), ("city", false)], false)], "have the same name"),
+            (vec![spec("a", &[("city", true)], false)], "the name of an index has 3 to 255"),
+            (vec![spec("by-city", &[], false)], "The first KeySchemaElement is not a HASH"),
+            (vec![spec("by-city", &[("id", true)], true)], "does not have a range key for index"),
+            (vec![spec("by-city", &[("city", true), ("at", false)], true)], "the same leading hash key"),
+            (vec![spec("by-city", &[("city", true), ("city", false)], false)], "have the same name"),
         ] {
-            let found = refusal(asked);
-            assert!(found.contains(why), "{found}");
+            let found = refusal(specs);
+            assert!(found.contains(message), "{found}");
         }
-        let twice = super::defined([&key("id", KeyType::S), &key("id", KeyType::N)]).expect_err("two types");
-        assert!(twice.to_string().contains("two types: S and N"), "{twice}");
+        let duplicate =
+            super::defined([&key("id", KeyType::S), &key("id", KeyType::N)]).expect_err("two types");
+        assert!(duplicate.to_string().contains("two types: S and N"), "{duplicate}");
     }
 }

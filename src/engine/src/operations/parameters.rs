@@ -15,11 +15,10 @@ use watertable_core::{
         sharing::{Leaf, Leaves, REPEATED_BYTES_MAX},
     },
     model::{self, AttributeName, IndexSchema, KeySchema, SharedValue, format, limits::NESTING_MAX},
-    partition::{Units, read_units},
 };
 
-use super::items::Target;
-use crate::node::{Error, Node};
+use super::invalid;
+use crate::{guard::Guarded, node::Error};
 
 /// The parameters of a request. Those that its operation does not have are absent.
 #[derive(Debug, Default, PartialEq)]
@@ -40,12 +39,13 @@ pub struct Parameters {
     pub conditional_operator: Option<String>,
 }
 
-/// What the parameters mean for a table.
+/// The expressions of a request, checked against its table.
 #[derive(Debug, Default)]
-pub struct Meaning {
+pub(super) struct Expressions {
     pub condition: Option<Condition>,
-    /// The update, and whether it came from legacy parameters.
-    pub update: Option<(Update, bool)>,
+    pub update: Option<Update>,
+    /// Whether the update came from `AttributeUpdates`.
+    pub is_legacy_update: bool,
     pub key_condition: Option<KeyCondition>,
     pub filter: Option<Condition>,
     pub projection: Option<Projection>,
@@ -53,31 +53,30 @@ pub struct Meaning {
     projected_by: &'static str,
 }
 
-impl Leaves for Meaning {
+impl Leaves for Expressions {
     fn visit(&mut self, visit: &mut dyn FnMut(Leaf<'_>)) {
         self.condition.visit(visit);
-        self.update.iter_mut().for_each(|(update, _)| update.visit(visit));
+        self.update.iter_mut().for_each(|update| update.visit(visit));
         self.filter.visit(visit);
         self.projection.visit(visit);
     }
 }
 
 /// Checks that expressions can be sent to every node: to older versions, a name or value is sent once for each use.
-pub(super) fn check_repeats(node: &Node, expressions: &mut impl Leaves) -> Result<(), Error> {
-    if expressions.repeated_bytes() <= REPEATED_BYTES_MAX || node.catalog().format >= format::DICTIONARIES {
+pub(super) fn check_repeats(caller: &Guarded, expressions: &mut impl Leaves) -> Result<(), Error> {
+    if expressions.repeated_bytes() <= REPEATED_BYTES_MAX || caller.supports(format::DICTIONARIES) {
         return Ok(());
     }
-    Err(Error::Invalid(format!(
+    Err(invalid(format!(
         "until all nodes of the cluster are upgraded, expressions may repeat at most {REPEATED_BYTES_MAX} bytes of names \
          and values"
     )))
 }
 
-/// What the parameters mean without knowing the table: an invalid request is rejected as such even if its table does
-/// not exist.
+/// The parameters, parsed without the table: an invalid request is rejected as such even if its table does not exist.
 #[derive(Debug, Default)]
-pub struct Parsed {
-    meaning: Meaning,
+pub struct ParsedParameters {
+    expressions: Expressions,
     key_condition: Option<Condition>,
     key_conditions: Option<KeyConditions>,
     /// Whether the filter came from `QueryFilter`.
@@ -87,25 +86,25 @@ pub struct Parsed {
 }
 
 /// Parses parameters and fills in their placeholders. Errors: `Invalid`.
-pub fn parse(given: Option<Box<Parameters>>, node: &Node) -> Result<Parsed, Error> {
-    given.map_or_else(|| Ok(Parsed::default()), |given| given.parse(node))
+pub fn parse(given: Option<Box<Parameters>>, caller: &Guarded) -> Result<ParsedParameters, Error> {
+    given.map_or_else(|| Ok(ParsedParameters::default()), |given| given.parse(caller))
 }
 
 /// Parses the parameters that one request has for several tables: either all have expressions, or none has. Errors:
 /// `Invalid`.
-pub fn parse_all(
+pub(super) fn parse_all(
     given: impl Iterator<Item = Option<Box<Parameters>>>,
-    node: &Node,
-) -> Result<Vec<Parsed>, Error> {
+    caller: &Guarded,
+) -> Result<Vec<ParsedParameters>, Error> {
     let given: Vec<_> = given.collect();
     let any = |has: fn(&Parameters) -> bool| given.iter().flatten().any(|given| has(given));
     if any(|given| given.attributes_to_get.is_some()) && any(|given| given.projection.is_some()) {
         legacy::refuse_mixed(&["AttributesToGet"], &["ProjectionExpression"])?;
     }
-    given.into_iter().map(|given| parse(given, node)).collect()
+    given.into_iter().map(|given| parse(given, caller)).collect()
 }
 
-impl Parsed {
+impl ParsedParameters {
     /// Whether there is a key condition, as an expression or in legacy parameters.
     pub fn has_key_condition(&self) -> bool {
         self.key_condition.is_some() || self.key_conditions.is_some()
@@ -113,54 +112,57 @@ impl Parsed {
 
     /// The parameter that the projection came from, if there is one.
     pub fn projected_by(&self) -> Option<&'static str> {
-        self.meaning.projection.as_ref().map(|_| self.meaning.projected_by)
+        self.expressions.projection.as_ref().map(|_| self.expressions.projected_by)
     }
 
     /// The projection, if there is one.
     pub fn projection(self) -> Option<Projection> {
-        self.meaning.projection
+        self.expressions.projection
     }
 
     /// Applies the parameters to an index. Errors: `Invalid`.
-    pub fn of_index(self, schema: &IndexSchema) -> Result<(Meaning, Option<IndexCondition>), Error> {
+    pub(super) fn bind_to_index(
+        self,
+        schema: &IndexSchema,
+    ) -> Result<(Expressions, Option<IndexCondition>), Error> {
         if let ([partition], [] | [_]) = (&schema.partition[..], &schema.sort[..]) {
             let keys = KeySchema { partition: partition.clone(), sort: schema.sort.first().cloned() };
-            let mut meaning = self.of(&keys)?;
-            let condition = meaning.key_condition.take().map(IndexCondition::from);
-            return Ok((meaning, condition));
+            let mut expressions = self.bind(&keys)?;
+            let condition = expressions.key_condition.take().map(IndexCondition::from);
+            return Ok((expressions, condition));
         }
-        if let (true, Some(filter)) = (self.has_query_filter, &self.meaning.filter) {
+        if let (true, Some(filter)) = (self.has_query_filter, &self.expressions.filter) {
             for key in schema.partition.iter().chain(&schema.sort) {
                 legacy::check_query_filter(filter, &KeySchema { partition: key.clone(), sort: None })?;
             }
         }
         let legacy = self.key_conditions.map(KeyConditions::condition).transpose()?;
         let condition = legacy.or(self.key_condition).map(|condition| IndexCondition::of(condition, schema));
-        let condition = condition.transpose().map_err(|fault| Error::Invalid(fault.to_string()))?;
-        Ok((self.meaning, condition))
+        let condition = condition.transpose().map_err(|fault| invalid(fault.to_string()))?;
+        Ok((self.expressions, condition))
     }
 
     /// Applies the parameters to a table with this key. Errors: `Invalid`.
-    pub fn of(self, schema: &KeySchema) -> Result<Meaning, Error> {
-        let mut meaning = self.meaning;
+    pub(super) fn bind(self, schema: &KeySchema) -> Result<Expressions, Error> {
+        let mut expressions = self.expressions;
         let key_condition =
             self.key_condition.map(|condition| KeyCondition::of(condition, schema)).transpose();
-        meaning.key_condition = key_condition.map_err(|fault| Error::Invalid(fault.to_string()))?;
+        expressions.key_condition = key_condition.map_err(|fault| invalid(fault.to_string()))?;
         if let Some(conditions) = self.key_conditions {
-            meaning.key_condition = Some(legacy::key_conditions(conditions, schema)?);
+            expressions.key_condition = Some(legacy::key_conditions(conditions, schema)?);
         }
-        if let (true, Some(filter)) = (self.has_query_filter, &meaning.filter) {
+        if let (true, Some(filter)) = (self.has_query_filter, &expressions.filter) {
             legacy::check_query_filter(filter, schema)?;
         }
-        for condition in [&meaning.condition, &meaning.filter].into_iter().flatten() {
+        for condition in [&expressions.condition, &expressions.filter].into_iter().flatten() {
             check_key_paths(condition.paths().into_iter(), schema)?;
         }
-        check_key_paths(meaning.update.iter().flat_map(|(update, _)| update.paths()), schema)?;
-        check_key_paths(meaning.projection.iter().flat_map(|projection| &projection.paths), schema)?;
-        if let Some((update, _)) = &meaning.update {
+        check_key_paths(expressions.update.iter().flat_map(Update::paths), schema)?;
+        check_key_paths(expressions.projection.iter().flat_map(|projection| &projection.paths), schema)?;
+        if let Some(update) = &expressions.update {
             update.check_targets(schema)?;
         }
-        Ok(meaning)
+        Ok(expressions)
     }
 }
 
@@ -178,10 +180,10 @@ impl Parameters {
         Err(expression::Error::Map { map: expression::Map::Values, fault }.into())
     }
 
-    fn parse(mut self, node: &Node) -> Result<Parsed, Error> {
+    fn parse(mut self, caller: &Guarded) -> Result<ParsedParameters, Error> {
         self.refuse_mixed()?;
-        let mut parsed = self.expressions(node)?;
-        self.legacy(&mut parsed)?;
+        let mut parsed = self.parse_expressions(caller)?;
+        self.parse_legacy(&mut parsed)?;
         Ok(parsed)
     }
 
@@ -210,12 +212,12 @@ impl Parameters {
         Ok(legacy::refuse_mixed(&given(&legacy), &given(&expressions))?)
     }
 
-    fn expressions(&mut self, node: &Node) -> Result<Parsed, Error> {
+    fn parse_expressions(&mut self, caller: &Guarded) -> Result<ParsedParameters, Error> {
         let value_bytes = self.values.iter().flatten().map(|(_, value)| value.size()).sum();
         let mut placeholders = Placeholders::of_request(self.names.take(), self.values.take())?;
         let parse = |kind, text: &Option<String>| {
             let text = text.as_ref();
-            text.map(|text| node.expressions().parse(kind, text)).transpose()
+            text.map(|text| caller.node().expressions().parse(kind, text)).transpose()
         };
         let condition = parse(Kind::Condition, &self.condition)?;
         let update = parse(Kind::Update, &self.update)?;
@@ -229,136 +231,43 @@ impl Parameters {
         let projection = projection.map(|parsed| placeholders.projection(&parsed)).transpose()?;
         placeholders.finish()?;
         let checked = key_condition.as_ref().map_or(Ok(()), KeyCondition::check);
-        checked.map_err(|fault| Error::Invalid(fault.to_string()))?;
+        checked.map_err(|fault| invalid(fault.to_string()))?;
         update.as_ref().map_or(Ok(()), Update::check_nesting)?;
-        let mut meaning = Meaning {
+        let mut expressions = Expressions {
             condition,
-            update: update.map(|update| (update, false)),
-            key_condition: None,
+            update,
             filter,
             projection,
             projected_by: "ProjectionExpression",
+            ..Expressions::default()
         };
-        check_repeats(node, &mut meaning)?;
-        Ok(Parsed { meaning, key_condition, value_bytes, ..Parsed::default() })
+        check_repeats(caller, &mut expressions)?;
+        Ok(ParsedParameters { expressions, key_condition, value_bytes, ..ParsedParameters::default() })
     }
 
-    fn legacy(self, parsed: &mut Parsed) -> Result<(), Error> {
-        let meaning = &mut parsed.meaning;
+    fn parse_legacy(self, parsed: &mut ParsedParameters) -> Result<(), Error> {
+        let expressions = &mut parsed.expressions;
         if let Some(names) = self.attributes_to_get {
             let names = names.iter().map(|name| AttributeName::parse(name)).collect::<Result<Vec<_>, _>>()?;
-            meaning.projection = Some(legacy::attributes_to_get(&names)?);
-            meaning.projected_by = "AttributesToGet";
+            expressions.projection = Some(legacy::attributes_to_get(&names)?);
+            expressions.projected_by = "AttributesToGet";
         }
         let operator = self.conditional_operator.as_deref();
         if let Some(filter) = self.query_filter {
-            meaning.filter = legacy::query_filter(filter, operator)?;
+            expressions.filter = legacy::query_filter(filter, operator)?;
             parsed.has_query_filter = true;
         } else if let Some(filter) = self.scan_filter {
-            meaning.filter = legacy::scan_filter(filter, operator)?;
+            expressions.filter = legacy::scan_filter(filter, operator)?;
         } else if self.expected.is_some() || operator.is_some() {
             // This also rejects an operator that has nothing to combine.
-            meaning.condition = legacy::expected(self.expected.unwrap_or_default(), operator)?;
+            expressions.condition = legacy::expected(self.expected.unwrap_or_default(), operator)?;
         }
         if let Some(updates) = self.attribute_updates {
             let update = legacy::attribute_updates(updates)?;
             update.check_nesting()?;
-            meaning.update = Some((update, true));
+            (expressions.update, expressions.is_legacy_update) = (Some(update), true);
         }
         parsed.key_conditions = self.key_conditions.map(KeyConditions::of).transpose()?;
         Ok(())
-    }
-}
-
-/// Which consumed capacity an answer reports: `ReturnConsumedCapacity`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Counting {
-    #[default]
-    None,
-    Total,
-    Indexes,
-}
-
-/// The capacity that an operation consumed in a table.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Consumed {
-    pub table: String,
-    /// In all.
-    pub units: Units,
-    /// Its parts, if they are to be reported: the table's own, and those of the indexes that were used.
-    pub parts: Option<(Units, Vec<IndexUnits>)>,
-    /// Of transactions: whether it was for writes or for reads.
-    pub is_write: Option<bool>,
-}
-
-impl Consumed {
-    /// Adds what another operation has consumed in the same table.
-    pub fn add(&mut self, more: Self) {
-        self.units += more.units;
-        let (Some((own, indexes)), Some((more_own, more_indexes))) = (&mut self.parts, more.parts) else {
-            return;
-        };
-        *own += more_own;
-        for more in more_indexes {
-            match indexes.iter_mut().find(|known| known.index == more.index) {
-                Some(known) => known.units += more.units,
-                None => indexes.push(more),
-            }
-        }
-    }
-}
-
-/// The capacity that a transaction consumes, by table.
-#[derive(Default)]
-pub struct Spent(BTreeMap<String, (Units, BTreeMap<String, Units>)>);
-
-impl Spent {
-    /// Adds the cost of one item: in the table itself, and in its indexes.
-    pub fn add(&mut self, table: &str, own: Units, indexes: BTreeMap<String, Units>) {
-        let spent = self.0.entry(table.to_owned()).or_default();
-        spent.0 += own;
-        for (index, units) in indexes {
-            *spent.1.entry(index).or_default() += units;
-        }
-    }
-
-    /// The capacity to report.
-    pub fn told<'a>(
-        self,
-        counting: Counting,
-        is_write: bool,
-        target: impl Fn(&str) -> &'a Target,
-    ) -> Vec<Consumed> {
-        let told = self.0.into_iter().filter_map(|(table, (own, indexes))| {
-            let indexes = target(&table).index_units(indexes);
-            counting.told(&table, own, indexes)
-        });
-        told.map(|consumed| Consumed { is_write: Some(is_write), ..consumed }).collect()
-    }
-}
-
-/// The capacity that an operation consumed in an index.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct IndexUnits {
-    pub index: String,
-    pub is_local: bool,
-    pub units: Units,
-}
-
-impl Counting {
-    /// The capacity to report for a number of units in the table and in indexes.
-    pub fn told(self, table: &str, own: Units, indexes: Vec<IndexUnits>) -> Option<Consumed> {
-        let units = own + indexes.iter().map(|index| index.units).sum();
-        let consumed = |parts| Consumed { table: table.to_owned(), units, parts, is_write: None };
-        match self {
-            Self::None => None,
-            Self::Total => Some(consumed(None)),
-            Self::Indexes => Some(consumed(Some((own, indexes)))),
-        }
-    }
-
-    /// The capacity to report for a read; see `partition::read_units`.
-    pub fn read(self, table: &str, bytes: usize, consistent: bool) -> Option<Consumed> {
-        self.told(table, read_units(bytes, consistent), Vec::new())
     }
 }

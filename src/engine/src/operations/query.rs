@@ -7,42 +7,36 @@ use watertable_core::{
 };
 
 use super::{
-    items::{Target, admit},
-    parameters::{self, Consumed, Counting, Meaning, Parameters, Parsed},
+    bug,
+    capacity::{ConsumedCapacity, ReturnCapacity},
+    invalid,
+    items::admit,
+    parameters::{self, Expressions, Parameters, ParsedParameters},
     source::Source,
+    target::Target,
 };
 use crate::{
     guard::{Guarded, Verb},
     node::{Error, Read},
 };
 
+pub use super::source::Selection;
+
 /// Most segments of a scan. Source: Amazon DynamoDB API Reference, "Scan".
 const SEGMENTS_MAX: u32 = 1_000_000;
 
-/// What a page shows: `Select`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Showing {
-    /// The projected attributes, or all if there is no projection.
-    #[default]
-    Default,
-    All,
-    AllProjected,
-    Specific,
-    Count,
-}
-
 /// The options that queries and scans share.
 #[derive(Debug, Default)]
-pub struct PageAsk {
+pub struct PageOptions {
     pub parameters: Option<Box<Parameters>>,
     pub index: Option<String>,
     pub limit: Option<u32>,
     pub start: Option<Item>,
     pub consistent: bool,
-    pub showing: Showing,
-    /// A word for `Select` that is not one of DynamoDB's; reported after faults in expressions.
+    pub selection: Selection,
+    /// A word for `Select` that is not one of DynamoDB's; reported after errors in expressions.
     pub unknown_select: Option<String>,
-    pub counting: Counting,
+    pub return_capacity: ReturnCapacity,
     pub rules: Rules,
 }
 
@@ -59,7 +53,7 @@ pub enum Rules {
 }
 
 /// A page of items.
-pub struct Answer {
+pub struct PageOutput {
     pub items: Vec<Bytes>,
     pub count: usize,
     pub scanned: usize,
@@ -67,78 +61,79 @@ pub struct Answer {
     pub bytes: usize,
     /// Present if there may be more.
     pub last_key: Option<Item>,
-    pub consumed: Option<Consumed>,
-}
-
-pub(super) fn invalid(message: impl Into<String>) -> Error {
-    Error::Invalid(message.into())
+    pub consumed: Option<ConsumedCapacity>,
 }
 
 /// Reads a page of one partition key's items.
-pub async fn query(node: &Guarded, table: &str, forward: bool, mut ask: PageAsk) -> Result<Answer, Error> {
-    admit(node, Verb::Query, table, ask.index.as_deref()).await?;
-    let limits = limits(ask.limit)?;
-    let parsed = parameters::parse(ask.parameters.take(), node)?;
-    check_select(&parsed, (ask.showing, ask.unknown_select.as_deref()), ask.index.is_some())?;
+pub async fn query(
+    caller: &Guarded,
+    table: &str,
+    forward: bool,
+    mut options: PageOptions,
+) -> Result<PageOutput, Error> {
+    admit(caller, Verb::Query, table, options.index.as_deref()).await?;
+    let limits = limits(options.limit)?;
+    let parsed = parameters::parse(options.parameters.take(), caller)?;
+    check_select(&parsed, &options)?;
     if !parsed.has_key_condition() {
         return Err(invalid(
             "Either the KeyConditions or KeyConditionExpression parameter must be specified in the request.",
         ));
     }
-    let target = Target::find_for_index(node, Verb::Query, table, ask.index.as_deref()).await?;
-    let source = Source::of(&target, &ask)?;
-    let (meaning, condition) = source.meaning(parsed)?;
-    let condition = condition.ok_or(Error::Internal)?;
-    source.authorize(node, Some(&condition), &meaning, ask.showing)?;
-    target.check_read(&meaning)?;
-    if ask.rules != Rules::Alternative {
-        source.check_filter(&meaning, ask.rules == Rules::Statement)?;
+    let target = Target::find_for_index(caller, Verb::Query, table, options.index.as_deref()).await?;
+    let source = Source::of(&target, options.index.as_deref(), options.consistent)?;
+    let (expressions, condition) = source.bind(parsed)?;
+    let condition = condition.ok_or_else(|| bug("a query has no key condition"))?;
+    source.authorize(caller, Some(&condition), &expressions, options.selection)?;
+    target.check_read(&expressions)?;
+    if options.rules != Rules::Alternative {
+        source.check_filter(&expressions, options.rules == Rules::Statement)?;
     }
-    let select = select(&source, meaning, ask.showing)?;
+    let select = select(&source, expressions, options.selection)?;
     let mut range = source.query_range(&condition)?;
-    if let Some(start) = &ask.start {
+    if let Some(start) = &options.start {
         let key = source.start_of_query(&condition, start)?;
         range = behind(range, key, !forward);
     }
-    let read = Read { range, reverse: !forward, limits, select, consistent: ask.consistent };
-    let mut page = read_page(node, &source, read).await?;
-    if ask.rules == Rules::Query && source.finds_one_item(&condition) {
-        page.last_key = None; // there is nothing behind it, and it would be rejected as a start
+    let read = Read { range, reverse: !forward, limits, select, consistent: options.consistent };
+    let mut page = read_page(caller, &source, read).await?;
+    if options.rules == Rules::Query && source.finds_one_item(&condition) {
+        page.last_key = None; // there is nothing after it, and it would be rejected as a start
     }
-    answer(&source, table, page, (ask.counting, ask.consistent))
+    page_output(&source, table, page, &options)
 }
 
 /// Reads a page. A global index first gets the chance to follow the last changes of its table.
-async fn read_page(node: &Guarded, source: &Source<'_>, read: Read) -> Result<Page, Error> {
+async fn read_page(caller: &Guarded, source: &Source<'_>, read: Read) -> Result<Page, Error> {
     if let Some(index) = source.global() {
-        node.index_settles(index).await;
+        caller.node().index_settles(index).await;
     }
-    node.read(read).await
+    caller.node().read(read).await
 }
 
-/// Reads a page of a table, or of one of its segments: (segment, total).
+/// Reads a page of a table, or of one of its segments.
 pub async fn scan(
-    node: &Guarded,
+    caller: &Guarded,
     table: &str,
-    segment: (Option<u32>, Option<u32>),
-    mut ask: PageAsk,
-) -> Result<Answer, Error> {
-    admit(node, Verb::Scan, table, ask.index.as_deref()).await?;
-    let limits = limits(ask.limit)?;
-    let parsed = parameters::parse(ask.parameters.take(), node)?;
-    check_select(&parsed, (ask.showing, ask.unknown_select.as_deref()), ask.index.is_some())?;
-    let segment = segment_of(segment)?;
-    let target = Target::find_for_index(node, Verb::Scan, table, ask.index.as_deref()).await?;
-    let source = Source::of(&target, &ask)?;
-    let meaning = parsed.of(target.schema())?;
-    source.authorize(node, None, &meaning, ask.showing)?;
-    target.check_read(&meaning)?;
-    let select = select(&source, meaning, ask.showing)?;
-    let (segment, total) = segment;
+    segment: Option<u32>,
+    total: Option<u32>,
+    mut options: PageOptions,
+) -> Result<PageOutput, Error> {
+    admit(caller, Verb::Scan, table, options.index.as_deref()).await?;
+    let limits = limits(options.limit)?;
+    let parsed = parameters::parse(options.parameters.take(), caller)?;
+    check_select(&parsed, &options)?;
+    let (segment, total) = check_segment(segment, total)?;
+    let target = Target::find_for_index(caller, Verb::Scan, table, options.index.as_deref()).await?;
+    let source = Source::of(&target, options.index.as_deref(), options.consistent)?;
+    let expressions = parsed.bind(target.schema())?;
+    source.authorize(caller, None, &expressions, options.selection)?;
+    target.check_read(&expressions)?;
+    let select = select(&source, expressions, options.selection)?;
     let mut range = source.segment_range(segment, total)?;
-    if let Some(start) = &ask.start {
+    if let Some(start) = &options.start {
         let key = source.start_of_scan(start)?;
-        let (_, hash) = table_and_hash(&key).ok_or(Error::Internal)?;
+        let (_, hash) = table_and_hash(&key).ok_or_else(|| bug("a stored key has no hash"))?;
         if segment_of_hash(hash, total) != segment {
             return Err(invalid(format!(
                 "The provided starting key is invalid: Invalid ExclusiveStartKey. Please use ExclusiveStartKey \
@@ -147,9 +142,9 @@ pub async fn scan(
         }
         range = behind(range, key, false);
     }
-    let read = Read { range, reverse: false, limits, select, consistent: ask.consistent };
-    let page = read_page(node, &source, read).await?;
-    answer(&source, table, page, (ask.counting, ask.consistent))
+    let read = Read { range, reverse: false, limits, select, consistent: options.consistent };
+    let page = read_page(caller, &source, read).await?;
+    page_output(&source, table, page, &options)
 }
 
 fn limits(limit: Option<u32>) -> Result<Limits, Error> {
@@ -163,8 +158,8 @@ fn limits(limit: Option<u32>) -> Result<Limits, Error> {
     Ok(Limits { items_max, bytes_max: PAGE_BYTES_MAX })
 }
 
-fn segment_of(segment: (Option<u32>, Option<u32>)) -> Result<(u32, u32), Error> {
-    match segment {
+fn check_segment(segment: Option<u32>, total: Option<u32>) -> Result<(u32, u32), Error> {
+    match (segment, total) {
         (None, None) => Ok((0, 1)),
         (Some(_), None) => Err(invalid(
             "The TotalSegments parameter is required but was not present in the request when Segment parameter is \
@@ -190,48 +185,50 @@ fn segment_of(segment: (Option<u32>, Option<u32>)) -> Result<(u32, u32), Error> 
 }
 
 /// Checks `Select` against the other parameters. DynamoDB does so before it looks for the table.
-fn check_select(
-    parsed: &Parsed,
-    (showing, unknown): (Showing, Option<&str>),
-    has_index: bool,
-) -> Result<(), Error> {
-    let wrong = |why: String| Err(invalid(format!("1 validation error detected: {why}")));
-    if let Some(word) = unknown {
+fn check_select(parsed: &ParsedParameters, options: &PageOptions) -> Result<(), Error> {
+    let selection = options.selection;
+    let wrong = |message: String| Err(invalid(format!("1 validation error detected: {message}")));
+    if let Some(word) = &options.unknown_select {
         return wrong(format!(
             "Value '{word}' at 'select' failed to satisfy constraint: Member must satisfy enum value set: \
              [SPECIFIC_ATTRIBUTES, COUNT, ALL_ATTRIBUTES, ALL_PROJECTED_ATTRIBUTES]"
         ));
     }
-    let chosen = match showing {
-        Showing::Default | Showing::Specific => None,
-        Showing::All => Some("ALL_ATTRIBUTES"),
-        Showing::AllProjected => Some("ALL_PROJECTED_ATTRIBUTES"),
-        Showing::Count => Some("only the Count"),
+    let chosen = match selection {
+        Selection::Default | Selection::Specific => None,
+        Selection::All => Some("ALL_ATTRIBUTES"),
+        Selection::AllProjected => Some("ALL_PROJECTED_ATTRIBUTES"),
+        Selection::Count => Some("only the Count"),
     };
     match (chosen, parsed.projected_by()) {
         (Some(chosen), Some(projected_by)) => {
             wrong(format!("Cannot specify the {projected_by} when choosing to get {chosen}"))
         }
-        (None, None) if showing == Showing::Specific => wrong(
+        (None, None) if selection == Selection::Specific => wrong(
             "Must specify the AttributesToGet or ProjectionExpression when choosing to get SPECIFIC_ATTRIBUTES"
                 .to_owned(),
         ),
-        _ if showing == Showing::AllProjected && !has_index => {
+        _ if selection == Selection::AllProjected && options.index.is_none() => {
             wrong("ALL_PROJECTED_ATTRIBUTES can be used only when Querying using an IndexName".to_owned())
         }
         _ => Ok(()),
     }
 }
 
-fn select(source: &Source<'_>, meaning: Meaning, showing: Showing) -> Result<Select, Error> {
-    let fetch = source.fetch(&meaning, showing)?;
-    let Meaning { filter, projection, .. } = meaning;
-    Ok(Select { filter, projection, counts_only: showing == Showing::Count, fetch })
+fn select(source: &Source<'_>, expressions: Expressions, selection: Selection) -> Result<Select, Error> {
+    let fetch = source.fetch(&expressions, selection)?;
+    let Expressions { filter, projection, .. } = expressions;
+    Ok(Select { filter, projection, counts_only: selection == Selection::Count, fetch })
 }
 
-fn answer(source: &Source<'_>, table: &str, page: Page, counting: (Counting, bool)) -> Result<Answer, Error> {
+fn page_output(
+    source: &Source<'_>,
+    table: &str,
+    page: Page,
+    options: &PageOptions,
+) -> Result<PageOutput, Error> {
     let last_key = source.last_key(&page)?;
-    let consumed = source.consumed(table, &page, counting);
+    let consumed = source.consumed(table, &page, options.return_capacity, options.consistent);
     let Page { items, count, scanned, bytes, .. } = page;
-    Ok(Answer { items, count, scanned, bytes, last_key, consumed })
+    Ok(PageOutput { items, count, scanned, bytes, last_key, consumed })
 }

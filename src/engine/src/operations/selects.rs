@@ -13,10 +13,12 @@ use watertable_core::{
 };
 
 use super::{
-    items::Target,
-    parameters::{self, Consumed, Parameters},
-    query::{self, PageAsk, Rules},
-    statements::{Answer, Ask, invalid, placeholders},
+    capacity::ConsumedCapacity,
+    invalid,
+    parameters::{self, Parameters},
+    query::{self, PageOptions, Rules},
+    statements::{StatementOutput, StatementRequest, placeholders},
+    target::Target,
 };
 use crate::{
     guard::{Guarded, Verb},
@@ -48,26 +50,32 @@ fn keys_of<'a>(
 }
 
 /// Executes a `SELECT`; `digest` identifies it in its `NextToken`.
-pub(super) async fn read(node: &Guarded, select: Select, ask: &Ask, digest: u64) -> Result<Answer, Error> {
+pub(super) async fn read(
+    caller: &Guarded,
+    select: Select,
+    request: &StatementRequest,
+    digest: u64,
+) -> Result<StatementOutput, Error> {
     let target =
-        Target::find_for_index(node, Verb::Query, &select.source.table, select.source.index.as_deref())
+        Target::find_for_index(caller, Verb::Query, &select.source.table, select.source.index.as_deref())
             .await?;
-    let plan = plan(&select, keys_of(&target, &select.source, ask.consistent)?).map_err(Error::Invalid)?;
-    refuse_overlaps(node, &select.columns)?;
+    let plan =
+        plan(&select, keys_of(&target, &select.source, request.consistent)?).map_err(Error::Invalid)?;
+    check_overlaps(caller, &select.columns)?;
     let (branches, mut bytes) = (&plan.branches, 0);
-    let (mut at, mut start) = match &ask.next {
+    let (mut at, mut start) = match &request.next {
         Some(token) => position(token, digest)?,
         None => (0, None),
     };
-    let mut left = ask.limit.map_or(usize::MAX, |limit| limit as usize);
-    let mut answer = Answer::default();
+    let mut remaining = request.limit.map_or(usize::MAX, |limit| limit as usize);
+    let mut output = StatementOutput::default();
     while at < branches.len() {
-        let page = page(node, &select, (&plan, &branches[at]), start.take(), (ask, left)).await?;
-        left = left.saturating_sub(page.scanned);
+        let page = read_page(caller, &select, &plan, &branches[at], start.take(), request, remaining).await?;
+        remaining = remaining.saturating_sub(page.scanned);
         for item in &page.items {
-            answer.items.push(shown(item, &select.columns)?);
+            output.items.push(project(item, &select.columns)?);
         }
-        add(&mut answer.consumed, page.consumed);
+        add(&mut output.consumed, page.consumed);
         bytes += page.bytes;
         // In an index, several items may have the same key.
         let is_end = |key: &Item| {
@@ -76,44 +84,46 @@ pub(super) async fn read(node: &Guarded, select: Select, ask: &Ask, digest: u64)
         };
         start = page.last_key.clone().filter(|key| !is_end(key));
         at += usize::from(start.is_none());
-        if start.is_some() || ((left == 0 || bytes >= PAGE_BYTES_MAX) && at < branches.len()) {
+        if start.is_some() || ((remaining == 0 || bytes >= PAGE_BYTES_MAX) && at < branches.len()) {
             let start_bytes = start.as_ref().map(codec::encoded);
             let position = format::encode(&(digest, at as u64, start_bytes));
-            answer.next = Some(BASE64.encode(position));
-            answer.last_key = page.last_key;
+            output.next = Some(BASE64.encode(position));
+            output.last_key = page.last_key;
             break;
         }
     }
-    Ok(answer)
+    Ok(output)
 }
 
 /// Refuses columns of which one contains another.
-pub(super) fn refuse_overlaps(node: &Guarded, columns: &[Path]) -> Result<(), Error> {
+pub(super) fn check_overlaps(caller: &Guarded, columns: &[Path]) -> Result<(), Error> {
     let mut text = Text::default();
     let paths = columns.iter().map(|column| text.path(column)).collect::<Vec<_>>().join(", ");
     let given = Parameters { projection: (!paths.is_empty()).then_some(paths), ..placeholders(text) };
-    parameters::parse(given.given(), node).map(drop)
+    parameters::parse(given.given(), caller).map(drop)
 }
 
-/// Where a token continues: the branch, and the key behind which it goes on.
+/// Where a token continues: the branch, and the key after which it resumes.
 fn position(token: &str, digest: u64) -> Result<(usize, Option<Item>), Error> {
     let bytes = BASE64.decode(token).map_err(|_| invalid("Invalid NextToken"))?;
-    let (of, at, start): (u64, u64, Option<Bytes>) =
+    let (token_digest, at, start): (u64, u64, Option<Bytes>) =
         format::decode(&bytes).map_err(|_| invalid("Invalid NextToken"))?;
-    if of != digest {
+    if token_digest != digest {
         return Err(invalid("NextToken does not match request"));
     }
     let start = start.map(|start| codec::decode_item(&start)).transpose();
     Ok((usize::try_from(at).unwrap_or(usize::MAX), start.map_err(|_| invalid("Invalid NextToken"))?))
 }
 
-async fn page(
-    node: &Guarded,
+async fn read_page(
+    caller: &Guarded,
     select: &Select,
-    (plan, branch): (&Plan, &Branch),
+    plan: &Plan,
+    branch: &Branch,
     start: Option<Item>,
-    (ask, left): (&Ask, usize),
-) -> Result<query::Answer, Error> {
+    request: &StatementRequest,
+    remaining: usize,
+) -> Result<query::PageOutput, Error> {
     let mut names = branch.text.names.clone();
     let mut columns: Vec<&str> = select.columns.iter().filter_map(first_name).collect();
     columns.sort_unstable();
@@ -132,23 +142,23 @@ async fn page(
         values: (!branch.text.values.is_empty()).then(|| branch.text.values.clone()),
         ..Parameters::default()
     };
-    let page = PageAsk {
+    let page = PageOptions {
         parameters: parameters.given(),
         index: select.source.index.clone(),
-        limit: (left < usize::MAX).then(|| u32::try_from(left).unwrap_or(u32::MAX)),
+        limit: (remaining < usize::MAX).then(|| u32::try_from(remaining).unwrap_or(u32::MAX)),
         start,
-        consistent: ask.consistent,
-        counting: ask.counting,
+        consistent: request.consistent,
+        return_capacity: request.return_capacity,
         rules: if plan.is_keyed { Rules::Statement } else { Rules::Alternative },
-        ..PageAsk::default()
+        ..PageOptions::default()
     };
     match branch.key {
-        Some(_) => query::query(node, &select.source.table, plan.forward, page).await,
-        None => query::scan(node, &select.source.table, (None, None), page).await,
+        Some(_) => query::query(caller, &select.source.table, plan.forward, page).await,
+        None => query::scan(caller, &select.source.table, None, None, page).await,
     }
 }
 
-fn add(sum: &mut Option<Consumed>, more: Option<Consumed>) {
+fn add(sum: &mut Option<ConsumedCapacity>, more: Option<ConsumedCapacity>) {
     match (sum.as_mut(), more) {
         (Some(sum), Some(more)) => sum.add(more),
         (None, more) => *sum = more,
@@ -161,19 +171,19 @@ fn first_name(Path(steps): &Path) -> Option<&str> {
 }
 
 /// The selected parts of an encoded item: each under the last part of its path.
-pub fn shown(item: &Bytes, columns: &[Path]) -> Result<Bytes, Error> {
+pub fn project(item: &Bytes, columns: &[Path]) -> Result<Bytes, Error> {
     if columns.is_empty() {
         return Ok(item.clone());
     }
-    let mut shown = Builder::default();
+    let mut builder = Builder::default();
     for path in columns {
         let value =
             find(item, path).map_err(|error| Error::internal("a stored item does not decode", &error))?;
         if let Some(value) = value {
-            shown.entry(&path.last_part(), |shown| shown.encoded(value));
+            builder.entry(&path.last_part(), |builder| builder.encoded(value));
         }
     }
-    Ok(shown.into_item()?.bytes().clone())
+    Ok(builder.into_item()?.bytes().clone())
 }
 
 /// The value at a path in an encoded item.

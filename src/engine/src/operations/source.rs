@@ -17,17 +17,30 @@ use watertable_core::{
 };
 
 use super::{
-    items::Target,
-    parameters::{Consumed, Counting, IndexUnits, Meaning, Parsed},
-    query::{PageAsk, Showing, invalid},
-    usage,
+    bug,
+    capacity::{ConsumedCapacity, IndexUnits, ReturnCapacity},
+    invalid,
+    parameters::{Expressions, ParsedParameters},
+    target::{Target, item_access, leading_key},
 };
 use crate::{
     guard::{Guarded, Verb},
     node::Error,
 };
 
-/// See the top of this file.
+/// What a page returns: `Select`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Selection {
+    /// The projected attributes, or all if there is no projection.
+    #[default]
+    Default,
+    All,
+    AllProjected,
+    Specific,
+    Count,
+}
+
+/// A table, or one of its indexes with its name.
 pub(super) enum Source<'a> {
     Table(&'a Target),
     Index(&'a Target, &'a str, &'a TableIndex),
@@ -41,20 +54,20 @@ pub(super) enum Condition {
 
 impl<'a> Source<'a> {
     /// Finds what a request reads.
-    pub fn of(target: &'a Target, ask: &'a PageAsk) -> Result<Self, Error> {
-        let Some(name) = &ask.index else { return Ok(Self::Table(target)) };
+    pub fn of(target: &'a Target, index: Option<&'a str>, consistent: bool) -> Result<Self, Error> {
+        let Some(name) = index else { return Ok(Self::Table(target)) };
         let unknown = || invalid(format!("The table does not have the specified index: {name}"));
         let index = target.table().indexes.get(name).ok_or_else(unknown)?;
         if !index.missing.is_empty() {
             return Err(invalid(format!("Cannot read from backfilling global secondary index: {name}")));
         }
-        if matches!(index.place, Place::Global(_)) && ask.consistent {
+        if matches!(index.place, Place::Global(_)) && consistent {
             return Err(invalid("Consistent reads are not supported on global secondary indexes"));
         }
         Ok(Self::Index(target, name, index))
     }
 
-    /// The table that holds a global index; `None`: this is none.
+    /// The table that holds a global index; `None` for any other source.
     pub fn global(&self) -> Option<TableId> {
         match self {
             Self::Index(_, _, TableIndex { place: Place::Global(table), .. }) => Some(*table),
@@ -73,17 +86,17 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// What the parameters of a query mean here.
-    pub fn meaning(&self, parsed: Parsed) -> Result<(Meaning, Option<Condition>), Error> {
+    /// Checks the parameters of a query against the key of this table or index.
+    pub fn bind(&self, parsed: ParsedParameters) -> Result<(Expressions, Option<Condition>), Error> {
         match self {
             Self::Table(target) => {
-                let mut meaning = parsed.of(target.schema())?;
-                let condition = meaning.key_condition.take().map(Condition::Table);
-                Ok((meaning, condition))
+                let mut expressions = parsed.bind(target.schema())?;
+                let condition = expressions.key_condition.take().map(Condition::Table);
+                Ok((expressions, condition))
             }
             Self::Index(_, _, index) => {
-                let (meaning, condition) = parsed.of_index(&index.schema)?;
-                Ok((meaning, condition.map(Condition::Index)))
+                let (expressions, condition) = parsed.bind_to_index(&index.schema)?;
+                Ok((expressions, condition.map(Condition::Index)))
             }
         }
     }
@@ -91,34 +104,34 @@ impl<'a> Source<'a> {
     /// Authorizes a query with this condition, or a scan.
     pub fn authorize(
         &self,
-        node: &Guarded,
+        caller: &Guarded,
         condition: Option<&Condition>,
-        meaning: &Meaning,
-        showing: Showing,
+        expressions: &Expressions,
+        selection: Selection,
     ) -> Result<(), Error> {
         let (target, index, schema) = match self {
             Self::Table(target) => (target, None, None),
             Self::Index(target, name, index) => (target, Some(*name), Some(&index.schema)),
         };
         let verb = if condition.is_some() { Verb::Query } else { Verb::Scan };
-        node.authorize_items(verb, (&target.table().name, index), &|| {
-            let mut usage = usage::of_expressions(meaning);
+        caller.authorize_items(verb, &target.table().name, index, &|| {
+            let mut usage = item_access(expressions);
             // Each page shows the keys of its last item.
             let of_index = schema.into_iter().flat_map(|schema| schema.partition.iter().chain(&schema.sort));
             usage.attributes.extend(
                 target.schema().names().chain(of_index.map(|key| &key.name)).map(ToString::to_string),
             );
             usage.leading_keys.extend(match condition {
-                Some(Condition::Table(condition)) => Some(usage::leading_key(&condition.partition)),
-                Some(Condition::Index(condition)) => condition.equal.first().map(usage::leading_key),
+                Some(Condition::Table(condition)) => Some(leading_key(&condition.partition)),
+                Some(Condition::Index(condition)) => condition.equal.first().map(leading_key),
                 None => None,
             });
             usage.is_scan = condition.is_none();
-            usage.select = Some(match showing {
-                _ if meaning.projection.is_some() => "SPECIFIC_ATTRIBUTES",
-                Showing::Count => "COUNT",
-                Showing::Default | Showing::AllProjected if index.is_some() => "ALL_PROJECTED_ATTRIBUTES",
-                Showing::Default | Showing::All | Showing::AllProjected | Showing::Specific => {
+            usage.select = Some(match selection {
+                _ if expressions.projection.is_some() => "SPECIFIC_ATTRIBUTES",
+                Selection::Count => "COUNT",
+                Selection::Default | Selection::AllProjected if index.is_some() => "ALL_PROJECTED_ATTRIBUTES",
+                Selection::Default | Selection::All | Selection::AllProjected | Selection::Specific => {
                     "ALL_ATTRIBUTES"
                 }
             });
@@ -127,33 +140,33 @@ impl<'a> Source<'a> {
     }
 
     /// Checks the filter of a query: it reads nothing that the index does not hold, and no key attributes unless it may.
-    pub fn check_filter(&self, meaning: &Meaning, may_read_keys: bool) -> Result<(), Error> {
-        let Some(filter) = &meaning.filter else { return Ok(()) };
+    pub fn check_filter(&self, expressions: &Expressions, may_read_keys: bool) -> Result<(), Error> {
+        let Some(filter) = &expressions.filter else { return Ok(()) };
         let (name, schema) = match self {
             Self::Table(_) if may_read_keys => return Ok(()),
             Self::Table(target) => return Ok(filter.check_filter(target.schema())?),
             Self::Index(_, name, index) => (name, &index.schema),
         };
-        for keys in pairs(schema).filter(|_| !may_read_keys) {
+        for keys in key_schemas(schema).filter(|_| !may_read_keys) {
             filter.check_filter(&keys)?;
         }
         // A statement lists each once.
-        let Some(unheld) = unheld(filter.paths(), schema, may_read_keys) else { return Ok(()) };
+        let Some(unprojected) = unprojected(filter.paths(), schema, may_read_keys) else { return Ok(()) };
         Err(invalid(format!(
             "One or more parameter values were invalid: Secondary index {name} does not project one or more filter \
-             attributes: [{unheld}]"
+             attributes: [{unprojected}]"
         )))
     }
 
     /// Whether entries have to be completed with attributes of their items, and how. Errors: a global index does not have
-    /// what is asked for.
-    pub fn fetch(&self, meaning: &Meaning, showing: Showing) -> Result<Option<Fetch>, Error> {
+    /// the requested attributes.
+    pub fn fetch(&self, expressions: &Expressions, selection: Selection) -> Result<Option<Fetch>, Error> {
         let Self::Index(target, name, TableIndex { place, schema, .. }) = self else { return Ok(None) };
-        let paths = meaning.projection.iter().flat_map(|projection| &projection.paths);
-        let unheld = unheld(paths, schema, false);
-        let wants_all = showing == Showing::All && schema.projected != Projected::All;
+        let paths = expressions.projection.iter().flat_map(|projection| &projection.paths);
+        let unprojected = unprojected(paths, schema, false);
+        let wants_all = selection == Selection::All && schema.projected != Projected::All;
         match place {
-            _ if unheld.is_none() && !wants_all => Ok(None),
+            _ if unprojected.is_none() && !wants_all => Ok(None),
             Place::Local(_) => Ok(Some(Fetch { table: target.id(), schema: schema.clone() })),
             Place::Global(_) if wants_all => Err(invalid(format!(
                 "One or more parameter values were invalid: Select type ALL_ATTRIBUTES is not supported for global secondary \
@@ -161,7 +174,7 @@ impl<'a> Source<'a> {
             ))),
             Place::Global(_) => Err(invalid(format!(
                 "One or more parameter values were invalid: Global secondary index {name} does not project [{}]",
-                unheld.unwrap_or_default()
+                unprojected.unwrap_or_default()
             ))),
         }
     }
@@ -176,13 +189,13 @@ impl<'a> Source<'a> {
                 let equal: Vec<_> = equal.iter().collect();
                 Ok(index_range(self.place(), &index.schema, &equal, last.as_ref())?)
             }
-            _ => Err(Error::Internal),
+            _ => Err(bug("a key condition does not match its source")),
         }
     }
 
     /// The stored keys that a segment of a scan reads.
     pub fn segment_range(&self, segment: u32, total: u32) -> Result<KeyRange, Error> {
-        segment_range(self.place(), segment, total).ok_or(Error::Internal)
+        segment_range(self.place(), segment, total).ok_or_else(|| bug("a segment is out of range"))
     }
 
     /// The stored key after which a scan starts.
@@ -223,17 +236,17 @@ impl<'a> Source<'a> {
                 check_start(target.schema(), condition, start)?;
                 Ok(key)
             }
-            (Self::Index(_, _, index), Condition::Index(asked)) => {
+            (Self::Index(_, _, index), Condition::Index(keys)) => {
                 let key = self.start_key(start)?;
                 if !self.query_range(condition)?.contains(&key) {
-                    let partition: Vec<_> = asked.equal.iter().take(index.schema.partition.len()).collect();
+                    let partition: Vec<_> = keys.equal.iter().take(index.schema.partition.len()).collect();
                     let whole = index_range(self.place(), &index.schema, &partition, None)?;
                     let fault = if whole.contains(&key) { StartFault::Sort } else { StartFault::Partition };
                     return Err(fault.into());
                 }
                 Ok(key)
             }
-            _ => Err(Error::Internal),
+            _ => Err(bug("a key condition does not match its source")),
         }
     }
 
@@ -262,15 +275,20 @@ impl<'a> Source<'a> {
         &self,
         table: &str,
         page: &Page,
-        (counting, consistent): (Counting, bool),
-    ) -> Option<Consumed> {
+        return_capacity: ReturnCapacity,
+        consistent: bool,
+    ) -> Option<ConsumedCapacity> {
         let units = read_units(page.bytes, consistent);
         match self {
-            Self::Table(_) => counting.told(table, units, Vec::new()),
+            Self::Table(_) => return_capacity.report(table, units, Vec::new()),
             Self::Index(_, name, index) => {
                 let is_local = matches!(index.place, Place::Local(_));
                 let own = if consistent { page.fetched.doubled() } else { page.fetched };
-                counting.told(table, own, vec![IndexUnits { index: (*name).to_owned(), is_local, units }])
+                return_capacity.report(
+                    table,
+                    own,
+                    vec![IndexUnits { index: (*name).to_owned(), is_local, units }],
+                )
             }
         }
     }
@@ -278,7 +296,7 @@ impl<'a> Source<'a> {
 
 /// Lists the attributes that an index does not hold, once for each path unless `are_distinct`. Names longer than any key's
 /// are always listed once: a placeholder may repeat 64 KB a thousand times.
-fn unheld<'a>(
+fn unprojected<'a>(
     paths: impl IntoIterator<Item = &'a Path>,
     schema: &IndexSchema,
     are_distinct: bool,
@@ -289,8 +307,8 @@ fn unheld<'a>(
     Some(names.collect::<Vec<_>>().join(", ")).filter(|names| !names.is_empty())
 }
 
-/// The key attributes of an index, in pairs, as the check of filters takes them.
-fn pairs(schema: &IndexSchema) -> impl Iterator<Item = KeySchema> + '_ {
+/// Each key attribute of an index as a schema of its own, which the check of filters needs.
+fn key_schemas(schema: &IndexSchema) -> impl Iterator<Item = KeySchema> + '_ {
     let keys: Vec<&KeyAttribute> = schema.partition.iter().chain(&schema.sort).collect();
     keys.into_iter().map(|key| KeySchema { partition: key.clone(), sort: None })
 }

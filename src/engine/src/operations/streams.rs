@@ -4,12 +4,12 @@ use std::{ops::Range, time::Duration};
 
 use tokio::time::Instant;
 use watertable_core::{
-    catalog::{Command, StreamStatus},
+    catalog::Command,
     model::{Item, TableName, codec::decode_item},
     stream::{Cursor, Position, Record, SequenceNumber, ShardId, Start, StreamArn, Token},
 };
 
-use super::tables;
+use super::{invalid, tables};
 use crate::{
     guard::Guarded,
     node::{Error, RecordsPage, ShardView, StreamView},
@@ -21,7 +21,7 @@ const LIST_MAX: usize = 100;
 const RECORDS_MAX: usize = 1000;
 
 /// A search for the records of an item returns what it has after this time, or with this many bytes.
-const SEARCH_TIME_MAX: Duration = Duration::from_millis(500);
+const SEARCH_TIMEOUT: Duration = Duration::from_millis(500);
 const SEARCH_BYTES_MAX: usize = 256 * 1024;
 
 /// Where a client wants to start in a shard.
@@ -36,35 +36,36 @@ pub enum Ask<'a> {
 fn page_size(limit: u32, what: &str, max: usize) -> Result<usize, Error> {
     let limit = limit as usize;
     if limit > max {
-        return Err(Error::Invalid(format!("{what} must be between 1 and {max}, not {limit}")));
+        return Err(invalid(format!("{what} must be between 1 and {max}, not {limit}")));
     }
     Ok(if limit == 0 { max } else { limit })
 }
 
 /// Parses a stream ARN. Errors: `Invalid`.
 fn arn(text: &str) -> Result<StreamArn, Error> {
-    StreamArn::parse(text).ok_or_else(|| Error::Invalid(format!("Invalid StreamArn: {text}")))
+    StreamArn::parse(text).ok_or_else(|| invalid(format!("Invalid StreamArn: {text}")))
 }
 
 /// Parses the ARN of a stream on which the caller may do the operation.
-pub fn authorized(node: &Guarded, text: &str) -> Result<StreamArn, Error> {
+pub fn authorized(caller: &Guarded, text: &str) -> Result<StreamArn, Error> {
     let arn = arn(text)?;
-    node.authorize_stream(&arn)?;
+    caller.authorize_stream(&arn)?;
     Ok(arn)
 }
 
 /// The newest stream of a table whose records the caller may read.
-pub async fn latest(node: &Guarded, table: &str) -> Result<StreamArn, Error> {
+pub async fn latest(caller: &Guarded, table: &str) -> Result<StreamArn, Error> {
     let table = TableName::parse(table)?;
-    let found = tables::look_up(node, &table).await;
-    let stream_ms = node.authorize_records(&table).and(found)?.latest_stream().map(|stream| stream.stream_ms);
+    let found = tables::look_up(caller, &table).await;
+    let stream_ms =
+        caller.authorize_records(&table).and(found)?.latest_stream().map(|stream| stream.stream_ms);
     let none = || Error::NotFound(format!("Requested resource not found: Table {table} has no stream"));
     Ok(StreamArn { stream_ms: stream_ms.ok_or_else(none)?, table })
 }
 
 /// A page of streams, and the last of them if there are more.
 pub async fn list(
-    node: &Guarded,
+    caller: &Guarded,
     table: &str,
     limit: u32,
     start: Option<&str>,
@@ -72,8 +73,8 @@ pub async fn list(
     let limit = page_size(limit, "limit", LIST_MAX)?;
     let table = if table.is_empty() { None } else { Some(TableName::parse(table)?) };
     let start = start.map(arn).transpose()?.map(|start| start.to_string());
-    node.settled().await?;
-    let mut arns = node.streams(table.as_ref());
+    caller.node().settled().await?;
+    let mut arns = caller.node().streams(table.as_ref());
     arns.retain(|arn| start.as_ref().is_none_or(|start| arn.to_string() > *start));
     let more = arns.len() > limit;
     arns.truncate(limit);
@@ -84,14 +85,14 @@ pub async fn list(
 /// A stream with a page of its shards, and the last of them if there are more. `parent`: only the children of this
 /// shard.
 pub async fn describe(
-    node: &Guarded,
+    caller: &Guarded,
     stream_arn: &str,
     limit: u32,
     start: Option<&str>,
     parent: Option<&str>,
 ) -> Result<(StreamView, Option<ShardId>), Error> {
     let limit = page_size(limit, "limit", LIST_MAX)?;
-    let mut stream = node.stream(&authorized(node, stream_arn)?).await?;
+    let mut stream = caller.node().stream(&authorized(caller, stream_arn)?).await?;
     if let Some(parent) = parent {
         let is_child = |shard: &ShardView| shard.parent.is_some_and(|known| known.to_string() == parent);
         stream.shards.retain(is_child);
@@ -104,117 +105,144 @@ pub async fn describe(
 }
 
 /// Discards the records of a stream. Errors: `Invalid` if the stream is on.
-pub async fn discard(node: &Guarded, stream_arn: &str) -> Result<(), Error> {
-    let arn = authorized(node, stream_arn)?;
-    let status = node.stream(&arn).await?.status;
-    if matches!(status, StreamStatus::Enabling | StreamStatus::Enabled) {
-        return Err(Error::Invalid(format!(
-            "Stream {arn} is on: turn it off before its records are discarded"
-        )));
+pub async fn discard(caller: &Guarded, stream_arn: &str) -> Result<(), Error> {
+    let arn = authorized(caller, stream_arn)?;
+    let status = caller.node().stream(&arn).await?.status;
+    if tables::is_on(status) {
+        return Err(invalid(format!("Stream {arn} is on: turn it off before its records are discarded")));
     }
-    node.command(Command::DiscardStream { name: arn.table, stream_ms: arn.stream_ms }).await.map(drop)
+    caller
+        .node()
+        .command(Command::DiscardStream { name: arn.table, stream_ms: arn.stream_ms })
+        .await
+        .map(drop)
 }
 
 /// Creates an iterator for a shard.
-pub async fn iterator(node: &Guarded, stream_arn: &str, shard: &str, ask: Ask<'_>) -> Result<String, Error> {
-    let stream = authorized(node, stream_arn)?;
+pub async fn iterator(
+    caller: &Guarded,
+    stream_arn: &str,
+    shard: &str,
+    from: Ask<'_>,
+) -> Result<String, Error> {
+    let stream = authorized(caller, stream_arn)?;
     let shard = shard_id(shard)?;
-    let start = start(node, &stream, shard, ask).await?;
-    let position = match node.locate(&stream, shard, start).await? {
+    let start = start(caller, &stream, shard, from).await?;
+    let position = match caller.node().locate(&stream, shard, start).await? {
         None => Position::TrimHorizon,
         Some(cursor) => Position::At(cursor),
     };
-    let token = Token { stream, shard, position, issued_ms: node.now_ms(), nonce: node.random() };
-    Ok(token.seal(&node.catalog().secret))
+    let token = Token { stream, shard, position, issued_ms: caller.now_ms(), nonce: caller.node().random() };
+    Ok(token.seal(&caller.node().catalog().secret))
 }
 
 fn shard_id(text: &str) -> Result<ShardId, Error> {
     if !(28..=65).contains(&text.len()) {
-        return Err(Error::Invalid(format!("Invalid ShardId: {text}: it must have 28 to 65 characters")));
+        return Err(invalid(format!("Invalid ShardId: {text}: it must have 28 to 65 characters")));
     }
     let missing = || Error::NotFound("Requested resource not found: Shard does not exist".to_owned());
     ShardId::parse(text).ok_or_else(missing)
 }
 
 /// Checks a client's start. Errors: `Invalid` if it is in the future or outside the shard.
-async fn start(node: &Guarded, stream: &StreamArn, shard: ShardId, ask: Ask<'_>) -> Result<Start, Error> {
-    Ok(match ask {
+async fn start(caller: &Guarded, stream: &StreamArn, shard: ShardId, from: Ask<'_>) -> Result<Start, Error> {
+    Ok(match from {
         Ask::TrimHorizon => Start::TrimHorizon,
         Ask::Latest => Start::Latest,
-        Ask::At(text) => Start::At(cursor(node, stream, shard, text).await?),
-        Ask::After(text) => Start::After(cursor(node, stream, shard, text).await?),
-        Ask::Timestamp(ms) if ms > node.now_ms() => {
-            return Err(Error::Invalid("Timestamp must not be in the future".to_owned()));
+        Ask::At(text) => Start::At(cursor(caller, stream, shard, text).await?),
+        Ask::After(text) => Start::After(cursor(caller, stream, shard, text).await?),
+        Ask::Timestamp(ms) if ms > caller.now_ms() => {
+            return Err(invalid("Timestamp must not be in the future"));
         }
         Ask::Timestamp(ms) => Start::Timestamp(ms),
     })
 }
 
 /// The cursor of a sequence number, which must lie in the shard.
-async fn cursor(node: &Guarded, stream: &StreamArn, shard: ShardId, text: &str) -> Result<Cursor, Error> {
+async fn cursor(caller: &Guarded, stream: &StreamArn, shard: ShardId, text: &str) -> Result<Cursor, Error> {
     let number = SequenceNumber::parse(text);
-    let number = number.ok_or_else(|| Error::Invalid(format!("Invalid SequenceNumber: {text}")))?;
-    let view = node.stream(stream).await?.shards.into_iter().find(|view| view.id == shard);
+    let number = number.ok_or_else(|| invalid(format!("Invalid SequenceNumber: {text}")))?;
+    let view = caller.node().stream(stream).await?.shards.into_iter().find(|view| view.id == shard);
     let inside = view.is_none_or(|view| {
         number.generation == view.starting.generation && view.ending.is_none_or(|ending| number <= ending)
     });
     if inside {
         Ok(Cursor::at(number))
     } else {
-        Err(Error::Invalid(format!("Invalid SequenceNumber: {text} lies outside the shard")))
+        Err(invalid(format!("Invalid SequenceNumber: {text} lies outside the shard")))
     }
 }
 
 /// A page of records, and the iterator for the next page; `None` at the end of the shard.
 pub async fn records(
-    node: &Guarded,
+    caller: &Guarded,
     iterator: &str,
     limit: u32,
 ) -> Result<(RecordsPage, Option<String>), Error> {
     let limit = page_size(limit, "limit", RECORDS_MAX)?;
-    node.settled().await?;
-    let secret = node.catalog().secret;
-    let token = Token::open(iterator, &secret, node.now_ms())?;
-    node.authorize_stream(&token.stream)?;
+    caller.node().settled().await?;
+    let secret = caller.node().catalog().secret;
+    let token = Token::open(iterator, &secret, caller.now_ms())?;
+    caller.authorize_stream(&token.stream)?;
     let cursor = match token.position {
         Position::TrimHorizon => None,
         Position::At(cursor) => Some(cursor),
     };
-    let page = node.records(&token.stream, token.shard, cursor, limit, 0).await?;
+    let page = caller.node().records(&token.stream, token.shard, cursor, limit, 0).await?;
     let next = page.next.map(|cursor| {
         let position = Position::At(cursor);
-        Token { position, issued_ms: node.now_ms(), nonce: node.random(), ..token }.seal(&secret)
+        Token { position, issued_ms: caller.now_ms(), nonce: caller.node().random(), ..token }.seal(&secret)
     });
     Ok((page, next))
 }
 
-/// Where a subscription to a shard starts; `None`: at the trim horizon.
-pub async fn subscribe_at(
-    node: &Guarded,
+/// A stream on which the caller may do the operation, with all its shards.
+pub async fn view(caller: &Guarded, stream: &StreamArn) -> Result<StreamView, Error> {
+    let view = caller.node().stream(stream).await;
+    caller.authorize_stream(stream).and(view)
+}
+
+/// Reads a shard for a subscription, waiting up to `wait_ms` for records. Authorizes after the wait, during which the caller
+/// may have lost the right.
+pub async fn poll(
+    caller: &Guarded,
     stream: &StreamArn,
     shard: ShardId,
-    ask: Ask<'_>,
+    cursor: Option<Cursor>,
+    limit: usize,
+    wait_ms: u64,
+) -> Result<RecordsPage, Error> {
+    let page = caller.node().records(stream, shard, cursor, limit, wait_ms).await;
+    caller.authorize_stream(stream).and(page)
+}
+
+/// Where a subscription to a shard starts; `None`: at the trim horizon.
+pub async fn subscribe_at(
+    caller: &Guarded,
+    stream: &StreamArn,
+    shard: ShardId,
+    from: Ask<'_>,
 ) -> Result<Option<Cursor>, Error> {
-    let start = start(node, stream, shard, ask).await?;
-    node.locate(stream, shard, start).await
+    let start = start(caller, stream, shard, from).await?;
+    caller.node().locate(stream, shard, start).await
 }
 
 /// The records of one item within a time, ms since 1970, after a sequence number. If the search is not finished, also
 /// returns how far it has come.
 pub async fn changes_of_item(
-    node: &Guarded,
+    caller: &Guarded,
     stream_arn: &str,
     key: &Item,
     time_ms: Range<u64>,
     after: Option<&str>,
 ) -> Result<(Vec<Record>, Option<SequenceNumber>), Error> {
-    let (stream, began) = (authorized(node, stream_arn)?, Instant::now());
-    let shard = node.shard_of(&stream, key).await?;
-    let ask = after.map_or(Ask::Timestamp(time_ms.start), Ask::After);
-    let mut cursor = subscribe_at(node, &stream, shard, ask).await?;
+    let (stream, started) = (authorized(caller, stream_arn)?, Instant::now());
+    let shard = caller.node().shard_of(&stream, key).await?;
+    let from = after.map_or(Ask::Timestamp(time_ms.start), Ask::After);
+    let mut cursor = subscribe_at(caller, &stream, shard, from).await?;
     let (mut found, mut bytes) = (Vec::new(), 0);
     loop {
-        let page = node.records(&stream, shard, cursor, RECORDS_MAX, 0).await?;
+        let page = caller.node().records(&stream, shard, cursor, RECORDS_MAX, 0).await?;
         let last = page.records.last().map(|record| record.sequence_number);
         for record in page.records {
             if record.created_ms >= time_ms.end {
@@ -228,7 +256,7 @@ pub async fn changes_of_item(
         if last.is_none() || page.next.is_none() {
             return Ok((found, None));
         }
-        if bytes >= SEARCH_BYTES_MAX || began.elapsed() >= SEARCH_TIME_MAX {
+        if bytes >= SEARCH_BYTES_MAX || started.elapsed() >= SEARCH_TIMEOUT {
             return Ok((found, last));
         }
         cursor = page.next;

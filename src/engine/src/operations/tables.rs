@@ -11,6 +11,7 @@ use watertable_core::{
     },
     model::{
         AttributeName, KeySchema, StreamViewType, TableName, format,
+        id::NodeId,
         limits::{KEY_NAME_BYTES_MAX, RETENTION_MS},
     },
     partition::{Place, Size},
@@ -18,19 +19,16 @@ use watertable_core::{
 };
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::triggers::lag_ms;
-use crate::{
-    guard::Guarded,
-    node::{Error, Node},
-};
+use super::{invalid, triggers::lag_ms};
+use crate::{guard::Guarded, node::Error};
 
 const PARTITIONS_MAX: u32 = 256;
 const RETENTION_MS_MIN: u64 = 1000;
-/// How long to wait for a change of a table to complete before answering. Programs check the table right after the
-/// answer; if it is not ready then, the SDKs' waiters sleep for 20 seconds.
-const CHANGE_PATIENCE: Duration = Duration::from_secs(4);
+/// How long to wait for a change of a table to complete before responding. Programs check the table right after the
+/// response; if it is not ready then, the SDKs' waiters sleep for 20 seconds.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long the lookup of a table waits for the catalog's leader.
-const LEADER_PATIENCE: Duration = Duration::from_millis(300);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(300);
 /// Most names in a page of table names.
 const NAMES_MAX: usize = 100;
 
@@ -46,39 +44,38 @@ pub struct NewTable {
 }
 
 /// Creates a table.
-pub async fn create(node: &Guarded, table: NewTable) -> Result<Table, Error> {
+pub async fn create(caller: &Guarded, table: NewTable) -> Result<Table, Error> {
     let name = TableName::parse(&table.name)?;
-    node.authorize_table(&name)?;
+    caller.authorize_table(&name)?;
     if !table.options.tags.is_empty() {
-        node.authorize_action("dynamodb:TagResource", &name)?;
+        caller.authorize_action("dynamodb:TagResource", &name)?;
     }
     if !table.options.policies.is_empty() {
-        node.authorize_action("dynamodb:PutResourcePolicy", &name)?;
+        caller.authorize_action("dynamodb:PutResourcePolicy", &name)?;
     }
     let key_schema = table.key_schema;
     for key in [Some(&key_schema.partition), key_schema.sort.as_ref()].into_iter().flatten() {
         check_key_name(key.name.as_str())?;
     }
     if key_schema.sort.as_ref().is_some_and(|sort| sort.name == key_schema.partition.name) {
-        return Err(Error::Invalid(
-            "Both the Hash Key and the Range Key element in the KeySchema have the same name".to_owned(),
+        return Err(invalid(
+            "Both the Hash Key and the Range Key element in the KeySchema have the same name",
         ));
     }
-    let partitions = if table.partitions == 0 { node.partitions_default() } else { table.partitions };
+    let partitions =
+        if table.partitions == 0 { caller.node().partitions_default() } else { table.partitions };
     if partitions > PARTITIONS_MAX {
-        return Err(Error::Invalid(format!(
-            "partitions must be between 1 and {PARTITIONS_MAX}, not {partitions}"
-        )));
+        return Err(invalid(format!("partitions must be between 1 and {PARTITIONS_MAX}, not {partitions}")));
     }
     let retention_ms = if table.retention_ms == 0 { RETENTION_MS } else { table.retention_ms };
     if !(RETENTION_MS_MIN..=RETENTION_MS).contains(&retention_ms) {
-        return Err(Error::Invalid(format!(
+        return Err(invalid(format!(
             "streams are kept for 1 s to 24 h (retention_ms from {RETENTION_MS_MIN} to {RETENTION_MS}), not {retention_ms} ms"
         )));
     }
     let mut options = table.options;
     if options.billing == Billing::OnDemand {
-        options.on_demand_ms = Some(node.now_ms());
+        options.on_demand_ms = Some(caller.now_ms());
     }
     let command = Command::CreateTable {
         name: name.clone(),
@@ -87,24 +84,29 @@ pub async fn create(node: &Guarded, table: NewTable) -> Result<Table, Error> {
         stream: table.stream,
         retention_ms,
         options,
-        now_ms: node.now_ms(),
+        now_ms: caller.now_ms(),
     };
     let command = if table.indexes.is_empty() {
         command
     } else {
-        refuse_indexes(node)?;
+        require_index_format(caller)?;
         Command::Index(IndexCommand::CreateTable { table: Box::new(command), indexes: table.indexes })
     };
-    let outcome = node.command(command.clone()).await?;
-    match changed(node, &name).await {
+    let outcome = caller.node().command(command.clone()).await?;
+    match wait_until_active(caller, &name).await {
         Ok(table) if !matches!(outcome, Outcome::Table(id) if id != table.id) => Ok(table),
-        Ok(_) | Err(_) => as_created(node, &name, command, outcome),
+        Ok(_) | Err(_) => as_created(caller, &name, command, outcome),
     }
 }
 
 /// A table as its command has made it, for when it cannot be looked up: another client may have deleted it at once.
-fn as_created(node: &Node, name: &TableName, command: Command, outcome: Outcome) -> Result<Table, Error> {
-    let mut catalog = (*node.catalog()).clone();
+fn as_created(
+    caller: &Guarded,
+    name: &TableName,
+    command: Command,
+    outcome: Outcome,
+) -> Result<Table, Error> {
+    let mut catalog = (*caller.node().catalog()).clone();
     let id = if let Outcome::Table(id) = outcome { Some(id) } else { None };
     if let Some(table) = id.and_then(|id| catalog.tables.get(&id)).filter(|table| table.deleted_ms.is_none())
     {
@@ -121,18 +123,17 @@ pub(super) fn check_key_name(name: &str) -> Result<(), Error> {
     if name.len() <= KEY_NAME_BYTES_MAX {
         return Ok(());
     }
-    Err(Error::Invalid(format!(
+    Err(invalid(format!(
         "One or more parameter values were invalid: the name of a key attribute is longer than {KEY_NAME_BYTES_MAX} bytes"
     )))
 }
 
 /// Errors: some node of the cluster is too old to know indexes and time to live.
-fn refuse_indexes(node: &Guarded) -> Result<(), Error> {
-    if node.catalog().format >= format::INDEXES {
+fn require_index_format(caller: &Guarded) -> Result<(), Error> {
+    if caller.supports(format::INDEXES) {
         return Ok(());
     }
-    let why = "this needs a newer version of Watertable on all nodes of the cluster";
-    Err(Error::Invalid(why.to_owned()))
+    Err(invalid("this needs a newer version of Watertable on all nodes of the cluster"))
 }
 
 /// A global index that is created or deleted.
@@ -152,7 +153,7 @@ pub struct IndexChanges {
 }
 
 impl IndexChanges {
-    pub fn are_none(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.change.is_none() && self.throughput.is_empty() && self.capacity.is_empty()
     }
 }
@@ -165,16 +166,20 @@ impl From<IndexChange> for IndexChanges {
 
 /// Changes the global indexes of a table.
 pub async fn change_indexes(
-    node: &Guarded,
+    caller: &Guarded,
     table: TableName,
     changes: IndexChanges,
     options: OptionsChange,
 ) -> Result<Table, Error> {
-    node.authorize_table(&table)?;
-    refuse_indexes(node)?;
+    caller.authorize_table(&table)?;
+    require_index_format(caller)?;
     let mut commands = Vec::new();
     if options != OptionsChange::default() {
-        commands.push(Command::UpdateOptions { name: table.clone(), change: options, now_ms: node.now_ms() });
+        commands.push(Command::UpdateOptions {
+            name: table.clone(),
+            change: options,
+            now_ms: caller.now_ms(),
+        });
     }
     let IndexChanges { change, throughput, capacity } = changes;
     if !throughput.is_empty() || !capacity.is_empty() {
@@ -187,50 +192,49 @@ pub async fn change_indexes(
     }));
     if commands.len() > 1 {
         // All are tried on a copy first: if one is refused, none is made.
-        let mut tried = (*node.catalog()).clone();
+        let mut trial = (*caller.node().catalog()).clone();
         for command in &commands {
-            if let Outcome::Refused(refusal) = tried.apply(command.clone()) {
+            if let Outcome::Refused(refusal) = trial.apply(command.clone()) {
                 return Err(refusal.into());
             }
         }
     }
     for command in commands {
-        node.command(command).await?;
+        caller.node().command(command).await?;
     }
-    look_up(node, &table).await
+    look_up(caller, &table).await
 }
 
-/// Makes the items of a table expire, or no longer. `attribute`: has the time at which an item expires, seconds since 1970.
+/// Turns time to live on or off. `attribute`: holds the time at which an item expires, seconds since 1970.
 pub async fn expire(
-    node: &Guarded,
+    caller: &Guarded,
     name: &str,
     attribute: AttributeName,
     enabled: bool,
 ) -> Result<Table, Error> {
-    let table = authorized(node, name)?;
-    node.authorize_action("dynamodb:UpdateTimeToLive", &table)?;
-    refuse_indexes(node)?;
+    let table = authorized(caller, name)?;
+    caller.authorize_action("dynamodb:UpdateTimeToLive", &table)?;
+    require_index_format(caller)?;
     if attribute.as_str().len() > KEY_NAME_BYTES_MAX {
-        return Err(Error::Invalid(format!(
+        return Err(invalid(format!(
             "the name of a time to live attribute has at most {KEY_NAME_BYTES_MAX} bytes"
         )));
     }
     let command = IndexCommand::Expire { table: table.clone(), attribute, enabled };
-    node.command(Command::Index(command)).await?;
-    look_up(node, &table).await
+    caller.node().command(Command::Index(command)).await?;
+    look_up(caller, &table).await
 }
 
 /// The sizes of a table's indexes, by name; may be slightly out of date.
-pub async fn index_sizes(node: &Node, table: &Table) -> Result<BTreeMap<String, Size>, Error> {
-    let (catalog, local) = (node.catalog(), node.local_index_sizes(table).await?);
+pub async fn index_sizes(caller: &Guarded, table: &Table) -> Result<BTreeMap<String, Size>, Error> {
+    let (catalog, local) = (caller.node().catalog(), caller.node().local_index_sizes(table).await?);
     let mut sizes = BTreeMap::new();
     for (name, index) in &table.indexes {
         let size = match index.place {
             Place::Local(number) => local.get(&number).copied().unwrap_or_default(),
             Place::Global(id) => {
                 let Some(place) = catalog.tables.get(&id) else { continue };
-                let (items, bytes) = node.count(place).await?;
-                Size { items, bytes }
+                size(caller, place).await?
             }
         };
         sizes.insert(name.clone(), size);
@@ -238,57 +242,55 @@ pub async fn index_sizes(node: &Node, table: &Table) -> Result<BTreeMap<String, 
     Ok(sizes)
 }
 
-/// Waits until the table is active, at most `CHANGE_PATIENCE`, and returns it.
-async fn changed(node: &Guarded, name: &TableName) -> Result<Table, Error> {
+/// Waits until the table is active, at most `CHANGE_TIMEOUT`, and returns it.
+async fn wait_until_active(caller: &Guarded, name: &TableName) -> Result<Table, Error> {
     let is_done = |table: Option<TableStatus>| matches!(table, Some(TableStatus::Active) | None);
-    node.wait_for(CHANGE_PATIENCE, |catalog| is_done(catalog.table(name).map(|table| catalog.status(table))))
+    caller
+        .node()
+        .wait_for(CHANGE_TIMEOUT, |catalog| is_done(catalog.table(name).map(|table| catalog.status(table))))
         .await;
-    look_up(node, name).await
+    look_up(caller, name).await
 }
 
 /// Turns a stream on or off.
 pub async fn update_stream(
-    node: &Guarded,
+    caller: &Guarded,
     name: &str,
     stream: Option<StreamViewType>,
 ) -> Result<Table, Error> {
-    let name = authorized(node, name)?;
-    let command = Command::UpdateStream { name: name.clone(), stream, now_ms: node.now_ms() };
-    node.command(command).await?;
-    changed(node, &name).await
+    let name = authorized(caller, name)?;
+    let command = Command::UpdateStream { name: name.clone(), stream, now_ms: caller.now_ms() };
+    caller.node().command(command).await?;
+    wait_until_active(caller, &name).await
 }
 
 /// Changes the options of a table.
-pub async fn update_options(node: &Guarded, name: &str, change: OptionsChange) -> Result<Table, Error> {
-    let name = authorized(node, name)?;
-    node.command(Command::UpdateOptions { name: name.clone(), change, now_ms: node.now_ms() }).await?;
-    look_up(node, &name).await
+pub async fn update_options(caller: &Guarded, name: &str, change: OptionsChange) -> Result<Table, Error> {
+    let name = authorized(caller, name)?;
+    caller
+        .node()
+        .command(Command::UpdateOptions { name: name.clone(), change, now_ms: caller.now_ms() })
+        .await?;
+    look_up(caller, &name).await
 }
 
 /// Adds tags to a table, or removes some.
 pub async fn tag(
-    node: &Guarded,
+    caller: &Guarded,
     name: TableName,
     set: BTreeMap<String, String>,
     remove: Vec<String>,
 ) -> Result<(), Error> {
-    node.authorize_table(&name)?;
-    node.command(Command::Tag { name, set, remove }).await.map(|_| ())
+    caller.authorize_table(&name)?;
+    caller.node().command(Command::Tag { name, set, remove }).await.map(|_| ())
 }
 
 /// Deletes a table. Returns it as it was before.
-pub async fn delete(node: &Guarded, name: &str) -> Result<Table, Error> {
-    let name = authorized(node, name)?;
-    let table = find(node, &name).await?;
-    match node.command(Command::DeleteTable { name, now_ms: node.now_ms() }).await? {
-        Outcome::Refused(refusal) => Err(refusal.into()),
-        Outcome::Table(_)
-        | Outcome::Done
-        | Outcome::Node(_)
-        | Outcome::Trigger(_)
-        | Outcome::Claimed(_)
-        | Outcome::Joined { .. } => Ok(table),
-    }
+pub async fn delete(caller: &Guarded, name: &str) -> Result<Table, Error> {
+    let name = authorized(caller, name)?;
+    let table = find(caller, &name).await?;
+    let outcome = caller.node().command(Command::DeleteTable { name, now_ms: caller.now_ms() }).await?;
+    if let Outcome::Refused(refusal) = outcome { Err(refusal.into()) } else { Ok(table) }
 }
 
 /// Parses the name of a table, or its ARN.
@@ -297,8 +299,8 @@ pub fn name(text: &str) -> Result<TableName, Error> {
 }
 
 /// A table's id as a UUID: the same on every node.
-pub fn uuid(node: &Node, table: &Table) -> String {
-    let hash = xxh3_128(format!("{} {}", node.cluster_id(), table.id).as_bytes());
+pub fn uuid(caller: &Guarded, table: &Table) -> String {
+    let hash = xxh3_128(format!("{} {}", caller.node().cluster_id(), table.id).as_bytes());
     // Version 8, variant 10 (RFC 9562): the rest is ours to choose.
     let hash = hash & !(0xF << 76) & !(0b11 << 62) | 8 << 76 | 0b10 << 62;
     let text = format!("{hash:032x}");
@@ -306,24 +308,24 @@ pub fn uuid(node: &Node, table: &Table) -> String {
 }
 
 /// Parses the name of a table on which the caller may do the operation.
-pub(super) fn authorized(node: &Guarded, text: &str) -> Result<TableName, Error> {
+pub(super) fn authorized(caller: &Guarded, text: &str) -> Result<TableName, Error> {
     let name = name(text)?;
-    node.authorize_table(&name)?;
+    caller.authorize_table(&name)?;
     Ok(name)
 }
 
 /// Finds a table on which the caller may do the operation.
-pub async fn find(node: &Guarded, name: &TableName) -> Result<Table, Error> {
-    let found = look_up(node, name).await;
-    node.authorize_table(name).and(found)
+pub async fn find(caller: &Guarded, name: &TableName) -> Result<Table, Error> {
+    let found = look_up(caller, name).await;
+    caller.authorize_table(name).and(found)
 }
 
 /// Finds a table that is not deleted, in a catalog as new as the leader's: changes just made through another node are
-/// visible. Without a leader, this node's catalog must do.
-pub(super) async fn look_up(node: &Guarded, name: &TableName) -> Result<Table, Error> {
-    let _ = timeout(LEADER_PATIENCE, node.catch_up()).await;
+/// visible. Without a leader, this node's catalog is used.
+pub(super) async fn look_up(caller: &Guarded, name: &TableName) -> Result<Table, Error> {
+    let _ = timeout(CATCH_UP_TIMEOUT, caller.node().catch_up()).await;
     let missing = || Error::NotFound(format!("Requested resource not found: Table: {name} not found"));
-    node.look_up(|catalog| catalog.table(name).cloned().ok_or_else(missing)).await
+    caller.node().look_up(|catalog| catalog.table(name).cloned().ok_or_else(missing)).await
 }
 
 /// A shard of a partition.
@@ -335,12 +337,43 @@ pub struct PartitionShard {
     pub oldest_ms: Option<u64>,
 }
 
+/// A partition, and where the caller can reach its leader.
+pub struct PartitionView {
+    pub partition: Partition,
+    pub leader: Option<NodeId>,
+    pub leader_address: Option<String>,
+}
+
+fn partition_view(caller: &Guarded, partition: &Partition) -> PartitionView {
+    let (node, has_key) = (caller.node(), caller.has_key());
+    let leader = node.leader(partition.group);
+    let address_of = |id| if has_key { node.address_of(id) } else { node.grpc_address_of(id) };
+    PartitionView { partition: partition.clone(), leader, leader_address: leader.and_then(address_of) }
+}
+
+/// The partitions of a table that an operation has returned.
+pub fn partition_views(caller: &Guarded, table: &Table) -> Vec<PartitionView> {
+    let catalog = caller.node().catalog();
+    let partitions = table.partitions.iter().filter_map(|group| catalog.partitions.get(group));
+    partitions.map(|partition| partition_view(caller, partition)).collect()
+}
+
+/// The status of a table that an operation has returned.
+pub fn status(caller: &Guarded, table: &Table) -> TableStatus {
+    caller.node().catalog().status(table)
+}
+
+/// The size of a table that an operation has returned; may be slightly out of date.
+pub async fn size(caller: &Guarded, table: &Table) -> Result<Size, Error> {
+    caller.node().count(table).await.map(|(items, bytes)| Size { items, bytes })
+}
+
 /// A table with its partitions, and the shards of each.
 pub async fn partitions(
-    node: &Guarded,
+    caller: &Guarded,
     name: &str,
-) -> Result<(Table, Vec<(Partition, Vec<PartitionShard>)>), Error> {
-    let (catalog, id) = node.table(&authorized(node, name)?).await?;
+) -> Result<(Table, Vec<(PartitionView, Vec<PartitionShard>)>), Error> {
+    let (catalog, id) = caller.node().table(&authorized(caller, name)?).await?;
     let table = &catalog.tables[&id];
     let partitions = table.partitions.iter().filter_map(|group| catalog.partitions.get(group));
     let partitions = partitions.map(|partition| async move {
@@ -351,31 +384,32 @@ pub async fn partitions(
         let shards = shards.map(|(stream_ms, shard)| async move {
             let stream = StreamArn { table: table.name.clone(), stream_ms };
             let id = ShardId { created_ms: stream_ms, group: partition.group };
-            let lag_ms = if shard.trimmed { None } else { lag_ms(node, &stream, id, None).await };
+            let lag_ms = if shard.trimmed { None } else { lag_ms(caller, &stream, id, None).await };
             let oldest_ms =
-                lag_ms.filter(|lag_ms| *lag_ms > 0).map(|lag_ms| node.now_ms().saturating_sub(lag_ms));
+                lag_ms.filter(|lag_ms| *lag_ms > 0).map(|lag_ms| caller.now_ms().saturating_sub(lag_ms));
             PartitionShard { stream, id, is_open: shard.closed.is_none(), oldest_ms }
         });
-        (partition.clone(), join_all(shards).await)
+        let shards = join_all(shards).await;
+        (partition_view(caller, partition), shards)
     });
     Ok((table.clone(), join_all(partitions).await))
 }
 
 /// A page of table names after `start`, and the last of them if there are more.
 pub async fn list(
-    node: &Guarded,
+    caller: &Guarded,
     start: Option<&str>,
     limit: u32,
 ) -> Result<(Vec<String>, Option<String>), Error> {
     let limit = limit as usize;
     if limit > NAMES_MAX {
-        return Err(Error::Invalid(format!("limit must be between 1 and {NAMES_MAX}, not {limit}")));
+        return Err(invalid(format!("limit must be between 1 and {NAMES_MAX}, not {limit}")));
     }
     let limit = if limit == 0 { NAMES_MAX } else { limit };
-    node.settled().await?;
-    let catalog = node.catalog();
-    let behind = catalog.names.keys().filter(|name| start.is_none_or(|start| name.as_str() > start));
-    let mut names: Vec<String> = behind.take(limit + 1).map(ToString::to_string).collect();
+    caller.node().settled().await?;
+    let catalog = caller.node().catalog();
+    let after = catalog.names.keys().filter(|name| start.is_none_or(|start| name.as_str() > start));
+    let mut names: Vec<String> = after.take(limit + 1).map(ToString::to_string).collect();
     let more = names.len() > limit;
     names.truncate(limit);
     let last = if more { names.last().cloned() } else { None };

@@ -1,7 +1,7 @@
 //! Transactions: writes or reads of many items, in any tables and partitions, all or nothing.
 //!
-//! Writes go through a two-phase commit (`coordinator`). Reads lock nothing: they read all items, and then ask each
-//! partition whether its items are still the same. So there was a moment when all of them were as they were read.
+//! Writes go through a two-phase commit (`coordinator`). Reads lock nothing: they read all items, and then check
+//! with each partition that its items are unchanged. So there was a moment when all of them were as they were read.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,9 +15,9 @@ use watertable_core::{
         sharing::{Dictionary, Leaves, REPEATED_BYTES_MAX},
     },
     model::{
-        EncodedItem, Item, codec, format,
+        self, EncodedItem, Item, codec, format,
         id::{CallId, TransactionId},
-        limits::{REQUEST_ENCODED_BYTES_MAX, TRANSACTION_BYTES_MAX},
+        limits::{ITEM_BYTES_MAX, REQUEST_ENCODED_BYTES_MAX, TRANSACTION_BYTES_MAX},
         lookup,
     },
     partition::{self, Answer, Reason, Rejected, Returns, Write, read_units, table_and_hash, write_units},
@@ -25,10 +25,13 @@ use watertable_core::{
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_128};
 
 use super::{
+    capacity::{ConsumedCapacity, ReturnCapacity, Tally},
     collections::{self, Collection},
-    coordinator::{Call, PATIENCE, Part, commit, parts, pause},
-    items::{Target, is_of_empty_key},
-    parameters::{self, Consumed, Counting, Parameters, Parsed, Spent},
+    coordinator::{Part, RETRY_TIMEOUT, Transaction, back_off, commit, group_by_partition},
+    indexes::key_attributes,
+    invalid,
+    parameters::{self, Parameters, ParsedParameters},
+    target::Target,
 };
 use crate::{
     guard::{Guarded, Verb},
@@ -36,7 +39,7 @@ use crate::{
 };
 
 /// What to do with one item.
-pub enum Act {
+pub enum ActionKind {
     /// Put this item.
     Put(EncodedItem),
     /// Update the item with this key.
@@ -47,13 +50,13 @@ pub enum Act {
     Check(Item),
 }
 
-impl Act {
-    fn parts(&self) -> (Verb, Subject<'_>) {
+impl ActionKind {
+    fn verb(&self) -> Verb {
         match self {
-            Self::Put(item) => (Verb::Put, Subject::Encoded(item.bytes())),
-            Self::Update(key) => (Verb::Update, Subject::Item(key)),
-            Self::Delete(key) => (Verb::Delete, Subject::Item(key)),
-            Self::Check(key) => (Verb::Check, Subject::Item(key)),
+            Self::Put(_) => Verb::Put,
+            Self::Update(_) => Verb::Update,
+            Self::Delete(_) => Verb::Delete,
+            Self::Check(_) => Verb::Check,
         }
     }
 
@@ -69,8 +72,8 @@ impl Act {
 /// One action of a transaction.
 pub struct Action {
     pub table: String,
-    pub act: Act,
-    pub parsed: Parsed,
+    pub kind: ActionKind,
+    pub parsed: ParsedParameters,
     /// Whether a failed condition returns the item.
     pub shows_rejected: bool,
 }
@@ -80,7 +83,7 @@ pub struct Action {
 pub struct Options {
     /// The client's token: repeated calls with it take effect once.
     pub token: Option<String>,
-    pub counting: Counting,
+    pub return_capacity: ReturnCapacity,
     /// Whether to return the sizes of the item collections.
     pub shows_collections: bool,
     /// The client's id for the call, if it sent one, and the number of this attempt, from 1.
@@ -90,36 +93,47 @@ pub struct Options {
 }
 
 /// The result of a transaction of writes.
-pub struct Written {
-    pub consumed: Vec<Consumed>,
+pub struct TransactWriteOutput {
+    pub consumed: Vec<ConsumedCapacity>,
     pub collections: BTreeMap<String, Vec<Collection>>,
 }
 
+/// The write that acknowledges records of a consumer as part of a transaction; [`write()`] authorizes it.
+pub fn acknowledgement(caller: &Guarded, text: &str) -> Result<Write, Error> {
+    caller.feeds().acknowledge_in_transaction(text)
+}
+
 /// Does all writes, or none. Errors: `Cancelled`, with the reasons; `TokenUsed`.
-pub async fn write(node: &Guarded, actions: Vec<Action>, options: Options) -> Result<Written, Error> {
-    node.require_format(format::TRANSACTIONS, "transactions")?;
+pub async fn write(
+    caller: &Guarded,
+    actions: Vec<Action>,
+    options: Options,
+) -> Result<TransactWriteOutput, Error> {
+    caller.node().require_format(format::TRANSACTIONS, "transactions")?;
     for action in &actions {
-        if let Act::Put(item) = &action.act {
+        if let ActionKind::Put(item) = &action.kind {
             item.validate()?; // DynamoDB checks this before it looks for the table
         }
     }
-    let tables = actions.iter().map(|action| (action.act.parts().0, &action.table));
-    let targets = targets(node, tables.collect()).await?;
+    let tables = actions.iter().map(|action| (action.kind.verb(), &action.table));
+    let targets = find_targets(caller, tables.collect()).await?;
     let names: Vec<String> = actions.iter().map(|action| action.table.clone()).collect();
-    let shown =
-        actions.iter().filter(|action| options.shows_collections && !matches!(action.act, Act::Check(_)));
-    let shown: Vec<_> = shown.map(|action| (action.table.clone(), action.act.encoded())).collect();
-    let Checked { mut writes, bytes, wrong_key, unfit } =
-        check_all(node, actions, &targets, options.counting)?;
+    let collection_items = actions
+        .iter()
+        .filter(|action| options.shows_collections && !matches!(action.kind, ActionKind::Check(_)));
+    let collection_items: Vec<_> =
+        collection_items.map(|action| (action.table.clone(), action.kind.encoded())).collect();
+    let CheckedActions { mut writes, bytes, wrong_key, invalid_actions } =
+        check_all(caller, actions, &targets, options.return_capacity)?;
     for acknowledgement in &options.acknowledgements {
         let table = table_and_hash(&acknowledgement.key)
-            .and_then(|(id, _)| Some(node.catalog().tables.get(&id)?.name.clone()));
-        node.authorize_action("watertable:Consume", &table.ok_or_else(Error::no_table)?)?;
+            .and_then(|(id, _)| Some(caller.node().catalog().tables.get(&id)?.name.clone()));
+        caller.authorize_action("watertable:Consume", &table.ok_or_else(Error::no_table)?)?;
     }
     writes.extend(options.acknowledgements);
-    refuse_doubles(writes.iter().map(|write| &write.key))?;
+    check_distinct(writes.iter().map(|write| &write.key))?;
     if let Some((at, error)) = wrong_key {
-        return Err(invalid(names.len(), at, error));
+        return Err(invalid_key(names.len(), at, error));
     }
     if bytes > TRANSACTION_BYTES_MAX {
         let message = format!("Transaction payload size cannot exceed 4MB. Payload Size: {bytes}");
@@ -127,36 +141,37 @@ pub async fn write(node: &Guarded, actions: Vec<Action>, options: Options) -> Re
     }
     let token = options.token.as_ref().map(|token| TransactionId(xxh3_128(token.as_bytes())));
     let token = token.or(options.call.map(|(call, _)| TransactionId(call.0)));
-    let counting = format!("{:?}{}", options.counting, options.shows_collections);
-    check_repeats(node, &mut writes)?;
-    let digest = digest(&mut writes, &counting);
+    let digest_options = format!("{:?}{}", options.return_capacity, options.shows_collections);
+    check_repeats(caller, &mut writes)?;
+    let digest = digest(&mut writes, &digest_options);
     let keys: Vec<Bytes> = writes.iter().map(|write| write.key.clone()).collect();
-    let done = commit(node, Call { writes, token, digest, attempt: options.call }).await;
-    let done = done.map_err(|error| with_reasons(error, unfit))?;
-    let consumed = if options.counting == Counting::None {
+    let committed = commit(caller.node(), Transaction { writes, token, digest, attempt: options.call }).await;
+    let committed = committed.map_err(|error| with_reasons(error, invalid_actions))?;
+    let consumed = if options.return_capacity == ReturnCapacity::None {
         Vec::new()
-    } else if let Some(answers) = done {
-        written_units(&names, &targets, answers, options.counting)
+    } else if let Some(results) = committed {
+        written_units(&names, &targets, results, options.return_capacity)
     } else {
-        read_again(node, (&names, keys), &targets, options.counting).await?
+        replay_units(caller, &names, keys, &targets, options.return_capacity).await?
     };
-    let shown = shown.iter().map(|(table, item)| (table.as_str(), item.clone())).collect();
-    let collections = collections::of_written(node, shown).await;
+    let collection_items =
+        collection_items.iter().map(|(table, item)| (table.as_str(), item.clone())).collect();
+    let collections = collections::of_written(caller, collection_items).await;
     let collections = collections.into_iter().map(|(table, each)| (table.to_owned(), each)).collect();
-    Ok(Written { consumed, collections })
+    Ok(TransactWriteOutput { consumed, collections })
 }
 
-/// Checks what the expressions of a transaction make of their names and values. Each update may set one value many times.
-fn check_repeats(node: &Guarded, writes: &mut Vec<Write>) -> Result<(), Error> {
+/// Limits the size of the expressions with their placeholders filled in: each update may set one value many times.
+fn check_repeats(caller: &Guarded, writes: &mut Vec<Write>) -> Result<(), Error> {
     let updates = writes.iter_mut().filter_map(|write| {
         if let partition::Action::Update { update, .. } = &mut write.action { Some(update) } else { None }
     });
     if updates.map(Leaves::message_bytes).sum::<usize>() > REQUEST_ENCODED_BYTES_MAX {
-        return Err(Error::Invalid(format!(
+        return Err(invalid(format!(
             "the updates of the transaction write more than {REQUEST_ENCODED_BYTES_MAX} bytes: send them in several requests"
         )));
     }
-    parameters::check_repeats(node, writes)
+    parameters::check_repeats(caller, writes)
 }
 
 /// Identifies a request, in the same way in all versions: a repeated call may reach a node of another one. The first version
@@ -179,67 +194,71 @@ fn digest(writes: &mut Vec<Write>, options: &str) -> u128 {
 pub struct Get {
     pub table: String,
     pub key: Item,
-    pub parsed: Parsed,
+    pub parsed: ParsedParameters,
 }
 
 /// The result of a transaction of reads.
-pub struct Got {
+pub struct TransactGetOutput {
     /// The items after projection, encoded, in the order of the request.
     pub items: Vec<Option<Bytes>>,
-    pub consumed: Vec<Consumed>,
+    pub consumed: Vec<ConsumedCapacity>,
 }
 
 /// Reads items as they were at one moment. Errors: `Cancelled`, with the reasons.
-pub async fn get(node: &Guarded, gets: Vec<Get>, counting: Counting) -> Result<Got, Error> {
-    node.require_format(format::TRANSACTIONS, "transactions")?;
-    let targets = targets(node, gets.iter().map(|get| (Verb::Get, &get.table)).collect()).await?;
+pub async fn get(
+    caller: &Guarded,
+    gets: Vec<Get>,
+    return_capacity: ReturnCapacity,
+) -> Result<TransactGetOutput, Error> {
+    caller.node().require_format(format::TRANSACTIONS, "transactions")?;
+    let targets = find_targets(caller, gets.iter().map(|get| (Verb::Get, &get.table)).collect()).await?;
     let names: Vec<String> = gets.iter().map(|get| get.table.clone()).collect();
-    let (mut keys, mut projections, mut fault) = (Vec::new(), Vec::<Option<Projection>>::new(), None);
+    let (mut keys, mut projections, mut wrong_key) = (Vec::new(), Vec::<Option<Projection>>::new(), None);
     for (at, Get { table, key, parsed }) in gets.into_iter().enumerate() {
         let target = targets.get(&table).ok_or_else(Error::no_table)?;
-        let meaning = parsed.of(target.schema())?;
-        target.authorize_get(node, &key, &meaning)?;
-        target.check_read(&meaning)?;
-        projections.push(meaning.projection);
-        match target.stored_key(&key).map_err(Fault::from) {
+        let expressions = parsed.bind(target.schema())?;
+        target.authorize_get(caller, &key, &expressions)?;
+        target.check_read(&expressions)?;
+        projections.push(expressions.projection);
+        match target.stored_key(&key).map_err(ActionError::from) {
             Ok(key) => keys.push(key),
-            Err(Fault::Call(error)) => return Err(error),
-            Err(Fault::Action(error)) => fault = fault.or(Some((at, error))),
+            Err(ActionError::Request(error)) => return Err(error),
+            Err(ActionError::Action(error)) => wrong_key = wrong_key.or(Some((at, error))),
         }
     }
-    refuse_doubles(keys.iter())?;
-    if let Some((at, error)) = fault {
-        return Err(invalid(names.len(), at, error));
+    check_distinct(keys.iter())?;
+    if let Some((at, error)) = wrong_key {
+        return Err(invalid_key(names.len(), at, error));
     }
-    let found = read_together(node, &keys).await?;
+    let found = read_snapshot(caller, &keys).await?;
     let corrupt = |error| Error::internal("a stored item does not decode", &error);
-    let (mut spent, mut items, mut total) = (Spent::default(), Vec::with_capacity(found.len()), 0);
+    let (mut tally, mut items, mut total) = (Tally::default(), Vec::with_capacity(found.len()), 0);
     for ((name, item), projection) in names.iter().zip(found).zip(&projections) {
         let bytes = item.as_ref().map_or(Ok(0), |item| lookup::item_size(item)).map_err(corrupt)?;
         total += bytes;
-        spent.add(name, read_units(bytes, true) + read_units(bytes, true), BTreeMap::new());
-        let shown = item.map(|item| match projection {
+        tally.add(name, read_units(bytes, true) + read_units(bytes, true), BTreeMap::new());
+        let projected = item.map(|item| match projection {
             Some(projection) => projection.project_encoded(&item),
             None => Ok(item),
         });
-        items.push(shown.transpose().map_err(corrupt)?);
+        items.push(projected.transpose().map_err(corrupt)?);
     }
     if total > TRANSACTION_BYTES_MAX {
-        return Err(too_large());
+        return Err(invalid("Payload in response is too large."));
     }
-    Ok(Got { items, consumed: spent.told(counting, false, |name| &targets[name]) })
+    let consumed = tally.report(return_capacity, Some(false), |name| targets[name].table());
+    Ok(TransactGetOutput { items, consumed })
 }
 
-fn too_large() -> Error {
-    Error::Invalid("Payload in response is too large.".to_owned())
-}
-
-/// Those of the tables that exist.
-async fn targets(node: &Guarded, tables: Vec<(Verb, &String)>) -> Result<BTreeMap<String, Target>, Error> {
+/// Finds the tables; leaves out those that do not exist.
+async fn find_targets(
+    caller: &Guarded,
+    tables: Vec<(Verb, &String)>,
+) -> Result<BTreeMap<String, Target>, Error> {
     let (mut targets, mut missing) = (BTreeMap::new(), BTreeSet::new());
     for (verb, table) in tables {
         if !targets.contains_key(table) && !missing.contains(table) {
-            match Target::find(node, verb, table).await {
+            match Target::find(caller, verb, table).await {
                 Err(Error::NotFound(_)) => drop(missing.insert(table)),
                 found => drop(targets.insert(table.clone(), found?)),
             }
@@ -248,19 +267,18 @@ async fn targets(node: &Guarded, tables: Vec<(Verb, &String)>) -> Result<BTreeMa
     Ok(targets)
 }
 
-fn refuse_doubles<'a>(keys: impl Iterator<Item = &'a Bytes>) -> Result<(), Error> {
+fn check_distinct<'a>(keys: impl Iterator<Item = &'a Bytes>) -> Result<(), Error> {
     let mut known = BTreeSet::new();
     for key in keys {
         if !known.insert(key) {
-            let message = "Transaction request cannot include multiple operations on one item";
-            return Err(Error::Invalid(message.to_owned()));
+            return Err(invalid("Transaction request cannot include multiple operations on one item"));
         }
     }
     Ok(())
 }
 
-/// The cancellation of a transaction of which one key does not suit its table. The others are not judged.
-fn invalid(count: usize, at: usize, error: Error) -> Error {
+/// Cancels a transaction in which one key is invalid for its table. The other actions are not evaluated.
+fn invalid_key(count: usize, at: usize, error: Error) -> Error {
     let Error::Invalid(message) = error else { return error };
     cancelled(count, at, Reason::Rejected(Rejected::Invalid(message)))
 }
@@ -274,152 +292,165 @@ pub(super) fn cancelled(count: usize, at: usize, reason: Reason) -> Error {
 
 /// The actions of a transaction, checked against their tables.
 #[derive(Default)]
-struct Checked {
+struct CheckedActions {
     writes: Vec<Write>,
     /// What they count for in the limit of a transaction.
     bytes: usize,
     /// The first action whose key is wrong.
     wrong_key: Option<(usize, Error)>,
-    /// The actions with other faults. In `writes` each is a check that fails, so that the others are judged, and not done.
-    unfit: Vec<(usize, String)>,
+    /// The actions with other faults. In `writes` each is a check that fails, so that the others are evaluated but not applied.
+    invalid_actions: Vec<(usize, String)>,
 }
 
 fn check_all(
-    node: &Guarded,
+    caller: &Guarded,
     actions: Vec<Action>,
     targets: &BTreeMap<String, Target>,
-    counting: Counting,
-) -> Result<Checked, Error> {
+    return_capacity: ReturnCapacity,
+) -> Result<CheckedActions, Error> {
     let are_found = actions.iter().all(|action| targets.contains_key(&action.table));
-    let mut checked = Checked::default();
+    let mut checked = CheckedActions::default();
     for (at, mut action) in actions.into_iter().enumerate() {
         let Some(target) = targets.get(&action.table) else { continue };
-        checked.bytes += match &action.act {
-            Act::Put(item) => item.size(),
-            Act::Update(key) | Act::Delete(key) | Act::Check(key) => key.size() + action.parsed.value_bytes,
+        checked.bytes += match &action.kind {
+            ActionKind::Put(item) => item.size(),
+            ActionKind::Update(key) | ActionKind::Delete(key) | ActionKind::Check(key) => {
+                key.size() + action.parsed.value_bytes
+            }
         };
-        match write_of(node, target, &mut action, counting) {
+        match build_write(caller, target, &mut action, return_capacity) {
             Ok(write) => checked.writes.push(write),
-            Err(Fault::Action(Error::Invalid(why))) => match failing_check(node, target, &action.act) {
-                Ok(check) => {
-                    checked.writes.push(check);
-                    checked.unfit.push((at, why));
+            Err(ActionError::Action(Error::Invalid(message))) => {
+                match failing_check(caller, target, &action.kind) {
+                    Ok(check) => {
+                        checked.writes.push(check);
+                        checked.invalid_actions.push((at, message));
+                    }
+                    Err(key_error) => {
+                        let is_put = matches!(action.kind, ActionKind::Put(..));
+                        let error = if is_put { Error::Invalid(message) } else { key_error };
+                        checked.wrong_key.get_or_insert((at, error));
+                    }
                 }
-                Err(of_key) => {
-                    let error = if matches!(action.act, Act::Put(..)) { Error::Invalid(why) } else { of_key };
-                    checked.wrong_key.get_or_insert((at, error));
-                }
-            },
-            Err(Fault::Call(error) | Fault::Action(error)) => return Err(error),
+            }
+            Err(ActionError::Request(error) | ActionError::Action(error)) => return Err(error),
         }
     }
     if are_found { Ok(checked) } else { Err(Error::no_table()) }
 }
 
 /// A check of the item of an action that never holds. Errors: its key is wrong.
-fn failing_check(node: &Guarded, target: &Target, act: &Act) -> Result<Write, Error> {
-    let key = match act {
-        Act::Put(item) => item.outline(target.schema().names()),
-        Act::Update(key) | Act::Delete(key) | Act::Check(key) => key.clone(),
+fn failing_check(caller: &Guarded, target: &Target, kind: &ActionKind) -> Result<Write, Error> {
+    let key = match kind {
+        ActionKind::Put(item) => item.outline(target.schema().names()),
+        ActionKind::Update(key) | ActionKind::Delete(key) | ActionKind::Check(key) => key.clone(),
     };
     let condition = Some("attribute_exists(a) AND attribute_not_exists(a)".to_owned());
-    let never = parameters::parse(Parameters { condition, ..Parameters::default() }.given(), node)?;
-    Ok(Write { condition: never.of(target.schema())?.condition, ..target.check(&key)? })
+    let never = parameters::parse(Parameters { condition, ..Parameters::default() }.given(), caller)?;
+    Ok(Write { condition: never.bind(target.schema())?.condition, ..target.check(&key)? })
 }
 
-/// Gives the unfit actions of a cancelled transaction their own reasons.
-fn with_reasons(mut error: Error, unfit: Vec<(usize, String)>) -> Error {
+/// Gives the invalid actions of a cancelled transaction their own reasons.
+fn with_reasons(mut error: Error, invalid_actions: Vec<(usize, String)>) -> Error {
     if let Error::Cancelled(reasons) = &mut error {
-        for (at, why) in unfit {
-            reasons[at] = Some(Reason::Rejected(Rejected::Invalid(why)));
+        for (at, message) in invalid_actions {
+            reasons[at] = Some(Reason::Rejected(Rejected::Invalid(message)));
         }
     }
     error
 }
 
-/// Why an action does not suit its table.
-enum Fault {
+/// Why an action is invalid for its table.
+enum ActionError {
     /// DynamoDB refuses the whole call.
-    Call(Error),
+    Request(Error),
     /// DynamoDB cancels the transaction because of this action.
     Action(Error),
 }
 
-impl<E: Into<Error>> From<E> for Fault {
-    fn from(error: E) -> Self {
-        let error = error.into();
-        match matches!(&error, Error::Invalid(why) if is_of_empty_key(why)) {
-            true => Self::Call(error),
-            false => Self::Action(error),
-        }
+impl From<model::Error> for ActionError {
+    fn from(error: model::Error) -> Self {
+        let is_empty_key = matches!(error, model::Error::KeyEmpty { .. });
+        if is_empty_key { Self::Request(error.into()) } else { Self::Action(error.into()) }
     }
 }
 
 /// The write for an action.
-fn write_of(
-    node: &Guarded,
+fn build_write(
+    caller: &Guarded,
     target: &Target,
     action: &mut Action,
-    counting: Counting,
-) -> Result<Write, Fault> {
-    let meaning = std::mem::take(&mut action.parsed).of(target.schema())?;
+    return_capacity: ReturnCapacity,
+) -> Result<Write, ActionError> {
+    let expressions =
+        std::mem::take(&mut action.parsed).bind(target.schema()).map_err(ActionError::Action)?;
+    let item = match &action.kind {
+        ActionKind::Put(item) => Subject::Encoded(item.bytes()),
+        ActionKind::Update(key) | ActionKind::Delete(key) | ActionKind::Check(key) => Subject::Item(key),
+    };
+    let (verb, shows_rejected) = (action.kind.verb(), action.shows_rejected);
     target
-        .authorize_write(node, action.act.parts(), &meaning, (Returns::Nothing, action.shows_rejected))
-        .map_err(Fault::Call)?;
-    let write = match &action.act {
-        Act::Put(item) => target.put(item)?,
-        Act::Delete(key) => target.delete(key)?,
-        Act::Check(key) => target.check(key)?,
-        Act::Update(key) => {
-            let (update, legacy) = meaning.update.unwrap_or_default();
-            if update.set_bytes() > watertable_core::model::limits::ITEM_BYTES_MAX {
-                return Err(Error::Invalid(Refused::TooLarge.to_string()).into());
+        .authorize_write(caller, verb, item, &expressions, Returns::Nothing, shows_rejected)
+        .map_err(ActionError::Request)?;
+    let write = match &action.kind {
+        ActionKind::Put(item) => target.put(item).map_err(|error| {
+            let keys = item.outline(key_attributes(target.table()).map(|key| &key.name));
+            let is_empty_key = matches!(error, model::Error::Index(_)) && target.has_empty_index_key(&keys);
+            if is_empty_key { ActionError::Request(error.into()) } else { error.into() }
+        })?,
+        ActionKind::Delete(key) => target.delete(key)?,
+        ActionKind::Check(key) => target.check(key)?,
+        ActionKind::Update(key) => {
+            let (update, legacy) = (expressions.update.unwrap_or_default(), expressions.is_legacy_update);
+            if update.set_bytes() > ITEM_BYTES_MAX {
+                return Err(ActionError::Action(invalid(Refused::TooLarge.to_string())));
             }
-            target.refuse_empty_keys(&update)?;
-            target.update(key, (update, legacy))?
+            target.check_empty_index_keys(&update).map_err(ActionError::Request)?;
+            target.update(target.stored_key(key)?, key, update, legacy).map_err(ActionError::Action)?
         }
     };
-    let (shows_rejected, measures) = (action.shows_rejected, counting != Counting::None);
-    Ok(Write { condition: meaning.condition, shows_rejected, measures, returns: Returns::Nothing, ..write })
+    let measures = return_capacity != ReturnCapacity::None;
+    Ok(Write { condition: expressions.condition, shows_rejected, measures, ..write })
 }
 
 fn written_units(
     names: &[String],
     targets: &BTreeMap<String, Target>,
-    answers: Vec<Answer>,
-    counting: Counting,
-) -> Vec<Consumed> {
-    let mut spent = Spent::default();
-    for (name, answer) in names.iter().zip(answers) {
-        let units = write_units(answer.bytes);
-        spent.add(name, units + units, answer.index_units);
+    results: Vec<Answer>,
+    return_capacity: ReturnCapacity,
+) -> Vec<ConsumedCapacity> {
+    let mut tally = Tally::default();
+    for (name, result) in names.iter().zip(results) {
+        let units = write_units(result.bytes);
+        tally.add(name, units + units, result.index_units);
     }
-    spent.told(counting, true, |name| &targets[name])
+    tally.report(return_capacity, Some(true), |name| targets[name].table())
 }
 
 /// The capacity of a repeated call: it only reads.
-async fn read_again(
-    node: &Guarded,
-    (names, keys): (&[String], Vec<Bytes>),
+async fn replay_units(
+    caller: &Guarded,
+    names: &[String],
+    keys: Vec<Bytes>,
     targets: &BTreeMap<String, Target>,
-    counting: Counting,
-) -> Result<Vec<Consumed>, Error> {
-    let mut spent = Spent::default();
+    return_capacity: ReturnCapacity,
+) -> Result<Vec<ConsumedCapacity>, Error> {
+    let mut tally = Tally::default();
     for (name, key) in names.iter().zip(keys) {
-        let found = node.get(key, None, true).await?;
+        let found = caller.node().get(key, None, true).await?;
         let units = read_units(found.map_or(0, |found| found.bytes), true);
-        spent.add(name, units + units, BTreeMap::new());
+        tally.add(name, units + units, BTreeMap::new());
     }
-    Ok(spent.told(counting, false, |name| &targets[name]))
+    Ok(tally.report(return_capacity, Some(false), |name| targets[name].table()))
 }
 
 /// Reads items as they were at one moment.
-async fn read_together(node: &Guarded, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, Error> {
-    let began = Instant::now();
-    for round in 0.. {
-        let parts = parts(node, keys.iter())?;
+async fn read_snapshot(caller: &Guarded, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, Error> {
+    let (started, mut round) = (Instant::now(), 0);
+    loop {
+        let parts = group_by_partition(caller.node(), keys.iter())?;
         let keys_of = |part: &Part| part.iter().map(|at| keys[*at].clone()).collect::<Vec<_>>();
-        let read = join_all(parts.iter().map(|part| node.together(keys_of(part)))).await;
+        let read = join_all(parts.iter().map(|part| caller.node().together(keys_of(part)))).await;
         let (mut found, mut since) = (vec![None; keys.len()], Vec::new());
         let mut reasons = vec![None; keys.len()];
         for (part, read) in parts.iter().zip(read) {
@@ -435,8 +466,8 @@ async fn read_together(node: &Guarded, keys: &[Bytes]) -> Result<Vec<Option<Byte
             if parts.len() == 1 {
                 return Ok(found);
             }
-            let asked = since.iter().map(|(part, index)| node.unchanged(keys_of(part), *index));
-            for ((part, _), is_unchanged) in since.iter().zip(join_all(asked).await) {
+            let checks = since.iter().map(|(part, index)| caller.node().unchanged(keys_of(part), *index));
+            for ((part, _), is_unchanged) in since.iter().zip(join_all(checks).await) {
                 if !is_unchanged? {
                     part.iter().for_each(|at| reasons[*at] = Some(Reason::Conflict));
                 }
@@ -445,10 +476,10 @@ async fn read_together(node: &Guarded, keys: &[Bytes]) -> Result<Vec<Option<Byte
                 return Ok(found);
             }
         }
-        if began.elapsed() >= PATIENCE {
+        if started.elapsed() >= RETRY_TIMEOUT {
             return Err(Error::Cancelled(reasons));
         }
-        pause(node, round).await;
+        back_off(caller.node(), round).await;
+        round += 1;
     }
-    Err(Error::Internal)
 }

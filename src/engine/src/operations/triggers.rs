@@ -30,47 +30,49 @@ const LAG_PATIENCE: Duration = Duration::from_millis(500);
 
 /// Finds a trigger on which the caller may do the operation. A trigger has no rights of its own, so the caller also needs
 /// those that it uses.
-pub async fn find(node: &Guarded, text: &str) -> Result<Trigger, Error> {
+pub async fn find(caller: &Guarded, text: &str) -> Result<Trigger, Error> {
     let missing = || Error::NotFound(format!("The resource you requested does not exist: trigger {text}"));
     let id = TriggerId::parse(text).ok_or_else(missing)?;
-    node.authorize_trigger(id)?;
-    let trigger = node.trigger(id).await?;
-    authorize_source(node, &trigger)?;
+    caller.authorize_trigger(id)?;
+    let trigger = caller.feeds().trigger(id).await?;
+    authorize_source(caller, &trigger)?;
     Ok(trigger)
 }
 
 /// Authorizes reading the records that feed a trigger.
-pub fn authorize_source(node: &Guarded, trigger: &Trigger) -> Result<(), Error> {
-    node.authorize_records(&node.catalog().tables.get(&trigger.table).ok_or_else(Error::no_table)?.name)
+pub fn authorize_source(caller: &Guarded, trigger: &Trigger) -> Result<(), Error> {
+    caller.authorize_records(
+        &caller.node().catalog().tables.get(&trigger.table).ok_or_else(Error::no_table)?.name,
+    )
 }
 
 /// Authorizes writing to the table that keeps what a trigger gives up. Its partition key is the trigger's id.
-fn authorize_destination(node: &Guarded, settings: &Settings) -> Result<(), Error> {
+fn authorize_destination(caller: &Guarded, settings: &Settings) -> Result<(), Error> {
     let Some(Destination::Table(table)) = &settings.on_failure else { return Ok(()) };
     let put = || Some(ItemAccess { leading_keys: vec![String::new()], ..ItemAccess::default() });
-    node.authorize_items(Verb::Put, (table, None), &put)
+    caller.authorize_items(Verb::Put, table, None, &put)
 }
 
 /// Creates a trigger.
-pub async fn start(node: &Guarded, new: StartTrigger) -> Result<Trigger, Error> {
-    node.authorize_records(&new.table)?;
-    authorize_destination(node, &new.settings)?;
-    let trigger = node.create_trigger(new).await?;
-    node.concerns(format!("trigger/{}", trigger.id));
+pub async fn start(caller: &Guarded, new: StartTrigger) -> Result<Trigger, Error> {
+    caller.authorize_records(&new.table)?;
+    authorize_destination(caller, &new.settings)?;
+    let trigger = caller.feeds().create_trigger(new).await?;
+    caller.concerns(format!("trigger/{}", trigger.id));
     Ok(trigger)
 }
 
 /// Changes a trigger that was [found](find). `target`: the address of its function, and the name.
 pub async fn change(
-    node: &Guarded,
+    caller: &Guarded,
     trigger: Trigger,
     target: Option<(String, Option<String>)>,
     to: Settings,
     enabled: Option<bool>,
 ) -> Result<Trigger, Error> {
-    authorize_destination(node, &to)?;
+    authorize_destination(caller, &to)?;
     let change = (to != trigger.settings).then_some(SettingsChange { from: trigger.settings, to });
-    node.update_trigger(trigger.id, target, change, enabled).await
+    caller.feeds().update_trigger(trigger.id, target, change, enabled).await
 }
 
 /// A trigger and its current progress.
@@ -115,14 +117,14 @@ pub fn source(catalog: &Catalog, trigger: &Trigger) -> Option<(String, StreamArn
     Some((table.name.to_string(), arn))
 }
 
-async fn describe(node: &Guarded, trigger: Trigger) -> Described {
-    let trigger = node.with_progress(trigger).await;
-    let catalog = node.catalog();
+async fn describe(caller: &Guarded, trigger: Trigger) -> Described {
+    let trigger = caller.feeds().with_progress(trigger).await;
+    let catalog = caller.node().catalog();
     let (table_name, arn) =
         source(&catalog, &trigger).map_or((String::new(), None), |(name, arn)| (name, Some(arn)));
     let is_only = trigger.streams == Streams::Only(trigger.streams.first_ms());
     let shards = catalog.tables.get(&trigger.table).into_iter().flat_map(|table| trigger.shards(table));
-    let shards = shards.map(|shard| describe_shard(node, &catalog, &trigger, shard));
+    let shards = shards.map(|shard| describe_shard(caller, &catalog, &trigger, shard));
     let shards = join_all(shards).await;
     Described {
         table_name,
@@ -134,7 +136,7 @@ async fn describe(node: &Guarded, trigger: Trigger) -> Described {
 }
 
 async fn describe_shard(
-    node: &Guarded,
+    caller: &Guarded,
     catalog: &Catalog,
     trigger: &Trigger,
     shard: ShardKey,
@@ -147,7 +149,7 @@ async fn describe_shard(
         Some(0)
     } else if let Some(table) = catalog.tables.get(&trigger.table) {
         let arn = StreamArn { table: table.name.clone(), stream_ms: shard.0 };
-        lag_ms(node, &arn, id, next).await
+        lag_ms(caller, &arn, id, next).await
     } else {
         None
     };
@@ -164,17 +166,17 @@ async fn describe_shard(
 /// The age of the oldest record at or after a place in a shard, ms; 0 if there is none, `None` if it cannot be read at
 /// the moment.
 pub async fn lag_ms(
-    node: &Guarded,
+    caller: &Guarded,
     arn: &StreamArn,
     shard: ShardId,
     next: Option<watertable_core::stream::Cursor>,
 ) -> Option<u64> {
-    let mut read = tokio::time::timeout(LAG_PATIENCE, node.records(arn, shard, next, 1, 0)).await;
+    let mut read = tokio::time::timeout(LAG_PATIENCE, caller.node().records(arn, shard, next, 1, 0)).await;
     if matches!(read, Ok(Err(Error::Trimmed))) {
-        read = tokio::time::timeout(LAG_PATIENCE, node.records(arn, shard, None, 1, 0)).await;
+        read = tokio::time::timeout(LAG_PATIENCE, caller.node().records(arn, shard, None, 1, 0)).await;
     }
     let page = read.ok()?.ok()?;
-    Some(page.records.first().map_or(0, |record| node.now_ms().saturating_sub(record.created_ms)))
+    Some(page.records.first().map_or(0, |record| caller.now_ms().saturating_sub(record.created_ms)))
 }
 
 /// The tags of a new trigger with this name; empty: without one.
@@ -190,45 +192,45 @@ pub fn tags_of_name(name: String) -> Result<BTreeMap<String, String>, Error> {
 }
 
 /// The last calls of a trigger's function, newest first.
-pub async fn calls(node: &Guarded, text: &str) -> Result<Vec<FunctionCall>, Error> {
-    Ok(node.function_calls(find(node, text).await?.id).await)
+pub async fn calls(caller: &Guarded, text: &str) -> Result<Vec<FunctionCall>, Error> {
+    Ok(caller.node().function_calls(find(caller, text).await?.id).await)
 }
 
-pub async fn create(node: &Guarded, new: StartTrigger) -> Result<Described, Error> {
+pub async fn create(caller: &Guarded, new: StartTrigger) -> Result<Described, Error> {
     if let Some(name) = new.tags.get(NAME_TAG) {
-        node.catch_up().await?;
-        if node.catalog().triggers.values().any(|other| other.tags.get(NAME_TAG) == Some(name)) {
+        caller.node().catch_up().await?;
+        if caller.node().catalog().triggers.values().any(|other| other.tags.get(NAME_TAG) == Some(name)) {
             return Err(Error::Invalid(format!("there is a trigger named {name} already")));
         }
     }
-    let trigger = start(node, new).await?;
-    Ok(describe(node, trigger).await)
+    let trigger = start(caller, new).await?;
+    Ok(describe(caller, trigger).await)
 }
 
 /// Changes a trigger. `settings` makes its new settings from the present ones.
 pub async fn update(
-    node: &Guarded,
+    caller: &Guarded,
     text: &str,
     target: Option<String>,
     enabled: Option<bool>,
     settings: impl FnOnce(Settings) -> Result<Settings, Error> + Send,
 ) -> Result<Described, Error> {
-    let trigger = find(node, text).await?;
+    let trigger = find(caller, text).await?;
     let to = settings(trigger.settings.clone())?;
-    let trigger = change(node, trigger, target.map(|target| (target, None)), to, enabled).await?;
-    Ok(describe(node, trigger).await)
+    let trigger = change(caller, trigger, target.map(|target| (target, None)), to, enabled).await?;
+    Ok(describe(caller, trigger).await)
 }
 
-pub async fn get(node: &Guarded, text: &str) -> Result<Described, Error> {
-    let trigger = find(node, text).await?;
-    Ok(describe(node, trigger).await)
+pub async fn get(caller: &Guarded, text: &str) -> Result<Described, Error> {
+    let trigger = find(caller, text).await?;
+    Ok(describe(caller, trigger).await)
 }
 
 /// The triggers of a table, in the order of their creation; of all tables if `table` is empty.
-pub async fn list(node: &Guarded, table: &str) -> Result<Vec<Described>, Error> {
+pub async fn list(caller: &Guarded, table: &str) -> Result<Vec<Described>, Error> {
     let table = if table.is_empty() { None } else { Some(tables::name(table)?) };
-    node.settled().await?;
-    let catalog = node.catalog();
+    caller.node().settled().await?;
+    let catalog = caller.node().catalog();
     let of = |trigger: &&Trigger| match &table {
         None => true,
         Some(name) => catalog.tables.get(&trigger.table).is_some_and(|table| table.name == *name),
@@ -237,19 +239,19 @@ pub async fn list(node: &Guarded, table: &str) -> Result<Vec<Described>, Error> 
         .triggers
         .values()
         .filter(of)
-        .filter(|trigger| authorize_source(node, trigger).is_ok())
+        .filter(|trigger| authorize_source(caller, trigger).is_ok())
         .collect();
     triggers.sort_by_key(|trigger| (trigger.created_ms, trigger.id));
-    Ok(join_all(triggers.into_iter().map(|trigger| describe(node, trigger.clone()))).await)
+    Ok(join_all(triggers.into_iter().map(|trigger| describe(caller, trigger.clone()))).await)
 }
 
-pub async fn delete(node: &Guarded, text: &str) -> Result<(), Error> {
-    node.delete_trigger(find(node, text).await?.id).await
+pub async fn delete(caller: &Guarded, text: &str) -> Result<(), Error> {
+    caller.feeds().delete_trigger(find(caller, text).await?.id).await
 }
 
-pub async fn rewind(node: &Guarded, text: &str, start: StartAsked) -> Result<Described, Error> {
-    let trigger = node.rewind_trigger(find(node, text).await?.id, start).await?;
-    Ok(describe(node, trigger).await)
+pub async fn rewind(caller: &Guarded, text: &str, start: StartAsked) -> Result<Described, Error> {
+    let trigger = caller.feeds().rewind_trigger(find(caller, text).await?.id, start).await?;
+    Ok(describe(caller, trigger).await)
 }
 
 fn page_size(limit: u32) -> Result<usize, Error> {
@@ -261,23 +263,23 @@ fn page_size(limit: u32) -> Result<usize, Error> {
 }
 
 pub async fn failures(
-    node: &Guarded,
+    caller: &Guarded,
     text: &str,
     limit: u32,
     behind: Option<&str>,
 ) -> Result<(Vec<Failed>, bool), Error> {
-    node.failures(find(node, text).await?.id, behind, page_size(limit)?).await
+    caller.feeds().failures(find(caller, text).await?.id, behind, page_size(limit)?).await
 }
 
 pub async fn redrive(
-    node: &Guarded,
+    caller: &Guarded,
     text: &str,
     limit: u32,
     behind: Option<&str>,
 ) -> Result<Redriven, Error> {
-    node.redrive_trigger(find(node, text).await?.id, behind, page_size(limit)?).await
+    caller.feeds().redrive_trigger(find(caller, text).await?.id, behind, page_size(limit)?).await
 }
 
-pub async fn test(node: &Guarded, text: &str) -> Result<Option<String>, Error> {
-    node.test_trigger(find(node, text).await?.id).await
+pub async fn test(caller: &Guarded, text: &str) -> Result<Option<String>, Error> {
+    caller.feeds().test_trigger(find(caller, text).await?.id).await
 }

@@ -21,7 +21,7 @@ use watertable_core::{
 use watertable_engine::node::Error;
 
 use super::{At, Checked};
-use crate::dynamodb::error::Fault;
+use crate::aws::error::Fault;
 
 /// Maximum number of reported violations.
 const TOLD_MAX: usize = 10;
@@ -74,7 +74,7 @@ struct Violation {
 
 impl Violation {
     /// In the words of the model's layer.
-    fn told(&self) -> String {
+    fn text(&self) -> String {
         let value = self.value.as_deref().map_or_else(|| "null".to_owned(), shortened);
         let Self { place, demand, .. } = self;
         format!("Value {value} at '{place}' failed to satisfy constraint: Member must {demand}")
@@ -126,7 +126,7 @@ impl Violations {
         let no_table = self.of(Rule::Presence).find(|violation| violation.place == "tableName");
         match wording {
             Wording::CreateTable if no_table.is_some() => Some(NO_TABLE.to_owned()),
-            Wording::Table if let Some(missing) = no_table => envelope(&[missing.told()]),
+            Wording::Table if let Some(missing) = no_table => envelope(&[missing.text()]),
             Wording::CreateTable | Wording::Table if table.is_empty() && self.of(Rule::Bound).any(is_table) => {
                 envelope(&["Value at 'TableName' failed to satisfy constraint: Member must have length greater than or \
                             equal to 1"
@@ -150,7 +150,7 @@ impl Violations {
     pub fn words_of_batch(request: &impl Checked) -> Vec<String> {
         let mut violations = Self::default();
         request.check(&At::REQUEST, &mut violations);
-        violations.of(Rule::Word).map(Violation::told).collect()
+        violations.of(Rule::Word).map(Violation::text).collect()
     }
 
     fn of(&self, rule: Rule) -> impl Iterator<Item = &Violation> {
@@ -159,8 +159,8 @@ impl Violations {
 
     /// The message of the model's layer.
     fn all(&self) -> Option<String> {
-        let told = self.found.iter().filter(|violation| violation.rule != Rule::TableName);
-        envelope(&told.map(Violation::told).collect::<Vec<_>>())
+        let texts = self.found.iter().filter(|violation| violation.rule != Rule::TableName);
+        envelope(&texts.map(Violation::text).collect::<Vec<_>>())
     }
 
     /// The message for a transaction: a token that is too long comes alone, and names of tables with their place.
@@ -168,55 +168,55 @@ impl Violations {
         let is_token = |violation: &&Violation| violation.member == "ClientRequestToken";
         if let Some(token) = self.found.iter().find(is_token) {
             let Violation { named, demand, .. } = token;
-            let told = format!("Value at '{named}' failed to satisfy constraint: Member must {demand}");
-            return envelope(&[told]);
+            let text = format!("Value at '{named}' failed to satisfy constraint: Member must {demand}");
+            return envelope(&[text]);
         }
         if self.is_strange {
             return self.all();
         }
         self.bounds().or_else(|| {
-            let told = self.found.iter().flat_map(|violation| {
+            let texts = self.found.iter().flat_map(|violation| {
                 let value = violation.value.as_deref().unwrap_or_default();
                 let place = |fault: String| fault.replace("'tableName'", &format!("'{}'", violation.place));
                 match violation.rule {
                     Rule::TableName => {
                         table_faults(value, value.chars().count()).into_iter().map(place).collect()
                     }
-                    Rule::Presence | Rule::Bound | Rule::Word => vec![violation.told()],
+                    Rule::Presence | Rule::Bound | Rule::Word => vec![violation.text()],
                 }
             });
-            envelope(&told.collect::<Vec<_>>())
+            envelope(&texts.collect::<Vec<_>>())
         })
     }
 
     /// The newer layer's first step.
     fn bounds(&self) -> Option<String> {
-        let mut told: Vec<_> =
+        let mut texts: Vec<_> =
             self.of(Rule::Bound).map(|violation| (&violation.named, &violation.demand)).collect();
-        told.sort_unstable();
-        let told = told.iter().map(|(named, demand)| {
+        texts.sort_unstable();
+        let texts = texts.iter().map(|(named, demand)| {
             format!("Value at '{named}' failed to satisfy constraint: Member must {demand}")
         });
-        envelope(&told.collect::<Vec<_>>())
+        envelope(&texts.collect::<Vec<_>>())
     }
 
     /// The newer layer's second step.
     fn words(&self, table: &str, wording: Wording) -> Option<String> {
-        let mut told = table_faults(table, table.chars().count());
+        let mut texts = table_faults(table, table.chars().count());
         if wording == Wording::UpdateItem {
-            told.reverse();
+            texts.reverse();
         } else {
-            told.truncate(1);
+            texts.truncate(1);
         }
         let mut returns = None;
         for violation in self.of(Rule::Word) {
             match violation.member.as_str() {
                 "ConditionalOperator" | "ComparisonOperator" | "Select" => {} // reported after expressions
                 "ReturnValues" => returns = Some(RETURN_VALUES),
-                _ => told.push(violation.told()),
+                _ => texts.push(violation.text()),
             }
         }
-        match (wording, returns, &told[..]) {
+        match (wording, returns, &texts[..]) {
             // The service checks these two by itself: the first one it meets is reported alone.
             (Wording::UpdateItem, Some(_), _) if table_faults(table, table.chars().count()).is_empty() => {
                 envelope(&[RETURN_VALUES.to_owned()])
@@ -225,8 +225,8 @@ impl Violations {
                 Some(only.clone())
             }
             _ => {
-                told.extend(returns.map(str::to_owned));
-                envelope(&told)
+                texts.extend(returns.map(str::to_owned));
+                envelope(&texts)
             }
         }
     }
@@ -260,7 +260,7 @@ pub(crate) fn enveloped(fault: Fault) -> Fault {
 
 /// What is wrong with the name or ARN of a table; nothing for an empty text, whose length is another constraint.
 fn table_faults(text: &str, length: usize) -> Vec<String> {
-    let told =
+    let violation =
         |why: &str| format!("Value {} at 'tableName' failed to satisfy constraint: {why}", shortened(text));
     let name = table_in_arn(text);
     if text.is_empty() || name.is_some_and(|name| TableName::parse(name).is_ok()) {
@@ -268,13 +268,13 @@ fn table_faults(text: &str, length: usize) -> Vec<String> {
     }
     if text.starts_with("arn:") {
         let region = text.split(':').nth(3);
-        return vec![told(match region {
+        return vec![violation(match region {
             Some(region) if region != REGION => "Invalid AWS region",
             _ if text.contains("/stream/") || text.contains(":stream/") => "Invalid resource type",
             _ => ARN_FORMAT,
         })];
     }
-    TableName::faults(text, length).map(|demand| told(&format!("Member must {demand}"))).collect()
+    TableName::faults(text, length).map(|demand| violation(&format!("Member must {demand}"))).collect()
 }
 
 const ARN_FORMAT: &str = "Valid ARN format is 'arn:<awsPartition>:<vendor>:<region>:<subscriber>:resourceType/resourceName', where Resource \

@@ -6,7 +6,7 @@ use crate::dynamodb::json::{self, FromJson};
 use crate::dynamodb::requests::{CreateTable, DeleteItem, PutItem, Query, Scan, UpdateItem, UpdateTable};
 use crate::dynamodb::shape::Checked;
 
-fn said<T: for<'a> FromJson<'a> + Checked>(body: &str, wording: Wording) -> String {
+fn message<T: for<'a> FromJson<'a> + Checked>(body: &str, wording: Wording) -> String {
     let request: T = json::parse(body.as_bytes()).expect("it is of the right kinds");
     let mut violations = Violations::default();
     request.check(&At::REQUEST, &mut violations);
@@ -47,7 +47,7 @@ fn reads_report_the_first_step_with_a_violation() {
         // Expressions are checked before these.
         (r#"{"TableName": "abc", "Select": "X", "ConditionalOperator": "X"}"#, String::new()),
     ] {
-        assert_eq!(said::<Scan>(body, Wording::Item), text, "{body}");
+        assert_eq!(message::<Scan>(body, Wording::Item), text, "{body}");
     }
 }
 
@@ -55,19 +55,19 @@ fn reads_report_the_first_step_with_a_violation() {
 fn what_the_newer_layer_cannot_read_gets_all_its_violations() {
     let limit = "Value '0' at 'limit' failed to satisfy constraint: Member must have value greater than or equal to 1";
     let table = "Value '' at 'tableName' failed to satisfy constraint: Member must have length greater than or equal to 1";
-    assert_eq!(said::<Scan>(r#"{"Limit": 0}"#, Wording::Item), two(NO_TABLE, limit));
-    assert_eq!(said::<Scan>(r#"{"TableName": "abc", "Limit": 0.5}"#, Wording::Item), one(limit));
-    assert_eq!(said::<Scan>(r#"{"TableName": "", "Limit": 4294967296}"#, Wording::Item), one(table));
+    assert_eq!(message::<Scan>(r#"{"Limit": 0}"#, Wording::Item), two(NO_TABLE, limit));
+    assert_eq!(message::<Scan>(r#"{"TableName": "abc", "Limit": 0.5}"#, Wording::Item), one(limit));
+    assert_eq!(message::<Scan>(r#"{"TableName": "", "Limit": 4294967296}"#, Wording::Item), one(table));
     let all = format!("3 validation errors detected: {SELECT}; {NO_TABLE}; {OPERATOR}");
-    assert_eq!(said::<Query>(r#"{"ConditionalOperator": "X", "Select": "X"}"#, Wording::Item), all);
+    assert_eq!(message::<Query>(r#"{"ConditionalOperator": "X", "Select": "X"}"#, Wording::Item), all);
     let returns = "Value 'X' at 'returnValues' failed to satisfy constraint: Member must satisfy enum value set: [ALL_NEW, \
                    UPDATED_OLD, ALL_OLD, NONE, UPDATED_NEW]";
     let body = r#"{"TableName": "abc", "Item": {"p": {}}, "ReturnValues": "X"}"#;
-    assert_eq!(said::<PutItem>(body, Wording::Write), one(returns));
+    assert_eq!(message::<PutItem>(body, Wording::Write), one(returns));
     let key = "Value null at 'key' failed to satisfy constraint: Member must not be null";
     let body = r#"{"TableName": "abc", "ConditionalOperator": "X", "ReturnConsumedCapacity": "X"}"#;
     assert_eq!(
-        said::<UpdateItem>(body, Wording::UpdateItem),
+        message::<UpdateItem>(body, Wording::UpdateItem),
         format!("3 validation errors detected: {CAPACITY}; {OPERATOR}; {key}")
     );
 }
@@ -75,13 +75,13 @@ fn what_the_newer_layer_cannot_read_gets_all_its_violations() {
 #[test]
 fn writes_check_what_they_return_by_themselves() {
     let body = r#"{"TableName": "abc", "Key": {"p": {"S": "a"}}, "ReturnValues": "X"}"#;
-    assert_eq!(said::<DeleteItem>(body, Wording::Write), one(RETURN_VALUES));
-    assert_eq!(said::<UpdateItem>(body, Wording::UpdateItem), one(RETURN_VALUES));
+    assert_eq!(message::<DeleteItem>(body, Wording::Write), one(RETURN_VALUES));
+    assert_eq!(message::<UpdateItem>(body, Wording::UpdateItem), one(RETURN_VALUES));
     let body = r#"{"TableName": "abc", "Key": {}, "ReturnValues": "X", "ReturnConsumedCapacity": "X"}"#;
-    assert_eq!(said::<DeleteItem>(body, Wording::Write), two(CAPACITY, RETURN_VALUES));
-    assert_eq!(said::<UpdateItem>(body, Wording::UpdateItem), one(RETURN_VALUES));
+    assert_eq!(message::<DeleteItem>(body, Wording::Write), two(CAPACITY, RETURN_VALUES));
+    assert_eq!(message::<UpdateItem>(body, Wording::UpdateItem), one(RETURN_VALUES));
     let body = r#"{"TableName": "abc", "Key": {}, "ReturnConsumedCapacity": "X"}"#;
-    assert_eq!(said::<UpdateItem>(body, Wording::UpdateItem), CAPACITY, "this one has no envelope");
+    assert_eq!(message::<UpdateItem>(body, Wording::UpdateItem), CAPACITY, "this one has no envelope");
 }
 
 #[test]
@@ -93,29 +93,29 @@ fn names_of_tables_are_measured_in_characters_or_in_utf_16() {
     let pattern = "satisfy regular expression pattern: [a-zA-Z0-9_.-]+";
     let (few, many) = ("🎂🎂", &"🎂".repeat(128));
     let body = |name: &str| format!(r#"{{"TableName": "{name}", "Key": {{}}}}"#);
-    assert_eq!(said::<DeleteItem>(&body(few), Wording::Write), one(&fault(few, short)));
-    assert_eq!(said::<DeleteItem>(&body(many), Wording::Write), one(&fault(many, pattern)));
+    assert_eq!(message::<DeleteItem>(&body(few), Wording::Write), one(&fault(few, short)));
+    assert_eq!(message::<DeleteItem>(&body(many), Wording::Write), one(&fault(many, pattern)));
     let both = two(&fault(few, pattern), &fault(few, short));
-    assert_eq!(said::<UpdateItem>(&body(few), Wording::UpdateItem), both);
-    assert_eq!(said::<CreateTable>(&body(few), Wording::CreateTable), one(&fault(few, pattern)));
+    assert_eq!(message::<UpdateItem>(&body(few), Wording::UpdateItem), both);
+    assert_eq!(message::<CreateTable>(&body(few), Wording::CreateTable), one(&fault(few, pattern)));
     let both = two(&fault(many, long), &fault(many, pattern));
-    assert_eq!(said::<CreateTable>(&body(many), Wording::CreateTable), both);
+    assert_eq!(message::<CreateTable>(&body(many), Wording::CreateTable), both);
 }
 
 #[test]
 fn a_missing_table_is_all_that_operations_on_tables_report() {
     let body = r#"{"BillingMode": "X"}"#;
-    assert_eq!(said::<UpdateTable>(body, Wording::Table), one(NO_TABLE));
+    assert_eq!(message::<UpdateTable>(body, Wording::Table), one(NO_TABLE));
     let required = "The parameter 'TableName' is required but was not present in the request";
-    assert_eq!(said::<CreateTable>(body, Wording::CreateTable), required);
+    assert_eq!(message::<CreateTable>(body, Wording::CreateTable), required);
 }
 
 #[test]
 fn the_arn_of_a_table_is_a_name() {
     let fault = |arn: &str| {
         let body = format!(r#"{{"TableName": "{arn}", "Key": {{}}}}"#);
-        let said = said::<DeleteItem>(&body, Wording::Write);
-        said.split_once("constraint: ").map(|(_, why)| why.to_owned()).unwrap_or_default()
+        let message = message::<DeleteItem>(&body, Wording::Write);
+        message.split_once("constraint: ").map(|(_, why)| why.to_owned()).unwrap_or_default()
     };
     let arn = watertable_core::stream::table_arn(&TableName::parse("abc").expect("a name"));
     assert_eq!(fault(&arn), "");

@@ -10,13 +10,19 @@
 //! Sources: Fetch Standard, "CORS protocol"; Fetch Metadata Request Headers.
 
 use axum::http::{HeaderMap, HeaderName, header};
+use watertable_engine::node::Node;
 
 /// The value of `--cors` that allows every page.
 const ANY: &str = "*";
 static FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
+/// Whether a request may use this node as far as web pages are concerned. If there are access keys, they alone decide.
+pub fn allows(node: &Node, headers: &HeaderMap) -> bool {
+    !node.catalog().access_keys.is_empty() || is_allowed(headers, node.address(), node.cors())
+}
+
 /// Whether a request comes from an allowed web page or from none. `own`: this node's address; `allowed`: origins.
-pub(super) fn is_welcome(headers: &HeaderMap, own: &str, allowed: &[String]) -> bool {
+fn is_allowed(headers: &HeaderMap, own: &str, allowed: &[String]) -> bool {
     let text = |name: &HeaderName| headers.get(name).map(|value| value.to_str().unwrap_or_default());
     let host = text(&header::HOST).unwrap_or_default();
     if allowed.iter().any(|allowed| allowed == ANY) {
@@ -29,7 +35,7 @@ pub(super) fn is_welcome(headers: &HeaderMap, own: &str, allowed: &[String]) -> 
             let authority = origin.split_once("://").map(|(_, authority)| authority);
             authority.is_some_and(|authority| authority.eq_ignore_ascii_case(host) || is_loopback(authority))
         }
-        // If a page does not want to read the answer, its request may have no `Origin`.
+        // If a page does not want to read the response, its request may have no `Origin`.
         None => text(&FETCH_SITE) != Some("cross-site"),
     }
 }
@@ -63,13 +69,13 @@ mod tests {
     use axum::http::{HeaderName, HeaderValue};
 
     #[test]
-    fn pages_from_elsewhere_are_told_by_origin_and_host() {
-        let is_welcome = |host: &str, more: &[(&'static str, &str)], allowed: &str| {
+    fn foreign_pages_are_recognized_by_origin_and_host() {
+        let is_allowed = |host: &str, more: &[(&'static str, &str)], allowed: &str| {
             let all = [&[("host", host)], more].concat();
             let pairs = all.into_iter().map(|(name, value)| {
                 (HeaderName::from_static(name), HeaderValue::from_str(value).expect("a header"))
             });
-            super::is_welcome(&pairs.collect(), "db.example:8000", &[allowed.to_owned()])
+            super::is_allowed(&pairs.collect(), "db.example:8000", &[allowed.to_owned()])
         };
         for (host, origin, expected) in [
             ("127.0.0.1:8000", None, true),
@@ -88,10 +94,10 @@ mod tests {
             ("127.0.0.1:8000", Some("https://app.example"), true),
         ] {
             let more: Vec<_> = origin.map(|origin| ("origin", origin)).into_iter().collect();
-            assert_eq!(is_welcome(host, &more, "https://app.example"), expected, "{host} {origin:?}");
+            assert_eq!(is_allowed(host, &more, "https://app.example"), expected, "{host} {origin:?}");
         }
         let without_origin = [("sec-fetch-site", "cross-site")];
-        assert!(!is_welcome("127.0.0.1:8000", &without_origin, "https://app.example"));
-        assert!(is_welcome("evil.example", &[("origin", "https://evil.example")], "*"));
+        assert!(!is_allowed("127.0.0.1:8000", &without_origin, "https://app.example"));
+        assert!(is_allowed("evil.example", &[("origin", "https://evil.example")], "*"));
     }
 }

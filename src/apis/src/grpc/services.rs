@@ -13,7 +13,7 @@ use watertable_wire::rpc::wire::{
 
 use super::error::status;
 
-/// Largest answer to one call, bytes.
+/// Largest response to one call, bytes.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The build generates the descriptors, so they decode.
@@ -62,20 +62,12 @@ pub fn routes() -> Routes {
         .add_service(service!(cluster_server::ClusterServer<Services>))
 }
 
-/// The services. They have no node of their own: each call brings the one that the guard has admitted it to.
+/// The services. They have no node of their own: each request carries its admitted caller.
 pub(super) struct Services;
 
-/// The operations, for one call.
-pub(super) struct Face {
-    pub node: Guarded,
-}
-
-impl Face {
-    pub fn of<T>(request: &Request<T>) -> Result<Self, Status> {
-        let node = request.extensions().get::<Guarded>().cloned();
-        node.map(|node| Self { node })
-            .ok_or_else(|| Status::unauthenticated("the call has not passed the guard"))
-    }
+pub(super) fn caller_of<T>(request: &Request<T>) -> Result<Guarded, Status> {
+    let caller = request.extensions().get::<Guarded>().cloned();
+    caller.ok_or_else(|| Status::unauthenticated("the call has not passed the guard"))
 }
 
 pub(super) type Reply<T> = Result<Response<T>, Status>;
@@ -83,3 +75,18 @@ pub(super) type Reply<T> = Result<Response<T>, Status>;
 pub(super) fn reply<T>(result: Result<T, Error>) -> Reply<T> {
     result.map(Response::new).map_err(|error| status(&error))
 }
+
+/// Implements a service whose methods are all unary, each by a function of the caller and the message. `with` names a
+/// function that takes one more argument from the head of the request.
+macro_rules! unary_service {
+    ($service:path: $($method:ident($request:ident) -> $response:ident = $handler:path $(, with $extract:path)?;)*) => {
+        #[tonic::async_trait]
+        impl $service for super::services::Services {
+            $(async fn $method(&self, request: tonic::Request<v1::$request>) -> super::services::Reply<v1::$response> {
+                let caller = super::services::caller_of(&request)?;
+                super::services::reply($handler(&caller, $($extract(&request),)? request.into_inner()).await)
+            })*
+        }
+    };
+}
+pub(super) use unary_service;

@@ -1,4 +1,4 @@
-//! Errors as clients of the DynamoDB protocol see them: status, type and message.
+//! Errors as AWS's SDKs see them, in DynamoDB's words: status, type and message.
 
 use bytes::Bytes;
 use watertable_core::{
@@ -8,23 +8,21 @@ use watertable_core::{
 };
 use watertable_engine::node::{Error, cancellation_code};
 
-use super::json;
-
-/// Why a request of the DynamoDB protocol failed.
+/// Why a request failed.
 #[derive(Debug)]
 pub(crate) enum Fault {
     /// The operation failed.
     Node(Error),
     /// An attribute value is invalid.
     Value(model::Error),
-    /// The request is invalid; the message never gets an envelope (see `violations`).
+    /// The request is invalid; the message never gets an envelope (see `dynamodb::shape::violations`).
     Plain(String),
     /// The table does not exist; in the words of operations on backups.
     NoTable(String),
     /// The resource has no policy, or not the expected one; the message.
     NoPolicy(String),
-    /// The body is not JSON, or its values have wrong kinds.
-    Body(json::Fault),
+    /// The body is not JSON or, with a message, its values have wrong kinds.
+    Serialization(Option<String>),
     /// The operation does not exist; the target as sent.
     UnknownOperation(String),
     /// The signature is missing or wrong.
@@ -50,12 +48,6 @@ impl From<Error> for Fault {
 impl From<model::Error> for Fault {
     fn from(error: model::Error) -> Self {
         Self::Value(error)
-    }
-}
-
-impl From<json::Fault> for Fault {
-    fn from(fault: json::Fault) -> Self {
-        Self::Body(fault)
     }
 }
 
@@ -98,10 +90,7 @@ impl Fault {
                 (400, DYNAMODB, "TableNotFoundException", Some(format!("Table not found: {table}")))
             }
             Self::NoPolicy(message) => (400, DYNAMODB, "PolicyNotFoundException", Some(message.clone())),
-            Self::Body(json::Fault::Syntax) => service("SerializationException", None),
-            Self::Body(json::Fault::Kind(message)) => {
-                service("SerializationException", Some(message.clone()))
-            }
+            Self::Serialization(message) => service("SerializationException", message.clone()),
             Self::UnknownOperation(target) => {
                 service("UnknownOperationException", Some(format!("There is no such operation here: {target}")))
             }

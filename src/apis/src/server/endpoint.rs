@@ -1,0 +1,244 @@
+//! The endpoint `/`: the DynamoDB protocol, Watertable's own operations in JSON (`X-Amz-Target:
+//! watertable.v1.<service>.<operation>`), and the requests of browsers and load balancers.
+//!
+//! The checks have DynamoDB's order: size, JSON syntax, operation, signature, then kinds and constraints. Large bodies are
+//! processed on other threads (`Node::aside`).
+
+use axum::{
+    Router,
+    body::Body,
+    extract::{Request, State},
+    http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header, request::Parts},
+    response::{IntoResponse, Redirect},
+    routing::any,
+};
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use watertable_core::{access::signature::DYNAMODB, model::id::CallId};
+use watertable_engine::{
+    guard::{Guard, Guarded},
+    node::Node,
+};
+
+use crate::{
+    aws::{
+        compression::{accepted, decompress, is_compressed},
+        cors,
+        error::Fault,
+        request::{HEADERS_BYTES_MAX, Rejection, SMALL_BYTES_MAX, drain, has_json, read, remote, verify},
+        response::respond,
+    },
+    dynamodb,
+    grpc::{self, Json, deprecated},
+};
+
+/// Larger bodies, and all compressed ones, are processed on other threads.
+const HEAVY_BYTES_MIN: usize = 128 * 1024;
+
+// A name that is given as text is parsed at every use.
+static TARGET: HeaderName = HeaderName::from_static("x-amz-target");
+static INVOCATION_ID: HeaderName = HeaderName::from_static("amz-sdk-invocation-id");
+static ATTEMPT: HeaderName = HeaderName::from_static("amz-sdk-request");
+static REQUEST_ID: HeaderName = HeaderName::from_static("x-amzn-requestid");
+
+#[derive(Clone)]
+pub(super) struct Endpoint {
+    pub guard: Guard,
+    /// Watertable's own operations.
+    pub json: Json,
+}
+
+impl Endpoint {
+    /// Adds the endpoint to the routes of the port.
+    pub fn routes(self, router: Router) -> Router {
+        let handler = any(async |State(endpoint): State<Self>, request| endpoint.handle(request).await);
+        let endpoint = Router::new().route("/", handler.clone()).route("/ping", handler).with_state(self);
+        router.merge(endpoint).fallback(unknown_path)
+    }
+
+    pub fn handle(&self, request: Request) -> BoxFuture<'_, Response<Body>> {
+        Box::pin(root(self, request))
+    }
+}
+
+async fn unknown_path(request: Request) -> Response<Body> {
+    let is_grpc = request
+        .headers()
+        .get(header::CONTENT_TYPE)
+        .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
+    if is_grpc {
+        return tonic::Status::unimplemented("there is no such service").into_http();
+    }
+    not_found()
+}
+
+/// DynamoDB's response to a request that is not for its API.
+pub(super) fn not_found() -> Response<Body> {
+    plain(StatusCode::NOT_FOUND, "<UnknownOperationException/>\n")
+}
+
+fn plain(status: StatusCode, text: impl Into<Body>) -> Response<Body> {
+    let mut response = Response::new(text.into());
+    *response.status_mut() = status;
+    response
+}
+
+/// Answers a load balancer: with `healthy` if the node is ready, otherwise with status 503.
+pub(super) fn health(node: &Node, healthy: String) -> Response<Body> {
+    if node.is_ready() {
+        return plain(StatusCode::OK, healthy);
+    }
+    plain(
+        StatusCode::SERVICE_UNAVAILABLE,
+        "the node is not a member of its cluster yet, or finds no leader\n",
+    )
+}
+
+async fn root(endpoint: &Endpoint, request: Request) -> Response<Body> {
+    let node = endpoint.guard.node();
+    let is_from_page =
+        request.headers().contains_key(header::ORIGIN) && cors::allows(node, request.headers());
+    let is_long = request.uri().query().is_some_and(|query| query.len() > HEADERS_BYTES_MAX);
+    let mut response = match *request.method() {
+        _ if is_long => plain(StatusCode::BAD_REQUEST, "The request line is too large\n"),
+        Method::POST => post(endpoint, request).await,
+        Method::GET if request.uri().path() == "/" && wants_page(request.headers()) => {
+            Redirect::temporary("/console/").into_response()
+        }
+        Method::GET | Method::HEAD => {
+            let (parts, _) = request.into_parts();
+            health(node, format!("healthy: {} ", host(&parts)))
+        }
+        Method::OPTIONS => preflight(request.headers(), is_from_page),
+        _ => not_found(),
+    };
+    let headers = response.headers_mut();
+    headers.insert(&REQUEST_ID, request_id(node));
+    headers.insert(header::SERVER, HeaderValue::from_static("Server"));
+    if is_from_page {
+        headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
+        let exposed = HeaderValue::from_static("x-amzn-RequestId,x-amz-crc32,x-amzn-ErrorType,Date");
+        headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, exposed);
+    }
+    response
+}
+
+/// Whether a person has opened the address in a browser. Java's HTTP client lists HTML among other types, but not XHTML.
+fn wants_page(headers: &HeaderMap) -> bool {
+    let accepted = headers.get(header::ACCEPT).and_then(|kinds| kinds.to_str().ok());
+    accepted.is_some_and(|kinds| kinds == "text/html" || kinds.contains("application/xhtml+xml"))
+}
+
+/// The address at which the client reached this node.
+fn host(parts: &Parts) -> &str {
+    parts.headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default()
+}
+
+/// A random id of 52 characters in base 32, like DynamoDB's.
+fn request_id(node: &Node) -> HeaderValue {
+    const ALPHABET: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ012345";
+    let mut id = [0; 52];
+    for part in id.chunks_mut(12) {
+        let mut random = node.random();
+        for character in part {
+            *character = ALPHABET[(random % 32) as usize];
+            random /= 32;
+        }
+    }
+    HeaderValue::from_bytes(&id).expect("letters and digits make a header")
+}
+
+/// Answers a CORS preflight request. Source: Fetch Standard, "CORS-preflight fetch".
+fn preflight(headers: &HeaderMap, is_allowed: bool) -> Response<Body> {
+    let mut response = plain(StatusCode::OK, Body::empty());
+    let pairs = [
+        (header::ACCESS_CONTROL_REQUEST_METHOD, header::ACCESS_CONTROL_ALLOW_METHODS),
+        (header::ACCESS_CONTROL_REQUEST_HEADERS, header::ACCESS_CONTROL_ALLOW_HEADERS),
+    ];
+    if is_allowed {
+        for (from, to) in pairs {
+            if let Some(value) = headers.get(from) {
+                response.headers_mut().insert(to, value.clone());
+            }
+        }
+        response.headers_mut().insert(header::ACCESS_CONTROL_MAX_AGE, HeaderValue::from_static("172800"));
+    }
+    response
+}
+
+/// Handles a request for an operation.
+async fn post(endpoint: &Endpoint, request: Request) -> Response<Body> {
+    let (node, (parts, body)) = (endpoint.guard.node(), request.into_parts());
+    if parts.uri.path() != "/" || !has_json(&parts.headers) {
+        drain(&parts, body).await;
+        return not_found();
+    }
+    let encoding = accepted(&parts.headers);
+    let result = match read(node, DYNAMODB, check_target(target(&parts.headers)), &parts, body).await {
+        Ok(received) if received.len() > HEAVY_BYTES_MIN || is_compressed(&parts.headers) => {
+            let endpoint = endpoint.clone();
+            let work = async move { execute(&endpoint, &parts, received).await };
+            Box::pin(node.aside(work)).await.unwrap_or_else(|error| Err(error.into()))
+        }
+        Ok(received) => execute(endpoint, &parts, received).await,
+        Err(Rejection { fault, body }) => Err(first_fault(&parts.headers, &body, fault)),
+    };
+    respond(encoding, result)
+}
+
+fn check_target(target: &str) -> Result<(), Fault> {
+    let exists = dynamodb::exists(target)
+        || grpc::operation(target).is_some()
+        || deprecated::replacement(target).is_some();
+    if exists { Ok(()) } else { Err(Fault::UnknownOperation(target.to_owned())) }
+}
+
+/// Verifies the signature of a request and executes its operation.
+async fn execute(endpoint: &Endpoint, parts: &Parts, received: Bytes) -> Result<Vec<u8>, Fault> {
+    let principal = verify(endpoint.guard.node(), DYNAMODB, parts, &received)
+        .map_err(|fault| first_fault(&parts.headers, &received, fault))?;
+    let call = call_of(&parts.headers, &received);
+    let body = decompress(parts, received)?;
+    let target = target(&parts.headers);
+    let operation =
+        deprecated::replacement(target).unwrap_or_else(|| target.rsplit('.').next().unwrap_or_default());
+    let caller = endpoint.guard.admit(principal, remote(parts), operation)?;
+    let call = call.map(|(call, attempt)| (caller.scope_call_id(call), attempt));
+    let result = dynamodb::execute(&caller, target, host(parts), call, &body)
+        .unwrap_or_else(|| Box::pin(execute_own(&endpoint.json, &caller, target, &body)))
+        .await;
+    caller.record_status(result.as_ref().map_or_else(|fault| fault.exception().status, |_| 200));
+    result
+}
+
+/// Executes one of Watertable's own operations.
+async fn execute_own(json: &Json, caller: &Guarded, target: &str, body: &[u8]) -> Result<Vec<u8>, Fault> {
+    match grpc::operation(target) {
+        Some(operation) => Ok(json.call(caller, &operation, body).await?),
+        None => deprecated::call(json, caller, target, body)
+            .await?
+            .ok_or_else(|| Fault::UnknownOperation(target.to_owned())),
+    }
+}
+
+fn target(headers: &HeaderMap) -> &str {
+    headers.get(&TARGET).and_then(|target| target.to_str().ok()).unwrap_or_default()
+}
+
+/// The id of the call that a request is an attempt of, and the number of the attempt, from 1. AWS's SDKs send the same
+/// invocation id and body with every attempt. The body is part of our id, because a recorded request may be replayed with
+/// another body.
+fn call_of(headers: &HeaderMap, body: &[u8]) -> Option<(CallId, u32)> {
+    let id = headers.get(&INVOCATION_ID).map(|name| CallId::of(name.as_bytes(), body))?;
+    let attempt = headers.get(&ATTEMPT).and_then(|request| request.to_str().ok());
+    let mut parts = attempt.unwrap_or_default().split(';').map(str::trim);
+    let number = parts.find_map(|part| part.strip_prefix("attempt=")?.parse().ok());
+    Some((id, number.unwrap_or(1)))
+}
+
+/// The fault to report for a rejected request. DynamoDB reports invalid JSON first, but not a missing body; so do we, if
+/// the check is cheap.
+fn first_fault(headers: &HeaderMap, body: &[u8], fault: Fault) -> Fault {
+    let is_cheap = (1..=SMALL_BYTES_MAX).contains(&body.len()) && !is_compressed(headers);
+    if is_cheap { dynamodb::check_json(body).err().unwrap_or(fault) } else { fault }
+}
