@@ -1,6 +1,6 @@
 //! The cluster's own state machine: nodes, tables and their options, partitions and their replicas, streams,
 //! triggers, consumers and access keys. The progress of triggers and consumers is kept in the logs of their
-//! partitions; the catalog knows which shards they have begun and finished, and where they were last put.
+//! partitions; the catalog knows which shards they have begun and finished, and where they were last positioned.
 //!
 //! It is group 0, replicated like any partition, with a copy on every node. [`Catalog::apply`] is a pure function of
 //! state and [`Command`]. Placement is decided inside it as well, from replicated state, so that replicas cannot
@@ -33,6 +33,7 @@ mod map;
 mod membership;
 mod options;
 mod placement;
+mod shard;
 mod state;
 mod stored;
 mod stream;
@@ -44,18 +45,19 @@ pub use access::{
 };
 pub use command::{Command, Outcome, Refusal, Report};
 pub use consumer::{
-    CONSUMERS_PER_TABLE_MAX, Consumed, ConsumedReport, Consumer, ConsumerCommand, ConsumerKey, ConsumerStart,
-    Join, MEMBERS_MAX, Member, Place,
+    CONSUMERS_PER_TABLE_MAX, Consumer, ConsumerCommand, ConsumerKey, ConsumerProgress, ConsumerShard,
+    ConsumerStart, Join, MEMBERS_MAX, Member,
 };
 pub use index::{GLOBAL_INDEXES_MAX, IndexCapacity, IndexCommand, NewIndex, TableIndex};
 pub use map::Map;
 pub use membership::{MOVES_MAX, MemberCommand};
 pub use options::{Billing, Encryption, Maximum, Options, OptionsChange, TAGS_MAX, TableClass, Throughput};
 pub use placement::{CATALOG_VOTERS_MAX, grown};
+pub use shard::{ShardKey, ShardPosition, Streams};
 pub use state::{Catalog, Node, Partition, Table, TableStatus};
 pub use stored::Writes;
 pub use stream::{Shard, Stream, StreamStatus};
 pub use trigger::{
-    Claim, NewTrigger, ProgressReport, SettingsChange, ShardKey, ShardProgress, ShardStart, StartAsked,
-    Streams, TRIGGERS_PER_TABLE_MAX, Trigger, TriggerCommand, Trouble,
+    Claim, NewTrigger, ProgressReport, SettingsChange, ShardProgress, ShardStart, StartAsked,
+    TRIGGERS_PER_TABLE_MAX, Trigger, TriggerCommand, Trouble,
 };

@@ -1,32 +1,35 @@
-//! Feeds read the logs of partitions and act on the changes in them. Triggers call functions; consumers are programs
-//! that share a stream; global indexes get the changes of their table (`indexes`).
+//! Feeds read the logs of partitions and act on the changes in them: triggers call functions, consumers are programs
+//! that share a stream, and global indexes get the changes of their table (`indexes`).
 //!
 //! ```text
-//!   triggers:  shard led here → records → lanes (`delivery`) → calls of functions → progress ──┐
+//!   triggers:  shard led here → records → lanes (`delivery`) → function calls → checkpoint ─────┐
 //!   consumers: shards of a member → records, limited by its credit → acknowledgements ─────────┴─► the shard's own log
 //! ```
 //!
+//! - All feeds, and subscriptions, read through a [`LogReader`]. One that must not lose records adds a hold to the
+//!   trimmer's `HOLDS`.
 //! - A trigger's shard is delivered by the node that leads its partition. A consumer's shard belongs to one member at a
 //!   time, and any node may serve that member.
-//! - If progress was not stored, records are delivered again, never skipped; a trigger's in the same batch.
-//! - The catalog knows which triggers and consumers exist and who owns which shard. How far each has come is kept in
-//!   the logs (`progress`).
+//! - If a checkpoint was not stored, records are delivered again, never skipped; a trigger's in the same batch.
+//! - The catalog knows which triggers and consumers exist and who owns which shard. Their checkpoints are in the logs
+//!   (`progress`).
 //!
-//! Deliberately absent: when a batch is due, how often it is tried and what an answer means. That is `delivery`.
+//! Deliberately absent: when a batch is due, how often it is tried and what a response means. That is `delivery`.
 
 mod consumers;
 mod indexes;
 mod progress;
+mod reader;
 mod triggers;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    ops::Deref,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 pub use consumers::member::{ConsumedBatch, Delivered, Said};
 pub use consumers::{CONSUMER_NAME_BYTES_MAX, Membership, OpenConsumer, is_at_risk};
+pub use reader::{LogReader, Source, StreamShard};
 pub use triggers::failures::{
     Failed, PARTITION_KEY as FAILURES_PARTITION_KEY, SORT_KEY as FAILURES_SORT_KEY,
 };
@@ -43,49 +46,35 @@ use crate::{
 #[derive(Clone)]
 pub struct Feeds {
     node: Node,
-    own: Arc<Own>,
+    state: Arc<State>,
 }
 
 /// The state of the feeds on this node.
 #[derive(Default)]
-struct Own {
+struct State {
     progress: progress::Progress,
-    lines: triggers::turn::Lines,
+    call_queues: triggers::turn::CallQueues,
     /// The ids of consumer members served here.
     members: Mutex<BTreeSet<u64>>,
     /// Held while items are copied into a new index.
     copying: tokio::sync::Mutex<()>,
     /// How far consumers are behind in shards led here.
-    behind: Mutex<BTreeMap<ConsumerKey, consumers::Behind>>,
+    lags: Mutex<BTreeMap<ConsumerKey, consumers::Lag>>,
 }
 
-impl Own {
-    fn members(&self) -> MutexGuard<'_, BTreeSet<u64>> {
-        self.members.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn behind(&self) -> MutexGuard<'_, BTreeMap<ConsumerKey, consumers::Behind>> {
-        self.behind.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Deref for Feeds {
-    type Target = Node;
-
-    fn deref(&self) -> &Node {
-        &self.node
-    }
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Feeds {
     /// Starts the tasks that serve triggers and consumers. They run until the node stops.
     pub fn start(node: Node) -> Self {
-        let feeds = Self { node, own: Arc::default() };
-        feeds.spawn("progress", progress::run(feeds.clone()));
-        feeds.spawn("indexes", indexes::run(feeds.clone()));
-        feeds.spawn("triggers", triggers::run(feeds.clone()));
-        feeds.spawn("turns", feeds.node.clone().grant_turns());
-        feeds.spawn("consumers", consumers::run(feeds.clone()));
+        let feeds = Self { node, state: Arc::default() };
+        feeds.node.spawn("progress", progress::run(feeds.clone()));
+        feeds.node.spawn("indexes", indexes::run(feeds.clone()));
+        feeds.node.spawn("triggers", triggers::run(feeds.clone()));
+        feeds.node.spawn("turns", feeds.node.clone().grant_turns());
+        feeds.node.spawn("consumers", consumers::run(feeds.clone()));
         feeds
     }
 
@@ -96,19 +85,19 @@ impl Feeds {
 
     /// All metrics of the node and its feeds, in Prometheus' text format.
     pub fn render_metrics(&self) -> String {
-        let out = &mut self.node.render_metrics();
+        let mut out = self.node.render_metrics();
         duration_gauge(
-            out,
+            &mut out,
             "trigger_lag",
             "Age of the oldest record that a trigger has read and not delivered, of the shards delivered here.",
             &self.trigger_lags(),
         );
         duration_gauge(
-            out,
+            &mut out,
             "consumer_lag",
             "Age of the oldest record that is not acknowledged, of the shards led here.",
             &self.consumer_lags(),
         );
-        std::mem::take(out)
+        out
     }
 }

@@ -5,12 +5,13 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tonic::Status;
 use watertable_core::{
-    catalog::StreamStatus,
-    stream::{Cursor, ShardId, StreamArn},
+    catalog::{ShardPosition, StreamStatus},
+    stream::{ShardId, StreamArn},
 };
 use watertable_engine::{
+    feeds::LogReader,
     guard::Guarded,
-    node::{Error, RecordsPage},
+    node::Error,
     operations::streams::{self, Ask, subscribe_at},
 };
 use watertable_wire::rpc::wire::v1;
@@ -19,11 +20,10 @@ use super::{error::status, streams::record_out};
 
 /// Most pages queued for a subscriber, over all its shards. If it does not read, reading of the shards stops.
 const PAGES_MAX: usize = 4;
-/// How long to wait for new records before an empty page is sent, ms.
-const WAIT_MS: u64 = 1000;
 /// Most records in a page. Larger pages are no faster, and hold up the node's other tasks for longer.
 const PAGE_RECORDS_MAX: usize = 250;
-const RETRY: Duration = Duration::from_millis(50);
+/// How often to check whether a stream has been turned on.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Where the shards of a subscription start.
 pub(super) struct From {
@@ -33,7 +33,7 @@ pub(super) struct From {
 }
 
 impl From {
-    fn ask(&self, shard: ShardId) -> Result<Ask<'_>, Error> {
+    fn in_shard(&self, shard: ShardId) -> Result<Ask<'_>, Error> {
         let id = shard.to_string();
         if let Some(position) = self.resume.iter().find(|position| position.shard_id == id) {
             return Ok(Ask::After(&position.sequence_number));
@@ -51,51 +51,48 @@ impl From {
 
 /// Begins a subscription; it ends when the receiver is dropped or all shards are closed and read.
 pub(super) async fn subscribe(
-    node: &Guarded,
+    caller: &Guarded,
     arn: StreamArn,
-    from: From,
+    start: From,
 ) -> Result<mpsc::Receiver<Result<v1::SubscribeResponse, Status>>, Error> {
-    let mut view = streams::view(node, &arn).await?;
+    let mut view = streams::view(caller, &arn).await?;
     while view.status == StreamStatus::Enabling {
-        tokio::time::sleep(RETRY).await;
-        view = streams::view(node, &arn).await?;
+        tokio::time::sleep(POLL_INTERVAL).await;
+        view = streams::view(caller, &arn).await?;
     }
     let (pages, receiver) = mpsc::channel(PAGES_MAX);
     for shard in view.shards {
-        let cursor = subscribe_at(node, &arn, shard.id, from.ask(shard.id)?).await?;
-        let follow = follow(node.clone(), arn.clone(), shard.id, cursor, pages.clone());
-        node.spawn("subscription", follow);
+        let cursor = subscribe_at(caller, &arn, shard.id, start.in_shard(shard.id)?).await?;
+        let reader = LogReader::new(ShardPosition::At(cursor));
+        caller.spawn("subscription", push(caller.clone(), arn.clone(), shard.id, reader, pages.clone()));
     }
     Ok(receiver)
 }
 
 /// Pushes the records of one shard.
-async fn follow(
-    node: Guarded,
+async fn push(
+    caller: Guarded,
     arn: StreamArn,
     shard: ShardId,
-    mut cursor: Option<Cursor>,
+    mut reader: LogReader,
     pages: mpsc::Sender<Result<v1::SubscribeResponse, Status>>,
 ) {
     let shard_id = shard.to_string();
-    let mut last_records = 1;
     loop {
-        let wait_ms = if last_records == 0 { WAIT_MS } else { 0 };
         let read = tokio::select! {
-            read = streams::poll(&node, &arn, shard, cursor, PAGE_RECORDS_MAX, wait_ms) => read,
+            read = streams::poll(&caller, &arn, shard, &mut reader, PAGE_RECORDS_MAX) => read,
             () = pages.closed() => return,
         };
         match read {
-            Ok(RecordsPage { records, next, .. }) => {
+            Ok(Some(records)) => {
                 let records: Vec<_> = records.into_iter().map(record_out).collect();
-                (last_records, cursor) = (records.len(), next);
-                let shard_end = next.is_none();
+                let shard_end = *reader.position() == ShardPosition::Done;
                 let response = v1::SubscribeResponse { shard_id: shard_id.clone(), records, shard_end };
                 if pages.send(Ok(response)).await.is_err() || shard_end {
                     return;
                 }
             }
-            Err(error) if error.is_unavailable() => tokio::time::sleep(RETRY).await,
+            Ok(None) => {}
             Err(error) => {
                 let _ = pages.send(Err(status(&error))).await; // the subscriber may be gone
                 return;

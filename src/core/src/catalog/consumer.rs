@@ -2,23 +2,21 @@
 //!
 //! A shard of a consumer has one owner and one epoch at a time; reports from other members or of other epochs are
 //! ignored. The catalog assigns shards to members from replicated state: evenly, and moving as few as possible. While
-//! its owner is a member, a shard moves to its *heir* only after the owner has released it
+//! its owner is a member, a shard moves to its *assignee* only after the owner has released it
 //! ([`ConsumerCommand::Release`]), so that acknowledged records are not delivered again.
 //!
-//! The progress of a consumer in a shard is kept in the log of the shard's partition (`partition::Readers`). The
+//! The progress of a consumer in a shard is kept in the log of the shard's partition (`partition::Checkpoints`). The
 //! catalog knows the progress at the last change of owner, and which shards are done.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Catalog, Outcome, Refusal, ShardKey, Streams, Table};
+use super::{Catalog, Outcome, Refusal, ShardKey, ShardPosition, Streams, Table};
 use crate::model::{
     TableName, format,
     id::{NodeId, TableId},
 };
-use crate::stream::Cursor;
 
 /// Most consumers of one table. Our limit.
 pub const CONSUMERS_PER_TABLE_MAX: usize = 50;
@@ -40,13 +38,13 @@ pub struct Consumer {
     /// Its members, by their random ids.
     pub members: BTreeMap<u64, Member>,
     /// The state of its shards, as far as they are known.
-    pub shards: BTreeMap<ShardKey, Consumed>,
+    pub shards: BTreeMap<ShardKey, ConsumerShard>,
     /// Whether transactions of members, present or former, acknowledge records.
     #[serde(default)]
     pub transactions: bool,
 }
 
-/// The requested start of a consumer. Where it really starts is in [`Join::places`].
+/// The requested start of a consumer. Where it really starts is in [`Join::positions`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ConsumerStart {
     /// With the oldest records.
@@ -72,41 +70,18 @@ pub struct Member {
 
 /// The state of a shard in a consumer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Consumed {
+pub struct ConsumerShard {
     /// Its lower half rises with every change of owner. Its upper half is random, and new each time the consumer is
-    /// created or put to a position.
+    /// created or repositioned.
     pub epoch: u64,
     /// The member that owns the shard.
     pub owner: Option<u64>,
     /// The member that should own it.
-    pub heir: Option<u64>,
+    #[serde(rename = "heir")]
+    pub assignee: Option<u64>,
     /// How far it was acknowledged at the last change of owner; it may be further now.
-    pub place: Place,
-}
-
-/// A consumer's progress in a shard. Later places compare as greater.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Place {
-    /// The partition's items are being copied in key order: those up to `behind` are copied, and their changes before
-    /// `next` are read. Both absent: nothing is copied yet.
-    Copying {
-        /// The stored key of the last copied item.
-        behind: Option<Bytes>,
-        /// Where to continue reading the changes of copied items.
-        next: Option<Cursor>,
-    },
-    /// Everything before this position is read. Absent: reading starts at the trim horizon, wherever that is then.
-    At(Option<Cursor>),
-    /// The shard is closed and completely read.
-    Done,
-}
-
-impl Place {
-    /// The start of a shard that was opened at this index. It is a log position and not the trim horizon, so that a
-    /// reader notices if records were trimmed before it read them.
-    pub fn beginning(opened: u64) -> Self {
-        Self::At(Some(Cursor { index: opened + 1, ordinal: 0 }))
-    }
+    #[serde(rename = "place")]
+    pub position: ShardPosition,
 }
 
 /// A command about consumers.
@@ -121,12 +96,13 @@ pub enum ConsumerCommand {
         /// The member.
         member: u64,
         /// Its shards, with their epochs and progress.
-        places: Vec<(ShardKey, u64, Place)>,
+        #[serde(rename = "places")]
+        positions: Vec<(ShardKey, u64, ShardPosition)>,
     },
     /// A member releases a shard that another member should own.
-    Release(ConsumedReport),
+    Release(ConsumerProgress),
     /// Stores the progress of members.
-    Progress(Vec<ConsumedReport>),
+    Progress(Vec<ConsumerProgress>),
     /// Deletes a consumer.
     Delete {
         /// The consumer.
@@ -149,8 +125,9 @@ pub struct Join {
     pub streams: Option<Streams>,
     /// Where a new consumer starts.
     pub start: ConsumerStart,
-    /// That start as a place in each existing shard; other shards are read from their beginnings.
-    pub places: BTreeMap<ShardKey, Place>,
+    /// That start as a position in each existing shard; other shards are read from their beginnings.
+    #[serde(rename = "places")]
+    pub positions: BTreeMap<ShardKey, ShardPosition>,
     /// Now, ms since 1970.
     pub now_ms: u64,
     /// Whether the member's transactions acknowledge records.
@@ -160,7 +137,7 @@ pub struct Join {
 
 /// A member's progress in a shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ConsumedReport {
+pub struct ConsumerProgress {
     /// The consumer.
     pub key: ConsumerKey,
     /// The shard.
@@ -170,61 +147,56 @@ pub struct ConsumedReport {
     /// The shard's epoch, as the member knows it.
     pub epoch: u64,
     /// How far the shard is acknowledged.
-    pub place: Place,
+    #[serde(rename = "place")]
+    pub position: ShardPosition,
     /// The last acknowledged batch, if transactions acknowledge them; else 0.
     #[serde(default)]
     pub number: u64,
 }
 
 impl Consumer {
-    /// The shards to read now: those that are not done, but whose predecessors in the same partition are.
-    fn active(&self, table: &Table) -> Vec<ShardKey> {
-        let is_done = |shard: &ShardKey| self.shards.get(shard).is_some_and(|it| it.place == Place::Done);
-        let streams = table.streams.iter().filter(|stream| self.streams.contains(stream.stream_ms));
-        let all: Vec<ShardKey> =
-            streams.flat_map(|it| it.shards.keys().map(|group| (it.stream_ms, *group))).collect();
-        let waits = |shard: &ShardKey| {
-            all.iter().any(|other| other.1 == shard.1 && other.0 < shard.0 && !is_done(other))
-        };
-        all.iter().filter(|shard| !is_done(shard) && !waits(shard)).copied().collect()
+    /// The shards to read now.
+    fn readable_shards(&self, table: &Table) -> Vec<ShardKey> {
+        let is_done = |shard| self.shards.get(&shard).is_some_and(|it| it.position == ShardPosition::Done);
+        self.streams.readable(table, is_done)
     }
 
     /// Whether the table is deleted and all its shards are completely read.
     pub fn has_ended(&self, table: &Table) -> bool {
-        table.deleted_ms.is_some() && self.active(table).is_empty()
+        table.deleted_ms.is_some() && self.readable_shards(table).is_empty()
     }
 
     /// Assigns the shards to members: evenly, and moving as few as possible.
     fn assign(&mut self, table: &Table) {
-        let active: BTreeSet<ShardKey> = self.active(table).into_iter().collect();
+        let readable: BTreeSet<ShardKey> = self.readable_shards(table).into_iter().collect();
         // All shards of a consumer have the same upper half of the epoch, new shards too.
-        let placing = self.shards.values().next().map_or(0, |consumed| consumed.epoch >> 32 << 32);
-        for shard in &active {
-            let opened =
-                table.stream(shard.0).and_then(|stream| stream.shards.get(&shard.1)).map(|it| it.opened);
-            let place = opened.map_or(Place::At(None), Place::beginning);
-            let begun = Consumed { epoch: placing, owner: None, heir: None, place };
-            self.shards.entry(*shard).or_insert(begun);
+        let incarnation = self.shards.values().next().map_or(0, |state| state.epoch >> 32 << 32);
+        for shard in &readable {
+            let known = table.stream(shard.stream_ms).and_then(|stream| stream.shards.get(&shard.group));
+            let position = known.map_or(ShardPosition::At(None), |it| ShardPosition::after_entry(it.opened));
+            let initial = ConsumerShard { epoch: incarnation, owner: None, assignee: None, position };
+            self.shards.entry(*shard).or_insert(initial);
         }
-        let mut had: BTreeMap<u64, Vec<ShardKey>> =
+        let mut assigned: BTreeMap<u64, Vec<ShardKey>> =
             self.members.keys().map(|member| (*member, Vec::new())).collect();
-        let mut nobodys = Vec::new();
-        for (shard, consumed) in &self.shards {
-            let meant = consumed.heir.filter(|heir| active.contains(shard) && had.contains_key(heir));
-            match meant.and_then(|heir| had.get_mut(&heir)) {
+        let mut unassigned = Vec::new();
+        for (shard, state) in &self.shards {
+            let assignee =
+                state.assignee.filter(|assignee| readable.contains(shard) && assigned.contains_key(assignee));
+            match assignee.and_then(|assignee| assigned.get_mut(&assignee)) {
                 Some(shards) => shards.push(*shard),
-                None if active.contains(shard) => nobodys.push(*shard),
+                None if readable.contains(shard) => unassigned.push(*shard),
                 None => {}
             }
         }
-        share_out(&mut had, nobodys, active.len());
-        let heirs: BTreeMap<ShardKey, u64> =
-            had.iter().flat_map(|(member, shards)| shards.iter().map(|shard| (*shard, *member))).collect();
-        for (shard, consumed) in &mut self.shards {
-            consumed.heir = heirs.get(shard).copied();
-            let is_held = consumed.owner.is_some_and(|owner| self.members.contains_key(&owner));
-            if !is_held || !active.contains(shard) {
-                consumed.pass_on();
+        rebalance(&mut assigned, unassigned, readable.len());
+        let pairs = assigned.iter().flat_map(|(member, shards)| shards.iter().map(|it| (*it, *member)));
+        let assignees: BTreeMap<ShardKey, u64> = pairs.collect();
+        for (shard, state) in &mut self.shards {
+            state.assignee = assignees.get(shard).copied();
+            let is_held = state.owner.is_some_and(|owner| self.members.contains_key(&owner));
+            if !is_held || !readable.contains(shard) {
+                state.hand_over();
             }
         }
     }
@@ -232,39 +204,39 @@ impl Consumer {
 
 /// Gives every member its share. Members with too many shards first give up their newest ones; then all unassigned
 /// shards go to the members that have the fewest.
-fn share_out(had: &mut BTreeMap<u64, Vec<ShardKey>>, mut nobodys: Vec<ShardKey>, count: usize) {
-    if had.is_empty() {
+fn rebalance(assigned: &mut BTreeMap<u64, Vec<ShardKey>>, mut unassigned: Vec<ShardKey>, count: usize) {
+    if assigned.is_empty() {
         return;
     }
-    let (share, mut larger) = (count / had.len(), count % had.len());
-    for shards in had.values_mut() {
+    let (share, mut larger) = (count / assigned.len(), count % assigned.len());
+    for shards in assigned.values_mut() {
         // As many members as there are shards left over may have one more than the others.
-        let mine = if shards.len() > share && larger > 0 { share + 1 } else { share };
-        larger -= usize::from(mine > share);
-        nobodys.extend(shards.split_off(mine.min(shards.len())));
+        let quota = if shards.len() > share && larger > 0 { share + 1 } else { share };
+        larger -= usize::from(quota > share);
+        unassigned.extend(shards.split_off(quota.min(shards.len())));
     }
-    for shard in nobodys {
-        if let Some(least) = had.values_mut().min_by_key(|shards| shards.len()) {
+    for shard in unassigned {
+        if let Some(least) = assigned.values_mut().min_by_key(|shards| shards.len()) {
             least.push(shard);
         }
     }
 }
 
-impl Consumed {
-    /// The upper half of an epoch. It differs each time the consumer is created or put to a position.
-    pub fn placing(epoch: u64) -> u32 {
+impl ConsumerShard {
+    /// The upper half of an epoch. It differs each time the consumer is created or repositioned.
+    pub fn incarnation(epoch: u64) -> u32 {
         (epoch >> 32) as u32
     }
 
     /// Whether the shard had an owner before the present one, which may have been sent more than it acknowledged.
-    pub fn is_passed_on(&self) -> bool {
+    pub fn had_previous_owner(&self) -> bool {
         self.epoch as u32 > 1
     }
 
-    /// Makes the heir the owner, unless it is already.
-    fn pass_on(&mut self) {
-        if self.owner != self.heir {
-            self.owner = self.heir;
+    /// Makes the assignee the owner, unless it is already.
+    fn hand_over(&mut self) {
+        if self.owner != self.assignee {
+            self.owner = self.assignee;
             self.epoch += 1;
         }
     }
@@ -274,9 +246,10 @@ impl Catalog {
     pub(super) fn change_consumer(&mut self, command: ConsumerCommand) -> Result<Outcome, Refusal> {
         match command {
             ConsumerCommand::Join(join) => self.join_consumer(*join),
-            ConsumerCommand::Leave { key, member, places } => {
-                for (shard, epoch, place) in places {
-                    self.consume(ConsumedReport { key: key.clone(), shard, member, epoch, place, number: 0 });
+            ConsumerCommand::Leave { key, member, positions } => {
+                for (shard, epoch, position) in positions {
+                    let key = key.clone();
+                    self.store_position(ConsumerProgress { key, shard, member, epoch, position, number: 0 });
                 }
                 if let Some(consumer) = self.consumers.get_mut(&key) {
                     consumer.members.remove(&member);
@@ -286,37 +259,36 @@ impl Catalog {
             }
             ConsumerCommand::Release(report) => {
                 let (key, shard) = (report.key.clone(), report.shard);
-                if self.consume(report)
-                    && let Some(consumed) =
-                        self.consumers.get_mut(&key).and_then(|it| it.shards.get_mut(&shard))
+                if self.store_position(report)
+                    && let Some(state) = self.consumers.get_mut(&key).and_then(|it| it.shards.get_mut(&shard))
                 {
-                    consumed.pass_on();
+                    state.hand_over();
                 }
                 self.assign_consumer(&key);
                 Ok(Outcome::Done)
             }
             ConsumerCommand::Progress(reports) => {
                 for report in reports {
-                    let (key, is_done) = (report.key.clone(), report.place == Place::Done);
-                    if self.consume(report) && is_done {
+                    let (key, is_done) = (report.key.clone(), report.position == ShardPosition::Done);
+                    if self.store_position(report) && is_done {
                         self.assign_consumer(&key);
                     }
                 }
                 Ok(Outcome::Done)
             }
             ConsumerCommand::Delete { key } => {
-                let gone = self.consumers.remove(&key);
-                gone.map(|_| Outcome::Done).ok_or_else(|| self.no_consumer(&key))
+                let removed = self.consumers.remove(&key);
+                removed.map(|_| Outcome::Done).ok_or_else(|| self.no_consumer(&key))
             }
         }
     }
 
     /// Stores the progress of a shard. Returns whether the report came from its owner, in its present epoch.
-    fn consume(&mut self, report: ConsumedReport) -> bool {
-        let ConsumedReport { key, shard, member, epoch, place, .. } = report;
-        let consumed = self.consumers.get_mut(&key).and_then(|it| it.shards.get_mut(&shard));
-        let consumed = consumed.filter(|it| it.owner == Some(member) && it.epoch == epoch);
-        consumed.map(|consumed| consumed.place = place).is_some()
+    fn store_position(&mut self, report: ConsumerProgress) -> bool {
+        let ConsumerProgress { key, shard, member, epoch, position, .. } = report;
+        let state = self.consumers.get_mut(&key).and_then(|it| it.shards.get_mut(&shard));
+        let state = state.filter(|it| it.owner == Some(member) && it.epoch == epoch);
+        state.map(|state| state.position = position).is_some()
     }
 
     /// The table of this name, or a deleted one of this name that the consumer has not completely read.
@@ -328,13 +300,14 @@ impl Catalog {
         self.table(table).or_else(|| self.tables.values().find(has_more))
     }
 
-    fn no_consumer(&self, (table, name): &ConsumerKey) -> Refusal {
+    fn no_consumer(&self, key: &ConsumerKey) -> Refusal {
+        let (table, name) = key;
         let table = self.tables.get(table).map(|table| table.name.to_string()).unwrap_or_default();
         Refusal::NoConsumer { table, name: name.clone() }
     }
 
     fn join_consumer(&mut self, join: Join) -> Result<Outcome, Refusal> {
-        let Join { table, name, member, node, streams, start, places, now_ms, transactions } = join;
+        let Join { table, name, member, node, streams, start, positions, now_ms, transactions } = join;
         let id = self.table_read_by(&table, &name).ok_or(Refusal::NoTable(table))?.id;
         let key = (id, name);
         let exists = self.consumers.contains_key(&key);
@@ -357,9 +330,11 @@ impl Catalog {
             return Err(Refusal::Invalid(why.to_owned()));
         }
         if !exists || start == ConsumerStart::Position {
-            let placing = if self.format >= format::PROGRESS { member << 32 } else { 0 };
-            let begun = |place| Consumed { epoch: placing, owner: None, heir: None, place };
-            consumer.shards = places.into_iter().map(|(shard, place)| (shard, begun(place))).collect();
+            let incarnation = if self.format >= format::PROGRESS { member << 32 } else { 0 };
+            let initial =
+                |position| ConsumerShard { epoch: incarnation, owner: None, assignee: None, position };
+            consumer.shards =
+                positions.into_iter().map(|(shard, position)| (shard, initial(position))).collect();
             consumer.streams = streams.unwrap_or(consumer.streams);
         }
         consumer.transactions |= transactions;
@@ -369,8 +344,9 @@ impl Catalog {
     }
 
     fn assign_consumer(&mut self, key: &ConsumerKey) {
+        let (table, _) = key;
         if let Some(consumer) = self.consumers.get_mut(key)
-            && let Some(table) = self.tables.get(&key.0)
+            && let Some(table) = self.tables.get(table)
         {
             consumer.assign(table);
         }
@@ -385,7 +361,7 @@ impl Catalog {
         self.consumers.retain(|(table, _), _| tables.contains_key(table));
         for ((table, _), consumer) in &mut *self.consumers {
             let Some(table) = tables.get(table) else { continue };
-            consumer.shards.retain(|(stream_ms, _), _| table.stream(*stream_ms).is_some());
+            consumer.shards.retain(|shard, _| table.stream(shard.stream_ms).is_some());
             consumer.assign(table);
         }
     }

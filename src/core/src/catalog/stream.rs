@@ -107,7 +107,7 @@ impl Catalog {
         }
     }
 
-    /// For when the format in use rises to `format`: the streams so far keep their numbers. Formats 4 to 7 could not store
+    /// Lets existing streams keep their numbers when the format in use rises to `format`. Formats 4 to 7 could not store
     /// that, so a cluster that has used one of them has shown all its records in today's form.
     pub(super) fn keep_numbering(&mut self, format: u8) {
         if has_former_numbers(self.format) && format >= format::NUMBERING {
@@ -161,8 +161,8 @@ impl Catalog {
         }
         partition.leader = Some((report.node, report.term));
         let Some(table) = self.tables.get_mut(&partition.table) else { return };
-        let had = table.streams.iter_mut().filter(|stream| stream.stream_ms <= report.newest_stream_ms);
-        for stream in had {
+        let reported = table.streams.iter_mut().filter(|stream| stream.stream_ms <= report.newest_stream_ms);
+        for stream in reported {
             let shard = report.shards.iter().find(|(stream_ms, ..)| *stream_ms == stream.stream_ms);
             let shard = match (shard, stream.shards.get(&report.group)) {
                 (Some((_, opened, closed)), _) => Shard { opened: *opened, closed: *closed, trimmed: false },
@@ -182,7 +182,7 @@ impl Catalog {
     /// need it to close its shards. Removes deleted tables with their last stream. A partition that never had a
     /// leader has no records.
     pub(super) fn reap(&mut self, now_ms: u64) {
-        let mut gone = Vec::new();
+        let mut removed = Vec::new();
         let known = &self.partitions;
         for table in self.tables.values_mut() {
             let (retention_ms, partitions) = (table.retention_ms, &table.partitions);
@@ -194,10 +194,10 @@ impl Catalog {
             };
             table.streams.retain(|stream| !(stream.has_outlived(retention_ms, now_ms) && trimmed(stream)));
             if table.deleted_ms.is_some() && table.streams.is_empty() {
-                gone.push(table.id);
+                removed.push(table.id);
             }
         }
-        for id in gone {
+        for id in removed {
             self.forget_table(id);
         }
         self.reap_triggers();

@@ -1,6 +1,6 @@
 //! Triggers: their settings, their progress, and which node delivers for them.
 //!
-//! A partition's leader delivers its shards and keeps the progress in its log (`partition::Readers`). It claims
+//! A partition's leader delivers its shards and keeps the progress in its log (`partition::Checkpoints`). It claims
 //! shards that the catalog does not know yet; before format 3 (`format::PROGRESS`) it claimed every shard it took
 //! over. Claims and rewinds raise a shard's epoch, and reports of older epochs are ignored: only one node at a time
 //! can move the progress.
@@ -9,19 +9,16 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Catalog, Outcome, Refusal, TAGS_MAX, Table};
+use super::{Catalog, Outcome, Refusal, ShardKey, Streams, TAGS_MAX, Table};
 use crate::delivery::{LaneProgress, Settings};
 use crate::model::{
     TableName, format,
-    id::{GroupId, NodeId, TableId, TriggerId},
+    id::{NodeId, TableId, TriggerId},
 };
 use crate::stream::Cursor;
 
 /// Most triggers of one table. Our limit: each reads the table's streams by itself.
 pub const TRIGGERS_PER_TABLE_MAX: usize = 20;
-
-/// A shard of a table: its stream (ms since 1970) and its partition.
-pub type ShardKey = (u64, GroupId);
 
 /// A trigger: a function that is fed by the streams of a table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,21 +46,12 @@ pub struct Trigger {
     /// How often it was changed.
     pub revision: u64,
     /// Where it was started in each shard that it has begun, and which shards are done. The progress in between is in
-    /// the log of the shard's partition (`partition::Readers`). A shard that is missing here starts at its trim
+    /// the log of the shard's partition (`partition::Checkpoints`). A shard that is missing here starts at its trim
     /// horizon.
     pub shards: BTreeMap<ShardKey, ShardProgress>,
     /// Its tags.
     #[serde(default)]
     pub tags: BTreeMap<String, String>,
-}
-
-/// Which streams of its table a trigger or a consumer reads.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Streams {
-    /// One stream.
-    Only(u64),
-    /// A stream and all later ones: turning the stream off and on again does not end the trigger.
-    Since(u64),
 }
 
 /// The requested start of a trigger.
@@ -152,7 +140,7 @@ pub enum TriggerCommand {
         /// The trigger.
         id: TriggerId,
     },
-    /// Moves a trigger to other places in its shards. Shards that are not named start at their trim horizons.
+    /// Moves a trigger to other positions in its shards. Shards that are not named start at their trim horizons.
     Rewind {
         /// The trigger.
         id: TriggerId,
@@ -200,7 +188,7 @@ pub struct NewTrigger {
     pub enabled: bool,
     /// The requested start.
     pub start: StartAsked,
-    /// That start as a place in each existing shard.
+    /// That start as a position in each existing shard.
     pub starts: BTreeMap<ShardKey, ShardStart>,
     /// Now, ms since 1970.
     pub now_ms: u64,
@@ -242,28 +230,16 @@ pub struct Claim {
     pub progress: ShardProgress,
 }
 
-impl Streams {
-    /// Whether a stream is one of them.
-    pub fn contains(self, stream_ms: u64) -> bool {
-        match self {
-            Self::Only(only) => stream_ms == only,
-            Self::Since(first) => stream_ms >= first,
-        }
-    }
-
-    /// The first stream, ms since 1970.
-    pub fn first_ms(self) -> u64 {
-        match self {
-            Self::Only(first) | Self::Since(first) => first,
-        }
-    }
-}
-
 impl Trigger {
-    /// The known shards that it reads, those of older streams first.
-    pub fn shards<'a>(&'a self, table: &'a Table) -> impl Iterator<Item = ShardKey> + 'a {
-        let streams = table.streams.iter().filter(|stream| self.streams.contains(stream.stream_ms));
-        streams.flat_map(|stream| stream.shards.keys().map(|group| (stream.stream_ms, *group)))
+    /// What a node needs to deliver a shard; `None` if the shard is not listed yet.
+    pub fn claim(&self, shard: ShardKey) -> Option<Claim> {
+        let (settings, target) = (self.settings.clone(), self.target.clone());
+        Some(Claim { settings, target, revision: self.revision, progress: self.shards.get(&shard)?.clone() })
+    }
+
+    /// The shards to deliver now.
+    pub fn readable_shards(&self, table: &Table) -> Vec<ShardKey> {
+        self.streams.readable(table, |shard| self.is_done(shard))
     }
 
     /// Whether a shard is closed, and all its records are delivered or given up.
@@ -275,29 +251,40 @@ impl Trigger {
     /// accepted others, of any shard. A shard that is done has no problem, because nothing of it will be delivered
     /// again.
     pub fn trouble(&self) -> Option<&Trouble> {
-        let taken_ms = self.shards.values().filter_map(|shard| shard.delivered_ms).max().unwrap_or(0);
+        let delivered_ms = self.shards.values().filter_map(|shard| shard.delivered_ms).max().unwrap_or(0);
         let open = self.shards.values().filter(|shard| !shard.is_done);
         let troubles = open.filter_map(|shard| Some((shard, shard.trouble.as_ref()?)));
         let counts = |(shard, trouble): &(&ShardProgress, &Trouble)| {
-            let is_tried = trouble.attempts > 0 || shard.oldest_ms.is_some();
-            !trouble.is_over && (is_tried || trouble.at_ms >= taken_ms)
+            let is_retried = trouble.attempts > 0 || shard.oldest_ms.is_some();
+            !trouble.is_over && (is_retried || trouble.at_ms >= delivered_ms)
         };
         troubles.filter(counts).map(|(_, trouble)| trouble).max_by_key(|trouble| trouble.at_ms)
     }
+}
 
-    /// Whether all earlier shards of the same partition are done.
-    pub fn may_begin(&self, table: &Table, shard: ShardKey) -> bool {
-        self.shards(table).all(|other| other.1 != shard.1 || other.0 >= shard.0 || self.is_done(other))
+impl ShardStart {
+    /// `None`: at the trim horizon.
+    pub fn cursor(self) -> Option<Cursor> {
+        match self {
+            Self::Horizon => None,
+            Self::At(cursor) => Some(cursor),
+        }
     }
 }
 
 impl ShardProgress {
     fn starting(start: ShardStart) -> Self {
-        let next = match start {
-            ShardStart::Horizon => None,
-            ShardStart::At(cursor) => Some(cursor),
-        };
-        Self { lanes: vec![LaneProgress::at(next)], ..Self::default() }
+        Self { lanes: vec![LaneProgress::at(start.cursor())], ..Self::default() }
+    }
+
+    /// The cursor of the slowest lane; `None`: the trim horizon.
+    pub fn cursor(&self) -> Option<Cursor> {
+        self.lanes.iter().map(|lane| lane.next).min().flatten()
+    }
+
+    /// Takes over newer progress from a delivery, which does not know when redriven records were delivered.
+    pub fn update(&mut self, newer: Self) {
+        *self = Self { delivered_ms: self.delivered_ms.max(newer.delivered_ms), ..newer };
     }
 
     /// How often the shard was rewound.
@@ -307,8 +294,7 @@ impl ShardProgress {
 
     /// Replaces the lanes by a single one that stands for all, at the position of the slowest.
     pub fn join_lanes(&mut self) {
-        let next = self.lanes.iter().map(|lane| lane.next).min().flatten();
-        self.lanes = vec![LaneProgress::at(next)];
+        self.lanes = vec![LaneProgress::at(self.cursor())];
     }
 }
 
@@ -355,18 +341,16 @@ impl Catalog {
                     if let Some(known) = known
                         && known.epoch == progress.epoch
                     {
-                        // The delivering node does not know of records delivered after they were given up.
-                        let delivered_ms = known.delivered_ms.max(progress.delivered_ms);
-                        *known = ShardProgress { delivered_ms, ..progress };
+                        known.update(progress);
                     }
                 }
                 Ok(Outcome::Done)
             }
             TriggerCommand::Redriven { id, now_ms } => {
-                let logs_know = self.format >= format::PROGRESS;
+                let is_in_logs = self.format >= format::PROGRESS;
                 let trigger = self.triggers.get_mut(&id).ok_or(Refusal::NoTrigger(id))?;
                 // If the logs keep the progress, the catalog does not know which shards have a problem.
-                for shard in trigger.shards.values_mut().filter(|shard| logs_know || shard.trouble.is_some())
+                for shard in trigger.shards.values_mut().filter(|shard| is_in_logs || shard.trouble.is_some())
                 {
                     // The clock that set the problem's time may be ahead.
                     let trouble_ms = shard.trouble.as_ref().map_or(0, |trouble| trouble.at_ms + 1);
@@ -378,52 +362,34 @@ impl Catalog {
     }
 
     fn create_trigger(&mut self, new: NewTrigger) -> Result<Outcome, Refusal> {
-        let NewTrigger {
-            id,
-            table,
-            streams,
-            target,
-            function,
-            settings,
-            enabled,
-            start,
-            starts,
-            now_ms,
-            tags,
-        } = new;
-        let missing = || Refusal::NoTable(table.clone());
-        let of = self.tables.values().filter(|candidate| candidate.name == table);
-        let fed =
-            of.into_iter().find(|table| table.stream(streams.first_ms()).is_some()).ok_or_else(missing)?.id;
-        let same = self.triggers.values().filter(|other| other.table == fed);
+        let NewTrigger { id, table, streams, target, function, .. } = new;
+        let stream_ms = streams.first_ms();
+        let source = self.tables.values().find(|it| it.name == table && it.stream(stream_ms).is_some());
+        let Some(source) = source.map(|table| table.id) else { return Err(Refusal::NoTable(table)) };
+        let same = self.triggers.values().filter(|other| other.table == source);
         if let Some(other) = same.clone().find(|other| other.target == target && other.streams == streams) {
             let function = function.unwrap_or(target);
-            return Err(Refusal::TriggerExists {
-                table,
-                stream_ms: streams.first_ms(),
-                function,
-                id: other.id,
-            });
+            return Err(Refusal::TriggerExists { table, stream_ms, function, id: other.id });
         }
         if same.count() >= TRIGGERS_PER_TABLE_MAX {
             let why = format!("a table has at most {TRIGGERS_PER_TABLE_MAX} triggers");
             return Err(Refusal::Invalid(why));
         }
-        let shards = starts.iter().map(|(shard, start)| (*shard, ShardProgress::starting(*start)));
+        let shards = new.starts.iter().map(|(shard, start)| (*shard, ShardProgress::starting(*start)));
         let trigger = Trigger {
             id,
-            table: fed,
+            table: source,
             streams,
             target,
             function,
-            settings,
-            enabled,
-            start,
-            created_ms: now_ms,
-            updated_ms: now_ms,
+            settings: new.settings,
+            enabled: new.enabled,
+            start: new.start,
+            created_ms: new.now_ms,
+            updated_ms: new.now_ms,
             revision: 0,
             shards: shards.collect(),
-            tags,
+            tags: new.tags,
         };
         self.triggers.insert(id, trigger);
         Ok(Outcome::Trigger(id))
@@ -440,12 +406,7 @@ impl Catalog {
         }
         progress.epoch += u64::from(!is_listed);
         progress.node = Some(node);
-        let claim = Claim {
-            settings: trigger.settings.clone(),
-            target: trigger.target.clone(),
-            revision: trigger.revision,
-            progress: progress.clone(),
-        };
+        let claim = trigger.claim(shard).expect("the shard was just listed");
         Ok(Outcome::Claimed(Box::new(claim)))
     }
 
@@ -455,7 +416,7 @@ impl Catalog {
         self.triggers.retain(|_, trigger| tables.contains_key(&trigger.table));
         for trigger in self.triggers.values_mut() {
             let Some(table) = tables.get(&trigger.table) else { continue };
-            trigger.shards.retain(|(stream_ms, _), _| table.stream(*stream_ms).is_some());
+            trigger.shards.retain(|shard, _| table.stream(shard.stream_ms).is_some());
         }
     }
 }
@@ -477,7 +438,7 @@ impl Trigger {
         Ok(())
     }
 
-    /// Gives every shard a new epoch, so that late reports cannot undo the rewind. `counts`: in its upper half.
+    /// Gives every shard a new epoch, so that late reports cannot undo the rewind. With `counts`, its upper half rises.
     fn rewind(&mut self, starts: &BTreeMap<ShardKey, ShardStart>, counts: bool) {
         for (shard, progress) in &mut self.shards {
             let start = starts.get(shard).copied().unwrap_or(ShardStart::Horizon);

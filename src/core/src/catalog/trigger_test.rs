@@ -3,9 +3,13 @@
 use super::*;
 use crate::catalog::{Command, Options, Report};
 use crate::delivery::Try;
-use crate::model::{AttributeName, KeyAttribute, KeySchema, KeyType, StreamViewType};
+use crate::model::{AttributeName, KeyAttribute, KeySchema, KeyType, StreamViewType, id::GroupId};
 
 const GROUP: GroupId = GroupId(1);
+
+fn shard(stream_ms: u64) -> ShardKey {
+    ShardKey { stream_ms, group: GROUP }
+}
 
 fn name() -> TableName {
     TableName::parse("orders").expect("valid")
@@ -60,7 +64,7 @@ fn new(id: u128, stream_ms: u64, target: &str) -> NewTrigger {
         settings: Settings::default(),
         enabled: true,
         start: StartAsked::Latest,
-        starts: BTreeMap::from([((stream_ms, GROUP), ShardStart::At(Cursor { index: 5, ordinal: 0 }))]),
+        starts: BTreeMap::from([(shard(stream_ms), ShardStart::At(Cursor { index: 5, ordinal: 0 }))]),
         now_ms: 200,
         tags: BTreeMap::new(),
     }
@@ -75,15 +79,20 @@ fn create(catalog: &mut Catalog, new: NewTrigger) -> Outcome {
 }
 
 fn claim(catalog: &mut Catalog, id: u128, stream_ms: u64, node: u64) -> ShardProgress {
-    let claim = TriggerCommand::Claim { id: TriggerId(id), shard: (stream_ms, GROUP), node: NodeId(node) };
+    let claim = TriggerCommand::Claim { id: TriggerId(id), shard: shard(stream_ms), node: NodeId(node) };
     match change(catalog, claim) {
         Outcome::Claimed(claim) => claim.progress,
         outcome => panic!("not claimed: {outcome:?}"),
     }
 }
 
-fn tell(catalog: &mut Catalog, id: u128, stream_ms: u64, progress: &ShardProgress) -> ShardProgress {
-    let shard = (stream_ms, GROUP);
+fn store_progress(
+    catalog: &mut Catalog,
+    id: u128,
+    stream_ms: u64,
+    progress: &ShardProgress,
+) -> ShardProgress {
+    let shard = shard(stream_ms);
     let report = ProgressReport { id: TriggerId(id), shard, progress: progress.clone() };
     assert_eq!(change(catalog, TriggerCommand::Progress(vec![report])), Outcome::Done);
     catalog.triggers[&TriggerId(id)].shards[&shard].clone()
@@ -95,17 +104,17 @@ fn lanes(indexes: &[u64]) -> Vec<LaneProgress> {
 }
 
 #[test]
-fn only_who_claimed_last_moves_a_shard_on() {
+fn only_the_last_claim_can_store_progress() {
     let (mut catalog, stream_ms) = with_stream();
     assert_eq!(create(&mut catalog, new(1, stream_ms, "http://a")), Outcome::Trigger(TriggerId(1)));
     let first = claim(&mut catalog, 1, stream_ms, 1);
     assert_eq!((first.epoch, &first.lanes), (1, &lanes(&[5])));
     let moved = ShardProgress { lanes: lanes(&[8]), ..first.clone() };
-    assert_eq!(tell(&mut catalog, 1, stream_ms, &moved), moved);
+    assert_eq!(store_progress(&mut catalog, 1, stream_ms, &moved), moved);
     let second = claim(&mut catalog, 1, stream_ms, 2);
     assert_eq!((second.epoch, second.node, &second.lanes), (2, Some(NodeId(2)), &lanes(&[8])));
     let late = ShardProgress { lanes: lanes(&[9]), ..first };
-    assert_eq!(tell(&mut catalog, 1, stream_ms, &late), second, "it was claimed by another since");
+    assert_eq!(store_progress(&mut catalog, 1, stream_ms, &late), second, "it was claimed by another since");
 }
 
 #[test]
@@ -115,8 +124,9 @@ fn a_rewind_voids_claims() {
     let claimed = claim(&mut catalog, 1, stream_ms, 1);
     let rewind = TriggerCommand::Rewind { id: TriggerId(1), starts: BTreeMap::new(), now_ms: 300 };
     assert_eq!(change(&mut catalog, rewind), Outcome::Trigger(TriggerId(1)));
-    let told = tell(&mut catalog, 1, stream_ms, &ShardProgress { lanes: lanes(&[50]), ..claimed });
-    assert_eq!(told.lanes, [LaneProgress::default()], "at the trim horizon");
+    let stored =
+        store_progress(&mut catalog, 1, stream_ms, &ShardProgress { lanes: lanes(&[50]), ..claimed });
+    assert_eq!(stored.lanes, [LaneProgress::default()], "at the trim horizon");
     assert_eq!(catalog.triggers[&TriggerId(1)].updated_ms, 300);
 }
 
@@ -129,13 +139,13 @@ fn a_late_claim_does_not_outrank_the_progress_in_the_log() {
 }
 
 #[test]
-fn lanes_are_joined_when_there_are_to_be_more_or_fewer() {
+fn lanes_are_joined_when_their_number_changes() {
     let (mut catalog, stream_ms) = with_stream();
     create(&mut catalog, new(1, stream_ms, "http://a"));
     let claimed = claim(&mut catalog, 1, stream_ms, 1);
     let mut progress = ShardProgress { lanes: lanes(&[9, 7, 8]), ..claimed };
     progress.lanes[0].tries.push(Try { to: Cursor { index: 12, ordinal: 0 }, attempts: 1, calls: 1 });
-    tell(&mut catalog, 1, stream_ms, &progress);
+    store_progress(&mut catalog, 1, stream_ms, &progress);
     let update = |from, to| TriggerCommand::Update {
         id: TriggerId(1),
         target: None,
@@ -146,22 +156,30 @@ fn lanes_are_joined_when_there_are_to_be_more_or_fewer() {
     };
     let larger = Settings { batch_size: 7, ..Settings::default() };
     change(&mut catalog, update(Settings::default(), larger.clone()));
-    assert_eq!(catalog.triggers[&TriggerId(1)].shards[&(stream_ms, GROUP)], progress, "as many as before");
+    assert_eq!(catalog.triggers[&TriggerId(1)].shards[&shard(stream_ms)], progress, "as many as before");
     let wider = Settings { parallel: 2, ..larger.clone() };
     let refused = change(&mut catalog, update(Settings::default(), wider.clone()));
     assert_eq!(
         refused,
         Outcome::Refused(Refusal::TriggerChanged(TriggerId(1))),
-        "it is made from something older"
+        "it is based on older settings"
     );
     assert_eq!(catalog.triggers[&TriggerId(1)].settings, larger);
     change(&mut catalog, update(larger.clone(), wider.clone()));
-    assert_eq!(change(&mut catalog, update(larger, wider)), Outcome::Trigger(TriggerId(1)), "told twice");
+    assert_eq!(change(&mut catalog, update(larger, wider)), Outcome::Trigger(TriggerId(1)), "repeated");
     let last = ShardProgress { lanes: lanes(&[9, 8, 8]), ..progress.clone() };
-    assert_eq!(tell(&mut catalog, 1, stream_ms, &last), last, "whoever delivers ends what it has begun");
+    assert_eq!(
+        store_progress(&mut catalog, 1, stream_ms, &last),
+        last,
+        "a running delivery may still report"
+    );
     let joined = claim(&mut catalog, 1, stream_ms, 1);
     assert_eq!(joined.lanes, lanes(&[8]), "the lowest");
-    assert_eq!(tell(&mut catalog, 1, stream_ms, &progress), joined, "nobody's old lanes come back");
+    assert_eq!(
+        store_progress(&mut catalog, 1, stream_ms, &progress),
+        joined,
+        "the old lanes do not come back"
+    );
 }
 
 #[test]
@@ -211,22 +229,22 @@ fn a_later_stream_waits_for_the_earlier_one() {
     report(&mut catalog, &[(first_ms, 1, Some(9)), (second_ms, 10, None)], None);
     let may_begin = |catalog: &Catalog, stream_ms| {
         let table = catalog.table(&name()).expect("exists");
-        catalog.triggers[&TriggerId(1)].may_begin(table, (stream_ms, GROUP))
+        catalog.triggers[&TriggerId(1)].readable_shards(table).contains(&shard(stream_ms))
     };
     assert!(may_begin(&catalog, first_ms));
     assert!(!may_begin(&catalog, second_ms));
     let claimed = claim(&mut catalog, 1, first_ms, 1);
-    tell(&mut catalog, 1, first_ms, &ShardProgress { is_done: true, ..claimed });
+    store_progress(&mut catalog, 1, first_ms, &ShardProgress { is_done: true, ..claimed });
     assert!(may_begin(&catalog, second_ms));
     assert_eq!(claim(&mut catalog, 1, second_ms, 1).lanes, [LaneProgress::default()], "from its beginning");
     let only = NewTrigger { streams: Streams::Only(first_ms), ..new(2, first_ms, "http://b") };
     create(&mut catalog, only);
     let table = catalog.table(&name()).expect("exists");
-    assert_eq!(catalog.triggers[&TriggerId(2)].shards(table).collect::<Vec<_>>(), [(first_ms, GROUP)]);
+    assert_eq!(catalog.triggers[&TriggerId(2)].streams.shards(table).collect::<Vec<_>>(), [shard(first_ms)]);
 }
 
 #[test]
-fn triggers_go_with_their_streams() {
+fn triggers_are_removed_with_their_streams() {
     let (mut catalog, stream_ms) = with_stream();
     create(&mut catalog, new(1, stream_ms, "http://a"));
     catalog.apply(Command::DeleteTable { name: name(), now_ms: 600 });
@@ -247,7 +265,7 @@ fn trouble_ms(shards: &[ShardProgress]) -> Option<u64> {
     let (mut catalog, stream_ms) = with_stream();
     create(&mut catalog, new(1, stream_ms, "http://a"));
     let mut trigger = catalog.triggers[&TriggerId(1)].clone();
-    let keys = (1..).map(|group| (stream_ms, GroupId(group)));
+    let keys = (1..).map(|group| ShardKey { stream_ms, group: GroupId(group) });
     trigger.shards = keys.zip(shards.iter().cloned()).collect();
     trigger.trouble().map(|trouble| trouble.at_ms)
 }
@@ -261,7 +279,7 @@ fn a_shard_that_is_done_is_no_trouble() {
 }
 
 #[test]
-fn what_was_given_up_is_no_trouble_once_the_function_takes_something() {
+fn discarded_records_are_no_trouble_after_a_later_delivery() {
     let delivered = |at_ms| ShardProgress { delivered_ms: Some(at_ms), ..ShardProgress::default() };
     assert_eq!(trouble_ms(&[given_up(300), delivered(299)]), Some(300));
     assert_eq!(trouble_ms(&[given_up(300), delivered(301)]), None);
@@ -273,20 +291,20 @@ fn what_was_given_up_is_no_trouble_once_the_function_takes_something() {
 }
 
 #[test]
-fn what_was_delivered_again_is_no_trouble() {
+fn redriven_records_are_no_trouble() {
     let (mut catalog, stream_ms) = with_stream();
     create(&mut catalog, new(1, stream_ms, "http://a"));
     let claimed = claim(&mut catalog, 1, stream_ms, 1);
     let progress = ShardProgress { epoch: claimed.epoch, lanes: lanes(&[8]), ..given_up(300) };
-    tell(&mut catalog, 1, stream_ms, &progress);
+    store_progress(&mut catalog, 1, stream_ms, &progress);
     assert!(catalog.triggers[&TriggerId(1)].trouble().is_some());
     // The command comes from a node with a slow clock: 250 is before the trouble at 300.
     let redriven = TriggerCommand::Redriven { id: TriggerId(1), now_ms: 250 };
     assert_eq!(change(&mut catalog, redriven), Outcome::Done);
     assert_eq!(catalog.triggers[&TriggerId(1)].trouble(), None);
-    tell(&mut catalog, 1, stream_ms, &ShardProgress { lanes: lanes(&[9]), ..progress.clone() });
-    assert_eq!(catalog.triggers[&TriggerId(1)].trouble(), None, "whoever delivers only goes on");
-    tell(&mut catalog, 1, stream_ms, &ShardProgress { trouble: given_up(400).trouble, ..progress });
+    store_progress(&mut catalog, 1, stream_ms, &ShardProgress { lanes: lanes(&[9]), ..progress.clone() });
+    assert_eq!(catalog.triggers[&TriggerId(1)].trouble(), None, "the delivery only moved on");
+    store_progress(&mut catalog, 1, stream_ms, &ShardProgress { trouble: given_up(400).trouble, ..progress });
     assert!(catalog.triggers[&TriggerId(1)].trouble().is_some(), "more is given up");
 }
 

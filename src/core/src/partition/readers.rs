@@ -1,11 +1,11 @@
 //! How far triggers and consumers have read a partition's shards. Whichever node serves them next continues there.
 //!
-//! A reader's place is kept in the partition's own log and stored with its items, so every replica that may lead knows
-//! it, and it is as new as the records. Here a place is just bytes; only the reader's own code decodes it. It has an
+//! A reader's checkpoint is in the partition's own log and stored with its items, so every replica that may lead knows
+//! it, and it is as new as the records. Here a position is just bytes; only the reader's own code decodes it. It has an
 //! epoch, so that a late update by a former owner of the reader changes nothing.
 //!
-//! Transactions can move readers, too ([`Action::Acknowledge`](super::Action::Acknowledge)): what a program makes of some
-//! records, and that it has processed them, are one commit. A new owner first [claims](super::Step::Claim) the reader in
+//! Transactions can move readers, too ([`Action::Acknowledge`](super::Action::Acknowledge)): a program's results and its
+//! acknowledgement of the records are one commit. A new owner first [claims](super::Step::Claim) the reader in
 //! the log. From then on, transactions of former owners are refused, so no record counts twice.
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -25,12 +25,13 @@ pub struct Reader {
     pub stream_ms: u64,
 }
 
-/// A reader's place in a shard.
+/// A reader's stored position in a shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Kept {
-    /// Rises whenever the reader gets another owner or is moved to another place.
+    /// Rises whenever the reader gets another owner or is moved to another position.
     pub epoch: u64,
-    /// The encoded place.
+    /// The encoded position.
+    #[serde(rename = "place")]
     pub place: Bytes,
     /// A number of the owner's that never falls within an epoch; 0 if the owner needs none.
     #[serde(default)]
@@ -54,17 +55,17 @@ impl Reader {
     }
 }
 
-/// The places of all readers of a partition. Cheap to clone.
+/// The checkpoints of all readers of a partition. Cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Readers(Arc<BTreeMap<Reader, Kept>>);
 
 impl Readers {
-    /// The place of a reader.
+    /// The checkpoint of a reader.
     pub fn get(&self, reader: Reader) -> Option<&Kept> {
         self.0.get(&reader)
     }
 
-    /// All readers that have a place.
+    /// All readers that have a checkpoint.
     pub fn iter(&self) -> impl Iterator<Item = Reader> + '_ {
         self.0.keys().copied()
     }
@@ -76,17 +77,17 @@ impl Readers {
 
     /// Whether a transaction may move a reader there: its owner has claimed it, and has not moved it further.
     pub(super) fn may_move(&self, reader: Reader, to: &Kept) -> bool {
-        self.0.get(&reader).is_some_and(|known| known.epoch == to.epoch && known.number < to.number)
+        self.0.get(&reader).is_some_and(|stored| stored.epoch == to.epoch && stored.number < to.number)
     }
 
-    /// Stores the place of a reader, unless the stored one is of a later version. Absent: forgets the reader.
-    pub fn keep(&mut self, reader: Reader, kept: Option<Kept>) {
-        let known = self.0.get(&reader);
-        match kept {
-            Some(kept) if known.is_none_or(|known| known.version() <= kept.version()) => {
-                Arc::make_mut(&mut self.0).insert(reader, kept);
+    /// Stores the checkpoint of a reader, unless the stored one is of a later version. Absent: forgets the reader.
+    pub fn keep(&mut self, reader: Reader, checkpoint: Option<Kept>) {
+        let stored = self.0.get(&reader);
+        match checkpoint {
+            Some(checkpoint) if stored.is_none_or(|stored| stored.version() <= checkpoint.version()) => {
+                Arc::make_mut(&mut self.0).insert(reader, checkpoint);
             }
-            None if known.is_some() => drop(Arc::make_mut(&mut self.0).remove(&reader)),
+            None if stored.is_some() => drop(Arc::make_mut(&mut self.0).remove(&reader)),
             Some(_) | None => {}
         }
     }
@@ -104,23 +105,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_kept_late_undoes_nothing() {
+    fn a_late_checkpoint_undoes_nothing() {
         let reader = Reader { id: 1, stream_ms: 7 };
-        let kept = |epoch, place: &'static str| {
-            Some(Kept { epoch, place: Bytes::from_static(place.as_bytes()), number: 0 })
+        let checkpoint = |epoch, position: &'static str| {
+            Some(Kept { epoch, place: Bytes::from_static(position.as_bytes()), number: 0 })
         };
         let mut readers = Readers::default();
         let before = readers.clone();
-        readers.keep(reader, kept(2, "here"));
-        readers.keep(reader, kept(1, "long ago"));
-        assert_eq!(readers.get(reader), kept(2, "here").as_ref());
-        readers.keep(reader, kept(2, "further"));
-        assert_eq!(readers.get(reader), kept(2, "further").as_ref());
+        readers.keep(reader, checkpoint(2, "here"));
+        readers.keep(reader, checkpoint(1, "long ago"));
+        assert_eq!(readers.get(reader), checkpoint(2, "here").as_ref());
+        readers.keep(reader, checkpoint(2, "further"));
+        assert_eq!(readers.get(reader), checkpoint(2, "further").as_ref());
         readers.retain(|stream_ms| stream_ms == 7);
         assert_eq!(readers.iter().count(), 1);
         readers.retain(|_| false);
         assert_eq!(readers, before);
-        readers.keep(reader, kept(2, "here"));
+        readers.keep(reader, checkpoint(2, "here"));
         readers.keep(reader, None);
         assert_eq!(readers, before);
     }

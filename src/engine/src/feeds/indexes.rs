@@ -17,48 +17,56 @@ use std::{
 
 use bytes::Bytes;
 use futures::future::join_all;
-use tokio::time::{Instant, timeout};
+use tokio::{
+    sync::Mutex,
+    time::{Instant, timeout},
+};
 use watertable_core::{
-    catalog::{Catalog, Command, IndexCommand},
+    catalog::{Command, IndexCommand, Partition, ShardPosition},
     model::{
         HashRange, IndexSchema,
         id::{GroupId, TableId},
     },
     partition::{Change, Feed, Followed, Origin, Space, moves, stored_in, table_and_hash},
+    stream::Cursor,
 };
 
-use super::{Error, Feeds};
-use crate::node::{CopyRequest, Progress, Replica};
+use super::{
+    Error, Feeds,
+    reader::{LogReader, Page, PageRequest, Source},
+};
+use crate::node::{CopyRequest, Node, Progress, Replica};
 
 /// How often to look for indexes that nobody feeds, while there are any.
 const TICK: Duration = Duration::from_secs(1);
-/// How long to wait before trying again what failed.
-const RETRY: Duration = Duration::from_millis(50);
+/// How long to wait before a retry.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// While a partition is busy, its changes are sent only this often, or when a query waits for them. A round costs each
 /// partition of the index a commit, however little it carries.
-const GATHER: Duration = Duration::from_millis(250);
-/// It is busy if it has logged this many entries a second, in the last [`BUSY`].
+const BATCH_INTERVAL: Duration = Duration::from_millis(250);
+/// It is busy if it has logged this many entries a second, in the last [`BUSY_WINDOW`].
 const BUSY_RATE: f64 = 40.0;
-const BUSY: Duration = Duration::from_secs(2);
+const BUSY_WINDOW: Duration = Duration::from_secs(2);
 /// How many entries are sent at once, about: a whole log entry is never divided.
-const ENTRIES: usize = 512;
+const BATCH_ENTRIES: usize = 512;
 /// How many bytes of them.
-const BYTES: usize = 1024 * 1024;
+const BATCH_BYTES: usize = 1024 * 1024;
 /// How many items are copied at once.
 const PAGE_ITEMS: usize = 256;
 /// How long a page may keep other indexes from being copied.
-const TURN: Duration = Duration::from_millis(500);
-/// How long an index that has nothing to follow may delay the trimming of the log. An index with more than [`FEW`]
-/// partitions may delay it for longer, but for at most half the time that records are kept.
-const IDLE: Duration = Duration::from_secs(20);
-/// See [`IDLE`].
-const FEW: usize = 8;
+const COPY_LOCK_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long an index that has nothing to follow may delay the trimming of the log. An index with many partitions
+/// may delay it for longer, but for at most half the retention.
+const IDLE_MAX: Duration = Duration::from_secs(20);
+/// An index gets [`IDLE_MAX`] for every this many partitions.
+const PARTITIONS_PER_IDLE: usize = 8;
 
 /// Starts feeding the indexes of the partitions led here, until the node stops.
-pub(super) async fn run(node: Feeds) {
+pub(super) async fn run(feeds: Feeds) {
+    let node = &feeds.node;
     let mut running: BTreeMap<(GroupId, TableId), Weak<()>> = BTreeMap::new();
     loop {
-        running.retain(|_, here| here.strong_count() > 0);
+        running.retain(|_, alive| alive.strong_count() > 0);
         let mut has_indexes = false;
         for replica in node.replicas() {
             let indexes = replica.published.borrow().indexing.indexes.clone();
@@ -66,9 +74,9 @@ pub(super) async fn run(node: Feeds) {
                 has_indexes = true;
                 let key = (replica.group.id(), index);
                 if replica.serves() && !running.contains_key(&key) {
-                    let here = Arc::new(());
-                    running.insert(key, Arc::downgrade(&here));
-                    node.spawn("index", feed(node.clone(), replica.clone(), (index, schema.clone()), here));
+                    let alive = Arc::new(());
+                    running.insert(key, Arc::downgrade(&alive));
+                    node.spawn("index", feed(feeds.clone(), replica.clone(), index, schema.clone(), alive));
                 }
             }
         }
@@ -77,27 +85,46 @@ pub(super) async fn run(node: Feeds) {
     }
 }
 
-/// Feeds an index from a partition led here, until that is over. Dropping `_here` tells `run` so.
-async fn feed(node: Feeds, replica: Arc<Replica>, (index, schema): (TableId, IndexSchema), _here: Arc<()>) {
-    let source = replica.group.id();
-    // Until the index says how far it has followed, it counts as level: writes go on for a while.
+/// Feeds an index from a partition led here, until that is over. Dropping `_alive` tells `run` so.
+async fn feed(feeds: Feeds, replica: Arc<Replica>, index: TableId, schema: IndexSchema, _alive: Arc<()>) {
+    let (node, source) = (&feeds.node, replica.group.id());
+    // Until the index says how far it has followed, it counts as caught up: writes go on for a while.
     let level = replica.applied_index();
     node.index_follows(source, index, Some(Progress { level, stored: 0 }));
-    while let Some(mut feeder) = Feeder::begin(&node, &replica, index, &schema) {
+    while let Some(mut feeder) = Feeder::new(&feeds, &replica, index, &schema) {
         match feeder.run().await {
             Ok(()) => break,
             Err(error) => {
-                tracing::debug!(%error, %source, %index, "could not feed an index; will try again");
-                tokio::time::sleep(RETRY).await;
+                tracing::debug!(%error, %source, %index, "could not feed an index; retrying");
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
     }
     node.index_follows(source, index, None);
 }
 
+/// Whole log entries up to `last`, with their indexes. Unlike a shard, they exist without a stream.
+struct Entries<'a> {
+    node: &'a Node,
+    group: GroupId,
+    last: u64,
+}
+
+impl Source for Entries<'_> {
+    type Record = (u64, Vec<Change>);
+
+    async fn fetch(&self, request: PageRequest) -> Result<Page<Self::Record>, Error> {
+        let first = request.cursor.map_or(0, |cursor| cursor.index);
+        let records = self.node.logged_changes(self.group, first, self.last + 1).await?;
+        let index = records.last().map_or(first, |(index, _)| index + 1);
+        Ok(Page { records, next: Some(Cursor { index, ordinal: 0 }) })
+    }
+}
+
 /// Feeds one index from one partition.
 struct Feeder<'a> {
-    node: &'a Feeds,
+    node: &'a Node,
+    copying: &'a Mutex<()>,
     replica: &'a Arc<Replica>,
     term: u64,
     index: TableId,
@@ -105,8 +132,8 @@ struct Feeder<'a> {
     targets: Vec<Target>,
     /// The last log entry whose changes are in all targets, or on their way.
     seen: u64,
-    /// How long a target may store nothing: see [`IDLE`].
-    idle: Duration,
+    /// How long a target may store nothing: see [`IDLE_MAX`].
+    idle_max: Duration,
 }
 
 /// A partition of the index.
@@ -114,10 +141,10 @@ struct Target {
     group: GroupId,
     range: HashRange,
     at: Option<Followed>,
-    /// Since when it has stored nothing.
-    idle: Instant,
+    /// When it last stored its position.
+    stored_at: Instant,
     /// Entries to be sent to it.
-    waiting: Vec<(Bytes, Option<Bytes>)>,
+    queued: Vec<(Bytes, Option<Bytes>)>,
     bytes: usize,
 }
 
@@ -133,59 +160,61 @@ impl Target {
 
 impl<'a> Feeder<'a> {
     /// `None`: this node no longer leads the partition, or the index was deleted.
-    fn begin(
-        node: &'a Feeds,
+    fn new(
+        feeds: &'a Feeds,
         replica: &'a Arc<Replica>,
         index: TableId,
         schema: &'a IndexSchema,
     ) -> Option<Self> {
-        let (term, catalog) = (replica.served_term()?, node.catalog());
-        let target = |partition: &watertable_core::catalog::Partition| Target {
+        let (term, catalog) = (replica.served_term()?, feeds.node.catalog());
+        let target = |partition: &Partition| Target {
             group: partition.group,
             range: partition.range,
             at: None,
-            idle: Instant::now(),
-            waiting: Vec::new(),
+            stored_at: Instant::now(),
+            queued: Vec::new(),
             bytes: 0,
         };
-        let place = catalog.tables.get(&index)?;
-        let partitions = place.partitions.iter().filter_map(|group| catalog.partitions.get(group));
+        let table = catalog.tables.get(&index)?;
+        let partitions = table.partitions.iter().filter_map(|group| catalog.partitions.get(group));
         let targets: Vec<Target> = partitions.map(target).collect();
-        let idle = IDLE * (targets.len() / FEW).max(1) as u32;
+        let idle_max = IDLE_MAX * (targets.len() / PARTITIONS_PER_IDLE).max(1) as u32;
         Some(Self {
-            node,
+            node: &feeds.node,
+            copying: &feeds.state.copying,
             replica,
             term,
             index,
             schema,
             targets,
             seen: 0,
-            idle: idle.min(Duration::from_millis(place.retention_ms / 2)),
+            idle_max: idle_max.min(Duration::from_millis(table.retention_ms / 2)),
         })
     }
 
-    fn is_over(&self, catalog: &Catalog) -> bool {
-        self.replica.served_term() != Some(self.term) || !catalog.tables.contains_key(&self.index)
+    fn is_over(&self) -> bool {
+        self.replica.served_term() != Some(self.term) || !self.node.catalog().tables.contains_key(&self.index)
     }
 
     async fn run(&mut self) -> Result<(), Error> {
         let since = self.replica.published.borrow().indexing.since.get(&self.index).copied();
-        let since = since.ok_or_else(Error::no_leader)?;
+        let since = since.ok_or_else(|| Error::Unavailable("the index is not in the log yet".to_owned()))?;
         let source = self.replica.group.id();
-        let found =
+        let responses =
             join_all(self.targets.iter().map(|target| self.node.followed(target.group, source))).await;
-        for (target, found) in self.targets.iter_mut().zip(found) {
-            target.at = found?;
+        for (target, response) in self.targets.iter_mut().zip(responses) {
+            target.at = response?;
         }
         let followed = self.targets.iter().map(|target| target.index().max(since));
         self.seen = followed.min().unwrap_or(since);
         let mut published = self.replica.published.clone();
-        let (mut was_whole, mut is_busy, mut counted) = (false, false, (Instant::now(), self.seen));
+        let (mut was_whole, mut is_busy) = (false, false);
+        let (mut window_start, mut window_index) = (Instant::now(), self.seen);
         loop {
-            if self.is_over(&self.node.catalog()) {
+            if self.is_over() {
                 return Ok(());
             }
-            let (begun, wanted) = (Instant::now(), self.node.indexes_wanted());
+            let (started, wanted) = (Instant::now(), self.node.indexes_wanted());
             let applied = published.borrow_and_update().applied.map_or(0, |applied| applied.index);
             self.follow(applied).await?;
             let is_whole = self.targets.iter().all(Target::is_whole);
@@ -194,31 +223,31 @@ impl<'a> Feeder<'a> {
                 continue;
             }
             if !was_whole {
-                self.tell_whole().await?;
+                self.report_copied().await?;
                 was_whole = true;
             }
             if self
                 .targets
                 .iter()
-                .any(|target| target.idle.elapsed() > self.idle && target.index() < self.seen)
+                .any(|target| target.stored_at.elapsed() > self.idle_max && target.index() < self.seen)
             {
-                self.touch().await?;
+                self.send(true).await?;
             }
-            self.tell();
-            if counted.0.elapsed() >= BUSY {
-                is_busy = self.seen.saturating_sub(counted.1) as f64
-                    >= BUSY_RATE * counted.0.elapsed().as_secs_f64();
-                counted = (Instant::now(), self.seen);
+            self.publish_progress();
+            if window_start.elapsed() >= BUSY_WINDOW {
+                is_busy = self.seen.saturating_sub(window_index) as f64
+                    >= BUSY_RATE * window_start.elapsed().as_secs_f64();
+                (window_start, window_index) = (Instant::now(), self.seen);
             }
-            if is_busy && begun.elapsed() < GATHER {
+            if is_busy && started.elapsed() < BATCH_INTERVAL {
                 // All feeders send at the same moments, so that their entries share syncs and messages.
-                let past = Duration::from_millis(self.node.now_ms() % GATHER.as_millis() as u64);
-                let _ = timeout(GATHER - past, wanted).await;
+                let past = Duration::from_millis(self.node.now_ms() % BATCH_INTERVAL.as_millis() as u64);
+                let _ = timeout(BATCH_INTERVAL - past, wanted).await;
             }
             if self.seen < published.borrow().applied.map_or(0, |applied| applied.index) {
                 continue;
             }
-            match timeout(self.idle, published.changed()).await {
+            match timeout(self.idle_max, published.changed()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => return Ok(()),
                 Err(_) => {} // some target may have been idle for too long
@@ -229,11 +258,11 @@ impl<'a> Feeder<'a> {
     /// Sends the changes of the log up to an entry.
     async fn follow(&mut self, applied: u64) -> Result<(), Error> {
         let mut added = 0;
+        let source = Entries { node: self.node, group: self.replica.group.id(), last: applied };
+        let mut reader = LogReader::new(ShardPosition::after_entry(self.seen));
         while self.seen < applied {
-            let entries =
-                self.node.logged_changes(self.replica.group.id(), self.seen + 1, applied + 1).await?;
-            let Some((last, _)) = entries.last() else { return Ok(()) };
-            let last = *last;
+            let entries = reader.next(&source, usize::MAX).await?.unwrap_or_default();
+            let Some(&(last, _)) = entries.last() else { return Ok(()) };
             for (at, changes) in entries {
                 for change in changes {
                     self.add(at, &change)?;
@@ -243,7 +272,8 @@ impl<'a> Feeder<'a> {
                     }
                 }
                 self.seen = at;
-                let is_full = |target: &Target| target.waiting.len() >= ENTRIES || target.bytes >= BYTES;
+                let is_full =
+                    |target: &Target| target.queued.len() >= BATCH_ENTRIES || target.bytes >= BATCH_BYTES;
                 if at == last || self.targets.iter().any(is_full) {
                     self.send(false).await?;
                 }
@@ -252,48 +282,46 @@ impl<'a> Feeder<'a> {
         Ok(())
     }
 
-    /// Adds what a change does to the index to what is to be sent.
+    /// Queues the index entries that a change adds or removes.
     fn add(&mut self, at: u64, change: &Change) -> Result<(), Error> {
-        let corrupt =
-            |error: watertable_core::model::Corrupt| Error::internal("a change does not decode", &error);
         let new = change.new_image();
-        let (old, new) =
-            moves(self.schema, &change.key, (change.old.as_deref(), new.as_deref())).map_err(corrupt)?;
+        let (old, new) = moves(self.schema, &change.key, (change.old.as_deref(), new.as_deref()))
+            .map_err(|error| Error::internal("a change does not decode", &error))?;
         if old == new {
             return Ok(());
         }
-        let gone = old.filter(|old| new.as_ref().is_none_or(|new| new.key != old.key));
+        let removed = old.filter(|old| new.as_ref().is_none_or(|new| new.key != old.key));
         let changes =
-            gone.map(|old| (old.key, None)).into_iter().chain(new.map(|new| (new.key, Some(new.item))));
+            removed.map(|old| (old.key, None)).into_iter().chain(new.map(|new| (new.key, Some(new.item))));
         for (key, item) in changes {
             self.put(&key, item, |target| target.index() < at);
         }
         Ok(())
     }
 
-    /// Adds an index entry to what is to be sent to its partition, if that needs it.
+    /// Queues an index entry for its partition, if that needs it.
     fn put(&mut self, key: &[u8], item: Option<Bytes>, needs: impl Fn(&Target) -> bool) {
         let key = stored_in(Space::Items, self.index, key);
         let hash = table_and_hash(&key).map_or(0, |(_, hash)| hash);
         let target = self.targets.iter_mut().find(|target| target.range.contains(hash));
         if let Some(target) = target.filter(|target| needs(target)) {
             target.bytes += key.len() + item.as_ref().map_or(0, Bytes::len);
-            target.waiting.push((key, item));
+            target.queued.push((key, item));
         }
     }
 
-    /// Sends what waits; `to_all`: also to those for which there is nothing.
+    /// Sends the queued entries. With `to_all`, targets without any are sent the new position.
     async fn send(&mut self, to_all: bool) -> Result<(), Error> {
         let seen = self.seen;
         let next = |at: &Option<Followed>| match at {
             Some(at) => Followed { index: at.index.max(seen), ..at.clone() },
             None => Followed { index: seen, ..Followed::default() },
         };
-        self.send_on(next, |target| to_all || !target.waiting.is_empty()).await
+        self.send_to(next, |target| to_all || !target.queued.is_empty()).await
     }
 
-    /// Sends what waits to the chosen targets; `next`: how far each has followed after it.
-    async fn send_on(
+    /// Sends the queued entries to the chosen targets. `next` returns the position of each afterwards.
+    async fn send_to(
         &mut self,
         next: impl Fn(&Option<Followed>) -> Followed,
         is_chosen: impl Fn(&Target) -> bool,
@@ -302,60 +330,52 @@ impl<'a> Feeder<'a> {
         let sent = self.targets.iter_mut().filter(|target| is_chosen(target)).map(|target| {
             let followed = next(&target.at);
             let origin = Origin { source, followed: followed.clone() };
-            let entries = std::mem::take(&mut target.waiting);
+            let entries = std::mem::take(&mut target.queued);
             target.bytes = 0;
             let feed = Feed { origin, behind: target.at.clone(), entries };
             let node = self.node;
             async move {
                 let at = node.feed(target.group, feed).await?;
                 if at.as_ref() != Some(&followed) {
-                    return Err(Error::Unavailable("the index has followed its table otherwise".to_owned()));
+                    return Err(Error::Unavailable("the index is at an unexpected position".to_owned()));
                 }
-                (target.at, target.idle) = (at, Instant::now());
+                (target.at, target.stored_at) = (at, Instant::now());
                 Ok(())
             }
         });
         join_all(sent).await.into_iter().collect()
     }
 
-    /// Tells all targets how far they have followed, though there was nothing for them.
-    async fn touch(&mut self) -> Result<(), Error> {
-        self.send(true).await?;
-        self.tell();
-        Ok(())
-    }
-
     /// Copies the next page of older items to the targets that lack them. A node copies one page at a time, and then rests
     /// as long as that took: copying must not crowd out clients.
     async fn copy(&mut self, since: u64) -> Result<(), Error> {
-        let node = self.node;
-        let turn = node.own.copying.lock().await;
-        if self.is_over(&node.catalog()) {
+        let guard = self.copying.lock().await;
+        if self.is_over() {
             return Ok(());
         }
-        let began = Instant::now();
+        let started = Instant::now();
         let mut copied = std::pin::pin!(self.copy_page(since));
-        match timeout(TURN, &mut copied).await {
+        match timeout(COPY_LOCK_TIMEOUT, &mut copied).await {
             Ok(copied) => copied?,
-            // A partition of the index does not answer: other indexes need not wait for it.
+            // A partition of the index does not respond: other indexes need not wait for it.
             Err(_) => {
-                drop(turn);
+                drop(guard);
                 return copied.await;
             }
         }
-        tokio::time::sleep(began.elapsed()).await;
+        tokio::time::sleep(started.elapsed()).await;
         Ok(())
     }
 
     async fn copy_page(&mut self, since: u64) -> Result<(), Error> {
         let lacking = self.targets.iter().filter(|target| !target.is_whole());
         let copied = |target: &Target| target.at.as_ref().and_then(|at| at.copied.clone());
-        let behind = lacking.map(copied).min().flatten();
-        let request = CopyRequest { behind, items_max: PAGE_ITEMS, at_least: since.max(self.seen) };
+        let after = lacking.map(copied).min().flatten();
+        let request = CopyRequest { behind: after, items_max: PAGE_ITEMS, at_least: since.max(self.seen) };
         let page = self.node.copy_here(self.replica, request).await?;
         for (stored_key, item) in &page.items {
             let entry = moves(self.schema, stored_key, (None, Some(item)));
-            let entry = entry.map_err(|error| Error::internal("an item does not decode", &error))?.1;
+            let (_, entry) = entry.map_err(|error| Error::internal("an item does not decode", &error))?;
             if let Some(entry) = entry {
                 let lacks =
                     |target: &Target| !target.is_whole() && copied(target).is_none_or(|at| at < *stored_key);
@@ -369,22 +389,22 @@ impl<'a> Feeder<'a> {
             let copied = at.as_ref().and_then(|at| at.copied.clone()).max(last.clone());
             Followed { index, copied: copied.filter(|_| !is_last), is_whole: is_last }
         };
-        self.send_on(next, |target| !target.is_whole()).await
+        self.send_to(next, |target| !target.is_whole()).await
     }
 
     /// Tells the catalog that all older items of this partition are in the index, if it waits for them.
-    async fn tell_whole(&self) -> Result<(), Error> {
+    async fn report_copied(&self) -> Result<(), Error> {
         let (index, source) = (self.index, self.replica.group.id());
         let catalog = self.node.catalog();
-        let of = catalog.tables.get(&index).and_then(|index| catalog.tables.get(&index.index_of?));
-        if of.is_some_and(|table| table.indexes.values().any(|it| it.missing.contains(&source))) {
+        let base = catalog.tables.get(&index).and_then(|index| catalog.tables.get(&index.index_of?));
+        if base.is_some_and(|table| table.indexes.values().any(|it| it.missing.contains(&source))) {
             self.node.command(Command::Index(IndexCommand::Copied { index, source })).await?;
         }
         Ok(())
     }
 
-    /// Notes how far the index has followed, for the trimmer and for queries.
-    fn tell(&self) {
+    /// Publishes how far the index has followed, for the trimmer and for queries.
+    fn publish_progress(&self) {
         let stored = self.targets.iter().map(Target::index).min().unwrap_or(self.seen);
         let progress = Progress { level: self.seen, stored };
         self.node.index_follows(self.replica.group.id(), self.index, Some(progress));

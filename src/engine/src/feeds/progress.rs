@@ -1,14 +1,13 @@
-//! Progress of triggers and consumers: stored in the logs of the partitions they read, shortly after it is reported.
+//! Checkpoints of triggers and consumers, stored in the logs of the partitions that they read.
 //!
-//! A newer report on a reader replaces an older one that is not yet stored. A node that dies loses only the newest
-//! reports, and those whose storing was not yet confirmed. Their records are delivered again, never skipped.
-//!
-//! Triggers are delivered by the partition's leader and store their progress themselves (`trigger`). Consumers are
-//! served by any node; what their members acknowledge is collected here for each partition.
+//! Triggers are delivered by the partition's leader, which stores their checkpoints itself (`triggers::shard`).
+//! Consumers are served by any node; their members' reports are collected here for each partition. A newer report
+//! replaces an older one that is not stored yet. If a node dies, it loses only the newest reports: their records are
+//! delivered again, never skipped.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -21,61 +20,60 @@ use serde::{Serialize, de::DeserializeOwned};
 use tokio::{sync::Notify, time::timeout};
 use watertable_core::{
     catalog::{
-        Catalog, Command, Consumed, ConsumedReport, Consumer, ConsumerCommand, ConsumerKey, Place, ShardKey,
-        ShardProgress,
+        Catalog, Command, Consumer, ConsumerCommand, ConsumerKey, ConsumerProgress, ConsumerShard, ShardKey,
+        ShardPosition, ShardProgress,
     },
     model::id::{GroupId, TriggerId},
     partition::{Control, Kept, Reader},
 };
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::{Error, Feeds};
+use super::{Error, Feeds, lock};
 use crate::node::{Replica, decode, encode};
 
 /// How long reports on consumers are collected before they are stored together.
-const COLLECT: Duration = Duration::from_millis(100);
-const RETRY: Duration = Duration::from_millis(100);
+const BATCH_DELAY: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long a partition may take to forget readers.
-const PATIENCE: Duration = Duration::from_millis(500);
+const FORGET_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The reader that stands for a trigger in a shard.
-pub(super) fn trigger_in(id: TriggerId, stream_ms: u64) -> Reader {
+pub(super) fn trigger_reader(id: TriggerId, stream_ms: u64) -> Reader {
     Reader { id: id.0, stream_ms }
 }
 
 /// The reader that stands for a consumer in a shard. It changes if the consumer is deleted and created again, or moved
 /// to a position.
-pub(super) fn consumer_in((table, name): &ConsumerKey, stream_ms: u64, epoch: u64) -> Reader {
-    let placing = Consumed::placing(epoch).to_le_bytes();
-    let id = [&table.0.to_le_bytes()[..], &placing, name.as_bytes()].concat();
+pub(super) fn consumer_reader(key: &ConsumerKey, stream_ms: u64, epoch: u64) -> Reader {
+    let (table, name) = key;
+    let incarnation = ConsumerShard::incarnation(epoch).to_le_bytes();
+    let id = [&table.0.to_le_bytes()[..], &incarnation, name.as_bytes()].concat();
     Reader { id: xxh3_128(&id), stream_ms }
 }
 
-/// Encodes a place for storage.
-pub(super) fn kept<T: Serialize>(epoch: u64, place: &T) -> Kept {
-    Kept { epoch, place: encode(place), number: 0 }
+/// Encodes a position for storage.
+pub(super) fn encode_checkpoint<T: Serialize>(epoch: u64, position: &T) -> Kept {
+    Kept { epoch, place: encode(position), number: 0 }
 }
 
-/// Decodes a stored place; `None` if that fails, as with one written by a newer version.
-pub(super) fn place_of<T: DeserializeOwned>(kept: &Kept) -> Option<T> {
-    decode(&kept.place).inspect_err(|error| tracing::warn!(%error, "cannot decode a reader's position")).ok()
+/// Decodes a stored position; `None` if that fails, as with one written by a newer version.
+pub(super) fn decode_position<T: DeserializeOwned>(checkpoint: &Kept) -> Option<T> {
+    decode(&checkpoint.place)
+        .inspect_err(|error| tracing::warn!(%error, "cannot decode a reader's position"))
+        .ok()
 }
 
 /// Reports on consumers that are to be stored, and the state of this node's deliveries.
 #[derive(Default)]
 pub(super) struct Progress {
-    waiting: Mutex<BTreeMap<GroupId, Waiting>>,
-    told: Notify,
+    waiting: Mutex<BTreeMap<GroupId, Reports>>,
+    reported: Notify,
     /// For each delivery running here, when its oldest record read but not delivered was written, ms since 1970.
     oldest_ms: Mutex<BTreeMap<(TriggerId, ShardKey), Option<u64>>>,
 }
 
 /// The reports of one partition that are to be stored.
-type Waiting = BTreeMap<Reader, ConsumedReport>;
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
+type Reports = BTreeMap<Reader, ConsumerProgress>;
 
 impl Progress {
     /// For each delivery running here, when its oldest record read but not delivered was written, ms since 1970.
@@ -84,12 +82,12 @@ impl Progress {
     }
 
     /// Queues a report on a consumer, to be stored soon.
-    pub fn consumed(&self, reader: Reader, report: ConsumedReport) {
-        lock(&self.waiting).entry(report.shard.1).or_default().insert(reader, report);
-        self.told.notify_one();
+    pub fn report(&self, reader: Reader, report: ConsumerProgress) {
+        lock(&self.waiting).entry(report.shard.group).or_default().insert(reader, report);
+        self.reported.notify_one();
     }
 
-    fn take(&self, busy: &BTreeSet<GroupId>) -> BTreeMap<GroupId, Waiting> {
+    fn take(&self, busy: &BTreeSet<GroupId>) -> BTreeMap<GroupId, Reports> {
         let mut waiting = lock(&self.waiting);
         let (later, now) =
             std::mem::take(&mut *waiting).into_iter().partition(|(group, _)| busy.contains(group));
@@ -99,11 +97,11 @@ impl Progress {
 
     /// Queues reports again that could not be stored. Drops those replaced by newer ones, and those from members that
     /// no longer own the shard.
-    fn put_back(&self, catalog: &Catalog, group: GroupId, mut reports: Waiting) {
+    fn requeue(&self, catalog: &Catalog, group: GroupId, mut reports: Reports) {
         reports.retain(|_, report| {
             let consumer = catalog.consumers.get(&report.key);
-            let consumed = consumer.and_then(|consumer| consumer.shards.get(&report.shard));
-            consumed.is_some_and(|it| it.epoch == report.epoch && it.owner == Some(report.member))
+            let assigned = consumer.and_then(|consumer| consumer.shards.get(&report.shard));
+            assigned.is_some_and(|it| it.epoch == report.epoch && it.owner == Some(report.member))
         });
         let mut waiting = lock(&self.waiting);
         let newer = waiting.remove(&group).unwrap_or_default();
@@ -113,130 +111,123 @@ impl Progress {
 
 /// Stores the progress of consumers until the node stops. Partitions do not wait for each other.
 pub(super) async fn run(feeds: Feeds) {
-    let progress = &feeds.own.progress;
-    let mut keeping: FuturesUnordered<BoxFuture<'_, (GroupId, Option<Waiting>)>> = FuturesUnordered::new();
+    let progress = &feeds.state.progress;
+    let mut storing: FuturesUnordered<BoxFuture<'_, (GroupId, Option<Reports>)>> = FuturesUnordered::new();
     let mut busy = BTreeSet::new();
     loop {
         tokio::select! {
-            Some((group, failed)) = keeping.next() => {
+            Some((group, failed)) = storing.next() => {
                 busy.remove(&group);
                 if let Some(reports) = failed {
-                    progress.put_back(&feeds.catalog(), group, reports);
+                    progress.requeue(&feeds.node.catalog(), group, reports);
                 }
             }
-            () = progress.told.notified() => tokio::time::sleep(COLLECT).await,
+            () = progress.reported.notified() => tokio::time::sleep(BATCH_DELAY).await,
         }
         for (group, reports) in progress.take(&busy) {
             busy.insert(group);
             let feeds = &feeds;
-            let keep = async move {
-                let Err(error) = feeds.keep_consumed(group, &reports).await else { return (group, None) };
-                tracing::debug!(%error, group = group.0, "could not store progress; will try again");
-                tokio::time::sleep(RETRY).await;
+            let store = async move {
+                let Err(error) = feeds.store_reports(group, &reports).await else { return (group, None) };
+                tracing::debug!(%error, group = group.0, "could not store progress; retrying");
+                tokio::time::sleep(RETRY_DELAY).await;
                 (group, Some(reports))
             };
-            keeping.push(keep.boxed());
+            storing.push(store.boxed());
         }
     }
 }
 
 impl Feeds {
     /// Publishes how far a delivery on this node is; `None`: it has ended.
-    pub(super) fn delivers(&self, id: TriggerId, shard: ShardKey, progress: Option<&ShardProgress>) {
-        let mut oldest_ms = lock(&self.own.progress.oldest_ms);
+    pub(super) fn publish_delivery(&self, id: TriggerId, shard: ShardKey, progress: Option<&ShardProgress>) {
+        let mut oldest_ms = lock(&self.state.progress.oldest_ms);
         match progress {
-            Some(progress) => drop(oldest_ms.insert((id, shard), progress.oldest_ms)),
-            None => drop(oldest_ms.remove(&(id, shard))),
-        }
+            Some(progress) => oldest_ms.insert((id, shard), progress.oldest_ms),
+            None => oldest_ms.remove(&(id, shard)),
+        };
         drop(oldest_ms);
-        let at = progress.map(|progress| kept(progress.epoch, progress));
-        self.serves_reader(shard.1, trigger_in(id, shard.0), at);
+        let checkpoint = progress.map(|progress| encode_checkpoint(progress.epoch, progress));
+        self.node.serves_reader(shard.group, trigger_reader(id, shard.stream_ms), checkpoint);
     }
 
     /// Stores the progress of consumers in a partition's log. Shards read to their end are reported to the catalog,
     /// which then assigns the shards after them.
-    async fn keep_consumed(&self, group: GroupId, reports: &Waiting) -> Result<(), Error> {
-        let in_logs = self.keeps_in_logs();
-        let is_for_log = |report: &ConsumedReport| in_logs && report.place != Place::Done;
+    async fn store_reports(&self, group: GroupId, reports: &Reports) -> Result<(), Error> {
+        let in_logs = self.node.keeps_in_logs();
+        let is_for_log = |report: &ConsumerProgress| in_logs && report.position != ShardPosition::Done;
         let ended: Vec<_> = reports.values().filter(|it| !is_for_log(it)).cloned().collect();
         if !ended.is_empty() {
-            self.command(Command::Consumer(ConsumerCommand::Progress(ended))).await?;
+            self.node.command(Command::Consumer(ConsumerCommand::Progress(ended))).await?;
         }
-        let going = reports.iter().filter(|(_, it)| is_for_log(it));
-        let keep = |it: &ConsumedReport| Kept { number: it.number, ..kept(it.epoch, &it.place) };
-        let going: Vec<_> = going.map(|(reader, it)| (*reader, Some(keep(it)))).collect();
-        if !going.is_empty() {
-            self.keep_progress(group, going).await?;
+        let open = reports.iter().filter(|(_, it)| is_for_log(it));
+        let encode =
+            |it: &ConsumerProgress| Kept { number: it.number, ..encode_checkpoint(it.epoch, &it.position) };
+        let open: Vec<_> = open.map(|(reader, it)| (*reader, Some(encode(it)))).collect();
+        if !open.is_empty() {
+            self.node.keep_progress(group, open).await?;
         }
         Ok(())
     }
 
-    /// Where a consumer is in a shard.
-    pub(super) async fn place_in(
+    /// Where a consumer is in a shard, and the checkpoint in its log.
+    pub(super) async fn find_position(
         &self,
         key: &ConsumerKey,
         shard: ShardKey,
-        consumed: &Consumed,
-    ) -> Result<Place, Error> {
-        self.find_place(key, shard, consumed).await.map(|(_, place)| place)
-    }
-
-    /// Where a consumer is in a shard, and what its log says about that.
-    pub(super) async fn find_place(
-        &self,
-        key: &ConsumerKey,
-        shard: ShardKey,
-        consumed: &Consumed,
-    ) -> Result<(Option<Kept>, Place), Error> {
-        if !self.keeps_in_logs() {
-            return Ok((None, consumed.place.clone()));
+        assigned: &ConsumerShard,
+    ) -> Result<(Option<Kept>, ShardPosition), Error> {
+        if !self.node.keeps_in_logs() {
+            return Ok((None, assigned.position.clone()));
         }
-        let kept = self.progress_of(shard.1, consumer_in(key, shard.0, consumed.epoch)).await?;
-        let place = kept.as_ref().and_then(place_of::<Place>);
-        let is_newest = kept.as_ref().is_some_and(|kept| kept.epoch >= consumed.epoch);
-        let place = match place {
-            Some(place) if is_newest => place,
+        let checkpoint =
+            self.node.progress_of(shard.group, consumer_reader(key, shard.stream_ms, assigned.epoch)).await?;
+        let position = checkpoint.as_ref().and_then(decode_position::<ShardPosition>);
+        let is_newest = checkpoint.as_ref().is_some_and(|checkpoint| checkpoint.epoch >= assigned.epoch);
+        let position = match position {
+            Some(position) if is_newest => position,
             // The log may lack what was acknowledged when the shard last changed hands; the catalog has it.
-            place => place.max(Some(consumed.place.clone())).unwrap_or(Place::At(None)),
+            position => position.max(Some(assigned.position.clone())).unwrap_or(ShardPosition::At(None)),
         };
-        Ok((kept, place))
+        Ok((checkpoint, position))
     }
 
-    /// Returns the consumer with its current places, as its partitions know them.
+    /// Returns the consumer with its current positions, from the logs of its partitions.
     pub async fn with_places(&self, key: &ConsumerKey, mut consumer: Consumer) -> Consumer {
-        let open = consumer.shards.iter_mut().filter(|(_, consumed)| consumed.place != Place::Done);
-        let places = join_all(open.map(async |(shard, consumed)| {
-            let place = self.place_in(key, *shard, consumed).await;
-            (consumed, place)
-        }));
-        for (consumed, place) in places.await {
-            consumed.place = place.unwrap_or_else(|_| consumed.place.clone());
-        }
+        let open =
+            consumer.shards.iter_mut().filter(|(_, assigned)| assigned.position != ShardPosition::Done);
+        join_all(open.map(async |(shard, assigned)| {
+            if let Ok((_, position)) = self.find_position(key, *shard, assigned).await {
+                assigned.position = position;
+            }
+        }))
+        .await;
         consumer
     }
 
     /// Deletes the stored progress of readers that no longer exist from the partitions led here.
     pub(super) async fn forget_readers(&self) {
         let unknown = |replica: Arc<Replica>| {
-            let known = readers_of(&self.catalog(), &replica);
+            let known = readers_of(&self.node.catalog(), &replica);
             let readers = replica.readers.borrow().clone();
-            let gone: Vec<_> = readers.iter().filter(|reader| !known.contains(&reader.id)).collect();
-            (!gone.is_empty()).then_some((replica, gone))
+            let obsolete: Vec<_> = readers.iter().filter(|reader| !known.contains(&reader.id)).collect();
+            (!obsolete.is_empty()).then_some((replica, obsolete))
         };
-        let served = self.replicas_that(Replica::serves).into_iter();
+        let served = self.node.replicas_that(Replica::serves).into_iter();
         let served: Vec<_> = served.filter_map(unknown).collect();
         // This node's catalog may be behind: an unknown reader may be a new one.
-        if served.is_empty() || self.catch_up().await.is_err() {
+        if served.is_empty() || self.node.catch_up().await.is_err() {
             return;
         }
-        for (replica, mut gone) in served {
-            let known = readers_of(&self.catalog(), &replica);
-            gone.retain(|reader| !known.contains(&reader.id));
-            if gone.is_empty() {
+        for (replica, mut obsolete) in served {
+            let known = readers_of(&self.node.catalog(), &replica);
+            obsolete.retain(|reader| !known.contains(&reader.id));
+            if obsolete.is_empty() {
                 continue;
             }
-            let forget = replica.control(Control::Progress(gone.into_iter().map(|it| (it, None)).collect()));
-            if !matches!(timeout(PATIENCE, forget).await, Ok(Ok(_))) {
+            let forget =
+                replica.control(Control::Progress(obsolete.into_iter().map(|it| (it, None)).collect()));
+            if !matches!(timeout(FORGET_TIMEOUT, forget).await, Ok(Ok(_))) {
                 tracing::debug!(group = replica.group.id().0, "could not delete positions of old readers");
             }
         }
@@ -248,8 +239,8 @@ fn readers_of(catalog: &Catalog, replica: &Replica) -> BTreeSet<u128> {
     let triggers = catalog.triggers.values().filter(|trigger| trigger.table == replica.table);
     let consumers = catalog.consumers.iter().filter(|((table, _), _)| *table == replica.table);
     let consumers = consumers.flat_map(|(key, consumer)| {
-        let here = consumer.shards.iter().filter(|(shard, _)| shard.1 == replica.group.id());
-        here.map(|(shard, consumed)| consumer_in(key, shard.0, consumed.epoch).id)
+        let here = consumer.shards.iter().filter(|(shard, _)| shard.group == replica.group.id());
+        here.map(|(shard, assigned)| consumer_reader(key, shard.stream_ms, assigned.epoch).id)
     });
     triggers.map(|trigger| trigger.id.0).chain(consumers).collect()
 }

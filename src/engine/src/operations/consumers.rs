@@ -3,7 +3,7 @@
 use futures::future::join_all;
 use watertable_core::{
     access::ItemAccess,
-    catalog::{Catalog, Consumed, Consumer, ConsumerKey, ConsumerStart, Place, ShardKey},
+    catalog::{Catalog, Consumer, ConsumerKey, ConsumerShard, ConsumerStart, ShardKey, ShardPosition},
     model::{TableName, id::NodeId},
     stream::{SequenceNumber, ShardId, StreamArn},
 };
@@ -105,9 +105,10 @@ pub async fn delete(caller: &Guarded, table: &str, name: &str) -> Result<(), Err
 async fn describe(
     caller: &Guarded,
     catalog: &Catalog,
-    key @ (id, name): &ConsumerKey,
+    key: &ConsumerKey,
     consumer: &Consumer,
 ) -> Option<Described> {
+    let (id, name) = key;
     let table = catalog.tables.get(id)?;
     let consumer = &caller.feeds().with_places(key, consumer.clone()).await;
     let shards =
@@ -142,17 +143,17 @@ async fn describe_shard(
     caller: &Guarded,
     catalog: &Catalog,
     table: &TableName,
-    (stream_ms, group): ShardKey,
-    consumed: &Consumed,
+    shard: ShardKey,
+    assigned: &ConsumerShard,
 ) -> DescribedShard {
-    let stream = StreamArn { table: table.clone(), stream_ms };
-    let shard = ShardId { created_ms: stream_ms, group };
-    let (phase, next) = match &consumed.place {
-        Place::Copying { next, .. } => (Phase::Copy, *next),
-        Place::At(next) => (Phase::Stream, *next),
-        Place::Done => (Phase::Done, None),
+    let ShardKey { stream_ms, group } = shard;
+    let (stream, id) = (StreamArn { table: table.clone(), stream_ms }, shard.id());
+    let (phase, next) = match &assigned.position {
+        ShardPosition::Copying { next, .. } => (Phase::Copy, *next),
+        ShardPosition::At(next) => (Phase::Stream, *next),
+        ShardPosition::Done => (Phase::Done, None),
     };
     let number = next.map(|at| catalog.numbering(stream_ms, group).number(at.index, at.ordinal));
-    let lag_ms = if phase == Phase::Done { Some(0) } else { lag_ms(caller, &stream, shard, next).await };
-    DescribedShard { stream, id: shard, member: consumed.owner, phase, number, lag_ms }
+    let lag_ms = if phase == Phase::Done { Some(0) } else { lag_ms(caller, &stream, id, next).await };
+    DescribedShard { stream, id, member: assigned.owner, phase, number, lag_ms }
 }

@@ -11,6 +11,7 @@ use watertable_core::{
 
 use super::{invalid, tables};
 use crate::{
+    feeds::{LogReader, StreamShard},
     guard::Guarded,
     node::{Error, RecordsPage, ShardView, StreamView},
 };
@@ -202,18 +203,17 @@ pub async fn view(caller: &Guarded, stream: &StreamArn) -> Result<StreamView, Er
     caller.authorize_stream(stream).and(view)
 }
 
-/// Reads a shard for a subscription, waiting up to `wait_ms` for records. Authorizes after the wait, during which the caller
-/// may have lost the right.
+/// Reads the next records of a subscription; see [`LogReader::next`]. Authorizes after the wait, during which the caller may
+/// have lost the right.
 pub async fn poll(
     caller: &Guarded,
     stream: &StreamArn,
     shard: ShardId,
-    cursor: Option<Cursor>,
+    reader: &mut LogReader,
     limit: usize,
-    wait_ms: u64,
-) -> Result<RecordsPage, Error> {
-    let page = caller.node().records(stream, shard, cursor, limit, wait_ms).await;
-    caller.authorize_stream(stream).and(page)
+) -> Result<Option<Vec<Record>>, Error> {
+    let records = reader.next(&StreamShard { node: caller.node(), stream, shard }, limit).await;
+    caller.authorize_stream(stream).and(records)
 }
 
 /// Where a subscription to a shard starts; `None`: at the trim horizon.

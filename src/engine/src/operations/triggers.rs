@@ -8,12 +8,12 @@ use watertable_core::{
     catalog::{Catalog, SettingsChange, ShardKey, ShardProgress, StartAsked, Streams, Trigger, Trouble},
     delivery::{Destination, Settings},
     model::id::{NodeId, TriggerId},
-    stream::{SequenceNumber, ShardId, StreamArn},
+    stream::{Cursor, SequenceNumber, ShardId, StreamArn},
 };
 
 use super::tables;
 use crate::{
-    feeds::{Failed, Redriven, StartTrigger},
+    feeds::{Failed, Redriven, StartTrigger, StreamShard},
     guard::{Guarded, Verb},
     node::Error,
     telemetry::FunctionCall,
@@ -26,7 +26,7 @@ const NAME_LEN_MAX: usize = 64;
 const FAILURES_DEFAULT: u32 = 100;
 const FAILURES_MAX: u32 = 1000;
 /// How long to look for the oldest undelivered record.
-const LAG_PATIENCE: Duration = Duration::from_millis(500);
+const LAG_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Finds a trigger on which the caller may do the operation. A trigger has no rights of its own, so the caller also needs
 /// those that it uses.
@@ -123,7 +123,8 @@ async fn describe(caller: &Guarded, trigger: Trigger) -> Described {
     let (table_name, arn) =
         source(&catalog, &trigger).map_or((String::new(), None), |(name, arn)| (name, Some(arn)));
     let is_only = trigger.streams == Streams::Only(trigger.streams.first_ms());
-    let shards = catalog.tables.get(&trigger.table).into_iter().flat_map(|table| trigger.shards(table));
+    let shards =
+        catalog.tables.get(&trigger.table).into_iter().flat_map(|table| trigger.streams.shards(table));
     let shards = shards.map(|shard| describe_shard(caller, &catalog, &trigger, shard));
     let shards = join_all(shards).await;
     Described {
@@ -141,14 +142,14 @@ async fn describe_shard(
     trigger: &Trigger,
     shard: ShardKey,
 ) -> DescribedShard {
-    let nothing = ShardProgress::default();
-    let progress = trigger.shards.get(&shard).unwrap_or(&nothing);
-    let next = progress.lanes.iter().map(|lane| lane.next).min().flatten();
-    let id = ShardId { created_ms: shard.0, group: shard.1 };
+    let initial = ShardProgress::default();
+    let progress = trigger.shards.get(&shard).unwrap_or(&initial);
+    let next = progress.cursor();
+    let id = shard.id();
     let lag_ms = if progress.is_done {
         Some(0)
     } else if let Some(table) = catalog.tables.get(&trigger.table) {
-        let arn = StreamArn { table: table.name.clone(), stream_ms: shard.0 };
+        let arn = StreamArn { table: table.name.clone(), stream_ms: shard.stream_ms };
         lag_ms(caller, &arn, id, next).await
     } else {
         None
@@ -156,27 +157,17 @@ async fn describe_shard(
     DescribedShard {
         id,
         node: progress.node,
-        number: next.map(|at| catalog.numbering(shard.0, shard.1).number(at.index, at.ordinal)),
+        number: next.map(|at| catalog.numbering(shard.stream_ms, shard.group).number(at.index, at.ordinal)),
         trouble: progress.trouble.clone(),
         lag_ms,
         is_done: progress.is_done,
     }
 }
 
-/// The age of the oldest record at or after a place in a shard, ms; 0 if there is none, `None` if it cannot be read at
+/// The age of the oldest record at or after a cursor in a shard, ms; 0 if there is none, `None` if it cannot be read at
 /// the moment.
-pub async fn lag_ms(
-    caller: &Guarded,
-    arn: &StreamArn,
-    shard: ShardId,
-    next: Option<watertable_core::stream::Cursor>,
-) -> Option<u64> {
-    let mut read = tokio::time::timeout(LAG_PATIENCE, caller.node().records(arn, shard, next, 1, 0)).await;
-    if matches!(read, Ok(Err(Error::Trimmed))) {
-        read = tokio::time::timeout(LAG_PATIENCE, caller.node().records(arn, shard, None, 1, 0)).await;
-    }
-    let page = read.ok()?.ok()?;
-    Some(page.records.first().map_or(0, |record| caller.now_ms().saturating_sub(record.created_ms)))
+pub async fn lag_ms(caller: &Guarded, arn: &StreamArn, shard: ShardId, next: Option<Cursor>) -> Option<u64> {
+    StreamShard { node: caller.node(), stream: arn, shard }.lag_ms(next, LAG_TIMEOUT).await
 }
 
 /// The tags of a new trigger with this name; empty: without one.
@@ -231,14 +222,14 @@ pub async fn list(caller: &Guarded, table: &str) -> Result<Vec<Described>, Error
     let table = if table.is_empty() { None } else { Some(tables::name(table)?) };
     caller.node().settled().await?;
     let catalog = caller.node().catalog();
-    let of = |trigger: &&Trigger| match &table {
+    let is_listed = |trigger: &&Trigger| match &table {
         None => true,
         Some(name) => catalog.tables.get(&trigger.table).is_some_and(|table| table.name == *name),
     };
     let mut triggers: Vec<&Trigger> = catalog
         .triggers
         .values()
-        .filter(of)
+        .filter(is_listed)
         .filter(|trigger| authorize_source(caller, trigger).is_ok())
         .collect();
     triggers.sort_by_key(|trigger| (trigger.created_ms, trigger.id));
@@ -266,18 +257,18 @@ pub async fn failures(
     caller: &Guarded,
     text: &str,
     limit: u32,
-    behind: Option<&str>,
+    after: Option<&str>,
 ) -> Result<(Vec<Failed>, bool), Error> {
-    caller.feeds().failures(find(caller, text).await?.id, behind, page_size(limit)?).await
+    caller.feeds().failures(find(caller, text).await?.id, after, page_size(limit)?).await
 }
 
 pub async fn redrive(
     caller: &Guarded,
     text: &str,
     limit: u32,
-    behind: Option<&str>,
+    after: Option<&str>,
 ) -> Result<Redriven, Error> {
-    caller.feeds().redrive_trigger(find(caller, text).await?.id, behind, page_size(limit)?).await
+    caller.feeds().redrive_trigger(find(caller, text).await?.id, after, page_size(limit)?).await
 }
 
 pub async fn test(caller: &Guarded, text: &str) -> Result<Option<String>, Error> {

@@ -1,5 +1,5 @@
-//! Acknowledgements that are part of a transaction: what a program makes of some records, and that it has processed them,
-//! are one commit.
+//! Acknowledgements that are part of a transaction: a program's results and its acknowledgement of the records are one
+//! commit.
 //!
 //! A member that asks for it gets one with each batch, as text. The partition of the shard moves the consumer in the
 //! transaction, if the member still owns the shard. So the member's node must [claim](Feeds::claim) a shard in the log
@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use watertable_core::{
-    catalog::{Consumed, ConsumerKey, Place, ShardKey},
+    catalog::{ConsumerKey, ConsumerShard, ShardKey, ShardPosition},
     model::format,
     partition::{Action, Kept, Reader, Returns, Step, Stepped, Write},
 };
@@ -16,7 +16,7 @@ use watertable_core::{
 use super::token;
 use crate::feeds::{
     Error, Feeds,
-    progress::{consumer_in, kept},
+    progress::{consumer_reader, encode_checkpoint},
 };
 
 const PURPOSE: &str = "acknowledgement";
@@ -38,8 +38,8 @@ impl Acknowledgement {
 
 impl Feeds {
     /// Nodes of older versions do not know acknowledgements in transactions.
-    pub(crate) fn refuse_older(&self) -> Result<(), Error> {
-        if self.catalog().format >= format::ACKNOWLEDGEMENTS {
+    pub(crate) fn require_acknowledgements(&self) -> Result<(), Error> {
+        if self.node.catalog().format >= format::ACKNOWLEDGEMENTS {
             return Ok(());
         }
         let why = "transactions can acknowledge records once all nodes run this version of Watertable";
@@ -48,10 +48,9 @@ impl Feeds {
 
     /// The part of a transaction that acknowledges a batch.
     pub fn acknowledge_in_transaction(&self, acknowledgement: &str) -> Result<Write, Error> {
-        let catalog = self.catalog();
-        let opened = token::open(acknowledgement, PURPOSE, &catalog.secret);
-        let wrong = || Error::Invalid("an acknowledgement is none of this cluster's".to_owned());
-        let Acknowledgement { key, reader, to } = opened.ok_or_else(wrong)?;
+        let opened = token::open(acknowledgement, PURPOSE, &self.node.catalog().secret);
+        let invalid = || Error::Invalid("an acknowledgement is none of this cluster's".to_owned());
+        let Acknowledgement { key, reader, to } = opened.ok_or_else(invalid)?;
         Ok(Write {
             key,
             action: Action::Acknowledge(reader, to),
@@ -68,26 +67,29 @@ impl Feeds {
         &self,
         key: &ConsumerKey,
         shard: ShardKey,
-        consumed: &Consumed,
-    ) -> Result<Place, Error> {
-        let (found, place) = self.find_place(key, shard, consumed).await?;
-        let epoch = consumed.epoch;
+        assigned: &ConsumerShard,
+    ) -> Result<ShardPosition, Error> {
+        let (found, position) = self.find_position(key, shard, assigned).await?;
+        let epoch = assigned.epoch;
         match &found {
-            Some(known) if known.epoch == epoch => return Ok(place),
-            Some(known) if known.epoch > epoch => {
+            Some(stored) if stored.epoch == epoch => return Ok(position),
+            Some(stored) if stored.epoch > epoch => {
                 return Err(Error::Unavailable("the shard has another owner already".to_owned()));
             }
             Some(_) | None => {}
         }
-        let reader = consumer_in(key, shard.0, epoch);
-        let first_hash = self.catalog().partitions.get(&shard.1).map(|partition| partition.range.first);
-        let at = reader.key(key.0, first_hash.ok_or_else(Error::no_table)?);
-        let claim = Step::Claim { reader, key: at.clone(), found, kept: kept(epoch, &place) };
-        match self.step(&at, claim).await {
-            Ok(Stepped::Done { .. }) => Ok(place),
+        let reader = consumer_reader(key, shard.stream_ms, epoch);
+        let first_hash =
+            self.node.catalog().partitions.get(&shard.group).map(|partition| partition.range.first);
+        let (table, _) = *key;
+        let reader_key = reader.key(table, first_hash.ok_or_else(Error::no_table)?);
+        let claim =
+            Step::Claim { reader, key: reader_key.clone(), found, kept: encode_checkpoint(epoch, &position) };
+        match self.node.step(&reader_key, claim).await {
+            Ok(Stepped::Done { .. }) => Ok(position),
             Ok(_) => Err(Error::Unavailable("the shard is being acknowledged".to_owned())),
             // The table is deleted, and nothing can be written any more. What is left of its stream can be read.
-            Err(Error::NotFound(_)) => Ok(place),
+            Err(Error::NotFound(_)) => Ok(position),
             Err(error) => Err(error),
         }
     }

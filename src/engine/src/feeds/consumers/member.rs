@@ -1,9 +1,9 @@
 //! A program's membership in a consumer: reads the shards that the member owns, sends records within the program's
-//! credit, and notes what it acknowledges.
+//! credit, and records what it acknowledges.
 //!
 //! One task per member. The catalog says which shards the member owns, and in which epoch; the log of a shard's
 //! partition says how far the consumer is in it. A shard that is to go to another member is released once everything
-//! sent is acknowledged, or after `PATIENCE`.
+//! sent is acknowledged, or after `RELEASE_TIMEOUT`.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -17,32 +17,35 @@ use futures::{
 };
 use tokio::{sync::mpsc, time::Instant};
 use watertable_core::{
-    catalog::{Command, Consumed, ConsumedReport, Consumer, ConsumerCommand, ConsumerKey, Place, ShardKey},
+    catalog::{
+        Command, Consumer, ConsumerCommand, ConsumerKey, ConsumerProgress, ConsumerShard, ShardKey,
+        ShardPosition, Table,
+    },
+    model::id::TableId,
     partition::Kept,
     stream::{Record, ShardId, StreamArn},
 };
 
 use super::{
-    OpenConsumer, Seat,
+    OpenConsumer, Registration,
     acknowledgement::Acknowledgement,
-    held::{Held, Reading, Sending},
     is_at_risk,
+    owned::{OutgoingBatch, OwnedShard, ReadResponse},
     position::TablePosition,
 };
 use crate::{
     feeds::{
         Error, Feeds,
-        progress::{consumer_in, kept},
+        progress::{consumer_reader, encode_checkpoint},
+        reader::RETRY_DELAY,
     },
     runtime::{finished, reached},
 };
 
 /// How long a program has to acknowledge what it was sent from a shard that is to go to another member.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// How long to wait before retrying what failed.
-const RETRY: Duration = Duration::from_millis(50);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often progress is reported without an acknowledgement, as when the filter drops all records.
-const SILENT: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A message from the program.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -101,115 +104,116 @@ pub struct ConsumedBatch {
     pub acknowledgement: Option<String>,
 }
 
-type Releasing = BoxFuture<'static, (ShardKey, u64, Result<(), Error>)>;
-/// A lookup of the consumer's places in shards: shard, epoch and place.
-type Finding = BoxFuture<'static, Vec<(ShardKey, u64, Place)>>;
-
-struct Member {
-    node: Feeds,
-    key: ConsumerKey,
-    id: u64,
-    asked: OpenConsumer,
-    credit: u64,
-    /// The number of the last batch.
-    last: u64,
-    held: BTreeMap<ShardKey, Held>,
-    /// The shard that was served last.
-    served: Option<ShardKey>,
-    news: VecDeque<Delivered>,
-    reads: FuturesUnordered<BoxFuture<'static, (ShardKey, u64, Reading)>>,
-    releases: FuturesUnordered<Releasing>,
-    /// The epoch and place of the consumer in shards, as looked up: to start reading the member's own shards, and to
-    /// include the others in positions.
-    found: BTreeMap<ShardKey, (u64, Place)>,
-    finding: Option<Finding>,
-    /// When to look up the places in the others again.
-    look: Instant,
+/// A value that only applies while a shard is in this epoch.
+struct InEpoch<T> {
+    shard: ShardKey,
+    epoch: u64,
+    value: T,
 }
 
-/// How a membership ends.
-type End = Result<(), Error>;
+type Pending<T> = FuturesUnordered<BoxFuture<'static, InEpoch<T>>>;
 
-/// Runs a member until the program disconnects or the consumer ends.
-pub(crate) async fn run(
-    node: Feeds,
+pub(super) struct Member {
+    feeds: Feeds,
     key: ConsumerKey,
-    (seat, created): (Seat, bool),
-    asked: OpenConsumer,
-    said: mpsc::Receiver<Said>,
-    told: mpsc::Sender<Result<Delivered, Error>>,
-) {
-    let id = seat.member;
-    let mut member = Member {
-        credit: u64::from(asked.credit),
-        news: VecDeque::from([Delivered::Opened { member: id, created }]),
-        node: node.clone(),
-        key: key.clone(),
-        id,
-        asked,
-        last: 0,
-        held: BTreeMap::new(),
-        served: None,
-        reads: FuturesUnordered::new(),
-        releases: FuturesUnordered::new(),
-        found: BTreeMap::new(),
-        finding: None,
-        look: Instant::now(),
-    };
-    if let Err(error) = member.run(said, &told).await {
-        // The program may be gone already.
-        let _ = told.send_timeout(Err(error), RETRY).await;
-    }
-    drop(told);
-    let places = member.held.iter().map(|(shard, held)| (*shard, held.epoch, held.acknowledged.clone()));
-    let leave = ConsumerCommand::Leave { key, member: id, places: places.collect() };
-    if let Err(error) = node.command(Command::Consumer(leave)).await {
-        tracing::debug!(%error, member = id, "a member leaves later");
-    }
+    id: u64,
+    _registration: Registration,
+    options: OpenConsumer,
+    credit: u64,
+    /// The number of the last batch.
+    last_batch: u64,
+    owned: BTreeMap<ShardKey, OwnedShard>,
+    /// The shard that was served last.
+    last_served: Option<ShardKey>,
+    events: VecDeque<Delivered>,
+    reads: Pending<ReadResponse>,
+    releases: Pending<Result<(), Error>>,
+    /// The consumer's positions: to start reading newly owned shards, and to include the others in table positions.
+    looked_up: BTreeMap<ShardKey, InEpoch<ShardPosition>>,
+    lookup: Option<BoxFuture<'static, Vec<InEpoch<ShardPosition>>>>,
+    /// When to look up the positions in the others again.
+    refresh_at: Instant,
 }
 
 impl Member {
-    async fn run(
+    pub fn new(registration: Registration, table: TableId, created: bool, options: OpenConsumer) -> Self {
+        Self {
+            feeds: registration.feeds.clone(),
+            key: (table, options.name.clone()),
+            id: registration.member,
+            events: VecDeque::from([Delivered::Opened { member: registration.member, created }]),
+            _registration: registration,
+            credit: u64::from(options.credit),
+            options,
+            last_batch: 0,
+            owned: BTreeMap::new(),
+            last_served: None,
+            reads: FuturesUnordered::new(),
+            releases: FuturesUnordered::new(),
+            looked_up: BTreeMap::new(),
+            lookup: None,
+            refresh_at: Instant::now(),
+        }
+    }
+
+    /// Serves the program until it disconnects or the consumer ends, then leaves the consumer.
+    pub async fn run(mut self, inbox: mpsc::Receiver<Said>, outbox: mpsc::Sender<Result<Delivered, Error>>) {
+        if let Err(error) = self.serve(inbox, &outbox).await {
+            // The program may be gone already.
+            let _ = outbox.send_timeout(Err(error), RETRY_DELAY).await;
+        }
+        drop(outbox);
+        let positions =
+            self.owned.iter().map(|(shard, owned)| (*shard, owned.epoch, owned.acknowledged.clone()));
+        let leave =
+            ConsumerCommand::Leave { key: self.key.clone(), member: self.id, positions: positions.collect() };
+        if let Err(error) = self.feeds.node.command(Command::Consumer(leave)).await {
+            tracing::debug!(%error, member = self.id, "could not leave a consumer; the member is removed later");
+        }
+    }
+
+    async fn serve(
         &mut self,
-        mut said: mpsc::Receiver<Said>,
-        told: &mpsc::Sender<Result<Delivered, Error>>,
-    ) -> End {
-        let mut catalog = self.node.catalog_changes();
+        mut inbox: mpsc::Receiver<Said>,
+        outbox: &mpsc::Sender<Result<Delivered, Error>>,
+    ) -> Result<(), Error> {
+        let (table_id, _) = self.key;
+        let mut catalog = self.feeds.node.catalog_changes();
         loop {
             let now = catalog.borrow_and_update().clone();
             let Some(consumer) = now.consumers.get(&self.key) else {
-                return Err(Error::NotFound(format!("the consumer {} was deleted", self.key.1)));
+                return Err(Error::NotFound(format!("the consumer {} was deleted", self.options.name)));
             };
-            let Some(table) = now.tables.get(&self.key.0) else { return Ok(()) };
+            let Some(table) = now.tables.get(&table_id) else { return Ok(()) };
             if !consumer.members.contains_key(&self.id) {
                 return Err(Error::Unavailable(
                     "the member was removed from the consumer: it has to join again".to_owned(),
                 ));
             }
-            self.find(consumer);
-            self.follow(consumer, table);
-            if consumer.has_ended(table) && self.news.is_empty() {
+            self.look_up_positions(consumer);
+            self.sync_ownership(consumer, table);
+            if consumer.has_ended(table) && self.events.is_empty() {
                 return Ok(());
             }
-            self.read_on();
-            let wake = self.let_go();
+            self.start_reads();
+            let wake = self.release_shards();
             let ready = self.ready();
-            let has_news = ready.is_some() || !self.news.is_empty();
+            let has_output = ready.is_some() || !self.events.is_empty();
             tokio::select! {
                 biased;
-                heard = said.recv() => match heard {
-                    Some(heard) => self.hear(heard)?,
+                request = inbox.recv() => match request {
+                    Some(request) => self.on_request(request)?,
                     None => return Ok(()),
                 },
-                Some((shard, epoch, read)) = self.reads.next() => self.take(shard, epoch, read)?,
-                Some((shard, epoch, released)) = self.releases.next() => self.released(shard, epoch, &released),
-                found = finished(&mut self.finding) => {
-                    self.finding = None;
-                    self.found.extend(found.into_iter().map(|(shard, epoch, place)| (shard, (epoch, place))));
+                Some(read) = self.reads.next() => self.on_read(read)?,
+                Some(release) = self.releases.next() => self.on_release(release),
+                positions = finished(&mut self.lookup) => {
+                    self.lookup = None;
+                    self.looked_up.extend(positions.into_iter().map(|it| (it.shard, it)));
                 }
-                permit = told.reserve(), if has_news => match (permit, self.news.pop_front()) {
+                permit = outbox.reserve(), if has_output => match (permit, self.events.pop_front()) {
                     (Err(_), _) => return Ok(()),
-                    (Ok(permit), Some(news)) => permit.send(Ok(news)),
+                    (Ok(permit), Some(event)) => permit.send(Ok(event)),
                     (Ok(permit), None) => {
                         let batch = ready.and_then(|shard| self.send(shard, consumer, table.retention_ms));
                         if let Some(batch) = batch {
@@ -217,7 +221,7 @@ impl Member {
                         }
                     }
                 },
-                () = told.closed() => return Ok(()),
+                () = outbox.closed() => return Ok(()),
                 changed = catalog.changed() => if changed.is_err() {
                     return Err(Error::Unavailable("the node is stopping".to_owned()));
                 },
@@ -226,127 +230,121 @@ impl Member {
         }
     }
 
-    /// Looks up the consumer's place in newly owned shards and, if the program wants positions, every `SILENT` in all
-    /// shards not held here.
-    fn find(&mut self, consumer: &Consumer) {
-        self.found.retain(|shard, (epoch, _)| {
-            consumer.shards.get(shard).is_some_and(|consumed| consumed.epoch == *epoch)
-        });
-        if self.finding.is_some() {
+    /// Looks up the consumer's position in newly owned shards and, if the program wants positions, every
+    /// `REPORT_INTERVAL` in all shards not owned here.
+    fn look_up_positions(&mut self, consumer: &Consumer) {
+        self.looked_up
+            .retain(|shard, it| consumer.shards.get(shard).is_some_and(|now| now.epoch == it.epoch));
+        if self.lookup.is_some() {
             return;
         }
-        let looks = self.asked.positions && self.look <= Instant::now();
-        let is_wanted = |(shard, consumed): &(&ShardKey, &Consumed)| {
-            let is_mine = consumed.owner == Some(self.id);
-            !self.held.contains_key(shard) && ((is_mine && !self.found.contains_key(shard)) || looks)
+        let refreshes = self.options.positions && self.refresh_at <= Instant::now();
+        let is_wanted = |(shard, assigned): &(&ShardKey, &ConsumerShard)| {
+            let is_mine = assigned.owner == Some(self.id);
+            !self.owned.contains_key(shard) && ((is_mine && !self.looked_up.contains_key(shard)) || refreshes)
         };
         let wanted = consumer.shards.iter().filter(is_wanted);
-        let wanted: Vec<(ShardKey, Consumed)> =
-            wanted.map(|(shard, consumed)| (*shard, consumed.clone())).collect();
-        if looks {
-            self.look = Instant::now() + SILENT;
+        let wanted: Vec<(ShardKey, ConsumerShard)> =
+            wanted.map(|(shard, assigned)| (*shard, assigned.clone())).collect();
+        if refreshes {
+            self.refresh_at = Instant::now() + REPORT_INTERVAL;
         }
         if !wanted.is_empty() {
-            let (node, key) = (self.node.clone(), self.key.clone());
-            let (claims, id) = (self.asked.transactions || consumer.transactions, self.id);
-            let finding = async move {
-                let find = |(shard, consumed): (ShardKey, Consumed)| {
-                    let (node, key) = (&node, &key);
-                    async move {
-                        let place = match claims && consumed.owner == Some(id) {
-                            true => node.claim(key, shard, &consumed).await,
-                            false => node.place_in(key, shard, &consumed).await,
-                        };
-                        if place.is_err() {
-                            tokio::time::sleep(RETRY).await;
-                        }
-                        place.ok().map(|place| (shard, consumed.epoch, place))
+            let (feeds, key) = (self.feeds.clone(), self.key.clone());
+            let (claims, id) = (self.options.transactions || consumer.transactions, self.id);
+            let lookup = async move {
+                let lookups = wanted.iter().map(async |(shard, assigned)| {
+                    let position = match claims && assigned.owner == Some(id) {
+                        true => feeds.claim(&key, *shard, assigned).await,
+                        false => feeds.find_position(&key, *shard, assigned).await.map(|(_, it)| it),
+                    };
+                    if position.is_err() {
+                        tokio::time::sleep(RETRY_DELAY).await;
                     }
-                };
-                join_all(wanted.into_iter().map(find)).await.into_iter().flatten().collect()
+                    Some(InEpoch { shard: *shard, epoch: assigned.epoch, value: position.ok()? })
+                });
+                join_all(lookups).await.into_iter().flatten().collect()
             };
-            self.finding = Some(finding.boxed());
+            self.lookup = Some(lookup.boxed());
         }
     }
 
     /// Starts reading shards that the member now owns, and drops those it has lost.
-    fn follow(&mut self, consumer: &Consumer, table: &watertable_core::catalog::Table) {
-        let (id, news) = (self.id, &mut self.news);
-        self.held.retain(|shard, held| {
-            let consumed = consumer.shards.get(shard);
-            let stays = consumed.is_some_and(|it| it.owner == Some(id) && it.epoch == held.epoch);
-            if !stays && held.acknowledged != Place::Done {
-                news.push_back(Delivered::Revoked(held.stream.clone(), held.id));
+    fn sync_ownership(&mut self, consumer: &Consumer, table: &Table) {
+        let (id, events) = (self.id, &mut self.events);
+        self.owned.retain(|shard, owned| {
+            let assigned = consumer.shards.get(shard);
+            let stays = assigned.is_some_and(|it| it.owner == Some(id) && it.epoch == owned.epoch);
+            if !stays && owned.acknowledged != ShardPosition::Done {
+                events.push_back(Delivered::Revoked(owned.stream.clone(), owned.id));
             }
             stays
         });
         let mut new = Vec::new();
-        for (shard, consumed) in consumer.shards.iter().filter(|(_, it)| it.owner == Some(id)) {
-            if !self.held.contains_key(shard) {
-                let catalog = self.node.catalog();
-                let partition = catalog.partitions.get(&shard.1);
-                let Some((partition, stream)) = partition.zip(table.stream(shard.0)) else { continue };
-                let Some((_, place)) = self.found.get(shard) else { continue };
-                let consumed = Consumed { place: place.clone(), ..consumed.clone() };
+        for (shard, assigned) in consumer.shards.iter().filter(|(_, it)| it.owner == Some(id)) {
+            if !self.owned.contains_key(shard) {
+                let catalog = self.feeds.node.catalog();
+                let partition = catalog.partitions.get(&shard.group);
+                let Some((partition, stream)) = partition.zip(table.stream(shard.stream_ms)) else {
+                    continue;
+                };
+                let Some(start) = self.looked_up.get(shard) else { continue };
+                let assigned = ConsumerShard { position: start.value.clone(), ..assigned.clone() };
                 let numbering = catalog.numbering(stream.stream_ms, partition.group);
-                let held = Held::new(consumer.streams, table, stream, partition, numbering, &consumed);
-                self.news.push_back(Delivered::Assigned(held.stream.clone(), held.id));
-                self.held.insert(*shard, held);
+                let owned = OwnedShard::new(consumer.streams, table, stream, partition, numbering, &assigned);
+                self.events.push_back(Delivered::Assigned(owned.stream.clone(), owned.id));
+                self.owned.insert(*shard, owned);
                 new.push(*shard);
             }
-            if let Some(held) = self.held.get_mut(shard) {
-                held.is_to_go(consumed.heir != Some(id), Instant::now() + PATIENCE);
+            if let Some(owned) = self.owned.get_mut(shard) {
+                owned.set_leaving(assigned.assignee != Some(id), Instant::now() + RELEASE_TIMEOUT);
             }
         }
-        new.into_iter().for_each(|shard| self.tell(shard, false));
+        new.into_iter().for_each(|shard| self.report(shard, false));
     }
 
-    /// Starts reads of the held shards, if the program has credit left.
-    fn read_on(&mut self) {
+    /// Starts reads of the owned shards, if the program has credit left.
+    fn start_reads(&mut self) {
         if self.credit == 0 {
             return;
         }
-        for (shard, held) in &mut self.held {
-            if let Some(ask) = held.read(self.credit) {
-                let (shard, epoch) = (*shard, held.epoch);
-                let read = ask.perform((*self.node).clone(), shard.1);
-                self.reads.push(read.map(move |read| (shard, epoch, read)).boxed());
+        for (shard, owned) in &mut self.owned {
+            if let Some(request) = owned.next_read(self.credit) {
+                let (shard, epoch) = (*shard, owned.epoch);
+                let read = request.send(self.feeds.node.clone(), shard);
+                self.reads.push(read.map(move |value| InEpoch { shard, epoch, value }).boxed());
             }
         }
     }
 
-    fn take(&mut self, shard: ShardKey, epoch: u64, read: Reading) -> End {
-        let Some(held) = self.held.get_mut(&shard).filter(|held| held.epoch == epoch) else { return Ok(()) };
-        held.take(read, &self.asked, self.node.now_ms())?;
-        self.tell(shard, false);
+    fn on_read(&mut self, read: InEpoch<ReadResponse>) -> Result<(), Error> {
+        let InEpoch { shard, epoch, value } = read;
+        let Some(owned) = self.owned.get_mut(&shard).filter(|owned| owned.epoch == epoch) else {
+            return Ok(());
+        };
+        owned.on_read(value, &self.options, self.feeds.node.now_ms())?;
+        self.report(shard, false);
         Ok(())
     }
 
     /// Releases shards that are to go to other members. Returns when the next one is due.
-    fn let_go(&mut self) -> Option<Instant> {
+    fn release_shards(&mut self) -> Option<Instant> {
         let mut wake: Option<Instant> = None;
-        for (shard, held) in &mut self.held {
-            let Some(until) = held.to_go_until() else { continue };
-            if !held.is_acknowledged() && until > Instant::now() {
-                wake = Some(wake.map_or(until, |wake| wake.min(until)));
+        for (shard, owned) in &mut self.owned {
+            let Some(deadline) = owned.release_deadline() else { continue };
+            if !owned.is_acknowledged() && deadline > Instant::now() {
+                wake = Some(wake.map_or(deadline, |wake| wake.min(deadline)));
                 continue;
             }
-            held.is_released = true;
-            let (node, shard, epoch) = (self.node.clone(), *shard, held.epoch);
-            let report = ConsumedReport {
-                key: self.key.clone(),
-                shard,
-                member: self.id,
-                epoch,
-                place: held.acknowledged.clone(),
-                number: 0,
-            };
+            owned.is_releasing = true;
+            let (feeds, shard, epoch) = (self.feeds.clone(), *shard, owned.epoch);
+            let report = owned.progress(&self.key, self.id);
             let release = async move {
-                let released = node.command(Command::Consumer(ConsumerCommand::Release(report))).await;
+                let released = feeds.node.command(Command::Consumer(ConsumerCommand::Release(report))).await;
                 if released.is_err() {
-                    tokio::time::sleep(RETRY).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
-                (shard, epoch, released.map(drop))
+                InEpoch { shard, epoch, value: released.map(drop) }
             };
             self.releases.push(release.boxed());
         }
@@ -355,82 +353,83 @@ impl Member {
 
     /// Handles the end of a release. The catalog then says who owns the shard: another member; or still this one,
     /// because the release failed or the shard was assigned to it again.
-    fn released(&mut self, shard: ShardKey, epoch: u64, released: &Result<(), Error>) {
-        if let Err(error) = released {
-            tracing::debug!(%error, member = self.id, "could not release a shard; will try again");
+    fn on_release(&mut self, release: InEpoch<Result<(), Error>>) {
+        if let Err(error) = release.value {
+            tracing::debug!(%error, member = self.id, "could not release a shard; retrying");
         }
-        if let Some(held) = self.held.get_mut(&shard).filter(|held| held.epoch == epoch) {
-            held.is_released = false;
+        if let Some(owned) = self.owned.get_mut(&release.shard).filter(|owned| owned.epoch == release.epoch) {
+            owned.is_releasing = false;
         }
     }
 
     /// The next shard with something to send, in turn.
     fn ready(&self) -> Option<ShardKey> {
-        let behind = |shard: &ShardKey| self.served.is_some_and(|served| *shard > served);
-        let ready = |held: &Held| held.is_ready(self.credit);
-        let found = self.held.iter().find(|(shard, held)| behind(shard) && ready(held));
-        let found = found.or_else(|| self.held.iter().find(|(_, held)| ready(held)));
-        found.map(|(shard, _)| *shard)
+        let is_later = |shard: &ShardKey| self.last_served.is_some_and(|last_served| *shard > last_served);
+        let ready = |owned: &OwnedShard| owned.is_ready(self.credit);
+        let next = self.owned.iter().find(|(shard, owned)| is_later(shard) && ready(owned));
+        next.or_else(|| self.owned.iter().find(|(_, owned)| ready(owned))).map(|(shard, _)| *shard)
     }
 
     fn send(&mut self, shard: ShardKey, consumer: &Consumer, retention_ms: u64) -> Option<Delivered> {
-        self.served = Some(shard);
-        self.last += 1;
-        let now_ms = self.node.now_ms();
-        let held = self.held.get_mut(&shard)?;
-        let Sending { records, is_copy, copy_ends, has_gap } = held.send(self.last, self.credit)?;
+        self.last_served = Some(shard);
+        self.last_batch += 1;
+        let now_ms = self.feeds.node.now_ms();
+        let owned = self.owned.get_mut(&shard)?;
+        let OutgoingBatch { records, is_copy, copy_ends, has_gap } =
+            owned.send(self.last_batch, self.credit)?;
         self.credit -= (records.len() as u64).min(self.credit);
         let oldest_ms = records.first().map_or(0, |record| now_ms.saturating_sub(record.created_ms));
         let batch = ConsumedBatch {
-            stream: held.stream.clone(),
-            shard: held.id,
-            number: self.last,
+            stream: owned.stream.clone(),
+            shard: owned.id,
+            number: self.last_batch,
             is_copy,
             copy_ends,
-            shard_ends: held.sent == Place::Done,
+            shard_ends: owned.sent == ShardPosition::Done,
             has_gap,
             at_risk: !is_copy && is_at_risk(oldest_ms, retention_ms),
             position: None,
             acknowledgement: None,
             records,
         };
-        let to = self.asked.transactions.then(|| Kept { number: self.last, ..kept(held.epoch, &held.sent) });
-        let acknowledgement = to.filter(|_| !batch.records.is_empty()).map(|to| {
-            let reader = consumer_in(&self.key, shard.0, held.epoch);
-            let key = reader.key(self.key.0, held.first_hash);
-            Acknowledgement { key, reader, to }.seal(&self.node.catalog().secret)
+        let acknowledgement = (self.options.transactions && !batch.records.is_empty()).then(|| {
+            let to = Kept { number: self.last_batch, ..encode_checkpoint(owned.epoch, &owned.sent) };
+            let reader = consumer_reader(&self.key, shard.stream_ms, owned.epoch);
+            let key = reader.key(owned.table, owned.first_hash);
+            Acknowledgement { key, reader, to }.seal(&self.feeds.node.catalog().secret)
         });
         if !is_copy {
-            self.node.metrics().records(&batch.records);
+            self.feeds.node.metrics().records(&batch.records);
         }
-        self.node.metrics().consumed(batch.records.len());
-        self.tell(shard, false);
-        let position = self.asked.positions.then(|| self.position(consumer));
+        self.feeds.node.metrics().consumed(batch.records.len());
+        self.report(shard, false);
+        let position = self.options.positions.then(|| self.table_position(consumer));
         Some(Delivered::Batch(Box::new(ConsumedBatch { position, acknowledgement, ..batch })))
     }
 
     /// The consumer's position in all shards, after everything sent to this member.
-    fn position(&self, consumer: &Consumer) -> String {
-        let known = consumer.shards.iter().map(|(shard, consumed)| (*shard, consumed.place.clone()));
-        let mut places: BTreeMap<ShardKey, Place> = known.collect();
-        places.extend(self.found.iter().map(|(shard, (_, place))| (*shard, place.clone())));
-        places.extend(self.held.iter().map(|(shard, held)| (*shard, held.sent.clone())));
-        TablePosition { table: self.key.0, places }.seal(&self.node.catalog().secret)
+    fn table_position(&self, consumer: &Consumer) -> String {
+        let known = consumer.shards.iter().map(|(shard, assigned)| (*shard, assigned.position.clone()));
+        let mut positions: BTreeMap<ShardKey, ShardPosition> = known.collect();
+        positions.extend(self.looked_up.iter().map(|(shard, it)| (*shard, it.value.clone())));
+        positions.extend(self.owned.iter().map(|(shard, owned)| (*shard, owned.sent.clone())));
+        let (table, _) = self.key;
+        TablePosition { table, positions }.seal(&self.feeds.node.catalog().secret)
     }
 
-    fn hear(&mut self, said: Said) -> End {
-        match said.clone() {
+    fn on_request(&mut self, request: Said) -> Result<(), Error> {
+        match request {
             Said::Credit(more) => self.credit = self.credit.saturating_add(u64::from(more)),
-            Said::Acknowledge(_, number) | Said::Committed(_, number) if number > self.last => {
+            Said::Acknowledge(_, number) | Said::Committed(_, number) if number > self.last_batch => {
                 return Err(Error::Invalid(format!("batch {number} was acknowledged, but was not sent")));
             }
             Said::Acknowledge(id, number) | Said::Committed(id, number) => {
-                let shard = (id.created_ms, id.group);
+                let shard = ShardKey::from(id);
                 // Too late if the shard went to another member: the records are delivered again.
-                if let Some(held) = self.held.get_mut(&shard) {
-                    held.acknowledge(number);
+                if let Some(owned) = self.owned.get_mut(&shard) {
+                    owned.acknowledge(number);
                     // What a transaction has acknowledged is in the log already.
-                    self.tell(shard, matches!(said, Said::Acknowledge(..)));
+                    self.report(shard, matches!(request, Said::Acknowledge(..)));
                 }
             }
         }
@@ -438,20 +437,14 @@ impl Member {
     }
 
     /// Reports how far a shard is acknowledged, so that it is stored, if that has changed.
-    fn tell(&mut self, shard: ShardKey, at_once: bool) {
-        let Some(held) = self.held.get_mut(&shard) else { return };
-        let at_once = at_once || held.acknowledged == Place::Done;
-        if let Some(place) = held.tell(at_once, SILENT) {
-            let number = if self.asked.transactions { held.number } else { 0 };
-            let report = ConsumedReport {
-                key: self.key.clone(),
-                shard,
-                member: self.id,
-                epoch: held.epoch,
-                place,
-                number,
-            };
-            self.node.own.progress.consumed(consumer_in(&self.key, shard.0, held.epoch), report);
+    fn report(&mut self, shard: ShardKey, immediately: bool) {
+        let Some(owned) = self.owned.get_mut(&shard) else { return };
+        let immediately = immediately || owned.acknowledged == ShardPosition::Done;
+        if owned.take_report(immediately, REPORT_INTERVAL) {
+            let number = if self.options.transactions { owned.number } else { 0 };
+            let report = ConsumerProgress { number, ..owned.progress(&self.key, self.id) };
+            let reader = consumer_reader(&self.key, shard.stream_ms, owned.epoch);
+            self.feeds.state.progress.report(reader, report);
         }
     }
 }

@@ -1,13 +1,13 @@
 //! A position in all shards of a table at once, as text. Programs save it with their own data, and start a consumer
 //! from it.
 //!
-//! It does not expire, but the records behind it may be trimmed.
+//! It does not expire, but the records after it may be trimmed.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use watertable_core::{
-    catalog::{Place, ShardKey},
+    catalog::{ShardKey, ShardPosition},
     model::id::TableId,
 };
 
@@ -15,11 +15,11 @@ use super::token;
 
 const PURPOSE: &str = "position";
 
-/// See the top of this file.
+/// The positions in all shards of a table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TablePosition {
     pub table: TableId,
-    pub places: BTreeMap<ShardKey, Place>,
+    pub positions: BTreeMap<ShardKey, ShardPosition>,
 }
 
 impl TablePosition {
@@ -40,13 +40,14 @@ mod tests {
 
     #[test]
     fn positions_open_with_their_secret_only() {
-        let copying = Place::Copying { behind: Some(b"key"[..].into()), next: None };
-        let places = BTreeMap::from([
-            ((7, GroupId(2)), Place::At(Some(Cursor { index: 9, ordinal: 1 }))),
-            ((7, GroupId(3)), copying),
-            ((8, GroupId(3)), Place::Done),
+        let shard = |stream_ms, group| ShardKey { stream_ms, group: GroupId(group) };
+        let copying = ShardPosition::Copying { after: Some(b"key"[..].into()), next: None };
+        let positions = BTreeMap::from([
+            (shard(7, 2), ShardPosition::At(Some(Cursor { index: 9, ordinal: 1 }))),
+            (shard(7, 3), copying),
+            (shard(8, 3), ShardPosition::Done),
         ]);
-        let position = TablePosition { table: TableId(4), places };
+        let position = TablePosition { table: TableId(4), positions };
         let text = position.seal(b"secret");
         assert_eq!(TablePosition::open(&text, b"secret"), Some(position));
         assert_eq!(TablePosition::open(&text, b"other"), None);

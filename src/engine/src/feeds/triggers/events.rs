@@ -19,7 +19,7 @@ pub(crate) struct Events {
 }
 
 impl Events {
-    /// Passes the stored key and the event of each change that passes the filter to `offer`. Errors: the place of the
+    /// Passes the stored key and the event of each change that passes the filter to `offer`. Errors: the cursor of the
     /// first change that does not decode, and why; the changes before it were offered.
     pub fn read(
         &self,
@@ -27,9 +27,9 @@ impl Events {
         mut offer: impl FnMut(&[u8], Parcel),
     ) -> Result<(), (Cursor, Corrupt)> {
         for change in changes {
-            let place = Cursor { index: change.index, ordinal: change.ordinal };
+            let cursor = Cursor { index: change.index, ordinal: change.ordinal };
             let key = change.key.clone();
-            if let Some(parcel) = self.parcel(change).map_err(|error| (place, error))? {
+            if let Some(parcel) = self.parcel(change).map_err(|error| (cursor, error))? {
                 offer(&key, parcel);
             }
         }
@@ -59,7 +59,7 @@ mod tests {
     };
 
     #[test]
-    fn a_change_that_does_not_decode_is_named_and_nothing_behind_it_is_offered() {
+    fn reading_stops_at_a_change_that_does_not_decode() {
         let name = AttributeName::parse("id").expect("valid");
         let item = Item::from_iter([(name.clone(), AttributeValue::S("Fred".into()))]);
         let key_schema = KeySchema { partition: KeyAttribute { name, kind: KeyType::S }, sort: None };
@@ -92,7 +92,7 @@ mod tests {
         let changes =
             vec![change(4, &encoded), change(5, &encoded[..encoded.len() - 1]), change(6, &encoded)];
         let read = events.read(changes, |_, parcel| offered.push(parcel.number.index));
-        assert_eq!(read.map_err(|(place, _)| place.index), Err(5));
+        assert_eq!(read.map_err(|(cursor, _)| cursor.index), Err(5));
         assert_eq!(offered, [4]);
     }
 }

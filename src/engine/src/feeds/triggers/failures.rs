@@ -39,7 +39,7 @@ pub(crate) fn check(catalog: &Catalog, name: &TableName) -> Result<(), Error> {
              {PARTITION_KEY} (S), {SORT_KEY} (S)"
         ))
     })?;
-    if is_fit(&table.key_schema) {
+    if has_failure_key(&table.key_schema) {
         return Ok(());
     }
     Err(Error::Invalid(format!(
@@ -47,7 +47,7 @@ pub(crate) fn check(catalog: &Catalog, name: &TableName) -> Result<(), Error> {
     )))
 }
 
-fn is_fit(schema: &KeySchema) -> bool {
+fn has_failure_key(schema: &KeySchema) -> bool {
     let is = |key: &watertable_core::model::KeyAttribute, name| {
         key.name.as_str() == name && key.kind == KeyType::S
     };
@@ -55,7 +55,7 @@ fn is_fit(schema: &KeySchema) -> bool {
 }
 
 /// Stores records that were given up. On an error some may be stored; storing them again is harmless.
-pub(crate) async fn keep(
+pub(crate) async fn store(
     node: &Node,
     name: &TableName,
     id: TriggerId,
@@ -63,7 +63,7 @@ pub(crate) async fn keep(
 ) -> Result<(), Error> {
     let (catalog, table) = node.table(name).await?;
     let table = &catalog.tables[&table];
-    if !is_fit(&table.key_schema) {
+    if !has_failure_key(&table.key_schema) {
         return check(&catalog, name);
     }
     let items = items(id, given_up);
@@ -87,9 +87,9 @@ fn put(table: &Table, item: &Item) -> Result<Write, Error> {
     write(table, item, Action::Put { item: codec::encoded(item) })
 }
 
-/// A write to the item whose key attributes are in `of`.
-fn write(table: &Table, of: &Item, action: Action) -> Result<Write, Error> {
-    let key = stored_key(table.id, &table.key_schema.key_of_item(of)?);
+/// A write to the key of an item.
+fn write(table: &Table, item: &Item, action: Action) -> Result<Write, Error> {
+    let key = stored_key(table.id, &table.key_schema.key_of_item(item)?);
     let returns = Returns::Nothing;
     let (shows_rejected, measures) = (false, false);
     Ok(Write { key, action, condition: None, returns, shows_rejected, measures, call: None })
@@ -168,17 +168,17 @@ pub(crate) async fn list(
     node: &Node,
     name: &TableName,
     id: TriggerId,
-    behind: Option<&str>,
+    after: Option<&str>,
     limit: usize,
 ) -> Result<(Vec<Failed>, bool), Error> {
     let (catalog, table) = node.table(name).await?;
     let table = &catalog.tables[&table];
     check(&catalog, name)?;
     // "$" sorts after "#", so this also skips the further items of a longer record.
-    let sort = behind.map(|behind| SortCondition::Greater(AttributeValue::S(format!("{behind}$"))));
+    let sort = after.map(|after| SortCondition::Greater(AttributeValue::S(format!("{after}$"))));
     let condition = KeyCondition { partition: AttributeValue::S(id.to_string()), sort };
     let mut range = query_range(table.id, &table.key_schema, &condition)?;
-    let mut found: Vec<Failed> = Vec::new();
+    let mut records: Vec<Failed> = Vec::new();
     loop {
         let limits = Limits { items_max: limit + 1, bytes_max: PAGE_BYTES_MAX };
         let read = Read {
@@ -193,20 +193,21 @@ pub(crate) async fn list(
             let item = codec::decode_item(stored);
             let item = item.map_err(|error| Error::internal("a stored item does not decode", &error))?;
             match Failed::read(&item) {
-                Some(failed) => found.push(failed),
-                None => found.iter_mut().last().into_iter().for_each(|failed| failed.add(&item)),
+                Some(failed) => records.push(failed),
+                None => records.iter_mut().last().into_iter().for_each(|failed| failed.add(&item)),
             }
         }
-        let Some(last) = page.last_key.filter(|_| found.len() <= limit) else { break };
-        range.0 = Bound::Excluded(last);
+        let Some(last) = page.last_key.filter(|_| records.len() <= limit) else { break };
+        let (start, _) = &mut range;
+        *start = Bound::Excluded(last);
     }
-    let more = found.len() > limit;
-    found.truncate(limit);
-    Ok((found, more))
+    let more = records.len() > limit;
+    records.truncate(limit);
+    Ok((records, more))
 }
 
 /// Deletes stored records that have been delivered after all.
-pub(crate) async fn forget(
+pub(crate) async fn delete(
     node: &Node,
     name: &TableName,
     id: TriggerId,

@@ -29,7 +29,7 @@ const CLIENT_CONTEXT: HeaderName = HeaderName::from_static("x-amz-client-context
 const INVOCATION_TYPE: HeaderName = HeaderName::from_static("x-amz-invocation-type");
 const FUNCTION_ERROR: &str = "x-amz-function-error";
 const ERROR_TYPE: &str = "x-amzn-errortype";
-/// How long a destination may take to answer.
+/// How long a destination may take to respond.
 const DESTINATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What all calls for one shard share.
@@ -37,7 +37,7 @@ const DESTINATION_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct Caller {
     pub id: TriggerId,
     pub target: String,
-    pub face: Face,
+    pub protocol: Face,
     pub settings: Settings,
     pub shard: ShardId,
     pub stream: StreamArn,
@@ -48,14 +48,16 @@ pub(crate) struct Caller {
 
 impl Caller {
     /// Creates the caller of a trigger's function for one shard.
-    pub fn new(id: TriggerId, target: String, settings: Settings, shard: ShardId, stream: StreamArn) -> Self {
-        let (face, stream_arn) = (Face::of(&target), stream.to_string());
-        Self { id, target, face, settings, shard, stream, stream_arn, rewinds: 0 }
-    }
-
-    /// Counts the rewinds of the shard.
-    pub fn after(self, rewinds: u32) -> Self {
-        Self { rewinds, ..self }
+    pub fn new(
+        id: TriggerId,
+        target: String,
+        settings: Settings,
+        shard: ShardId,
+        stream: StreamArn,
+        rewinds: u32,
+    ) -> Self {
+        let (protocol, stream_arn) = (Face::of(&target), stream.to_string());
+        Self { id, target, protocol, settings, shard, stream, stream_arn, rewinds }
     }
 
     /// The trigger's limit of calls at once, if it has one.
@@ -66,48 +68,48 @@ impl Caller {
     /// Calls the function with a batch. A call in a turn goes on if this future is dropped, because the function does.
     pub async fn call(self: Arc<Self>, node: &Node, batch: Batch, turn: Option<Turn>) -> Verdict {
         let Some(turn) = turn else { return self.post(node, &batch).await };
-        let (answered, verdict) = oneshot::channel();
+        let (sender, verdict) = oneshot::channel();
         let owned = node.clone();
         node.spawn("call", async move {
             let started = Instant::now();
-            let _ = answered.send(self.post(&owned, &batch).await); // nobody may wait any more
+            let _ = sender.send(self.post(&owned, &batch).await); // the caller may be gone
             if started.elapsed() >= Duration::from_millis(self.settings.timeout_ms) {
                 tokio::time::sleep(turn.grace).await;
             }
             drop(turn);
         });
-        verdict.await.unwrap_or_else(|_| Verdict::Busy(Failure::new("the node stops")))
+        verdict.await.unwrap_or_else(|_| Verdict::Busy(Failure::new("the node is stopping")))
     }
 
     async fn post(&self, node: &Node, batch: &Batch) -> Verdict {
         let body = batch.event(self.shard, &self.stream_arn);
         let timeout = Duration::from_millis(self.settings.timeout_ms);
         let mut headers = self.headers(node, &body);
-        headers.extend(self.name(batch));
+        headers.extend(self.batch_headers(batch));
         let payload = FunctionCall::excerpt(&body, FunctionCall::PAYLOAD_BYTES_MAX);
-        let (began, records) = (Instant::now(), batch.parcels.len() as u32);
+        let (started, records) = (Instant::now(), batch.parcels.len() as u32);
         let mut call = FunctionCall { at_ms: node.now_ms(), records, payload, ..FunctionCall::default() };
         let verdict = match node.http().post(&self.target, &headers, body, timeout).await {
-            Ok(answer) => {
-                call.status = Some(answer.status);
-                call.answer = FunctionCall::excerpt(&answer.body, FunctionCall::ANSWER_BYTES_MAX);
-                let function_error = answer.headers.get(FUNCTION_ERROR).and_then(|kind| kind.to_str().ok());
+            Ok(response) => {
+                call.status = Some(response.status);
+                call.answer = FunctionCall::excerpt(&response.body, FunctionCall::ANSWER_BYTES_MAX);
+                let function_error = response.headers.get(FUNCTION_ERROR).and_then(|kind| kind.to_str().ok());
                 let function_error = function_error.map(str::to_owned);
-                let has_error_type = answer.headers.contains_key(ERROR_TYPE);
-                let answer =
-                    Answer { status: answer.status, function_error, has_error_type, body: answer.body };
-                let asked = Asked {
-                    face: self.face,
+                let has_error_type = response.headers.contains_key(ERROR_TYPE);
+                let response =
+                    Answer { status: response.status, function_error, has_error_type, body: response.body };
+                let expected = Asked {
+                    face: self.protocol,
                     report_failures: self.settings.report_failures,
                     wants_state: batch.window.as_ref().is_some_and(|window| !window.is_final),
                     contains: &|number| batch.parcels.iter().any(|parcel| parcel.number == number),
                 };
-                answer.verdict(asked)
+                response.verdict(expected)
             }
             Err(error @ HttpError::Unreachable(_)) => Verdict::Busy(failure(&error)),
             Err(error @ (HttpError::TimedOut(_) | HttpError::Broken(_))) => Verdict::Failed(failure(&error)),
         };
-        call.took_us = began.elapsed().as_micros() as u64;
+        call.took_us = started.elapsed().as_micros() as u64;
         call.error = match &verdict {
             Verdict::Delivered { .. } => None,
             Verdict::FailedFrom { number, .. } => Some(format!("the function has failed at record {number}")),
@@ -118,7 +120,7 @@ impl Caller {
     }
 
     /// The headers that name a batch; none if it has no records.
-    fn name(&self, batch: &Batch) -> Vec<(HeaderName, HeaderValue)> {
+    fn batch_headers(&self, batch: &Batch) -> Vec<(HeaderName, HeaderValue)> {
         if batch.parcels.is_empty() {
             return Vec::new();
         }
@@ -130,7 +132,7 @@ impl Caller {
         );
         let text = |text: &str| HeaderValue::from_str(text).expect("digits and letters make a header");
         let mut headers = vec![(BATCH, text(&name))];
-        if self.face == Face::Lambda {
+        if self.protocol == Face::Lambda {
             let context = format!(r#"{{"custom":{{"batch":"{name}"}}}}"#);
             headers.push((CLIENT_CONTEXT, text(&STANDARD.encode(context))));
         }
@@ -140,7 +142,7 @@ impl Caller {
     fn headers(&self, node: &Node, body: &Bytes) -> Vec<(HeaderName, HeaderValue)> {
         let text = |text: String| HeaderValue::from_str(&text).expect("digits and letters make a header");
         let mut headers = vec![(TRIGGER, text(self.id.to_string()))];
-        if self.face == Face::Lambda {
+        if self.protocol == Face::Lambda {
             headers.push((INVOCATION_TYPE, HeaderValue::from_static("RequestResponse")));
         }
         if let Some(secret) = &self.settings.secret {
@@ -151,13 +153,13 @@ impl Caller {
 
     /// Sends records that were given up to the trigger's destination, if it has one. Errors: some or all did not
     /// arrive.
-    pub async fn give_up(&self, node: &Node, given_up: &GivenUp<'_>) -> Result<(), String> {
+    pub async fn send_to_destination(&self, node: &Node, given_up: &GivenUp<'_>) -> Result<(), String> {
         match &self.settings.on_failure {
             None => Ok(()),
-            Some(Destination::Url(url)) => self.tell(node, url, given_up.document()).await,
+            Some(Destination::Url(url)) => self.notify(node, url, given_up.document()).await,
             Some(Destination::Table(table)) => {
-                let kept = failures::keep(node, table, self.id, given_up).await;
-                kept.map_err(|error| match node.is_encrypted() {
+                let stored = failures::store(node, table, self.id, given_up).await;
+                stored.map_err(|error| match node.is_encrypted() {
                     true => format!(
                         "the failure table: {}",
                         error.to_string().replace(table.as_str(), "(hidden)")
@@ -168,11 +170,11 @@ impl Caller {
         }
     }
 
-    async fn tell(&self, node: &Node, url: &str, document: Bytes) -> Result<(), String> {
+    async fn notify(&self, node: &Node, url: &str, document: Bytes) -> Result<(), String> {
         let headers = self.headers(node, &document);
         match node.http().post(url, &headers, document, DESTINATION_TIMEOUT).await {
-            Ok(answer) if (200..300).contains(&answer.status) => Ok(()),
-            Ok(answer) => Err(format!("{url} answered {}", answer.status)),
+            Ok(response) if (200..300).contains(&response.status) => Ok(()),
+            Ok(response) => Err(format!("{url} answered {}", response.status)),
             Err(error) => Err(format!("{url} {error}")),
         }
     }

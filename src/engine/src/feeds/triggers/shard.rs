@@ -4,8 +4,8 @@
 //! and time. Lanes (`delivery::Lane`) decide what to do with records; this file reads and filters them, encodes them as
 //! JSON once, and sends them. Progress goes to the same log, which only the leader can write.
 //!
-//! A batch passes three stages: its borders are stored, it waits for a turn, and the function is called. So a record that
-//! the function may have seen is either behind the stored progress, or in the batch that the next delivery begins with.
+//! A batch passes three stages: its bounds are stored, it waits for a turn, and the function is called. So a record that
+//! the function may have seen is either before the stored progress, or in the batch that the next delivery begins with.
 //!
 //! A delivery ends when
 //! - the trigger is changed, disabled or rewound: running calls of its function are awaited;
@@ -25,74 +25,72 @@ use futures::{
 use tokio::time::{Duration, Instant};
 use watertable_core::{
     catalog::{
-        Catalog, Claim, Command, Outcome, ProgressReport, ShardKey, ShardProgress, Trigger, TriggerCommand,
-        Trouble,
+        Catalog, Claim, Command, Outcome, ProgressReport, ShardKey, ShardPosition, ShardProgress,
+        TriggerCommand, Trouble,
     },
     delivery::{Batch, Condition, Failure, GivenUp, Lane, LaneProgress, Rules, Step, Verdict},
     model::{id::TriggerId, limits::RECORDS_PER_PAGE_MAX},
     partition::{Control, table_and_hash},
-    stream::{Cursor, Projection, ShardId, StreamArn},
+    stream::{Cursor, Projection, StreamArn},
 };
 
 use super::{
     events::Events,
     function::Caller,
+    random_id,
     turn::{self, Turn},
 };
 use crate::{
     feeds::{
         Error, Feeds,
-        progress::{kept, place_of, trigger_in},
+        progress::{decode_position, encode_checkpoint, trigger_reader},
+        reader::{LocalShard, LogReader, Page},
     },
-    node::{Changes, PAGE_BYTES, RecordsRequest, Replica},
+    node::{LoggedChange, Node, Replica},
     runtime::{finished, reached},
 };
 
 /// Bytes of events waiting in all lanes at which reading pauses. Our own limit.
 const WAITING_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// How long a read waits for the first record, ms; also how long it takes at most to notice that this node no longer
-/// leads.
-const WAIT_MS: u64 = 1000;
-const RETRY: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How soon progress is stored after a call, unless the next batch stores it. If the node dies before, the call is made
 /// again. Storing at once would double the entries that a trigger adds to the log.
-const STORED_AFTER: Duration = Duration::from_secs(1);
+const CHECKPOINT_DELAY: Duration = Duration::from_secs(1);
 /// How long to wait before unreadable data is read again: the disk may have misread it.
-const STUCK: Duration = Duration::from_secs(1);
+const BLOCKED_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How soon progress is stored if the function wanted none of the records read.
-const QUIET: Duration = Duration::from_secs(5);
+const FILTERED_CHECKPOINT_DELAY: Duration = Duration::from_secs(5);
 /// The longest pause between attempts to send given-up records to their destination.
 const DESTINATION_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// The result of a call or a discard.
-enum Landed {
-    Answered(Verdict),
+enum Completion {
+    Called(Verdict),
     Discarded(Condition),
 }
 
 /// A batch with which the function is to be called.
-struct Due {
+struct PendingBatch {
     lane: usize,
     batch: Batch,
 }
 
 /// Whether the catalog lets a delivery continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Standing {
+enum Validity {
     /// It continues.
     Valid,
-    /// It ends once running calls are answered; a new one starts with what has changed.
+    /// It ends once running calls are complete; a new one starts with what has changed.
     Changed,
     /// It ends at once: another node has the shard, or the trigger is deleted.
-    Void,
+    Revoked,
 }
 
-type Reading = BoxFuture<'static, (u64, Result<Changes, Error>)>;
-type Keeping = BoxFuture<'static, Result<ShardProgress, Error>>;
+type Response = Result<Page<LoggedChange>, Error>;
 
-/// See the top of this file.
+/// The delivery of one shard to one trigger's function.
 pub(crate) struct Delivery {
-    node: Feeds,
+    feeds: Feeds,
     replica: Arc<Replica>,
     /// The term in which this node leads the partition. Before it leads in another term, another node may have
     /// delivered.
@@ -102,76 +100,81 @@ pub(crate) struct Delivery {
     events: Events,
     revision: u64,
     lanes: Vec<Lane>,
-    /// Where reading continues; `None`: at the trim horizon.
-    cursor: Option<Cursor>,
-    has_ended: bool,
+    reader: LogReader,
     /// Whether delivery is blocked by data that cannot be read.
-    is_stuck: bool,
-    reading: Option<Reading>,
-    /// Batches whose borders are not stored yet.
-    unstored: Vec<Due>,
+    is_blocked: bool,
+    /// The pending read, which also returns when it began, ms since 1970. It waits for at most a second, so a lost
+    /// leadership is noticed within that time.
+    reading: Option<BoxFuture<'static, (u64, Response)>>,
+    /// Batches whose bounds are not stored yet.
+    unstored: Vec<PendingBatch>,
     /// Batches that wait for a turn.
-    queued: FuturesUnordered<BoxFuture<'static, (Due, Option<Turn>)>>,
+    queued: FuturesUnordered<BoxFuture<'static, (PendingBatch, Option<Turn>)>>,
     /// Running calls and discards, with their lanes.
-    calls: FuturesUnordered<BoxFuture<'static, (usize, Landed)>>,
+    calls: FuturesUnordered<BoxFuture<'static, (usize, Completion)>>,
     /// How many of them are calls of the function.
-    answering: usize,
+    running_calls: usize,
     /// The current progress, as last published.
-    told: ShardProgress,
+    current: ShardProgress,
     /// The progress that is stored.
-    kept: ShardProgress,
-    keeping: Option<Keeping>,
+    stored: ShardProgress,
+    storing: Option<BoxFuture<'static, Result<ShardProgress, Error>>>,
     /// Since when there is progress to store.
-    unkept: Option<Instant>,
+    dirty_since: Option<Instant>,
     /// Whether changes were read since progress was last stored.
     has_read: bool,
     delivered_ms: Option<u64>,
     trouble: Option<Trouble>,
 }
 
-/// Delivers a shard until the delivery ends. Dropping `_here` tells `triggers` so.
-pub(crate) async fn run(node: Feeds, replica: Arc<Replica>, id: TriggerId, shard: ShardKey, _here: Arc<()>) {
-    match Delivery::begin(&node, replica, id, shard).await {
+/// Delivers a shard until the delivery ends. Dropping `_alive` tells `triggers` so.
+pub(crate) async fn run(
+    feeds: Feeds,
+    replica: Arc<Replica>,
+    id: TriggerId,
+    shard: ShardKey,
+    _alive: Arc<()>,
+) {
+    match Delivery::start(&feeds, replica, id, shard).await {
         Ok(delivery) => delivery.run().await,
         Err(error) => {
-            tracing::debug!(%error, trigger = %id, group = shard.1.0, "could not deliver a shard; will try again");
-            tokio::time::sleep(RETRY).await;
+            tracing::debug!(%error, trigger = %id, group = shard.group.0, "could not deliver a shard; retrying");
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
-    node.delivers(id, shard, None);
+    feeds.publish_delivery(id, shard, None);
 }
 
 impl Delivery {
-    async fn begin(
-        node: &Feeds,
+    async fn start(
+        feeds: &Feeds,
         replica: Arc<Replica>,
         id: TriggerId,
         shard: ShardKey,
     ) -> Result<Self, Error> {
         let term = replica.served_term();
-        let Claim { settings, target, revision, mut progress } = claim(node, id, shard).await?;
-        let logged = replica.readers.borrow().get(trigger_in(id, shard.0)).cloned();
-        // If the trigger was rewound since, the catalog has a newer epoch, and its place counts.
+        let Claim { settings, target, revision, mut progress } = claim(&feeds.node, id, shard).await?;
+        let logged = replica.readers.borrow().get(trigger_reader(id, shard.stream_ms)).cloned();
+        // If the trigger was rewound since, the catalog has a newer epoch, and its position counts.
         let logged = logged.filter(|logged| logged.epoch >= progress.epoch);
-        if let Some(logged) = logged.and_then(|logged| place_of(&logged)) {
+        if let Some(logged) = logged.and_then(|logged| decode_position(&logged)) {
             progress = logged;
         }
-        progress.node = Some(node.id());
+        progress.node = Some(feeds.node.id());
         if progress.lanes.len() != settings.parallel as usize {
             progress.join_lanes();
         }
-        node.delivers(id, shard, Some(&progress));
-        let catalog = node.catalog();
+        feeds.publish_delivery(id, shard, Some(&progress));
+        let catalog = feeds.node.catalog();
         let table = catalog.tables.get(&replica.table).ok_or_else(Error::no_table)?;
-        let stream = table.stream(shard.0).ok_or(Error::Trimmed)?;
-        let partition = catalog.partitions.get(&shard.1).ok_or_else(Error::no_leader)?;
+        let stream = table.stream(shard.stream_ms).ok_or(Error::Trimmed)?;
+        let partition = catalog.partitions.get(&shard.group).ok_or_else(Error::no_table)?;
         let filter = settings.check()?;
         let rules = Rules::new(&settings, table.retention_ms);
         let lanes = lanes(&rules, &progress.lanes, settings.parallel as usize);
-        let arn = StreamArn { table: table.name.clone(), stream_ms: shard.0 };
-        let id_of_shard = ShardId { created_ms: shard.0, group: shard.1 };
-        let caller = Caller::new(id, target, settings, id_of_shard, arn).after(progress.rewinds());
-        tracing::info!(trigger = %id, table = %table.label(node.is_encrypted()), group = shard.1.0, epoch = progress.epoch, "delivery started");
+        let arn = StreamArn { table: table.name.clone(), stream_ms: shard.stream_ms };
+        let caller = Caller::new(id, target, settings, shard.id(), arn, progress.rewinds());
+        tracing::info!(trigger = %id, table = %table.label(feeds.node.is_encrypted()), group = shard.group.0, epoch = progress.epoch, "delivery started");
         let projection = Projection {
             group: partition.group,
             numbering: catalog.numbering(stream.stream_ms, partition.group),
@@ -179,126 +182,126 @@ impl Delivery {
             key_schema: table.key_schema.clone(),
         };
         Ok(Self {
-            node: node.clone(),
+            feeds: feeds.clone(),
             replica,
             term,
             shard,
             events: Events { filter, projection, stream_arn: caller.stream_arn.clone() },
             caller: Arc::new(caller),
             revision,
-            cursor: progress.lanes.iter().map(|lane| lane.next).min().flatten(),
+            reader: LogReader::new(ShardPosition::At(progress.cursor())),
             lanes,
-            has_ended: false,
-            is_stuck: false,
+            is_blocked: false,
             reading: None,
             unstored: Vec::new(),
             queued: FuturesUnordered::new(),
             calls: FuturesUnordered::new(),
-            answering: 0,
+            running_calls: 0,
             delivered_ms: progress.delivered_ms,
             trouble: progress.trouble.clone(),
-            kept: progress.clone(),
-            told: progress,
-            keeping: None,
-            unkept: None,
+            stored: progress.clone(),
+            current: progress,
+            storing: None,
+            dirty_since: None,
             has_read: false,
         })
     }
 
     async fn run(mut self) {
-        let mut catalog = self.node.catalog_changes();
-        let mut standing = Standing::Valid;
+        let mut catalog = self.feeds.node.catalog_changes();
+        let mut validity = Validity::Valid;
         loop {
-            match self.standing(&catalog.borrow_and_update()) {
-                Standing::Void => return,
-                Standing::Changed => {
-                    standing = Standing::Changed;
+            match self.validity(&catalog.borrow_and_update()) {
+                Validity::Revoked => return,
+                Validity::Changed => {
+                    validity = Validity::Changed;
                     self.unstored.clear();
                     self.queued.clear();
                 }
-                Standing::Valid => {}
+                Validity::Valid => {}
             }
             if self.term.is_none() || self.replica.served_term() != self.term {
                 return;
             }
-            let wake_ms = if standing == Standing::Valid { self.advance() } else { None };
-            self.tell();
+            let wake_ms = if validity == Validity::Valid { self.advance() } else { None };
+            self.publish_progress();
             self.queue_stored();
-            let keep = self.keep();
-            if self.told.is_done || (standing == Standing::Changed && self.answering == 0) {
-                return self.settle().await;
+            let checkpoint_due = self.checkpoint();
+            if self.current.is_done || (validity == Validity::Changed && self.running_calls == 0) {
+                return self.finish().await;
             }
             let wake = wake_ms.map(|at_ms| Instant::now() + self.until(at_ms));
             tokio::select! {
                 biased;
-                Some((lane, landed)) = self.calls.next() => self.land(lane, landed),
-                told = catalog.changed() => if told.is_err() {
+                Some((lane, completion)) = self.calls.next() => self.on_completion(lane, completion),
+                changed = catalog.changed() => if changed.is_err() {
                     return;
                 },
-                Some((due, turn)) = self.queued.next() => self.call(due, turn),
-                (asked_ms, page) = finished(&mut self.reading) => {
+                Some((pending, turn)) = self.queued.next() => self.call(pending, turn),
+                (started_ms, page) = finished(&mut self.reading) => {
                     self.reading = None;
-                    self.take(asked_ms, page).await;
+                    self.on_page(started_ms, page);
                 }
-                kept = finished(&mut self.keeping) => {
-                    self.keeping = None;
-                    match kept {
-                        Ok(kept) => self.kept = kept,
+                stored = finished(&mut self.storing) => {
+                    self.storing = None;
+                    match stored {
+                        Ok(stored) => self.stored = stored,
                         Err(error) => self.on_store_failed(&error),
                     }
                 }
                 () = reached(wake) => {}
-                () = reached(keep) => {}
+                () = reached(checkpoint_due) => {}
             }
         }
     }
 
     /// Stores the last progress before the delivery ends, so that the next one continues there.
-    async fn settle(mut self) {
-        if let Some(Ok(kept)) = OptionFuture::from(self.keeping.take()).await {
-            self.kept = kept;
+    async fn finish(mut self) {
+        if let Some(Ok(stored)) = OptionFuture::from(self.storing.take()).await {
+            self.stored = stored;
         }
-        if self.told == self.kept && !self.told.is_done {
+        if self.current == self.stored && !self.current.is_done {
             return;
         }
         // In a later term, another node may have stored newer progress.
         while self.replica.served_term() == self.term {
-            let told = self.told.clone();
-            let kept = keep(self.node.clone(), self.replica.clone(), self.caller.id, self.shard, told).await;
-            let Err(error) = kept else { return };
-            tracing::debug!(%error, trigger = %self.caller.id, group = self.shard.1.0, "could not store the last progress");
-            if !self.told.is_done {
+            let current = self.current.clone();
+            let stored =
+                store_checkpoint(&self.feeds.node, &self.replica, self.caller.id, self.shard, current).await;
+            let Err(error) = stored else { return };
+            tracing::debug!(%error, trigger = %self.caller.id, group = self.shard.group.0, "could not store the last progress");
+            if !self.current.is_done {
                 return; // what was delivered since progress was last stored is delivered again
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
     /// Starts storing the progress, if that is due. Returns when it will be due, if later.
-    fn keep(&mut self) -> Option<Instant> {
-        if self.keeping.is_some() {
+    fn checkpoint(&mut self) -> Option<Instant> {
+        if self.storing.is_some() {
             return None;
         }
         let delay = match self.unstored.is_empty() {
-            true => store_delay(&self.kept, &self.told, self.has_read)?,
+            true => store_delay(&self.stored, &self.current, self.has_read)?,
             false => Duration::ZERO,
         };
-        let due = *self.unkept.get_or_insert_with(|| tick(&self.node)) + delay;
+        let due = *self.dirty_since.get_or_insert_with(|| tick(&self.feeds.node)) + delay;
         if due > Instant::now() {
             return Some(due);
         }
-        (self.unkept, self.has_read) = (None, false);
-        let (node, replica, told) = (self.node.clone(), self.replica.clone(), self.told.clone());
+        (self.dirty_since, self.has_read) = (None, false);
+        let (feeds, replica, current) = (self.feeds.clone(), self.replica.clone(), self.current.clone());
         let (id, shard) = (self.caller.id, self.shard);
-        let keeping = async move {
-            let kept = keep(node, replica, id, shard, told).await;
-            if let Err(error) = &kept {
-                tracing::debug!(%error, trigger = %id, group = shard.1.0, "could not store progress; will try again");
-                tokio::time::sleep(RETRY).await;
+        let storing = async move {
+            let stored = store_checkpoint(&feeds.node, &replica, id, shard, current).await;
+            if let Err(error) = &stored {
+                tracing::debug!(%error, trigger = %id, group = shard.group.0, "could not store progress; retrying");
+                tokio::time::sleep(RETRY_DELAY).await;
             }
-            kept
+            stored
         };
-        self.keeping = Some(keeping.boxed());
+        self.storing = Some(storing.boxed());
         None
     }
 
@@ -307,25 +310,25 @@ impl Delivery {
         self.has_read = true;
         let is_shown = self.trouble.as_ref().is_some_and(|trouble| !trouble.is_over && trouble.error == FULL);
         if matches!(error, Error::DiskFull) && !self.unstored.is_empty() && !is_shown {
-            self.trouble = Some(Trouble::new(FULL.to_owned(), self.node.now_ms()));
+            self.trouble = Some(Trouble::new(FULL.to_owned(), self.feeds.node.now_ms()));
         }
     }
 
     fn until(&self, at_ms: u64) -> Duration {
-        Duration::from_millis(at_ms.saturating_sub(self.node.certain_ms()).max(1))
+        Duration::from_millis(at_ms.saturating_sub(self.feeds.node.certain_ms()).max(1))
     }
 
-    fn standing(&self, catalog: &Catalog) -> Standing {
-        let Some(trigger) = catalog.triggers.get(&self.caller.id) else { return Standing::Void };
+    fn validity(&self, catalog: &Catalog) -> Validity {
+        let Some(trigger) = catalog.triggers.get(&self.caller.id) else { return Validity::Revoked };
         match trigger.shards.get(&self.shard) {
             // Also if it was rewound: running calls of its function are awaited.
-            _ if trigger.revision != self.revision || !trigger.enabled => Standing::Changed,
-            Some(progress) if progress.epoch > self.told.epoch => Standing::Void,
-            _ => Standing::Valid,
+            _ if trigger.revision != self.revision || !trigger.enabled => Validity::Changed,
+            Some(progress) if progress.epoch > self.current.epoch => Validity::Revoked,
+            _ => Validity::Valid,
         }
     }
 
-    /// Runs the next step of every lane, and reads on if there is room. Returns when a lane has more to do, ms since
+    /// Runs the next step of every lane, and reads more if they have capacity. Returns when a lane has more to do, ms since
     /// 1970.
     fn advance(&mut self) -> Option<u64> {
         let waiting = self.lanes.iter().map(Lane::waiting);
@@ -333,16 +336,16 @@ impl Delivery {
             waiting.fold((0, 0), |(count, bytes), (more, larger)| (count + more, bytes + larger));
         let count_max =
             2 * self.caller.settings.batch_size as usize * self.lanes.len() + RECORDS_PER_PAGE_MAX;
-        let has_room =
+        let has_capacity =
             (bytes < WAITING_BYTES_MAX && count < count_max) || self.lanes.iter().any(Lane::wants_more);
-        let now_ms = self.node.certain_ms();
+        let now_ms = self.feeds.node.certain_ms();
         let mut wake_ms: Option<u64> = None;
         for index in 0..self.lanes.len() {
-            if !has_room {
+            if !has_capacity {
                 self.lanes[index].hurry();
             }
             match self.lanes[index].step(now_ms) {
-                Step::Call(batch) => self.unstored.push(Due { lane: index, batch }),
+                Step::Call(batch) => self.unstored.push(PendingBatch { lane: index, batch }),
                 Step::Discard(batch, condition, failure) => self.discard(index, batch, condition, failure),
                 Step::Wait(Some(until_ms)) => {
                     wake_ms = Some(wake_ms.map_or(until_ms, |wake| wake.min(until_ms)))
@@ -350,118 +353,98 @@ impl Delivery {
                 Step::Wait(None) | Step::Done => {}
             }
         }
-        if has_room && !self.has_ended && self.reading.is_none() {
+        if has_capacity && self.reading.is_none() {
             self.read();
         }
         wake_ms
     }
 
     fn read(&mut self) {
-        let request = RecordsRequest {
-            group: self.shard.1,
-            stream_ms: self.shard.0,
-            cursor: self.cursor,
-            records_max: RECORDS_PER_PAGE_MAX,
-            bytes_max: PAGE_BYTES,
-            wait_ms: WAIT_MS,
-            consistent: false,
-        };
-        let (node, replica) = (self.node.clone(), self.replica.clone());
-        let pause = if self.is_stuck { STUCK } else { Duration::ZERO };
+        let Some(request) = self.reader.request(RECORDS_PER_PAGE_MAX, true) else { return };
+        let source =
+            LocalShard { node: self.feeds.node.clone(), replica: self.replica.clone(), shard: self.shard };
+        let pause = if self.is_blocked { BLOCKED_RETRY_DELAY } else { Duration::ZERO };
         let read = async move {
             tokio::time::sleep(pause).await;
             // Taken before the read: if the page is empty, everything written before this time has been read.
-            let asked_ms = node.now_ms();
-            (asked_ms, node.records_here(&replica, request).await)
+            (source.node.now_ms(), request.send(&source).await)
         };
         self.reading = Some(read.boxed());
     }
 
-    /// Takes the result of a read.
-    async fn take(&mut self, asked_ms: u64, page: Result<Changes, Error>) {
-        let page = match page {
-            Ok(page) => page,
+    fn on_page(&mut self, started_ms: u64, response: Response) {
+        let changes = match self.reader.on_response(response) {
+            Ok(Some(changes)) => changes,
+            Ok(None) => return,
             Err(Error::Trimmed) => {
-                tracing::warn!(trigger = %self.caller.id, group = self.shard.1.0, "records were trimmed before they were delivered");
-                let error = "records were older than the stream's retention before they could be delivered"
-                    .to_owned();
-                self.trouble = Some(Trouble::new(error, self.node.now_ms()));
-                self.cursor = None;
+                tracing::warn!(trigger = %self.caller.id, group = self.shard.group.0, "records were trimmed before they were delivered");
+                let error = "records were older than the stream's retention before they could be delivered";
+                self.trouble = Some(Trouble::new(error.to_owned(), self.feeds.node.now_ms()));
                 return;
             }
-            Err(Error::Internal) => return self.stick("the log could not be read"),
-            Err(error) => {
-                tracing::debug!(%error, trigger = %self.caller.id, group = self.shard.1.0, "could not read a shard");
-                return tokio::time::sleep(RETRY).await;
-            }
+            Err(_) => return self.block("the log could not be read"),
         };
         // Timestamps never decrease along the log: everything older than the last change has been read, too.
-        let drained_ms = page.changes.last().map_or(asked_ms, |change| change.now_ms);
-        let now_ms = self.node.certain_ms();
-        self.has_read |= !page.changes.is_empty();
+        let drained_ms = changes.last().map_or(started_ms, |change| change.now_ms);
+        let now_ms = self.feeds.node.certain_ms();
+        self.has_read |= !changes.is_empty();
         let lanes = self.lanes.len();
         let offer = |key: &[u8], parcel| self.lanes[lane_of(key, lanes)].offer(parcel, now_ms);
-        if let Err((place, error)) = self.events.read(page.changes, offer) {
-            self.cursor = Some(place);
-            self.lanes.iter_mut().for_each(|lane| lane.read_to(place));
-            return self
-                .stick(&format!("the change at {}/{} does not decode: {error}", place.index, place.ordinal));
+        if let Err((cursor, error)) = self.events.read(changes, offer) {
+            self.reader.seek(ShardPosition::At(Some(cursor)));
+            self.lanes.iter_mut().for_each(|lane| lane.read_to(cursor));
+            let Cursor { index, ordinal } = cursor;
+            return self.block(&format!("the change at {index}/{ordinal} does not decode: {error}"));
         }
-        self.is_stuck = false;
+        self.is_blocked = false;
         self.lanes.iter_mut().for_each(|lane| lane.drained(drained_ms));
-        match page.next {
-            Some(next) => {
-                self.cursor = Some(next);
-                self.lanes.iter_mut().for_each(|lane| lane.read_to(next));
-            }
-            None => {
-                self.has_ended = true;
-                self.lanes.iter_mut().for_each(Lane::end);
-            }
+        match self.reader.position().cursor() {
+            Some(next) => self.lanes.iter_mut().for_each(|lane| lane.read_to(next)),
+            None => self.lanes.iter_mut().for_each(Lane::end),
         }
     }
 
     /// Blocks delivery at data that cannot be read, and logs that once. Another node may read it when it leads the
     /// partition.
-    fn stick(&mut self, why: &str) {
-        if !std::mem::replace(&mut self.is_stuck, true) {
-            tracing::error!(trigger = %self.caller.id, group = self.shard.1.0, why, "delivery of a shard is blocked");
-            let error = format!("delivery is blocked on node {}: {why}", self.node.id());
-            self.trouble = Some(Trouble::new(error, self.node.now_ms()));
+    fn block(&mut self, why: &str) {
+        if !std::mem::replace(&mut self.is_blocked, true) {
+            tracing::error!(trigger = %self.caller.id, group = self.shard.group.0, why, "delivery of a shard is blocked");
+            let error = format!("delivery is blocked on node {}: {why}", self.feeds.node.id());
+            self.trouble = Some(Trouble::new(error, self.feeds.node.now_ms()));
         }
     }
 
-    /// Lets the batches whose borders are stored wait for a turn.
+    /// Lets the batches whose bounds are stored wait for a turn.
     fn queue_stored(&mut self) {
-        let (stored, current) = (&self.kept.lanes, &self.told.lanes);
-        let is_stored =
-            |due: &mut Due| stored.get(due.lane).is_some_and(|lane| lane.has_same_batch(&current[due.lane]));
-        for due in self.unstored.extract_if(.., is_stored) {
-            let (node, limit) = (self.node.clone(), self.caller.limit());
-            self.queued.push(async move { (due, turn::take(&node, limit).await) }.boxed());
+        let (stored, current) = (&self.stored.lanes, &self.current.lanes);
+        let is_stored = |pending: &mut PendingBatch| {
+            stored.get(pending.lane).is_some_and(|lane| lane.has_same_batch(&current[pending.lane]))
+        };
+        for pending in self.unstored.extract_if(.., is_stored) {
+            let (feeds, limit) = (self.feeds.clone(), self.caller.limit());
+            self.queued.push(async move { (pending, turn::acquire(&feeds, limit).await) }.boxed());
         }
     }
 
-    fn call(&mut self, Due { lane, batch }: Due, turn: Option<Turn>) {
-        let (node, caller) = (self.node.clone(), self.caller.clone());
+    fn call(&mut self, PendingBatch { lane, batch }: PendingBatch, turn: Option<Turn>) {
+        let (feeds, caller) = (self.feeds.clone(), self.caller.clone());
         let call = async move {
             let (started, records) = (Instant::now(), batch.parcels.len());
-            let verdict = caller.call(&node, batch, turn).await;
-            node.metrics().trigger_call(started.elapsed(), records, &verdict);
-            (lane, Landed::Answered(verdict))
+            let verdict = caller.call(&feeds.node, batch, turn).await;
+            feeds.node.metrics().trigger_call(started.elapsed(), records, &verdict);
+            (lane, Completion::Called(verdict))
         };
-        self.answering += 1;
+        self.running_calls += 1;
         self.calls.push(call.boxed());
     }
 
     /// Sends records that are given up to their destination, and retries until it accepts them.
     fn discard(&mut self, lane: usize, batch: Batch, condition: Condition, failure: Option<Failure>) {
-        let (node, caller) = (self.node.clone(), self.caller.clone());
-        let request_id =
-            TriggerId::random(u128::from(node.random()) << 64 | u128::from(node.random())).to_string();
+        let (feeds, caller) = (self.feeds.clone(), self.caller.clone());
+        let request_id = random_id(&feeds.node).to_string();
         let discard = async move {
             let mut pause = Duration::ZERO;
-            loop {
+            while !batch.parcels.is_empty() {
                 let given_up = GivenUp {
                     batch: &batch,
                     condition,
@@ -470,33 +453,27 @@ impl Delivery {
                     stream: &caller.stream,
                     target: &caller.target,
                     request_id: &request_id,
-                    now_ms: node.now_ms(),
+                    now_ms: feeds.node.now_ms(),
                 };
-                let taken =
-                    if batch.parcels.is_empty() { Ok(()) } else { caller.give_up(&node, &given_up).await };
-                match taken {
-                    Ok(()) => break,
-                    Err(error) => {
-                        tracing::warn!(error, trigger = %caller.id, "records that were given up are not taken: tried again");
-                    }
-                }
-                pause = (pause * 2).clamp(RETRY, DESTINATION_PAUSE_MAX);
+                let Err(error) = caller.send_to_destination(&feeds.node, &given_up).await else { break };
+                tracing::warn!(error, trigger = %caller.id, "could not send failed records to the destination; retrying");
+                pause = (pause * 2).clamp(RETRY_DELAY, DESTINATION_PAUSE_MAX);
                 tokio::time::sleep(pause).await;
             }
-            node.metrics().trigger_discarded(batch.parcels.len());
+            feeds.node.metrics().trigger_discarded(batch.parcels.len());
             let (count, name) = (batch.parcels.len(), condition.name());
             tracing::info!(trigger = %caller.id, records = count, condition = name, "gave up delivering records");
-            (lane, Landed::Discarded(condition))
+            (lane, Completion::Discarded(condition))
         };
         self.calls.push(discard.boxed());
     }
 
-    fn land(&mut self, index: usize, landed: Landed) {
-        let now_ms = self.node.certain_ms();
+    fn on_completion(&mut self, index: usize, completion: Completion) {
+        let now_ms = self.feeds.node.certain_ms();
         let lane = &mut self.lanes[index];
-        match landed {
-            Landed::Answered(verdict) => {
-                self.answering -= 1;
+        match completion {
+            Completion::Called(verdict) => {
+                self.running_calls -= 1;
                 let delivered = matches!(verdict, Verdict::Delivered { .. });
                 lane.answered(verdict, now_ms);
                 if delivered {
@@ -509,7 +486,7 @@ impl Delivery {
                     self.trouble = Some(Trouble { attempts, is_over: false, error, at_ms: now_ms });
                 }
             }
-            Landed::Discarded(condition) => {
+            Completion::Discarded(condition) => {
                 lane.discarded(now_ms);
                 match &mut self.trouble {
                     Some(trouble) if !trouble.is_over => (trouble.attempts, trouble.at_ms) = (0, now_ms),
@@ -523,28 +500,28 @@ impl Delivery {
     }
 
     /// Publishes the progress, if it has changed.
-    fn tell(&mut self) {
+    fn publish_progress(&mut self) {
         let progress = ShardProgress {
-            epoch: self.told.epoch,
-            node: self.told.node,
+            epoch: self.current.epoch,
+            node: self.current.node,
             lanes: self.lanes.iter().map(Lane::progress).collect(),
             is_done: self.lanes.iter().all(Lane::is_done),
             oldest_ms: self.lanes.iter().filter_map(Lane::oldest_ms).min(),
             delivered_ms: self.delivered_ms,
             trouble: self.trouble.clone(),
         };
-        if progress != self.told {
-            self.node.delivers(self.caller.id, self.shard, Some(&progress));
-            self.told = progress;
+        if progress != self.current {
+            self.feeds.publish_delivery(self.caller.id, self.shard, Some(&progress));
+            self.current = progress;
         }
     }
 }
 
 /// Creates `count` lanes that continue from the stored progress.
-fn lanes(rules: &Rules, kept: &[LaneProgress], count: usize) -> Vec<Lane> {
+fn lanes(rules: &Rules, stored: &[LaneProgress], count: usize) -> Vec<Lane> {
     let lane = |index: usize| {
-        let kept = if kept.len() == count { kept.get(index) } else { kept.first() };
-        Lane::new(*rules, kept.cloned().unwrap_or_default())
+        let stored = if stored.len() == count { stored.get(index) } else { stored.first() };
+        Lane::new(*rules, stored.cloned().unwrap_or_default())
     };
     (0..count).map(lane).collect()
 }
@@ -555,10 +532,10 @@ fn lane_of(stored_key: &[u8], lanes: usize) -> usize {
     (hash % lanes as u64) as usize
 }
 
-/// The trigger's current settings, and its place in a shard by the catalog. First makes sure that this node's catalog
+/// The trigger's current settings, and its position in a shard by the catalog. First makes sure that this node's catalog
 /// is not outdated.
-async fn claim(node: &Feeds, id: TriggerId, shard: ShardKey) -> Result<Claim, Error> {
-    let known = || node.catalog().triggers.get(&id).and_then(|trigger| claimed(trigger, shard));
+async fn claim(node: &Node, id: TriggerId, shard: ShardKey) -> Result<Claim, Error> {
+    let known = || node.catalog().triggers.get(&id).and_then(|trigger| trigger.claim(shard));
     node.settled().await?;
     if known().is_none() {
         node.catch_up().await?;
@@ -570,42 +547,33 @@ async fn claim(node: &Feeds, id: TriggerId, shard: ShardKey) -> Result<Claim, Er
     let command = Command::Trigger(TriggerCommand::Claim { id, shard, node: node.id() });
     match node.command(command).await? {
         Outcome::Claimed(claim) => Ok(*claim),
-        _ => Err(Error::Internal),
+        _ => Err(Error::internal("could not claim a shard", &"unexpected outcome")),
     }
 }
 
-/// What the catalog knows of a trigger in a shard; `None` if it does not list the shard for the trigger.
-fn claimed(trigger: &Trigger, shard: ShardKey) -> Option<Claim> {
-    Some(Claim {
-        settings: trigger.settings.clone(),
-        target: trigger.target.clone(),
-        revision: trigger.revision,
-        progress: trigger.shards.get(&shard)?.clone(),
-    })
-}
-
-/// The start of the current [`STORED_AFTER`] interval, by the clock. All triggers of a partition store their progress in the
-/// same rhythm, so that it shares one log entry.
-fn tick(node: &Feeds) -> Instant {
-    let (now, since) = (Instant::now(), node.certain_ms() % STORED_AFTER.as_millis() as u64);
+/// The start of the current [`CHECKPOINT_DELAY`] interval, by the clock. All triggers of a partition store their
+/// progress in the same rhythm, so that it shares one log entry.
+fn tick(node: &Node) -> Instant {
+    let (now, since) = (Instant::now(), node.certain_ms() % CHECKPOINT_DELAY.as_millis() as u64);
     now.checked_sub(Duration::from_millis(since)).unwrap_or(now)
 }
 
 /// Stores the progress of a trigger. A finished shard is also reported to the catalog, even if the log rejects the
 /// progress, so that the partition's next shard can start.
-async fn keep(
-    node: Feeds,
-    replica: Arc<Replica>,
+async fn store_checkpoint(
+    node: &Node,
+    replica: &Replica,
     id: TriggerId,
     shard: ShardKey,
     progress: ShardProgress,
 ) -> Result<ShardProgress, Error> {
     let in_logs = node.keeps_in_logs();
     if in_logs {
-        let kept_now = (trigger_in(id, shard.0), Some(kept(progress.epoch, &progress)));
-        let kept = replica.control(Control::Progress(vec![kept_now])).await;
+        let checkpoint =
+            (trigger_reader(id, shard.stream_ms), Some(encode_checkpoint(progress.epoch, &progress)));
+        let stored = replica.control(Control::Progress(vec![checkpoint])).await;
         if !progress.is_done {
-            kept?;
+            stored?;
         }
     }
     if !in_logs || progress.is_done {
@@ -617,18 +585,18 @@ async fn keep(
 
 /// How soon progress must be stored; `None`: it is not worth a log entry. Passing entries without changes is not:
 /// stored progress is such an entry itself, so each would cause the next.
-fn store_delay(kept: &ShardProgress, told: &ShardProgress, has_read: bool) -> Option<Duration> {
+fn store_delay(stored: &ShardProgress, current: &ShardProgress, has_read: bool) -> Option<Duration> {
     let tries = |progress: &ShardProgress| -> Vec<_> {
         progress.lanes.iter().map(|lane| lane.tries.clone()).collect()
     };
-    if kept.trouble != told.trouble {
+    if stored.trouble != current.trouble {
         return Some(Duration::ZERO); // before the batch is tried again
     }
-    let has_called =
-        (kept.delivered_ms, kept.is_done, tries(kept)) != (told.delivered_ms, told.is_done, tries(told));
+    let has_called = (stored.delivered_ms, stored.is_done, tries(stored))
+        != (current.delivered_ms, current.is_done, tries(current));
     match has_called {
-        true => Some(STORED_AFTER),
-        false => (has_read && kept != told).then_some(QUIET),
+        true => Some(CHECKPOINT_DELAY),
+        false => (has_read && stored != current).then_some(FILTERED_CHECKPOINT_DELAY),
     }
 }
 
@@ -637,15 +605,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_that_keep_progress_are_not_followed_by_more() {
+    fn a_checkpoint_does_not_cause_another_one() {
         let at = |index| LaneProgress::at(Some(Cursor { index, ordinal: 0 }));
         let progress = |index| ShardProgress { lanes: vec![at(index)], ..ShardProgress::default() };
-        let (kept, passed_by) = (progress(7), progress(9));
-        assert_eq!(store_delay(&kept, &passed_by, false), None);
-        assert_eq!(store_delay(&kept, &passed_by, true), Some(QUIET), "there were changes that nobody wants");
+        let (stored, passed_by) = (progress(7), progress(9));
+        assert_eq!(store_delay(&stored, &passed_by, false), None);
+        assert_eq!(
+            store_delay(&stored, &passed_by, true),
+            Some(FILTERED_CHECKPOINT_DELAY),
+            "the filter dropped all changes"
+        );
         let delivered = ShardProgress { delivered_ms: Some(1), ..progress(9) };
-        assert_eq!(store_delay(&kept, &delivered, true), Some(STORED_AFTER));
+        assert_eq!(store_delay(&stored, &delivered, true), Some(CHECKPOINT_DELAY));
         let failed = ShardProgress { trouble: Some(Trouble::new("no".to_owned(), 1)), ..progress(7) };
-        assert_eq!(store_delay(&kept, &failed, true), Some(Duration::ZERO), "before it is tried again");
+        assert_eq!(store_delay(&stored, &failed, true), Some(Duration::ZERO), "before it is tried again");
     }
 }

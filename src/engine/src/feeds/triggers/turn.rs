@@ -1,11 +1,11 @@
 //! A call's turn under its trigger's limit of calls at once: waiting for it, renewing it, and giving it back.
 //!
-//! Calls first wait in line on their own node, so that only a few of each node wait at the catalog's leader, however many
+//! Calls first queue on their own node, so that only a few of each node wait at the catalog's leader, however many
 //! shards there are.
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Mutex, Weak},
     time::Duration,
 };
 
@@ -15,60 +15,60 @@ use tokio::{
 };
 use watertable_core::delivery::{CallLimit, CallPhase, TURN_RENEWAL_MS, TurnRequest};
 
-use crate::feeds::Feeds;
+use crate::feeds::{Feeds, lock};
 
-const RETRY: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How often the end of a call is reported before its turn is left to expire.
 const END_ATTEMPTS: usize = 3;
 
 /// The right to make one call. Dropping it ends the turn.
 pub(crate) struct Turn {
     _ended: oneshot::Sender<()>,
-    /// How long to keep it after giving up on an answer.
+    /// How long to keep it after a call has timed out.
     pub grace: Duration,
 }
 
-/// The lines of calls on this node.
+/// The queues of calls on this node.
 #[derive(Default)]
-pub(crate) struct Lines(Mutex<BTreeMap<CallLimit, Weak<Semaphore>>>);
+pub(crate) struct CallQueues(Mutex<BTreeMap<CallLimit, Weak<Semaphore>>>);
 
-impl Lines {
-    fn of(&self, limit: &CallLimit) -> Arc<Semaphore> {
-        let mut lines = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        lines.get(limit).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let line = Arc::new(Semaphore::new(limit.calls_max as usize));
-            lines.retain(|_, line| line.strong_count() > 0);
-            lines.insert(limit.clone(), Arc::downgrade(&line));
-            line
+impl CallQueues {
+    fn get(&self, limit: &CallLimit) -> Arc<Semaphore> {
+        let mut queues = lock(&self.0);
+        queues.get(limit).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let queue = Arc::new(Semaphore::new(limit.calls_max as usize));
+            queues.retain(|_, queue| queue.strong_count() > 0);
+            queues.insert(limit.clone(), Arc::downgrade(&queue));
+            queue
         })
     }
 }
 
-/// Waits for a turn, if there is a limit. Dropping the future gives up the place in line.
-pub(crate) async fn take(node: &Feeds, limit: Option<CallLimit>) -> Option<Turn> {
+/// Waits for a turn, if there is a limit. Dropping the future leaves the queue.
+pub(crate) async fn acquire(feeds: &Feeds, limit: Option<CallLimit>) -> Option<Turn> {
     let limit = limit?;
-    let permit = node.own.lines.of(&limit).acquire_owned().await.expect("a line is never closed");
+    let permit = feeds.state.call_queues.get(&limit).acquire_owned().await.expect("a queue is never closed");
     let (granted, turn) = oneshot::channel();
-    node.spawn("turn", hold(node.clone(), limit, permit, granted));
+    feeds.node.spawn("turn", hold(feeds.clone(), limit, permit, granted));
     match turn.await {
         Ok(turn) => Some(turn),
         Err(_) => std::future::pending().await, // the node stops
     }
 }
 
-/// Speaks for one call, one request at a time: a request that was abandoned could arrive after the last.
-async fn hold(node: Feeds, limit: CallLimit, _permit: OwnedSemaphorePermit, granted: oneshot::Sender<Turn>) {
-    let call = node.random();
-    let request = |phase| node.request_turn(TurnRequest { limit: limit.clone(), call, phase });
+/// Requests, renews and ends the turn of one call, one request at a time: a request that was abandoned could arrive after the last.
+async fn hold(feeds: Feeds, limit: CallLimit, _permit: OwnedSemaphorePermit, granted: oneshot::Sender<Turn>) {
+    let call = feeds.node.random();
+    let request = |phase| feeds.node.request_turn(TurnRequest { limit: limit.clone(), call, phase });
     while !granted.is_closed() {
-        let asked = Instant::now();
+        let requested = Instant::now();
         match request(CallPhase::Waiting).await {
-            // If this process has stood still, the turn may have expired.
-            Ok(true) if asked.elapsed() < Duration::from_millis(limit.lease_ms()) => break,
+            // If this process was paused, the turn may have expired.
+            Ok(true) if requested.elapsed() < Duration::from_millis(limit.lease_ms()) => break,
             Ok(_) => {}
             Err(error) => {
-                tracing::debug!(%error, "could not ask for a turn; will try again");
-                sleep(RETRY).await;
+                tracing::debug!(%error, "could not request a turn; retrying");
+                sleep(RETRY_DELAY).await;
             }
         }
     }

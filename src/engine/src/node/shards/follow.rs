@@ -5,7 +5,7 @@
 //! knows where to continue, and no change is applied twice or left out. A source keeps its log until all indexes have
 //! followed it.
 //!
-//! The progress of readers is kept in the partitions' logs and, for readers served by this node, here up to this moment.
+//! The checkpoints of readers are in the partitions' logs. For readers served by this node, newer ones are in memory.
 
 use std::{
     collections::BTreeMap,
@@ -35,7 +35,7 @@ use crate::node::{
 };
 
 /// How long a query of a global index waits at most for changes that this node has already applied to the table.
-const PATIENCE: Duration = Duration::from_millis(100);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// How far global indexes have followed the partitions led here.
 #[derive(Default)]
@@ -94,14 +94,14 @@ impl Node {
         let source = feed.origin.source;
         let followed = || replica.published.borrow().indexing.followed.get(&source).cloned();
         if followed() == feed.behind {
-            let (reply, answer) = oneshot::channel();
+            let (reply, response) = oneshot::channel();
             replica.request(Request::Feed(Box::new(feed), reply)).await?;
-            answer.await.map_err(|_| Error::Unknown)??;
+            response.await.map_err(|_| Error::Unknown)??;
         }
         Ok(followed())
     }
 
-    /// Notes how far an index has followed a partition led here; `None`: this node no longer feeds it.
+    /// Records how far an index has followed a partition led here; `None`: this node no longer feeds it.
     pub(crate) fn index_follows(&self, source: GroupId, index: TableId, progress: Option<Progress>) {
         let mut by_source = self.shared.following.lock();
         match progress {
@@ -117,9 +117,8 @@ impl Node {
         self.shared.following.begun.notified().await;
     }
 
-    /// The last entry of a partition led here that no index needs any more; `None`: that is unknown. Without global
-    /// indexes, all entries.
-    pub(crate) fn unneeded_by_indexes(&self, replica: &Replica) -> Option<u64> {
+    /// The hold of global indexes on trimming: the last entry that none of them needs any more; `None`: unknown.
+    pub(crate) fn index_hold(&self, replica: &Replica) -> Option<u64> {
         let (catalog, published) = (self.catalog(), replica.published.borrow());
         let by_source = self.shared.following.lock();
         let indexes = published.indexing.indexes.global().filter(|(index, _)| !catalog.has_lost(*index));
@@ -132,12 +131,12 @@ impl Node {
         self.shared.following.wanted.notified()
     }
 
-    /// Waits for a global index to follow the changes that the partitions led here have applied, but not long. The client
-    /// of a single node so reads what it has written.
+    /// Waits for a global index to follow the changes that the partitions led here have applied, but not long. So the client
+    /// of a single node reads its own writes.
     pub async fn index_settles(&self, index: TableId) {
         let catalog = self.catalog();
-        let of = catalog.tables.get(&index).and_then(|index| catalog.tables.get(&index.index_of?));
-        let led = of.into_iter().flat_map(|table| &table.partitions);
+        let table = catalog.tables.get(&index).and_then(|index| catalog.tables.get(&index.index_of?));
+        let led = table.into_iter().flat_map(|table| &table.partitions);
         let led = led.filter_map(|group| self.running(*group)).filter(|replica| replica.serves());
         let applied = led.map(|replica| (replica.group.id(), replica.applied_index()));
         let wanted: Vec<(GroupId, u64)> = applied.collect();
@@ -157,7 +156,7 @@ impl Node {
                 moved.await;
             }
         };
-        let _ = tokio::time::timeout(PATIENCE, settled).await;
+        let _ = timeout(CATCH_UP_TIMEOUT, settled).await;
     }
 }
 
@@ -181,9 +180,9 @@ impl Node {
     }
 
     /// Sets the progress of a reader that this node serves; `None`: it no longer serves the reader.
-    pub(crate) fn serves_reader(&self, group: GroupId, reader: Reader, at: Option<Kept>) {
-        match at {
-            Some(at) => drop(self.shared.readers.lock().insert((group, reader), at)),
+    pub(crate) fn serves_reader(&self, group: GroupId, reader: Reader, checkpoint: Option<Kept>) {
+        match checkpoint {
+            Some(checkpoint) => drop(self.shared.readers.lock().insert((group, reader), checkpoint)),
             None => drop(self.shared.readers.lock().remove(&(group, reader))),
         }
     }
@@ -197,7 +196,7 @@ impl Node {
         self.send(group, SaveCheckpoints(progress)).await
     }
 
-    /// The progress of a reader in a partition, from the partition's leader or, if that does not answer, any replica.
+    /// The progress of a reader in a partition, from the partition's leader or, if that does not respond, any replica.
     pub(crate) async fn progress_of(&self, group: GroupId, reader: Reader) -> Result<Option<Kept>, Error> {
         if let Ok(Ok(checkpoint)) = timeout(READER_PATIENCE, self.send(group, GetCheckpoint(reader))).await {
             return Ok(checkpoint);
@@ -216,11 +215,11 @@ impl Node {
 impl ReplicaLoop {
     /// Proposes changes of a global index, if they continue what is here.
     pub(crate) async fn propose_feed(&mut self, term: u64, feed: Feed, reply: ControlReply) {
-        let Feed { origin, behind, entries } = feed;
+        let Feed { origin, behind: after, entries } = feed;
         // Nothing is in flight, so this is how far the log has followed.
         let followed = self.published.borrow().indexing.followed.get(&origin.source).cloned();
-        if followed != behind {
-            let why = "the index has followed its table further meanwhile";
+        if followed != after {
+            let why = "the index has moved on meanwhile";
             let _ = reply.send(Err(Error::Unavailable(why.to_owned()))); // the sender may be gone
             return;
         }

@@ -1,11 +1,11 @@
 //! Retention: leaders move the trim horizon with an entry in the log; every node then cuts its logs there.
 //!
 //! A log without a stream is kept only for replicas that fall behind for a moment, and for repeated calls
-//! ([`PLAIN_MS`]). A log with a stream is kept for the table's retention, and a little longer if the table has
+//! ([`NO_STREAM_RETENTION_MS`]). A log with a stream is kept for the table's retention, and a little longer if the table has
 //! triggers, which may have to give up records. The horizon is replicated, so all replicas agree on it. A node cuts its
 //! log at the horizon or at the last entry its item store has flushed, whichever is lower.
 //!
-//! A log is also kept until all global indexes of the table have followed it.
+//! Readers that must not lose records hold the horizon back ([`HOLDS`]).
 //!
 //! All groups without a stream share their segments, so a few entries of a quiet one can keep gigabytes of the others on
 //! the disk. Such a log is trimmed as soon as it pins old segments, and so is the catalog's, by each node for itself.
@@ -36,28 +36,34 @@ use crate::{
 /// Pause between two rounds over all groups.
 const TICK: Duration = Duration::from_secs(1);
 /// How long to wait for a group to log its new horizon.
-const PATIENCE: Duration = Duration::from_secs(2);
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How many horizons are moved at once.
 const MOVES_MAX: usize = 16;
 /// How long the log is kept for a follower that makes no progress; after that it will need a snapshot.
-const STANDING: Duration = Duration::from_secs(60);
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a log without a stream is kept, milliseconds.
-const PLAIN_MS: u64 = Calls::KEPT_MS;
+const NO_STREAM_RETENTION_MS: u64 = Calls::KEPT_MS;
 /// A log without a stream is trimmed by at least this many entries, unless it pins segments: the trim is an entry itself.
-const PLAIN_ENTRIES_MIN: u64 = 64;
+const NO_STREAM_ENTRIES_MIN: u64 = 64;
 /// How many entries without changes (new leaders, progress of readers) are searched for the last change. If there are
 /// more, they are trimmed although they hold no records.
 const OTHER_ENTRIES_MAX: u64 = 16 * 1024;
 /// How many entries are read at once to find the last change.
-const ENTRIES: u64 = 16;
+const ENTRIES_PER_READ: u64 = 16;
 /// How many bytes of a log are searched for its oldest timestamp: only a few of Raft's own entries come before it.
 const OLDEST_BYTES: usize = 65_536;
 /// How much longer a log with triggers is kept, as a part (1/20) of its retention: more than an hour for a day.
-const GIVING_UP_PART: u64 = 20;
-/// The longest time between two looks at a group, milliseconds.
-const LOOK_MS_MAX: u64 = 300_000;
+const TRIGGER_GRACE_DIVISOR: u64 = 20;
+/// The longest time between two checks of a group, milliseconds.
+const CHECK_INTERVAL_MS_MAX: u64 = 300_000;
 /// How many times at most a replica at rest is started again while its records are kept.
 const RESTS_MAX: u64 = 20;
+
+/// Returns the last entry that a reader no longer needs in a partition led here; `None`: unknown, so nothing is trimmed.
+type Hold = fn(&Node, &Replica) -> Option<u64>;
+
+/// All holds on trimming. Triggers, consumers and subscriptions have none: they lose records older than the retention.
+const HOLDS: &[Hold] = &[Node::index_hold];
 
 /// Trims until the node stops.
 pub(crate) async fn run(node: Node) {
@@ -72,7 +78,7 @@ pub(crate) async fn run(node: Node) {
         let runs = |group: &GroupId| node.running(*group).is_some();
         ahead.retain(|group, _| runs(group));
         due.retain(|group, _| runs(group));
-        followers.0.retain(|(group, _), _| runs(group));
+        followers.progress.retain(|(group, _), _| runs(group));
         let mut moves = Vec::new();
         for replica in &replicas {
             let group = replica.group.id();
@@ -85,12 +91,12 @@ pub(crate) async fn run(node: Node) {
             if discarded.is_none() && due.get(&group).is_some_and(|due| *due > Instant::now()) {
                 continue;
             }
-            let keep_ms = keep_ms(&node, replica);
-            due.insert(group, Instant::now() + Duration::from_millis(look_ms(keep_ms)));
-            match cutoff(node.certain_ms(), keep_ms, offset_ms) {
+            let retention_ms = log_retention_ms(&node, replica);
+            due.insert(group, Instant::now() + Duration::from_millis(check_interval_ms(retention_ms)));
+            match cutoff(node.certain_ms(), retention_ms, offset_ms) {
                 Some(cutoff_ms) => {
                     warned = false;
-                    moves.push((replica, (cutoff_ms, seen.max(discarded))));
+                    moves.push((replica, Cutoff { before_ms: cutoff_ms, up_to: seen.max(discarded) }));
                 }
                 None if !warned => {
                     warned = true;
@@ -104,7 +110,7 @@ pub(crate) async fn run(node: Node) {
         }
         let moved = futures::stream::iter(moves).for_each_concurrent(MOVES_MAX, async |(replica, old)| {
             // A group without a majority accepts no entry until it has one again: the others do not wait for it.
-            let _ = tokio::time::timeout(PATIENCE, move_horizon(&node, replica, old)).await;
+            let _ = tokio::time::timeout(PROPOSAL_TIMEOUT, move_horizon(&node, replica, old)).await;
         });
         moved.await;
         cut(&node, &mut followers).await;
@@ -134,7 +140,7 @@ fn watch(node: &Node, replica: &Replica, ahead: &mut BTreeMap<GroupId, Watched>)
         return None;
     }
     let monotonic_ms = (node.shared.environment.monotonic)();
-    ahead.entry(group).or_default().look(monotonic_ms, applied, keep_ms(node, replica))
+    ahead.entry(group).or_default().look(monotonic_ms, applied, log_retention_ms(node, replica))
 }
 
 /// The largest offset between the clocks of this node and another, milliseconds. For a node not measured since this one
@@ -146,9 +152,9 @@ fn clock_offset_ms_max(node: &Node) -> u64 {
 }
 
 /// How long this replica's log is kept, milliseconds.
-fn keep_ms(node: &Node, replica: &Replica) -> u64 {
+fn log_retention_ms(node: &Node, replica: &Replica) -> u64 {
     if replica.published.borrow().shards.is_empty() {
-        return PLAIN_MS;
+        return NO_STREAM_RETENTION_MS;
     }
     let catalog = node.catalog();
     let retention_ms = catalog
@@ -157,18 +163,19 @@ fn keep_ms(node: &Node, replica: &Replica) -> u64 {
         .map_or(watertable_core::model::limits::RETENTION_MS, |table| table.retention_ms);
     // Triggers give up records older than the retention: that takes time, and the records must still be there.
     let has_triggers = catalog.triggers.values().any(|trigger| trigger.table == replica.table);
-    if has_triggers { retention_ms + retention_ms / GIVING_UP_PART } else { retention_ms }
+    if has_triggers { retention_ms + retention_ms / TRIGGER_GRACE_DIVISOR } else { retention_ms }
 }
 
-/// The time between two looks at a group, milliseconds.
-fn look_ms(keep_ms: u64) -> u64 {
-    (keep_ms / 20).clamp(1, LOOK_MS_MAX)
+/// The time between two checks of a group, milliseconds.
+fn check_interval_ms(retention_ms: u64) -> u64 {
+    (retention_ms / 20).clamp(1, CHECK_INTERVAL_MS_MAX)
 }
 
-/// When a log that no longer grows must be looked at again, ms since 1970: when its oldest record is too old, or all
+/// When a log that no longer grows must be checked again, ms since 1970: when its oldest record is too old, or all
 /// are. `None`: the log could not be read.
 pub(crate) async fn due_ms(node: &Node, replica: &Replica) -> Option<u64> {
-    let (group, log, keep_ms) = (replica.group.id(), node.shared.log.clone(), keep_ms(node, replica));
+    let (group, log, retention_ms) =
+        (replica.group.id(), node.shared.log.clone(), log_retention_ms(node, replica));
     let state = replica.published.borrow().clone();
     if state.shards.is_empty() {
         return Some(u64::MAX); // nothing is left to trim
@@ -176,21 +183,27 @@ pub(crate) async fn due_ms(node: &Node, replica: &Replica) -> Option<u64> {
     let (now_ms, newest_ms) = (node.now_ms(), state.now_ms);
     let oldest_ms = move || {
         let entries =
-            log.read(group, first_kept(&log, group, &state), state.applied?.index + 1, OLDEST_BYTES);
+            log.read(group, first_retained(&log, group, &state), state.applied?.index + 1, OLDEST_BYTES);
         entries.ok()?.iter().find_map(|(_, payload)| entry::time_of(payload))
     };
     let oldest_ms = node.shared.environment.blocking(oldest_ms).await.ok()??;
-    let too_old_ms = |stamped_ms: u64| stamped_ms + keep_ms + look_ms(keep_ms);
-    let some_ms = too_old_ms(oldest_ms).max(now_ms + keep_ms / RESTS_MAX);
+    let too_old_ms = |stamped_ms: u64| stamped_ms + retention_ms + check_interval_ms(retention_ms);
+    let some_ms = too_old_ms(oldest_ms).max(now_ms + retention_ms / RESTS_MAX);
     let all_ms = too_old_ms(newest_ms);
     Some(if all_ms > now_ms { some_ms.min(all_ms) } else { some_ms })
 }
 
-/// What is old enough to trim: entries stamped before this time (ms since 1970), and all entries up to this index.
-type Old = (u64, Option<u64>);
+/// Which entries are old enough to trim.
+#[derive(Clone, Copy)]
+struct Cutoff {
+    /// Those stamped before this time, ms since 1970.
+    before_ms: u64,
+    /// And all up to this index.
+    up_to: Option<u64>,
+}
 
 /// On the leader: proposes the new horizon if there is something to trim.
-async fn move_horizon(node: &Node, replica: &Replica, old: Old) {
+async fn move_horizon(node: &Node, replica: &Replica, old: Cutoff) {
     let state = replica.published.borrow().clone();
     let (log, group) = (node.shared.log.clone(), replica.group.id());
     let trimmed = state.trimmed;
@@ -198,17 +211,16 @@ async fn move_horizon(node: &Node, replica: &Replica, old: Old) {
     let find = move || horizon(&log, group, &state, old, pins);
     let found = match node.shared.environment.blocking(find).await {
         Ok(Ok(found)) => found,
-        Ok(Err(error)) => return tracing::warn!(group = group.0, %error, "the horizon was not found"),
-        Err(error) => return tracing::warn!(group = group.0, %error, "the horizon was not found"),
+        Ok(Err(error)) => return tracing::warn!(group = group.0, %error, "could not find the trim horizon"),
+        Err(error) => return tracing::warn!(group = group.0, %error, "could not find the trim horizon"),
     };
-    let needless = node.unneeded_by_indexes(replica);
-    let found = found.zip(needless).map(|(found, needless)| found.min(needless));
-    // An unchanged horizon would add a useless entry at every look.
+    let found = HOLDS.iter().map(|hold| hold(node, replica)).fold(found, Ord::min);
+    // An unchanged horizon would add a useless entry at every check.
     if let Some(index) = found.filter(|index| Some(*index) > trimmed) {
         let changes_end = node.changes_end(replica, index).await;
         match replica.control(Control::Trim { index, changes_end }).await {
             Ok(_) => tracing::debug!(group = group.0, index, "trimmed"),
-            Err(error) => tracing::debug!(group = group.0, %error, "not trimmed yet"),
+            Err(error) => tracing::debug!(group = group.0, %error, "could not move the trim horizon"),
         }
     }
 }
@@ -218,7 +230,7 @@ async fn move_horizon(node: &Node, replica: &Replica, old: Old) {
 fn pins_needlessly(log: &Log, replica: &Replica, state: &Published) -> bool {
     let (group, applied) = (replica.group.id(), state.applied.map(|applied| applied.index));
     state.shards.is_empty()
-        && log.pinning(group, first_kept(log, group, state)).is_some()
+        && log.pinning(group, first_retained(log, group, state)).is_some()
         && replica.group.status().matched.values().all(|matched| *matched >= applied)
 }
 
@@ -232,7 +244,7 @@ fn discarded(node: &Node, replica: &Replica) -> Option<u64> {
 }
 
 /// The first index after both the cut and the trim horizon.
-fn first_kept(log: &Log, group: GroupId, state: &Published) -> u64 {
+fn first_retained(log: &Log, group: GroupId, state: &Published) -> u64 {
     let floor = log.state(group).and_then(|state| state.floor).map(|floor| floor.index);
     floor.max(state.trimmed).map_or(0, |index| index + 1)
 }
@@ -242,20 +254,20 @@ fn horizon(
     log: &Log,
     group: GroupId,
     state: &Published,
-    (cutoff_ms, seen): Old,
+    old: Cutoff,
     pins: bool,
 ) -> Result<Option<u64>, crate::log::Error> {
-    let first = first_kept(log, group, state);
+    let first = first_retained(log, group, state);
     let Some(applied) = state.applied.map(|applied| applied.index) else { return Ok(None) };
-    let entries_min = if pins { 0 } else { PLAIN_ENTRIES_MIN };
+    let entries_min = if pins { 0 } else { NO_STREAM_ENTRIES_MIN };
     if applied < first || (state.shards.is_empty() && applied - first < entries_min) {
         return Ok(None);
     }
-    if pins && state.now_ms < cutoff_ms {
+    if pins && state.now_ms < old.before_ms {
         return Ok(Some(applied)); // with Raft's own entries at the end, which have no time
     }
-    let found = last_before(first, applied, cutoff_ms, |index| time_of(log, group, index))?;
-    let Some(last) = found.max(seen.filter(|seen| *seen >= first)) else { return Ok(None) };
+    let found = last_before(first, applied, old.before_ms, |index| time_of(log, group, index))?;
+    let Some(last) = found.max(old.up_to.filter(|index| *index >= first)) else { return Ok(None) };
     let count = last + 1 - first;
     if state.shards.is_empty() {
         return Ok(Some(last).filter(|_| count >= entries_min));
@@ -274,7 +286,7 @@ fn last_change(log: &Log, group: GroupId, first: u64, last: u64) -> Result<Optio
     };
     let mut end = last + 1;
     while end > first && last + 1 - end < OTHER_ENTRIES_MAX {
-        let from = end.saturating_sub(ENTRIES).max(first);
+        let from = end.saturating_sub(ENTRIES_PER_READ).max(first);
         let entries = log.read(group, from, end, usize::MAX)?;
         let found = entries.into_iter().rev().find(|(_, payload)| is_change(payload.clone()));
         if let Some((at, _)) = found {
@@ -287,7 +299,7 @@ fn last_change(log: &Log, group: GroupId, first: u64, last: u64) -> Result<Optio
 
 /// On every replica: cuts the log at the trim horizon.
 async fn cut(node: &Node, followers: &mut Followers) {
-    let wanting: Vec<_> = node
+    let cuts: Vec<_> = node
         .replicas()
         .into_iter()
         .filter_map(|replica| {
@@ -303,14 +315,14 @@ async fn cut(node: &Node, followers: &mut Followers) {
                 followers.forget(replica.group.id());
                 u64::MAX
             } else {
-                let goes_on = |other| other != node.id() && node.shared.peers.is_alive(other);
-                followers.slowest(replica.group.id(), &replica.group.status(), goes_on)
+                let is_alive = |other| other != node.id() && node.shared.peers.is_alive(other);
+                followers.slowest(replica.group.id(), &replica.group.status(), is_alive)
             };
             let target = trimmed.min(applied).min(slowest);
             (!is_held && floor.is_none_or(|floor| floor.index < target)).then_some((replica, target))
         })
         .collect();
-    if wanting.is_empty() {
+    if cuts.is_empty() {
         return;
     }
     let items = node.shared.items.clone();
@@ -319,7 +331,7 @@ async fn cut(node: &Node, followers: &mut Followers) {
         Ok(Err(error)) => return tracing::warn!(%error, "items were not flushed: logs are kept"),
         Err(error) => return tracing::warn!(%error, "items were not flushed: logs are kept"),
     }
-    for (replica, index) in wanting {
+    for (replica, index) in cuts {
         let group = replica.group.id();
         match node.shared.log.term_of(group, index) {
             Ok(Some(term)) => {
@@ -333,27 +345,29 @@ async fn cut(node: &Node, followers: &mut Followers) {
 
 /// The last index each follower has, and since when it has not moved.
 #[derive(Default)]
-struct Followers(BTreeMap<(GroupId, NodeId), (u64, Instant)>);
+struct Followers {
+    progress: BTreeMap<(GroupId, NodeId), (u64, Instant)>,
+}
 
 impl Followers {
     /// On the leader: the index of the slowest live follower that makes progress; cutting beyond it would cost a
-    /// snapshot. A follower that stands still behind the others does not hold up their logs: its disk may be full, and
+    /// snapshot. A follower that is stalled does not hold up their logs: its disk may be full, and
     /// stay so.
     fn slowest(&mut self, group: GroupId, status: &Status, is_alive: impl Fn(NodeId) -> bool) -> u64 {
-        let goes_on = |(follower, matched): (&NodeId, &Option<u64>)| {
+        let progressing = |(follower, matched): (&NodeId, &Option<u64>)| {
             let matched = matched.unwrap_or(0);
-            let seen = self.0.entry((group, *follower)).or_insert((matched, Instant::now()));
-            if seen.0 != matched || Some(matched) == status.last_index {
-                *seen = (matched, Instant::now());
+            let (index, since) = self.progress.entry((group, *follower)).or_insert((matched, Instant::now()));
+            if *index != matched || Some(matched) == status.last_index {
+                (*index, *since) = (matched, Instant::now());
             }
-            (is_alive(*follower) && seen.1.elapsed() < STANDING).then_some(matched)
+            (is_alive(*follower) && since.elapsed() < STALL_TIMEOUT).then_some(matched)
         };
-        status.matched.iter().filter_map(goes_on).min().unwrap_or(u64::MAX)
+        status.matched.iter().filter_map(progressing).min().unwrap_or(u64::MAX)
     }
 
     /// Restarts the time for all followers of a group: a snapshot is being sent, or no follower is waited for now.
     fn forget(&mut self, group: GroupId) {
-        self.0.extract_if((group, NodeId(0))..=(group, NodeId(u64::MAX)), |_, _| true).for_each(drop);
+        self.progress.extract_if((group, NodeId(0))..=(group, NodeId(u64::MAX)), |_, _| true).for_each(drop);
     }
 }
 
@@ -388,21 +402,22 @@ mod tests {
         log.append(GROUP, (0..).map(|index| Position::new(1, index)).zip(entries).collect(), Box::new(drop));
         let state = Published { applied: Some(Position::new(1, 2)), now_ms: 200, ..Published::default() };
         let horizons = |pins| {
-            [100, 101, 201]
-                .map(|cutoff_ms| horizon(&log, GROUP, &state, (cutoff_ms, None), pins).expect("it is read"))
+            [100, 101, 201].map(|before_ms| {
+                horizon(&log, GROUP, &state, Cutoff { before_ms, up_to: None }, pins).expect("it is read")
+            })
         };
         assert_eq!((horizons(false), horizons(true)), ([None; 3], [None, Some(0), Some(2)]));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_log_waits_for_followers_that_go_on_and_after_a_snapshot_for_its_receiver() {
+    async fn a_log_waits_for_progressing_followers_and_for_the_receiver_of_a_snapshot() {
         let mut followers = Followers::default();
         let mut slowest = |at: u64| followers.slowest(GROUP, &status([(2, 100), (3, at)]), |_| true);
         assert_eq!(slowest(40), 40);
-        tokio::time::advance(STANDING / 2).await;
-        assert_eq!(slowest(41), 41, "it goes on");
-        tokio::time::advance(STANDING).await;
-        assert_eq!(slowest(41), 100, "it stands still: it will need a snapshot");
+        tokio::time::advance(STALL_TIMEOUT / 2).await;
+        assert_eq!(slowest(41), 41, "it makes progress");
+        tokio::time::advance(STALL_TIMEOUT).await;
+        assert_eq!(slowest(41), 100, "it is stalled: it will need a snapshot");
         // It receives a snapshot, however long that takes; then its time starts anew.
         followers.forget(GROUP);
         assert_eq!(followers.slowest(GROUP, &status([(2, 100), (3, 41)]), |_| true), 41);

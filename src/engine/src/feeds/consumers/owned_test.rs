@@ -35,12 +35,12 @@ fn item(id: u8, value: u64) -> (Bytes, Bytes) {
 
 /// A partition: its items, and the log of their changes, one per entry; entry 1 opened the shard.
 #[derive(Default)]
-struct Source {
+struct FakePartition {
     items: BTreeMap<Bytes, Bytes>,
     log: Vec<LoggedChange>,
 }
 
-impl Source {
+impl FakePartition {
     fn last(&self) -> u64 {
         1 + self.log.len() as u64
     }
@@ -66,28 +66,31 @@ impl Source {
         }
     }
 
-    fn answer(&self, ask: Ask) -> Reading {
-        match ask {
-            Ask::Copy(CopyRequest { behind, items_max, at_least }) => {
+    fn respond(&self, request: ReadRequest) -> ReadResponse {
+        match request {
+            ReadRequest::Copy(CopyRequest { behind: after, items_max, at_least }) => {
                 assert!(at_least <= self.last(), "nobody has entry {at_least}");
-                let rest = self.items.iter().filter(|(key, _)| Some(*key) > behind.as_ref());
+                let rest = self.items.iter().filter(|(key, _)| Some(*key) > after.as_ref());
                 let items: Vec<_> = rest.map(|(key, item)| (key.clone(), item.clone())).collect();
                 let (is_last, index) = (items.len() <= items_max, self.last());
                 let items = items.into_iter().take(items_max).collect();
-                Reading::Copied(Ok(Copied { index, items, is_last }))
+                ReadResponse::Copied(Ok(Copied { index, items, is_last }))
             }
-            Ask::Changes(RecordsRequest { cursor, records_max, .. }) => {
+            ReadRequest::Changes(PageRequest { cursor, records_max, .. }) => {
                 let from = cursor.unwrap_or(Cursor { index: 2, ordinal: 0 });
                 let later = self.log.iter().filter(|change| change.index >= from.index);
                 let changes: Vec<_> = later.take(records_max).cloned().collect();
                 let next = changes.last().map_or(from.index.max(self.last() + 1), |last| last.index + 1);
-                Reading::Changes(Ok(Changes { changes, next: Some(Cursor { index: next, ordinal: 0 }) }))
+                ReadResponse::Changes(Ok(Page {
+                    records: changes,
+                    next: Some(Cursor { index: next, ordinal: 0 }),
+                }))
             }
         }
     }
 }
 
-fn held(consumed: &Consumed) -> Held {
+fn owned(assigned: &ConsumerShard) -> OwnedShard {
     let shard = Shard { opened: 1, closed: None, trimmed: false };
     let stream = Stream {
         stream_ms: STREAM_MS,
@@ -119,28 +122,37 @@ fn held(consumed: &Consumed) -> Held {
         founders: 0,
         leader: None,
     };
-    Held::new(Streams::Since(STREAM_MS), &table, &stream, &partition, Numbering::new(GROUP, 0), consumed)
+    OwnedShard::new(
+        Streams::Since(STREAM_MS),
+        &table,
+        &stream,
+        &partition,
+        Numbering::new(GROUP, 0),
+        assigned,
+    )
 }
 
 /// A program that applies what it is sent to its own copy of the table.
 struct Program {
-    held: Held,
-    asked: OpenConsumer,
+    owned: OwnedShard,
+    options: OpenConsumer,
     copy: BTreeMap<Bytes, Bytes>,
     /// The number of the last batch.
     last: u64,
-    /// A read that was begun, as it was answered: the source may have changed since.
-    reading: Option<Reading>,
+    /// A read that was begun, with its response: the source may have changed since.
+    reading: Option<ReadResponse>,
 }
 
 impl Program {
-    fn step(&mut self, source: &Source, credit: u64) {
+    fn step(&mut self, partition: &FakePartition, credit: u64) {
         if let Some(read) = self.reading.take() {
-            self.held.take(read, &self.asked, 1).expect("it can be read");
+            self.owned.on_read(read, &self.options, 1).expect("it can be read");
         }
-        while self.held.is_ready(credit) {
+        while self.owned.is_ready(credit) {
             self.last += 1;
-            let Some(Sending { records, has_gap, .. }) = self.held.send(self.last, credit) else { break };
+            let Some(OutgoingBatch { records, has_gap, .. }) = self.owned.send(self.last, credit) else {
+                break;
+            };
             if has_gap {
                 self.copy.clear(); // the copy begins again
             }
@@ -152,13 +164,13 @@ impl Program {
                 }
             }
         }
-        self.reading = self.held.read(credit).map(|ask| source.answer(ask));
+        self.reading = self.owned.next_read(credit).map(|request| partition.respond(request));
     }
 
     /// Another member continues where this one's acknowledgements end.
-    fn pass_on(&mut self, epoch: u64) {
-        let place = self.held.acknowledged.clone();
-        self.held = held(&Consumed { epoch, owner: Some(epoch), heir: Some(epoch), place });
+    fn hand_over(&mut self, epoch: u64) {
+        let position = self.owned.acknowledged.clone();
+        self.owned = owned(&ConsumerShard { epoch, owner: Some(epoch), assignee: Some(epoch), position });
         self.reading = None;
     }
 }
@@ -186,11 +198,11 @@ proptest! {
         before in proptest::collection::vec(0..6_u8, 0..6),
         events in proptest::collection::vec(event(), 0..60),
     ) {
-        let mut source = Source::default();
-        before.into_iter().for_each(|id| source.write(id, true));
-        let place = Place::Copying { behind: None, next: None };
-        let first = Consumed { epoch: 1, owner: Some(1), heir: Some(1), place };
-        let asked = OpenConsumer {
+        let mut partition = FakePartition::default();
+        before.into_iter().for_each(|id| partition.write(id, true));
+        let position = ShardPosition::Copying { after: None, next: None };
+        let first = ConsumerShard { epoch: 1, owner: Some(1), assignee: Some(1), position };
+        let options = OpenConsumer {
             table: TableName::parse("orders").expect("valid"),
             name: "copy".to_owned(),
             start: ConsumerStart::Snapshot,
@@ -201,26 +213,26 @@ proptest! {
             positions: false,
             transactions: false,
         };
-        let mut program = Program { held: held(&first), asked, copy: BTreeMap::new(), last: 0, reading: None };
+        let mut program = Program { owned: owned(&first), options, copy: BTreeMap::new(), last: 0, reading: None };
         let mut epoch = 1;
         for event in events {
             match event {
-                Event::Write(id, is_there) => source.write(id, is_there),
-                Event::Step(credit) => program.step(&source, credit),
-                Event::Acknowledge => program.held.acknowledge(program.last),
+                Event::Write(id, is_there) => partition.write(id, is_there),
+                Event::Step(credit) => program.step(&partition, credit),
+                Event::Acknowledge => program.owned.acknowledge(program.last),
                 Event::PassOn => {
                     epoch += 1;
-                    program.pass_on(epoch);
+                    program.hand_over(epoch);
                 }
             }
         }
-        let end = Some(Cursor { index: source.last() + 1, ordinal: 0 });
+        let end = Some(Cursor { index: partition.last() + 1, ordinal: 0 });
         for _ in 0..200 {
-            program.step(&source, 2);
-            program.held.acknowledge(program.last);
+            program.step(&partition, 2);
+            program.owned.acknowledge(program.last);
         }
-        prop_assert_eq!(&program.held.acknowledged, &Place::At(end));
-        let items: BTreeSet<&Bytes> = source.items.values().collect();
+        prop_assert_eq!(&program.owned.acknowledged, &ShardPosition::At(end));
+        let items: BTreeSet<&Bytes> = partition.items.values().collect();
         let copied: BTreeSet<&Bytes> = program.copy.values().collect();
         prop_assert_eq!(items, copied);
     }

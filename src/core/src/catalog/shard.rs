@@ -1,0 +1,123 @@
+//! What all readers of a table's streams share: how a shard is identified, a position in it, and when it may be read.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::Table;
+use crate::{
+    model::id::GroupId,
+    stream::{Cursor, ShardId},
+};
+
+/// Identifies a shard of a table. Stored and sent as a pair.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(from = "(u64, GroupId)", into = "(u64, GroupId)")]
+pub struct ShardKey {
+    /// Its stream, ms since 1970.
+    pub stream_ms: u64,
+    /// Its partition.
+    pub group: GroupId,
+}
+
+impl ShardKey {
+    /// The id that clients see.
+    pub fn id(self) -> ShardId {
+        ShardId { created_ms: self.stream_ms, group: self.group }
+    }
+
+    /// Whether this shard may hold earlier changes of the items in `other`.
+    fn is_ancestor_of(self, other: Self) -> bool {
+        self.group == other.group && self.stream_ms < other.stream_ms
+    }
+}
+
+impl From<ShardId> for ShardKey {
+    fn from(id: ShardId) -> Self {
+        Self { stream_ms: id.created_ms, group: id.group }
+    }
+}
+
+impl From<(u64, GroupId)> for ShardKey {
+    fn from((stream_ms, group): (u64, GroupId)) -> Self {
+        Self { stream_ms, group }
+    }
+}
+
+impl From<ShardKey> for (u64, GroupId) {
+    fn from(shard: ShardKey) -> Self {
+        (shard.stream_ms, shard.group)
+    }
+}
+
+/// Which streams of its table a trigger or a consumer reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Streams {
+    /// One stream.
+    Only(u64),
+    /// A stream and all later ones: turning the stream off and on again does not end the reader.
+    Since(u64),
+}
+
+impl Streams {
+    fn contains(self, stream_ms: u64) -> bool {
+        match self {
+            Self::Only(only) => stream_ms == only,
+            Self::Since(first) => stream_ms >= first,
+        }
+    }
+
+    /// The first stream, ms since 1970.
+    pub fn first_ms(self) -> u64 {
+        let (Self::Only(first) | Self::Since(first)) = self;
+        first
+    }
+
+    /// The known shards of these streams, those of older streams first.
+    pub fn shards(self, table: &Table) -> impl Iterator<Item = ShardKey> {
+        let streams = table.streams.iter().filter(move |stream| self.contains(stream.stream_ms));
+        streams
+            .flat_map(|it| it.shards.keys().map(|group| ShardKey { stream_ms: it.stream_ms, group: *group }))
+    }
+
+    /// The shards that a reader may read now: those that it has not finished, but whose ancestors it has. This keeps
+    /// the changes of each item in order.
+    pub(super) fn readable(self, table: &Table, is_done: impl Fn(ShardKey) -> bool) -> Vec<ShardKey> {
+        let unfinished: Vec<ShardKey> = self.shards(table).filter(|shard| !is_done(*shard)).collect();
+        let may_begin = |shard: &ShardKey| !unfinished.iter().any(|other| other.is_ancestor_of(*shard));
+        unfinished.iter().copied().filter(may_begin).collect()
+    }
+}
+
+/// How far a shard has been read. Later positions compare as greater.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum ShardPosition {
+    /// The partition's items are being copied in key order: those up to `after` are copied, and their changes before
+    /// `next` are read. Both absent: nothing is copied yet.
+    Copying {
+        /// The stored key of the last copied item.
+        #[serde(rename = "behind")]
+        after: Option<Bytes>,
+        /// Where to continue reading the changes of copied items.
+        next: Option<Cursor>,
+    },
+    /// Everything before this cursor is read. Absent: reading starts at the trim horizon, wherever that is then.
+    At(Option<Cursor>),
+    /// The shard is closed and completely read.
+    Done,
+}
+
+impl ShardPosition {
+    /// The position after a log entry. Unlike with the trim horizon, a reader that starts here notices if records were
+    /// trimmed before it read them.
+    pub fn after_entry(index: u64) -> Self {
+        Self::At(Some(Cursor { index: index + 1, ordinal: 0 }))
+    }
+
+    /// Where reading the log continues; `None`: at the trim horizon, or not at all.
+    pub fn cursor(&self) -> Option<Cursor> {
+        match self {
+            Self::Copying { next, .. } | Self::At(next) => *next,
+            Self::Done => None,
+        }
+    }
+}

@@ -1,0 +1,454 @@
+//! One shard owned by a member: what was read, what was sent, what is acknowledged.
+//!
+//! A partition's items are copied page by page. Each page is read as of one position of the log. Before it is sent, the
+//! changes up to that position are sent for all items copied earlier. So after every page, everything sent adds up to
+//! the copied part of the partition as of that position. The state of the copy is only a stored key and a cursor,
+//! however long the copy takes. (After DBLog: Andreakis, Papapanagiotou, "DBLog: A Watermark Based Change-Data-Capture
+//! Framework", 2020; here the log's own positions are the watermarks.)
+
+use std::{collections::VecDeque, time::Duration};
+
+use bytes::Bytes;
+use tokio::time::Instant;
+use watertable_core::{
+    catalog::{
+        ConsumerKey, ConsumerProgress, ConsumerShard, Partition, ShardKey, ShardPosition, Stream, Streams,
+        Table,
+    },
+    delivery::{Identity, Subject},
+    model::{
+        Corrupt, StreamViewType,
+        id::{GroupId, TableId},
+        limits::RECORDS_PER_PAGE_MAX,
+    },
+    partition::item_key,
+    stream::{Cursor, Numbering, Projection, Record, ShardId, StreamArn},
+};
+
+use super::OpenConsumer;
+use crate::{
+    feeds::{
+        Error,
+        reader::{LogReader, Page, PageRequest, RETRY_DELAY, RoutedShard},
+    },
+    node::{Copied, CopyRequest, LoggedChange, Node, project},
+};
+
+/// Most unacknowledged batches of one shard.
+const BATCHES_MAX: usize = 1000;
+
+/// A read that is due.
+#[derive(Debug)]
+pub(crate) enum ReadRequest {
+    Copy(CopyRequest),
+    Changes(PageRequest),
+}
+
+impl ReadRequest {
+    /// Reads the records or items. Pauses if they are unavailable, so that the read is not repeated at once.
+    pub async fn send(self, node: Node, shard: ShardKey) -> ReadResponse {
+        match self {
+            Self::Changes(request) => ReadResponse::Changes(request.send(&RoutedShard { node, shard }).await),
+            Self::Copy(request) => {
+                let copied = node.copy(shard.group, request).await;
+                if copied.as_ref().is_err_and(Error::is_unavailable) {
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+                ReadResponse::Copied(copied)
+            }
+        }
+    }
+}
+
+/// The result of a read.
+pub(crate) enum ReadResponse {
+    Changes(Result<Page<LoggedChange>, Error>),
+    Copied(Result<Copied, Error>),
+}
+
+/// The next batch to send.
+pub(crate) struct OutgoingBatch {
+    pub records: Vec<Record>,
+    pub is_copy: bool,
+    pub copy_ends: bool,
+    pub has_gap: bool,
+}
+
+/// The position of a record, after which a batch may end.
+enum RecordEnd {
+    Change(Cursor),
+    Item(Bytes),
+}
+
+/// Records that were read but not yet sent.
+struct BufferedPage {
+    records: VecDeque<(RecordEnd, Record)>,
+    /// Whether they are copied items, not changes.
+    is_copy: bool,
+    /// The shard's position once all of them are sent.
+    end: ShardPosition,
+}
+
+/// A member's state in a shard that it owns.
+pub(crate) struct OwnedShard {
+    pub stream: StreamArn,
+    pub id: ShardId,
+    pub epoch: u64,
+    pub table: TableId,
+    /// The first hash of its partition.
+    pub first_hash: u64,
+    projection: Projection,
+    /// Whether another member owned the shard before: it may have been sent more than was acknowledged.
+    had_previous_owner: bool,
+    /// The log index at which the shard was opened.
+    opened: u64,
+    reader: LogReader,
+    /// How far records were sent.
+    pub sent: ShardPosition,
+    /// How far records are acknowledged.
+    pub acknowledged: ShardPosition,
+    /// The last acknowledged batch.
+    pub number: u64,
+    /// The last reported `acknowledged`.
+    reported: ShardPosition,
+    reported_at: Instant,
+    /// Unacknowledged batches: their numbers, and the shard's position after each.
+    unacknowledged: VecDeque<(u64, ShardPosition)>,
+    page: Option<BufferedPage>,
+    /// Copied items that wait until the changes before them are sent.
+    copied: Option<Copied>,
+    is_reading: bool,
+    /// Whether to discard the result of the current read.
+    is_stale: bool,
+    has_gap: bool,
+    /// Whether an empty batch has shown the program that there are no more records for now.
+    is_idle: bool,
+    /// The deadline for releasing the shard, if it is to go to another member.
+    release_by: Option<Instant>,
+    /// Whether its release is under way.
+    pub is_releasing: bool,
+}
+
+impl OwnedShard {
+    pub fn new(
+        streams: Streams,
+        table: &Table,
+        stream: &Stream,
+        partition: &Partition,
+        numbering: Numbering,
+        assigned: &ConsumerShard,
+    ) -> Self {
+        let opened = stream.shards.get(&partition.group).map_or(0, |shard| shard.opened);
+        let is_begun = assigned.position != ShardPosition::after_entry(opened);
+        Self {
+            stream: StreamArn { table: table.name.clone(), stream_ms: stream.stream_ms },
+            id: ShardId { created_ms: stream.stream_ms, group: partition.group },
+            epoch: assigned.epoch,
+            table: table.id,
+            first_hash: partition.range.first,
+            projection: Projection {
+                group: partition.group,
+                numbering,
+                view_type: stream.view_type,
+                key_schema: table.key_schema.clone(),
+            },
+            had_previous_owner: assigned.had_previous_owner(),
+            opened,
+            reader: LogReader::new(assigned.position.clone()),
+            sent: assigned.position.clone(),
+            acknowledged: assigned.position.clone(),
+            number: 0,
+            // A transaction may have acknowledged the end of the shard. The catalog does not know that yet.
+            reported: if assigned.position == ShardPosition::Done {
+                ShardPosition::At(None)
+            } else {
+                assigned.position.clone()
+            },
+            reported_at: Instant::now(),
+            unacknowledged: VecDeque::new(),
+            page: None,
+            copied: None,
+            is_reading: false,
+            is_stale: false,
+            has_gap: !is_begun && was_off_before(streams, table, stream, partition.group),
+            is_idle: false,
+            release_by: None,
+            is_releasing: false,
+        }
+    }
+
+    /// Sets whether the shard is to go to another member, and by when.
+    pub fn set_leaving(&mut self, is_leaving: bool, deadline: Instant) {
+        if is_leaving && self.release_by.is_none() {
+            self.release_by = Some(deadline);
+            // The next owner reads again what was read but not sent.
+            (self.page, self.copied) = (None, None);
+            self.reader.seek(self.sent.clone());
+            self.is_stale = self.is_reading;
+        }
+        if !is_leaving && !self.is_releasing {
+            self.release_by = None;
+        }
+    }
+
+    pub fn release_deadline(&self) -> Option<Instant> {
+        self.release_by.filter(|_| !self.is_releasing)
+    }
+
+    pub fn is_acknowledged(&self) -> bool {
+        self.unacknowledged.is_empty()
+    }
+
+    /// The next read, which counts as started; `None` if none is due.
+    pub fn next_read(&mut self, credit: u64) -> Option<ReadRequest> {
+        let waits = self.is_reading || self.page.is_some() || self.release_by.is_some();
+        if waits || self.unacknowledged.len() >= BATCHES_MAX {
+            return None;
+        }
+        let limit = usize::try_from(credit).unwrap_or(usize::MAX).clamp(1, RECORDS_PER_PAGE_MAX);
+        let request = match (self.reader.position(), &self.copied) {
+            (ShardPosition::Copying { after, next }, None) => {
+                // If an entry was sent in part, the copy must include all of it.
+                let at_least = next.map_or(0, |next| next.index.saturating_sub(u64::from(next.ordinal == 0)));
+                // Changes before the shard was opened are in no record, so the copy must include them.
+                let at_least = at_least.max(self.opened);
+                ReadRequest::Copy(CopyRequest { behind: after.clone(), items_max: limit, at_least })
+            }
+            (ShardPosition::Copying { .. }, Some(_)) => {
+                ReadRequest::Changes(self.reader.request(limit, false)?)
+            }
+            (ShardPosition::At(_) | ShardPosition::Done, _) => {
+                ReadRequest::Changes(self.reader.request(limit, self.is_idle)?)
+            }
+        };
+        self.is_reading = true;
+        Some(request)
+    }
+
+    /// Handles the result of a read. Errors: the shard cannot be read any further.
+    pub fn on_read(&mut self, read: ReadResponse, options: &OpenConsumer, now_ms: u64) -> Result<(), Error> {
+        self.is_reading = false;
+        if std::mem::take(&mut self.is_stale) || self.release_by.is_some() {
+            return Ok(()); // it is read again, by this member or the next owner
+        }
+        let buffered = match read {
+            ReadResponse::Copied(Ok(copied)) => {
+                self.copied = Some(copied);
+                self.buffer_copy(options, now_ms)
+            }
+            ReadResponse::Copied(Err(error)) if error.is_unavailable() => Ok(()),
+            ReadResponse::Copied(Err(error)) => return Err(error),
+            ReadResponse::Changes(response) => match self.reader.on_response(response) {
+                Ok(Some(changes)) => self.buffer_changes(changes, options, now_ms),
+                Ok(None) => Ok(()),
+                Err(Error::Trimmed) => {
+                    (self.has_gap, self.copied) = (true, None);
+                    Ok(())
+                }
+                Err(error) => return Err(error),
+            },
+        };
+        buffered.map_err(|error| Error::internal("a logged change or an item does not decode", &error))
+    }
+
+    fn buffer_changes(
+        &mut self,
+        mut changes: Vec<LoggedChange>,
+        options: &OpenConsumer,
+        now_ms: u64,
+    ) -> Result<(), Corrupt> {
+        let mut end = self.reader.position().clone();
+        let is_drained = changes.is_empty();
+        if let (ShardPosition::Copying { after, next }, Some(copied)) = (&mut end, &self.copied) {
+            let up_to = Cursor { index: copied.index + 1, ordinal: 0 };
+            // Changes to items not copied yet are skipped. But the previous owner may have been sent some of these
+            // items: if they were deleted since, the deletion must be sent.
+            let is_known = |change: &LoggedChange| {
+                Some(&change.key) <= after.as_ref() || (self.had_previous_owner && change.new.is_none())
+            };
+            changes.retain(|change| change.index <= copied.index && is_known(change));
+            // A shard that was closed before the copy ends has no more changes to wait for.
+            *next = Some(next.map_or(up_to, |next| next.min(up_to)));
+        }
+        let mut records = VecDeque::new();
+        for change in changes {
+            let record_end =
+                RecordEnd::Change(Cursor { index: change.index, ordinal: change.ordinal }.next());
+            let record =
+                self.filtered(project(&self.projection, change)?, self.projection.view_type, options)?;
+            records.extend(record.map(|record| (record_end, record)));
+        }
+        self.buffer(BufferedPage { records, is_copy: false, end }, is_drained);
+        if self.page.is_none() && self.copied.is_some() {
+            return self.buffer_copy(options, now_ms);
+        }
+        Ok(())
+    }
+
+    /// Makes a page of the copied items, once the changes before them are sent.
+    fn buffer_copy(&mut self, options: &OpenConsumer, now_ms: u64) -> Result<(), Corrupt> {
+        let ShardPosition::Copying { after, next } = self.reader.position() else { return Ok(()) };
+        // Either no item was sent yet, or it is unknown since when sent items may have changed, and the copy starts
+        // again.
+        let is_first = after.is_none() && (!self.had_previous_owner || next.is_none());
+        let is_due = |copied: &Copied| is_first || next.is_some_and(|next| next.index > copied.index);
+        let Some(copied) = self.copied.take_if(|copied| is_due(copied)) else { return Ok(()) };
+        self.has_gap |= self.had_previous_owner && is_first;
+        let next = Some(Cursor { index: copied.index + 1, ordinal: 0 });
+        let last = copied.items.last().map(|(key, _)| key.clone()).or_else(|| after.clone());
+        let end = if copied.is_last {
+            ShardPosition::At(next)
+        } else {
+            ShardPosition::Copying { after: last, next }
+        };
+        let projection = Projection { view_type: StreamViewType::NewImage, ..self.projection.clone() };
+        let mut records = VecDeque::new();
+        for (key, item) in copied.items {
+            let record =
+                projection.record((copied.index, 0), now_ms, item_key(&key), false, None, Some(item))?;
+            let record = self.filtered(record, StreamViewType::NewImage, options)?;
+            records.extend(record.map(|record| (RecordEnd::Item(key), record)));
+        }
+        self.buffer(BufferedPage { records, is_copy: true, end }, false);
+        Ok(())
+    }
+
+    /// Applies the program's filter and projection; `None` if the record does not pass.
+    fn filtered(
+        &self,
+        mut record: Record,
+        view_type: StreamViewType,
+        options: &OpenConsumer,
+    ) -> Result<Option<Record>, Corrupt> {
+        if !options.filter.is_empty() {
+            let stream_arn = &self.stream.to_string();
+            let identity = record.is_expiry.then_some(Identity::TIME_TO_LIVE);
+            let subject = Subject { record: &record, view_type, stream_arn, identity };
+            if !options.filter.matches(&subject)? {
+                return Ok(None);
+            }
+        }
+        if let Some(projection) = &options.projection {
+            for image in [&mut record.new_image, &mut record.old_image].into_iter().flatten() {
+                *image = projection.project_encoded(image)?;
+            }
+        }
+        Ok(Some(record))
+    }
+
+    /// Makes a page the next one to send. If there is nothing to send, only the shard's position moves on.
+    fn buffer(&mut self, page: BufferedPage, is_drained: bool) {
+        self.reader.seek(page.end.clone());
+        let ends_copy = page.is_copy && matches!(page.end, ShardPosition::At(_));
+        let signals_idle = is_drained && !self.is_idle && matches!(page.end, ShardPosition::At(_));
+        if !page.records.is_empty()
+            || ends_copy
+            || signals_idle
+            || self.has_gap
+            || page.end == ShardPosition::Done
+        {
+            self.is_idle = page.records.is_empty() && is_drained;
+            self.page = Some(page);
+        } else {
+            self.sent = page.end.clone();
+            match self.unacknowledged.back_mut() {
+                Some((_, position)) => *position = page.end,
+                // Only entries without changes were passed, such as stored progress. Reporting that would add another
+                // such entry.
+                None if is_drained && self.reported == self.acknowledged => {
+                    (self.reported, self.acknowledged) = (page.end.clone(), page.end);
+                }
+                None => self.acknowledged = page.end,
+            }
+        }
+    }
+
+    /// Whether a batch may be sent with this credit. One without records needs none.
+    pub fn is_ready(&self, credit: u64) -> bool {
+        self.page.as_ref().is_some_and(|page| credit > 0 || page.records.is_empty())
+    }
+
+    /// Takes the next batch, with at most `credit` records.
+    pub fn send(&mut self, number: u64, credit: u64) -> Option<OutgoingBatch> {
+        let mut page = self.page.take()?;
+        let fits = usize::try_from(credit).unwrap_or(usize::MAX).min(page.records.len());
+        let rest = page.records.split_off(fits);
+        let position = match (rest.is_empty(), page.records.back()) {
+            (true, _) | (false, None) => page.end.clone(),
+            (false, Some((record_end, _))) => position_after(record_end, &page.end, &self.sent),
+        };
+        let (is_copy, ends) = (page.is_copy, rest.is_empty());
+        let sending = OutgoingBatch {
+            copy_ends: is_copy && ends && matches!(page.end, ShardPosition::At(_)),
+            is_copy,
+            has_gap: std::mem::take(&mut self.has_gap),
+            records: page.records.into_iter().map(|(_, record)| record).collect(),
+        };
+        if !ends {
+            self.page = Some(BufferedPage { records: rest, is_copy, end: page.end });
+        }
+        self.sent = position.clone();
+        let needs_acknowledgement = !sending.records.is_empty() || sending.copy_ends || sending.has_gap;
+        match self.unacknowledged.back_mut() {
+            _ if needs_acknowledgement => self.unacknowledged.push_back((number, position)),
+            // An empty batch is not acknowledged: its position counts with the batch before it.
+            Some((_, last)) => *last = position,
+            None => self.acknowledged = position,
+        }
+        Some(sending)
+    }
+
+    /// Marks all batches up to `number` as acknowledged.
+    pub fn acknowledge(&mut self, number: u64) {
+        while let Some((first, position)) = self.unacknowledged.pop_front_if(|(first, _)| *first <= number) {
+            (self.number, self.acknowledged) = (first, position);
+        }
+    }
+
+    /// Whether the acknowledged position is to be reported now: it has changed, and the last report was at least
+    /// `interval` ago or this one is wanted `immediately`. It then counts as reported.
+    pub fn take_report(&mut self, immediately: bool, interval: Duration) -> bool {
+        let is_due =
+            self.reported != self.acknowledged && (immediately || self.reported_at.elapsed() >= interval);
+        if is_due {
+            (self.reported, self.reported_at) = (self.acknowledged.clone(), Instant::now());
+        }
+        is_due
+    }
+
+    /// The acknowledged position, as the catalog takes it.
+    pub fn progress(&self, key: &ConsumerKey, member: u64) -> ConsumerProgress {
+        let (shard, position) = (self.id.into(), self.acknowledged.clone());
+        ConsumerProgress { key: key.clone(), shard, member, epoch: self.epoch, position, number: 0 }
+    }
+}
+
+/// Whether the stream was off before a shard was opened, so that some changes may be in no record. Also true if the
+/// stream before it is forgotten: that one was closed long before.
+fn was_off_before(streams: Streams, table: &Table, stream: &Stream, group: GroupId) -> bool {
+    let before = table.streams.iter().rfind(|it| it.stream_ms < stream.stream_ms);
+    let closed = before.and_then(|it| it.shards.get(&group)?.closed);
+    let opened = stream.shards.get(&group).map(|shard| shard.opened);
+    stream.stream_ms > streams.first_ms() && closed.map(|closed| closed + 1) != opened
+}
+
+/// The shard's position after a record that is not the last of its page.
+fn position_after(record_end: &RecordEnd, end: &ShardPosition, sent: &ShardPosition) -> ShardPosition {
+    match (record_end, end, sent) {
+        // All items of a page are as of the same position.
+        (RecordEnd::Item(key), ShardPosition::Copying { next, .. } | ShardPosition::At(next), _) => {
+            ShardPosition::Copying { after: Some(key.clone()), next: *next }
+        }
+        (RecordEnd::Change(cursor), ShardPosition::Copying { after, .. }, _) => {
+            ShardPosition::Copying { after: after.clone(), next: Some(*cursor) }
+        }
+        (RecordEnd::Change(cursor), ShardPosition::At(_) | ShardPosition::Done, _) => {
+            ShardPosition::At(Some(*cursor))
+        }
+        (RecordEnd::Item(_), ShardPosition::Done, sent) => sent.clone(),
+    }
+}
+
+#[cfg(test)]
+#[path = "owned_test.rs"]
+mod tests;

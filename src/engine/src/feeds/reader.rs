@@ -1,0 +1,205 @@
+//! The reader of a partition's log that triggers, consumers, subscriptions and index feeds share.
+//!
+//! A [`LogReader`] owns the position, and a [`Source`] says where pages come from. A task that only reads calls
+//! [`LogReader::next`]. A loop that has other work takes its three steps separately, so that a pending read borrows
+//! nothing: [`LogReader::request`], [`PageRequest::send`], [`LogReader::on_response`].
+
+use std::{sync::Arc, time::Duration};
+
+use watertable_core::{
+    catalog::{ShardKey, ShardPosition},
+    stream::{Cursor, Record, ShardId, StreamArn},
+};
+
+use crate::node::{Changes, Error, LoggedChange, Node, PAGE_BYTES, RecordsRequest, Replica};
+
+/// How long a request that waits does so for the first record, ms.
+const WAIT_MS: u64 = 1000;
+/// How long to pause after a read that was unavailable.
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// A reader's position in one shard or log, and the rules by which it moves.
+pub struct LogReader {
+    position: ShardPosition,
+    /// Whether the last page was empty.
+    is_idle: bool,
+}
+
+/// A request for the next page.
+#[derive(Clone, Copy, Debug)]
+pub struct PageRequest {
+    /// `None`: at the trim horizon.
+    pub(super) cursor: Option<Cursor>,
+    pub(super) records_max: usize,
+    wait_ms: u64,
+}
+
+/// Consecutive records.
+pub struct Page<R> {
+    pub(super) records: Vec<R>,
+    /// Where to continue; `None`: the shard is closed and has no more records.
+    pub(super) next: Option<Cursor>,
+}
+
+/// Where a reader's pages come from.
+pub trait Source {
+    /// What its pages contain.
+    type Record;
+    /// How long to pause if it is unavailable.
+    const RETRY_DELAY: Duration = RETRY_DELAY;
+
+    /// Reads a page.
+    fn fetch(&self, request: PageRequest) -> impl Future<Output = Result<Page<Self::Record>, Error>> + Send;
+}
+
+impl LogReader {
+    /// Creates a reader that continues from a position.
+    pub fn new(position: ShardPosition) -> Self {
+        Self { position, is_idle: false }
+    }
+
+    /// How far it has read.
+    pub fn position(&self) -> &ShardPosition {
+        &self.position
+    }
+
+    pub(super) fn seek(&mut self, position: ShardPosition) {
+        self.position = position;
+    }
+
+    /// Reads the next page, waiting for records if the last one was empty. Returns `None` if the source is unavailable
+    /// or the shard has ended. After [`Error::Trimmed`] the reader continues at the trim horizon.
+    pub async fn next<S: Source>(
+        &mut self,
+        source: &S,
+        records_max: usize,
+    ) -> Result<Option<Vec<S::Record>>, Error> {
+        let Some(request) = self.request(records_max, self.is_idle) else { return Ok(None) };
+        self.on_response(request.send(source).await)
+    }
+
+    /// The request for the next page; `None` at the end of the shard.
+    pub(super) fn request(&self, records_max: usize, waits: bool) -> Option<PageRequest> {
+        let (cursor, wait_ms) = (self.position.cursor(), if waits { WAIT_MS } else { 0 });
+        (self.position != ShardPosition::Done).then_some(PageRequest { cursor, records_max, wait_ms })
+    }
+
+    /// Moves past a page. Returns the same as [`Self::next`].
+    pub(super) fn on_response<R>(
+        &mut self,
+        response: Result<Page<R>, Error>,
+    ) -> Result<Option<Vec<R>>, Error> {
+        match response {
+            Ok(page) => {
+                self.is_idle = page.records.is_empty();
+                match &mut self.position {
+                    ShardPosition::Copying { next, .. } => *next = page.next,
+                    position if page.next.is_some() => *position = ShardPosition::At(page.next),
+                    position => *position = ShardPosition::Done,
+                }
+                Ok(Some(page.records))
+            }
+            Err(Error::Trimmed) => {
+                self.position = match self.position {
+                    // Changes to copied items are missing, so the copy starts again.
+                    ShardPosition::Copying { .. } => ShardPosition::Copying { after: None, next: None },
+                    ShardPosition::At(_) | ShardPosition::Done => ShardPosition::At(None),
+                };
+                Err(Error::Trimmed)
+            }
+            Err(error) if error.is_unavailable() => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+impl PageRequest {
+    /// Reads the page. Pauses if the source is unavailable, so that the caller can simply send the next request.
+    pub(super) async fn send<S: Source>(self, source: &S) -> Result<Page<S::Record>, Error> {
+        match source.fetch(self).await {
+            Err(error) if error.is_unavailable() => {
+                tracing::debug!(%error, "could not read a shard; retrying");
+                tokio::time::sleep(S::RETRY_DELAY).await;
+                Err(error)
+            }
+            response => response,
+        }
+    }
+
+    fn in_shard(self, ShardKey { stream_ms, group }: ShardKey) -> RecordsRequest {
+        let Self { cursor, records_max, wait_ms } = self;
+        let bytes_max = PAGE_BYTES;
+        RecordsRequest { group, stream_ms, cursor, records_max, bytes_max, wait_ms, consistent: false }
+    }
+}
+
+/// The changes of a shard, from this node's replica.
+pub(super) struct LocalShard {
+    pub node: Node,
+    pub replica: Arc<Replica>,
+    pub shard: ShardKey,
+}
+
+impl Source for LocalShard {
+    type Record = LoggedChange;
+    const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+    async fn fetch(&self, request: PageRequest) -> Result<Page<LoggedChange>, Error> {
+        let Changes { changes, next } =
+            self.node.records_here(&self.replica, request.in_shard(self.shard)).await?;
+        Ok(Page { records: changes, next })
+    }
+}
+
+/// The changes of a shard, from any replica. The leader confirms an empty page.
+pub(super) struct RoutedShard {
+    pub node: Node,
+    pub shard: ShardKey,
+}
+
+impl Source for RoutedShard {
+    type Record = LoggedChange;
+
+    async fn fetch(&self, request: PageRequest) -> Result<Page<LoggedChange>, Error> {
+        let Changes { changes, next } = self.node.records_to_the_end(request.in_shard(self.shard)).await?;
+        Ok(Page { records: changes, next })
+    }
+}
+
+/// The records of a shard as clients see them. Fails once the stream no longer exists.
+pub struct StreamShard<'a> {
+    /// The node to read through.
+    pub node: &'a Node,
+    /// The stream.
+    pub stream: &'a StreamArn,
+    /// The shard.
+    pub shard: ShardId,
+}
+
+impl Source for StreamShard<'_> {
+    type Record = Record;
+
+    async fn fetch(&self, request: PageRequest) -> Result<Page<Record>, Error> {
+        let PageRequest { cursor, records_max, wait_ms } = request;
+        let page = self.node.records(self.stream, self.shard, cursor, records_max, wait_ms).await?;
+        Ok(Page { records: page.records, next: page.next })
+    }
+}
+
+impl StreamShard<'_> {
+    /// The age of the oldest record at or after a cursor, ms; 0 if there is none, `None` if it cannot be read in time.
+    pub(crate) async fn lag_ms(&self, cursor: Option<Cursor>, timeout: Duration) -> Option<u64> {
+        let mut reader = LogReader::new(ShardPosition::At(cursor));
+        for _ in 0..2 {
+            let response = tokio::time::timeout(timeout, self.fetch(reader.request(1, false)?)).await.ok()?;
+            match reader.on_response(response) {
+                Err(Error::Trimmed) => {} // try once more, at the trim horizon
+                records => {
+                    let oldest_ms = records.ok()??.first().map(|record| record.created_ms);
+                    return Some(oldest_ms.map_or(0, |ms| self.node.now_ms().saturating_sub(ms)));
+                }
+            }
+        }
+        None
+    }
+}
