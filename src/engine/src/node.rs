@@ -35,6 +35,7 @@
 //! contents of items.
 
 mod admission;
+mod catalog_machine;
 mod cluster;
 mod error;
 mod generation;
@@ -60,6 +61,7 @@ pub use start::{Settings, StartError, Starting, start};
 
 // For `feeds`, which reads logs, `controller`, `recovery` and `server`.
 pub use admission::{BYTES_MAX, Bodies};
+pub(crate) use catalog_machine::CatalogMachine;
 pub(crate) use replica::handle::Replica;
 pub(crate) use routing::request::{
     Changes, Copied, CopyRequest, LoggedChange, RecordsRequest, decode, encode,

@@ -27,8 +27,8 @@ use watertable_core::{
 
 use crate::{
     log::{self, Log},
-    node::{StartError, failed},
-    raft::{CatalogMachine, LogStore, PartitionMachine, Proposal},
+    node::{CatalogMachine, StartError, failed},
+    raft::{LogStore, PartitionMachine, Proposal},
     runtime::{Environment, Identity},
     storage::Items,
 };
@@ -155,7 +155,7 @@ impl Recovery {
         let recover = MemberCommand::Recover { cluster_id: cluster_id.clone(), node, held, index_revisions };
         // Older versions would skip `index_revisions`, so they must not join.
         let commands = [Command::Knows { node, format: format::NEWEST }, Command::Member(recover)];
-        let catalog = LogStore::new(self.log.clone(), GroupId::CATALOG).0;
+        let catalog = LogStore::new(self.log.clone(), GroupId::CATALOG);
         catalog.seize(node, |_| commands.iter().map(CatalogMachine::encode).collect()).await.map_err(io())?;
         self.machine.apply_all(&self.log).map_err(failed("the catalog cannot be written"))?;
         self.items.flush()?;
@@ -166,9 +166,10 @@ impl Recovery {
     /// Makes this node the only voter of a partition, and logs the decisions that it lacks.
     async fn seize(&self, replica: &Replica, commits: &[Commit]) -> io::Result<()> {
         let partition = &replica.partition;
-        let (log_store, durable) = LogStore::new(self.log.clone(), partition.group);
-        let (place, items, log) = ((partition.table, partition.range), self.items.clone(), self.log.clone());
-        let (mut machine, _) = PartitionMachine::open(partition.group, place, items, log, durable)?;
+        let log_store = LogStore::new(self.log.clone(), partition.group);
+        let (items, log) = (self.items.clone(), self.log.clone());
+        let mut machine =
+            PartitionMachine::open(partition.group, partition.table, partition.range, items, log)?;
         if let Some(at) = machine.skip_to_items()? {
             log_store.restart_at(at).await?;
         }

@@ -1,8 +1,9 @@
-//! Counts how far a data directory has come, so that the other nodes recognize an old copy of it.
+//! The generation of a data directory: a counter by which the other nodes recognize an old copy of it.
 //!
-//! A node on an old copy has forgotten votes and entries, and could undo acknowledged writes. So each node raises a number
-//! on its disk now and then, and tells it in its greetings and pings. The others keep it in memory, and refuse a node that comes back with
-//! a lower one. The number rises only while the node is ready: else a refused copy would catch up by being restarted.
+//! A node on an old copy has forgotten votes and entries, and could undo acknowledged writes. So each node periodically
+//! increments a number on its disk, and sends it in its handshakes and pings. The others keep it in memory, and reject
+//! a node that returns with a lower one. It increases only while the node is ready: otherwise a rejected copy would
+//! catch up by being restarted.
 
 use std::{io, path::Path, time::Duration};
 
@@ -10,7 +11,7 @@ use super::Node;
 use crate::runtime::{Environment, read_json, write_json};
 
 const FILE: &str = "generation.json";
-/// How often the number rises. A copy that is younger than this may pass.
+/// How often it is incremented. A more recent copy than this may go undetected.
 const INTERVAL: Duration = Duration::from_secs(60);
 
 /// The generation of a data directory; 0 if it has none yet.
@@ -18,7 +19,7 @@ pub(super) fn load(environment: &Environment, data: &Path) -> io::Result<u64> {
     Ok(read_json(&*environment.files, &data.join(FILE))?.unwrap_or(0))
 }
 
-/// Raises the generation until the node stops. It is told only once it is durable.
+/// Increments the generation until the node stops. Each value is sent only once it is durable.
 pub(super) async fn run(node: Node) {
     node.ready().await;
     loop {

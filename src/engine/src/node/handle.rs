@@ -16,7 +16,7 @@ use watertable_core::{
     health::Condition,
     model::{
         TableName,
-        id::{GroupId, NodeId},
+        id::{GroupId, NodeId, TableId},
     },
 };
 use watertable_wire::rpc::Secrets;
@@ -24,7 +24,7 @@ use watertable_wire::rpc::Secrets;
 use super::{
     Error, Metrics,
     admission::Bodies,
-    replica::{handle::Replica, reporter::Reporter, rest::Resting},
+    replica::{handle::Replica, reporter::Reporter, rest::RestingReplicas},
     routing::{transactions::Tokens, turns::Granter},
     shards::follow::{Following, Served},
 };
@@ -68,7 +68,7 @@ pub(super) struct Shared {
     /// Whether this node's catalog has caught up with its leader's since the node started.
     pub settled: watch::Sender<bool>,
     pub replicas: RwLock<BTreeMap<GroupId, Arc<Replica>>>,
-    pub resting: Resting,
+    pub resting: RestingReplicas,
     pub reporter: Reporter,
     pub partitions_default: u32,
     pub function_endpoint: Option<String>,
@@ -134,7 +134,7 @@ pub struct NodeView {
     pub leads: usize,
     /// Replicas it holds.
     pub replicas: usize,
-    /// The clock of its machine minus the time this node goes by, milliseconds.
+    /// The clock of its machine minus this node's time, milliseconds.
     pub clock_offset_ms: i64,
 }
 
@@ -189,7 +189,7 @@ impl Node {
         &self.shared.catalog_group
     }
 
-    /// What it uses of the outside world.
+    /// Its interface to the outside world.
     pub fn environment(&self) -> &Environment {
         &self.shared.environment
     }
@@ -199,10 +199,10 @@ impl Node {
         &self.shared.http
     }
 
-    /// Waits until `holds` is true of this node's catalog, but not for longer than `patience`.
-    pub async fn wait_for(&self, patience: Duration, holds: impl FnMut(&Arc<Catalog>) -> bool) {
+    /// Waits until `condition` is true of this node's catalog, or `timeout` has passed.
+    pub async fn wait_for(&self, timeout: Duration, condition: impl FnMut(&Arc<Catalog>) -> bool) {
         let mut catalog = self.shared.catalog.clone();
-        let _ = tokio::time::timeout(patience, catalog.wait_for(holds)).await;
+        let _ = tokio::time::timeout(timeout, catalog.wait_for(condition)).await;
     }
 
     /// Now, ms since 1970.
@@ -266,12 +266,14 @@ impl Node {
         self.shared.environment.encryption.is_some()
     }
 
-    /// Errors: `Unavailable` while some node is too old for `what`, which needs this format.
-    pub fn require_format(&self, format: u8, what: &str) -> Result<(), Error> {
+    /// Errors: `Unavailable` while some node is too old for `feature`, which needs this format.
+    pub fn require_format(&self, format: u8, feature: &str) -> Result<(), Error> {
         if self.shared.catalog.borrow().format >= format {
             return Ok(());
         }
-        Err(Error::Unavailable(format!("{what} are available once all nodes run this version of Watertable")))
+        Err(Error::Unavailable(format!(
+            "{feature} are available once all nodes run this version of Watertable"
+        )))
     }
 
     /// Whether everyone may use gRPC without an access key.
@@ -284,7 +286,7 @@ impl Node {
         self.shared.function_endpoint.as_deref()
     }
 
-    /// The cache of expressions that clients have used lately.
+    /// The cache of expressions that clients have used recently.
     pub fn expressions(&self) -> &expression::Cache {
         &self.shared.expressions
     }
@@ -294,21 +296,18 @@ impl Node {
         &self.shared.metrics
     }
 
-    /// Says that the node cannot go on, and why.
+    /// Reports a fatal error: the node cannot continue.
     pub fn fail(&self, reason: String) {
         self.shared.tasks.fail(reason);
     }
 
-    /// Waits until the node cannot go on, and returns the reason.
+    /// Waits for a fatal error, and returns it.
     pub async fn failed(&self) -> String {
         self.shared.tasks.failed().await
     }
 
     /// Looks up a table that is not deleted. The error is that of item operations.
-    pub async fn table(
-        &self,
-        name: &TableName,
-    ) -> Result<(Arc<Catalog>, watertable_core::model::id::TableId), Error> {
+    pub async fn table(&self, name: &TableName) -> Result<(Arc<Catalog>, TableId), Error> {
         self.look_up(|catalog| {
             let id = catalog.table(name).ok_or_else(Error::no_table)?.id;
             Ok((catalog.clone(), id))
@@ -321,17 +320,18 @@ impl Node {
         self.shared.tasks.spawn(name, future);
     }
 
-    /// This node's replica of a group, for a caller that needs it. If it rests, this starts it again and returns `None`: try again a moment later.
+    /// This node's replica of a group, for a caller that needs it. If it is resting, this resumes it and returns
+    /// `None`: retry a moment later.
     pub(crate) fn replica(&self, group: GroupId) -> Option<Arc<Replica>> {
         let running = self.running(group);
         match &running {
             Some(replica) => {
                 replica.is_used.store(true, Ordering::Relaxed);
                 if replica.group.lacks_leader() {
-                    replica.group.wake(); // before its turn
+                    replica.group.wake(); // without waiting for the periodic check
                 }
             }
-            None => self.shared.resting.rouse(group),
+            None => self.shared.resting.resume(group),
         }
         running
     }
@@ -344,10 +344,10 @@ impl Node {
         self.shared.replicas.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
     }
 
-    /// Some of the replicas. For looks that recur: of thousands of replicas, few have work.
-    pub(crate) fn replicas_that(&self, is_wanted: impl Fn(&Replica) -> bool) -> Vec<Arc<Replica>> {
+    /// The replicas that match a filter. For periodic checks: of thousands of replicas, few have work.
+    pub(crate) fn replicas_that(&self, filter: impl Fn(&Replica) -> bool) -> Vec<Arc<Replica>> {
         let replicas = self.shared.replicas.read().unwrap_or_else(PoisonError::into_inner);
-        replicas.values().filter(|replica| is_wanted(replica)).cloned().collect()
+        replicas.values().filter(|replica| filter(replica)).cloned().collect()
     }
 
     pub(super) fn catalog_leader(&self) -> Option<NodeId> {
@@ -358,19 +358,19 @@ impl Node {
     pub(super) fn leader_of(&self, catalog: &Catalog, group: GroupId) -> Option<NodeId> {
         let partition = catalog.partitions.get(&group);
         // A replica that has moved to another node no longer learns who leads.
-        let is_here = partition.is_none_or(|partition| partition.replicas.contains(&self.id()));
-        let known = self.running(group).filter(|_| is_here).and_then(|replica| replica.leader());
+        let is_assigned = partition.is_none_or(|partition| partition.replicas.contains(&self.id()));
+        let known = self.running(group).filter(|_| is_assigned).and_then(|replica| replica.leader());
         known.or_else(|| partition.and_then(|partition| partition.leader).map(|(node, _)| node))
     }
 
-    /// Whether a replica may answer reads, at least eventually consistent ones.
+    /// Whether a replica may serve reads, at least eventually consistent ones.
     pub(super) fn shows(&self, replica: &Replica) -> bool {
-        let is_here = || {
+        let is_assigned = || {
             let catalog = self.shared.catalog.borrow();
             let partition = catalog.partitions.get(&replica.group.id());
             partition.is_none_or(|partition| partition.replicas.contains(&self.id()))
         };
-        replica.serves() || (replica.is_level() && is_here())
+        replica.serves() || (replica.is_level() && is_assigned())
     }
 
     /// The address of a node, "host:port".

@@ -1,4 +1,4 @@
-//! Who a starting node is, and by which secret the other nodes of its cluster know it.
+//! The identity of a starting node, and the secret with which it authenticates to the other nodes.
 
 use std::{path::Path, sync::Arc};
 
@@ -15,13 +15,14 @@ use crate::{
 };
 
 /// The node's identity: loaded from its data directory, received on joining, or new for a new cluster. A new one is saved.
-pub(super) async fn identify(
+pub(super) async fn load_or_create(
     settings: &Settings,
     environment: &Environment,
     address: &str,
 ) -> Result<Identity, StartError> {
-    let found = Identity::load(environment, &settings.data).map_err(failed("the identity cannot be read"))?;
-    let identity = match found {
+    let on_disk =
+        Identity::load(environment, &settings.data).map_err(failed("the identity cannot be read"))?;
+    let identity = match on_disk {
         Some(identity) => return Ok(identity),
         None if settings.join.is_empty() => {
             let cluster_id = format!("{:016x}", (environment.random)());
@@ -53,8 +54,8 @@ fn save(identity: &Identity, environment: &Environment, data: &Path) -> Result<(
     identity.save(environment, data).map_err(failed("the identity cannot be written"))
 }
 
-/// What a starting node has of the catalog.
-pub(super) struct History {
+/// What a starting node's data directory holds of the catalog.
+pub(super) struct LocalCatalog {
     /// Whether version 0.1 wrote all of it.
     pub is_of_0_1: bool,
     /// The catalog in its store.
@@ -67,38 +68,39 @@ pub(super) struct History {
 ///
 /// Version 0.1 had no cluster secret, and refuses a `node.json` that has one. Its nodes get one that each can derive from the
 /// catalog. It is saved only once the node is ready: until then, 0.1 can still run on the data directory.
-pub(super) struct SecretChoice {
+pub(super) struct StartupSecrets {
     /// The identity as it is on the disk.
-    found: Identity,
+    on_disk: Identity,
     secrets: Secrets,
     is_upgrade: bool,
 }
 
-impl SecretChoice {
+impl StartupSecrets {
     /// Chooses, in this order: the rotated secrets, the operator's secret, the saved one, the derived one.
     pub fn new(
-        found: &Identity,
+        on_disk: &Identity,
         settings: &Settings,
-        history: &History,
+        catalog: &LocalCatalog,
         environment: &Environment,
     ) -> Result<Self, StartError> {
-        let given = settings.cluster_secret.clone();
-        if let Some(rotated) = &found.rotated {
-            if given.is_some() && given != found.secret {
+        let configured = settings.cluster_secret.clone();
+        if let Some(rotated) = &on_disk.rotated {
+            if configured.is_some() && configured != on_disk.secret {
                 tracing::warn!("--cluster-secret is ignored, because the cluster has rotated its secret");
             }
-            return Ok(Self { found: found.clone(), secrets: rotated.clone(), is_upgrade: false });
+            return Ok(Self { on_disk: on_disk.clone(), secrets: rotated.clone(), is_upgrade: false });
         }
-        let is_founder = found.node == NodeId(1);
+        let is_first_node = on_disk.node == NodeId(1);
         // A node that has just joined an upgraded cluster may have received nothing but entries of 0.1 so far.
-        let may_be_newcomer = !is_founder && found.secret.is_some() && history.stored.cluster_id.is_empty();
-        let is_upgrade = history.is_of_0_1 && !may_be_newcomer;
+        let may_be_newcomer =
+            !is_first_node && on_disk.secret.is_some() && catalog.stored.cluster_id.is_empty();
+        let is_upgrade = catalog.is_of_0_1 && !may_be_newcomer;
         // A secret in a directory of 0.1 was left by a failed start of 0.2, and the other nodes may not know it.
-        let saved = found.secret.clone().filter(|_| !is_upgrade);
-        let secret = given
+        let saved = on_disk.secret.clone().filter(|_| !is_upgrade);
+        let secret = configured
             .or(saved)
-            .or_else(|| derived_secret(&history.expected))
-            .or_else(|| is_founder.then(|| random_secret(environment)))
+            .or_else(|| derived_secret(&catalog.expected))
+            .or_else(|| is_first_node.then(|| random_secret(environment)))
             .ok_or_else(|| {
                 StartError::Foreign(
                     "this node joined its cluster with version 0.1, but has received nothing from it: give it \
@@ -106,26 +108,27 @@ impl SecretChoice {
                         .to_owned(),
                 )
             })?;
-        Ok(Self { found: found.clone(), secrets: secret.into(), is_upgrade })
+        Ok(Self { on_disk: on_disk.clone(), secrets: secret.into(), is_upgrade })
     }
 
     /// How the node identifies itself to the others.
-    pub fn introduce(&self, address: &str) -> Self_ {
+    pub fn local_peer(&self, address: &str) -> Self_ {
         Self_ {
-            cluster_id: self.found.cluster_id.clone(),
-            node: self.found.node,
+            cluster_id: self.on_disk.cluster_id.clone(),
+            node: self.on_disk.node,
             address: address.to_owned(),
             secrets: watch::Sender::new(self.secrets.clone()),
         }
     }
 
-    /// Saves a changed secret; in an upgrade, removes the one that 0.2 has left. For when nothing can refuse the start.
+    /// Saves a changed secret; in an upgrade, removes the one that 0.2 has left. Call it once all startup checks have
+    /// passed.
     pub fn save_before_start(&self, environment: &Environment, data: &Path) -> Result<(), StartError> {
         let secret = (!self.is_upgrade).then(|| self.secrets.current.clone());
-        if secret == self.found.secret {
+        if secret == self.on_disk.secret {
             return Ok(());
         }
-        save(&Identity { secret, ..self.found.clone() }, environment, data)
+        save(&Identity { secret, ..self.on_disk.clone() }, environment, data)
     }
 
     /// In an upgrade, saves the secret as soon as the node is ready.
@@ -151,7 +154,7 @@ fn random_secret(environment: &Environment) -> Secret {
     Secret::of(std::array::from_fn(|_| (environment.random)()))
 }
 
-/// A secret that all nodes with this catalog compute alike; `None` before the cluster is founded. The same key signs iterators
+/// A secret that all nodes with this catalog compute alike; `None` before the cluster is bootstrapped. The same key signs iterators
 /// and positions, but only texts with a `|`, so clients never get this signature.
 fn derived_secret(catalog: &Catalog) -> Option<Secret> {
     if catalog.cluster_id.is_empty() {

@@ -1,18 +1,12 @@
-//! One replica, and the loop that owns its writes.
+//! One replica of a partition, and the loop that owns its writes.
 //!
-//! The loop is `select → apply`: it waits for the next event, then handles it synchronously, except for gathering
-//! requests, handing an entry to Raft and yielding within the feed of an index.
-//!
-//! A leader drains its queue into one entry at a time. Writes that arrive while that entry is in flight
-//! form the next one: entries grow with the load, and more writes share the cost of each.
-//!
-//! Why one entry at a time: an entry may be refused although leadership is not lost (the leader was cut off for longer
-//! than its lease), and the next one, evaluated on top of it, might then be accepted. A second entry in flight would
-//! also make entries smaller, which costs more CPU per write.
+//! The path of a write: [`Replica::write`] queues it. The loop batches it with other writes (`queue`), evaluates them
+//! into one log entry, and proposes that to the Raft [`Group`]. Once the entry is committed and applied, the loop sends
+//! the responses.
 
+pub(super) mod dedup;
 pub(super) mod handle;
 pub(super) mod queue;
-pub(super) mod repeats;
 pub(super) mod reporter;
 pub(super) mod rest;
 pub(super) mod term;
@@ -45,27 +39,22 @@ use watertable_core::{
 };
 
 use self::{
-    handle::{
-        ControlReply, InFlight, Replica, Request, Reserved, fail, frees_space, landing, with_more_progress,
-    },
-    queue::{Queue, Rounds, has_room},
-    repeats::{Repeats, Told},
-    reporter::{Reporter, report_of},
-    term::{Term, knows_indexes},
+    dedup::{Deduplicator, WriteResult},
+    handle::{ControlReply, PendingResponse, Replica, Request},
+    queue::{BatchGuard, Queue, WriteBatcher, has_capacity},
+    reporter::{Reporter, leader_report},
+    term::{Term, has_logged_indexes},
 };
 use super::{Error, Metrics, shards::follow::Following};
 use crate::{
     log::Log,
-    raft::{Group, KnownCalls, Leadership, Outcome, ProposeError, Published},
-    runtime::{Environment, reached},
+    raft::{Group, Leadership, PendingProposal, ProposeError, Published, SharedCalls},
+    runtime::{Environment, Tasks, reached},
     storage::Items,
 };
 
-/// Entries in flight through Raft at once; see the top of this file.
-const IN_FLIGHT_MAX: usize = 1;
-const _: () = assert!(IN_FLIGHT_MAX == 1, "a refused entry must not have successors");
-/// How long writes are evaluated without a break: other tasks of the node have to run, heartbeats among them.
-const EVALUATION: Duration = Duration::from_millis(5);
+/// The longest that the loop evaluates writes without yielding: other tasks must run, heartbeats among them.
+const EVALUATION_MAX: Duration = Duration::from_millis(5);
 
 /// What the loop needs from the node.
 pub(super) struct Context {
@@ -74,63 +63,89 @@ pub(super) struct Context {
     pub items: Arc<dyn Items>,
     pub log: Log,
     pub catalog: watch::Receiver<Arc<Catalog>>,
+    pub tasks: Tasks,
     pub reporter: Reporter,
     pub metrics: Arc<Metrics>,
     pub following: Arc<Following>,
-    pub rounds: Arc<Rounds>,
+    pub batcher: Arc<WriteBatcher>,
 }
 
-/// The loop's state.
+/// A partition, and the views of its state that its state machine keeps up to date.
+pub(super) struct PartitionView {
+    pub table: TableId,
+    pub range: HashRange,
+    pub published: watch::Receiver<Published>,
+    pub calls: SharedCalls,
+    pub readers: watch::Receiver<Readers>,
+}
+
+/// The task that owns the writes of a replica. It waits for an event, handles it, and then proposes the next entry.
+///
+/// Invariants:
+/// - At most one entry is in flight, and writes are evaluated only while none is. Raft may refuse an entry without a
+///   change of leader (the lease had expired), and then accept the next one, which was evaluated on top of it. Writes
+///   that arrive meanwhile form the next entry, so entries grow with the load.
+/// - A response is sent only once the state that it is based on is committed, and leadership is confirmed.
+/// - `overlay` holds the changes that are evaluated but not applied yet. It is cleared if their entry fails.
 pub(super) struct ReplicaLoop {
-    pub(super) context: Context,
-    pub(super) table: TableId,
-    pub(super) range: HashRange,
+    context: Context,
+    table: TableId,
+    range: HashRange,
     group: Group,
     leadership: Leadership,
     pub(super) published: watch::Receiver<Published>,
     queue: Queue<Request>,
-    serving: Arc<AtomicU64>,
+    served_term: Arc<AtomicU64>,
     is_cramped: Arc<AtomicBool>,
     table_changed: Arc<Notify>,
     stop: watch::Receiver<bool>,
+    /// Requests taken from the queue, but not evaluated yet.
     backlog: VecDeque<Request>,
     term: Term,
     pub(super) overlay: Overlay,
-    repeats: Repeats,
+    dedup: Deduplicator,
     readers: watch::Receiver<Readers>,
-    in_flight: VecDeque<InFlight>,
-    /// The last report to the catalog.
-    reported: Option<Report>,
+    in_flight: Option<InFlight>,
+
+    last_report: Option<Report>,
 }
 
-/// The next event for the loop.
-enum Action {
-    /// Requests have come, or something has changed that decides what is due.
-    Look,
-    Landed(Result<(Position, Outcome), ProposeError>),
+/// A proposed entry, and the requests that wait for it.
+struct InFlight {
+    term: u64,
+    proposal: PendingProposal,
+    responses: Vec<PendingResponse>,
+    controls: Vec<ControlReply>,
+    /// Whether the entry brings the shards or indexes in line with the catalog.
+    is_schema_change: bool,
+    batch: BatchGuard,
+}
+
+enum Event {
+    /// Requests have arrived, or the leadership, the applied state or the table has changed.
+    Changed,
+    /// The entry in flight was applied at this position, or has failed.
+    ProposalResult(Result<Position, ProposeError>),
     Stop,
 }
 
 impl ReplicaLoop {
     /// Returns the loop of a replica, and the handle that others use.
-    pub fn new(
-        context: Context,
-        (table, range): (TableId, HashRange),
-        group: Group,
-        (published, calls, readers): (watch::Receiver<Published>, KnownCalls, watch::Receiver<Readers>),
-    ) -> (Self, Replica) {
-        let (queue, queued) = Queue::new(context.rounds.clone());
+    pub fn new(context: Context, partition: PartitionView, group: Group) -> (Self, Replica) {
+        let PartitionView { table, range, published, calls, readers } = partition;
+        let (queue, receiver) = Queue::new(context.batcher.clone());
         let (stop, stopped) = watch::channel(false);
-        let (serving, is_cramped) = (Arc::<AtomicU64>::default(), Arc::<AtomicBool>::default());
+        let (served_term, is_cramped) = (Arc::<AtomicU64>::default(), Arc::<AtomicBool>::default());
+        let last = context.log.state(group.id()).and_then(|state| state.last);
         let replica = Replica {
             table,
             range,
             group: group.clone(),
             published: published.clone(),
             queue,
-            rounds: context.rounds.clone(),
-            began_at: context.log.state(group.id()).and_then(|state| state.last).map_or(0, |last| last.index),
-            serving: serving.clone(),
+            batcher: context.batcher.clone(),
+            last_index_at_start: last.map_or(0, |last| last.index),
+            served_term: served_term.clone(),
             calls: calls.clone(),
             readers: readers.clone(),
             sending: Arc::default(),
@@ -142,23 +157,23 @@ impl ReplicaLoop {
         };
         let this = Self {
             leadership: group.leadership(),
-            repeats: Repeats::new(group.id(), context.log.clone(), calls),
+            dedup: Deduplicator::new(group.id(), context.log.clone(), calls),
             readers,
             context,
             table,
             range,
             group,
             published,
-            queue: queued,
-            serving,
+            queue: receiver,
+            served_term,
             is_cramped,
             table_changed: replica.table_changed.clone(),
             stop: stopped,
             backlog: VecDeque::new(),
             term: Term::default(),
             overlay: Overlay::default(),
-            in_flight: VecDeque::new(),
-            reported: None,
+            in_flight: None,
+            last_report: None,
         };
         (this, replica)
     }
@@ -167,183 +182,173 @@ impl ReplicaLoop {
     pub async fn run(mut self) {
         loop {
             match self.select().await {
-                Action::Stop => break,
-                Action::Landed(landed) => self.landed(landed),
-                Action::Look => {}
+                Event::Stop => break,
+                Event::ProposalResult(result) => self.on_proposal_result(result),
+                Event::Changed => {}
             }
-            self.begin_or_end();
-            self.step().await;
+            self.update_term();
+            self.process_backlog().await;
         }
-        self.serving.store(0, Ordering::Release);
+        self.served_term.store(0, Ordering::Release);
     }
 
-    async fn select(&mut self) -> Action {
-        let may_propose = self.term.served().is_none() || self.in_flight.len() < IN_FLIGHT_MAX;
-        let room = may_propose && has_room(&self.backlog);
+    async fn select(&mut self) -> Event {
+        let may_propose = self.term.served().is_none() || self.in_flight.is_none();
+        let takes_requests = may_propose && has_capacity(&self.backlog);
         tokio::select! {
             biased;
-            _ = self.stop.changed() => Action::Stop,
-            landed = landing(&mut self.in_flight) => Action::Landed(landed),
-            () = reached(self.term.shard_retry()) => {
-                self.term.retry_shard();
-                Action::Look
+            _ = self.stop.changed() => Event::Stop,
+            result = proposal_result(&mut self.in_flight) => Event::ProposalResult(result),
+            () = reached(self.term.retry_at()) => {
+                self.term.on_retry_due();
+                Event::Changed
             }
-            changed = self.leadership.changed() => if changed { Action::Look } else { Action::Stop },
+            changed = self.leadership.changed() => if changed { Event::Changed } else { Event::Stop },
             // The sender is gone when the member has failed: there is nothing left to wait for.
-            told = self.published.changed(), if self.term.served().is_none() => told.map_or(Action::Stop, |()| Action::Look),
-            () = self.table_changed.notified() => Action::Look,
-            request = self.queue.next(), if room => match request {
+            changed = self.published.changed(), if self.term.served().is_none() => {
+                changed.map_or(Event::Stop, |()| Event::Changed)
+            }
+            () = self.table_changed.notified() => Event::Changed,
+            request = self.queue.next(), if takes_requests => match request {
                 Some(request) => {
                     self.backlog.push_back(request);
                     self.queue.gather(&mut self.backlog).await;
-                    Action::Look
+                    Event::Changed
                 }
-                None => Action::Stop,
+                None => Event::Stop,
             },
-            // The last evaluation took too long and left some writes.
-            () = tokio::task::yield_now(), if may_propose && !self.backlog.is_empty() => Action::Look,
+            // The last evaluation ran out of time and left some writes.
+            () = tokio::task::yield_now(), if may_propose && !self.backlog.is_empty() => Event::Changed,
         }
     }
 
-    /// Ends the served term if it is lost, and begins to serve the one that is led.
-    fn begin_or_end(&mut self) {
-        let led = self.leadership.led_term();
-        if self.term.is_over(led) {
-            self.lose();
+    /// Ends the served term if leadership is lost, and starts serving a term that this replica has won.
+    fn update_term(&mut self) {
+        let led_term = self.leadership.led_term();
+        if self.term.is_over(led_term) {
+            self.end_term();
         }
-        let begun = self.term.begin(led, &self.published.borrow_and_update());
-        if let Some(term) = begun {
+        let started = self.term.begin(led_term, &self.published.borrow_and_update());
+        if let Some(term) = started {
             self.overlay.clear();
-            self.serving.store(term, Ordering::Release);
-            tracing::info!(group = self.group.id().0, term, "leads");
+            self.served_term.store(term, Ordering::Release);
+            tracing::info!(group = self.group.id().0, term, "became the leader");
             self.context.following.begun.notify_one();
             self.report();
         }
     }
 
-    /// Leadership is lost or uncertain: nothing more is evaluated in this term.
-    fn lose(&mut self) {
-        if let Some(term) = self.term.lose() {
-            self.serving.store(0, Ordering::Release);
+    /// Stops serving the term, because leadership is lost or uncertain.
+    fn end_term(&mut self) {
+        if let Some(term) = self.term.end() {
+            self.served_term.store(0, Ordering::Release);
             self.overlay.clear();
-            self.repeats.clear();
-            tracing::info!(group = self.group.id().0, term, "no longer leads");
+            self.dedup.clear();
+            tracing::info!(group = self.group.id().0, term, "stopped leading");
         }
     }
 
     /// Handles an entry of the served term that was not applied.
-    fn fell(&mut self, error: ProposeError, shard: bool) {
-        tracing::debug!(group = self.group.id().0, %error, shard, "an entry was not applied");
-        let sight = (self.leadership.led_term(), self.in_flight.is_empty());
-        if self.term.survives(&error, sight, shard, (&self.published.borrow(), Instant::now())) {
+    fn on_proposal_failed(&mut self, error: ProposeError, is_schema_change: bool) {
+        tracing::debug!(group = self.group.id().0, %error, is_schema_change, "an entry was not applied");
+        if self.term.continues_after(error, self.leadership.led_term()) {
+            self.term.on_refused(is_schema_change, &self.published.borrow(), Instant::now());
             self.overlay.clear();
         } else {
-            self.lose();
+            self.end_term();
         }
     }
 
-    /// Handles the result of the oldest entry in flight: it was applied or refused, or that is unknown.
-    fn landed(&mut self, landed: Result<(Position, Outcome), ProposeError>) {
-        let InFlight { term, answers, controls, shard, flight, .. } =
-            self.in_flight.pop_front().expect("only an entry in flight lands");
-        match landed {
-            Ok((at, _)) => {
-                assert!(at.term == term, "an entry evaluated in term {term} is logged at {at}");
-                if self.term.served() == Some(term) {
-                    self.overlay.applied();
-                }
-                self.queue.landed(flight);
-                self.answer(answers);
-                if shard {
-                    self.term.shard_applied();
-                    self.context.following.begun.notify_one();
-                }
-                if shard || !controls.is_empty() {
-                    self.report();
-                }
-                for reply in controls {
-                    let _ = reply.send(Ok(at.index)); // the caller may have given up
-                }
-            }
+    fn on_proposal_result(&mut self, result: Result<Position, ProposeError>) {
+        let InFlight { term, responses, controls, is_schema_change, batch, .. } =
+            self.in_flight.take().expect("only an entry in flight has a result");
+        let is_served = self.term.served() == Some(term);
+        let at = match result {
+            Ok(at) => at,
             Err(error) => {
-                if self.term.served() == Some(term) {
-                    self.fell(error, shard);
+                if is_served {
+                    self.on_proposal_failed(error, is_schema_change);
                 }
-                fail(answers, controls, &Error::from(error));
+                return fail_all(responses, controls, &error.into());
             }
+        };
+        assert!(at.term == term, "an entry evaluated in term {term} is logged at {at}");
+        if is_served {
+            self.overlay.applied();
+        }
+        self.queue.on_applied(batch);
+        self.respond(responses);
+        if is_schema_change {
+            self.term.on_schema_change_applied();
+            self.context.following.begun.notify_one();
+        }
+        if is_schema_change || !controls.is_empty() {
+            self.report();
+        }
+        for reply in controls {
+            let _ = reply.send(Ok(at.index)); // the caller may have given up
         }
     }
 
-    /// Proposes what is due, or refuses the waiting requests if they cannot be done now.
-    async fn step(&mut self) {
-        let Some(term) = self.term.served() else { return self.refuse(&Error::no_leader(), |_| false) };
-        let waits = !self.backlog.is_empty() && self.in_flight.is_empty();
-        if waits && !self.group.holds_lease() && !self.group.read_barrier().await {
-            return self.refuse(&Error::no_leader(), |_| false); // it may no longer lead
+    /// Proposes the next entry, or refuses the waiting requests if they cannot be executed now.
+    async fn process_backlog(&mut self) {
+        let Some(term) = self.term.served() else { return self.refuse(not_leader, |_| false) };
+        if self.in_flight.is_some() {
+            return;
         }
-        if let Some(control) = self.due_shard_control() {
+        if !self.backlog.is_empty() && !self.group.read_barrier().await {
+            return self.refuse(no_quorum, |_| false);
+        }
+        if let Some(control) = self.next_schema_change() {
             self.propose_control(term, control, Vec::new(), true).await;
         }
-        while self.term.served() == Some(term)
-            && self.in_flight.len() < IN_FLIGHT_MAX
-            && !self.backlog.is_empty()
-        {
+        while self.term.served() == Some(term) && self.in_flight.is_none() && !self.backlog.is_empty() {
             if self.context.log.is_crammed() {
-                return self.refuse(&Error::DiskFull, |_| false);
+                return self.refuse(|| Error::DiskFull, |_| false);
             }
             if self.context.log.is_full() || self.is_cramped.load(Ordering::Acquire) {
-                self.refuse(&Error::DiskFull, frees_space);
+                self.refuse(|| Error::DiskFull, frees_space);
             }
-            match self.backlog.front() {
-                Some(Request::Control(..)) => {
-                    if let Some(Request::Control(control, reply)) = self.backlog.pop_front()
-                        && !reply.is_closed()
-                    {
-                        let (control, replies) = with_more_progress(control, reply, &mut self.backlog);
-                        self.propose_control(term, control, replies, false).await;
-                    }
+            if self.backlog.front().is_some_and(Request::is_write) {
+                if !self.has_logged_indexes() {
+                    let cause = "the partition has not logged the table's new indexes yet";
+                    return self.refuse(|| Error::Unavailable(cause.to_owned()), |_| true);
                 }
-                Some(Request::Survey(_)) => {
-                    if let Some(Request::Survey(reply)) = self.backlog.pop_front() {
-                        self.propose_survey(term, reply).await;
-                    }
+                if self.are_indexes_lagging() {
+                    return self.refuse(|| Error::Overloaded, |_| true);
                 }
-                Some(Request::Feed(..)) => {
-                    if let Some(Request::Feed(feed, reply)) = self.backlog.pop_front()
-                        && !reply.is_closed()
-                    {
-                        self.propose_feed(term, *feed, reply).await;
-                    }
+                self.propose_writes(term).await;
+                if self.in_flight.is_none() {
+                    return tokio::task::yield_now().await; // let other tasks run before the remaining writes
                 }
-                Some(Request::Write(..) | Request::Step(..)) => {
-                    if !self.knows_indexes() {
-                        return self.refuse(&Error::no_leader(), |_| true);
-                    }
-                    if self.is_ahead_of_indexes() {
-                        return self.refuse(&Error::Overloaded, |_| true);
-                    }
-                    self.propose_writes(term).await;
-                    if self.in_flight.is_empty() {
-                        return tokio::task::yield_now().await; // let other tasks run before the rest
-                    }
+                continue;
+            }
+            match self.backlog.pop_front() {
+                Some(Request::Control(control, reply)) if !reply.is_closed() => {
+                    let (control, replies) = merge_progress(control, reply, &mut self.backlog);
+                    self.propose_control(term, control, replies, false).await;
                 }
-                None => return,
+                Some(Request::Feed(feed, reply)) if !reply.is_closed() => {
+                    self.propose_feed(term, *feed, reply).await;
+                }
+                Some(Request::Survey(reply)) => self.propose_expiry_backfill(term, reply).await,
+                _ => {} // cancelled by the caller, or all were refused
             }
         }
     }
 
-    /// Refuses the waiting requests, except the control entries that `is_kept` selects.
-    fn refuse(&mut self, error: &Error, is_kept: impl Fn(&Control) -> bool) {
+    /// Refuses the waiting requests, except the control entries that `is_exempt` selects.
+    fn refuse(&mut self, error: impl Fn() -> Error, is_exempt: fn(&Control) -> bool) {
         for request in std::mem::take(&mut self.backlog) {
-            match request {
-                Request::Control(control, reply) if is_kept(&control) => {
-                    self.backlog.push_back(Request::Control(control, reply));
-                }
-                request => request.refuse(error.clone()),
+            if matches!(&request, Request::Control(control, _) if is_exempt(control)) {
+                self.backlog.push_back(request);
+            } else {
+                request.refuse(error());
             }
         }
     }
 
+    /// The timestamp for the next entry.
     pub(super) fn stamp(&mut self) -> u64 {
         self.term.stamp(self.context.environment.now_ms())
     }
@@ -351,7 +356,7 @@ impl ReplicaLoop {
     /// Evaluates the waiting writes into one entry, and proposes it.
     async fn propose_writes(&mut self, term: u64) {
         let mut encoder = entry::Encoder::new(term, self.stamp());
-        let mut answers = Vec::with_capacity(self.backlog.len());
+        let mut responses = Vec::with_capacity(self.backlog.len());
         let wants_old = self.term.view_type.is_some_and(StreamViewType::shows_old);
         // Nothing is in flight, so these are the indexes and the readers at this entry.
         let (indexes, mut has_locks) = {
@@ -359,27 +364,28 @@ impl ReplicaLoop {
             (published.indexing.indexes.clone(), published.locks > 0)
         };
         let mut readers = self.readers.borrow().clone();
-        let begun = Instant::now();
-        let takes_more =
+        let start = Instant::now();
+        let has_space =
             |encoder: &entry::Encoder| encoder.len() < ENTRY_CHANGES_MAX && encoder.bytes() < ENTRY_BYTES_MAX;
-        while takes_more(&encoder) && begun.elapsed() < EVALUATION {
-            let is_due = |request: &mut Request| matches!(request, Request::Write(..) | Request::Step(..));
-            match self.backlog.pop_front_if(is_due) {
-                Some(Request::Write(write, reply)) => {
-                    if reply.is_closed() {
-                        continue; // given up: if done now, it might undo what the client has done since
-                    }
+        while has_space(&encoder) && start.elapsed() < EVALUATION_MAX {
+            match self.backlog.pop_front_if(|request| request.is_write()) {
+                Some(Request::Write(write, reply)) if !reply.is_closed() => {
                     let call = write.call.map(|call| call.id);
-                    let logged = encoder.len();
-                    let told = match self.told_before(&write, &answers) {
-                        Some(told) => told,
+                    let len_before = encoder.len();
+                    let result = match self.previous_response(&write, &responses) {
+                        Some(result) => result,
                         None if has_locks && self.is_locked(&write.key) => Err(Error::Conflict),
-                        None => self.evaluate(&write, (wants_old, &indexes), &mut encoder),
+                        None => self.evaluate(&write, wants_old, &indexes, &mut encoder),
                     };
-                    answers.push(Reserved::Write { reply, told, call, is_logged: encoder.len() > logged });
+                    responses.push(PendingResponse::Write {
+                        reply,
+                        result,
+                        call,
+                        is_logged: encoder.len() > len_before,
+                    });
                 }
                 Some(Request::Step(step, reply)) if !reply.is_closed() => {
-                    let here = Here {
+                    let step_context = Here {
                         first_hash: self.range.first,
                         now_ms: self.term.now_ms(),
                         wants_old,
@@ -387,81 +393,85 @@ impl ReplicaLoop {
                         indexes: &indexes,
                         readers: &readers.clone(),
                     };
-                    let result = self.take_step(&step, here, (&mut encoder, &mut readers));
+                    let result = self.execute_step(&step, step_context, &mut encoder, &mut readers);
                     has_locks |= matches!(*step, Step::Prepare { .. });
-                    answers.push(Reserved::Step(reply, result));
+                    responses.push(PendingResponse::Step(reply, result));
                 }
-                Some(_) => {}
+                Some(_) => {} // cancelled: executing it now might undo what the client has written since
                 None => break,
             }
         }
         self.context.metrics.entry(encoder.len(), encoder.bytes());
         if encoder.is_empty() {
-            return self.answer_without_entry(answers);
+            return self.respond_without_entry(responses);
         }
-        self.propose(term, encoder.finish(), answers, Vec::new(), false).await;
+        self.propose(term, encoder.finish(), responses, Vec::new(), false).await;
     }
 
     /// Evaluates a write; its change, if any, is added to the entry.
     pub(super) fn evaluate(
         &mut self,
         write: &Write,
-        (wants_old, indexes): (bool, &Indexes),
+        wants_old: bool,
+        indexes: &Indexes,
         encoder: &mut entry::Encoder,
-    ) -> Told {
+    ) -> WriteResult {
         match evaluate(&self.overlay.over(&*self.context.items), write, wants_old, indexes) {
-            Ok(Evaluated::Changed { change, answer }) => {
-                let resized = self.resized(&change, indexes)?;
+            Ok(Evaluated::Changed { change, answer: output }) => {
+                let resized = self.measure_collection(&change, indexes)?;
                 if resized.as_ref().is_some_and(Resized::is_too_large) {
                     return Err(Error::CollectionFull);
                 }
-                self.resize(resized, encoder);
+                self.record_resize(resized, encoder);
                 encoder.push(&change);
                 self.overlay.note(change.key, change.stored);
-                Ok(answer)
+                Ok(output)
             }
-            Ok(Evaluated::Unchanged { answer }) => Ok(answer),
+            Ok(Evaluated::Unchanged { answer: output }) => Ok(output),
             Ok(Evaluated::Rejected(rejected)) => Err(rejected.into()),
-            Err(error) => Err(Error::internal("a write could not be evaluated", &error)),
+            Err(error) => Err(Error::internal("could not evaluate a write", &error)),
         }
     }
 
-    /// Takes a step of a transaction; what it changes is added to the entry.
-    fn take_step(
+    /// Evaluates a step of a transaction, and adds its changes to the entry.
+    fn execute_step(
         &mut self,
         step: &Step,
-        here: Here<'_>,
-        (encoder, readers): (&mut entry::Encoder, &mut Readers),
+        step_context: Here<'_>,
+        encoder: &mut entry::Encoder,
+        readers: &mut Readers,
     ) -> Result<Stepped, Error> {
-        let effect = take_step(&self.overlay.over(&*self.context.items), step, here);
-        let effect = effect.map_err(|error| Error::internal("a step could not be evaluated", &error))?;
+        let effect = take_step(&self.overlay.over(&*self.context.items), step, step_context);
+        let effect =
+            effect.map_err(|error| Error::internal("could not evaluate a transaction step", &error))?;
         for (key, value) in &effect.hidden.writes {
             self.overlay.note(key.clone(), value.clone());
         }
         for change in &effect.changes {
             self.overlay.note(change.key.clone(), change.stored.clone());
         }
-        for (reader, kept) in &effect.hidden.readers {
-            readers.keep(*reader, Some(kept.clone()));
+        for (reader, checkpoint) in &effect.hidden.readers {
+            readers.keep(*reader, Some(checkpoint.clone()));
         }
         encoder.push_step(&effect.changes, effect.hidden);
         for change in &effect.changes {
             // The step is in the entry by now, so an error is only logged.
-            self.resize(self.resized(change, here.indexes).unwrap_or(None), encoder);
+            let resized = self.measure_collection(change, step_context.indexes).unwrap_or(None);
+            self.record_resize(resized, encoder);
         }
         Ok(effect.result)
     }
 
     /// What a change does to the size of its item collection.
-    fn resized(&self, change: &Change, indexes: &Indexes) -> Result<Option<Resized>, Error> {
+    fn measure_collection(&self, change: &Change, indexes: &Indexes) -> Result<Option<Resized>, Error> {
         let resized = Resized::by(change, indexes, &self.overlay.over(&*self.context.items));
         let resized =
-            resized.map_err(|error| Error::internal("an item collection could not be measured", &error))?;
+            resized.map_err(|error| Error::internal("could not measure an item collection", &error))?;
         Ok(resized.filter(|_| self.context.catalog.borrow().format >= format::COLLECTIONS))
     }
 
     /// Adds the new size of an item collection to the entry.
-    fn resize(&mut self, resized: Option<Resized>, encoder: &mut entry::Encoder) {
+    fn record_resize(&mut self, resized: Option<Resized>, encoder: &mut entry::Encoder) {
         let Some((key, size)) = resized.map(Resized::into_write) else { return };
         self.overlay.note(key.clone(), size.clone());
         encoder.push_step(&[], Hidden { writes: vec![(key, size)], ..Hidden::default() });
@@ -469,54 +479,52 @@ impl ReplicaLoop {
 
     /// Whether a transaction has locked an item.
     fn is_locked(&self, key: &[u8]) -> bool {
-        // What cannot be read fails when the write is evaluated.
+        // A read error surfaces when the write is evaluated.
         lock_of(&self.overlay.over(&*self.context.items), key).is_ok_and(|lock| lock.is_some())
     }
 
-    /// The earlier answer to a repeated write, if there is one: from this entry or from recent ones.
-    fn told_before(&self, write: &Write, answers: &[Reserved]) -> Option<Told> {
+    /// If the write is a retry, its earlier response: from this entry or from a recent one.
+    fn previous_response(&self, write: &Write, responses: &[PendingResponse]) -> Option<WriteResult> {
         let call = write.call?;
-        let here = answers.iter().find_map(|reserved| match reserved {
-            Reserved::Write { call: known, told, .. } if *known == Some(call.id) => Some(told.clone()),
-            Reserved::Write { .. } | Reserved::Step(..) => None,
+        let in_this_entry = responses.iter().find_map(|response| match response {
+            PendingResponse::Write { call: id, result, .. } if *id == Some(call.id) => Some(result.clone()),
+            PendingResponse::Write { .. } | PendingResponse::Step(..) => None,
         });
-        here.or_else(|| self.repeats.find(write, self.term.now_ms()))
+        in_this_entry.or_else(|| self.dedup.find(write, self.term.now_ms()))
     }
 
-    /// Sends answers; the state they are based on must be committed.
-    fn answer(&mut self, answers: Vec<Reserved>) {
-        for reserved in answers {
-            if let Reserved::Write { told, call: Some(call), is_logged: false, .. } = &reserved {
-                self.repeats.note(*call, told);
+    /// Sends responses. The state that they are based on must be committed.
+    fn respond(&mut self, responses: Vec<PendingResponse>) {
+        for response in responses {
+            if let PendingResponse::Write { result, call: Some(call), is_logged: false, .. } = &response {
+                self.dedup.record(*call, result);
             }
-            reserved.send(None);
+            response.send();
         }
     }
 
-    /// Sends the answers to writes that changed nothing. They wait until the state they are based on is committed and
-    /// leadership is certain: the newest entry in flight proves both, or else the lease or a read barrier does.
-    fn answer_without_entry(&mut self, answers: Vec<Reserved>) {
-        if let Some(newest) = self.in_flight.back_mut() {
-            newest.answers.extend(answers);
-            return;
-        }
+    /// Responds to writes that changed nothing. No entry confirms this node's leadership for them, so the lease or a
+    /// read barrier must.
+    fn respond_without_entry(&mut self, responses: Vec<PendingResponse>) {
         if self.group.holds_lease() {
-            return self.answer(answers);
+            return self.respond(responses);
         }
         let group = self.group.clone();
-        self.context.reporter.spawn("confirm", async move {
-            let confirmed = group.read_barrier().await;
-            let error = (!confirmed).then(Error::no_leader);
-            answers.into_iter().for_each(|reserved| reserved.send(error.as_ref()));
+        self.context.tasks.spawn("confirm", async move {
+            if group.read_barrier().await {
+                responses.into_iter().for_each(PendingResponse::send);
+            } else {
+                fail_all(responses, Vec::new(), &no_quorum());
+            }
         });
     }
 
-    pub(super) async fn propose_control(
+    async fn propose_control(
         &mut self,
         term: u64,
         control: Control,
         replies: Vec<ControlReply>,
-        shard: bool,
+        is_schema_change: bool,
     ) {
         match &control {
             Control::OpenShard { view_type, .. } => self.term.view_type = Some(*view_type),
@@ -524,49 +532,47 @@ impl ReplicaLoop {
             Control::Trim { .. } | Control::Progress(_) | Control::Indexes(_) | Control::Survey { .. } => {}
         }
         let bytes = entry::encode_control(term, self.stamp(), &control);
-        self.propose(term, bytes, Vec::new(), replies, shard).await;
+        self.propose(term, bytes, Vec::new(), replies, is_schema_change).await;
     }
 
+    /// Proposes an entry that was evaluated in `term`. The requests get their responses once it is applied.
     pub(super) async fn propose(
         &mut self,
         term: u64,
         entry: Bytes,
-        answers: Vec<Reserved>,
+        responses: Vec<PendingResponse>,
         controls: Vec<ControlReply>,
-        shard: bool,
+        is_schema_change: bool,
     ) {
-        let flight = self.queue.propose(answers.len());
-        self.group.set_steady(flight.is_steady);
+        let batch = self.queue.on_proposed(responses.len());
+        self.group.set_steady(batch.is_steady);
         self.overlay.propose();
         match self.group.propose(term, entry).await {
-            Ok(proposed) => {
-                self.in_flight.push_back(InFlight { term, proposed, answers, controls, shard, flight })
+            Ok(proposal) => {
+                self.in_flight =
+                    Some(InFlight { term, proposal, responses, controls, is_schema_change, batch });
             }
             Err(error) => {
-                self.fell(error, shard);
-                fail(answers, controls, &Error::from(error));
+                self.on_proposal_failed(error, is_schema_change);
+                fail_all(responses, controls, &error.into());
             }
         }
     }
 
-    /// The next entry needed to make the shards in the log match the catalog.
-    fn due_shard_control(&mut self) -> Option<Control> {
-        if self.in_flight.len() >= IN_FLIGHT_MAX {
-            return None;
-        }
+    fn next_schema_change(&mut self) -> Option<Control> {
         let catalog = self.context.catalog.borrow();
-        let here = (self.group.id(), self.range);
-        self.term.shard_entry(catalog.tables.get(&self.table)?, here, &self.published.borrow())
+        let table = catalog.tables.get(&self.table)?;
+        self.term.next_schema_change(table, self.group.id(), self.range, &self.published.borrow())
     }
 
-    /// Whether the log knows all indexes of the table.
-    fn knows_indexes(&self) -> bool {
+    fn has_logged_indexes(&self) -> bool {
         let catalog = self.context.catalog.borrow();
-        catalog.tables.get(&self.table).is_none_or(|table| knows_indexes(table, &self.published.borrow()))
+        let table = catalog.tables.get(&self.table);
+        table.is_none_or(|table| has_logged_indexes(table, &self.published.borrow()))
     }
 
     /// Whether global indexes are too far behind to take more writes.
-    fn is_ahead_of_indexes(&self) -> bool {
+    fn are_indexes_lagging(&self) -> bool {
         let published = self.published.borrow();
         let applied = published.applied.map_or(0, |applied| applied.index);
         published.indexing.indexes.revision > 0 && self.context.following.lags(self.group.id(), applied)
@@ -575,27 +581,86 @@ impl ReplicaLoop {
     /// Reports the leader and the bounds of the shards to the catalog, if they have changed.
     fn report(&mut self) {
         let Some(term) = self.term.served() else { return };
-        let report = report_of(self.group.id(), self.context.node, term, &self.published.borrow());
-        if self.reported.as_ref() != Some(&report) {
+        let report = leader_report(self.group.id(), self.context.node, term, &self.published.borrow());
+        if self.last_report.as_ref() != Some(&report) {
             self.context.reporter.report(report.clone());
-            self.reported = Some(report);
+            self.last_report = Some(report);
         }
     }
 
-    /// Proposes to add the next items that are older than the setting. Nothing is in flight, so they are as they will be
-    /// when the entry is applied.
-    pub(super) async fn propose_survey(&mut self, term: u64, reply: ControlReply) {
-        match self.next_items() {
+    /// Proposes expiry keys for the next items that were written before time to live was enabled. No entry is in
+    /// flight, so the items cannot change before this one is applied.
+    async fn propose_expiry_backfill(&mut self, term: u64, reply: ControlReply) {
+        match self.next_expiry_backfill() {
             Ok(control) => self.propose_control(term, control, vec![reply], false).await,
             Err(error) => drop(reply.send(Err(error))),
         }
     }
 
-    fn next_items(&self) -> Result<Control, Error> {
+    fn next_expiry_backfill(&self) -> Result<Control, Error> {
         let Indexing { indexes, surveyed, .. } = self.published.borrow().indexing.clone();
-        let gone = || Error::Unavailable("items do not expire any more".to_owned());
-        let expiry = indexes.expiry.ok_or_else(gone)?;
+        let expiry =
+            indexes.expiry.ok_or_else(|| Error::Unavailable("time to live has been disabled".to_owned()))?;
         survey(&*self.context.items, table_range(self.table, self.range), &expiry, surveyed)
-            .map_err(|error| Error::internal("items could not be read", &error))
+            .map_err(|error| Error::internal("could not read items", &error))
+    }
+}
+
+/// Waits for the result of the entry in flight; forever if there is none.
+async fn proposal_result(in_flight: &mut Option<InFlight>) -> Result<Position, ProposeError> {
+    match in_flight {
+        Some(entry) => entry.proposal.applied().await,
+        None => std::future::pending().await,
+    }
+}
+
+/// Merges consecutive checkpoint updates from the front of the backlog into one entry.
+fn merge_progress(
+    mut control: Control,
+    reply: ControlReply,
+    backlog: &mut VecDeque<Request>,
+) -> (Control, Vec<ControlReply>) {
+    let mut replies = vec![reply];
+    if let Control::Progress(progress) = &mut control {
+        let is_progress =
+            |request: &mut Request| matches!(request, Request::Control(Control::Progress(_), _));
+        while let Some(Request::Control(Control::Progress(more), reply)) = backlog.pop_front_if(is_progress) {
+            progress.extend(more);
+            replies.push(reply);
+        }
+    }
+    (control, replies)
+}
+
+/// Whether a full disk still accepts a control entry: trimming frees space, and so do shards that end.
+fn frees_space(control: &Control) -> bool {
+    match control {
+        Control::Trim { .. } | Control::OpenShard { .. } | Control::CloseShard { .. } => true,
+        Control::Progress(_) | Control::Indexes(_) | Control::Survey { .. } => false,
+    }
+}
+
+fn fail_all(responses: Vec<PendingResponse>, controls: Vec<ControlReply>, error: &Error) {
+    responses.into_iter().for_each(|response| response.fail(error.clone()));
+    controls.into_iter().for_each(|reply| drop(reply.send(Err(error.clone()))));
+}
+
+fn not_leader() -> Error {
+    Error::Unavailable("this replica does not lead the partition".to_owned())
+}
+
+fn no_quorum() -> Error {
+    Error::Unavailable("the partition's leader could not reach a quorum".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_disk_accepts_entries_that_free_space() {
+        assert!(frees_space(&Control::Trim { index: 7, changes_end: None }));
+        assert!(frees_space(&Control::CloseShard { stream_ms: 7 }));
+        assert!(!frees_space(&Control::Progress(Vec::new())));
     }
 }

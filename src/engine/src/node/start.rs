@@ -21,9 +21,10 @@ use watertable_wire::rpc::{Io, Secret, stands_for_all};
 use super::{
     Metrics, Node,
     admission::Bodies,
+    catalog_machine::CatalogMachine,
     generation,
     handle::Shared,
-    identity::{self, History, SecretChoice},
+    identity::{self, LocalCatalog, StartupSecrets},
     reconcile,
     replica::{
         handle::Replica,
@@ -35,7 +36,7 @@ use crate::{
     http_client::{DeniedAddresses, HttpClient},
     log::{self, Log},
     peers::{Peers, Self_},
-    raft::{self, CatalogMachine, Group, LogStore, Machine},
+    raft::{self, Group, LogStore},
     runtime::{
         Clock, DataKeyError, Environment, Identity, JoinError, MasterKeys, Milliseconds, Other, Pulse,
         Readiness, Tasks, encryption_of,
@@ -53,7 +54,7 @@ pub struct Settings {
     pub advertise: Option<String>,
     /// Its data directory.
     pub data: PathBuf,
-    /// Nodes of the cluster to join; empty: found a new cluster. A member looks there for nodes that have moved.
+    /// Nodes of the cluster to join; empty: bootstrap a new cluster. A member uses them to find nodes that have moved.
     pub join: Vec<String>,
     /// Its zone; empty: none.
     pub zone: String,
@@ -98,7 +99,7 @@ pub enum StartError {
     /// The stores do not open.
     #[error(transparent)]
     Storage(#[from] storage::Error),
-    /// The data directory does not fit: it is of another cluster or a newer version, or incomplete.
+    /// The data directory is unusable: it belongs to another cluster or a newer version, or is incomplete.
     #[error("{0}")]
     Foreign(String),
     /// The cluster cannot be joined.
@@ -126,7 +127,7 @@ pub(crate) fn failed(what: impl Into<String>) -> impl FnOnce(io::Error) -> Start
     move |source| StartError::Io { what, source }
 }
 
-/// A started node whose connections nobody answers yet.
+/// A started node whose connections are not served yet.
 pub struct Starting {
     /// The node.
     pub node: Node,
@@ -138,16 +139,16 @@ pub struct Starting {
 const EXPRESSIONS_MAX: usize = 4096;
 const EXPRESSIONS_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// How long a stopping node waits for requests that still use it.
-const RELEASE_PATIENCE: Duration = Duration::from_secs(5);
-/// How long a node that stops may take to hand over what it leads. After 5 s the others would begin to hand it back, and
-/// Docker kills what takes 10 s.
-const HAND_OVER_PATIENCE: Duration = Duration::from_secs(4);
-/// How many groups are handed over, or stopped, at the same time.
-const GROUPS_AT_ONCE: usize = 64;
-/// Pause before a refused command is sent to the catalog again: a group that has failed refuses at once, each time.
-const AGAIN: Duration = Duration::from_millis(100);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a stopping node may take to transfer its leaderships. After 5 s the others would start transferring them
+/// back, and Docker kills a container after 10 s.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(4);
+/// How many groups are transferred, or stopped, at the same time.
+const CONCURRENT_GROUPS: usize = 64;
+/// Delay before a refused catalog command is retried: a group that has failed refuses at once, every time.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Starts a node: opens its data, joins or founds its cluster, and runs its replicas.
+/// Starts a node: opens its data, joins or bootstraps its cluster, and runs its replicas.
 pub fn start(
     settings: Settings,
     environment: Environment,
@@ -157,8 +158,8 @@ pub fn start(
 
 async fn run(settings: Settings, mut environment: Environment) -> Result<Starting, StartError> {
     let (data, metrics) = (settings.data.clone(), Arc::<Metrics>::default());
-    let at = data.display().to_string();
-    environment.files.create_dir(&data).map_err(failed(format!("the data directory {at} cannot be made")))?;
+    let what = format!("could not create the data directory {}", data.display());
+    environment.files.create_dir(&data).map_err(failed(what))?;
     environment.encryption = encryption_of(&data, settings.master_keys.as_ref(), &environment)?;
     let clock = Clock::new(&environment, &data);
     let environment = clock.told_to(environment);
@@ -166,26 +167,26 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Startin
     let listening = (environment.listen)(settings.listen.clone()).await;
     let listening = listening.map_err(failed(format!("cannot listen at {}", settings.listen)))?;
     let address = settings.advertise.clone().unwrap_or_else(|| listening.address.clone());
-    refuse_unreachable(&settings, &address)?;
-    let identity = identity::identify(&settings, &environment, &address).await?;
+    check_address(&settings, &address)?;
+    let identity = identity::load_or_create(&settings, &environment, &address).await?;
     let stores = (environment.stores)(&data, environment.encryption.as_ref())?;
-    if let Some(aside) = &stores.quarantined {
-        tracing::warn!(path = %aside.display(), "the item store was damaged: it is rebuilt from other replicas");
+    if let Some(path) = &stores.quarantined {
+        tracing::warn!(path = %path.display(), "the item store was damaged: it is rebuilt from other replicas");
     }
     let http = HttpClient::new(settings.function_deny.clone().around(environment.connector.clone()));
     let (machine, catalog) =
         CatalogMachine::open(stores.catalog).map_err(failed("the catalog does not open"))?;
-    let history = examine(&identity, &log, &*stores.items, &machine, &settings)?;
-    let secrets = SecretChoice::new(&identity, &settings, &history, &environment)?;
-    let (peers, tls) = connect(&settings, &environment, secrets.introduce(&address))?;
+    let local_catalog = check_data_directory(&identity, &log, &*stores.items, &machine, &settings)?;
+    let secrets = StartupSecrets::new(&identity, &settings, &local_catalog, &environment)?;
+    let (peers, tls) = connect(&settings, &environment, secrets.local_peer(&address))?;
     secrets.save_before_start(&environment, &data)?;
-    let is_founder = identity.node == NodeId(1) && history.stored.cluster_id.is_empty();
+    let is_first_node = identity.node == NodeId(1) && local_catalog.stored.cluster_id.is_empty();
+    let monotonic = environment.monotonic.clone();
     let catalog_group =
-        start_catalog(&log, &peers, machine, (is_founder, settings.timing, environment.monotonic.clone()))
-            .await?;
+        start_catalog(&log, &peers, machine, is_first_node, settings.timing, monotonic).await?;
     let tasks = Tasks::default();
-    tasks.spawn("admit", catalog_group.clone().admit());
-    let (reporter, reports) = Reporter::new(tasks.clone());
+    tasks.spawn("admit", catalog_group.clone().enable_elections());
+    let (reporter, reports) = Reporter::new();
     let shared = Shared {
         identity,
         insecure_grpc: settings.insecure_grpc,
@@ -220,52 +221,54 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Startin
         readiness: Default::default(),
     };
     let node = Node { shared: Arc::new(shared) };
-    reconcile::connect(&node, &history.expected);
-    begin(&node, &settings, reports).await;
+    reconcile::connect(&node, &local_catalog.expected);
+    spawn_tasks(&node, &settings, reports).await;
     secrets.save_when_ready(&node);
     Ok(Starting { node, connections: listening.connections })
 }
 
-/// Reads what a data directory has of the catalog, and refuses a directory that does not fit. Changes nothing.
-fn examine(
+/// Reads the local catalog, and checks that the data directory is usable. Changes nothing.
+fn check_data_directory(
     identity: &Identity,
     log: &Log,
     items: &dyn storage::Items,
     machine: &CatalogMachine,
     settings: &Settings,
-) -> Result<History, StartError> {
+) -> Result<LocalCatalog, StartError> {
     let stored = machine.stored();
-    refuse_foreign(identity, &stored)?;
-    refuse_without_log(log, items, &stored)?;
+    check_cluster_id(identity, &stored)?;
+    check_logs_exist(log, items, &stored)?;
     let unreadable = || failed("the catalog's log cannot be read");
     let expected = machine.expected(log).map_err(unreadable())?;
-    refuse_newer(&expected, settings.format)?;
-    refuse_unreadable(items)?;
-    Ok(History { is_of_0_1: machine.is_of_version_0_1(log).map_err(unreadable())?, stored, expected })
+    check_format(&expected, settings.format)?;
+    check_partition_states(items)?;
+    Ok(LocalCatalog { is_of_0_1: machine.is_of_version_0_1(log).map_err(unreadable())?, stored, expected })
 }
 
-/// Starts this node's member of the catalog's group; the first node of a cluster founds it.
+/// Starts this node's member of the catalog's group. The first node of a cluster bootstraps the group.
 async fn start_catalog(
     log: &Log,
     peers: &Peers,
     machine: CatalogMachine,
-    (is_founder, options, monotonic): (bool, raft::Options, Milliseconds),
+    is_first_node: bool,
+    options: raft::Options,
+    monotonic: Milliseconds,
 ) -> Result<Group, StartError> {
-    let (log_store, _) = LogStore::new(log.clone(), GroupId::CATALOG);
-    if is_founder && log_store.is_empty() {
-        let founded = log_store.found(&[peers.me().node]).await;
-        founded.map_err(failed("the cluster cannot be founded"))?;
+    let log_store = LogStore::new(log.clone(), GroupId::CATALOG);
+    if is_first_node && log_store.is_empty() {
+        let bootstrapped = log_store.bootstrap(&[peers.me().node]).await;
+        bootstrapped.map_err(failed("could not bootstrap the cluster"))?;
     }
-    let member = Group::start(raft::Start {
+    let member = Group::start(raft::GroupConfig {
         group: GroupId::CATALOG,
         peers: peers.clone(),
         log_store,
-        machine: Machine::Catalog(machine),
+        machine: Box::new(machine),
         options,
-        patience: Duration::ZERO,
+        election_delay: Duration::ZERO,
         monotonic,
     });
-    member.await.map_err(failed("the catalog does not start"))
+    member.await.map_err(failed("could not start the catalog"))
 }
 
 fn open_log(
@@ -273,12 +276,12 @@ fn open_log(
     environment: &Environment,
     metrics: &Arc<Metrics>,
 ) -> Result<Log, StartError> {
-    let counted = metrics.clone();
+    let metrics = metrics.clone();
     let options = log::Options {
         tail_bytes_max: settings.tail_bytes,
         segment_bytes: settings.segment_bytes.unwrap_or(log::Options::default().segment_bytes),
         writing: environment.writing.clone(),
-        observer: Some(Arc::new(move |batch| counted.log_written(batch))),
+        observer: Some(Arc::new(move |batch| metrics.log_written(batch))),
         encryption: environment.encryption.clone(),
         ..log::Options::default()
     };
@@ -297,10 +300,10 @@ fn connect(
              longer --cluster-secret (`openssl rand -hex 32`)"
         )));
     }
-    let below = environment.connector.clone();
+    let plain = environment.connector.clone();
     let tls =
-        settings.tls.clone().map(|source| Arc::new(Tls::new(source, me.secrets.subscribe(), below.clone())));
-    let connector = tls.clone().map_or(below, |tls| tls);
+        settings.tls.clone().map(|source| Arc::new(Tls::new(source, me.secrets.subscribe(), plain.clone())));
+    let connector = tls.clone().map_or(plain, |tls| tls);
     let peers = Peers::new(me, connector, environment.clock.clone(), settings.timing.heartbeat * 2);
     peers.set_hints(&settings.join);
     let generation = generation::load(environment, &settings.data);
@@ -309,7 +312,7 @@ fn connect(
 }
 
 /// Refuses to join with an unspecified address such as 0.0.0.0: the other nodes could not reach this one.
-fn refuse_unreachable(settings: &Settings, address: &str) -> Result<(), StartError> {
+fn check_address(settings: &Settings, address: &str) -> Result<(), StartError> {
     if stands_for_all(address) && !settings.join.is_empty() {
         return Err(StartError::Join(JoinError::Failed(format!(
             "others cannot reach this node at {address}: set an address that they can reach with --advertise HOST:PORT"
@@ -319,7 +322,7 @@ fn refuse_unreachable(settings: &Settings, address: &str) -> Result<(), StartErr
 }
 
 /// Refuses a data directory whose identity and catalog are of different clusters.
-fn refuse_foreign(identity: &Identity, catalog: &Catalog) -> Result<(), StartError> {
+fn check_cluster_id(identity: &Identity, catalog: &Catalog) -> Result<(), StartError> {
     if !catalog.cluster_id.is_empty() && catalog.cluster_id != identity.cluster_id {
         return Err(StartError::Foreign(format!(
             "the data directory is of node {} of cluster {}, but its catalog of cluster {}: put the right files back, or \
@@ -332,7 +335,7 @@ fn refuse_foreign(identity: &Identity, catalog: &Catalog) -> Result<(), StartErr
 
 /// Refuses to run a version that is too old for its cluster; `expected`: the catalog with all entries of its log
 /// applied.
-fn refuse_newer(expected: &Catalog, known: u8) -> Result<(), StartError> {
+fn check_format(expected: &Catalog, known: u8) -> Result<(), StartError> {
     if expected.format > known {
         return Err(StartError::Foreign(format!(
             "the cluster uses format {}, and this version of Watertable knows formats up to {known}: start a newer one",
@@ -344,7 +347,7 @@ fn refuse_newer(expected: &Catalog, known: u8) -> Result<(), StartError> {
 
 /// Refuses items without the log they came from: the log holds the votes, and a node that has lost its votes may vote
 /// twice.
-fn refuse_without_log(log: &Log, items: &dyn storage::Items, catalog: &Catalog) -> Result<(), StartError> {
+fn check_logs_exist(log: &Log, items: &dyn storage::Items, catalog: &Catalog) -> Result<(), StartError> {
     let mut stored = items.groups()?;
     if !catalog.cluster_id.is_empty() {
         stored.push(GroupId::CATALOG);
@@ -360,7 +363,7 @@ fn refuse_without_log(log: &Log, items: &dyn storage::Items, catalog: &Catalog) 
 
 /// Refuses states of partitions that do not decode. Their replicas would find that out, too, but only after the catalog has
 /// been stored in a format that the previous version may not read.
-fn refuse_unreadable(items: &dyn storage::Items) -> Result<(), StartError> {
+fn check_partition_states(items: &dyn storage::Items) -> Result<(), StartError> {
     let view = items.view()?;
     for group in items.groups()? {
         raft::state_in(&*view, group)
@@ -370,26 +373,26 @@ fn refuse_unreadable(items: &dyn storage::Items) -> Result<(), StartError> {
 }
 
 /// Starts the node's tasks.
-async fn begin(node: &Node, settings: &Settings, reports: mpsc::Receiver<Report>) {
+async fn spawn_tasks(node: &Node, settings: &Settings, reports: mpsc::Receiver<Report>) {
     let tasks = &node.shared.tasks;
     let group = &node.shared.catalog_group;
     if group.status().voters.iter().eq([&node.id()]) {
-        group.stand().await;
+        group.campaign().await;
     }
     if node.catalog().cluster_id.is_empty() && node.id() == NodeId(1) {
-        tasks.spawn("found", found(node.clone(), settings.zone.clone(), settings.format));
+        tasks.spawn("found", bootstrap(node.clone(), settings.zone.clone(), settings.format));
     }
     tasks.spawn("announce", announce(node.clone(), settings.zone.clone(), settings.format));
-    tasks.spawn("settle", settle(node.clone()));
+    tasks.spawn("settle", catch_up_catalog(node.clone()));
     tasks.spawn("generation", generation::run(node.clone()));
     tasks.spawn("reconcile", reconcile::run(node.clone(), settings.timing));
-    tasks.spawn("tables", reconcile::tell_replicas(node.clone()));
+    tasks.spawn("tables", reconcile::notify_replicas(node.clone()));
     tasks.spawn("reporter", reporter::run(node.clone(), reports));
-    let beating = node.clone();
-    tasks.spawn("pulse", async move { beating.shared.pulse.run().await });
+    let pulse_node = node.clone();
+    tasks.spawn("pulse", async move { pulse_node.shared.pulse.run().await });
     let Shared { clock, environment, data, .. } = &*node.shared;
-    let clocked = node.clone();
-    let others = move || clocked.clocks();
+    let clock_node = node.clone();
+    let others = move || clock_node.clocks();
     let (environment, data) = (environment.clone(), data.clone());
     tasks.spawn("clock", clock.clone().run(environment, data, settings.timing.heartbeat, others));
     tasks.spawn("sample", node.clone().sample());
@@ -400,8 +403,8 @@ async fn begin(node: &Node, settings: &Settings, reports: mpsc::Receiver<Report>
     });
 }
 
-/// Founds the cluster with the first command to the catalog.
-async fn found(node: Node, zone: String, format: u8) {
+/// Bootstraps the cluster with the first command to the catalog.
+async fn bootstrap(node: Node, zone: String, format: u8) {
     let random = &node.shared.environment.random;
     let mut secret = [0; 32];
     for part in secret.chunks_mut(8) {
@@ -411,17 +414,17 @@ async fn found(node: Node, zone: String, format: u8) {
     let command = Command::Found { cluster_id, secret, address: node.address().to_owned(), zone, format };
     while node.catalog().cluster_id.is_empty() {
         if let Err(error) = node.command(command.clone()).await {
-            tracing::debug!(%error, "could not create the cluster yet; will try again");
-            tokio::time::sleep(AGAIN).await;
+            tracing::debug!(%error, "could not create the cluster yet; retrying");
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 }
 
 /// Brings the catalog up to date at once, not on the first request: by then this node may be alone.
-async fn settle(node: Node) {
+async fn catch_up_catalog(node: Node) {
     while let Err(error) = node.settled().await {
         tracing::debug!(%error, "the catalog is not up to date yet");
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
@@ -440,7 +443,7 @@ async fn announce(node: Node, zone: String, format: u8) {
             None => continue,
         };
         if node.command(command).await.is_err() {
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 }
@@ -456,13 +459,13 @@ impl Node {
         self.shared.catalog.borrow().nodes.keys().filter_map(clock).collect()
     }
 
-    /// Whether the node is a member of its cluster and its copy of the catalog has been as new as the leader's since
-    /// the start. From then on it can answer any request.
+    /// Whether the node is a member of its cluster and its catalog has caught up with the leader's since the start.
+    /// From then on it can serve any request.
     pub fn is_ready(&self) -> bool {
         *self.shared.settled.borrow() && self.shared.catalog.borrow().nodes.contains_key(&self.id())
     }
 
-    /// What it tells load balancers.
+    /// The state that it reports to load balancers.
     pub fn readiness(&self) -> &Readiness {
         &self.shared.readiness
     }
@@ -474,32 +477,32 @@ impl Node {
         let _ = catalog.wait_for(|catalog| catalog.nodes.contains_key(&self.id())).await;
     }
 
-    /// Stops in order: warns load balancers, hands over leaderships, stops replicas, flushes stores.
+    /// Stops gracefully: warns load balancers, transfers leaderships, stops replicas, flushes stores.
     pub fn shutdown(self) -> BoxFuture<'static, ()> {
-        Box::pin(self.stop_in_order())
+        Box::pin(self.stop_gracefully())
     }
 
-    async fn stop_in_order(self) {
+    async fn stop_gracefully(self) {
         self.readiness().withdraw().await;
-        if timeout(HAND_OVER_PATIENCE, self.hand_over_all()).await.is_err() {
+        if timeout(TRANSFER_TIMEOUT, self.transfer_leaderships()).await.is_err() {
             tracing::warn!("some partitions were not handed over: they are without a leader for a moment");
         }
         self.halt().await;
     }
 
-    /// Hands over what this node leads, and gives the others a second to take it.
-    async fn hand_over_all(&self) {
+    /// Transfers this node's leaderships, and waits up to a second for the others to take over.
+    async fn transfer_leaderships(&self) {
         let replicas = self.replicas();
-        let hand_over = |replica: Arc<Replica>| async move {
+        let transfer = |replica: Arc<Replica>| async move {
             let is_other = |node: &NodeId| *node != self.id() && self.shared.peers.is_alive(*node);
             let others = replica.group.status().matched.into_iter().filter(|(node, _)| is_other(node));
-            if let Some((heir, _)) = others.max_by_key(|(_, matched)| *matched)
+            if let Some((successor, _)) = others.max_by_key(|(_, matched)| *matched)
                 && replica.serves()
             {
-                replica.group.transfer(heir).await;
+                replica.group.transfer(successor).await;
             }
         };
-        stream::iter(replicas.clone()).for_each_concurrent(GROUPS_AT_ONCE, hand_over).await;
+        stream::iter(replicas.clone()).for_each_concurrent(CONCURRENT_GROUPS, transfer).await;
         let leads = |replica: &Arc<Replica>| replica.serves() && replica.group.status().voters.len() > 1;
         for _ in 0..40 {
             if !replicas.iter().any(leads) {
@@ -512,10 +515,10 @@ impl Node {
     /// Stops at once without handing over leaderships: as close to a crash as a process can come by itself. Afterwards
     /// another node may be started on the same data directory, even by this process.
     pub fn halt(self) -> BoxFuture<'static, ()> {
-        Box::pin(self.stop_at_once())
+        Box::pin(self.stop_immediately())
     }
 
-    async fn stop_at_once(self) {
+    async fn stop_immediately(self) {
         // Stop the tasks first: those that watch the groups would take a stopped group for a failed one.
         self.shared.tasks.cancel();
         self.shared.peers.close();
@@ -523,7 +526,7 @@ impl Node {
             replica.stop.send_replace(true);
             replica.group.stop().await;
         };
-        stream::iter(self.replicas()).for_each_concurrent(GROUPS_AT_ONCE, stop).await;
+        stream::iter(self.replicas()).for_each_concurrent(CONCURRENT_GROUPS, stop).await;
         self.shared.catalog_group.stop().await;
         self.shared.tasks.stop(Duration::from_secs(5)).await;
         let items = self.shared.items.clone();
@@ -532,8 +535,8 @@ impl Node {
             tracing::warn!("could not flush the items: the next start replays them from the log");
         }
         self.shared.log.clone().close();
-        // Requests that are still being answered hold the stores, and the stores hold their locks.
-        let deadline = tokio::time::Instant::now() + RELEASE_PATIENCE;
+        // Requests in progress hold the stores, and the stores hold their file locks.
+        let deadline = tokio::time::Instant::now() + RELEASE_TIMEOUT;
         while Arc::strong_count(&self.shared) > 1 {
             if tokio::time::Instant::now() > deadline {
                 return tracing::warn!(

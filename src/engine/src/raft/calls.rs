@@ -1,4 +1,4 @@
-//! The calls whose writes were applied lately. The state machine records them; the leader looks up repeated calls.
+//! The calls whose writes were applied recently. The state machine records them; the leader looks up retries.
 
 use std::{
     io,
@@ -13,15 +13,15 @@ use watertable_core::{
 use crate::log::Log;
 
 /// Log entries per read when a replica starts. The log is read from its end backwards.
-const ENTRIES: u64 = 16;
+const ENTRIES_PER_READ: u64 = 16;
 /// No more is read after this many bytes: the node's start waits for it.
 const BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// The calls whose writes were applied lately. Clones share them.
+/// The calls whose writes were applied recently. Clones share them.
 #[derive(Clone, Default)]
-pub struct KnownCalls(Arc<Mutex<Calls>>);
+pub struct SharedCalls(Arc<Mutex<Calls>>);
 
-impl KnownCalls {
+impl SharedCalls {
     /// Locks the calls. Hold the lock only briefly: applying entries needs it.
     pub fn lock(&self) -> MutexGuard<'_, Calls> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
@@ -29,14 +29,14 @@ impl KnownCalls {
 }
 
 /// Reads the calls of the last [`Calls::KEPT_MS`] from the log, up to the last entry applied.
-pub(super) fn calls_in(log: &Log, group: GroupId, state: &partition::State) -> io::Result<Calls> {
+pub(super) fn read_recent_calls(log: &Log, group: GroupId, state: &partition::State) -> io::Result<Calls> {
     let Some(applied) = state.applied else { return Ok(Calls::default()) };
     let floor = log.state(group).and_then(|state| state.floor).map_or(0, |floor| floor.index + 1);
     let (mut from, mut bytes, mut recent) = (applied.index + 1, 0, Vec::new());
     let mut since_ms = state.now_ms;
     while from > floor && bytes < BYTES_MAX && state.now_ms - since_ms < Calls::KEPT_MS {
         let end = from;
-        from = floor.max(end.saturating_sub(ENTRIES));
+        from = floor.max(end.saturating_sub(ENTRIES_PER_READ));
         let entries = log.read(group, from, end, usize::MAX).map_err(io::Error::other)?;
         let first = entries.iter().find_map(|(_, entry)| entry::time_of(entry));
         since_ms = first.unwrap_or(since_ms).min(since_ms);
@@ -46,9 +46,9 @@ pub(super) fn calls_in(log: &Log, group: GroupId, state: &partition::State) -> i
     let mut calls = if from == 0 { Calls::default() } else { Calls::since(since_ms) };
     for (at, bytes) in recent.into_iter().rev().flatten() {
         if entry::time_of(&bytes).is_some() {
-            let noted = entry::Entry::decode(bytes)
+            let recorded = entry::Entry::decode(bytes)
                 .and_then(|entry| partition::note_calls(at.index, entry, &mut calls));
-            noted.map_err(|error| io::Error::other(format!("entry {at}: {error}")))?;
+            recorded.map_err(|error| io::Error::other(format!("entry {at}: {error}")))?;
         }
     }
     Ok(calls)

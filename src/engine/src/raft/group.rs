@@ -5,7 +5,7 @@ use std::{
     io,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -18,25 +18,27 @@ use openraft::{
     errors::{ClientWriteError, Fatal, ForwardReason, RaftError},
     impls::OneshotResponder,
     raft::{ClientWriteResult, VoteRequest},
-    type_config::alias::SnapshotOf,
     vote::leader_id_std::CommittedLeaderId,
 };
-use tokio::{sync::oneshot, time::Instant};
+use tokio::{
+    sync::{oneshot, watch},
+    time::Instant,
+};
 use watertable_core::model::id::{GroupId, NodeId, Position};
 use watertable_wire::rpc::wire::peer::{self, message::Body};
 
 use super::{
-    commits::Reads,
+    commits::ReadTracker,
     leadership::Leadership,
-    lease::{Answered, Monotonic, Sent},
+    lease::{AckTracker, MonotonicClock, SendStamp},
     log_store::LogStore,
-    machine::{Machine, stored},
-    network::Networks,
+    machine::{Adapter, StateMachine},
+    network::NetworkFactory,
     protocol,
     sleep::Sleep,
-    snapshot::{Received, Sending, Spool},
+    snapshot::{Snapshot, SnapshotData, SnapshotSender, Spool},
     status::{Role, Status},
-    type_config::{Outcome, Proposal, SnapshotMeta, TypeConfig, log_id, position, vote},
+    type_config::{Proposal, SnapshotMeta, TypeConfig, log_id, position, stored_membership, vote},
 };
 use crate::peers::{Answer, Peers};
 
@@ -62,17 +64,17 @@ impl Default for Options {
 }
 
 /// How long a proposal waits for a quorum to renew the lease.
-const LEASE_PATIENCE: Duration = Duration::from_millis(500);
+const LEASE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long to wait for a change of members. It may still happen later.
-const MEMBERSHIP_PATIENCE: Duration = Duration::from_secs(5);
-/// Delay before the error if a proposal found no quorum, so that a caller that retries does not spin.
-const LEASE_PAUSE: Duration = Duration::from_millis(20);
+const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Delay before a proposal that found no quorum fails, so that a caller that retries does not spin.
+const NO_QUORUM_DELAY: Duration = Duration::from_millis(20);
 
 /// No node: ids begin at 1.
-const NOBODY: u64 = 0;
+const NO_NODE: u64 = 0;
 
 /// What [`Group::start`] needs.
-pub struct Start {
+pub struct GroupConfig {
     /// The group.
     pub group: GroupId,
     /// Connections to the other nodes.
@@ -80,24 +82,22 @@ pub struct Start {
     /// The group's part of the log.
     pub log_store: LogStore,
     /// The state machine.
-    pub machine: Machine,
+    pub machine: Box<dyn StateMachine>,
     /// Its timing.
     pub options: Options,
     /// A clock that keeps running while the computer sleeps.
-    pub monotonic: Monotonic,
+    pub monotonic: MonotonicClock,
     /// How long a member that has never voted waits before it may stand for election.
-    pub patience: Duration,
+    pub election_delay: Duration,
 }
 
 /// Why a proposal was not applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// Refused before it reached the log: it did not happen. This node no longer leads in that term, or found no quorum
-    /// to confirm that it does.
+    /// It did not reach the log: this node no longer leads in that term, or no quorum confirmed that it does.
     #[error("this node no longer leads the group in that term")]
     Refused,
-    /// Refused before it reached the log: it did not happen. The leader had not heard from a quorum within its lease.
-    /// It may still lead: a read barrier confirms that.
+    /// It did not reach the log: the leader's lease had expired. It may still lead; a read barrier confirms that.
     #[error("this node may no longer lead the group")]
     Uncertain,
     /// It may have happened, or may still happen.
@@ -109,51 +109,81 @@ pub enum ProposeError {
 #[derive(Clone)]
 pub struct Group {
     id: GroupId,
-    pub(super) raft: Raft<TypeConfig, Machine>,
+    pub(super) raft: Raft<TypeConfig, Adapter>,
     pub(super) peers: Peers,
     pub(super) sleep: Arc<Sleep>,
-    /// The newest term in which this member has asked another one to take over. From then on the others may vote for
-    /// that one at any time, so the lease of that term is void, whatever a quorum acknowledges.
-    handed_over: Arc<AtomicU64>,
+    /// The newest term in which this member has started a leadership transfer. From then on the others may vote for the
+    /// target at any time, so the lease of that term is void, whatever a quorum acknowledges.
+    transfer_term: Arc<AtomicU64>,
     pub(super) leadership: Leadership,
-    answered: Answered,
-    /// How many replicas are receiving a snapshot from this one.
-    offers: Arc<AtomicUsize>,
+    acks: AckTracker,
+    /// Has one receiver for each replica that is receiving a snapshot from this one.
+    offers: watch::Sender<()>,
     pub(super) is_steady: Arc<AtomicBool>,
-    pub(super) reads: Arc<Reads>,
+    pub(super) reads: Arc<ReadTracker>,
     lease_ms: u64,
     /// The time from which this member may vote. Before a restart it may have promised a leader not to vote for others
     /// within the lease. That promise is not stored, so the member waits for one lease.
     votes_from: Instant,
     /// The time from which it may stand for election: a little later, and not at the same time as members that
     /// restarted with it.
-    stands_from: Instant,
+    campaigns_from: Instant,
 }
 
 /// An extra delay before standing for election. It differs between the members of a group, so that members started at
 /// the same time do not stand at the same time.
-fn stagger(node: u64, group: GroupId, options: Options) -> Duration {
+fn election_jitter(node: u64, group: GroupId, options: Options) -> Duration {
     let spread = options.election_max.saturating_sub(options.election_min).max(Duration::from_millis(1));
-    let place =
+    let hash =
         node.wrapping_mul(0x9E37_79B9_7F4A_7C15).wrapping_add(group.0.wrapping_mul(0xD1B5_4A32_D192_ED03));
-    spread.mul_f64((place >> 40) as f64 / (1u64 << 24) as f64)
+    spread.mul_f64((hash >> 40) as f64 / (1u64 << 24) as f64)
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn raft_config(group: GroupId, options: Options, is_asleep: bool) -> io::Result<Config> {
+    let is_catalog = group == GroupId::CATALOG;
+    let config = Config {
+        enable_tick: !is_asleep,
+        cluster_name: format!("group {group}"),
+        heartbeat_interval: millis(options.heartbeat),
+        heartbeat_min_interval: Some(millis(options.heartbeat / 2)), // an entry serves as a heartbeat
+        election_timeout_min: millis(options.election_min),
+        election_timeout_max: millis(options.election_max),
+        replication_lag_threshold: u64::MAX,
+        // The catalog is small: its snapshot is of the last entry applied. Partitions: see the module documentation.
+        snapshot_policy: if is_catalog { SnapshotPolicy::LogsSinceLast(1000) } else { SnapshotPolicy::Never },
+        max_in_snapshot_log_to_keep: if is_catalog { 1000 } else { 0 },
+        purge_batch_size: 1,
+        max_payload_entries: 64,
+        enable_pre_vote: Some(true),
+        // A leader restored in its old term would serve before it has applied its own entries, and could log
+        // different entries where its followers hold ones that it had not synced. So it needs a new election.
+        enable_leader_restore: Some(false),
+        enable_elect: false,         // see `enable_elections`
+        log_stage_capacity: Some(1), // unused statistics, which would still be allocated
+        ..Config::default()
+    };
+    config.validate().map_err(io::Error::other)
 }
 
 /// A proposal that is not yet applied.
-pub struct Proposed(oneshot::Receiver<ClientWriteResult<TypeConfig>>);
+pub struct PendingProposal(oneshot::Receiver<ClientWriteResult<TypeConfig>>);
 
-impl Proposed {
-    /// Waits until the entry is applied; returns its position and outcome. May be called again if it was cancelled.
-    pub async fn landed(&mut self) -> Result<(Position, Outcome), ProposeError> {
+impl PendingProposal {
+    /// Waits until the entry is applied, and returns its position. Cancel safe.
+    pub async fn applied(&mut self) -> Result<Position, ProposeError> {
         match (&mut self.0).await {
-            Ok(Ok(written)) => Ok((position(&written.log_id), written.data)),
-            Ok(Err(ClientWriteError::ForwardToLeader(forward))) => Err(refused_because(forward.reason)),
+            Ok(Ok(written)) => Ok(position(&written.log_id)),
+            Ok(Err(ClientWriteError::ForwardToLeader(forward))) => Err(propose_error(forward.reason)),
             Ok(Err(_)) | Err(_) => Err(ProposeError::Unknown),
         }
     }
 }
 
-fn refused_because(reason: ForwardReason) -> ProposeError {
+fn propose_error(reason: ForwardReason) -> ProposeError {
     match reason {
         ForwardReason::LeaseExpired => ProposeError::Uncertain,
         _ => ProposeError::Refused,
@@ -162,76 +192,52 @@ fn refused_because(reason: ForwardReason) -> ProposeError {
 
 impl Group {
     /// Starts this node's member.
-    pub fn start(start: Start) -> BoxFuture<'static, io::Result<Self>> {
-        Box::pin(Self::run(start))
+    pub fn start(config: GroupConfig) -> BoxFuture<'static, io::Result<Self>> {
+        Box::pin(Self::open(config))
     }
 
-    async fn run(start: Start) -> io::Result<Self> {
-        let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-        let options = start.options;
-        let catalog = start.group == GroupId::CATALOG;
-        // Thousands may start with their node. They are woken as they are needed, and the others a few at a time.
-        let is_asleep = !catalog && start.log_store.has_voted();
-        let config = Config {
-            enable_tick: !is_asleep,
-            cluster_name: format!("group {}", start.group),
-            heartbeat_interval: millis(options.heartbeat),
-            heartbeat_min_interval: Some(millis(options.heartbeat / 2)), // an entry does as well
-            election_timeout_min: millis(options.election_min),
-            election_timeout_max: millis(options.election_max),
-            replication_lag_threshold: u64::MAX,
-            // The catalog is small: its snapshot is of the last entry applied. Partitions: see the module documentation.
-            snapshot_policy: if catalog {
-                SnapshotPolicy::LogsSinceLast(1000)
-            } else {
-                SnapshotPolicy::Never
-            },
-            max_in_snapshot_log_to_keep: if catalog { 1000 } else { 0 },
-            purge_batch_size: 1,
-            max_payload_entries: 64,
-            enable_pre_vote: Some(true),
-            // A leader that comes back in its old term would serve before it has applied what it logged in it, and
-            // could log something else where its followers hold what it had not synced. It stands for election.
-            enable_leader_restore: Some(false),
-            enable_elect: false,         // `admit`
-            log_stage_capacity: Some(1), // statistics that are not kept: their room would be taken all the same
-            ..Config::default()
-        };
-        let config = Arc::new(config.validate().map_err(io::Error::other)?);
-        let node = start.peers.me().node.0;
-        let answered = Answered::new(start.monotonic);
-        let (offers, is_steady) = (Arc::<AtomicUsize>::default(), Arc::<AtomicBool>::default());
-        let networks = Networks {
-            peers: start.peers.clone(),
-            group: start.group,
-            answered: answered.clone(),
+    async fn open(config: GroupConfig) -> io::Result<Self> {
+        let options = config.options;
+        let is_catalog = config.group == GroupId::CATALOG;
+        // Thousands of groups may start with their node. They are woken on demand, or else a few at a time.
+        let is_asleep = !is_catalog && config.log_store.has_voted();
+        let raft_config = Arc::new(raft_config(config.group, options, is_asleep)?);
+        let node = config.peers.me().node.0;
+        let acks = AckTracker::new(config.monotonic);
+        let (offers, is_steady) = (watch::Sender::new(()), Arc::<AtomicBool>::default());
+        let network = NetworkFactory {
+            peers: config.peers.clone(),
+            group: config.group,
+            acks: acks.clone(),
             offers: offers.clone(),
             is_steady: is_steady.clone(),
         };
         let now = Instant::now();
-        let (votes_from, stands_from) = if start.log_store.has_voted() {
-            let bar = now + options.election_max;
-            (bar, bar + stagger(node, start.group, options))
+        let (votes_from, campaigns_from) = if config.log_store.has_voted() {
+            let lease_end = now + options.election_max;
+            (lease_end, lease_end + election_jitter(node, config.group, options))
         } else {
-            (now, now + start.patience)
+            (now, now + config.election_delay)
         };
-        let raft = Raft::new(node, config, networks, start.log_store, start.machine).await;
+        let machine =
+            Adapter { machine: config.machine, durable: (!is_catalog).then(|| config.log_store.durable()) };
+        let raft = Raft::new(node, raft_config, network, config.log_store, machine).await;
         let raft = raft.map_err(io::Error::other)?;
         let lease_ms = millis(options.election_max.saturating_sub(options.heartbeat));
         Ok(Self {
-            id: start.group,
-            leadership: Leadership(raft.server_metrics()),
+            id: config.group,
+            leadership: Leadership { metrics: raft.server_metrics() },
             raft,
-            peers: start.peers,
+            peers: config.peers,
             sleep: Arc::new(Sleep::new(is_asleep, options.election_max * 2)),
-            handed_over: Arc::default(),
-            answered,
+            transfer_term: Arc::default(),
+            acks,
             offers,
             is_steady,
             reads: Arc::default(),
             lease_ms,
             votes_from,
-            stands_from,
+            campaigns_from,
         })
     }
 
@@ -241,43 +247,44 @@ impl Group {
     }
 
     /// Waits until this member may stand for election, then allows it.
-    pub async fn admit(self) {
-        tokio::time::sleep_until(self.stands_from).await;
+    pub async fn enable_elections(self) {
+        tokio::time::sleep_until(self.campaigns_from).await;
         self.raft.runtime_config().elect(true);
     }
 
     /// Stands for election at once if a quorum would vote for it. For a group's only member, or the first of a new one.
-    pub async fn stand(&self) {
+    pub async fn campaign(&self) {
         self.wake();
         let _ = self.raft.trigger().elect(true).await; // fails only while stopping
     }
 
-    /// Proposes an entry that was evaluated in `term`. When this returns, the entry is queued behind all earlier ones.
-    pub async fn propose(&self, term: u64, entry: Bytes) -> Result<Proposed, ProposeError> {
+    /// Proposes an entry that was evaluated in `term`. When this returns, the entry is queued after all earlier ones.
+    pub async fn propose(&self, term: u64, entry: Bytes) -> Result<PendingProposal, ProposeError> {
         self.wake();
         // openraft refuses entries from a leader whose lease has run out, as it has in a group that slept. A round of
         // heartbeats to a quorum renews it.
         if !self.holds_lease() {
-            let round = self.raft.get_read_linearizer(ReadPolicy::ReadIndex);
-            if !matches!(tokio::time::timeout(LEASE_PATIENCE, round).await, Ok(Ok(_))) {
-                tokio::time::sleep(LEASE_PAUSE).await;
+            let renewal = self.raft.get_read_linearizer(ReadPolicy::ReadIndex);
+            if !matches!(tokio::time::timeout(LEASE_TIMEOUT, renewal).await, Ok(Ok(_))) {
+                tokio::time::sleep(NO_QUORUM_DELAY).await;
                 return Err(ProposeError::Refused);
             }
         }
-        let (responder, proposed) = OneshotResponder::new_pair();
+        let (responder, receiver) = OneshotResponder::new_pair();
         let leader = CommittedLeaderId::new(term);
         let queued = self.raft.write(Proposal(entry)).with_leader(leader).responder(responder).await;
         queued.map_err(|_| ProposeError::Refused)?;
-        Ok(Proposed(proposed))
+        Ok(PendingProposal(receiver))
     }
 
-    /// Proposes an entry that is valid in any term, so needs no fence; waits for its outcome.
-    pub async fn command(&self, proposal: Proposal) -> Result<(Position, Outcome), ProposeError> {
+    /// Proposes an entry that is valid in any term, so needs no fence. Returns its position and the state machine's
+    /// response.
+    pub async fn command(&self, proposal: Proposal) -> Result<(Position, Bytes), ProposeError> {
         self.wake();
         match self.raft.client_write(proposal).await {
             Ok(written) => Ok((position(&written.log_id), written.data)),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
-                Err(refused_because(forward.reason))
+                Err(propose_error(forward.reason))
             }
             Err(_) => Err(ProposeError::Unknown),
         }
@@ -291,31 +298,31 @@ impl Group {
         committed.map(|at| at.index)
     }
 
-    /// Whether a quorum has acknowledged this leader within its lease: then nothing is acknowledged by another one.
+    /// Whether a quorum has acknowledged this leader within its lease, so that no other leader can exist.
     pub fn holds_lease(&self) -> bool {
         !self.is_handing_over()
-            && self.votes()
-            && self.is_confirmed(|sent| self.answered.now_ms() < sent.at_ms + self.lease_ms) == Some(true)
+            && self.is_voter()
+            && self.is_confirmed(|sent| self.acks.now_ms() < sent.at_ms + self.lease_ms) == Some(true)
     }
 
     /// Whether this member is a voter. A leader that is not a voter has removed itself from the group; openraft then
     /// transfers its leadership without notice.
-    fn votes(&self) -> bool {
-        let metrics = self.leadership.0.borrow_watched();
+    fn is_voter(&self) -> bool {
+        let metrics = self.leadership.metrics.borrow_watched();
         metrics.membership_config.membership().get_joint_config().iter().any(|it| it.contains(&metrics.id))
     }
 
-    /// Whether a majority has answered a message for which `counts` holds; `None` if this member does not lead.
-    fn is_confirmed(&self, counts: impl Fn(Sent) -> bool) -> Option<bool> {
+    /// Whether a majority has acknowledged a message for which `counts` holds; `None` if this member does not lead.
+    fn is_confirmed(&self, counts: impl Fn(SendStamp) -> bool) -> Option<bool> {
         let term = self.leadership.led_term()?;
-        let metrics = self.leadership.0.borrow_watched();
+        let metrics = self.leadership.metrics.borrow_watched();
         let voters = metrics.membership_config.membership().get_joint_config();
-        Some(self.answered.by_majorities((term, metrics.id), voters, counts))
+        Some(self.acks.has_quorum(term, metrics.id, voters, counts))
     }
 
-    /// Whether this member leads but refuses every write, because it has asked another one to take over.
+    /// Whether this member leads but refuses every write, because it is transferring its leadership.
     pub fn is_handing_over(&self) -> bool {
-        self.leadership.led_term().is_some_and(|term| term <= self.handed_over.load(Ordering::Acquire))
+        self.leadership.led_term().is_some_and(|term| term <= self.transfer_term.load(Ordering::Acquire))
     }
 
     /// Returns `true` once every write acknowledged before the call is applied here and this member is confirmed to
@@ -324,21 +331,21 @@ impl Group {
         self.holds_lease() || self.read_index().await.is_some()
     }
 
-    /// Like [`read_barrier`](Self::read_barrier), but always asks a quorum. Also waits for what earlier leaders logged.
-    /// Returns the last entry that is applied then.
+    /// Like [`read_barrier`](Self::read_barrier), but always contacts a quorum, and also waits for the entries of
+    /// earlier leaders. Returns the last entry applied.
     pub async fn read_index(&self) -> Option<Position> {
         self.wake();
-        let (asked, mut further) = (self.answered.next(), self.answered.further());
+        let (first_number, mut new_acks) = (self.acks.next(), self.acks.subscribe());
         let linearizer = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await.ok()?;
         let confirmed = async {
             loop {
-                match self.is_confirmed(|sent| sent.number >= asked) {
-                    Some(false) if further.changed().await.is_ok() => {}
-                    told => return told == Some(true),
+                match self.is_confirmed(|sent| sent.number >= first_number) {
+                    Some(false) if new_acks.changed().await.is_ok() => {}
+                    result => return result == Some(true),
                 }
             }
         };
-        if tokio::time::timeout(LEASE_PATIENCE, confirmed).await != Ok(true) {
+        if tokio::time::timeout(LEASE_TIMEOUT, confirmed).await != Ok(true) {
             return None;
         }
         linearizer.await_ready(&self.raft).await.ok()?.applied().map(position)
@@ -346,7 +353,7 @@ impl Group {
 
     /// Watches who leads.
     pub fn leadership(&self) -> Leadership {
-        Leadership(self.raft.server_metrics())
+        Leadership { metrics: self.raft.server_metrics() }
     }
 
     /// The state of the group, as this member knows it.
@@ -377,7 +384,7 @@ impl Group {
 
     /// Whether a replica is receiving a snapshot from this one: the log above the snapshot must be kept.
     pub fn is_offering(&self) -> bool {
-        self.offers.load(Ordering::Acquire) > 0
+        self.offers.receiver_count() > 0
     }
 
     /// The fatal error that stopped this member, if there was one. `None` if it was stopped on purpose, for example
@@ -391,40 +398,43 @@ impl Group {
     /// Adds a learner. Returns `true` once the membership is committed; `false` after an error, or after 5 seconds:
     /// then it may still happen.
     pub async fn add_learner(&self, node: NodeId) -> bool {
-        self.wake();
-        let added = self.raft.add_learner(node.0, EmptyNode {}, false);
-        matches!(tokio::time::timeout(MEMBERSHIP_PATIENCE, added).await, Ok(Ok(_)))
+        self.change_membership(self.raft.add_learner(node.0, EmptyNode {}, false)).await
     }
 
     /// Changes the voters; returns like [`add_learner`](Self::add_learner). A removed voter does not stay as a learner.
     pub async fn set_voters(&self, voters: &BTreeSet<NodeId>) -> bool {
-        self.wake();
         let voters: BTreeSet<u64> = voters.iter().map(|node| node.0).collect();
-        let changed = self.raft.change_membership(voters, false);
-        matches!(tokio::time::timeout(MEMBERSHIP_PATIENCE, changed).await, Ok(Ok(_)))
+        self.change_membership(self.raft.change_membership(voters, false)).await
     }
 
     /// Removes a learner; returns like [`add_learner`](Self::add_learner).
     pub async fn remove_learner(&self, node: NodeId) -> bool {
-        self.wake();
-        let removed = self.raft.change_membership(ChangeMembers::RemoveNodes([node.0].into()), false);
-        matches!(tokio::time::timeout(MEMBERSHIP_PATIENCE, removed).await, Ok(Ok(_)))
+        self.change_membership(
+            self.raft.change_membership(ChangeMembers::RemoveNodes([node.0].into()), false),
+        )
+        .await
     }
 
     /// Finishes a change of voters that an earlier leader left unfinished; returns like
     /// [`add_learner`](Self::add_learner).
     pub async fn finish_voters(&self) -> bool {
-        self.wake();
-        let finished = self.raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), false);
-        matches!(tokio::time::timeout(MEMBERSHIP_PATIENCE, finished).await, Ok(Ok(_)))
+        self.change_membership(
+            self.raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), false),
+        )
+        .await
     }
 
-    /// Transfers leadership to another member, if this one leads. Until that member leads, or this one [stands
+    async fn change_membership<T, E>(&self, change: impl Future<Output = Result<T, E>>) -> bool {
+        self.wake();
+        matches!(tokio::time::timeout(MEMBERSHIP_TIMEOUT, change).await, Ok(Ok(_)))
+    }
+
+    /// Transfers leadership to another member, if this one leads. Until that member leads, or this one [steps
     /// down](Self::stand_down), no member accepts writes.
     pub async fn transfer(&self, to: NodeId) {
         self.wake();
         let Some(term) = self.leadership().led_term() else { return };
-        self.handed_over.fetch_max(term, Ordering::AcqRel); // first: see the field
+        self.transfer_term.fetch_max(term, Ordering::AcqRel); // first: see the field
         let _ = self.raft.trigger().transfer_leader(to.0).await; // fails only while stopping
     }
 
@@ -433,31 +443,27 @@ impl Group {
     pub async fn stand_down(&self) {
         self.wake();
         let Some(term) = self.leadership().led_term() else { return };
-        self.handed_over.fetch_max(term, Ordering::AcqRel);
+        self.transfer_term.fetch_max(term, Ordering::AcqRel);
         let last = log_id(Position::new(term + 1, u64::MAX)); // must look at least as long as this member's log
-        let vote = vote(term + 1, NOBODY, false);
+        let vote = vote(term + 1, NO_NODE, false);
         let request = VoteRequest { vote, last_log_id: Some(last), leadership_transfer: true };
         let _ = self.raft.vote(request).await; // fails only while stopping
     }
 
-    /// Presents the next snapshot at `floor`, and cuts the log there. The items must already be flushed up to there.
+    /// Presents the next snapshot at `floor`, and trims the log there. The items must already be flushed up to there.
     pub async fn set_floor(&self, floor: Position) -> bool {
-        let set = self.raft.with_state_machine(move |machine| {
-            Box::pin(async move {
-                match machine {
-                    Machine::Partition(machine) => machine.set_floor(floor),
-                    Machine::Catalog(_) => {}
-                }
-            })
-        });
+        let set = self
+            .raft
+            .with_state_machine(move |adapter| Box::pin(async move { adapter.machine.set_floor(floor) }));
         set.await.is_ok() && self.raft.trigger().snapshot().await.is_ok()
     }
 
-    /// For the catalog: stores it durably, and cuts the log at `index` or at the last entry applied. The cut may not reach
-    /// that far before this is called again.
+    /// For the catalog: stores it durably, and trims the log up to `index` or the last entry applied. It may take
+    /// another call to trim that far.
     pub async fn cut(&self, index: u64) {
-        let flushed =
-            self.raft.with_state_machine(|machine| Box::pin(async move { machine.flush_catalog() }));
+        let flushed = self.raft.with_state_machine(|Adapter { machine, .. }| {
+            Box::pin(async move { machine.prepare_snapshot().then(|| machine.snapshot_point().at).flatten() })
+        });
         if let Ok(Some(applied)) = flushed.await {
             // These fail only while stopping.
             let _ = self.raft.trigger().snapshot().await;
@@ -465,10 +471,11 @@ impl Group {
         }
     }
 
-    /// A consistent view of this replica, to be sent to another.
-    pub async fn sending(&self) -> io::Result<Sending> {
-        let sending = self.raft.with_state_machine(|machine| Box::pin(async move { machine.sending() }));
-        sending.await.map_err(io::Error::other)?
+    /// Opens a snapshot of this replica, to be sent to another.
+    pub async fn sending(&self) -> io::Result<SnapshotSender> {
+        let sender =
+            self.raft.with_state_machine(|adapter| Box::pin(async move { adapter.machine.export() }));
+        sender.await.map_err(io::Error::other)?
     }
 
     /// Installs a snapshot offered by the leader of `vote`; returns this member's own vote.
@@ -476,74 +483,33 @@ impl Group {
         let Some(at) = spool.header.at else {
             return Err(io::Error::other("the snapshot is of an empty group"));
         };
-        let last_membership = stored(&spool.header.membership);
+        let last_membership = stored_membership(&spool.header.membership);
         let meta = SnapshotMeta { last_log_id: Some(log_id(at)), last_membership };
-        let snapshot = SnapshotOf::<TypeConfig, Received> { meta, snapshot: Received::Spool(spool) };
-        let installed = self.raft.install_full_snapshot(protocol::vote_in(vote), snapshot).await;
-        installed.map(|answer| protocol::vote_out(&answer.vote)).map_err(io::Error::other)
+        let snapshot = Snapshot { meta, snapshot: SnapshotData::Spool(spool) };
+        let installed = self.raft.install_full_snapshot(protocol::vote_from_wire(vote), snapshot).await;
+        installed.map(|response| protocol::vote_to_wire(&response.vote)).map_err(io::Error::other)
     }
 
-    /// Answers a message of another member. `full`: this node has no room for entries.
-    pub fn handle(&self, body: Body, full: bool) -> Answer {
-        let raft = self.raft.clone();
+    /// Handles a message from another member.
+    pub fn handle(&self, body: Body, is_disk_full: bool) -> Answer {
         match body {
-            Body::Append(append) => {
-                if full && !append.entries.is_empty() {
-                    return refused("the disk is full");
-                }
-                let Ok(request) = protocol::append_in(append) else {
-                    return refused("an entry does not decode");
-                };
-                let (member, is_heartbeat) = (self.clone(), request.entries.is_empty());
-                // The catalog is read all the time.
-                let last = request.entries.last().filter(|_| self.id != GroupId::CATALOG);
-                let is_unread = last.is_some_and(|last| self.reads.append(last.log_id.index));
-                Answer::Later(Box::pin(async move {
-                    let answer = match raft.append_entries(request).await {
-                        Ok(answer) => Body::AppendAnswer(protocol::append_answer_out(answer, is_unread)),
-                        Err(error) => refusal(&error),
-                    };
-                    // Only now: after a long sleep the first tick would find no recent leader, and stand for election
-                    // against the one that sent this message.
-                    member.hear_leader(|quiet| quiet.filter(|_| is_heartbeat));
-                    answer
-                }))
+            Body::Append(append) if is_disk_full && !append.entries.is_empty() => {
+                Answer::Now(refusal(&"the disk is full"))
             }
-            Body::Vote(vote) => {
-                if !vote.leadership_transfer && Instant::now() < self.votes_from {
-                    return refused(
-                        "this member has just started: a lease that it granted before may still be valid",
-                    );
-                }
-                let pre_vote = vote.pre_vote;
-                let request = protocol::request_vote_in(vote);
-                if pre_vote && self.defends_leader(NodeId(request.vote.leader_id.voted_for)) {
-                    tracing::debug!(group = self.id.0, "refused a pre-vote: the node of the leader is alive");
-                    return refused("the node of the leader is alive");
-                }
-                let member = self.clone();
-                Answer::Later(Box::pin(async move {
-                    let answer =
-                        if pre_vote { raft.pre_vote(request).await } else { raft.vote(request).await };
-                    member.wake();
-                    match answer {
-                        Ok(answer) => Body::VoteAnswer(protocol::vote_answer_out(&answer)),
-                        Err(error) => refusal(&error),
-                    }
-                }))
-            }
+            Body::Append(append) => self.on_append(append),
+            Body::Vote(vote) => self.on_vote(vote),
             Body::Transfer(transfer) => {
                 self.wake();
-                let request = protocol::transfer_in(transfer);
+                let (raft, request) = (self.raft.clone(), protocol::transfer_from_wire(transfer));
                 Answer::Later(Box::pin(async move {
                     match raft.handle_transfer_leader(request).await {
-                        Ok(answer) => Body::TransferAnswer(protocol::transfer_answer_out(answer)),
+                        Ok(response) => Body::TransferAnswer(protocol::transfer_response_to_wire(response)),
                         Err(error) => refusal(&error),
                     }
                 }))
             }
             Body::Quiet(quiet) => {
-                self.hear_leader(|_| Some(Position::new(quiet.term, quiet.index)));
+                self.on_leader_message(|_| Some(Position::new(quiet.term, quiet.index)));
                 Answer::Nothing
             }
             Body::Hello(_)
@@ -555,16 +521,56 @@ impl Group {
         }
     }
 
+    fn on_append(&self, append: peer::Append) -> Answer {
+        let Ok(request) = protocol::append_from_wire(append) else {
+            return Answer::Now(refusal(&"could not decode an entry"));
+        };
+        let (member, is_heartbeat) = (self.clone(), request.entries.is_empty());
+        // The catalog is read all the time.
+        let last = request.entries.last().filter(|_| self.id != GroupId::CATALOG);
+        let is_unread = last.is_some_and(|last| self.reads.on_append(last.log_id.index));
+        Answer::Later(Box::pin(async move {
+            let response = match member.raft.append_entries(request).await {
+                Ok(response) => Body::AppendAnswer(protocol::append_response_to_wire(response, is_unread)),
+                Err(error) => refusal(&error),
+            };
+            // Not before the append: after a long sleep, the first tick would find no recent leader, and start an
+            // election against the sender of this message.
+            member.on_leader_message(|asleep_at| asleep_at.filter(|_| is_heartbeat));
+            response
+        }))
+    }
+
+    fn on_vote(&self, vote: peer::Vote) -> Answer {
+        if !vote.leadership_transfer && Instant::now() < self.votes_from {
+            return Answer::Now(refusal(
+                &"this member has just started: a lease that it granted before may still be valid",
+            ));
+        }
+        let pre_vote = vote.pre_vote;
+        let request = protocol::vote_request_from_wire(vote);
+        if pre_vote && self.defends_leader(NodeId(request.vote.leader_id.voted_for)) {
+            tracing::debug!(group = self.id.0, "refused a pre-vote: the node of the leader is alive");
+            return Answer::Now(refusal(&"the node of the leader is alive"));
+        }
+        let member = self.clone();
+        Answer::Later(Box::pin(async move {
+            let response =
+                if pre_vote { member.raft.pre_vote(request).await } else { member.raft.vote(request).await };
+            member.wake();
+            response.map_or_else(
+                |error| refusal(&error),
+                |response| Body::VoteAnswer(protocol::vote_response_to_wire(&response)),
+            )
+        }))
+    }
+
     /// Stops the member.
     pub async fn stop(&self) {
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(group = self.id.0, %error, "a group did not stop cleanly");
         }
     }
-}
-
-fn refused(reason: &str) -> Answer {
-    Answer::Now(Body::Refused(peer::Refused { reason: reason.to_owned() }))
 }
 
 fn refusal(error: &dyn std::fmt::Display) -> Body {

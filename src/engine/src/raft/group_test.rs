@@ -7,56 +7,56 @@ use super::*;
 use crate::{
     log::{self, Log, MemoryFiles, Writing},
     peers::Self_,
-    raft::{machine::PartitionMachine, type_config::Entry},
+    raft::{PartitionMachine, type_config::Entry},
     storage::MemoryItems,
 };
 
 const ME: NodeId = NodeId(1);
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The only member of a group.
-async fn alone(disk: &MemoryFiles) -> Group {
+async fn single_member(disk: &MemoryFiles) -> Group {
     member_of(&[ME], disk).await
 }
 
 /// A member of a new group, on a node that reaches no other.
-async fn member_of(founders: &[NodeId], disk: &MemoryFiles) -> Group {
+async fn member_of(voters: &[NodeId], disk: &MemoryFiles) -> Group {
     let group = GroupId(7);
     let options =
         log::Options { segment_bytes: 1 << 20, writing: Writing::Inline, ..log::Options::default() };
     let log = Log::open(Arc::new(disk.clone()), "log", options).expect("a log");
-    let (log_store, durable) = LogStore::new(log.clone(), group);
-    log_store.found(founders).await.expect("founded");
-    let place = (TableId(1), HashRange::FULL);
+    let log_store = LogStore::new(log.clone(), group);
+    log_store.bootstrap(voters).await.expect("bootstrapped");
+
     let items = MemoryItems::new().items();
-    let (machine, _) = PartitionMachine::open(group, place, items, log, durable).expect("a machine");
+    let machine = PartitionMachine::open(group, TableId(1), HashRange::FULL, items, log).expect("a machine");
     let secrets = tokio::sync::watch::Sender::new(Secret::of([0; 4]).into());
     let me = Self_ { cluster_id: String::new(), node: ME, address: String::new(), secrets };
-    let start = Start {
+    let config = GroupConfig {
         group,
         peers: Peers::new(me, Arc::new(TcpConnector), Arc::new(|| 0), Duration::from_secs(1)),
         log_store,
-        machine: Machine::Partition(machine),
+        machine: Box::new(machine),
         options: Options::default(),
-        patience: Duration::ZERO,
+        election_delay: Duration::ZERO,
         monotonic: Arc::new(|| 0),
     };
-    Group::start(start).await.expect("a member")
+    Group::start(config).await.expect("a member")
 }
 
-async fn until(what: &str, is_so: impl Fn() -> bool) {
-    let looks = async {
-        while !is_so() {
+async fn until(what: &str, condition: impl Fn() -> bool) {
+    let polling = async {
+        while !condition() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, looks).await.unwrap_or_else(|_| panic!("{what}"));
+    tokio::time::timeout(TIMEOUT, polling).await.unwrap_or_else(|_| panic!("{what}"));
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_that_was_stopped_has_not_failed() {
-    let member = alone(&MemoryFiles::new()).await;
-    member.stand().await;
+async fn a_stopped_member_has_not_failed() {
+    let member = single_member(&MemoryFiles::new()).await;
+    member.campaign().await;
     until("it leads", || member.status().role == Role::Leader).await;
     member.stop().await;
     until("it has stopped", || member.status().role == Role::Stopped).await;
@@ -64,18 +64,18 @@ async fn one_that_was_stopped_has_not_failed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_that_cannot_write_has_failed() {
+async fn a_member_that_cannot_write_has_failed() {
     let disk = MemoryFiles::new();
-    let member = alone(&disk).await;
+    let member = single_member(&disk).await;
     disk.fail_sync(disk.syncs());
-    member.stand().await;
+    member.campaign().await;
     until("it has failed", || member.failure().is_some()).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_handover_ends_the_lease_and_standing_down_ends_the_handover() {
-    let member = alone(&MemoryFiles::new()).await;
-    member.stand().await;
+async fn a_transfer_ends_the_lease_and_stepping_down_ends_the_transfer() {
+    let member = single_member(&MemoryFiles::new()).await;
+    member.campaign().await;
     until("it leads", || member.holds_lease()).await;
     let term = member.status().term;
     member.transfer(NodeId(2)).await; // there is no such member: nobody takes over
@@ -85,7 +85,7 @@ async fn a_handover_ends_the_lease_and_standing_down_ends_the_handover() {
     assert!(matches!(member.propose(term, entry).await, Err(ProposeError::Refused)));
 
     member.stand_down().await;
-    member.clone().admit().await;
+    member.clone().enable_elections().await;
     until("it leads in another term", || member.holds_lease() && member.status().term > term).await;
     assert!(!member.is_handing_over());
 }
@@ -101,11 +101,12 @@ async fn append(follower: &Group, index: u64, is_heartbeat: bool, committed: u64
         entries,
         leader_commit: Some(at(committed)),
     };
-    let Answer::Later(answer) = follower.handle(Body::Append(protocol::append_out(request)), false) else {
+    let Answer::Later(response) = follower.handle(Body::Append(protocol::append_to_wire(request)), false)
+    else {
         panic!("the message is refused")
     };
-    let Body::AppendAnswer(answer) = answer.await else { panic!("the member has failed") };
-    assert_eq!(answer.result, Some(peer::append_answer::Result::Success(true)));
+    let Body::AppendAnswer(response) = response.await else { panic!("the member has failed") };
+    assert_eq!(response.result, Some(peer::append_answer::Result::Success(true)));
 }
 
 #[tokio::test(start_paused = true)]

@@ -10,23 +10,25 @@ use super::type_config::TypeConfig;
 
 /// Watches who leads a group.
 #[derive(Clone)]
-pub struct Leadership(pub(super) WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>);
+pub struct Leadership {
+    pub(super) metrics: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
+}
 
 impl Leadership {
     /// Waits for a change of role, term, leader or membership; `false` once the member has stopped.
     pub async fn changed(&mut self) -> bool {
-        self.0.changed().await.is_ok()
+        self.metrics.changed().await.is_ok()
     }
 
     /// The term this member leads in, if it leads.
     pub fn led_term(&self) -> Option<u64> {
-        let metrics = self.0.borrow_watched();
-        let leads = metrics.state == ServerState::Leader && metrics.vote.committed;
-        leads.then_some(metrics.vote.leader_id.term)
+        let metrics = self.metrics.borrow_watched();
+        let is_leader = metrics.state == ServerState::Leader && metrics.vote.committed;
+        is_leader.then_some(metrics.vote.leader_id.term)
     }
 
     /// The leader, if this member knows one.
     pub fn leader(&self) -> Option<NodeId> {
-        self.0.borrow_watched().current_leader.map(NodeId)
+        self.metrics.borrow_watched().current_leader.map(NodeId)
     }
 }

@@ -1,10 +1,10 @@
-//! The leader's lease: shows that it still leads, without asking a quorum.
+//! The leader's lease: proves that it still leads, without a round trip to a quorum.
 //!
-//! With every answer a follower promises not to vote for another node for a while. So a leader still leads if a
-//! majority has answered messages that it sent within that time.
+//! With every acknowledgement, a follower promises not to vote for another node for a while. So a leader still leads if
+//! a majority has acknowledged messages that it sent within that time.
 //!
-//! openraft has such a lease, too, but it is not reliable: the answer to one message also counts for a later message
-//! without entries. A leader that was paused, and then finds old answers, would believe that it still leads although
+//! openraft's own lease is not safe for reads: it also counts the response to one message for a later message without
+//! entries. A leader that was paused, and then receives old responses, would believe that it still leads although
 //! another one has been elected.
 //!
 //! The clock must keep running while the computer sleeps: otherwise a leader would keep its lease through the sleep.
@@ -20,38 +20,37 @@ use std::{
 use tokio::sync::watch;
 
 /// A clock: milliseconds since any fixed moment. It keeps running while the computer sleeps.
-pub type Monotonic = Arc<dyn Fn() -> u64 + Send + Sync>;
+pub type MonotonicClock = Arc<dyn Fn() -> u64 + Send + Sync>;
 
 /// When this member sent a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Sent {
+pub struct SendStamp {
     /// The number of the message: many are sent in the same millisecond.
     pub number: u64,
     /// The time it was sent, ms.
     pub at_ms: u64,
 }
 
-/// The answers that this member, as the leader, has received from the others. Cheap to clone.
+/// The acknowledgements that this member has received as the leader. Cheap to clone.
 #[derive(Clone)]
-pub struct Answered {
-    monotonic: Monotonic,
+pub struct AckTracker {
+    monotonic: MonotonicClock,
     /// The number of the next message.
     next: Arc<AtomicU64>,
-    answers: Arc<watch::Sender<Answers>>,
+    acks: Arc<watch::Sender<Acks>>,
 }
 
 #[derive(Default)]
-struct Answers {
-    /// The newest term with an answer.
+struct Acks {
+    /// The newest term with an acknowledgement.
     term: u64,
-    /// For each member, the newest message that it has answered in that term.
-    sent: BTreeMap<u64, Sent>,
+    /// For each member, the newest message that it has acknowledged in that term.
+    sent: BTreeMap<u64, SendStamp>,
 }
 
-impl Answered {
-    /// No answers yet.
-    pub fn new(monotonic: Monotonic) -> Self {
-        Self { monotonic, next: Arc::default(), answers: Arc::default() }
+impl AckTracker {
+    pub fn new(monotonic: MonotonicClock) -> Self {
+        Self { monotonic, next: Arc::default(), acks: Arc::default() }
     }
 
     /// Now, ms.
@@ -60,8 +59,8 @@ impl Answered {
     }
 
     /// Numbers and stamps a message that is sent now.
-    pub fn send(&self) -> Sent {
-        Sent { number: self.next.fetch_add(1, Ordering::SeqCst), at_ms: self.now_ms() }
+    pub fn stamp(&self) -> SendStamp {
+        SendStamp { number: self.next.fetch_add(1, Ordering::SeqCst), at_ms: self.now_ms() }
     }
 
     /// The number of the next message.
@@ -69,38 +68,39 @@ impl Answered {
         self.next.load(Ordering::SeqCst)
     }
 
-    /// Records that `member` has answered the message `sent` of the leader of `term`.
-    pub fn note(&self, term: u64, member: u64, sent: Sent) {
-        self.answers.send_modify(|answers| {
-            if answers.term < term {
-                *answers = Answers { term, sent: BTreeMap::new() };
+    /// Records that `member` has acknowledged the message `sent` by the leader of `term`.
+    pub fn record(&self, term: u64, member: u64, sent: SendStamp) {
+        self.acks.send_modify(|acks| {
+            if acks.term < term {
+                *acks = Acks { term, sent: BTreeMap::new() };
             }
-            if answers.term == term {
-                let newest = answers.sent.entry(member).or_insert(sent);
+            if acks.term == term {
+                let newest = acks.sent.entry(member).or_insert(sent);
                 *newest = sent.max(*newest);
             }
         });
     }
 
-    /// Whether, in each set of voters, a majority has answered the leader of `term` a message for which `counts` holds.
-    /// The leader itself counts as having answered.
-    pub fn by_majorities(
+    /// Whether, in each set of voters, a majority has acknowledged a message of `term` for which `counts` holds. The
+    /// leader counts as having acknowledged.
+    pub fn has_quorum(
         &self,
-        (term, leader): (u64, u64),
+        term: u64,
+        leader: u64,
         voters: &[BTreeSet<u64>],
-        counts: impl Fn(Sent) -> bool,
+        counts: impl Fn(SendStamp) -> bool,
     ) -> bool {
-        let answers = self.answers.borrow();
-        let has_answered = |voter: &&u64| {
-            let sent = answers.sent.get(voter).filter(|_| answers.term == term);
+        let acks = self.acks.borrow();
+        let has_acked = |voter: &&u64| {
+            let sent = acks.sent.get(voter).filter(|_| acks.term == term);
             **voter == leader || sent.is_some_and(|sent| counts(*sent))
         };
-        voters.iter().all(|voters| 2 * voters.iter().filter(has_answered).count() > voters.len())
+        voters.iter().all(|voters| 2 * voters.iter().filter(has_acked).count() > voters.len())
     }
 
-    /// Changes with every further answer.
-    pub fn further(&self) -> watch::Receiver<impl Sized + use<>> {
-        self.answers.subscribe()
+    /// Changes with every new acknowledgement.
+    pub fn subscribe(&self) -> watch::Receiver<impl Sized + use<>> {
+        self.acks.subscribe()
     }
 }
 
@@ -111,24 +111,26 @@ mod tests {
     const SECOND: u64 = 1_000;
 
     #[test]
-    fn a_majority_of_all_voters_has_to_answer_in_the_term() {
-        let (answered, now) = (Answered::new(Arc::new(|| 0)), 10 * SECOND);
-        let sent = |at_ms| Sent { number: at_ms, at_ms };
+    fn a_majority_of_all_voters_must_acknowledge_in_the_term() {
+        let (tracker, now) = (AckTracker::new(Arc::new(|| 0)), 10 * SECOND);
+        let sent = |at_ms| SendStamp { number: at_ms, at_ms };
         let three: &[BTreeSet<u64>] = &[[1, 2, 3].into()];
-        let is_sure = |term, voters: &[BTreeSet<u64>]| {
-            answered.by_majorities((term, 1), voters, |sent| sent.at_ms >= now)
-        };
-        assert!(is_sure(5, &[[1].into()]), "alone");
-        assert!(!is_sure(5, three));
-        answered.note(5, 2, sent(now - SECOND));
-        assert!(!is_sure(5, three), "an old message was answered");
-        answered.note(5, 2, sent(now));
-        answered.note(5, 2, sent(now - SECOND));
-        assert!(is_sure(5, three), "answers may come in any order");
-        assert!(!is_sure(5, &[[1, 2, 3].into(), [1, 3, 4].into()]), "while members change, both majorities");
-        assert!(!is_sure(6, three), "that was another term");
-        answered.note(6, 3, sent(now));
-        answered.note(5, 2, sent(now));
-        assert!(is_sure(6, three) && !is_sure(5, three));
+        let has_quorum =
+            |term, voters: &[BTreeSet<u64>]| tracker.has_quorum(term, 1, voters, |sent| sent.at_ms >= now);
+        assert!(has_quorum(5, &[[1].into()]), "alone");
+        assert!(!has_quorum(5, three));
+        tracker.record(5, 2, sent(now - SECOND));
+        assert!(!has_quorum(5, three), "only an old message was acknowledged");
+        tracker.record(5, 2, sent(now));
+        tracker.record(5, 2, sent(now - SECOND));
+        assert!(has_quorum(5, three), "acks may come in any order");
+        assert!(
+            !has_quorum(5, &[[1, 2, 3].into(), [1, 3, 4].into()]),
+            "while members change, both majorities"
+        );
+        assert!(!has_quorum(6, three), "that was another term");
+        tracker.record(6, 3, sent(now));
+        tracker.record(5, 2, sent(now));
+        assert!(has_quorum(6, three) && !has_quorum(5, three));
     }
 }

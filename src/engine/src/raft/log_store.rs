@@ -1,6 +1,7 @@
 //! openraft's log storage, on top of the node's log.
 
 use std::{
+    collections::BTreeSet,
     fmt::Debug,
     io,
     ops::{Bound, RangeBounds},
@@ -44,12 +45,16 @@ pub struct LogReader {
 }
 
 impl LogStore {
-    /// Opens the part of `group`. Also returns a watch on the index of its last durable entry.
-    pub fn new(log: Log, group: GroupId) -> (Self, watch::Receiver<Option<u64>>) {
+    /// Opens the part of `group`.
+    pub fn new(log: Log, group: GroupId) -> Self {
         let last = log.state(group).and_then(|state| state.last).map(|last| last.index);
-        let (durable, watching) = watch::channel(last);
         let submitted_end = Arc::new(AtomicU64::new(last.map_or(0, |last| last + 1)));
-        (Self { reader: LogReader { log, group, submitted_end }, durable }, watching)
+        Self { reader: LogReader { log, group, submitted_end }, durable: watch::Sender::new(last) }
+    }
+
+    /// Watches the index of the last durable entry.
+    pub(super) fn durable(&self) -> watch::Receiver<Option<u64>> {
+        self.durable.subscribe()
     }
 
     /// Whether the log holds nothing of the group, except perhaps a vote.
@@ -63,16 +68,16 @@ impl LogStore {
         self.reader.log.state(self.reader.group).is_some_and(|state| state.vote.is_some())
     }
 
-    /// Writes the first entry of a new group, its list of members, and returns once it is durable. Every founder writes
-    /// the same entry, even if it has voted since, so no leader can have another one. Errors: the disk has no room;
-    /// nothing was written.
-    pub async fn found(&self, founders: &[NodeId]) -> io::Result<()> {
-        assert!(self.is_empty(), "only a group without entries is founded");
-        let nodes = founders.iter().map(|node| node.0).collect();
-        let members = Members { configs: vec![nodes], nodes: founders.iter().map(|node| node.0).collect() };
+    /// Writes the first entry of a new group, its membership, and returns once it is durable. Every initial member
+    /// writes the same entry, even if it has voted since, so no leader can have a different one. Errors: the disk is
+    /// full; nothing was written.
+    pub async fn bootstrap(&self, voters: &[NodeId]) -> io::Result<()> {
+        assert!(self.is_empty(), "only a group without entries can be bootstrapped");
+        let nodes: BTreeSet<u64> = voters.iter().map(|node| node.0).collect();
+        let members = Members { configs: vec![nodes.clone()], nodes };
         let entry = encode_entry(&EntryPayload::Membership(members.membership()));
         let (group, first) = (self.reader.group, vec![(Position::new(0, 0), entry)]);
-        self.wait(|log, done| log.append(group, first, done)).await?;
+        self.submit_and_wait(|log, done| log.append(group, first, done)).await?;
         self.durable.send_replace(Some(0));
         self.reader.submitted_end.store(1, Ordering::Release);
         Ok(())
@@ -90,7 +95,7 @@ impl LogStore {
         let term = voted.map_or(0, |vote| vote.leader_id.term).max(last.map_or(0, |last| last.term)) + 1;
         // The log then looks as if this node had been elected in that term.
         let elected = encode_vote(&vote(term, node.0, true));
-        self.wait(|log, done| log.save_vote(group, elected, done)).await?;
+        self.submit_and_wait(|log, done| log.save_vote(group, elected, done)).await?;
         let members = Members { configs: vec![[node.0].into()], nodes: [node.0].into() };
         let payloads = std::iter::once(EntryPayload::Membership(members.membership()))
             .chain(proposals(term).into_iter().map(EntryPayload::Normal));
@@ -98,15 +103,15 @@ impl LogStore {
         let entries = indexes.zip(payloads);
         let entries =
             entries.map(|(index, payload)| (Position::new(term, index), encode_entry(&payload))).collect();
-        self.wait(|log, done| log.append(group, entries, done)).await
+        self.submit_and_wait(|log, done| log.append(group, entries, done)).await
     }
 
-    /// Drops all entries, and lets the log continue behind `at`.
+    /// Drops all entries, so that the log continues after `at`.
     pub async fn restart_at(&self, at: Position) -> io::Result<()> {
         let group = self.reader.group;
         let floor = self.reader.log.state(group).and_then(|state| state.floor);
-        self.wait(|log, done| log.truncate(group, floor, done)).await?;
-        self.wait(|log, done| log.trim(group, at, done)).await
+        self.submit_and_wait(|log, done| log.truncate(group, floor, done)).await?;
+        self.submit_and_wait(|log, done| log.trim(group, at, done)).await
     }
 
     /// Submits work to the log, which blocks while its queue is full.
@@ -115,12 +120,12 @@ impl LogStore {
         if log.is_busy() { aside(|| work(log)) } else { work(log) }
     }
 
-    async fn wait(&self, submit: impl FnOnce(&Log, crate::log::Done)) -> io::Result<()> {
+    async fn submit_and_wait(&self, submit: impl FnOnce(&Log, crate::log::Done)) -> io::Result<()> {
         let (sender, done) = oneshot::channel();
-        let told = Box::new(move |result| {
+        let on_done = Box::new(move |result| {
             let _ = sender.send(result); // the group may be shutting down
         });
-        self.submit(|log| submit(log, told));
+        self.submit(|log| submit(log, on_done));
         done.await.map_err(|_| io::Error::other("the log was closed"))?.map_err(io::Error::other)
     }
 }
@@ -159,18 +164,18 @@ impl LogReader {
             Bound::Unbounded => u64::MAX,
         };
         let from = from.max(state.first_index);
-        let known_end = state.last.map_or(0, |last| last.index + 1);
-        if known_end < end.min(submitted_end) {
+        let logged_end = state.last.map_or(0, |last| last.index + 1);
+        if logged_end < end.min(submitted_end) {
             return Err(io::Error::other(format!(
-                "the disk refused entries of group {} from {known_end} on",
+                "the disk refused entries of group {} from {logged_end} on",
                 self.group
             )));
         }
-        let end = end.min(known_end);
+        let end = end.min(logged_end);
         let mut entries = Vec::new();
-        let (mut next, mut left) = (from, bytes_max);
+        let (mut next, mut bytes_left) = (from, bytes_max);
         while next < end {
-            let read = || self.log.read(self.group, next, end, left);
+            let read = || self.log.read(self.group, next, end, bytes_left);
             let read = if self.log.is_in_tail(self.group, next) { read() } else { aside(read) };
             let read = read.map_err(io::Error::other)?;
             if read.is_empty() {
@@ -178,10 +183,10 @@ impl LogReader {
             }
             for (at, bytes) in read {
                 next = at.index + 1;
-                left = left.saturating_sub(bytes.len());
+                bytes_left = bytes_left.saturating_sub(bytes.len());
                 entries.push(decode_entry(at, bytes)?);
             }
-            if left == 0 || bytes_max != usize::MAX {
+            if bytes_left == 0 || bytes_max != usize::MAX {
                 break;
             }
         }
@@ -205,7 +210,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let bytes = encode_vote(vote);
         let group = self.reader.group;
-        self.wait(|log, done| log.save_vote(group, bytes, done)).await
+        self.submit_and_wait(|log, done| log.save_vote(group, bytes, done)).await
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> Result<(), io::Error>
@@ -240,7 +245,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let group = self.reader.group;
         let after = last.as_ref().map(position);
         self.reader.submitted_end.fetch_min(after.map_or(0, |after| after.index + 1), Ordering::AcqRel);
-        self.wait(|log, done| log.truncate(group, after, done)).await?;
+        self.submit_and_wait(|log, done| log.truncate(group, after, done)).await?;
         self.durable.send_if_modified(|durable| {
             let shortened = *durable > after.map(|at| at.index);
             if shortened {
@@ -254,7 +259,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         let group = self.reader.group;
         let upto = position(&upto);
-        self.wait(|log, done| log.trim(group, upto, done)).await?;
+        self.submit_and_wait(|log, done| log.trim(group, upto, done)).await?;
         self.durable.send_if_modified(|durable| {
             let moved = *durable < Some(upto.index);
             if moved {

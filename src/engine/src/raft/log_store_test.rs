@@ -17,26 +17,23 @@ use watertable_core::model::id::Position;
 use super::*;
 use crate::{
     log::{Options, StdFiles},
-    raft::{
-        Outcome,
-        type_config::{SnapshotMeta, StoredMembership},
-    },
+    raft::type_config::{SnapshotMeta, StoredMembership},
 };
 
 #[derive(Clone, Default)]
-struct Reference {
+struct MinimalMachine {
     applied: Option<LogId>,
     membership: StoredMembership,
     snapshot: Option<SnapshotMeta>,
 }
 
-impl Reference {
+impl MinimalMachine {
     fn meta(&self) -> SnapshotMeta {
         SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() }
     }
 }
 
-impl RaftSnapshotBuilder<TypeConfig> for Reference {
+impl RaftSnapshotBuilder<TypeConfig> for MinimalMachine {
     type SnapshotData = ();
 
     async fn build_snapshot(&mut self) -> Result<SnapshotOf<TypeConfig, ()>, io::Error> {
@@ -44,7 +41,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Reference {
     }
 }
 
-impl RaftStateMachine<TypeConfig> for Reference {
+impl RaftStateMachine<TypeConfig> for MinimalMachine {
     type SnapshotBuilder = Self;
     type SnapshotData = ();
 
@@ -62,7 +59,7 @@ impl RaftStateMachine<TypeConfig> for Reference {
                 self.membership = StoredMembership::new(self.applied, membership);
             }
             if let Some(responder) = responder {
-                responder.send(Outcome::Applied);
+                responder.send(bytes::Bytes::new());
             }
         }
         Ok(())
@@ -88,14 +85,14 @@ impl RaftStateMachine<TypeConfig> for Reference {
 /// The suite starts logs at any index, but our log starts at 0 or after a floor. So this wrapper sets a floor where
 /// necessary and hides it from the suite, which expects none. In those cases the wrapper passes the suite, not the
 /// store alone.
-struct Floored(LogStore);
+struct FlooredStore(LogStore);
 
-impl RaftLogStorage<TypeConfig> for Floored {
+impl RaftLogStorage<TypeConfig> for FlooredStore {
     type LogReader = LogReader;
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
         let mut state = self.0.get_log_state().await?;
-        let made_up = |at: &LogId| {
+        let is_synthetic = |at: &LogId| {
             at.committed_leader_id().term == 0
                 && self
                     .0
@@ -106,7 +103,7 @@ impl RaftLogStorage<TypeConfig> for Floored {
                 && at.index > 0
                 && state.last_log_id != Some(*at)
         };
-        if state.last_purged_log_id.as_ref().is_some_and(made_up) {
+        if state.last_purged_log_id.as_ref().is_some_and(is_synthetic) {
             state.last_purged_log_id = None;
         }
         Ok(state)
@@ -145,13 +142,13 @@ impl RaftLogStorage<TypeConfig> for Floored {
 
 struct Builder;
 
-impl StoreBuilder<TypeConfig, Floored, Reference, TempDir> for Builder {
-    async fn build(&self) -> Result<(TempDir, Floored, Reference), StorageError<TypeConfig>> {
+impl StoreBuilder<TypeConfig, FlooredStore, MinimalMachine, TempDir> for Builder {
+    async fn build(&self) -> Result<(TempDir, FlooredStore, MinimalMachine), StorageError<TypeConfig>> {
         let directory = tempfile::tempdir().expect("a directory");
         let options = Options { segment_bytes: 1 << 20, ..Options::default() };
         let log = Log::open(std::sync::Arc::new(StdFiles), directory.path(), options).expect("a log");
-        let (log_store, _) = LogStore::new(log, GroupId(1));
-        Ok((directory, Floored(log_store), Reference::default()))
+        let log_store = LogStore::new(log, GroupId(1));
+        Ok((directory, FlooredStore(log_store), MinimalMachine::default()))
     }
 }
 

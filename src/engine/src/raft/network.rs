@@ -4,7 +4,7 @@ use std::{
     future::{Future, ready},
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
+        atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
@@ -20,73 +20,58 @@ use openraft::{
         TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
+use tokio::sync::watch;
 use watertable_core::model::id::{GroupId, NodeId};
 use watertable_wire::rpc::wire::peer::{OfferSnapshotRequest, message::Body};
 
 use super::{
-    commits::Telling,
-    lease::Answered,
+    commits::CommitFilter,
+    lease::AckTracker,
     protocol,
-    snapshot::Received,
+    snapshot::{Snapshot, SnapshotData},
     type_config::{TypeConfig, Vote},
 };
-use crate::peers::{Error, Peers};
+use crate::peers::Peers;
 
 /// Most append requests in flight to one replica.
-const PIPELINE: usize = 32;
+const PIPELINE_DEPTH: usize = 32;
 /// How long a replica may take to pull and install a snapshot.
-const SNAPSHOT_DEADLINE: Duration = Duration::from_secs(3600);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How long an append may take: longer than a heartbeat, since it waits for the receiver's disk.
-const APPEND_DEADLINE: Duration = Duration::from_secs(3);
+const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
+
+type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
 
 /// Makes one group's connections.
 #[derive(Clone)]
-pub struct Networks {
-    /// Connections to the nodes.
+pub(super) struct NetworkFactory {
     pub peers: Peers,
-    /// The group.
     pub group: GroupId,
-    /// Records the answers of the followers, for the lease.
-    pub answered: Answered,
-    /// How many replicas are receiving a snapshot from this one.
-    pub offers: Arc<AtomicUsize>,
+    /// Records the followers' acknowledgements, for the lease.
+    pub acks: AckTracker,
+    /// Has one receiver for each replica that is receiving a snapshot from this one.
+    pub offers: watch::Sender<()>,
     /// Whether the leader expects to propose another entry right after its last.
     pub is_steady: Arc<AtomicBool>,
 }
 
 /// One group's connection to one replica.
-pub struct Network {
+pub(super) struct Network {
     peers: Peers,
     group: GroupId,
     target: NodeId,
-    answered: Answered,
-    offers: Arc<AtomicUsize>,
-    telling: Telling,
+    acks: AckTracker,
+    offers: watch::Sender<()>,
+    commit_filter: CommitFilter,
 }
 
-/// Counts an offered snapshot until the replica has installed it or the transfer has failed.
-struct Offer(Arc<AtomicUsize>);
-
-impl Offer {
-    fn new(offers: &Arc<AtomicUsize>) -> Self {
-        offers.fetch_add(1, Ordering::AcqRel);
-        Self(offers.clone())
-    }
-}
-
-impl Drop for Offer {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::AcqRel);
-    }
-}
-
-impl RaftNetworkFactory<TypeConfig> for Networks {
+impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
     type Network = Network;
 
     async fn new_client(&mut self, target: u64, _: &EmptyNode) -> Self::Network {
-        let Self { peers, group, answered, offers, is_steady } = self.clone();
-        let telling = Telling { is_steady, is_unread: Arc::default() };
-        Network { peers, group, target: NodeId(target), answered, offers, telling }
+        let Self { peers, group, acks, offers, is_steady } = self.clone();
+        let commit_filter = CommitFilter { is_steady, is_unread: Arc::default() };
+        Network { peers, group, target: NodeId(target), acks, offers, commit_filter }
     }
 }
 
@@ -94,96 +79,100 @@ impl Network {
     fn request(
         &self,
         body: Body,
-        deadline: Duration,
-    ) -> impl Future<Output = Result<Body, RPCError<TypeConfig>>> + Send + 'static {
-        let asked = self.peers.request(self.target, self.group, body, deadline);
-        asked.map(|result| result.map_err(unreachable))
+        timeout: Duration,
+    ) -> impl Future<Output = RpcResult<Body>> + Send + 'static {
+        let pending = self.peers.request(self.target, self.group, body, timeout);
+        pending.map(|result| result.map_err(|error| RPCError::Unreachable(Unreachable::new(&error))))
+    }
+
+    async fn request_vote(
+        &self,
+        request: VoteRequest<TypeConfig>,
+        pre_vote: bool,
+        option: RPCOption,
+    ) -> RpcResult<VoteResponse<TypeConfig>> {
+        let body = Body::Vote(protocol::vote_request_to_wire(request, pre_vote));
+        match self.request(body, option.hard_ttl()).await? {
+            Body::VoteAnswer(response) => Ok(protocol::vote_response_from_wire(response)),
+            _ => Err(unexpected()),
+        }
     }
 
     fn append(
         &self,
         request: AppendEntriesRequest<TypeConfig>,
-    ) -> impl Future<Output = Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>>> + Send + 'static
-    {
-        let (term, sent) = (request.vote.leader_id.term, self.answered.send());
-        let (answered, target) = (self.answered.clone(), self.target.0);
-        let is_unread = self.telling.is_unread.clone();
-        let asked = self.request(Body::Append(protocol::append_out(request)), APPEND_DEADLINE);
-        asked.map(move |answer| {
-            let Body::AppendAnswer(answer) = answer? else { return Err(unexpected()) };
-            is_unread.store(answer.is_unread, Ordering::Relaxed);
-            let answer = protocol::append_answer_in(answer).ok_or_else(unexpected)?;
-            if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
-                answered.note(term, target, sent);
+    ) -> impl Future<Output = RpcResult<AppendEntriesResponse<TypeConfig>>> + Send + 'static {
+        let (term, sent) = (request.vote.leader_id.term, self.acks.stamp());
+        let (acks, target) = (self.acks.clone(), self.target.0);
+        let is_unread = self.commit_filter.is_unread.clone();
+        let pending = self.request(Body::Append(protocol::append_to_wire(request)), APPEND_TIMEOUT);
+        pending.map(move |response| {
+            let Body::AppendAnswer(response) = response? else { return Err(unexpected()) };
+            is_unread.store(response.is_unread, Ordering::Relaxed);
+            let response = protocol::append_response_from_wire(response).ok_or_else(unexpected)?;
+            if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+                acks.record(term, target, sent);
             }
-            Ok(answer)
+            Ok(response)
         })
     }
 }
 
-fn unreachable(error: Error) -> RPCError<TypeConfig> {
-    RPCError::Unreachable(Unreachable::new(&error))
-}
-
 fn unexpected() -> RPCError<TypeConfig> {
-    RPCError::Unreachable(Unreachable::new(&AnyError::error("unexpected kind of answer")))
+    RPCError::Unreachable(Unreachable::new(&AnyError::error("unexpected kind of response")))
 }
 
 impl RaftNetworkV2<TypeConfig> for Network {
-    type SnapshotData = Received;
+    type SnapshotData = SnapshotData;
 
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
         self.append(request).await
     }
 
-    /// Sends requests as they come, without waiting for answers; ends at the first answer that is not a full success.
+    /// Pipelines the requests. The stream ends at the first response that is not a full success.
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
         _: RPCOption,
-    ) -> BoxFuture<
-        's,
-        Result<
-            BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>,
-            RPCError<TypeConfig>,
-        >,
-    >
+    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<TypeConfig>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         let this = &*self;
         let mut is_first = true;
-        let answers = (self.telling.clone().thin(input))
+        let responses = (self.commit_filter.clone().apply(input))
             .filter_map(move |request| {
-                // Behind another request, one without entries only tells of a commit. If it is lost, the next heartbeat does.
+                // After the first request, one without entries is only a commit notification. If it is lost, the next
+                // heartbeat replaces it.
                 if std::mem::take(&mut is_first) || !request.entries.is_empty() {
                     return ready(Some(request));
                 }
-                this.peers.notify(this.target, this.group, Body::Append(protocol::append_out(request)));
+                this.peers.notify(this.target, this.group, Body::Append(protocol::append_to_wire(request)));
                 ready(None)
             })
             .map(move |request| {
                 let previous = request.prev_log_id;
                 let last = request.entries.last().map(|entry| entry.log_id).or(previous);
-                // Queued here, in order; only the answer is awaited later.
-                let asked = this.append(request);
+                // Queued here, in order; only the response is awaited later.
+                let pending = this.append(request);
                 async move {
-                    let answer = asked.await?;
-                    let partial = matches!(&answer, AppendEntriesResponse::PartialSuccess(at) if *at != last);
-                    Ok((answer.into_stream_result(previous, last), partial))
+                    let response = pending.await?;
+                    let partial =
+                        matches!(&response, AppendEntriesResponse::PartialSuccess(at) if *at != last);
+                    Ok((response.into_stream_result(previous, last), partial))
                 }
             })
-            .buffered(PIPELINE);
-        let until_failure = stream::unfold(Some(Box::pin(answers)), |state| async move {
-            let mut answers = state?;
-            match answers.next().await? {
+            .buffered(PIPELINE_DEPTH);
+        let until_failure = stream::unfold(Some(Box::pin(responses)), |state| async move {
+            let mut responses = state?;
+            match responses.next().await? {
                 Ok((result, partial)) => {
-                    let goes_on = result.is_ok() && !partial;
-                    Some((Ok(result), goes_on.then_some(answers)))
+                    let continues = result.is_ok() && !partial;
+                    Some((Ok(result), continues.then_some(responses)))
                 }
                 Err(error) => Some((Err(error), None)),
             }
@@ -196,52 +185,43 @@ impl RaftNetworkV2<TypeConfig> for Network {
         &mut self,
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let body = Body::Vote(protocol::request_vote_out(request, false));
-        match self.request(body, option.hard_ttl()).await? {
-            Body::VoteAnswer(answer) => Ok(protocol::vote_answer_in(answer)),
-            _ => Err(unexpected()),
-        }
+    ) -> RpcResult<VoteResponse<TypeConfig>> {
+        self.request_vote(request, false, option).await
     }
 
     async fn pre_vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let body = Body::Vote(protocol::request_vote_out(request, true));
-        match self.request(body, option.hard_ttl()).await? {
-            Body::VoteAnswer(answer) => Ok(protocol::vote_answer_in(answer)),
-            _ => Err(unexpected()),
-        }
+    ) -> RpcResult<VoteResponse<TypeConfig>> {
+        self.request_vote(request, true, option).await
     }
 
-    /// Offers a snapshot, which the replica then pulls. openraft's snapshot is only a description, without data.
+    /// Offers a snapshot, which the replica then pulls. openraft's snapshot has only metadata.
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        _: openraft::type_config::alias::SnapshotOf<TypeConfig, Received>,
+        _: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let offer = OfferSnapshotRequest {
             group: self.group.0,
-            vote: Some(protocol::vote_out(&vote)),
+            vote: Some(protocol::vote_to_wire(&vote)),
             from: self.peers.me().node.0,
         };
-        let gone = |error: &dyn std::fmt::Display| {
+        let failed = |error: &dyn std::fmt::Display| {
             StreamingError::Unreachable(Unreachable::new(&AnyError::error(error.to_string())))
         };
-        let mut client = self.peers.client(self.target).map_err(|error| gone(&error))?;
+        let mut client = self.peers.client(self.target).map_err(|error| failed(&error))?;
         let mut request = tonic::Request::new(offer);
-        request.set_timeout(SNAPSHOT_DEADLINE);
-        let group = self.group;
-        tracing::info!(group = group.0, to = self.target.0, "snapshot offered");
-        let _offer = Offer::new(&self.offers);
+        request.set_timeout(SNAPSHOT_TIMEOUT);
+        tracing::info!(group = self.group.0, to = self.target.0, "snapshot offered");
+        let _offer = self.offers.subscribe(); // until the snapshot is installed, or the transfer has failed
         tokio::select! {
-            answer = client.offer_snapshot(request) => {
-                let answer = answer.map_err(|status| gone(&status))?.into_inner();
-                Ok(SnapshotResponse::new(protocol::vote_in(answer.vote)))
+            response = client.offer_snapshot(request) => {
+                let response = response.map_err(|status| failed(&status))?.into_inner();
+                Ok(SnapshotResponse::new(protocol::vote_from_wire(response.vote)))
             }
             closed = cancel => Err(StreamingError::Closed(closed)),
         }
@@ -251,10 +231,10 @@ impl RaftNetworkV2<TypeConfig> for Network {
         &mut self,
         request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let body = Body::Transfer(protocol::transfer_out(&request));
+    ) -> RpcResult<TransferLeaderResponse<TypeConfig>> {
+        let body = Body::Transfer(protocol::transfer_to_wire(&request));
         match self.request(body, option.hard_ttl()).await? {
-            Body::TransferAnswer(answer) => Ok(protocol::transfer_answer_in(&request, answer)),
+            Body::TransferAnswer(response) => Ok(protocol::transfer_response_from_wire(&request, response)),
             _ => Err(unexpected()),
         }
     }

@@ -1,9 +1,7 @@
-//! tokio for openraft, with two changes that matter because a node has many groups.
+//! The async runtime for openraft: tokio, with timers that suit a node with many groups.
 //!
-//! - Each group ticks 50 times a second, at a phase of its own. Waking the node costs more than the tick does, so timers are
-//!   moved to a common and wider grid. Nodes still differ in their phases, which keeps elections apart.
-//! - openraft sets a dozen watch channels for each entry. tokio's are made for many receivers on many threads; those of
-//!   `watch` take an eighth of the work.
+//! Each group ticks 50 times a second, at its own phase. Waking the node costs more than the tick does, so timers are
+//! aligned to a common, coarser grid. Nodes still differ in their phases, which keeps elections apart.
 
 use std::{sync::LazyLock, time::Duration};
 
@@ -14,14 +12,12 @@ use tokio::{
     time::Instant,
 };
 
-use super::watch::Watch;
-
-/// The distance between two lines of the grid. Every second is just late enough for a heartbeat.
+/// The spacing of the grid: two steps are just over a heartbeat interval.
 const GRID: Duration = Duration::from_millis(53);
 /// Shorter sleeps are not ticks: openraft waits for a microsecond to collect syncs, which tokio would make a millisecond.
 const SLEEP_MIN: Duration = Duration::from_millis(1);
 
-/// See above.
+/// tokio, with the timers of all groups aligned to a common grid.
 #[derive(Debug)]
 pub struct Runtime(TokioRuntime);
 
@@ -30,8 +26,8 @@ fn on_grid(deadline: Instant, now: Instant, origin: Instant) -> Instant {
     if deadline < now + SLEEP_MIN {
         return now.checked_sub(SLEEP_MIN).unwrap_or(now);
     }
-    let behind_line = deadline.saturating_duration_since(origin).as_nanos() % GRID.as_nanos();
-    deadline + (GRID - Duration::from_nanos(behind_line as u64))
+    let past_line = deadline.saturating_duration_since(origin).as_nanos() % GRID.as_nanos();
+    deadline + (GRID - Duration::from_nanos(past_line as u64))
 }
 
 impl AsyncRuntime for Runtime {
@@ -45,7 +41,7 @@ impl AsyncRuntime for Runtime {
     type ThreadLocalRng = <TokioRuntime as AsyncRuntime>::ThreadLocalRng;
     type Timeout<R, T: Future<Output = R> + OptionalSend> = tokio::time::Timeout<T>;
     type TimeoutError = tokio::time::error::Elapsed;
-    type Watch = Watch;
+    type Watch = <TokioRuntime as AsyncRuntime>::Watch;
 
     fn sleep_until(deadline: TokioInstant) -> Self::Sleep {
         static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
@@ -53,8 +49,8 @@ impl AsyncRuntime for Runtime {
         if Handle::current().runtime_flavor() != RuntimeFlavor::MultiThread {
             return TokioRuntime::sleep_until(deadline);
         }
-        let (left, now) = (deadline.saturating_duration_since(TokioInstant::now()), Instant::now());
-        tokio::time::sleep_until(on_grid(now + left, now, *ORIGIN))
+        let (remaining, now) = (deadline.saturating_duration_since(TokioInstant::now()), Instant::now());
+        tokio::time::sleep_until(on_grid(now + remaining, now, *ORIGIN))
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

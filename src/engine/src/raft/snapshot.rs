@@ -20,7 +20,7 @@ use watertable_core::{
 };
 use watertable_wire::rpc::wire::peer::{SnapshotChunk, StoredItem};
 
-use super::type_config::Members;
+use super::type_config::{LoggedMembers, TypeConfig};
 use crate::{
     encryption::Sealer,
     log::{File, Files},
@@ -32,57 +32,61 @@ const CHUNK_BYTES: usize = 512 * 1024;
 
 /// Describes a snapshot: its group, position, membership and state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Header {
+pub struct Header {
+    /// The group.
     pub group: GroupId,
-    /// The position at which it is presented: the floor of the sender's log (see "the floor trick" in the module documentation).
-    /// For the catalog, the last entry applied.
+    /// The position at which it is presented: the floor of the sender's log (see [`raft`](super)), or for the catalog
+    /// the last entry applied.
     pub at: Option<Position>,
     /// The membership at that position.
-    pub membership: (Option<Position>, Members),
+    pub membership: LoggedMembers,
     /// The state stored with the items; for the catalog, the whole catalog.
     pub state: Bytes,
 }
 
+pub(super) type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotData>;
+
 /// What openraft passes as snapshot data.
 #[expect(clippy::large_enum_variant, reason = "there is one for each snapshot")]
-pub enum Received {
-    /// Only a description: a replica that needs the items pulls them.
-    Description,
+pub(super) enum SnapshotData {
+    /// No data: a replica that needs the items pulls them.
+    MetadataOnly,
     /// A complete snapshot, in a file.
     Spool(Spool),
 }
 
 /// A snapshot being sent.
-pub struct Sending {
-    pub(super) header: Header,
-    pub(super) view: Option<Arc<dyn ItemsView>>,
+pub struct SnapshotSender {
+    header: Header,
+    view: Option<Arc<dyn ItemsView>>,
     /// The ranges of keys that are left to send; the first one begins after the last key sent.
-    pub(super) left: VecDeque<(Bound<Bytes>, Option<Bytes>)>,
+    remaining: VecDeque<(Bound<Bytes>, Option<Bytes>)>,
     checksum: u32,
     started: bool,
     done: bool,
 }
 
-impl Sending {
-    pub(super) fn new(header: Header, view: Option<Arc<dyn ItemsView>>, ranges: Vec<Span>) -> Self {
-        let left = ranges.into_iter().map(|(from, to)| (Bound::Included(from), to)).collect();
-        Self { header, view, left, checksum: 0, started: false, done: false }
+impl SnapshotSender {
+    /// A snapshot of `header` and of the items of `view` in `ranges`.
+    pub fn new(header: Header, view: Option<Arc<dyn ItemsView>>, ranges: Vec<Span>) -> Self {
+        let remaining = ranges.into_iter().map(|(from, to)| (Bound::Included(from), to)).collect();
+        Self { header, view, remaining, checksum: 0, started: false, done: false }
     }
 }
 
 /// The next chunk of a snapshot; `None` after the last. Reads from disk, so must not run on an async thread.
-pub fn send(sending: &mut Sending) -> Result<Option<SnapshotChunk>, storage::Error> {
-    if sending.done {
+pub fn send(sender: &mut SnapshotSender) -> Result<Option<SnapshotChunk>, storage::Error> {
+    if sender.done {
         return Ok(None);
     }
     let mut chunk = SnapshotChunk::default();
-    if !sending.started {
-        sending.started = true;
-        chunk.header = format::encode(&sending.header).into();
+    if !sender.started {
+        sender.started = true;
+        chunk.header = format::encode(&sender.header).into();
     }
     let mut bytes = 0;
-    while let Some(view) = &sending.view
-        && let Some((from, to)) = sending.left.front_mut()
+    while let Some(view) = &sender.view
+        && let Some((from, to)) = sender.remaining.front_mut()
         && bytes < CHUNK_BYTES
     {
         let end = to.as_ref().map_or(Bound::Unbounded, |to| Bound::Excluded(&to[..]));
@@ -95,13 +99,13 @@ pub fn send(sending: &mut Sending) -> Result<Option<SnapshotChunk>, storage::Err
         })?;
         match chunk.items.last().filter(|_| bytes >= CHUNK_BYTES) {
             Some(last) => *from = Bound::Excluded(last.key.clone()),
-            None => drop(sending.left.pop_front()),
+            None => drop(sender.remaining.pop_front()),
         }
     }
-    sending.done = sending.view.is_none() || sending.left.is_empty();
-    sending.checksum = checksum(sending.checksum, &chunk);
-    chunk.checksum = sending.checksum;
-    chunk.last = sending.done;
+    sender.done = sender.view.is_none() || sender.remaining.is_empty();
+    sender.checksum = checksum(sender.checksum, &chunk);
+    chunk.checksum = sender.checksum;
+    chunk.last = sender.done;
     Ok(Some(chunk))
 }
 
@@ -119,7 +123,8 @@ fn checksum(mut sum: u32, chunk: &SnapshotChunk) -> u32 {
 /// Layout of the file: for each chunk its length (4 bytes, little-endian), then its key-value pairs in postcard, sealed if
 /// the node's data are encrypted.
 pub struct Spool {
-    pub(super) header: Header,
+    /// What the snapshot contains, apart from the items.
+    pub header: Header,
     file: SpoolFile,
     bytes: u64,
 }
@@ -149,7 +154,7 @@ pub struct Receive {
 }
 
 impl Receive {
-    /// Creates the file at `path`, in place of an old one. `sealer` encrypts it.
+    /// Creates the file at `path`, replacing any old one. `sealer` encrypts it.
     pub fn new(files: Arc<dyn Files>, path: PathBuf, sealer: Option<Sealer>) -> io::Result<Self> {
         if files.open(&path).is_ok() {
             files.remove(&path)?;
@@ -159,7 +164,7 @@ impl Receive {
         Ok(Self { header: None, file, bytes: 0, checksum: 0, done: false })
     }
 
-    /// Checks a chunk and writes it to disk. After an error the transfer must be started anew.
+    /// Checks a chunk and writes it to disk. After an error the transfer must start over.
     pub fn push(&mut self, chunk: &SnapshotChunk) -> io::Result<()> {
         let invalid = |what: &str| io::Error::new(io::ErrorKind::InvalidData, what.to_owned());
         self.checksum = checksum(self.checksum, chunk);
@@ -195,10 +200,10 @@ impl Receive {
 }
 
 impl Spool {
-    /// Calls `take` with the items of one chunk after another. Reads from disk.
-    pub(super) fn chunks(
+    /// Reads the chunks from disk and calls `on_chunk` with the items of each.
+    pub(super) fn for_each_chunk(
         &self,
-        mut take: impl FnMut(Vec<(Bytes, Bytes)>) -> Result<(), storage::Error>,
+        mut on_chunk: impl FnMut(Vec<(Bytes, Bytes)>) -> Result<(), storage::Error>,
     ) -> io::Result<()> {
         let mut at = 0;
         while at < self.bytes {
@@ -218,7 +223,7 @@ impl Spool {
                 .into_iter()
                 .map(|(key, value)| (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)))
                 .collect();
-            take(owned).map_err(io::Error::other)?;
+            on_chunk(owned).map_err(io::Error::other)?;
             at += 4 + u64::from(length);
         }
         Ok(())

@@ -11,10 +11,7 @@ use openraft::{
     vote::leader_id_std,
 };
 use serde::{Deserialize, Serialize};
-use watertable_core::{
-    catalog,
-    model::{format, format1, id::Position},
-};
+use watertable_core::model::{format, format1, id::Position};
 
 /// The types of all our groups.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,7 +30,7 @@ impl RaftTypeConfig for TypeConfig {
     type Node = EmptyNode;
     type NodeId = u64;
     type Payload = EntryPayload<Proposal, u64, EmptyNode>;
-    type R = Outcome;
+    type R = Bytes;
     type Responder<T>
         = OneshotResponder<Self, T>
     where
@@ -64,15 +61,6 @@ impl fmt::Display for Proposal {
     }
 }
 
-/// The result of applying a proposal.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
-    /// It is applied.
-    Applied,
-    /// The catalog's answer.
-    Catalog(catalog::Outcome),
-}
-
 const BLANK: u8 = 0x00;
 const MEMBERSHIP: u8 = 0xfe;
 /// Memberships of version 0.1.
@@ -80,23 +68,36 @@ const OLD_MEMBERSHIP: u8 = 0xff;
 
 /// A membership as stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Members {
-    pub configs: Vec<BTreeSet<u64>>,
-    pub nodes: BTreeSet<u64>,
+pub struct Members {
+    /// The sets of voters: two during a change of voters, otherwise one.
+    pub(super) configs: Vec<BTreeSet<u64>>,
+    /// Voters and learners.
+    pub(super) nodes: BTreeSet<u64>,
 }
 
+/// A membership, after the position of the entry that set it. A tuple, because that is how it is stored.
+pub type LoggedMembers = (Option<Position>, Members);
+
 impl Members {
-    pub fn of(membership: &Membership<u64, EmptyNode>) -> Self {
+    pub(super) fn of(membership: &Membership<u64, EmptyNode>) -> Self {
         let configs = membership.get_joint_config().clone();
         Self { configs, nodes: membership.nodes().map(|(node, _)| *node).collect() }
     }
 
-    pub fn membership(&self) -> Membership<u64, EmptyNode> {
+    pub(super) fn membership(&self) -> Membership<u64, EmptyNode> {
         let nodes: std::collections::BTreeMap<u64, EmptyNode> =
             self.nodes.iter().map(|node| (*node, EmptyNode {})).collect();
         Membership::new(self.configs.clone(), nodes)
             .expect("a stored membership was valid when it was proposed")
     }
+}
+
+pub(super) fn stored_membership(logged: &LoggedMembers) -> StoredMembership {
+    let (since, members) = logged;
+    if members.configs.is_empty() {
+        return StoredMembership::default();
+    }
+    StoredMembership::new(since.map(log_id), members.membership())
 }
 
 pub(super) fn log_id(position: Position) -> LogId {
@@ -108,7 +109,7 @@ pub(super) fn position(log_id: &LogId) -> Position {
 }
 
 /// Encodes an entry for storage.
-pub fn encode_entry(payload: &EntryPayload<Proposal, u64, EmptyNode>) -> Bytes {
+pub(super) fn encode_entry(payload: &EntryPayload<Proposal, u64, EmptyNode>) -> Bytes {
     match payload {
         EntryPayload::Blank => Bytes::from_static(&[BLANK]),
         EntryPayload::Normal(Proposal(bytes)) => bytes.clone(),
@@ -121,10 +122,7 @@ pub fn encode_entry(payload: &EntryPayload<Proposal, u64, EmptyNode>) -> Bytes {
 }
 
 /// Decodes a stored entry.
-pub fn decode_entry(
-    at: Position,
-    bytes: Bytes,
-) -> io::Result<openraft::type_config::alias::EntryOf<TypeConfig>> {
+pub(super) fn decode_entry(at: Position, bytes: Bytes) -> io::Result<Entry> {
     let payload = match bytes.first() {
         Some(&BLANK) => EntryPayload::Blank,
         Some(&MEMBERSHIP) => EntryPayload::Membership(format::decode::<Members>(&bytes[1..])?.membership()),

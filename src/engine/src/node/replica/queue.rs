@@ -1,11 +1,12 @@
-//! The bounded queue to a replica's loop, and when its requests are taken from it.
+//! The bounded queue of a replica's loop, and the batching of its writes.
 //!
-//! An entry costs as much as twenty writes, and much of that is shared by entries that travel together: one message to each
-//! follower, one sync on each node. But writers who wait for each answer tend to split into groups that take turns, each with
-//! an entry of its own. So the partitions of a busy table that one node leads propose in *rounds*: all at the same moment,
-//! once their last entries are applied and most of the writers that those have answered are back.
+//! An entry costs as much as twenty writes, and entries that are proposed together share much of that: one message to
+//! each follower, one sync on each node. But clients that wait for each response tend to split into cohorts that
+//! alternate, each with its own entry. So the partitions of a busy table that one node leads collect writes during a
+//! common *batching window*, and all propose at its end: once their previous entries are applied and most of those
+//! entries' writers have sent their next request.
 //!
-//! Nothing waits on a table that is not busy, nor for another table, nor for long.
+//! A table that is not busy never waits, and no table waits for another.
 
 use std::{
     collections::VecDeque,
@@ -24,133 +25,143 @@ use tokio::{
 const QUEUE_WRITES_MAX: usize = 4096;
 /// Requests taken from the queue at once.
 const DRAIN_MAX: usize = 512;
-/// A table is busy on a node if it has this many writers there: requests in flight, or waiting for the next round.
+/// A table is busy on a node if it has this many writers there: requests in flight, or waiting for the next window.
 const BUSY_WRITERS_MIN: usize = 8;
-/// So many requests begin a round at once.
-const ROUND_REQUESTS: usize = 64;
-/// The next round waits for at most this long for the entries of the last: one of its partitions may have lost its quorum.
-const ROUND_MAX: Duration = Duration::from_millis(20);
-/// Then it waits for its writers for as long as the last one took, and under steady load twice that, but at most for this long.
-const GATHER_MAX: Duration = Duration::from_millis(10);
-/// A table is under steady load after this many busy rounds; each other round takes one back. A client that writes a few
-/// batches and reads them back does not get there.
-const STEADY_ROUNDS: u32 = 16;
-/// A longer pause between two rounds ends steady load.
+/// This many waiting requests end a window at once.
+const WINDOW_REQUESTS_MAX: usize = 64;
+/// The longest that a window waits for its entries to be applied: one of the partitions may have lost its quorum.
+const ENTRY_WAIT_MAX: Duration = Duration::from_millis(20);
+/// After that, it waits for the writers as long as the entries took (twice as long under steady load), up to this
+/// limit.
+const WRITER_WAIT_MAX: Duration = Duration::from_millis(10);
+/// A table is under steady load after this many busy windows; each other window subtracts one. A client that writes a
+/// few batches and reads them back does not reach it.
+const STEADY_WINDOWS: u32 = 16;
+/// A longer pause between two windows ends steady load.
 const STEADY_PAUSE_MAX: Duration = Duration::from_millis(25);
 
-/// The rounds of one table on this node.
+/// Batches the writes of one table on this node.
 #[derive(Default)]
-pub(crate) struct Rounds {
-    round: Mutex<Round>,
-    /// Notified when a round has begun, or all its entries have landed.
+pub(crate) struct WriteBatcher {
+    window: Mutex<Window>,
+    /// Notified when a window has started, or all its entries have finished.
     changed: Notify,
 }
 
-/// The newest round.
-struct Round {
+/// The current batching window. It starts when the writes of the previous one are proposed.
+struct Window {
     number: u64,
-    begun: Instant,
+    started: Instant,
     /// How many of its entries are in flight.
     entries: usize,
-    /// When an entry last landed.
-    landed: Instant,
+    /// When an entry was last applied, or failed.
+    last_finished: Instant,
     /// The most writers that were seen since it began.
     writers: usize,
-    /// Requests in flight, also of earlier rounds.
-    flying: usize,
-    /// Requests that wait for the next round.
+    /// Requests in flight, also of earlier windows.
+    in_flight: usize,
+    /// Requests that wait for the next window.
     waiting: usize,
-    /// Rises with each busy round, up to twice [`STEADY_ROUNDS`], and falls with the others.
+    /// Rises with each busy window, up to twice [`STEADY_WINDOWS`], and falls with the others.
     load: u32,
 }
 
-impl Default for Round {
+impl Default for Window {
     fn default() -> Self {
         let now = Instant::now();
-        Self { number: 0, begun: now, entries: 0, landed: now, writers: 0, flying: 0, waiting: 0, load: 0 }
+        Self {
+            number: 0,
+            started: now,
+            entries: 0,
+            last_finished: now,
+            writers: 0,
+            in_flight: 0,
+            waiting: 0,
+            load: 0,
+        }
     }
 }
 
-impl Round {
-    /// Notes the writers of this moment; `queued`: those that are neither in flight nor counted as waiting.
-    fn count(&mut self, queued: usize) {
-        self.writers = self.writers.max(self.flying + self.waiting + queued);
+impl Window {
+    /// Updates the peak number of writers. `queued`: those that are neither in flight nor counted as waiting.
+    fn count_writers(&mut self, queued: usize) {
+        self.writers = self.writers.max(self.in_flight + self.waiting + queued);
     }
 
-    /// When the next round begins, unless more requests come; `None`: at once.
-    fn next_at(&self) -> Option<Instant> {
-        if self.writers < BUSY_WRITERS_MIN || self.waiting >= ROUND_REQUESTS {
+    /// When the next window starts, unless more requests arrive; `None`: at once.
+    fn deadline(&self) -> Option<Instant> {
+        if self.writers < BUSY_WRITERS_MIN || self.waiting >= WINDOW_REQUESTS_MAX {
             return None;
         }
         if self.entries > 0 {
-            return Some(self.begun + ROUND_MAX);
+            return Some(self.started + ENTRY_WAIT_MAX);
         }
-        let took = self.landed.saturating_duration_since(self.begun);
-        let patience = if self.is_steady() { 2 * took } else { took };
-        (self.waiting < self.writers * 7 / 8).then(|| self.landed + patience.min(GATHER_MAX))
+        let took = self.last_finished.saturating_duration_since(self.started);
+        let delay = if self.is_steady() { 2 * took } else { took };
+        (self.waiting < self.writers * 7 / 8).then(|| self.last_finished + delay.min(WRITER_WAIT_MAX))
     }
 
     fn is_steady(&self) -> bool {
-        self.load >= STEADY_ROUNDS
+        self.load >= STEADY_WINDOWS
     }
 
-    fn begin_next(&mut self, now: Instant) {
+    fn start_next(&mut self, now: Instant) {
         self.load = match self.writers {
-            _ if self.flying == 0 && now - self.landed > STEADY_PAUSE_MAX => 0,
+            _ if self.in_flight == 0 && now - self.last_finished > STEADY_PAUSE_MAX => 0,
             ..BUSY_WRITERS_MIN => self.load.saturating_sub(1),
-            _ => (self.load + 1).min(2 * STEADY_ROUNDS),
+            _ => (self.load + 1).min(2 * STEADY_WINDOWS),
         };
-        (self.number, self.begun) = (self.number + 1, now);
+        (self.number, self.started) = (self.number + 1, now);
         (self.entries, self.writers, self.waiting) = (0, 0, 0);
     }
 }
 
-impl Rounds {
-    fn round(&self) -> MutexGuard<'_, Round> {
-        self.round.lock().unwrap_or_else(PoisonError::into_inner)
+impl WriteBatcher {
+    fn window(&self) -> MutexGuard<'_, Window> {
+        self.window.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds requests to those that wait behind round `number`. Returns until when they wait at most; `None`: no longer.
+    /// Adds waiting requests to window `number`. Returns their deadline; `None`: the wait is over.
     fn wait(&self, number: u64, more: usize) -> Option<Instant> {
-        let mut round = self.round();
-        if round.number != number {
+        let mut window = self.window();
+        if window.number != number {
             return None;
         }
-        round.waiting += more;
-        round.count(0);
-        round.next_at().filter(|at| *at > Instant::now())
+        window.waiting += more;
+        window.count_writers(0);
+        window.deadline().filter(|at| *at > Instant::now())
     }
 
-    /// Begins the round behind `number`, unless another partition has.
-    fn begin(&self, number: u64) {
-        let mut round = self.round();
-        if round.number == number {
-            round.begin_next(Instant::now());
-            drop(round);
+    /// Starts the window after `number`, unless another partition already has.
+    fn advance(&self, number: u64) {
+        let mut window = self.window();
+        if window.number == number {
+            window.start_next(Instant::now());
+            drop(window);
             self.changed.notify_waiters();
         }
     }
 }
 
-/// An entry in flight. It lands when this is dropped, whether it was applied or not.
-pub(crate) struct Flight {
-    rounds: Arc<Rounds>,
+/// Counts an entry as in flight until it is dropped, whether the entry was applied or not.
+pub(crate) struct BatchGuard {
+    batcher: Arc<WriteBatcher>,
     number: u64,
     requests: usize,
     /// Whether the table is under steady load.
     pub is_steady: bool,
 }
 
-impl Drop for Flight {
+impl Drop for BatchGuard {
     fn drop(&mut self) {
-        let mut round = self.rounds.round();
-        round.flying -= self.requests;
-        round.landed = Instant::now();
-        if round.number == self.number {
-            round.entries -= 1;
-            if round.entries == 0 {
-                drop(round);
-                self.rounds.changed.notify_waiters();
+        let mut window = self.batcher.window();
+        window.in_flight -= self.requests;
+        window.last_finished = Instant::now();
+        if window.number == self.number {
+            window.entries -= 1;
+            if window.entries == 0 {
+                drop(window);
+                self.batcher.changed.notify_waiters();
             }
         }
     }
@@ -159,60 +170,65 @@ impl Drop for Flight {
 /// The receiving end of a replica's queue.
 pub(crate) struct Queue<Request> {
     receiver: mpsc::Receiver<Request>,
-    rounds: Arc<Rounds>,
+    batcher: Arc<WriteBatcher>,
 }
 
 impl<Request> Queue<Request> {
-    pub fn new(rounds: Arc<Rounds>) -> (mpsc::Sender<Request>, Self) {
+    pub fn new(batcher: Arc<WriteBatcher>) -> (mpsc::Sender<Request>, Self) {
         let (sender, receiver) = mpsc::channel(QUEUE_WRITES_MAX);
-        (sender, Self { receiver, rounds })
+        (sender, Self { receiver, batcher })
     }
 
-    /// Notes that an entry for so many requests is proposed now.
-    pub fn propose(&self, requests: usize) -> Flight {
-        let mut round = self.rounds.round();
-        round.entries += 1;
-        round.flying += requests;
-        round.count(0);
-        Flight { rounds: self.rounds.clone(), number: round.number, requests, is_steady: round.is_steady() }
+    /// Records that an entry with this many requests is proposed now.
+    pub fn on_proposed(&self, requests: usize) -> BatchGuard {
+        let mut window = self.batcher.window();
+        window.entries += 1;
+        window.in_flight += requests;
+        window.count_writers(0);
+        BatchGuard {
+            batcher: self.batcher.clone(),
+            number: window.number,
+            requests,
+            is_steady: window.is_steady(),
+        }
     }
 
-    /// Notes that it is applied.
-    pub fn landed(&self, flight: Flight) {
-        self.rounds.round().count(self.receiver.len());
-        drop(flight);
+    /// Records that the entry is applied.
+    pub fn on_applied(&self, batch: BatchGuard) {
+        self.batcher.window().count_writers(self.receiver.len());
+        drop(batch);
     }
 
-    /// Waits for a request; `None`: the replica is gone. Loses nothing if it is cancelled.
+    /// Waits for a request; `None`: the replica is gone. Cancel safe.
     pub async fn next(&mut self) -> Option<Request> {
         self.receiver.recv().await
     }
 
-    /// Waits for the next round, and adds the requests that share its entry to those in `backlog`.
+    /// Waits for the end of the window, and adds the requests that arrive until then to `backlog`.
     pub async fn gather(&mut self, backlog: &mut VecDeque<Request>) {
-        let rounds = self.rounds.clone();
-        let (number, mut counted) = (rounds.round().number, 0);
+        let batcher = self.batcher.clone();
+        let (number, mut counted) = (batcher.window().number, 0);
         loop {
-            let changed = pin!(rounds.changed.notified());
+            let changed = pin!(batcher.changed.notified());
             self.drain(backlog);
-            let Some(until) = rounds.wait(number, backlog.len() - counted) else { break };
+            let Some(deadline) = batcher.wait(number, backlog.len() - counted) else { break };
             counted = backlog.len();
             tokio::select! {
                 biased;
                 () = changed => {}
                 Some(request) = self.receiver.recv() => backlog.push_back(request),
-                () = sleep_until(until) => {}
+                () = sleep_until(deadline) => {}
             }
         }
-        if rounds.round().number == number {
+        if batcher.window().number == number {
             yield_now().await; // tasks that are ready to run may add their requests
-            rounds.begin(number);
+            batcher.advance(number);
         }
         self.drain(backlog);
     }
 
     fn drain(&mut self, backlog: &mut VecDeque<Request>) {
-        while has_room(backlog)
+        while has_capacity(backlog)
             && let Ok(request) = self.receiver.try_recv()
         {
             backlog.push_back(request);
@@ -221,7 +237,7 @@ impl<Request> Queue<Request> {
 }
 
 /// Whether more requests may be taken from the queue.
-pub(crate) fn has_room<Request>(backlog: &VecDeque<Request>) -> bool {
+pub(crate) fn has_capacity<Request>(backlog: &VecDeque<Request>) -> bool {
     backlog.len() < DRAIN_MAX
 }
 
@@ -234,43 +250,46 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// A partition of a table: where its requests go, and its queue.
-    struct Partition(mpsc::Sender<()>, Queue<()>);
+    struct Partition {
+        sender: mpsc::Sender<()>,
+        queue: Queue<()>,
+    }
 
     fn table() -> [Partition; 2] {
-        let rounds = Arc::<Rounds>::default();
-        [(); 2].map(|()| Queue::new(rounds.clone())).map(|(sender, queue)| Partition(sender, queue))
+        let batcher = Arc::<WriteBatcher>::default();
+        [(); 2].map(|()| Queue::new(batcher.clone())).map(|(sender, queue)| Partition { sender, queue })
     }
 
     fn send(sender: &mpsc::Sender<()>, requests: usize) {
-        (0..requests).for_each(|_| sender.try_send(()).expect("there is room"));
+        (0..requests).for_each(|_| sender.try_send(()).expect("the queue is not full"));
     }
 
     impl Partition {
-        /// So many writers come each millisecond. Returns how many share the next entry, and how long the first has waited.
+        /// Sends `each_ms` requests per millisecond. Returns the size of the next batch, and how long it took to
+        /// collect.
         async fn gathered(&mut self, each_ms: usize) -> (usize, Duration) {
-            let (begun, mut backlog) = (Instant::now(), VecDeque::new());
+            let (started, mut backlog) = (Instant::now(), VecDeque::new());
             let writers = async {
                 let mut ticks = tokio::time::interval(MS);
                 loop {
                     ticks.tick().await;
-                    send(&self.0, each_ms);
+                    send(&self.sender, each_ms);
                 }
             };
             tokio::select! {
                 biased;
                 () = writers => {}
-                () = self.1.gather(&mut backlog) => {}
+                () = self.queue.gather(&mut backlog) => {}
             }
-            (backlog.len(), begun.elapsed())
+            (backlog.len(), started.elapsed())
         }
 
-        /// Has an entry answer so many writers after some time.
+        /// Simulates an entry for this many writers. Returns whether the load was steady.
         async fn commit(&self, writers: usize, takes: Duration) -> bool {
-            let flight = self.1.propose(writers);
-            let is_steady = flight.is_steady;
+            let batch = self.queue.on_proposed(writers);
+            let is_steady = batch.is_steady;
             advance(takes).await;
-            self.1.landed(flight);
+            self.queue.on_applied(batch);
             is_steady
         }
     }
@@ -285,52 +304,53 @@ mod tests {
         assert_eq!(after(7, 100 * MS).await, (2, Duration::ZERO), "it is not busy");
         assert_eq!(after(8, 100 * MS).await, (8, 3 * MS), "most are back");
         assert_eq!(after(50, 2 * MS).await, (6, 2 * MS), "as long as the entry took");
-        assert_eq!(after(50, 100 * MS).await, (22, GATHER_MAX));
+        assert_eq!(after(50, 100 * MS).await, (22, WRITER_WAIT_MAX));
     }
 
     #[tokio::test(start_paused = true)]
     async fn under_steady_load_a_table_waits_twice_as_long() {
         let [mut partition, _] = table();
-        for round in 0..=STEADY_ROUNDS {
+        for window in 0..=STEADY_WINDOWS {
             partition.commit(50, 2 * MS).await;
-            assert_eq!(partition.gathered(2).await.1, if round < STEADY_ROUNDS { 2 * MS } else { 4 * MS });
+            let (_, waited) = partition.gathered(2).await;
+            assert_eq!(waited, if window < STEADY_WINDOWS { 2 * MS } else { 4 * MS });
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn partitions_count_their_writers_together_and_propose_together() {
         let [mut first, mut second] = table();
-        let flights = [first.1.propose(6), second.1.propose(6)];
+        let batches = [first.queue.on_proposed(6), second.queue.on_proposed(6)];
         advance(100 * MS).await;
-        drop(flights);
+        drop(batches);
         assert_eq!(join(first.gathered(1), second.gathered(3)).await, ((3, 2 * MS), (9, 2 * MS)));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_partition_without_a_quorum_holds_up_one_round_and_not_a_full_one() {
+    async fn a_partition_without_a_quorum_delays_one_window_unless_that_is_full() {
         let [stuck, mut other] = table();
-        let _flight = stuck.1.propose(8);
-        assert_eq!(other.gathered(1).await, (21, ROUND_MAX));
+        let _batch = stuck.queue.on_proposed(8);
+        assert_eq!(other.gathered(1).await, (21, ENTRY_WAIT_MAX));
         other.commit(21, MS).await;
         assert_eq!(other.gathered(1).await, (2, MS));
 
         let [stuck, mut other] = table();
-        let _flight = stuck.1.propose(8);
-        assert_eq!(other.gathered(ROUND_REQUESTS / 2).await, (ROUND_REQUESTS, MS));
+        let _batch = stuck.queue.on_proposed(8);
+        assert_eq!(other.gathered(WINDOW_REQUESTS_MAX / 2).await, (WINDOW_REQUESTS_MAX, MS));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn load_is_steady_after_many_busy_rounds_until_a_pause_or_small_ones() {
+    async fn load_is_steady_after_many_busy_windows_until_a_pause_or_small_ones() {
         let [mut partition, _] = table();
         let mut is_steady_at = async |writers, pause| {
             advance(pause).await;
             partition.gathered(writers).await;
             partition.commit(writers, MS).await
         };
-        for round in 1..=STEADY_ROUNDS {
-            assert_eq!(is_steady_at(BUSY_WRITERS_MIN, MS).await, round == STEADY_ROUNDS);
+        for window in 1..=STEADY_WINDOWS {
+            assert_eq!(is_steady_at(BUSY_WRITERS_MIN, MS).await, window == STEADY_WINDOWS);
         }
-        assert!(is_steady_at(1, 2 * MS).await, "the last round was busy");
+        assert!(is_steady_at(1, 2 * MS).await, "the last window was busy");
         assert!(is_steady_at(1, 2 * MS).await);
         assert!(!is_steady_at(1, 2 * MS).await);
         assert!(is_steady_at(BUSY_WRITERS_MIN, MS).await);

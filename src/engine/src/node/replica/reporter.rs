@@ -1,4 +1,4 @@
-//! Collects the leaders' reports to the catalog and sends them in one command, repeated until it arrives.
+//! Collects the leaders' reports to the catalog and sends them in one command, with retries.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -8,15 +8,15 @@ use watertable_core::{
     model::id::{GroupId, NodeId},
 };
 
-use crate::{node::Node, raft::Published, runtime::Tasks};
+use crate::{node::Node, raft::Published};
 
 /// Reports that may wait. Of several reports from one group, only the newest is sent.
 const QUEUE_MAX: usize = 16_384;
 /// How long reports are collected before they are sent.
-const COLLECT: Duration = Duration::from_millis(5);
+const COLLECT_DELAY: Duration = Duration::from_millis(5);
 
 /// The report of a partition's leader to the catalog.
-pub(crate) fn report_of(group: GroupId, node: NodeId, term: u64, published: &Published) -> Report {
+pub(crate) fn leader_report(group: GroupId, node: NodeId, term: u64, published: &Published) -> Report {
     Report {
         group,
         node,
@@ -30,49 +30,41 @@ pub(crate) fn report_of(group: GroupId, node: NodeId, term: u64, published: &Pub
 
 /// Queues reports. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Reporter {
-    queue: mpsc::Sender<Report>,
-    tasks: Tasks,
-}
+pub(crate) struct Reporter(mpsc::Sender<Report>);
 
 impl Reporter {
     /// Returns a reporter and the queue that [`run`] reads.
-    pub fn new(tasks: Tasks) -> (Self, mpsc::Receiver<Report>) {
+    pub fn new() -> (Self, mpsc::Receiver<Report>) {
         let (queue, reports) = mpsc::channel(QUEUE_MAX);
-        (Self { queue, tasks }, reports)
+        (Self(queue), reports)
     }
 
     /// Queues a report for the catalog. It is lost if the queue is full.
     pub fn report(&self, report: Report) {
-        if self.queue.try_send(report).is_err() {
-            tracing::warn!("too many reports: dropped one until the state of its group changes again");
+        if self.0.try_send(report).is_err() {
+            tracing::warn!("the report queue is full: dropped a leader report");
         }
-    }
-
-    /// Runs a task of a replica beside the replica's loop.
-    pub fn spawn(&self, name: &'static str, future: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.spawn(name, future);
     }
 }
 
 /// Sends reports until all reporters are dropped.
 pub(crate) async fn run(node: Node, mut reports: mpsc::Receiver<Report>) {
-    let mut waiting: BTreeMap<GroupId, Report> = BTreeMap::new();
+    let mut pending: BTreeMap<GroupId, Report> = BTreeMap::new();
     loop {
-        if waiting.is_empty() {
+        if pending.is_empty() {
             let Some(report) = reports.recv().await else { return };
-            waiting.insert(report.group, report);
-            tokio::time::sleep(COLLECT).await;
+            pending.insert(report.group, report);
+            tokio::time::sleep(COLLECT_DELAY).await;
         }
         while let Ok(report) = reports.try_recv() {
-            waiting.insert(report.group, report);
+            pending.insert(report.group, report);
         }
         // A report describes the current state, so sending it twice does no harm.
-        let command = Command::Report(waiting.values().cloned().collect());
+        let command = Command::Report(pending.values().cloned().collect());
         match node.command(command).await {
-            Ok(_) => waiting.clear(),
+            Ok(_) => pending.clear(),
             Err(error) => {
-                tracing::debug!(%error, "could not send reports to the catalog; will try again");
+                tracing::debug!(%error, "could not send reports to the catalog; retrying");
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         }

@@ -1,6 +1,6 @@
-//! Replicas at rest. The stream of a deleted table is kept for a day and seldom read, but even when idle, each of its
-//! groups takes 200 KB of memory on every node that has a replica. So an unused replica of a deleted table stops, and
-//! is shown in the state it had then.
+//! Resting replicas. The stream of a deleted table is kept for a day and seldom read, but even when idle, each of its
+//! groups takes 200 KB of memory on every node that has a replica. So an unused replica of a deleted table is stopped,
+//! and the status shows its last state.
 //!
 //! The replica starts again when it is needed, and is available a moment later. It may be needed by a reader, a
 //! trigger, another member of the group, the catalog if the members are to change, or the trimmer once the oldest
@@ -30,53 +30,60 @@ use crate::{
     raft::Role,
 };
 
-/// How often unused replicas are looked for, in heartbeats: every 5 s by default.
-const LOOK_BEATS: u32 = 50;
+/// The interval between checks for unused replicas, in heartbeats: 5 s by default.
+const CHECK_HEARTBEATS: u32 = 50;
 
-/// The replicas at rest on a node.
-#[derive(Default)]
-pub(crate) struct Resting {
-    /// Boxed: the nodes of the map are half empty.
-    replicas: Mutex<BTreeMap<GroupId, Box<Rest>>>,
-    roused: Notify,
+/// A stopped replica of a group that no longer exists. Its items are still to be deleted.
+pub(crate) struct StoppedReplica {
+    pub group: GroupId,
+    pub table: TableId,
+    pub range: HashRange,
 }
 
-/// A replica at rest.
-struct Rest {
-    place: (TableId, HashRange),
+/// The resting replicas of a node.
+#[derive(Default)]
+pub(crate) struct RestingReplicas {
+    /// Boxed: the nodes of the map are half empty.
+    replicas: Mutex<BTreeMap<GroupId, Box<RestingReplica>>>,
+    resumed: Notify,
+}
+
+struct RestingReplica {
+    table: TableId,
+    range: HashRange,
     /// Its state when it stopped, without the members: they were the `holders`, and all had the whole log.
-    was: Inspected,
+    last_state: Inspected,
     /// The nodes that were to hold the partition then.
     holders: Vec<NodeId>,
     /// When its records must be checked for trimming, ms since 1970.
     due_ms: u64,
 }
 
-impl Rest {
+impl RestingReplica {
     /// Its whole state when it stopped.
     fn inspect(&self) -> Inspected {
-        let mut was = self.was.clone();
-        let status = &mut was.status;
+        let mut last_state = self.last_state.clone();
+        let status = &mut last_state.status;
         status.voters = self.holders.iter().copied().collect();
         status.majorities = vec![status.voters.clone()];
         if status.role == Role::Leader {
             status.matched = self.holders.iter().map(|holder| (*holder, status.last_index)).collect();
         }
-        was
+        last_state
     }
 
-    /// Whether the replica must start again although nothing has asked for it.
-    fn is_over(&self, node: &Node, catalog: &Catalog, partition: &Partition) -> bool {
-        let leader = self.was.status.leader;
+    /// Whether the replica must resume although no request needs it.
+    fn must_resume(&self, node: &Node, catalog: &Catalog, partition: &Partition) -> bool {
+        let leader = self.last_state.status.leader;
         self.due_ms <= node.now_ms()
             || self.holders != partition.replicas
             || !leader.is_some_and(|leader| node.shared.peers.is_alive(leader))
-            || gives_up(catalog, partition.table)
+            || has_discarded_stream(catalog, partition.table)
     }
 }
 
-impl Resting {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, Box<Rest>>> {
+impl RestingReplicas {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, Box<RestingReplica>>> {
         self.replicas.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -86,20 +93,20 @@ impl Resting {
     }
 
     /// Whether a group's replica is at rest.
-    pub fn has(&self, group: GroupId) -> bool {
+    pub fn contains(&self, group: GroupId) -> bool {
         self.lock().contains_key(&group)
     }
 
-    /// Wakes a replica: it is started again at once.
-    pub fn rouse(&self, group: GroupId) {
+    /// Has a replica started again at once.
+    pub fn resume(&self, group: GroupId) {
         if self.lock().remove(&group).is_some() {
-            self.roused.notify_one();
+            self.resumed.notify_one();
         }
     }
 
-    /// Returns when a replica has been woken.
-    pub async fn roused(&self) {
-        self.roused.notified().await;
+    /// Returns when a replica is to be started again.
+    pub async fn resumed(&self) {
+        self.resumed.notified().await;
     }
 
     /// A view of each replica at rest, as it was when it stopped.
@@ -107,36 +114,38 @@ impl Resting {
         self.lock().values().map(|rest| view(&rest.inspect())).collect()
     }
 
-    /// Forgets the replicas of deleted groups; returns the table and hash range of each.
-    pub fn forget(&self, is_gone: impl Fn(GroupId) -> bool) -> Vec<(GroupId, (TableId, HashRange))> {
+    /// Removes and returns the replicas of deleted groups.
+    pub fn remove_deleted(&self, is_gone: impl Fn(GroupId) -> bool) -> Vec<StoppedReplica> {
         let gone = self.lock().extract_if(.., |group, _| is_gone(*group)).collect::<Vec<_>>();
-        gone.into_iter().map(|(group, rest)| (group, rest.place)).collect()
+        gone.into_iter()
+            .map(|(group, rest)| StoppedReplica { group, table: rest.table, range: rest.range })
+            .collect()
     }
 
-    /// Wakes the replicas whose rest [is over](Rest::is_over).
-    pub fn rouse_due(&self, node: &Node, catalog: &Catalog) {
+    /// Resumes the replicas that [must resume](RestingReplica::must_resume).
+    pub fn resume_due(&self, node: &Node, catalog: &Catalog) {
         self.lock().retain(|group, rest| {
-            catalog.partitions.get(group).is_none_or(|partition| !rest.is_over(node, catalog, partition))
+            catalog.partitions.get(group).is_none_or(|partition| !rest.must_resume(node, catalog, partition))
         });
     }
 }
 
-/// How often [`look`] is called.
-pub(crate) fn look_every(heartbeat: Duration) -> Duration {
-    heartbeat * LOOK_BEATS
+/// How often [`stop_unused`] is called.
+pub(crate) fn check_interval(heartbeat: Duration) -> Duration {
+    heartbeat * CHECK_HEARTBEATS
 }
 
-/// Stops the replicas of deleted tables that nothing has used since the last look.
-pub(crate) async fn look(node: &Node, catalog: &Catalog) {
+/// Stops the replicas of deleted tables that nothing has used since the last call.
+pub(crate) async fn stop_unused(node: &Node, catalog: &Catalog) {
     let unused =
         node.replicas().into_iter().filter(|replica| !replica.is_used.swap(false, Ordering::Relaxed));
     let idle = unused.filter(|replica| may_rest(node, catalog, replica));
-    join_all(idle.map(|replica| put_to_rest(node, catalog, replica))).await;
+    join_all(idle.map(|replica| stop_replica(node, catalog, replica))).await;
 }
 
 fn may_rest(node: &Node, catalog: &Catalog, replica: &Replica) -> bool {
     let is_deleted = catalog.tables.get(&replica.table).is_some_and(|table| table.deleted_ms.is_some());
-    if !is_deleted || !replica.group.is_asleep() || gives_up(catalog, replica.table) {
+    if !is_deleted || !replica.group.is_asleep() || has_discarded_stream(catalog, replica.table) {
         return false;
     }
     // An election, members that are behind, and changes of the members come first.
@@ -156,23 +165,29 @@ fn may_rest(node: &Node, catalog: &Catalog, replica: &Replica) -> bool {
 }
 
 /// Whether a stream of the table is discarded, and so trimmed at once.
-fn gives_up(catalog: &Catalog, table: TableId) -> bool {
+fn has_discarded_stream(catalog: &Catalog, table: TableId) -> bool {
     catalog.tables.get(&table).is_some_and(|table| table.streams.iter().any(Stream::is_discarded))
 }
 
-async fn put_to_rest(node: &Node, catalog: &Catalog, replica: Arc<Replica>) {
+async fn stop_replica(node: &Node, catalog: &Catalog, replica: Arc<Replica>) {
     let group = replica.group.id();
     let (Some(partition), Some(due_ms)) =
         (catalog.partitions.get(&group), trimmer::due_ms(node, &replica).await)
     else {
         return;
     };
-    let mut was = Inspected { rests: true, ..node.inspect_replica(catalog, &replica) };
-    (was.status.voters, was.status.majorities, was.status.matched) = Default::default(); // half of its memory
-    let place = (replica.table, replica.range);
-    let rest = Rest { place, was, holders: partition.replicas.clone(), due_ms };
+    let mut last_state = Inspected { rests: true, ..node.inspect_replica(catalog, &replica) };
+    (last_state.status.voters, last_state.status.majorities, last_state.status.matched) = Default::default(); // half of its memory
+
+    let rest = RestingReplica {
+        table: replica.table,
+        range: replica.range,
+        last_state,
+        holders: partition.replicas.clone(),
+        due_ms,
+    };
     node.shared.replicas.write().unwrap_or_else(PoisonError::into_inner).remove(&group);
-    // From here on the replica can be woken. The task that runs this function starts it, so not before it has stopped.
+    // From here on the replica can be resumed. This same task would start it, so not before it has stopped.
     node.shared.resting.lock().insert(group, rest.into());
     replica.end().await;
     node.shared.log.shrink(group);

@@ -1,9 +1,6 @@
-//! The term in which a replica leads and serves: when it begins and ends, and which entry the table's streams need
-//! next. The replica's loop says what it sees; here are the decisions.
-//!
-//! A term that was lost is never served again: what was evaluated in it may be missing from the log, or be there.
+//! The term in which a replica leads and serves requests, and the schema changes that its log still needs.
 
-use std::{ops::Not, time::Duration};
+use std::time::Duration;
 
 use tokio::time::Instant;
 use watertable_core::{
@@ -12,32 +9,33 @@ use watertable_core::{
     partition::Control,
 };
 
-use super::handle::may_be_logged;
 use crate::raft::{ProposeError, Published};
 
-/// Pause before a refused entry that opens or closes a shard is proposed again. A leader that hands over its leadership
-/// refuses everything until that is done.
-const SHARD_RETRY: Duration = Duration::from_millis(50);
+/// Delay before a refused schema change is proposed again. A leader refuses everything while it transfers its
+/// leadership.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Whether a partition's log knows all indexes of its table. Until then nothing is written: the indexes would miss it.
-pub(crate) fn knows_indexes(table: &Table, published: &Published) -> bool {
+/// Whether a partition has logged all indexes of its table. Until then nothing is written: the indexes would miss it.
+pub(crate) fn has_logged_indexes(table: &Table, published: &Published) -> bool {
     table.index_revision <= published.indexing.indexes.revision
 }
 
-/// See the top of this file.
+/// The leader's state for one term. It does no IO: the replica's loop passes in what it observes.
+///
+/// A term that has ended is never served again: it is unknown whether what was evaluated in it is in the log.
 #[derive(Debug, Default)]
 pub(crate) struct Term {
     served: Option<u64>,
-    /// The newest term that was lost.
-    lost: u64,
+    /// The newest term that has ended.
+    ended: u64,
     /// The view type of the stream that is open once everything proposed is applied.
     pub view_type: Option<StreamViewType>,
     /// The timestamp of the newest proposed entry, ms since 1970.
     now_ms: u64,
-    /// Whether an entry that opens or closes a shard is in flight.
-    shard_pending: bool,
-    /// When a refused entry that opens or closes a shard may be proposed again.
-    shard_retry: Option<Instant>,
+    /// Whether a schema change is in flight.
+    is_schema_change_pending: bool,
+    /// When a refused schema change may be proposed again.
+    retry_at: Option<Instant>,
 }
 
 impl Term {
@@ -46,49 +44,47 @@ impl Term {
         self.served
     }
 
-    /// Whether the served term is over. `led`: the term that this replica leads.
-    pub fn is_over(&self, led: Option<u64>) -> bool {
-        self.served.is_some() && self.served != led
+    /// Whether the served term is over, given the term that this replica leads.
+    pub fn is_over(&self, led_term: Option<u64>) -> bool {
+        self.served.is_some() && self.served != led_term
     }
 
     /// Ends the served term, if there is one, and returns it.
-    pub fn lose(&mut self) -> Option<u64> {
-        let lost = self.served.take()?;
-        self.lost = self.lost.max(lost);
-        Some(lost)
+    pub fn end(&mut self) -> Option<u64> {
+        let ended = self.served.take()?;
+        self.ended = self.ended.max(ended);
+        Some(ended)
     }
 
     /// Begins to serve the term that this replica leads, once its first entry is applied: everything from earlier terms
     /// is applied, too. Returns the term if it begins now.
-    pub fn begin(&mut self, led: Option<u64>, published: &Published) -> Option<u64> {
-        let term = led.filter(|term| self.served.is_none() && *term > self.lost)?;
+    pub fn begin(&mut self, led_term: Option<u64>, published: &Published) -> Option<u64> {
+        let term = led_term.filter(|term| self.served.is_none() && *term > self.ended)?;
         published.applied.filter(|applied| applied.term == term)?;
         self.served = Some(term);
         self.now_ms = published.now_ms;
         self.view_type = published.open_shard().map(|shard| shard.view_type);
-        self.shard_pending = false;
+        self.is_schema_change_pending = false;
         Some(term)
     }
 
-    /// Judges an entry of the served term that was not applied; returns whether the term goes on. A leader whose lease
-    /// has run out refuses an entry before it reaches the log, but may still lead. `is_last`: no other entry is in
-    /// flight. What was evaluated on top of the entry is to be discarded either way.
-    pub fn survives(
-        &mut self,
-        error: &ProposeError,
-        (led, is_last): (Option<u64>, bool),
-        is_shard: bool,
-        (published, now): (&Published, Instant),
-    ) -> bool {
-        if may_be_logged(error) || !is_last || self.served.is_none() || self.is_over(led) {
-            return false;
-        }
-        if is_shard {
-            self.shard_pending = false;
-            self.shard_retry = Some(now + SHARD_RETRY);
+    /// Whether the served term continues after an entry has failed. It does if the entry is certainly not in the log and
+    /// this replica still leads, as when its lease had expired.
+    pub fn continues_after(&self, error: ProposeError, led_term: Option<u64>) -> bool {
+        let may_be_logged = match error {
+            ProposeError::Refused | ProposeError::Uncertain => false,
+            ProposeError::Unknown => true,
+        };
+        !may_be_logged && self.served.is_some() && !self.is_over(led_term)
+    }
+
+    /// Rolls back to the applied state after an entry was refused.
+    pub fn on_refused(&mut self, is_schema_change: bool, published: &Published, now: Instant) {
+        if is_schema_change {
+            self.is_schema_change_pending = false;
+            self.retry_at = Some(now + RETRY_DELAY);
         }
         self.view_type = published.open_shard().map(|shard| shard.view_type);
-        true
     }
 
     /// The timestamp of the next entry: never less than that of the entry before.
@@ -102,19 +98,19 @@ impl Term {
         self.now_ms
     }
 
-    /// The next entry needed to make the indexes and the shards in the log match the catalog. It counts as in flight from
-    /// now on.
-    pub fn shard_entry(
+    /// The next schema change: an entry that brings the partition's indexes or shards in line with the catalog. It
+    /// counts as in flight from now on.
+    pub fn next_schema_change(
         &mut self,
         table: &Table,
-        (group, range): (GroupId, HashRange),
+        group: GroupId,
+        range: HashRange,
         published: &Published,
     ) -> Option<Control> {
-        if self.shard_pending || self.shard_retry.is_some() {
+        if self.is_schema_change_pending || self.retry_at.is_some() {
             return None;
         }
-        let indexes =
-            knows_indexes(table, published).not().then(|| Control::Indexes(table.known_indexes(range.first)));
+        let indexes = (!has_logged_indexes(table, published)).then(|| table.known_indexes(range.first));
         let streams = || {
             table.streams.iter().find_map(|stream| {
                 let stream_ms = stream.stream_ms;
@@ -129,24 +125,22 @@ impl Term {
                 }
             })
         };
-        let due = indexes.or_else(streams);
-        self.shard_pending = due.is_some();
+        let due = indexes.map(Control::Indexes).or_else(streams);
+        self.is_schema_change_pending = due.is_some();
         due
     }
 
-    /// An entry that opens or closes a shard was applied.
-    pub fn shard_applied(&mut self) {
-        self.shard_pending = false;
+    pub fn on_schema_change_applied(&mut self) {
+        self.is_schema_change_pending = false;
     }
 
-    /// When to look for a shard entry again, after one was refused.
-    pub fn shard_retry(&self) -> Option<Instant> {
-        self.shard_retry
+    /// When to retry a refused schema change.
+    pub fn retry_at(&self) -> Option<Instant> {
+        self.retry_at
     }
 
-    /// That moment has come.
-    pub fn retry_shard(&mut self) {
-        self.shard_retry = None;
+    pub fn on_retry_due(&mut self) {
+        self.retry_at = None;
     }
 }
 
@@ -165,7 +159,6 @@ mod tests {
     };
 
     const GROUP: GroupId = GroupId(7);
-    const HERE: (GroupId, HashRange) = (GROUP, HashRange::FULL);
 
     fn published(term: u64, index: u64, shards: Vec<ShardState>) -> Published {
         let applied = Some(Position { term, index });
@@ -218,30 +211,26 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_term_is_not_served_again() {
+    fn an_ended_term_is_not_served_again() {
         let mut term = serving();
         assert!(!term.is_over(Some(5)));
         assert!(term.is_over(None) && term.is_over(Some(6)));
-        assert_eq!(term.lose(), Some(5));
+        assert_eq!(term.end(), Some(5));
         assert_eq!(term.begin(Some(5), &published(5, 12, vec![])), None);
         assert_eq!(term.begin(Some(6), &published(6, 13, vec![])), Some(6));
     }
 
     #[test]
     fn a_refused_entry_does_not_end_the_term() {
-        let (now, state) = (Instant::now(), published(5, 9, vec![]));
-        let survives = |error, sight| serving().survives(&error, sight, false, (&state, now));
-        assert!(survives(ProposeError::Refused, (Some(5), true)));
-        assert!(!survives(ProposeError::Unknown, (Some(5), true)), "the entry may be in the log");
-        assert!(!survives(ProposeError::Refused, (None, true)), "it no longer leads");
-        assert!(
-            !survives(ProposeError::Refused, (Some(5), false)),
-            "other entries were evaluated on top of it"
-        );
+        let term = serving();
+        assert!(term.continues_after(ProposeError::Refused, Some(5)));
+        assert!(term.continues_after(ProposeError::Uncertain, Some(5)));
+        assert!(!term.continues_after(ProposeError::Unknown, Some(5)), "the entry may be in the log");
+        assert!(!term.continues_after(ProposeError::Refused, None), "it no longer leads");
     }
 
     #[test]
-    fn timestamps_never_fall() {
+    fn timestamps_never_decrease() {
         let mut term = serving();
         assert_eq!(term.stamp(900), 1000, "the leader before had a faster clock");
         assert_eq!([term.stamp(1100), term.stamp(1050)], [1100, 1100]);
@@ -250,7 +239,9 @@ mod tests {
     #[test]
     fn shards_follow_the_streams_of_the_table() {
         let open = |stream_ms| Control::OpenShard { stream_ms, view_type: StreamViewType::NewImage };
-        let due = |streams: &[_], state: &Published| serving().shard_entry(&table(streams), HERE, state);
+        let due = |streams: &[_], state: &Published| {
+            serving().next_schema_change(&table(streams), GROUP, HashRange::FULL, state)
+        };
         assert_eq!(due(&[(10, None)], &published(5, 9, vec![])), Some(open(10)));
         assert_eq!(due(&[(10, None)], &published(5, 9, vec![shard(10)])), None);
         let closes = Some(Control::CloseShard { stream_ms: 10 });
@@ -260,15 +251,15 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_shard_entry_is_proposed_again_after_a_pause() {
+    fn a_refused_schema_change_is_retried_after_a_delay() {
         let (state, table) = (published(5, 9, vec![]), table(&[(10, None)]));
         let (mut term, now) = (serving(), Instant::now());
-        assert!(term.shard_entry(&table, HERE, &state).is_some());
-        assert_eq!(term.shard_entry(&table, HERE, &state), None, "it is in flight");
-        assert!(term.survives(&ProposeError::Refused, (Some(5), true), true, (&state, now)));
-        assert_eq!(term.shard_entry(&table, HERE, &state), None, "it waits");
-        assert_eq!(term.shard_retry(), Some(now + SHARD_RETRY));
-        term.retry_shard();
-        assert!(term.shard_entry(&table, HERE, &state).is_some());
+        assert!(term.next_schema_change(&table, GROUP, HashRange::FULL, &state).is_some());
+        assert_eq!(term.next_schema_change(&table, GROUP, HashRange::FULL, &state), None, "it is in flight");
+        term.on_refused(true, &state, now);
+        assert_eq!(term.next_schema_change(&table, GROUP, HashRange::FULL, &state), None, "it waits");
+        assert_eq!(term.retry_at(), Some(now + RETRY_DELAY));
+        term.on_retry_due();
+        assert!(term.next_schema_change(&table, GROUP, HashRange::FULL, &state).is_some());
     }
 }

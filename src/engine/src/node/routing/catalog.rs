@@ -14,10 +14,7 @@ use super::{
     request::GetCatalogIndex,
     wire::{Request, ResultOf},
 };
-use crate::{
-    node::{Error, Node},
-    raft,
-};
+use crate::node::{CatalogMachine, Error, Node};
 
 /// A request to the catalog's leader.
 pub(crate) trait CatalogRequest: Request {
@@ -39,15 +36,10 @@ pub(super) fn no_catalog_leader() -> Error {
 impl CatalogRequest for Command {
     async fn handle(self, node: &Node, _: u64) -> Result<(Outcome, u64), Error> {
         let command = Command::Taken { absent: node.absent(), command: Box::new(self) };
-        let (position, outcome) =
-            node.shared.catalog_group.command(raft::CatalogMachine::encode(&command)).await?;
-        match outcome {
+        match CatalogMachine::propose(&node.shared.catalog_group, &command).await? {
             // Nothing was done, and a retry may soon succeed.
-            raft::Outcome::Catalog(Outcome::Refused(refusal @ Refusal::NotFounded)) => Err(refusal.into()),
-            raft::Outcome::Catalog(outcome) => Ok((outcome, position.index)),
-            raft::Outcome::Applied => {
-                Err(Error::internal("a catalog command has no outcome", &position.index))
-            }
+            (Outcome::Refused(refusal @ Refusal::NotFounded), _) => Err(refusal.into()),
+            applied => Ok(applied),
         }
     }
 }

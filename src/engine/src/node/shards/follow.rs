@@ -238,7 +238,7 @@ impl ReplicaLoop {
                 measures: false,
                 call: None,
             };
-            if let Err(error) = self.evaluate(&write, (false, &Indexes::default()), &mut encoder) {
+            if let Err(error) = self.evaluate(&write, false, &Indexes::default(), &mut encoder) {
                 self.overlay.clear(); // of the changes before: they will not be logged
                 return drop(reply.send(Err(error)));
             }

@@ -23,9 +23,7 @@ fn open(applied: u64, items_at: Option<u64>, entries: u64) -> io::Result<Partiti
     let state = persisted.encode();
     let items = MemoryItems::new().items();
     items.commit(Batch { group: GROUP, state, writes: Vec::new() }).expect("committed");
-    let (_, durable) = watch::channel(None);
-    PartitionMachine::open(GROUP, (TableId(1), HashRange::FULL), items, log, durable)
-        .map(|(machine, _)| machine)
+    PartitionMachine::open(GROUP, TableId(1), HashRange::FULL, items, log)
 }
 
 #[test]
@@ -38,9 +36,9 @@ fn a_log_that_ends_before_the_items_is_refused() {
 }
 
 #[test]
-fn a_recovered_replica_continues_behind_items_that_are_newer_than_its_log() {
-    let mut level = open(1, Some(2), 3).expect("it opens");
-    assert_eq!(level.skip_to_items().expect("it is read"), None, "the log reaches the items");
+fn a_recovered_replica_continues_after_items_that_are_newer_than_its_log() {
+    let mut caught_up = open(1, Some(2), 3).expect("it opens");
+    assert_eq!(caught_up.skip_to_items().expect("it is read"), None, "the log reaches the items");
 
     let mut ahead = open(1, Some(9), 3).expect("it opens");
     let at = Position::new(1, 9);

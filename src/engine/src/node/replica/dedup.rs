@@ -1,0 +1,124 @@
+//! Deduplicates retried writes: the client got no response, or a node between it and the leader lost the connection.
+
+use std::collections::{HashMap, VecDeque};
+
+use bytes::Bytes;
+use watertable_core::{
+    model::id::{CallId, GroupId},
+    partition::{
+        Answer, Calls, Change, Write, answer_again,
+        entry::{Body, Entry},
+    },
+    stream::CLOCK_OFFSET_MS_MAX,
+};
+
+use crate::{log::Log, node::Error, raft::SharedCalls};
+
+/// How many responses without a change are remembered.
+const RESPONSES_MAX: usize = 1024;
+/// How many bytes of items are remembered with them.
+const ITEMS_BYTES_MAX: usize = 4 * 1024 * 1024;
+
+/// The response to a write.
+pub(crate) type WriteResult = Result<Answer, Error>;
+
+/// Finds the earlier response to a retried write.
+///
+/// A write that changed something is found by its call id among the applied changes, on whichever replica leads now,
+/// and its response is rebuilt from the log. A write that was rejected or changed nothing is in no log, so the leader
+/// caches its response for the rest of the term: a late attempt must change nothing once the client has that response.
+pub(crate) struct Deduplicator {
+    group: GroupId,
+    log: Log,
+    applied_calls: SharedCalls,
+    responses: HashMap<CallId, WriteResult>,
+    order: VecDeque<CallId>,
+    /// Bytes of the items in `responses`.
+    items_bytes: usize,
+}
+
+impl Deduplicator {
+    pub fn new(group: GroupId, log: Log, applied_calls: SharedCalls) -> Self {
+        Self { group, log, applied_calls, responses: HashMap::new(), order: VecDeque::new(), items_bytes: 0 }
+    }
+
+    /// The earlier response to this write, if there is one. `now_ms` is by the clock that stamps entries.
+    /// [`Error::Unknown`] if the write may have been applied so long ago that its call is forgotten.
+    pub fn find(&self, write: &Write, now_ms: u64) -> Option<WriteResult> {
+        let call = write.call?;
+        if let Some(result) = self.responses.get(&call.id) {
+            return Some(result.clone());
+        }
+        let calls: &Calls = &self.applied_calls.lock();
+        if let Some((index, ordinal)) = calls.find(call.id) {
+            return self.output_from_log(index, ordinal, call.id, write).transpose();
+        }
+        // The attempt may have been stamped by a slow clock.
+        let first_attempt_ms = now_ms.saturating_sub(call.tried_ms + CLOCK_OFFSET_MS_MAX);
+        (call.tried_ms > 0 && first_attempt_ms < calls.knows_since()).then_some(Err(Error::Unknown))
+    }
+
+    /// Rebuilds the response from change `ordinal` of entry `index`, if that change belongs to this write.
+    fn output_from_log(
+        &self,
+        index: u64,
+        ordinal: u32,
+        id: CallId,
+        write: &Write,
+    ) -> Result<Option<Answer>, Error> {
+        let read = self.log.read(self.group, index, index + 1, usize::MAX);
+        let Some((_, entry)) = read.ok().and_then(|entries| entries.into_iter().next()) else {
+            // The entry is trimmed or unreadable: the write was applied, but its response is lost.
+            let returns_nothing = write.returns == Default::default() && !write.measures;
+            return if returns_nothing { Ok(Some(Answer::default())) } else { Err(Error::Unknown) };
+        };
+        let corrupt = |error| Error::internal("could not decode an entry", &error);
+        let Body::Changes(mut changes) = Entry::decode(entry).map_err(corrupt)?.body else { return Ok(None) };
+        let change: Option<Change> = changes.nth(ordinal as usize).transpose().map_err(corrupt)?;
+        let change = change.filter(|change| change.call == Some(id) && change.key == write.key);
+        change.map(|change| answer_again(write, &change).map_err(corrupt)).transpose()
+    }
+
+    /// Caches the response to a write that left no change in the log.
+    pub fn record(&mut self, id: CallId, result: &WriteResult) {
+        if !matches!(result, Ok(_) | Err(Error::ConditionFailed { .. } | Error::Invalid(_))) {
+            return;
+        }
+        self.items_bytes += item_bytes(result);
+        match self.responses.insert(id, detach(result)) {
+            Some(replaced) => self.items_bytes -= item_bytes(&replaced),
+            None => self.order.push_back(id),
+        }
+        while self.order.len() > RESPONSES_MAX || self.items_bytes > ITEMS_BYTES_MAX {
+            let Some(oldest) = self.order.pop_front() else { return };
+            self.items_bytes -= self.responses.remove(&oldest).map_or(0, |result| item_bytes(&result));
+        }
+    }
+
+    /// Forgets all responses when a term ends.
+    pub fn clear(&mut self) {
+        self.responses.clear();
+        self.order.clear();
+        self.items_bytes = 0;
+    }
+}
+
+/// Copies the item of a response, which would otherwise pin a much larger entry or block.
+fn detach(result: &WriteResult) -> WriteResult {
+    let copy = |item: &Option<Bytes>| item.as_deref().map(Bytes::copy_from_slice);
+    match result {
+        Ok(output) => Ok(Answer { image: copy(&output.image), ..output.clone() }),
+        Err(Error::ConditionFailed { item }) => Err(Error::ConditionFailed { item: copy(item) }),
+        Err(error) => Err(error.clone()),
+    }
+}
+
+/// Bytes of the item in a response.
+fn item_bytes(result: &WriteResult) -> usize {
+    let item = match result {
+        Ok(output) => output.image.as_ref(),
+        Err(Error::ConditionFailed { item }) => item.as_ref(),
+        Err(_) => None,
+    };
+    item.map_or(0, |item| item.len())
+}
