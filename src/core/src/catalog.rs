@@ -33,6 +33,7 @@ mod map;
 mod membership;
 mod options;
 mod placement;
+mod refusal;
 mod shard;
 mod state;
 mod stored;
@@ -43,7 +44,7 @@ pub use access::{
     AccessCommand, AccessKey, AuditEvent, AuditOutcome, Authority, KeyChange, Private, ResourcePolicy,
     Rotation,
 };
-pub use command::{Command, Outcome, Refusal, Report};
+pub use command::{Command, Outcome, Report};
 pub use consumer::{
     CONSUMERS_PER_TABLE_MAX, Consumer, ConsumerCommand, ConsumerKey, ConsumerProgress, ConsumerShard,
     ConsumerStart, Join, MEMBERS_MAX, Member,
@@ -53,6 +54,7 @@ pub use map::Map;
 pub use membership::{MOVES_MAX, MemberCommand};
 pub use options::{Billing, Encryption, Maximum, Options, OptionsChange, TAGS_MAX, TableClass, Throughput};
 pub use placement::{CATALOG_VOTERS_MAX, grown};
+pub use refusal::Refusal;
 pub use shard::{ShardKey, ShardPosition, Streams};
 pub use state::{Catalog, Node, Partition, Table, TableStatus};
 pub use stored::Writes;

@@ -1,14 +1,14 @@
-//! How the records of a stream are delivered to functions: filters, batches, retries, the meaning of answers, and the
+//! How the records of a stream are delivered to functions: filters, batches, retries, the meaning of responses, and the
 //! report on records that are given up. The semantics are those of AWS Lambda's event source mappings.
 //!
 //! ```text
 //!   record ──► Filter ──► event (its JSON, once) ──► Lane: batches, retries, halves, windows ──► call, or give up
 //!                                                      ▲                    │ progress: kept in the shard's log
-//!                                                      └── Verdict ◄── Answer
+//!                                                      └── Verdict ◄── FunctionResponse
 //! ```
 //!
 //! - [`Settings`] are a trigger's settings, with their limits. A [`Lane`] carries them out: it is given the records
-//!   read, the time and the answers, and decides the next step.
+//!   read, the time and the responses, and decides the next step.
 //! - A lane delivers records in order and skips none. What is saved of it ([`LaneProgress`]) is enough for another
 //!   node to continue with the same batches and counts of attempts.
 //! - [`Turns`] keep the calls of all lanes, on all nodes, within a trigger's [`CallLimit`].
@@ -58,23 +58,23 @@
 
 #[cfg(test)]
 mod agreement_test;
-mod answer;
 mod event;
 mod lane;
 mod matching;
 mod operator;
 mod pattern;
 mod progress;
+mod response;
 mod settings;
 mod subject;
 mod text;
 mod turns;
 
-pub use answer::{Answer, Asked, Face, Failure, STATE_BYTES_MAX, Verdict};
 pub use event::{GivenUp, event_of};
 pub use lane::{BATCH_BYTES_MAX, Batch, Condition, Lane, Parcel, Rules, Step, WindowView};
 pub use pattern::{FILTERS_MAX, Filter, PATTERN_CHARS_MAX, PatternError};
 pub use progress::{LaneProgress, Try, WindowProgress};
+pub use response::{Answer, Asked, Face, Failure, STATE_BYTES_MAX, Verdict};
 pub use settings::{
     BATCH_RECORDS_MAX, BATCHING_WINDOW_MS_MAX, CONCURRENCY_MAX, Concurrency, Destination, Echoed,
     PARALLEL_MAX, RECORD_AGE_MS, RETRIES_MAX, Secret, Settings, SettingsError, TIMEOUT_MS_MAX,

@@ -3,7 +3,9 @@
 //! A pure function of the catalog, of which nodes are alive, and of what they report about their replicas. The command
 //! line, gRPC, `/health`, the console and the log all show its findings.
 
+mod assess;
 mod findings;
-mod judge;
+mod report;
 
-pub use judge::{Condition, Finding, GroupHealth, Health, Holding, Known, Severity, judge};
+pub use assess::judge;
+pub use report::{Condition, Finding, GroupHealth, Health, Holding, Known, Severity};

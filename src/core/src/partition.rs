@@ -4,13 +4,13 @@
 //! [`Overlay`] of changes that are proposed and not yet applied. It yields a [`Change`]: key and images. Changes go
 //! into an [`entry`], the entry goes into the log, and [`State::apply`] - on every replica, at recovery, in the
 //! simulator - only turns it into a [`Batch`]. Conditions and updates never run twice, and a write that is rejected or
-//! changes nothing never reaches the log. The client's answer is made together with the change: an [`Answer`] with the
+//! changes nothing never reaches the log. The client's response is built together with the change: a [`Answer`] with the
 //! attributes it asked for, or [`Rejected`] with DynamoDB's message. It is sent only when the items it is based on are
 //! committed (rules 1, 3).
 //!
 //! **A read is a range of stored keys.** A partition, a segment of a scan and a query are one range each
 //! ([`table_range`], [`segment_range`], [`query_range`]), because the order of stored keys is DynamoDB's. [`page`]
-//! evaluates the items of a range up to its [`Limits`], filters, then projects. The next page begins [`behind`] the
+//! evaluates the items of a range up to its [`Limits`], filters, then projects. The next page begins [after](behind) the
 //! last key of this one. Only this module knows the layout of a stored key. Others ask for its [table and
 //! hash](table_and_hash), its [item key](item_key), or [a part of a range](part_of).
 //!
@@ -22,7 +22,7 @@
 //! 3. A rejection makes a claim about the items. So it is sent only when the items it is based on are committed and
 //!    leadership is confirmed. A write that changes nothing waits in the same way. It has no log entry and no record.
 //! 4. Entries carry images: always the new one; the old one only if the view type of the stream or an index wants it, or
-//!    if the client's answer shows some of it and the client may repeat the call.
+//!    if the response shows some of it and the client may repeat the call.
 //! 5. Apply is total: every entry that decodes can be applied. It panics rather than let replicas diverge.
 //!
 //! **Versions.** Every stored item carries a *version*: 1 for a new item, one more with each change. A change names the
@@ -30,12 +30,12 @@
 //! entry, because the evaluator does not know the index yet when a second write of the same key joins the batch.
 //!
 //! **Each call takes effect once.** A change names the call that asked for it, and every replica remembers the calls of
-//! the last minutes ([`Calls`]). A repeated write is not done again, and gets its [first answer](answer_again).
+//! the last minutes ([`Calls`]). A repeated write is not executed again, and gets its [first response](answer_again).
 //!
 //! **Indexes follow the changes.** Entries of local indexes are derived when a change is applied, and stored with the item;
 //! changes of global indexes are sent to their own tables (`index`).
 //!
-//! **Readers continue where they were.** The places of triggers and consumers in the partition's shards are kept in the
+//! **Readers continue where they were.** The checkpoints of triggers and consumers in the partition's shards are kept in the
 //! same log ([`Readers`]).
 //!
 //! **Bytes, not trees.** Items are equal if their canonical bytes are (`model::codec`), so "changes nothing" is a
@@ -54,6 +54,7 @@
 #![cfg_attr(not(test), warn(clippy::wildcard_enum_match_arm))] // a new variant needs a decision wherever it matters
 
 mod apply;
+mod attempt;
 mod calls;
 mod capacity;
 mod collection;
@@ -75,15 +76,16 @@ mod write;
 
 pub use crate::model::index::{Expiry, Index, Indexes, Place};
 pub use apply::{Applied, ShardState, State, note_calls};
+pub use attempt::{Attempt, Here};
 pub use calls::Calls;
 pub use capacity::{Units, read_units, write_units};
 pub use collection::{Resized, collection_bytes, collection_key};
-pub use decision::{Decision, KEPT_MS as TRANSACTION_KEPT_MS, old_decisions};
-pub use entry::{Change, Control, Entry, Offset};
+pub use decision::{Decision, TRANSACTION_KEPT_MS, old_decisions};
+pub use entry::{Change, Control, Entry, Followed, Hidden, Offset, Origin, Part, Surveyed};
 pub use error::Error;
 pub use evaluate::{Answer, Evaluated, Rejected, answer_again, evaluate};
-pub use expiry::{Surveyed, expired_item, left_before, survey};
-pub use index::{Feed, Followed, Indexing, Origin, Size, are_too_large, check_put, moves};
+pub use expiry::{expired_item, left_before, survey};
+pub use index::{Feed, Indexing, Size, are_too_large, check_put, moves};
 pub use overlay::Overlay;
 pub use range::{
     KeyRange, LOCAL_INDEXES_MAX, Space, StartFault, all_ranges, behind, check_start, index_range, item_key,
@@ -94,9 +96,7 @@ pub use read::{Fetch, Found, Limits, Page, Select, find, get, page};
 pub use readers::{Kept, Reader, Readers};
 pub use stored::stored_item;
 pub use traces::{Traces, decided_about_ms};
-pub use transaction::{
-    Attempt, Here, Hidden, Lock, Part, Reason, Step, Stepped, lock_of, read_lock, take_step,
-};
+pub use transaction::{Lock, Reason, Step, Stepped, lock_of, read_lock, take_step};
 pub use view::{Batch, Span, View, Visit};
 pub use write::{Action, Call, Returns, Write};
 

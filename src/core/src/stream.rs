@@ -1,8 +1,8 @@
 //! What a stream is: a partition's log seen as shards of records.
 //!
 //! A stream copies nothing. A shard is a stretch of one partition's log, from the entry that opened it to the entry
-//! that closed it. A [`SequenceNumber`] is a place in the log. A [`Record`] is a logged change, projected by the
-//! stream's view type. A shard iterator ([`Token`]) is a signed place to continue reading from.
+//! that closed it. A [`SequenceNumber`] is a position in the log. A [`Record`] is a logged change, projected by the
+//! stream's view type. A shard iterator ([`Token`]) is a signed position to continue reading from.
 //!
 //! Invariants:
 //! - Sequence numbers rise with a partition's log, and when a lost partition is replaced (the new one's generation is

@@ -4,7 +4,7 @@
 //! committed; what only the other nodes had is lost. The node continues as a cluster of its own with a new cluster id:
 //! nodes of the old cluster that come back are refused, and cannot mix their state into it.
 //!
-//! The node's partitions may end at different moments. So global indexes are built anew, and transactions across
+//! The node's partitions may end at different moments. So global indexes are rebuilt, and transactions across
 //! partitions are completed or reported (`transactions`).
 //!
 //! The new id is written first. If recovery is interrupted after that, the node does not start and asks to be recovered
@@ -15,7 +15,7 @@ mod transactions;
 
 use std::{collections::BTreeMap, io, path::Path, sync::Arc};
 
-use self::{replica::Replica, transactions::Commit};
+use self::{replica::OfflineReplica, transactions::RecoveredCommit};
 use watertable_core::{
     catalog::{Catalog, Command, MemberCommand},
     model::{
@@ -41,7 +41,7 @@ pub struct Recovery {
     items: Arc<dyn Items>,
     machine: CatalogMachine,
     catalog: Catalog,
-    held: BTreeMap<GroupId, Replica>,
+    replicas: BTreeMap<GroupId, OfflineReplica>,
 }
 
 /// What recovery would keep, and what would be lost.
@@ -56,13 +56,13 @@ pub struct Survey {
     pub tables: Vec<TableSurvey>,
     /// The transactions that were under way.
     pub transactions: Transactions,
-    commits: BTreeMap<GroupId, Vec<Commit>>,
+    commits: BTreeMap<GroupId, Vec<RecoveredCommit>>,
 }
 
 /// How much of a table this node has.
 #[derive(Clone, Debug)]
 pub struct TableSurvey {
-    /// Its name.
+    /// The table's name.
     pub name: TableName,
     /// How many partitions it has.
     pub partitions: usize,
@@ -70,7 +70,7 @@ pub struct TableSurvey {
     pub held: usize,
     /// Timestamp of the newest entry this node has of the table, ms since 1970.
     pub newest_ms: Option<u64>,
-    /// Where the partition ends that is furthest behind, or longest idle, ms since 1970. The partitions that this node has
+    /// The earliest time at which one of this node's partitions ends, because it lags or is idle; ms since 1970. They
     /// lack no older change.
     pub complete_until_ms: Option<u64>,
 }
@@ -79,9 +79,9 @@ impl Recovery {
     /// Opens a data directory. Errors: a node is running on it, it belongs to no node, or it is damaged.
     pub fn open(data: &Path, environment: &Environment) -> Result<Self, StartError> {
         let identity = Identity::load(environment, data).map_err(failed("the identity cannot be read"))?;
-        let nobody =
+        let no_identity =
             || StartError::Foreign(format!("{} is not the data directory of a node", data.display()));
-        let identity = identity.ok_or_else(nobody)?;
+        let identity = identity.ok_or_else(no_identity)?;
         let encryption = &environment.encryption;
         let options = log::Options {
             writing: environment.writing.clone(),
@@ -91,19 +91,20 @@ impl Recovery {
         let log = Log::open(environment.files.clone(), data.join("log"), options)?;
         let stores = (environment.stores)(data, encryption.as_ref())?;
         let (machine, _) =
-            CatalogMachine::open(stores.catalog).map_err(failed("the catalog does not open"))?;
+            CatalogMachine::open(stores.catalog).map_err(failed("the catalog cannot be opened"))?;
         let catalog = machine.expected(&log).map_err(failed("the catalog's log cannot be read"))?;
-        let mut held = BTreeMap::new();
+        let mut replicas = BTreeMap::new();
         for partition in catalog.partitions.values() {
-            let replica = Replica::open(partition, &log, &stores.items);
-            held.extend(replica.map_err(failed("a replica cannot be read"))?.map(|it| (partition.group, it)));
+            let replica = OfflineReplica::open(partition, &log, &stores.items);
+            replicas
+                .extend(replica.map_err(failed("a replica cannot be read"))?.map(|it| (partition.group, it)));
         }
-        Ok(Self { identity, log, items: stores.items, machine, catalog, held })
+        Ok(Self { identity, log, items: stores.items, machine, catalog, replicas })
     }
 
     /// How often [`survey`](Self::survey) reports progress.
     pub fn survey_steps(&self) -> u64 {
-        2 * self.held.len() as u64
+        2 * self.replicas.len() as u64
     }
 
     /// Returns what recovery would keep, and what would be lost. It may read all logs.
@@ -111,7 +112,7 @@ impl Recovery {
         let others = self.catalog.nodes.values().filter(|node| node.id != self.identity.node);
         let tables = self.catalog.tables.values().filter(|table| table.deleted_ms.is_none());
         let tables = tables.map(|table| {
-            let ends = table.partitions.iter().filter_map(|group| Some(self.held.get(group)?.now_ms));
+            let ends = table.partitions.iter().filter_map(|group| Some(self.replicas.get(group)?.now_ms));
             TableSurvey {
                 name: table.name.clone(),
                 partitions: table.partitions.len(),
@@ -120,8 +121,8 @@ impl Recovery {
                 complete_until_ms: ends.min().map(|oldest_ms| oldest_ms.max(table.created_ms)),
             }
         });
-        let examined = transactions::examine(&self.catalog, &self.held, on_progress);
-        let (transactions, commits) = examined.map_err(failed("the transactions cannot be read"))?;
+        let analysis = transactions::analyze(&self.catalog, &self.replicas, on_progress);
+        let (transactions, commits) = analysis.map_err(failed("the transactions cannot be read"))?;
         Ok(Survey {
             node: self.identity.node,
             cluster_id: self.identity.cluster_id.clone(),
@@ -145,13 +146,13 @@ impl Recovery {
         identity.save(environment, data).map_err(failed("the identity cannot be written"))?;
         let io = || failed("the log cannot be written");
         let mut index_revisions: BTreeMap<TableId, u64> = BTreeMap::new();
-        for (group, replica) in &self.held {
+        for (group, replica) in &self.replicas {
             let commits = survey.commits.get(group).map_or(&[][..], Vec::as_slice);
-            self.seize(replica, commits).await.map_err(io())?;
+            self.force_single_voter(replica, commits).await.map_err(io())?;
             let revision = index_revisions.entry(replica.partition.table).or_default();
             *revision = replica.index_revision.max(*revision);
         }
-        let held = std::mem::take(&mut self.held).into_keys().collect();
+        let held = std::mem::take(&mut self.replicas).into_keys().collect();
         let recover = MemberCommand::Recover { cluster_id: cluster_id.clone(), node, held, index_revisions };
         // Older versions would skip `index_revisions`, so they must not join.
         let commands = [Command::Knows { node, format: format::NEWEST }, Command::Member(recover)];
@@ -164,7 +165,11 @@ impl Recovery {
     }
 
     /// Makes this node the only voter of a partition, and logs the decisions that it lacks.
-    async fn seize(&self, replica: &Replica, commits: &[Commit]) -> io::Result<()> {
+    async fn force_single_voter(
+        &self,
+        replica: &OfflineReplica,
+        commits: &[RecoveredCommit],
+    ) -> io::Result<()> {
         let partition = &replica.partition;
         let log_store = LogStore::new(self.log.clone(), partition.group);
         let (items, log) = (self.items.clone(), self.log.clone());
@@ -173,9 +178,9 @@ impl Recovery {
         if let Some(at) = machine.skip_to_items()? {
             log_store.restart_at(at).await?;
         }
-        let proposal = |term, commit: &Commit| {
+        let proposal = |term, commit: &RecoveredCommit| {
             let mut encoder = Encoder::new(term, commit.now_ms);
-            encoder.push_step(&[], commit.hidden.clone());
+            encoder.push_step(&[], commit.side_effects.clone());
             Proposal(encoder.finish())
         };
         log_store

@@ -82,9 +82,9 @@ pub struct ResourcePolicy {
 pub struct AuditEvent {
     /// When it ended, ms since 1970.
     pub at_ms: u64,
-    /// The node that was asked.
+    /// The node that received the request.
     pub node: NodeId,
-    /// Who asked.
+    /// Who sent the request.
     pub user: String,
     /// From which IP address.
     pub source: String,

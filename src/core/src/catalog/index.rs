@@ -34,6 +34,7 @@ pub struct IndexCapacity {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableIndex {
     /// Where its entries are.
+    #[serde(rename = "place")]
     pub place: Place,
     /// Its keys, and what it holds.
     pub schema: IndexSchema,
@@ -180,12 +181,12 @@ impl Catalog {
                     }
                     index.throughput = Some(throughput);
                 }
-                for (name, asked) in capacity {
+                for (name, requested) in capacity {
                     let IndexCapacity { on_demand, warm } = &mut self.index_mut(id, &table, &name)?.capacity;
-                    if let Some(asked) = asked.on_demand {
-                        *on_demand = on_demand.unwrap_or_default().changed(asked);
+                    if let Some(requested) = requested.on_demand {
+                        *on_demand = on_demand.unwrap_or_default().changed(requested);
                     }
-                    *warm = asked.warm.or(*warm);
+                    *warm = requested.warm.or(*warm);
                 }
                 Ok(Outcome::Table(id))
             }
@@ -218,7 +219,7 @@ impl Catalog {
             return Err(Refusal::one_index_at_a_time());
         }
         let id = self.idle_table(table)?;
-        let refused = |why: &str| Err(Refusal::TooMany(why.to_owned()));
+        let refused = |reason: &str| Err(Refusal::TooMany(reason.to_owned()));
         let known = &self.tables[&id];
         let global = known.indexes_in_order(false);
         if known.indexes.contains_key(&index.name) {
@@ -261,7 +262,7 @@ impl Catalog {
         attribute: AttributeName,
         enabled: bool,
     ) -> Result<Outcome, Refusal> {
-        let invalid = |why: String| Err(Refusal::Invalid(why));
+        let invalid = |reason: String| Err(Refusal::Invalid(reason));
         let id = self.table(name).ok_or_else(|| Refusal::NoTable(name.clone()))?.id;
         let table = self.tables.get_mut(&id).ok_or_else(|| Refusal::NoTable(name.clone()))?;
         match &table.expiry {
@@ -302,10 +303,10 @@ impl Catalog {
         self.last_table += 1;
         let id = TableId(self.last_table);
         let partitions = self.add_partitions(id, table.partitions.len(), absent);
-        let shown = TableName::parse(&format!("{}.{name}", table.name));
+        let display_name = TableName::parse(&format!("{}.{name}", table.name));
         let index_table = Table {
             id,
-            name: shown.unwrap_or(table.name),
+            name: display_name.unwrap_or(table.name),
             key_schema: table.key_schema,
             created_ms: self.last_ms,
             retention_ms: table.retention_ms,
@@ -322,7 +323,7 @@ impl Catalog {
         id
     }
 
-    /// Makes the global indexes of a table anew, from its items.
+    /// Rebuilds the global indexes of a table from its items.
     pub(super) fn rebuild_indexes(&mut self, id: TableId) {
         let Some(table) = self.tables.get(&id).cloned() else { return };
         for (name, index) in table.indexes {

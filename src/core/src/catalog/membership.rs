@@ -1,4 +1,4 @@
-//! Removing nodes for good, and recovering a cluster from one of its nodes.
+//! Removing nodes permanently, and recovering a cluster from one of its nodes.
 //!
 //! A leaving node gets no new replicas. Its replicas move to other nodes, a few partitions at a time, and once
 //! nothing needs the node any more the catalog forgets it. Node ids are never reused: an id that was given out but is
@@ -22,7 +22,7 @@ pub const MOVES_MAX: usize = 8;
 /// A command about nodes that leave.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberCommand {
-    /// Starts removing a node for good.
+    /// Starts removing a node permanently.
     Leave {
         /// The node.
         node: NodeId,
@@ -42,8 +42,8 @@ pub enum MemberCommand {
         node: NodeId,
         /// The partitions it holds; all others become empty.
         held: BTreeSet<GroupId>,
-        /// For their tables, the newest revision of indexes that they know. The global indexes of these tables are built
-        /// anew. Since format 8.
+        /// For their tables, the newest revision of indexes that they know. The global indexes of these tables are
+        /// rebuilt. Since format 8.
         #[serde(default)]
         index_revisions: BTreeMap<TableId, u64>,
     },
@@ -71,8 +71,8 @@ impl Catalog {
                 if let Some(other) = self.leaving.iter().copied().find(|other| *other != node) {
                     // A lost node may replace the leaving one, whose replicas may be waiting for it.
                     if self.may_leave(other, absent).is_ok() && !absent.contains(&node) {
-                        let why = format!("node {other} is leaving: wait until it has left");
-                        return Err(Refusal::MayNotLeave(why));
+                        let reason = format!("node {other} is leaving: wait until it has left");
+                        return Err(Refusal::MayNotLeave(reason));
                     }
                     // The other node stays until it is asked to leave again.
                     self.leaving.remove(&other);
@@ -88,7 +88,7 @@ impl Catalog {
                     return Err(Refusal::MayNotLeave(format!("node {node} still holds replicas")));
                 }
                 self.nodes.remove(&node);
-                self.disown(|other| other == node);
+                self.release_claims(|other| other == node);
             }
             MemberCommand::Recover { cluster_id, node, held, index_revisions } => {
                 self.recover(cluster_id, node, &held, index_revisions);
@@ -100,30 +100,31 @@ impl Catalog {
     /// Whether the cluster and its partitions keep working without a node. Checked again before each step, because
     /// the absent nodes change.
     pub fn may_leave(&self, node: NodeId, absent: &BTreeSet<NodeId>) -> Result<(), Refusal> {
-        let refused = |why: String| Err(Refusal::MayNotLeave(why));
+        let refused = |reason: String| Err(Refusal::MayNotLeave(reason));
         if !self.nodes.contains_key(&node) {
             return Err(Refusal::NoNode(node));
         }
         if self.nodes.len() == 1 {
             return refused(format!("node {node} is the only one: no other could take over its replicas"));
         }
-        let is_there = |other: &&NodeId| **other != node && !absent.contains(other);
-        let others: Vec<&NodeId> = self.nodes.keys().filter(is_there).collect();
+        let is_present = |other: &&NodeId| **other != node && !absent.contains(other);
+        let others: Vec<&NodeId> = self.nodes.keys().filter(is_present).collect();
         if 2 * others.len() < self.nodes.len() {
-            let (there, all) = (others.len(), self.nodes.len() - 1);
+            let (present, all) = (others.len(), self.nodes.len() - 1);
             return refused(format!(
-                "without node {node}, {there} of {all} nodes would be alive, which is no majority: tables could not be \
+                "without node {node}, {present} of {all} nodes would be alive, which is no majority: tables could not be \
                  created or changed any more. Start the others first, or add nodes"
             ));
         }
         for partition in self.partitions.values().filter(|it| it.replicas.contains(&node)) {
-            let kept = partition.replicas.iter().filter(|other| **other != node);
-            let (count, alive) = (kept.clone().count(), kept.filter(is_there).count());
-            let has_heir = others.iter().any(|other| !partition.replicas.contains(other));
+            let remaining = partition.replicas.iter().filter(|other| **other != node);
+            let (count, alive) = (remaining.clone().count(), remaining.filter(is_present).count());
+            let has_replacement = others.iter().any(|other| !partition.replicas.contains(other));
             // A group without a majority cannot change its members either.
-            let is_led = 2 * (alive + usize::from(!absent.contains(&node))) > partition.replicas.len();
-            let goes_on = 2 * (alive + usize::from(has_heir)) > count + usize::from(has_heir);
-            if !is_led || !goes_on {
+            let has_leader = 2 * (alive + usize::from(!absent.contains(&node))) > partition.replicas.len();
+            let keeps_majority =
+                2 * (alive + usize::from(has_replacement)) > count + usize::from(has_replacement);
+            if !has_leader || !keeps_majority {
                 let table = self.tables.get(&partition.table).map(|table| table.name.as_str());
                 return refused(format!(
                     "partition {} of table {} has {alive} other replicas alive, of {count}: it could not be written any \
@@ -139,32 +140,33 @@ impl Catalog {
     /// Moves replicas from leaving nodes to others; if there is no other node, the partition has one replica less.
     fn relocate(&mut self, absent: &BTreeSet<NodeId>) {
         let away: BTreeSet<NodeId> = absent.union(&self.leaving).copied().collect();
-        let is_led = |it: &&Partition| it.leader.is_some();
-        let concerned = self.partitions.values().filter(is_led).filter_map(|partition| {
+        let has_leader = |it: &&Partition| it.leader.is_some();
+        let candidates = self.partitions.values().filter(has_leader).filter_map(|partition| {
             let leaves = partition.replicas.iter().find(|node| self.leaving.contains(node))?;
             Some((partition.group, *leaves))
         });
         let mut moves: BTreeMap<GroupId, Vec<NodeId>> = BTreeMap::new();
-        for (group, leaves) in concerned.take(MOVES_MAX) {
+        for (group, leaves) in candidates.take(MOVES_MAX) {
             let Some(partition) = self.partitions.get(&group) else { continue };
             let held = &partition.replicas;
             let stay: Vec<NodeId> = held.iter().copied().filter(|other| *other != leaves).collect();
-            let has_heir = self.nodes.keys().any(|other| !away.contains(other) && !held.contains(other));
-            let count = stay.len() + usize::from(has_heir);
+            let has_replacement =
+                self.nodes.keys().any(|other| !away.contains(other) && !held.contains(other));
+            let count = stay.len() + usize::from(has_replacement);
             if count > 0 {
                 moves.insert(group, choose(&self.nodes, &away, group, stay, count));
             }
         }
         for (group, replicas) in moves {
             if let Some(partition) = self.partitions.get_mut(&group) {
-                // The group exists already: a replica without a log does not found it, but waits for the log.
+                // The group exists already: a replica without a log does not initialize it, but waits for the log.
                 (partition.replicas, partition.founders) = (replicas, 0);
             }
         }
     }
 
     /// Removes the consumers' members and the triggers' claims of nodes that are gone.
-    fn disown(&mut self, is_gone: impl Fn(NodeId) -> bool) {
+    fn release_claims(&mut self, is_gone: impl Fn(NodeId) -> bool) {
         for consumer in self.consumers.values_mut() {
             consumer.members.retain(|_, member| !is_gone(member.node));
         }
@@ -183,7 +185,7 @@ impl Catalog {
         self.cluster_id = cluster_id;
         self.nodes.retain(|node, _| *node == me);
         self.leaving.clear();
-        self.disown(|_| true);
+        self.release_claims(|_| true);
         let mut affected = BTreeSet::new();
         for (id, revision) in index_revisions {
             affected.insert(id);
@@ -196,7 +198,7 @@ impl Catalog {
             let mut partition = Partition { replicas: vec![me], founders: 0, ..partition };
             if !held.contains(&partition.group) {
                 affected.insert(partition.table);
-                partition = self.begin_anew(partition);
+                partition = self.replace_lost_partition(partition);
             }
             self.partitions.insert(partition.group, partition);
         }
@@ -208,12 +210,12 @@ impl Catalog {
     }
 
     /// Replaces a lost partition by an empty one.
-    fn begin_anew(&mut self, lost: Partition) -> Partition {
+    fn replace_lost_partition(&mut self, lost: Partition) -> Partition {
         self.last_group += 1;
         let group = GroupId(self.last_group);
         if let Some(table) = self.tables.get_mut(&lost.table) {
-            for place in table.partitions.iter_mut().filter(|place| **place == lost.group) {
-                *place = group;
+            for slot in table.partitions.iter_mut().filter(|slot| **slot == lost.group) {
+                *slot = group;
             }
             for stream in &mut table.streams {
                 stream.shards.remove(&lost.group);

@@ -48,6 +48,7 @@ pub struct Options {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Encryption {
     /// As the service does by itself.
+    #[serde(rename = "Own")]
     Own,
     /// With a key of AWS KMS.
     Kms {
@@ -134,7 +135,8 @@ impl Throughput {
 impl Maximum {
     /// This maximum after a change: an absent member stays, -1 removes it. `None` if nothing is left.
     pub(super) fn changed(self, change: Self) -> Option<Self> {
-        let merged = |is: Option<i64>, asked: Option<i64>| asked.or(is).filter(|units| *units >= 0);
+        let merged =
+            |current: Option<i64>, requested: Option<i64>| requested.or(current).filter(|units| *units >= 0);
         let changed = Self { read: merged(self.read, change.read), write: merged(self.write, change.write) };
         (changed != Self::default()).then_some(changed)
     }
@@ -145,16 +147,17 @@ impl Options {
     pub(super) fn changed(&self, change: OptionsChange, now_ms: u64) -> Result<Self, Refusal> {
         let mut changed = self.clone();
         if let Some(billing) = change.billing {
-            if let (Billing::Provisioned(is), Billing::Provisioned(asked)) = (self.billing, billing)
-                && is == asked
+            if let (Billing::Provisioned(current), Billing::Provisioned(requested)) = (self.billing, billing)
+                && current == requested
             {
-                return Err(asked.unchanged("the table"));
+                return Err(requested.unchanged("the table"));
             }
-            if let (Billing::Provisioned(is), Billing::Provisioned(asked)) = (self.billing, billing) {
-                if asked.read > is.read || asked.write > is.write {
+            if let (Billing::Provisioned(current), Billing::Provisioned(requested)) = (self.billing, billing)
+            {
+                if requested.read > current.read || requested.write > current.write {
                     changed.increased_ms = Some(now_ms);
                 }
-                if asked.read < is.read || asked.write < is.write {
+                if requested.read < current.read || requested.write < current.write {
                     changed.decreases = self.decreases_on(now_ms) + 1;
                     changed.decreased_ms = Some(now_ms);
                 }

@@ -16,7 +16,7 @@ use crate::model::{
 /// The replicated state of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Catalog {
-    /// The cluster's id; empty before it is founded.
+    /// The cluster's id; empty before it is bootstrapped.
     pub cluster_id: String,
     /// The secret that signs iterators and positions.
     pub secret: [u8; 32],
@@ -150,10 +150,21 @@ pub struct Partition {
     pub generation: u32,
     /// The nodes that hold it; the first one should lead it.
     pub replicas: Vec<NodeId>,
-    /// How many of `replicas`, from the front, found the group; 0 if it exists already.
+    /// How many of `replicas`, from the front, initialize the group; 0 if it exists already.
+    #[serde(rename = "founders")]
     pub founders: usize,
     /// Its leader and the leader's term, as last reported.
     pub leader: Option<(NodeId, u64)>,
+}
+
+/// The parameters of [`Command::CreateTable`].
+struct TableSpec {
+    name: TableName,
+    key_schema: KeySchema,
+    partitions: u32,
+    stream: Option<StreamViewType>,
+    retention_ms: u64,
+    options: Options,
 }
 
 impl Catalog {
@@ -167,18 +178,19 @@ impl Catalog {
         if table.deleted_ms.is_some() {
             return TableStatus::Deleting;
         }
-        let led = |group| self.partitions.get(group).is_some_and(|partition| partition.leader.is_some());
-        if !table.partitions.iter().all(led) {
+        let has_leader =
+            |group| self.partitions.get(group).is_some_and(|partition| partition.leader.is_some());
+        if !table.partitions.iter().all(has_leader) {
             return TableStatus::Creating;
         }
-        let places = table.indexes.values().filter_map(|index| match index.place {
+        let global = table.indexes.values().filter_map(|index| match index.place {
             Place::Global(place) => Some((place, index.is_added)),
             Place::Local(_) => None,
         });
-        let unled = |(place, _): &(TableId, bool)| {
-            self.tables.get(place).is_some_and(|place| !place.partitions.iter().all(led))
+        let lacks_leader = |(place, _): &(TableId, bool)| {
+            self.tables.get(place).is_some_and(|place| !place.partitions.iter().all(has_leader))
         };
-        match places.into_iter().find(unled) {
+        match global.into_iter().find(lacks_leader) {
             Some((_, true)) => return TableStatus::Updating,
             Some((_, false)) => return TableStatus::Creating,
             None => {}
@@ -197,11 +209,11 @@ impl Catalog {
 
     /// Applies a command. Total: every command has an outcome on every state. A refused command changes nothing.
     pub fn apply(&mut self, command: Command) -> Outcome {
-        let (command, absent) = command.opened();
+        let (command, absent) = command.split_liveness();
         if absent.is_some() && self.cluster_id.is_empty() && !matches!(command, Command::Found { .. }) {
             return Outcome::Refused(Refusal::NotFounded);
         }
-        let is_of_tables =
+        let affects_tables =
             !matches!(command, Command::Trigger(_) | Command::Consumer(_) | Command::Access(_));
         let mut next = self.clone(); // shares its data until it is changed
         let outcome = match next.decide(command, absent.as_ref()) {
@@ -209,7 +221,7 @@ impl Catalog {
             Err(refusal) => return Outcome::Refused(refusal),
         };
         *self = next;
-        if is_of_tables {
+        if affects_tables {
             self.follow_tables();
             self.raise_format();
         }
@@ -224,11 +236,15 @@ impl Catalog {
     ) -> Result<Outcome, Refusal> {
         match command {
             Command::Found { cluster_id, secret, address, zone, format } => {
-                let founder = self.found((cluster_id, secret), (address, zone))?;
-                self.formats.extend((format > 0).then_some((founder, format)));
-                Ok(Outcome::Node(founder))
+                if !self.cluster_id.is_empty() {
+                    return Err(Refusal::Founded);
+                }
+                (self.cluster_id, self.secret) = (cluster_id, secret);
+                let node = self.join(address, zone, 0);
+                self.formats.extend((format > 0).then_some((node, format)));
+                Ok(Outcome::Node(node))
             }
-            // The founder is node 1 without asking the catalog: no other node may get that id.
+            // The first node is node 1 without asking the catalog: no other node may get that id.
             Command::Join { .. } if self.cluster_id.is_empty() => Err(Refusal::NotFounded),
             Command::Join { format, .. } if format.max(1) < self.format => {
                 Err(Refusal::TooOld { knows: format, uses: self.format })
@@ -244,8 +260,8 @@ impl Catalog {
                 Ok(Outcome::Done)
             }
             Command::CreateTable { name, key_schema, partitions, stream, retention_ms, options, now_ms } => {
-                let (called, kept) = ((name, key_schema), (retention_ms, options));
-                self.create_table(called, partitions, stream, kept, now_ms, absent)
+                let spec = TableSpec { name, key_schema, partitions, stream, retention_ms, options };
+                self.create_table(spec, now_ms, absent)
             }
             Command::UpdateOptions { name, change, now_ms } => {
                 self.update_options(&name, change, now_ms, absent.is_none())
@@ -287,18 +303,6 @@ impl Catalog {
         }
     }
 
-    fn found(
-        &mut self,
-        (cluster_id, secret): (String, [u8; 32]),
-        (address, zone): (String, String),
-    ) -> Result<NodeId, Refusal> {
-        if !self.cluster_id.is_empty() {
-            return Err(Refusal::Founded);
-        }
-        (self.cluster_id, self.secret) = (cluster_id, secret);
-        Ok(self.join(address, zone, 0))
-    }
-
     /// Raises the format in use to the newest one that all members know.
     fn raise_format(&mut self) {
         self.formats.retain(|node, _| self.nodes.contains_key(node));
@@ -326,13 +330,11 @@ impl Catalog {
 
     fn create_table(
         &mut self,
-        (name, key_schema): (TableName, KeySchema),
-        partitions: u32,
-        stream: Option<StreamViewType>,
-        (retention_ms, options): (u64, Options),
+        spec: TableSpec,
         now_ms: u64,
         absent: Option<&BTreeSet<NodeId>>,
     ) -> Result<Outcome, Refusal> {
+        let TableSpec { name, key_schema, partitions, stream, retention_ms, options } = spec;
         options.check()?;
         if self.names.contains_key(&name) {
             return Err(Refusal::TableExists(name));
@@ -403,17 +405,17 @@ impl Catalog {
         }
     }
 
-    /// `is_of_0_1`: whether a maximum throughput replaces the present one as a whole.
+    /// `is_legacy`: as in version 0.1, a maximum throughput replaces the present one as a whole.
     fn update_options(
         &mut self,
         name: &TableName,
         change: OptionsChange,
         now_ms: u64,
-        is_of_0_1: bool,
+        is_legacy: bool,
     ) -> Result<Outcome, Refusal> {
         let id = self.idle_table(name)?;
         let table = self.tables.get_mut(&id).ok_or_else(|| Refusal::NoTable(name.clone()))?;
-        let replacement = change.on_demand_throughput.filter(|_| is_of_0_1);
+        let replacement = change.on_demand_throughput.filter(|_| is_legacy);
         table.options = table.options.changed(change, now_ms)?;
         table.options.on_demand_throughput = replacement.or(table.options.on_demand_throughput);
         if table.options.billing == Billing::OnDemand {
@@ -439,13 +441,19 @@ impl Catalog {
         Ok(Outcome::Table(id))
     }
 
-    /// `also_new`: whether a table that is still being created may be deleted. It may stay so for ever, if its nodes
+    /// `allows_creating`: whether a table that is still being created may be deleted. It may stay so for ever, if its nodes
     /// are gone.
-    fn delete_table(&mut self, name: TableName, now_ms: u64, also_new: bool) -> Result<Outcome, Refusal> {
+    fn delete_table(
+        &mut self,
+        name: TableName,
+        now_ms: u64,
+        allows_creating: bool,
+    ) -> Result<Outcome, Refusal> {
         if self.table(&name).is_some_and(|table| table.builds_index() && !table.options.deletion_protected) {
             return Err(Refusal::TableBusy { name, verb: "indexed".to_owned() });
         }
-        let new = self.table(&name).filter(|table| also_new && self.status(table) == TableStatus::Creating);
+        let new =
+            self.table(&name).filter(|table| allows_creating && self.status(table) == TableStatus::Creating);
         let id = new.map_or_else(|| self.idle_table(&name), |table| Ok(table.id))?;
         if self.tables.get(&id).is_some_and(|table| table.options.deletion_protected) {
             return Err(Refusal::TableProtected);

@@ -68,7 +68,7 @@ impl Catalog {
 }
 
 fn compare<K: Ord + Serialize, V: PartialEq + Serialize>(
-    place: &str,
+    prefix: &str,
     now: &Map<K, V>,
     before: &Map<K, V>,
     writes: &mut Writes,
@@ -76,19 +76,19 @@ fn compare<K: Ord + Serialize, V: PartialEq + Serialize>(
     if now.is_same(before) {
         return;
     }
-    let at = |key: &K| Bytes::from([place.as_bytes(), &format::encode_key(key)].concat());
+    let at = |key: &K| Bytes::from([prefix.as_bytes(), &format::encode_key(key)].concat());
     writes
         .extend(now.changed_since(before).map(|(key, value)| (at(key), Some(format::encode(value).into()))));
     writes.extend(before.keys().filter(|key| !now.contains_key(key)).map(|key| (at(key), None)));
 }
 
 fn read<K: Ord + Clone + DeserializeOwned, V: Clone + DeserializeOwned>(
-    place: &str,
+    prefix: &str,
     stored: &BTreeMap<Bytes, Bytes>,
 ) -> Result<Map<K, V>, Unreadable> {
     let mut map = Map::default();
-    for (key, value) in stored.range(Bytes::copy_from_slice(place.as_bytes())..) {
-        let Some(key) = key.strip_prefix(place.as_bytes()) else { break };
+    for (key, value) in stored.range(Bytes::copy_from_slice(prefix.as_bytes())..) {
+        let Some(key) = key.strip_prefix(prefix.as_bytes()) else { break };
         map.insert(format::decode_key(key)?, format::decode(value)?);
     }
     Ok(map)

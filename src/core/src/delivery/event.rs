@@ -6,8 +6,8 @@
 
 use bytes::Bytes;
 
-use super::answer::Failure;
 use super::lane::{Batch, Condition, Parcel};
+use super::response::Failure;
 use crate::model::{Corrupt, StreamViewType, json::Object};
 use crate::stream::{Record, ShardId, StreamArn, identity_out, label_of};
 

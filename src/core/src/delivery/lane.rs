@@ -21,8 +21,8 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::answer::{Failure, STATE_BYTES_MAX, Verdict};
 use super::progress::{LaneProgress, Try, WindowProgress};
+use super::response::{Failure, STATE_BYTES_MAX, Verdict};
 use super::settings::Settings;
 use crate::stream::{Cursor, SequenceNumber};
 
@@ -130,7 +130,7 @@ pub enum Step {
     Call(Batch),
     /// Report these records as given up, with the last failure, then [`Lane::discarded`].
     Discard(Batch, Condition, Option<Failure>),
-    /// Do nothing before this time (ms since 1970), unless more is read or a call is answered.
+    /// Do nothing before this time (ms since 1970), unless more is read or a call returns.
     Wait(Option<u64>),
     /// The shard is closed, and all records have left the lane.
     Done,
@@ -138,22 +138,22 @@ pub enum Step {
 
 /// A batch being tried.
 #[derive(Clone, Debug)]
-struct Trying {
-    what: Try,
+struct BatchState {
+    batch: Try,
     /// Failures in a row, which determine the pause.
-    setbacks: u32,
+    consecutive_failures: u32,
     retry_at_ms: u64,
     failure: Option<Failure>,
 }
 
-impl Trying {
-    fn new(what: Try) -> Self {
-        Self { what, setbacks: 0, retry_at_ms: 0, failure: None }
+impl BatchState {
+    fn new(batch: Try) -> Self {
+        Self { batch, consecutive_failures: 0, retry_at_ms: 0, failure: None }
     }
 
     fn pause(&mut self, failure: Option<Failure>, now_ms: u64) {
-        let pause_ms = PAUSE_MS_MIN.saturating_mul(1 << self.setbacks.min(20)).min(PAUSE_MS_MAX);
-        self.setbacks += 1;
+        let pause_ms = PAUSE_MS_MIN.saturating_mul(1 << self.consecutive_failures.min(20)).min(PAUSE_MS_MAX);
+        self.consecutive_failures += 1;
         self.retry_at_ms = now_ms.saturating_add(pause_ms);
         self.failure = failure;
     }
@@ -178,13 +178,13 @@ enum Cut {
     Never,
 }
 
-/// See the top of this file.
+/// The records of one lane that are not delivered yet, and the state of their batches.
 #[derive(Debug)]
 pub struct Lane {
     rules: Rules,
     parcels: VecDeque<Parcel>,
     bytes: usize,
-    tries: VecDeque<Trying>,
+    tries: VecDeque<BatchState>,
     /// Everything before it is read; `None`: nothing was read yet, and the start is the trim horizon.
     read_to: Option<Cursor>,
     /// Everything logged before this time was read, ms since 1970.
@@ -192,7 +192,7 @@ pub struct Lane {
     has_ended: bool,
     /// When the next batch began to gather, ms since 1970.
     gathering_ms: Option<u64>,
-    is_hurried: bool,
+    is_flushing: bool,
     /// The number of records being delivered or given up.
     busy: Option<usize>,
     window: Option<Window>,
@@ -212,12 +212,12 @@ impl Lane {
             rules,
             parcels: VecDeque::new(),
             bytes: 0,
-            tries: progress.tries.into_iter().map(Trying::new).collect(),
+            tries: progress.tries.into_iter().map(BatchState::new).collect(),
             read_to: progress.next,
             drained_ms: 0,
             has_ended: false,
             gathering_ms: None,
-            is_hurried: false,
+            is_flushing: false,
             busy: None,
             window,
         }
@@ -226,7 +226,7 @@ impl Lane {
     /// What another node needs in order to continue.
     pub fn progress(&self) -> LaneProgress {
         let next = self.parcels.front().map(Parcel::at).or(self.read_to);
-        let tries = self.tries.iter().map(|trying| trying.what).collect();
+        let tries = self.tries.iter().map(|state| state.batch).collect();
         let within = LaneProgress { next, tries, window: None };
         let Some(window) = &self.window else { return within };
         let saved = (window.state.len() <= SAVED_STATE_BYTES_MAX).then(|| WindowProgress {
@@ -247,7 +247,7 @@ impl Lane {
     /// How often the batch at the front has failed, and its last failure.
     pub fn trouble(&self) -> Option<(u32, &Failure)> {
         let front = self.tries.front()?;
-        Some((front.what.attempts, front.failure.as_ref()?))
+        Some((front.batch.attempts, front.failure.as_ref()?))
     }
 
     /// The number of records in the lane, and the bytes of their events.
@@ -255,7 +255,7 @@ impl Lane {
         (self.parcels.len(), self.bytes)
     }
 
-    /// Adds a record that was read; ignores one before the place up to which the lane has read.
+    /// Adds a record that was read; ignores one before the cursor up to which the lane has read.
     pub fn offer(&mut self, parcel: Parcel, now_ms: u64) {
         let at = parcel.at();
         if self.read_to.is_some_and(|read_to| at < read_to) {
@@ -281,7 +281,7 @@ impl Lane {
 
     /// Whether a batch that was cut before is not completely read again yet: nothing leaves the lane before it is.
     pub fn wants_more(&self) -> bool {
-        self.tries.front().is_some_and(|front| self.is_missing(front.what.to))
+        self.tries.front().is_some_and(|front| self.is_missing(front.batch.to))
     }
 
     /// Whether records up to `to` may still have to be read.
@@ -300,9 +300,9 @@ impl Lane {
         self.has_ended && is_empty
     }
 
-    /// Ends the gathering of the next batch: there is no room to read more before records leave.
+    /// Ends the gathering of the next batch: there is no memory to read more before records leave.
     pub fn hurry(&mut self) {
-        self.is_hurried = true;
+        self.is_flushing = true;
     }
 
     /// Decides the next step.
@@ -319,10 +319,10 @@ impl Lane {
                 }
             }
             let Some(front) = self.tries.front() else { continue };
-            if self.is_missing(front.what.to) {
+            if self.is_missing(front.batch.to) {
                 return Step::Wait(None); // not all of it has been read again
             }
-            let count = self.count_to(front.what.to);
+            let count = self.count_to(front.batch.to);
             let closing = self.window.as_ref().filter(|window| window.is_closing);
             if count == 0 && closing.is_none() {
                 self.tries.pop_front(); // its records are trimmed
@@ -337,14 +337,15 @@ impl Lane {
                 self.parcels.iter().take(count).take_while(|parcel| parcel.created_ms < horizon_ms).count();
             // A window's last call has no records: it is as old as the window's end.
             let is_over = closing.is_some_and(|window| window.start_ms + self.rules.tumbling_ms < horizon_ms);
-            let is_exhausted = self.rules.retries_max.is_some_and(|max| front.what.attempts > max);
+            let is_exhausted = self.rules.retries_max.is_some_and(|max| front.batch.attempts > max);
             return if old > 0 || is_over {
-                self.give_up(old, Condition::RecordAgeExceeded)
+                self.discard(old, Condition::RecordAgeExceeded)
             } else if is_exhausted {
-                self.give_up(count, Condition::RetryAttemptsExhausted)
+                self.discard(count, Condition::RetryAttemptsExhausted)
             } else if front.retry_at_ms > now_ms {
-                let born_ms = self.parcels.front().filter(|_| count > 0).map(|first| first.created_ms);
-                let old_at_ms = born_ms.map(|ms| ms.saturating_add(self.rules.age_ms_max).saturating_add(1));
+                let created_ms = self.parcels.front().filter(|_| count > 0).map(|first| first.created_ms);
+                let old_at_ms =
+                    created_ms.map(|ms| ms.saturating_add(self.rules.age_ms_max).saturating_add(1));
                 Step::Wait(Some(old_at_ms.map_or(front.retry_at_ms, |ms| ms.min(front.retry_at_ms))))
             } else {
                 self.busy = Some(count);
@@ -357,12 +358,12 @@ impl Lane {
     fn split(&mut self, count: usize) {
         let middle = self.parcels[count - 1].at();
         let front = self.front();
-        let rest = Trying { failure: front.failure.clone(), ..Trying::new(front.what) };
-        front.what.to = middle;
+        let rest = BatchState { failure: front.failure.clone(), ..BatchState::new(front.batch) };
+        front.batch.to = middle;
         self.tries.insert(1, rest);
     }
 
-    fn give_up(&mut self, count: usize, condition: Condition) -> Step {
+    fn discard(&mut self, count: usize, condition: Condition) -> Step {
         self.busy = Some(count);
         let failure = self.tries.front().and_then(|front| front.failure.clone());
         Step::Discard(self.batch(count), condition, failure)
@@ -381,7 +382,7 @@ impl Lane {
             is_final: window.is_closing,
             is_early: window.is_early,
         });
-        let calls = self.tries.front().map_or(0, |front| front.what.calls);
+        let calls = self.tries.front().map_or(0, |front| front.batch.calls);
         Batch { parcels: self.parcels.iter().take(count).cloned().collect(), calls, window }
     }
 
@@ -417,12 +418,12 @@ impl Lane {
         let is_full = count == self.rules.batch_size || count < self.parcels.len();
         let since_ms = self.gathering_ms.unwrap_or(now_ms);
         let until_ms = since_ms.saturating_add(self.rules.batching_window_ms).min(end_ms);
-        if !is_full && !self.has_ended && !self.is_hurried && now_ms < until_ms {
+        if !is_full && !self.has_ended && !self.is_flushing && now_ms < until_ms {
             return Cut::NotBefore(Some(until_ms));
         }
-        self.is_hurried = false;
+        self.is_flushing = false;
         let to = self.parcels[count - 1].at();
-        self.tries.push_back(Trying::new(Try { to, attempts: 0, calls: 0 }));
+        self.tries.push_back(BatchState::new(Try { to, attempts: 0, calls: 0 }));
         Cut::Made
     }
 
@@ -442,19 +443,19 @@ impl Lane {
     fn close(&mut self) -> Cut {
         let window = self.window.as_mut().expect("only an open window is closed");
         window.is_closing = true;
-        // A place before all records: the call has none.
+        // A cursor before all records: the call has none.
         let to = Cursor::default();
-        self.tries.push_back(Trying::new(Try { to, attempts: 0, calls: 0 }));
+        self.tries.push_back(BatchState::new(Try { to, attempts: 0, calls: 0 }));
         Cut::Made
     }
 
-    /// Takes the result of the call.
+    /// Handles the result of the call.
     pub fn answered(&mut self, verdict: Verdict, now_ms: u64) {
-        let count = self.busy.take().expect("an answer is to a call");
+        let count = self.busy.take().expect("a response follows a call");
         match verdict {
             Verdict::Delivered { state } => {
-                self.leave(count, now_ms);
-                self.window_answered(state);
+                self.remove_batch(count, now_ms);
+                self.update_window(state);
             }
             Verdict::FailedFrom { number, state } => {
                 let done =
@@ -471,7 +472,7 @@ impl Lane {
         }
     }
 
-    fn front(&mut self) -> &mut Trying {
+    fn front(&mut self) -> &mut BatchState {
         self.tries.front_mut().expect("a batch stays while it is being tried")
     }
 
@@ -480,18 +481,18 @@ impl Lane {
         let halves = self.rules.bisect && !is_split && count > 1;
         let middle = halves.then(|| self.parcels[count / 2 - 1].at());
         let front = self.front();
-        front.what.calls += 1;
+        front.batch.calls += 1;
         if !halves && !is_split {
-            front.what.attempts += 1;
+            front.batch.attempts += 1;
         }
-        let whole = front.what;
+        let whole = front.batch;
         if let Some(middle) = middle {
-            front.what.to = middle;
-            front.setbacks = 0;
+            front.batch.to = middle;
+            front.consecutive_failures = 0;
         }
         front.pause(Some(failure.clone()), now_ms);
         if halves {
-            let second = Trying { failure: Some(failure), ..Trying::new(whole) };
+            let second = BatchState { failure: Some(failure), ..BatchState::new(whole) };
             self.tries.insert(1, second);
         }
     }
@@ -499,9 +500,9 @@ impl Lane {
     /// Removes the records that were given up, after they were reported.
     pub fn discarded(&mut self, now_ms: u64) {
         let count = self.busy.take().expect("what is discarded was given up");
-        let to = self.front().what.to;
+        let to = self.front().batch.to;
         if count == self.count_to(to) {
-            self.leave(count, now_ms);
+            self.remove_batch(count, now_ms);
             if self.window.as_ref().is_some_and(|window| window.is_closing) {
                 self.window = None;
             }
@@ -511,7 +512,7 @@ impl Lane {
     }
 
     /// Removes the batch at the front, of `count` records.
-    fn leave(&mut self, count: usize, now_ms: u64) {
+    fn remove_batch(&mut self, count: usize, now_ms: u64) {
         self.remove(count);
         self.tries.pop_front();
         self.gathering_ms = Some(now_ms);
@@ -522,7 +523,7 @@ impl Lane {
         self.bytes -= gone.sum::<usize>();
     }
 
-    fn window_answered(&mut self, state: Bytes) {
+    fn update_window(&mut self, state: Bytes) {
         let Some(window) = &mut self.window else { return };
         if window.is_closing {
             self.window = None;

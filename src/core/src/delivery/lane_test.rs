@@ -81,7 +81,7 @@ fn a_batch_gathers_until_its_window_ends_or_it_is_full() {
     lane.answered(delivered(), 900);
     offer(&mut lane, 5..6, 1000);
     lane.hurry();
-    assert_eq!(call(&mut lane, 1000), [5], "there is no room to gather in");
+    assert_eq!(call(&mut lane, 1000), [5], "there is no memory to gather more");
     lane.answered(delivered(), 1000);
     offer(&mut lane, 6..7, 1000);
     lane.end();
@@ -111,7 +111,7 @@ fn a_batch_is_tried_as_often_as_allowed_and_then_given_up() {
     let Step::Discard(batch, condition, failure) = lane.step(120) else { panic!("it was tried twice") };
     assert_eq!((batch.parcels.len(), batch.calls), (3, 2));
     assert_eq!((condition, failure), (Condition::RetryAttemptsExhausted, Some(Failure::new("no"))));
-    assert_eq!(lane.step(120), Step::Wait(None), "until it has been told of");
+    assert_eq!(lane.step(120), Step::Wait(None), "until it has been reported");
     assert_eq!(lane.progress().next, Some(Cursor { index: 0, ordinal: 0 }), "it is not past it before");
     lane.discarded(130);
     assert_eq!(call(&mut lane, 130), [3]);
@@ -244,7 +244,7 @@ fn a_tumbling_window_carries_its_state_to_its_last_call() {
     lane.offer(parcel(1, 5_900), 5_900);
     lane.offer(parcel(2, 7_000), 7_000);
     assert_eq!(window_call(&mut lane, 7_000), (5_000, false, "{\"a\":1}".to_owned(), vec![1]));
-    assert_eq!(lane.progress().next, Some(Cursor { index: 0, ordinal: 0 }), "the window would begin anew");
+    assert_eq!(lane.progress().next, Some(Cursor { index: 0, ordinal: 0 }), "the window would restart");
     lane.answered(state("{\"a\":2}"), 7_000);
     assert_eq!(window_call(&mut lane, 7_000), (5_000, true, "{\"a\":2}".to_owned(), vec![]));
     lane.answered(state("{}"), 7_100);

@@ -14,6 +14,7 @@ pub struct LaneProgress {
     /// Where to continue; `None`: at the trim horizon, wherever that is then.
     pub next: Option<Cursor>,
     /// The batches being tried, in order. They follow each other without a gap.
+    #[serde(rename = "tries")]
     pub tries: Vec<Try>,
     /// The open tumbling window, if its state is small. `next` is its first record then: without this field, as in
     /// version 0.2, the window begins again.
@@ -37,18 +38,18 @@ pub struct WindowProgress {
 }
 
 impl LaneProgress {
-    /// A lane that has cut no batch after this place.
+    /// A lane that has cut no batch after this cursor.
     pub fn at(next: Option<Cursor>) -> Self {
         Self { next, ..Self::default() }
     }
 
     /// Whether lanes that continue from either would call the function with the same records first.
     pub fn has_same_batch(&self, other: &Self) -> bool {
-        let borders = |lane: &Self| {
+        let bounds = |lane: &Self| {
             let lane = lane.window.as_ref().map_or(lane, |window| &window.within);
             (lane.next, lane.tries.first().map(|batch| batch.to))
         };
-        borders(self) == borders(other)
+        bounds(self) == bounds(other)
     }
 }
 

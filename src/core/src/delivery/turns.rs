@@ -50,7 +50,7 @@ impl CallLimit {
     }
 }
 
-/// What a call says of itself. Saying it again is harmless.
+/// Reports the phase of a call. Idempotent.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct TurnRequest {
     /// The limit of its trigger.
@@ -99,7 +99,7 @@ impl Turns {
         queue.opens_ms = queue.opens_ms.max(now_ms.saturating_add(limit.lease_ms()));
     }
 
-    /// Takes what a call says. Returns whether it has a turn.
+    /// Handles a request. Returns whether it has a turn.
     pub fn update(&mut self, request: &TurnRequest, now_ms: u64) -> bool {
         self.0.retain(|_, queue| queue.expire(now_ms));
         let TurnRequest { limit, call, phase } = request;

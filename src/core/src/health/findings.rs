@@ -1,8 +1,8 @@
-//! Describes the problems of a judged cluster in sentences.
+//! Describes the problems of an assessed cluster in sentences.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::judge::{Finding, GroupHealth, Known, Severity};
+use super::{Finding, GroupHealth, Known, Severity};
 use crate::{
     catalog::{Catalog, Encryption},
     model::id::{GroupId, NodeId, TableId},
@@ -13,35 +13,35 @@ use crate::{
 const NAMES_MAX: usize = 5;
 
 /// The findings, the worst first.
-pub fn of(catalog: &Catalog, known: &Known, groups: &[GroupHealth]) -> Vec<Finding> {
+pub fn of(catalog: &Catalog, view: &Known, groups: &[GroupHealth]) -> Vec<Finding> {
     let (of_catalog, partitions): (Vec<&GroupHealth>, Vec<_>) =
         groups.iter().partition(|it| it.group == GroupId::CATALOG);
-    let scene = Scene { catalog, known, partitions };
-    let mut found = scene.of_majorities();
-    found.extend(of_catalog.first().and_then(|group| scene.of_catalog(group)));
-    found.extend(scene.of_leaders());
-    found.extend(scene.of_nodes());
-    found.extend(scene.of_changes());
-    found.extend(scene.of_security());
-    found.sort_by_key(|finding| std::cmp::Reverse(finding.severity)); // stable: equally bad ones keep their order
-    found
+    let describer = Describer { catalog, view, partitions };
+    let mut findings = describer.majority_findings();
+    findings.extend(of_catalog.first().and_then(|group| describer.of_catalog(group)));
+    findings.extend(describer.leader_finding());
+    findings.extend(describer.node_findings());
+    findings.extend(describer.change_findings());
+    findings.extend(describer.security_findings());
+    findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity)); // stable: equally bad ones keep their order
+    findings
 }
 
-struct Scene<'a> {
+struct Describer<'a> {
     catalog: &'a Catalog,
-    known: &'a Known,
+    view: &'a Known,
     partitions: Vec<&'a GroupHealth>,
 }
 
-impl Scene<'_> {
+impl Describer<'_> {
     /// Partitions that do not work, or would not if one more node failed. Partitions with equally many voters, and
     /// equally many of them alive, share a finding.
-    fn of_majorities(&self) -> Vec<Finding> {
+    fn majority_findings(&self) -> Vec<Finding> {
         let mut alike: BTreeMap<(usize, usize), Vec<&GroupHealth>> = BTreeMap::new();
         for group in &self.partitions {
             alike.entry((group.alive.len(), group.voters.len())).or_default().push(group);
         }
-        let mut found = Vec::new();
+        let mut findings = Vec::new();
         for ((alive, count), groups) in alike {
             let replicas = if count == 1 { "1 replica".to_owned() } else { format!("{count} replicas") };
             let (Some(one), what) = (groups.first(), self.tables(&groups)) else { continue };
@@ -52,7 +52,7 @@ impl Scene<'_> {
                     "{} cannot be used yet: it has no replicas.",
                     self.some_tables(&groups).unwrap_or_default()
                 );
-                found.push(finding(
+                findings.push(finding(
                     Severity::Critical,
                     text,
                     "They are made as soon as a node can take them.",
@@ -68,7 +68,7 @@ impl Scene<'_> {
                         format!("{replicas}, {alive} alive: nothing can be written, or read consistently.")
                     }
                 };
-                found.push(finding(Severity::Critical, text, self.bring_back(&missing)));
+                findings.push(finding(Severity::Critical, text, self.restart_advice(&missing)));
             } else if one.spare() == 0 && self.catalog.nodes.len() > 1 {
                 let then = what.map_or_else(
                     || "no table can be written".to_owned(),
@@ -78,38 +78,39 @@ impl Scene<'_> {
                 let advice = if missing.is_empty() {
                     "Have three nodes at least: start more with --join.".to_owned()
                 } else {
-                    self.bring_back(&missing)
+                    self.restart_advice(&missing)
                 };
-                found.push(finding(Severity::Warning, text, advice));
+                findings.push(finding(Severity::Warning, text, advice));
             }
         }
-        found
+        findings
     }
 
     /// Nodes that hold up a rotation, and nodes that are not encrypted although that is expected.
-    fn of_security(&self) -> Vec<Finding> {
+    fn security_findings(&self) -> Vec<Finding> {
         let names = |nodes: Vec<NodeId>| listed(nodes.into_iter().map(|node| self.name(node)).collect());
-        let mut found = Vec::new();
+        let mut findings = Vec::new();
         let awaited = self.catalog.rotation_awaits();
         if !awaited.is_empty() {
             let text = format!("The rotation of the cluster's secret waits for {}.", names(awaited));
-            found.push(finding(Severity::Note, text, "Start or remove nodes that are down."));
+            findings.push(finding(Severity::Note, text, "Start or remove nodes that are down."));
         }
-        let conditions = &self.known.conditions;
+        let conditions = &self.view.conditions;
         let plain: Vec<NodeId> =
             conditions.iter().filter(|(_, it)| !it.is_encrypted).map(|(node, _)| *node).collect();
         let mut tables = self.catalog.tables.values().filter(|table| table.deleted_ms.is_none());
-        let is_asked = tables.any(|table| matches!(table.options.encryption, Some(Encryption::Kms { .. })));
-        if !plain.is_empty() && (is_asked || plain.len() < conditions.len()) {
-            let although = if is_asked { "a table asks for it" } else { "it is on other nodes" };
+        let is_requested =
+            tables.any(|table| matches!(table.options.encryption, Some(Encryption::Kms { .. })));
+        if !plain.is_empty() && (is_requested || plain.len() < conditions.len()) {
+            let although = if is_requested { "a table asks for it" } else { "it is on other nodes" };
             let text = format!("Data is not encrypted on {}, although {although}.", names(plain));
-            found.push(finding(
+            findings.push(finding(
                 Severity::Warning,
                 text,
                 "Replace each such node by one with --encryption-key.",
             ));
         }
-        found
+        findings
     }
 
     fn of_catalog(&self, group: &GroupHealth) -> Option<Finding> {
@@ -120,7 +121,7 @@ impl Scene<'_> {
                 "{alive} of the {count} nodes that keep the catalog are alive: tables, triggers and consumers cannot be \
                  created, changed or deleted."
             );
-            return Some(finding(Severity::Critical, text, self.bring_back(&missing)));
+            return Some(finding(Severity::Critical, text, self.restart_advice(&missing)));
         }
         if group.leader.is_none() {
             let text = "The catalog has no leader at the moment: tables cannot be created or changed.";
@@ -134,14 +135,14 @@ impl Scene<'_> {
             let advice = if missing.is_empty() {
                 "Have three nodes at least: start more with --join.".to_owned()
             } else {
-                self.bring_back(&missing)
+                self.restart_advice(&missing)
             };
             return Some(finding(Severity::Warning, text, advice));
         }
         None
     }
 
-    fn of_leaders(&self) -> Option<Finding> {
+    fn leader_finding(&self) -> Option<Finding> {
         let leaderless = |group: &&&GroupHealth| group.is_writable() && group.leader.is_none();
         let groups: Vec<_> = self.partitions.iter().filter(leaderless).copied().collect();
         let tables = self.some_tables(&groups)?;
@@ -153,63 +154,65 @@ impl Scene<'_> {
         ))
     }
 
-    fn of_nodes(&self) -> Vec<Finding> {
-        let mut found = Vec::new();
+    fn node_findings(&self) -> Vec<Finding> {
+        let mut findings = Vec::new();
         for node in self.catalog.nodes.keys().copied() {
             let name = self.name(node);
             if self.catalog.leaving.contains(&node) {
                 let left = self.catalog.replicas_on(node);
                 let text = format!("{name} is leaving: {left} replicas still have to go to others.");
-                let absent = self.catalog.nodes.keys().filter(|other| !self.known.alive.contains(other));
-                found.push(match self.catalog.may_leave(node, &absent.copied().collect()) {
+                let absent = self.catalog.nodes.keys().filter(|other| !self.view.alive.contains(other));
+                findings.push(match self.catalog.may_leave(node, &absent.copied().collect()) {
                     Ok(()) => finding(Severity::Note, text, ""),
-                    Err(why) => finding(Severity::Warning, format!("{name} cannot leave now: {why}."), ""),
+                    Err(reason) => {
+                        finding(Severity::Warning, format!("{name} cannot leave now: {reason}."), "")
+                    }
                 });
                 continue;
             }
-            if !self.known.alive.contains(&node) {
+            if !self.view.alive.contains(&node) {
                 let advice = format!(
                     "Start it again on its data directory. If that is lost: start a new node with --join, then `watertable \
                      cluster remove {node}`."
                 );
-                found.push(finding(Severity::Warning, format!("{name} does not answer."), advice));
+                findings.push(finding(Severity::Warning, format!("{name} does not answer."), advice));
                 continue;
             }
-            match self.known.conditions.get(&node) {
+            match self.view.conditions.get(&node) {
                 None => {
                     let text = format!("{name} is alive, but has not said how it is.");
-                    found.push(finding(Severity::Note, text, "Ask again in a moment."));
+                    findings.push(finding(Severity::Note, text, "Ask again in a moment."));
                 }
                 Some(condition) if condition.is_full => {
                     let text = format!("The disk of {name} is full: it takes no writes.");
                     let advice = "Delete tables, discard the records that streams still keep of them \
                                   (`watertable stream discard TABLE`), or make the disk larger.";
-                    found.push(finding(Severity::Critical, text, advice));
+                    findings.push(finding(Severity::Critical, text, advice));
                 }
                 Some(_) => {}
             }
-            let offset_ms = self.known.clock_offsets_ms.get(&node).copied().unwrap_or(0);
+            let offset_ms = self.view.clock_offsets_ms.get(&node).copied().unwrap_or(0);
             if offset_ms.unsigned_abs() > CLOCK_OFFSET_MS_MAX {
                 let text = format!(
                     "The clock of {name} differs by {} s: old records are not trimmed until clocks agree.",
                     offset_ms / 1000
                 );
-                found.push(finding(Severity::Warning, text, "Run NTP on all nodes."));
+                findings.push(finding(Severity::Warning, text, "Run NTP on all nodes."));
             }
         }
-        found
+        findings
     }
 
     /// Replicas that are catching up, being added or being moved.
-    fn of_changes(&self) -> Vec<Finding> {
-        let mut found = Vec::new();
+    fn change_findings(&self) -> Vec<Finding> {
+        let mut findings = Vec::new();
         let behind = self.partitions.iter().flat_map(|group| &group.behind);
         let mut counts: BTreeMap<NodeId, usize> = BTreeMap::new();
         behind.for_each(|node| *counts.entry(*node).or_default() += 1);
         for (node, count) in counts {
             let replicas = if count == 1 { "1 replica" } else { &format!("{count} replicas") };
             let text = format!("{replicas} on {} catching up.", are(count, &self.name(node)));
-            found.push(finding(
+            findings.push(finding(
                 Severity::Note,
                 text,
                 "`watertable cluster status --wait` says when that is done.",
@@ -218,9 +221,13 @@ impl Scene<'_> {
         let changing = |group: &&&GroupHealth| !group.is_as_wanted && group.is_writable();
         let groups: Vec<_> = self.partitions.iter().filter(changing).copied().collect();
         if let Some(tables) = self.some_tables(&groups) {
-            found.push(finding(Severity::Note, format!("Replicas are being added or moved: {tables}."), ""));
+            findings.push(finding(
+                Severity::Note,
+                format!("Replicas are being added or moved: {tables}."),
+                "",
+            ));
         }
-        found
+        findings
     }
 
     fn name(&self, node: NodeId) -> String {
@@ -228,7 +235,7 @@ impl Scene<'_> {
         format!("node {node}{}", address.unwrap_or_default())
     }
 
-    fn bring_back(&self, missing: &BTreeSet<NodeId>) -> String {
+    fn restart_advice(&self, missing: &BTreeSet<NodeId>) -> String {
         let names: Vec<String> = missing.iter().map(|node| self.name(*node)).collect();
         format!(
             "Start {} again, on the data directory it had. If that is lost for good, see \"When a node dies\" in docs/recovery.md.",
@@ -254,7 +261,7 @@ impl Scene<'_> {
             let table = self.catalog.tables.get(&id)?;
             let all = table.partitions.len();
             let part = if count == all { String::new() } else { format!(" ({count} of {all} partitions)") };
-            Some(format!("{}{part}", table.label(self.known.hides_names)))
+            Some(format!("{}{part}", table.label(self.view.hides_names)))
         };
         let names: Vec<String> = counts.into_iter().filter_map(name).collect();
         let noun = if names.len() == 1 { "table" } else { "tables" };

@@ -67,7 +67,7 @@ pub enum Applied {
     Shards,
     /// The trim horizon moved.
     Trimmed,
-    /// The places of readers changed.
+    /// The checkpoints of readers changed.
     Progress,
 }
 
@@ -82,7 +82,7 @@ impl State {
         self.shards.iter().find(|shard| shard.stream_ms == stream_ms)
     }
 
-    /// Whether it is certain that no change from this place on is trimmed.
+    /// Whether it is certain that no change from this offset on is trimmed.
     pub fn has_all_from(&self, index: u64, ordinal: u32) -> bool {
         self.trimmed < Some(index) || self.trimmed_end.is_some_and(|end| end <= Offset { index, ordinal })
     }
@@ -97,7 +97,7 @@ impl State {
     }
 
     /// Applies the entry at `position`; `None` is an entry of Raft's own, which changes only the position. Adds the
-    /// changed items to `writes`, the calls that asked for the changes to `calls`, and the places of readers to
+    /// changed items to `writes`, the calls that asked for the changes to `calls`, and the checkpoints of readers to
     /// `readers`. Errors: a change does not decode.
     ///
     /// # Panics
@@ -113,7 +113,7 @@ impl State {
         let next = self.applied.map_or(0, |applied| applied.index + 1);
         assert!(position.index == next, "entry {position} is applied where index {next} is due");
         assert!(self.applied.is_none_or(|applied| applied.term <= position.term), "terms fall at {position}");
-        let stepped_over = self.items_at.is_some_and(|at| position.index <= at.index);
+        let is_in_snapshot = self.items_at.is_some_and(|at| position.index <= at.index);
         self.applied = Some(position);
         let Some(entry) = entry else { return Ok(Applied::Items) };
         assert!(
@@ -121,7 +121,7 @@ impl State {
             "the entry at {position} was evaluated in term {}: the fence did not hold",
             entry.term
         );
-        if stepped_over {
+        if is_in_snapshot {
             note_calls(position.index, entry, calls)?;
             return Ok(Applied::Items);
         }
@@ -134,24 +134,24 @@ impl State {
         }
         match entry.body {
             Body::Changes(changes) => {
-                self.apply_changes((position.index, entry.now_ms), changes, writes, calls)?;
+                self.apply_changes(position.index, entry.now_ms, changes, writes, calls)?;
                 Ok(Applied::Items)
             }
             Body::Fed(origin, changes) => {
-                self.apply_changes((position.index, entry.now_ms), changes, writes, calls)?;
+                self.apply_changes(position.index, entry.now_ms, changes, writes, calls)?;
                 Arc::make_mut(&mut self.indexing.followed).insert(origin.source, origin.followed);
                 Ok(Applied::Items)
             }
             Body::Control(control) => {
-                let at = (position.index, entry.now_ms);
-                Ok(self.apply_control(at, control, writes, readers))
+                Ok(self.apply_control(position.index, entry.now_ms, control, writes, readers))
             }
         }
     }
 
     fn apply_changes(
         &mut self,
-        (index, now_ms): (u64, u64),
+        index: u64,
+        now_ms: u64,
         changes: Changes,
         writes: &mut Vec<(Bytes, Option<Bytes>)>,
         calls: &mut Calls,
@@ -163,12 +163,12 @@ impl State {
             old_bytes += change.old.as_ref().map_or(0, Bytes::len);
             new_bytes += change.stored.as_ref().map_or(0, Bytes::len);
             if let Some(call) = change.call {
-                calls.note(call, (index, ordinal), now_ms);
+                calls.note(call, Offset { index, ordinal }, now_ms);
             }
             self.items -= u64::from(change.version_before.is_some());
             self.items += u64::from(change.stored.is_some());
             self.bytes = self.bytes.strict_add_signed(change.growth.into());
-            indexes.follow(&change, sizes, writes)?;
+            indexes.update_entries(&change, sizes, writes)?;
             writes.push((change.key, change.stored));
         }
         // The store counts its memory by the items that it is given. As parts of this entry they would keep far more.
@@ -182,7 +182,8 @@ impl State {
 
     fn apply_control(
         &mut self,
-        (index, now_ms): (u64, u64),
+        index: u64,
+        now_ms: u64,
         control: Control,
         writes: &mut Vec<(Bytes, Option<Bytes>)>,
         readers: &mut Readers,
@@ -223,12 +224,12 @@ impl State {
                 Applied::Progress
             }
             Control::Indexes(indexes) => {
-                self.indexing.learn(indexes, index);
+                self.indexing.update(indexes, index);
                 Applied::Items
             }
             Control::Survey { added, removed, surveyed } => {
                 writes.extend(removed.into_iter().map(|key| (key, None)));
-                writes.extend(added.into_iter().map(|key| (key, Some(expiry::mark()))));
+                writes.extend(added.into_iter().map(|key| (key, Some(expiry::marker()))));
                 self.indexing.surveyed = surveyed.unwrap_or(std::mem::take(&mut self.indexing.surveyed));
                 Applied::Items
             }
@@ -241,7 +242,7 @@ pub fn note_calls(index: u64, entry: Entry, calls: &mut Calls) -> Result<(), Cor
     let Body::Changes(changes) = entry.body else { return Ok(()) };
     for (ordinal, change) in (0..).zip(changes) {
         if let Some(call) = change?.call {
-            calls.note(call, (index, ordinal), entry.now_ms);
+            calls.note(call, Offset { index, ordinal }, entry.now_ms);
         }
     }
     Ok(())

@@ -1,8 +1,8 @@
-//! The writes that were done lately, by the ids of the calls that asked for them.
+//! Recent writes, by the ids of the calls that asked for them.
 //!
-//! A client that got no answer repeats its call, and so does the node between the client and the leader. The change
+//! A client that got no response repeats its call, and so does the node between the client and the leader. The change
 //! carries the id of its call, and every replica notes the id when it applies the change, so the next leader knows it
-//! as well. The first answer is made again from the change itself.
+//! as well. The first response is rebuilt from the change itself.
 //!
 //! Ids are remembered for three to six minutes, because SDKs may wait for a minute before they try again. If there are
 //! too many, only the newest are kept: at least [`CALLS_MAX`], at most twice as many. At 16 bytes each that is a few MB
@@ -10,12 +10,13 @@
 
 use std::collections::HashMap;
 
+use super::Offset;
 use crate::model::id::CallId;
 
 /// This many of the newest ids are always remembered; older ones may be forgotten early.
 const CALLS_MAX: usize = 1 << 17;
 
-/// The calls whose writes were done lately; see the top of this file.
+/// The calls whose writes were applied recently.
 #[derive(Debug, Default)]
 pub struct Calls {
     young: Generation,
@@ -27,10 +28,10 @@ struct Generation {
     /// The time stamp at which it begins, ms since 1970.
     began_ms: u64,
     /// Index and ordinal of each change, by half of the call's id. The change itself has the whole id.
-    places: HashMap<u64, u64>,
+    offsets: HashMap<u64, u64>,
 }
 
-/// Bits of a place that hold the ordinal of the change in its entry.
+/// Bits of a packed offset that hold the ordinal of the change in its entry.
 const ORDINAL_BITS: u32 = 16;
 const _: () = assert!(crate::model::limits::ENTRY_CHANGES_MAX <= 1 << ORDINAL_BITS);
 
@@ -40,40 +41,40 @@ impl Calls {
 
     /// No calls; those before `now_ms` are unknown.
     pub fn since(now_ms: u64) -> Self {
-        let generation = || Generation { began_ms: now_ms, places: HashMap::new() };
+        let generation = || Generation { began_ms: now_ms, offsets: HashMap::new() };
         Self { young: generation(), old: generation() }
     }
 
-    /// Notes the call of the change at `index` and `ordinal`. Must be called in the order of the log.
-    pub fn note(&mut self, call: CallId, (index, ordinal): (u64, u32), now_ms: u64) {
+    /// Records the call of the change at `offset`. Must be called in the order of the log.
+    pub fn note(&mut self, call: CallId, offset: Offset, now_ms: u64) {
         // Entries replayed after the import of a snapshot are older than it: their calls are known, too.
         self.old.began_ms = self.old.began_ms.min(now_ms);
-        if self.young.places.len() >= CALLS_MAX {
-            self.turn(now_ms);
+        if self.young.offsets.len() >= CALLS_MAX {
+            self.rotate(now_ms);
         }
         self.forget(now_ms);
-        self.young.places.insert(half(call), index << ORDINAL_BITS | u64::from(ordinal));
+        self.young.offsets.insert(half(call), offset.index << ORDINAL_BITS | u64::from(offset.ordinal));
     }
 
     /// Forgets calls that are too old. `now_ms` must come from the clock of the entries' time stamps.
     pub fn forget(&mut self, now_ms: u64) {
         if now_ms.saturating_sub(self.young.began_ms) >= Self::KEPT_MS
-            && !(self.young.places.is_empty() && self.old.places.is_empty())
+            && !(self.young.offsets.is_empty() && self.old.offsets.is_empty())
         {
-            self.turn(now_ms);
+            self.rotate(now_ms);
         }
     }
 
-    fn turn(&mut self, now_ms: u64) {
-        let fresh = Generation { began_ms: now_ms, places: HashMap::new() };
+    fn rotate(&mut self, now_ms: u64) {
+        let fresh = Generation { began_ms: now_ms, offsets: HashMap::new() };
         self.old = std::mem::replace(&mut self.young, fresh);
     }
 
     /// Index and ordinal of the change that may belong to this call. Only half of the id is compared: check the change.
     pub fn find(&self, call: CallId) -> Option<(u64, u32)> {
-        let place = self.young.places.get(&half(call)).or_else(|| self.old.places.get(&half(call)))?;
-        let ordinal = place & ((1 << ORDINAL_BITS) - 1);
-        Some((place >> ORDINAL_BITS, u32::try_from(ordinal).expect("it has 16 bits")))
+        let packed = self.young.offsets.get(&half(call)).or_else(|| self.old.offsets.get(&half(call)))?;
+        let ordinal = packed & ((1 << ORDINAL_BITS) - 1);
+        Some((packed >> ORDINAL_BITS, u32::try_from(ordinal).expect("it has 16 bits")))
     }
 
     /// The time stamp from which on every call is known, ms since 1970.
@@ -95,10 +96,10 @@ mod tests {
     #[test]
     fn calls_are_known_for_three_minutes_at_least_and_six_at_most() {
         let mut calls = Calls::default();
-        calls.note(CallId(7), (3, 2), 1_000);
+        calls.note(CallId(7), Offset { index: 3, ordinal: 2 }, 1_000);
         assert_eq!(calls.find(CallId(7)), Some((3, 2)));
         assert_eq!(calls.find(CallId(8)), None);
-        calls.note(CallId(8), (4, 0), 1_000 + KEPT_MS);
+        calls.note(CallId(8), Offset { index: 4, ordinal: 0 }, 1_000 + KEPT_MS);
         assert_eq!(calls.find(CallId(7)), Some((3, 2)));
         calls.forget(1_000 + 2 * KEPT_MS);
         assert_eq!((calls.find(CallId(7)), calls.find(CallId(8))), (None, Some((4, 0))));
@@ -108,11 +109,11 @@ mod tests {
     }
 
     #[test]
-    fn more_calls_than_there_is_room_for_are_forgotten_and_said_to_be() {
+    fn calls_beyond_the_capacity_are_forgotten() {
         let mut calls = Calls::default();
         assert_eq!(calls.knows_since(), 0);
         for number in 0..2 * CALLS_MAX as u64 + 1 {
-            calls.note(CallId(number.into()), (number, 0), 10 + number / 1000);
+            calls.note(CallId(number.into()), Offset { index: number, ordinal: 0 }, 10 + number / 1000);
         }
         assert_eq!(calls.find(CallId(0)), None);
         assert_eq!(calls.find(CallId(CALLS_MAX as u128)), Some((CALLS_MAX as u64, 0)));
@@ -123,7 +124,7 @@ mod tests {
     fn after_a_snapshot_what_follows_it_is_known() {
         let mut calls = Calls::since(500);
         assert_eq!(calls.knows_since(), 500);
-        calls.note(CallId(1), (9, 0), 300);
+        calls.note(CallId(1), Offset { index: 9, ordinal: 0 }, 300);
         assert_eq!(calls.knows_since(), 300);
     }
 }

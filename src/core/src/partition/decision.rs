@@ -1,23 +1,23 @@
 //! What partitions remember of transactions: what was decided, and which attempts have ended.
 //!
-//! The keys begin with the time, in units of [`KEPT_MS`]: a generation. So old decisions are next to each other, and are
-//! deleted together.
+//! The keys begin with the time, in units of [`TRANSACTION_KEPT_MS`]: a generation. So old decisions are next to each
+//! other, and are deleted together.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Error, Span, View,
+    Attempt, Error, Here, Span, View,
     range::{Space, stored_in, table_and_hash},
-    transaction::{Attempt, Here, corrupt, read},
+    stored::{corrupt, decode_value},
 };
 use crate::model::{
     Corrupt,
     id::{TableId, TransactionId},
 };
 
-/// How long a decision is kept at least, ms: 10 minutes, as DynamoDB knows the token of a call. At most twice as long.
-pub const KEPT_MS: u64 = 10 * 60 * 1000;
+/// How long a decision is kept at least, ms: 10 minutes, as long as DynamoDB remembers a client token. At most twice as long.
+pub const TRANSACTION_KEPT_MS: u64 = 10 * 60 * 1000;
 
 /// What was decided about a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,7 +44,7 @@ pub enum Decision {
 impl Decision {
     /// Reads a stored decision.
     pub fn read(stored: &[u8]) -> Result<Self, Corrupt> {
-        read(&Bytes::copy_from_slice(stored))
+        decode_value(&Bytes::copy_from_slice(stored))
     }
 
     /// The stored key of one item in each other partition.
@@ -67,10 +67,10 @@ pub(super) fn is_finished<V: View + ?Sized>(
     view: &V,
     key: &Bytes,
     attempt: TransactionId,
-    here: Here<'_>,
+    context: Here<'_>,
 ) -> Result<bool, Error<V::Error>> {
     for age in 0..=1 {
-        if view.get(&decision_key(key, attempt, here, age)?).map_err(Error::View)?.is_some() {
+        if view.get(&decision_key(key, attempt, context, age)?).map_err(Error::View)?.is_some() {
             return Ok(true);
         }
     }
@@ -78,20 +78,21 @@ pub(super) fn is_finished<V: View + ?Sized>(
 }
 
 /// The decision about an attempt, or about another one with the same token. `may_be_aborted`: whether somebody may have
-/// asked for the outcome of this one. `since_ms`: how old the decision may be; it is found for [`KEPT_MS`] more.
-pub(super) fn decided<V: View + ?Sized>(
+/// asked for the outcome of this one. `since_ms`: how old the decision may be; it is found for [`TRANSACTION_KEPT_MS`] more.
+pub(super) fn find_decision<V: View + ?Sized>(
     view: &V,
     attempt: &Attempt,
-    here: Here<'_>,
-    (may_be_aborted, since_ms): (bool, u64),
+    context: Here<'_>,
+    may_be_aborted: bool,
+    since_ms: u64,
 ) -> Result<Option<Decision>, Error<V::Error>> {
-    let age_max = 1 + generation(here.now_ms).saturating_sub(generation(since_ms));
+    let age_max = 1 + generation(context.now_ms).saturating_sub(generation(since_ms));
     let aborted = may_be_aborted.then_some(attempt.id);
     let call = attempt.call.map(|(call, _)| TransactionId(call.0)).filter(|call| *call != attempt.token);
     for id in aborted.into_iter().chain([attempt.token]).chain(call) {
         for age in 0..=age_max {
-            let stored = view.get(&decision_key(&attempt.home, id, here, age)?).map_err(Error::View)?;
-            match stored.map(|stored| read(&stored)).transpose()? {
+            let stored = view.get(&decision_key(&attempt.home, id, context, age)?).map_err(Error::View)?;
+            match stored.map(|stored| decode_value(&stored)).transpose()? {
                 Some(Decision::Forbidden(first))
                     if attempt.call.is_some_and(|(_, number)| number >= first) => {}
                 Some(Decision::Finished) | None => {}
@@ -106,16 +107,16 @@ pub(super) fn decided<V: View + ?Sized>(
 pub(super) fn decision_key(
     item: &Bytes,
     id: TransactionId,
-    here: Here<'_>,
+    context: Here<'_>,
     age: u32,
 ) -> Result<Bytes, Corrupt> {
     let (table, _) = table_and_hash(item).ok_or(corrupt())?;
-    let prefix = prefix(here.first_hash, generation(here.now_ms).saturating_sub(age));
+    let prefix = prefix(context.first_hash, generation(context.now_ms).saturating_sub(age));
     Ok(stored_in(Space::Decisions, table, &[&prefix[..], &id.0.to_be_bytes()].concat()))
 }
 
 fn generation(now_ms: u64) -> u32 {
-    u32::try_from(now_ms / KEPT_MS).unwrap_or(u32::MAX)
+    u32::try_from(now_ms / TRANSACTION_KEPT_MS).unwrap_or(u32::MAX)
 }
 
 fn prefix(first_hash: u64, generation: u32) -> Vec<u8> {

@@ -28,14 +28,17 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-use super::{Hidden, Indexes, Kept, Origin, Reader, Surveyed, transaction::Part};
-use crate::model::{Corrupt, StreamViewType, format, format1, id::CallId};
+use super::{Indexes, Kept, Reader};
+use crate::model::{
+    Corrupt, StreamViewType, format, format1,
+    id::{CallId, GroupId, Together, TransactionId},
+};
 
 const KIND_CHANGES: u8 = 1;
 /// Control entries of version 0.1.
 const KIND_OLD_CONTROL: u8 = 2;
 const KIND_CONTROL: u8 = 4;
-const KIND_FED: u8 = 6;
+const KIND_INDEX_CHANGES: u8 = 6;
 const KIND_TRANSACTIONS: u8 = 8;
 const HEADER: usize = 17;
 
@@ -56,7 +59,7 @@ pub struct Change {
     pub version_before: Option<u64>,
     /// The call that asked for it, to recognize the call when it is repeated.
     pub call: Option<CallId>,
-    /// The encoded item before, if the stream or an index wants it or the answer to the call shows some of it.
+    /// The encoded item before, if the stream or an index wants it or the response shows some of it.
     pub old: Option<Bytes>,
     /// The item after, as stored (version, then encoded item); absent if it is deleted.
     pub stored: Option<Bytes>,
@@ -78,7 +81,7 @@ impl Change {
     }
 }
 
-/// A place between the changes in a log.
+/// A position between the changes in a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Offset {
     /// The index of an entry.
@@ -110,18 +113,20 @@ pub enum Control {
         #[serde(default)]
         changes_end: Option<Offset>,
     },
-    /// New places of readers; a reader without a place is forgotten. Since format 3.
+    /// New checkpoints of readers; a reader without one is forgotten. Since format 3.
     Progress(Vec<(Reader, Option<Kept>)>),
     /// The indexes of the table from this entry on, if they are newer than the known ones. Since format 4.
     Indexes(Indexes),
-    /// Keys are added to the space of expiry for items that are older than its setting, or removed that a former setting
-    /// has left. Since format 4.
+    /// Adds expiry keys for items that predate the TTL setting, or removes keys that an earlier setting has
+    /// left. Since format 4.
+    #[serde(rename = "Survey")]
     Survey {
         /// The keys to add.
         added: Vec<Bytes>,
         /// The keys to remove.
         removed: Vec<Bytes>,
-        /// How far items have been looked at, if that has changed.
+        /// The progress of the backfill, if that has changed.
+        #[serde(rename = "surveyed")]
         surveyed: Option<Surveyed>,
     },
 }
@@ -150,12 +155,86 @@ pub enum Body {
     Control(Control),
 }
 
+/// What an entry does besides its changes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hidden {
+    /// Locks, decisions and sizes of item collections, by stored key; absent: deleted.
+    pub writes: Vec<(Bytes, Option<Bytes>)>,
+    /// By how much the number of locks grows.
+    pub locks: i64,
+    /// The changes that belong to transactions.
+    pub parts: Vec<Part>,
+    /// New checkpoints of readers.
+    #[serde(default)]
+    pub readers: Vec<(Reader, Kept)>,
+}
+
+/// Changes of one entry that belong to a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Part {
+    /// The transaction.
+    pub transaction: TransactionId,
+    /// The ordinal of the first change in the entry.
+    pub first: u32,
+    /// How many there are here.
+    pub count: u32,
+    /// How many there are in all partitions.
+    pub total: u32,
+}
+
+impl Hidden {
+    /// Whether it does nothing.
+    pub fn is_empty(&self) -> bool {
+        self.writes.is_empty() && self.readers.is_empty()
+    }
+
+    /// The transaction that the change with this ordinal belongs to.
+    pub fn together(&self, ordinal: u32) -> Option<Together> {
+        let part = self.parts.iter().find(|part| (part.first..part.first + part.count).contains(&ordinal))?;
+        Some(Together { transaction: part.transaction, changes: part.total })
+    }
+}
+
+/// Where changes of a global index come from.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Origin {
+    /// The partition of the table.
+    pub source: GroupId,
+    /// How far the index has followed that partition after these changes.
+    #[serde(rename = "followed")]
+    pub followed: Followed,
+}
+
+/// How far a partition of a global index has followed a partition of its table.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Followed {
+    /// All changes up to this index of the source's log are here.
+    pub index: u64,
+    /// While older items are being copied: the stored key of the last one. All items up to it are here.
+    pub copied: Option<Bytes>,
+    /// Whether all older items are here.
+    #[serde(rename = "is_whole")]
+    pub is_whole: bool,
+}
+
+/// The progress of adding expiry keys for the items that predate the TTL setting.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Surveyed {
+    /// The setting's generation.
+    pub generation: u64,
+    /// The stored key of the last item scanned.
+    pub last: Option<Bytes>,
+    /// Whether all items have been scanned.
+    #[serde(rename = "is_whole")]
+    pub is_whole: bool,
+}
+
 /// Collects the changes of one entry, encoding each once.
 pub struct Encoder {
     bytes: BytesMut,
     changes: usize,
     hidden: Hidden,
-    hidden_bytes: usize,
+    side_effect_bytes: usize,
 }
 
 impl Encoder {
@@ -163,16 +242,16 @@ impl Encoder {
     pub fn new(term: u64, now_ms: u64) -> Self {
         let mut bytes = BytesMut::with_capacity(4096);
         header(&mut bytes, KIND_CHANGES, term, now_ms);
-        Self { bytes, changes: 0, hidden: Hidden::default(), hidden_bytes: 0 }
+        Self { bytes, changes: 0, hidden: Hidden::default(), side_effect_bytes: 0 }
     }
 
     /// An entry of changes of an index, evaluated in `term`.
     pub fn of_index(term: u64, now_ms: u64, origin: &Origin) -> Self {
         let (mut bytes, origin) = (BytesMut::with_capacity(4096), format::encode(origin));
-        header(&mut bytes, KIND_FED, term, now_ms);
+        header(&mut bytes, KIND_INDEX_CHANGES, term, now_ms);
         bytes.put_u32_le(u32::try_from(origin.len()).expect("an origin is short"));
         bytes.put_slice(&origin);
-        Self { bytes, changes: 0, hidden: Hidden::default(), hidden_bytes: 0 }
+        Self { bytes, changes: 0, hidden: Hidden::default(), side_effect_bytes: 0 }
     }
 
     /// Adds a change.
@@ -202,17 +281,17 @@ impl Encoder {
         self.changes += 1;
     }
 
-    /// Adds what a transaction does; the places of its parts count from the first of its changes.
+    /// Adds what a transaction does; the ordinals of its parts count from the first of its changes.
     pub fn push_step(&mut self, changes: &[Change], hidden: Hidden) {
         let before = u32::try_from(self.changes).expect("the changes of an entry are limited");
         self.hidden
             .parts
             .extend(hidden.parts.iter().map(|part| Part { first: before + part.first, ..*part }));
         let sizes = hidden.writes.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len));
-        self.hidden_bytes += sizes.sum::<usize>();
+        self.side_effect_bytes += sizes.sum::<usize>();
         self.hidden.writes.extend(hidden.writes);
         self.hidden.locks += hidden.locks;
-        self.hidden_bytes += hidden.readers.iter().map(|(_, kept)| 48 + kept.place.len()).sum::<usize>();
+        self.side_effect_bytes += hidden.readers.iter().map(|(_, kept)| 48 + kept.place.len()).sum::<usize>();
         self.hidden.readers.extend(hidden.readers);
         changes.iter().for_each(|change| self.push(change));
     }
@@ -229,7 +308,7 @@ impl Encoder {
 
     /// Bytes so far, with those of locks and decisions: an entry must fit into the log.
     pub fn bytes(&self) -> usize {
-        self.bytes.len() + self.hidden_bytes
+        self.bytes.len() + self.side_effect_bytes
     }
 
     /// The encoded entry. It takes no more memory than its length, by which the log's tail counts it.
@@ -264,7 +343,7 @@ fn header(bytes: &mut BytesMut, kind: u8, term: u64, now_ms: u64) {
 
 /// The time stamp of an encoded entry, without decoding the rest; absent if it is not an entry of a partition.
 pub fn time_of(bytes: &[u8]) -> Option<u64> {
-    let kinds = [KIND_CHANGES, KIND_CONTROL, KIND_OLD_CONTROL, KIND_FED, KIND_TRANSACTIONS];
+    let kinds = [KIND_CHANGES, KIND_CONTROL, KIND_OLD_CONTROL, KIND_INDEX_CHANGES, KIND_TRANSACTIONS];
     if !kinds.contains(bytes.first()?) {
         return None;
     }
@@ -292,7 +371,7 @@ impl Entry {
                     format::decode(&encoded).map_err(|_| corrupt("a transaction that does not decode"))?;
                 Body::Changes(changes)
             }
-            KIND_FED => {
+            KIND_INDEX_CHANGES => {
                 let mut changes = Changes { rest };
                 let origin = changes.image().ok_or(corrupt("changes of an index without their origin"))?;
                 let unknown = "changes of an index whose origin does not decode";

@@ -1,4 +1,4 @@
-//! Errors of reading and evaluating items. If the write itself is at fault, that is an answer, not an error.
+//! Errors of reading and evaluating items. If the write itself is at fault, that is a rejection, not an error.
 
 use crate::model;
 

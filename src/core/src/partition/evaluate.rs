@@ -17,19 +17,19 @@ pub enum Evaluated {
     Changed {
         /// The change to log.
         change: Change,
-        /// The client's answer.
+        /// What the client gets.
         answer: Answer,
     },
     /// It succeeds and changes nothing: no log entry, no record.
     Unchanged {
-        /// The client's answer.
+        /// What the client gets.
         answer: Answer,
     },
     /// It is rejected.
     Rejected(Rejected),
 }
 
-/// The answer to a write that succeeds.
+/// What a successful write returns.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answer {
     /// The attributes that were asked for, encoded as an item; absent if there are none.
@@ -42,7 +42,7 @@ pub struct Answer {
     pub index_units: BTreeMap<String, Units>,
 }
 
-/// Why a write is rejected. Deterministic; an answer, not an error.
+/// Why a write is rejected. Deterministic; a result, not an error.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Rejected {
     /// The condition did not hold.
@@ -83,25 +83,22 @@ fn decide(
     {
         // DynamoDB checks the keys of indexes before the condition.
         if let Action::Update { key, update, .. } = &write.action
-            && update.targets().any(|path| indexes.have_key(&path.name))
-            && let Err(Refusal::Index(text)) =
-                outcome(old, key, (update, write.returns), (indexes, &write.key))?
+            && update.targets().any(|path| indexes.have_key_attribute(&path.name))
+            && let Err(UpdateError::Index(text)) = apply_update(old, key, update, write, indexes)?
         {
             return Ok(Evaluated::Rejected(Rejected::Invalid(text)));
         }
         let item = old.filter(|_| write.shows_rejected).cloned();
         return Ok(Evaluated::Rejected(Rejected::Condition { item }));
     }
-    let Outcome { new, touched } = match &write.action {
-        Action::Put { item } => Outcome { new: Some(item.clone()), touched: None },
-        Action::Delete | Action::Expire => Outcome::default(),
-        Action::Check | Action::Acknowledge(..) => Outcome { new: old.cloned(), touched: None },
-        Action::Update { key, update, legacy } => {
-            match outcome(old, key, (update, write.returns), (indexes, &write.key))? {
-                Ok(outcome) => outcome,
-                Err(refused) => return Ok(Evaluated::Rejected(refused.rejected(*legacy))),
-            }
-        }
+    let NewItem { new, touched } = match &write.action {
+        Action::Put { item } => NewItem { new: Some(item.clone()), touched: None },
+        Action::Delete | Action::Expire => NewItem::default(),
+        Action::Check | Action::Acknowledge(..) => NewItem { new: old.cloned(), touched: None },
+        Action::Update { key, update, legacy } => match apply_update(old, key, update, write, indexes)? {
+            Ok(item) => item,
+            Err(refused) => return Ok(Evaluated::Rejected(refused.into_rejection(*legacy))),
+        },
     };
     let image = match write.returns {
         Returns::Nothing => None,
@@ -114,7 +111,7 @@ fn decide(
         for item in old.into_iter().chain(&new) {
             answer.bytes = answer.bytes.max(lookup::item_size(item)?);
         }
-        answer.index_units = indexes.units(&write.key, (old.map(|old| &old[..]), new.as_deref()))?;
+        answer.index_units = indexes.units(&write.key, old.map(|old| &old[..]), new.as_deref())?;
     }
     if old == new.as_ref() {
         return Ok(Evaluated::Unchanged { answer });
@@ -134,7 +131,7 @@ fn decide(
     Ok(Evaluated::Changed { change, answer })
 }
 
-/// The first answer to `write`, made again from its `change`.
+/// The original output of `write`, rebuilt from its `change`.
 pub fn answer_again(write: &Write, change: &Change) -> Result<Answer, Corrupt> {
     let (old, new) = (change.old.clone(), change.new_image());
     let image = match (write.returns, &write.action) {
@@ -153,7 +150,7 @@ pub fn answer_again(write: &Write, change: &Change) -> Result<Answer, Corrupt> {
 
 /// The result of an action.
 #[derive(Default)]
-struct Outcome {
+struct NewItem {
     /// The item after, encoded; absent if there is none.
     new: Option<Bytes>,
     /// The attributes that an update touched, encoded, if there are any and the write asks for them.
@@ -161,15 +158,15 @@ struct Outcome {
 }
 
 /// Why an update is rejected.
-enum Refusal {
+enum UpdateError {
     /// It cannot be done on the item as it is.
     Update(Refused),
     /// An index cannot take the updated item: DynamoDB's text.
     Index(String),
 }
 
-impl Refusal {
-    fn rejected(self, legacy: bool) -> Rejected {
+impl UpdateError {
+    fn into_rejection(self, legacy: bool) -> Rejected {
         Rejected::Invalid(match self {
             Self::Update(refused) if legacy => refused.legacy_message(),
             Self::Update(refused) => refused.to_string(),
@@ -179,35 +176,36 @@ impl Refusal {
 }
 
 /// Applies an update to the item; returns the result, or why it is rejected.
-fn outcome(
+fn apply_update(
     old: Option<&Bytes>,
     key: &[u8],
-    (update, returns): (&Update, Returns),
-    (indexes, stored_key): (&Indexes, &[u8]),
-) -> Result<Result<Outcome, Refusal>, Corrupt> {
+    update: &Update,
+    write: &Write,
+    indexes: &Indexes,
+) -> Result<Result<NewItem, UpdateError>, Corrupt> {
     let new = match update.apply_encoded(key, old.map(|old| &old[..]))? {
         Ok(Some(new)) => new,
-        Ok(None) => return Ok(Ok(Outcome::default())),
-        Err(refused) => return Ok(Err(Refusal::Update(refused))),
+        Ok(None) => return Ok(Ok(NewItem::default())),
+        Err(refused) => return Ok(Err(UpdateError::Update(refused))),
     };
     let mut changed_keys = Vec::new();
-    for name in update.targets().map(|path| &path.name).filter(|name| indexes.have_key(name)) {
+    for name in update.targets().map(|path| &path.name).filter(|name| indexes.have_key_attribute(name)) {
         let [before, after] =
             [old.map_or(&[][..], |old| old), &new].map(|item| Entries::of_item(item).find(name.as_str()));
         changed_keys.extend((before? != after?).then_some(name));
     }
     if let Err(text) = indexes.check_update(None, &outline_of_item(&new, changed_keys)?) {
-        return Ok(Err(Refusal::Index(text)));
+        return Ok(Err(UpdateError::Index(text)));
     }
-    if indexes.are_too_large(item_key(stored_key), &new)? {
-        return Ok(Err(Refusal::Update(Refused::TooLarge)));
+    if indexes.are_too_large(item_key(&write.key), &new)? {
+        return Ok(Err(UpdateError::Update(Refused::TooLarge)));
     }
-    let touched = match returns {
+    let touched = match write.returns {
         Returns::UpdatedOld => touched(update, old)?,
         Returns::UpdatedNew => touched(update, Some(&new))?,
         Returns::Nothing | Returns::AllOld | Returns::AllNew => None,
     };
-    Ok(Ok(Outcome { new: Some(new), touched }))
+    Ok(Ok(NewItem { new: Some(new), touched }))
 }
 
 /// The attributes of an item that an update touches, if there are any.

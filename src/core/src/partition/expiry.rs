@@ -17,10 +17,9 @@
 use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use super::{
-    Action, Control, Error, Returns, Span, View, Write,
+    Action, Control, Error, Returns, Span, Surveyed, View, Write,
     range::{Space, stored_in, table_and_hash},
     stored::{split, stored},
 };
@@ -38,28 +37,21 @@ use crate::{
 const PAST_SECS_MAX: u64 = 5 * 365 * 24 * 60 * 60;
 const PREFIX_BYTES: usize = 8 + 8 + 8 + 8;
 
-/// How far the keys of items that are older than the setting have been added.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Surveyed {
-    /// The setting's generation.
-    pub generation: u64,
-    /// The stored key of the last item looked at.
-    pub last: Option<Bytes>,
-    /// Whether all have been looked at.
-    pub is_whole: bool,
-}
-
 impl Expiry {
-    /// The write that deletes an item whose key in the space of expiry, `due`, has passed. It happens only if the item still
+    /// The write that deletes an item whose key in the expiry space, `due`, has passed. It happens only if the item still
     /// has the same time. `None`: the item was renewed since `due` was read.
     pub fn deletion(&self, key: Bytes, due: &[u8], item: &[u8]) -> Result<Option<Write>, Corrupt> {
         let is_due = self.key_of(&key, item)?.is_some_and(|now| now[..] == *due);
-        let Some(judged) = self.value_of(item)?.filter(|_| is_due) else { return Ok(None) };
+        let Some(expected) = self.value_of(item)?.filter(|_| is_due) else { return Ok(None) };
         let attribute = Operand::Path(Path { name: self.attribute.clone(), steps: Vec::new() });
         Ok(Some(Write {
             key,
             action: Action::Expire,
-            condition: Some(Condition::Compare(attribute, Comparator::Equal, Operand::Value(judged.into()))),
+            condition: Some(Condition::Compare(
+                attribute,
+                Comparator::Equal,
+                Operand::Value(expected.into()),
+            )),
             returns: Returns::Nothing,
             shows_rejected: false,
             measures: false,
@@ -83,10 +75,10 @@ impl Expiry {
     }
 
     fn key(&self, table: TableId, secs: u64, item_key: &[u8]) -> Bytes {
-        key(table, (self.first_hash, self.generation), secs, item_key)
+        key(table, self.first_hash, self.generation, secs, item_key)
     }
 
-    /// The key of an encoded item in the space of expiry; `None`: it never expires.
+    /// The key of an encoded item in the expiry space; `None`: it never expires.
     pub fn key_of(&self, stored_key: &[u8], item: &[u8]) -> Result<Option<Bytes>, Corrupt> {
         let (table, _) = table_and_hash(stored_key).ok_or(Corrupt { what: "a stored key", offset: 0 })?;
         Ok(self.time_of(item)?.map(|secs| self.key(table, secs, super::item_key(stored_key))))
@@ -99,36 +91,37 @@ impl Expiry {
     }
 }
 
-/// The keys in the space of expiry that settings before a generation have left in a partition that begins with this hash.
+/// The keys in the expiry space that settings before a generation have left in a partition that begins with this hash.
 pub fn left_before(generation: u64, table: TableId, first_hash: u64) -> Span {
-    (key(table, (first_hash, 0), 0, &[]), Some(key(table, (first_hash, generation), 0, &[])))
+    (key(table, first_hash, 0, 0, &[]), Some(key(table, first_hash, generation, 0, &[])))
 }
 
-fn key(table: TableId, (first_hash, generation): (u64, u64), secs: u64, item_key: &[u8]) -> Bytes {
+fn key(table: TableId, first_hash: u64, generation: u64, secs: u64, item_key: &[u8]) -> Bytes {
     let numbers = [first_hash, generation, secs].map(u64::to_be_bytes);
     stored_in(Space::Expiry, table, &[&numbers.concat(), item_key].concat())
 }
 
-/// The stored key of the item that a key in the space of expiry stands for.
+/// The stored key of the item that a key in the expiry space stands for.
 pub fn expired_item(table: TableId, key: &[u8]) -> Bytes {
     stored_in(Space::Items, table, key.get(PREFIX_BYTES..).unwrap_or_default())
 }
 
-/// What is stored under a key in the space of expiry: nothing but the fact.
-pub(super) fn mark() -> Bytes {
+/// What is stored under a key in the expiry space: only the key matters.
+pub(super) fn marker() -> Bytes {
     stored(0, &[])
 }
 
-/// How many older items are looked at together, after time to live was enabled.
-const SURVEY_ITEMS: usize = 500;
+/// How many older items are scanned per entry, after time to live is enabled.
+const BACKFILL_PAGE_ITEMS: usize = 500;
 
 /// The entry that adds the keys of the next page of items that are older than the setting.
 pub fn survey<V: View + ?Sized>(
     view: &V,
-    (first, end): Span,
+    span: Span,
     expiry: &Expiry,
     surveyed: Surveyed,
 ) -> Result<Control, Error<V::Error>> {
+    let (first, end) = span;
     let last = surveyed.last.filter(|_| surveyed.generation == expiry.generation);
     let from = last.as_ref().map_or(Bound::Included(&first[..]), |last| Bound::Excluded(&last[..]));
     let to = end.as_ref().map_or(Bound::Unbounded, |end| Bound::Excluded(&end[..]));
@@ -139,11 +132,11 @@ pub fn survey<V: View + ?Sized>(
             Err(error) => corrupt = Some(error),
         }
         (count, newest) = (count + 1, Some(Bytes::copy_from_slice(key)));
-        if count < SURVEY_ITEMS { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        if count < BACKFILL_PAGE_ITEMS { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     });
     read.map_err(Error::View)?;
     corrupt.map_or(Ok(()), Err)?;
-    let is_whole = count < SURVEY_ITEMS;
+    let is_whole = count < BACKFILL_PAGE_ITEMS;
     let surveyed = Surveyed { generation: expiry.generation, last: newest.filter(|_| !is_whole), is_whole };
     Ok(Control::Survey { added, removed: Vec::new(), surveyed: Some(surveyed) })
 }

@@ -15,8 +15,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Change, Surveyed, Units,
-    expiry::mark,
+    Change, Followed, Origin, Surveyed, Units,
+    expiry::marker,
     range::{Space, item_key, stored_in, table_and_hash},
     stored::{split, stored},
     write_units,
@@ -38,26 +38,6 @@ pub struct Size {
     pub bytes: u64,
 }
 
-/// Where changes of a global index come from.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Origin {
-    /// The partition of the table.
-    pub source: GroupId,
-    /// How far the index has followed that partition after these changes.
-    pub followed: Followed,
-}
-
-/// How far a partition of a global index has followed a partition of its table.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Followed {
-    /// All changes up to this index of the source's log are here.
-    pub index: u64,
-    /// While older items are being copied: the stored key of the last one. All items up to it are here.
-    pub copied: Option<Bytes>,
-    /// Whether all older items are here.
-    pub is_whole: bool,
-}
-
 /// What a partition knows of indexes. Cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Indexing {
@@ -67,10 +47,11 @@ pub struct Indexing {
     pub since: Arc<BTreeMap<TableId, u64>>,
     /// The sizes of the local indexes, by number.
     pub sizes: BTreeMap<u8, Size>,
-    /// How far the keys of older items have been added to the space of expiry.
-    #[serde(default)]
+    /// The progress of adding expiry keys for older items.
+    #[serde(default, rename = "surveyed")]
     pub surveyed: Surveyed,
     /// If the partition belongs to a global index: how far it has followed each partition of the table.
+    #[serde(rename = "followed")]
     pub followed: Arc<BTreeMap<GroupId, Followed>>,
 }
 
@@ -82,7 +63,7 @@ impl Indexing {
     }
 
     /// Takes over newer indexes, made known by the entry `at`.
-    pub(super) fn learn(&mut self, indexes: Indexes, at: u64) {
+    pub(super) fn update(&mut self, indexes: Indexes, at: u64) {
         if indexes.revision <= self.indexes.revision {
             return; // from a leader whose catalog was older than its log
         }
@@ -93,12 +74,13 @@ impl Indexing {
 }
 
 /// Changes of a global index, for one of its partitions. The partition applies them only if it has followed the source
-/// exactly up to `behind`. So each change is applied once, and in order.
+/// exactly up to `after`. So each change is applied once, and in order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Feed {
     /// Where they come from, and how far the partition has followed after them.
     pub origin: Origin,
     /// How far it has followed before them; absent: it has nothing of the source yet.
+    #[serde(rename = "behind")]
     pub behind: Option<Followed>,
     /// The stored keys of entries, each with the encoded entry; absent: it is deleted.
     pub entries: Vec<(Bytes, Option<Bytes>)>,
@@ -132,7 +114,7 @@ impl Indexes {
     }
 
     /// Whether an attribute is part of the key of an index.
-    pub(super) fn have_key(&self, name: &AttributeName) -> bool {
+    pub(super) fn have_key_attribute(&self, name: &AttributeName) -> bool {
         let mut schemas = self.all.values().map(|index| &index.schema);
         schemas.any(|schema| schema.partition.iter().chain(&schema.sort).any(|key| key.name == *name))
     }
@@ -141,7 +123,7 @@ impl Indexes {
     pub(super) fn check_update(&self, old: Option<&Item>, new: &Item) -> Result<(), String> {
         let has_changed = |name: &AttributeName| old.and_then(|old| old.get(name)) != new.get(name);
         self.all.iter().try_for_each(|(name, index)| {
-            index.schema.check(new, has_changed).map_err(|unfit| refusal(&unfit, name, true))
+            index.schema.check(new, has_changed).map_err(|unfit| rejection_message(&unfit, name, true))
         })
     }
 
@@ -150,17 +132,18 @@ impl Indexes {
         are_too_large(self.local().map(|(_, schema)| schema), item_key, item)
     }
 
-    /// The cost of a write in each index that it changes, by name. `images`: the item before and after, encoded.
+    /// The cost of a write in each index that it changes, by name. `before`, `after`: the encoded item.
     ///
     /// Source: Amazon DynamoDB Developer Guide, "Write capacity units" of secondary indexes.
     pub(super) fn units(
         &self,
         stored_key: &[u8],
-        images: (Option<&[u8]>, Option<&[u8]>),
+        before: Option<&[u8]>,
+        after: Option<&[u8]>,
     ) -> Result<BTreeMap<String, Units>, Corrupt> {
         let mut units = BTreeMap::new();
         for (name, index) in &*self.all {
-            let (old, new) = moves(&index.schema, stored_key, images)?;
+            let (old, new) = moves(&index.schema, stored_key, (before, after))?;
             let size = |entry: &Option<IndexEntry>| {
                 entry.as_ref().map(|entry| lookup::item_size(&entry.item)).transpose()
             };
@@ -177,7 +160,7 @@ impl Indexes {
     }
 
     /// Adds what a change does to the entries of local indexes to `writes`, and to their `sizes`.
-    pub(super) fn follow(
+    pub(super) fn update_entries(
         &self,
         change: &Change,
         sizes: &mut BTreeMap<u8, Size>,
@@ -200,7 +183,7 @@ impl Indexes {
             let (old, new) = (key(change.old.as_deref())?, key(after.map(|(_, item)| item))?);
             if old != new {
                 writes.extend(old.map(|key| (key, None)));
-                writes.extend(new.map(|key| (key, Some(mark()))));
+                writes.extend(new.map(|key| (key, Some(marker()))));
             }
         }
         for (number, schema) in local {
@@ -246,7 +229,7 @@ pub fn check_put<'a>(
     (item, updates): (&Item, bool),
 ) -> Result<(), String> {
     indexes.try_for_each(|(name, schema)| {
-        schema.check(item, |_| true).map_err(|unfit| refusal(&unfit, name, updates))
+        schema.check(item, |_| true).map_err(|unfit| rejection_message(&unfit, name, updates))
     })
 }
 
@@ -270,7 +253,7 @@ pub fn are_too_large<'a>(
 }
 
 /// DynamoDB's text for an item that an index cannot take.
-fn refusal(unfit: &Unfit, index: &str, updates: bool) -> String {
+fn rejection_message(unfit: &Unfit, index: &str, updates: bool) -> String {
     match unfit {
         Unfit::Type(name, expected, actual) => format!(
             "One or more parameter values were invalid: Type mismatch for Index Key {name} Expected: {expected} Actual: \

@@ -208,11 +208,11 @@ pub fn index_range(
         let values: Vec<&AttributeValue> = equal.iter().copied().chain(value).collect();
         schema.prefix(&values).map(|key| stored_in(space, table, &key))
     };
-    let behind = |key: &Bytes| after_prefix(key);
+
     let all = prefix(None)?;
-    let end = behind(&all).map_or(Unbounded, Excluded);
+    let end = after_prefix(&all).map_or(Unbounded, Excluded);
     let from = |value| prefix(Some(value)).map(Included);
-    let above = |value| Ok::<_, model::Error>(behind(&prefix(Some(value))?));
+    let above = |value| Ok::<_, model::Error>(after_prefix(&prefix(Some(value))?));
     Ok(match last {
         None => (Included(all), end),
         Some(SortCondition::Equal(value)) => (from(value)?, above(value)?.map_or(Unbounded, Excluded)),
@@ -223,7 +223,7 @@ pub fn index_range(
         Some(SortCondition::Between(low, high)) => (from(low)?, above(high)?.map_or(end, Excluded)),
         Some(SortCondition::BeginsWith(value)) => {
             let start = stored_in(space, table, &schema.prefix_of_text(equal, value)?);
-            let end = behind(&start).map_or(end, Excluded);
+            let end = after_prefix(&start).map_or(end, Excluded);
             (Included(start), end)
         }
     })

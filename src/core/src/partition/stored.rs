@@ -1,8 +1,9 @@
 //! A stored item: its version (8 bytes, little-endian), then the item in its canonical encoding.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use serde::{Serialize, de::DeserializeOwned};
 
-use crate::model::Corrupt;
+use crate::model::{Corrupt, format};
 
 const VERSION_BYTES: usize = 8;
 
@@ -38,4 +39,17 @@ pub(super) fn stored(version: u64, item: &[u8]) -> Bytes {
     bytes.put_u64_le(version);
     bytes.put_slice(item);
     bytes.freeze()
+}
+
+/// Encodes a lock or a decision as a stored value.
+pub(super) fn encode_value(value: &impl Serialize) -> Bytes {
+    stored(1, &format::encode(value))
+}
+
+pub(super) fn decode_value<T: DeserializeOwned>(stored: &Bytes) -> Result<T, Corrupt> {
+    format::decode(&stored_item(stored)).map_err(|_| corrupt())
+}
+
+pub(super) fn corrupt() -> Corrupt {
+    Corrupt { what: "a lock or a decision that does not decode", offset: 0 }
 }

@@ -5,15 +5,15 @@ use bytes::Bytes;
 
 use super::{
     Attempt, Decision, Error, Here, Hidden, Indexes, Lock, Readers, View,
-    decision::{KEPT_MS, decided, decision_key, is_finished},
+    decision::{TRANSACTION_KEPT_MS, decision_key, find_decision, is_finished},
     item_key, lock_of,
-    stored::stored,
+    stored::encode_value,
 };
-use crate::model::{Corrupt, format, id::TransactionId};
+use crate::model::{Corrupt, id::TransactionId};
 
 /// How much the times that the steps of one transaction have in different partitions may differ, ms. Locks and decisions
 /// are found for longer than that.
-const SPREAD_MS: u64 = KEPT_MS / 2;
+const SPREAD_MS: u64 = TRANSACTION_KEPT_MS / 2;
 
 /// A partition as of the end of its log.
 pub struct Traces<'a, V: ?Sized> {
@@ -34,13 +34,15 @@ impl<V: View + ?Sized> Traces<'_, V> {
     /// Whether the partition is, or was lately, locked by an attempt. `key`: the stored key of one of the attempt's items.
     pub fn has_prepared(&self, key: &Bytes, attempt: TransactionId) -> Result<bool, Error<V::Error>> {
         let is_locked = lock_of(self.view, key)?.is_some_and(|lock| lock.attempt.id == attempt);
-        Ok(is_locked || self.at(self.now_ms, |here| is_finished(self.view, key, attempt, here))?)
+        Ok(is_locked
+            || self.with_context(self.now_ms, |context| is_finished(self.view, key, attempt, context))?)
     }
 
     /// Whether this partition, the home of the attempt that made a lock, has committed it.
     pub fn has_committed(&self, lock: &Lock) -> Result<bool, Error<V::Error>> {
-        let decision =
-            self.at(self.now_ms, |here| decided(self.view, &lock.attempt, here, (true, lock.since_ms)))?;
+        let decision = self.with_context(self.now_ms, |context| {
+            find_decision(self.view, &lock.attempt, context, true, lock.since_ms)
+        })?;
         Ok(matches!(decision, Some(Decision::Committed { by, .. }) if by == lock.attempt.id))
     }
 
@@ -54,26 +56,19 @@ impl<V: View + ?Sized> Traces<'_, V> {
         now_ms: u64,
     ) -> Result<Hidden, Corrupt> {
         // By the attempt's id and not by its token, because the request's digest is lost.
-        let key = self.at(now_ms, |here| decision_key(&attempt.home, attempt.id, here, 0))?;
+        let key = self.with_context(now_ms, |context| decision_key(&attempt.home, attempt.id, context, 0))?;
         let decision = Decision::Committed { by: attempt.id, digest: 0, changes, others: locked };
-        Ok(Hidden { writes: vec![(key, Some(stored(1, &format::encode(&decision))))], ..Hidden::default() })
+        Ok(Hidden { writes: vec![(key, Some(encode_value(&decision)))], ..Hidden::default() })
     }
 
-    fn at<T>(&self, now_ms: u64, look: impl FnOnce(Here<'_>) -> T) -> T {
+    fn with_context<T>(&self, now_ms: u64, run: impl FnOnce(Here<'_>) -> T) -> T {
         let (indexes, readers) = (&Indexes::default(), &Readers::default());
-        look(Here {
-            first_hash: self.first_hash,
-            now_ms,
-            wants_old: false,
-            has_locks: true,
-            indexes,
-            readers,
-        })
+        run(Here { first_hash: self.first_hash, now_ms, wants_old: false, has_locks: true, indexes, readers })
     }
 }
 
 /// The middle of the period in which the decision with this stored key was made, ms since 1970.
 pub fn decided_about_ms(key: &[u8]) -> Option<u64> {
     let generation = u32::from_be_bytes(*item_key(key).get(8..)?.first_chunk()?);
-    Some(u64::from(generation) * KEPT_MS + KEPT_MS / 2)
+    Some(u64::from(generation) * TRANSACTION_KEPT_MS + TRANSACTION_KEPT_MS / 2)
 }

@@ -5,8 +5,11 @@ use std::{collections::BTreeMap, convert::Infallible, ops::Bound};
 use super::*;
 use crate::{
     expression::ast::{Condition, Path},
-    model::{AttributeName, AttributeValue, Item, codec, id::TableId},
-    partition::{TRANSACTION_KEPT_MS as KEPT_MS, Visit, old_decisions, stored_key},
+    model::{
+        AttributeName, AttributeValue, Item, codec,
+        id::{CallId, TableId},
+    },
+    partition::{Indexes, Readers, TRANSACTION_KEPT_MS, Visit, old_decisions, stored_key},
 };
 
 /// A partition with its hidden spaces.
@@ -33,7 +36,7 @@ impl Store {
         let indexes = Indexes::default();
         let (wants_old, has_locks, readers) = (false, true, &self.1.clone());
         let here = Here { first_hash: 0, now_ms, wants_old, has_locks, indexes: &indexes, readers };
-        let Effect { changes, hidden, result } = take_step(self, step, here).expect("the store is sound");
+        let StepEffect { changes, hidden, result } = take_step(self, step, here).expect("the store is sound");
         hidden.readers.into_iter().for_each(|(reader, kept)| self.1.keep(reader, Some(kept)));
         let items = changes.into_iter().map(|change| (change.key, change.stored));
         for (key, value) in items.chain(hidden.writes) {
@@ -155,7 +158,7 @@ fn a_late_copy_of_the_first_step_locks_nothing() {
     let mut store = Store::default();
     store.take(prepare(1, vec![put("a")]));
     store.take(finish(1, &["a"], Some(2)));
-    assert_eq!(store.take_at(&prepare(1, vec![put("a")]), NOW_MS + KEPT_MS), Stepped::Aborted);
+    assert_eq!(store.take_at(&prepare(1, vec![put("a")]), NOW_MS + TRANSACTION_KEPT_MS), Stepped::Aborted);
     assert!(!store.has_locks());
 }
 
@@ -229,9 +232,9 @@ fn a_token_stands_for_one_request_for_ten_minutes_at_least() {
         prepared: 0,
         others: Vec::new(),
     };
-    assert_eq!(store.take_at(&other, NOW_MS + KEPT_MS), Stepped::TokenUsed);
-    assert!(matches!(store.take_at(&other, NOW_MS + 2 * KEPT_MS), Stepped::Done { .. }));
-    let (first, end) = old_decisions(TableId(1), 0, NOW_MS + 2 * KEPT_MS);
+    assert_eq!(store.take_at(&other, NOW_MS + TRANSACTION_KEPT_MS), Stepped::TokenUsed);
+    assert!(matches!(store.take_at(&other, NOW_MS + 2 * TRANSACTION_KEPT_MS), Stepped::Done { .. }));
+    let (first, end) = old_decisions(TableId(1), 0, NOW_MS + 2 * TRANSACTION_KEPT_MS);
     let old = store.0.range(first..end.expect("an end")).count();
     assert_eq!(old, 1, "the first one can be forgotten, the second one cannot");
 }

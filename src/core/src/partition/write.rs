@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Kept, Reader, Step};
+use super::{Kept, Reader};
 use crate::{
     expression::{
         ast::{Condition, Update},
@@ -21,11 +21,13 @@ pub struct Write {
     pub action: Action,
     /// The condition for the write to happen.
     pub condition: Option<Condition>,
-    /// Which image the answer shows.
+    /// Which image the response shows.
     pub returns: Returns,
-    /// Whether the answer shows the existing item if the condition does not hold.
+    /// Whether the response shows the existing item if the condition does not hold.
+    #[serde(rename = "shows_rejected")]
     pub shows_rejected: bool,
-    /// Whether the answer includes the item's size, from which capacity units are computed.
+    /// Whether the response includes the item's size, from which capacity units are computed.
+    #[serde(rename = "measures")]
     pub measures: bool,
     /// The call it belongs to; absent if the call will not be repeated.
     pub call: Option<Call>,
@@ -36,15 +38,6 @@ impl Leaves for Write {
         self.condition.visit(visit);
         if let Action::Update { update, .. } = &mut self.action {
             update.visit(visit);
-        }
-    }
-}
-
-impl Leaves for Step {
-    fn visit(&mut self, visit: &mut dyn FnMut(Leaf<'_>)) {
-        if let Self::Prepare { writes, .. } | Self::Judge { writes, .. } | Self::Commit { writes, .. } = self
-        {
-            writes.visit(visit);
         }
     }
 }
@@ -92,7 +85,7 @@ pub enum Action {
     Acknowledge(Reader, Kept),
 }
 
-/// Which image of the item the answer of a write shows. DynamoDB's `ReturnValues`.
+/// Which image of the item the response to a write shows. DynamoDB's `ReturnValues`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Returns {
     /// No image.

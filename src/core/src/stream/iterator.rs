@@ -15,21 +15,21 @@ pub enum Start {
     TrimHorizon,
     /// After the newest record.
     Latest,
-    /// At a place.
+    /// At a position.
     At(Cursor),
-    /// After a place.
+    /// After a position.
     After(Cursor),
     /// At the first applied record that is not older than this time, ms since 1970; after the newest one if there is
     /// none.
     Timestamp(u64),
 }
 
-/// The next place to read in a partition's log.
+/// The next position to read in a partition's log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Cursor {
     /// Index of the entry.
     pub index: u64,
-    /// Place of the change in the entry.
+    /// Ordinal of the change in the entry.
     pub ordinal: u32,
 }
 
@@ -39,7 +39,7 @@ impl Cursor {
         Self { index: number.index, ordinal: number.ordinal }
     }
 
-    /// The place after this one.
+    /// The position after this one.
     pub fn next(self) -> Self {
         match self.ordinal.checked_add(1) {
             Some(ordinal) => Self { ordinal, ..self },
@@ -81,7 +81,7 @@ pub struct Token {
 pub enum Position {
     /// At the trim horizon, wherever that is when it is first used.
     TrimHorizon,
-    /// At a place; an error once that is trimmed.
+    /// At a position; an error once that is trimmed.
     At(Cursor),
 }
 

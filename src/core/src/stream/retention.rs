@@ -6,7 +6,7 @@
 //! otherwise trim what its predecessor, with a slow one, had just stamped.)
 //!
 //! A node with a wrong clock may have stamped entries years ahead, and they would be kept for years. Such a log is
-//! watched instead ([`Watched`]): entries that were first seen longer ago than retention may be trimmed.
+//! sampled instead ([`Watched`]): entries that were first seen longer ago than retention may be trimmed.
 
 use std::collections::VecDeque;
 
@@ -21,27 +21,33 @@ pub fn cutoff(now_ms: u64, retention_ms: u64, clock_offset_ms: u64) -> Option<u6
     Some(now_ms.saturating_sub(retention_ms).saturating_sub(clock_offset_ms))
 }
 
-/// How often a watched log is sampled during its retention.
-const LOOKS: u64 = 20;
+/// How often such a log is sampled during its retention.
+const SAMPLES: u64 = 20;
 
 /// Samples of a log's last index, with their times by a monotonic clock.
 #[derive(Debug, Default)]
 pub struct Watched {
-    looks: VecDeque<(u64, u64)>,
+    samples: VecDeque<IndexSample>,
+}
+
+#[derive(Debug)]
+struct IndexSample {
+    at_ms: u64,
+    index: u64,
 }
 
 impl Watched {
     /// Notes that the log reaches up to `index` now. Returns the last index that has been there for longer than
     /// retention.
     pub fn look(&mut self, monotonic_ms: u64, index: u64, retention_ms: u64) -> Option<u64> {
-        let age_ms = |look: &(u64, u64)| monotonic_ms.saturating_sub(look.0);
-        if self.looks.back().is_none_or(|last| age_ms(last) >= retention_ms / LOOKS) {
-            self.looks.push_back((monotonic_ms, index));
+        let age_ms = |sample: &IndexSample| monotonic_ms.saturating_sub(sample.at_ms);
+        if self.samples.back().is_none_or(|last| age_ms(last) >= retention_ms / SAMPLES) {
+            self.samples.push_back(IndexSample { at_ms: monotonic_ms, index });
         }
-        while self.looks.get(1).is_some_and(|look| age_ms(look) > retention_ms) {
-            self.looks.pop_front();
+        while self.samples.get(1).is_some_and(|sample| age_ms(sample) > retention_ms) {
+            self.samples.pop_front();
         }
-        self.looks.front().filter(|look| age_ms(look) > retention_ms).map(|look| look.1)
+        self.samples.front().filter(|sample| age_ms(sample) > retention_ms).map(|sample| sample.index)
     }
 }
 
@@ -102,15 +108,15 @@ mod tests {
 
     #[test]
     fn what_was_seen_goes_after_its_retention() {
-        let mut watched = Watched::default();
+        let mut log = Watched::default();
         for second in 0..1000_u64 {
             let (now_ms, index) = (second * 1000, second * 10); // ten entries a second
-            let gone = watched.look(now_ms, index, 60_000);
+            let gone = log.look(now_ms, index, 60_000);
             assert_eq!(gone.is_some(), second > 60, "after {second} s");
             if let Some(gone) = gone {
                 assert!((601..=640).contains(&(index - gone)), "after {second} s: {gone}");
             }
-            assert!(watched.looks.len() <= 22);
+            assert!(log.samples.len() <= 22);
         }
     }
 

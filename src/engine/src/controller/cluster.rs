@@ -1,5 +1,5 @@
-//! Cares for the cluster while this node leads the catalog. Apart from the care for groups, because a catalog without a
-//! majority takes long to refuse a command.
+//! Maintains the cluster while this node leads the catalog. A separate task from `groups`, because a catalog without a
+//! majority takes a long time to fail a command.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -9,16 +9,16 @@ use watertable_core::{
 };
 
 use super::{
-    groups::change,
+    groups::change_membership,
     leaving,
-    voters::{Step, is_close},
+    voters::{MembershipChange, is_caught_up},
 };
 use crate::{node::Node, raft::Status};
 
-/// A node votes in the catalog once it lacks at most this many entries.
-const CLOSE: u64 = 4;
+/// A learner becomes a voter of the catalog once it lags by at most this many entries.
+const LAG_MAX: u64 = 4;
 
-/// Cares for the cluster until the node stops. Stops the node if one of its groups has failed.
+/// Runs until the node stops. Stops the node if one of its groups has failed.
 pub(super) async fn run(node: Node, heartbeat: Duration) {
     let mut ticks = tokio::time::interval(heartbeat * 10);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -29,80 +29,83 @@ pub(super) async fn run(node: Node, heartbeat: Duration) {
             return node.fail(failure);
         }
         if node.leads_catalog() {
-            lead(&node).await;
+            maintain(&node).await;
         }
     }
 }
 
-/// Takes one step.
-async fn lead(node: &Node) {
+async fn maintain(node: &Node) {
     let group = node.catalog_group();
     let (status, catalog) = (group.status(), node.catalog());
     let absent = &node.absent() | &catalog.leaving;
     let present = catalog.nodes.keys().copied().filter(|member| !absent.contains(member)).collect();
-    match next(&status, &present, node.id()) {
-        Some(step @ Step::Teach(_)) => change(group, step).await, // the others need not wait for those
-        Some(step) => return change(group, step).await,
+    match next_change(&status, &present, node.id()) {
+        // The rest need not wait for learners.
+        Some(step @ MembershipChange::AddLearners(_)) => change_membership(group, step).await,
+        Some(step) => return change_membership(group, step).await,
         None => {}
     }
     let is_moving = leaving::step(node).await;
-    tidy(node, &catalog, is_moving).await;
+    reconcile_catalog(node, &catalog, is_moving).await;
 }
 
-/// The next step of the catalog's group, led by `me`: all nodes learn the catalog, up to five of them vote.
-fn next(status: &Status, present: &BTreeSet<NodeId>, me: NodeId) -> Option<Step> {
+/// The next change to the catalog's group, led by `me`: every node is a member, and up to five are voters.
+fn next_change(status: &Status, present: &BTreeSet<NodeId>, me: NodeId) -> Option<MembershipChange> {
     if status.is_joint() {
-        return Some(Step::Finish);
+        return Some(MembershipChange::FinishJoint);
     }
     let candidates = present.difference(&status.voters).copied();
-    let candidates: Vec<_> = candidates.filter(|member| is_close(status, *member, CLOSE)).collect();
-    let fresh = grown(status.voters.len(), candidates.len(), CATALOG_VOTERS_MAX) - status.voters.len();
-    if fresh > 0 {
-        return Some(Step::Vote(
-            status.voters.iter().copied().chain(candidates.into_iter().take(fresh)).collect(),
+    let candidates: Vec<_> = candidates.filter(|member| is_caught_up(status, *member, LAG_MAX)).collect();
+    let promotions = grown(status.voters.len(), candidates.len(), CATALOG_VOTERS_MAX) - status.voters.len();
+    if promotions > 0 {
+        return Some(MembershipChange::SetVoters(
+            status.voters.iter().copied().chain(candidates.into_iter().take(promotions)).collect(),
         ));
     }
     let is_known = |member: &NodeId| *member == me || status.matched.contains_key(member);
     let unknown: BTreeSet<NodeId> = present.iter().copied().filter(|member| !is_known(member)).collect();
-    (!unknown.is_empty()).then_some(Step::Teach(unknown))
+    (!unknown.is_empty()).then_some(MembershipChange::AddLearners(unknown))
 }
 
-/// Sends the commands that the state of the catalog calls for. `is_moving`: replicas are moving off a node that leaves.
-async fn tidy(node: &Node, catalog: &Catalog, is_moving: bool) {
-    let lacking = !is_moving && !catalog.lacking(&node.absent()).is_empty();
-    if lacking && let Err(error) = node.command(Command::Replicate).await {
-        tracing::debug!(%error, "could not add replicas; will try again");
+/// Adds missing replicas and deletes expired streams. `is_moving`: replicas are moving off a leaving node.
+async fn reconcile_catalog(node: &Node, catalog: &Catalog, is_moving: bool) {
+    let needs_replicas = !is_moving && !catalog.lacking(&node.absent()).is_empty();
+    if needs_replicas && let Err(error) = node.command(Command::Replicate).await {
+        tracing::debug!(%error, "could not add replicas; retrying");
     }
     let now_ms = node.certain_ms();
-    let outlived = catalog
+    let has_expired = catalog
         .tables
         .values()
         .any(|table| table.streams.iter().any(|stream| stream.has_outlived(table.retention_ms, now_ms)));
-    if outlived && let Err(error) = node.command(Command::Reap { now_ms }).await {
-        tracing::debug!(%error, "could not delete expired streams; will try again");
+    if has_expired && let Err(error) = node.command(Command::Reap { now_ms }).await {
+        tracing::debug!(%error, "could not delete expired streams; retrying");
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::care::sample::{at, leader, nodes};
+    use crate::controller::fixtures::{at, leader, nodes};
 
-    fn step(status: &Status, present: &[u64]) -> Option<Step> {
-        next(status, &nodes(present), NodeId(1))
+    fn step(status: &Status, present: &[u64]) -> Option<MembershipChange> {
+        next_change(status, &nodes(present), NodeId(1))
     }
 
     #[test]
     fn the_catalog_grows_from_one_voter_to_three_and_five() {
         let alone = leader(&[1], 50, &[]);
-        assert_eq!(step(&alone, &[1, 2]), Some(Step::Teach(nodes(&[2]))));
+        assert_eq!(step(&alone, &[1, 2]), Some(MembershipChange::AddLearners(nodes(&[2]))));
         let one = leader(&[1], 50, &[(2, at(50))]);
         assert_eq!(step(&one, &[1, 2]), None, "two voters would need both");
         let two = leader(&[1], 50, &[(2, at(50)), (3, at(47))]);
-        assert_eq!(step(&two, &[1, 2, 3]), Some(Step::Vote(nodes(&[1, 2, 3]))));
+        assert_eq!(step(&two, &[1, 2, 3]), Some(MembershipChange::SetVoters(nodes(&[1, 2, 3]))));
         let many: Vec<_> = (2..8).map(|node| (node, at(50))).collect();
         let all = [1, 2, 3, 4, 5, 6, 7];
-        assert_eq!(step(&leader(&[1, 2, 3], 50, &many), &all), Some(Step::Vote(nodes(&[1, 2, 3, 4, 5]))));
+        assert_eq!(
+            step(&leader(&[1, 2, 3], 50, &many), &all),
+            Some(MembershipChange::SetVoters(nodes(&[1, 2, 3, 4, 5])))
+        );
         assert_eq!(step(&leader(&[1, 2, 3, 4, 5], 50, &many), &all), None, "the others only learn");
     }
 

@@ -15,26 +15,26 @@ use crate::{
 };
 
 /// How often the certificate's files are read, and the pause after a failure.
-const LOOK: Duration = Duration::from_secs(1);
-/// After how long a node makes itself a new certificate, ms.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// After how long a node issues itself a new certificate, ms.
 const RENEW_MS: u64 = 60 * 60 * 1000;
-/// How long a call that carries the old secret may be on its way.
+/// How long a call that carries the old secret may be in flight.
 const IN_FLIGHT: Duration = Duration::from_secs(1);
 
 /// Takes part in rotations of the secret until the node stops.
-pub(super) async fn rotate(node: Node) {
+pub(super) async fn rotate_secret(node: Node) {
     let mut catalog = node.catalog_changes();
     loop {
         let awaited = catalog.wait_for(|catalog| catalog.rotation_awaits().contains(&node.id())).await;
         let Some(rotation) = awaited.ok().and_then(|catalog| catalog.rotation.clone()) else { return };
-        if let Err(error) = take_step(&node, rotation).await {
-            tracing::debug!(%error, "could not take a step of the secret's rotation; will try again");
-            tokio::time::sleep(LOOK).await;
+        if let Err(error) = advance_rotation(&node, rotation).await {
+            tracing::debug!(%error, "could not advance the secret rotation; retrying");
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-async fn take_step(node: &Node, Rotation { secret, step, .. }: Rotation) -> Result<(), Error> {
+async fn advance_rotation(node: &Node, Rotation { secret, step, .. }: Rotation) -> Result<(), Error> {
     let new = secret.0.parse().map_err(|error| Error::internal("the new secret is invalid", &error))?;
     let secrets = node.secrets().borrow().clone().after(step, new);
     node.keep_secrets(secrets)
@@ -44,17 +44,17 @@ async fn take_step(node: &Node, Rotation { secret, step, .. }: Rotation) -> Resu
     node.command(Command::Access(AccessCommand::Rotated(node.id(), step))).await.map(drop)
 }
 
-/// Reloads or renews the certificate for clients until the node stops. After a failure, the one before stays in use.
-pub(super) async fn certify(node: Node) {
+/// Reloads or renews the certificate for clients until the node stops. After a failure, the previous one stays in use.
+pub(super) async fn renew_certificate(node: Node) {
     let Some(tls) = node.tls() else { return };
-    let (mut issued_ms, mut complaint) = (None, None);
+    let (mut issued_ms, mut last_error) = (None, None);
     loop {
-        let failed = refresh(&node, tls, &mut issued_ms).await.err().map(|error| error.to_string());
-        if let Some(error) = failed.as_ref().filter(|_| failed != complaint) {
+        let failure = refresh(&node, tls, &mut issued_ms).await.err().map(|error| error.to_string());
+        if let Some(error) = failure.as_ref().filter(|_| failure != last_error) {
             tracing::warn!(error, "the certificate for clients is not renewed");
         }
-        complaint = failed;
-        tokio::time::sleep(LOOK).await;
+        last_error = failure;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -1,4 +1,4 @@
-//! Checks whether the disk has room and the items are undamaged, and returns the space of what was deleted. This task never
+//! Checks whether the disk has free space and the items are intact, and reclaims the space of deleted data. This task never
 //! waits for a group: a group may itself wait for this node to accept entries, which the node does only after this task has
 //! found free space.
 
@@ -10,20 +10,19 @@ use crate::{
     storage::{Reclaimed, Trouble},
 };
 
-/// Pause between two looks for garbage in the item store, and between two steps of reclaiming it.
+/// Pause between two checks for garbage in the item store, and between two steps of reclaiming it.
 const ITEMS_PAUSE: Duration = Duration::from_secs(1);
 const STEP_PAUSE: Duration = Duration::from_millis(20);
-/// Pause between two looks for segments to compact, and after reclaiming items has failed.
+/// Pause between two checks for segments to compact, and after reclaiming items has failed.
 const LOG_PAUSE: Duration = Duration::from_secs(10);
 
 /// Runs until the node stops.
-pub(super) async fn run(node: Node, every: Duration) {
-    futures::future::join3(check(&node, every), reclaim_items(&node), compact_log(&node)).await;
+pub(super) async fn run(node: Node, interval: Duration) {
+    futures::future::join3(check(&node, interval), reclaim_items(&node), compact_log(&node)).await;
 }
 
-/// Checks at this interval.
-async fn check(node: &Node, every: Duration) {
-    let mut ticks = tokio::time::interval(every);
+async fn check(node: &Node, interval: Duration) {
+    let mut ticks = tokio::time::interval(interval);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let (mut was_full, mut was_damaged, mut has_failed) = (false, false, false);
     loop {
@@ -47,12 +46,12 @@ async fn check(node: &Node, every: Duration) {
         }
         was_full = full;
         if !was_damaged && node.items().is_damaged() && are_others_alive(node) {
-            was_damaged = give_up_items(node).await;
+            was_damaged = discard_damaged_items(node).await;
         }
     }
 }
 
-/// Has the item store return the space of removed items.
+/// Reclaims the space of removed items.
 async fn reclaim_items(node: &Node) {
     let (mut pause, mut was_full) = (ITEMS_PAUSE, false);
     loop {
@@ -71,10 +70,10 @@ async fn reclaim_items(node: &Node) {
         });
         match step.await.and_then(|step| step.map_err(std::io::Error::other)) {
             Ok(Reclaimed::Partly) => pause = STEP_PAUSE,
-            // That may have ended the refusal, and the next one may begin before the next look.
+            // The flush may have let writes resume, and the disk may fill up again before the next check.
             Ok(Reclaimed::Later) if flushes => was_full = node.items().reserve_bytes() > 0,
             Ok(Reclaimed::Later) => {}
-            Ok(Reclaimed::Done(_)) => tracing::info!("the space of removed items is returned"),
+            Ok(Reclaimed::Done(_)) => tracing::info!("reclaimed the space of removed items"),
             Err(error) => {
                 tracing::warn!(
                     error = &error as &dyn std::error::Error,
@@ -86,7 +85,7 @@ async fn reclaim_items(node: &Node) {
     }
 }
 
-/// Compacts the segments of the log that are kept for a part of their entries.
+/// Compacts the segments of the log in which only some entries are still needed.
 async fn compact_log(node: &Node) {
     loop {
         tokio::time::sleep(LOG_PAUSE).await;
@@ -116,9 +115,9 @@ fn are_others_alive(node: &Node) -> bool {
 }
 
 /// Marks the item store as damaged and stops the node. The next start rebuilds the items from the log and from other
-/// replicas. If a partition has its only replica here, the node goes on instead: part of its items can still be read.
+/// replicas. If a partition has its only replica here, the node keeps running instead: part of its items can still be read.
 /// Returns whether there is nothing left to try.
-async fn give_up_items(node: &Node) -> bool {
+async fn discard_damaged_items(node: &Node) -> bool {
     let catalog = node.catalog();
     let is_only_here = |partition: &&Partition| partition.replicas == [node.id()];
     if let Some(partition) = catalog.partitions.values().find(is_only_here) {

@@ -1,11 +1,10 @@
 //! Finishes transactions whose coordinator is gone, and forgets old decisions.
 //!
-//! A lock that is older than [`OLD_MS`] is asked about at the partition that decides. Asking is what decides, if nothing
-//! is decided yet: the transaction is aborted then. So it does no harm if the coordinator is only slow: it tries again.
+//! For a lock older than [`LOCK_TIMEOUT_MS`], the transaction's home partition is asked for the outcome. If there is no
+//! decision yet, that request aborts the transaction. This is harmless if the coordinator is only slow: it retries.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    ops::{Bound, ControlFlow},
     sync::Arc,
     time::Duration,
 };
@@ -13,23 +12,27 @@ use std::{
 use bytes::Bytes;
 use futures::{StreamExt, future::join_all};
 use watertable_core::{
-    model::id::{GroupId, TransactionId},
+    model::{
+        Corrupt,
+        id::{GroupId, TransactionId},
+    },
     partition::{Attempt, Decision, Span, Step, TRANSACTION_KEPT_MS, old_decisions},
 };
 
+use super::scan::scan;
 use crate::node::{Error, Node, Replica};
 
-/// Pause between two looks at all partitions.
+/// The interval at which all partitions are checked for old locks.
 const TICK: Duration = Duration::from_secs(1);
-/// How old a lock must be for its coordinator to be taken for gone, ms. Transactions take milliseconds.
-const OLD_MS: u64 = 3000;
-/// Locks of a partition that are looked at together.
+/// How old a lock must be for its coordinator to be presumed dead, ms. Transactions take milliseconds.
+const LOCK_TIMEOUT_MS: u64 = 3000;
+/// Locks of a partition that are read per tick.
 const LOCKS_MAX: usize = 1000;
-/// Pause between two looks for partitions whose decisions have become old.
+/// The interval at which all partitions are checked for old decisions.
 const FORGET_TICK: Duration = Duration::from_secs(5);
 /// Decisions that are forgotten in one entry.
 const DECISIONS_MAX: usize = 500;
-/// Partitions that forget at once.
+/// Partitions that forget decisions concurrently.
 const FORGETTING_MAX: usize = 16;
 
 /// Looks for old locks and decisions until the node stops.
@@ -42,9 +45,9 @@ async fn finish_all(node: &Node) {
         tokio::time::sleep(TICK).await;
         let serving = node.replicas_that(Replica::serves);
         let locked = serving.iter().filter(|replica| replica.published.borrow().locks > 0);
-        let looks = join_all(locked.map(|replica| finish_old(node, replica))).await;
-        for error in looks.into_iter().filter_map(Result::err) {
-            tracing::debug!(%error, "transactions could not be finished; will try again");
+        let checks = join_all(locked.map(|replica| finish_old(node, replica))).await;
+        for error in checks.into_iter().filter_map(Result::err) {
+            tracing::debug!(%error, "could not finish transactions; retrying");
         }
     }
 }
@@ -55,38 +58,45 @@ async fn forget_all(node: &Node) {
     loop {
         tokio::time::sleep(FORGET_TICK).await;
         let (now_ms, mut before) = (node.certain_ms(), std::mem::take(&mut forgotten));
-        let mut looks = Vec::new();
+        let mut checks = Vec::new();
         for replica in node.replicas_that(Replica::serves) {
             let (group, old) =
                 (replica.group.id(), old_decisions(replica.table, replica.range.first, now_ms));
             if before.remove(&group).as_ref() == Some(&old) {
                 forgotten.insert(group, old);
             } else {
-                looks.push(async move { (group, forget(node, &replica, old.clone(), now_ms).await, old) });
+                checks.push(async move { (group, forget(node, &replica, old.clone(), now_ms).await, old) });
             }
         }
-        let mut looks = futures::stream::iter(looks).buffer_unordered(FORGETTING_MAX);
-        while let Some((group, result, old)) = looks.next().await {
+        let mut checks = futures::stream::iter(checks).buffer_unordered(FORGETTING_MAX);
+        while let Some((group, result, old)) = checks.next().await {
             match result {
                 Ok(true) => drop(forgotten.insert(group, old)),
                 Ok(false) => {}
-                Err(error) => tracing::debug!(%error, "transactions could not be forgotten; will try again"),
+                Err(error) => tracing::debug!(%error, "could not forget old decisions; retrying"),
             }
         }
     }
 }
 
+/// The timed-out locks of one attempt in one partition.
+struct OldLocks {
+    attempt: Attempt,
+    since_ms: u64,
+    keys: Vec<Bytes>,
+}
+
 /// Finishes the transactions that have old locks in a partition.
 async fn finish_old(node: &Node, replica: &Arc<Replica>) -> Result<(), Error> {
     let now_ms = node.now_ms();
-    let mut left: BTreeMap<TransactionId, (Attempt, u64, Vec<Bytes>)> = BTreeMap::new();
+    let mut by_attempt: BTreeMap<TransactionId, OldLocks> = BTreeMap::new();
     for (key, lock) in node.locks(replica, LOCKS_MAX).await? {
-        if lock.since_ms.saturating_add(OLD_MS) <= now_ms {
-            let id = lock.attempt.id;
-            left.entry(id).or_insert_with(|| (lock.attempt, lock.since_ms, Vec::new())).2.push(key);
+        if lock.since_ms.saturating_add(LOCK_TIMEOUT_MS) <= now_ms {
+            let locks = OldLocks { attempt: lock.attempt, since_ms: lock.since_ms, keys: Vec::new() };
+            by_attempt.entry(locks.attempt.id).or_insert(locks).keys.push(key);
         }
     }
-    let finished = left.into_values().map(|(attempt, since_ms, keys)| async move {
+    let finished = by_attempt.into_values().map(|OldLocks { attempt, since_ms, keys }| async move {
         let changes = node.outcome(&attempt, since_ms).await?;
         tracing::info!(transaction = %attempt.id, is_committed = changes.is_some(), "finishing a transaction");
         node.finish(attempt.id, keys, changes).await
@@ -95,21 +105,25 @@ async fn finish_old(node: &Node, replica: &Arc<Replica>) -> Result<(), Error> {
 }
 
 /// Forgets the decisions in `old`, unless a partition may still have to ask about them. Returns whether none is left.
-async fn forget(node: &Node, replica: &Arc<Replica>, mut old: Span, now_ms: u64) -> Result<bool, Error> {
-    let (mut count, mut asked) = (0, BTreeSet::<GroupId>::new());
+async fn forget(node: &Node, replica: &Arc<Replica>, old: Span, now_ms: u64) -> Result<bool, Error> {
+    let (mut from, to) = old;
+    let (mut count, mut checked) = (0, BTreeSet::<GroupId>::new());
     loop {
-        let found = decisions(node, old.clone()).await?;
-        let Some((last, _)) = found.last() else { break };
-        // The next key after it: reading from the start would pass over everything that was deleted.
-        old.0 = [&last[..], &[0]].concat().into();
+        let decode = |key: &[u8], stored: &[u8]| Ok((Bytes::copy_from_slice(key), Decision::read(stored)?));
+        let rows = scan(node, (from, to.clone()), DECISIONS_MAX, decode).await?;
+        let decisions: Result<Vec<_>, Corrupt> = rows.into_iter().collect();
+        let decisions = decisions.map_err(|error| Error::internal("a decision does not decode", &error))?;
+        let Some((last, _)) = decisions.last() else { break };
+        // The next key after it: reading from the start would have to skip everything that was deleted.
+        from = [&last[..], &[0]].concat().into();
         if count == 0 {
             node.catch_up().await?; // a table that is missing below must be a deleted one
         }
-        let others: Vec<&Bytes> = found.iter().flat_map(|(_, decision)| decision.others()).collect();
+        let others: Vec<&Bytes> = decisions.iter().flat_map(|(_, decision)| decision.others()).collect();
         for other in others {
-            // Where a table is deleted, nobody asks any more.
+            // A deleted table has no locks that could need the decision.
             let Ok(group) = node.partition_of(other) else { continue };
-            if asked.insert(group) {
+            if checked.insert(group) {
                 let oldest_ms = node.oldest_lock(other).await?;
                 if oldest_ms.is_some_and(|oldest_ms| oldest_ms.saturating_add(TRANSACTION_KEPT_MS) <= now_ms)
                 {
@@ -117,29 +131,11 @@ async fn forget(node: &Node, replica: &Arc<Replica>, mut old: Span, now_ms: u64)
                 }
             }
         }
-        count += found.len();
-        replica.step(Step::Forget(found.into_iter().map(|(key, _)| key).collect())).await?;
+        count += decisions.len();
+        replica.step(Step::Forget(decisions.into_iter().map(|(key, _)| key).collect())).await?;
     }
     if count > 0 {
         tracing::debug!(group = replica.group.id().0, count, "forgot old decisions");
     }
     Ok(true)
-}
-
-/// The first decisions in a range, with their stored keys.
-async fn decisions(node: &Node, span: Span) -> Result<Vec<(Bytes, Decision)>, Error> {
-    let items = node.items().clone();
-    let read = node.environment().blocking(move || {
-        let mut found = Vec::new();
-        let to = span.1.as_ref().map_or(Bound::Unbounded, |to| Bound::Excluded(&to[..]));
-        let read = items.range(Bound::Included(&span.0), to, false, &mut |key, stored| {
-            found.push(Decision::read(stored).map(|decision| (Bytes::copy_from_slice(key), decision)));
-            if found.len() < DECISIONS_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-        });
-        read.map(|()| found)
-    });
-    let read = read.await.map_err(|error| Error::internal("a read was cut short", &error))?;
-    let found = read.map_err(|error| Error::internal("decisions could not be read", &error))?;
-    let found: Result<_, _> = found.into_iter().collect();
-    found.map_err(|error| Error::internal("a decision does not decode", &error))
 }

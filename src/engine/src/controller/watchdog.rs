@@ -1,9 +1,9 @@
 //! Makes sure that a partition with a leader is served. Whatever keeps a leader from serving, our own bugs included,
-//! would last as long as its term. So a leader that does not serve logs a warning and stands down, and a new term
+//! would last as long as its term. So a leader that does not serve logs a warning and steps down, and a new term
 //! begins.
 //!
 //! A leader does not serve while it applies inherited entries, which may take long on a slow disk: that is accepted as
-//! long as it makes progress. And where no member can do better, standing down again and again would only make it
+//! long as it makes progress. And where no member can do better, stepping down repeatedly would only make things
 //! worse: the watchdog waits twice as long each time.
 
 use std::{collections::BTreeMap, time::Duration};
@@ -17,90 +17,97 @@ use crate::{
 };
 
 /// How long a leader may go without serving or making progress.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// The maximum of that time, which doubles whenever the leader stands down.
-const PATIENCE_MAX: Duration = Duration::from_secs(30);
+const STALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The timeout doubles whenever the leader steps down, up to this limit.
+const STALL_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 
-/// What is seen of a replica that leads.
+/// A leading replica at one moment.
 #[derive(Clone, Copy)]
-struct Sight {
+struct LeaderView {
     term: u64,
-    serves: bool,
-    hands_over: bool,
+    is_serving: bool,
+    is_transferring: bool,
     applied: Option<u64>,
 }
 
 /// A leader that neither serves nor makes progress.
-struct Idle {
+struct Stall {
     term: u64,
     applied: Option<u64>,
     since: Instant,
 }
 
-/// What the watchdog remembers of a group, and what it decides.
-struct Watched {
-    idle: Option<Idle>,
-    patience: Duration,
+/// The watchdog of one group.
+struct Watchdog {
+    stall: Option<Stall>,
+    timeout: Duration,
 }
 
-impl Watched {
+impl Watchdog {
     fn new() -> Self {
-        Self { idle: None, patience: PATIENCE }
+        Self { stall: None, timeout: STALL_TIMEOUT }
     }
 
-    /// Whether the replica must stand down now. `sight`: `None` if it does not lead; `handover`: how long a handover may
-    /// take.
-    fn must_stand_down(&mut self, sight: Option<Sight>, now: Instant, handover: Duration) -> bool {
-        let Some(sight) = sight else {
-            self.idle = None;
+    /// Whether the replica must step down now. `view` is `None` if it does not lead.
+    fn must_step_down(&mut self, view: Option<LeaderView>, now: Instant, transfer_timeout: Duration) -> bool {
+        let Some(view) = view else {
+            self.stall = None;
             return false;
         };
-        if sight.serves && !sight.hands_over {
+        if view.is_serving && !view.is_transferring {
             *self = Self::new();
             return false;
         }
-        let stands_still =
-            |idle: &&Idle| idle.term == sight.term && (sight.hands_over || idle.applied == sight.applied);
-        let since = self.idle.as_ref().filter(stands_still).map_or(now, |idle| idle.since);
-        self.idle = Some(Idle { term: sight.term, applied: sight.applied, since });
-        let patience = if sight.hands_over { handover } else { self.patience.max(handover) };
-        if now - since < patience {
+        let is_unchanged = |stall: &&Stall| {
+            stall.term == view.term && (view.is_transferring || stall.applied == view.applied)
+        };
+        let since = self.stall.as_ref().filter(is_unchanged).map_or(now, |stall| stall.since);
+        self.stall = Some(Stall { term: view.term, applied: view.applied, since });
+        let timeout =
+            if view.is_transferring { transfer_timeout } else { self.timeout.max(transfer_timeout) };
+        if now - since < timeout {
             return false;
         }
-        *self = Self { idle: None, patience: (self.patience * 2).min(PATIENCE_MAX) };
+        *self = Self { stall: None, timeout: (self.timeout * 2).min(STALL_TIMEOUT_MAX) };
         true
     }
 }
 
 /// Watches the partitions led here until the node stops.
 pub(super) async fn run(node: Node, timing: raft::Options) {
-    // An election takes that long, so a handover that has not succeeded by then has failed.
-    let handover = timing.election_max * 2;
-    let mut watched: BTreeMap<GroupId, Watched> = BTreeMap::new();
+    // An election takes that long, so a transfer that has not succeeded by then has failed.
+    let transfer_timeout = timing.election_max * 2;
+    let mut watchdogs: BTreeMap<GroupId, Watchdog> = BTreeMap::new();
     let mut ticks = tokio::time::interval(timing.heartbeat * 5 / 2);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        watched.retain(|group, _| node.running(*group).is_some());
+        watchdogs.retain(|group, _| node.running(*group).is_some());
         for replica in &node.replicas_that(|replica| !replica.group.is_asleep()) {
             let group = replica.group.id();
-            let watched = watched.entry(group).or_insert_with(Watched::new);
-            let sight = look(replica);
-            if watched.must_stand_down(sight, Instant::now(), handover) {
-                let (term, hands_over) = sight.map_or((0, false), |sight| (sight.term, sight.hands_over));
-                tracing::warn!(group = group.0, term, hands_over, "leader does not serve: it steps down");
+            let watchdog = watchdogs.entry(group).or_insert_with(Watchdog::new);
+            let view = leader_view(replica);
+            if watchdog.must_step_down(view, Instant::now(), transfer_timeout) {
+                let (term, is_transferring) =
+                    view.map_or((0, false), |view| (view.term, view.is_transferring));
+                tracing::warn!(
+                    group = group.0,
+                    term,
+                    is_transferring,
+                    "leader does not serve: it steps down"
+                );
                 replica.group.stand_down().await;
             }
         }
     }
 }
 
-/// What is seen of a replica, if it leads.
-fn look(replica: &Replica) -> Option<Sight> {
-    Some(Sight {
+/// `None` if the replica does not lead.
+fn leader_view(replica: &Replica) -> Option<LeaderView> {
+    Some(LeaderView {
         term: replica.group.leadership().led_term()?,
-        serves: replica.serves(),
-        hands_over: replica.group.is_handing_over(),
+        is_serving: replica.serves(),
+        is_transferring: replica.group.is_handing_over(),
         applied: replica.published.borrow().applied.map(|applied| applied.index),
     })
 }
@@ -109,42 +116,55 @@ fn look(replica: &Replica) -> Option<Sight> {
 mod tests {
     use super::*;
 
-    const HANDOVER: Duration = Duration::from_secs(1);
-    const IDLE: Sight = Sight { term: 1, serves: false, hands_over: false, applied: Some(5) };
+    const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
+    const STALLED: LeaderView =
+        LeaderView { term: 1, is_serving: false, is_transferring: false, applied: Some(5) };
 
-    /// Shows the watchdog a leader each 100 ms; returns after how many of them it must stand down.
-    fn patience(watched: &mut Watched, sight: impl Fn(u64) -> Option<Sight>) -> Option<u64> {
-        let begin = Instant::now();
-        let at = |tenth| begin + Duration::from_millis(100 * tenth);
-        (0..1000).find(|tenth| watched.must_stand_down(sight(*tenth), at(*tenth), HANDOVER))
+    /// Shows the watchdog a leader each 100 ms; returns after how many checks it must step down.
+    fn checks_until_step_down(
+        watchdog: &mut Watchdog,
+        view: impl Fn(u64) -> Option<LeaderView>,
+    ) -> Option<u64> {
+        let start = Instant::now();
+        let at = |tenth| start + Duration::from_millis(100 * tenth);
+        (0..1000).find(|tenth| watchdog.must_step_down(view(*tenth), at(*tenth), TRANSFER_TIMEOUT))
     }
 
     #[test]
-    fn a_leader_that_does_not_serve_stands_down() {
-        assert_eq!(patience(&mut Watched::new(), |_| Some(IDLE)), Some(20));
+    fn a_leader_that_does_not_serve_steps_down() {
+        assert_eq!(checks_until_step_down(&mut Watchdog::new(), |_| Some(STALLED)), Some(20));
     }
 
     #[test]
     fn it_waits_longer_each_time_until_the_partition_is_served() {
-        let mut watched = Watched::new();
-        let waits: Vec<_> = (0..6).filter_map(|_| patience(&mut watched, |_| Some(IDLE))).collect();
+        let mut watchdog = Watchdog::new();
+        let waits: Vec<_> =
+            (0..6).filter_map(|_| checks_until_step_down(&mut watchdog, |_| Some(STALLED))).collect();
         assert_eq!(waits, [20, 40, 80, 160, 300, 300]);
-        assert_eq!(patience(&mut watched, |_| Some(Sight { serves: true, ..IDLE })), None);
-        assert_eq!(patience(&mut watched, |_| Some(IDLE)), Some(20));
+        assert_eq!(
+            checks_until_step_down(&mut watchdog, |_| Some(LeaderView { is_serving: true, ..STALLED })),
+            None
+        );
+        assert_eq!(checks_until_step_down(&mut watchdog, |_| Some(STALLED)), Some(20));
     }
 
     #[test]
-    fn progress_a_new_term_and_following_begin_the_wait_anew() {
-        let applies = |tenth| Some(Sight { applied: Some(tenth / 10), ..IDLE });
-        assert_eq!(patience(&mut Watched::new(), applies), None);
-        let elected = |tenth| Some(Sight { term: 1 + tenth / 15, ..IDLE });
-        assert_eq!(patience(&mut Watched::new(), elected), None);
-        assert_eq!(patience(&mut Watched::new(), |tenth| (tenth % 15 != 0).then_some(IDLE)), None);
+    fn progress_a_new_term_or_following_restarts_the_timeout() {
+        let applies = |tenth| Some(LeaderView { applied: Some(tenth / 10), ..STALLED });
+        assert_eq!(checks_until_step_down(&mut Watchdog::new(), applies), None);
+        let elected = |tenth| Some(LeaderView { term: 1 + tenth / 15, ..STALLED });
+        assert_eq!(checks_until_step_down(&mut Watchdog::new(), elected), None);
+        assert_eq!(
+            checks_until_step_down(&mut Watchdog::new(), |tenth| (tenth % 15 != 0).then_some(STALLED)),
+            None
+        );
     }
 
     #[test]
-    fn a_handover_that_hangs_ends_though_the_leader_applies_entries() {
-        let hangs = |tenth| Some(Sight { hands_over: true, serves: true, applied: Some(tenth), ..IDLE });
-        assert_eq!(patience(&mut Watched::new(), hangs), Some(10));
+    fn a_stuck_transfer_times_out_even_if_the_leader_applies_entries() {
+        let hangs = |tenth| {
+            Some(LeaderView { is_transferring: true, is_serving: true, applied: Some(tenth), ..STALLED })
+        };
+        assert_eq!(checks_until_step_down(&mut Watchdog::new(), hangs), Some(10));
     }
 }

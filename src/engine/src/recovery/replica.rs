@@ -31,8 +31,8 @@ const READ_BYTES: usize = 2 * 1024 * 1024;
 /// Locks or decisions that are read at once.
 const PAGE_LEN: usize = 1000;
 
-/// A replica that this node has. As a [`View`] it shows single locks and decisions.
-pub(super) struct Replica {
+/// A replica that this node has. As a [`View`] it serves point reads of locks and decisions.
+pub(super) struct OfflineReplica {
     pub partition: Partition,
     /// The time of its last entry, ms since 1970; 0 if none has a time.
     pub now_ms: u64,
@@ -44,7 +44,7 @@ pub(super) struct Replica {
     unapplied: BTreeMap<Bytes, Option<Bytes>>,
 }
 
-impl Replica {
+impl OfflineReplica {
     /// `None`: this node lacks the group's log, or the items from which the log continues.
     pub fn open(partition: &Partition, log: &Log, items: &Arc<dyn Items>) -> io::Result<Option<Self>> {
         let group = partition.group;
@@ -60,7 +60,7 @@ impl Replica {
         let mut unapplied = BTreeMap::new();
         if !are_items_ahead(group, &state, log)? {
             let from = state.applied.max(state.items_at).map_or(0, |at| at.index + 1);
-            for_entries(log, group, from, |entry| {
+            for_each_entry(log, group, from, |entry| {
                 now_ms = entry.now_ms;
                 unapplied.extend(entry.hidden.writes);
                 if let Body::Control(Control::Indexes(indexes)) = entry.body {
@@ -115,19 +115,19 @@ impl Replica {
     }
 
     /// Visits the entries of the log from a time on, ms since 1970.
-    pub fn for_entries_since(
+    pub fn for_each_entry_since(
         &self,
         since_ms: u64,
         visit: impl FnMut(Entry) -> io::Result<()>,
     ) -> io::Result<()> {
         let group = self.partition.group;
-        let Some((first, last)) = self.logged() else { return Ok(()) };
+        let Some((first, last)) = self.index_range() else { return Ok(()) };
         let before = last_before(first, last, since_ms, |index| time_of(&self.log, group, index));
-        for_entries(&self.log, group, before.map_err(io::Error::other)?.map_or(first, |it| it + 1), visit)
+        for_each_entry(&self.log, group, before.map_err(io::Error::other)?.map_or(first, |it| it + 1), visit)
     }
 
-    /// The time up to which the log lacks entries whose effects are in the items, ms since 1970; `None` if it is whole.
-    pub fn cut_at_ms(&self) -> io::Result<Option<u64>> {
+    /// The time up to which the log lacks entries whose effects are in the items, ms since 1970; `None` if it is complete.
+    pub fn truncated_until_ms(&self) -> io::Result<Option<u64>> {
         let group = self.partition.group;
         let state = state_in(&*self.items.view().map_err(io::Error::other)?, group)?;
         if are_items_ahead(group, &state, &self.log)? {
@@ -139,20 +139,20 @@ impl Replica {
     }
 
     /// The first and the last index in the log, unless that is empty.
-    fn logged(&self) -> Option<(u64, u64)> {
+    fn index_range(&self) -> Option<(u64, u64)> {
         let state = self.log.state(self.partition.group)?;
         Some((state.first_index, state.last?.index)).filter(|(first, last)| first <= last)
     }
 }
 
-impl View for Replica {
+impl View for OfflineReplica {
     type Error = storage::Error;
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, storage::Error> {
         self.unapplied.get(key).map_or_else(|| self.items.get(key), |value| Ok(value.clone()))
     }
 
-    /// Shows only what is applied; see [`Replica::for_each_in`].
+    /// Shows only what is applied; see [`OfflineReplica::for_each_in`].
     fn range(
         &self,
         from: Bound<&[u8]>,
@@ -165,7 +165,7 @@ impl View for Replica {
 }
 
 /// Visits the entries of a log from an index on, except Raft's own.
-fn for_entries(
+fn for_each_entry(
     log: &Log,
     group: GroupId,
     mut from: u64,

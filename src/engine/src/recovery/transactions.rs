@@ -28,7 +28,7 @@ use watertable_core::{
     },
 };
 
-use super::replica::Replica;
+use super::replica::OfflineReplica;
 
 /// How many transactions that lack a step are examined. It bounds the memory.
 const SUSPECTS_MAX: usize = 100_000;
@@ -40,43 +40,43 @@ pub struct Transactions {
     pub completed: usize,
     /// Those that stay partial, oldest first.
     pub partial: Vec<PartialTransaction>,
-    /// Up to this time, ms since 1970, there may be more partial ones: the logs do not tell, or there are too many.
+    /// Up to this time, ms since 1970, there may be more partial ones: the logs are incomplete, or there are too many.
     pub unlisted_until_ms: Option<u64>,
 }
 
 /// A committed transaction of which some changes are lost.
 #[derive(Clone, Debug)]
 pub struct PartialTransaction {
-    /// Its id, as its records have it.
+    /// The id that its stream records carry.
     pub id: TransactionId,
     /// When it was committed, ms since 1970. Only roughly, if no log has it any more.
     pub at_ms: u64,
     /// How many items it has changed.
     pub changes: u32,
-    /// The items that have its change, as far as the logs tell.
+    /// The items that have its change, as far as the logs show.
     pub kept: Vec<TableKey>,
     /// Items that lack it. Of a partition that has no trace of the transaction, only one item is known.
     pub lost: Vec<TableKey>,
 }
 
-/// Names an item.
+/// Identifies an item.
 #[derive(Clone, Debug)]
 pub struct TableKey {
-    /// Its table.
+    /// The item's table.
     pub table: TableName,
-    /// Its key attributes.
+    /// The item's key attributes.
     pub key: Item,
 }
 
 /// An entry that recovery adds to the log of a transaction's home.
-pub(super) struct Commit {
+pub(super) struct RecoveredCommit {
     pub now_ms: u64,
-    pub hidden: Hidden,
+    pub side_effects: Hidden,
 }
 
 /// What is known of a transaction that lacks a step. Keys are stored keys.
 #[derive(Default)]
-struct Suspect {
+struct IncompleteTransaction {
     at_ms: u64,
     /// The number of its changes; known only if it was committed.
     changes: Option<u32>,
@@ -84,60 +84,64 @@ struct Suspect {
     undecided: Option<Attempt>,
     /// The locked items, and whether the transaction changes them.
     locked: BTreeMap<Bytes, bool>,
-    kept: Vec<Bytes>,
+    written: Vec<Bytes>,
     lost: BTreeSet<Bytes>,
 }
 
-struct Search<'a> {
+struct Analysis<'a> {
     catalog: &'a Catalog,
-    replicas: &'a BTreeMap<GroupId, Replica>,
-    suspects: BTreeMap<TransactionId, Suspect>,
+    replicas: &'a BTreeMap<GroupId, OfflineReplica>,
+    suspects: BTreeMap<TransactionId, IncompleteTransaction>,
     unlisted_until_ms: Option<u64>,
 }
 
 /// Examines the replicas; `on_progress` is called twice for each. Also returns the entries that their logs need.
-pub(super) fn examine(
+pub(super) fn analyze(
     catalog: &Catalog,
-    replicas: &BTreeMap<GroupId, Replica>,
+    replicas: &BTreeMap<GroupId, OfflineReplica>,
     on_progress: &dyn Fn(),
-) -> io::Result<(Transactions, BTreeMap<GroupId, Vec<Commit>>)> {
-    let mut search = Search { catalog, replicas, suspects: BTreeMap::new(), unlisted_until_ms: None };
+) -> io::Result<(Transactions, BTreeMap<GroupId, Vec<RecoveredCommit>>)> {
+    let mut analysis = Analysis { catalog, replicas, suspects: BTreeMap::new(), unlisted_until_ms: None };
     let is_index =
-        |it: &&Replica| catalog.tables.get(&it.partition.table).is_none_or(|it| it.index_of.is_some());
+        |it: &&OfflineReplica| catalog.tables.get(&it.partition.table).is_none_or(|it| it.index_of.is_some());
     let of_tables = || replicas.values().inspect(|_| on_progress()).filter(|replica| !is_index(replica));
     // Every partition has all steps of what is older than the end of the shortest.
     let oldest_ms = replicas.values().filter(|replica| !is_index(replica)).map(|it| it.now_ms).min();
     let oldest_ms = oldest_ms.unwrap_or(0);
     let since_ms = oldest_ms.saturating_sub(TRANSACTION_KEPT_MS);
     for replica in of_tables() {
-        search.find_suspects(replica, oldest_ms, since_ms)?;
+        analysis.find_suspects(replica, oldest_ms, since_ms)?;
     }
     for replica in of_tables() {
-        if !search.suspects.is_empty() {
-            replica.for_entries_since(since_ms, |entry| search.collect_changes(entry))?;
+        if !analysis.suspects.is_empty() {
+            replica.for_each_entry_since(since_ms, |entry| analysis.collect_changes(entry))?;
         }
     }
-    search.conclude()
+    analysis.finish()
 }
 
-impl<'a> Search<'a> {
+impl<'a> Analysis<'a> {
     /// The replica that has an item, if its table exists and this node has its partition.
-    fn replica_of(&self, key: &[u8]) -> Option<&'a Replica> {
+    fn replica_of(&self, key: &[u8]) -> Option<&'a OfflineReplica> {
         let (table, hash) = table_and_hash(key)?;
         let table = self.catalog.tables.get(&table).filter(|table| table.deleted_ms.is_none())?;
         self.replicas.get(&self.catalog.partition_of(table, hash)?.group)
     }
 
     /// `None`: there are too many.
-    fn suspect(&mut self, id: TransactionId, at_ms: u64) -> Option<&mut Suspect> {
+    fn suspect(&mut self, id: TransactionId, at_ms: u64) -> Option<&mut IncompleteTransaction> {
         if self.suspects.len() >= SUSPECTS_MAX && !self.suspects.contains_key(&id) {
             self.unlisted_until_ms = self.unlisted_until_ms.max(Some(at_ms));
             return None;
         }
-        Some(self.suspects.entry(id).or_insert_with(|| Suspect { at_ms, ..Suspect::default() }))
+        Some(
+            self.suspects
+                .entry(id)
+                .or_insert_with(|| IncompleteTransaction { at_ms, ..IncompleteTransaction::default() }),
+        )
     }
 
-    fn find_suspects(&mut self, replica: &Replica, oldest_ms: u64, since_ms: u64) -> io::Result<()> {
+    fn find_suspects(&mut self, replica: &OfflineReplica, oldest_ms: u64, since_ms: u64) -> io::Result<()> {
         replica.for_each_in(Space::Locks, |key, stored| {
             let (key, lock) = read_lock(key, stored).map_err(io::Error::other)?;
             let is_committed = match self.replica_of(&lock.attempt.home) {
@@ -156,17 +160,19 @@ impl<'a> Search<'a> {
             has_taken_part |= decision == Decision::Finished;
             self.on_decision(&decision, decided_about_ms(key).unwrap_or(replica.now_ms))
         })?;
-        // Only the log tells what a partition has finished.
-        let cut_at_ms = replica.cut_at_ms()?.filter(|cut_at_ms| has_taken_part && *cut_at_ms > oldest_ms);
-        self.unlisted_until_ms = self.unlisted_until_ms.max(cut_at_ms);
+        // Only the log shows what a partition has finished.
+        let truncated_until_ms = replica
+            .truncated_until_ms()?
+            .filter(|truncated_until_ms| has_taken_part && *truncated_until_ms > oldest_ms);
+        self.unlisted_until_ms = self.unlisted_until_ms.max(truncated_until_ms);
         let mut locks = BTreeMap::new();
-        replica.for_entries_since(since_ms, |entry| self.on_entry(replica, entry, &mut locks))
+        replica.for_each_entry_since(since_ms, |entry| self.on_entry(replica, entry, &mut locks))
     }
 
     /// `locks`: those of the replica before the entry, by the keys under which they are stored.
     fn on_entry(
         &mut self,
-        replica: &Replica,
+        replica: &OfflineReplica,
         entry: Entry,
         locks: &mut BTreeMap<Bytes, Lock>,
     ) -> io::Result<()> {
@@ -195,7 +201,7 @@ impl<'a> Search<'a> {
     fn on_decision(&mut self, decision: &Decision, at_ms: u64) -> io::Result<()> {
         let Decision::Committed { by, changes, others, .. } = decision else { return Ok(()) };
         for key in others {
-            let Some(other) = self.replica_of(key).map(Replica::traces) else { continue };
+            let Some(other) = self.replica_of(key).map(OfflineReplica::traces) else { continue };
             if !other.is_beyond(at_ms)
                 && !other.has_prepared(key, *by).map_err(io::Error::other)?
                 && let Some(suspect) = self.suspect(*by, at_ms)
@@ -209,7 +215,9 @@ impl<'a> Search<'a> {
 
     /// A partition has done its part: the home must have committed.
     fn on_finish(&mut self, lock: Lock) -> io::Result<()> {
-        let Some(home) = self.replica_of(&lock.attempt.home).map(Replica::traces) else { return Ok(()) };
+        let Some(home) = self.replica_of(&lock.attempt.home).map(OfflineReplica::traces) else {
+            return Ok(());
+        };
         if !home.is_beyond(lock.since_ms)
             && !home.has_committed(&lock).map_err(io::Error::other)?
             && let Some(suspect) = self.suspect(lock.attempt.id, lock.since_ms)
@@ -225,57 +233,59 @@ impl<'a> Search<'a> {
             let Some(suspect) = self.suspects.get_mut(&part.transaction) else { continue };
             (suspect.changes, suspect.at_ms) = (Some(part.total), entry.now_ms);
             for change in changes.clone().skip(part.first as usize).take(part.count as usize) {
-                suspect.kept.push(Bytes::copy_from_slice(&change.map_err(io::Error::other)?.key));
+                suspect.written.push(Bytes::copy_from_slice(&change.map_err(io::Error::other)?.key));
             }
         }
         Ok(())
     }
 
-    fn conclude(mut self) -> io::Result<(Transactions, BTreeMap<GroupId, Vec<Commit>>)> {
-        let mut found = Transactions { unlisted_until_ms: self.unlisted_until_ms, ..Transactions::default() };
-        let mut commits: BTreeMap<GroupId, Vec<Commit>> = BTreeMap::new();
+    fn finish(mut self) -> io::Result<(Transactions, BTreeMap<GroupId, Vec<RecoveredCommit>>)> {
+        let mut summary =
+            Transactions { unlisted_until_ms: self.unlisted_until_ms, ..Transactions::default() };
+        let mut commits: BTreeMap<GroupId, Vec<RecoveredCommit>> = BTreeMap::new();
         // One time for all, so that it never falls along a log.
         let now_ms = self.replicas.values().map(|replica| replica.now_ms).max().unwrap_or(0);
         for (id, suspect) in std::mem::take(&mut self.suspects) {
-            let Suspect { at_ms, changes, undecided, locked, mut kept, mut lost } = suspect;
+            let IncompleteTransaction { at_ms, changes, undecided, locked, mut written, mut lost } = suspect;
             let waiting = locked.iter().filter(|(_, changes)| **changes).map(|(key, _)| key.clone());
             if undecided.is_none() && lost.is_empty() {
-                found.completed += 1;
+                summary.completed += 1;
                 continue;
             }
             let Some(changes) = changes else { continue }; // it is aborted
             match undecided.map(|attempt| (self.replica_of(&attempt.home), attempt)) {
-                None => kept.extend(waiting),
+                None => written.extend(waiting),
                 Some((Some(home), attempt)) => {
-                    kept.extend(waiting);
+                    written.extend(waiting);
                     if !locked.is_empty() {
-                        let hidden =
+                        let effects =
                             home.traces().commit(&attempt, changes, locked.keys().cloned().collect(), now_ms);
-                        let commit = Commit { now_ms, hidden: hidden.map_err(io::Error::other)? };
+                        let commit =
+                            RecoveredCommit { now_ms, side_effects: effects.map_err(io::Error::other)? };
                         commits.entry(home.partition.group).or_default().push(commit);
                     }
                     lost.insert(attempt.home);
                 }
                 Some((None, attempt)) => lost.extend(waiting.chain([attempt.home])),
             }
-            if kept.len() < changes as usize {
-                let (kept, lost) = (self.named(&kept), self.named(&lost));
-                found.partial.push(PartialTransaction { id, at_ms, changes, kept, lost });
+            if written.len() < changes as usize {
+                let (written, lost) = (self.decode_keys(&written), self.decode_keys(&lost));
+                summary.partial.push(PartialTransaction { id, at_ms, changes, kept: written, lost });
             } else if !locked.is_empty() {
-                found.completed += 1; // the steps that it lacks only checked conditions
+                summary.completed += 1; // the steps that it lacks only checked conditions
             }
         }
-        found.partial.sort_by_key(|partial| partial.at_ms);
-        Ok((found, commits))
+        summary.partial.sort_by_key(|partial| partial.at_ms);
+        Ok((summary, commits))
     }
 
-    /// Leaves out the items of deleted tables, and the keys that stand for readers.
-    fn named<'k>(&self, keys: impl IntoIterator<Item = &'k Bytes>) -> Vec<TableKey> {
-        let named = |key: &Bytes| {
+    /// Decodes stored keys. Skips the items of deleted tables, and the keys that represent readers.
+    fn decode_keys<'k>(&self, keys: impl IntoIterator<Item = &'k Bytes>) -> Vec<TableKey> {
+        let decode = |key: &Bytes| {
             let table = self.catalog.tables.get(&table_and_hash(key)?.0)?;
             let key = table.key_schema.decode_key(item_key(key)).ok()?;
             table.deleted_ms.is_none().then(|| TableKey { table: table.name.clone(), key })
         };
-        keys.into_iter().filter_map(named).collect()
+        keys.into_iter().filter_map(decode).collect()
     }
 }

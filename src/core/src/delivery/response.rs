@@ -1,4 +1,4 @@
-//! What the answer of a function means.
+//! What the response of a function means.
 //!
 //! Sources: AWS Lambda Developer Guide, "Using AWS Lambda with Amazon DynamoDB" (partial batch responses, tumbling
 //! windows); AWS Lambda API Reference, "Invoke"; and behaviour recorded from AWS.
@@ -13,7 +13,7 @@ pub const STATE_BYTES_MAX: usize = 1024 * 1024;
 /// Most characters kept of an error's text.
 const ERROR_CHARS_MAX: usize = 500;
 
-/// How a function is reached, which decides what its answer means.
+/// How a function is reached, which decides what its response means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Face {
     /// By Lambda's Invoke API: a failure of the function may come with status 200.
@@ -23,14 +23,14 @@ pub enum Face {
 }
 
 impl Face {
-    /// The face of an address: the Invoke API has a path of its own.
+    /// The protocol of an address: the Invoke API has a path of its own.
     pub fn of(target: &str) -> Self {
         let is_invoke = target.contains("/2015-03-31/functions/") && target.contains("/invocations");
         if is_invoke { Self::Lambda } else { Self::Webhook }
     }
 }
 
-/// A function's answer, before it is interpreted.
+/// A function's response, before it is interpreted.
 #[derive(Clone, Debug)]
 pub struct Answer {
     /// The HTTP status.
@@ -43,7 +43,7 @@ pub struct Answer {
     pub body: Bytes,
 }
 
-/// What an answer means for the batch.
+/// What a response means for the batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// The whole batch is delivered.
@@ -82,7 +82,7 @@ impl Failure {
     }
 }
 
-/// What is needed to interpret an answer.
+/// What is needed to interpret a response.
 #[derive(Clone, Copy)]
 pub struct Asked<'a> {
     /// How the function is reached.
@@ -96,29 +96,31 @@ pub struct Asked<'a> {
 }
 
 impl Answer {
-    /// What the answer means for a batch.
-    pub fn verdict(&self, asked: Asked<'_>) -> Verdict {
-        if let Some(failed) = self.failure(asked.face) {
+    /// What the response means for a batch.
+    pub fn verdict(&self, context: Asked<'_>) -> Verdict {
+        if let Some(failed) = self.failure(context.face) {
             return failed;
         }
-        let value = if asked.report_failures || asked.wants_state { self.value() } else { Ok(Value::Null) };
+        let value =
+            if context.report_failures || context.wants_state { self.value() } else { Ok(Value::Null) };
         let value = match value {
             Ok(value) => value,
-            Err(error) => return Verdict::Failed(self.because(error, None)),
+            Err(error) => return Verdict::Failed(self.failure_with(error, None)),
         };
-        let lowest = if asked.report_failures { lowest_failure(&value, asked.contains) } else { Ok(None) };
+        let lowest =
+            if context.report_failures { lowest_failure(&value, context.contains) } else { Ok(None) };
         let lowest = match lowest {
             Ok(lowest) => lowest,
-            Err(error) => return Verdict::Failed(self.because(error.to_owned(), None)),
+            Err(error) => return Verdict::Failed(self.failure_with(error.to_owned(), None)),
         };
         let state = match value.get("state") {
-            _ if !asked.wants_state => Bytes::new(),
+            _ if !context.wants_state => Bytes::new(),
             Some(state @ Value::Object(_)) => {
                 serde_json::to_vec(state).expect("JSON that was read is written").into()
             }
             _ => {
                 let error = "the function of a tumbling window must return {\"state\": {...}}".to_owned();
-                return Verdict::Failed(self.because(error, None));
+                return Verdict::Failed(self.failure_with(error, None));
             }
         };
         match lowest {
@@ -127,10 +129,10 @@ impl Answer {
         }
     }
 
-    /// Whether the answer is an error from before the function ran. Source: AWS Lambda Developer Guide, "Retain
+    /// Whether the response is an error from before the function ran. Source: AWS Lambda Developer Guide, "Retain
     /// discarded records for a DynamoDB event source".
-    fn was_not_called(&self, face: Face) -> bool {
-        match (face, self.status) {
+    fn was_not_called(&self, protocol: Face) -> bool {
+        match (protocol, self.status) {
             (_, 429 | 503) => true,
             // From a proxy in front of it. From Lambda's runtime emulator, 502 is a crashed runtime.
             (Face::Webhook, status) => status == 502,
@@ -142,20 +144,20 @@ impl Answer {
     }
 
     /// The failure shown by status, header or an error object.
-    fn failure(&self, face: Face) -> Option<Verdict> {
-        if self.was_not_called(face) {
+    fn failure(&self, protocol: Face) -> Option<Verdict> {
+        if self.was_not_called(protocol) {
             let error = format!("the function was not called: status {}{}", self.status, self.excerpt());
-            return Some(Verdict::Busy(self.because(error, None)));
+            return Some(Verdict::Busy(self.failure_with(error, None)));
         }
         if !(200..300).contains(&self.status) {
             let error = format!("status {}{}", self.status, self.excerpt());
-            return Some(Verdict::Failed(self.because(error, None)));
+            return Some(Verdict::Failed(self.failure_with(error, None)));
         }
         if let Some(kind) = &self.function_error {
             let error = self.function_message().unwrap_or_else(|| format!("{kind}{}", self.excerpt()));
-            return Some(Verdict::Failed(self.because(error, Some(kind.clone()))));
+            return Some(Verdict::Failed(self.failure_with(error, Some(kind.clone()))));
         }
-        if face == Face::Webhook {
+        if protocol == Face::Webhook {
             return None;
         }
         // The runtime interface emulator reports failures only in the body.
@@ -165,7 +167,7 @@ impl Answer {
             None if timed_out => String::from_utf8_lossy(&self.body).trim_end().to_owned(),
             None => return None,
         };
-        Some(Verdict::Failed(self.because(error, Some("Unhandled".to_owned()))))
+        Some(Verdict::Failed(self.failure_with(error, Some("Unhandled".to_owned()))))
     }
 
     /// The error that a runtime returns instead of a result: an object with `errorType` and `errorMessage`.
@@ -188,7 +190,7 @@ impl Answer {
             .map_err(|_| format!("the function returned no JSON{}", self.excerpt()))
     }
 
-    fn because(&self, error: String, function_error: Option<String>) -> Failure {
+    fn failure_with(&self, error: String, function_error: Option<String>) -> Failure {
         let error = error.chars().take(ERROR_CHARS_MAX).collect();
         Failure { error, status: Some(self.status), function_error }
     }
@@ -234,12 +236,17 @@ mod tests {
         SequenceNumber { generation: 0, index, ordinal: 0, partition: Some(0) }
     }
 
-    fn verdict(face: Face, status: u16, error: Option<&str>, body: &str, state: bool) -> Verdict {
+    fn verdict(protocol: Face, status: u16, error: Option<&str>, body: &str, state: bool) -> Verdict {
         let body = body.replace("#5", &number(5).to_string()).replace("#7", &number(7).to_string());
         let function_error = error.map(str::to_owned);
         let answer = Answer { status, function_error, has_error_type: false, body: body.into() };
         let contains = |at: SequenceNumber| (3..8).contains(&at.index);
-        answer.verdict(Asked { face, report_failures: true, wants_state: state, contains: &contains })
+        answer.verdict(Asked {
+            face: protocol,
+            report_failures: true,
+            wants_state: state,
+            contains: &contains,
+        })
     }
 
     #[test]
@@ -286,7 +293,7 @@ mod tests {
 
     #[test]
     fn a_function_may_fail_with_status_200() {
-        let failed = |face, error, body| match verdict(face, 200, error, body, false) {
+        let failed = |protocol, error, body| match verdict(protocol, 200, error, body, false) {
             Verdict::Failed(failure) => Some((failure.error, failure.function_error)),
             _ => None,
         };
@@ -304,7 +311,7 @@ mod tests {
 
     #[test]
     fn what_was_not_called_did_not_fail() {
-        for (face, status, busy) in [
+        for (protocol, status, busy) in [
             (Face::Lambda, 429, true),
             (Face::Lambda, 503, true),
             (Face::Lambda, 404, true),
@@ -317,9 +324,9 @@ mod tests {
             (Face::Webhook, 500, false),
             (Face::Webhook, 404, false),
         ] {
-            let verdict = verdict(face, status, None, "why", false);
-            assert_eq!(matches!(verdict, Verdict::Busy(_)), busy, "{face:?} {status}");
-            assert_eq!(matches!(verdict, Verdict::Failed(_)), !busy, "{face:?} {status}");
+            let verdict = verdict(protocol, status, None, "why", false);
+            assert_eq!(matches!(verdict, Verdict::Busy(_)), busy, "{protocol:?} {status}");
+            assert_eq!(matches!(verdict, Verdict::Failed(_)), !busy, "{protocol:?} {status}");
         }
     }
 

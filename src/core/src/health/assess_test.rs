@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::catalog::{Command, Options, Report};
+use crate::health::Condition;
 use crate::model::{AttributeName, KeyAttribute, KeySchema, KeyType, TableName};
 
 /// A cluster with a table of four partitions.

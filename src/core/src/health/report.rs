@@ -1,18 +1,10 @@
-//! Judges the health of the cluster: a pure function of the catalog, of which nodes are alive, and of what they report
-//! about their replicas. The command line, gRPC, `/health`, the console and the log all show its findings.
+//! What nodes report about themselves, and the health that is derived from it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::findings;
-use crate::{
-    catalog::{CATALOG_VOTERS_MAX, Catalog, grown},
-    model::id::{GroupId, NodeId},
-};
-
-/// A replica is reported as behind if it lacks more entries than this: under load all of them are a little behind.
-const BEHIND_ENTRIES: u64 = 100;
+use crate::model::id::{GroupId, NodeId};
 
 /// What a node reports about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,12 +33,12 @@ pub struct Holding {
     pub majorities: Vec<BTreeSet<NodeId>>,
 }
 
-/// What the judging node knows about the nodes.
+/// What the assessing node knows about the nodes.
 #[derive(Clone, Debug, Default)]
 pub struct Known {
     /// The nodes that are alive.
     pub alive: BTreeSet<NodeId>,
-    /// Their clocks minus that of the judging node, milliseconds.
+    /// Their clocks minus that of the assessing node, milliseconds.
     pub clock_offsets_ms: BTreeMap<NodeId, i64>,
     /// Their last reports.
     pub conditions: BTreeMap<NodeId, Condition>,
@@ -130,7 +122,7 @@ pub struct Health {
     pub findings: Vec<Finding>,
     /// All groups, the catalog's first.
     pub groups: Vec<GroupHealth>,
-    /// Whether every group is level, and every node alive.
+    /// Whether every group has converged, and every node is alive.
     pub is_level: bool,
 }
 
@@ -149,61 +141,3 @@ impl Health {
         }
     }
 }
-
-/// Judges the cluster.
-pub fn judge(catalog: &Catalog, known: &Known) -> Health {
-    let all: BTreeSet<NodeId> = catalog.nodes.keys().copied().collect();
-    let absent: BTreeSet<NodeId> = all.difference(&known.alive).copied().collect();
-    let lacking = catalog.lacking(&absent);
-    let has_grown = |voters: &BTreeSet<NodeId>| {
-        let others = known.alive.difference(voters).count();
-        voters.is_subset(&all) && grown(voters.len(), others, CATALOG_VOTERS_MAX) == voters.len()
-    };
-    let mut groups = vec![judge_group(GroupId::CATALOG, &all, known, has_grown)];
-    for partition in catalog.partitions.values() {
-        let wanted: BTreeSet<NodeId> = partition.replicas.iter().copied().collect();
-        let mut judged = judge_group(partition.group, &wanted, known, |voters| *voters == wanted);
-        judged.is_as_wanted &= !lacking.contains_key(&partition.group);
-        groups.push(judged);
-    }
-    let is_level =
-        catalog.leaving.is_empty() && all.is_subset(&known.alive) && groups.iter().all(GroupHealth::is_level);
-    let findings = findings::of(catalog, known, &groups);
-    Health { findings, groups, is_level }
-}
-
-/// Judges a group that belongs on the nodes `wanted`. `fits`: whether a set of voters is the right one.
-fn judge_group(
-    group: GroupId,
-    wanted: &BTreeSet<NodeId>,
-    known: &Known,
-    fits: impl FnOnce(&BTreeSet<NodeId>) -> bool,
-) -> GroupHealth {
-    let answering = known.conditions.iter().filter(|(node, _)| known.alive.contains(node));
-    let held: BTreeMap<NodeId, &Holding> =
-        answering.filter_map(|(node, said)| Some((*node, said.replicas.get(&group)?))).collect();
-    // The leader of the newest term knows the voters best; without a leader, the replica with the longest log.
-    let newest = held.iter().max_by_key(|(_, it)| (it.term, it.leads, it.last_index));
-    let majorities =
-        newest.map(|(_, it)| it.majorities.clone()).filter(|sets| sets.iter().any(|it| !it.is_empty()));
-    let majorities = majorities.unwrap_or_else(|| vec![wanted.clone()]);
-    let voters: BTreeSet<NodeId> = majorities.iter().flatten().copied().collect();
-    let leader = newest.filter(|(_, it)| it.leads).map(|(node, _)| *node);
-    let last = newest.map_or(0, |(_, it)| it.last_index);
-    let has_all = |node: &NodeId| {
-        held.get(node).is_some_and(|it| it.applied_index.saturating_add(BEHIND_ENTRIES) >= last)
-    };
-    GroupHealth {
-        group,
-        alive: voters.intersection(&known.alive).copied().collect(),
-        leader,
-        behind: wanted.intersection(&known.alive).filter(|node| !has_all(node)).copied().collect(),
-        is_as_wanted: fits(&voters) && majorities.len() == 1,
-        voters,
-        majorities,
-    }
-}
-
-#[cfg(test)]
-#[path = "judge_test.rs"]
-mod tests;

@@ -1,0 +1,70 @@
+//! Assesses each group from the catalog, liveness and the nodes' reports.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{GroupHealth, Health, Holding, Known, findings};
+use crate::{
+    catalog::{CATALOG_VOTERS_MAX, Catalog, grown},
+    model::id::{GroupId, NodeId},
+};
+
+/// A replica is reported as lagging if it lacks more entries than this: under load all of them are a little behind.
+const LAG_ENTRIES_MAX: u64 = 100;
+
+/// Assesses the cluster.
+pub fn judge(catalog: &Catalog, view: &Known) -> Health {
+    let all: BTreeSet<NodeId> = catalog.nodes.keys().copied().collect();
+    let absent: BTreeSet<NodeId> = all.difference(&view.alive).copied().collect();
+    let lacking = catalog.lacking(&absent);
+    let has_grown = |voters: &BTreeSet<NodeId>| {
+        let others = view.alive.difference(voters).count();
+        voters.is_subset(&all) && grown(voters.len(), others, CATALOG_VOTERS_MAX) == voters.len()
+    };
+    let mut groups = vec![assess_group(GroupId::CATALOG, &all, view, has_grown)];
+    for partition in catalog.partitions.values() {
+        let wanted: BTreeSet<NodeId> = partition.replicas.iter().copied().collect();
+        let mut health = assess_group(partition.group, &wanted, view, |voters| *voters == wanted);
+        health.is_as_wanted &= !lacking.contains_key(&partition.group);
+        groups.push(health);
+    }
+    let is_level =
+        catalog.leaving.is_empty() && all.is_subset(&view.alive) && groups.iter().all(GroupHealth::is_level);
+    let findings = findings::of(catalog, view, &groups);
+    Health { findings, groups, is_level }
+}
+
+/// Assesses a group that belongs on the nodes `wanted`. `fits`: whether a set of voters is the right one.
+fn assess_group(
+    group: GroupId,
+    wanted: &BTreeSet<NodeId>,
+    view: &Known,
+    fits: impl FnOnce(&BTreeSet<NodeId>) -> bool,
+) -> GroupHealth {
+    let reporting = view.conditions.iter().filter(|(node, _)| view.alive.contains(node));
+    let replicas: BTreeMap<NodeId, &Holding> =
+        reporting.filter_map(|(node, report)| Some((*node, report.replicas.get(&group)?))).collect();
+    // The leader of the newest term knows the voters best; without a leader, the replica with the longest log.
+    let newest = replicas.iter().max_by_key(|(_, it)| (it.term, it.leads, it.last_index));
+    let majorities =
+        newest.map(|(_, it)| it.majorities.clone()).filter(|sets| sets.iter().any(|it| !it.is_empty()));
+    let majorities = majorities.unwrap_or_else(|| vec![wanted.clone()]);
+    let voters: BTreeSet<NodeId> = majorities.iter().flatten().copied().collect();
+    let leader = newest.filter(|(_, it)| it.leads).map(|(node, _)| *node);
+    let last = newest.map_or(0, |(_, it)| it.last_index);
+    let is_caught_up = |node: &NodeId| {
+        replicas.get(node).is_some_and(|it| it.applied_index.saturating_add(LAG_ENTRIES_MAX) >= last)
+    };
+    GroupHealth {
+        group,
+        alive: voters.intersection(&view.alive).copied().collect(),
+        leader,
+        behind: wanted.intersection(&view.alive).filter(|node| !is_caught_up(node)).copied().collect(),
+        is_as_wanted: fits(&voters) && majorities.len() == 1,
+        voters,
+        majorities,
+    }
+}
+
+#[cfg(test)]
+#[path = "assess_test.rs"]
+mod tests;

@@ -1,0 +1,291 @@
+//! Decides what a group on this node needs: a membership change, a leadership transfer, or sleep. Pure.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use tokio::time::Instant;
+use watertable_core::model::id::NodeId;
+
+use super::voters::{self, MembershipChange};
+use crate::raft::{Role, Status};
+
+/// A group may sleep after this long without a new entry. Waking it costs as much as one heartbeat.
+const SLEEP_DELAY: Duration = Duration::from_millis(400);
+/// How long a node leads before it transfers leadership to the preferred leader.
+const REBALANCE_DELAY: Duration = Duration::from_secs(5);
+/// How long a node with a full disk leads before it transfers leadership, if most members have free space. Without a
+/// majority that accepts entries nothing can be written, not even the entry that allows the logs to be trimmed.
+const DISK_FULL_DELAY: Duration = Duration::from_secs(1);
+
+/// A group as this node sees it at one moment.
+pub struct GroupView<'a> {
+    pub me: NodeId,
+    pub status: &'a Status,
+    /// The nodes that should have a replica, the preferred leader first; `None` if the group no longer exists.
+    pub replicas: Option<&'a [NodeId]>,
+    /// Whether a leader has been reported to the catalog.
+    pub has_reported_leader: bool,
+    /// The last applied index that clients can see.
+    pub published_index: Option<u64>,
+    /// Whether this member is transferring its leadership.
+    pub is_transferring: bool,
+    /// Whether the rate limit allows a transfer to the preferred leader.
+    pub may_rebalance: bool,
+    pub is_alive: &'a dyn Fn(NodeId) -> bool,
+    /// Whether a node's disk is full.
+    pub is_full: &'a dyn Fn(NodeId) -> bool,
+}
+
+/// What to do for a group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action {
+    ChangeMembership(MembershipChange),
+    TransferLeader {
+        to: NodeId,
+        reason: TransferReason,
+    },
+    /// Stop heartbeats until there is something to do.
+    Sleep,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TransferReason {
+    /// This node's disk is full, and the other's is not.
+    DiskFull,
+    /// The other node is the preferred leader.
+    Rebalance,
+}
+
+/// Decides a group's actions, and holds what that needs to remember between checks.
+pub struct GroupPlanner {
+    last_index: Option<u64>,
+    /// Since when the group has been awake without work.
+    idle_since: Option<Instant>,
+    /// How many consecutive checks have found a new entry.
+    busy_checks: u32,
+    leader_since: Instant,
+    was_leader: bool,
+}
+
+impl GroupPlanner {
+    pub fn new(now: Instant) -> Self {
+        Self { last_index: None, idle_since: None, busy_checks: 0, leader_since: now, was_leader: false }
+    }
+
+    /// Resets the idle time, so that the group stays awake long enough to send heartbeats once it is woken.
+    pub fn on_asleep(&mut self) {
+        self.idle_since = None;
+    }
+
+    /// Whether the group is awake because it is being written to. An election adds only one entry.
+    pub fn is_busy(&self) -> bool {
+        self.busy_checks > 2
+    }
+
+    pub fn next_action(&mut self, view: &GroupView<'_>, now: Instant) -> Option<Action> {
+        let GroupView { me, status, .. } = *view;
+        let is_leader = status.role == Role::Leader;
+        let has_grown = self.last_index != status.last_index;
+        self.busy_checks = if has_grown { self.busy_checks.saturating_add(1) } else { 0 };
+        if has_grown {
+            (self.last_index, self.idle_since) = (status.last_index, None);
+        }
+        if self.was_leader != is_leader {
+            (self.was_leader, self.leader_since) = (is_leader, now);
+        }
+        let replicas = view.replicas.filter(|_| is_leader)?;
+        let wanted: BTreeSet<NodeId> = replicas.iter().copied().collect();
+        if status.is_joint() || status.voters != wanted {
+            return voters::next_change(status, &wanted, me, view.is_alive).map(Action::ChangeMembership);
+        }
+        let (idle_for, leader_for) = (now - *self.idle_since.get_or_insert(now), now - self.leader_since);
+        let has_space = |other: NodeId| (view.is_alive)(other) && !(view.is_full)(other);
+        let matched = |other: NodeId| status.matched.get(&other).copied().flatten();
+        let others = || wanted.iter().copied().filter(|other| *other != me);
+        if (view.is_full)(me)
+            && leader_for > DISK_FULL_DELAY
+            && 2 * others().filter(|other| has_space(*other)).count() > wanted.len()
+            && let Some(to) = others().find(|other| has_space(*other) && matched(*other) == status.last_index)
+        {
+            self.leader_since = now;
+            return Some(Action::TransferLeader { to, reason: TransferReason::DiskFull });
+        }
+        let is_out_of_space = view.is_out_of_space();
+        if let Some(to) = replicas.first().copied().filter(|preferred| *preferred != me)
+            && view.may_rebalance
+            && leader_for > REBALANCE_DELAY
+            && !is_out_of_space
+            && has_space(to)
+            && matched(to) >= view.published_index
+        {
+            self.leader_since = now;
+            return Some(Action::TransferLeader { to, reason: TransferReason::Rebalance });
+        }
+        let is_applied = status.applied.map(|applied| applied.index) == status.last_index;
+        // A group accepts no writes during a transfer, and would never complete it while asleep.
+        let is_settled = view.has_reported_leader && !is_out_of_space && !view.is_transferring;
+        // A dead member is no reason to stay awake: the group is woken when its node returns.
+        let is_replicated =
+            others().all(|other| matched(other) == status.last_index || !(view.is_alive)(other));
+        if !(is_applied && is_replicated) {
+            self.idle_since = None; // followers may learn of the commit only from a later heartbeat
+            return None;
+        }
+        if idle_for <= SLEEP_DELAY || !is_settled {
+            return None;
+        }
+        self.idle_since = None;
+        Some(Action::Sleep)
+    }
+}
+
+impl GroupView<'_> {
+    /// Whether this member leads a group in which full disks leave no majority that accepts entries.
+    pub fn is_out_of_space(&self) -> bool {
+        self.status.role == Role::Leader
+            && self.status.majorities.iter().any(|voters| {
+                let alive = voters.iter().copied().filter(|other| (self.is_alive)(*other));
+                let (full, with_space): (Vec<NodeId>, Vec<_>) =
+                    alive.partition(|other| (self.is_full)(*other));
+                !full.is_empty() && 2 * with_space.len() <= voters.len()
+            })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::controller::fixtures::{at, leader, nodes};
+
+    /// What node 1 sees while all nodes are healthy.
+    fn view_of<'a>(status: &'a Status, replicas: &'a [NodeId]) -> GroupView<'a> {
+        GroupView {
+            me: NodeId(1),
+            status,
+            replicas: Some(replicas),
+            has_reported_leader: true,
+            published_index: status.last_index,
+            is_transferring: false,
+            may_rebalance: true,
+            is_alive: &|_| true,
+            is_full: &|_| false,
+        }
+    }
+
+    /// Checks a group every 100 ms for a minute, waking it whenever it sleeps. Returns the first action other than sleep,
+    /// or else the first sleep, and after how many checks.
+    fn first_action(
+        status: &Status,
+        replicas: &[u64],
+        dead: &[u64],
+        full: &[u64],
+        change: impl FnOnce(&mut GroupView<'_>),
+    ) -> Option<(Action, u64)> {
+        let replicas: Vec<NodeId> = replicas.iter().copied().map(NodeId).collect();
+        let (is_alive, is_full) =
+            (|node: NodeId| !dead.contains(&node.0), |node: NodeId| full.contains(&node.0));
+        let mut view = GroupView { is_alive: &is_alive, is_full: &is_full, ..view_of(status, &replicas) };
+        change(&mut view);
+        let start = Instant::now();
+        let mut planner = GroupPlanner::new(start);
+        let mut check = |tenth| planner.next_action(&view, start + Duration::from_millis(100 * tenth));
+        let actions = (0..600).filter_map(|tenth| Some((check(tenth)?, tenth)));
+        actions.min_by_key(|(action, tenth)| (*action == Action::Sleep, *tenth))
+    }
+
+    fn caught_up() -> Status {
+        leader(&[1, 2, 3], 500, &[(2, at(500)), (3, at(500))])
+    }
+
+    #[test]
+    fn an_idle_group_sleeps_once_all_members_have_caught_up() {
+        assert_eq!(first_action(&caught_up(), &[1, 2, 3], &[], &[], |_| {}), Some((Action::Sleep, 5)));
+        let lagging = leader(&[1, 2, 3], 500, &[(2, at(500)), (3, at(499))]);
+        assert_eq!(first_action(&lagging, &[1, 2, 3], &[], &[], |_| {}), None);
+        assert_eq!(
+            first_action(&lagging, &[1, 2, 3], &[3], &[], |_| {}),
+            Some((Action::Sleep, 5)),
+            "it is dead"
+        );
+        assert_eq!(
+            first_action(&caught_up(), &[1, 2, 3], &[], &[], |view| view.is_transferring = true),
+            None
+        );
+        assert_eq!(
+            first_action(&caught_up(), &[1, 2, 3], &[], &[], |view| view.has_reported_leader = false),
+            None
+        );
+        let mut follower = caught_up();
+        follower.role = Role::Follower;
+        assert_eq!(first_action(&follower, &[1, 2, 3], &[], &[], |_| {}), None, "that is its leader's task");
+    }
+
+    #[test]
+    fn a_group_stays_awake_for_heartbeats_after_a_slow_member_has_caught_up() {
+        let (lagging, caught_up) = (leader(&[1, 2, 3], 500, &[(2, at(500)), (3, at(499))]), caught_up());
+        let (start, replicas) = (Instant::now(), [1, 2, 3].map(NodeId));
+        let mut planner = GroupPlanner::new(start);
+        let sleeps = (0..100).find(|tenth| {
+            let view = view_of(if *tenth < 20 { &lagging } else { &caught_up }, &replicas);
+            planner.next_action(&view, start + Duration::from_millis(100 * tenth)) == Some(Action::Sleep)
+        });
+        assert_eq!(sleeps, Some(25));
+    }
+
+    #[test]
+    fn leadership_moves_to_the_preferred_leader() {
+        let misplaced = first_action(&caught_up(), &[2, 1, 3], &[], &[], |_| {});
+        assert_eq!(
+            misplaced,
+            Some((Action::TransferLeader { to: NodeId(2), reason: TransferReason::Rebalance }, 51))
+        );
+        let dead = first_action(&caught_up(), &[2, 1, 3], &[2], &[], |_| {});
+        assert_eq!(dead, Some((Action::Sleep, 5)), "a dead node cannot lead");
+        let full = first_action(&caught_up(), &[2, 1, 3], &[], &[2], |_| {});
+        assert_eq!(full, Some((Action::Sleep, 5)), "nor can one with a full disk");
+        let waits = first_action(&caught_up(), &[2, 1, 3], &[], &[], |view| view.may_rebalance = false);
+        assert_eq!(waits, Some((Action::Sleep, 5)), "it sleeps while transfers are rate-limited");
+    }
+
+    #[test]
+    fn leadership_moves_off_a_full_disk() {
+        let full = first_action(&caught_up(), &[1, 2, 3], &[], &[1], |_| {});
+        assert_eq!(
+            full,
+            Some((Action::TransferLeader { to: NodeId(2), reason: TransferReason::DiskFull }, 11))
+        );
+        assert_eq!(
+            first_action(&caught_up(), &[1, 2, 3], &[], &[1, 2], |_| {}),
+            None,
+            "no majority would have space"
+        );
+    }
+
+    #[test]
+    fn membership_changes_come_first() {
+        let alone = leader(&[1], 500, &[]);
+        let action = first_action(&alone, &[2, 1, 3], &[], &[], |_| {});
+        assert_eq!(
+            action,
+            Some((Action::ChangeMembership(MembershipChange::AddLearners(nodes(&[2, 3]))), 0))
+        );
+    }
+
+    #[test]
+    fn a_group_is_out_of_space_if_full_disks_leave_it_no_majority() {
+        let is_out_of_space = |majorities: &[&[u64]], dead: &[u64], full: &[u64]| {
+            let mut status = caught_up();
+            status.majorities = majorities.iter().map(|voters| nodes(voters)).collect();
+            let mut is_out_of_space = false;
+            first_action(&status, &[1, 2, 3], dead, full, |view| is_out_of_space = view.is_out_of_space());
+            is_out_of_space
+        };
+        let three: &[&[u64]] = &[&[1, 2, 3]];
+        assert!(!is_out_of_space(three, &[], &[1]));
+        assert!(is_out_of_space(three, &[], &[1, 2]));
+        assert!(is_out_of_space(three, &[3], &[2]), "one has space, and one is dead");
+        assert!(!is_out_of_space(three, &[2, 3], &[]), "the cause is dead nodes, not space");
+        let joint: &[&[u64]] = &[&[1, 2, 3], &[3, 4, 5]];
+        assert!(!is_out_of_space(joint, &[], &[1, 4]));
+        assert!(is_out_of_space(joint, &[], &[4, 5]), "of both sets a majority is needed");
+    }
+}
