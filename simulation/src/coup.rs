@@ -178,7 +178,7 @@ fn members(machines: &[Arc<Machine>], group: GroupId) -> Vec<(usize, bool, Optio
     let members = members.filter(|(_, member)| member.group == group && member.status.role != Role::Learner);
     let told = members.map(|(number, member)| {
         let level = member.last.filter(|last| member.status.applied == Some(*last));
-        (number, member.status.role == Role::Leader && member.serves, level.map(|last| last.index))
+        (number, member.status.role == Role::Leader && member.is_serving, level.map(|last| last.index))
     });
     told.collect()
 }

@@ -86,9 +86,9 @@ pub struct Order {
     pub done: oneshot::Sender<Result<(), node::Error>>,
 }
 
-fn timing(plan: &Plan) -> raft::Options {
-    let usual = raft::Options::default();
-    raft::Options {
+fn timing(plan: &Plan) -> raft::Timing {
+    let usual = raft::Timing::default();
+    raft::Timing {
         heartbeat: plan.patience(usual.heartbeat),
         election_min: plan.patience(usual.election_min),
         election_max: plan.patience(usual.election_max),
@@ -306,7 +306,7 @@ impl Machine {
             }
             let groups = std::mem::take(&mut *lock(&self.to_hand_over));
             for (group, to) in groups {
-                node.hand_over(group, to).await;
+                node.transfer_leadership(group, to).await;
             }
         }
     }

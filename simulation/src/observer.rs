@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use watertable::{model::id::GroupId, node::Inspected};
+use watertable::{model::id::GroupId, node::MemberState};
 
 use crate::{
     raft::{self, Look},
@@ -60,7 +60,7 @@ impl Observer {
             && Self::agree(&look, GroupId::CATALOG, catalogs.len())
             && catalog.partitions.iter().all(|(group, partition)| {
                 let serving =
-                    look.values().filter_map(|groups| groups.get(group)).filter(|member| member.serves);
+                    look.values().filter_map(|groups| groups.get(group)).filter(|member| member.is_serving);
                 serving.count() == 1 && Self::agree(&look, *group, partition.replicas.len())
             })
     }
@@ -78,14 +78,14 @@ impl Observer {
             return false;
         };
         let leaders = |group: &GroupId| {
-            look.values().filter_map(|groups| groups.get(group)).filter(|member| member.serves).count()
+            look.values().filter_map(|groups| groups.get(group)).filter(|member| member.is_serving).count()
         };
         look.len() == world.members() && catalog.partitions.keys().all(|group| leaders(group) == 1)
     }
 
     /// Whether a group has this many members, and all have applied their whole log, up to the same position.
     fn agree(look: &Look, group: GroupId, count: usize) -> bool {
-        let members: Vec<&Inspected> = look.values().filter_map(|groups| groups.get(&group)).collect();
+        let members: Vec<&MemberState> = look.values().filter_map(|groups| groups.get(&group)).collect();
         members.len() == count
             && members.iter().all(|member| {
                 member.status.applied.is_some()
@@ -117,7 +117,7 @@ impl Observer {
                     status.last_index,
                     status.applied,
                     status.leader,
-                    inspected.serves
+                    inspected.is_serving
                 ));
             }
         }
@@ -128,7 +128,7 @@ impl Observer {
     pub fn observe(&mut self, world: &World, marks: &mut Marks) -> Result<(), Violation> {
         let look = Self::look(world);
         self.is_led = Self::is_led(world, &look);
-        if look.values().any(|groups| groups.values().any(|member| member.rests)) {
+        if look.values().any(|groups| groups.values().any(|member| member.is_resting)) {
             marks.hit("path: a replica rested");
         }
         self.last = look;

@@ -19,7 +19,7 @@ use std::{collections::BTreeMap, time::Duration};
 use bytes::Bytes;
 use watertable::{
     model::id::{GroupId, Position},
-    node::Inspected,
+    node::MemberState,
     partition::{Entry, entry::Body},
 };
 use xxhash_rust::xxh3::xxh3_64;
@@ -34,7 +34,7 @@ pub use index_equals_table::check as index_equals_table;
 pub use replicas_equal::check as replicas_equal;
 
 /// One look at the cluster: the groups of each node that is up, by the node's number.
-pub type Look = BTreeMap<usize, BTreeMap<GroupId, Inspected>>;
+pub type Look = BTreeMap<usize, BTreeMap<GroupId, MemberState>>;
 
 /// An entry's term and the hash of its bytes.
 type Hashed = (u64, u64);
@@ -47,7 +47,7 @@ pub struct Sight<'a> {
 
 impl Sight<'_> {
     /// All members of all groups, each with the number of its node.
-    fn members(&self) -> impl Iterator<Item = (usize, &Inspected)> {
+    fn members(&self) -> impl Iterator<Item = (usize, &MemberState)> {
         self.look.iter().flat_map(|(node, groups)| groups.values().map(|member| (*node, member)))
     }
 
@@ -65,7 +65,7 @@ impl Sight<'_> {
         if from > last {
             return Vec::new();
         }
-        machine.files.reading_well(|| running.logged(group, from, last + 1)).unwrap_or_default()
+        machine.files.reading_well(|| running.log_entries(group, from, last + 1)).unwrap_or_default()
     }
 
     /// The index of the newest entry with changes in a range of a node's log, both ends included.

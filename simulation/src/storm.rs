@@ -12,7 +12,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use watertable::{
     model::id::{GroupId, NodeId},
-    node::{Inspected, Node, Role},
+    node::{MemberState, Node, Role},
     partition::{Control, Entry, entry::Body},
 };
 
@@ -181,7 +181,7 @@ impl Relay {
             let Some(node) = machine.node() else { continue };
             for member in node.inspect().into_iter().filter(|member| member.group != GroupId::CATALOG) {
                 match member.status.role {
-                    Role::Leader if member.serves => leaders.push((member.group, number)),
+                    Role::Leader if member.is_serving => leaders.push((member.group, number)),
                     Role::Follower => others.push((member.group, node.id())),
                     Role::Leader | Role::Candidate | Role::Learner | Role::Stopped => {}
                 }
@@ -205,9 +205,9 @@ impl Relay {
 }
 
 /// Whether the last entry of a log opens or closes a shard.
-fn touches_shard(node: &Node, member: &Inspected) -> bool {
+fn touches_shard(node: &Node, member: &MemberState) -> bool {
     let last = member.last.map_or(0, |last| last.index);
-    let entries = node.logged(member.group, last, last + 1).unwrap_or_default();
+    let entries = node.log_entries(member.group, last, last + 1).unwrap_or_default();
     entries.into_iter().filter_map(|(_, payload)| Entry::decode(payload).ok()).any(|entry| {
         matches!(entry.body, Body::Control(Control::OpenShard { .. } | Control::CloseShard { .. }))
     })

@@ -15,7 +15,8 @@ use watertable::expression::ast::{
 use watertable::model::{AttributeName, AttributeValue, Item, Number, codec, id::CallId};
 use watertable::partition::entry::Encoder;
 use watertable::partition::{
-    Action, Call, Evaluated, Indexes, Limits, Returns, Select, View, Visit, Write, evaluate, page,
+    CallAttempt, Evaluation, Indexes, PageLimits, ReturnImage, Select, View, Visit, Write, WriteAction,
+    evaluate, page,
 };
 
 const PAGE_BYTES: usize = 1024 * 1024;
@@ -95,22 +96,22 @@ fn compare(left: &str, comparator: Comparator, right: AttributeValue) -> Conditi
     Condition::Compare(Operand::Path(path(left)), comparator, Operand::Value(right.into()))
 }
 
-fn write(n: usize, action: Action, condition: Option<Condition>) -> Write {
+fn write(n: usize, action: WriteAction, condition: Option<Condition>) -> Write {
     Write {
         key: key(n),
         action,
         condition,
-        returns: Returns::Nothing,
-        shows_rejected: false,
-        measures: false,
-        call: Some(Call::first(CallId(n as u128))),
+        returns: ReturnImage::Nothing,
+        returns_item_on_failure: false,
+        reports_size: false,
+        call: Some(CallAttempt::first(CallId(n as u128))),
     }
 }
 
 fn writes(criterion: &mut Criterion) {
     let items = items(100, 1024);
     // Item 3 is open, and no item 100 exists.
-    let put = |n: usize| Action::Put { item: encode(&item(n + 1, 1024)) };
+    let put = |n: usize| WriteAction::Put { item: encode(&item(n + 1, 1024)) };
     let price = SetValue::Plus(SetOperand::Path(path("price")), SetOperand::Value(number(1).into()));
     let update = Update {
         set: vec![
@@ -120,7 +121,7 @@ fn writes(criterion: &mut Criterion) {
         ..Update::default()
     };
     let id: Item = [(name("id"), text("order-00000003"))].into_iter().collect();
-    let update = Action::Update { key: encode(&id), update, legacy: false };
+    let update = WriteAction::Update { key: encode(&id), update, legacy: false };
     let is_open = || Some(compare("status", Comparator::Equal, text("open")));
     let writes = [
         ("put", write(3, put(3), None)),
@@ -128,7 +129,7 @@ fn writes(criterion: &mut Criterion) {
         ("put_unchanged", write(2, put(1), None)),
         ("put_conditional", write(3, put(3), is_open())),
         ("put_if_not_exists", write(100, put(100), Some(Condition::NotExists(path("id"))))),
-        ("delete", write(3, Action::Delete, None)),
+        ("delete", write(3, WriteAction::Delete, None)),
         ("update_conditional", write(3, update, is_open())),
     ];
     let mut group = criterion.benchmark_group("write_of_1024");
@@ -139,7 +140,7 @@ fn writes(criterion: &mut Criterion) {
             bencher.iter(|| {
                 let evaluated =
                     evaluate(&items, black_box(&write), true, &Indexes::default()).expect("evaluates");
-                if let Evaluated::Changed { change, .. } = &evaluated {
+                if let Evaluation::Changed { change, .. } = &evaluated {
                     encoder.push(change);
                 }
                 if encoder.bytes() >= PAGE_BYTES {
@@ -166,7 +167,7 @@ fn pages(criterion: &mut Criterion) {
     ];
     for item_bytes in [200, 1024] {
         let items = items(2 * PAGE_BYTES / item_bytes, item_bytes);
-        let limits = Limits { items_max: usize::MAX, bytes_max: PAGE_BYTES };
+        let limits = PageLimits { items_max: usize::MAX, bytes_max: PAGE_BYTES };
         let read = |select: &Select| {
             page(&items, Bound::Unbounded, Bound::Unbounded, false, limits, select).expect("reads")
         };

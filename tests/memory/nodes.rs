@@ -40,7 +40,7 @@ async fn start(join: Vec<String>) -> Node {
         cors: Vec::new(),
         tail_bytes: 1 << 20,
         segment_bytes: Some(16 << 20),
-        timing: raft::Options::default(),
+        timing: raft::Timing::default(),
         format: format::NEWEST,
     };
     let node = server::start(settings, Environment::in_memory()).await.expect("the node starts");

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use watertable::{
     catalog::{Catalog, Table},
     model::{IndexSchema, Item, Projected, codec::decode_item},
-    partition::{Place, Size, item_key, stored_item, table_range},
+    partition::{IndexLocation, IndexSize, item_key, stored_item, table_range},
 };
 
 use super::{Look, replicas_equal::dump};
@@ -34,7 +34,7 @@ pub fn check(world: &World, look: &Look, marks: &mut Marks) -> Result<(), Violat
     };
     for table in catalog.tables.values().filter(|table| table.deleted_ms.is_none()) {
         for (name, index) in &table.indexes {
-            let Place::Global(place) = index.place else { continue };
+            let IndexLocation::Global(place) = index.location else { continue };
             let wrong = |what| Violation::new(NAME, format!("index {name} of {}: {what}", table.name));
             if !index.missing.is_empty() {
                 return Err(wrong(format!("the older items of {:?} are not in it yet", index.missing)));
@@ -55,11 +55,11 @@ fn stored(
     look: &Look,
     catalog: &Arc<Catalog>,
     table: &Table,
-) -> Result<(Stored, Size), Violation> {
-    let (mut all, mut counted) = (Stored::new(), Size::default());
+) -> Result<(Stored, IndexSize), Violation> {
+    let (mut all, mut counted) = (Stored::new(), IndexSize::default());
     for group in &table.partitions {
         let mut members = look.iter().filter_map(|(node, groups)| Some((*node, groups.get(group)?)));
-        let Some((node, member)) = members.find(|(_, member)| member.serves) else {
+        let Some((node, member)) = members.find(|(_, member)| member.is_serving) else {
             return Err(Violation::new(NAME, format!("group {group} has no leader")));
         };
         let (from, to) = table_range(table.id, catalog.partitions[group].range);
@@ -87,7 +87,7 @@ fn held(schema: &IndexSchema, item: &Item) -> Option<Item> {
 }
 
 /// Compares the entries of an index with the items of its table; returns the size of the index.
-pub fn compare(schema: &IndexSchema, items: &Stored, entries: &Stored) -> Result<Size, String> {
+pub fn compare(schema: &IndexSchema, items: &Stored, entries: &Stored) -> Result<IndexSize, String> {
     let corrupt = |error: watertable::model::Corrupt| error.to_string();
     let decode = |stored: &Bytes| decode_item(&stored_item(stored)).map_err(corrupt);
     let key_of = |item: &Item| {
@@ -101,7 +101,7 @@ pub fn compare(schema: &IndexSchema, items: &Stored, entries: &Stored) -> Result
             due.insert(key_of(&item)?, (held, false));
         }
     }
-    let mut size = Size::default();
+    let mut size = IndexSize::default();
     for (key, stored) in entries {
         let entry = decode(stored)?;
         let (shown, key) = (show::item(Some(&entry)), schema.decode_key(item_key(key)).map_err(corrupt)?);
@@ -124,7 +124,7 @@ pub fn compare(schema: &IndexSchema, items: &Stored, entries: &Stored) -> Result
 }
 
 /// Compares the counted size of an index with its real one.
-pub fn judge_size(counted: Size, real: Size) -> Result<(), String> {
+pub fn judge_size(counted: IndexSize, real: IndexSize) -> Result<(), String> {
     if counted == real { Ok(()) } else { Err(format!("it counts {counted:?}, and has {real:?}")) }
 }
 
@@ -213,8 +213,8 @@ mod tests {
 
     #[test]
     fn a_wrong_size_is_reported() {
-        let size = Size { items: 2, bytes: 30 };
+        let size = IndexSize { items: 2, bytes: 30 };
         assert_eq!(judge_size(size, size), Ok(()));
-        assert!(judge_size(Size { items: 1, ..size }, size).is_err());
+        assert!(judge_size(IndexSize { items: 1, ..size }, size).is_err());
     }
 }

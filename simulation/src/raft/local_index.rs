@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, time::Duration};
 use bytes::Bytes;
 use watertable::{
     model::{format, id::GroupId, lookup},
-    partition::{Place, Space, all_ranges, collection_bytes, collection_key, stored_item},
+    partition::{IndexLocation, Space, all_ranges, collection_bytes, collection_key, stored_item},
 };
 
 use super::{
@@ -44,11 +44,11 @@ impl Judged {
             return Ok(());
         }
         self.next = now + PAUSE;
-        for (node, member) in sight.members().filter(|(_, member)| !member.rests) {
+        for (node, member) in sight.members().filter(|(_, member)| !member.is_resting) {
             let (Some(published), Some(table)) = (&member.published, member.table) else { continue };
             let applied = index(published.applied);
             let all = &published.indexing.indexes.all;
-            let has_local = all.values().any(|index| matches!(index.place, Place::Local(_)));
+            let has_local = all.values().any(|index| matches!(index.place, IndexLocation::Local(_)));
             if !has_local || self.at.insert((node, member.group), applied) == Some(applied) {
                 continue;
             }
@@ -73,7 +73,7 @@ impl Judged {
                 })?;
             }
             for (index_name, index) in &**all {
-                let Place::Local(number) = index.place else { continue };
+                let IndexLocation::Local(number) = index.place else { continue };
                 let wrong = |what| {
                     let place = format!("group {} on {} at {applied}", member.group, name(node));
                     Violation::new(NAME, format!("index {index_name}, {place}: {what}"))

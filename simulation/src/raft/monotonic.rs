@@ -46,7 +46,7 @@ impl Newest {
                 applied: index(member.status.applied),
                 floor: index(member.floor),
                 trimmed: member.published.as_ref().and_then(|published| published.trimmed).unwrap_or(0),
-                shown: if member.shows { applied } else { before.shown },
+                shown: if member.is_readable { applied } else { before.shown },
             };
             self.0.insert((node, member.group), now);
             marks.hit("invariant: monotonic");

@@ -8,7 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use watertable::{model::id::GroupId, partition::table_range, raft::Published};
+use watertable::{model::id::GroupId, partition::table_range, raft::PartitionState};
 
 use super::{Look, item_counts, name};
 use crate::{
@@ -82,7 +82,7 @@ fn states(group: GroupId, look: &Look, one: usize, other: usize) -> Result<(), V
     // `items_at` depends on when the replica last imported a snapshot, so it may differ.
     let state = |node: usize| {
         let published = look[&node].get(&group).and_then(|member| member.published.clone());
-        published.map(|published| Published { items_at: None, ..published })
+        published.map(|published| PartitionState { items_at: None, ..published })
     };
     let (left, right) = (state(one), state(other));
     if left == right {

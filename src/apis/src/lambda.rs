@@ -22,13 +22,13 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use watertable_core::{
     access::signature::{decode_path, query_parameter, query_parameters},
-    catalog::{StartAsked, Trigger},
-    delivery::{Destination, Echoed, Settings, TIMEOUT_MS_MAX},
+    catalog::{StartingPosition, Trigger},
+    delivery::{Destination, InertSettings, Settings, TIMEOUT_MS_MAX},
     model::format,
     stream::StreamArn,
 };
 use watertable_engine::{
-    feeds::StartTrigger,
+    feeds::TriggerDefinition,
     guard::{Guard, Guarded},
     node::Error,
     operations::{
@@ -153,7 +153,7 @@ async fn admit(guard: &Guard, request: Request) -> Result<(Guarded, Parts, Bytes
         }
         Ok((caller, parts, body))
     };
-    guard.node().aside(admit).await?
+    guard.node().offload(admit).await?
 }
 
 /// Whether a path belongs to this API.
@@ -302,7 +302,7 @@ struct FilterOf {
 
 impl MappingRequest {
     /// Applies the parameters that have no effect. An empty one removes what was there.
-    fn echoed(&self, mut echoed: Echoed) -> Result<Echoed, Exception> {
+    fn echoed(&self, mut echoed: InertSettings) -> Result<InertSettings, Exception> {
         if let Some(config) = &self.metrics_config {
             echoed.metrics = config.metrics.clone().unwrap_or_default();
         }
@@ -472,8 +472,8 @@ async fn create(caller: &Guarded, request: MappingRequest) -> Result<Value, Exce
         Exception::invalid(format!("Unrecognized event source, must be a DynamoDB stream: {arn}"))
     })?;
     let start = match request.starting_position.as_deref() {
-        Some("TRIM_HORIZON") => StartAsked::TrimHorizon,
-        Some("LATEST") => StartAsked::Latest,
+        Some("TRIM_HORIZON") => StartingPosition::TrimHorizon,
+        Some("LATEST") => StartingPosition::Latest,
         Some("AT_TIMESTAMP") => {
             return Err(Exception::invalid("Unsupported starting position for arn type: AT_TIMESTAMP"));
         }
@@ -487,7 +487,7 @@ async fn create(caller: &Guarded, request: MappingRequest) -> Result<Value, Exce
     };
     let (target, function) = function(caller, name)?;
     // This API has no timeout: a function has its own, and may take as long as Lambda allows.
-    let requested = StartTrigger {
+    let requested = TriggerDefinition {
         table: stream.table.clone(),
         only: Some(stream),
         target,
@@ -558,9 +558,9 @@ fn mapping_out(Mapping { trigger, source, last_result }: Mapping, state: Option<
     };
     let steady = if trigger.enabled { "Enabled" } else { "Disabled" };
     let start = match trigger.start {
-        StartAsked::TrimHorizon => "TRIM_HORIZON",
-        StartAsked::Latest => "LATEST",
-        StartAsked::Timestamp(_) => "AT_TIMESTAMP",
+        StartingPosition::TrimHorizon => "TRIM_HORIZON",
+        StartingPosition::Latest => "LATEST",
+        StartingPosition::Timestamp(_) => "AT_TIMESTAMP",
     };
     let mut out = json!({
         "UUID": trigger.id.to_string(),
@@ -586,7 +586,7 @@ fn mapping_out(Mapping { trigger, source, last_result }: Mapping, state: Option<
         let filters = settings.filters.iter().map(|pattern| json!({ "Pattern": pattern }));
         out["FilterCriteria"] = json!({ "Filters": filters.collect::<Vec<_>>() });
     }
-    let Echoed { metrics, log_level, kms_key_arn } = &settings.echoed;
+    let InertSettings { metrics, log_level, kms_key_arn } = &settings.echoed;
     if !metrics.is_empty() {
         out["MetricsConfig"] = json!({ "Metrics": metrics });
     }

@@ -23,7 +23,7 @@ use watertable_engine::{
     controller,
     feeds::Feeds,
     guard::Guard,
-    node::{self, Node, Settings, StartError, Starting},
+    node::{self, Node, Settings, StartError, StartedNode},
     runtime::Environment,
 };
 
@@ -36,7 +36,7 @@ pub fn start(settings: Settings, environment: Environment) -> BoxFuture<'static,
 
 async fn run(settings: Settings, environment: Environment) -> Result<Node, StartError> {
     let timing = settings.timing;
-    let Starting { node, connections } = node::start(settings, environment).await?;
+    let StartedNode { node, connections } = node::start(settings, environment).await?;
     controller::start(&node, timing);
     let feeds = Feeds::start(node.clone());
     let services = grpc::routes();

@@ -4,10 +4,10 @@
 //!
 //! It is group 0, replicated like any partition, with a copy on every node. [`Catalog::apply`] is a pure function of
 //! state and [`Command`]. Placement is decided inside it as well, from replicated state, so that replicas cannot
-//! differ. Only the leader knows which nodes are alive, so it adds that to each command ([`Command::Taken`]).
+//! differ. Only the leader knows which nodes are alive, so it adds that to each command ([`Command::WithLiveness`]).
 //!
 //! The catalog holds intentions and reports. A partition's own log stays the authority on where its shards begin and
-//! end and on who leads it; leaders report both here ([`Command::Report`]), so that any node can describe a stream or
+//! end and on who leads it; leaders report both here ([`Command::LeaderReport`]), so that any node can describe a stream or
 //! find a leader without asking others.
 //!
 //! Invariants:
@@ -41,10 +41,10 @@ mod stream;
 mod trigger;
 
 pub use access::{
-    AccessCommand, AccessKey, AuditEvent, AuditOutcome, Authority, KeyChange, Private, ResourcePolicy,
-    Rotation,
+    AccessCommand, AccessKey, AuditEvent, AuditOutcome, Authority, KeyChange, ResourcePolicy, Rotation,
+    SecretText,
 };
-pub use command::{Command, Outcome, Report};
+pub use command::{Command, LeaderReport, Outcome};
 pub use consumer::{
     CONSUMERS_PER_TABLE_MAX, Consumer, ConsumerCommand, ConsumerKey, ConsumerProgress, ConsumerShard,
     ConsumerStart, Join, MEMBERS_MAX, Member,
@@ -53,13 +53,13 @@ pub use index::{GLOBAL_INDEXES_MAX, IndexCapacity, IndexCommand, NewIndex, Table
 pub use map::Map;
 pub use membership::{MOVES_MAX, MemberCommand};
 pub use options::{Billing, Encryption, Maximum, Options, OptionsChange, TAGS_MAX, TableClass, Throughput};
-pub use placement::{CATALOG_VOTERS_MAX, grown};
+pub use placement::{CATALOG_VOTERS_MAX, target_group_size};
 pub use refusal::Refusal;
 pub use shard::{ShardKey, ShardPosition, Streams};
 pub use state::{Catalog, Node, Partition, Table, TableStatus};
 pub use stored::Writes;
 pub use stream::{Shard, Stream, StreamStatus};
 pub use trigger::{
-    Claim, NewTrigger, ProgressReport, SettingsChange, ShardProgress, ShardStart, StartAsked,
+    Claim, NewTrigger, ProgressReport, SettingsChange, ShardProgress, ShardStart, StartingPosition,
     TRIGGERS_PER_TABLE_MAX, Trigger, TriggerCommand, Trouble,
 };

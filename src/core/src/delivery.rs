@@ -70,13 +70,17 @@ mod subject;
 mod text;
 mod turns;
 
-pub use event::{GivenUp, event_of};
-pub use lane::{BATCH_BYTES_MAX, Batch, Condition, Lane, Parcel, Rules, Step, WindowView};
+pub use event::{DiscardReport, event_of};
+pub use lane::{
+    BATCH_BYTES_MAX, Batch, DiscardReason, Lane, LaneAction, LaneRecord, LaneSettings, WindowView,
+};
 pub use pattern::{FILTERS_MAX, Filter, PATTERN_CHARS_MAX, PatternError};
-pub use progress::{LaneProgress, Try, WindowProgress};
-pub use response::{Answer, Asked, Face, Failure, STATE_BYTES_MAX, Verdict};
+pub use progress::{BatchProgress, LaneProgress, WindowProgress};
+pub use response::{
+    CallFailure, FunctionResponse, InvokeProtocol, ResponseContext, STATE_BYTES_MAX, Verdict,
+};
 pub use settings::{
-    BATCH_RECORDS_MAX, BATCHING_WINDOW_MS_MAX, CONCURRENCY_MAX, Concurrency, Destination, Echoed,
+    BATCH_RECORDS_MAX, BATCHING_WINDOW_MS_MAX, CONCURRENCY_MAX, Concurrency, Destination, InertSettings,
     PARALLEL_MAX, RECORD_AGE_MS, RETRIES_MAX, Secret, Settings, SettingsError, TIMEOUT_MS_MAX,
     TUMBLING_MS_MAX, check_target,
 };

@@ -7,5 +7,5 @@ mod assess;
 mod findings;
 mod report;
 
-pub use assess::judge;
-pub use report::{Condition, Finding, GroupHealth, Health, Holding, Known, Severity};
+pub use assess::assess;
+pub use report::{ClusterView, Finding, GroupHealth, Health, NodeReport, ReplicaReport, Severity};

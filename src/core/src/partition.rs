@@ -4,13 +4,13 @@
 //! [`Overlay`] of changes that are proposed and not yet applied. It yields a [`Change`]: key and images. Changes go
 //! into an [`entry`], the entry goes into the log, and [`State::apply`] - on every replica, at recovery, in the
 //! simulator - only turns it into a [`Batch`]. Conditions and updates never run twice, and a write that is rejected or
-//! changes nothing never reaches the log. The client's response is built together with the change: a [`Answer`] with the
-//! attributes it asked for, or [`Rejected`] with DynamoDB's message. It is sent only when the items it is based on are
+//! changes nothing never reaches the log. The client's response is built together with the change: a [`ItemWriteOutput`] with the
+//! attributes it asked for, or [`WriteRejection`] with DynamoDB's message. It is sent only when the items it is based on are
 //! committed (rules 1, 3).
 //!
 //! **A read is a range of stored keys.** A partition, a segment of a scan and a query are one range each
 //! ([`table_range`], [`segment_range`], [`query_range`]), because the order of stored keys is DynamoDB's. [`page`]
-//! evaluates the items of a range up to its [`Limits`], filters, then projects. The next page begins [after](behind) the
+//! evaluates the items of a range up to its [`PageLimits`], filters, then projects. The next page begins [after](range_after) the
 //! last key of this one. Only this module knows the layout of a stored key. Others ask for its [table and
 //! hash](table_and_hash), its [item key](item_key), or [a part of a range](part_of).
 //!
@@ -30,13 +30,13 @@
 //! entry, because the evaluator does not know the index yet when a second write of the same key joins the batch.
 //!
 //! **Each call takes effect once.** A change names the call that asked for it, and every replica remembers the calls of
-//! the last minutes ([`Calls`]). A repeated write is not executed again, and gets its [first response](answer_again).
+//! the last minutes ([`RecentCalls`]). A repeated write is not executed again, and gets its [first response](rebuild_output).
 //!
 //! **Indexes follow the changes.** Entries of local indexes are derived when a change is applied, and stored with the item;
 //! changes of global indexes are sent to their own tables (`index`).
 //!
 //! **Readers continue where they were.** The checkpoints of triggers and consumers in the partition's shards are kept in the
-//! same log ([`Readers`]).
+//! same log ([`Checkpoints`]).
 //!
 //! **Bytes, not trees.** Items are equal if their canonical bytes are (`model::codec`), so "changes nothing" is a
 //! memcmp, by value: 1 and 1.0 are the same. Conditions, filters and projections work on the stored bytes, where they
@@ -74,31 +74,34 @@ mod transaction;
 mod view;
 mod write;
 
-pub use crate::model::index::{Expiry, Index, Indexes, Place};
-pub use apply::{Applied, ShardState, State, note_calls};
-pub use attempt::{Attempt, Here};
-pub use calls::Calls;
+pub use crate::model::index::{Expiry, Index, IndexLocation, Indexes};
+pub use apply::{ApplyOutcome, ShardState, State, record_calls};
+pub use attempt::{StepContext, TransactionAttempt};
+pub use calls::RecentCalls;
 pub use capacity::{Units, read_units, write_units};
-pub use collection::{Resized, collection_bytes, collection_key};
-pub use decision::{Decision, TRANSACTION_KEPT_MS, old_decisions};
-pub use entry::{Change, Control, Entry, Followed, Hidden, Offset, Origin, Part, Surveyed};
+pub use collection::{CollectionResize, collection_bytes, collection_key};
+pub use decision::{DECISION_RETENTION_MS, Decision, old_decisions};
+pub use entry::{
+    Change, Control, Entry, ExpiryBackfill, IndexFeedOrigin, IndexFeedPosition, Offset, SideEffects,
+    TransactionPart,
+};
 pub use error::Error;
-pub use evaluate::{Answer, Evaluated, Rejected, answer_again, evaluate};
-pub use expiry::{expired_item, left_before, survey};
-pub use index::{Feed, Indexing, Size, are_too_large, check_put, moves};
+pub use evaluate::{Evaluation, ItemWriteOutput, WriteRejection, evaluate, rebuild_output};
+pub use expiry::{backfill_expiry, expired_item, stale_expiry_keys};
+pub use index::{IndexFeedBatch, IndexSize, IndexState, are_too_large, check_put, index_entries};
 pub use overlay::Overlay;
 pub use range::{
-    KeyRange, LOCAL_INDEXES_MAX, Space, StartFault, all_ranges, behind, check_start, index_range, item_key,
-    part_of, query_range, range_of, segment_of_hash, segment_range, stored_in, stored_key, table_and_hash,
-    table_range,
+    KeyRange, LOCAL_INDEXES_MAX, Space, StartKeyError, all_ranges, check_start, index_range, item_key,
+    part_of, query_range, range_after, range_of, segment_of_hash, segment_range, stored_in, stored_key,
+    table_and_hash, table_range,
 };
-pub use read::{Fetch, Found, Limits, Page, Select, find, get, page};
-pub use readers::{Kept, Reader, Readers};
+pub use read::{Fetch, Page, PageLimits, ProjectedItem, Select, find, get, page};
+pub use readers::{Checkpoint, Checkpoints, ReaderId};
 pub use stored::stored_item;
 pub use traces::{Traces, decided_about_ms};
-pub use transaction::{Lock, Reason, Step, Stepped, lock_of, read_lock, take_step};
+pub use transaction::{CancelReason, Lock, StepResult, TransactionStep, evaluate_step, lock_of, read_lock};
 pub use view::{Batch, Span, View, Visit};
-pub use write::{Action, Call, Returns, Write};
+pub use write::{CallAttempt, ReturnImage, Write, WriteAction};
 
 #[cfg(test)]
 mod index_test;

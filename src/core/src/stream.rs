@@ -2,7 +2,7 @@
 //!
 //! A stream copies nothing. A shard is a stretch of one partition's log, from the entry that opened it to the entry
 //! that closed it. A [`SequenceNumber`] is a position in the log. A [`Record`] is a logged change, projected by the
-//! stream's view type. A shard iterator ([`Token`]) is a signed position to continue reading from.
+//! stream's view type. A shard iterator ([`ShardIterator`]) is a signed position to continue reading from.
 //!
 //! Invariants:
 //! - Sequence numbers rise with a partition's log, and when a lost partition is replaced (the new one's generation is
@@ -28,8 +28,8 @@ mod retention;
 mod shard;
 
 pub use arn::{REGION, StreamArn, label_of, table_arn, table_in_arn};
-pub use event::{EVENT_SOURCE, EVENT_VERSION, identity_out};
-pub use iterator::{Cursor, Error, Position, Start, Token};
-pub use record::{EventName, Projection, Record};
-pub use retention::{CLOCK_OFFSET_MS_MAX, Watched, cutoff, last_before};
+pub use event::{EVENT_SOURCE, EVENT_VERSION, write_identity};
+pub use iterator::{Cursor, Error, IteratorPosition, ShardIterator, Start};
+pub use record::{EventName, Record, RecordBuilder};
+pub use retention::{CLOCK_OFFSET_MS_MAX, LogSamples, cutoff, last_before};
 pub use shard::{Numbering, SequenceNumber, ShardId};

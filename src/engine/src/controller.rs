@@ -36,7 +36,7 @@ mod watchdog;
 use crate::{node::Node, raft};
 
 /// Starts the controller's tasks. They run until the node stops.
-pub fn start(node: &Node, timing: raft::Options) {
+pub fn start(node: &Node, timing: raft::Timing) {
     node.spawn("disk", disk::run(node.clone(), timing.heartbeat * 5 / 2));
     node.spawn("rotation", credentials::rotate_secret(node.clone()));
     node.spawn("certificate", credentials::renew_certificate(node.clone()));

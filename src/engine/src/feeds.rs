@@ -27,13 +27,13 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-pub use consumers::member::{ConsumedBatch, Delivered, Said};
+pub use consumers::member::{ConsumedBatch, MemberEvent, MemberRequest};
 pub use consumers::{CONSUMER_NAME_BYTES_MAX, Membership, OpenConsumer, is_at_risk};
 pub use reader::{LogReader, Source, StreamShard};
 pub use triggers::failures::{
-    Failed, PARTITION_KEY as FAILURES_PARTITION_KEY, SORT_KEY as FAILURES_SORT_KEY,
+    FailedRecord, PARTITION_KEY as FAILURES_PARTITION_KEY, SORT_KEY as FAILURES_SORT_KEY,
 };
-pub use triggers::{Redriven, StartTrigger};
+pub use triggers::{RedriveResult, TriggerDefinition};
 
 use watertable_core::catalog::ConsumerKey;
 

@@ -49,24 +49,24 @@ mod shards;
 mod start;
 
 pub use crate::raft::Role;
-pub use admission::Share;
-pub use cluster::Inspected;
+pub use admission::Reservation;
+pub use cluster::MemberState;
 pub use error::{Error, cancellation_code};
 pub use handle::{Inventory, Node, NodeView, ReplicaView};
 pub use metrics::Metrics;
-pub use routing::attempts::answer_within;
-pub use routing::request::{Read, Vitals};
+pub use routing::attempts::with_caller_timeout;
+pub use routing::request::{ItemPageRequest, Vitals};
 pub use shards::{RecordsPage, ShardView, StreamView};
-pub use start::{Settings, StartError, Starting, start};
+pub use start::{Settings, StartError, StartedNode, start};
 
 // For `feeds`, which reads logs, `controller`, `recovery` and `server`.
-pub use admission::{BYTES_MAX, Bodies};
+pub use admission::{AdmissionControl, REQUEST_MEMORY_MAX};
 pub(crate) use catalog_machine::CatalogMachine;
 pub(crate) use replica::handle::Replica;
 pub(crate) use routing::request::{
-    Changes, Copied, CopyRequest, LoggedChange, RecordsRequest, decode, encode,
+    ChangePage, CopyPage, CopyRequest, LoggedChange, RecordsRequest, decode, encode,
 };
-pub(crate) use shards::follow::Progress;
+pub(crate) use shards::follow::IndexProgress;
 pub(crate) use shards::reader::time_of;
 pub(crate) use shards::{PAGE_BYTES, project};
-pub(crate) use start::failed;
+pub(crate) use start::io_error;

@@ -49,7 +49,7 @@ use self::{calls::Calls, exchange::NOTIFICATION_ID};
 pub use self::{
     calls::{Call, serve_calls},
     error::Error,
-    exchange::{Answer, serve_messages},
+    exchange::{MessageResponse, serve_messages},
 };
 
 /// Maximum number of messages that may wait for one node; more are refused.
@@ -64,7 +64,7 @@ const SEARCH_PINGS: u32 = 10;
 
 /// This node, as it introduces itself to the others.
 #[derive(Clone, Debug)]
-pub struct Self_ {
+pub struct LocalNode {
     /// Id of the cluster.
     pub cluster_id: String,
     /// Id of this node.
@@ -85,7 +85,7 @@ pub struct Peers {
 }
 
 struct Shared {
-    me: Self_,
+    me: LocalNode,
     connector: Arc<dyn Connector>,
     clock: Arc<dyn Fn() -> u64 + Send + Sync>,
     started: Instant,
@@ -184,7 +184,7 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 impl Peers {
     /// No peers yet. `clock` gives ms since 1970; `ping`: how often nodes ping each other.
     pub fn new(
-        me: Self_,
+        me: LocalNode,
         connector: Arc<dyn Connector>,
         clock: Arc<dyn Fn() -> u64 + Send + Sync>,
         ping: Duration,
@@ -206,7 +206,7 @@ impl Peers {
     }
 
     /// This node.
-    pub fn me(&self) -> &Self_ {
+    pub fn local_node(&self) -> &LocalNode {
         &self.shared.me
     }
 
@@ -301,7 +301,7 @@ impl Peers {
     }
 
     /// Waits until another node reports that this one has left the cluster, and returns its message.
-    pub async fn expelled(&self) -> String {
+    pub async fn wait_until_expelled(&self) -> String {
         let mut expelled = self.shared.expelled.subscribe();
         let reason = expelled.wait_for(Option::is_some).await.map(|reason| reason.clone());
         reason.ok().flatten().unwrap_or_default()
@@ -350,7 +350,7 @@ impl Peers {
                 Ok(Err(_)) => Err(Error::Unreachable(node.0)),
                 Err(_) => {
                     lock(&peer.waiting).remove(&id);
-                    Err(Error::Deadline(node.0))
+                    Err(Error::Timeout(node.0))
                 }
             }
         }
@@ -439,7 +439,7 @@ impl Peers {
     }
 }
 
-fn client(me: &Self_, channel: Channel) -> NodeClient {
+fn client(me: &LocalNode, channel: Channel) -> NodeClient {
     PeerClient::with_interceptor(channel, Presenting(Some(me.secrets.borrow().current.clone())))
         .max_decoding_message_size(4 * RPC_BYTES_MAX)
         .max_encoding_message_size(4 * RPC_BYTES_MAX)
@@ -627,7 +627,7 @@ mod tests {
     #[tokio::test]
     async fn a_node_that_cannot_reach_us_is_reachable_but_not_alive() {
         let secrets = tokio::sync::watch::Sender::new(watertable_wire::rpc::Secret::of([0; 4]).into());
-        let me = Self_ { cluster_id: String::new(), node: NodeId(1), address: String::new(), secrets };
+        let me = LocalNode { cluster_id: String::new(), node: NodeId(1), address: String::new(), secrets };
         let peers = Peers::new(me, Arc::new(TcpConnector), Arc::new(|| 0), Duration::from_secs(1));
         drop(peers.set_address(NodeId(2), "127.0.0.1:1").expect("a new node"));
         let peer = peers.peer(NodeId(2)).expect("it is known");

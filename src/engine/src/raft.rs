@@ -45,11 +45,11 @@ mod status;
 mod type_config;
 
 pub use calls::SharedCalls;
-pub use group::{Group, GroupConfig, Options, PendingProposal, ProposeError};
+pub use group::{Group, GroupConfig, PendingProposal, ProposeError, Timing};
 pub use leadership::Leadership;
 pub use log_store::LogStore;
 pub use machine::{LogPoint, Payload, StateMachine};
-pub use partition_machine::{PartitionMachine, Published, are_items_ahead, state_in};
-pub use snapshot::{Header, Receive, SnapshotSender, Spool, send};
+pub use partition_machine::{PartitionMachine, PartitionState, are_items_ahead, read_partition_state};
+pub use snapshot::{Header, SnapshotReceiver, SnapshotSender, Spool, next_snapshot_chunk};
 pub use status::{Role, Status};
 pub use type_config::{LoggedMembers, Members, Proposal};

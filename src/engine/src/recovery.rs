@@ -27,7 +27,7 @@ use watertable_core::{
 
 use crate::{
     log::{self, Log},
-    node::{CatalogMachine, StartError, failed},
+    node::{CatalogMachine, StartError, io_error},
     raft::{LogStore, PartitionMachine, Proposal},
     runtime::{Environment, Identity},
     storage::Items,
@@ -78,9 +78,9 @@ pub struct TableSurvey {
 impl Recovery {
     /// Opens a data directory. Errors: a node is running on it, it belongs to no node, or it is damaged.
     pub fn open(data: &Path, environment: &Environment) -> Result<Self, StartError> {
-        let identity = Identity::load(environment, data).map_err(failed("the identity cannot be read"))?;
+        let identity = Identity::load(environment, data).map_err(io_error("the identity cannot be read"))?;
         let no_identity =
-            || StartError::Foreign(format!("{} is not the data directory of a node", data.display()));
+            || StartError::Incompatible(format!("{} is not the data directory of a node", data.display()));
         let identity = identity.ok_or_else(no_identity)?;
         let encryption = &environment.encryption;
         let options = log::Options {
@@ -91,13 +91,14 @@ impl Recovery {
         let log = Log::open(environment.files.clone(), data.join("log"), options)?;
         let stores = (environment.stores)(data, encryption.as_ref())?;
         let (machine, _) =
-            CatalogMachine::open(stores.catalog).map_err(failed("the catalog cannot be opened"))?;
-        let catalog = machine.expected(&log).map_err(failed("the catalog's log cannot be read"))?;
+            CatalogMachine::open(stores.catalog).map_err(io_error("the catalog cannot be opened"))?;
+        let catalog = machine.with_log_applied(&log).map_err(io_error("the catalog's log cannot be read"))?;
         let mut replicas = BTreeMap::new();
         for partition in catalog.partitions.values() {
             let replica = OfflineReplica::open(partition, &log, &stores.items);
-            replicas
-                .extend(replica.map_err(failed("a replica cannot be read"))?.map(|it| (partition.group, it)));
+            replicas.extend(
+                replica.map_err(io_error("a replica cannot be read"))?.map(|it| (partition.group, it)),
+            );
         }
         Ok(Self { identity, log, items: stores.items, machine, catalog, replicas })
     }
@@ -122,7 +123,7 @@ impl Recovery {
             }
         });
         let analysis = transactions::analyze(&self.catalog, &self.replicas, on_progress);
-        let (transactions, commits) = analysis.map_err(failed("the transactions cannot be read"))?;
+        let (transactions, commits) = analysis.map_err(io_error("the transactions cannot be read"))?;
         Ok(Survey {
             node: self.identity.node,
             cluster_id: self.identity.cluster_id.clone(),
@@ -143,8 +144,8 @@ impl Recovery {
         let node = self.identity.node;
         let cluster_id = format!("{:016x}", (environment.random)());
         let identity = Identity { cluster_id: cluster_id.clone(), ..self.identity.clone() };
-        identity.save(environment, data).map_err(failed("the identity cannot be written"))?;
-        let io = || failed("the log cannot be written");
+        identity.save(environment, data).map_err(io_error("the identity cannot be written"))?;
+        let io = || io_error("the log cannot be written");
         let mut index_revisions: BTreeMap<TableId, u64> = BTreeMap::new();
         for (group, replica) in &self.replicas {
             let commits = survey.commits.get(group).map_or(&[][..], Vec::as_slice);
@@ -155,10 +156,13 @@ impl Recovery {
         let held = std::mem::take(&mut self.replicas).into_keys().collect();
         let recover = MemberCommand::Recover { cluster_id: cluster_id.clone(), node, held, index_revisions };
         // Older versions would skip `index_revisions`, so they must not join.
-        let commands = [Command::Knows { node, format: format::NEWEST }, Command::Member(recover)];
+        let commands = [Command::SetNodeFormat { node, format: format::NEWEST }, Command::Member(recover)];
         let catalog = LogStore::new(self.log.clone(), GroupId::CATALOG);
-        catalog.seize(node, |_| commands.iter().map(CatalogMachine::encode).collect()).await.map_err(io())?;
-        self.machine.apply_all(&self.log).map_err(failed("the catalog cannot be written"))?;
+        catalog
+            .force_single_voter(node, |_| commands.iter().map(CatalogMachine::encode).collect())
+            .await
+            .map_err(io())?;
+        self.machine.apply_all(&self.log).map_err(io_error("the catalog cannot be written"))?;
         self.items.flush()?;
         self.log.close();
         Ok(cluster_id)
@@ -184,7 +188,9 @@ impl Recovery {
             Proposal(encoder.finish())
         };
         log_store
-            .seize(self.identity.node, |term| commits.iter().map(|it| proposal(term, it)).collect())
+            .force_single_voter(self.identity.node, |term| {
+                commits.iter().map(|it| proposal(term, it)).collect()
+            })
             .await
     }
 }

@@ -9,7 +9,7 @@ use flate2::{
     read::{GzEncoder, MultiGzDecoder, ZlibDecoder, ZlibEncoder},
 };
 use watertable_core::model::limits::REQUEST_BYTES_MAX;
-use watertable_engine::node::Share;
+use watertable_engine::node::Reservation;
 
 use super::error::Fault;
 
@@ -28,8 +28,8 @@ pub fn decompress(parts: &Parts, received: Bytes) -> Result<Bytes, Fault> {
         Some(b"deflate") => read_bounded(ZlibDecoder::new(&*received))?,
         Some(_) => return Err(Fault::Encoding),
     };
-    if let Some(share) = parts.extensions.get::<Share>() {
-        share.take(decompressed.len())?;
+    if let Some(share) = parts.extensions.get::<Reservation>() {
+        share.grow(decompressed.len())?;
     }
     Ok(decompressed)
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use watertable_core::{
     access::signature,
     model::{self, json::Object},
-    partition::{Reason, Rejected},
+    partition::{CancelReason, WriteRejection},
 };
 use watertable_engine::node::{Error, cancellation_code};
 
@@ -65,7 +65,7 @@ pub(crate) struct Exception<'a> {
     /// The item that did not meet the condition, if requested.
     pub item: Option<&'a Bytes>,
     /// Why a transaction was cancelled.
-    pub reasons: &'a [Option<Reason>],
+    pub reasons: &'a [Option<CancelReason>],
 }
 
 const DYNAMODB: &str = "com.amazonaws.dynamodb.v20120810";
@@ -169,13 +169,15 @@ impl Exception<'_> {
             let Some(reason) = reason else { return Ok(()) };
             object.text("Message", &reason.to_string());
             match reason {
-                Reason::Rejected(Rejected::Condition { item: Some(item) }) => object.item("Item", item),
-                Reason::Rejected(_)
-                | Reason::Conflict
-                | Reason::InProgress
-                | Reason::Duplicate
-                | Reason::NoTable
-                | Reason::NotOwned => Ok(()),
+                CancelReason::Rejected(WriteRejection::Condition { item: Some(item) }) => {
+                    object.item("Item", item)
+                }
+                CancelReason::Rejected(_)
+                | CancelReason::Conflict
+                | CancelReason::InProgress
+                | CancelReason::Duplicate
+                | CancelReason::NoTable
+                | CancelReason::NotOwned => Ok(()),
             }
         })
     }

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use watertable_core::{access::signature, model::limits::REQUEST_BYTES_MAX};
 use watertable_engine::{
     guard::Principal,
-    node::{Error, Node, Share},
+    node::{Error, Node, Reservation},
 };
 use watertable_wire::rpc::Remote;
 
@@ -101,7 +101,7 @@ async fn check_head(
 ) -> Result<(), Fault> {
     known?;
     // After a restart, the access keys in this node's catalog may be out of date.
-    node.settled().await?;
+    node.ensure_catalog_synced().await?;
     let catalog = node.catalog();
     let signed = signed(service, parts, &[]);
     if catalog.access_keys.is_empty() {
@@ -150,7 +150,7 @@ fn signed<'a>(service: &'static str, parts: &'a Parts, body: &'a [u8]) -> signat
 /// Reads and discards the body of a rejected request, so that the client can read the response; gives up if that takes
 /// too long. Releases the request's share of memory first, as nothing is kept.
 pub async fn drain(parts: &Parts, body: Body) {
-    if let Some(share) = parts.extensions.get::<Share>() {
+    if let Some(share) = parts.extensions.get::<Reservation>() {
         share.release();
     }
     let mut chunks = body.into_data_stream();

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use watertable_core::{
     catalog::{Billing, IndexCapacity, NewIndex, Table, TableIndex, TableStatus},
     model::{AttributeName, Corrupt, KeyAttribute, KeySchema, KeyType, Projected, json::Object},
-    partition::{Place, Size},
+    partition::{IndexLocation, IndexSize},
     stream::table_arn,
 };
 use watertable_engine::{
@@ -282,7 +282,7 @@ fn take_capacity(
     is_provisioned: bool,
     all: &mut IndexChanges,
 ) -> Result<(), Error> {
-    if table.indexes.get(name).is_some_and(|index| matches!(index.place, Place::Local(_))) {
+    if table.indexes.get(name).is_some_and(|index| matches!(index.location, IndexLocation::Local(_))) {
         return Err(invalid(format!("Cannot update an index that is not a GlobalSecondaryIndex: {name}")));
     }
     if let Some(requested) = update.throughput {
@@ -331,7 +331,7 @@ pub(super) fn definitions_out(object: &mut Object<'_>, table: &Table) -> Result<
 }
 
 /// The sizes of a table's indexes, by name.
-pub(super) type Sizes = BTreeMap<String, Size>;
+pub(super) type Sizes = BTreeMap<String, IndexSize>;
 
 /// The `IndexStatus` of the indexes that a call is changing, by name.
 pub(super) type Changing = BTreeMap<String, &'static str>;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use watertable_core::{
     expression::{self, MapFault, legacy},
     model::{self, AttributeName, Corrupt, EncodedItem, Item, SharedValue, codec, id::CallId, json::Object},
-    partition::{Returns, Units},
+    partition::{ReturnImage, Units},
 };
 use watertable_engine::{
     guard::{Guarded, Verb},
@@ -123,13 +123,13 @@ fn attribute_update(update: AttributeValueUpdate) -> Result<legacy::AttributeUpd
     Ok(legacy::AttributeUpdate { action: owned(update.action), value })
 }
 
-fn returns(word: &str) -> Returns {
+fn returns(word: &str) -> ReturnImage {
     match word {
-        "ALL_OLD" => Returns::AllOld,
-        "ALL_NEW" => Returns::AllNew,
-        "UPDATED_OLD" => Returns::UpdatedOld,
-        "UPDATED_NEW" => Returns::UpdatedNew,
-        _ => Returns::Nothing,
+        "ALL_OLD" => ReturnImage::AllOld,
+        "ALL_NEW" => ReturnImage::AllNew,
+        "UPDATED_OLD" => ReturnImage::UpdatedOld,
+        "UPDATED_NEW" => ReturnImage::UpdatedNew,
+        _ => ReturnImage::Nothing,
     }
 }
 
@@ -377,7 +377,7 @@ fn check_tables(
     mut words: Vec<String>,
     shown: impl FnOnce() -> Result<String, Fault>,
 ) -> Result<(), Fault> {
-    if names.iter().any(|name| tables::name(name).is_err()) {
+    if names.iter().any(|name| tables::parse_name(name).is_err()) {
         let demand = "Map keys must satisfy constraint: [Member must have length less than or equal to 255, Member must \
                       have length greater than or equal to 3, Member must satisfy regular expression pattern: \
                       [a-zA-Z0-9_.-]+]";

@@ -113,7 +113,7 @@ pub(super) fn encryption(specification: SSESpecification) -> Result<Encryption, 
         (true, Some(other)) => {
             Err(invalid_parameter(&format!("SSEType {other} is not supported, only KMS is")))
         }
-        (false, None) if key.is_none() => Ok(Encryption::Own),
+        (false, None) if key.is_none() => Ok(Encryption::ServiceOwned),
         (false, _) => {
             Err(invalid_parameter("SSEType and KMSMasterKeyId can only be specified when SSE is enabled"))
         }

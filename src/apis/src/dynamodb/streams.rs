@@ -3,12 +3,12 @@
 use watertable_core::{
     catalog::StreamStatus,
     model::{Corrupt, json::Object},
-    stream::{identity_out, label_of},
+    stream::{label_of, write_identity},
 };
 use watertable_engine::{
     guard::Guarded,
     node::{Error, ShardView},
-    operations::streams::{self, Ask},
+    operations::streams::{self, IteratorStart},
 };
 
 use super::{
@@ -123,11 +123,11 @@ pub(super) async fn iterator(caller: &Guarded, request: GetShardIterator) -> Res
     let number = request.sequence_number.map(|number| number.0.0);
     let timestamp = request.timestamp.map(|timestamp| timestamp.0);
     let start = match (kind.as_str(), number.as_deref(), timestamp) {
-        ("TRIM_HORIZON", None, None) => Ask::TrimHorizon,
-        ("LATEST", None, None) => Ask::Latest,
-        ("AT_SEQUENCE_NUMBER", Some(number), None) => Ask::At(number),
-        ("AFTER_SEQUENCE_NUMBER", Some(number), None) => Ask::After(number),
-        ("AT_TIMESTAMP", None, Some(ms)) => Ask::Timestamp(ms),
+        ("TRIM_HORIZON", None, None) => IteratorStart::TrimHorizon,
+        ("LATEST", None, None) => IteratorStart::Latest,
+        ("AT_SEQUENCE_NUMBER", Some(number), None) => IteratorStart::At(number),
+        ("AFTER_SEQUENCE_NUMBER", Some(number), None) => IteratorStart::After(number),
+        ("AT_TIMESTAMP", None, Some(ms)) => IteratorStart::Timestamp(ms),
         ("AT_SEQUENCE_NUMBER" | "AFTER_SEQUENCE_NUMBER", None, _) => {
             return Err(invalid(
                 "SequenceNumber is required for AT_SEQUENCE_NUMBER and AFTER_SEQUENCE_NUMBER shard iterator types",
@@ -160,7 +160,7 @@ pub(super) async fn records(caller: &Guarded, request: GetRecords) -> Result<Vec
         let (records, view_type) = (&page.records, page.view_type);
         object.objects("Records", records, |object, record| {
             record.write_event(view_type, object)?;
-            identity_out(record, ["PrincipalId", "Type"], object)
+            write_identity(record, ["PrincipalId", "Type"], object)
         })?;
         if let Some(next) = &next {
             object.text("NextShardIterator", next);

@@ -4,7 +4,7 @@
 use watertable_core::{
     catalog::{Billing, Options, OptionsChange, Table, TableStatus, Throughput},
     model::{AttributeName, Corrupt, KeySchema, json::Object},
-    partition::Size,
+    partition::IndexSize,
     stream::{StreamArn, label_of, table_arn},
 };
 use watertable_engine::{
@@ -106,9 +106,9 @@ async fn described(
     status: TableStatus,
     changing: &Changing,
 ) -> Response {
-    let Size { items, bytes } = match status {
+    let IndexSize { items, bytes } = match status {
         TableStatus::Active | TableStatus::Updating => tables::size(caller, table).await.unwrap_or_default(),
-        TableStatus::Creating | TableStatus::Deleting => Size::default(),
+        TableStatus::Creating | TableStatus::Deleting => IndexSize::default(),
     };
     let sizes = match status {
         TableStatus::Active if !table.indexes.is_empty() => {
@@ -139,7 +139,7 @@ async fn described(
 // ---- the operations
 
 pub(super) async fn create(caller: &Guarded, request: CreateTable) -> Response {
-    let name = tables::name(&given(request.table_name).0.0)?.to_string();
+    let name = tables::parse_name(&given(request.table_name).0.0)?.to_string();
     refuse("VectorIndexes", is_given(&request.vector_indexes))?;
     refuse("Global tables", request.global_table_source.is_some() || request.global_table_mode.is_some())?;
     let policy = request.resource_policy.map(|text| policies::parse(caller, &text.0, false)).transpose()?;
@@ -180,7 +180,7 @@ pub(super) async fn create(caller: &Guarded, request: CreateTable) -> Response {
 
 pub(super) async fn update(caller: &Guarded, request: UpdateTable) -> Response {
     let name = given(request.table_name).0.0;
-    tables::name(&name)?;
+    tables::parse_name(&name)?;
     refuse("VectorIndexes", is_given(&request.vector_indexes))?;
     let global =
         is_given(&request.replicas) || is_given(&request.witnesses) || request.disassociation.is_some();
@@ -214,7 +214,7 @@ pub(super) async fn update(caller: &Guarded, request: UpdateTable) -> Response {
         changes.check()?;
     }
     let stream = request.stream.map(|requested| stream(requested, false)).transpose()?;
-    let now = tables::find(caller, &tables::name(&name)?).await?;
+    let now = tables::find(caller, &tables::parse_name(&name)?).await?;
     let is = now.options.billing;
     let change = OptionsChange {
         billing: new_billing(is, mode, request.throughput)?,
@@ -278,7 +278,7 @@ pub(super) async fn delete(caller: &Guarded, request: OfTable) -> Response {
 }
 
 async fn found(caller: &Guarded, request: OfTable) -> Result<Table, Fault> {
-    let name = tables::name(&given(request.table_name).0.0)?;
+    let name = tables::parse_name(&given(request.table_name).0.0)?;
     Ok(tables::find(caller, &name).await?)
 }
 
@@ -333,7 +333,7 @@ pub(super) async fn update_time_to_live(caller: &Guarded, request: UpdateTimeToL
 
 pub(super) async fn continuous_backups(caller: &Guarded, request: OfTable) -> Response {
     let name = given(request.table_name).0.0;
-    match tables::find(caller, &tables::name(&name)?).await {
+    match tables::find(caller, &tables::parse_name(&name)?).await {
         Err(Error::NotFound(_)) => return Err(Fault::NoTable(name)),
         found => drop(found?),
     }

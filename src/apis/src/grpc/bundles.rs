@@ -12,7 +12,7 @@ use watertable_core::model::{
 };
 use watertable_engine::{
     guard::Guarded,
-    node::{Error, Share},
+    node::{Error, Reservation},
 };
 use watertable_wire::rpc::wire::v1::{self, BundledOperation};
 
@@ -21,20 +21,20 @@ use super::{error::status, items};
 /// What a call takes of the node's memory for requests, besides its own bytes: as much as the head of one that comes alone.
 const CALL_BYTES: usize = 2 * 1024;
 
-pub(super) fn share_of<T>(request: &Request<T>) -> Option<Share> {
+pub(super) fn share_of<T>(request: &Request<T>) -> Option<Reservation> {
     request.extensions().get().cloned()
 }
 
 pub(super) async fn bundle(
     caller: &Guarded,
-    share: Option<Share>,
+    share: Option<Reservation>,
     request: v1::BundleRequest,
 ) -> Result<v1::BundleResponse, Error> {
     let count = request.calls.len();
     if count > BUNDLE_CALLS_MAX {
         return Err(Error::Invalid(format!("a bundle has {count} calls, but may have {BUNDLE_CALLS_MAX}")));
     }
-    share.map_or(Ok(()), |share| share.take(count * CALL_BYTES))?;
+    share.map_or(Ok(()), |share| share.grow(count * CALL_BYTES))?;
     let budget = Budget(BUNDLE_ANSWER_BYTES_MAX.into());
     let results = join_all(request.calls.into_iter().map(|call| execute(caller, call, &budget))).await;
     Ok(v1::BundleResponse { answers: results.into_iter().map(result_out).collect() })

@@ -172,13 +172,13 @@ fn health_out(health: Health, summary: bool) -> v1::Health {
         leader: group.leader.map_or(0, |leader| leader.0),
         writable: group.is_writable(),
         readable: group.is_readable(),
-        spare: u32::try_from(group.spare()).unwrap_or(u32::MAX),
-        behind: group.behind.iter().map(|node| node.0).collect(),
-        level: group.is_level(),
+        spare: u32::try_from(group.tolerated_failures()).unwrap_or(u32::MAX),
+        behind: group.lagging.iter().map(|node| node.0).collect(),
+        level: group.is_converged(),
     };
     v1::Health {
         state: health.state().to_owned(),
-        level: health.is_level,
+        level: health.is_converged,
         findings: health.findings.into_iter().map(finding).collect(),
         groups: health.groups.into_iter().filter(|_| !summary).map(group).collect(),
     }

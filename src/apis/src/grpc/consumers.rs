@@ -12,11 +12,11 @@ use watertable_core::{
     stream::{ShardId, StreamArn},
 };
 use watertable_engine::{
-    feeds::{ConsumedBatch, Delivered, OpenConsumer, Said},
+    feeds::{ConsumedBatch, MemberEvent, MemberRequest, OpenConsumer},
     guard::Guarded,
     node::Error,
     operations::{
-        consumers::{self, Described, DescribedShard, Phase},
+        consumers::{self, ConsumerDescription, ConsumerShardDescription, Phase},
         parameters::{self, Parameters},
         tables,
     },
@@ -59,13 +59,17 @@ fn start_out(start: ConsumerStart) -> v1::ConsumerStart {
     }
 }
 
-fn request_in(request: v1::ConsumeRequest) -> Result<Said, Error> {
+fn request_in(request: v1::ConsumeRequest) -> Result<MemberRequest, Error> {
     match request.request {
-        Some(consume_request::Request::Credit(more)) => Ok(Said::Credit(more)),
+        Some(consume_request::Request::Credit(more)) => Ok(MemberRequest::Credit(more)),
         Some(consume_request::Request::Acknowledge(v1::Acknowledge { shard_id, batch, committed })) => {
             let invalid = || Error::Invalid(format!("invalid shard_id: {shard_id}"));
             let shard = ShardId::parse(&shard_id).ok_or_else(invalid)?;
-            Ok(if committed { Said::Committed(shard, batch) } else { Said::Acknowledge(shard, batch) })
+            Ok(if committed {
+                MemberRequest::Committed(shard, batch)
+            } else {
+                MemberRequest::Acknowledge(shard, batch)
+            })
         }
         Some(consume_request::Request::Open(_)) => {
             Err(Error::Invalid("only the first message may be an open request".to_owned()))
@@ -74,18 +78,18 @@ fn request_in(request: v1::ConsumeRequest) -> Result<Said, Error> {
     }
 }
 
-fn response_out(delivered: Delivered) -> v1::ConsumeResponse {
+fn response_out(delivered: MemberEvent) -> v1::ConsumeResponse {
     let shard = |stream: &StreamArn, shard: ShardId| v1::ConsumedShard {
         stream_arn: stream.to_string(),
         shard_id: shard.to_string(),
     };
     let response = match delivered {
-        Delivered::Opened { member, created } => {
+        MemberEvent::Opened { member, created } => {
             consume_response::Response::Opened(v1::ConsumerOpened { member_id: member, created })
         }
-        Delivered::Assigned(stream, id) => consume_response::Response::Assigned(shard(&stream, id)),
-        Delivered::Revoked(stream, id) => consume_response::Response::Revoked(shard(&stream, id)),
-        Delivered::Batch(batch) => consume_response::Response::Batch(batch_out(*batch)),
+        MemberEvent::Assigned(stream, id) => consume_response::Response::Assigned(shard(&stream, id)),
+        MemberEvent::Revoked(stream, id) => consume_response::Response::Revoked(shard(&stream, id)),
+        MemberEvent::Batch(batch) => consume_response::Response::Batch(batch_out(*batch)),
     };
     v1::ConsumeResponse { response: Some(response) }
 }
@@ -112,7 +116,7 @@ fn batch_out(batch: ConsumedBatch) -> v1::ConsumedBatch {
     }
 }
 
-fn shard_out(shard: DescribedShard) -> v1::ConsumerShard {
+fn shard_out(shard: ConsumerShardDescription) -> v1::ConsumerShard {
     let phase = match shard.phase {
         Phase::Copy => consumer_shard::Phase::Copy,
         Phase::Stream => consumer_shard::Phase::Stream,
@@ -128,7 +132,7 @@ fn shard_out(shard: DescribedShard) -> v1::ConsumerShard {
     }
 }
 
-fn consumer_out(consumer: Described) -> v1::Consumer {
+fn consumer_out(consumer: ConsumerDescription) -> v1::Consumer {
     let members = consumer.members.into_iter().map(|member| v1::ConsumerMember {
         member_id: member.id,
         node_id: member.node.0,
@@ -156,7 +160,7 @@ fn open_in(caller: &Guarded, open: v1::OpenConsumer) -> Result<OpenConsumer, Err
     let projection = parameters::parse(given, caller)?.projection();
     let patterns = Filter::parse(&open.filters);
     Ok(OpenConsumer {
-        table: tables::name(&open.table_name)?,
+        table: tables::parse_name(&open.table_name)?,
         name: open.name,
         start,
         position: open.position,
@@ -177,10 +181,10 @@ async fn join(caller: Guarded, mut requests: Streaming<v1::ConsumeRequest>) -> R
     let table = open.table.clone();
     let membership = consumers::open(&caller, open).await.map_err(|error| status(&error))?;
     let (invalid, invalid_receiver) = mpsc::channel(1);
-    caller.spawn("consumer requests", listen(requests, membership.said, invalid));
-    let responses = ReceiverStream::new(membership.told);
+    caller.spawn("consumer requests", listen(requests, membership.requests, invalid));
+    let responses = ReceiverStream::new(membership.events);
     let responses = responses.map(move |delivered| {
-        let copies = matches!(&delivered, Ok(Delivered::Batch(batch)) if batch.is_copy);
+        let copies = matches!(&delivered, Ok(MemberEvent::Batch(batch)) if batch.is_copy);
         consumers::authorize_member(&caller, &table, copies)
             .and(delivered)
             .map(response_out)
@@ -194,7 +198,7 @@ type Responses = Pin<Box<dyn Stream<Item = Result<v1::ConsumeResponse, Status>> 
 /// Forwards a program's messages to its member, until either is gone or a message is invalid.
 async fn listen(
     mut requests: Streaming<v1::ConsumeRequest>,
-    member: mpsc::Sender<Said>,
+    member: mpsc::Sender<MemberRequest>,
     invalid: mpsc::Sender<Result<v1::ConsumeResponse, Status>>,
 ) {
     loop {

@@ -122,7 +122,7 @@ pub(super) async fn add_index(
     caller: &Guarded,
     request: v1::CreateIndexRequest,
 ) -> Result<v1::CreateIndexResponse, Error> {
-    let table = tables::find(caller, &tables::name(&request.table_name)?).await?;
+    let table = tables::find(caller, &tables::parse_name(&request.table_name)?).await?;
     let index = request.index.ok_or_else(|| Error::Invalid("index is missing".to_owned()))?;
     let throughput = match table.options.billing {
         Billing::OnDemand => None,
@@ -143,7 +143,7 @@ pub(super) async fn remove_index(
     caller: &Guarded,
     request: v1::DeleteIndexRequest,
 ) -> Result<v1::DeleteIndexResponse, Error> {
-    let table = tables::name(&request.table_name)?;
+    let table = tables::parse_name(&request.table_name)?;
     let change = IndexChange::Delete(request.index_name);
     let table = tables::change_indexes(caller, table, change.into(), OptionsChange::default()).await?;
     Ok(v1::DeleteIndexResponse { table: Some(table_out(caller, &table)) })

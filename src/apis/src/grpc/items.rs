@@ -7,7 +7,7 @@ use tonic::Request;
 use watertable_core::{
     expression::{self, MapFault, legacy},
     model::{self, AttributeName, EncodedItem, SharedValue, id::CallId, limits::REQUEST_ENCODED_BYTES_MAX},
-    partition::Returns,
+    partition::ReturnImage,
 };
 use watertable_engine::{
     guard::{Guarded, Verb},
@@ -116,13 +116,13 @@ fn attribute_update_in(update: v1::AttributeValueUpdate) -> Result<legacy::Attri
     Ok(legacy::AttributeUpdate { action: update.action, value })
 }
 
-fn returns_in(returns: i32) -> Result<Returns, Error> {
+fn returns_in(returns: i32) -> Result<ReturnImage, Error> {
     match v1::ReturnValues::try_from(returns) {
-        Ok(v1::ReturnValues::Unspecified) => Ok(Returns::Nothing),
-        Ok(v1::ReturnValues::AllOld) => Ok(Returns::AllOld),
-        Ok(v1::ReturnValues::AllNew) => Ok(Returns::AllNew),
-        Ok(v1::ReturnValues::UpdatedOld) => Ok(Returns::UpdatedOld),
-        Ok(v1::ReturnValues::UpdatedNew) => Ok(Returns::UpdatedNew),
+        Ok(v1::ReturnValues::Unspecified) => Ok(ReturnImage::Nothing),
+        Ok(v1::ReturnValues::AllOld) => Ok(ReturnImage::AllOld),
+        Ok(v1::ReturnValues::AllNew) => Ok(ReturnImage::AllNew),
+        Ok(v1::ReturnValues::UpdatedOld) => Ok(ReturnImage::UpdatedOld),
+        Ok(v1::ReturnValues::UpdatedNew) => Ok(ReturnImage::UpdatedNew),
         Err(_) => Err(Error::Invalid(format!("return_values has no value {returns}"))),
     }
 }

@@ -3,14 +3,16 @@
 use tonic::Request;
 use watertable_core::{
     access::{Policy, PolicyKind},
-    catalog::{KeyChange, Private},
+    catalog::{KeyChange, SecretText},
 };
 use watertable_engine::{guard::Guarded, node::Error, operations::access};
 use watertable_wire::rpc::wire::v1::{self, access_keys_server, update_access_key_request::Change};
 
 use super::services::{Reply, Services, caller_of, reply};
 
-fn secret_out((access_key_id, Private(secret_access_key)): (String, Private)) -> v1::CreateAccessKeyResponse {
+fn secret_out(
+    (access_key_id, SecretText(secret_access_key)): (String, SecretText),
+) -> v1::CreateAccessKeyResponse {
     v1::CreateAccessKeyResponse { access_key_id, secret_access_key }
 }
 

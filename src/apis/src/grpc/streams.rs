@@ -12,7 +12,7 @@ use watertable_core::{
 use watertable_engine::{
     guard::Guarded,
     node::Error,
-    operations::streams::{self, Ask},
+    operations::streams::{self, IteratorStart},
 };
 use watertable_wire::rpc::{
     item::Item,
@@ -44,22 +44,22 @@ pub(super) fn record_out(record: Record) -> v1::Record {
         old_image: record.old_image.map(Item::from_encoded),
         size_bytes: record.size_bytes as u64,
         is_expiry: record.is_expiry,
-        transaction: record.together.map(|together| v1::TransactionOfRecord {
+        transaction: record.transaction.map(|together| v1::TransactionOfRecord {
             id: together.transaction.to_string(),
             changes: together.changes,
         }),
     }
 }
 
-fn start_in(request: &v1::GetShardIteratorRequest) -> Result<Ask<'_>, Error> {
+fn start_in(request: &v1::GetShardIteratorRequest) -> Result<IteratorStart<'_>, Error> {
     use v1::ShardIteratorType::{AfterSequenceNumber, AtSequenceNumber, AtTimestamp, Latest, TrimHorizon};
     let kind = v1::ShardIteratorType::try_from(request.r#type);
     match (kind, request.sequence_number.as_deref(), request.timestamp_ms) {
-        (Ok(TrimHorizon), None, None) => Ok(Ask::TrimHorizon),
-        (Ok(Latest), None, None) => Ok(Ask::Latest),
-        (Ok(AtSequenceNumber), Some(number), None) => Ok(Ask::At(number)),
-        (Ok(AfterSequenceNumber), Some(number), None) => Ok(Ask::After(number)),
-        (Ok(AtTimestamp), None, Some(ms)) => Ok(Ask::Timestamp(ms)),
+        (Ok(TrimHorizon), None, None) => Ok(IteratorStart::TrimHorizon),
+        (Ok(Latest), None, None) => Ok(IteratorStart::Latest),
+        (Ok(AtSequenceNumber), Some(number), None) => Ok(IteratorStart::At(number)),
+        (Ok(AfterSequenceNumber), Some(number), None) => Ok(IteratorStart::After(number)),
+        (Ok(AtTimestamp), None, Some(ms)) => Ok(IteratorStart::Timestamp(ms)),
         _ => Err(Error::Invalid(
             "type must be TRIM_HORIZON or LATEST with neither sequence_number nor timestamp_ms, AT_ or \
              AFTER_SEQUENCE_NUMBER with a sequence_number alone, or AT_TIMESTAMP with a timestamp_ms alone"
@@ -117,12 +117,13 @@ async fn start_subscription(
     request: v1::SubscribeRequest,
 ) -> Result<ReceiverStream<Pushed>, Error> {
     let arn = match (request.stream_arn.as_str(), request.table_name.as_str()) {
-        (arn, "") => streams::authorized(caller, arn)?,
+        (arn, "") => streams::authorize(caller, arn)?,
         ("", name) => streams::latest(caller, name).await?,
         _ => return Err(Error::Invalid("give either stream_arn or table_name".to_owned())),
     };
     let start = v1::ShardIteratorType::try_from(request.start).unwrap_or_default();
-    let from = subscribe::From { start, timestamp_ms: request.timestamp_ms, resume: request.resume };
+    let from =
+        subscribe::SubscriptionStart { start, timestamp_ms: request.timestamp_ms, resume: request.resume };
     Ok(ReceiverStream::new(subscribe::subscribe(caller, arn, from).await?))
 }
 

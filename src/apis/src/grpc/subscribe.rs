@@ -12,7 +12,7 @@ use watertable_engine::{
     feeds::LogReader,
     guard::Guarded,
     node::Error,
-    operations::streams::{self, Ask, subscribe_at},
+    operations::streams::{self, IteratorStart, start_cursor},
 };
 use watertable_wire::rpc::wire::v1;
 
@@ -26,22 +26,22 @@ const PAGE_RECORDS_MAX: usize = 250;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Where the shards of a subscription start.
-pub(super) struct From {
+pub(super) struct SubscriptionStart {
     pub start: v1::ShardIteratorType,
     pub timestamp_ms: Option<u64>,
     pub resume: Vec<v1::ShardPosition>,
 }
 
-impl From {
-    fn in_shard(&self, shard: ShardId) -> Result<Ask<'_>, Error> {
+impl SubscriptionStart {
+    fn in_shard(&self, shard: ShardId) -> Result<IteratorStart<'_>, Error> {
         let id = shard.to_string();
         if let Some(position) = self.resume.iter().find(|position| position.shard_id == id) {
-            return Ok(Ask::After(&position.sequence_number));
+            return Ok(IteratorStart::After(&position.sequence_number));
         }
         match (self.start, self.timestamp_ms) {
-            (v1::ShardIteratorType::TrimHorizon, None) => Ok(Ask::TrimHorizon),
-            (v1::ShardIteratorType::Latest, None) => Ok(Ask::Latest),
-            (v1::ShardIteratorType::AtTimestamp, Some(ms)) => Ok(Ask::Timestamp(ms)),
+            (v1::ShardIteratorType::TrimHorizon, None) => Ok(IteratorStart::TrimHorizon),
+            (v1::ShardIteratorType::Latest, None) => Ok(IteratorStart::Latest),
+            (v1::ShardIteratorType::AtTimestamp, Some(ms)) => Ok(IteratorStart::Timestamp(ms)),
             _ => Err(Error::Invalid(
                 "start must be TRIM_HORIZON or LATEST, or AT_TIMESTAMP with a timestamp_ms".to_owned(),
             )),
@@ -53,7 +53,7 @@ impl From {
 pub(super) async fn subscribe(
     caller: &Guarded,
     arn: StreamArn,
-    start: From,
+    start: SubscriptionStart,
 ) -> Result<mpsc::Receiver<Result<v1::SubscribeResponse, Status>>, Error> {
     let mut view = streams::view(caller, &arn).await?;
     while view.status == StreamStatus::Enabling {
@@ -62,7 +62,7 @@ pub(super) async fn subscribe(
     }
     let (pages, receiver) = mpsc::channel(PAGES_MAX);
     for shard in view.shards {
-        let cursor = subscribe_at(caller, &arn, shard.id, start.in_shard(shard.id)?).await?;
+        let cursor = start_cursor(caller, &arn, shard.id, start.in_shard(shard.id)?).await?;
         let reader = LogReader::new(ShardPosition::At(cursor));
         caller.spawn("subscription", push(caller.clone(), arn.clone(), shard.id, reader, pages.clone()));
     }

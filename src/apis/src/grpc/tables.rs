@@ -173,7 +173,7 @@ async fn update(caller: &Guarded, request: v1::UpdateTableRequest) -> Result<v1:
 }
 
 async fn expire(caller: &Guarded, name: &str, change: v1::TimeToLiveSpecification) -> Result<Table, Error> {
-    let table = tables::find(caller, &tables::name(name)?).await?;
+    let table = tables::find(caller, &tables::parse_name(name)?).await?;
     let attribute = match table.expiry {
         Some((attribute, _)) if !change.enabled && change.attribute_name.is_empty() => attribute,
         None if !change.enabled => {

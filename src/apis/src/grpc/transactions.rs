@@ -2,7 +2,7 @@
 
 use watertable_core::{
     model::{id::CallId, limits::TRANSACTION_ITEMS_MAX},
-    partition::{Reason, Rejected},
+    partition::{CancelReason, WriteRejection},
 };
 use watertable_engine::{
     guard::{Guarded, Verb},
@@ -50,14 +50,14 @@ pub(super) fn reasons_out(error: Error) -> Result<Vec<v1::CancellationReason>, E
         let code = cancellation_code(reason.as_ref()).to_owned();
         let message = reason.as_ref().map(ToString::to_string).unwrap_or_default();
         let item = match reason {
-            Some(Reason::Rejected(Rejected::Condition { item })) => item.map(Item::from_encoded),
+            Some(CancelReason::Rejected(WriteRejection::Condition { item })) => item.map(Item::from_encoded),
             Some(
-                Reason::Rejected(_)
-                | Reason::Conflict
-                | Reason::InProgress
-                | Reason::Duplicate
-                | Reason::NoTable
-                | Reason::NotOwned,
+                CancelReason::Rejected(_)
+                | CancelReason::Conflict
+                | CancelReason::InProgress
+                | CancelReason::Duplicate
+                | CancelReason::NoTable
+                | CancelReason::NotOwned,
             )
             | None => None,
         };

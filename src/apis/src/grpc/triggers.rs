@@ -2,16 +2,16 @@
 
 use tonic::Request;
 use watertable_core::{
-    catalog::StartAsked,
+    catalog::StartingPosition,
     delivery::{Concurrency, Destination, Secret, Settings},
 };
 use watertable_engine::{
-    feeds::{Failed, StartTrigger},
+    feeds::{FailedRecord, TriggerDefinition},
     guard::Guarded,
     node::Error,
     operations::{
         tables,
-        triggers::{self, Described, DescribedShard},
+        triggers::{self, TriggerDescription, TriggerShardDescription},
     },
     telemetry::FunctionCall,
 };
@@ -94,7 +94,7 @@ fn settings_out(settings: &Settings, target: &str) -> v1::TriggerSettings {
     }
 }
 
-fn shard_out(shard: DescribedShard) -> v1::TriggerShard {
+fn shard_out(shard: TriggerShardDescription) -> v1::TriggerShard {
     let (last_error, last_error_millis) =
         shard.trouble.as_ref().map(|trouble| (trouble.error.clone(), trouble.at_ms)).unzip();
     v1::TriggerShard {
@@ -109,7 +109,7 @@ fn shard_out(shard: DescribedShard) -> v1::TriggerShard {
     }
 }
 
-fn trigger_out(described: Described) -> v1::Trigger {
+fn trigger_out(described: TriggerDescription) -> v1::Trigger {
     let trigger = described.trigger;
     v1::Trigger {
         trigger_id: trigger.id.to_string(),
@@ -139,7 +139,7 @@ fn call_out(call: FunctionCall) -> v1::TriggerCall {
     }
 }
 
-fn failure_out(failed: Failed) -> v1::Failure {
+fn failure_out(failed: FailedRecord) -> v1::Failure {
     v1::Failure {
         failure_id: failed.failure_id,
         shard_id: failed.shard_id,
@@ -153,13 +153,13 @@ fn failure_out(failed: Failed) -> v1::Failure {
 }
 
 /// Parses a starting position; the default is LATEST.
-fn start_in(position: i32, timestamp_ms: Option<u64>) -> Result<StartAsked, Error> {
+fn start_in(position: i32, timestamp_ms: Option<u64>) -> Result<StartingPosition, Error> {
     use v1::StartingPosition::{AtTimestamp, Latest, TrimHorizon, Unspecified};
     let invalid = |message: String| Err(Error::Invalid(message));
     match (v1::StartingPosition::try_from(position), timestamp_ms) {
-        (Ok(Unspecified | Latest), None) => Ok(StartAsked::Latest),
-        (Ok(TrimHorizon), None) => Ok(StartAsked::TrimHorizon),
-        (Ok(AtTimestamp), Some(ms)) => Ok(StartAsked::Timestamp(ms)),
+        (Ok(Unspecified | Latest), None) => Ok(StartingPosition::Latest),
+        (Ok(TrimHorizon), None) => Ok(StartingPosition::TrimHorizon),
+        (Ok(AtTimestamp), Some(ms)) => Ok(StartingPosition::Timestamp(ms)),
         (Ok(AtTimestamp), None) => {
             invalid("StartingPosition AT_TIMESTAMP needs a StartingTimestampMillis".to_owned())
         }
@@ -171,8 +171,8 @@ fn start_in(position: i32, timestamp_ms: Option<u64>) -> Result<StartAsked, Erro
 }
 
 async fn create_one(caller: &Guarded, request: v1::CreateTriggerRequest) -> Result<v1::Trigger, Error> {
-    let new = StartTrigger {
-        table: tables::name(&request.table_name)?,
+    let new = TriggerDefinition {
+        table: tables::parse_name(&request.table_name)?,
         only: None,
         target: request.target,
         function: None,

@@ -143,7 +143,7 @@ async fn admit_call(guard: &Guard, head: &Parts, remote: Remote) -> Result<Optio
             Principal::Invited(verified.map_err(|error| Status::permission_denied(error.to_string()))?)
         }
         (None, true, None) if remote.is_local && !remote.is_secure => {
-            node.settled().await.map_err(|error| status(&error))?;
+            node.ensure_catalog_synced().await.map_err(|error| status(&error))?;
             Principal::Local
         }
         (None, ..) => return Err(stranger()),
@@ -161,7 +161,7 @@ async fn admit_client(
     // The keys that a node finds on its disk may be out of date. But an operator needs these two most when there is no
     // leader to confirm them.
     if !matches!(operation, "GetClusterStatus" | "GetMetrics") {
-        node.settled().await.map_err(|error| status(&error))?;
+        node.ensure_catalog_synced().await.map_err(|error| status(&error))?;
     }
     let principal = match owner(node, head) {
         Some(owner) => owner,
@@ -216,7 +216,7 @@ fn authenticate(
 /// Records how a gRPC call has ended. An error is in the head of its response.
 pub(super) fn audit<B>(call: &Guarded, response: &Response<B>) {
     if let Some(joined) = response.extensions().get::<NodeId>() {
-        call.concerns(format!("node/{joined}"));
+        call.set_audit_resource(format!("node/{joined}"));
     }
     call.record_outcome(
         match response.headers().get("grpc-status").map(|code| Code::from_bytes(code.as_bytes())) {
@@ -234,7 +234,7 @@ mod tests {
     use super::*;
     use watertable_core::{
         access::Credentials,
-        catalog::{AccessKey, Command, Private},
+        catalog::{AccessKey, Command, SecretText},
     };
 
     const PATH: &str = "/watertable.v1.Tables/ListTables";
@@ -243,14 +243,14 @@ mod tests {
     #[test]
     fn a_client_needs_a_key_unless_it_is_local_and_there_are_none() {
         let mut open = Catalog::default();
-        open.apply(Command::Found {
+        open.apply(Command::Bootstrap {
             cluster_id: "c".into(),
             secret: [0; 32],
             address: "a".into(),
             zone: "".into(),
             format: 0,
         });
-        let (mut closed, secret) = (open.clone(), Private("sesame".to_owned()));
+        let (mut closed, secret) = (open.clone(), SecretText("sesame".to_owned()));
         closed
             .access_keys
             .insert("WT1".to_owned(), AccessKey { secret: secret.clone(), ..AccessKey::default() });

@@ -49,7 +49,7 @@ use tokio::{
 };
 use tonic::Status;
 use tower::ServiceExt;
-use watertable_engine::{guard::Guarded, node::Share};
+use watertable_engine::{guard::Guarded, node::Reservation};
 use watertable_wire::rpc::{FRAME_BYTES_MAX, Io, Remote};
 
 use super::{
@@ -226,7 +226,7 @@ async fn handle(
     // Probes are answered even when there is no memory for other requests.
     let is_probe = matches!(path, "/ready" | "/health" | "/metrics");
     let bytes = if is_probe { 0 } else { HEAD_BYTES + head.headers.len() * HEADER_BYTES };
-    let response = match (!is_node).then(|| node.share(bytes)).transpose() {
+    let response = match (!is_node).then(|| node.reserve_memory(bytes)).transpose() {
         _ if guest.is_surplus && !is_node => {
             guest.leave.notify_one();
             overloaded(path, "this node has too many connections: use another one, or try again")
@@ -478,7 +478,7 @@ impl Drop for Busy {
 struct RequestBody<B = Incoming> {
     body: B,
     /// `None`: a request from another node, whose bytes are not counted.
-    share: Option<Share>,
+    share: Option<Reservation>,
     busy: Option<Arc<Busy>>,
     /// Must still be authorized whenever more arrives.
     caller: Option<Guarded>,
@@ -505,7 +505,7 @@ impl<B: HttpBody<Data = Bytes, Error: Into<axum::BoxError>> + Unpin> HttpBody fo
             let frame = frame.map_err(|error| Status::from_error(error.into()))?;
             if let (Some(share), Some(data)) = (&self.share, frame.data_ref()) {
                 let full = |_| Status::resource_exhausted("too many requests at once, nothing happened");
-                share.take(data.len()).map_err(full)?;
+                share.grow(data.len()).map_err(full)?;
             }
             Ok(frame)
         }))

@@ -1,6 +1,6 @@
 //! Which connections are closed when there are too many.
 
-use watertable_engine::node::{BYTES_MAX, Bodies};
+use watertable_engine::node::{AdmissionControl, REQUEST_MEMORY_MAX};
 
 use super::*;
 
@@ -80,11 +80,11 @@ async fn whoever_asks_for_nothing_in_time_is_overdue() {
 
 #[tokio::test]
 async fn the_bytes_of_a_body_are_taken_from_the_budget_as_they_come() {
-    let bodies = Bodies::default();
-    let others = bodies.share(0).expect("it fits");
-    others.take(BYTES_MAX - 100).expect("it fits");
+    let bodies = AdmissionControl::default();
+    let others = bodies.reserve(0).expect("it fits");
+    others.grow(REQUEST_MEMORY_MAX - 100).expect("it fits");
     let read = async |bytes: usize| {
-        let share = bodies.share(0).expect("a head fits");
+        let share = bodies.reserve(0).expect("a head fits");
         let body =
             RequestBody { body: Body::from(vec![0; bytes]), share: Some(share), busy: None, caller: None };
         axum::body::to_bytes(Body::new(body), usize::MAX).await

@@ -19,7 +19,7 @@ pub(super) fn of_request(headers: &HeaderMap) -> Option<Duration> {
 pub(super) async fn within<T>(timeout: Option<Duration>, response: impl Future<Output = T>) -> Option<T> {
     match timeout {
         Some(timeout) => {
-            let response = node::answer_within(timeout * 3 / 4, response);
+            let response = node::with_caller_timeout(timeout * 3 / 4, response);
             tokio::time::timeout(timeout, response).await.ok()
         }
         None => Some(response.await),

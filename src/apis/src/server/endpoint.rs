@@ -178,7 +178,7 @@ async fn post(endpoint: &Endpoint, request: Request) -> Response<Body> {
         Ok(received) if received.len() > HEAVY_BYTES_MIN || is_compressed(&parts.headers) => {
             let endpoint = endpoint.clone();
             let work = async move { execute(&endpoint, &parts, received).await };
-            Box::pin(node.aside(work)).await.unwrap_or_else(|error| Err(error.into()))
+            Box::pin(node.offload(work)).await.unwrap_or_else(|error| Err(error.into()))
         }
         Ok(received) => execute(endpoint, &parts, received).await,
         Err(Rejection { fault, body }) => Err(first_fault(&parts.headers, &body, fault)),

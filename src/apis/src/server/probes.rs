@@ -122,7 +122,7 @@ async fn ready(probes: &Probes, uri: &Uri) -> (StatusCode, &'static str) {
 async fn metrics(feeds: &Feeds) -> String {
     let node = feeds.node();
     let (health, nodes) = (node.health(false).await, node.node_views());
-    let mut out = feeds.render_metrics() + &node.render_machine().await;
+    let mut out = feeds.render_metrics() + &node.render_host_metrics().await;
     let partitions = || health.groups.iter().filter(|group| group.group != GroupId::CATALOG);
     let leaderless = partitions()
         .filter(|group| {
@@ -154,7 +154,7 @@ fn health_json(health: &Health) -> serde_json::Value {
     });
     json!({
         "State": health.state(),
-        "Level": health.is_level,
+        "Level": health.is_converged,
         "Findings": findings.collect::<Vec<_>>(),
     })
 }

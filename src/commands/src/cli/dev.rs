@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use watertable_core::{
-    delivery::{Answer, Asked, Face, Verdict},
+    delivery::{FunctionResponse, InvokeProtocol, ResponseContext, Verdict},
     stream as streams,
 };
 use watertable_wire::client::{Client, Delivery, Record, Start, StreamViewType};
@@ -151,13 +151,13 @@ async fn deliver(
 /// Interprets an answer by the rules for functions.
 fn verdict(answer: &str, batch: &[Record]) -> Verdict {
     let body = Bytes::copy_from_slice(answer.as_bytes());
-    let answer = Answer { status: 200, function_error: None, has_error_type: false, body };
+    let answer = FunctionResponse { status: 200, function_error: None, has_error_type: false, body };
     let contains = |number: streams::SequenceNumber| {
         let number = number.to_string();
         batch.iter().any(|record| record.sequence_number.as_str() == number)
     };
-    answer.verdict(Asked {
-        face: Face::Lambda,
+    answer.verdict(ResponseContext {
+        protocol: InvokeProtocol::Lambda,
         report_failures: true,
         wants_state: false,
         contains: &contains,

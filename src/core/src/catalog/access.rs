@@ -19,9 +19,9 @@ const AUDIT_EVENTS_MAX: usize = 500;
 /// A text that is never logged.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Private(pub String);
+pub struct SecretText(pub String);
 
-impl fmt::Debug for Private {
+impl fmt::Debug for SecretText {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("(private)")
     }
@@ -31,7 +31,7 @@ impl fmt::Debug for Private {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessKey {
     /// The secret that its holder signs with.
-    pub secret: Private,
+    pub secret: SecretText,
     /// When it was made, ms since 1970.
     pub created_ms: u64,
     /// Its name, which no other key has.
@@ -45,7 +45,7 @@ pub struct AccessKey {
     pub is_disabled: bool,
     /// The secret before the last rotation, and until when it is valid, ms since 1970.
     #[serde(default)]
-    pub former: Option<(Private, u64)>,
+    pub former: Option<(SecretText, u64)>,
 }
 
 impl AccessKey {
@@ -65,7 +65,7 @@ pub enum KeyChange {
     /// Replaces its policy.
     Policy(Policy),
     /// Gives it a new secret. The present one stays valid until this time, ms since 1970.
-    Rotate(Private, u64),
+    Rotate(SecretText, u64),
 }
 
 /// The policy of a table or a stream.
@@ -127,7 +127,7 @@ impl AuditOutcome {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rotation {
     /// The new secret.
-    pub secret: Private,
+    pub secret: SecretText,
     /// The step, counted from 1 through all rotations.
     pub step: u64,
     /// The nodes that have stored this step.
@@ -147,7 +147,7 @@ pub struct Authority {
     /// Its certificate, in PEM.
     pub certificate: String,
     /// Its private key, in PEM.
-    pub key: Private,
+    pub key: SecretText,
 }
 
 /// A command about access.
@@ -174,7 +174,7 @@ pub enum AccessCommand {
         used_ms: BTreeMap<String, u64>,
     },
     /// Begins a rotation to this secret.
-    Rotate(Private),
+    Rotate(SecretText),
     /// A node has stored this step of a rotation.
     Rotated(NodeId, u64),
     /// Stores the authority, unless there is one.
@@ -196,14 +196,14 @@ impl Catalog {
     }
 
     /// The nodes that a rotation waits for; empty if there is no rotation under way.
-    pub fn rotation_awaits(&self) -> Vec<NodeId> {
+    pub fn nodes_pending_rotation(&self) -> Vec<NodeId> {
         let lags =
             |node: &NodeId| self.rotation.as_ref().is_some_and(|rotation| !rotation.done.contains(node));
         self.nodes.keys().copied().filter(lags).collect()
     }
 
     pub(super) fn advance_rotation(&mut self) {
-        if self.rotation_awaits().is_empty()
+        if self.nodes_pending_rotation().is_empty()
             && let Some(rotation) = &mut self.rotation
             && !rotation.step.is_multiple_of(Rotation::STEPS)
         {
@@ -253,7 +253,7 @@ impl Catalog {
                     .retain(|of, _| of.is_none_or(|ms| table.streams.iter().any(|it| it.stream_ms == ms)));
             }
             AccessCommand::Record { events, used_ms } => self.record(events, used_ms),
-            AccessCommand::Rotate(_) if !self.rotation_awaits().is_empty() => {
+            AccessCommand::Rotate(_) if !self.nodes_pending_rotation().is_empty() => {
                 let why = "the last rotation has not ended: `cluster status` shows which nodes it waits for";
                 return Err(Refusal::Invalid(why.to_owned()));
             }
@@ -306,7 +306,7 @@ mod tests {
             let outcome = catalog.apply(Command::Access(command));
             (outcome == Outcome::Done).then(|| catalog.rotation.as_ref().unwrap().step)
         };
-        let rotate = || AccessCommand::Rotate(Private::default());
+        let rotate = || AccessCommand::Rotate(SecretText::default());
         assert_eq!(apply(rotate()), Some(1));
         for (step, next) in [(1, 2), (2, 3), (3, 3)] {
             assert_eq!(apply(AccessCommand::Rotated(NodeId(1), step)), Some(step));

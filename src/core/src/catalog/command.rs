@@ -18,7 +18,7 @@ use crate::model::{
 pub enum Command {
     /// Creates the cluster, with its first node.
     #[serde(rename = "Found")]
-    Found {
+    Bootstrap {
         /// The cluster's id, random.
         cluster_id: String,
         /// The secret that signs iterators, random.
@@ -27,7 +27,7 @@ pub enum Command {
         address: String,
         /// Its zone.
         zone: String,
-        /// The newest format it knows; 0: it reports that later, with [`Command::Knows`].
+        /// The newest format it knows; 0: it reports that later, with [`Command::SetNodeFormat`].
         #[serde(default)]
         format: u8,
     },
@@ -116,7 +116,7 @@ pub enum Command {
         now_ms: u64,
     },
     /// Stores what leaders of partitions report.
-    Report(Vec<Report>),
+    Report(Vec<LeaderReport>),
     /// Removes streams and deleted tables that have outlived their retention.
     Reap {
         /// Now, ms since 1970.
@@ -133,7 +133,7 @@ pub enum Command {
     /// meaning: the cluster need not be bootstrapped, all nodes count as alive, a partition may have two replicas, a
     /// table that is being created cannot be deleted, and a maximum throughput is replaced as a whole.
     #[serde(rename = "Taken")]
-    Taken {
+    WithLiveness {
         /// The members that were not alive.
         absent: BTreeSet<NodeId>,
         /// The command.
@@ -150,7 +150,7 @@ pub enum Command {
     },
     /// Sets the newest format that a node knows.
     #[serde(rename = "Knows")]
-    Knows {
+    SetNodeFormat {
         /// The node.
         node: NodeId,
         /// The format (`model::format`).
@@ -163,15 +163,19 @@ pub enum Command {
 }
 
 impl Command {
-    /// The command inside [`Command::Taken`], with the absent nodes; any other command itself.
+    /// The command inside [`Command::WithLiveness`], with the absent nodes; any other command itself.
     pub(super) fn split_liveness(self) -> (Self, Option<BTreeSet<NodeId>>) {
-        if let Self::Taken { absent, command } = self { (*command, Some(absent)) } else { (self, None) }
+        if let Self::WithLiveness { absent, command } = self {
+            (*command, Some(absent))
+        } else {
+            (self, None)
+        }
     }
 }
 
 /// What the leader of a partition reports.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Report {
+pub struct LeaderReport {
     /// The partition.
     pub group: GroupId,
     /// The reporting leader.

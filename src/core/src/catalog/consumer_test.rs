@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::catalog::{Command, Options, Report};
+use crate::catalog::{Command, LeaderReport, Options};
 use crate::model::{AttributeName, KeyAttribute, KeySchema, KeyType, StreamViewType, id::GroupId};
 
 fn shard_key(stream_ms: u64, group: u64) -> ShardKey {
@@ -17,7 +17,8 @@ fn name() -> TableName {
 fn report(catalog: &mut Catalog, group: u64, shards: &[(u64, u64, Option<u64>)]) {
     let newest_stream_ms = shards.last().map_or(0, |shard| shard.0);
     let (group, node) = (GroupId(group), NodeId(1));
-    let report = Report { group, node, term: 1, shards: shards.to_vec(), newest_stream_ms, trimmed: None };
+    let report =
+        LeaderReport { group, node, term: 1, shards: shards.to_vec(), newest_stream_ms, trimmed: None };
     catalog.apply(Command::Report(vec![report]));
 }
 
@@ -25,7 +26,13 @@ fn report(catalog: &mut Catalog, group: u64, shards: &[(u64, u64, Option<u64>)])
 fn with_stream(partitions: u32) -> (Catalog, u64) {
     let mut catalog = Catalog::default();
     let (address, zone) = ("n1:1".to_owned(), String::new());
-    catalog.apply(Command::Found { cluster_id: "c".to_owned(), secret: [7; 32], address, zone, format: 0 });
+    catalog.apply(Command::Bootstrap {
+        cluster_id: "c".to_owned(),
+        secret: [7; 32],
+        address,
+        zone,
+        format: 0,
+    });
     let partition = KeyAttribute { name: AttributeName::parse("id").expect("valid"), kind: KeyType::S };
     catalog.apply(Command::CreateTable {
         name: name(),

@@ -103,7 +103,7 @@ fn a_value_with_too_few_or_too_many_bytes_is_refused() {
 
 fn announce(catalog: &mut Catalog, nodes: &[u64], format: u8) {
     for node in nodes {
-        assert_eq!(catalog.apply(Command::Knows { node: NodeId(*node), format }), Outcome::Done);
+        assert_eq!(catalog.apply(Command::SetNodeFormat { node: NodeId(*node), format }), Outcome::Done);
     }
 }
 
@@ -151,7 +151,7 @@ fn streams_that_0_2_has_renumbered_are_not_renumbered_again() {
 fn a_new_cluster_never_numbers_as_0_1_did() {
     let mut catalog = Catalog::default();
     let (address, zone) = ("n1:1".to_owned(), String::new());
-    catalog.apply(Command::Found {
+    catalog.apply(Command::Bootstrap {
         cluster_id: "c".to_owned(),
         secret: [7; 32],
         address,

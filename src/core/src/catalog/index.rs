@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Catalog, Command, Maximum, Options, Outcome, Refusal, Table, Throughput};
 use crate::model::{
-    AttributeName, Expiry, Index, IndexSchema, Indexes, Place, TableName,
+    AttributeName, Expiry, Index, IndexLocation, IndexSchema, Indexes, TableName,
     id::{GroupId, NodeId, TableId},
 };
 
@@ -35,7 +35,7 @@ pub struct IndexCapacity {
 pub struct TableIndex {
     /// Where its entries are.
     #[serde(rename = "place")]
-    pub place: Place,
+    pub location: IndexLocation,
     /// Its keys, and what it holds.
     pub schema: IndexSchema,
     /// Rises from index to index: the order in which clients see them.
@@ -123,7 +123,7 @@ impl Table {
     /// Its indexes, as a partition that begins with this hash should know them.
     pub fn known_indexes(&self, first_hash: u64) -> Indexes {
         let known = |(name, index): (&String, &TableIndex)| {
-            (name.clone(), Index { place: index.place, schema: index.schema.clone() })
+            (name.clone(), Index { place: index.location, schema: index.schema.clone() })
         };
         let expiry = self.expiry.clone();
         let expiry = expiry.map(|(attribute, generation)| Expiry { attribute, generation, first_hash });
@@ -138,8 +138,10 @@ impl Table {
 
     /// Its indexes in the order of their creation, with their names.
     pub fn indexes_in_order(&self, is_local: bool) -> Vec<(&str, &TableIndex)> {
-        let wanted =
-            self.indexes.iter().filter(|(_, index)| matches!(index.place, Place::Local(_)) == is_local);
+        let wanted = self
+            .indexes
+            .iter()
+            .filter(|(_, index)| matches!(index.location, IndexLocation::Local(_)) == is_local);
         let mut indexes: Vec<_> = wanted.map(|(name, index)| (name.as_str(), index)).collect();
         indexes.sort_by_key(|(_, index)| index.number);
         indexes
@@ -149,9 +151,9 @@ impl Table {
 impl Catalog {
     /// The table of a global index with this name.
     fn index_table(&self, table: &Table, name: &str) -> Option<TableId> {
-        match table.indexes.get(name)?.place {
-            Place::Global(id) => Some(id),
-            Place::Local(_) => None,
+        match table.indexes.get(name)?.location {
+            IndexLocation::Global(id) => Some(id),
+            IndexLocation::Local(_) => None,
         }
     }
 
@@ -195,7 +197,7 @@ impl Catalog {
                 let of = self.tables.get(&index).and_then(|index| index.index_of);
                 let table = of.and_then(|of| self.tables.get_mut(&of));
                 for known in table.into_iter().flat_map(|table| table.indexes.values_mut()) {
-                    if known.place == Place::Global(index) {
+                    if known.location == IndexLocation::Global(index) {
                         known.missing.remove(&source);
                     }
                 }
@@ -240,7 +242,7 @@ impl Catalog {
         if is_built(&name) && !known.indexes.keys().all(is_built) {
             return Err(Refusal::one_index_at_a_time());
         }
-        let Some(place) = self.index_table(known, &name) else {
+        let Some(location) = self.index_table(known, &name) else {
             return Err(match is_known {
                 true => Refusal::Invalid(format!(
                     "Cannot delete an index that is not a GlobalSecondaryIndex: {name}"
@@ -252,7 +254,7 @@ impl Catalog {
             known.indexes.remove(&name);
             known.index_revision += 1;
         }
-        self.forget_table(place);
+        self.forget_table(location);
         Ok(Outcome::Table(id))
     }
 
@@ -285,14 +287,14 @@ impl Catalog {
         let table = &self.tables[&id];
         let number = table.indexes.values().map(|index| index.number + 1).max().unwrap_or(0);
         let missing = if is_added { table.partitions.iter().copied().collect() } else { BTreeSet::new() };
-        let place = if is_local {
-            Place::Local(u8::try_from(number + 1).expect("the number of local indexes is limited"))
+        let location = if is_local {
+            IndexLocation::Local(u8::try_from(number + 1).expect("the number of local indexes is limited"))
         } else {
-            Place::Global(self.add_index_table(id, &name, absent))
+            IndexLocation::Global(self.add_index_table(id, &name, absent))
         };
         if let Some(table) = self.tables.get_mut(&id) {
             table.index_revision += 1;
-            let index = TableIndex { place, schema, number, missing, is_added, throughput, capacity };
+            let index = TableIndex { location, schema, number, missing, is_added, throughput, capacity };
             table.indexes.insert(name, index);
         }
     }
@@ -327,28 +329,28 @@ impl Catalog {
     pub(super) fn rebuild_indexes(&mut self, id: TableId) {
         let Some(table) = self.tables.get(&id).cloned() else { return };
         for (name, index) in table.indexes {
-            let Place::Global(place) = index.place else { continue };
-            self.forget_table(place);
-            let place = Place::Global(self.add_index_table(id, &name, None));
+            let IndexLocation::Global(location) = index.location else { continue };
+            self.forget_table(location);
+            let location = IndexLocation::Global(self.add_index_table(id, &name, None));
             let missing = table.partitions.iter().copied().collect();
             if let Some(table) = self.tables.get_mut(&id) {
                 table.index_revision += 1;
-                table.indexes.insert(name, TableIndex { place, missing, ..index });
+                table.indexes.insert(name, TableIndex { location, missing, ..index });
             }
         }
     }
 
     /// Whether the table that holds a global index is gone. A copy of the catalog that is behind a partition's log may
     /// not know the newest tables yet: these are not gone.
-    pub fn has_lost(&self, index: TableId) -> bool {
+    pub fn is_index_dropped(&self, index: TableId) -> bool {
         index.0 <= self.last_table && !self.tables.contains_key(&index)
     }
 
     /// Deletes the tables that hold a table's global indexes.
     pub(super) fn forget_indexes(&mut self, of: TableId) {
-        let places = self.tables.values().filter(|table| table.index_of == Some(of)).map(|table| table.id);
-        for place in places.collect::<Vec<_>>() {
-            self.forget_table(place);
+        let locations = self.tables.values().filter(|table| table.index_of == Some(of)).map(|table| table.id);
+        for location in locations.collect::<Vec<_>>() {
+            self.forget_table(location);
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{
-    catalog::{Report, TableStatus},
+    catalog::{LeaderReport, TableStatus},
     model::{KeyAttribute, KeySchema, KeyType, Projected},
 };
 
@@ -24,7 +24,7 @@ fn index(text: &str, is_local: bool) -> NewIndex {
 /// A cluster of one node with the table `orders`, of two partitions and with these indexes.
 fn with_table(indexes: Vec<NewIndex>) -> Catalog {
     let mut catalog = Catalog::default();
-    catalog.apply(Command::Found {
+    catalog.apply(Command::Bootstrap {
         cluster_id: "c".to_owned(),
         secret: [7; 32],
         address: "n1:1".to_owned(),
@@ -48,7 +48,7 @@ fn with_table(indexes: Vec<NewIndex>) -> Catalog {
 }
 
 fn lead_all(catalog: &mut Catalog) {
-    let report = |group: &GroupId| Report {
+    let report = |group: &GroupId| LeaderReport {
         group: *group,
         node: NodeId(1),
         term: 1,
@@ -74,8 +74,8 @@ fn a_table_has_its_indexes_from_the_start() {
     let catalog = with_table(vec![index("local", true), index("global", false)]);
     let table = table(&catalog);
     assert_eq!(catalog.status(table), TableStatus::Active);
-    assert_eq!(table.indexes["local"].place, Place::Local(1));
-    let Place::Global(place) = table.indexes["global"].place else { panic!("it is global") };
+    assert_eq!(table.indexes["local"].location, IndexLocation::Local(1));
+    let IndexLocation::Global(place) = table.indexes["global"].location else { panic!("it is global") };
     let place = &catalog.tables[&place];
     assert_eq!((place.index_of, place.partitions.len()), (Some(table.id), 2));
     assert!(table.indexes["global"].missing.is_empty(), "there are no older items");
@@ -95,7 +95,9 @@ fn an_added_index_waits_for_the_older_items() {
     assert!(matches!(catalog.apply(delete), Outcome::Refused(Refusal::TableBusy { .. })));
     let delete = IndexCommand::Delete { table: name("orders"), name: "early".to_owned() };
     assert!(matches!(catalog.apply(Command::Index(delete)), Outcome::Refused(Refusal::TooMany(_))));
-    let Place::Global(place) = table(&catalog).indexes["late"].place else { panic!("it is global") };
+    let IndexLocation::Global(place) = table(&catalog).indexes["late"].location else {
+        panic!("it is global")
+    };
     for source in table(&catalog).partitions.clone() {
         assert!(table(&catalog).indexes["late"].missing.contains(&source));
         catalog.apply(Command::Index(IndexCommand::Copied { index: place, source }));
@@ -133,7 +135,7 @@ fn a_recovered_cluster_makes_the_indexes_of_lost_partitions_anew() {
     };
     catalog.apply(Command::Member(command));
     let after = table(&catalog);
-    assert_ne!(after.indexes["one"].place, before.indexes["one"].place);
+    assert_ne!(after.indexes["one"].location, before.indexes["one"].location);
     assert_eq!(after.indexes["one"].missing, after.partitions.iter().copied().collect());
     assert!(after.index_revision > before.index_revision);
     assert_eq!(catalog.tables.len(), 2, "the old one is gone");
@@ -150,7 +152,7 @@ fn a_recovered_cluster_makes_indexes_anew_in_a_revision_that_its_partitions_take
     catalog.apply(Command::Member(command));
     let after = table(&catalog);
     assert_eq!(after.partitions, before.partitions);
-    assert_ne!(after.indexes["one"].place, before.indexes["one"].place);
+    assert_ne!(after.indexes["one"].location, before.indexes["one"].location);
     assert!(after.index_revision > known);
 }
 
@@ -178,8 +180,8 @@ fn time_to_live_is_one_setting() {
 #[test]
 fn an_index_that_a_copy_of_the_catalog_does_not_know_yet_is_not_lost() {
     let catalog = Catalog { last_table: 7, ..Catalog::default() };
-    assert!(catalog.has_lost(TableId(7)), "it was deleted");
-    assert!(!catalog.has_lost(TableId(8)), "it is newer than this copy");
+    assert!(catalog.is_index_dropped(TableId(7)), "it was deleted");
+    assert!(!catalog.is_index_dropped(TableId(8)), "it is newer than this copy");
 }
 
 #[test]

@@ -67,10 +67,10 @@ impl Catalog {
     ) -> Result<Outcome, Refusal> {
         match command {
             MemberCommand::Leave { node } => {
-                self.may_leave(node, absent)?;
+                self.check_removal(node, absent)?;
                 if let Some(other) = self.leaving.iter().copied().find(|other| *other != node) {
                     // A lost node may replace the leaving one, whose replicas may be waiting for it.
-                    if self.may_leave(other, absent).is_ok() && !absent.contains(&node) {
+                    if self.check_removal(other, absent).is_ok() && !absent.contains(&node) {
                         let reason = format!("node {other} is leaving: wait until it has left");
                         return Err(Refusal::MayNotLeave(reason));
                     }
@@ -99,7 +99,7 @@ impl Catalog {
 
     /// Whether the cluster and its partitions keep working without a node. Checked again before each step, because
     /// the absent nodes change.
-    pub fn may_leave(&self, node: NodeId, absent: &BTreeSet<NodeId>) -> Result<(), Refusal> {
+    pub fn check_removal(&self, node: NodeId, absent: &BTreeSet<NodeId>) -> Result<(), Refusal> {
         let refused = |reason: String| Err(Refusal::MayNotLeave(reason));
         if !self.nodes.contains_key(&node) {
             return Err(Refusal::NoNode(node));
@@ -160,7 +160,7 @@ impl Catalog {
         for (group, replicas) in moves {
             if let Some(partition) = self.partitions.get_mut(&group) {
                 // The group exists already: a replica without a log does not initialize it, but waits for the log.
-                (partition.replicas, partition.founders) = (replicas, 0);
+                (partition.replicas, partition.initial_members) = (replicas, 0);
             }
         }
     }
@@ -195,7 +195,7 @@ impl Catalog {
             }
         }
         for partition in std::mem::take(&mut *self.partitions).into_values() {
-            let mut partition = Partition { replicas: vec![me], founders: 0, ..partition };
+            let mut partition = Partition { replicas: vec![me], initial_members: 0, ..partition };
             if !held.contains(&partition.group) {
                 affected.insert(partition.table);
                 partition = self.replace_lost_partition(partition);
@@ -225,7 +225,7 @@ impl Catalog {
                 }
             }
         }
-        Partition { group, generation: lost.generation + 1, founders: 1, leader: None, ..lost }
+        Partition { group, generation: lost.generation + 1, initial_members: 1, leader: None, ..lost }
     }
 }
 

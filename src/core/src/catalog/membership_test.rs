@@ -1,7 +1,7 @@
 //! Tests of nodes that leave the cluster.
 
 use super::*;
-use crate::catalog::{Command, Options, Report, TableStatus};
+use crate::catalog::{Command, LeaderReport, Options, TableStatus};
 use crate::model::{AttributeName, KeyAttribute, KeySchema, KeyType, StreamViewType, TableName};
 
 /// A cluster with one table, whose stream is on. Its partitions have replicas on the first three nodes, and the first
@@ -9,7 +9,13 @@ use crate::model::{AttributeName, KeyAttribute, KeySchema, KeyType, StreamViewTy
 fn cluster(nodes: u64) -> Catalog {
     let mut catalog = Catalog::default();
     let (address, zone) = ("n1:1".to_owned(), String::new());
-    catalog.apply(Command::Found { cluster_id: "old".to_owned(), secret: [7; 32], address, zone, format: 0 });
+    catalog.apply(Command::Bootstrap {
+        cluster_id: "old".to_owned(),
+        secret: [7; 32],
+        address,
+        zone,
+        format: 0,
+    });
     for id in 2..=nodes {
         catalog.apply(Command::Join {
             address: format!("n{id}:1"),
@@ -42,7 +48,7 @@ fn name() -> TableName {
 /// Reports `node` as the leader of every partition, with an open shard.
 fn lead(catalog: &mut Catalog, node: u64) {
     let stream_ms = catalog.table(&name()).expect("a table").streams[0].stream_ms;
-    let report = |group| Report {
+    let report = |group| LeaderReport {
         group,
         node: NodeId(node),
         term: 9 + node,
@@ -56,7 +62,7 @@ fn lead(catalog: &mut Catalog, node: u64) {
 
 fn taken(catalog: &mut Catalog, absent: &[u64], command: MemberCommand) -> Outcome {
     let absent = absent.iter().copied().map(NodeId).collect();
-    catalog.apply(Command::Taken { absent, command: Box::new(Command::Member(command)) })
+    catalog.apply(Command::WithLiveness { absent, command: Box::new(Command::Member(command)) })
 }
 
 fn leave(catalog: &mut Catalog, absent: &[u64], node: u64) -> Result<(), String> {
@@ -78,7 +84,7 @@ fn a_lost_node_is_replaced() {
     taken(&mut catalog, &[3], MemberCommand::Relocate);
     for partition in catalog.partitions.values() {
         let replicas: BTreeSet<_> = partition.replicas.iter().map(|node| node.0).collect();
-        assert_eq!((replicas, partition.founders), ([1, 2, 4].into(), 0));
+        assert_eq!((replicas, partition.initial_members), ([1, 2, 4].into(), 0));
     }
     assert!(!catalog.has_left(NodeId(3)));
     assert_eq!(taken(&mut catalog, &[3], MemberCommand::Forget { node: NodeId(3) }), Outcome::Done);
@@ -108,7 +114,10 @@ fn a_node_that_is_needed_stays() {
 
     let mut catalog = cluster(3);
     assert_eq!(leave(&mut catalog, &[], 3), Ok(()));
-    assert!(catalog.may_leave(NodeId(3), &[NodeId(2)].into()).is_err(), "another died before it had left");
+    assert!(
+        catalog.check_removal(NodeId(3), &[NodeId(2)].into()).is_err(),
+        "another died before it had left"
+    );
     assert_eq!(leave(&mut catalog, &[2], 2), Ok(()), "the dead one leaves instead");
     assert_eq!(catalog.leaving, [NodeId(2)].into());
 }
@@ -162,7 +171,7 @@ fn a_survivor_goes_on_with_what_it_holds() {
     let table = catalog.table(&name()).expect("a table").clone();
     assert!(!table.partitions.contains(&groups[0]), "what is lost has a new group");
     let anew = &catalog.partitions[&table.partitions[0]];
-    assert_eq!((anew.founders, anew.generation, anew.leader), (1, 1, None));
+    assert_eq!((anew.initial_members, anew.generation, anew.leader), (1, 1, None));
     assert_eq!(catalog.status(&table), TableStatus::Creating, "until the new partition is led");
     lead(&mut catalog, 1);
     assert_eq!(catalog.status(&table_now(&catalog)), TableStatus::Active);

@@ -49,7 +49,7 @@ pub struct Options {
 pub enum Encryption {
     /// As the service does by itself.
     #[serde(rename = "Own")]
-    Own,
+    ServiceOwned,
     /// With a key of AWS KMS.
     Kms {
         /// The key, if the client named one.

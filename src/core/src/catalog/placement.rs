@@ -20,7 +20,7 @@ pub const CATALOG_VOTERS_MAX: usize = 5;
 
 /// The size a group of `members` should have if `candidates` more nodes could join: an odd number up to `max`, but
 /// never less than `members`.
-pub fn grown(members: usize, candidates: usize, max: usize) -> usize {
+pub fn target_group_size(members: usize, candidates: usize, max: usize) -> usize {
     let most = (members + candidates).min(max);
     let odd = if most.is_multiple_of(2) { most.saturating_sub(1) } else { most };
     odd.max(members)
@@ -98,18 +98,18 @@ impl Catalog {
         };
         let absent = &(absent | &self.leaving); // leaving nodes get no new replicas
         let alive = self.nodes.keys().filter(|node| !absent.contains(node)).count();
-        let count = grown(0, self.nodes.len().min((2 * alive).saturating_sub(1)), REPLICAS);
+        let count = target_group_size(0, self.nodes.len().min((2 * alive).saturating_sub(1)), REPLICAS);
         place(&self.nodes, absent, group, count, &self.leads())
     }
 
     /// The partitions that should have more replicas, each with all the nodes that should hold one.
-    pub fn lacking(&self, absent: &BTreeSet<NodeId>) -> BTreeMap<GroupId, Vec<NodeId>> {
+    pub fn under_replicated(&self, absent: &BTreeSet<NodeId>) -> BTreeMap<GroupId, Vec<NodeId>> {
         let absent = &(absent | &self.leaving); // as in `first_replicas`
         let mut lacking = BTreeMap::new();
         for partition in self.partitions.values() {
             let (group, held) = (partition.group, &partition.replicas);
             let candidates = self.nodes.keys().filter(|node| !absent.contains(node) && !held.contains(node));
-            let count = grown(held.len(), candidates.count(), REPLICAS);
+            let count = target_group_size(held.len(), candidates.count(), REPLICAS);
             if held.is_empty() {
                 lacking.insert(group, self.first_replicas(group, Some(absent)));
             } else if count > held.len() && partition.leader.is_some() {
@@ -122,17 +122,17 @@ impl Catalog {
     /// Gives partitions more replicas.
     pub(super) fn replicate(&mut self, absent: Option<&BTreeSet<NodeId>>) {
         let Some(absent) = absent else { return self.replicate_by_one() };
-        for (group, replicas) in self.lacking(absent) {
+        for (group, replicas) in self.under_replicated(absent) {
             let Some(partition) = self.partitions.get_mut(&group) else { continue };
             if partition.replicas.is_empty() {
-                partition.founders = replicas.len();
+                partition.initial_members = replicas.len();
             }
             partition.replicas = replicas;
         }
     }
 
     /// The rule of version 0.1, when a partition could have two replicas; see
-    /// [`Command::Taken`](super::Command::Taken).
+    /// [`Command::WithLiveness`](super::Command::WithLiveness).
     fn replicate_by_one(&mut self) {
         let wanted = REPLICAS.min(self.nodes.len());
         for partition in self.partitions.values_mut() {
@@ -174,8 +174,9 @@ mod tests {
 
     #[test]
     fn groups_grow_when_it_is_worth_it() {
-        let sizes =
-            |members, max| (0..5).map(|candidates| grown(members, candidates, max)).collect::<Vec<_>>();
+        let sizes = |members, max| {
+            (0..5).map(|candidates| target_group_size(members, candidates, max)).collect::<Vec<_>>()
+        };
         assert_eq!(sizes(0, 3), [0, 1, 1, 3, 3]);
         assert_eq!(sizes(1, 5), [1, 1, 3, 3, 5]);
         assert_eq!(sizes(2, 5), [2, 3, 3, 5, 5], "of two voters it gets rid as soon as it can");

@@ -14,7 +14,7 @@ pub enum Refusal {
     /// The cluster exists already.
     #[error("this node already belongs to a cluster")]
     #[serde(rename = "Founded")]
-    Founded,
+    AlreadyBootstrapped,
     /// A node does not know the format that the cluster uses.
     #[error(
         "the node knows formats up to {knows}, and this cluster uses {uses}: start it with the version of Watertable that the \
@@ -29,7 +29,7 @@ pub enum Refusal {
     /// The cluster does not exist yet.
     #[error("the cluster is not ready yet: try again")]
     #[serde(rename = "NotFounded")]
-    NotFounded,
+    NotBootstrapped,
     /// There is no such node.
     #[error("node {0} is not a member of this cluster")]
     NoNode(NodeId),

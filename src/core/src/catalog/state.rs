@@ -9,7 +9,7 @@ use super::{
     Outcome, Refusal, Rotation, Stream, StreamStatus, TableIndex, Trigger, map::Map,
 };
 use crate::model::{
-    AttributeName, HashRange, KeySchema, Place, StreamViewType, TableName,
+    AttributeName, HashRange, IndexLocation, KeySchema, StreamViewType, TableName,
     id::{GroupId, NodeId, TableId, TriggerId},
 };
 
@@ -152,7 +152,7 @@ pub struct Partition {
     pub replicas: Vec<NodeId>,
     /// How many of `replicas`, from the front, initialize the group; 0 if it exists already.
     #[serde(rename = "founders")]
-    pub founders: usize,
+    pub initial_members: usize,
     /// Its leader and the leader's term, as last reported.
     pub leader: Option<(NodeId, u64)>,
 }
@@ -183,9 +183,9 @@ impl Catalog {
         if !table.partitions.iter().all(has_leader) {
             return TableStatus::Creating;
         }
-        let global = table.indexes.values().filter_map(|index| match index.place {
-            Place::Global(place) => Some((place, index.is_added)),
-            Place::Local(_) => None,
+        let global = table.indexes.values().filter_map(|index| match index.location {
+            IndexLocation::Global(place) => Some((place, index.is_added)),
+            IndexLocation::Local(_) => None,
         });
         let lacks_leader = |(place, _): &(TableId, bool)| {
             self.tables.get(place).is_some_and(|place| !place.partitions.iter().all(has_leader))
@@ -210,8 +210,8 @@ impl Catalog {
     /// Applies a command. Total: every command has an outcome on every state. A refused command changes nothing.
     pub fn apply(&mut self, command: Command) -> Outcome {
         let (command, absent) = command.split_liveness();
-        if absent.is_some() && self.cluster_id.is_empty() && !matches!(command, Command::Found { .. }) {
-            return Outcome::Refused(Refusal::NotFounded);
+        if absent.is_some() && self.cluster_id.is_empty() && !matches!(command, Command::Bootstrap { .. }) {
+            return Outcome::Refused(Refusal::NotBootstrapped);
         }
         let affects_tables =
             !matches!(command, Command::Trigger(_) | Command::Consumer(_) | Command::Access(_));
@@ -235,9 +235,9 @@ impl Catalog {
         absent: Option<&BTreeSet<NodeId>>,
     ) -> Result<Outcome, Refusal> {
         match command {
-            Command::Found { cluster_id, secret, address, zone, format } => {
+            Command::Bootstrap { cluster_id, secret, address, zone, format } => {
                 if !self.cluster_id.is_empty() {
-                    return Err(Refusal::Founded);
+                    return Err(Refusal::AlreadyBootstrapped);
                 }
                 (self.cluster_id, self.secret) = (cluster_id, secret);
                 let node = self.join(address, zone, 0);
@@ -245,7 +245,7 @@ impl Catalog {
                 Ok(Outcome::Node(node))
             }
             // The first node is node 1 without asking the catalog: no other node may get that id.
-            Command::Join { .. } if self.cluster_id.is_empty() => Err(Refusal::NotFounded),
+            Command::Join { .. } if self.cluster_id.is_empty() => Err(Refusal::NotBootstrapped),
             Command::Join { format, .. } if format.max(1) < self.format => {
                 Err(Refusal::TooOld { knows: format, uses: self.format })
             }
@@ -289,13 +289,13 @@ impl Catalog {
             Command::Trigger(command) => self.change_trigger(command),
             Command::Consumer(command) => self.change_consumer(command),
             Command::Member(command) => self.change_members(command, absent.unwrap_or(&BTreeSet::new())),
-            Command::Taken { .. } => Err(Refusal::Invalid("a command is taken once".to_owned())),
+            Command::WithLiveness { .. } => Err(Refusal::Invalid("a command is taken once".to_owned())),
             Command::DiscardStream { name, stream_ms } => {
                 self.discard_stream(&name, stream_ms);
                 Ok(Outcome::Done)
             }
             Command::Index(command) => self.change_indexes(command, absent),
-            Command::Knows { node, format } => {
+            Command::SetNodeFormat { node, format } => {
                 self.nodes.get(&node).ok_or(Refusal::NoNode(node))?;
                 self.formats.insert(node, format);
                 Ok(Outcome::Done)
@@ -384,9 +384,9 @@ impl Catalog {
             self.last_group += 1;
             let group = GroupId(self.last_group);
             let replicas = self.first_replicas(group, absent);
-            let founders = replicas.len();
+            let initial_members = replicas.len();
             let partition =
-                Partition { group, table, range, generation: 0, replicas, founders, leader: None };
+                Partition { group, table, range, generation: 0, replicas, initial_members, leader: None };
             self.partitions.insert(group, partition);
             group
         };

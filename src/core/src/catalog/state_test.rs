@@ -1,7 +1,7 @@
 //! Tests of the catalog's state machine.
 
 use super::*;
-use crate::catalog::{Billing, Report, TAGS_MAX, Throughput};
+use crate::catalog::{Billing, LeaderReport, TAGS_MAX, Throughput};
 use crate::model::{AttributeName, KeyAttribute, KeyType};
 
 fn name(text: &str) -> TableName {
@@ -10,7 +10,7 @@ fn name(text: &str) -> TableName {
 
 fn founded(nodes: usize) -> Catalog {
     let mut catalog = Catalog::default();
-    let found = Command::Found {
+    let found = Command::Bootstrap {
         cluster_id: "c".to_owned(),
         secret: [7; 32],
         address: "n1:1".to_owned(),
@@ -18,7 +18,7 @@ fn founded(nodes: usize) -> Catalog {
         format: 0,
     };
     assert_eq!(catalog.apply(found.clone()), Outcome::Node(NodeId(1)));
-    assert_eq!(catalog.apply(found), Outcome::Refused(Refusal::Founded));
+    assert_eq!(catalog.apply(found), Outcome::Refused(Refusal::AlreadyBootstrapped));
     for id in 2..=nodes as u64 {
         let join = Command::Join { address: format!("n{id}:1"), zone: String::new(), nonce: id, format: 2 };
         assert_eq!(catalog.apply(join.clone()), Outcome::Node(NodeId(id)));
@@ -62,7 +62,7 @@ fn report_all(
     let newest_stream_ms = table.streams.iter().map(|stream| stream.stream_ms).max().unwrap_or(0);
     for group in &table.partitions {
         let shards = shards.to_vec();
-        let report = Report { group: *group, node: NodeId(1), term, shards, newest_stream_ms, trimmed };
+        let report = LeaderReport { group: *group, node: NodeId(1), term, shards, newest_stream_ms, trimmed };
         assert_eq!(catalog.apply(Command::Report(vec![report])), Outcome::Done);
     }
 }
@@ -207,7 +207,7 @@ fn an_older_leader_is_not_believed() {
     let mut catalog = founded(3);
     create(&mut catalog, "airports", 1, None);
     let report = |node, term| {
-        Command::Report(vec![Report {
+        Command::Report(vec![LeaderReport {
             group: GroupId(1),
             node: NodeId(node),
             term,
@@ -238,7 +238,7 @@ fn a_shard_that_was_trimmed_before_it_was_reported_is_closed() {
     settle(&mut catalog, "airports");
     stream(&mut catalog, "airports", None, 400);
     let report = |newest_stream_ms| {
-        Command::Report(vec![Report {
+        Command::Report(vec![LeaderReport {
             group: GroupId(1),
             node: NodeId(1),
             term: 6,
@@ -257,7 +257,7 @@ fn a_shard_that_was_trimmed_before_it_was_reported_is_closed() {
 /// Applies a command as the catalog's leader logs it while the nodes `absent` are not alive.
 fn take(catalog: &mut Catalog, absent: &[u64], command: Command) -> Outcome {
     let absent = absent.iter().copied().map(NodeId).collect();
-    catalog.apply(Command::Taken { absent, command: Box::new(command) })
+    catalog.apply(Command::WithLiveness { absent, command: Box::new(command) })
 }
 
 fn create_command(table: &str, partitions: u32) -> Command {
@@ -288,7 +288,7 @@ fn nothing_is_done_before_the_cluster_is_founded() {
         Command::Replicate,
     ] {
         let mut catalog = Catalog::default();
-        assert_eq!(take(&mut catalog, &[], command), Outcome::Refused(Refusal::NotFounded));
+        assert_eq!(take(&mut catalog, &[], command), Outcome::Refused(Refusal::NotBootstrapped));
         assert_eq!(catalog, Catalog::default());
     }
 }
@@ -297,7 +297,7 @@ fn nothing_is_done_before_the_cluster_is_founded() {
 fn a_log_of_an_older_version_means_what_it_meant() {
     let mut catalog = Catalog::default();
     assert_eq!(create(&mut catalog, "early", 1, None), Outcome::Table(TableId(1)));
-    let found = Command::Found {
+    let found = Command::Bootstrap {
         cluster_id: "c".to_owned(),
         secret: [7; 32],
         address: "n1:1".to_owned(),
@@ -318,7 +318,7 @@ fn a_log_of_an_older_version_means_what_it_meant() {
     assert_eq!(replicas(&catalog)[0], [0; 0]);
     take(&mut catalog, &[], Command::Replicate);
     let early = &catalog.partitions[&GroupId(1)];
-    assert_eq!((early.replicas.len(), early.founders), (3, 3));
+    assert_eq!((early.replicas.len(), early.initial_members), (3, 3));
 }
 
 #[test]
@@ -343,7 +343,7 @@ fn replicas_are_never_two() {
     for (replicas, before) in replicas(&catalog).iter().zip(&before) {
         assert_eq!((replicas.len(), replicas[0]), (3, before[0]), "{replicas:?}");
     }
-    assert!(catalog.partitions.values().all(|partition| partition.founders == 1));
+    assert!(catalog.partitions.values().all(|partition| partition.initial_members == 1));
     catalog.apply(Command::Join { address: String::new(), zone: String::new(), nonce: 4, format: 2 });
     let three = replicas(&catalog);
     grow(&mut catalog, &[]);
@@ -446,7 +446,7 @@ fn options_and_tags_are_changed_within_their_limits() {
 fn access_keys_are_kept_and_forgotten_and_never_shown() {
     let mut catalog = founded(1);
     let key = AccessKey {
-        secret: crate::catalog::Private("sesame".to_owned()),
+        secret: crate::catalog::SecretText("sesame".to_owned()),
         created_ms: 5,
         ..AccessKey::default()
     };

@@ -98,7 +98,7 @@ fn read<K: Ord + Clone + DeserializeOwned, V: Clone + DeserializeOwned>(
 mod tests {
     use super::*;
     use crate::{
-        catalog::{Command, Options, Report},
+        catalog::{Command, LeaderReport, Options},
         model::{
             KeyAttribute, KeySchema, KeyType, StreamViewType, TableName,
             id::{GroupId, NodeId},
@@ -131,7 +131,7 @@ mod tests {
             options: Options::default(),
             now_ms: 5,
         };
-        let report = Report {
+        let report = LeaderReport {
             group: GroupId(2),
             node: NodeId(1),
             term: 1,
@@ -139,7 +139,7 @@ mod tests {
             newest_stream_ms: 0,
             trimmed: None,
         };
-        let found = Command::Found {
+        let found = Command::Bootstrap {
             cluster_id: text("c"),
             secret: [1; 32],
             address: text("a"),
@@ -147,7 +147,7 @@ mod tests {
             format: 0,
         };
         let delete = Command::DeleteTable { name: TableName::parse("two").expect("a name"), now_ms: 9 };
-        let delete = Command::Taken { absent: Default::default(), command: Box::new(delete) };
+        let delete = Command::WithLiveness { absent: Default::default(), command: Box::new(delete) };
         let (mut catalog, mut stored) = (Catalog::default(), BTreeMap::new());
         let steps = [
             (found, 1),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Catalog, Outcome, Refusal, Report, Table};
+use super::{Catalog, LeaderReport, Outcome, Refusal, Table};
 use crate::{
     model::{StreamViewType, TableName, format, id::GroupId},
     stream::Numbering,
@@ -154,7 +154,7 @@ impl Catalog {
         }
     }
 
-    pub(super) fn report(&mut self, report: Report) {
+    pub(super) fn report(&mut self, report: LeaderReport) {
         let Some(partition) = self.partitions.get_mut(&report.group) else { return };
         if partition.leader.is_some_and(|(_, term)| term > report.term) {
             return;

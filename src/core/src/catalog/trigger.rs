@@ -38,7 +38,7 @@ pub struct Trigger {
     /// Whether it delivers.
     pub enabled: bool,
     /// The requested start; shown to users, not used.
-    pub start: StartAsked,
+    pub start: StartingPosition,
     /// When it was created, ms since 1970.
     pub created_ms: u64,
     /// When it was changed last, ms since 1970.
@@ -56,7 +56,7 @@ pub struct Trigger {
 
 /// The requested start of a trigger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum StartAsked {
+pub enum StartingPosition {
     /// With the oldest records.
     TrimHorizon,
     /// With the changes after its creation.
@@ -187,7 +187,7 @@ pub struct NewTrigger {
     /// Whether it is enabled.
     pub enabled: bool,
     /// The requested start.
-    pub start: StartAsked,
+    pub start: StartingPosition,
     /// That start as a position in each existing shard.
     pub starts: BTreeMap<ShardKey, ShardStart>,
     /// Now, ms since 1970.

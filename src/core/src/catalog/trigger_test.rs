@@ -1,8 +1,8 @@
 //! Tests of the catalog's triggers.
 
 use super::*;
-use crate::catalog::{Command, Options, Report};
-use crate::delivery::Try;
+use crate::catalog::{Command, LeaderReport, Options};
+use crate::delivery::BatchProgress;
 use crate::model::{AttributeName, KeyAttribute, KeySchema, KeyType, StreamViewType, id::GroupId};
 
 const GROUP: GroupId = GroupId(1);
@@ -18,7 +18,7 @@ fn name() -> TableName {
 /// A catalog with a table of one partition, whose stream is on, and the `stream_ms` of that stream.
 fn with_stream() -> (Catalog, u64) {
     let mut catalog = Catalog::default();
-    catalog.apply(Command::Found {
+    catalog.apply(Command::Bootstrap {
         cluster_id: "c".to_owned(),
         secret: [7; 32],
         address: "n1:1".to_owned(),
@@ -43,7 +43,7 @@ fn with_stream() -> (Catalog, u64) {
 fn report(catalog: &mut Catalog, shards: &[(u64, u64, Option<u64>)], trimmed: Option<u64>) {
     let newest_stream_ms =
         catalog.tables.values().flat_map(|it| it.streams.last()).map(|it| it.stream_ms).max();
-    let report = Report {
+    let report = LeaderReport {
         group: GROUP,
         node: NodeId(1),
         term: 1,
@@ -63,7 +63,7 @@ fn new(id: u128, stream_ms: u64, target: &str) -> NewTrigger {
         function: None,
         settings: Settings::default(),
         enabled: true,
-        start: StartAsked::Latest,
+        start: StartingPosition::Latest,
         starts: BTreeMap::from([(shard(stream_ms), ShardStart::At(Cursor { index: 5, ordinal: 0 }))]),
         now_ms: 200,
         tags: BTreeMap::new(),
@@ -133,7 +133,7 @@ fn a_rewind_voids_claims() {
 #[test]
 fn a_late_claim_does_not_outrank_the_progress_in_the_log() {
     let (mut catalog, stream_ms) = with_stream();
-    catalog.apply(Command::Knows { node: NodeId(1), format: format::TURNS });
+    catalog.apply(Command::SetNodeFormat { node: NodeId(1), format: format::TURNS });
     create(&mut catalog, NewTrigger { starts: BTreeMap::new(), ..new(1, stream_ms, "http://a") });
     assert_eq!([2, 1].map(|node| claim(&mut catalog, 1, stream_ms, node).epoch), [1, 1]);
 }
@@ -144,7 +144,11 @@ fn lanes_are_joined_when_their_number_changes() {
     create(&mut catalog, new(1, stream_ms, "http://a"));
     let claimed = claim(&mut catalog, 1, stream_ms, 1);
     let mut progress = ShardProgress { lanes: lanes(&[9, 7, 8]), ..claimed };
-    progress.lanes[0].tries.push(Try { to: Cursor { index: 12, ordinal: 0 }, attempts: 1, calls: 1 });
+    progress.lanes[0].pending.push(BatchProgress {
+        to: Cursor { index: 12, ordinal: 0 },
+        attempts: 1,
+        calls: 1,
+    });
     store_progress(&mut catalog, 1, stream_ms, &progress);
     let update = |from, to| TriggerCommand::Update {
         id: TriggerId(1),

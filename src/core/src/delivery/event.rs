@@ -6,10 +6,10 @@
 
 use bytes::Bytes;
 
-use super::lane::{Batch, Condition, Parcel};
-use super::response::Failure;
+use super::lane::{Batch, DiscardReason, LaneRecord};
+use super::response::CallFailure;
 use crate::model::{Corrupt, StreamViewType, json::Object};
-use crate::stream::{Record, ShardId, StreamArn, identity_out, label_of};
+use crate::stream::{Record, ShardId, StreamArn, label_of, write_identity};
 
 /// The record as an element of a function's event. Errors: `Corrupt` if an image does not decode.
 pub fn event_of(record: &Record, view_type: StreamViewType, stream_arn: &str) -> Result<Bytes, Corrupt> {
@@ -18,7 +18,7 @@ pub fn event_of(record: &Record, view_type: StreamViewType, stream_arn: &str) ->
     let mut out = Vec::with_capacity(512 + bytes * 2);
     let mut object = Object::begin(&mut out);
     record.write_event(view_type, &mut object)?;
-    identity_out(record, ["principalId", "type"], &mut object)?;
+    write_identity(record, ["principalId", "type"], &mut object)?;
     object.text("eventSourceARN", stream_arn);
     object.end();
     Ok(out.into())
@@ -27,11 +27,11 @@ pub fn event_of(record: &Record, view_type: StreamViewType, stream_arn: &str) ->
 impl Batch {
     /// The event a function is called with. Its records were written as JSON once, when they were read.
     pub fn event(&self, shard: ShardId, stream_arn: &str) -> Bytes {
-        let bytes: usize = self.parcels.iter().map(|parcel| parcel.event.len() + 1).sum();
+        let bytes: usize = self.records.iter().map(|parcel| parcel.event.len() + 1).sum();
         let state = self.window.as_ref().map_or(0, |window| window.state.len());
         let mut out = Vec::with_capacity(bytes + state + 512);
         let mut object = Object::begin(&mut out);
-        object.raw("Records", |out| records(&self.parcels, out));
+        object.raw("Records", |out| records(&self.records, out));
         if let Some(window) = &self.window {
             let (start, end) = (time(window.start_ms), time(window.end_ms));
             let written = object.object("window", |object| {
@@ -51,7 +51,7 @@ impl Batch {
     }
 }
 
-fn records(parcels: &[Parcel], out: &mut Vec<u8>) {
+fn records(parcels: &[LaneRecord], out: &mut Vec<u8>) {
     out.push(b'[');
     for (index, parcel) in parcels.iter().enumerate() {
         if index > 0 {
@@ -70,13 +70,13 @@ fn time(ms: u64) -> String {
 
 /// Records that were given up, and why.
 #[derive(Debug)]
-pub struct GivenUp<'a> {
+pub struct DiscardReport<'a> {
     /// The records.
     pub batch: &'a Batch,
     /// Why they were given up.
-    pub condition: Condition,
+    pub condition: DiscardReason,
     /// The last failure of the function, if it was called.
-    pub failure: Option<&'a Failure>,
+    pub failure: Option<&'a CallFailure>,
     /// Their shard.
     pub shard: ShardId,
     /// Their stream.
@@ -89,7 +89,7 @@ pub struct GivenUp<'a> {
     pub now_ms: u64,
 }
 
-impl GivenUp<'_> {
+impl DiscardReport<'_> {
     /// The document for the destination: Lambda's, with the records added as in the documents that Lambda writes to
     /// S3.
     pub fn document(&self) -> Bytes {
@@ -98,7 +98,7 @@ impl GivenUp<'_> {
         self.write(&mut object).expect("no text is stored bytes");
         object
             .object("payload", |object| {
-                object.raw("Records", |out| records(&self.batch.parcels, out));
+                object.raw("Records", |out| records(&self.batch.records, out));
                 Ok(())
             })
             .expect("no text is stored bytes");
@@ -129,7 +129,7 @@ impl GivenUp<'_> {
         })?;
         object.text("version", "1.0");
         object.text("timestamp", &format!("{}Z", label_of(self.now_ms)));
-        let (Some(first), Some(last)) = (self.batch.parcels.first(), self.batch.parcels.last()) else {
+        let (Some(first), Some(last)) = (self.batch.records.first(), self.batch.records.last()) else {
             return Ok(());
         };
         object.object("DDBStreamBatchInfo", |object| {
@@ -138,7 +138,7 @@ impl GivenUp<'_> {
             object.text("endSequenceNumber", &last.number.to_string());
             object.text("approximateArrivalOfFirstRecord", &time(first.created_ms));
             object.text("approximateArrivalOfLastRecord", &time(last.created_ms));
-            object.unsigned("batchSize", self.batch.parcels.len() as u64);
+            object.unsigned("batchSize", self.batch.records.len() as u64);
             object.text("streamArn", &self.stream.to_string());
             Ok(())
         })
@@ -154,9 +154,13 @@ mod tests {
     use crate::model::{TableName, id::GroupId};
     use crate::stream::SequenceNumber;
 
-    fn parcel(index: u64) -> Parcel {
+    fn parcel(index: u64) -> LaneRecord {
         let number = SequenceNumber { generation: 0, index, ordinal: 0, partition: Some(0) };
-        Parcel { number, created_ms: 1_700_000_000_123 + index, event: format!("{{\"n\":{index}}}").into() }
+        LaneRecord {
+            number,
+            created_ms: 1_700_000_000_123 + index,
+            event: format!("{{\"n\":{index}}}").into(),
+        }
     }
 
     fn stream() -> StreamArn {
@@ -173,7 +177,7 @@ mod tests {
 
     #[test]
     fn a_function_gets_records() {
-        let batch = Batch { parcels: vec![parcel(1), parcel(2)], calls: 0, window: None };
+        let batch = Batch { records: vec![parcel(1), parcel(2)], calls: 0, window: None };
         assert_eq!(&*batch.event(shard(), "arn"), br#"{"Records":[{"n":1},{"n":2}]}"#);
     }
 
@@ -186,7 +190,7 @@ mod tests {
             is_final: true,
             is_early: false,
         };
-        let batch = Batch { parcels: Vec::new(), calls: 0, window: Some(window) };
+        let batch = Batch { records: Vec::new(), calls: 0, window: Some(window) };
         let expected = json!({
             "Records": [],
             "window": {"start": "2023-11-14T22:13:20Z", "end": "2023-11-14T22:14:20Z"},
@@ -201,15 +205,15 @@ mod tests {
 
     #[test]
     fn a_document_says_what_was_given_up_and_holds_it() {
-        let batch = Batch { parcels: vec![parcel(1), parcel(2)], calls: 2, window: None };
-        let failure = Failure {
+        let batch = Batch { records: vec![parcel(1), parcel(2)], calls: 2, window: None };
+        let failure = CallFailure {
             error: "KeyError: no".to_owned(),
             status: Some(200),
             function_error: Some("Unhandled".to_owned()),
         };
-        let given_up = GivenUp {
+        let given_up = DiscardReport {
             batch: &batch,
-            condition: Condition::RetryAttemptsExhausted,
+            condition: DiscardReason::RetryAttemptsExhausted,
             failure: Some(&failure),
             shard: shard(),
             stream: &stream(),
@@ -239,7 +243,7 @@ mod tests {
             "payload": {"Records": [{"n": 1}, {"n": 2}]},
         });
         assert_eq!(read(&given_up.document()), expected);
-        let never = GivenUp { failure: None, condition: Condition::RecordAgeExceeded, ..given_up };
+        let never = DiscardReport { failure: None, condition: DiscardReason::RecordAgeExceeded, ..given_up };
         assert_eq!(read(&never.document())["responseContext"], json!({}));
     }
 }

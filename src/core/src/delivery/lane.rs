@@ -1,12 +1,12 @@
 //! A lane: the records of a shard on their way to a function, one batch after the other.
 //!
 //! A shard has as many lanes as its trigger's parallelisation factor; all records of one partition key take the same.
-//! A lane is given the records read, the time and the results of calls, and decides the next [`Step`].
+//! A lane is given the records read, the time and the results of calls, and decides the next [`LaneAction`].
 //!
 //! Invariants:
 //! - Records leave a lane from its front only, delivered or given up: none is skipped, and a batch starts only after
 //!   the one before it has left.
-//! - A batch that was cut stays one until it is delivered, given up or split: `tries` cover a prefix of the records
+//! - A batch that was cut stays one until it is delivered, given up or split: `pending` cover a prefix of the records
 //!   without a gap, and [`Lane::progress`] keeps their bounds, so that another node cuts the same batches.
 //! - A batch is never tried more often than the rules say; attempts that did not reach the function do not count.
 //!
@@ -21,8 +21,8 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::progress::{LaneProgress, Try, WindowProgress};
-use super::response::{Failure, STATE_BYTES_MAX, Verdict};
+use super::progress::{BatchProgress, LaneProgress, WindowProgress};
+use super::response::{CallFailure, STATE_BYTES_MAX, Verdict};
 use super::settings::Settings;
 use crate::stream::{Cursor, SequenceNumber};
 
@@ -38,7 +38,7 @@ const SAVED_STATE_BYTES_MAX: usize = 64 * 1024;
 
 /// A record in a lane.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Parcel {
+pub struct LaneRecord {
     /// Where its change is logged.
     pub number: SequenceNumber,
     /// When the change was made, ms since 1970.
@@ -47,7 +47,7 @@ pub struct Parcel {
     pub event: Bytes,
 }
 
-impl Parcel {
+impl LaneRecord {
     fn at(&self) -> Cursor {
         Cursor::at(self.number)
     }
@@ -55,7 +55,7 @@ impl Parcel {
 
 /// The part of the settings that a lane follows.
 #[derive(Clone, Copy, Debug)]
-pub struct Rules {
+pub struct LaneSettings {
     batch_size: usize,
     batching_window_ms: u64,
     retries_max: Option<u32>,
@@ -64,7 +64,7 @@ pub struct Rules {
     tumbling_ms: u64,
 }
 
-impl Rules {
+impl LaneSettings {
     /// The rules for a trigger's settings, if the stream keeps its records for `retention_ms`.
     pub fn new(settings: &Settings, retention_ms: u64) -> Self {
         Self {
@@ -80,14 +80,14 @@ impl Rules {
 
 /// Why records are given up; the names are Lambda's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Condition {
+pub enum DiscardReason {
     /// The batch was tried as often as allowed.
     RetryAttemptsExhausted,
     /// The records are too old.
     RecordAgeExceeded,
 }
 
-impl Condition {
+impl DiscardReason {
     /// Lambda's name for it.
     pub fn name(self) -> &'static str {
         match self {
@@ -101,7 +101,7 @@ impl Condition {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Batch {
     /// The records, in order; empty only when a tumbling window is closed.
-    pub parcels: Vec<Parcel>,
+    pub records: Vec<LaneRecord>,
     /// How often the function was called with them before, also in larger batches.
     pub calls: u32,
     /// Their tumbling window, if the trigger has one.
@@ -125,11 +125,11 @@ pub struct WindowView {
 
 /// What to do next.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
-    /// Call the function with this batch, then [`Lane::answered`].
+pub enum LaneAction {
+    /// Call the function with this batch, then [`Lane::on_response`].
     Call(Batch),
-    /// Report these records as given up, with the last failure, then [`Lane::discarded`].
-    Discard(Batch, Condition, Option<Failure>),
+    /// Report these records as given up, with the last failure, then [`Lane::on_discarded`].
+    Discard(Batch, DiscardReason, Option<CallFailure>),
     /// Do nothing before this time (ms since 1970), unless more is read or a call returns.
     Wait(Option<u64>),
     /// The shard is closed, and all records have left the lane.
@@ -139,19 +139,19 @@ pub enum Step {
 /// A batch being tried.
 #[derive(Clone, Debug)]
 struct BatchState {
-    batch: Try,
+    batch: BatchProgress,
     /// Failures in a row, which determine the pause.
     consecutive_failures: u32,
     retry_at_ms: u64,
-    failure: Option<Failure>,
+    failure: Option<CallFailure>,
 }
 
 impl BatchState {
-    fn new(batch: Try) -> Self {
+    fn new(batch: BatchProgress) -> Self {
         Self { batch, consecutive_failures: 0, retry_at_ms: 0, failure: None }
     }
 
-    fn pause(&mut self, failure: Option<Failure>, now_ms: u64) {
+    fn pause(&mut self, failure: Option<CallFailure>, now_ms: u64) {
         let pause_ms = PAUSE_MS_MIN.saturating_mul(1 << self.consecutive_failures.min(20)).min(PAUSE_MS_MAX);
         self.consecutive_failures += 1;
         self.retry_at_ms = now_ms.saturating_add(pause_ms);
@@ -181,10 +181,10 @@ enum Cut {
 /// The records of one lane that are not delivered yet, and the state of their batches.
 #[derive(Debug)]
 pub struct Lane {
-    rules: Rules,
-    parcels: VecDeque<Parcel>,
+    settings: LaneSettings,
+    records: VecDeque<LaneRecord>,
     bytes: usize,
-    tries: VecDeque<BatchState>,
+    pending: VecDeque<BatchState>,
     /// Everything before it is read; `None`: nothing was read yet, and the start is the trim horizon.
     read_to: Option<Cursor>,
     /// Everything logged before this time was read, ms since 1970.
@@ -200,19 +200,19 @@ pub struct Lane {
 
 impl Lane {
     /// A lane that continues from saved progress.
-    pub fn new(rules: Rules, mut progress: LaneProgress) -> Self {
+    pub fn new(settings: LaneSettings, mut progress: LaneProgress) -> Self {
         let mut window = None;
-        let saved = progress.window.take().filter(|saved| saved.length_ms == rules.tumbling_ms);
+        let saved = progress.window.take().filter(|saved| saved.length_ms == settings.tumbling_ms);
         if let (Some(saved), Some(from)) = (saved, progress.next) {
             let WindowProgress { start_ms, state, is_closing, within, .. } = *saved;
             window = Some(Window { start_ms, from, state, is_closing, is_early: false });
             progress = within;
         }
         Self {
-            rules,
-            parcels: VecDeque::new(),
+            settings,
+            records: VecDeque::new(),
             bytes: 0,
-            tries: progress.tries.into_iter().map(BatchState::new).collect(),
+            pending: progress.pending.into_iter().map(BatchState::new).collect(),
             read_to: progress.next,
             drained_ms: 0,
             has_ended: false,
@@ -225,13 +225,13 @@ impl Lane {
 
     /// What another node needs in order to continue.
     pub fn progress(&self) -> LaneProgress {
-        let next = self.parcels.front().map(Parcel::at).or(self.read_to);
-        let tries = self.tries.iter().map(|state| state.batch).collect();
-        let within = LaneProgress { next, tries, window: None };
+        let next = self.records.front().map(LaneRecord::at).or(self.read_to);
+        let pending = self.pending.iter().map(|state| state.batch).collect();
+        let within = LaneProgress { next, pending, window: None };
         let Some(window) = &self.window else { return within };
         let saved = (window.state.len() <= SAVED_STATE_BYTES_MAX).then(|| WindowProgress {
             start_ms: window.start_ms,
-            length_ms: self.rules.tumbling_ms,
+            length_ms: self.settings.tumbling_ms,
             state: window.state.clone(),
             is_closing: window.is_closing,
             within,
@@ -241,32 +241,32 @@ impl Lane {
 
     /// The time of the oldest record in the lane, ms since 1970.
     pub fn oldest_ms(&self) -> Option<u64> {
-        self.parcels.front().map(|parcel| parcel.created_ms)
+        self.records.front().map(|record| record.created_ms)
     }
 
     /// How often the batch at the front has failed, and its last failure.
-    pub fn trouble(&self) -> Option<(u32, &Failure)> {
-        let front = self.tries.front()?;
+    pub fn last_failure(&self) -> Option<(u32, &CallFailure)> {
+        let front = self.pending.front()?;
         Some((front.batch.attempts, front.failure.as_ref()?))
     }
 
     /// The number of records in the lane, and the bytes of their events.
     pub fn waiting(&self) -> (usize, usize) {
-        (self.parcels.len(), self.bytes)
+        (self.records.len(), self.bytes)
     }
 
     /// Adds a record that was read; ignores one before the cursor up to which the lane has read.
-    pub fn offer(&mut self, parcel: Parcel, now_ms: u64) {
-        let at = parcel.at();
+    pub fn offer(&mut self, record: LaneRecord, now_ms: u64) {
+        let at = record.at();
         if self.read_to.is_some_and(|read_to| at < read_to) {
             return;
         }
         self.read_to = Some(at.next());
-        if self.parcels.is_empty() {
+        if self.records.is_empty() {
             self.gathering_ms = Some(now_ms);
         }
-        self.bytes += parcel.event.len();
-        self.parcels.push_back(parcel);
+        self.bytes += record.event.len();
+        self.records.push_back(record);
     }
 
     /// Notes that everything before `cursor` was read, and offered if it belongs to this lane.
@@ -275,13 +275,13 @@ impl Lane {
     }
 
     /// Notes that everything logged before this time was read.
-    pub fn drained(&mut self, now_ms: u64) {
+    pub fn on_drained(&mut self, now_ms: u64) {
         self.drained_ms = self.drained_ms.max(now_ms);
     }
 
     /// Whether a batch that was cut before is not completely read again yet: nothing leaves the lane before it is.
     pub fn wants_more(&self) -> bool {
-        self.tries.front().is_some_and(|front| self.is_missing(front.batch.to))
+        self.pending.front().is_some_and(|front| self.is_missing(front.batch.to))
     }
 
     /// Whether records up to `to` may still have to be read.
@@ -294,87 +294,88 @@ impl Lane {
         self.has_ended = true;
     }
 
-    /// Whether the shard is closed and the lane is empty: the next step is [`Step::Done`].
+    /// Whether the shard is closed and the lane is empty: the next step is [`LaneAction::Done`].
     pub fn is_done(&self) -> bool {
-        let is_empty = self.parcels.is_empty() && self.tries.is_empty() && self.window.is_none();
+        let is_empty = self.records.is_empty() && self.pending.is_empty() && self.window.is_none();
         self.has_ended && is_empty
     }
 
     /// Ends the gathering of the next batch: there is no memory to read more before records leave.
-    pub fn hurry(&mut self) {
+    pub fn flush(&mut self) {
         self.is_flushing = true;
     }
 
     /// Decides the next step.
-    pub fn step(&mut self, now_ms: u64) -> Step {
+    pub fn next_action(&mut self, now_ms: u64) -> LaneAction {
         if self.busy.is_some() {
-            return Step::Wait(None);
+            return LaneAction::Wait(None);
         }
         loop {
-            if self.tries.is_empty() {
+            if self.pending.is_empty() {
                 match self.cut(now_ms) {
                     Cut::Made => {}
-                    Cut::NotBefore(until_ms) => return Step::Wait(until_ms),
-                    Cut::Never => return Step::Done,
+                    Cut::NotBefore(until_ms) => return LaneAction::Wait(until_ms),
+                    Cut::Never => return LaneAction::Done,
                 }
             }
-            let Some(front) = self.tries.front() else { continue };
+            let Some(front) = self.pending.front() else { continue };
             if self.is_missing(front.batch.to) {
-                return Step::Wait(None); // not all of it has been read again
+                return LaneAction::Wait(None); // not all of it has been read again
             }
             let count = self.count_to(front.batch.to);
             let closing = self.window.as_ref().filter(|window| window.is_closing);
             if count == 0 && closing.is_none() {
-                self.tries.pop_front(); // its records are trimmed
+                self.pending.pop_front(); // its records are trimmed
                 continue;
             }
-            if count > self.rules.batch_size {
-                self.split(self.rules.batch_size); // the batch size was reduced after it was cut
+            if count > self.settings.batch_size {
+                self.split(self.settings.batch_size); // the batch size was reduced after it was cut
                 continue;
             }
-            let horizon_ms = now_ms.saturating_sub(self.rules.age_ms_max);
+            let horizon_ms = now_ms.saturating_sub(self.settings.age_ms_max);
             let old =
-                self.parcels.iter().take(count).take_while(|parcel| parcel.created_ms < horizon_ms).count();
+                self.records.iter().take(count).take_while(|record| record.created_ms < horizon_ms).count();
             // A window's last call has no records: it is as old as the window's end.
-            let is_over = closing.is_some_and(|window| window.start_ms + self.rules.tumbling_ms < horizon_ms);
-            let is_exhausted = self.rules.retries_max.is_some_and(|max| front.batch.attempts > max);
+            let is_over =
+                closing.is_some_and(|window| window.start_ms + self.settings.tumbling_ms < horizon_ms);
+            let is_exhausted = self.settings.retries_max.is_some_and(|max| front.batch.attempts > max);
             return if old > 0 || is_over {
-                self.discard(old, Condition::RecordAgeExceeded)
+                self.discard(old, DiscardReason::RecordAgeExceeded)
             } else if is_exhausted {
-                self.discard(count, Condition::RetryAttemptsExhausted)
+                self.discard(count, DiscardReason::RetryAttemptsExhausted)
             } else if front.retry_at_ms > now_ms {
-                let created_ms = self.parcels.front().filter(|_| count > 0).map(|first| first.created_ms);
+                let created_ms = self.records.front().filter(|_| count > 0).map(|first| first.created_ms);
                 let old_at_ms =
-                    created_ms.map(|ms| ms.saturating_add(self.rules.age_ms_max).saturating_add(1));
-                Step::Wait(Some(old_at_ms.map_or(front.retry_at_ms, |ms| ms.min(front.retry_at_ms))))
+                    created_ms.map(|ms| ms.saturating_add(self.settings.age_ms_max).saturating_add(1));
+                LaneAction::Wait(Some(old_at_ms.map_or(front.retry_at_ms, |ms| ms.min(front.retry_at_ms))))
             } else {
                 self.busy = Some(count);
-                Step::Call(self.batch(count))
+                LaneAction::Call(self.batch(count))
             };
         }
     }
 
     /// Splits the batch at the front after `count` records. Both parts keep its counts of attempts and calls.
     fn split(&mut self, count: usize) {
-        let middle = self.parcels[count - 1].at();
+        let middle = self.records[count - 1].at();
         let front = self.front();
         let rest = BatchState { failure: front.failure.clone(), ..BatchState::new(front.batch) };
         front.batch.to = middle;
-        self.tries.insert(1, rest);
+        self.pending.insert(1, rest);
     }
 
-    fn discard(&mut self, count: usize, condition: Condition) -> Step {
+    fn discard(&mut self, count: usize, condition: DiscardReason) -> LaneAction {
         self.busy = Some(count);
-        let failure = self.tries.front().and_then(|front| front.failure.clone());
-        Step::Discard(self.batch(count), condition, failure)
+        let failure = self.pending.front().and_then(|front| front.failure.clone());
+        LaneAction::Discard(self.batch(count), condition, failure)
     }
 
     fn count_to(&self, to: Cursor) -> usize {
-        self.parcels.partition_point(|parcel| parcel.at() <= to)
+        self.records.partition_point(|record| record.at() <= to)
     }
 
     fn batch(&self, count: usize) -> Batch {
-        let length_ms = self.rules.tumbling_ms;
+        let length_ms = self.settings.tumbling_ms;
         let window = self.window.as_ref().map(|window| WindowView {
             start_ms: window.start_ms,
             end_ms: window.start_ms + length_ms,
@@ -382,16 +383,16 @@ impl Lane {
             is_final: window.is_closing,
             is_early: window.is_early,
         });
-        let calls = self.tries.front().map_or(0, |front| front.batch.calls);
-        Batch { parcels: self.parcels.iter().take(count).cloned().collect(), calls, window }
+        let calls = self.pending.front().map_or(0, |front| front.batch.calls);
+        Batch { records: self.records.iter().take(count).cloned().collect(), calls, window }
     }
 
     /// Cuts the next batch, if it is time.
     fn cut(&mut self, now_ms: u64) -> Cut {
-        let Some(first) = self.parcels.front() else { return self.cut_nothing(now_ms) };
+        let Some(first) = self.records.front() else { return self.cut_nothing(now_ms) };
         let mut end_ms = u64::MAX;
-        if self.rules.tumbling_ms > 0 {
-            let start_ms = first.created_ms - first.created_ms % self.rules.tumbling_ms;
+        if self.settings.tumbling_ms > 0 {
+            let start_ms = first.created_ms - first.created_ms % self.settings.tumbling_ms;
             let from = first.at();
             let window = self.window.get_or_insert_with(|| Window {
                 start_ms,
@@ -403,27 +404,27 @@ impl Lane {
             if window.start_ms != start_ms || window.is_early {
                 return self.close();
             }
-            end_ms = start_ms + self.rules.tumbling_ms;
+            end_ms = start_ms + self.settings.tumbling_ms;
         }
         let (mut count, mut bytes) = (0, 0);
-        for parcel in &self.parcels {
-            bytes += parcel.event.len() + 1;
+        for record in &self.records {
+            bytes += record.event.len() + 1;
             let fits =
-                count < self.rules.batch_size && bytes <= BATCH_BYTES_MAX && parcel.created_ms < end_ms;
+                count < self.settings.batch_size && bytes <= BATCH_BYTES_MAX && record.created_ms < end_ms;
             if !fits && count > 0 {
                 break;
             }
             count += 1;
         }
-        let is_full = count == self.rules.batch_size || count < self.parcels.len();
+        let is_full = count == self.settings.batch_size || count < self.records.len();
         let since_ms = self.gathering_ms.unwrap_or(now_ms);
-        let until_ms = since_ms.saturating_add(self.rules.batching_window_ms).min(end_ms);
+        let until_ms = since_ms.saturating_add(self.settings.batching_window_ms).min(end_ms);
         if !is_full && !self.has_ended && !self.is_flushing && now_ms < until_ms {
             return Cut::NotBefore(Some(until_ms));
         }
         self.is_flushing = false;
-        let to = self.parcels[count - 1].at();
-        self.tries.push_back(BatchState::new(Try { to, attempts: 0, calls: 0 }));
+        let to = self.records[count - 1].at();
+        self.pending.push_back(BatchState::new(BatchProgress { to, attempts: 0, calls: 0 }));
         Cut::Made
     }
 
@@ -432,7 +433,7 @@ impl Lane {
         let Some(window) = &self.window else {
             return if self.has_ended { Cut::Never } else { Cut::NotBefore(None) };
         };
-        let over_ms = window.start_ms + self.rules.tumbling_ms + WINDOW_GRACE_MS;
+        let over_ms = window.start_ms + self.settings.tumbling_ms + WINDOW_GRACE_MS;
         if self.has_ended || window.is_early || self.drained_ms >= over_ms {
             return self.close();
         }
@@ -445,12 +446,12 @@ impl Lane {
         window.is_closing = true;
         // A cursor before all records: the call has none.
         let to = Cursor::default();
-        self.tries.push_back(BatchState::new(Try { to, attempts: 0, calls: 0 }));
+        self.pending.push_back(BatchState::new(BatchProgress { to, attempts: 0, calls: 0 }));
         Cut::Made
     }
 
     /// Handles the result of the call.
-    pub fn answered(&mut self, verdict: Verdict, now_ms: u64) {
+    pub fn on_response(&mut self, verdict: Verdict, now_ms: u64) {
         let count = self.busy.take().expect("a response follows a call");
         match verdict {
             Verdict::Delivered { state } => {
@@ -459,13 +460,13 @@ impl Lane {
             }
             Verdict::FailedFrom { number, state } => {
                 let done =
-                    self.parcels.iter().take(count).take_while(|parcel| parcel.number < number).count();
+                    self.records.iter().take(count).take_while(|record| record.number < number).count();
                 self.remove(done);
                 if let Some(window) = self.window.as_mut().filter(|_| !state.is_empty()) {
                     window.state = state;
                 }
-                let failure = Failure::new(format!("the function reports a failure at {number}"));
-                self.failed(count - done, done > 0 && self.rules.bisect, failure, now_ms);
+                let failure = CallFailure::new(format!("the function reports a failure at {number}"));
+                self.failed(count - done, done > 0 && self.settings.bisect, failure, now_ms);
             }
             Verdict::Failed(failure) => self.failed(count, false, failure, now_ms),
             Verdict::Busy(failure) => self.front().pause(Some(failure), now_ms),
@@ -473,13 +474,13 @@ impl Lane {
     }
 
     fn front(&mut self) -> &mut BatchState {
-        self.tries.front_mut().expect("a batch stays while it is being tried")
+        self.pending.front_mut().expect("a batch stays while it is being tried")
     }
 
     /// `is_split`: the records before the failed one have left, which replaces halving the batch.
-    fn failed(&mut self, count: usize, is_split: bool, failure: Failure, now_ms: u64) {
-        let halves = self.rules.bisect && !is_split && count > 1;
-        let middle = halves.then(|| self.parcels[count / 2 - 1].at());
+    fn failed(&mut self, count: usize, is_split: bool, failure: CallFailure, now_ms: u64) {
+        let halves = self.settings.bisect && !is_split && count > 1;
+        let middle = halves.then(|| self.records[count / 2 - 1].at());
         let front = self.front();
         front.batch.calls += 1;
         if !halves && !is_split {
@@ -493,12 +494,12 @@ impl Lane {
         front.pause(Some(failure.clone()), now_ms);
         if halves {
             let second = BatchState { failure: Some(failure), ..BatchState::new(whole) };
-            self.tries.insert(1, second);
+            self.pending.insert(1, second);
         }
     }
 
     /// Removes the records that were given up, after they were reported.
-    pub fn discarded(&mut self, now_ms: u64) {
+    pub fn on_discarded(&mut self, now_ms: u64) {
         let count = self.busy.take().expect("what is discarded was given up");
         let to = self.front().batch.to;
         if count == self.count_to(to) {
@@ -514,12 +515,12 @@ impl Lane {
     /// Removes the batch at the front, of `count` records.
     fn remove_batch(&mut self, count: usize, now_ms: u64) {
         self.remove(count);
-        self.tries.pop_front();
+        self.pending.pop_front();
         self.gathering_ms = Some(now_ms);
     }
 
     fn remove(&mut self, count: usize) {
-        let gone = self.parcels.drain(..count).map(|parcel| parcel.event.len());
+        let gone = self.records.drain(..count).map(|record| record.event.len());
         self.bytes -= gone.sum::<usize>();
     }
 

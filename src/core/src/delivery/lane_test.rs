@@ -10,8 +10,8 @@ fn number(index: u64) -> SequenceNumber {
     SequenceNumber { generation: 0, index, ordinal: 0, partition: Some(0) }
 }
 
-fn parcel(index: u64, created_ms: u64) -> Parcel {
-    Parcel { number: number(index), created_ms, event: format!("{{\"n\":{index}}}").into() }
+fn parcel(index: u64, created_ms: u64) -> LaneRecord {
+    LaneRecord { number: number(index), created_ms, event: format!("{{\"n\":{index}}}").into() }
 }
 
 fn settings() -> Settings {
@@ -21,7 +21,7 @@ fn settings() -> Settings {
 const RETENTION_MS: u64 = 86_400_000;
 
 fn lane(settings: &Settings) -> Lane {
-    Lane::new(Rules::new(settings, RETENTION_MS), LaneProgress::default())
+    Lane::new(LaneSettings::new(settings, RETENTION_MS), LaneProgress::default())
 }
 
 fn offer(lane: &mut Lane, indexes: std::ops::Range<u64>, now_ms: u64) {
@@ -32,8 +32,8 @@ fn offer(lane: &mut Lane, indexes: std::ops::Range<u64>, now_ms: u64) {
 
 /// Expects the lane to ask for a call now; returns the indexes of the call's records.
 fn call(lane: &mut Lane, now_ms: u64) -> Vec<u64> {
-    match lane.step(now_ms) {
-        Step::Call(batch) => batch.parcels.iter().map(|parcel| parcel.number.index).collect(),
+    match lane.next_action(now_ms) {
+        LaneAction::Call(batch) => batch.records.iter().map(|parcel| parcel.number.index).collect(),
         step => panic!("no call: {step:?}"),
     }
 }
@@ -47,21 +47,21 @@ fn failed_from(number: SequenceNumber) -> Verdict {
 }
 
 fn failed() -> Verdict {
-    Verdict::Failed(Failure::new("no"))
+    Verdict::Failed(CallFailure::new("no"))
 }
 
 #[test]
 fn without_a_window_what_is_there_goes_at_once() {
     let mut lane = lane(&settings());
-    assert_eq!(lane.step(0), Step::Wait(None));
+    assert_eq!(lane.next_action(0), LaneAction::Wait(None));
     offer(&mut lane, 0..5, 0);
     assert_eq!(call(&mut lane, 0), [0, 1, 2], "no more than a batch");
-    assert_eq!(lane.step(0), Step::Wait(None), "one after the other");
-    lane.answered(delivered(), 0);
+    assert_eq!(lane.next_action(0), LaneAction::Wait(None), "one after the other");
+    lane.on_response(delivered(), 0);
     assert_eq!(call(&mut lane, 0), [3, 4]);
-    lane.answered(delivered(), 0);
+    lane.on_response(delivered(), 0);
     lane.end();
-    assert_eq!(lane.step(0), Step::Done);
+    assert_eq!(lane.next_action(0), LaneAction::Done);
     assert_eq!(lane.progress().next, Some(Cursor { index: 4, ordinal: 1 }));
 }
 
@@ -69,20 +69,24 @@ fn without_a_window_what_is_there_goes_at_once() {
 fn a_batch_gathers_until_its_window_ends_or_it_is_full() {
     let mut lane = lane(&Settings { batching_window_ms: 500, ..settings() });
     offer(&mut lane, 0..1, 100);
-    assert_eq!(lane.step(100), Step::Wait(Some(600)));
+    assert_eq!(lane.next_action(100), LaneAction::Wait(Some(600)));
     offer(&mut lane, 1..2, 400);
-    assert_eq!(lane.step(400), Step::Wait(Some(600)));
+    assert_eq!(lane.next_action(400), LaneAction::Wait(Some(600)));
     assert_eq!(call(&mut lane, 600), [0, 1]);
     offer(&mut lane, 2..3, 650);
-    lane.answered(delivered(), 700);
-    assert_eq!(lane.step(700), Step::Wait(Some(1200)), "the next window begins with the end of the call");
+    lane.on_response(delivered(), 700);
+    assert_eq!(
+        lane.next_action(700),
+        LaneAction::Wait(Some(1200)),
+        "the next window begins with the end of the call"
+    );
     offer(&mut lane, 3..5, 800);
     assert_eq!(call(&mut lane, 800), [2, 3, 4], "full");
-    lane.answered(delivered(), 900);
+    lane.on_response(delivered(), 900);
     offer(&mut lane, 5..6, 1000);
-    lane.hurry();
+    lane.flush();
     assert_eq!(call(&mut lane, 1000), [5], "there is no memory to gather more");
-    lane.answered(delivered(), 1000);
+    lane.on_response(delivered(), 1000);
     offer(&mut lane, 6..7, 1000);
     lane.end();
     assert_eq!(call(&mut lane, 1000), [6], "nothing more will come");
@@ -93,7 +97,7 @@ fn a_batch_is_no_larger_than_a_call_may_be() {
     let mut lane = lane(&Settings { batch_size: 10_000, ..settings() });
     for index in 0..5 {
         let event = Bytes::from(vec![b'x'; 2_000_000]);
-        lane.offer(Parcel { event, ..parcel(index, 0) }, 0);
+        lane.offer(LaneRecord { event, ..parcel(index, 0) }, 0);
     }
     assert_eq!(call(&mut lane, 0), [0, 1]);
 }
@@ -103,17 +107,22 @@ fn a_batch_is_tried_as_often_as_allowed_and_then_given_up() {
     let mut lane = lane(&settings());
     offer(&mut lane, 0..4, 0);
     assert_eq!(call(&mut lane, 0), [0, 1, 2]);
-    lane.answered(failed(), 10);
-    assert_eq!(lane.step(10), Step::Wait(Some(110)));
-    assert_eq!(lane.trouble().map(|(attempts, failure)| (attempts, failure.error.as_str())), Some((1, "no")));
+    lane.on_response(failed(), 10);
+    assert_eq!(lane.next_action(10), LaneAction::Wait(Some(110)));
+    assert_eq!(
+        lane.last_failure().map(|(attempts, failure)| (attempts, failure.error.as_str())),
+        Some((1, "no"))
+    );
     assert_eq!(call(&mut lane, 110), [0, 1, 2], "the same records, though there are more");
-    lane.answered(failed(), 120);
-    let Step::Discard(batch, condition, failure) = lane.step(120) else { panic!("it was tried twice") };
-    assert_eq!((batch.parcels.len(), batch.calls), (3, 2));
-    assert_eq!((condition, failure), (Condition::RetryAttemptsExhausted, Some(Failure::new("no"))));
-    assert_eq!(lane.step(120), Step::Wait(None), "until it has been reported");
+    lane.on_response(failed(), 120);
+    let LaneAction::Discard(batch, condition, failure) = lane.next_action(120) else {
+        panic!("it was tried twice")
+    };
+    assert_eq!((batch.records.len(), batch.calls), (3, 2));
+    assert_eq!((condition, failure), (DiscardReason::RetryAttemptsExhausted, Some(CallFailure::new("no"))));
+    assert_eq!(lane.next_action(120), LaneAction::Wait(None), "until it has been reported");
     assert_eq!(lane.progress().next, Some(Cursor { index: 0, ordinal: 0 }), "it is not past it before");
-    lane.discarded(130);
+    lane.on_discarded(130);
     assert_eq!(call(&mut lane, 130), [3]);
 }
 
@@ -124,12 +133,12 @@ fn what_was_not_called_for_does_not_count() {
     let mut now_ms = 0;
     for pause_ms in [100, 200, 400, 800, 1600, 3200, 6400, 12_800, 25_600, 30_000, 30_000] {
         assert_eq!(call(&mut lane, now_ms), [0]);
-        lane.answered(Verdict::Busy(Failure::new("429")), now_ms);
-        assert_eq!(lane.step(now_ms), Step::Wait(Some(now_ms + pause_ms)));
+        lane.on_response(Verdict::Busy(CallFailure::new("429")), now_ms);
+        assert_eq!(lane.next_action(now_ms), LaneAction::Wait(Some(now_ms + pause_ms)));
         now_ms += pause_ms;
     }
-    let untried = Try { to: Cursor::at(number(0)), attempts: 0, calls: 0 };
-    assert_eq!(lane.progress().tries, [untried], "it was never called for");
+    let untried = BatchProgress { to: Cursor::at(number(0)), attempts: 0, calls: 0 };
+    assert_eq!(lane.progress().pending, [untried], "it was never called for");
 }
 
 #[test]
@@ -137,15 +146,15 @@ fn a_partial_failure_keeps_what_came_before() {
     let mut lane = lane(&Settings { retries_max: Some(3), ..settings() });
     offer(&mut lane, 0..3, 0);
     assert_eq!(call(&mut lane, 0), [0, 1, 2]);
-    lane.answered(failed_from(number(2)), 0);
+    lane.on_response(failed_from(number(2)), 0);
     let mut now_ms = 0;
     for _ in 0..3 {
         now_ms += 100_000;
         assert_eq!(call(&mut lane, now_ms), [2]);
-        lane.answered(failed_from(number(2)), now_ms);
+        lane.on_response(failed_from(number(2)), now_ms);
     }
-    let Step::Discard(batch, ..) = lane.step(now_ms) else { panic!("three retries") };
-    assert_eq!((batch.parcels.len(), batch.calls), (1, 4), "as recorded of AWS");
+    let LaneAction::Discard(batch, ..) = lane.next_action(now_ms) else { panic!("three retries") };
+    assert_eq!((batch.records.len(), batch.calls), (1, 4), "as recorded of AWS");
 }
 
 /// Runs a closed lane until it is empty, with a function that fails if `is_poison` holds for a record. Returns the
@@ -153,24 +162,24 @@ fn a_partial_failure_keeps_what_came_before() {
 fn calls(lane: &mut Lane, report: bool, is_poison: impl Fn(u64) -> bool) -> (Vec<Vec<u64>>, Vec<u64>) {
     let (mut calls, mut given_up, mut now_ms) = (Vec::new(), Vec::new(), 0);
     loop {
-        match lane.step(now_ms) {
-            Step::Call(batch) => {
-                let indexes: Vec<u64> = batch.parcels.iter().map(|parcel| parcel.number.index).collect();
+        match lane.next_action(now_ms) {
+            LaneAction::Call(batch) => {
+                let indexes: Vec<u64> = batch.records.iter().map(|parcel| parcel.number.index).collect();
                 let verdict = match indexes.iter().find(|index| is_poison(**index)) {
                     None => delivered(),
                     Some(index) if report => failed_from(number(*index)),
                     Some(_) => failed(),
                 };
                 calls.push(indexes);
-                lane.answered(verdict, now_ms);
+                lane.on_response(verdict, now_ms);
             }
-            Step::Discard(batch, ..) => {
-                given_up.extend(batch.parcels.iter().map(|parcel| parcel.number.index));
-                lane.discarded(now_ms);
+            LaneAction::Discard(batch, ..) => {
+                given_up.extend(batch.records.iter().map(|parcel| parcel.number.index));
+                lane.on_discarded(now_ms);
             }
-            Step::Wait(Some(until_ms)) => now_ms = until_ms,
-            Step::Wait(None) => panic!("nothing would ever happen"),
-            Step::Done => return (calls, given_up),
+            LaneAction::Wait(Some(until_ms)) => now_ms = until_ms,
+            LaneAction::Wait(None) => panic!("nothing would ever happen"),
+            LaneAction::Done => return (calls, given_up),
         }
     }
 }
@@ -198,10 +207,12 @@ fn records_that_are_too_old_are_given_up_one_by_one() {
     lane.offer(parcel(0, 0), 0);
     lane.offer(parcel(1, 50_000), 50_000);
     assert_eq!(call(&mut lane, 50_000), [0, 1]);
-    lane.answered(failed(), 50_000);
-    let Step::Discard(batch, condition, _) = lane.step(60_001) else { panic!("the first is too old") };
-    assert_eq!((batch.parcels.len(), condition), (1, Condition::RecordAgeExceeded));
-    lane.discarded(60_001);
+    lane.on_response(failed(), 50_000);
+    let LaneAction::Discard(batch, condition, _) = lane.next_action(60_001) else {
+        panic!("the first is too old")
+    };
+    assert_eq!((batch.records.len(), condition), (1, DiscardReason::RecordAgeExceeded));
+    lane.on_discarded(60_001);
     assert_eq!(call(&mut lane, 60_001), [1], "the second is not");
 }
 
@@ -210,15 +221,18 @@ fn without_a_limit_of_age_the_stream_has_one() {
     let mut lane = lane(&Settings { retries_max: None, ..settings() });
     offer(&mut lane, 0..1, 0);
     assert_eq!(call(&mut lane, RETENTION_MS), [0]);
-    lane.answered(failed(), RETENTION_MS);
-    assert!(matches!(lane.step(RETENTION_MS + 1), Step::Discard(_, Condition::RecordAgeExceeded, _)));
+    lane.on_response(failed(), RETENTION_MS);
+    assert!(matches!(
+        lane.next_action(RETENTION_MS + 1),
+        LaneAction::Discard(_, DiscardReason::RecordAgeExceeded, _)
+    ));
 }
 
 /// Expects a call in a tumbling window. Returns the window's start, whether the call is its last, its state, and the
 /// indexes.
 fn window_call(lane: &mut Lane, now_ms: u64) -> (u64, bool, String, Vec<u64>) {
-    match lane.step(now_ms) {
-        Step::Call(Batch { parcels, window: Some(window), .. }) => {
+    match lane.next_action(now_ms) {
+        LaneAction::Call(Batch { records: parcels, window: Some(window), .. }) => {
             let state = String::from_utf8(window.state.to_vec()).expect("text");
             (
                 window.start_ms,
@@ -240,34 +254,38 @@ fn a_tumbling_window_carries_its_state_to_its_last_call() {
     let mut lane = lane(&Settings { tumbling_ms: 1000, ..settings() });
     lane.offer(parcel(0, 5_100), 5_100);
     assert_eq!(window_call(&mut lane, 5_100), (5_000, false, "{}".to_owned(), vec![0]));
-    lane.answered(state("{\"a\":1}"), 5_200);
+    lane.on_response(state("{\"a\":1}"), 5_200);
     lane.offer(parcel(1, 5_900), 5_900);
     lane.offer(parcel(2, 7_000), 7_000);
     assert_eq!(window_call(&mut lane, 7_000), (5_000, false, "{\"a\":1}".to_owned(), vec![1]));
     assert_eq!(lane.progress().next, Some(Cursor { index: 0, ordinal: 0 }), "the window would restart");
-    lane.answered(state("{\"a\":2}"), 7_000);
+    lane.on_response(state("{\"a\":2}"), 7_000);
     assert_eq!(window_call(&mut lane, 7_000), (5_000, true, "{\"a\":2}".to_owned(), vec![]));
-    lane.answered(state("{}"), 7_100);
+    lane.on_response(state("{}"), 7_100);
     assert_eq!(
         window_call(&mut lane, 7_100),
         (7_000, false, "{}".to_owned(), vec![2]),
         "windows without records are none"
     );
     assert_eq!(lane.progress().next, Some(Cursor { index: 2, ordinal: 0 }));
-    lane.answered(state("{\"a\":9}"), 7_100);
-    assert_eq!(lane.step(7_200), Step::Wait(Some(9_000)));
-    lane.drained(8_900);
-    assert_eq!(lane.step(8_950), Step::Wait(Some(9_000)), "a record of the window may still come");
-    lane.drained(9_000);
+    lane.on_response(state("{\"a\":9}"), 7_100);
+    assert_eq!(lane.next_action(7_200), LaneAction::Wait(Some(9_000)));
+    lane.on_drained(8_900);
+    assert_eq!(
+        lane.next_action(8_950),
+        LaneAction::Wait(Some(9_000)),
+        "a record of the window may still come"
+    );
+    lane.on_drained(9_000);
     assert_eq!(window_call(&mut lane, 9_001), (7_000, true, "{\"a\":9}".to_owned(), vec![]));
-    lane.answered(failed(), 9_001);
+    lane.on_response(failed(), 9_001);
     assert_eq!(
         window_call(&mut lane, 9_101),
         (7_000, true, "{\"a\":9}".to_owned(), vec![]),
         "also that is tried again"
     );
-    lane.answered(state("{}"), 9_101);
-    assert_eq!(lane.step(9_101), Step::Wait(None));
+    lane.on_response(state("{}"), 9_101);
+    assert_eq!(lane.next_action(9_101), LaneAction::Wait(None));
     assert_eq!(lane.progress().next, Some(Cursor { index: 2, ordinal: 1 }));
 }
 
@@ -277,10 +295,13 @@ fn a_window_with_too_much_state_is_closed_early() {
     lane.offer(parcel(0, 5_100), 5_100);
     window_call(&mut lane, 5_100);
     lane.offer(parcel(1, 5_200), 5_200);
-    lane.answered(Verdict::Delivered { state: vec![b' '; STATE_BYTES_MAX + 1].into() }, 5_200);
-    let Step::Call(Batch { window: Some(window), parcels, .. }) = lane.step(5_200) else { panic!("no call") };
+    lane.on_response(Verdict::Delivered { state: vec![b' '; STATE_BYTES_MAX + 1].into() }, 5_200);
+    let LaneAction::Call(Batch { window: Some(window), records: parcels, .. }) = lane.next_action(5_200)
+    else {
+        panic!("no call")
+    };
     assert!(window.is_final && window.is_early && parcels.is_empty());
-    lane.answered(state("{}"), 5_200);
+    lane.on_response(state("{}"), 5_200);
     assert_eq!(window_call(&mut lane, 5_200), (5_000, false, "{}".to_owned(), vec![1]));
 }
 
@@ -290,12 +311,12 @@ fn no_pause_outlasts_a_record() {
     offer(&mut lane, 0..1, 0);
     for _ in 0..10 {
         assert_eq!(call(&mut lane, 59_000), [0]);
-        lane.answered(failed(), 0); // at 0 ms, so the pause is over by the next call
+        lane.on_response(failed(), 0); // at 0 ms, so the pause is over by the next call
     }
     call(&mut lane, 59_000);
-    lane.answered(failed(), 59_000);
-    assert_eq!(lane.step(59_000), Step::Wait(Some(60_001)), "the pause would be 30 s");
-    assert!(matches!(lane.step(60_001), Step::Discard(_, Condition::RecordAgeExceeded, _)));
+    lane.on_response(failed(), 59_000);
+    assert_eq!(lane.next_action(59_000), LaneAction::Wait(Some(60_001)), "the pause would be 30 s");
+    assert!(matches!(lane.next_action(60_001), LaneAction::Discard(_, DiscardReason::RecordAgeExceeded, _)));
 }
 
 #[test]
@@ -303,17 +324,17 @@ fn a_windows_last_call_is_given_up_like_a_record() {
     let mut lane = lane(&Settings { tumbling_ms: 1000, retries_max: None, ..settings() });
     lane.offer(parcel(0, 5_100), 5_100);
     window_call(&mut lane, 5_100);
-    lane.answered(state("{}"), 5_100);
-    lane.drained(7_000);
+    lane.on_response(state("{}"), 5_100);
+    lane.on_drained(7_000);
     assert!(window_call(&mut lane, 7_000).1);
-    lane.answered(failed(), 7_000);
+    lane.on_response(failed(), 7_000);
     let late_ms = RETENTION_MS + 6_001;
-    let Step::Discard(batch, Condition::RecordAgeExceeded, _) = lane.step(late_ms) else {
+    let LaneAction::Discard(batch, DiscardReason::RecordAgeExceeded, _) = lane.next_action(late_ms) else {
         panic!("for ever")
     };
-    assert!(batch.parcels.is_empty());
-    lane.discarded(late_ms);
-    assert_eq!(lane.step(late_ms), Step::Wait(None));
+    assert!(batch.records.is_empty());
+    lane.on_discarded(late_ms);
+    assert_eq!(lane.next_action(late_ms), LaneAction::Wait(None));
 }
 
 #[test]
@@ -321,7 +342,7 @@ fn a_partial_failure_keeps_the_state_of_what_came_before() {
     let mut lane = lane(&Settings { tumbling_ms: 1000, ..settings() });
     (0..2).for_each(|index| lane.offer(parcel(index, 5_100), 5_100));
     assert_eq!(window_call(&mut lane, 6_000), (5_000, false, "{}".to_owned(), vec![0, 1]));
-    lane.answered(
+    lane.on_response(
         Verdict::FailedFrom { number: number(1), state: Bytes::from_static(b"{\"sum\":1}") },
         6_000,
     );
@@ -334,20 +355,20 @@ fn batches_that_are_to_be_smaller_are_split_however_often_they_were_tried() {
     let mut before = lane(&larger);
     offer(&mut before, 0..6, 0);
     assert_eq!(call(&mut before, 0).len(), 6);
-    before.answered(failed(), 0);
-    let mut after = Lane::new(Rules::new(&settings(), RETENTION_MS), before.progress());
+    before.on_response(failed(), 0);
+    let mut after = Lane::new(LaneSettings::new(&settings(), RETENTION_MS), before.progress());
     assert!(after.wants_more(), "until all of the batch is there again");
     offer(&mut after, 0..6, 0);
     after.read_to(Cursor { index: 6, ordinal: 0 });
     assert!(!after.wants_more());
     assert_eq!(call(&mut after, 0), [0, 1, 2]);
-    after.answered(delivered(), 0);
+    after.on_response(delivered(), 0);
     assert_eq!(call(&mut after, 0), [3, 4, 5]);
 }
 
 /// The lane of another node, which has read the shard's first `count` records, all written at 5,100 ms.
 fn successor(settings: &Settings, progress: LaneProgress, count: u64) -> Lane {
-    let mut lane = Lane::new(Rules::new(settings, RETENTION_MS), progress);
+    let mut lane = Lane::new(LaneSettings::new(settings, RETENTION_MS), progress);
     offer(&mut lane, 0..count, 5_100);
     lane
 }
@@ -360,7 +381,7 @@ fn a_batch_that_was_cut_comes_again_with_the_same_borders() {
     assert!(!uncut.has_same_batch(&first.progress()));
     let mut second = successor(&settings(), first.progress(), 5);
     assert_eq!(call(&mut second, 5_100), [0], "though more records would fit now");
-    second.answered(failed(), 5_100);
+    second.on_response(failed(), 5_100);
     assert!(first.progress().has_same_batch(&second.progress()), "a retry has the same borders");
 }
 
@@ -370,7 +391,7 @@ fn a_window_goes_on_with_its_state_and_borders_unless_the_state_is_large() {
     for (saved, goes_on) in [("{\"a\":1}".to_owned(), true), (" ".repeat(SAVED_STATE_BYTES_MAX + 1), false)] {
         let mut first = successor(&settings, LaneProgress::default(), 1);
         window_call(&mut first, 5_100);
-        first.answered(Verdict::Delivered { state: saved.clone().into() }, 5_100);
+        first.on_response(Verdict::Delivered { state: saved.clone().into() }, 5_100);
         offer(&mut first, 1..2, 5_100);
         let running = window_call(&mut first, 5_100);
         let anew = (5_000, false, "{}".to_owned(), vec![0, 1, 2]);
@@ -379,8 +400,8 @@ fn a_window_goes_on_with_its_state_and_borders_unless_the_state_is_large() {
         let longer = Settings { tumbling_ms: 5000, ..settings.clone() };
         assert_eq!(window_call(&mut successor(&longer, first.progress(), 4), 5_100), anew);
 
-        first.answered(state("{\"a\":2}"), 5_100);
-        first.drained(7_000);
+        first.on_response(state("{\"a\":2}"), 5_100);
+        first.on_drained(7_000);
         let last = window_call(&mut first, 7_000);
         assert_eq!(window_call(&mut successor(&settings, first.progress(), 2), 7_000), last);
     }
@@ -391,11 +412,11 @@ fn the_end_of_a_shard_closes_its_window() {
     let mut lane = lane(&Settings { tumbling_ms: 1000, ..settings() });
     lane.offer(parcel(0, 5_100), 5_100);
     window_call(&mut lane, 5_100);
-    lane.answered(state("{}"), 5_100);
+    lane.on_response(state("{}"), 5_100);
     lane.end();
     assert!(window_call(&mut lane, 5_100).1);
-    lane.answered(state("{}"), 5_100);
-    assert_eq!(lane.step(5_100), Step::Done);
+    lane.on_response(state("{}"), 5_100);
+    assert_eq!(lane.next_action(5_100), LaneAction::Done);
 }
 
 /// What a random test does to a lane.
@@ -463,22 +484,22 @@ impl World {
     /// Steps the lane until it has to wait; returns the time it waits for.
     fn step(&mut self) -> Option<u64> {
         loop {
-            match self.lane.step(self.now_ms) {
-                Step::Call(batch) => {
+            match self.lane.next_action(self.now_ms) {
+                LaneAction::Call(batch) => {
                     assert!(self.called.is_none(), "one call at a time");
-                    assert!(batch.parcels.len() <= self.settings.batch_size as usize);
-                    self.called = Some(batch.parcels.iter().map(|parcel| parcel.number.index).collect());
+                    assert!(batch.records.len() <= self.settings.batch_size as usize);
+                    self.called = Some(batch.records.iter().map(|parcel| parcel.number.index).collect());
                 }
-                Step::Discard(batch, Condition::RetryAttemptsExhausted, Some(_)) => {
-                    for parcel in &batch.parcels {
+                LaneAction::Discard(batch, DiscardReason::RetryAttemptsExhausted, Some(_)) => {
+                    for parcel in &batch.records {
                         self.given_up.push(parcel.number.index);
                     }
-                    self.lane.discarded(self.now_ms);
+                    self.lane.on_discarded(self.now_ms);
                     self.keep();
                 }
-                Step::Discard(..) => panic!("given up for no reason"),
-                Step::Wait(until_ms) => return until_ms,
-                Step::Done => return None,
+                LaneAction::Discard(..) => panic!("given up for no reason"),
+                LaneAction::Wait(until_ms) => return until_ms,
+                LaneAction::Done => return None,
             }
         }
     }
@@ -493,17 +514,17 @@ impl World {
         match choice % 8 {
             0..=3 => {
                 self.delivered.extend(&called);
-                self.lane.answered(delivered(), self.now_ms);
+                self.lane.on_response(delivered(), self.now_ms);
             }
-            4 => self.lane.answered(Verdict::Busy(Failure::new("busy")), self.now_ms),
+            4 => self.lane.on_response(Verdict::Busy(CallFailure::new("busy")), self.now_ms),
             5 => {
                 self.delivered.extend(&called[..at]);
                 called[at..].iter().for_each(|index| *self.attempts.entry(*index).or_default() += 1);
-                self.lane.answered(failed_from(number(called[at])), self.now_ms);
+                self.lane.on_response(failed_from(number(called[at])), self.now_ms);
             }
             _ => {
                 called.iter().for_each(|index| *self.attempts.entry(*index).or_default() += 1);
-                self.lane.answered(failed(), self.now_ms);
+                self.lane.on_response(failed(), self.now_ms);
             }
         }
         self.keep();
@@ -511,7 +532,7 @@ impl World {
 
     fn fail_over(&mut self) {
         self.called = None;
-        self.lane = Lane::new(Rules::new(&self.settings, RETENTION_MS), self.kept.clone());
+        self.lane = Lane::new(LaneSettings::new(&self.settings, RETENTION_MS), self.kept.clone());
         assert_eq!(self.lane.progress(), self.kept);
         self.read =
             self.kept.next.map_or(0, |next| if next.ordinal > 0 { next.index + 1 } else { next.index });

@@ -7,7 +7,7 @@ use crate::stream::Cursor;
 
 /// How far one lane of a shard has come.
 ///
-/// Everything before `next` is delivered or given up. `tries` are the batches that were already cut after it, so that
+/// Everything before `next` is delivered or given up. `pending` are the batches that were already cut after it, so that
 /// another node makes the same batches and knows how often they were tried.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LaneProgress {
@@ -15,7 +15,7 @@ pub struct LaneProgress {
     pub next: Option<Cursor>,
     /// The batches being tried, in order. They follow each other without a gap.
     #[serde(rename = "tries")]
-    pub tries: Vec<Try>,
+    pub pending: Vec<BatchProgress>,
     /// The open tumbling window, if its state is small. `next` is its first record then: without this field, as in
     /// version 0.2, the window begins again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -47,7 +47,7 @@ impl LaneProgress {
     pub fn has_same_batch(&self, other: &Self) -> bool {
         let bounds = |lane: &Self| {
             let lane = lane.window.as_ref().map_or(lane, |window| &window.within);
-            (lane.next, lane.tries.first().map(|batch| batch.to))
+            (lane.next, lane.pending.first().map(|batch| batch.to))
         };
         bounds(self) == bounds(other)
     }
@@ -55,7 +55,7 @@ impl LaneProgress {
 
 /// A batch, or a part of one, with which the function is to be called, or was.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Try {
+pub struct BatchProgress {
     /// Its last record.
     pub to: Cursor,
     /// How many of its failures count against the retry limit.

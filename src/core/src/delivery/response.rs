@@ -15,14 +15,14 @@ const ERROR_CHARS_MAX: usize = 500;
 
 /// How a function is reached, which decides what its response means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Face {
+pub enum InvokeProtocol {
     /// By Lambda's Invoke API: a failure of the function may come with status 200.
     Lambda,
     /// As a webhook: any status that is not 2xx is a failure.
     Webhook,
 }
 
-impl Face {
+impl InvokeProtocol {
     /// The protocol of an address: the Invoke API has a path of its own.
     pub fn of(target: &str) -> Self {
         let is_invoke = target.contains("/2015-03-31/functions/") && target.contains("/invocations");
@@ -32,7 +32,7 @@ impl Face {
 
 /// A function's response, before it is interpreted.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct FunctionResponse {
     /// The HTTP status.
     pub status: u16,
     /// The header `X-Amz-Function-Error`: the kind of failure, if the function failed.
@@ -59,14 +59,14 @@ pub enum Verdict {
         state: Bytes,
     },
     /// The function failed, and with it the whole batch.
-    Failed(Failure),
+    Failed(CallFailure),
     /// The function was not called, because it was throttled, unreachable or not ready. This does not count as an attempt.
-    Busy(Failure),
+    Busy(CallFailure),
 }
 
 /// Why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failure {
+pub struct CallFailure {
     /// A description for people.
     pub error: String,
     /// The HTTP status, if there was one.
@@ -75,7 +75,7 @@ pub struct Failure {
     pub function_error: Option<String>,
 }
 
-impl Failure {
+impl CallFailure {
     /// A failure with nothing but a description.
     pub fn new(error: impl Into<String>) -> Self {
         Self { error: error.into(), status: None, function_error: None }
@@ -84,9 +84,9 @@ impl Failure {
 
 /// What is needed to interpret a response.
 #[derive(Clone, Copy)]
-pub struct Asked<'a> {
+pub struct ResponseContext<'a> {
     /// How the function is reached.
-    pub face: Face,
+    pub protocol: InvokeProtocol,
     /// Whether the function reports which records have failed.
     pub report_failures: bool,
     /// Whether it must return the state of a tumbling window.
@@ -95,10 +95,10 @@ pub struct Asked<'a> {
     pub contains: &'a dyn Fn(SequenceNumber) -> bool,
 }
 
-impl Answer {
+impl FunctionResponse {
     /// What the response means for a batch.
-    pub fn verdict(&self, context: Asked<'_>) -> Verdict {
-        if let Some(failed) = self.failure(context.face) {
+    pub fn verdict(&self, context: ResponseContext<'_>) -> Verdict {
+        if let Some(failed) = self.failure(context.protocol) {
             return failed;
         }
         let value =
@@ -131,20 +131,20 @@ impl Answer {
 
     /// Whether the response is an error from before the function ran. Source: AWS Lambda Developer Guide, "Retain
     /// discarded records for a DynamoDB event source".
-    fn was_not_called(&self, protocol: Face) -> bool {
+    fn was_not_called(&self, protocol: InvokeProtocol) -> bool {
         match (protocol, self.status) {
             (_, 429 | 503) => true,
             // From a proxy in front of it. From Lambda's runtime emulator, 502 is a crashed runtime.
-            (Face::Webhook, status) => status == 502,
-            (Face::Lambda, _) if self.function_error.is_some() => false,
+            (InvokeProtocol::Webhook, status) => status == 502,
+            (InvokeProtocol::Lambda, _) if self.function_error.is_some() => false,
             // The emulator does not name its errors.
-            (Face::Lambda, 404 | 409) => true,
-            (Face::Lambda, status) => status >= 400 && self.has_error_type,
+            (InvokeProtocol::Lambda, 404 | 409) => true,
+            (InvokeProtocol::Lambda, status) => status >= 400 && self.has_error_type,
         }
     }
 
     /// The failure shown by status, header or an error object.
-    fn failure(&self, protocol: Face) -> Option<Verdict> {
+    fn failure(&self, protocol: InvokeProtocol) -> Option<Verdict> {
         if self.was_not_called(protocol) {
             let error = format!("the function was not called: status {}{}", self.status, self.excerpt());
             return Some(Verdict::Busy(self.failure_with(error, None)));
@@ -157,7 +157,7 @@ impl Answer {
             let error = self.function_message().unwrap_or_else(|| format!("{kind}{}", self.excerpt()));
             return Some(Verdict::Failed(self.failure_with(error, Some(kind.clone()))));
         }
-        if protocol == Face::Webhook {
+        if protocol == InvokeProtocol::Webhook {
             return None;
         }
         // The runtime interface emulator reports failures only in the body.
@@ -190,9 +190,9 @@ impl Answer {
             .map_err(|_| format!("the function returned no JSON{}", self.excerpt()))
     }
 
-    fn failure_with(&self, error: String, function_error: Option<String>) -> Failure {
+    fn failure_with(&self, error: String, function_error: Option<String>) -> CallFailure {
         let error = error.chars().take(ERROR_CHARS_MAX).collect();
-        Failure { error, status: Some(self.status), function_error }
+        CallFailure { error, status: Some(self.status), function_error }
     }
 
     fn excerpt(&self) -> String {
@@ -236,13 +236,19 @@ mod tests {
         SequenceNumber { generation: 0, index, ordinal: 0, partition: Some(0) }
     }
 
-    fn verdict(protocol: Face, status: u16, error: Option<&str>, body: &str, state: bool) -> Verdict {
+    fn verdict(
+        protocol: InvokeProtocol,
+        status: u16,
+        error: Option<&str>,
+        body: &str,
+        state: bool,
+    ) -> Verdict {
         let body = body.replace("#5", &number(5).to_string()).replace("#7", &number(7).to_string());
         let function_error = error.map(str::to_owned);
-        let answer = Answer { status, function_error, has_error_type: false, body: body.into() };
+        let answer = FunctionResponse { status, function_error, has_error_type: false, body: body.into() };
         let contains = |at: SequenceNumber| (3..8).contains(&at.index);
-        answer.verdict(Asked {
-            face: protocol,
+        answer.verdict(ResponseContext {
+            protocol: protocol,
             report_failures: true,
             wants_state: state,
             contains: &contains,
@@ -261,7 +267,7 @@ mod tests {
             r#"{"batchItemFailures":null}"#,
             r#"{"x":1}"#,
         ] {
-            let verdict = verdict(Face::Lambda, 200, None, body, false);
+            let verdict = verdict(InvokeProtocol::Lambda, 200, None, body, false);
             assert_eq!(verdict, Verdict::Delivered { state: Bytes::new() }, "{body}");
         }
     }
@@ -270,7 +276,7 @@ mod tests {
     fn the_lowest_failure_counts() {
         let body = r##"{"batchItemFailures":[{"itemIdentifier":"#7"},{"itemIdentifier":"#5"}]}"##;
         assert_eq!(
-            verdict(Face::Webhook, 200, None, body, false),
+            verdict(InvokeProtocol::Webhook, 200, None, body, false),
             Verdict::FailedFrom { number: number(5), state: Bytes::new() }
         );
     }
@@ -286,7 +292,7 @@ mod tests {
             "[1]",
             "no JSON",
         ] {
-            let verdict = verdict(Face::Lambda, 200, None, body, false);
+            let verdict = verdict(InvokeProtocol::Lambda, 200, None, body, false);
             assert!(matches!(verdict, Verdict::Failed(_)), "{body}: {verdict:?}");
         }
     }
@@ -300,29 +306,32 @@ mod tests {
         let body = r#"{"errorMessage":"no","errorType":"KeyError","stackTrace":[]}"#;
         let unhandled = Some("Unhandled".to_owned());
         assert_eq!(
-            failed(Face::Lambda, Some("Unhandled"), body),
+            failed(InvokeProtocol::Lambda, Some("Unhandled"), body),
             Some(("KeyError: no".to_owned(), unhandled.clone()))
         );
-        assert_eq!(failed(Face::Lambda, None, body), Some(("KeyError: no".to_owned(), unhandled.clone())));
+        assert_eq!(
+            failed(InvokeProtocol::Lambda, None, body),
+            Some(("KeyError: no".to_owned(), unhandled.clone()))
+        );
         let timed_out = "Task timed out after 3.00 seconds";
-        assert_eq!(failed(Face::Lambda, None, timed_out), Some((timed_out.to_owned(), unhandled)));
-        assert_eq!(failed(Face::Webhook, None, body), None, "a webhook says so by its status");
+        assert_eq!(failed(InvokeProtocol::Lambda, None, timed_out), Some((timed_out.to_owned(), unhandled)));
+        assert_eq!(failed(InvokeProtocol::Webhook, None, body), None, "a webhook says so by its status");
     }
 
     #[test]
     fn what_was_not_called_did_not_fail() {
         for (protocol, status, busy) in [
-            (Face::Lambda, 429, true),
-            (Face::Lambda, 503, true),
-            (Face::Lambda, 404, true),
-            (Face::Lambda, 409, true),
-            (Face::Lambda, 500, false),
-            (Face::Lambda, 502, false),
-            (Face::Lambda, 400, false),
-            (Face::Webhook, 502, true),
-            (Face::Webhook, 503, true),
-            (Face::Webhook, 500, false),
-            (Face::Webhook, 404, false),
+            (InvokeProtocol::Lambda, 429, true),
+            (InvokeProtocol::Lambda, 503, true),
+            (InvokeProtocol::Lambda, 404, true),
+            (InvokeProtocol::Lambda, 409, true),
+            (InvokeProtocol::Lambda, 500, false),
+            (InvokeProtocol::Lambda, 502, false),
+            (InvokeProtocol::Lambda, 400, false),
+            (InvokeProtocol::Webhook, 502, true),
+            (InvokeProtocol::Webhook, 503, true),
+            (InvokeProtocol::Webhook, 500, false),
+            (InvokeProtocol::Webhook, 404, false),
         ] {
             let verdict = verdict(protocol, status, None, "why", false);
             assert_eq!(matches!(verdict, Verdict::Busy(_)), busy, "{protocol:?} {status}");
@@ -333,28 +342,33 @@ mod tests {
     #[test]
     fn errors_that_lambda_names_come_before_the_invocation() {
         for status in [400, 403, 404, 409, 500, 502] {
-            let answer = Answer { status, function_error: None, has_error_type: true, body: Bytes::new() };
-            assert!(matches!(answer.failure(Face::Lambda), Some(Verdict::Busy(_))), "{status}");
-            let ran = Answer { function_error: Some("Unhandled".to_owned()), ..answer };
-            assert!(matches!(ran.failure(Face::Lambda), Some(Verdict::Failed(_))), "{status}");
+            let answer =
+                FunctionResponse { status, function_error: None, has_error_type: true, body: Bytes::new() };
+            assert!(matches!(answer.failure(InvokeProtocol::Lambda), Some(Verdict::Busy(_))), "{status}");
+            let ran = FunctionResponse { function_error: Some("Unhandled".to_owned()), ..answer };
+            assert!(matches!(ran.failure(InvokeProtocol::Lambda), Some(Verdict::Failed(_))), "{status}");
         }
-        let gateway = Answer { status: 500, function_error: None, has_error_type: true, body: Bytes::new() };
-        assert!(matches!(gateway.failure(Face::Webhook), Some(Verdict::Failed(_))));
+        let gateway =
+            FunctionResponse { status: 500, function_error: None, has_error_type: true, body: Bytes::new() };
+        assert!(matches!(gateway.failure(InvokeProtocol::Webhook), Some(Verdict::Failed(_))));
     }
 
     #[test]
     fn a_tumbling_window_needs_its_state() {
-        let state = verdict(Face::Lambda, 200, None, r#"{"state":{"a":1.50},"x":2}"#, true);
+        let state = verdict(InvokeProtocol::Lambda, 200, None, r#"{"state":{"a":1.50},"x":2}"#, true);
         assert_eq!(state, Verdict::Delivered { state: r#"{"a":1.50}"#.into() });
         for body in ["null", "{}", r#"{"state":1}"#] {
-            assert!(matches!(verdict(Face::Lambda, 200, None, body, true), Verdict::Failed(_)), "{body}");
+            assert!(
+                matches!(verdict(InvokeProtocol::Lambda, 200, None, body, true), Verdict::Failed(_)),
+                "{body}"
+            );
         }
     }
 
     #[test]
     fn the_invoke_api_is_known_by_its_path() {
         let lambda = "http://localhost:9000/2015-03-31/functions/function/invocations";
-        assert_eq!(Face::of(lambda), Face::Lambda);
-        assert_eq!(Face::of("http://localhost:9000/hook"), Face::Webhook);
+        assert_eq!(InvokeProtocol::of(lambda), InvokeProtocol::Lambda);
+        assert_eq!(InvokeProtocol::of("http://localhost:9000/hook"), InvokeProtocol::Webhook);
     }
 }

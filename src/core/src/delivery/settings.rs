@@ -59,7 +59,7 @@ pub struct Settings {
     pub concurrency: Concurrency,
     /// What Lambda's API shows again. Since format 8.
     #[serde(default)]
-    pub echoed: Echoed,
+    pub echoed: InertSettings,
 }
 
 /// How many calls of a trigger may run at once.
@@ -77,7 +77,7 @@ pub enum Concurrency {
 /// Parameters of an event source mapping that have no effect here. Tools such as Terraform compare them with what they
 /// have asked for.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Echoed {
+pub struct InertSettings {
     /// `MetricsConfig.Metrics`.
     pub metrics: Vec<String>,
     /// `LoggingConfig.SystemLogLevel`.
@@ -112,7 +112,7 @@ impl Default for Settings {
             timeout_ms: 60_000,
             secret: None,
             concurrency: Concurrency::ByTarget,
-            echoed: Echoed::default(),
+            echoed: InertSettings::default(),
         }
     }
 }

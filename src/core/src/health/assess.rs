@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{GroupHealth, Health, Holding, Known, findings};
+use super::{ClusterView, GroupHealth, Health, ReplicaReport, findings};
 use crate::{
-    catalog::{CATALOG_VOTERS_MAX, Catalog, grown},
+    catalog::{CATALOG_VOTERS_MAX, Catalog, target_group_size},
     model::id::{GroupId, NodeId},
 };
 
@@ -12,36 +12,37 @@ use crate::{
 const LAG_ENTRIES_MAX: u64 = 100;
 
 /// Assesses the cluster.
-pub fn judge(catalog: &Catalog, view: &Known) -> Health {
+pub fn assess(catalog: &Catalog, view: &ClusterView) -> Health {
     let all: BTreeSet<NodeId> = catalog.nodes.keys().copied().collect();
     let absent: BTreeSet<NodeId> = all.difference(&view.alive).copied().collect();
-    let lacking = catalog.lacking(&absent);
+    let lacking = catalog.under_replicated(&absent);
     let has_grown = |voters: &BTreeSet<NodeId>| {
         let others = view.alive.difference(voters).count();
-        voters.is_subset(&all) && grown(voters.len(), others, CATALOG_VOTERS_MAX) == voters.len()
+        voters.is_subset(&all) && target_group_size(voters.len(), others, CATALOG_VOTERS_MAX) == voters.len()
     };
     let mut groups = vec![assess_group(GroupId::CATALOG, &all, view, has_grown)];
     for partition in catalog.partitions.values() {
         let wanted: BTreeSet<NodeId> = partition.replicas.iter().copied().collect();
         let mut health = assess_group(partition.group, &wanted, view, |voters| *voters == wanted);
-        health.is_as_wanted &= !lacking.contains_key(&partition.group);
+        health.has_wanted_voters &= !lacking.contains_key(&partition.group);
         groups.push(health);
     }
-    let is_level =
-        catalog.leaving.is_empty() && all.is_subset(&view.alive) && groups.iter().all(GroupHealth::is_level);
+    let is_level = catalog.leaving.is_empty()
+        && all.is_subset(&view.alive)
+        && groups.iter().all(GroupHealth::is_converged);
     let findings = findings::of(catalog, view, &groups);
-    Health { findings, groups, is_level }
+    Health { findings, groups, is_converged: is_level }
 }
 
 /// Assesses a group that belongs on the nodes `wanted`. `fits`: whether a set of voters is the right one.
 fn assess_group(
     group: GroupId,
     wanted: &BTreeSet<NodeId>,
-    view: &Known,
+    view: &ClusterView,
     fits: impl FnOnce(&BTreeSet<NodeId>) -> bool,
 ) -> GroupHealth {
-    let reporting = view.conditions.iter().filter(|(node, _)| view.alive.contains(node));
-    let replicas: BTreeMap<NodeId, &Holding> =
+    let reporting = view.reports.iter().filter(|(node, _)| view.alive.contains(node));
+    let replicas: BTreeMap<NodeId, &ReplicaReport> =
         reporting.filter_map(|(node, report)| Some((*node, report.replicas.get(&group)?))).collect();
     // The leader of the newest term knows the voters best; without a leader, the replica with the longest log.
     let newest = replicas.iter().max_by_key(|(_, it)| (it.term, it.leads, it.last_index));
@@ -58,8 +59,8 @@ fn assess_group(
         group,
         alive: voters.intersection(&view.alive).copied().collect(),
         leader,
-        behind: wanted.intersection(&view.alive).filter(|node| !is_caught_up(node)).copied().collect(),
-        is_as_wanted: fits(&voters) && majorities.len() == 1,
+        lagging: wanted.intersection(&view.alive).filter(|node| !is_caught_up(node)).copied().collect(),
+        has_wanted_voters: fits(&voters) && majorities.len() == 1,
         voters,
         majorities,
     }

@@ -1,15 +1,21 @@
 //! Tests of the health of clusters.
 
 use super::*;
-use crate::catalog::{Command, Options, Report};
-use crate::health::Condition;
+use crate::catalog::{Command, LeaderReport, Options};
+use crate::health::NodeReport;
 use crate::model::{AttributeName, KeyAttribute, KeySchema, KeyType, TableName};
 
 /// A cluster with a table of four partitions.
 fn cluster(nodes: u64) -> Catalog {
     let mut catalog = Catalog::default();
     let (address, zone) = ("n1:1".to_owned(), String::new());
-    catalog.apply(Command::Found { cluster_id: "c".to_owned(), secret: [7; 32], address, zone, format: 0 });
+    catalog.apply(Command::Bootstrap {
+        cluster_id: "c".to_owned(),
+        secret: [7; 32],
+        address,
+        zone,
+        format: 0,
+    });
     for id in 2..=nodes {
         catalog.apply(Command::Join {
             address: format!("n{id}:1"),
@@ -33,7 +39,7 @@ fn cluster(nodes: u64) -> Catalog {
         partition.replicas = (1..=nodes.min(3)).map(NodeId).collect();
     }
     let groups: Vec<GroupId> = catalog.partitions.keys().copied().collect();
-    let report = |group| Report {
+    let report = |group| LeaderReport {
         group,
         node: NodeId(1),
         term: 1,
@@ -46,18 +52,18 @@ fn cluster(nodes: u64) -> Catalog {
 }
 
 /// These nodes are alive and up to date; the first one alive leads each group that has a majority.
-fn known(catalog: &Catalog, alive: &[u64]) -> Known {
+fn known(catalog: &Catalog, alive: &[u64]) -> ClusterView {
     let alive: BTreeSet<NodeId> = alive.iter().copied().map(NodeId).collect();
-    let mut known = Known { alive: alive.clone(), ..Known::default() };
+    let mut known = ClusterView { alive: alive.clone(), ..ClusterView::default() };
     let all: BTreeSet<NodeId> = catalog.nodes.keys().copied().collect();
     let mut groups = vec![(GroupId::CATALOG, all)];
     groups.extend(catalog.partitions.values().map(|it| (it.group, it.replicas.iter().copied().collect())));
     for node in &alive {
-        let mut condition = Condition::default();
+        let mut condition = NodeReport::default();
         for (group, voters) in groups.iter().filter(|(_, voters)| voters.contains(node)) {
             let here: BTreeSet<_> = voters.intersection(&alive).copied().collect();
             let leads = 2 * here.len() > voters.len() && here.first() == Some(node);
-            let holding = Holding {
+            let holding = ReplicaReport {
                 leads,
                 term: 1,
                 last_index: 500,
@@ -66,7 +72,7 @@ fn known(catalog: &Catalog, alive: &[u64]) -> Known {
             };
             condition.replicas.insert(*group, holding);
         }
-        known.conditions.insert(*node, condition);
+        known.reports.insert(*node, condition);
     }
     known
 }
@@ -79,16 +85,20 @@ fn texts(health: &Health) -> Vec<&str> {
 fn a_whole_cluster_is_well() {
     for nodes in [1, 3, 5] {
         let catalog = cluster(nodes);
-        let health = judge(&catalog, &known(&catalog, &(1..=nodes).collect::<Vec<_>>()));
-        assert_eq!((health.state(), health.is_level, texts(&health)), ("ok", true, vec![]), "{nodes} nodes");
+        let health = assess(&catalog, &known(&catalog, &(1..=nodes).collect::<Vec<_>>()));
+        assert_eq!(
+            (health.state(), health.is_converged, texts(&health)),
+            ("ok", true, vec![]),
+            "{nodes} nodes"
+        );
     }
 }
 
 #[test]
 fn one_of_two_replicas_writes_nothing() {
     let catalog = cluster(2);
-    let health = judge(&catalog, &known(&catalog, &[1]));
-    assert_eq!((health.state(), health.is_level), ("critical", false));
+    let health = assess(&catalog, &known(&catalog, &[1]));
+    assert_eq!((health.state(), health.is_converged), ("critical", false));
     assert_eq!(
         texts(&health),
         [
@@ -98,19 +108,25 @@ fn one_of_two_replicas_writes_nothing() {
             "Node 2 (n2:1) does not answer.",
         ]
     );
-    let both = judge(&catalog, &known(&catalog, &[1, 2]));
+    let both = assess(&catalog, &known(&catalog, &[1, 2]));
     assert_eq!(both.state(), "warning", "two nodes are worse than one: {:?}", texts(&both));
 }
 
 #[test]
 fn what_may_fail_yet_is_counted() {
     let catalog = cluster(3);
-    let health = judge(&catalog, &known(&catalog, &[1, 3]));
+    let health = assess(&catalog, &known(&catalog, &[1, 3]));
     assert_eq!(health.state(), "warning");
-    assert!(health.groups.iter().all(|group| group.is_writable() && group.spare() == 0), "{health:?}");
+    assert!(
+        health.groups.iter().all(|group| group.is_writable() && group.tolerated_failures() == 0),
+        "{health:?}"
+    );
     assert_eq!(texts(&health)[0], "3 replicas, 2 alive: if one more node fails, no table can be written.");
-    let whole = judge(&catalog, &known(&catalog, &[1, 2, 3]));
-    assert!(whole.groups.iter().all(|group| group.spare() == 1 && group.is_level()), "{whole:?}");
+    let whole = assess(&catalog, &known(&catalog, &[1, 2, 3]));
+    assert!(
+        whole.groups.iter().all(|group| group.tolerated_failures() == 1 && group.is_converged()),
+        "{whole:?}"
+    );
 }
 
 #[test]
@@ -118,14 +134,14 @@ fn what_is_not_level_is_seen() {
     let catalog = cluster(3);
     let group = *catalog.partitions.keys().next().expect("a partition");
     let whole = known(&catalog, &[1, 2, 3]);
-    let change = |node: u64, change: &dyn Fn(&mut Holding)| {
+    let change = |node: u64, change: &dyn Fn(&mut ReplicaReport)| {
         let mut known = whole.clone();
-        let condition = known.conditions.get_mut(&NodeId(node)).expect("it said something");
+        let condition = known.reports.get_mut(&NodeId(node)).expect("it said something");
         change(condition.replicas.get_mut(&group).expect("a replica"));
-        judge(&catalog, &known)
+        assess(&catalog, &known)
     };
     let behind = change(2, &|replica| replica.applied_index = 100);
-    assert_eq!((behind.state(), behind.is_level), ("ok", false));
+    assert_eq!((behind.state(), behind.is_converged), ("ok", false));
     assert_eq!(texts(&behind), ["1 replica on node 2 (n2:1) is catching up."]);
     let leaderless = change(1, &|replica| replica.leads = false);
     assert_eq!(
@@ -133,20 +149,20 @@ fn what_is_not_level_is_seen() {
         ["No leader at the moment: table orders (1 of 4 partitions) cannot be written."]
     );
     let fewer = change(1, &|replica| replica.majorities[0].retain(|voter| *voter != NodeId(3)));
-    assert!(!fewer.is_level, "a vote is missing");
+    assert!(!fewer.is_converged, "a vote is missing");
     let joint = change(1, &|replica| replica.majorities.push([NodeId(1)].into()));
-    assert!(!joint.is_level && joint.groups.iter().all(GroupHealth::is_writable), "its voters change");
+    assert!(!joint.is_converged && joint.groups.iter().all(GroupHealth::is_writable), "its voters change");
     let cut_off = change(1, &|replica| replica.majorities.push([NodeId(1), NodeId(7), NodeId(8)].into()));
     assert!(!cut_off.groups.iter().all(GroupHealth::is_writable), "both majorities are needed");
 
     let mut silent = whole.clone();
-    silent.conditions.remove(&NodeId(3));
-    assert!(!judge(&catalog, &silent).is_level, "nobody knows how node 3 is");
+    silent.reports.remove(&NodeId(3));
+    assert!(!assess(&catalog, &silent).is_converged, "nobody knows how node 3 is");
     let mut apart = whole.clone();
     apart.clock_offsets_ms.insert(NodeId(2), -60_000);
-    apart.conditions.get_mut(&NodeId(3)).expect("it said something").is_full = true;
+    apart.reports.get_mut(&NodeId(3)).expect("it said something").is_full = true;
     assert_eq!(
-        texts(&judge(&catalog, &apart)),
+        texts(&assess(&catalog, &apart)),
         [
             "The disk of node 3 (n3:1) is full: it takes no writes.",
             "The clock of node 2 (n2:1) differs by -60 s: old records are not trimmed until clocks agree.",
@@ -158,7 +174,7 @@ fn what_is_not_level_is_seen() {
 fn a_partition_that_nobody_has_yet_is_no_dead_node() {
     let mut catalog = cluster(3);
     catalog.partitions.values_mut().for_each(|partition| partition.replicas.clear());
-    let health = judge(&catalog, &known(&catalog, &[1, 2, 3]));
+    let health = assess(&catalog, &known(&catalog, &[1, 2, 3]));
     let worst = &health.findings[0];
     assert_eq!(worst.text, "Table orders cannot be used yet: it has no replicas.");
     assert_eq!(worst.advice, "They are made as soon as a node can take them.");

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Finding, GroupHealth, Known, Severity};
+use super::{ClusterView, Finding, GroupHealth, Severity};
 use crate::{
     catalog::{Catalog, Encryption},
     model::id::{GroupId, NodeId, TableId},
@@ -13,7 +13,7 @@ use crate::{
 const NAMES_MAX: usize = 5;
 
 /// The findings, the worst first.
-pub fn of(catalog: &Catalog, view: &Known, groups: &[GroupHealth]) -> Vec<Finding> {
+pub fn of(catalog: &Catalog, view: &ClusterView, groups: &[GroupHealth]) -> Vec<Finding> {
     let (of_catalog, partitions): (Vec<&GroupHealth>, Vec<_>) =
         groups.iter().partition(|it| it.group == GroupId::CATALOG);
     let describer = Describer { catalog, view, partitions };
@@ -29,7 +29,7 @@ pub fn of(catalog: &Catalog, view: &Known, groups: &[GroupHealth]) -> Vec<Findin
 
 struct Describer<'a> {
     catalog: &'a Catalog,
-    view: &'a Known,
+    view: &'a ClusterView,
     partitions: Vec<&'a GroupHealth>,
 }
 
@@ -69,7 +69,7 @@ impl Describer<'_> {
                     }
                 };
                 findings.push(finding(Severity::Critical, text, self.restart_advice(&missing)));
-            } else if one.spare() == 0 && self.catalog.nodes.len() > 1 {
+            } else if one.tolerated_failures() == 0 && self.catalog.nodes.len() > 1 {
                 let then = what.map_or_else(
                     || "no table can be written".to_owned(),
                     |tables| format!("{tables} cannot be written"),
@@ -90,12 +90,12 @@ impl Describer<'_> {
     fn security_findings(&self) -> Vec<Finding> {
         let names = |nodes: Vec<NodeId>| listed(nodes.into_iter().map(|node| self.name(node)).collect());
         let mut findings = Vec::new();
-        let awaited = self.catalog.rotation_awaits();
+        let awaited = self.catalog.nodes_pending_rotation();
         if !awaited.is_empty() {
             let text = format!("The rotation of the cluster's secret waits for {}.", names(awaited));
             findings.push(finding(Severity::Note, text, "Start or remove nodes that are down."));
         }
-        let conditions = &self.view.conditions;
+        let conditions = &self.view.reports;
         let plain: Vec<NodeId> =
             conditions.iter().filter(|(_, it)| !it.is_encrypted).map(|(node, _)| *node).collect();
         let mut tables = self.catalog.tables.values().filter(|table| table.deleted_ms.is_none());
@@ -127,7 +127,7 @@ impl Describer<'_> {
             let text = "The catalog has no leader at the moment: tables cannot be created or changed.";
             return Some(finding(Severity::Critical, text, "One is elected within seconds."));
         }
-        if group.spare() == 0 && count > 1 {
+        if group.tolerated_failures() == 0 && count > 1 {
             let text = format!(
                 "{alive} of the {count} nodes that keep the catalog are alive: if one more of them fails, no table can be \
                  created or changed."
@@ -162,7 +162,7 @@ impl Describer<'_> {
                 let left = self.catalog.replicas_on(node);
                 let text = format!("{name} is leaving: {left} replicas still have to go to others.");
                 let absent = self.catalog.nodes.keys().filter(|other| !self.view.alive.contains(other));
-                findings.push(match self.catalog.may_leave(node, &absent.copied().collect()) {
+                findings.push(match self.catalog.check_removal(node, &absent.copied().collect()) {
                     Ok(()) => finding(Severity::Note, text, ""),
                     Err(reason) => {
                         finding(Severity::Warning, format!("{name} cannot leave now: {reason}."), "")
@@ -178,7 +178,7 @@ impl Describer<'_> {
                 findings.push(finding(Severity::Warning, format!("{name} does not answer."), advice));
                 continue;
             }
-            match self.view.conditions.get(&node) {
+            match self.view.reports.get(&node) {
                 None => {
                     let text = format!("{name} is alive, but has not said how it is.");
                     findings.push(finding(Severity::Note, text, "Ask again in a moment."));
@@ -206,7 +206,7 @@ impl Describer<'_> {
     /// Replicas that are catching up, being added or being moved.
     fn change_findings(&self) -> Vec<Finding> {
         let mut findings = Vec::new();
-        let behind = self.partitions.iter().flat_map(|group| &group.behind);
+        let behind = self.partitions.iter().flat_map(|group| &group.lagging);
         let mut counts: BTreeMap<NodeId, usize> = BTreeMap::new();
         behind.for_each(|node| *counts.entry(*node).or_default() += 1);
         for (node, count) in counts {
@@ -218,7 +218,7 @@ impl Describer<'_> {
                 "`watertable cluster status --wait` says when that is done.",
             ));
         }
-        let changing = |group: &&&GroupHealth| !group.is_as_wanted && group.is_writable();
+        let changing = |group: &&&GroupHealth| !group.has_wanted_voters && group.is_writable();
         let groups: Vec<_> = self.partitions.iter().filter(changing).copied().collect();
         if let Some(tables) = self.some_tables(&groups) {
             findings.push(finding(

@@ -8,19 +8,19 @@ use crate::model::id::{GroupId, NodeId};
 
 /// What a node reports about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Condition {
+pub struct NodeReport {
     /// Whether its disk is full.
     pub is_full: bool,
     /// Whether its data directory is encrypted.
     #[serde(default)]
     pub is_encrypted: bool,
     /// Its replicas, the catalog's among them.
-    pub replicas: BTreeMap<GroupId, Holding>,
+    pub replicas: BTreeMap<GroupId, ReplicaReport>,
 }
 
 /// What a node reports about one of its replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Holding {
+pub struct ReplicaReport {
     /// Whether it leads.
     pub leads: bool,
     /// The newest term it has seen.
@@ -35,13 +35,13 @@ pub struct Holding {
 
 /// What the assessing node knows about the nodes.
 #[derive(Clone, Debug, Default)]
-pub struct Known {
+pub struct ClusterView {
     /// The nodes that are alive.
     pub alive: BTreeSet<NodeId>,
     /// Their clocks minus that of the assessing node, milliseconds.
     pub clock_offsets_ms: BTreeMap<NodeId, i64>,
     /// Their last reports.
-    pub conditions: BTreeMap<NodeId, Condition>,
+    pub reports: BTreeMap<NodeId, NodeReport>,
     /// Whether findings call tables by their numbers, not their names: for the log of an encrypted node.
     pub hides_names: bool,
 }
@@ -82,9 +82,9 @@ pub struct GroupHealth {
     /// Its leader.
     pub leader: Option<NodeId>,
     /// Live nodes that should have a replica, and have none yet or one that is behind.
-    pub behind: BTreeSet<NodeId>,
+    pub lagging: BTreeSet<NodeId>,
     /// Whether its voters are those that the catalog wants.
-    pub is_as_wanted: bool,
+    pub has_wanted_voters: bool,
 }
 
 impl GroupHealth {
@@ -99,7 +99,7 @@ impl GroupHealth {
     }
 
     /// How many more voters may fail before nothing can be written.
-    pub fn spare(&self) -> usize {
+    pub fn tolerated_failures(&self) -> usize {
         let spare = |voters: &BTreeSet<NodeId>| {
             self.alive.intersection(voters).count().saturating_sub(voters.len() / 2 + 1)
         };
@@ -107,10 +107,10 @@ impl GroupHealth {
     }
 
     /// Whether it has a leader and the voters that are wanted, all of them alive and caught up.
-    pub fn is_level(&self) -> bool {
+    pub fn is_converged(&self) -> bool {
         self.leader.is_some()
-            && self.is_as_wanted
-            && self.behind.is_empty()
+            && self.has_wanted_voters
+            && self.lagging.is_empty()
             && self.alive.len() == self.voters.len()
     }
 }
@@ -123,7 +123,7 @@ pub struct Health {
     /// All groups, the catalog's first.
     pub groups: Vec<GroupHealth>,
     /// Whether every group has converged, and every node is alive.
-    pub is_level: bool,
+    pub is_converged: bool,
 }
 
 impl Health {

@@ -41,9 +41,13 @@ id! {
 )]
 pub struct TransactionId(pub u128);
 
+#[doc(hidden)]
+#[deprecated = "use `TransactionInfo`"]
+pub type Together = TransactionInfo;
+
 /// The transaction that a change belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct Together {
+pub struct TransactionInfo {
     /// The transaction.
     pub transaction: TransactionId,
     /// How many changes it has, in all partitions.

@@ -74,14 +74,18 @@ pub struct Indexes {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Index {
     /// Where its entries are.
-    pub place: Place,
+    pub place: IndexLocation,
     /// Its keys, and what it holds.
     pub schema: IndexSchema,
 }
 
+#[doc(hidden)]
+#[deprecated = "use `IndexLocation`"]
+pub type Place = IndexLocation;
+
 /// Where the entries of an index are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Place {
+pub enum IndexLocation {
     /// In the partitions of the table: a local index with this number.
     Local(u8),
     /// In a table of their own: a global index.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Calls, Indexing, Readers,
+    Checkpoints, IndexState, RecentCalls,
     entry::{Body, Changes, Control, Entry, Offset},
     expiry,
 };
@@ -40,7 +40,7 @@ pub struct State {
     pub locks: u64,
     /// What it knows of indexes. Stored beside the rest, which had its layout before there were indexes.
     #[serde(skip)]
-    pub indexing: Indexing,
+    pub indexing: IndexState,
 }
 
 /// A shard: the part of a stream that is in one partition's log.
@@ -60,7 +60,7 @@ pub struct ShardState {
 
 /// What an applied entry has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Applied {
+pub enum ApplyOutcome {
     /// Items, or only the position.
     Items,
     /// A shard was opened or closed.
@@ -88,7 +88,7 @@ impl State {
     }
 
     /// Moves the trim horizon to `to`, unless it is further. `changes_end`: see [`Control::Trim`].
-    pub fn trim(&mut self, to: u64, changes_end: Option<Offset>, readers: &mut Readers) {
+    pub fn trim(&mut self, to: u64, changes_end: Option<Offset>, readers: &mut Checkpoints) {
         if self.trimmed < Some(to) {
             (self.trimmed, self.trimmed_end) = (Some(to), changes_end);
         }
@@ -107,40 +107,40 @@ impl State {
         position: Position,
         entry: Option<Entry>,
         writes: &mut Vec<(Bytes, Option<Bytes>)>,
-        calls: &mut Calls,
-        readers: &mut Readers,
-    ) -> Result<Applied, Corrupt> {
+        calls: &mut RecentCalls,
+        readers: &mut Checkpoints,
+    ) -> Result<ApplyOutcome, Corrupt> {
         let next = self.applied.map_or(0, |applied| applied.index + 1);
         assert!(position.index == next, "entry {position} is applied where index {next} is due");
         assert!(self.applied.is_none_or(|applied| applied.term <= position.term), "terms fall at {position}");
         let is_in_snapshot = self.items_at.is_some_and(|at| position.index <= at.index);
         self.applied = Some(position);
-        let Some(entry) = entry else { return Ok(Applied::Items) };
+        let Some(entry) = entry else { return Ok(ApplyOutcome::Items) };
         assert!(
             entry.term == position.term,
             "the entry at {position} was evaluated in term {}: the fence did not hold",
             entry.term
         );
         if is_in_snapshot {
-            note_calls(position.index, entry, calls)?;
-            return Ok(Applied::Items);
+            record_calls(position.index, entry, calls)?;
+            return Ok(ApplyOutcome::Items);
         }
         assert!(entry.now_ms >= self.now_ms, "time runs backwards at {position}");
         self.now_ms = entry.now_ms;
-        self.locks = self.locks.strict_add_signed(entry.hidden.locks);
-        writes.extend(entry.hidden.writes);
-        for (reader, kept) in entry.hidden.readers {
-            readers.keep(reader, Some(kept).filter(|_| self.shard(reader.stream_ms).is_some()));
+        self.locks = self.locks.strict_add_signed(entry.side_effects.locks);
+        writes.extend(entry.side_effects.writes);
+        for (reader, kept) in entry.side_effects.readers {
+            readers.store(reader, Some(kept).filter(|_| self.shard(reader.stream_ms).is_some()));
         }
         match entry.body {
             Body::Changes(changes) => {
                 self.apply_changes(position.index, entry.now_ms, changes, writes, calls)?;
-                Ok(Applied::Items)
+                Ok(ApplyOutcome::Items)
             }
-            Body::Fed(origin, changes) => {
+            Body::IndexChanges(origin, changes) => {
                 self.apply_changes(position.index, entry.now_ms, changes, writes, calls)?;
-                Arc::make_mut(&mut self.indexing.followed).insert(origin.source, origin.followed);
-                Ok(Applied::Items)
+                Arc::make_mut(&mut self.indexing.feed_positions).insert(origin.source, origin.position);
+                Ok(ApplyOutcome::Items)
             }
             Body::Control(control) => {
                 Ok(self.apply_control(position.index, entry.now_ms, control, writes, readers))
@@ -154,16 +154,16 @@ impl State {
         now_ms: u64,
         changes: Changes,
         writes: &mut Vec<(Bytes, Option<Bytes>)>,
-        calls: &mut Calls,
+        calls: &mut RecentCalls,
     ) -> Result<(), Corrupt> {
-        let Indexing { indexes, sizes, .. } = &mut self.indexing;
+        let IndexState { indexes, sizes, .. } = &mut self.indexing;
         let (first, mut old_bytes, mut new_bytes) = (writes.len(), 0, 0);
         for (ordinal, change) in (0..).zip(changes) {
             let change = change?;
             old_bytes += change.old.as_ref().map_or(0, Bytes::len);
             new_bytes += change.stored.as_ref().map_or(0, Bytes::len);
             if let Some(call) = change.call {
-                calls.note(call, Offset { index, ordinal }, now_ms);
+                calls.record(call, Offset { index, ordinal }, now_ms);
             }
             self.items -= u64::from(change.version_before.is_some());
             self.items += u64::from(change.stored.is_some());
@@ -186,13 +186,13 @@ impl State {
         now_ms: u64,
         control: Control,
         writes: &mut Vec<(Bytes, Option<Bytes>)>,
-        readers: &mut Readers,
-    ) -> Applied {
+        readers: &mut Checkpoints,
+    ) -> ApplyOutcome {
         match control {
             Control::OpenShard { stream_ms, view_type } => {
                 // A leader whose catalog is older than its log may ask again for a shard that existed already.
                 if self.open_shard().is_some() || stream_ms <= self.newest_stream_ms {
-                    return Applied::Items;
+                    return ApplyOutcome::Items;
                 }
                 self.newest_stream_ms = stream_ms;
                 self.shards.push(ShardState {
@@ -202,7 +202,7 @@ impl State {
                     closed: None,
                     closed_ms: None,
                 });
-                Applied::Shards
+                ApplyOutcome::Shards
             }
             Control::CloseShard { stream_ms } => {
                 let shard = self.shards.iter_mut().find(|shard| shard.stream_ms == stream_ms);
@@ -210,39 +210,40 @@ impl State {
                     shard.closed = Some(index);
                     shard.closed_ms = Some(now_ms);
                 }
-                Applied::Shards
+                ApplyOutcome::Shards
             }
             Control::Trim { index: to, changes_end } => {
                 assert!(to < index, "a trim at {index} reaches {to}");
                 self.trim(to, changes_end, readers);
-                Applied::Trimmed
+                ApplyOutcome::Trimmed
             }
             Control::Progress(progress) => {
                 for (reader, kept) in progress {
-                    readers.keep(reader, kept.filter(|_| self.shard(reader.stream_ms).is_some()));
+                    readers.store(reader, kept.filter(|_| self.shard(reader.stream_ms).is_some()));
                 }
-                Applied::Progress
+                ApplyOutcome::Progress
             }
             Control::Indexes(indexes) => {
                 self.indexing.update(indexes, index);
-                Applied::Items
+                ApplyOutcome::Items
             }
-            Control::Survey { added, removed, surveyed } => {
+            Control::BackfillExpiry { added, removed, progress } => {
                 writes.extend(removed.into_iter().map(|key| (key, None)));
                 writes.extend(added.into_iter().map(|key| (key, Some(expiry::marker()))));
-                self.indexing.surveyed = surveyed.unwrap_or(std::mem::take(&mut self.indexing.surveyed));
-                Applied::Items
+                self.indexing.expiry_backfill =
+                    progress.unwrap_or(std::mem::take(&mut self.indexing.expiry_backfill));
+                ApplyOutcome::Items
             }
         }
     }
 }
 
 /// Adds the calls that asked for the changes of an entry to `calls`.
-pub fn note_calls(index: u64, entry: Entry, calls: &mut Calls) -> Result<(), Corrupt> {
+pub fn record_calls(index: u64, entry: Entry, calls: &mut RecentCalls) -> Result<(), Corrupt> {
     let Body::Changes(changes) = entry.body else { return Ok(()) };
     for (ordinal, change) in (0..).zip(changes) {
         if let Some(call) = change?.call {
-            calls.note(call, Offset { index, ordinal }, entry.now_ms);
+            calls.record(call, Offset { index, ordinal }, entry.now_ms);
         }
     }
     Ok(())

@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Indexes, Readers};
+use super::{Checkpoints, Indexes};
 use crate::model::id::{CallId, TransactionId};
 
 /// One attempt of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Attempt {
+pub struct TransactionAttempt {
     /// Its id.
     pub id: TransactionId,
     /// The same for all attempts with one client token; without a token, any number.
@@ -22,7 +22,7 @@ pub struct Attempt {
 
 /// Where and when a step is evaluated.
 #[derive(Clone, Copy)]
-pub struct Here<'a> {
+pub struct StepContext<'a> {
     /// The first hash of the partition.
     pub first_hash: u64,
     /// The time stamp of the entry, ms since 1970.
@@ -34,5 +34,5 @@ pub struct Here<'a> {
     /// The indexes of the table.
     pub indexes: &'a Indexes,
     /// The readers of the partition's shards.
-    pub readers: &'a Readers,
+    pub readers: &'a Checkpoints,
 }

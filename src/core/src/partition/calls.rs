@@ -6,7 +6,7 @@
 //!
 //! Ids are remembered for three to six minutes, because SDKs may wait for a minute before they try again. If there are
 //! too many, only the newest are kept: at least [`CALLS_MAX`], at most twice as many. At 16 bytes each that is a few MB
-//! for a partition written to at full speed. [`Calls::knows_since`] says which calls may be forgotten.
+//! for a partition written to at full speed. [`RecentCalls::knows_since`] says which calls may be forgotten.
 
 use std::collections::HashMap;
 
@@ -18,7 +18,7 @@ const CALLS_MAX: usize = 1 << 17;
 
 /// The calls whose writes were applied recently.
 #[derive(Debug, Default)]
-pub struct Calls {
+pub struct RecentCalls {
     young: Generation,
     old: Generation,
 }
@@ -35,9 +35,9 @@ struct Generation {
 const ORDINAL_BITS: u32 = 16;
 const _: () = assert!(crate::model::limits::ENTRY_CHANGES_MAX <= 1 << ORDINAL_BITS);
 
-impl Calls {
+impl RecentCalls {
     /// How long an id is remembered at least, in milliseconds, unless there are too many.
-    pub const KEPT_MS: u64 = 180_000;
+    pub const RETENTION_MS: u64 = 180_000;
 
     /// No calls; those before `now_ms` are unknown.
     pub fn since(now_ms: u64) -> Self {
@@ -46,7 +46,7 @@ impl Calls {
     }
 
     /// Records the call of the change at `offset`. Must be called in the order of the log.
-    pub fn note(&mut self, call: CallId, offset: Offset, now_ms: u64) {
+    pub fn record(&mut self, call: CallId, offset: Offset, now_ms: u64) {
         // Entries replayed after the import of a snapshot are older than it: their calls are known, too.
         self.old.began_ms = self.old.began_ms.min(now_ms);
         if self.young.offsets.len() >= CALLS_MAX {
@@ -58,7 +58,7 @@ impl Calls {
 
     /// Forgets calls that are too old. `now_ms` must come from the clock of the entries' time stamps.
     pub fn forget(&mut self, now_ms: u64) {
-        if now_ms.saturating_sub(self.young.began_ms) >= Self::KEPT_MS
+        if now_ms.saturating_sub(self.young.began_ms) >= Self::RETENTION_MS
             && !(self.young.offsets.is_empty() && self.old.offsets.is_empty())
         {
             self.rotate(now_ms);
@@ -91,15 +91,15 @@ fn half(call: CallId) -> u64 {
 mod tests {
     use super::*;
 
-    const KEPT_MS: u64 = Calls::KEPT_MS;
+    const KEPT_MS: u64 = RecentCalls::RETENTION_MS;
 
     #[test]
     fn calls_are_known_for_three_minutes_at_least_and_six_at_most() {
-        let mut calls = Calls::default();
-        calls.note(CallId(7), Offset { index: 3, ordinal: 2 }, 1_000);
+        let mut calls = RecentCalls::default();
+        calls.record(CallId(7), Offset { index: 3, ordinal: 2 }, 1_000);
         assert_eq!(calls.find(CallId(7)), Some((3, 2)));
         assert_eq!(calls.find(CallId(8)), None);
-        calls.note(CallId(8), Offset { index: 4, ordinal: 0 }, 1_000 + KEPT_MS);
+        calls.record(CallId(8), Offset { index: 4, ordinal: 0 }, 1_000 + KEPT_MS);
         assert_eq!(calls.find(CallId(7)), Some((3, 2)));
         calls.forget(1_000 + 2 * KEPT_MS);
         assert_eq!((calls.find(CallId(7)), calls.find(CallId(8))), (None, Some((4, 0))));
@@ -110,10 +110,10 @@ mod tests {
 
     #[test]
     fn calls_beyond_the_capacity_are_forgotten() {
-        let mut calls = Calls::default();
+        let mut calls = RecentCalls::default();
         assert_eq!(calls.knows_since(), 0);
         for number in 0..2 * CALLS_MAX as u64 + 1 {
-            calls.note(CallId(number.into()), Offset { index: number, ordinal: 0 }, 10 + number / 1000);
+            calls.record(CallId(number.into()), Offset { index: number, ordinal: 0 }, 10 + number / 1000);
         }
         assert_eq!(calls.find(CallId(0)), None);
         assert_eq!(calls.find(CallId(CALLS_MAX as u128)), Some((CALLS_MAX as u64, 0)));
@@ -122,9 +122,9 @@ mod tests {
 
     #[test]
     fn after_a_snapshot_what_follows_it_is_known() {
-        let mut calls = Calls::since(500);
+        let mut calls = RecentCalls::since(500);
         assert_eq!(calls.knows_since(), 500);
-        calls.note(CallId(1), Offset { index: 9, ordinal: 0 }, 300);
+        calls.record(CallId(1), Offset { index: 9, ordinal: 0 }, 300);
         assert_eq!(calls.knows_since(), 300);
     }
 }

@@ -8,7 +8,7 @@
 use bytes::Bytes;
 
 use super::{
-    Change, Error, Indexes, View, moves,
+    Change, Error, Indexes, View, index_entries,
     range::{Space, stored_in, table_and_hash},
     stored::{split, stored},
 };
@@ -20,15 +20,15 @@ const ATTRIBUTE: &str = "bytes";
 
 /// The size of a collection before and after a change.
 #[derive(Debug)]
-pub struct Resized {
+pub struct CollectionResize {
     key: Bytes,
     before: u64,
     after: u64,
 }
 
-impl Resized {
+impl CollectionResize {
     /// Measures a change; `None` if the table has no local index, or the size stays the same.
-    pub fn by<V: View + ?Sized>(
+    pub fn measure<V: View + ?Sized>(
         change: &Change,
         indexes: &Indexes,
         view: &V,
@@ -38,7 +38,7 @@ impl Resized {
         }
         let (mut growth, new) = (i64::from(change.growth), change.new_image());
         for (_, schema) in indexes.local() {
-            let (old, new) = moves(schema, &change.key, (change.old.as_deref(), new.as_deref()))?;
+            let (old, new) = index_entries(schema, &change.key, change.old.as_deref(), new.as_deref())?;
             let [old, new] =
                 [old, new].map(|entry| entry.map_or(Ok(0), |entry| lookup::item_size(&entry.item)));
             growth += new? as i64 - old? as i64;
@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn only_growth_beyond_the_limit_is_rejected() {
-        let resized = |before, after| Resized { key: Bytes::new(), before, after };
+        let resized = |before, after| CollectionResize { key: Bytes::new(), before, after };
         assert!(!resized(BYTES_MAX - 1, BYTES_MAX).is_too_large());
         assert!(resized(BYTES_MAX - 1, BYTES_MAX + 1).is_too_large());
         assert!(!resized(BYTES_MAX + 9, BYTES_MAX + 1).is_too_large());

@@ -1,13 +1,13 @@
 //! What partitions remember of transactions: what was decided, and which attempts have ended.
 //!
-//! The keys begin with the time, in units of [`TRANSACTION_KEPT_MS`]: a generation. So old decisions are next to each
+//! The keys begin with the time, in units of [`DECISION_RETENTION_MS`]: a generation. So old decisions are next to each
 //! other, and are deleted together.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Attempt, Error, Here, Span, View,
+    Error, Span, StepContext, TransactionAttempt, View,
     range::{Space, stored_in, table_and_hash},
     stored::{corrupt, decode_value},
 };
@@ -17,7 +17,7 @@ use crate::model::{
 };
 
 /// How long a decision is kept at least, ms: 10 minutes, as long as DynamoDB remembers a client token. At most twice as long.
-pub const TRANSACTION_KEPT_MS: u64 = 10 * 60 * 1000;
+pub const DECISION_RETENTION_MS: u64 = 10 * 60 * 1000;
 
 /// What was decided about a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,7 +67,7 @@ pub(super) fn is_finished<V: View + ?Sized>(
     view: &V,
     key: &Bytes,
     attempt: TransactionId,
-    context: Here<'_>,
+    context: StepContext<'_>,
 ) -> Result<bool, Error<V::Error>> {
     for age in 0..=1 {
         if view.get(&decision_key(key, attempt, context, age)?).map_err(Error::View)?.is_some() {
@@ -78,11 +78,11 @@ pub(super) fn is_finished<V: View + ?Sized>(
 }
 
 /// The decision about an attempt, or about another one with the same token. `may_be_aborted`: whether somebody may have
-/// asked for the outcome of this one. `since_ms`: how old the decision may be; it is found for [`TRANSACTION_KEPT_MS`] more.
+/// asked for the outcome of this one. `since_ms`: how old the decision may be; it is found for [`DECISION_RETENTION_MS`] more.
 pub(super) fn find_decision<V: View + ?Sized>(
     view: &V,
-    attempt: &Attempt,
-    context: Here<'_>,
+    attempt: &TransactionAttempt,
+    context: StepContext<'_>,
     may_be_aborted: bool,
     since_ms: u64,
 ) -> Result<Option<Decision>, Error<V::Error>> {
@@ -107,7 +107,7 @@ pub(super) fn find_decision<V: View + ?Sized>(
 pub(super) fn decision_key(
     item: &Bytes,
     id: TransactionId,
-    context: Here<'_>,
+    context: StepContext<'_>,
     age: u32,
 ) -> Result<Bytes, Corrupt> {
     let (table, _) = table_and_hash(item).ok_or(corrupt())?;
@@ -116,7 +116,7 @@ pub(super) fn decision_key(
 }
 
 fn generation(now_ms: u64) -> u32 {
-    u32::try_from(now_ms / TRANSACTION_KEPT_MS).unwrap_or(u32::MAX)
+    u32::try_from(now_ms / DECISION_RETENTION_MS).unwrap_or(u32::MAX)
 }
 
 fn prefix(first_hash: u64, generation: u32) -> Vec<u8> {

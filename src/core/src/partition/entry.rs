@@ -4,12 +4,12 @@
 //!
 //! | bytes | field | |
 //! |---|---|---|
-//! | 1 | kind | 1 changes, 4 control (2 in version 0.1), 6 changes of an index, 8 changes and [`Hidden`] |
+//! | 1 | kind | 1 changes, 4 control (2 in version 0.1), 6 changes of an index, 8 changes and [`SideEffects`] |
 //! | 8 | term | the term it was evaluated in |
 //! | 8 | now | leader's clock, ms since 1970, never less than in the entry before |
 //! | rest | body | changes one after another, or a [`Control`] (`model::format`; in 0.1 postcard) |
 //!
-//! Before the changes of an index come the length (4 bytes) of their [`Origin`] and the origin (`model::format`); so does
+//! Before the changes of an index come the length (4 bytes) of their [`IndexFeedOrigin`] and the origin (`model::format`); so does
 //! what transactions write besides their changes.
 //!
 //! A change:
@@ -28,10 +28,10 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-use super::{Indexes, Kept, Reader};
+use super::{Checkpoint, Indexes, ReaderId};
 use crate::model::{
     Corrupt, StreamViewType, format, format1,
-    id::{CallId, GroupId, Together, TransactionId},
+    id::{CallId, GroupId, TransactionId, TransactionInfo},
 };
 
 const KIND_CHANGES: u8 = 1;
@@ -114,20 +114,20 @@ pub enum Control {
         changes_end: Option<Offset>,
     },
     /// New checkpoints of readers; a reader without one is forgotten. Since format 3.
-    Progress(Vec<(Reader, Option<Kept>)>),
+    Progress(Vec<(ReaderId, Option<Checkpoint>)>),
     /// The indexes of the table from this entry on, if they are newer than the known ones. Since format 4.
     Indexes(Indexes),
     /// Adds expiry keys for items that predate the TTL setting, or removes keys that an earlier setting has
     /// left. Since format 4.
     #[serde(rename = "Survey")]
-    Survey {
+    BackfillExpiry {
         /// The keys to add.
         added: Vec<Bytes>,
         /// The keys to remove.
         removed: Vec<Bytes>,
         /// The progress of the backfill, if that has changed.
         #[serde(rename = "surveyed")]
-        surveyed: Option<Surveyed>,
+        progress: Option<ExpiryBackfill>,
     },
 }
 
@@ -141,7 +141,7 @@ pub struct Entry {
     /// Its content.
     pub body: Body,
     /// What transactions write besides their changes.
-    pub hidden: Hidden,
+    pub side_effects: SideEffects,
 }
 
 /// The content of an entry.
@@ -150,28 +150,28 @@ pub enum Body {
     /// Changes of items, in order; decode with [`Changes`].
     Changes(Changes),
     /// Changes of index entries, and where they come from.
-    Fed(Origin, Changes),
+    IndexChanges(IndexFeedOrigin, Changes),
     /// Anything else.
     Control(Control),
 }
 
 /// What an entry does besides its changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Hidden {
+pub struct SideEffects {
     /// Locks, decisions and sizes of item collections, by stored key; absent: deleted.
     pub writes: Vec<(Bytes, Option<Bytes>)>,
     /// By how much the number of locks grows.
     pub locks: i64,
     /// The changes that belong to transactions.
-    pub parts: Vec<Part>,
+    pub parts: Vec<TransactionPart>,
     /// New checkpoints of readers.
     #[serde(default)]
-    pub readers: Vec<(Reader, Kept)>,
+    pub readers: Vec<(ReaderId, Checkpoint)>,
 }
 
 /// Changes of one entry that belong to a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Part {
+pub struct TransactionPart {
     /// The transaction.
     pub transaction: TransactionId,
     /// The ordinal of the first change in the entry.
@@ -182,58 +182,58 @@ pub struct Part {
     pub total: u32,
 }
 
-impl Hidden {
+impl SideEffects {
     /// Whether it does nothing.
     pub fn is_empty(&self) -> bool {
         self.writes.is_empty() && self.readers.is_empty()
     }
 
     /// The transaction that the change with this ordinal belongs to.
-    pub fn together(&self, ordinal: u32) -> Option<Together> {
+    pub fn transaction_at(&self, ordinal: u32) -> Option<TransactionInfo> {
         let part = self.parts.iter().find(|part| (part.first..part.first + part.count).contains(&ordinal))?;
-        Some(Together { transaction: part.transaction, changes: part.total })
+        Some(TransactionInfo { transaction: part.transaction, changes: part.total })
     }
 }
 
 /// Where changes of a global index come from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Origin {
+pub struct IndexFeedOrigin {
     /// The partition of the table.
     pub source: GroupId,
     /// How far the index has followed that partition after these changes.
     #[serde(rename = "followed")]
-    pub followed: Followed,
+    pub position: IndexFeedPosition,
 }
 
 /// How far a partition of a global index has followed a partition of its table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Followed {
+pub struct IndexFeedPosition {
     /// All changes up to this index of the source's log are here.
     pub index: u64,
     /// While older items are being copied: the stored key of the last one. All items up to it are here.
     pub copied: Option<Bytes>,
     /// Whether all older items are here.
     #[serde(rename = "is_whole")]
-    pub is_whole: bool,
+    pub is_backfilled: bool,
 }
 
 /// The progress of adding expiry keys for the items that predate the TTL setting.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Surveyed {
+pub struct ExpiryBackfill {
     /// The setting's generation.
     pub generation: u64,
     /// The stored key of the last item scanned.
     pub last: Option<Bytes>,
     /// Whether all items have been scanned.
     #[serde(rename = "is_whole")]
-    pub is_whole: bool,
+    pub is_complete: bool,
 }
 
 /// Collects the changes of one entry, encoding each once.
 pub struct Encoder {
     bytes: BytesMut,
     changes: usize,
-    hidden: Hidden,
+    side_effects: SideEffects,
     side_effect_bytes: usize,
 }
 
@@ -242,16 +242,16 @@ impl Encoder {
     pub fn new(term: u64, now_ms: u64) -> Self {
         let mut bytes = BytesMut::with_capacity(4096);
         header(&mut bytes, KIND_CHANGES, term, now_ms);
-        Self { bytes, changes: 0, hidden: Hidden::default(), side_effect_bytes: 0 }
+        Self { bytes, changes: 0, side_effects: SideEffects::default(), side_effect_bytes: 0 }
     }
 
     /// An entry of changes of an index, evaluated in `term`.
-    pub fn of_index(term: u64, now_ms: u64, origin: &Origin) -> Self {
+    pub fn of_index(term: u64, now_ms: u64, origin: &IndexFeedOrigin) -> Self {
         let (mut bytes, origin) = (BytesMut::with_capacity(4096), format::encode(origin));
         header(&mut bytes, KIND_INDEX_CHANGES, term, now_ms);
         bytes.put_u32_le(u32::try_from(origin.len()).expect("an origin is short"));
         bytes.put_slice(&origin);
-        Self { bytes, changes: 0, hidden: Hidden::default(), side_effect_bytes: 0 }
+        Self { bytes, changes: 0, side_effects: SideEffects::default(), side_effect_bytes: 0 }
     }
 
     /// Adds a change.
@@ -282,17 +282,19 @@ impl Encoder {
     }
 
     /// Adds what a transaction does; the ordinals of its parts count from the first of its changes.
-    pub fn push_step(&mut self, changes: &[Change], hidden: Hidden) {
+    pub fn push_step(&mut self, changes: &[Change], side_effects: SideEffects) {
         let before = u32::try_from(self.changes).expect("the changes of an entry are limited");
-        self.hidden
-            .parts
-            .extend(hidden.parts.iter().map(|part| Part { first: before + part.first, ..*part }));
-        let sizes = hidden.writes.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len));
+        self.side_effects.parts.extend(
+            side_effects.parts.iter().map(|part| TransactionPart { first: before + part.first, ..*part }),
+        );
+        let sizes =
+            side_effects.writes.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len));
         self.side_effect_bytes += sizes.sum::<usize>();
-        self.hidden.writes.extend(hidden.writes);
-        self.hidden.locks += hidden.locks;
-        self.side_effect_bytes += hidden.readers.iter().map(|(_, kept)| 48 + kept.place.len()).sum::<usize>();
-        self.hidden.readers.extend(hidden.readers);
+        self.side_effects.writes.extend(side_effects.writes);
+        self.side_effects.locks += side_effects.locks;
+        self.side_effect_bytes +=
+            side_effects.readers.iter().map(|(_, kept)| 48 + kept.position.len()).sum::<usize>();
+        self.side_effects.readers.extend(side_effects.readers);
         changes.iter().for_each(|change| self.push(change));
     }
 
@@ -303,7 +305,7 @@ impl Encoder {
 
     /// Whether there is nothing to log yet.
     pub fn is_empty(&self) -> bool {
-        self.changes == 0 && self.hidden.is_empty()
+        self.changes == 0 && self.side_effects.is_empty()
     }
 
     /// Bytes so far, with those of locks and decisions: an entry must fit into the log.
@@ -313,15 +315,15 @@ impl Encoder {
 
     /// The encoded entry. It takes no more memory than its length, by which the log's tail counts it.
     pub fn finish(self) -> Bytes {
-        if self.hidden.is_empty() {
+        if self.side_effects.is_empty() {
             return Bytes::copy_from_slice(&self.bytes);
         }
-        let hidden = format::encode(&self.hidden);
-        let mut bytes = BytesMut::with_capacity(self.bytes.len() + 4 + hidden.len());
+        let side_effects = format::encode(&self.side_effects);
+        let mut bytes = BytesMut::with_capacity(self.bytes.len() + 4 + side_effects.len());
         bytes.put_u8(KIND_TRANSACTIONS);
         bytes.put_slice(&self.bytes[1..HEADER]);
-        bytes.put_u32_le(u32::try_from(hidden.len()).expect("the size of an entry is limited"));
-        bytes.put_slice(&hidden);
+        bytes.put_u32_le(u32::try_from(side_effects.len()).expect("the size of an entry is limited"));
+        bytes.put_slice(&side_effects);
         bytes.put_slice(&self.bytes[HEADER..]);
         bytes.freeze()
     }
@@ -361,13 +363,13 @@ impl Entry {
         let kind = rest.get_u8();
         let term = rest.get_u64_le();
         let now_ms = rest.get_u64_le();
-        let mut hidden = Hidden::default();
+        let mut side_effects = SideEffects::default();
         let body = match kind {
             KIND_CHANGES => Body::Changes(Changes { rest }),
             KIND_TRANSACTIONS => {
                 let mut changes = Changes { rest };
                 let encoded = changes.image().ok_or(corrupt("changes of transactions without the rest"))?;
-                hidden =
+                side_effects =
                     format::decode(&encoded).map_err(|_| corrupt("a transaction that does not decode"))?;
                 Body::Changes(changes)
             }
@@ -375,7 +377,7 @@ impl Entry {
                 let mut changes = Changes { rest };
                 let origin = changes.image().ok_or(corrupt("changes of an index without their origin"))?;
                 let unknown = "changes of an index whose origin does not decode";
-                Body::Fed(format::decode(&origin).map_err(|_| corrupt(unknown))?, changes)
+                Body::IndexChanges(format::decode(&origin).map_err(|_| corrupt(unknown))?, changes)
             }
             KIND_CONTROL => {
                 let unknown = "a control entry that this version does not know: start a newer one";
@@ -386,7 +388,7 @@ impl Entry {
             ),
             _ => return Err(corrupt("an entry of an unknown kind")),
         };
-        Ok(Self { term, now_ms, body, hidden })
+        Ok(Self { term, now_ms, body, side_effects })
     }
 }
 
@@ -485,7 +487,7 @@ mod tests {
             let mut encoder = Encoder::new(3, 9);
             let before = encoder.bytes();
             let writes = vec![(Bytes::from_static(b"key"), Some(vec![7; length].into()))];
-            encoder.push_step(&[], Hidden { writes, ..Hidden::default() });
+            encoder.push_step(&[], SideEffects { writes, ..SideEffects::default() });
             prop_assert_eq!(encoder.bytes(), before + 3 + length);
         }
 
@@ -507,16 +509,16 @@ mod tests {
             Control::Trim { index: u64::MAX, changes_end: Some(Offset { index: 8, ordinal: 2 }) },
             Control::Progress(vec![
                 (
-                    Reader { id: u128::MAX, stream_ms: 7 },
-                    Some(Kept { epoch: 1, place: Bytes::from_static(b"here"), number: 2 }),
+                    ReaderId { id: u128::MAX, stream_ms: 7 },
+                    Some(Checkpoint { epoch: 1, position: Bytes::from_static(b"here"), number: 2 }),
                 ),
-                (Reader { id: 0, stream_ms: 7 }, None),
+                (ReaderId { id: 0, stream_ms: 7 }, None),
             ]),
         ] {
             let bytes = encode_control(3, 9, &control);
             let entry = Entry::decode(bytes).expect("decodes");
-            let hidden = Hidden::default();
-            assert_eq!(entry, Entry { term: 3, now_ms: 9, body: Body::Control(control), hidden });
+            let side_effects = SideEffects::default();
+            assert_eq!(entry, Entry { term: 3, now_ms: 9, body: Body::Control(control), side_effects });
         }
     }
 }

@@ -6,32 +6,32 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::stored::{Current, stored};
-use super::{Action, Change, Error, Indexes, Returns, Units, View, Write, item_key};
+use super::{Change, Error, Indexes, ReturnImage, Units, View, Write, WriteAction, item_key};
 use crate::expression::{Refused, Subject, ast::Update};
 use crate::model::{Corrupt, lookup, lookup::Entries, outline_of_item};
 
 /// The result of evaluating a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Evaluated {
+pub enum Evaluation {
     /// It changes the item.
     Changed {
         /// The change to log.
         change: Change,
         /// What the client gets.
-        answer: Answer,
+        output: ItemWriteOutput,
     },
     /// It succeeds and changes nothing: no log entry, no record.
     Unchanged {
         /// What the client gets.
-        answer: Answer,
+        output: ItemWriteOutput,
     },
     /// It is rejected.
-    Rejected(Rejected),
+    Rejected(WriteRejection),
 }
 
 /// What a successful write returns.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Answer {
+pub struct ItemWriteOutput {
     /// The attributes that were asked for, encoded as an item; absent if there are none.
     pub image: Option<Bytes>,
     /// The size of the item before or after, whichever is larger, by DynamoDB's rules: write units are computed from
@@ -44,7 +44,7 @@ pub struct Answer {
 
 /// Why a write is rejected. Deterministic; a result, not an error.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Rejected {
+pub enum WriteRejection {
     /// The condition did not hold.
     Condition {
         /// The item as it is, encoded, if there is one and the write asked for it.
@@ -66,7 +66,7 @@ pub fn evaluate<V: View + ?Sized>(
     write: &Write,
     wants_old: bool,
     indexes: &Indexes,
-) -> Result<Evaluated, Error<V::Error>> {
+) -> Result<Evaluation, Error<V::Error>> {
     let current = view.get(&write.key).map_err(Error::View)?.map(Current::of).transpose()?;
     Ok(decide(current.as_ref(), write, wants_old || indexes.want_old(), indexes)?)
 }
@@ -76,45 +76,47 @@ fn decide(
     write: &Write,
     wants_old: bool,
     indexes: &Indexes,
-) -> Result<Evaluated, Corrupt> {
+) -> Result<Evaluation, Corrupt> {
     let old = current.map(|current| &current.item);
     if let Some(condition) = &write.condition
         && !condition.holds(old.map_or(Subject::Nothing, |item| Subject::Encoded(item)))?
     {
         // DynamoDB checks the keys of indexes before the condition.
-        if let Action::Update { key, update, .. } = &write.action
+        if let WriteAction::Update { key, update, .. } = &write.action
             && update.targets().any(|path| indexes.have_key_attribute(&path.name))
             && let Err(UpdateError::Index(text)) = apply_update(old, key, update, write, indexes)?
         {
-            return Ok(Evaluated::Rejected(Rejected::Invalid(text)));
+            return Ok(Evaluation::Rejected(WriteRejection::Invalid(text)));
         }
-        let item = old.filter(|_| write.shows_rejected).cloned();
-        return Ok(Evaluated::Rejected(Rejected::Condition { item }));
+        let item = old.filter(|_| write.returns_item_on_failure).cloned();
+        return Ok(Evaluation::Rejected(WriteRejection::Condition { item }));
     }
     let NewItem { new, touched } = match &write.action {
-        Action::Put { item } => NewItem { new: Some(item.clone()), touched: None },
-        Action::Delete | Action::Expire => NewItem::default(),
-        Action::Check | Action::Acknowledge(..) => NewItem { new: old.cloned(), touched: None },
-        Action::Update { key, update, legacy } => match apply_update(old, key, update, write, indexes)? {
-            Ok(item) => item,
-            Err(refused) => return Ok(Evaluated::Rejected(refused.into_rejection(*legacy))),
-        },
+        WriteAction::Put { item } => NewItem { new: Some(item.clone()), touched: None },
+        WriteAction::Delete | WriteAction::Expire => NewItem::default(),
+        WriteAction::Check | WriteAction::Acknowledge(..) => NewItem { new: old.cloned(), touched: None },
+        WriteAction::Update { key, update, legacy } => {
+            match apply_update(old, key, update, write, indexes)? {
+                Ok(item) => item,
+                Err(refused) => return Ok(Evaluation::Rejected(refused.into_rejection(*legacy))),
+            }
+        }
     };
     let image = match write.returns {
-        Returns::Nothing => None,
-        Returns::AllOld => old.cloned(),
-        Returns::AllNew => new.clone(),
-        Returns::UpdatedOld | Returns::UpdatedNew => touched,
+        ReturnImage::Nothing => None,
+        ReturnImage::AllOld => old.cloned(),
+        ReturnImage::AllNew => new.clone(),
+        ReturnImage::UpdatedOld | ReturnImage::UpdatedNew => touched,
     };
-    let mut answer = Answer { image, ..Answer::default() };
-    if write.measures {
+    let mut output = ItemWriteOutput { image, ..ItemWriteOutput::default() };
+    if write.reports_size {
         for item in old.into_iter().chain(&new) {
-            answer.bytes = answer.bytes.max(lookup::item_size(item)?);
+            output.bytes = output.bytes.max(lookup::item_size(item)?);
         }
-        answer.index_units = indexes.units(&write.key, old.map(|old| &old[..]), new.as_deref())?;
+        output.index_units = indexes.units(&write.key, old.map(|old| &old[..]), new.as_deref())?;
     }
     if old == new.as_ref() {
-        return Ok(Evaluated::Unchanged { answer });
+        return Ok(Evaluation::Unchanged { output });
     }
     let version_before = current.map(|current| current.version);
     let size = |item: Option<&Bytes>| item.map_or(Ok(0), |item| lookup::item_size(item));
@@ -126,26 +128,26 @@ fn decide(
         call: write.call.map(|call| call.id),
         old: old.filter(|_| wants_old || (write.call.is_some() && write.returns.shows_old())).cloned(),
         stored: new.map(|item| stored(version_before.unwrap_or(0) + 1, &item)),
-        is_expiry: matches!(write.action, Action::Expire),
+        is_expiry: matches!(write.action, WriteAction::Expire),
     };
-    Ok(Evaluated::Changed { change, answer })
+    Ok(Evaluation::Changed { change, output })
 }
 
 /// The original output of `write`, rebuilt from its `change`.
-pub fn answer_again(write: &Write, change: &Change) -> Result<Answer, Corrupt> {
+pub fn rebuild_output(write: &Write, change: &Change) -> Result<ItemWriteOutput, Corrupt> {
     let (old, new) = (change.old.clone(), change.new_image());
     let image = match (write.returns, &write.action) {
-        (Returns::AllOld, _) => old,
-        (Returns::AllNew, _) => new.clone(),
-        (Returns::UpdatedOld, Action::Update { update, .. }) => touched(update, old.as_ref())?,
-        (Returns::UpdatedNew, Action::Update { update, .. }) => touched(update, new.as_ref())?,
-        (Returns::Nothing | Returns::UpdatedOld | Returns::UpdatedNew, _) => None,
+        (ReturnImage::AllOld, _) => old,
+        (ReturnImage::AllNew, _) => new.clone(),
+        (ReturnImage::UpdatedOld, WriteAction::Update { update, .. }) => touched(update, old.as_ref())?,
+        (ReturnImage::UpdatedNew, WriteAction::Update { update, .. }) => touched(update, new.as_ref())?,
+        (ReturnImage::Nothing | ReturnImage::UpdatedOld | ReturnImage::UpdatedNew, _) => None,
     };
     let after = new.as_ref().map_or(Ok(0), |item| lookup::item_size(item))?;
     let before = after.saturating_add_signed(-(change.growth as isize));
     // What it cost in indexes is not known any more.
-    let bytes = if write.measures { after.max(before) } else { 0 };
-    Ok(Answer { image, bytes, ..Answer::default() })
+    let bytes = if write.reports_size { after.max(before) } else { 0 };
+    Ok(ItemWriteOutput { image, bytes, ..ItemWriteOutput::default() })
 }
 
 /// The result of an action.
@@ -166,8 +168,8 @@ enum UpdateError {
 }
 
 impl UpdateError {
-    fn into_rejection(self, legacy: bool) -> Rejected {
-        Rejected::Invalid(match self {
+    fn into_rejection(self, legacy: bool) -> WriteRejection {
+        WriteRejection::Invalid(match self {
             Self::Update(refused) if legacy => refused.legacy_message(),
             Self::Update(refused) => refused.to_string(),
             Self::Index(text) => text,
@@ -201,9 +203,9 @@ fn apply_update(
         return Ok(Err(UpdateError::Update(Refused::TooLarge)));
     }
     let touched = match write.returns {
-        Returns::UpdatedOld => touched(update, old)?,
-        Returns::UpdatedNew => touched(update, Some(&new))?,
-        Returns::Nothing | Returns::AllOld | Returns::AllNew => None,
+        ReturnImage::UpdatedOld => touched(update, old)?,
+        ReturnImage::UpdatedNew => touched(update, Some(&new))?,
+        ReturnImage::Nothing | ReturnImage::AllOld | ReturnImage::AllNew => None,
     };
     Ok(Ok(NewItem { new: Some(new), touched }))
 }

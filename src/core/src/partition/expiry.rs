@@ -19,7 +19,7 @@ use std::ops::{Bound, ControlFlow};
 use bytes::Bytes;
 
 use super::{
-    Action, Control, Error, Returns, Span, Surveyed, View, Write,
+    Control, Error, ExpiryBackfill, ReturnImage, Span, View, Write, WriteAction,
     range::{Space, stored_in, table_and_hash},
     stored::{split, stored},
 };
@@ -46,15 +46,15 @@ impl Expiry {
         let attribute = Operand::Path(Path { name: self.attribute.clone(), steps: Vec::new() });
         Ok(Some(Write {
             key,
-            action: Action::Expire,
+            action: WriteAction::Expire,
             condition: Some(Condition::Compare(
                 attribute,
                 Comparator::Equal,
                 Operand::Value(expected.into()),
             )),
-            returns: Returns::Nothing,
-            shows_rejected: false,
-            measures: false,
+            returns: ReturnImage::Nothing,
+            returns_item_on_failure: false,
+            reports_size: false,
             call: None,
         }))
     }
@@ -92,7 +92,7 @@ impl Expiry {
 }
 
 /// The keys in the expiry space that settings before a generation have left in a partition that begins with this hash.
-pub fn left_before(generation: u64, table: TableId, first_hash: u64) -> Span {
+pub fn stale_expiry_keys(generation: u64, table: TableId, first_hash: u64) -> Span {
     (key(table, first_hash, 0, 0, &[]), Some(key(table, first_hash, generation, 0, &[])))
 }
 
@@ -115,14 +115,14 @@ pub(super) fn marker() -> Bytes {
 const BACKFILL_PAGE_ITEMS: usize = 500;
 
 /// The entry that adds the keys of the next page of items that are older than the setting.
-pub fn survey<V: View + ?Sized>(
+pub fn backfill_expiry<V: View + ?Sized>(
     view: &V,
     span: Span,
     expiry: &Expiry,
-    surveyed: Surveyed,
+    progress: ExpiryBackfill,
 ) -> Result<Control, Error<V::Error>> {
     let (first, end) = span;
-    let last = surveyed.last.filter(|_| surveyed.generation == expiry.generation);
+    let last = progress.last.filter(|_| progress.generation == expiry.generation);
     let from = last.as_ref().map_or(Bound::Included(&first[..]), |last| Bound::Excluded(&last[..]));
     let to = end.as_ref().map_or(Bound::Unbounded, |end| Bound::Excluded(&end[..]));
     let (mut added, mut corrupt, mut count, mut newest) = (Vec::new(), None, 0, last.clone());
@@ -136,9 +136,10 @@ pub fn survey<V: View + ?Sized>(
     });
     read.map_err(Error::View)?;
     corrupt.map_or(Ok(()), Err)?;
-    let is_whole = count < BACKFILL_PAGE_ITEMS;
-    let surveyed = Surveyed { generation: expiry.generation, last: newest.filter(|_| !is_whole), is_whole };
-    Ok(Control::Survey { added, removed: Vec::new(), surveyed: Some(surveyed) })
+    let is_complete = count < BACKFILL_PAGE_ITEMS;
+    let progress =
+        ExpiryBackfill { generation: expiry.generation, last: newest.filter(|_| !is_complete), is_complete };
+    Ok(Control::BackfillExpiry { added, removed: Vec::new(), progress: Some(progress) })
 }
 
 #[cfg(test)]
@@ -187,7 +188,7 @@ mod tests {
         assert!(!is_in(now) && !is_in(now - PAST_SECS_MAX - 1));
         let old = Expiry { generation: 2, ..expiry.clone() }.key(TableId(1), now - 1, b"key");
         assert!(!(from..to).contains(&old));
-        let (from, to) = left_before(3, TableId(1), 7);
+        let (from, to) = stale_expiry_keys(3, TableId(1), 7);
         assert!((from..to.expect("an end")).contains(&old));
     }
 }

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Change, Followed, Origin, Surveyed, Units,
+    Change, ExpiryBackfill, IndexFeedOrigin, IndexFeedPosition, Units,
     expiry::marker,
     range::{Space, item_key, stored_in, table_and_hash},
     stored::{split, stored},
@@ -24,14 +24,14 @@ use super::{
 use crate::model::{
     AttributeName, Corrupt, IndexSchema, Item,
     id::{GroupId, TableId},
-    index::{IndexEntry, Indexes, Place, Unfit},
+    index::{IndexEntry, IndexLocation, Indexes, Unfit},
     limits::ITEM_BYTES_MAX,
     lookup,
 };
 
 /// How many entries an index has in a partition, and their size in bytes, as DynamoDB counts it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Size {
+pub struct IndexSize {
     /// The number of entries.
     pub items: u64,
     /// Their total size.
@@ -40,25 +40,25 @@ pub struct Size {
 
 /// What a partition knows of indexes. Cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Indexing {
+pub struct IndexState {
     /// The indexes of its table.
     pub indexes: Indexes,
     /// For each global index, the entry of the log that made it known here: changes after it carry the old image.
     pub since: Arc<BTreeMap<TableId, u64>>,
     /// The sizes of the local indexes, by number.
-    pub sizes: BTreeMap<u8, Size>,
+    pub sizes: BTreeMap<u8, IndexSize>,
     /// The progress of adding expiry keys for older items.
     #[serde(default, rename = "surveyed")]
-    pub surveyed: Surveyed,
+    pub expiry_backfill: ExpiryBackfill,
     /// If the partition belongs to a global index: how far it has followed each partition of the table.
     #[serde(rename = "followed")]
-    pub followed: Arc<BTreeMap<GroupId, Followed>>,
+    pub feed_positions: Arc<BTreeMap<GroupId, IndexFeedPosition>>,
 }
 
-impl Indexing {
+impl IndexState {
     /// Whether it is as in a partition that has never heard of an index.
     pub fn is_empty(&self) -> bool {
-        static EMPTY: LazyLock<Indexing> = LazyLock::new(Indexing::default);
+        static EMPTY: LazyLock<IndexState> = LazyLock::new(IndexState::default);
         *self == *EMPTY
     }
 
@@ -76,17 +76,17 @@ impl Indexing {
 /// Changes of a global index, for one of its partitions. The partition applies them only if it has followed the source
 /// exactly up to `after`. So each change is applied once, and in order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Feed {
+pub struct IndexFeedBatch {
     /// Where they come from, and how far the partition has followed after them.
-    pub origin: Origin,
+    pub origin: IndexFeedOrigin,
     /// How far it has followed before them; absent: it has nothing of the source yet.
     #[serde(rename = "behind")]
-    pub behind: Option<Followed>,
+    pub after: Option<IndexFeedPosition>,
     /// The stored keys of entries, each with the encoded entry; absent: it is deleted.
     pub entries: Vec<(Bytes, Option<Bytes>)>,
 }
 
-impl Feed {
+impl IndexFeedBatch {
     /// How many changes a task builds or evaluates before it yields to client requests.
     pub const BURST: usize = 8;
 }
@@ -95,16 +95,16 @@ impl Indexes {
     /// The local indexes, with their numbers.
     pub(super) fn local(&self) -> impl Iterator<Item = (u8, &IndexSchema)> + Clone {
         self.all.values().filter_map(|index| match index.place {
-            Place::Local(number) => Some((number, &index.schema)),
-            Place::Global(_) => None,
+            IndexLocation::Local(number) => Some((number, &index.schema)),
+            IndexLocation::Global(_) => None,
         })
     }
 
     /// The global indexes: the table that holds the entries of each, and its schema.
     pub fn global(&self) -> impl Iterator<Item = (TableId, &IndexSchema)> {
         self.all.values().filter_map(|index| match index.place {
-            Place::Global(table) => Some((table, &index.schema)),
-            Place::Local(_) => None,
+            IndexLocation::Global(table) => Some((table, &index.schema)),
+            IndexLocation::Local(_) => None,
         })
     }
 
@@ -143,7 +143,7 @@ impl Indexes {
     ) -> Result<BTreeMap<String, Units>, Corrupt> {
         let mut units = BTreeMap::new();
         for (name, index) in &*self.all {
-            let (old, new) = moves(&index.schema, stored_key, (before, after))?;
+            let (old, new) = index_entries(&index.schema, stored_key, before, after)?;
             let size = |entry: &Option<IndexEntry>| {
                 entry.as_ref().map(|entry| lookup::item_size(&entry.item)).transpose()
             };
@@ -163,7 +163,7 @@ impl Indexes {
     pub(super) fn update_entries(
         &self,
         change: &Change,
-        sizes: &mut BTreeMap<u8, Size>,
+        sizes: &mut BTreeMap<u8, IndexSize>,
         writes: &mut Vec<(Bytes, Option<Bytes>)>,
     ) -> Result<(), Corrupt> {
         let mut local = self.local().peekable();
@@ -188,7 +188,7 @@ impl Indexes {
         }
         for (number, schema) in local {
             let (old, new) =
-                moves(schema, &change.key, (change.old.as_deref(), after.map(|(_, item)| item)))?;
+                index_entries(schema, &change.key, change.old.as_deref(), after.map(|(_, item)| item))?;
             if old == new {
                 continue;
             }
@@ -209,24 +209,26 @@ impl Indexes {
     }
 }
 
-/// The entries that an index has for an item before and after a change. `images`: the item before and after, encoded.
-pub fn moves(
+/// The entries that an index has for an item before and after a change. `before`, `after`: the encoded item.
+pub fn index_entries(
     schema: &IndexSchema,
     stored_key: &[u8],
-    images: (Option<&[u8]>, Option<&[u8]>),
+    before: Option<&[u8]>,
+    after: Option<&[u8]>,
 ) -> Result<(Option<IndexEntry>, Option<IndexEntry>), Corrupt> {
     let entry = |item: Option<&[u8]>| match item {
         Some(item) => schema.entry(item_key(stored_key), item),
         None => Ok(None),
     };
-    Ok((entry(images.0)?, entry(images.1)?))
+    Ok((entry(before)?, entry(after)?))
 }
 
 /// Checks that indexes, given by name, can take an item, or the attributes that an update sets. The error is DynamoDB's
 /// text.
 pub fn check_put<'a>(
     mut indexes: impl Iterator<Item = (&'a String, &'a IndexSchema)>,
-    (item, updates): (&Item, bool),
+    item: &Item,
+    updates: bool,
 ) -> Result<(), String> {
     indexes.try_for_each(|(name, schema)| {
         schema.check(item, |_| true).map_err(|unfit| rejection_message(&unfit, name, updates))

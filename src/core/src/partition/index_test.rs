@@ -29,7 +29,7 @@ fn index(number: u8, sort: &str, projected: Projected) -> (String, Index) {
     let table = schema(KeyType::S, Some(KeyType::S));
     let sort = vec![KeyAttribute { name: name(sort), kind: KeyType::N }];
     let schema = IndexSchema { partition: vec![table.partition.clone()], sort, projected, table };
-    (format!("by{number}"), Index { place: Place::Local(number), schema })
+    (format!("by{number}"), Index { place: IndexLocation::Local(number), schema })
 }
 
 /// A partition with two local indexes.
@@ -68,19 +68,20 @@ fn item((partition, sort): (u8, u8), (a, b, other): (Option<i64>, Option<i64>, i
 fn write(store: &mut Store, wish: &Wish) {
     let key = item(wish.key, (None, None, 0));
     let key = stored_key(TABLE, &schema(KeyType::S, Some(KeyType::S)).key_of_item(&key).expect("a key"));
-    let action =
-        wish.values.map_or(Action::Delete, |values| Action::Put { item: encoded(&item(wish.key, values)) });
+    let action = wish
+        .values
+        .map_or(WriteAction::Delete, |values| WriteAction::Put { item: encoded(&item(wish.key, values)) });
     let write = Write {
         key,
         action,
         condition: None,
-        returns: Returns::Nothing,
-        shows_rejected: false,
-        measures: false,
+        returns: ReturnImage::Nothing,
+        returns_item_on_failure: false,
+        reports_size: false,
         call: None,
     };
     let indexes = store.state.indexing.indexes.clone();
-    if let Evaluated::Changed { change, .. } = evaluate(store, &write, false, &indexes).expect("evaluates") {
+    if let Evaluation::Changed { change, .. } = evaluate(store, &write, false, &indexes).expect("evaluates") {
         store.apply(&change);
     }
 }
@@ -111,7 +112,7 @@ proptest! {
             prop_assert_eq!(&found, &expected);
             let size = store.state.indexing.sizes.get(&number).copied().unwrap_or_default();
             let bytes = expected.values().map(|item| crate::model::lookup::item_size(item).expect("sound") as u64);
-            prop_assert_eq!(size, Size { items: expected.len() as u64, bytes: bytes.sum() });
+            prop_assert_eq!(size, IndexSize { items: expected.len() as u64, bytes: bytes.sum() });
         }
     }
 
@@ -127,7 +128,7 @@ proptest! {
         let key = |(key, stored): (&Bytes, &Bytes)| expiry.key_of(key, &stored_item(stored)).expect("sound");
         let mut expected: Vec<Bytes> = items.filter_map(key).collect();
         expected.sort();
-        let (from, to) = left_before(u64::MAX, TABLE, 0);
+        let (from, to) = stale_expiry_keys(u64::MAX, TABLE, 0);
         let found: Vec<Bytes> = store.items.range(from..to.expect("an end")).map(|(key, _)| key.clone()).collect();
         prop_assert_eq!(&found, &expected);
         for key in found {
@@ -156,7 +157,7 @@ proptest! {
         for (condition, meets) in conditions {
             let range = index_range((Space::Local(1), TABLE), schema, &[&text("1")], condition.as_ref());
             let (from, to) = range.expect("good values");
-            let limits = Limits { items_max: usize::MAX, bytes_max: usize::MAX };
+            let limits = PageLimits { items_max: usize::MAX, bytes_max: usize::MAX };
             let (from, to) = (from.as_ref().map(|key| &key[..]), to.as_ref().map(|key| &key[..]));
             let page = page(&store, from, to, false, limits, &Select::default()).expect("reads");
             let last = wishes.iter().map(|wish| (wish.key, wish.values)).collect::<BTreeMap<_, _>>();

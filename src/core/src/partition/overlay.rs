@@ -30,7 +30,7 @@ struct Pending {
 
 impl Overlay {
     /// Adds a change to the proposal being put together.
-    pub fn note(&mut self, key: Bytes, stored: Option<Bytes>) {
+    pub fn insert(&mut self, key: Bytes, stored: Option<Bytes>) {
         let proposal = self.oldest + self.proposals.len() as u64;
         self.items.insert(key.clone(), Pending { stored, proposal });
         self.current.push(key);
@@ -42,7 +42,7 @@ impl Overlay {
     }
 
     /// Drops the changes of the oldest proposal: it is applied, so the item store has them.
-    pub fn applied(&mut self) {
+    pub fn on_applied(&mut self) {
         let keys = self.proposals.pop_front().expect("a proposal is applied only after it was proposed");
         for key in keys {
             if self.items.get(&key).is_some_and(|pending| pending.proposal == self.oldest) {
@@ -124,14 +124,14 @@ mod tests {
     fn a_later_proposal_of_the_same_key_outlives_the_earlier() {
         let (key, one, two) = (Bytes::from_static(b"k"), Bytes::from_static(b"1"), Bytes::from_static(b"2"));
         let mut overlay = Overlay::default();
-        overlay.note(key.clone(), Some(one.clone()));
+        overlay.insert(key.clone(), Some(one.clone()));
         overlay.propose();
         assert_eq!(overlay.over(&Empty).get(&key), Ok(Some(one)));
-        overlay.note(key.clone(), Some(two.clone()));
+        overlay.insert(key.clone(), Some(two.clone()));
         overlay.propose();
-        overlay.applied();
+        overlay.on_applied();
         assert_eq!(overlay.over(&Empty).get(&key), Ok(Some(two)));
-        overlay.applied();
+        overlay.on_applied();
         assert_eq!(overlay.over(&Empty).get(&key), Ok(None));
         assert_eq!(overlay.in_flight(), 0);
     }
@@ -155,7 +155,7 @@ mod tests {
             }
         }
         let mut overlay = Overlay::default();
-        overlay.note(Bytes::from_static(b"k"), None);
+        overlay.insert(Bytes::from_static(b"k"), None);
         assert_eq!(overlay.over(&One).get(b"k"), Ok(None));
         overlay.clear();
         assert_eq!(overlay.over(&One).get(b"k"), Ok(Some(Bytes::from_static(b"stored"))));

@@ -264,7 +264,7 @@ fn after_prefix(prefix: &[u8]) -> Option<Bytes> {
 
 /// Why a query cannot start after a key (its `ExclusiveStartKey`). Kind: *invalid*. `Display` is DynamoDB's message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum StartFault {
+pub enum StartKeyError {
     /// Its sort key does not meet the query's condition.
     #[error("The provided starting key does not match the range key predicate")]
     Sort,
@@ -276,22 +276,22 @@ pub enum StartFault {
 /// Checks that a query may start after a key, given as the map of its key attributes: only if it could read an item
 /// there. Errors: the fault of the sort key comes before that of the partition key. The key must be valid: see
 /// `KeySchema::key_of_key`.
-pub fn check_start(schema: &KeySchema, condition: &KeyCondition, start: &Item) -> Result<(), StartFault> {
+pub fn check_start(schema: &KeySchema, condition: &KeyCondition, start: &Item) -> Result<(), StartKeyError> {
     if let (Some(sort), Some(attribute)) = (&condition.sort, &schema.sort) {
         let range = sort_range(schema, sort);
         let suffix = start.get(&attribute.name).map(|value| schema.sort_suffix(value));
         if !matches!((range, suffix), (Ok(range), Some(Ok(suffix))) if range.contains(&suffix)) {
-            return Err(StartFault::Sort);
+            return Err(StartKeyError::Sort);
         }
     }
     if start.get(&schema.partition.name) != Some(&condition.partition) {
-        return Err(StartFault::Partition);
+        return Err(StartKeyError::Partition);
     }
     Ok(())
 }
 
 /// The part of a range that comes after a key, in the direction of reading; the whole range if it begins after the key.
-pub fn behind(range: KeyRange, key: Bytes, reverse: bool) -> KeyRange {
+pub fn range_after(range: KeyRange, key: Bytes, reverse: bool) -> KeyRange {
     let (from, to) = range;
     let begin = if reverse { &to } else { &from };
     let is_passed = match begin {

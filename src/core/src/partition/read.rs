@@ -58,7 +58,7 @@ impl Fetch {
 /// Where a page ends at the latest. As in DynamoDB, the item that reaches a limit still belongs to the page. So a page
 /// has at least one item, if there is one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Limits {
+pub struct PageLimits {
     /// Most items to evaluate.
     pub items_max: usize,
     /// Most bytes to evaluate, by DynamoDB's rules.
@@ -85,7 +85,7 @@ pub struct Page {
 
 /// An item that was found.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Found {
+pub struct ProjectedItem {
     /// The item after projection, encoded; may have no attributes.
     pub item: Bytes,
     /// The size of the whole item by DynamoDB's rules: read units are computed from it.
@@ -102,7 +102,7 @@ pub fn find<V: View + ?Sized>(
     view: &V,
     key: &[u8],
     projection: Option<&Projection>,
-) -> Result<Option<Found>, Error<V::Error>> {
+) -> Result<Option<ProjectedItem>, Error<V::Error>> {
     let Some(stored) = view.get(key).map_err(Error::View)? else { return Ok(None) };
     let (_, item) = split(&stored)?;
     let bytes = lookup::item_size(item)?;
@@ -110,7 +110,7 @@ pub fn find<V: View + ?Sized>(
         Some(projection) => projection.project_encoded(item)?,
         None => stored_item(&stored),
     };
-    Ok(Some(Found { item, bytes }))
+    Ok(Some(ProjectedItem { item, bytes }))
 }
 
 /// Reads the items between two stored keys, ascending or (`reverse`) descending, up to the limits. Applies `select`.
@@ -122,7 +122,7 @@ pub fn page<V: View + ?Sized>(
     from: Bound<&[u8]>,
     to: Bound<&[u8]>,
     reverse: bool,
-    limits: Limits,
+    limits: PageLimits,
     select: &Select,
 ) -> Result<Page, Error<V::Error>> {
     let mut page = Page::default();

@@ -18,7 +18,7 @@ use crate::model::id::TableId;
 
 /// Identifies a reader of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Reader {
+pub struct ReaderId {
     /// The reader's unique id.
     pub id: u128,
     /// The stream.
@@ -27,25 +27,25 @@ pub struct Reader {
 
 /// A reader's stored position in a shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Kept {
+pub struct Checkpoint {
     /// Rises whenever the reader gets another owner or is moved to another position.
     pub epoch: u64,
     /// The encoded position.
     #[serde(rename = "place")]
-    pub place: Bytes,
+    pub position: Bytes,
     /// A number of the owner's that never falls within an epoch; 0 if the owner needs none.
     #[serde(default)]
     pub number: u64,
 }
 
-impl Kept {
+impl Checkpoint {
     /// A later version replaces an earlier one.
     pub fn version(&self) -> (u64, u64) {
         (self.epoch, self.number)
     }
 }
 
-impl Reader {
+impl ReaderId {
     /// The stored key that stands for this reader where transactions lock what they change. No item has this key: three
     /// zeros begin no partition key (`model::key`). `first_hash`: of the partition.
     pub fn key(self, table: TableId, first_hash: u64) -> Bytes {
@@ -57,16 +57,16 @@ impl Reader {
 
 /// The checkpoints of all readers of a partition. Cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Readers(Arc<BTreeMap<Reader, Kept>>);
+pub struct Checkpoints(Arc<BTreeMap<ReaderId, Checkpoint>>);
 
-impl Readers {
+impl Checkpoints {
     /// The checkpoint of a reader.
-    pub fn get(&self, reader: Reader) -> Option<&Kept> {
+    pub fn get(&self, reader: ReaderId) -> Option<&Checkpoint> {
         self.0.get(&reader)
     }
 
     /// All readers that have a checkpoint.
-    pub fn iter(&self) -> impl Iterator<Item = Reader> + '_ {
+    pub fn iter(&self) -> impl Iterator<Item = ReaderId> + '_ {
         self.0.keys().copied()
     }
 
@@ -76,12 +76,12 @@ impl Readers {
     }
 
     /// Whether a transaction may move a reader there: its owner has claimed it, and has not moved it further.
-    pub(super) fn may_move(&self, reader: Reader, to: &Kept) -> bool {
+    pub(super) fn may_move(&self, reader: ReaderId, to: &Checkpoint) -> bool {
         self.0.get(&reader).is_some_and(|stored| stored.epoch == to.epoch && stored.number < to.number)
     }
 
     /// Stores the checkpoint of a reader, unless the stored one is of a later version. Absent: forgets the reader.
-    pub fn keep(&mut self, reader: Reader, checkpoint: Option<Kept>) {
+    pub fn store(&mut self, reader: ReaderId, checkpoint: Option<Checkpoint>) {
         let stored = self.0.get(&reader);
         match checkpoint {
             Some(checkpoint) if stored.is_none_or(|stored| stored.version() <= checkpoint.version()) => {
@@ -106,23 +106,23 @@ mod tests {
 
     #[test]
     fn a_late_checkpoint_undoes_nothing() {
-        let reader = Reader { id: 1, stream_ms: 7 };
+        let reader = ReaderId { id: 1, stream_ms: 7 };
         let checkpoint = |epoch, position: &'static str| {
-            Some(Kept { epoch, place: Bytes::from_static(position.as_bytes()), number: 0 })
+            Some(Checkpoint { epoch, position: Bytes::from_static(position.as_bytes()), number: 0 })
         };
-        let mut readers = Readers::default();
+        let mut readers = Checkpoints::default();
         let before = readers.clone();
-        readers.keep(reader, checkpoint(2, "here"));
-        readers.keep(reader, checkpoint(1, "long ago"));
+        readers.store(reader, checkpoint(2, "here"));
+        readers.store(reader, checkpoint(1, "long ago"));
         assert_eq!(readers.get(reader), checkpoint(2, "here").as_ref());
-        readers.keep(reader, checkpoint(2, "further"));
+        readers.store(reader, checkpoint(2, "further"));
         assert_eq!(readers.get(reader), checkpoint(2, "further").as_ref());
         readers.retain(|stream_ms| stream_ms == 7);
         assert_eq!(readers.iter().count(), 1);
         readers.retain(|_| false);
         assert_eq!(readers, before);
-        readers.keep(reader, checkpoint(2, "here"));
-        readers.keep(reader, None);
+        readers.store(reader, checkpoint(2, "here"));
+        readers.store(reader, None);
         assert_eq!(readers, before);
     }
 }

@@ -121,7 +121,7 @@ fn bytes(bound: &Bound<Bytes>) -> Bound<&[u8]> {
 }
 
 /// Reads a range page by page, checks each page against the limits, and returns all pages as one.
-fn read_all(store: &Store, range: KeyRange, reverse: bool, limits: Limits, select: &Select) -> Page {
+fn read_all(store: &Store, range: KeyRange, reverse: bool, limits: PageLimits, select: &Select) -> Page {
     let mut all = Page::default();
     let mut left = range;
     loop {
@@ -137,7 +137,7 @@ fn read_all(store: &Store, range: KeyRange, reverse: bool, limits: Limits, selec
         all.scanned += page.scanned;
         all.bytes += page.bytes;
         let Some(last) = page.last_key else { return all };
-        left = behind(left, last, reverse);
+        left = range_after(left, last, reverse);
     }
 }
 
@@ -221,28 +221,28 @@ proptest! {
         wanted.sort_by(|left, right| order(&left.as_map()["sk"], &right.as_map()["sk"]));
         let start = item(partition, &case.start, 0);
         let checked = check_start(&case.schema, &case.condition, &start);
-        prop_assert_eq!(checked, if reads(&case.start) { Ok(()) } else { Err(StartFault::Sort) });
+        prop_assert_eq!(checked, if reads(&case.start) { Ok(()) } else { Err(StartKeyError::Sort) });
         let start = stored_key(TABLE, &case.schema.key_of_item(&start).expect("a key"));
         let range = if starts {
             wanted.retain(|item| {
                 let order = order(&item.as_map()["sk"], &case.start);
                 if reverse { order.is_lt() } else { order.is_gt() }
             });
-            behind(range, start, reverse)
+            range_after(range, start, reverse)
         } else {
             range
         };
         if reverse {
             wanted.reverse();
         }
-        let limits = Limits { items_max, bytes_max };
+        let limits = PageLimits { items_max, bytes_max };
         prop_assert_eq!(read_all(&store, range, reverse, limits, &select), expected(&wanted, &select));
     }
 
     #[test]
     fn segments_share_out_tables(case in cases(), total in 1..9u32, partitions in 1..4usize, limit in 1..5usize) {
         let (store, all) = case.store();
-        let limits = Limits { items_max: limit, bytes_max: usize::MAX };
+        let limits = PageLimits { items_max: limit, bytes_max: usize::MAX };
         let mut read = Vec::new();
         for segment in 0..total {
             for within in HashRange::split_even(partitions) {
@@ -310,7 +310,7 @@ proptest! {
             }
         };
         let range = (bound(kinds.0, from), bound(kinds.1, to));
-        let left = behind(range.clone(), Bytes::copy_from_slice(&[at]), reverse);
+        let left = range_after(range.clone(), Bytes::copy_from_slice(&[at]), reverse);
         for key in 0..6u8 {
             let is_in = |range: &KeyRange| {
                 std::ops::RangeBounds::<[u8]>::contains(&(bytes(&range.0), bytes(&range.1)), &[key][..])
@@ -363,7 +363,7 @@ fn a_corrupt_item_is_an_error_unless_it_is_not_reached() {
     for corrupt in [&b"1234567"[..], b"12345678?"] {
         store.items.insert(Bytes::from_static(b"b"), Bytes::from_static(corrupt));
         let read = |items_max, counts_only| {
-            let limits = Limits { items_max, bytes_max: usize::MAX };
+            let limits = PageLimits { items_max, bytes_max: usize::MAX };
             let select = Select { counts_only, ..Select::default() };
             page(&store, Bound::Unbounded, Bound::Unbounded, false, limits, &select)
         };
@@ -382,7 +382,7 @@ fn what_is_shown_fits_an_rpc() {
     let mut store = Store::default();
     (0..5u8).for_each(|n| store.put(Bytes::copy_from_slice(&[n]), &item));
     let read = |counts_only| {
-        let limits = Limits { items_max: usize::MAX, bytes_max: 1 << 20 };
+        let limits = PageLimits { items_max: usize::MAX, bytes_max: 1 << 20 };
         let select = Select { counts_only, ..Select::default() };
         page(&store, Bound::Unbounded, Bound::Unbounded, false, limits, &select).expect("reads")
     };

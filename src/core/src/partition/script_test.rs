@@ -94,13 +94,13 @@ fn key_type(text: &str) -> KeyType {
     }
 }
 
-fn returns(text: Option<&str>) -> Returns {
+fn returns(text: Option<&str>) -> ReturnImage {
     match text {
-        None => Returns::Nothing,
-        Some("ALL_OLD") => Returns::AllOld,
-        Some("UPDATED_OLD") => Returns::UpdatedOld,
-        Some("ALL_NEW") => Returns::AllNew,
-        Some("UPDATED_NEW") => Returns::UpdatedNew,
+        None => ReturnImage::Nothing,
+        Some("ALL_OLD") => ReturnImage::AllOld,
+        Some("UPDATED_OLD") => ReturnImage::UpdatedOld,
+        Some("ALL_NEW") => ReturnImage::AllNew,
+        Some("UPDATED_NEW") => ReturnImage::UpdatedNew,
         Some(other) => panic!("no return value {other}"),
     }
 }
@@ -119,9 +119,9 @@ fn expressions(command: &Command) -> Expressions {
     Expressions::new(names, values)
 }
 
-fn described(answer: &Answer) -> String {
-    let returned = answer.image.as_deref().map(|image| format!(", returns {}", show_encoded(image)));
-    format!("{}, {} bytes", returned.unwrap_or_default(), answer.bytes)
+fn described(output: &ItemWriteOutput) -> String {
+    let returned = output.image.as_deref().map(|image| format!(", returns {}", show_encoded(image)));
+    format!("{}, {} bytes", returned.unwrap_or_default(), output.bytes)
 }
 
 impl Script {
@@ -135,11 +135,11 @@ impl Script {
         let key = self.stored_key(&given);
         let mut expressions = expressions(command);
         let action = match command.name.as_str() {
-            "put" => Action::Put { item: encoded(&given) },
-            "delete" => Action::Delete,
+            "put" => WriteAction::Put { item: encoded(&given) },
+            "delete" => WriteAction::Delete,
             _ => {
                 let update = arguments.next_pos().map(|text| expressions.update(text)).unwrap_or_default();
-                Action::Update { key: encoded(&given), update, legacy: context.tags.contains("legacy") }
+                WriteAction::Update { key: encoded(&given), update, legacy: context.tags.contains("legacy") }
             }
         };
         let condition = arguments.take_key("if").map(|text| expressions.condition(Kind::Condition, text));
@@ -150,14 +150,14 @@ impl Script {
             action,
             condition,
             returns,
-            shows_rejected: context.tags.contains("shows"),
-            measures: true,
+            returns_item_on_failure: context.tags.contains("shows"),
+            reports_size: true,
             call: None,
         };
         let evaluated =
             evaluate(&self.store, &write, self.wants_old, &Indexes::default()).expect("evaluates");
         let shown = match evaluated {
-            Evaluated::Changed { change, answer } => {
+            Evaluation::Changed { change, output } => {
                 let mut shown = match change.new_image() {
                     Some(new) => {
                         format!("version {} {}", change.version_before.unwrap_or(0) + 1, show_encoded(&new))
@@ -168,15 +168,17 @@ impl Script {
                     write!(shown, ", old image {}", show_encoded(old))?;
                 }
                 self.store.apply(&change);
-                shown + &described(&answer)
+                shown + &described(&output)
             }
-            Evaluated::Unchanged { answer } => format!("unchanged{}", described(&answer)),
-            Evaluated::Rejected(Rejected::Condition { item: None }) => "condition failed".to_owned(),
-            Evaluated::Rejected(Rejected::Condition { item: Some(item) }) => {
+            Evaluation::Unchanged { output } => format!("unchanged{}", described(&output)),
+            Evaluation::Rejected(WriteRejection::Condition { item: None }) => "condition failed".to_owned(),
+            Evaluation::Rejected(WriteRejection::Condition { item: Some(item) }) => {
                 format!("condition failed of {}", show_encoded(&item))
             }
-            Evaluated::Rejected(Rejected::CollectionFull) => unreachable!("the replica measures collections"),
-            Evaluated::Rejected(Rejected::Invalid(message)) => format!("refused: {message}"),
+            Evaluation::Rejected(WriteRejection::CollectionFull) => {
+                unreachable!("the replica measures collections")
+            }
+            Evaluation::Rejected(WriteRejection::Invalid(message)) => format!("refused: {message}"),
         };
         Ok(format!("{} -> {shown}\n", command.name))
     }
@@ -201,7 +203,7 @@ impl Script {
             assert_eq!(get(&self.store, &key)?, found.as_ref().map(|found| found.item.clone()));
         }
         Ok(match found {
-            Some(Found { item, bytes }) => {
+            Some(ProjectedItem { item, bytes }) => {
                 let (strong, eventual) = (read_units(bytes, true), read_units(bytes, false));
                 format!("{}, {bytes} bytes, {strong} or {eventual} units\n", show_encoded(&item))
             }
@@ -233,7 +235,7 @@ impl Script {
                 .ok_or("no such segment")?
         };
         Ok(match after {
-            Some(after) => behind(range, self.stored_key(&after), reverse),
+            Some(after) => range_after(range, self.stored_key(&after), reverse),
             None => range,
         })
     }
@@ -255,7 +257,7 @@ impl Script {
         };
         expressions.finish();
         let number = |text: Option<&str>| text.map_or(Ok(usize::MAX), str::parse);
-        let limits = Limits {
+        let limits = PageLimits {
             items_max: number(arguments.take_key("limit"))?,
             bytes_max: number(arguments.take_key("bytes"))?,
         };
@@ -274,7 +276,7 @@ impl Script {
             if !context.tags.contains("all") {
                 return Ok(out);
             }
-            range = behind(range, last, reverse);
+            range = range_after(range, last, reverse);
         }
         Ok(out + "\n")
     }

@@ -58,8 +58,8 @@ impl Store {
                 Position::new(1, index),
                 Some(decoded),
                 &mut writes,
-                &mut Calls::default(),
-                &mut Readers::default(),
+                &mut RecentCalls::default(),
+                &mut Checkpoints::default(),
             )
             .expect("applies");
         for (key, stored) in writes {

@@ -4,8 +4,8 @@
 use bytes::Bytes;
 
 use super::{
-    Attempt, Decision, Error, Here, Hidden, Indexes, Lock, Readers, View,
-    decision::{TRANSACTION_KEPT_MS, decision_key, find_decision, is_finished},
+    Checkpoints, Decision, Error, Indexes, Lock, SideEffects, StepContext, TransactionAttempt, View,
+    decision::{DECISION_RETENTION_MS, decision_key, find_decision, is_finished},
     item_key, lock_of,
     stored::encode_value,
 };
@@ -13,7 +13,7 @@ use crate::model::{Corrupt, id::TransactionId};
 
 /// How much the times that the steps of one transaction have in different partitions may differ, ms. Locks and decisions
 /// are found for longer than that.
-const SPREAD_MS: u64 = TRANSACTION_KEPT_MS / 2;
+const SPREAD_MS: u64 = DECISION_RETENTION_MS / 2;
 
 /// A partition as of the end of its log.
 pub struct Traces<'a, V: ?Sized> {
@@ -50,25 +50,32 @@ impl<V: View + ?Sized> Traces<'_, V> {
     /// the stored keys of the items that wait for that.
     pub fn commit(
         &self,
-        attempt: &Attempt,
+        attempt: &TransactionAttempt,
         changes: u32,
         locked: Vec<Bytes>,
         now_ms: u64,
-    ) -> Result<Hidden, Corrupt> {
+    ) -> Result<SideEffects, Corrupt> {
         // By the attempt's id and not by its token, because the request's digest is lost.
         let key = self.with_context(now_ms, |context| decision_key(&attempt.home, attempt.id, context, 0))?;
         let decision = Decision::Committed { by: attempt.id, digest: 0, changes, others: locked };
-        Ok(Hidden { writes: vec![(key, Some(encode_value(&decision)))], ..Hidden::default() })
+        Ok(SideEffects { writes: vec![(key, Some(encode_value(&decision)))], ..SideEffects::default() })
     }
 
-    fn with_context<T>(&self, now_ms: u64, run: impl FnOnce(Here<'_>) -> T) -> T {
-        let (indexes, readers) = (&Indexes::default(), &Readers::default());
-        run(Here { first_hash: self.first_hash, now_ms, wants_old: false, has_locks: true, indexes, readers })
+    fn with_context<T>(&self, now_ms: u64, run: impl FnOnce(StepContext<'_>) -> T) -> T {
+        let (indexes, readers) = (&Indexes::default(), &Checkpoints::default());
+        run(StepContext {
+            first_hash: self.first_hash,
+            now_ms,
+            wants_old: false,
+            has_locks: true,
+            indexes,
+            readers,
+        })
     }
 }
 
 /// The middle of the period in which the decision with this stored key was made, ms since 1970.
 pub fn decided_about_ms(key: &[u8]) -> Option<u64> {
     let generation = u32::from_be_bytes(*item_key(key).get(8..)?.first_chunk()?);
-    Some(u64::from(generation) * TRANSACTION_KEPT_MS + TRANSACTION_KEPT_MS / 2)
+    Some(u64::from(generation) * DECISION_RETENTION_MS + DECISION_RETENTION_MS / 2)
 }

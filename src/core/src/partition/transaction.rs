@@ -3,17 +3,17 @@
 //!
 //! | step | on | what it logs |
 //! |---|---|---|
-//! | [`Prepare`](Step::Prepare) | every other partition | a lock for each item, with the item as it will be |
-//! | [`Commit`](Step::Commit) | the home | its own changes, and the decision: this entry is the commit |
-//! | [`Finish`](Step::Finish) | every other partition | the changes, without the locks; or only that they are gone |
+//! | [`Prepare`](TransactionStep::Prepare) | every other partition | a lock for each item, with the item as it will be |
+//! | [`Commit`](TransactionStep::Commit) | the home | its own changes, and the decision: this entry is the commit |
+//! | [`Finish`](TransactionStep::Finish) | every other partition | the changes, without the locks; or only that they are gone |
 //!
 //! A transaction within one partition is the second step alone. A step that finds a lock fails
 //! instead of waiting, so there are no deadlocks. A partition that has an old lock asks the home for the
-//! [outcome](Step::Outcome). If the home has not decided, it logs that the attempt is aborted, and a late commit is
+//! [outcome](TransactionStep::Resolve). If the home has not decided, it logs that the attempt is aborted, and a late commit is
 //! then rejected.
 //!
 //! Locks and decisions are kept in key spaces of their own, so they are in snapshots and go with the partition. The leader
-//! logs what becomes of them ([`Hidden`]), and every replica only stores it.
+//! logs what becomes of them ([`SideEffects`]), and every replica only stores it.
 //!
 //! | space | key, after space and table | value |
 //! |---|---|---|
@@ -22,7 +22,7 @@
 //!
 //! A decision to commit has the id of the client's token, so a repeated call finds it; one to abort has the id of the
 //! attempt. Clients repeat calls that timed out, while the first attempt may still be under way. If the
-//! later one fails, the earlier one must not succeed after that: [`Step::Forbid`].
+//! later one fails, the earlier one must not succeed after that: [`TransactionStep::Forbid`].
 //!
 //! Steps are repeated, too, and a copy may arrive late. So each partition notes which attempts are finished there: a late
 //! `Prepare` would lock the items again, and a committed transaction would be done twice. And if a repeated `Commit`
@@ -35,8 +35,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Action, Answer, Attempt, Change, Error, Evaluated, Here, Hidden, Kept, Part, Reader, Rejected, Resized,
-    Returns, View, Write,
+    Change, Checkpoint, CollectionResize, Error, Evaluation, ItemWriteOutput, ReaderId, ReturnImage,
+    SideEffects, StepContext, TransactionAttempt, TransactionPart, View, Write, WriteAction, WriteRejection,
     decision::{Decision, decision_key, find_decision, is_finished},
     evaluate, item_key,
     range::{Space, stored_in, table_and_hash},
@@ -53,19 +53,19 @@ use crate::{
 
 /// A step of a transaction, for one partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Step {
+pub enum TransactionStep {
     /// Evaluates writes and locks their items.
     Prepare {
         /// The attempt.
-        attempt: Attempt,
+        attempt: TransactionAttempt,
         /// The writes.
         writes: Vec<Write>,
     },
     /// Evaluates the writes of the home without any effect.
     #[serde(rename = "Judge")]
-    Judge {
+    Validate {
         /// The attempt.
-        attempt: Attempt,
+        attempt: TransactionAttempt,
         /// The writes.
         writes: Vec<Write>,
         /// Identifies the request.
@@ -74,7 +74,7 @@ pub enum Step {
     /// Evaluates and executes the writes of the home, and commits the transaction.
     Commit {
         /// The attempt.
-        attempt: Attempt,
+        attempt: TransactionAttempt,
         /// The writes.
         writes: Vec<Write>,
         /// Identifies the request, to reject another one with the same token.
@@ -87,15 +87,15 @@ pub enum Step {
     /// Makes sure that no earlier attempt of a client's call commits, before the client learns that the call has failed.
     Forbid {
         /// The attempt.
-        attempt: Attempt,
+        attempt: TransactionAttempt,
         /// Identifies the request.
         digest: u128,
     },
     /// Asks what was decided. If nothing was, the attempt is aborted.
     #[serde(rename = "Outcome")]
-    Outcome {
+    Resolve {
         /// The attempt.
-        attempt: Attempt,
+        attempt: TransactionAttempt,
         /// When its lock was made, ms since 1970: the partition may have been without a majority for days since then.
         since_ms: u64,
     },
@@ -115,21 +115,22 @@ pub enum Step {
     /// format 6.
     Claim {
         /// The reader.
-        reader: Reader,
+        reader: ReaderId,
         /// The stored key that stands for it.
         key: Bytes,
         /// The checkpoint that the reader must still have.
         #[serde(rename = "found")]
-        found: Option<Kept>,
+        expected: Option<Checkpoint>,
         /// The new checkpoint.
         #[serde(rename = "kept")]
-        kept: Kept,
+        checkpoint: Checkpoint,
     },
 }
 
-impl Leaves for Step {
+impl Leaves for TransactionStep {
     fn visit(&mut self, visit: &mut dyn FnMut(Leaf<'_>)) {
-        if let Self::Prepare { writes, .. } | Self::Judge { writes, .. } | Self::Commit { writes, .. } = self
+        if let Self::Prepare { writes, .. } | Self::Validate { writes, .. } | Self::Commit { writes, .. } =
+            self
         {
             writes.visit(visit);
         }
@@ -138,18 +139,18 @@ impl Leaves for Step {
 
 /// The result of a step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Stepped {
+pub enum StepResult {
     /// It is done.
     Done {
         /// The output of each write.
         #[serde(rename = "answers")]
-        answers: Vec<Answer>,
+        outputs: Vec<ItemWriteOutput>,
         /// The number of changes.
         changes: u32,
     },
     /// Nothing was done, because of these writes: a reason, or nothing, for each.
     #[serde(rename = "Refused")]
-    Refused(Vec<Option<Reason>>),
+    Rejected(Vec<Option<CancelReason>>),
     /// The transaction was committed before.
     Committed {
         /// The attempt that did it.
@@ -165,9 +166,9 @@ pub enum Stepped {
 
 /// Why a write of a transaction cannot be done.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Reason {
+pub enum CancelReason {
     /// The write is rejected.
-    Rejected(Rejected),
+    Rejected(WriteRejection),
     /// Another transaction has locked the item.
     Conflict,
     /// An earlier attempt of the same transaction has locked the item.
@@ -180,12 +181,12 @@ pub enum Reason {
     NoTable,
 }
 
-impl std::fmt::Display for Reason {
+impl std::fmt::Display for CancelReason {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            Self::Rejected(Rejected::Condition { .. }) => "The conditional request failed",
-            Self::Rejected(Rejected::Invalid(message)) => message,
-            Self::Rejected(Rejected::CollectionFull) => "Collection size exceeded",
+            Self::Rejected(WriteRejection::Condition { .. }) => "The conditional request failed",
+            Self::Rejected(WriteRejection::Invalid(message)) => message,
+            Self::Rejected(WriteRejection::CollectionFull) => "Collection size exceeded",
             Self::Duplicate => "Duplicate primary key exists in table",
             Self::NoTable => "Requested resource not found",
             Self::NotOwned => {
@@ -200,7 +201,7 @@ impl std::fmt::Display for Reason {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lock {
     /// Who has locked it.
-    pub attempt: Attempt,
+    pub attempt: TransactionAttempt,
     /// When, ms since 1970.
     pub since_ms: u64,
     intent: Intent,
@@ -220,11 +221,11 @@ enum Intent {
     Put(Bytes),
     Delete,
     /// Since format 6.
-    Acknowledge(Reader, Kept),
+    Acknowledge(ReaderId, Checkpoint),
 }
 
 /// The result of a step that has no outputs.
-const DONE: Stepped = Stepped::Done { answers: Vec::new(), changes: 0 };
+const DONE: StepResult = StepResult::Done { outputs: Vec::new(), changes: 0 };
 
 /// What a step does to the partition, and its result. With neither changes nor hidden writes there is nothing to log.
 #[derive(Debug)]
@@ -232,41 +233,41 @@ pub struct StepEffect {
     /// The changes of items.
     pub changes: Vec<Change>,
     /// Everything else. The ordinals of parts count from the first of `changes`.
-    pub hidden: Hidden,
+    pub side_effects: SideEffects,
     /// The result, once that is logged.
-    pub result: Stepped,
+    pub result: StepResult,
 }
 
 impl StepEffect {
-    fn unlogged(result: Stepped) -> Self {
-        Self { changes: Vec::new(), hidden: Hidden::default(), result }
+    fn unlogged(result: StepResult) -> Self {
+        Self { changes: Vec::new(), side_effects: SideEffects::default(), result }
     }
 }
 
 /// Decides what a step does.
-pub fn take_step<V: View + ?Sized>(
+pub fn evaluate_step<V: View + ?Sized>(
     view: &V,
-    step: &Step,
-    context: Here<'_>,
+    step: &TransactionStep,
+    context: StepContext<'_>,
 ) -> Result<StepEffect, Error<V::Error>> {
     match step {
-        Step::Prepare { attempt, writes } => prepare(view, attempt, writes, context),
-        Step::Judge { attempt, writes, digest } => {
+        TransactionStep::Prepare { attempt, writes } => prepare(view, attempt, writes, context),
+        TransactionStep::Validate { attempt, writes, digest } => {
             if let Some(decision) = find_decision(view, attempt, context, true, context.now_ms)? {
                 return Ok(StepEffect::unlogged(previous_result(&decision, *digest)));
             }
             Ok(StepEffect::unlogged(match evaluate_writes(view, attempt, writes, context)? {
-                Ok(accepted) => Stepped::Done { changes: count(&accepted), answers: outputs(accepted) },
-                Err(reasons) => Stepped::Refused(reasons),
+                Ok(accepted) => StepResult::Done { changes: count(&accepted), outputs: outputs(accepted) },
+                Err(reasons) => StepResult::Rejected(reasons),
             }))
         }
-        Step::Commit { attempt, writes, digest, prepared, others } => {
+        TransactionStep::Commit { attempt, writes, digest, prepared, others } => {
             match find_decision(view, attempt, context, true, context.now_ms)? {
                 Some(decision) => Ok(StepEffect::unlogged(previous_result(&decision, *digest))),
                 None => commit(view, attempt, writes, *digest, *prepared, others, context),
             }
         }
-        Step::Forbid { attempt, digest } => {
+        TransactionStep::Forbid { attempt, digest } => {
             if let Some(decision) = find_decision(view, attempt, context, false, context.now_ms)? {
                 return Ok(StepEffect::unlogged(previous_result(&decision, *digest)));
             }
@@ -274,37 +275,42 @@ pub fn take_step<V: View + ?Sized>(
             let Some((call, number)) = attempt.call else { return Ok(StepEffect::unlogged(result)) };
             let key = decision_key(&attempt.home, TransactionId(call.0), context, 0)?;
             let writes = vec![(key, Some(encode_value(&Decision::Forbidden(number))))];
-            Ok(StepEffect { changes: Vec::new(), hidden: Hidden { writes, ..Hidden::default() }, result })
+            Ok(StepEffect {
+                changes: Vec::new(),
+                side_effects: SideEffects { writes, ..SideEffects::default() },
+                result,
+            })
         }
-        Step::Outcome { attempt, since_ms } => outcome(view, attempt, *since_ms, context),
-        Step::Finish { attempt, keys, changes } => finish(view, *attempt, keys, *changes, context),
-        Step::Forget(keys) => {
+        TransactionStep::Resolve { attempt, since_ms } => outcome(view, attempt, *since_ms, context),
+        TransactionStep::Finish { attempt, keys, changes } => finish(view, *attempt, keys, *changes, context),
+        TransactionStep::Forget(keys) => {
             let writes = keys.iter().map(|key| (key.clone(), None)).collect();
-            let hidden = Hidden { writes, ..Hidden::default() };
-            Ok(StepEffect { hidden, ..StepEffect::unlogged(DONE) })
+            let side_effects = SideEffects { writes, ..SideEffects::default() };
+            Ok(StepEffect { side_effects, ..StepEffect::unlogged(DONE) })
         }
-        Step::Claim { reader, key, found, kept } => {
+        TransactionStep::Claim { reader, key, expected, checkpoint } => {
             let known = context.readers.get(*reader);
-            if known == Some(kept) {
+            if known == Some(checkpoint) {
                 return Ok(StepEffect::unlogged(DONE)); // a repeated step
             }
-            if known != found.as_ref() || lock_of(view, key)?.is_some() {
-                return Ok(StepEffect::unlogged(Stepped::Refused(vec![Some(Reason::Conflict)])));
+            if known != expected.as_ref() || lock_of(view, key)?.is_some() {
+                return Ok(StepEffect::unlogged(StepResult::Rejected(vec![Some(CancelReason::Conflict)])));
             }
-            let hidden = Hidden { readers: vec![(*reader, kept.clone())], ..Hidden::default() };
-            Ok(StepEffect { hidden, ..StepEffect::unlogged(DONE) })
+            let side_effects =
+                SideEffects { readers: vec![(*reader, checkpoint.clone())], ..SideEffects::default() };
+            Ok(StepEffect { side_effects, ..StepEffect::unlogged(DONE) })
         }
     }
 }
 
 /// The result for a request whose transaction was decided before.
-fn previous_result(decision: &Decision, request: u128) -> Stepped {
+fn previous_result(decision: &Decision, request: u128) -> StepResult {
     match decision {
         Decision::Committed { by, digest, changes, .. } if *digest == request => {
-            Stepped::Committed { by: *by, changes: *changes }
+            StepResult::Committed { by: *by, changes: *changes }
         }
-        Decision::Committed { .. } => Stepped::TokenUsed,
-        Decision::Aborted | Decision::Forbidden(_) | Decision::Finished => Stepped::Aborted,
+        Decision::Committed { .. } => StepResult::TokenUsed,
+        Decision::Aborted | Decision::Forbidden(_) | Decision::Finished => StepResult::Aborted,
     }
 }
 
@@ -325,17 +331,17 @@ pub fn read_lock(key: &[u8], stored: &[u8]) -> Result<(Bytes, Lock), Corrupt> {
 /// A write that has passed evaluation.
 struct AcceptedWrite {
     key: Bytes,
-    output: Answer,
+    output: ItemWriteOutput,
     change: Option<Change>,
     /// The reader that it moves.
-    acknowledged: Option<(Reader, Kept)>,
+    acknowledged: Option<(ReaderId, Checkpoint)>,
 }
 
 fn count(accepted: &[AcceptedWrite]) -> u32 {
     u32::try_from(accepted.iter().filter(|write| write.change.is_some()).count()).unwrap_or(u32::MAX)
 }
 
-fn outputs(accepted: Vec<AcceptedWrite>) -> Vec<Answer> {
+fn outputs(accepted: Vec<AcceptedWrite>) -> Vec<ItemWriteOutput> {
     accepted.into_iter().map(|write| write.output).collect()
 }
 
@@ -346,18 +352,18 @@ fn outputs(accepted: Vec<AcceptedWrite>) -> Vec<Answer> {
 )]
 fn evaluate_writes<V: View + ?Sized>(
     view: &V,
-    attempt: &Attempt,
+    attempt: &TransactionAttempt,
     writes: &[Write],
-    context: Here<'_>,
-) -> Result<Result<Vec<AcceptedWrite>, Vec<Option<Reason>>>, Error<V::Error>> {
+    context: StepContext<'_>,
+) -> Result<Result<Vec<AcceptedWrite>, Vec<Option<CancelReason>>>, Error<V::Error>> {
     let (mut accepted, mut reasons) = (Vec::with_capacity(writes.len()), Vec::new());
     for (at, write) in writes.iter().enumerate() {
         let lock = if context.has_locks { lock_of(view, &write.key)? } else { None };
         let reason = match lock {
             Some(lock) if lock.attempt.token == attempt.token && lock.attempt.id != attempt.id => {
-                Reason::InProgress
+                CancelReason::InProgress
             }
-            Some(lock) if lock.attempt.id != attempt.id => Reason::Conflict,
+            Some(lock) if lock.attempt.id != attempt.id => CancelReason::Conflict,
             _ => match evaluate_write(view, write, context)? {
                 Ok(write) => {
                     accepted.push(write);
@@ -372,7 +378,8 @@ fn evaluate_writes<V: View + ?Sized>(
     let bytes: usize = accepted.iter().flat_map(|write| &write.change).map(Change::encoded_len).sum();
     if reasons.is_empty() && bytes > TRANSACTION_ENTRY_BYTES_MAX {
         let message = "The items of the transaction are too large together";
-        reasons = vec![Some(Reason::Rejected(Rejected::Invalid(message.to_owned()))); writes.len()];
+        reasons =
+            vec![Some(CancelReason::Rejected(WriteRejection::Invalid(message.to_owned()))); writes.len()];
     }
     Ok(if reasons.is_empty() { Ok(accepted) } else { Err(reasons) })
 }
@@ -380,111 +387,118 @@ fn evaluate_writes<V: View + ?Sized>(
 fn evaluate_write<V: View + ?Sized>(
     view: &V,
     write: &Write,
-    context: Here<'_>,
-) -> Result<Result<AcceptedWrite, Reason>, Error<V::Error>> {
-    let (key, output) = (write.key.clone(), Answer::default());
-    if let Action::Acknowledge(reader, kept) = &write.action {
-        let acknowledged = Some((*reader, kept.clone()));
-        let may_move = context.readers.may_move(*reader, kept);
+    context: StepContext<'_>,
+) -> Result<Result<AcceptedWrite, CancelReason>, Error<V::Error>> {
+    let (key, output) = (write.key.clone(), ItemWriteOutput::default());
+    if let WriteAction::Acknowledge(reader, checkpoint) = &write.action {
+        let acknowledged = Some((*reader, checkpoint.clone()));
+        let may_move = context.readers.may_move(*reader, checkpoint);
         let accepted = AcceptedWrite { key, output, change: None, acknowledged };
-        return Ok(if may_move { Ok(accepted) } else { Err(Reason::NotOwned) });
+        return Ok(if may_move { Ok(accepted) } else { Err(CancelReason::NotOwned) });
     }
     Ok(match evaluate(view, write, context.wants_old, context.indexes)? {
-        Evaluated::Changed { change, answer: output } => match Resized::by(&change, context.indexes, view)? {
-            Some(resized) if resized.is_too_large() => Err(Reason::Rejected(Rejected::CollectionFull)),
-            Some(_) | None => Ok(AcceptedWrite { key, output, change: Some(change), acknowledged: None }),
-        },
-        Evaluated::Unchanged { answer: output } => {
+        Evaluation::Changed { change, output } => {
+            match CollectionResize::measure(&change, context.indexes, view)? {
+                Some(resized) if resized.is_too_large() => {
+                    Err(CancelReason::Rejected(WriteRejection::CollectionFull))
+                }
+                Some(_) | None => Ok(AcceptedWrite { key, output, change: Some(change), acknowledged: None }),
+            }
+        }
+        Evaluation::Unchanged { output } => {
             Ok(AcceptedWrite { key, output, change: None, acknowledged: None })
         }
-        Evaluated::Rejected(rejected) => Err(Reason::Rejected(rejected)),
+        Evaluation::Rejected(rejected) => Err(CancelReason::Rejected(rejected)),
     })
 }
 
 fn prepare<V: View + ?Sized>(
     view: &V,
-    attempt: &Attempt,
+    attempt: &TransactionAttempt,
     writes: &[Write],
-    context: Here<'_>,
+    context: StepContext<'_>,
 ) -> Result<StepEffect, Error<V::Error>> {
     if let Some(write) = writes.first()
         && is_finished(view, &write.key, attempt.id, context)?
     {
-        return Ok(StepEffect::unlogged(Stepped::Aborted));
+        return Ok(StepEffect::unlogged(StepResult::Aborted));
     }
-    let accepted = match evaluate_writes(view, attempt, writes, Here { wants_old: false, ..context })? {
+    let accepted = match evaluate_writes(view, attempt, writes, StepContext { wants_old: false, ..context })?
+    {
         Ok(accepted) => accepted,
-        Err(reasons) => return Ok(StepEffect::unlogged(Stepped::Refused(reasons))),
+        Err(reasons) => return Ok(StepEffect::unlogged(StepResult::Rejected(reasons))),
     };
-    let mut hidden = Hidden::default();
+    let mut side_effects = SideEffects::default();
     for AcceptedWrite { key, change, acknowledged, .. } in &accepted {
         let intent = match (change, acknowledged) {
             (Some(change), _) => change.new_image().map_or(Intent::Delete, Intent::Put),
-            (None, Some((reader, kept))) => Intent::Acknowledge(*reader, kept.clone()),
+            (None, Some((reader, checkpoint))) => Intent::Acknowledge(*reader, checkpoint.clone()),
             (None, None) => Intent::Nothing,
         };
         // A repeated step finds its own locks.
         if !context.has_locks || lock_of(view, key)?.is_none() {
             let lock = Lock { attempt: attempt.clone(), since_ms: context.now_ms, intent };
-            hidden.writes.push((lock_key(key).ok_or(corrupt())?, Some(encode_value(&lock))));
-            hidden.locks += 1;
+            side_effects.writes.push((lock_key(key).ok_or(corrupt())?, Some(encode_value(&lock))));
+            side_effects.locks += 1;
         }
     }
-    let result = Stepped::Done { changes: count(&accepted), answers: outputs(accepted) };
-    Ok(StepEffect { changes: Vec::new(), hidden, result })
+    let result = StepResult::Done { changes: count(&accepted), outputs: outputs(accepted) };
+    Ok(StepEffect { changes: Vec::new(), side_effects, result })
 }
 
 fn commit<V: View + ?Sized>(
     view: &V,
-    attempt: &Attempt,
+    attempt: &TransactionAttempt,
     writes: &[Write],
     digest: u128,
     prepared: u32,
     others: &[Bytes],
-    context: Here<'_>,
+    context: StepContext<'_>,
 ) -> Result<StepEffect, Error<V::Error>> {
     let accepted = match evaluate_writes(view, attempt, writes, context)? {
         Ok(accepted) => accepted,
-        Err(reasons) => return Ok(StepEffect::unlogged(Stepped::Refused(reasons))),
+        Err(reasons) => return Ok(StepEffect::unlogged(StepResult::Rejected(reasons))),
     };
     let own = count(&accepted);
     let changes = own + prepared;
     let decision = Decision::Committed { by: attempt.id, digest, changes, others: others.to_vec() };
-    let part = Part { transaction: attempt.id, first: 0, count: own, total: changes };
-    let mut hidden = Hidden {
+    let part = TransactionPart { transaction: attempt.id, first: 0, count: own, total: changes };
+    let mut side_effects = SideEffects {
         writes: vec![(
             decision_key(&attempt.home, attempt.token, context, 0)?,
             Some(encode_value(&decision)),
         )],
         parts: vec![part],
-        ..Hidden::default()
+        ..SideEffects::default()
     };
     let (mut changed, mut outputs) = (Vec::new(), Vec::new());
     for AcceptedWrite { output, change, acknowledged, .. } in accepted {
-        hidden.readers.extend(acknowledged);
+        side_effects.readers.extend(acknowledged);
         changed.extend(change);
         outputs.push(output);
     }
-    Ok(StepEffect { changes: changed, hidden, result: Stepped::Done { answers: outputs, changes } })
+    Ok(StepEffect { changes: changed, side_effects, result: StepResult::Done { outputs, changes } })
 }
 
 fn outcome<V: View + ?Sized>(
     view: &V,
-    attempt: &Attempt,
+    attempt: &TransactionAttempt,
     since_ms: u64,
-    context: Here<'_>,
+    context: StepContext<'_>,
 ) -> Result<StepEffect, Error<V::Error>> {
     match find_decision(view, attempt, context, true, since_ms)? {
         Some(Decision::Committed { by, changes, .. }) if by == attempt.id => {
-            Ok(StepEffect::unlogged(Stepped::Committed { by, changes }))
+            Ok(StepEffect::unlogged(StepResult::Committed { by, changes }))
         }
         // If another attempt was committed, this one never will be.
-        Some(_) => Ok(StepEffect::unlogged(Stepped::Aborted)),
+        Some(_) => Ok(StepEffect::unlogged(StepResult::Aborted)),
         None => {
             let key = decision_key(&attempt.home, attempt.id, context, 0)?;
-            let hidden =
-                Hidden { writes: vec![(key, Some(encode_value(&Decision::Aborted)))], ..Hidden::default() };
-            Ok(StepEffect { changes: Vec::new(), hidden, result: Stepped::Aborted })
+            let side_effects = SideEffects {
+                writes: vec![(key, Some(encode_value(&Decision::Aborted)))],
+                ..SideEffects::default()
+            };
+            Ok(StepEffect { changes: Vec::new(), side_effects, result: StepResult::Aborted })
         }
     }
 }
@@ -494,9 +508,9 @@ fn finish<V: View + ?Sized>(
     attempt: TransactionId,
     keys: &[Bytes],
     total: Option<u32>,
-    context: Here<'_>,
+    context: StepContext<'_>,
 ) -> Result<StepEffect, Error<V::Error>> {
-    let (mut changes, mut hidden) = (Vec::new(), Hidden::default());
+    let (mut changes, mut side_effects) = (Vec::new(), SideEffects::default());
     let (mut finished, mut bytes) = (0, 0);
     for key in keys {
         if bytes > ENTRY_BYTES_MAX {
@@ -505,39 +519,52 @@ fn finish<V: View + ?Sized>(
         finished += 1;
         // Without a lock of this attempt, the item is finished already.
         let Some(lock) = lock_of(view, key)?.filter(|lock| lock.attempt.id == attempt) else { continue };
-        hidden.writes.push((lock_key(key).ok_or(corrupt())?, None));
-        hidden.locks -= 1;
+        side_effects.writes.push((lock_key(key).ok_or(corrupt())?, None));
+        side_effects.locks -= 1;
         let action = match lock.intent {
-            Intent::Put(item) if total.is_some() => Action::Put { item },
-            Intent::Delete if total.is_some() => Action::Delete,
-            Intent::Acknowledge(reader, kept) => {
-                hidden.readers.extend(total.map(|_| (reader, kept)));
+            Intent::Put(item) if total.is_some() => WriteAction::Put { item },
+            Intent::Delete if total.is_some() => WriteAction::Delete,
+            Intent::Acknowledge(reader, checkpoint) => {
+                side_effects.readers.extend(total.map(|_| (reader, checkpoint)));
                 continue;
             }
             Intent::Put(_) | Intent::Delete | Intent::Nothing => continue,
         };
-        let (returns, condition) = (Returns::Nothing, None);
-        let (shows_rejected, measures, call) = (false, false, None);
-        let write = Write { key: key.clone(), action, condition, returns, shows_rejected, measures, call };
+        let (returns, condition) = (ReturnImage::Nothing, None);
+        let (returns_item_on_failure, reports_size, call) = (false, false, None);
+        let write = Write {
+            key: key.clone(),
+            action,
+            condition,
+            returns,
+            returns_item_on_failure,
+            reports_size,
+            call,
+        };
         // The images are made now: streams and indexes may have changed since the lock.
-        if let Evaluated::Changed { change, .. } = evaluate(view, &write, context.wants_old, context.indexes)?
+        if let Evaluation::Changed { change, .. } =
+            evaluate(view, &write, context.wants_old, context.indexes)?
         {
             bytes += change.encoded_len();
             changes.push(change);
         }
     }
-    if let Some(key) = keys.first().filter(|_| hidden.locks < 0)
+    if let Some(key) = keys.first().filter(|_| side_effects.locks < 0)
         && !is_finished(view, key, attempt, context)?
     {
-        hidden
+        side_effects
             .writes
             .push((decision_key(key, attempt, context, 0)?, Some(encode_value(&Decision::Finished))));
     }
     let count = u32::try_from(changes.len()).unwrap_or(u32::MAX);
     if let Some(total) = total.filter(|_| count > 0) {
-        hidden.parts.push(Part { transaction: attempt, first: 0, count, total });
+        side_effects.parts.push(TransactionPart { transaction: attempt, first: 0, count, total });
     }
-    Ok(StepEffect { changes, hidden, result: Stepped::Done { answers: Vec::new(), changes: finished } })
+    Ok(StepEffect {
+        changes,
+        side_effects,
+        result: StepResult::Done { outputs: Vec::new(), changes: finished },
+    })
 }
 
 fn lock_key(key: &[u8]) -> Option<Bytes> {

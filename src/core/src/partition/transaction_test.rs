@@ -9,12 +9,12 @@ use crate::{
         AttributeName, AttributeValue, Item, codec,
         id::{CallId, TableId},
     },
-    partition::{Indexes, Readers, TRANSACTION_KEPT_MS, Visit, old_decisions, stored_key},
+    partition::{Checkpoints, DECISION_RETENTION_MS, Indexes, Visit, old_decisions, stored_key},
 };
 
 /// A partition with its hidden spaces.
 #[derive(Default)]
-struct Store(BTreeMap<Bytes, Bytes>, Readers);
+struct Store(BTreeMap<Bytes, Bytes>, Checkpoints);
 
 impl View for Store {
     type Error = Infallible;
@@ -32,14 +32,15 @@ const NOW_MS: u64 = 1_800_000_000_000;
 const DIGEST: u128 = 5;
 
 impl Store {
-    fn take_at(&mut self, step: &Step, now_ms: u64) -> Stepped {
+    fn take_at(&mut self, step: &TransactionStep, now_ms: u64) -> StepResult {
         let indexes = Indexes::default();
         let (wants_old, has_locks, readers) = (false, true, &self.1.clone());
-        let here = Here { first_hash: 0, now_ms, wants_old, has_locks, indexes: &indexes, readers };
-        let StepEffect { changes, hidden, result } = take_step(self, step, here).expect("the store is sound");
-        hidden.readers.into_iter().for_each(|(reader, kept)| self.1.keep(reader, Some(kept)));
+        let here = StepContext { first_hash: 0, now_ms, wants_old, has_locks, indexes: &indexes, readers };
+        let StepEffect { changes, side_effects, result } =
+            evaluate_step(self, step, here).expect("the store is sound");
+        side_effects.readers.into_iter().for_each(|(reader, kept)| self.1.store(reader, Some(kept)));
         let items = changes.into_iter().map(|change| (change.key, change.stored));
-        for (key, value) in items.chain(hidden.writes) {
+        for (key, value) in items.chain(side_effects.writes) {
             match value {
                 Some(value) => drop(self.0.insert(key, value)),
                 None => drop(self.0.remove(&key)),
@@ -48,7 +49,7 @@ impl Store {
         result
     }
 
-    fn take(&mut self, step: Step) -> Stepped {
+    fn take(&mut self, step: TransactionStep) -> StepResult {
         self.take_at(&step, NOW_MS)
     }
 
@@ -75,11 +76,11 @@ fn key(id: &str) -> Bytes {
 fn put(id: &str) -> Write {
     Write {
         key: key(id),
-        action: Action::Put { item: codec::encoded(&item(id)) },
+        action: WriteAction::Put { item: codec::encoded(&item(id)) },
         condition: None,
-        returns: Returns::Nothing,
-        shows_rejected: false,
-        measures: false,
+        returns: ReturnImage::Nothing,
+        returns_item_on_failure: false,
+        reports_size: false,
         call: None,
     }
 }
@@ -90,34 +91,38 @@ fn if_absent(write: Write) -> Write {
     Write { condition: Some(absent), ..write }
 }
 
-fn attempt(id: u128) -> Attempt {
-    Attempt { id: TransactionId(id), token: TransactionId(99), home: key("home"), call: None }
+fn attempt(id: u128) -> TransactionAttempt {
+    TransactionAttempt { id: TransactionId(id), token: TransactionId(99), home: key("home"), call: None }
 }
 
-fn commit(attempt: Attempt, writes: Vec<Write>) -> Step {
-    Step::Commit { attempt, writes, digest: DIGEST, prepared: 1, others: vec![key("other")] }
+fn commit(attempt: TransactionAttempt, writes: Vec<Write>) -> TransactionStep {
+    TransactionStep::Commit { attempt, writes, digest: DIGEST, prepared: 1, others: vec![key("other")] }
 }
 
-fn prepare(id: u128, writes: Vec<Write>) -> Step {
-    Step::Prepare { attempt: attempt(id), writes }
+fn prepare(id: u128, writes: Vec<Write>) -> TransactionStep {
+    TransactionStep::Prepare { attempt: attempt(id), writes }
 }
 
-fn asked(id: u128) -> Step {
-    Step::Outcome { attempt: attempt(id), since_ms: NOW_MS }
+fn asked(id: u128) -> TransactionStep {
+    TransactionStep::Resolve { attempt: attempt(id), since_ms: NOW_MS }
 }
 
-fn finish(id: u128, keys: &[&str], changes: Option<u32>) -> Step {
-    Step::Finish { attempt: TransactionId(id), keys: keys.iter().map(|id| key(id)).collect(), changes }
+fn finish(id: u128, keys: &[&str], changes: Option<u32>) -> TransactionStep {
+    TransactionStep::Finish {
+        attempt: TransactionId(id),
+        keys: keys.iter().map(|id| key(id)).collect(),
+        changes,
+    }
 }
 
 #[test]
 fn a_prepared_write_is_seen_once_it_is_finished() {
     let mut store = Store::default();
-    assert!(matches!(store.take(prepare(1, vec![put("a"), put("b")])), Stepped::Done { changes: 2, .. }));
+    assert!(matches!(store.take(prepare(1, vec![put("a"), put("b")])), StepResult::Done { changes: 2, .. }));
     assert!(!store.has("a") && !store.has("b"));
     assert_eq!(lock_of(&store, &key("a")).expect("sound").expect("a lock").attempt, attempt(1));
-    assert!(matches!(store.take(finish(1, &["a"], Some(3))), Stepped::Done { changes: 1, .. }));
-    assert!(matches!(store.take(finish(1, &["b"], None)), Stepped::Done { changes: 1, .. }));
+    assert!(matches!(store.take(finish(1, &["a"], Some(3))), StepResult::Done { changes: 1, .. }));
+    assert!(matches!(store.take(finish(1, &["b"], None)), StepResult::Done { changes: 1, .. }));
     assert!(store.has("a") && !store.has("b"));
     assert!(!store.has_locks());
 }
@@ -125,15 +130,15 @@ fn a_prepared_write_is_seen_once_it_is_finished() {
 #[test]
 fn a_late_commit_within_one_partition_is_refused_once_it_is_aborted() {
     let mut store = Store::default();
-    assert_eq!(store.take(asked(1)), Stepped::Aborted);
-    let late = Step::Commit {
+    assert_eq!(store.take(asked(1)), StepResult::Aborted);
+    let late = TransactionStep::Commit {
         attempt: attempt(1),
         writes: vec![put("a")],
         digest: DIGEST,
         prepared: 0,
         others: Vec::new(),
     };
-    assert_eq!(store.take(late), Stepped::Aborted);
+    assert_eq!(store.take(late), StepResult::Aborted);
     assert!(!store.has("a"));
 }
 
@@ -141,14 +146,14 @@ fn a_late_commit_within_one_partition_is_refused_once_it_is_aborted() {
 fn steps_can_be_repeated() {
     let mut store = Store::default();
     for _ in 0..2 {
-        assert!(matches!(store.take(prepare(1, vec![put("a")])), Stepped::Done { changes: 1, .. }));
+        assert!(matches!(store.take(prepare(1, vec![put("a")])), StepResult::Done { changes: 1, .. }));
     }
     for _ in 0..2 {
         store.take(finish(1, &["a"], Some(1)));
     }
     assert!(store.has("a") && !store.has_locks());
-    let again = Stepped::Committed { by: TransactionId(1), changes: 2 };
-    assert!(matches!(store.take(commit(attempt(1), vec![put("c")])), Stepped::Done { changes: 2, .. }));
+    let again = StepResult::Committed { by: TransactionId(1), changes: 2 };
+    assert!(matches!(store.take(commit(attempt(1), vec![put("c")])), StepResult::Done { changes: 2, .. }));
     assert_eq!(store.take(commit(attempt(1), vec![if_absent(put("c"))])), again);
     assert_eq!(store.take(commit(attempt(2), vec![if_absent(put("c"))])), again, "they have the same token");
 }
@@ -158,7 +163,10 @@ fn a_late_copy_of_the_first_step_locks_nothing() {
     let mut store = Store::default();
     store.take(prepare(1, vec![put("a")]));
     store.take(finish(1, &["a"], Some(2)));
-    assert_eq!(store.take_at(&prepare(1, vec![put("a")]), NOW_MS + TRANSACTION_KEPT_MS), Stepped::Aborted);
+    assert_eq!(
+        store.take_at(&prepare(1, vec![put("a")]), NOW_MS + DECISION_RETENTION_MS),
+        StepResult::Aborted
+    );
     assert!(!store.has_locks());
 }
 
@@ -169,20 +177,20 @@ fn a_partition_that_was_away_for_a_day_is_told_what_was_decided() {
     store.take(commit(attempt(1), vec![put("a")]));
     assert_eq!(
         store.take_at(&asked(1), NOW_MS + day_ms),
-        Stepped::Committed { by: TransactionId(1), changes: 2 }
+        StepResult::Committed { by: TransactionId(1), changes: 2 }
     );
-    assert_eq!(store.take_at(&asked(2), NOW_MS + day_ms), Stepped::Aborted);
+    assert_eq!(store.take_at(&asked(2), NOW_MS + day_ms), StepResult::Aborted);
 }
 
 #[test]
 fn a_locked_item_is_a_conflict_for_others() {
     let mut store = Store::default();
-    store.take(prepare(1, vec![if_absent(Write { action: Action::Check, ..put("a") })]));
-    let stranger = || Attempt { token: TransactionId(8), ..attempt(2) };
-    let prepare = |attempt| Step::Prepare { attempt, writes: vec![put("b"), put("a")] };
-    let own = Stepped::Refused(vec![None, Some(Reason::InProgress)]);
+    store.take(prepare(1, vec![if_absent(Write { action: WriteAction::Check, ..put("a") })]));
+    let stranger = || TransactionAttempt { token: TransactionId(8), ..attempt(2) };
+    let prepare = |attempt| TransactionStep::Prepare { attempt, writes: vec![put("b"), put("a")] };
+    let own = StepResult::Rejected(vec![None, Some(CancelReason::InProgress)]);
     assert_eq!(store.take(prepare(attempt(2))), own, "an earlier attempt of the same call");
-    let conflict = Stepped::Refused(vec![None, Some(Reason::Conflict)]);
+    let conflict = StepResult::Rejected(vec![None, Some(CancelReason::Conflict)]);
     assert_eq!(store.take(prepare(stranger())), conflict);
     assert_eq!(store.take(commit(stranger(), vec![put("b"), put("a")])), conflict);
     assert!(!store.has("b"));
@@ -195,65 +203,70 @@ fn all_that_is_wrong_is_told() {
     let mut store = Store::default();
     store.take(commit(attempt(1), vec![put("a"), put("c")]));
     let writes = vec![if_absent(put("a")), put("b"), if_absent(put("c"))];
-    let failed = || Some(Reason::Rejected(Rejected::Condition { item: None }));
-    assert_eq!(store.take(prepare(2, writes)), Stepped::Refused(vec![failed(), None, failed()]));
+    let failed = || Some(CancelReason::Rejected(WriteRejection::Condition { item: None }));
+    assert_eq!(store.take(prepare(2, writes)), StepResult::Rejected(vec![failed(), None, failed()]));
     assert!(!store.has("b"));
 }
 
 #[test]
 fn what_was_asked_about_in_vain_is_never_committed() {
     let mut store = Store::default();
-    assert_eq!(store.take(asked(1)), Stepped::Aborted);
-    assert_eq!(store.take(commit(attempt(1), vec![put("a")])), Stepped::Aborted);
-    assert!(matches!(store.take(commit(attempt(2), vec![put("a")])), Stepped::Done { .. }));
-    assert_eq!(store.take(asked(1)), Stepped::Aborted, "another attempt was committed");
-    assert!(matches!(store.take(asked(2)), Stepped::Committed { .. }));
+    assert_eq!(store.take(asked(1)), StepResult::Aborted);
+    assert_eq!(store.take(commit(attempt(1), vec![put("a")])), StepResult::Aborted);
+    assert!(matches!(store.take(commit(attempt(2), vec![put("a")])), StepResult::Done { .. }));
+    assert_eq!(store.take(asked(1)), StepResult::Aborted, "another attempt was committed");
+    assert!(matches!(store.take(asked(2)), StepResult::Committed { .. }));
 }
 
 #[test]
 fn a_call_that_was_refused_is_not_committed_by_an_earlier_attempt() {
-    let numbered = |number| Attempt { call: Some((CallId(7), number)), ..attempt(number.into()) };
+    let numbered = |number| TransactionAttempt { call: Some((CallId(7), number)), ..attempt(number.into()) };
     let mut store = Store::default();
-    let forbid = Step::Forbid { attempt: numbered(2), digest: DIGEST };
-    assert!(matches!(store.take(forbid.clone()), Stepped::Done { .. }));
-    assert_eq!(store.take(commit(numbered(1), vec![put("a")])), Stepped::Aborted);
-    assert!(matches!(store.take(commit(numbered(3), vec![put("a")])), Stepped::Done { .. }));
-    assert!(matches!(store.take(forbid), Stepped::Committed { .. }), "it is too late to forbid it");
+    let forbid = TransactionStep::Forbid { attempt: numbered(2), digest: DIGEST };
+    assert!(matches!(store.take(forbid.clone()), StepResult::Done { .. }));
+    assert_eq!(store.take(commit(numbered(1), vec![put("a")])), StepResult::Aborted);
+    assert!(matches!(store.take(commit(numbered(3), vec![put("a")])), StepResult::Done { .. }));
+    assert!(matches!(store.take(forbid), StepResult::Committed { .. }), "it is too late to forbid it");
 }
 
 #[test]
 fn a_token_stands_for_one_request_for_ten_minutes_at_least() {
     let mut store = Store::default();
     store.take(commit(attempt(1), vec![put("a")]));
-    let other = Step::Commit {
+    let other = TransactionStep::Commit {
         attempt: attempt(2),
         writes: vec![put("b")],
         digest: DIGEST + 1,
         prepared: 0,
         others: Vec::new(),
     };
-    assert_eq!(store.take_at(&other, NOW_MS + TRANSACTION_KEPT_MS), Stepped::TokenUsed);
-    assert!(matches!(store.take_at(&other, NOW_MS + 2 * TRANSACTION_KEPT_MS), Stepped::Done { .. }));
-    let (first, end) = old_decisions(TableId(1), 0, NOW_MS + 2 * TRANSACTION_KEPT_MS);
+    assert_eq!(store.take_at(&other, NOW_MS + DECISION_RETENTION_MS), StepResult::TokenUsed);
+    assert!(matches!(store.take_at(&other, NOW_MS + 2 * DECISION_RETENTION_MS), StepResult::Done { .. }));
+    let (first, end) = old_decisions(TableId(1), 0, NOW_MS + 2 * DECISION_RETENTION_MS);
     let old = store.0.range(first..end.expect("an end")).count();
     assert_eq!(old, 1, "the first one can be forgotten, the second one cannot");
 }
 
-const READER: Reader = Reader { id: 7, stream_ms: 3 };
+const READER: ReaderId = ReaderId { id: 7, stream_ms: 3 };
 
-fn kept(epoch: u64, number: u64) -> Kept {
-    Kept { epoch, number, place: Bytes::copy_from_slice(&number.to_be_bytes()) }
+fn kept(epoch: u64, number: u64) -> Checkpoint {
+    Checkpoint { epoch, number, position: Bytes::copy_from_slice(&number.to_be_bytes()) }
 }
 
-fn claim(found: Option<(u64, u64)>, epoch: u64) -> Step {
+fn claim(found: Option<(u64, u64)>, epoch: u64) -> TransactionStep {
     let found = found.map(|(epoch, number)| kept(epoch, number));
-    Step::Claim { reader: READER, key: READER.key(TableId(1), 0), found, kept: kept(epoch, 0) }
+    TransactionStep::Claim {
+        reader: READER,
+        key: READER.key(TableId(1), 0),
+        expected: found,
+        checkpoint: kept(epoch, 0),
+    }
 }
 
 fn acknowledge(epoch: u64, number: u64) -> Write {
     Write {
         key: READER.key(TableId(1), 0),
-        action: Action::Acknowledge(READER, kept(epoch, number)),
+        action: WriteAction::Acknowledge(READER, kept(epoch, number)),
         ..put("a")
     }
 }
@@ -263,16 +276,17 @@ fn records_are_acknowledged_with_the_writes_or_not_at_all() {
     let mut store = Store::default();
     store.take(claim(None, 1));
     let both = |number| vec![put("a"), acknowledge(1, number)];
-    assert!(matches!(store.take(prepare(1, both(1))), Stepped::Done { changes: 1, .. }));
+    assert!(matches!(store.take(prepare(1, both(1))), StepResult::Done { changes: 1, .. }));
     assert_eq!(store.1.get(READER), Some(&kept(1, 0)), "it is only prepared");
     let keys = both(1).into_iter().map(|write| write.key).collect::<Vec<_>>();
-    let finish = |id, changes| Step::Finish { attempt: TransactionId(id), keys: keys.clone(), changes };
+    let finish =
+        |id, changes| TransactionStep::Finish { attempt: TransactionId(id), keys: keys.clone(), changes };
     store.take(finish(1, None));
     assert_eq!((store.has("a"), store.1.get(READER)), (false, Some(&kept(1, 0))));
     store.take(prepare(2, both(1)));
     store.take(finish(2, Some(1)));
     assert_eq!((store.has("a"), store.1.get(READER)), (true, Some(&kept(1, 1))));
-    let refused = Stepped::Refused(vec![None, Some(Reason::NotOwned)]);
+    let refused = StepResult::Rejected(vec![None, Some(CancelReason::NotOwned)]);
     assert_eq!(store.take(prepare(3, both(1))), refused, "the batch counts once");
     store.take(commit(attempt(4), both(2)));
     assert_eq!(store.1.get(READER), Some(&kept(1, 2)));
@@ -280,17 +294,17 @@ fn records_are_acknowledged_with_the_writes_or_not_at_all() {
 
 #[test]
 fn only_the_owner_of_a_shard_acknowledges() {
-    let conflict = Stepped::Refused(vec![Some(Reason::Conflict)]);
+    let conflict = StepResult::Rejected(vec![Some(CancelReason::Conflict)]);
     let mut store = Store::default();
-    let refused = Stepped::Refused(vec![Some(Reason::NotOwned)]);
+    let refused = StepResult::Rejected(vec![Some(CancelReason::NotOwned)]);
     assert_eq!(store.take(prepare(1, vec![acknowledge(1, 1)])), refused, "nobody has claimed it");
-    assert!(matches!(store.take(claim(None, 1)), Stepped::Done { .. }));
-    assert!(matches!(store.take(claim(None, 1)), Stepped::Done { .. }), "steps can be repeated");
+    assert!(matches!(store.take(claim(None, 1)), StepResult::Done { .. }));
+    assert!(matches!(store.take(claim(None, 1)), StepResult::Done { .. }), "steps can be repeated");
     store.take(prepare(2, vec![acknowledge(1, 1)]));
     assert_eq!(store.take(claim(Some((1, 0)), 2)), conflict, "the former owner's transaction is under way");
     let keys = vec![READER.key(TableId(1), 0)];
-    store.take(Step::Finish { attempt: TransactionId(2), keys, changes: Some(0) });
+    store.take(TransactionStep::Finish { attempt: TransactionId(2), keys, changes: Some(0) });
     assert_eq!(store.take(claim(Some((1, 0)), 2)), conflict, "it was moved since it was looked up");
-    assert!(matches!(store.take(claim(Some((1, 1)), 2)), Stepped::Done { .. }));
+    assert!(matches!(store.take(claim(Some((1, 1)), 2)), StepResult::Done { .. }));
     assert_eq!(store.take(prepare(3, vec![acknowledge(1, 2)])), refused, "the former owner is too late");
 }

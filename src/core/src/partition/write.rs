@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Kept, Reader};
+use super::{Checkpoint, ReaderId};
 use crate::{
     expression::{
         ast::{Condition, Update},
@@ -18,25 +18,25 @@ pub struct Write {
     /// The stored key, see [`stored_key`](super::stored_key).
     pub key: Bytes,
     /// What to do with the item.
-    pub action: Action,
+    pub action: WriteAction,
     /// The condition for the write to happen.
     pub condition: Option<Condition>,
     /// Which image the response shows.
-    pub returns: Returns,
+    pub returns: ReturnImage,
     /// Whether the response shows the existing item if the condition does not hold.
     #[serde(rename = "shows_rejected")]
-    pub shows_rejected: bool,
+    pub returns_item_on_failure: bool,
     /// Whether the response includes the item's size, from which capacity units are computed.
     #[serde(rename = "measures")]
-    pub measures: bool,
+    pub reports_size: bool,
     /// The call it belongs to; absent if the call will not be repeated.
-    pub call: Option<Call>,
+    pub call: Option<CallAttempt>,
 }
 
 impl Leaves for Write {
     fn visit(&mut self, visit: &mut dyn FnMut(Leaf<'_>)) {
         self.condition.visit(visit);
-        if let Action::Update { update, .. } = &mut self.action {
+        if let WriteAction::Update { update, .. } = &mut self.action {
             update.visit(visit);
         }
     }
@@ -44,14 +44,14 @@ impl Leaves for Write {
 
 /// The call that a write belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Call {
+pub struct CallAttempt {
     /// Its id: the same in every attempt.
     pub id: CallId,
     /// How long ago the first attempt was made, in milliseconds, if an earlier attempt may have succeeded; otherwise 0.
     pub tried_ms: u64,
 }
 
-impl Call {
+impl CallAttempt {
     /// A first attempt.
     pub fn first(id: CallId) -> Self {
         Self { id, tried_ms: 0 }
@@ -60,7 +60,7 @@ impl Call {
 
 /// What to do with an item.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Action {
+pub enum WriteAction {
     /// Create it or replace it whole.
     Put {
         /// The new item, encoded, key attributes included.
@@ -81,13 +81,13 @@ pub enum Action {
     Check,
     /// Delete it, because it has expired. Only the node itself asks for this.
     Expire,
-    /// Move a reader of the partition's shards, which the key stands for ([`Reader::key`]). In transactions, since format 6.
-    Acknowledge(Reader, Kept),
+    /// Move a reader of the partition's shards, which the key stands for ([`ReaderId::key`]). In transactions, since format 6.
+    Acknowledge(ReaderId, Checkpoint),
 }
 
 /// Which image of the item the response to a write shows. DynamoDB's `ReturnValues`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Returns {
+pub enum ReturnImage {
     /// No image.
     #[default]
     Nothing,
@@ -101,7 +101,7 @@ pub enum Returns {
     UpdatedNew,
 }
 
-impl Returns {
+impl ReturnImage {
     /// Whether it shows attributes of the item before the write.
     pub fn shows_old(self) -> bool {
         match self {

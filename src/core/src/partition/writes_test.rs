@@ -75,8 +75,8 @@ struct Wanted {
     key: &'static str,
     action: Wish,
     condition: Option<Condition>,
-    returns: Returns,
-    shows_rejected: bool,
+    returns: ReturnImage,
+    returns_item_on_failure: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -104,7 +104,7 @@ fn wanted() -> impl Strategy<Value = Wanted> {
     let texts = (select(CONDITIONS.to_vec()), select(UPDATES.to_vec()));
     let options = (select(vec!["a", "b", "c"]), 0..8u8, any::<bool>(), 0..5u8, any::<bool>());
     (texts, values(), put_items(), options).prop_map(|((condition, update), values, put, options)| {
-        let (key, kind, conditional, returns, shows_rejected) = options;
+        let (key, kind, conditional, returns, returns_item_on_failure) = options;
         let action = match kind {
             0..3 => {
                 let mut item = put;
@@ -117,14 +117,14 @@ fn wanted() -> impl Strategy<Value = Wanted> {
         };
         let condition = conditional.then(|| bound(condition, &values).condition(Kind::Condition, condition));
         let returns = match (returns, &action) {
-            (0, _) => Returns::Nothing,
-            (1, _) => Returns::AllOld,
-            (2, Wish::Update(_)) => Returns::AllNew,
-            (3, Wish::Update(_)) => Returns::UpdatedOld,
-            (4, Wish::Update(_)) => Returns::UpdatedNew,
-            _ => Returns::Nothing,
+            (0, _) => ReturnImage::Nothing,
+            (1, _) => ReturnImage::AllOld,
+            (2, Wish::Update(_)) => ReturnImage::AllNew,
+            (3, Wish::Update(_)) => ReturnImage::UpdatedOld,
+            (4, Wish::Update(_)) => ReturnImage::UpdatedNew,
+            _ => ReturnImage::Nothing,
         };
-        Wanted { key, action, condition, returns, shows_rejected }
+        Wanted { key, action, condition, returns, returns_item_on_failure }
     })
 }
 
@@ -136,20 +136,22 @@ fn bound(text: &str, values: &BTreeMap<String, AttributeValue>) -> Expressions {
 impl Wanted {
     fn write(&self) -> Write {
         let action = match &self.action {
-            Wish::Put(item) => Action::Put { item: encoded(item) },
-            Wish::Update(update) => {
-                Action::Update { key: encoded(&key_item(self.key)), update: update.clone(), legacy: false }
-            }
-            Wish::Delete => Action::Delete,
+            Wish::Put(item) => WriteAction::Put { item: encoded(item) },
+            Wish::Update(update) => WriteAction::Update {
+                key: encoded(&key_item(self.key)),
+                update: update.clone(),
+                legacy: false,
+            },
+            Wish::Delete => WriteAction::Delete,
         };
         Write {
             key: Bytes::from_static(self.key.as_bytes()),
             action,
             condition: self.condition.clone(),
             returns: self.returns,
-            shows_rejected: self.shows_rejected,
-            measures: true,
-            call: Some(Call::first(CallId(7))),
+            returns_item_on_failure: self.returns_item_on_failure,
+            reports_size: true,
+            call: Some(CallAttempt::first(CallId(7))),
         }
     }
 
@@ -170,10 +172,10 @@ impl Wanted {
             projection.project(item.into()).expect("sound")
         };
         let shown = match (self.returns, &self.action) {
-            (Returns::AllOld, _) => old.cloned(),
-            (Returns::AllNew, _) => new.cloned(),
-            (Returns::UpdatedOld, Wish::Update(update)) => Some(touched(update, old)),
-            (Returns::UpdatedNew, Wish::Update(update)) => Some(touched(update, new)),
+            (ReturnImage::AllOld, _) => old.cloned(),
+            (ReturnImage::AllNew, _) => new.cloned(),
+            (ReturnImage::UpdatedOld, Wish::Update(update)) => Some(touched(update, old)),
+            (ReturnImage::UpdatedNew, Wish::Update(update)) => Some(touched(update, new)),
             _ => None,
         };
         shown.filter(|item| !item.is_empty())
@@ -191,32 +193,32 @@ fn step(wanted: &Wanted, wants_old: bool, store: &mut Store, model: &mut Model) 
     let holds =
         wanted.condition.as_ref().is_none_or(|condition| condition.holds(Subject::from(old)).expect("sound"));
     if !holds {
-        let item = old.filter(|_| wanted.shows_rejected).map(encoded);
-        assert_eq!(evaluated, Evaluated::Rejected(Rejected::Condition { item }));
+        let item = old.filter(|_| wanted.returns_item_on_failure).map(encoded);
+        assert_eq!(evaluated, Evaluation::Rejected(WriteRejection::Condition { item }));
         return;
     }
     let new = match wanted.new_item(old) {
         Ok(new) => new,
         Err(message) => {
-            assert_eq!(evaluated, Evaluated::Rejected(Rejected::Invalid(message)));
+            assert_eq!(evaluated, Evaluation::Rejected(WriteRejection::Invalid(message)));
             return;
         }
     };
     let size = |item: Option<&Item>| item.map_or(0, Item::size);
-    let expected = Answer {
+    let expected = ItemWriteOutput {
         image: wanted.shown(old, new.as_ref()).as_ref().map(encoded),
         bytes: size(old).max(size(new.as_ref())),
-        ..Answer::default()
+        ..ItemWriteOutput::default()
     };
     match evaluated {
-        Evaluated::Unchanged { answer } => {
+        Evaluation::Unchanged { output } => {
             assert_eq!(old, new.as_ref(), "a change is not logged: {wanted:?}");
-            assert_eq!(answer, expected);
+            assert_eq!(output, expected);
         }
-        Evaluated::Changed { change, answer } => {
+        Evaluation::Changed { change, output } => {
             assert_ne!(old, new.as_ref(), "what does not change is logged: {wanted:?}");
-            assert_eq!(answer, expected);
-            assert_eq!(answer_again(&wanted.write(), &change).expect("sound"), answer);
+            assert_eq!(output, expected);
+            assert_eq!(rebuild_output(&wanted.write(), &change).expect("sound"), output);
             let shown = wants_old || wanted.returns.shows_old();
             assert_eq!(change.old, old.filter(|_| shown).map(encoded));
             assert_eq!(change.version_before, before.as_ref().map(|(version, _)| *version));
@@ -229,7 +231,7 @@ fn step(wanted: &Wanted, wants_old: bool, store: &mut Store, model: &mut Model) 
                 None => drop(model.remove(wanted.key)),
             }
         }
-        Evaluated::Rejected(rejected) => panic!("{rejected:?} of {wanted:?}"),
+        Evaluation::Rejected(rejected) => panic!("{rejected:?} of {wanted:?}"),
     }
 }
 
@@ -258,7 +260,7 @@ proptest! {
         let mut store = Store::default();
         store.items.insert(Bytes::from_static(wanted.key.as_bytes()), stored.into());
         // Any answer is allowed, but a new image must be a valid item.
-        if let Ok(Evaluated::Changed { change, .. }) = evaluate(&store, &wanted.write(), true, &Indexes::default()) {
+        if let Ok(Evaluation::Changed { change, .. }) = evaluate(&store, &wanted.write(), true, &Indexes::default()) {
             change.new_image().iter().for_each(|image| drop(decode(image)));
         }
     }
@@ -267,11 +269,11 @@ proptest! {
 fn put(key: &'static str, item: Bytes) -> Write {
     Write {
         key: Bytes::from_static(key.as_bytes()),
-        action: Action::Put { item },
+        action: WriteAction::Put { item },
         condition: None,
-        returns: Returns::Nothing,
-        shows_rejected: false,
-        measures: true,
+        returns: ReturnImage::Nothing,
+        returns_item_on_failure: false,
+        reports_size: true,
         call: None,
     }
 }
@@ -303,21 +305,21 @@ fn an_item_may_be_small_and_its_bytes_too_many() {
         let value = SetValue::Operand(SetOperand::Value(list.into()));
         let update = Update { set: vec![(path, value)], ..Update::default() };
         Write {
-            action: Action::Update { key: encoded(&key_item("a")), update, legacy: false },
+            action: WriteAction::Update { key: encoded(&key_item("a")), update, legacy: false },
             ..put("a", Bytes::new())
         }
     };
     // Each number takes 126 digits and 5 bytes of tags and lengths.
     let fits = ITEM_ENCODED_BYTES_MAX / 131 - 1;
-    let Ok(Evaluated::Changed { change, answer }) =
+    let Ok(Evaluation::Changed { change, output }) =
         evaluate(&Store::default(), &update(fits), false, &Indexes::default())
     else {
         panic!("it fits");
     };
-    assert_eq!(answer.bytes, codec::item_size_encoded(&change.new_image().expect("an item")).expect("sound"));
+    assert_eq!(output.bytes, codec::item_size_encoded(&change.new_image().expect("an item")).expect("sound"));
     assert_eq!(
         evaluate(&Store::default(), &update(fits + 2), false, &Indexes::default()).expect("evaluates"),
-        Evaluated::Rejected(Rejected::Invalid(
+        Evaluation::Rejected(WriteRejection::Invalid(
             "Item size to update has exceeded the maximum allowed size".to_owned()
         ))
     );

@@ -10,7 +10,7 @@ pub const EVENT_VERSION: &str = "1.1";
 pub const EVENT_SOURCE: &str = "aws:dynamodb";
 
 /// Writes who deleted an expired item: the service. AWS names the two members differently in GetRecords and in events.
-pub fn identity_out(
+pub fn write_identity(
     record: &Record,
     [principal, kind]: [&str; 2],
     object: &mut Object<'_>,

@@ -63,13 +63,13 @@ pub enum Error {
 /// because tools rely on the ARN in front. Self-contained, so it survives failover and restart; signed with a secret
 /// of the cluster, so it cannot be forged.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Token {
+pub struct ShardIterator {
     /// The stream.
     pub stream: StreamArn,
     /// The shard.
     pub shard: ShardId,
     /// Where to continue.
-    pub position: Position,
+    pub position: IteratorPosition,
     /// When it was given out, ms since 1970.
     pub issued_ms: u64,
     /// Random, so that no two tokens have the same text.
@@ -78,7 +78,7 @@ pub struct Token {
 
 /// Where the reader of a token continues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Position {
+pub enum IteratorPosition {
     /// At the trim horizon, wherever that is when it is first used.
     TrimHorizon,
     /// At a position; an error once that is trimmed.
@@ -89,14 +89,14 @@ pub enum Position {
 struct Body {
     created_ms: u64,
     group: u64,
-    position: Position,
+    position: IteratorPosition,
     issued_ms: u64,
     nonce: u64,
 }
 
 const SIGNATURE: usize = 16;
 
-impl Token {
+impl ShardIterator {
     /// The token as text.
     pub fn seal(&self, secret: &[u8]) -> String {
         let body = Body {
@@ -148,14 +148,14 @@ mod tests {
     use super::*;
     use crate::model::{TableName, id::GroupId};
 
-    fn token() -> Token {
-        Token {
+    fn token() -> ShardIterator {
+        ShardIterator {
             stream: StreamArn {
                 table: TableName::parse("table").expect("valid"),
                 stream_ms: 1_431_379_293_291,
             },
             shard: ShardId { created_ms: 1_431_379_293_291, group: GroupId(9) },
-            position: Position::At(Cursor { index: 12, ordinal: 3 }),
+            position: IteratorPosition::At(Cursor { index: 12, ordinal: 3 }),
             issued_ms: 1000,
             nonce: 7,
         }
@@ -167,24 +167,24 @@ mod tests {
         assert!(text.starts_with(
             "arn:aws:dynamodb:us-east-1:000000000000:table/table/stream/2015-05-11T21:21:33.291|1|"
         ));
-        assert_eq!(Token::open(&text, b"secret", 1000 + ITERATOR_LIFE_MS), Ok(token()));
-        assert_eq!(Token::open(&text, b"secret", 1001 + ITERATOR_LIFE_MS), Err(Error::Expired));
+        assert_eq!(ShardIterator::open(&text, b"secret", 1000 + ITERATOR_LIFE_MS), Ok(token()));
+        assert_eq!(ShardIterator::open(&text, b"secret", 1001 + ITERATOR_LIFE_MS), Err(Error::Expired));
     }
 
     #[test]
     fn forged_tokens_are_refused() {
         let text = token().seal(b"secret");
-        assert_eq!(Token::open(&text, b"other", 1000), Err(Error::Invalid));
+        assert_eq!(ShardIterator::open(&text, b"other", 1000), Err(Error::Invalid));
         for at in 0..text.len() {
             let mut bytes = text.clone().into_bytes();
             bytes[at] = if bytes[at] == b'A' { b'B' } else { b'A' };
             let forged = String::from_utf8(bytes).expect("ASCII");
             if forged != text {
-                assert_eq!(Token::open(&forged, b"secret", 1000), Err(Error::Invalid), "byte {at}");
+                assert_eq!(ShardIterator::open(&forged, b"secret", 1000), Err(Error::Invalid), "byte {at}");
             }
         }
         for bad in ["", "|", "|1|", "a|1|", "a|1|AAAA", "x"] {
-            assert_eq!(Token::open(bad, b"secret", 1000), Err(Error::Invalid), "{bad}");
+            assert_eq!(ShardIterator::open(bad, b"secret", 1000), Err(Error::Invalid), "{bad}");
         }
     }
 }

@@ -6,7 +6,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::{Numbering, SequenceNumber};
 use crate::model::{
     Corrupt, KeySchema, StreamViewType, codec,
-    id::{GroupId, Together},
+    id::{GroupId, TransactionInfo},
 };
 
 /// What happened to the item.
@@ -53,7 +53,7 @@ pub struct Record {
     /// Whether the item was deleted because it had expired.
     pub is_expiry: bool,
     /// The transaction that the change belongs to.
-    pub together: Option<Together>,
+    pub transaction: Option<TransactionInfo>,
 }
 
 impl Record {
@@ -66,7 +66,7 @@ impl Record {
 
 /// How the changes of one partition become records of one stream.
 #[derive(Clone, Debug)]
-pub struct Projection {
+pub struct RecordBuilder {
     /// The partition.
     pub group: GroupId,
     /// How its records are numbered.
@@ -77,7 +77,7 @@ pub struct Projection {
     pub key_schema: KeySchema,
 }
 
-impl Projection {
+impl RecordBuilder {
     /// The record of the change at (`index`, `ordinal`). `key`: the item key; `existed`: whether the item existed
     /// before the change; `old`, `new`: encoded items, `new` absent if the change deleted it. Errors: `Corrupt` if
     /// one of them does not decode.
@@ -117,7 +117,7 @@ impl Projection {
             old_image,
             size_bytes,
             is_expiry: false,
-            together: None,
+            transaction: None,
         })
     }
 }
@@ -139,10 +139,10 @@ mod tests {
         (item, bytes.into())
     }
 
-    fn projection(view_type: StreamViewType) -> Projection {
+    fn projection(view_type: StreamViewType) -> RecordBuilder {
         let partition = KeyAttribute { name: AttributeName::parse("id").expect("valid"), kind: KeyType::S };
         let key_schema = KeySchema { partition, sort: None };
-        Projection { group: GroupId(7), numbering: Numbering::new(GroupId(7), 0), view_type, key_schema }
+        RecordBuilder { group: GroupId(7), numbering: Numbering::new(GroupId(7), 0), view_type, key_schema }
     }
 
     /// The sizes were recorded from AWS.

@@ -6,7 +6,7 @@
 //! otherwise trim what its predecessor, with a slow one, had just stamped.)
 //!
 //! A node with a wrong clock may have stamped entries years ahead, and they would be kept for years. Such a log is
-//! sampled instead ([`Watched`]): entries that were first seen longer ago than retention may be trimmed.
+//! sampled instead ([`LogSamples`]): entries that were first seen longer ago than retention may be trimmed.
 
 use std::collections::VecDeque;
 
@@ -26,7 +26,7 @@ const SAMPLES: u64 = 20;
 
 /// Samples of a log's last index, with their times by a monotonic clock.
 #[derive(Debug, Default)]
-pub struct Watched {
+pub struct LogSamples {
     samples: VecDeque<IndexSample>,
 }
 
@@ -36,10 +36,10 @@ struct IndexSample {
     index: u64,
 }
 
-impl Watched {
+impl LogSamples {
     /// Notes that the log reaches up to `index` now. Returns the last index that has been there for longer than
     /// retention.
-    pub fn look(&mut self, monotonic_ms: u64, index: u64, retention_ms: u64) -> Option<u64> {
+    pub fn sample(&mut self, monotonic_ms: u64, index: u64, retention_ms: u64) -> Option<u64> {
         let age_ms = |sample: &IndexSample| monotonic_ms.saturating_sub(sample.at_ms);
         if self.samples.back().is_none_or(|last| age_ms(last) >= retention_ms / SAMPLES) {
             self.samples.push_back(IndexSample { at_ms: monotonic_ms, index });
@@ -108,10 +108,10 @@ mod tests {
 
     #[test]
     fn what_was_seen_goes_after_its_retention() {
-        let mut log = Watched::default();
+        let mut log = LogSamples::default();
         for second in 0..1000_u64 {
             let (now_ms, index) = (second * 1000, second * 10); // ten entries a second
-            let gone = log.look(now_ms, index, 60_000);
+            let gone = log.sample(now_ms, index, 60_000);
             assert_eq!(gone.is_some(), second > 60, "after {second} s");
             if let Some(gone) = gone {
                 assert!((601..=640).contains(&(index - gone)), "after {second} s: {gone}");

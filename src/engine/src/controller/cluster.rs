@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use watertable_core::{
-    catalog::{CATALOG_VOTERS_MAX, Catalog, Command, grown},
+    catalog::{CATALOG_VOTERS_MAX, Catalog, Command, target_group_size},
     model::id::NodeId,
 };
 
@@ -37,7 +37,7 @@ pub(super) async fn run(node: Node, heartbeat: Duration) {
 async fn maintain(node: &Node) {
     let group = node.catalog_group();
     let (status, catalog) = (group.status(), node.catalog());
-    let absent = &node.absent() | &catalog.leaving;
+    let absent = &node.dead_nodes() | &catalog.leaving;
     let present = catalog.nodes.keys().copied().filter(|member| !absent.contains(member)).collect();
     match next_change(&status, &present, node.id()) {
         // The rest need not wait for learners.
@@ -56,7 +56,8 @@ fn next_change(status: &Status, present: &BTreeSet<NodeId>, me: NodeId) -> Optio
     }
     let candidates = present.difference(&status.voters).copied();
     let candidates: Vec<_> = candidates.filter(|member| is_caught_up(status, *member, LAG_MAX)).collect();
-    let promotions = grown(status.voters.len(), candidates.len(), CATALOG_VOTERS_MAX) - status.voters.len();
+    let promotions =
+        target_group_size(status.voters.len(), candidates.len(), CATALOG_VOTERS_MAX) - status.voters.len();
     if promotions > 0 {
         return Some(MembershipChange::SetVoters(
             status.voters.iter().copied().chain(candidates.into_iter().take(promotions)).collect(),
@@ -69,7 +70,7 @@ fn next_change(status: &Status, present: &BTreeSet<NodeId>, me: NodeId) -> Optio
 
 /// Adds missing replicas and deletes expired streams. `is_moving`: replicas are moving off a leaving node.
 async fn reconcile_catalog(node: &Node, catalog: &Catalog, is_moving: bool) {
-    let needs_replicas = !is_moving && !catalog.lacking(&node.absent()).is_empty();
+    let needs_replicas = !is_moving && !catalog.under_replicated(&node.dead_nodes()).is_empty();
     if needs_replicas && let Err(error) = node.command(Command::Replicate).await {
         tracing::debug!(%error, "could not add replicas; retrying");
     }

@@ -23,9 +23,9 @@ const IN_FLIGHT: Duration = Duration::from_secs(1);
 
 /// Takes part in rotations of the secret until the node stops.
 pub(super) async fn rotate_secret(node: Node) {
-    let mut catalog = node.catalog_changes();
+    let mut catalog = node.watch_catalog();
     loop {
-        let awaited = catalog.wait_for(|catalog| catalog.rotation_awaits().contains(&node.id())).await;
+        let awaited = catalog.wait_for(|catalog| catalog.nodes_pending_rotation().contains(&node.id())).await;
         let Some(rotation) = awaited.ok().and_then(|catalog| catalog.rotation.clone()) else { return };
         if let Err(error) = advance_rotation(&node, rotation).await {
             tracing::debug!(%error, "could not advance the secret rotation; retrying");
@@ -37,7 +37,7 @@ pub(super) async fn rotate_secret(node: Node) {
 async fn advance_rotation(node: &Node, Rotation { secret, step, .. }: Rotation) -> Result<(), Error> {
     let new = secret.0.parse().map_err(|error| Error::internal("the new secret is invalid", &error))?;
     let secrets = node.secrets().borrow().clone().after(step, new);
-    node.keep_secrets(secrets)
+    node.store_secrets(secrets)
         .await
         .map_err(|error| Error::internal("the new secret cannot be stored", &error))?;
     tokio::time::sleep(IN_FLIGHT).await;
@@ -69,7 +69,7 @@ async fn refresh(node: &Node, tls: &Tls, issued_ms: &mut Option<u64>) -> io::Res
         }
         CertificateSource::Own if issued_ms.is_some_and(|ms| ms.abs_diff(now_ms) < RENEW_MS) => {}
         CertificateSource::Own => {
-            node.catalog_changes()
+            node.watch_catalog()
                 .wait_for(|catalog| catalog.format >= format::ACCESS)
                 .await
                 .map_err(io::Error::other)?;
@@ -84,7 +84,7 @@ async fn refresh(node: &Node, tls: &Tls, issued_ms: &mut Option<u64>) -> io::Res
             tls.show(
                 Certificate::issue(&authority, host_of(node.address()), now_ms).map_err(io::Error::other)?,
             );
-            let (files, data) = (node.environment().files.clone(), node.data().to_owned());
+            let (files, data) = (node.environment().files.clone(), node.data_dir().to_owned());
             let write = move || write_bytes(&*files, &data, "ca.pem", authority.certificate.as_bytes());
             node.environment().blocking(write).await??;
             *issued_ms = Some(now_ms);

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use watertable_core::{
     model::id::{GroupId, TableId},
-    partition::{Control, Expiry, Span, Write, expired_item, get, left_before},
+    partition::{Control, Expiry, Span, Write, expired_item, get, stale_expiry_keys},
 };
 
 use super::scan::scan;
@@ -32,8 +32,8 @@ pub(super) async fn run(node: Node) {
         if tick.is_multiple_of(CLEANUP_TICKS) {
             clean.clear();
         }
-        let serving = node.replicas_that(Replica::serves).into_iter();
-        let candidates = serving.filter(|replica| replica.published.borrow().indexing.indexes.revision > 0);
+        let serving = node.replicas_where(Replica::is_serving).into_iter();
+        let candidates = serving.filter(|replica| replica.state.borrow().indexing.indexes.revision > 0);
         let checks = candidates.map(|replica| check(&node, replica, &clean)).collect::<Vec<_>>();
         let cleaned = join_all(checks).await;
         clean.extend(cleaned.into_iter().flatten());
@@ -44,15 +44,17 @@ pub(super) async fn run(node: Node) {
 /// just been found to be one of them.
 async fn check(node: &Node, replica: Arc<Replica>, clean: &BTreeSet<GroupId>) -> Option<GroupId> {
     let (expiry, backfill) = {
-        let indexing = &replica.published.borrow().indexing;
-        (indexing.indexes.expiry.clone(), indexing.surveyed.clone())
+        let indexing = &replica.state.borrow().indexing;
+        (indexing.indexes.expiry.clone(), indexing.expiry_backfill.clone())
     };
     if expiry.is_none() && backfill.generation == 0 {
         return None; // items have never expired here
     }
     let generation = expiry.as_ref().map_or(u64::MAX, |expiry| expiry.generation);
     let result = match &expiry {
-        Some(_) if backfill.generation != generation || !backfill.is_whole => replica.survey().await,
+        Some(_) if backfill.generation != generation || !backfill.is_complete => {
+            replica.backfill_expiry().await
+        }
         Some(expiry) => delete(node, &replica, expiry).await,
         None => Ok(()),
     };
@@ -60,8 +62,12 @@ async fn check(node: &Node, replica: Arc<Replica>, clean: &BTreeSet<GroupId>) ->
     let cleanup = match clean.contains(&group) {
         true => Ok(false),
         false => {
-            remove_stale_keys(node, &replica, left_before(generation, replica.table, replica.range.first))
-                .await
+            remove_stale_keys(
+                node,
+                &replica,
+                stale_expiry_keys(generation, replica.table, replica.range.first),
+            )
+            .await
         }
     };
     match result.and(cleanup) {
@@ -108,5 +114,8 @@ async fn remove_stale_keys(node: &Node, replica: &Replica, stale: Span) -> Resul
     if removed.is_empty() {
         return Ok(true);
     }
-    replica.control(Control::Survey { added: Vec::new(), removed, surveyed: None }).await.map(|_| false)
+    replica
+        .propose_control(Control::BackfillExpiry { added: Vec::new(), removed, progress: None })
+        .await
+        .map(|_| false)
 }

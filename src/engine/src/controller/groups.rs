@@ -53,7 +53,7 @@ pub(super) async fn run(node: Node, heartbeat: Duration) {
             _ = ticks.tick() => {}
             changed = liveness.changed() => if changed.is_err() { return },
         }
-        let awake = node.replicas_that(|replica| !replica.group.is_asleep());
+        let awake = node.replicas_where(|replica| !replica.group.is_asleep());
         let asleep = controller.sleeping_groups(&node, !awake.is_empty());
         let mut budget = WakeBudget::new(controller.count_idle(&awake));
         // Leaders first. A group that a request needs bypasses the budget (`Node::replica`).
@@ -117,7 +117,7 @@ impl GroupController {
         if self.quiet_ticks > QUIET_CHECK_TICKS && !self.quiet_ticks.is_multiple_of(QUIET_CHECK_TICKS) {
             return Vec::new();
         }
-        let asleep = node.replicas_that(|replica| replica.group.is_asleep());
+        let asleep = node.replicas_where(|replica| replica.group.is_asleep());
         if !is_same || !alive.is_subset(&self.alive) {
             let has_work = |replica: &&Arc<Replica>| {
                 let Some(partition) = catalog.partitions.get(&replica.group.id()) else { return false };
@@ -127,11 +127,11 @@ impl GroupController {
                 status.voters != partition.replicas.iter().copied().collect()
                     || status.matched.iter().any(is_lagging)
             };
-            let led = asleep.iter().filter(|replica| replica.serves());
+            let led = asleep.iter().filter(|replica| replica.is_serving());
             self.to_wake = led.filter(has_work).map(|replica| replica.group.id()).collect();
         }
         if !is_same {
-            self.planners.retain(|group, _| node.running(*group).is_some());
+            self.planners.retain(|group, _| node.running_replica(*group).is_some());
         }
         (self.catalog, self.alive) = (catalog, alive);
         asleep
@@ -148,7 +148,7 @@ impl GroupController {
     /// Whether a replica leads although the preferred leader is alive.
     fn is_misplaced(&self, me: NodeId, replica: &Replica) -> bool {
         let preferred = || self.catalog.partitions.get(&replica.group.id())?.replicas.first().copied();
-        replica.serves()
+        replica.is_serving()
             && preferred().is_some_and(|preferred| preferred != me && self.alive.contains(&preferred))
     }
 
@@ -164,7 +164,7 @@ impl GroupController {
                 execute(node, replica, &status, action).await;
             }
             None if group.is_asleep() => planner.on_asleep(),
-            None => group.sleep_if_told(),
+            None => group.sleep_if_leader_asleep(),
         }
     }
 }
@@ -185,13 +185,13 @@ fn plan(
         status,
         replicas: partition.map(|partition| &*partition.replicas),
         has_reported_leader: partition.is_some_and(|partition| partition.leader.is_some()),
-        published_index: replica.published.borrow().applied.map(|at| at.index),
-        is_transferring: replica.group.is_handing_over(),
+        published_index: replica.state.borrow().applied.map(|at| at.index),
+        is_transferring: replica.group.is_transferring_leadership(),
         may_rebalance,
         is_alive: &|other| peers.is_alive(other),
         is_full: &|other| if other == node.id() { node.log().is_full() } else { peers.is_full(other) },
     };
-    replica.is_cramped.store(view.is_out_of_space(), Ordering::Release);
+    replica.is_quorum_disk_full.store(view.is_out_of_space(), Ordering::Release);
     planner.next_action(&view, now)
 }
 
@@ -201,7 +201,7 @@ async fn execute(node: &Node, replica: &Replica, status: &Status, action: Action
         Action::ChangeMembership(change) => change_membership(&replica.group, change).await,
         Action::TransferLeader { to, reason } => {
             tracing::info!(group = group.0, to = to.0, ?reason, "transferring leadership");
-            replica.group.transfer(to).await;
+            replica.group.transfer_leadership(to).await;
         }
         Action::Sleep => {
             // The followers stop waiting for heartbeats once they have the last entry.
@@ -217,7 +217,7 @@ async fn execute(node: &Node, replica: &Replica, status: &Status, action: Action
 pub(super) async fn change_membership(group: &Group, change: MembershipChange) {
     let id = group.id().0;
     match change {
-        MembershipChange::FinishJoint => drop(group.finish_voters().await),
+        MembershipChange::FinishJoint => drop(group.finish_voter_change().await),
         MembershipChange::AddLearners(members) => {
             for member in members {
                 tracing::info!(group = id, node = member.0, "adding a member as a learner");
@@ -229,7 +229,7 @@ pub(super) async fn change_membership(group: &Group, change: MembershipChange) {
             group.set_voters(&voters).await;
         }
         MembershipChange::RemoveLearner(member) => drop(group.remove_learner(member).await),
-        MembershipChange::TransferLeader(successor) => group.transfer(successor).await,
+        MembershipChange::TransferLeader(successor) => group.transfer_leadership(successor).await,
     }
 }
 

@@ -22,7 +22,7 @@ const LAG_MAX: u64 = 4;
 pub(super) async fn step(node: &Node) -> bool {
     let catalog = node.catalog();
     let Some(leaving) = catalog.leaving.first().copied() else { return false };
-    if let Err(reason) = catalog.may_leave(leaving, &node.absent()) {
+    if let Err(reason) = catalog.check_removal(leaving, &node.dead_nodes()) {
         tracing::debug!(node = leaving.0, %reason, "a node cannot leave now");
         return false;
     }

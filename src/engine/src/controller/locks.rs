@@ -16,7 +16,7 @@ use watertable_core::{
         Corrupt,
         id::{GroupId, TransactionId},
     },
-    partition::{Attempt, Decision, Span, Step, TRANSACTION_KEPT_MS, old_decisions},
+    partition::{DECISION_RETENTION_MS, Decision, Span, TransactionAttempt, TransactionStep, old_decisions},
 };
 
 use super::scan::scan;
@@ -43,8 +43,8 @@ pub(super) async fn run(node: Node) {
 async fn finish_all(node: &Node) {
     loop {
         tokio::time::sleep(TICK).await;
-        let serving = node.replicas_that(Replica::serves);
-        let locked = serving.iter().filter(|replica| replica.published.borrow().locks > 0);
+        let serving = node.replicas_where(Replica::is_serving);
+        let locked = serving.iter().filter(|replica| replica.state.borrow().locks > 0);
         let checks = join_all(locked.map(|replica| finish_old(node, replica))).await;
         for error in checks.into_iter().filter_map(Result::err) {
             tracing::debug!(%error, "could not finish transactions; retrying");
@@ -59,7 +59,7 @@ async fn forget_all(node: &Node) {
         tokio::time::sleep(FORGET_TICK).await;
         let (now_ms, mut before) = (node.certain_ms(), std::mem::take(&mut forgotten));
         let mut checks = Vec::new();
-        for replica in node.replicas_that(Replica::serves) {
+        for replica in node.replicas_where(Replica::is_serving) {
             let (group, old) =
                 (replica.group.id(), old_decisions(replica.table, replica.range.first, now_ms));
             if before.remove(&group).as_ref() == Some(&old) {
@@ -81,7 +81,7 @@ async fn forget_all(node: &Node) {
 
 /// The timed-out locks of one attempt in one partition.
 struct OldLocks {
-    attempt: Attempt,
+    attempt: TransactionAttempt,
     since_ms: u64,
     keys: Vec<Bytes>,
 }
@@ -97,9 +97,9 @@ async fn finish_old(node: &Node, replica: &Arc<Replica>) -> Result<(), Error> {
         }
     }
     let finished = by_attempt.into_values().map(|OldLocks { attempt, since_ms, keys }| async move {
-        let changes = node.outcome(&attempt, since_ms).await?;
+        let changes = node.resolve_transaction(&attempt, since_ms).await?;
         tracing::info!(transaction = %attempt.id, is_committed = changes.is_some(), "finishing a transaction");
-        node.finish(attempt.id, keys, changes).await
+        node.finish_transaction(attempt.id, keys, changes).await
     });
     join_all(finished).await.into_iter().collect()
 }
@@ -125,14 +125,17 @@ async fn forget(node: &Node, replica: &Arc<Replica>, old: Span, now_ms: u64) -> 
             let Ok(group) = node.partition_of(other) else { continue };
             if checked.insert(group) {
                 let oldest_ms = node.oldest_lock(other).await?;
-                if oldest_ms.is_some_and(|oldest_ms| oldest_ms.saturating_add(TRANSACTION_KEPT_MS) <= now_ms)
+                if oldest_ms
+                    .is_some_and(|oldest_ms| oldest_ms.saturating_add(DECISION_RETENTION_MS) <= now_ms)
                 {
                     return Ok(false);
                 }
             }
         }
         count += decisions.len();
-        replica.step(Step::Forget(decisions.into_iter().map(|(key, _)| key).collect())).await?;
+        replica
+            .execute_step(TransactionStep::Forget(decisions.into_iter().map(|(key, _)| key).collect()))
+            .await?;
     }
     if count > 0 {
         tracing::debug!(group = replica.group.id().0, count, "forgot old decisions");

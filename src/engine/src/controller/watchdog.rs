@@ -74,7 +74,7 @@ impl Watchdog {
 }
 
 /// Watches the partitions led here until the node stops.
-pub(super) async fn run(node: Node, timing: raft::Options) {
+pub(super) async fn run(node: Node, timing: raft::Timing) {
     // An election takes that long, so a transfer that has not succeeded by then has failed.
     let transfer_timeout = timing.election_max * 2;
     let mut watchdogs: BTreeMap<GroupId, Watchdog> = BTreeMap::new();
@@ -82,8 +82,8 @@ pub(super) async fn run(node: Node, timing: raft::Options) {
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        watchdogs.retain(|group, _| node.running(*group).is_some());
-        for replica in &node.replicas_that(|replica| !replica.group.is_asleep()) {
+        watchdogs.retain(|group, _| node.running_replica(*group).is_some());
+        for replica in &node.replicas_where(|replica| !replica.group.is_asleep()) {
             let group = replica.group.id();
             let watchdog = watchdogs.entry(group).or_insert_with(Watchdog::new);
             let view = leader_view(replica);
@@ -96,7 +96,7 @@ pub(super) async fn run(node: Node, timing: raft::Options) {
                     is_transferring,
                     "leader does not serve: it steps down"
                 );
-                replica.group.stand_down().await;
+                replica.group.step_down().await;
             }
         }
     }
@@ -106,9 +106,9 @@ pub(super) async fn run(node: Node, timing: raft::Options) {
 fn leader_view(replica: &Replica) -> Option<LeaderView> {
     Some(LeaderView {
         term: replica.group.leadership().led_term()?,
-        is_serving: replica.serves(),
-        is_transferring: replica.group.is_handing_over(),
-        applied: replica.published.borrow().applied.map(|applied| applied.index),
+        is_serving: replica.is_serving(),
+        is_transferring: replica.group.is_transferring_leadership(),
+        applied: replica.state.borrow().applied.map(|applied| applied.index),
     })
 }
 

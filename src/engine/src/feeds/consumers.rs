@@ -18,7 +18,7 @@ use tokio::{sync::mpsc, time::Instant};
 use watertable_core::{
     catalog::{
         Catalog, Command, Consumer, ConsumerCommand, ConsumerKey, ConsumerStart, Join, Outcome, ShardKey,
-        ShardPosition, ShardStart, StartAsked, StreamStatus, Streams, Table,
+        ShardPosition, ShardStart, StartingPosition, StreamStatus, Streams, Table,
     },
     delivery::Filter,
     expression::ast::Projection,
@@ -30,7 +30,7 @@ use watertable_core::{
 };
 
 use self::{
-    member::{Delivered, Member, Said},
+    member::{Member, MemberEvent, MemberRequest},
     position::TablePosition,
 };
 use super::{
@@ -79,9 +79,9 @@ pub struct OpenConsumer {
 #[derive(Debug)]
 pub struct Membership {
     /// Messages from the program.
-    pub said: mpsc::Sender<Said>,
+    pub requests: mpsc::Sender<MemberRequest>,
     /// Messages to the program. After an error, there are no more.
-    pub told: mpsc::Receiver<Result<Delivered, Error>>,
+    pub events: mpsc::Receiver<Result<MemberEvent, Error>>,
 }
 
 /// Lists a member as served by this node, until dropped. So a member is also removed if its client abandons the call
@@ -180,7 +180,7 @@ impl Feeds {
         let (requests, inbox) = mpsc::channel(MESSAGES_MAX);
         let (outbox, events) = mpsc::channel(MESSAGES_MAX);
         self.node.spawn("consumer", Member::new(registration, table, created, options).run(inbox, outbox));
-        Ok(Membership { said: requests, told: events })
+        Ok(Membership { requests: requests, events: events })
     }
 
     /// The streams of a new consumer, and where it starts in their shards.
@@ -198,9 +198,11 @@ impl Feeds {
         let is_copied = options.start == ConsumerStart::Snapshot;
         let start = match options.start {
             ConsumerStart::TrimHorizon => return Ok((streams, self.horizons(table, streams).await?)),
-            ConsumerStart::Timestamp(ms) => StartAsked::Timestamp(ms),
+            ConsumerStart::Timestamp(ms) => StartingPosition::Timestamp(ms),
             // A snapshot needs all changes from now on: they may concern items already copied.
-            ConsumerStart::Latest | ConsumerStart::Snapshot | ConsumerStart::Position => StartAsked::Latest,
+            ConsumerStart::Latest | ConsumerStart::Snapshot | ConsumerStart::Position => {
+                StartingPosition::Latest
+            }
         };
         let is_enabling = |stream| table.stream_status(stream) == StreamStatus::Enabling;
         if is_copied && table.latest_stream().is_some_and(is_enabling) {
@@ -319,7 +321,9 @@ async fn measure_lags(feeds: &Feeds, catalog: &Catalog) {
     for (key @ (table, _), consumer) in &*catalog.consumers {
         let Some(table) = catalog.tables.get(table) else { continue };
         for (shard, assigned) in &consumer.shards {
-            let Some(replica) = feeds.node.running(shard.group).filter(|replica| replica.serves()) else {
+            let Some(replica) =
+                feeds.node.running_replica(shard.group).filter(|replica| replica.is_serving())
+            else {
                 continue;
             };
             let reader = consumer_reader(key, shard.stream_ms, assigned.epoch);

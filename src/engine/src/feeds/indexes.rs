@@ -27,7 +27,10 @@ use watertable_core::{
         HashRange, IndexSchema,
         id::{GroupId, TableId},
     },
-    partition::{Change, Feed, Followed, Origin, Space, moves, stored_in, table_and_hash},
+    partition::{
+        Change, IndexFeedBatch, IndexFeedOrigin, IndexFeedPosition, Space, index_entries, stored_in,
+        table_and_hash,
+    },
     stream::Cursor,
 };
 
@@ -35,7 +38,7 @@ use super::{
     Error, Feeds,
     reader::{LogReader, Page, PageRequest, Source},
 };
-use crate::node::{CopyRequest, Node, Progress, Replica};
+use crate::node::{CopyRequest, IndexProgress, Node, Replica};
 
 /// How often to look for indexes that nobody feeds, while there are any.
 const TICK: Duration = Duration::from_secs(1);
@@ -69,11 +72,11 @@ pub(super) async fn run(feeds: Feeds) {
         running.retain(|_, alive| alive.strong_count() > 0);
         let mut has_indexes = false;
         for replica in node.replicas() {
-            let indexes = replica.published.borrow().indexing.indexes.clone();
+            let indexes = replica.state.borrow().indexing.indexes.clone();
             for (index, schema) in indexes.global() {
                 has_indexes = true;
                 let key = (replica.group.id(), index);
-                if replica.serves() && !running.contains_key(&key) {
+                if replica.is_serving() && !running.contains_key(&key) {
                     let alive = Arc::new(());
                     running.insert(key, Arc::downgrade(&alive));
                     node.spawn("index", feed(feeds.clone(), replica.clone(), index, schema.clone(), alive));
@@ -81,7 +84,7 @@ pub(super) async fn run(feeds: Feeds) {
             }
         }
         let pause = if has_indexes { TICK } else { Duration::MAX };
-        let _ = timeout(pause, node.indexes_begun()).await;
+        let _ = timeout(pause, node.indexes_changed()).await;
     }
 }
 
@@ -90,7 +93,7 @@ async fn feed(feeds: Feeds, replica: Arc<Replica>, index: TableId, schema: Index
     let (node, source) = (&feeds.node, replica.group.id());
     // Until the index says how far it has followed, it counts as caught up: writes go on for a while.
     let level = replica.applied_index();
-    node.index_follows(source, index, Some(Progress { level, stored: 0 }));
+    node.set_index_progress(source, index, Some(IndexProgress { applied: level, stored: 0 }));
     while let Some(mut feeder) = Feeder::new(&feeds, &replica, index, &schema) {
         match feeder.run().await {
             Ok(()) => break,
@@ -100,7 +103,7 @@ async fn feed(feeds: Feeds, replica: Arc<Replica>, index: TableId, schema: Index
             }
         }
     }
-    node.index_follows(source, index, None);
+    node.set_index_progress(source, index, None);
 }
 
 /// Whole log entries up to `last`, with their indexes. Unlike a shard, they exist without a stream.
@@ -140,7 +143,7 @@ struct Feeder<'a> {
 struct Target {
     group: GroupId,
     range: HashRange,
-    at: Option<Followed>,
+    at: Option<IndexFeedPosition>,
     /// When it last stored its position.
     stored_at: Instant,
     /// Entries to be sent to it.
@@ -154,7 +157,7 @@ impl Target {
     }
 
     fn is_whole(&self) -> bool {
-        self.at.as_ref().is_some_and(|at| at.is_whole)
+        self.at.as_ref().is_some_and(|at| at.is_backfilled)
     }
 }
 
@@ -197,7 +200,7 @@ impl<'a> Feeder<'a> {
     }
 
     async fn run(&mut self) -> Result<(), Error> {
-        let since = self.replica.published.borrow().indexing.since.get(&self.index).copied();
+        let since = self.replica.state.borrow().indexing.since.get(&self.index).copied();
         let since = since.ok_or_else(|| Error::Unavailable("the index is not in the log yet".to_owned()))?;
         let source = self.replica.group.id();
         let responses =
@@ -207,7 +210,7 @@ impl<'a> Feeder<'a> {
         }
         let followed = self.targets.iter().map(|target| target.index().max(since));
         self.seen = followed.min().unwrap_or(since);
-        let mut published = self.replica.published.clone();
+        let mut published = self.replica.state.clone();
         let (mut was_whole, mut is_busy) = (false, false);
         let (mut window_start, mut window_index) = (Instant::now(), self.seen);
         loop {
@@ -267,7 +270,7 @@ impl<'a> Feeder<'a> {
                 for change in changes {
                     self.add(at, &change)?;
                     added += 1;
-                    if added % Feed::BURST == 0 {
+                    if added % IndexFeedBatch::BURST == 0 {
                         tokio::task::yield_now().await;
                     }
                 }
@@ -285,7 +288,7 @@ impl<'a> Feeder<'a> {
     /// Queues the index entries that a change adds or removes.
     fn add(&mut self, at: u64, change: &Change) -> Result<(), Error> {
         let new = change.new_image();
-        let (old, new) = moves(self.schema, &change.key, (change.old.as_deref(), new.as_deref()))
+        let (old, new) = index_entries(self.schema, &change.key, change.old.as_deref(), new.as_deref())
             .map_err(|error| Error::internal("a change does not decode", &error))?;
         if old == new {
             return Ok(());
@@ -313,9 +316,9 @@ impl<'a> Feeder<'a> {
     /// Sends the queued entries. With `to_all`, targets without any are sent the new position.
     async fn send(&mut self, to_all: bool) -> Result<(), Error> {
         let seen = self.seen;
-        let next = |at: &Option<Followed>| match at {
-            Some(at) => Followed { index: at.index.max(seen), ..at.clone() },
-            None => Followed { index: seen, ..Followed::default() },
+        let next = |at: &Option<IndexFeedPosition>| match at {
+            Some(at) => IndexFeedPosition { index: at.index.max(seen), ..at.clone() },
+            None => IndexFeedPosition { index: seen, ..IndexFeedPosition::default() },
         };
         self.send_to(next, |target| to_all || !target.queued.is_empty()).await
     }
@@ -323,16 +326,16 @@ impl<'a> Feeder<'a> {
     /// Sends the queued entries to the chosen targets. `next` returns the position of each afterwards.
     async fn send_to(
         &mut self,
-        next: impl Fn(&Option<Followed>) -> Followed,
+        next: impl Fn(&Option<IndexFeedPosition>) -> IndexFeedPosition,
         is_chosen: impl Fn(&Target) -> bool,
     ) -> Result<(), Error> {
         let source = self.replica.group.id();
         let sent = self.targets.iter_mut().filter(|target| is_chosen(target)).map(|target| {
             let followed = next(&target.at);
-            let origin = Origin { source, followed: followed.clone() };
+            let origin = IndexFeedOrigin { source, position: followed.clone() };
             let entries = std::mem::take(&mut target.queued);
             target.bytes = 0;
-            let feed = Feed { origin, behind: target.at.clone(), entries };
+            let feed = IndexFeedBatch { origin, after: target.at.clone(), entries };
             let node = self.node;
             async move {
                 let at = node.feed(target.group, feed).await?;
@@ -371,10 +374,10 @@ impl<'a> Feeder<'a> {
         let lacking = self.targets.iter().filter(|target| !target.is_whole());
         let copied = |target: &Target| target.at.as_ref().and_then(|at| at.copied.clone());
         let after = lacking.map(copied).min().flatten();
-        let request = CopyRequest { behind: after, items_max: PAGE_ITEMS, at_least: since.max(self.seen) };
-        let page = self.node.copy_here(self.replica, request).await?;
+        let request = CopyRequest { after: after, items_max: PAGE_ITEMS, min_index: since.max(self.seen) };
+        let page = self.node.copy_local_items(self.replica, request).await?;
         for (stored_key, item) in &page.items {
-            let entry = moves(self.schema, stored_key, (None, Some(item)));
+            let entry = index_entries(self.schema, stored_key, None, Some(item));
             let (_, entry) = entry.map_err(|error| Error::internal("an item does not decode", &error))?;
             if let Some(entry) = entry {
                 let lacks =
@@ -384,10 +387,10 @@ impl<'a> Feeder<'a> {
         }
         let last = page.items.last().map(|(key, _)| key.clone());
         let (seen, is_last) = (self.seen, page.is_last);
-        let next = |at: &Option<Followed>| {
+        let next = |at: &Option<IndexFeedPosition>| {
             let index = at.as_ref().map_or(seen, |at| at.index);
             let copied = at.as_ref().and_then(|at| at.copied.clone()).max(last.clone());
-            Followed { index, copied: copied.filter(|_| !is_last), is_whole: is_last }
+            IndexFeedPosition { index, copied: copied.filter(|_| !is_last), is_backfilled: is_last }
         };
         self.send_to(next, |target| !target.is_whole()).await
     }
@@ -406,7 +409,7 @@ impl<'a> Feeder<'a> {
     /// Publishes how far the index has followed, for the trimmer and for queries.
     fn publish_progress(&self) {
         let stored = self.targets.iter().map(Target::index).min().unwrap_or(self.seen);
-        let progress = Progress { level: self.seen, stored };
-        self.node.index_follows(self.replica.group.id(), self.index, Some(progress));
+        let progress = IndexProgress { applied: self.seen, stored };
+        self.node.set_index_progress(self.replica.group.id(), self.index, Some(progress));
     }
 }

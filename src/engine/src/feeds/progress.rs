@@ -24,7 +24,7 @@ use watertable_core::{
         ShardPosition, ShardProgress,
     },
     model::id::{GroupId, TriggerId},
-    partition::{Control, Kept, Reader},
+    partition::{Checkpoint, Control, ReaderId},
 };
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -38,27 +38,27 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 const FORGET_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The reader that stands for a trigger in a shard.
-pub(super) fn trigger_reader(id: TriggerId, stream_ms: u64) -> Reader {
-    Reader { id: id.0, stream_ms }
+pub(super) fn trigger_reader(id: TriggerId, stream_ms: u64) -> ReaderId {
+    ReaderId { id: id.0, stream_ms }
 }
 
 /// The reader that stands for a consumer in a shard. It changes if the consumer is deleted and created again, or moved
 /// to a position.
-pub(super) fn consumer_reader(key: &ConsumerKey, stream_ms: u64, epoch: u64) -> Reader {
+pub(super) fn consumer_reader(key: &ConsumerKey, stream_ms: u64, epoch: u64) -> ReaderId {
     let (table, name) = key;
     let incarnation = ConsumerShard::incarnation(epoch).to_le_bytes();
     let id = [&table.0.to_le_bytes()[..], &incarnation, name.as_bytes()].concat();
-    Reader { id: xxh3_128(&id), stream_ms }
+    ReaderId { id: xxh3_128(&id), stream_ms }
 }
 
 /// Encodes a position for storage.
-pub(super) fn encode_checkpoint<T: Serialize>(epoch: u64, position: &T) -> Kept {
-    Kept { epoch, place: encode(position), number: 0 }
+pub(super) fn encode_checkpoint<T: Serialize>(epoch: u64, position: &T) -> Checkpoint {
+    Checkpoint { epoch, position: encode(position), number: 0 }
 }
 
 /// Decodes a stored position; `None` if that fails, as with one written by a newer version.
-pub(super) fn decode_position<T: DeserializeOwned>(checkpoint: &Kept) -> Option<T> {
-    decode(&checkpoint.place)
+pub(super) fn decode_position<T: DeserializeOwned>(checkpoint: &Checkpoint) -> Option<T> {
+    decode(&checkpoint.position)
         .inspect_err(|error| tracing::warn!(%error, "cannot decode a reader's position"))
         .ok()
 }
@@ -73,7 +73,7 @@ pub(super) struct Progress {
 }
 
 /// The reports of one partition that are to be stored.
-type Reports = BTreeMap<Reader, ConsumerProgress>;
+type Reports = BTreeMap<ReaderId, ConsumerProgress>;
 
 impl Progress {
     /// For each delivery running here, when its oldest record read but not delivered was written, ms since 1970.
@@ -82,7 +82,7 @@ impl Progress {
     }
 
     /// Queues a report on a consumer, to be stored soon.
-    pub fn report(&self, reader: Reader, report: ConsumerProgress) {
+    pub fn report(&self, reader: ReaderId, report: ConsumerProgress) {
         lock(&self.waiting).entry(report.shard.group).or_default().insert(reader, report);
         self.reported.notify_one();
     }
@@ -148,24 +148,26 @@ impl Feeds {
         };
         drop(oldest_ms);
         let checkpoint = progress.map(|progress| encode_checkpoint(progress.epoch, progress));
-        self.node.serves_reader(shard.group, trigger_reader(id, shard.stream_ms), checkpoint);
+        self.node.set_served_checkpoint(shard.group, trigger_reader(id, shard.stream_ms), checkpoint);
     }
 
     /// Stores the progress of consumers in a partition's log. Shards read to their end are reported to the catalog,
     /// which then assigns the shards after them.
     async fn store_reports(&self, group: GroupId, reports: &Reports) -> Result<(), Error> {
-        let in_logs = self.node.keeps_in_logs();
+        let in_logs = self.node.logs_store_checkpoints();
         let is_for_log = |report: &ConsumerProgress| in_logs && report.position != ShardPosition::Done;
         let ended: Vec<_> = reports.values().filter(|it| !is_for_log(it)).cloned().collect();
         if !ended.is_empty() {
             self.node.command(Command::Consumer(ConsumerCommand::Progress(ended))).await?;
         }
         let open = reports.iter().filter(|(_, it)| is_for_log(it));
-        let encode =
-            |it: &ConsumerProgress| Kept { number: it.number, ..encode_checkpoint(it.epoch, &it.position) };
+        let encode = |it: &ConsumerProgress| Checkpoint {
+            number: it.number,
+            ..encode_checkpoint(it.epoch, &it.position)
+        };
         let open: Vec<_> = open.map(|(reader, it)| (*reader, Some(encode(it)))).collect();
         if !open.is_empty() {
-            self.node.keep_progress(group, open).await?;
+            self.node.store_checkpoints(group, open).await?;
         }
         Ok(())
     }
@@ -176,12 +178,14 @@ impl Feeds {
         key: &ConsumerKey,
         shard: ShardKey,
         assigned: &ConsumerShard,
-    ) -> Result<(Option<Kept>, ShardPosition), Error> {
-        if !self.node.keeps_in_logs() {
+    ) -> Result<(Option<Checkpoint>, ShardPosition), Error> {
+        if !self.node.logs_store_checkpoints() {
             return Ok((None, assigned.position.clone()));
         }
-        let checkpoint =
-            self.node.progress_of(shard.group, consumer_reader(key, shard.stream_ms, assigned.epoch)).await?;
+        let checkpoint = self
+            .node
+            .load_checkpoint(shard.group, consumer_reader(key, shard.stream_ms, assigned.epoch))
+            .await?;
         let position = checkpoint.as_ref().and_then(decode_position::<ShardPosition>);
         let is_newest = checkpoint.as_ref().is_some_and(|checkpoint| checkpoint.epoch >= assigned.epoch);
         let position = match position {
@@ -193,7 +197,7 @@ impl Feeds {
     }
 
     /// Returns the consumer with its current positions, from the logs of its partitions.
-    pub async fn with_places(&self, key: &ConsumerKey, mut consumer: Consumer) -> Consumer {
+    pub async fn with_positions(&self, key: &ConsumerKey, mut consumer: Consumer) -> Consumer {
         let open =
             consumer.shards.iter_mut().filter(|(_, assigned)| assigned.position != ShardPosition::Done);
         join_all(open.map(async |(shard, assigned)| {
@@ -213,7 +217,7 @@ impl Feeds {
             let obsolete: Vec<_> = readers.iter().filter(|reader| !known.contains(&reader.id)).collect();
             (!obsolete.is_empty()).then_some((replica, obsolete))
         };
-        let served = self.node.replicas_that(Replica::serves).into_iter();
+        let served = self.node.replicas_where(Replica::is_serving).into_iter();
         let served: Vec<_> = served.filter_map(unknown).collect();
         // This node's catalog may be behind: an unknown reader may be a new one.
         if served.is_empty() || self.node.catch_up().await.is_err() {
@@ -225,8 +229,8 @@ impl Feeds {
             if obsolete.is_empty() {
                 continue;
             }
-            let forget =
-                replica.control(Control::Progress(obsolete.into_iter().map(|it| (it, None)).collect()));
+            let forget = replica
+                .propose_control(Control::Progress(obsolete.into_iter().map(|it| (it, None)).collect()));
             if !matches!(timeout(FORGET_TIMEOUT, forget).await, Ok(Ok(_))) {
                 tracing::debug!(group = replica.group.id().0, "could not delete positions of old readers");
             }

@@ -11,7 +11,7 @@ use watertable_core::{
     stream::{Cursor, Record, ShardId, StreamArn},
 };
 
-use crate::node::{Changes, Error, LoggedChange, Node, PAGE_BYTES, RecordsRequest, Replica};
+use crate::node::{ChangePage, Error, LoggedChange, Node, PAGE_BYTES, RecordsRequest, Replica};
 
 /// How long a request that waits does so for the first record, ms.
 const WAIT_MS: u64 = 1000;
@@ -145,8 +145,8 @@ impl Source for LocalShard {
     const RETRY_DELAY: Duration = Duration::from_millis(100);
 
     async fn fetch(&self, request: PageRequest) -> Result<Page<LoggedChange>, Error> {
-        let Changes { changes, next } =
-            self.node.records_here(&self.replica, request.in_shard(self.shard)).await?;
+        let ChangePage { changes, next } =
+            self.node.read_local_records(&self.replica, request.in_shard(self.shard)).await?;
         Ok(Page { records: changes, next })
     }
 }
@@ -161,7 +161,8 @@ impl Source for RoutedShard {
     type Record = LoggedChange;
 
     async fn fetch(&self, request: PageRequest) -> Result<Page<LoggedChange>, Error> {
-        let Changes { changes, next } = self.node.records_to_the_end(request.in_shard(self.shard)).await?;
+        let ChangePage { changes, next } =
+            self.node.read_confirmed_records(request.in_shard(self.shard)).await?;
         Ok(Page { records: changes, next })
     }
 }

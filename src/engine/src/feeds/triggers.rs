@@ -15,9 +15,11 @@ use std::{
 use watertable_core::{
     catalog::{
         Catalog, Command, NewTrigger, Outcome, SettingsChange, ShardKey, ShardProgress, ShardStart,
-        StartAsked, Streams, Table, Trigger, TriggerCommand,
+        StartingPosition, Streams, Table, Trigger, TriggerCommand,
     },
-    delivery::{Batch, Concurrency, Destination, Failure, Filter, Parcel, Settings, Verdict, check_target},
+    delivery::{
+        Batch, CallFailure, Concurrency, Destination, Filter, LaneRecord, Settings, Verdict, check_target,
+    },
     model::{
         StreamViewType, TableName, format,
         id::{GroupId, TriggerId},
@@ -25,7 +27,7 @@ use watertable_core::{
     stream::{ShardId, Start, StreamArn},
 };
 
-use self::{failures::Failed, function::Caller};
+use self::{failures::FailedRecord, function::Caller};
 use super::{
     Error, Feeds,
     progress::{decode_position, trigger_reader},
@@ -40,13 +42,13 @@ const TEST_TIMEOUT_MS: u64 = 4000;
 /// Starts the deliveries of the shards led here, until the node stops.
 pub(super) async fn run(feeds: Feeds) {
     let node = &feeds.node;
-    let mut catalog = node.catalog_changes();
+    let mut catalog = node.watch_catalog();
     let mut running: BTreeMap<(TriggerId, ShardKey), Weak<()>> = BTreeMap::new();
     loop {
         let now = catalog.borrow_and_update().clone();
         running.retain(|_, alive| alive.strong_count() > 0);
         for (id, shard) in wanted(&now) {
-            let Some(replica) = node.replica(shard.group).filter(|replica| replica.serves()) else {
+            let Some(replica) = node.replica(shard.group).filter(|replica| replica.is_serving()) else {
                 continue;
             };
             if running.contains_key(&(id, shard)) {
@@ -73,7 +75,7 @@ fn wanted(catalog: &Catalog) -> impl Iterator<Item = (TriggerId, ShardKey)> + '_
 
 /// A trigger to be created.
 #[derive(Clone, Debug)]
-pub struct StartTrigger {
+pub struct TriggerDefinition {
     /// The table that feeds it.
     pub table: TableName,
     /// The one stream that feeds it; absent: the table's current stream and all later ones.
@@ -87,7 +89,7 @@ pub struct StartTrigger {
     /// Whether it delivers at once.
     pub enabled: bool,
     /// Where it starts.
-    pub start: StartAsked,
+    pub start: StartingPosition,
     /// Its tags.
     pub tags: BTreeMap<String, String>,
 }
@@ -114,14 +116,14 @@ impl Feeds {
     pub async fn with_progress(&self, mut trigger: Trigger) -> Trigger {
         let catalog = self.node.catalog();
         let shards: Vec<ShardKey> = match catalog.tables.get(&trigger.table) {
-            Some(table) if self.node.keeps_in_logs() => {
+            Some(table) if self.node.logs_store_checkpoints() => {
                 trigger.streams.shards(table).filter(|shard| !trigger.is_done(*shard)).collect()
             }
             Some(_) | None => return trigger,
         };
         let id = trigger.id;
         let requests = shards.into_iter().map(|shard| async move {
-            (shard, self.node.progress_of(shard.group, trigger_reader(id, shard.stream_ms)).await)
+            (shard, self.node.load_checkpoint(shard.group, trigger_reader(id, shard.stream_ms)).await)
         });
         for (shard, checkpoint) in futures::future::join_all(requests).await {
             let Ok(Some(checkpoint)) = checkpoint else { continue };
@@ -142,8 +144,8 @@ impl Feeds {
     }
 
     /// Creates a trigger. Its start is fixed before this returns: the records of all later writes are delivered.
-    pub async fn create_trigger(&self, request: StartTrigger) -> Result<Trigger, Error> {
-        let StartTrigger { table, only, target, function, settings, enabled, start, tags } = request;
+    pub async fn create_trigger(&self, request: TriggerDefinition) -> Result<Trigger, Error> {
+        let TriggerDefinition { table, only, target, function, settings, enabled, start, tags } = request;
         check_target(&target)?;
         let (streams, table_now, view_type) =
             self.node.look_up(|catalog| find_streams(catalog, &table, only.as_ref())).await?;
@@ -208,7 +210,7 @@ impl Feeds {
     }
 
     /// Moves a trigger to another position in its streams.
-    pub async fn rewind_trigger(&self, id: TriggerId, start: StartAsked) -> Result<Trigger, Error> {
+    pub async fn rewind_trigger(&self, id: TriggerId, start: StartingPosition) -> Result<Trigger, Error> {
         let trigger = self.trigger(id).await?;
         let table = self.node.catalog().tables.get(&trigger.table).cloned().ok_or_else(Error::no_table)?;
         let starts = self.starts(&table, trigger.streams, start).await?;
@@ -249,15 +251,15 @@ impl Feeds {
         &self,
         table: &Table,
         streams: Streams,
-        start: StartAsked,
+        start: StartingPosition,
     ) -> Result<BTreeMap<ShardKey, ShardStart>, Error> {
         let start = match start {
-            StartAsked::TrimHorizon => return Ok(BTreeMap::new()),
-            StartAsked::Latest => Start::Latest,
-            StartAsked::Timestamp(ms) if ms > self.node.now_ms() => {
+            StartingPosition::TrimHorizon => return Ok(BTreeMap::new()),
+            StartingPosition::Latest => Start::Latest,
+            StartingPosition::Timestamp(ms) if ms > self.node.now_ms() => {
                 return Err(Error::Invalid("the starting time must not lie in the future".to_owned()));
             }
-            StartAsked::Timestamp(ms) => Start::Timestamp(ms),
+            StartingPosition::Timestamp(ms) => Start::Timestamp(ms),
         };
         let mut starts = BTreeMap::new();
         for shard in streams.shards(table) {
@@ -274,7 +276,7 @@ impl Feeds {
 
 /// The result of delivering given-up records again.
 #[derive(Clone, Debug, Default)]
-pub struct Redriven {
+pub struct RedriveResult {
     /// How many were delivered; they are deleted from the failure table.
     pub delivered: usize,
     /// How many failed again; they stay in the table.
@@ -292,7 +294,7 @@ impl Feeds {
         id: TriggerId,
         after: Option<&str>,
         limit: usize,
-    ) -> Result<(Vec<Failed>, bool), Error> {
+    ) -> Result<(Vec<FailedRecord>, bool), Error> {
         let trigger = self.trigger(id).await?;
         failures::list(&self.node, failures_table(&trigger)?, id, after, limit).await
     }
@@ -304,11 +306,11 @@ impl Feeds {
         id: TriggerId,
         after: Option<&str>,
         limit: usize,
-    ) -> Result<Redriven, Error> {
+    ) -> Result<RedriveResult, Error> {
         let trigger = self.trigger(id).await?;
         let table = failures_table(&trigger)?;
         let (failed, more) = failures::list(&self.node, table, id, after, limit).await?;
-        let mut redriven = Redriven::default();
+        let mut redriven = RedriveResult::default();
         if more {
             redriven.last = failed.last().map(|last| last.failure_id.clone());
         }
@@ -370,10 +372,10 @@ impl Feeds {
     }
 
     /// Calls a trigger's function once, outside its deliveries.
-    async fn call_once(&self, trigger: &Trigger, shard: Option<ShardId>, batch: &[Failed]) -> Verdict {
+    async fn call_once(&self, trigger: &Trigger, shard: Option<ShardId>, batch: &[FailedRecord]) -> Verdict {
         let table = self.node.catalog().tables.get(&trigger.table).map(|table| table.name.clone());
         let (Some(shard), Some(table)) = (shard, table) else {
-            return Verdict::Failed(Failure::new(
+            return Verdict::Failed(CallFailure::new(
                 "the shard id of these records is invalid, or the table was deleted",
             ));
         };
@@ -382,12 +384,12 @@ impl Feeds {
         let progress = trigger.shards.get(&shard.into());
         let rewinds = progress.map_or(0, ShardProgress::rewinds);
         let caller = Caller::new(trigger.id, trigger.target.clone(), settings, shard, stream, rewinds);
-        let parcel = |failed: &Failed| {
-            Some(Parcel { number: failed.number?, created_ms: 0, event: failed.record.clone().into() })
+        let parcel = |failed: &FailedRecord| {
+            Some(LaneRecord { number: failed.number?, created_ms: 0, event: failed.record.clone().into() })
         };
         let parcels = batch.iter().filter_map(parcel).collect();
         let turn = turn::acquire(self, caller.limit()).await;
-        Arc::new(caller).call(&self.node, Batch { parcels, calls: 0, window: None }, turn).await
+        Arc::new(caller).call(&self.node, Batch { records: parcels, calls: 0, window: None }, turn).await
     }
 }
 

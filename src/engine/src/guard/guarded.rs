@@ -122,12 +122,12 @@ impl Guarded {
         self.node().spawn(name, task);
     }
 
-    /// Runs heavy work on another thread; see [`Node::aside`].
+    /// Runs heavy work on another thread; see [`Node::offload`].
     pub async fn aside<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, Error> {
-        self.node().aside(work).await
+        self.node().offload(work).await
     }
 
     /// Whether every node serves this caller, wherever it is.
@@ -223,7 +223,7 @@ impl Guarded {
 
     /// Authorizes the operation on a trigger.
     pub fn authorize_trigger(&self, id: TriggerId) -> Result<(), Error> {
-        self.concerns(format!("trigger/{id}"));
+        self.set_audit_resource(format!("trigger/{id}"));
         let arn = || format!("arn:aws:lambda:us-east-1:000000000000:event-source-mapping:{id}");
         self.check(&self.node().catalog(), self.0.rule.action, None, &arn)
     }
@@ -315,7 +315,7 @@ impl Guarded {
     }
 
     /// Sets the resource of the audit event: `key/backup`.
-    pub fn concerns(&self, resource: String) {
+    pub fn set_audit_resource(&self, resource: String) {
         if let Some(mut draft) = self.draft() {
             draft.other = Some(resource.escape_debug().take(RESOURCE_LEN_MAX).collect());
         }

@@ -3,7 +3,7 @@
 use hyper::header::HeaderValue;
 use watertable_core::{
     access::signature::{self, Fault},
-    catalog::{Catalog, Private},
+    catalog::{Catalog, SecretText},
 };
 
 use crate::tls::Invitation;
@@ -12,7 +12,7 @@ use crate::tls::Invitation;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Principal {
     /// The holder of the access key with this id, who has used this secret.
-    Key(String, Private),
+    Key(String, SecretText),
     /// A client on the node's own machine. It may do everything while the cluster has no access keys.
     Local,
     /// A client of a node with `--insecure-grpc`. It may do everything but give or take access.
@@ -37,7 +37,7 @@ impl Principal {
                 used
             };
             let id = signature::verify(request, secret_of, now_ms)?;
-            Ok(Self::Key(id, Private(used.unwrap_or_default().to_owned())))
+            Ok(Self::Key(id, SecretText(used.unwrap_or_default().to_owned())))
         };
         verify(0).or_else(|fault: Fault| verify(1).map_err(|_| fault))
     }
@@ -48,7 +48,7 @@ impl Principal {
         let hash = |text: &str| <sha2::Sha256 as sha2::Digest>::digest(text);
         let mut secrets = catalog.access_keys.get(id).into_iter().flat_map(|key| key.secrets(now_ms));
         let secret = secrets.find(|secret| hash(secret) == hash(password)).ok_or(Fault::UnknownKey)?;
-        Ok(Self::Key(id.to_owned(), Private(secret.to_owned())))
+        Ok(Self::Key(id.to_owned(), SecretText(secret.to_owned())))
     }
 
     /// Its name in audit events.

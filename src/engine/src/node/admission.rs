@@ -2,7 +2,7 @@
 //!
 //! A request may have 16 MiB, and a few KiB of compressed data can unpack to as much. Unpacking and parsing that on the
 //! threads that carry Raft would delay heartbeats for every table of the node. So large bodies are processed on other
-//! threads ([`Node::aside`]), a few at a time. All requests of clients share one memory budget; when it is used up,
+//! threads ([`Node::offload`]), a few at a time. All requests of clients share one memory budget; when it is used up,
 //! further requests are refused before anything has happened.
 
 use std::{
@@ -20,10 +20,10 @@ use tokio::sync::Semaphore;
 use super::{Error, Node};
 
 /// Maximum bytes of clients' requests in memory at once, both as received and unpacked.
-pub const BYTES_MAX: usize = 256 * 1024 * 1024;
+pub const REQUEST_MEMORY_MAX: usize = 256 * 1024 * 1024;
 
 /// The limits that all requests to a node share.
-pub struct Bodies {
+pub struct AdmissionControl {
     bytes: Arc<AtomicUsize>,
     /// Permits to process a large body.
     large_bodies: Semaphore,
@@ -31,7 +31,7 @@ pub struct Bodies {
     pub(super) filtered_reads: Semaphore,
 }
 
-impl Default for Bodies {
+impl Default for AdmissionControl {
     fn default() -> Self {
         // Raft keeps at least half of the processors.
         let threads = thread::available_parallelism().map_or(1, NonZero::get);
@@ -40,16 +40,18 @@ impl Default for Bodies {
     }
 }
 
-impl Bodies {
+impl AdmissionControl {
     /// Reserves memory for a new request whose head takes `head` bytes.
-    pub fn share(&self, head: usize) -> Result<Share, Error> {
+    pub fn reserve(&self, head: usize) -> Result<Reservation, Error> {
         reserve(&self.bytes, head)?;
-        Ok(Share { usage: Arc::new(Usage { total: self.bytes.clone(), head, body: Mutex::new(Some(0)) }) })
+        Ok(Reservation {
+            usage: Arc::new(Usage { total: self.bytes.clone(), head, body: Mutex::new(Some(0)) }),
+        })
     }
 }
 
 fn reserve(total: &AtomicUsize, bytes: usize) -> Result<(), Error> {
-    if total.fetch_add(bytes, Ordering::Relaxed) + bytes > BYTES_MAX {
+    if total.fetch_add(bytes, Ordering::Relaxed) + bytes > REQUEST_MEMORY_MAX {
         total.fetch_sub(bytes, Ordering::Relaxed);
         return Err(Error::Overloaded);
     }
@@ -58,7 +60,7 @@ fn reserve(total: &AtomicUsize, bytes: usize) -> Result<(), Error> {
 
 /// The memory reserved for one request. Cheap to clone.
 #[derive(Clone)]
-pub struct Share {
+pub struct Reservation {
     usage: Arc<Usage>,
 }
 
@@ -70,9 +72,9 @@ struct Usage {
     body: Mutex<Option<usize>>,
 }
 
-impl Share {
+impl Reservation {
     /// Reserves `bytes` more for the body, or fails with [`Error::Overloaded`].
-    pub fn take(&self, bytes: usize) -> Result<(), Error> {
+    pub fn grow(&self, bytes: usize) -> Result<(), Error> {
         let mut body = self.usage.body.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(body) = body.as_mut() else { return Ok(()) };
         reserve(&self.usage.total, bytes)?;
@@ -96,19 +98,19 @@ impl Drop for Usage {
 
 impl Node {
     /// Reserves memory for a new request whose head takes `head` bytes.
-    pub fn share(&self, head: usize) -> Result<Share, Error> {
-        self.shared.bodies.share(head)
+    pub fn reserve_memory(&self, head: usize) -> Result<Reservation, Error> {
+        self.shared.admission.reserve(head)
     }
 
     /// Runs a future that does heavy work before its first wait. That part runs on a thread for blocking work, once a
     /// permit is free.
-    pub async fn aside<T: Send + 'static>(
+    pub async fn offload<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, Error> {
         let mut work = Box::pin(work);
         let first_poll =
-            self.run_heavy(&self.shared.bodies.large_bodies, move || match (&mut work).now_or_never() {
+            self.run_heavy(&self.shared.admission.large_bodies, move || match (&mut work).now_or_never() {
                 Some(output) => Ok(output),
                 None => Err(work),
             });
@@ -145,18 +147,22 @@ mod tests {
 
     #[test]
     fn all_requests_share_one_budget() {
-        let admission = Bodies::default();
-        let share = |head| admission.share(head).expect("it fits");
+        let admission = AdmissionControl::default();
+        let share = |head| admission.reserve(head).expect("it fits");
         let (first, second) = (share(0), share(100));
-        assert_eq!(first.take(BYTES_MAX), Err(Error::Overloaded), "another request's head counts too");
+        assert_eq!(
+            first.grow(REQUEST_MEMORY_MAX),
+            Err(Error::Overloaded),
+            "another request's head counts too"
+        );
         drop(second);
         let second = share(0);
-        first.take(BYTES_MAX).expect("all of it");
-        assert!(admission.share(1).is_err());
-        assert_eq!(second.take(1), Err(Error::Overloaded));
+        first.grow(REQUEST_MEMORY_MAX).expect("all of it");
+        assert!(admission.reserve(1).is_err());
+        assert_eq!(second.grow(1), Err(Error::Overloaded));
         first.release();
-        first.take(BYTES_MAX).expect("it is not counted any more");
-        second.take(BYTES_MAX).expect("all of it again");
+        first.grow(REQUEST_MEMORY_MAX).expect("it is not counted any more");
+        second.grow(REQUEST_MEMORY_MAX).expect("all of it again");
         drop(second);
         assert_eq!(admission.bytes.load(Ordering::Relaxed), 0, "dropping a reservation releases it");
     }

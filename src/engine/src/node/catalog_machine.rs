@@ -79,7 +79,7 @@ impl CatalogMachine {
 
     /// Proposes a command to the catalog's group, which this node must lead. Returns its outcome and its log index.
     pub async fn propose(group: &Group, command: &Command) -> Result<(Outcome, u64), Error> {
-        let (at, response) = group.command(Self::encode(command)).await?;
+        let (at, response) = group.propose_unfenced(Self::encode(command)).await?;
         let outcome = format::decode(&response)
             .map_err(|error| Error::internal("could not decode the outcome of a catalog command", &error))?;
         Ok((outcome, at.index))
@@ -92,7 +92,7 @@ impl CatalogMachine {
 
     /// The catalog as it will be if everything in this node's log commits. It is only a hint, but nodes need it to find
     /// each other before they can commit anything.
-    pub fn expected(&self, log: &Log) -> io::Result<Catalog> {
+    pub fn with_log_applied(&self, log: &Log) -> io::Result<Catalog> {
         let mut catalog = self.persisted.catalog.clone();
         for (at, proposal) in self.unapplied(log)? {
             catalog.apply(decode_command(at, &proposal)?);

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use watertable_core::{
     catalog::{Catalog, Command, MemberCommand},
-    health::{Condition, Health, Holding, Known, judge},
+    health::{ClusterView, Health, NodeReport, ReplicaReport, assess},
     model::id::{GroupId, NodeId, Position, TableId, TriggerId},
 };
 use watertable_wire::rpc::is_one_machine;
@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     log,
-    raft::{Group, Published, Status},
+    raft::{Group, PartitionState, Status},
     telemetry::{FunctionCall, LoadSample, SAMPLE_MS, duration_gauge, gauge, render_process, unlabelled},
 };
 
@@ -39,7 +39,7 @@ impl Node {
 
     /// Errors: `Unavailable` while the node, having just joined, has not received the catalog that lists it. Its view
     /// of the cluster would be wrong.
-    pub fn knows_cluster(&self) -> Result<(), Error> {
+    pub fn ensure_joined(&self) -> Result<(), Error> {
         let is_listed = self.catalog().nodes.contains_key(&self.id());
         let joining = || Error::unavailable("the node has just joined and does not know the cluster yet");
         is_listed.then_some(()).ok_or_else(joining)
@@ -112,7 +112,7 @@ impl Node {
     }
 
     /// The nodes of the cluster that are not alive, as far as this node knows.
-    pub(crate) fn absent(&self) -> BTreeSet<NodeId> {
+    pub(crate) fn dead_nodes(&self) -> BTreeSet<NodeId> {
         let is_absent = |member: &NodeId| !self.shared.peers.is_alive(*member);
         self.shared.catalog.borrow().nodes.keys().copied().filter(is_absent).collect()
     }
@@ -132,7 +132,7 @@ impl Node {
 
     fn replica_views(&self) -> Vec<ReplicaView> {
         let catalog = self.catalog();
-        let view = |member: &Inspected| ReplicaView {
+        let view = |member: &MemberState| ReplicaView {
             group: member.group,
             table: member.table.and_then(|table| Some(catalog.tables.get(&table)?.name.clone())),
             role: member.status.role,
@@ -165,15 +165,15 @@ impl Node {
         let catalog = self.catalog();
         let alive = |node: &NodeId| self.shared.peers.is_alive(*node);
         let offset = |node: NodeId| Some((node, self.shared.peers.clock_offset_ms(node)?));
-        let mut known = Known {
+        let mut known = ClusterView {
             hides_names,
             alive: catalog.nodes.keys().copied().filter(alive).collect(),
             clock_offsets_ms: catalog.nodes.keys().copied().filter_map(offset).collect(),
-            conditions: self.shared.conditions.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            reports: self.shared.conditions.lock().unwrap_or_else(PoisonError::into_inner).clone(),
         };
-        known.conditions.insert(self.id(), GetCondition.handle(self));
-        let mut health = judge(&catalog, &known);
-        health.is_level &= self.is_ready(); // an old catalog may lack nodes and partitions
+        known.reports.insert(self.id(), GetCondition.handle(self));
+        let mut health = assess(&catalog, &known);
+        health.is_converged &= self.is_ready(); // an old catalog may lack nodes and partitions
         health
     }
 
@@ -193,7 +193,7 @@ impl Node {
     }
 
     /// Takes samples of the load, and drops the telemetry of deleted tables and triggers, until the node stops.
-    pub(super) async fn sample(self) {
+    pub(super) async fn sample_load(self) {
         let (mut before, mut since) = (Vitals::default(), Instant::now());
         loop {
             let now_ms = self.now_ms();
@@ -216,7 +216,7 @@ impl Node {
     }
 
     /// The metrics of the process and of its disk, in Prometheus' text format.
-    pub async fn render_machine(&self) -> String {
+    pub async fn render_host_metrics(&self) -> String {
         let (files, data) = (self.environment().files.clone(), self.shared.data.clone());
         let rendered = self.environment().blocking(move || {
             let mut out = render_process();
@@ -234,7 +234,7 @@ impl Node {
 
     /// Entries logged here and not yet readable, by partition. Sleeping partitions are left out.
     fn lags(&self) -> Vec<(GroupId, u64)> {
-        let replicas = self.replicas_that(|replica| !replica.group.is_asleep()).into_iter();
+        let replicas = self.replicas_where(|replica| !replica.group.is_asleep()).into_iter();
         let lag = |replica: std::sync::Arc<Replica>| {
             let status = replica.group.status();
             let applied = status.applied.map_or(0, |applied| applied.index);
@@ -270,11 +270,11 @@ impl Node {
 
     fn render_replica_metrics(&self, out: &mut String) {
         let replicas = self.replicas();
-        let led = || replicas.iter().filter(|replica| replica.serves());
+        let led = || replicas.iter().filter(|replica| replica.is_serving());
         let mut plain = |name, help, value: u64| gauge(out, name, help, &unlabelled(value));
         plain("raft_leaderships", "Partitions this node leads.", led().count() as u64);
         let help = "Items locked by transactions, in the partitions this node leads.";
-        plain("transactions_locked_items", help, led().map(|replica| replica.published.borrow().locks).sum());
+        plain("transactions_locked_items", help, led().map(|replica| replica.state.borrow().locks).sum());
         let awake = replicas.iter().filter(|replica| !replica.group.is_asleep()).count();
         plain("raft_replicas_awake", "Replicas that send or expect heartbeats.", awake as u64);
         let help = "Replicas of deleted tables that have stopped until somebody needs them.";
@@ -302,9 +302,9 @@ impl NodeRequest for GetVitals {
 }
 
 impl NodeRequest for GetCondition {
-    fn handle(self, node: &Node) -> Condition {
-        let holding = |Inspected { group, status, .. }: &Inspected| {
-            let holding = Holding {
+    fn handle(self, node: &Node) -> NodeReport {
+        let holding = |MemberState { group, status, .. }: &MemberState| {
+            let holding = ReplicaReport {
                 leads: status.role == Role::Leader,
                 term: status.term,
                 last_index: status.last_index.unwrap_or(0),
@@ -314,7 +314,7 @@ impl NodeRequest for GetCondition {
             (*group, holding)
         };
         let replicas = node.inspect_as(holding).into_iter().collect();
-        Condition { is_full: node.shared.log.is_full(), is_encrypted: node.is_encrypted(), replicas }
+        NodeReport { is_full: node.shared.log.is_full(), is_encrypted: node.is_encrypted(), replicas }
     }
 }
 
@@ -344,19 +344,19 @@ impl NodeRequest for GetFunctionCalls {
 
 /// The state of one group's member on this node.
 #[derive(Clone, Debug)]
-pub struct Inspected {
+pub struct MemberState {
     /// The group.
     pub group: GroupId,
     /// Its table; absent for the catalog.
     pub table: Option<TableId>,
     /// Whether it is stopped until needed. Then the other fields are as they were when it stopped.
-    pub rests: bool,
+    pub is_resting: bool,
     /// Its Raft state.
     pub status: Status,
     /// Whether it serves writes and consistent reads.
-    pub serves: bool,
+    pub is_serving: bool,
     /// Whether it serves eventually consistent reads, and readers of its stream.
-    pub shows: bool,
+    pub is_readable: bool,
     /// The last position cut from its log.
     pub floor: Option<Position>,
     /// The last position in its log.
@@ -364,17 +364,17 @@ pub struct Inspected {
     /// How long its table keeps records, ms; 0: this node knows no such table.
     pub retention_ms: u64,
     /// Its state as readers see it; absent for the catalog.
-    pub published: Option<Published>,
+    pub published: Option<PartitionState>,
 }
 
 impl Node {
     /// All groups with a member on this node, the catalog's first.
-    pub fn inspect(&self) -> Vec<Inspected> {
-        self.inspect_as(Inspected::clone)
+    pub fn inspect(&self) -> Vec<MemberState> {
+        self.inspect_as(MemberState::clone)
     }
 
     /// Maps each member to a smaller value: there may be too many to copy their whole state.
-    fn inspect_as<T>(&self, view: impl Fn(&Inspected) -> T) -> Vec<T> {
+    fn inspect_as<T>(&self, view: impl Fn(&MemberState) -> T) -> Vec<T> {
         let (replicas, catalog) = (self.replicas(), self.catalog());
         let mut members = vec![view(&self.inspect_group(&self.shared.catalog_group))];
         members.extend(replicas.iter().map(|replica| view(&self.inspect_replica(&catalog, replica))));
@@ -382,27 +382,27 @@ impl Node {
         members
     }
 
-    pub(super) fn inspect_replica(&self, catalog: &Catalog, replica: &Replica) -> Inspected {
-        let serves = replica.serves();
-        Inspected {
+    pub(super) fn inspect_replica(&self, catalog: &Catalog, replica: &Replica) -> MemberState {
+        let serves = replica.is_serving();
+        MemberState {
             table: Some(replica.table),
-            serves,
-            shows: self.shows(replica),
+            is_serving: serves,
+            is_readable: self.is_readable(replica),
             retention_ms: catalog.tables.get(&replica.table).map_or(0, |table| table.retention_ms),
-            published: Some(replica.published.borrow().clone()),
+            published: Some(replica.state.borrow().clone()),
             ..self.inspect_group(&replica.group)
         }
     }
 
-    fn inspect_group(&self, group: &Group) -> Inspected {
+    fn inspect_group(&self, group: &Group) -> MemberState {
         let state = self.shared.log.state(group.id());
-        Inspected {
+        MemberState {
             group: group.id(),
             table: None,
-            rests: false,
+            is_resting: false,
             status: group.status(),
-            serves: false,
-            shows: false,
+            is_serving: false,
+            is_readable: false,
             floor: state.as_ref().and_then(|state| state.floor),
             last: state.and_then(|state| state.last),
             retention_ms: 0,
@@ -411,14 +411,19 @@ impl Node {
     }
 
     /// Transfers leadership of a partition to another member, if this node leads it.
-    pub async fn hand_over(&self, group: GroupId, to: NodeId) {
+    pub async fn transfer_leadership(&self, group: GroupId, to: NodeId) {
         if let Some(replica) = self.replica(group) {
-            replica.group.transfer(to).await;
+            replica.group.transfer_leadership(to).await;
         }
     }
 
     /// Entries of a group's log here, in `from..end`.
-    pub fn logged(&self, group: GroupId, from: u64, end: u64) -> Result<Vec<(Position, Bytes)>, log::Error> {
+    pub fn log_entries(
+        &self,
+        group: GroupId,
+        from: u64,
+        end: u64,
+    ) -> Result<Vec<(Position, Bytes)>, log::Error> {
         self.shared.log.read(group, from, end, usize::MAX)
     }
 }

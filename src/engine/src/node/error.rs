@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use watertable_core::{
     access, catalog, delivery, expression, model,
-    partition::{self, Reason},
+    partition::{self, CancelReason},
     stream,
 };
 
@@ -52,7 +52,7 @@ pub enum Error {
         "Transaction cancelled, please refer cancellation reasons for specific reasons [{}]",
         .0.iter().map(|reason| cancellation_code(reason.as_ref())).collect::<Vec<_>>().join(", ")
     )]
-    Cancelled(Vec<Option<Reason>>),
+    Cancelled(Vec<Option<CancelReason>>),
     /// *Unknown*: an earlier attempt of the same transaction is still in progress. Try again.
     #[error("The transaction with the given request token is already in progress.")]
     InProgress,
@@ -85,16 +85,18 @@ pub enum Error {
 }
 
 /// DynamoDB's code for the reason of a cancellation.
-pub fn cancellation_code(reason: Option<&Reason>) -> &'static str {
+pub fn cancellation_code(reason: Option<&CancelReason>) -> &'static str {
     match reason {
         None => "None",
-        Some(Reason::Conflict | Reason::InProgress) => "TransactionConflict",
-        Some(Reason::NoTable) => "ResourceNotFound",
-        Some(Reason::Duplicate) => "DuplicateItem",
-        Some(Reason::Rejected(partition::Rejected::CollectionFull)) => "ItemCollectionSizeLimitExceeded",
-        Some(Reason::NotOwned) => "AcknowledgementRefused",
-        Some(Reason::Rejected(partition::Rejected::Condition { .. })) => "ConditionalCheckFailed",
-        Some(Reason::Rejected(partition::Rejected::Invalid(_))) => "ValidationError",
+        Some(CancelReason::Conflict | CancelReason::InProgress) => "TransactionConflict",
+        Some(CancelReason::NoTable) => "ResourceNotFound",
+        Some(CancelReason::Duplicate) => "DuplicateItem",
+        Some(CancelReason::Rejected(partition::WriteRejection::CollectionFull)) => {
+            "ItemCollectionSizeLimitExceeded"
+        }
+        Some(CancelReason::NotOwned) => "AcknowledgementRefused",
+        Some(CancelReason::Rejected(partition::WriteRejection::Condition { .. })) => "ConditionalCheckFailed",
+        Some(CancelReason::Rejected(partition::WriteRejection::Invalid(_))) => "ValidationError",
     }
 }
 
@@ -142,14 +144,14 @@ macro_rules! invalid_from {
 }
 
 invalid_from!(model::Error, expression::Error, expression::legacy::Invalid);
-invalid_from!(access::PolicyError, delivery::SettingsError, partition::StartFault);
+invalid_from!(access::PolicyError, delivery::SettingsError, partition::StartKeyError);
 
-impl From<partition::Rejected> for Error {
-    fn from(rejected: partition::Rejected) -> Self {
+impl From<partition::WriteRejection> for Error {
+    fn from(rejected: partition::WriteRejection) -> Self {
         match rejected {
-            partition::Rejected::Condition { item } => Self::ConditionFailed { item },
-            partition::Rejected::Invalid(message) => Self::Invalid(message),
-            partition::Rejected::CollectionFull => Self::CollectionFull,
+            partition::WriteRejection::Condition { item } => Self::ConditionFailed { item },
+            partition::WriteRejection::Invalid(message) => Self::Invalid(message),
+            partition::WriteRejection::CollectionFull => Self::CollectionFull,
         }
     }
 }
@@ -166,7 +168,7 @@ impl From<stream::Error> for Error {
 impl From<raft::ProposeError> for Error {
     fn from(error: raft::ProposeError) -> Self {
         match error {
-            raft::ProposeError::Refused | raft::ProposeError::Uncertain => {
+            raft::ProposeError::Refused | raft::ProposeError::LeaseExpired => {
                 Self::unavailable("the leader has lost its term or its quorum")
             }
             raft::ProposeError::Unknown => Self::Unknown,
@@ -182,7 +184,7 @@ impl From<catalog::Refusal> for Error {
             | Refusal::TableBusy { .. }
             | Refusal::TriggerExists { .. }
             | Refusal::MayNotLeave(_) => Self::InUse(refusal.to_string()),
-            Refusal::TriggerChanged(_) | Refusal::NotFounded => Self::Unavailable(refusal.to_string()),
+            Refusal::TriggerChanged(_) | Refusal::NotBootstrapped => Self::Unavailable(refusal.to_string()),
             Refusal::NoPolicy => Self::NoPolicy,
             Refusal::TooMany(_) => Self::LimitExceeded(refusal.to_string()),
             Refusal::NoTable(_)
@@ -196,7 +198,7 @@ impl From<catalog::Refusal> for Error {
             | Refusal::TableProtected
             | Refusal::TooOld { .. }
             | Refusal::Invalid(_)
-            | Refusal::Founded => Self::Invalid(refusal.to_string()),
+            | Refusal::AlreadyBootstrapped => Self::Invalid(refusal.to_string()),
         }
     }
 }

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use watertable_core::{
     catalog::Catalog,
     expression,
-    health::Condition,
+    health::NodeReport,
     model::{
         TableName,
         id::{GroupId, NodeId, TableId},
@@ -23,10 +23,10 @@ use watertable_wire::rpc::Secrets;
 
 use super::{
     Error, Metrics,
-    admission::Bodies,
+    admission::AdmissionControl,
     replica::{handle::Replica, reporter::Reporter, rest::RestingReplicas},
-    routing::{transactions::Tokens, turns::Granter},
-    shards::follow::{Following, Served},
+    routing::{transactions::RecentTokens, turns::TurnGranter},
+    shards::follow::{IndexFeeds, ServedReaders},
 };
 use crate::{
     http_client::HttpClient,
@@ -51,7 +51,7 @@ pub(super) struct Shared {
     pub insecure_grpc: bool,
     /// The origins of web pages that may use this node while there are no access keys.
     pub cors: Vec<String>,
-    pub bodies: Bodies,
+    pub admission: AdmissionControl,
     pub address: String,
     pub data: PathBuf,
     pub environment: Environment,
@@ -66,21 +66,21 @@ pub(super) struct Shared {
     pub catalog: watch::Receiver<Arc<Catalog>>,
     pub catalog_group: Group,
     /// Whether this node's catalog has caught up with its leader's since the node started.
-    pub settled: watch::Sender<bool>,
+    pub catalog_synced: watch::Sender<bool>,
     pub replicas: RwLock<BTreeMap<GroupId, Arc<Replica>>>,
     pub resting: RestingReplicas,
     pub reporter: Reporter,
-    pub partitions_default: u32,
+    pub default_partitions: u32,
     pub function_endpoint: Option<String>,
     pub expressions: expression::Cache,
     /// The client that calls functions.
     pub http: HttpClient,
-    pub readers: Served,
-    pub following: Arc<Following>,
-    pub granter: Granter,
-    pub tokens: Tokens,
+    pub readers: ServedReaders,
+    pub index_feeds: Arc<IndexFeeds>,
+    pub granter: TurnGranter,
+    pub tokens: RecentTokens,
     /// The last condition that each node reported.
-    pub conditions: Mutex<BTreeMap<NodeId, Condition>>,
+    pub conditions: Mutex<BTreeMap<NodeId, NodeReport>>,
     /// The state that `/ready` reports.
     pub readiness: Readiness,
 }
@@ -155,7 +155,7 @@ impl Node {
     }
 
     /// Follows the cluster's state as this node knows it.
-    pub(crate) fn catalog_changes(&self) -> watch::Receiver<Arc<Catalog>> {
+    pub(crate) fn watch_catalog(&self) -> watch::Receiver<Arc<Catalog>> {
         self.shared.catalog.clone()
     }
 
@@ -200,7 +200,7 @@ impl Node {
     }
 
     /// Waits until `condition` is true of this node's catalog, or `timeout` has passed.
-    pub async fn wait_for(&self, timeout: Duration, condition: impl FnMut(&Arc<Catalog>) -> bool) {
+    pub async fn wait_for_catalog(&self, timeout: Duration, condition: impl FnMut(&Arc<Catalog>) -> bool) {
         let mut catalog = self.shared.catalog.clone();
         let _ = tokio::time::timeout(timeout, catalog.wait_for(condition)).await;
     }
@@ -228,8 +228,8 @@ impl Node {
     }
 
     /// How many partitions a table gets when its creator does not say.
-    pub fn partitions_default(&self) -> u32 {
-        self.shared.partitions_default
+    pub fn default_partitions(&self) -> u32 {
+        self.shared.default_partitions
     }
 
     /// The origins of web pages that may use this node while there are no access keys; `*`: any.
@@ -239,15 +239,15 @@ impl Node {
 
     /// The secrets by which the nodes of the cluster authenticate to each other.
     pub fn secrets(&self) -> watch::Receiver<Secrets> {
-        self.shared.peers.me().secrets.subscribe()
+        self.shared.peers.local_node().secrets.subscribe()
     }
 
     /// Stores new secrets, and then uses them.
-    pub(crate) async fn keep_secrets(&self, secrets: Secrets) -> io::Result<()> {
+    pub(crate) async fn store_secrets(&self, secrets: Secrets) -> io::Result<()> {
         let (identity, shared) =
             (Identity::new(self.cluster_id().to_owned(), self.id(), secrets.clone()), self.shared.clone());
         self.environment().blocking(move || identity.save(&shared.environment, &shared.data)).await??;
-        self.shared.peers.me().secrets.send_replace(secrets);
+        self.shared.peers.local_node().secrets.send_replace(secrets);
         Ok(())
     }
 
@@ -257,7 +257,7 @@ impl Node {
     }
 
     /// Its data directory.
-    pub(crate) fn data(&self) -> &Path {
+    pub(crate) fn data_dir(&self) -> &Path {
         &self.shared.data
     }
 
@@ -323,7 +323,7 @@ impl Node {
     /// This node's replica of a group, for a caller that needs it. If it is resting, this resumes it and returns
     /// `None`: retry a moment later.
     pub(crate) fn replica(&self, group: GroupId) -> Option<Arc<Replica>> {
-        let running = self.running(group);
+        let running = self.running_replica(group);
         match &running {
             Some(replica) => {
                 replica.is_used.store(true, Ordering::Relaxed);
@@ -336,7 +336,7 @@ impl Node {
         running
     }
 
-    pub(crate) fn running(&self, group: GroupId) -> Option<Arc<Replica>> {
+    pub(crate) fn running_replica(&self, group: GroupId) -> Option<Arc<Replica>> {
         self.shared.replicas.read().unwrap_or_else(PoisonError::into_inner).get(&group).cloned()
     }
 
@@ -345,7 +345,7 @@ impl Node {
     }
 
     /// The replicas that match a filter. For periodic checks: of thousands of replicas, few have work.
-    pub(crate) fn replicas_that(&self, filter: impl Fn(&Replica) -> bool) -> Vec<Arc<Replica>> {
+    pub(crate) fn replicas_where(&self, filter: impl Fn(&Replica) -> bool) -> Vec<Arc<Replica>> {
         let replicas = self.shared.replicas.read().unwrap_or_else(PoisonError::into_inner);
         replicas.values().filter(|replica| filter(replica)).cloned().collect()
     }
@@ -359,18 +359,18 @@ impl Node {
         let partition = catalog.partitions.get(&group);
         // A replica that has moved to another node no longer learns who leads.
         let is_assigned = partition.is_none_or(|partition| partition.replicas.contains(&self.id()));
-        let known = self.running(group).filter(|_| is_assigned).and_then(|replica| replica.leader());
+        let known = self.running_replica(group).filter(|_| is_assigned).and_then(|replica| replica.leader());
         known.or_else(|| partition.and_then(|partition| partition.leader).map(|(node, _)| node))
     }
 
     /// Whether a replica may serve reads, at least eventually consistent ones.
-    pub(super) fn shows(&self, replica: &Replica) -> bool {
+    pub(super) fn is_readable(&self, replica: &Replica) -> bool {
         let is_assigned = || {
             let catalog = self.shared.catalog.borrow();
             let partition = catalog.partitions.get(&replica.group.id());
             partition.is_none_or(|partition| partition.replicas.contains(&self.id()))
         };
-        replica.serves() || (replica.is_level() && is_assigned())
+        replica.is_serving() || (replica.has_replayed_log() && is_assigned())
     }
 
     /// The address of a node, "host:port".

@@ -8,9 +8,9 @@ use tokio::sync::watch;
 use watertable_core::{catalog::Catalog, model::id::NodeId};
 use watertable_wire::rpc::{Secret, Secrets, wire::peer::JoinRequest};
 
-use super::{Node, Settings, StartError, start::failed};
+use super::{Node, Settings, StartError, start::io_error};
 use crate::{
-    peers::Self_,
+    peers::LocalNode,
     runtime::{self, Environment, Identity, Joining},
 };
 
@@ -21,7 +21,7 @@ pub(super) async fn load_or_create(
     address: &str,
 ) -> Result<Identity, StartError> {
     let on_disk =
-        Identity::load(environment, &settings.data).map_err(failed("the identity cannot be read"))?;
+        Identity::load(environment, &settings.data).map_err(io_error("the identity cannot be read"))?;
     let identity = match on_disk {
         Some(identity) => return Ok(identity),
         None if settings.join.is_empty() => {
@@ -38,7 +38,7 @@ pub(super) async fn load_or_create(
 
 async fn join(settings: &Settings, environment: &Environment, address: &str) -> Result<Identity, StartError> {
     let nonce = runtime::nonce(&*environment.files, &settings.data, (environment.random)() | 1);
-    let nonce = nonce.map_err(failed("the data directory cannot be written"))?;
+    let nonce = nonce.map_err(io_error("the data directory cannot be written"))?;
     let request = JoinRequest {
         address: address.to_owned(),
         zone: settings.zone.clone(),
@@ -51,7 +51,7 @@ async fn join(settings: &Settings, environment: &Environment, address: &str) -> 
 }
 
 fn save(identity: &Identity, environment: &Environment, data: &Path) -> Result<(), StartError> {
-    identity.save(environment, data).map_err(failed("the identity cannot be written"))
+    identity.save(environment, data).map_err(io_error("the identity cannot be written"))
 }
 
 /// What a starting node's data directory holds of the catalog.
@@ -102,7 +102,7 @@ impl StartupSecrets {
             .or_else(|| derived_secret(&catalog.expected))
             .or_else(|| is_first_node.then(|| random_secret(environment)))
             .ok_or_else(|| {
-                StartError::Foreign(
+                StartError::Incompatible(
                     "this node joined its cluster with version 0.1, but has received nothing from it: give it \
                      --cluster-secret with the `secret` in another node's node.json"
                         .to_owned(),
@@ -112,8 +112,8 @@ impl StartupSecrets {
     }
 
     /// How the node identifies itself to the others.
-    pub fn local_peer(&self, address: &str) -> Self_ {
-        Self_ {
+    pub fn local_peer(&self, address: &str) -> LocalNode {
+        LocalNode {
             cluster_id: self.on_disk.cluster_id.clone(),
             node: self.on_disk.node,
             address: address.to_owned(),
@@ -143,7 +143,7 @@ impl StartupSecrets {
         node.shared.tasks.spawn("upgrade", async move {
             upgraded.ready().await;
             let secrets = upgraded.secrets().borrow().clone();
-            if let Err(error) = upgraded.keep_secrets(secrets).await {
+            if let Err(error) = upgraded.store_secrets(secrets).await {
                 tracing::warn!(%error, "could not save the cluster's secret; the next start will");
             }
         });

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use watertable_core::{delivery::Verdict, partition::Answer, stream::Record};
+use watertable_core::{delivery::Verdict, partition::ItemWriteOutput, stream::Record};
 
 use super::{Error, routing::request::Vitals};
 use crate::{
@@ -49,7 +49,7 @@ fn add(counter: &AtomicU64, count: usize) {
 }
 
 impl Metrics {
-    pub(super) fn record_write(&self, elapsed: Duration, result: &Result<Answer, Error>) {
+    pub(super) fn record_write(&self, elapsed: Duration, result: &Result<ItemWriteOutput, Error>) {
         match result {
             Ok(_) => self.writes.record(elapsed),
             Err(error) if error.is_unavailable() => add(&self.writes_unavailable, 1),
@@ -66,7 +66,7 @@ impl Metrics {
         add(&self.heavy, 1);
     }
 
-    pub(super) fn entry(&self, changes: usize, bytes: usize) {
+    pub(super) fn record_entry(&self, changes: usize, bytes: usize) {
         if changes > 0 {
             add(&self.entries, 1);
             add(&self.entry_changes, changes);
@@ -74,19 +74,19 @@ impl Metrics {
         }
     }
 
-    pub(super) fn log_written(&self, batch: &WriteBatch) {
+    pub(super) fn record_log_write(&self, batch: &WriteBatch) {
         self.fsyncs.record(batch.sync);
         add(&self.log_frames, batch.frames as usize);
         add(&self.log_bytes, batch.bytes);
     }
 
-    pub(crate) fn records(&self, records: &[Record]) {
+    pub(crate) fn record_stream_read(&self, records: &[Record]) {
         let bytes: usize = records.iter().map(|record| record.size_bytes).sum();
         add(&self.stream_records, records.len());
         add(&self.stream_bytes, bytes);
     }
 
-    pub(crate) fn trigger_call(&self, elapsed: Duration, records: usize, verdict: &Verdict) {
+    pub(crate) fn record_trigger_call(&self, elapsed: Duration, records: usize, verdict: &Verdict) {
         self.trigger_calls.record(elapsed);
         match verdict {
             Verdict::Delivered { .. } => add(&self.trigger_records, records),
@@ -95,11 +95,11 @@ impl Metrics {
         }
     }
 
-    pub(crate) fn consumed(&self, records: usize) {
+    pub(crate) fn record_consumed(&self, records: usize) {
         add(&self.consumer_records, records);
     }
 
-    pub(crate) fn trigger_discarded(&self, records: usize) {
+    pub(crate) fn record_discarded(&self, records: usize) {
         add(&self.trigger_records_discarded, records);
     }
 

@@ -32,7 +32,7 @@ use super::{
 use crate::{
     encryption::Needed,
     log::Log,
-    raft::{Group, GroupConfig, LogStore, Options, PartitionMachine, Role},
+    raft::{Group, GroupConfig, LogStore, PartitionMachine, Role, Timing},
     runtime::prune_keys,
     storage,
 };
@@ -45,9 +45,9 @@ const CAMPAIGN_DELAY: Duration = Duration::from_millis(20);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Reconciles the replicas after every change of the catalog.
-pub(super) async fn run(node: Node, options: Options) {
+pub(super) async fn run(node: Node, options: Timing) {
     let mut catalog = node.shared.catalog.clone();
-    let mut settled = node.shared.settled.subscribe();
+    let mut settled = node.shared.catalog_synced.subscribe();
     // Removals may take long, so they run concurrently with this loop.
     let (mut removing, mut removals) = (BTreeSet::new(), FuturesUnordered::new());
     // Whether the disk may have keys of tables that are gone.
@@ -65,7 +65,9 @@ pub(super) async fn run(node: Node, options: Options) {
         node.shared.resting.resume_due(&node, &current);
         let mut all_started = true;
         for partition in current.partitions.values() {
-            if node.running(partition.group).is_some() || node.shared.resting.contains(partition.group) {
+            if node.running_replica(partition.group).is_some()
+                || node.shared.resting.contains(partition.group)
+            {
                 continue;
             }
             let logged = node.shared.log.state(partition.group);
@@ -117,7 +119,7 @@ pub(super) async fn notify_replicas(node: Node) {
         let current = catalog.borrow_and_update().clone();
         let changed = current.tables.changed_since(&previous.tables).flat_map(|(_, table)| &table.partitions);
         changed
-            .filter_map(|group| node.running(*group))
+            .filter_map(|group| node.running_replica(*group))
             .for_each(|replica| replica.table_changed.notify_one());
         previous = current;
         if catalog.changed().await.is_err() {
@@ -141,12 +143,12 @@ async fn start_replica(
     node: &Node,
     catalog: &Catalog,
     partition: &Partition,
-    options: Options,
+    options: Timing,
 ) -> io::Result<bool> {
     let shared = &node.shared;
     let group = partition.group;
     let log_store = LogStore::new(shared.log.clone(), group);
-    let voters: Vec<_> = partition.replicas.iter().copied().take(partition.founders).collect();
+    let voters: Vec<_> = partition.replicas.iter().copied().take(partition.initial_members).collect();
     if voters.contains(&node.id())
         && log_store.is_empty()
         && let Err(error) = log_store.bootstrap(&voters).await
@@ -160,7 +162,7 @@ async fn start_replica(
     let view = PartitionView {
         table,
         range,
-        published: machine.published(),
+        state: machine.published(),
         calls: machine.calls(),
         readers: machine.readers(),
     };
@@ -172,7 +174,7 @@ async fn start_replica(
         peers: shared.peers.clone(),
         log_store,
         machine: Box::new(machine),
-        options,
+        timing: options,
         election_delay: if is_preferred_leader { Duration::ZERO } else { ELECTION_DELAY },
         monotonic: shared.environment.monotonic.clone(),
     };
@@ -182,7 +184,8 @@ async fn start_replica(
         shared.tasks.spawn("stand", campaign(member.clone()));
     }
     let table = catalog.tables.get(&partition.table);
-    let sibling = table.and_then(|table| table.partitions.iter().find_map(|group| node.running(*group)));
+    let sibling =
+        table.and_then(|table| table.partitions.iter().find_map(|group| node.running_replica(*group)));
     let context = Context {
         node: node.id(),
         environment: shared.environment.clone(),
@@ -192,7 +195,7 @@ async fn start_replica(
         tasks: shared.tasks.clone(),
         reporter: shared.reporter.clone(),
         metrics: shared.metrics.clone(),
-        following: shared.following.clone(),
+        index_feeds: shared.index_feeds.clone(),
         batcher: sibling.map_or_else(Arc::default, |sibling| sibling.batcher.clone()),
     };
     let (replica_loop, replica) = ReplicaLoop::new(context, view, member);
@@ -252,7 +255,7 @@ async fn stop_deleted(node: &Node, catalog: &Catalog) -> Vec<StoppedReplica> {
         let group = replica.group.id();
         shared.replicas.write().unwrap_or_else(PoisonError::into_inner).remove(&group);
         // A replica that still applied entries would restore some of the items that are removed next.
-        replica.end().await;
+        replica.shutdown().await;
         stopped.push(StoppedReplica { group, table: replica.table, range: replica.range });
     }
     stopped

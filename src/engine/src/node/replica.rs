@@ -26,29 +26,30 @@ use tokio::{
     time::Instant,
 };
 use watertable_core::{
-    catalog::{Catalog, Report},
+    catalog::{Catalog, LeaderReport},
     model::{
         HashRange, StreamViewType, format,
         id::{NodeId, Position, TableId},
         limits::{ENTRY_BYTES_MAX, ENTRY_CHANGES_MAX},
     },
     partition::{
-        Change, Control, Evaluated, Here, Hidden, Indexes, Indexing, Overlay, Readers, Resized, Step,
-        Stepped, Write, entry, evaluate, lock_of, survey, table_range, take_step,
+        Change, Checkpoints, CollectionResize, Control, Evaluation, IndexState, Indexes, Overlay,
+        SideEffects, StepContext, StepResult, TransactionStep, Write, backfill_expiry, entry, evaluate,
+        evaluate_step, lock_of, table_range,
     },
 };
 
 use self::{
     dedup::{Deduplicator, WriteResult},
-    handle::{ControlReply, PendingResponse, Replica, Request},
+    handle::{ControlReply, PendingResponse, Replica, ReplicaRequest},
     queue::{BatchGuard, Queue, WriteBatcher, has_capacity},
     reporter::{Reporter, leader_report},
     term::{Term, has_logged_indexes},
 };
-use super::{Error, Metrics, shards::follow::Following};
+use super::{Error, Metrics, shards::follow::IndexFeeds};
 use crate::{
     log::Log,
-    raft::{Group, Leadership, PendingProposal, ProposeError, Published, SharedCalls},
+    raft::{Group, Leadership, PartitionState, PendingProposal, ProposeError, SharedCalls},
     runtime::{Environment, Tasks, reached},
     storage::Items,
 };
@@ -66,7 +67,7 @@ pub(super) struct Context {
     pub tasks: Tasks,
     pub reporter: Reporter,
     pub metrics: Arc<Metrics>,
-    pub following: Arc<Following>,
+    pub index_feeds: Arc<IndexFeeds>,
     pub batcher: Arc<WriteBatcher>,
 }
 
@@ -74,9 +75,9 @@ pub(super) struct Context {
 pub(super) struct PartitionView {
     pub table: TableId,
     pub range: HashRange,
-    pub published: watch::Receiver<Published>,
+    pub state: watch::Receiver<PartitionState>,
     pub calls: SharedCalls,
-    pub readers: watch::Receiver<Readers>,
+    pub readers: watch::Receiver<Checkpoints>,
 }
 
 /// The task that owns the writes of a replica. It waits for an event, handles it, and then proposes the next entry.
@@ -93,21 +94,21 @@ pub(super) struct ReplicaLoop {
     range: HashRange,
     group: Group,
     leadership: Leadership,
-    pub(super) published: watch::Receiver<Published>,
-    queue: Queue<Request>,
+    pub(super) state: watch::Receiver<PartitionState>,
+    queue: Queue<ReplicaRequest>,
     served_term: Arc<AtomicU64>,
-    is_cramped: Arc<AtomicBool>,
+    is_quorum_disk_full: Arc<AtomicBool>,
     table_changed: Arc<Notify>,
     stop: watch::Receiver<bool>,
     /// Requests taken from the queue, but not evaluated yet.
-    backlog: VecDeque<Request>,
+    backlog: VecDeque<ReplicaRequest>,
     term: Term,
     pub(super) overlay: Overlay,
     dedup: Deduplicator,
-    readers: watch::Receiver<Readers>,
+    readers: watch::Receiver<Checkpoints>,
     in_flight: Option<InFlight>,
 
-    last_report: Option<Report>,
+    last_report: Option<LeaderReport>,
 }
 
 /// A proposed entry, and the requests that wait for it.
@@ -132,7 +133,7 @@ enum Event {
 impl ReplicaLoop {
     /// Returns the loop of a replica, and the handle that others use.
     pub fn new(context: Context, partition: PartitionView, group: Group) -> (Self, Replica) {
-        let PartitionView { table, range, published, calls, readers } = partition;
+        let PartitionView { table, range, state: published, calls, readers } = partition;
         let (queue, receiver) = Queue::new(context.batcher.clone());
         let (stop, stopped) = watch::channel(false);
         let (served_term, is_cramped) = (Arc::<AtomicU64>::default(), Arc::<AtomicBool>::default());
@@ -141,15 +142,15 @@ impl ReplicaLoop {
             table,
             range,
             group: group.clone(),
-            published: published.clone(),
+            state: published.clone(),
             queue,
             batcher: context.batcher.clone(),
             last_index_at_start: last.map_or(0, |last| last.index),
             served_term: served_term.clone(),
             calls: calls.clone(),
             readers: readers.clone(),
-            sending: Arc::default(),
-            is_cramped: is_cramped.clone(),
+            snapshots_in_transfer: Arc::default(),
+            is_quorum_disk_full: is_cramped.clone(),
             is_used: AtomicBool::new(true),
             forwarded: Default::default(),
             table_changed: Arc::default(),
@@ -163,10 +164,10 @@ impl ReplicaLoop {
             table,
             range,
             group,
-            published,
+            state: published,
             queue: receiver,
             served_term,
-            is_cramped,
+            is_quorum_disk_full: is_cramped,
             table_changed: replica.table_changed.clone(),
             stop: stopped,
             backlog: VecDeque::new(),
@@ -205,7 +206,7 @@ impl ReplicaLoop {
             }
             changed = self.leadership.changed() => if changed { Event::Changed } else { Event::Stop },
             // The sender is gone when the member has failed: there is nothing left to wait for.
-            changed = self.published.changed(), if self.term.served().is_none() => {
+            changed = self.state.changed(), if self.term.served().is_none() => {
                 changed.map_or(Event::Stop, |()| Event::Changed)
             }
             () = self.table_changed.notified() => Event::Changed,
@@ -228,12 +229,12 @@ impl ReplicaLoop {
         if self.term.is_over(led_term) {
             self.end_term();
         }
-        let started = self.term.begin(led_term, &self.published.borrow_and_update());
+        let started = self.term.begin(led_term, &self.state.borrow_and_update());
         if let Some(term) = started {
             self.overlay.clear();
             self.served_term.store(term, Ordering::Release);
             tracing::info!(group = self.group.id().0, term, "became the leader");
-            self.context.following.begun.notify_one();
+            self.context.index_feeds.indexes_changed.notify_one();
             self.report();
         }
     }
@@ -252,7 +253,7 @@ impl ReplicaLoop {
     fn on_proposal_failed(&mut self, error: ProposeError, is_schema_change: bool) {
         tracing::debug!(group = self.group.id().0, %error, is_schema_change, "an entry was not applied");
         if self.term.continues_after(error, self.leadership.led_term()) {
-            self.term.on_refused(is_schema_change, &self.published.borrow(), Instant::now());
+            self.term.on_refused(is_schema_change, &self.state.borrow(), Instant::now());
             self.overlay.clear();
         } else {
             self.end_term();
@@ -274,13 +275,13 @@ impl ReplicaLoop {
         };
         assert!(at.term == term, "an entry evaluated in term {term} is logged at {at}");
         if is_served {
-            self.overlay.applied();
+            self.overlay.on_applied();
         }
         self.queue.on_applied(batch);
         self.respond(responses);
         if is_schema_change {
             self.term.on_schema_change_applied();
-            self.context.following.begun.notify_one();
+            self.context.index_feeds.indexes_changed.notify_one();
         }
         if is_schema_change || !controls.is_empty() {
             self.report();
@@ -306,10 +307,10 @@ impl ReplicaLoop {
             if self.context.log.is_crammed() {
                 return self.refuse(|| Error::DiskFull, |_| false);
             }
-            if self.context.log.is_full() || self.is_cramped.load(Ordering::Acquire) {
+            if self.context.log.is_full() || self.is_quorum_disk_full.load(Ordering::Acquire) {
                 self.refuse(|| Error::DiskFull, frees_space);
             }
-            if self.backlog.front().is_some_and(Request::is_write) {
+            if self.backlog.front().is_some_and(ReplicaRequest::is_write) {
                 if !self.has_logged_indexes() {
                     let cause = "the partition has not logged the table's new indexes yet";
                     return self.refuse(|| Error::Unavailable(cause.to_owned()), |_| true);
@@ -324,14 +325,16 @@ impl ReplicaLoop {
                 continue;
             }
             match self.backlog.pop_front() {
-                Some(Request::Control(control, reply)) if !reply.is_closed() => {
+                Some(ReplicaRequest::Control(control, reply)) if !reply.is_closed() => {
                     let (control, replies) = merge_progress(control, reply, &mut self.backlog);
                     self.propose_control(term, control, replies, false).await;
                 }
-                Some(Request::Feed(feed, reply)) if !reply.is_closed() => {
+                Some(ReplicaRequest::Feed(feed, reply)) if !reply.is_closed() => {
                     self.propose_feed(term, *feed, reply).await;
                 }
-                Some(Request::Survey(reply)) => self.propose_expiry_backfill(term, reply).await,
+                Some(ReplicaRequest::BackfillExpiry(reply)) => {
+                    self.propose_expiry_backfill(term, reply).await
+                }
                 _ => {} // cancelled by the caller, or all were refused
             }
         }
@@ -340,7 +343,7 @@ impl ReplicaLoop {
     /// Refuses the waiting requests, except the control entries that `is_exempt` selects.
     fn refuse(&mut self, error: impl Fn() -> Error, is_exempt: fn(&Control) -> bool) {
         for request in std::mem::take(&mut self.backlog) {
-            if matches!(&request, Request::Control(control, _) if is_exempt(control)) {
+            if matches!(&request, ReplicaRequest::Control(control, _) if is_exempt(control)) {
                 self.backlog.push_back(request);
             } else {
                 request.refuse(error());
@@ -349,18 +352,18 @@ impl ReplicaLoop {
     }
 
     /// The timestamp for the next entry.
-    pub(super) fn stamp(&mut self) -> u64 {
+    pub(super) fn next_timestamp(&mut self) -> u64 {
         self.term.stamp(self.context.environment.now_ms())
     }
 
     /// Evaluates the waiting writes into one entry, and proposes it.
     async fn propose_writes(&mut self, term: u64) {
-        let mut encoder = entry::Encoder::new(term, self.stamp());
+        let mut encoder = entry::Encoder::new(term, self.next_timestamp());
         let mut responses = Vec::with_capacity(self.backlog.len());
         let wants_old = self.term.view_type.is_some_and(StreamViewType::shows_old);
         // Nothing is in flight, so these are the indexes and the readers at this entry.
         let (indexes, mut has_locks) = {
-            let published = self.published.borrow();
+            let published = self.state.borrow();
             (published.indexing.indexes.clone(), published.locks > 0)
         };
         let mut readers = self.readers.borrow().clone();
@@ -369,7 +372,7 @@ impl ReplicaLoop {
             |encoder: &entry::Encoder| encoder.len() < ENTRY_CHANGES_MAX && encoder.bytes() < ENTRY_BYTES_MAX;
         while has_space(&encoder) && start.elapsed() < EVALUATION_MAX {
             match self.backlog.pop_front_if(|request| request.is_write()) {
-                Some(Request::Write(write, reply)) if !reply.is_closed() => {
+                Some(ReplicaRequest::Write(write, reply)) if !reply.is_closed() => {
                     let call = write.call.map(|call| call.id);
                     let len_before = encoder.len();
                     let result = match self.previous_response(&write, &responses) {
@@ -384,8 +387,8 @@ impl ReplicaLoop {
                         is_logged: encoder.len() > len_before,
                     });
                 }
-                Some(Request::Step(step, reply)) if !reply.is_closed() => {
-                    let step_context = Here {
+                Some(ReplicaRequest::Step(step, reply)) if !reply.is_closed() => {
+                    let step_context = StepContext {
                         first_hash: self.range.first,
                         now_ms: self.term.now_ms(),
                         wants_old,
@@ -394,14 +397,14 @@ impl ReplicaLoop {
                         readers: &readers.clone(),
                     };
                     let result = self.execute_step(&step, step_context, &mut encoder, &mut readers);
-                    has_locks |= matches!(*step, Step::Prepare { .. });
+                    has_locks |= matches!(*step, TransactionStep::Prepare { .. });
                     responses.push(PendingResponse::Step(reply, result));
                 }
                 Some(_) => {} // cancelled: executing it now might undo what the client has written since
                 None => break,
             }
         }
-        self.context.metrics.entry(encoder.len(), encoder.bytes());
+        self.context.metrics.record_entry(encoder.len(), encoder.bytes());
         if encoder.is_empty() {
             return self.respond_without_entry(responses);
         }
@@ -417,18 +420,18 @@ impl ReplicaLoop {
         encoder: &mut entry::Encoder,
     ) -> WriteResult {
         match evaluate(&self.overlay.over(&*self.context.items), write, wants_old, indexes) {
-            Ok(Evaluated::Changed { change, answer: output }) => {
+            Ok(Evaluation::Changed { change, output }) => {
                 let resized = self.measure_collection(&change, indexes)?;
-                if resized.as_ref().is_some_and(Resized::is_too_large) {
+                if resized.as_ref().is_some_and(CollectionResize::is_too_large) {
                     return Err(Error::CollectionFull);
                 }
                 self.record_resize(resized, encoder);
                 encoder.push(&change);
-                self.overlay.note(change.key, change.stored);
+                self.overlay.insert(change.key, change.stored);
                 Ok(output)
             }
-            Ok(Evaluated::Unchanged { answer: output }) => Ok(output),
-            Ok(Evaluated::Rejected(rejected)) => Err(rejected.into()),
+            Ok(Evaluation::Unchanged { output }) => Ok(output),
+            Ok(Evaluation::Rejected(rejected)) => Err(rejected.into()),
             Err(error) => Err(Error::internal("could not evaluate a write", &error)),
         }
     }
@@ -436,24 +439,24 @@ impl ReplicaLoop {
     /// Evaluates a step of a transaction, and adds its changes to the entry.
     fn execute_step(
         &mut self,
-        step: &Step,
-        step_context: Here<'_>,
+        step: &TransactionStep,
+        step_context: StepContext<'_>,
         encoder: &mut entry::Encoder,
-        readers: &mut Readers,
-    ) -> Result<Stepped, Error> {
-        let effect = take_step(&self.overlay.over(&*self.context.items), step, step_context);
+        readers: &mut Checkpoints,
+    ) -> Result<StepResult, Error> {
+        let effect = evaluate_step(&self.overlay.over(&*self.context.items), step, step_context);
         let effect =
             effect.map_err(|error| Error::internal("could not evaluate a transaction step", &error))?;
-        for (key, value) in &effect.hidden.writes {
-            self.overlay.note(key.clone(), value.clone());
+        for (key, value) in &effect.side_effects.writes {
+            self.overlay.insert(key.clone(), value.clone());
         }
         for change in &effect.changes {
-            self.overlay.note(change.key.clone(), change.stored.clone());
+            self.overlay.insert(change.key.clone(), change.stored.clone());
         }
-        for (reader, checkpoint) in &effect.hidden.readers {
-            readers.keep(*reader, Some(checkpoint.clone()));
+        for (reader, checkpoint) in &effect.side_effects.readers {
+            readers.store(*reader, Some(checkpoint.clone()));
         }
-        encoder.push_step(&effect.changes, effect.hidden);
+        encoder.push_step(&effect.changes, effect.side_effects);
         for change in &effect.changes {
             // The step is in the entry by now, so an error is only logged.
             let resized = self.measure_collection(change, step_context.indexes).unwrap_or(None);
@@ -463,18 +466,22 @@ impl ReplicaLoop {
     }
 
     /// What a change does to the size of its item collection.
-    fn measure_collection(&self, change: &Change, indexes: &Indexes) -> Result<Option<Resized>, Error> {
-        let resized = Resized::by(change, indexes, &self.overlay.over(&*self.context.items));
+    fn measure_collection(
+        &self,
+        change: &Change,
+        indexes: &Indexes,
+    ) -> Result<Option<CollectionResize>, Error> {
+        let resized = CollectionResize::measure(change, indexes, &self.overlay.over(&*self.context.items));
         let resized =
             resized.map_err(|error| Error::internal("could not measure an item collection", &error))?;
         Ok(resized.filter(|_| self.context.catalog.borrow().format >= format::COLLECTIONS))
     }
 
     /// Adds the new size of an item collection to the entry.
-    fn record_resize(&mut self, resized: Option<Resized>, encoder: &mut entry::Encoder) {
-        let Some((key, size)) = resized.map(Resized::into_write) else { return };
-        self.overlay.note(key.clone(), size.clone());
-        encoder.push_step(&[], Hidden { writes: vec![(key, size)], ..Hidden::default() });
+    fn record_resize(&mut self, resized: Option<CollectionResize>, encoder: &mut entry::Encoder) {
+        let Some((key, size)) = resized.map(CollectionResize::into_write) else { return };
+        self.overlay.insert(key.clone(), size.clone());
+        encoder.push_step(&[], SideEffects { writes: vec![(key, size)], ..SideEffects::default() });
     }
 
     /// Whether a transaction has locked an item.
@@ -529,9 +536,12 @@ impl ReplicaLoop {
         match &control {
             Control::OpenShard { view_type, .. } => self.term.view_type = Some(*view_type),
             Control::CloseShard { .. } => self.term.view_type = None,
-            Control::Trim { .. } | Control::Progress(_) | Control::Indexes(_) | Control::Survey { .. } => {}
+            Control::Trim { .. }
+            | Control::Progress(_)
+            | Control::Indexes(_)
+            | Control::BackfillExpiry { .. } => {}
         }
-        let bytes = entry::encode_control(term, self.stamp(), &control);
+        let bytes = entry::encode_control(term, self.next_timestamp(), &control);
         self.propose(term, bytes, Vec::new(), replies, is_schema_change).await;
     }
 
@@ -562,26 +572,26 @@ impl ReplicaLoop {
     fn next_schema_change(&mut self) -> Option<Control> {
         let catalog = self.context.catalog.borrow();
         let table = catalog.tables.get(&self.table)?;
-        self.term.next_schema_change(table, self.group.id(), self.range, &self.published.borrow())
+        self.term.next_schema_change(table, self.group.id(), self.range, &self.state.borrow())
     }
 
     fn has_logged_indexes(&self) -> bool {
         let catalog = self.context.catalog.borrow();
         let table = catalog.tables.get(&self.table);
-        table.is_none_or(|table| has_logged_indexes(table, &self.published.borrow()))
+        table.is_none_or(|table| has_logged_indexes(table, &self.state.borrow()))
     }
 
     /// Whether global indexes are too far behind to take more writes.
     fn are_indexes_lagging(&self) -> bool {
-        let published = self.published.borrow();
+        let published = self.state.borrow();
         let applied = published.applied.map_or(0, |applied| applied.index);
-        published.indexing.indexes.revision > 0 && self.context.following.lags(self.group.id(), applied)
+        published.indexing.indexes.revision > 0 && self.context.index_feeds.lags(self.group.id(), applied)
     }
 
     /// Reports the leader and the bounds of the shards to the catalog, if they have changed.
     fn report(&mut self) {
         let Some(term) = self.term.served() else { return };
-        let report = leader_report(self.group.id(), self.context.node, term, &self.published.borrow());
+        let report = leader_report(self.group.id(), self.context.node, term, &self.state.borrow());
         if self.last_report.as_ref() != Some(&report) {
             self.context.reporter.report(report.clone());
             self.last_report = Some(report);
@@ -598,10 +608,10 @@ impl ReplicaLoop {
     }
 
     fn next_expiry_backfill(&self) -> Result<Control, Error> {
-        let Indexing { indexes, surveyed, .. } = self.published.borrow().indexing.clone();
+        let IndexState { indexes, expiry_backfill: surveyed, .. } = self.state.borrow().indexing.clone();
         let expiry =
             indexes.expiry.ok_or_else(|| Error::Unavailable("time to live has been disabled".to_owned()))?;
-        survey(&*self.context.items, table_range(self.table, self.range), &expiry, surveyed)
+        backfill_expiry(&*self.context.items, table_range(self.table, self.range), &expiry, surveyed)
             .map_err(|error| Error::internal("could not read items", &error))
     }
 }
@@ -618,13 +628,16 @@ async fn proposal_result(in_flight: &mut Option<InFlight>) -> Result<Position, P
 fn merge_progress(
     mut control: Control,
     reply: ControlReply,
-    backlog: &mut VecDeque<Request>,
+    backlog: &mut VecDeque<ReplicaRequest>,
 ) -> (Control, Vec<ControlReply>) {
     let mut replies = vec![reply];
     if let Control::Progress(progress) = &mut control {
-        let is_progress =
-            |request: &mut Request| matches!(request, Request::Control(Control::Progress(_), _));
-        while let Some(Request::Control(Control::Progress(more), reply)) = backlog.pop_front_if(is_progress) {
+        let is_progress = |request: &mut ReplicaRequest| {
+            matches!(request, ReplicaRequest::Control(Control::Progress(_), _))
+        };
+        while let Some(ReplicaRequest::Control(Control::Progress(more), reply)) =
+            backlog.pop_front_if(is_progress)
+        {
             progress.extend(more);
             replies.push(reply);
         }
@@ -636,7 +649,7 @@ fn merge_progress(
 fn frees_space(control: &Control) -> bool {
     match control {
         Control::Trim { .. } | Control::OpenShard { .. } | Control::CloseShard { .. } => true,
-        Control::Progress(_) | Control::Indexes(_) | Control::Survey { .. } => false,
+        Control::Progress(_) | Control::Indexes(_) | Control::BackfillExpiry { .. } => false,
     }
 }
 

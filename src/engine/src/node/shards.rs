@@ -15,12 +15,12 @@ use watertable_core::{
         limits::RECORDS_PER_PAGE_MAX,
     },
     partition::item_key,
-    stream::{Cursor, Projection, Record, SequenceNumber, ShardId, Start, StreamArn},
+    stream::{Cursor, Record, RecordBuilder, SequenceNumber, ShardId, Start, StreamArn},
 };
 
 use super::{
     Error, Node,
-    routing::request::{Changes, Locate, LoggedChange, RecordsRequest},
+    routing::request::{ChangePage, Locate, LoggedChange, RecordsRequest},
 };
 
 /// Approximate limit for the images in a page of records, bytes (AWS: 1 MB).
@@ -228,8 +228,8 @@ impl Node {
             wait_ms,
             consistent: false,
         };
-        let page = self.records_to_the_end(request).await?;
-        let projection = Projection {
+        let page = self.read_confirmed_records(request).await?;
+        let projection = RecordBuilder {
             group: shard.group,
             numbering: resolved.catalog.numbering(arn.stream_ms, shard.group),
             view_type: resolved.stream()?.view_type,
@@ -238,19 +238,19 @@ impl Node {
         let records: Result<Vec<Record>, _> =
             page.changes.into_iter().map(|change| project(&projection, change)).collect();
         let records = records.map_err(|error| Error::internal("could not decode a logged change", &error))?;
-        self.shared.metrics.records(&records);
+        self.shared.metrics.record_stream_read(&records);
         Ok(RecordsPage { records, view_type: projection.view_type, next: page.next })
     }
 
     /// Reads records on any replica, and has the leader confirm an empty page.
-    pub(crate) async fn records_to_the_end(&self, request: RecordsRequest) -> Result<Changes, Error> {
+    pub(crate) async fn read_confirmed_records(&self, request: RecordsRequest) -> Result<ChangePage, Error> {
         let local = self.replica(request.group);
         let page = match &local {
             // Read locally if this replica knows the shard; otherwise use another one.
             Some(replica)
-                if self.shows(replica) && replica.published.borrow().shard(request.stream_ms).is_some() =>
+                if self.is_readable(replica) && replica.state.borrow().shard(request.stream_ms).is_some() =>
             {
-                self.records_here(replica, request).await?
+                self.read_local_records(replica, request).await?
             }
             _ => self.send_to_any(request.group, request).await?,
         };
@@ -267,8 +267,9 @@ impl Node {
     }
 }
 
-pub(crate) fn project(projection: &Projection, change: LoggedChange) -> Result<Record, Corrupt> {
-    let LoggedChange { index, ordinal, now_ms, key, existed, old, new, is_expiry, together } = change;
+pub(crate) fn project(projection: &RecordBuilder, change: LoggedChange) -> Result<Record, Corrupt> {
+    let LoggedChange { index, ordinal, now_ms, key, existed, old, new, is_expiry, transaction: together } =
+        change;
     let record = projection.record((index, ordinal), now_ms, item_key(&key), existed, old, new)?;
-    Ok(Record { is_expiry, together, ..record })
+    Ok(Record { is_expiry, transaction: together, ..record })
 }

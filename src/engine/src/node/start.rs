@@ -12,7 +12,7 @@ use tokio::{
     time::timeout,
 };
 use watertable_core::{
-    catalog::{Catalog, Command, Report},
+    catalog::{Catalog, Command, LeaderReport},
     expression,
     model::id::{GroupId, NodeId},
 };
@@ -20,7 +20,7 @@ use watertable_wire::rpc::{Io, Secret, stands_for_all};
 
 use super::{
     Metrics, Node,
-    admission::Bodies,
+    admission::AdmissionControl,
     catalog_machine::CatalogMachine,
     generation,
     handle::Shared,
@@ -35,7 +35,7 @@ use super::{
 use crate::{
     http_client::{DeniedAddresses, HttpClient},
     log::{self, Log},
-    peers::{Peers, Self_},
+    peers::{LocalNode, Peers},
     raft::{self, Group, LogStore},
     runtime::{
         Clock, DataKeyError, Environment, Identity, JoinError, MasterKeys, Milliseconds, Other, Pulse,
@@ -81,7 +81,7 @@ pub struct Settings {
     /// Bytes of a segment of the log; absent: the log's own default.
     pub segment_bytes: Option<u64>,
     /// Raft's timing, which pings between nodes follow.
-    pub timing: raft::Options,
+    pub timing: raft::Timing,
     /// The newest format that the node knows (`model::format`): `NEWEST`, except where a simulation plays an
     /// older version.
     pub format: u8,
@@ -101,7 +101,7 @@ pub enum StartError {
     Storage(#[from] storage::Error),
     /// The data directory is unusable: it belongs to another cluster or a newer version, or is incomplete.
     #[error("{0}")]
-    Foreign(String),
+    Incompatible(String),
     /// The cluster cannot be joined.
     #[error("cannot join: {0}")]
     Join(JoinError),
@@ -122,13 +122,13 @@ impl StartError {
     }
 }
 
-pub(crate) fn failed(what: impl Into<String>) -> impl FnOnce(io::Error) -> StartError {
+pub(crate) fn io_error(what: impl Into<String>) -> impl FnOnce(io::Error) -> StartError {
     let what = what.into();
     move |source| StartError::Io { what, source }
 }
 
 /// A started node whose connections are not served yet.
-pub struct Starting {
+pub struct StartedNode {
     /// The node.
     pub node: Node,
     /// The connections to its port.
@@ -152,20 +152,20 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 pub fn start(
     settings: Settings,
     environment: Environment,
-) -> BoxFuture<'static, Result<Starting, StartError>> {
+) -> BoxFuture<'static, Result<StartedNode, StartError>> {
     Box::pin(run(settings, environment))
 }
 
-async fn run(settings: Settings, mut environment: Environment) -> Result<Starting, StartError> {
+async fn run(settings: Settings, mut environment: Environment) -> Result<StartedNode, StartError> {
     let (data, metrics) = (settings.data.clone(), Arc::<Metrics>::default());
     let what = format!("could not create the data directory {}", data.display());
-    environment.files.create_dir(&data).map_err(failed(what))?;
+    environment.files.create_dir(&data).map_err(io_error(what))?;
     environment.encryption = encryption_of(&data, settings.master_keys.as_ref(), &environment)?;
     let clock = Clock::new(&environment, &data);
     let environment = clock.told_to(environment);
     let log = open_log(&settings, &environment, &metrics)?;
     let listening = (environment.listen)(settings.listen.clone()).await;
-    let listening = listening.map_err(failed(format!("cannot listen at {}", settings.listen)))?;
+    let listening = listening.map_err(io_error(format!("cannot listen at {}", settings.listen)))?;
     let address = settings.advertise.clone().unwrap_or_else(|| listening.address.clone());
     check_address(&settings, &address)?;
     let identity = identity::load_or_create(&settings, &environment, &address).await?;
@@ -175,7 +175,7 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Startin
     }
     let http = HttpClient::new(settings.function_deny.clone().around(environment.connector.clone()));
     let (machine, catalog) =
-        CatalogMachine::open(stores.catalog).map_err(failed("the catalog does not open"))?;
+        CatalogMachine::open(stores.catalog).map_err(io_error("the catalog does not open"))?;
     let local_catalog = check_data_directory(&identity, &log, &*stores.items, &machine, &settings)?;
     let secrets = StartupSecrets::new(&identity, &settings, &local_catalog, &environment)?;
     let (peers, tls) = connect(&settings, &environment, secrets.local_peer(&address))?;
@@ -191,7 +191,7 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Startin
         identity,
         insecure_grpc: settings.insecure_grpc,
         cors: settings.cors.clone(),
-        bodies: Bodies::default(),
+        admission: AdmissionControl::default(),
         address,
         data,
         environment,
@@ -205,16 +205,16 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Startin
         peers,
         catalog,
         catalog_group,
-        settled: watch::Sender::new(false),
+        catalog_synced: watch::Sender::new(false),
         replicas: Default::default(),
         resting: Default::default(),
         reporter,
-        partitions_default: settings.partitions,
+        default_partitions: settings.partitions,
         function_endpoint: settings.function_endpoint.clone(),
         expressions: expression::Cache::new(EXPRESSIONS_MAX, EXPRESSIONS_BYTES_MAX),
         http,
         readers: Default::default(),
-        following: Default::default(),
+        index_feeds: Default::default(),
         granter: Default::default(),
         tokens: Default::default(),
         conditions: Default::default(),
@@ -224,7 +224,7 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Startin
     reconcile::connect(&node, &local_catalog.expected);
     spawn_tasks(&node, &settings, reports).await;
     secrets.save_when_ready(&node);
-    Ok(Starting { node, connections: listening.connections })
+    Ok(StartedNode { node, connections: listening.connections })
 }
 
 /// Reads the local catalog, and checks that the data directory is usable. Changes nothing.
@@ -238,8 +238,8 @@ fn check_data_directory(
     let stored = machine.stored();
     check_cluster_id(identity, &stored)?;
     check_logs_exist(log, items, &stored)?;
-    let unreadable = || failed("the catalog's log cannot be read");
-    let expected = machine.expected(log).map_err(unreadable())?;
+    let unreadable = || io_error("the catalog's log cannot be read");
+    let expected = machine.with_log_applied(log).map_err(unreadable())?;
     check_format(&expected, settings.format)?;
     check_partition_states(items)?;
     Ok(LocalCatalog { is_of_0_1: machine.is_of_version_0_1(log).map_err(unreadable())?, stored, expected })
@@ -251,24 +251,24 @@ async fn start_catalog(
     peers: &Peers,
     machine: CatalogMachine,
     is_first_node: bool,
-    options: raft::Options,
+    options: raft::Timing,
     monotonic: Milliseconds,
 ) -> Result<Group, StartError> {
     let log_store = LogStore::new(log.clone(), GroupId::CATALOG);
     if is_first_node && log_store.is_empty() {
-        let bootstrapped = log_store.bootstrap(&[peers.me().node]).await;
-        bootstrapped.map_err(failed("could not bootstrap the cluster"))?;
+        let bootstrapped = log_store.bootstrap(&[peers.local_node().node]).await;
+        bootstrapped.map_err(io_error("could not bootstrap the cluster"))?;
     }
     let member = Group::start(raft::GroupConfig {
         group: GroupId::CATALOG,
         peers: peers.clone(),
         log_store,
         machine: Box::new(machine),
-        options,
+        timing: options,
         election_delay: Duration::ZERO,
         monotonic,
     });
-    member.await.map_err(failed("could not start the catalog"))
+    member.await.map_err(io_error("could not start the catalog"))
 }
 
 fn open_log(
@@ -281,7 +281,7 @@ fn open_log(
         tail_bytes_max: settings.tail_bytes,
         segment_bytes: settings.segment_bytes.unwrap_or(log::Options::default().segment_bytes),
         writing: environment.writing.clone(),
-        observer: Some(Arc::new(move |batch| metrics.log_written(batch))),
+        observer: Some(Arc::new(move |batch| metrics.record_log_write(batch))),
         encryption: environment.encryption.clone(),
         ..log::Options::default()
     };
@@ -292,10 +292,10 @@ fn open_log(
 fn connect(
     settings: &Settings,
     environment: &Environment,
-    me: Self_,
+    me: LocalNode,
 ) -> Result<(Peers, Option<Arc<Tls>>), StartError> {
     if settings.tls.is_some() && me.secrets.borrow().current.reveal().len() < SECRET_LEN_MIN {
-        return Err(StartError::Foreign(format!(
+        return Err(StartError::Incompatible(format!(
             "with TLS, the cluster's secret needs at least {SECRET_LEN_MIN} random characters: start all nodes with a \
              longer --cluster-secret (`openssl rand -hex 32`)"
         )));
@@ -307,7 +307,7 @@ fn connect(
     let peers = Peers::new(me, connector, environment.clock.clone(), settings.timing.heartbeat * 2);
     peers.set_hints(&settings.join);
     let generation = generation::load(environment, &settings.data);
-    peers.set_generation(generation.map_err(failed("the data directory cannot be read"))?);
+    peers.set_generation(generation.map_err(io_error("the data directory cannot be read"))?);
     Ok((peers, tls))
 }
 
@@ -324,7 +324,7 @@ fn check_address(settings: &Settings, address: &str) -> Result<(), StartError> {
 /// Refuses a data directory whose identity and catalog are of different clusters.
 fn check_cluster_id(identity: &Identity, catalog: &Catalog) -> Result<(), StartError> {
     if !catalog.cluster_id.is_empty() && catalog.cluster_id != identity.cluster_id {
-        return Err(StartError::Foreign(format!(
+        return Err(StartError::Incompatible(format!(
             "the data directory is of node {} of cluster {}, but its catalog of cluster {}: put the right files back, or \
              run `watertable recover` again if that was interrupted",
             identity.node, identity.cluster_id, catalog.cluster_id
@@ -337,7 +337,7 @@ fn check_cluster_id(identity: &Identity, catalog: &Catalog) -> Result<(), StartE
 /// applied.
 fn check_format(expected: &Catalog, known: u8) -> Result<(), StartError> {
     if expected.format > known {
-        return Err(StartError::Foreign(format!(
+        return Err(StartError::Incompatible(format!(
             "the cluster uses format {}, and this version of Watertable knows formats up to {known}: start a newer one",
             expected.format
         )));
@@ -353,7 +353,7 @@ fn check_logs_exist(log: &Log, items: &dyn storage::Items, catalog: &Catalog) ->
         stored.push(GroupId::CATALOG);
     }
     match stored.into_iter().find(|group| log.state(*group).is_none()) {
-        Some(group) => Err(StartError::Foreign(format!(
+        Some(group) => Err(StartError::Incompatible(format!(
             "the log of group {group} is missing, but its state is in this data directory: put the log directory back, \
              or remove the whole data directory and let the node join as a new one"
         ))),
@@ -366,14 +366,14 @@ fn check_logs_exist(log: &Log, items: &dyn storage::Items, catalog: &Catalog) ->
 fn check_partition_states(items: &dyn storage::Items) -> Result<(), StartError> {
     let view = items.view()?;
     for group in items.groups()? {
-        raft::state_in(&*view, group)
-            .map_err(failed(format!("the state of partition {group} cannot be read")))?;
+        raft::read_partition_state(&*view, group)
+            .map_err(io_error(format!("the state of partition {group} cannot be read")))?;
     }
     Ok(())
 }
 
 /// Starts the node's tasks.
-async fn spawn_tasks(node: &Node, settings: &Settings, reports: mpsc::Receiver<Report>) {
+async fn spawn_tasks(node: &Node, settings: &Settings, reports: mpsc::Receiver<LeaderReport>) {
     let tasks = &node.shared.tasks;
     let group = &node.shared.catalog_group;
     if group.status().voters.iter().eq([&node.id()]) {
@@ -395,11 +395,11 @@ async fn spawn_tasks(node: &Node, settings: &Settings, reports: mpsc::Receiver<R
     let others = move || clock_node.clocks();
     let (environment, data) = (environment.clone(), data.clone());
     tasks.spawn("clock", clock.clone().run(environment, data, settings.timing.heartbeat, others));
-    tasks.spawn("sample", node.clone().sample());
+    tasks.spawn("sample", node.clone().sample_load());
     tasks.spawn("trimmer", trimmer::run(node.clone()));
     let expelled = node.clone();
     tasks.spawn("expelled", async move {
-        expelled.shared.tasks.fail(expelled.shared.peers.expelled().await);
+        expelled.shared.tasks.fail(expelled.shared.peers.wait_until_expelled().await);
     });
 }
 
@@ -411,7 +411,7 @@ async fn bootstrap(node: Node, zone: String, format: u8) {
         part.copy_from_slice(&random().to_le_bytes());
     }
     let cluster_id = node.shared.identity.cluster_id.clone();
-    let command = Command::Found { cluster_id, secret, address: node.address().to_owned(), zone, format };
+    let command = Command::Bootstrap { cluster_id, secret, address: node.address().to_owned(), zone, format };
     while node.catalog().cluster_id.is_empty() {
         if let Err(error) = node.command(command.clone()).await {
             tracing::debug!(%error, "could not create the cluster yet; retrying");
@@ -422,7 +422,7 @@ async fn bootstrap(node: Node, zone: String, format: u8) {
 
 /// Brings the catalog up to date at once, not on the first request: by then this node may be alone.
 async fn catch_up_catalog(node: Node) {
-    while let Err(error) = node.settled().await {
+    while let Err(error) = node.ensure_catalog_synced().await {
         tracing::debug!(%error, "the catalog is not up to date yet");
         tokio::time::sleep(RETRY_DELAY).await;
     }
@@ -437,7 +437,7 @@ async fn announce(node: Node, zone: String, format: u8) {
             Some(member) if member.address != node.address() => {
                 Command::Move { node: me, address: node.address().to_owned(), zone: zone.clone() }
             }
-            Some(_) if known.formats.get(&me) != Some(&format) => Command::Knows { node: me, format },
+            Some(_) if known.formats.get(&me) != Some(&format) => Command::SetNodeFormat { node: me, format },
             Some(_) => return,
             None if catalog.changed().await.is_err() => return,
             None => continue,
@@ -462,7 +462,7 @@ impl Node {
     /// Whether the node is a member of its cluster and its catalog has caught up with the leader's since the start.
     /// From then on it can serve any request.
     pub fn is_ready(&self) -> bool {
-        *self.shared.settled.borrow() && self.shared.catalog.borrow().nodes.contains_key(&self.id())
+        *self.shared.catalog_synced.borrow() && self.shared.catalog.borrow().nodes.contains_key(&self.id())
     }
 
     /// The state that it reports to load balancers.
@@ -472,7 +472,8 @@ impl Node {
 
     /// Waits until the node is ready, or stops.
     pub async fn ready(&self) {
-        let (mut catalog, mut settled) = (self.shared.catalog.clone(), self.shared.settled.subscribe());
+        let (mut catalog, mut settled) =
+            (self.shared.catalog.clone(), self.shared.catalog_synced.subscribe());
         let _ = settled.wait_for(|settled| *settled).await;
         let _ = catalog.wait_for(|catalog| catalog.nodes.contains_key(&self.id())).await;
     }
@@ -497,13 +498,13 @@ impl Node {
             let is_other = |node: &NodeId| *node != self.id() && self.shared.peers.is_alive(*node);
             let others = replica.group.status().matched.into_iter().filter(|(node, _)| is_other(node));
             if let Some((successor, _)) = others.max_by_key(|(_, matched)| *matched)
-                && replica.serves()
+                && replica.is_serving()
             {
-                replica.group.transfer(successor).await;
+                replica.group.transfer_leadership(successor).await;
             }
         };
         stream::iter(replicas.clone()).for_each_concurrent(CONCURRENT_GROUPS, transfer).await;
-        let leads = |replica: &Arc<Replica>| replica.serves() && replica.group.status().voters.len() > 1;
+        let leads = |replica: &Arc<Replica>| replica.is_serving() && replica.group.status().voters.len() > 1;
         for _ in 0..40 {
             if !replicas.iter().any(leads) {
                 return;

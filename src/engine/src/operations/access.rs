@@ -2,7 +2,7 @@
 
 use watertable_core::{
     access::{Policy, PolicyKind},
-    catalog::{AccessCommand, AccessKey, AuditEvent, Command, KeyChange, Private, Refusal},
+    catalog::{AccessCommand, AccessKey, AuditEvent, Command, KeyChange, Refusal, SecretText},
     model::format,
 };
 use watertable_wire::rpc::Secret;
@@ -30,7 +30,7 @@ pub async fn create_key(
     caller: &Guarded,
     name: Option<String>,
     policy: Option<&str>,
-) -> Result<(String, Private), Error> {
+) -> Result<(String, SecretText), Error> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_+=,.@-".contains(&byte);
     if name
         .as_ref()
@@ -45,8 +45,8 @@ pub async fn create_key(
         caller.node().require_format(format::ACCESS, "names and policies of keys")?;
     }
     let (id, secret) =
-        (format!("{ID_PREFIX}{}", random_text(caller, ID_LEN)), Private(random_text(caller, SECRET_LEN)));
-    caller.concerns(format!("key/{}", name.as_ref().unwrap_or(&id)));
+        (format!("{ID_PREFIX}{}", random_text(caller, ID_LEN)), SecretText(random_text(caller, SECRET_LEN)));
+    caller.set_audit_resource(format!("key/{}", name.as_ref().unwrap_or(&id)));
     let created_ms = caller.now_ms();
     let key = AccessKey { secret: secret.clone(), created_ms, name, policy, ..AccessKey::default() };
     caller.node().command(Command::PutAccessKey { id: id.clone(), key }).await?;
@@ -90,7 +90,7 @@ pub fn audit_events(caller: &Guarded) -> Vec<AuditEvent> {
 async fn find(caller: &Guarded, key: &str) -> Result<String, Error> {
     let missing = || Refusal::NoAccessKey(key.to_owned()).into();
     let id = caller.node().look_up(|catalog| catalog.access_key_id(key).cloned().ok_or_else(missing)).await?;
-    caller.concerns(format!("key/{key}")); // not before: the text may be a secret, given by mistake
+    caller.set_audit_resource(format!("key/{key}")); // not before: the text may be a secret, given by mistake
     Ok(id)
 }
 
@@ -99,15 +99,15 @@ pub async fn change_key(caller: &Guarded, key: &str, change: KeyChange) -> Resul
     caller.node().require_format(format::ACCESS, "changes of keys")?;
     let id = find(caller, key).await?;
     if let KeyChange::Disabled(is_disabled) = change {
-        caller.concerns(format!("key/{key} ({})", if is_disabled { "disable" } else { "enable" }));
+        caller.set_audit_resource(format!("key/{key} ({})", if is_disabled { "disable" } else { "enable" }));
     }
     caller.node().command(Command::Access(AccessCommand::ChangeKey(id.clone(), change))).await?;
     Ok(id)
 }
 
 /// Gives an access key a new secret; returns its id and the secret. The present one stays valid for `overlap_ms`.
-pub async fn rotate_key(caller: &Guarded, key: &str, overlap_ms: u64) -> Result<(String, Private), Error> {
-    let secret = Private(random_text(caller, SECRET_LEN));
+pub async fn rotate_key(caller: &Guarded, key: &str, overlap_ms: u64) -> Result<(String, SecretText), Error> {
+    let secret = SecretText(random_text(caller, SECRET_LEN));
     // No overlap means none on nodes whose clocks are behind, either.
     let until_ms = if overlap_ms == 0 { 0 } else { caller.node().machine_ms().saturating_add(overlap_ms) };
     Ok((change_key(caller, key, KeyChange::Rotate(secret.clone(), until_ms)).await?, secret))
@@ -138,5 +138,5 @@ pub async fn rotate_secret(caller: &Guarded) -> Result<(), Error> {
     }
     caller.node().require_format(format::ACCESS, "rotations")?;
     let secret = Secret::of(std::array::from_fn(|_| caller.node().random()));
-    caller.node().command(Command::Access(AccessCommand::Rotate(Private(secret.into())))).await.map(drop)
+    caller.node().command(Command::Access(AccessCommand::Rotate(SecretText(secret.into())))).await.map(drop)
 }

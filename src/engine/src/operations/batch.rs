@@ -10,7 +10,7 @@ use watertable_core::{
         id::CallId,
         limits::{BATCH_GET_ITEMS_MAX, BATCH_WRITE_ITEMS_MAX},
     },
-    partition::{self, Call, Returns, Units, Write, read_units, write_units},
+    partition::{self, CallAttempt, ReturnImage, Units, Write, read_units, write_units},
 };
 
 use super::{
@@ -73,7 +73,7 @@ pub async fn write(
             targets.insert(*table, Target::find(caller, verb, table).await?);
         }
         let no_expressions = Expressions::default();
-        targets[table].authorize_write(caller, verb, item, &no_expressions, Returns::Nothing, false)?;
+        targets[table].authorize_write(caller, verb, item, &no_expressions, ReturnImage::Nothing, false)?;
     }
     let tables: Vec<&str> = requests.iter().map(|(table, _)| *table).collect();
     let writes = requests.into_iter().map(|(table, request)| match request {
@@ -85,8 +85,8 @@ pub async fn write(
     });
     let mut writes: Vec<Write> = writes.collect::<Result<_, _>>()?;
     for write in &mut writes {
-        write.measures = return_capacity != ReturnCapacity::None;
-        write.call = call.map(|call| Call::first(call.of_key(&write.key)));
+        write.reports_size = return_capacity != ReturnCapacity::None;
+        write.call = call.map(|call| CallAttempt::first(call.of_key(&write.key)));
     }
     let distinct: BTreeSet<&Bytes> = writes.iter().map(|write| &write.key).collect();
     if distinct.len() < writes.len() {
@@ -219,7 +219,7 @@ pub async fn get(
 /// its limit count as not read.
 fn collect_results(
     reads: &TableReads,
-    results: impl Iterator<Item = Result<Option<partition::Found>, Error>>,
+    results: impl Iterator<Item = Result<Option<partition::ProjectedItem>, Error>>,
     bytes: &mut usize,
 ) -> Result<(TableItems, Units), Error> {
     let (mut found, mut units) = (TableItems::default(), Units::ZERO);

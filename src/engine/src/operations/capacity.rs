@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use watertable_core::{
     catalog::Table,
-    partition::{Place, Units},
+    partition::{IndexLocation, Units},
 };
 
 /// `ReturnConsumedCapacity`. The names of the variants are part of the digest of a transaction.
@@ -73,8 +73,9 @@ pub struct IndexUnits {
 
 /// The cost of a write in the indexes of a table.
 pub(super) fn index_units(table: &Table, units: BTreeMap<String, Units>) -> Vec<IndexUnits> {
-    let is_local =
-        |index: &str| table.indexes.get(index).is_some_and(|it| matches!(it.place, Place::Local(_)));
+    let is_local = |index: &str| {
+        table.indexes.get(index).is_some_and(|it| matches!(it.location, IndexLocation::Local(_)))
+    };
     units.into_iter().map(|(index, units)| IndexUnits { is_local: is_local(&index), index, units }).collect()
 }
 

@@ -26,7 +26,7 @@ pub struct ClusterStatus {
 /// `is_fresh`: whether to query the other nodes now.
 pub async fn status(caller: &Guarded, is_fresh: bool, with_counters: bool) -> Result<ClusterStatus, Error> {
     let node = caller.node();
-    node.knows_cluster()?;
+    node.ensure_joined()?;
     let counters = async { if with_counters { node.vitals().await } else { BTreeMap::new() } };
     let (health, inventories, counters) =
         tokio::join!(node.health(is_fresh), node.inventories(is_fresh), counters);
@@ -38,7 +38,7 @@ pub async fn status(caller: &Guarded, is_fresh: bool, with_counters: bool) -> Re
         counters,
         inventories,
         health,
-        rotation_awaits: node.catalog().rotation_awaits(),
+        rotation_awaits: node.catalog().nodes_pending_rotation(),
     })
 }
 
@@ -48,6 +48,6 @@ pub async fn load_history(caller: &Guarded, span_ms: u64) -> Vec<LoadSample> {
 }
 
 pub async fn remove_node(caller: &Guarded, id: u64) -> Result<(), Error> {
-    caller.concerns(format!("node/{id}"));
+    caller.set_audit_resource(format!("node/{id}"));
     caller.node().remove_node(NodeId(id)).await
 }

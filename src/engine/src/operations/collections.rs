@@ -44,7 +44,7 @@ pub async fn of_written<'a>(
 }
 
 async fn of_item(caller: &Guarded, table: &str, item: Bytes) -> Result<Option<Collection>, Error> {
-    let target = Target::look_up(caller, &tables::name(table)?).await?;
+    let target = Target::look_up(caller, &tables::parse_name(table)?).await?;
     if target.table().indexes_in_order(true).is_empty() {
         return Ok(None);
     }

@@ -16,13 +16,13 @@ use crate::{
 };
 
 /// A consumer and its current progress.
-pub struct Described {
+pub struct ConsumerDescription {
     pub name: String,
     pub table_name: String,
     pub start: ConsumerStart,
     pub created_ms: u64,
-    pub members: Vec<DescribedMember>,
-    pub shards: Vec<DescribedShard>,
+    pub members: Vec<MemberDescription>,
+    pub shards: Vec<ConsumerShardDescription>,
     /// Age of the oldest record that is not acknowledged, ms; 0: all are.
     pub lag_ms: u64,
     pub at_risk: bool,
@@ -30,7 +30,7 @@ pub struct Described {
 }
 
 /// A member.
-pub struct DescribedMember {
+pub struct MemberDescription {
     pub id: u64,
     pub node: NodeId,
     pub since_ms: u64,
@@ -39,7 +39,7 @@ pub struct DescribedMember {
 }
 
 /// The progress of a consumer in a shard.
-pub struct DescribedShard {
+pub struct ConsumerShardDescription {
     pub stream: StreamArn,
     pub id: ShardId,
     pub member: Option<u64>,
@@ -73,33 +73,33 @@ pub async fn open(caller: &Guarded, request: OpenConsumer) -> Result<Membership,
 }
 
 /// A consumer of a table.
-pub async fn get(caller: &Guarded, table: &str, name: &str) -> Result<Described, Error> {
-    let (consumer, table) = caller.feeds().consumer(&tables::authorized(caller, table)?, name).await?;
+pub async fn get(caller: &Guarded, table: &str, name: &str) -> Result<ConsumerDescription, Error> {
+    let (consumer, table) = caller.feeds().consumer(&tables::authorize(caller, table)?, name).await?;
     let key = (table.id, name.to_owned());
     describe(caller, &caller.node().catalog(), &key, &consumer).await.ok_or_else(Error::no_table)
 }
 
 /// The consumers of a table; of all tables if `table` is empty.
-pub async fn list(caller: &Guarded, table: &str) -> Result<Vec<Described>, Error> {
+pub async fn list(caller: &Guarded, table: &str) -> Result<Vec<ConsumerDescription>, Error> {
     let only = if table.is_empty() {
         caller.authorize_cluster()?;
         None
     } else {
-        Some(tables::find(caller, &tables::name(table)?).await?.id)
+        Some(tables::find(caller, &tables::parse_name(table)?).await?.id)
     };
-    caller.node().settled().await?;
+    caller.node().ensure_catalog_synced().await?;
     let catalog = caller.node().catalog();
     let wanted = catalog.consumers.iter().filter(|((table, _), _)| only.is_none_or(|only| only == *table));
     let described = wanted.map(|(key, consumer)| describe(caller, &catalog, key, consumer));
-    let mut listed: Vec<Described> = join_all(described).await.into_iter().flatten().collect();
+    let mut listed: Vec<ConsumerDescription> = join_all(described).await.into_iter().flatten().collect();
     listed.sort_by(|one, other| (&one.table_name, &one.name).cmp(&(&other.table_name, &other.name)));
     Ok(listed)
 }
 
 /// Deletes a consumer.
 pub async fn delete(caller: &Guarded, table: &str, name: &str) -> Result<(), Error> {
-    caller.concerns(format!("consumer/{name}"));
-    caller.feeds().delete_consumer(&tables::authorized(caller, table)?, name).await
+    caller.set_audit_resource(format!("consumer/{name}"));
+    caller.feeds().delete_consumer(&tables::authorize(caller, table)?, name).await
 }
 
 async fn describe(
@@ -107,22 +107,22 @@ async fn describe(
     catalog: &Catalog,
     key: &ConsumerKey,
     consumer: &Consumer,
-) -> Option<Described> {
+) -> Option<ConsumerDescription> {
     let (id, name) = key;
     let table = catalog.tables.get(id)?;
-    let consumer = &caller.feeds().with_places(key, consumer.clone()).await;
+    let consumer = &caller.feeds().with_positions(key, consumer.clone()).await;
     let shards =
         consumer.shards.iter().map(|(shard, it)| describe_shard(caller, catalog, &table.name, *shard, it));
     let shards = join_all(shards).await;
     let owned = |member: &u64| consumer.shards.values().filter(|it| it.owner == Some(*member)).count();
-    let members = consumer.members.iter().map(|(id, member)| DescribedMember {
+    let members = consumer.members.iter().map(|(id, member)| MemberDescription {
         id: *id,
         node: member.node,
         since_ms: member.since_ms,
         shards: owned(id),
     });
     let lag_ms = shards.iter().filter_map(|shard| shard.lag_ms).max().unwrap_or(0);
-    Some(Described {
+    Some(ConsumerDescription {
         name: name.clone(),
         table_name: table.name.to_string(),
         start: consumer.start,
@@ -145,7 +145,7 @@ async fn describe_shard(
     table: &TableName,
     shard: ShardKey,
     assigned: &ConsumerShard,
-) -> DescribedShard {
+) -> ConsumerShardDescription {
     let ShardKey { stream_ms, group } = shard;
     let (stream, id) = (StreamArn { table: table.clone(), stream_ms }, shard.id());
     let (phase, next) = match &assigned.position {
@@ -155,5 +155,5 @@ async fn describe_shard(
     };
     let number = next.map(|at| catalog.numbering(stream_ms, group).number(at.index, at.ordinal));
     let lag_ms = if phase == Phase::Done { Some(0) } else { lag_ms(caller, &stream, id, next).await };
-    DescribedShard { stream, id, member: assigned.owner, phase, number, lag_ms }
+    ConsumerShardDescription { stream, id, member: assigned.owner, phase, number, lag_ms }
 }

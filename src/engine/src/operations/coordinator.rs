@@ -16,7 +16,7 @@ use tokio::{
 };
 use watertable_core::{
     model::id::{CallId, GroupId, TransactionId},
-    partition::{Answer, Attempt, Reason, Step, Stepped, Write},
+    partition::{CancelReason, ItemWriteOutput, StepResult, TransactionAttempt, TransactionStep, Write},
 };
 
 use super::bug;
@@ -40,11 +40,11 @@ pub(super) struct Transaction {
 /// How an attempt ended.
 enum Outcome {
     /// It is committed, with these results.
-    Committed(Vec<Answer>),
+    Committed(Vec<ItemWriteOutput>),
     /// An earlier call with the same token was committed.
     Repeated,
     /// Nothing was done, for these reasons.
-    Refused(Vec<Option<Reason>>),
+    Refused(Vec<Option<CancelReason>>),
     /// Another node considered it abandoned, and aborted it.
     Aborted,
 }
@@ -60,7 +60,10 @@ impl Client {
 }
 
 /// Commits a transaction; returns the results of the writes, unless an earlier call with the same token had done it.
-pub(super) async fn commit(node: &Node, transaction: Transaction) -> Result<Option<Vec<Answer>>, Error> {
+pub(super) async fn commit(
+    node: &Node,
+    transaction: Transaction,
+) -> Result<Option<Vec<ItemWriteOutput>>, Error> {
     let (sender, result) = oneshot::channel();
     let (_connected, client) = watch::channel(()); // ends with this future
     let coordinator = node.clone();
@@ -75,7 +78,7 @@ async fn retry(
     node: &Node,
     transaction: &Transaction,
     client: &Client,
-) -> Result<Option<Vec<Answer>>, Error> {
+) -> Result<Option<Vec<ItemWriteOutput>>, Error> {
     if transaction.token.is_some_and(|token| node.is_token_used(token, transaction.digest)) {
         return Err(Error::TokenUsed);
     }
@@ -83,7 +86,7 @@ async fn retry(
     loop {
         let id = TransactionId(u128::from(node.random()) << 64 | u128::from(node.random()));
         let (token, home) = (transaction.token.unwrap_or(id), transaction.writes[0].key.clone());
-        let attempt = Attempt { id, token, home, call: transaction.attempt };
+        let attempt = TransactionAttempt { id, token, home, call: transaction.attempt };
         let is_late = started.elapsed() >= RETRY_TIMEOUT;
         let (coordinator, since_ms) = (Coordinator { node, transaction, attempt }, node.now_ms());
         let outcome = tokio::select! {
@@ -97,12 +100,12 @@ async fn retry(
         match outcome {
             Outcome::Committed(results) => {
                 if let Some(token) = transaction.token {
-                    node.use_token(token, transaction.digest);
+                    node.record_token(token, transaction.digest);
                 }
                 return Ok(Some(results));
             }
             Outcome::Repeated => return Ok(None),
-            Outcome::Refused(reasons) if is_late && reasons.contains(&Some(Reason::InProgress)) => {
+            Outcome::Refused(reasons) if is_late && reasons.contains(&Some(CancelReason::InProgress)) => {
                 return Err(Error::InProgress);
             }
             Outcome::Refused(reasons) if is_late || !are_conflicts(&reasons) => {
@@ -126,8 +129,8 @@ pub(super) async fn back_off(node: &Node, round: u32) {
     tokio::time::sleep(Duration::from_millis(1 + node.random() % max_ms)).await;
 }
 
-fn are_conflicts(reasons: &[Option<Reason>]) -> bool {
-    reasons.iter().flatten().all(|reason| matches!(reason, Reason::Conflict | Reason::InProgress))
+fn are_conflicts(reasons: &[Option<CancelReason>]) -> bool {
+    reasons.iter().flatten().all(|reason| matches!(reason, CancelReason::Conflict | CancelReason::InProgress))
 }
 
 /// The writes or reads of one partition: their positions in the request.
@@ -153,7 +156,7 @@ pub(super) fn group_by_partition<'a>(
 struct Coordinator<'a> {
     node: &'a Node,
     transaction: &'a Transaction,
-    attempt: Attempt,
+    attempt: TransactionAttempt,
 }
 
 impl Coordinator<'_> {
@@ -172,25 +175,25 @@ impl Coordinator<'_> {
     async fn run(&self) -> Result<Outcome, Error> {
         let parts = self.parts()?;
         let (home, others) = parts.split_first().ok_or_else(|| bug("a transaction has no writes"))?;
-        let mut results = vec![Answer::default(); self.transaction.writes.len()];
+        let mut results = vec![ItemWriteOutput::default(); self.transaction.writes.len()];
         let mut reasons = vec![None; self.transaction.writes.len()];
         let prepares = others.iter().map(|part| {
-            let step = Step::Prepare { attempt: self.attempt.clone(), writes: self.writes(part) };
-            self.node.step(&self.transaction.writes[part[0]].key, step)
+            let step = TransactionStep::Prepare { attempt: self.attempt.clone(), writes: self.writes(part) };
+            self.node.execute_step(&self.transaction.writes[part[0]].key, step)
         });
         let (mut prepared, mut failed, mut is_refused, mut is_aborted) = (0, None, false, false);
         for (part, result) in others.iter().zip(join_all(prepares).await) {
             match result {
-                Ok(Stepped::Done { answers: part_results, changes }) => {
+                Ok(StepResult::Done { outputs: part_results, changes }) => {
                     prepared += changes;
                     part.iter().zip(part_results).for_each(|(at, result)| results[*at] = result);
                 }
-                Ok(Stepped::Refused(part_results)) => {
+                Ok(StepResult::Rejected(part_results)) => {
                     is_refused = true;
                     part.iter().zip(part_results).for_each(|(at, reason)| reasons[*at] = reason);
                 }
-                Ok(Stepped::Aborted) => is_aborted = true,
-                Ok(Stepped::Committed { .. } | Stepped::TokenUsed) => {
+                Ok(StepResult::Aborted) => is_aborted = true,
+                Ok(StepResult::Committed { .. } | StepResult::TokenUsed) => {
                     failed = Some(bug("unexpected result of Prepare"))
                 }
                 Err(error) => failed = Some(error),
@@ -221,16 +224,16 @@ impl Coordinator<'_> {
         if self.attempt.call.is_none_or(|(_, number)| number <= 1) {
             return Ok(true);
         }
-        let step = Step::Forbid { attempt: self.attempt.clone(), digest: self.transaction.digest };
-        match self.node.step(&self.attempt.home, step).await? {
-            Stepped::Done { .. } => Ok(true),
-            Stepped::Committed { by, changes } => {
+        let step = TransactionStep::Forbid { attempt: self.attempt.clone(), digest: self.transaction.digest };
+        match self.node.execute_step(&self.attempt.home, step).await? {
+            StepResult::Done { .. } => Ok(true),
+            StepResult::Committed { by, changes } => {
                 let parts = self.parts()?;
                 self.finish(by, parts.get(1..).unwrap_or_default(), Some(changes)).await?;
                 Ok(false)
             }
-            Stepped::TokenUsed => Err(Error::TokenUsed),
-            Stepped::Refused(_) | Stepped::Aborted => Err(bug("unexpected result of Forbid")),
+            StepResult::TokenUsed => Err(Error::TokenUsed),
+            StepResult::Rejected(_) | StepResult::Aborted => Err(bug("unexpected result of Forbid")),
         }
     }
 
@@ -239,20 +242,24 @@ impl Coordinator<'_> {
         &self,
         home: &Part,
         others: &[Part],
-        mut reasons: Vec<Option<Reason>>,
+        mut reasons: Vec<Option<CancelReason>>,
     ) -> Result<Outcome, Error> {
         let (attempt, writes, digest) = (self.attempt.clone(), self.writes(home), self.transaction.digest);
-        match self.node.step(&self.attempt.home, Step::Judge { attempt, writes, digest }).await? {
-            Stepped::Committed { by, changes } => {
+        match self
+            .node
+            .execute_step(&self.attempt.home, TransactionStep::Validate { attempt, writes, digest })
+            .await?
+        {
+            StepResult::Committed { by, changes } => {
                 self.finish(by, others, Some(changes)).await?;
                 Ok(Outcome::Repeated)
             }
-            Stepped::TokenUsed => Err(Error::TokenUsed),
-            Stepped::Refused(part_results) => {
+            StepResult::TokenUsed => Err(Error::TokenUsed),
+            StepResult::Rejected(part_results) => {
                 home.iter().zip(part_results).for_each(|(at, reason)| reasons[*at] = reason);
                 Ok(Outcome::Refused(reasons))
             }
-            Stepped::Done { .. } | Stepped::Aborted => Ok(Outcome::Refused(reasons)),
+            StepResult::Done { .. } | StepResult::Aborted => Ok(Outcome::Refused(reasons)),
         }
     }
 
@@ -262,39 +269,39 @@ impl Coordinator<'_> {
         home: &Part,
         others: &[Part],
         prepared: u32,
-        mut results: Vec<Answer>,
+        mut results: Vec<ItemWriteOutput>,
     ) -> Result<Outcome, Error> {
-        let step = Step::Commit {
+        let step = TransactionStep::Commit {
             attempt: self.attempt.clone(),
             writes: self.writes(home),
             digest: self.transaction.digest,
             prepared,
             others: others.iter().map(|part| self.transaction.writes[part[0]].key.clone()).collect(),
         };
-        match self.node.step(&self.attempt.home, step).await {
-            Ok(Stepped::Done { answers: part_results, changes }) => {
+        match self.node.execute_step(&self.attempt.home, step).await {
+            Ok(StepResult::Done { outputs: part_results, changes }) => {
                 home.iter().zip(part_results).for_each(|(at, result)| results[*at] = result);
                 self.finish(self.attempt.id, others, Some(changes)).await?;
                 Ok(Outcome::Committed(results))
             }
-            Ok(Stepped::Committed { by, changes }) => {
+            Ok(StepResult::Committed { by, changes }) => {
                 if by != self.attempt.id {
                     self.finish(self.attempt.id, others, None).await?;
                 }
                 self.finish(by, others, Some(changes)).await?;
                 Ok(if by == self.attempt.id { Outcome::Committed(results) } else { Outcome::Repeated })
             }
-            Ok(Stepped::Refused(part_results)) => {
+            Ok(StepResult::Rejected(part_results)) => {
                 self.finish(self.attempt.id, others, None).await?;
                 let mut reasons = vec![None; self.transaction.writes.len()];
                 home.iter().zip(part_results).for_each(|(at, reason)| reasons[*at] = reason);
                 Ok(Outcome::Refused(reasons))
             }
-            Ok(Stepped::TokenUsed) => {
+            Ok(StepResult::TokenUsed) => {
                 self.unlock_in_background(others);
                 Err(Error::TokenUsed)
             }
-            Ok(Stepped::Aborted) => {
+            Ok(StepResult::Aborted) => {
                 self.finish(self.attempt.id, others, None).await?;
                 Ok(Outcome::Aborted)
             }
@@ -314,8 +321,10 @@ impl Coordinator<'_> {
         parts: &[Part],
         changes: Option<u32>,
     ) -> Result<(), Error> {
-        let finished =
-            join_all(parts.iter().map(|part| self.node.finish(attempt, self.keys(part), changes))).await;
+        let finished = join_all(
+            parts.iter().map(|part| self.node.finish_transaction(attempt, self.keys(part), changes)),
+        )
+        .await;
         // Those that are not finished will be, by their leaders. Until then, reads may show the state before.
         finished.into_iter().collect::<Result<(), _>>().map_err(|error| match changes {
             Some(_) => Error::Unknown,
@@ -330,7 +339,7 @@ impl Coordinator<'_> {
         if others.is_empty() {
             return Ok(()); // nothing is locked
         }
-        let changes = self.node.outcome(&self.attempt, since_ms).await?;
+        let changes = self.node.resolve_transaction(&self.attempt, since_ms).await?;
         self.finish(self.attempt.id, others, changes).await
     }
 
@@ -339,7 +348,7 @@ impl Coordinator<'_> {
         for part in parts {
             let (node, attempt, keys) = (self.node.clone(), self.attempt.id, self.keys(part));
             self.node.spawn("locks", async move {
-                let _ = node.finish(attempt, keys, None).await; // else they are removed when they are old
+                let _ = node.finish_transaction(attempt, keys, None).await; // else they are removed when they are old
             });
         }
     }

@@ -12,7 +12,7 @@ use watertable_core::{
     model::{
         AttributeName, IndexSchema, KeyAttribute, KeySchema, KeyType, Projected, TableName, id::GroupId,
     },
-    partition::{LOCAL_INDEXES_MAX, Place, Size, table_and_hash},
+    partition::{IndexLocation, IndexSize, LOCAL_INDEXES_MAX, table_and_hash},
 };
 
 use super::{
@@ -233,7 +233,7 @@ fn projected(ProjectionSpec { kind, names }: ProjectionSpec) -> Result<Projected
 #[derive(Clone, Copy, Debug, Default)]
 pub struct IndexStats {
     /// Its size; `None`: unknown.
-    pub size: Option<Size>,
+    pub size: Option<IndexSize>,
     /// How much of the older items is copied, in percent; `None`: unknown.
     pub copied_percent: Option<u32>,
 }
@@ -242,7 +242,7 @@ pub struct IndexStats {
 pub async fn measure(caller: &Guarded, table: &Table) -> BTreeMap<String, IndexStats> {
     let sizes = timeout(STATS_TIMEOUT, index_sizes(caller, table));
     let copied = table.indexes.iter().map(|(name, index)| async move {
-        let Place::Global(place) = index.place else { return None };
+        let IndexLocation::Global(place) = index.location else { return None };
         if index.missing.is_empty() {
             return None;
         }
@@ -272,7 +272,7 @@ pub async fn measure(caller: &Guarded, table: &Table) -> BTreeMap<String, IndexS
 /// the order of their hashes, which are spread evenly.
 async fn backfill_progress(caller: &Guarded, target: GroupId, source: GroupId) -> Option<f64> {
     let Some(followed) = caller.node().followed(target, source).await.ok()? else { return Some(0.0) };
-    if followed.is_whole {
+    if followed.is_backfilled {
         return Some(1.0);
     }
     let Some(last) = followed.copied else { return Some(0.0) };

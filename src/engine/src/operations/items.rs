@@ -4,7 +4,7 @@ use bytes::Bytes;
 use watertable_core::{
     expression::{Refused, Subject, ast::Condition},
     model::{EncodedItem, Item, id::CallId, limits::ITEM_BYTES_MAX},
-    partition::{Call, Returns, Write, read_units, write_units},
+    partition::{CallAttempt, ReturnImage, Write, read_units, write_units},
 };
 
 use super::{
@@ -22,7 +22,7 @@ use crate::{
 /// Refuses a caller who may not do this with any item of a table or index, before the node works on the expressions of the
 /// request. Other errors, such as a missing table, are reported later. Errors: `Denied`.
 pub async fn admit(caller: &Guarded, verb: Verb, table: &str, index: Option<&str>) -> Result<(), Error> {
-    let Some(Ok(name)) = caller.has_key().then(|| tables::name(table)) else { return Ok(()) };
+    let Some(Ok(name)) = caller.has_key().then(|| tables::parse_name(table)) else { return Ok(()) };
     let authorize = || caller.authorize_items(verb, &name, index, &|| None);
     if authorize().is_ok() {
         return Ok(());
@@ -37,7 +37,7 @@ pub async fn admit(caller: &Guarded, verb: Verb, table: &str, index: Option<&str
 pub struct WriteOptions {
     /// See [`parameters::parse`].
     pub parsed: ParsedParameters,
-    pub returns: Returns,
+    pub returns: ReturnImage,
     /// Whether a failed condition returns the item.
     pub shows_rejected: bool,
     pub return_capacity: ReturnCapacity,
@@ -49,8 +49,8 @@ impl WriteOptions {
     /// Checks that a put or a deletion returns the old item or nothing. Errors: `Invalid`.
     pub fn old_or_nothing(self) -> Result<Self, Error> {
         match self.returns {
-            Returns::Nothing | Returns::AllOld => Ok(self),
-            Returns::AllNew | Returns::UpdatedOld | Returns::UpdatedNew => {
+            ReturnImage::Nothing | ReturnImage::AllOld => Ok(self),
+            ReturnImage::AllNew | ReturnImage::UpdatedOld | ReturnImage::UpdatedNew => {
                 Err(invalid("ReturnValues can only be ALL_OLD or NONE"))
             }
         }
@@ -126,9 +126,16 @@ async fn authorize_write(
 /// Adds the condition and the options to a write.
 fn with_options(write: Write, condition: Option<Condition>, options: &WriteOptions) -> Write {
     let measures = options.return_capacity != ReturnCapacity::None;
-    let call = options.call.map(Call::first);
+    let call = options.call.map(CallAttempt::first);
     let WriteOptions { returns, shows_rejected, .. } = *options;
-    Write { condition, returns, shows_rejected, measures, call, ..write }
+    Write {
+        condition,
+        returns,
+        returns_item_on_failure: shows_rejected,
+        reports_size: measures,
+        call,
+        ..write
+    }
 }
 
 async fn execute(

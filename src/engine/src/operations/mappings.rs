@@ -54,7 +54,7 @@ pub async fn list(
     filter: impl Fn(&Trigger) -> bool,
     limit: usize,
 ) -> Result<(Vec<Mapping>, bool), Error> {
-    caller.node().settled().await?;
+    caller.node().ensure_catalog_synced().await?;
     let catalog = caller.node().catalog();
     let mut matching = catalog.triggers.values().filter(|trigger| {
         let arn = triggers::source(&catalog, trigger).map(|(_, arn)| arn.to_string());

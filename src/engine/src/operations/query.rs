@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use watertable_core::{
     model::{Item, limits::PAGE_BYTES_MAX},
-    partition::{Limits, Page, Select, behind, segment_of_hash, table_and_hash},
+    partition::{Page, PageLimits, Select, range_after, segment_of_hash, table_and_hash},
 };
 
 use super::{
@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     guard::{Guarded, Verb},
-    node::{Error, Read},
+    node::{Error, ItemPageRequest},
 };
 
 pub use super::source::Selection;
@@ -93,9 +93,9 @@ pub async fn query(
     let mut range = source.query_range(&condition)?;
     if let Some(start) = &options.start {
         let key = source.start_of_query(&condition, start)?;
-        range = behind(range, key, !forward);
+        range = range_after(range, key, !forward);
     }
-    let read = Read { range, reverse: !forward, limits, select, consistent: options.consistent };
+    let read = ItemPageRequest { range, reverse: !forward, limits, select, consistent: options.consistent };
     let mut page = read_page(caller, &source, read).await?;
     if options.rules == Rules::Query && source.finds_one_item(&condition) {
         page.last_key = None; // there is nothing after it, and it would be rejected as a start
@@ -104,9 +104,9 @@ pub async fn query(
 }
 
 /// Reads a page. A global index first gets the chance to follow the last changes of its table.
-async fn read_page(caller: &Guarded, source: &Source<'_>, read: Read) -> Result<Page, Error> {
+async fn read_page(caller: &Guarded, source: &Source<'_>, read: ItemPageRequest) -> Result<Page, Error> {
     if let Some(index) = source.global() {
-        caller.node().index_settles(index).await;
+        caller.node().wait_for_index(index).await;
     }
     caller.node().read(read).await
 }
@@ -140,14 +140,14 @@ pub async fn scan(
                  with correct Segment. TotalSegments: {total} Segment: {segment}"
             )));
         }
-        range = behind(range, key, false);
+        range = range_after(range, key, false);
     }
-    let read = Read { range, reverse: false, limits, select, consistent: options.consistent };
+    let read = ItemPageRequest { range, reverse: false, limits, select, consistent: options.consistent };
     let page = read_page(caller, &source, read).await?;
     page_output(&source, table, page, &options)
 }
 
-fn limits(limit: Option<u32>) -> Result<Limits, Error> {
+fn limits(limit: Option<u32>) -> Result<PageLimits, Error> {
     if limit == Some(0) {
         return Err(invalid(
             "1 validation error detected: Value '0' at 'limit' failed to satisfy constraint: Member must have value \
@@ -155,7 +155,7 @@ fn limits(limit: Option<u32>) -> Result<Limits, Error> {
         ));
     }
     let items_max = limit.map_or(usize::MAX, |limit| limit as usize);
-    Ok(Limits { items_max, bytes_max: PAGE_BYTES_MAX })
+    Ok(PageLimits { items_max, bytes_max: PAGE_BYTES_MAX })
 }
 
 fn check_segment(segment: Option<u32>, total: Option<u32>) -> Result<(u32, u32), Error> {

@@ -9,7 +9,7 @@ use watertable_core::{
         lookup::{Entries, Stored},
     },
     partiql::{Branch, Path, Plan, Select, Source, Step, Text, plan},
-    partition::Place,
+    partition::IndexLocation,
 };
 
 use super::{
@@ -38,7 +38,7 @@ fn keys_of<'a>(
     let index = target.table().indexes.get(index);
     let index = index.ok_or_else(|| invalid("The table does not have the specified index"))?;
     match (&index.schema.partition[..], &index.schema.sort[..]) {
-        ([_], [] | [_]) if consistent && matches!(index.place, Place::Global(_)) => {
+        ([_], [] | [_]) if consistent && matches!(index.location, IndexLocation::Global(_)) => {
             Err(invalid("Strongly consistent read is not supported on Global Secondary Indexes"))
         }
         ([partition], []) => Ok((partition, None)),

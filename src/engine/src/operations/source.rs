@@ -11,8 +11,8 @@ use watertable_core::{
     expression::ast::{IndexCondition, KeyCondition, Path, SortCondition},
     model::{IndexSchema, Item, KeyAttribute, KeySchema, Projected, id::TableId, limits::KEY_NAME_BYTES_MAX},
     partition::{
-        Fetch, KeyRange, Page, Place, Space, StartFault, check_put, check_start, index_range, item_key,
-        query_range, read_units, segment_range, stored_in,
+        Fetch, IndexLocation, KeyRange, Page, Space, StartKeyError, check_put, check_start, index_range,
+        item_key, query_range, read_units, segment_range, stored_in,
     },
 };
 
@@ -61,7 +61,7 @@ impl<'a> Source<'a> {
         if !index.missing.is_empty() {
             return Err(invalid(format!("Cannot read from backfilling global secondary index: {name}")));
         }
-        if matches!(index.place, Place::Global(_)) && consistent {
+        if matches!(index.location, IndexLocation::Global(_)) && consistent {
             return Err(invalid("Consistent reads are not supported on global secondary indexes"));
         }
         Ok(Self::Index(target, name, index))
@@ -70,7 +70,7 @@ impl<'a> Source<'a> {
     /// The table that holds a global index; `None` for any other source.
     pub fn global(&self) -> Option<TableId> {
         match self {
-            Self::Index(_, _, TableIndex { place: Place::Global(table), .. }) => Some(*table),
+            Self::Index(_, _, TableIndex { location: IndexLocation::Global(table), .. }) => Some(*table),
             Self::Index(..) | Self::Table(_) => None,
         }
     }
@@ -79,9 +79,9 @@ impl<'a> Source<'a> {
     fn place(&self) -> (Space, TableId) {
         match self {
             Self::Table(target) => (Space::Items, target.id()),
-            Self::Index(target, _, index) => match index.place {
-                Place::Local(number) => (Space::Local(number), target.id()),
-                Place::Global(table) => (Space::Items, table),
+            Self::Index(target, _, index) => match index.location {
+                IndexLocation::Local(number) => (Space::Local(number), target.id()),
+                IndexLocation::Global(table) => (Space::Items, table),
             },
         }
     }
@@ -161,18 +161,20 @@ impl<'a> Source<'a> {
     /// Whether entries have to be completed with attributes of their items, and how. Errors: a global index does not have
     /// the requested attributes.
     pub fn fetch(&self, expressions: &Expressions, selection: Selection) -> Result<Option<Fetch>, Error> {
-        let Self::Index(target, name, TableIndex { place, schema, .. }) = self else { return Ok(None) };
+        let Self::Index(target, name, TableIndex { location: place, schema, .. }) = self else {
+            return Ok(None);
+        };
         let paths = expressions.projection.iter().flat_map(|projection| &projection.paths);
         let unprojected = unprojected(paths, schema, false);
         let wants_all = selection == Selection::All && schema.projected != Projected::All;
         match place {
             _ if unprojected.is_none() && !wants_all => Ok(None),
-            Place::Local(_) => Ok(Some(Fetch { table: target.id(), schema: schema.clone() })),
-            Place::Global(_) if wants_all => Err(invalid(format!(
+            IndexLocation::Local(_) => Ok(Some(Fetch { table: target.id(), schema: schema.clone() })),
+            IndexLocation::Global(_) if wants_all => Err(invalid(format!(
                 "One or more parameter values were invalid: Select type ALL_ATTRIBUTES is not supported for global secondary \
                  index {name} because its projection type is not ALL"
             ))),
-            Place::Global(_) => Err(invalid(format!(
+            IndexLocation::Global(_) => Err(invalid(format!(
                 "One or more parameter values were invalid: Global secondary index {name} does not project [{}]",
                 unprojected.unwrap_or_default()
             ))),
@@ -201,7 +203,7 @@ impl<'a> Source<'a> {
     /// The stored key after which a scan starts.
     pub fn start_of_scan(&self, start: &Item) -> Result<Bytes, Error> {
         if let Self::Index(_, name, index) = self {
-            check_put([(&(*name).to_owned(), &index.schema)].into_iter(), (start, false))
+            check_put([(&(*name).to_owned(), &index.schema)].into_iter(), start, false)
                 .map_err(Error::Invalid)?;
         }
         self.start_key(start)
@@ -241,7 +243,8 @@ impl<'a> Source<'a> {
                 if !self.query_range(condition)?.contains(&key) {
                     let partition: Vec<_> = keys.equal.iter().take(index.schema.partition.len()).collect();
                     let whole = index_range(self.place(), &index.schema, &partition, None)?;
-                    let fault = if whole.contains(&key) { StartFault::Sort } else { StartFault::Partition };
+                    let fault =
+                        if whole.contains(&key) { StartKeyError::Sort } else { StartKeyError::Partition };
                     return Err(fault.into());
                 }
                 Ok(key)
@@ -282,7 +285,7 @@ impl<'a> Source<'a> {
         match self {
             Self::Table(_) => return_capacity.report(table, units, Vec::new()),
             Self::Index(_, name, index) => {
-                let is_local = matches!(index.place, Place::Local(_));
+                let is_local = matches!(index.location, IndexLocation::Local(_));
                 let own = if consistent { page.fetched.doubled() } else { page.fetched };
                 return_capacity.report(
                     table,

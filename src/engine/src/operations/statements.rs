@@ -10,7 +10,7 @@ use watertable_core::{
         Comparison, Condition, Operand, Path, Returning, Source, Statement, Step, Text, check_key,
         is_equality, parse, parts,
     },
-    partition::{Reason, Rejected, Returns},
+    partition::{CancelReason, ReturnImage, WriteRejection},
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -247,7 +247,7 @@ fn item_key(statement: &Statement, schema: &KeySchema) -> Result<Option<Item>, E
 struct Write {
     kind: ActionKind,
     parameters: Parameters,
-    returns: Returns,
+    returns: ReturnImage,
 }
 
 impl Write {
@@ -264,7 +264,7 @@ impl Write {
                         .map_err(Error::Invalid)?;
                 }
                 let condition = format!("attribute_not_exists({})", text.path(&exists));
-                (ActionKind::Put(item), None, Some(condition), Returns::Nothing)
+                (ActionKind::Put(item), None, Some(condition), ReturnImage::Nothing)
             }
             Statement::Update { source, changes, condition, returning } => {
                 let (key, rest) = whole_key(&source, condition, schema, NO_KEY)?;
@@ -297,7 +297,7 @@ impl Write {
                 }
                 let rest = rest.iter().map(|part| text.condition(part)).collect::<Vec<_>>().join(" AND ");
                 let condition = format!("attribute_exists({}) AND {rest}", text.path(&exists));
-                (ActionKind::Check(key), None, Some(condition), Returns::Nothing)
+                (ActionKind::Check(key), None, Some(condition), ReturnImage::Nothing)
             }
             Statement::Select(_) => return Err(bug("a SELECT is not a write")),
         };
@@ -306,13 +306,13 @@ impl Write {
     }
 }
 
-fn returns(returning: Option<Returning>) -> Returns {
+fn returns(returning: Option<Returning>) -> ReturnImage {
     match returning {
-        None => Returns::Nothing,
-        Some(Returning { is_all: true, is_old: true }) => Returns::AllOld,
-        Some(Returning { is_all: true, is_old: false }) => Returns::AllNew,
-        Some(Returning { is_all: false, is_old: true }) => Returns::UpdatedOld,
-        Some(Returning { is_all: false, is_old: false }) => Returns::UpdatedNew,
+        None => ReturnImage::Nothing,
+        Some(Returning { is_all: true, is_old: true }) => ReturnImage::AllOld,
+        Some(Returning { is_all: true, is_old: false }) => ReturnImage::AllNew,
+        Some(Returning { is_all: false, is_old: true }) => ReturnImage::UpdatedOld,
+        Some(Returning { is_all: false, is_old: false }) => ReturnImage::UpdatedNew,
     }
 }
 
@@ -361,7 +361,7 @@ pub async fn transact(
         let table = statement.table().to_owned();
         let target = match target_of(caller, &statement).await {
             Err(Error::NotFound(_)) if reads > 0 => {
-                return Err(transactions::cancelled(reads, at, Reason::NoTable));
+                return Err(transactions::cancelled(reads, at, CancelReason::NoTable));
             }
             found => found?,
         };
@@ -380,7 +380,7 @@ pub async fn transact(
         }
         inserts.push(matches!(statement, Statement::Insert { .. }));
         let write = Write::of(statement, target.schema()).map_err(with_position)?;
-        if write.returns != Returns::Nothing {
+        if write.returns != ReturnImage::Nothing {
             return Err(with_position(invalid("RETURNING clause is not supported in ExecuteTransaction.")));
         }
         let parsed = parameters::parse(write.parameters.given(), caller).map_err(with_position)?;
@@ -414,9 +414,11 @@ fn at_statement(at: usize, error: Error) -> Error {
 }
 
 /// Reports the failed condition of an insertion as a duplicate.
-fn mark_duplicates(reasons: Vec<Option<Reason>>, inserts: &[bool]) -> Vec<Option<Reason>> {
+fn mark_duplicates(reasons: Vec<Option<CancelReason>>, inserts: &[bool]) -> Vec<Option<CancelReason>> {
     let reasons = reasons.into_iter().zip(inserts).map(|(reason, is_insert)| match reason {
-        Some(Reason::Rejected(Rejected::Condition { .. })) if *is_insert => Some(Reason::Duplicate),
+        Some(CancelReason::Rejected(WriteRejection::Condition { .. })) if *is_insert => {
+            Some(CancelReason::Duplicate)
+        }
         reason => reason,
     });
     reasons.collect()

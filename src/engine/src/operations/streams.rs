@@ -6,7 +6,7 @@ use tokio::time::Instant;
 use watertable_core::{
     catalog::Command,
     model::{Item, TableName, codec::decode_item},
-    stream::{Cursor, Position, Record, SequenceNumber, ShardId, Start, StreamArn, Token},
+    stream::{Cursor, IteratorPosition, Record, SequenceNumber, ShardId, ShardIterator, Start, StreamArn},
 };
 
 use super::{invalid, tables};
@@ -26,7 +26,7 @@ const SEARCH_TIMEOUT: Duration = Duration::from_millis(500);
 const SEARCH_BYTES_MAX: usize = 256 * 1024;
 
 /// Where a client wants to start in a shard.
-pub enum Ask<'a> {
+pub enum IteratorStart<'a> {
     TrimHorizon,
     Latest,
     At(&'a str),
@@ -48,7 +48,7 @@ fn arn(text: &str) -> Result<StreamArn, Error> {
 }
 
 /// Parses the ARN of a stream on which the caller may do the operation.
-pub fn authorized(caller: &Guarded, text: &str) -> Result<StreamArn, Error> {
+pub fn authorize(caller: &Guarded, text: &str) -> Result<StreamArn, Error> {
     let arn = arn(text)?;
     caller.authorize_stream(&arn)?;
     Ok(arn)
@@ -74,7 +74,7 @@ pub async fn list(
     let limit = page_size(limit, "limit", LIST_MAX)?;
     let table = if table.is_empty() { None } else { Some(TableName::parse(table)?) };
     let start = start.map(arn).transpose()?.map(|start| start.to_string());
-    caller.node().settled().await?;
+    caller.node().ensure_catalog_synced().await?;
     let mut arns = caller.node().streams(table.as_ref());
     arns.retain(|arn| start.as_ref().is_none_or(|start| arn.to_string() > *start));
     let more = arns.len() > limit;
@@ -93,7 +93,7 @@ pub async fn describe(
     parent: Option<&str>,
 ) -> Result<(StreamView, Option<ShardId>), Error> {
     let limit = page_size(limit, "limit", LIST_MAX)?;
-    let mut stream = caller.node().stream(&authorized(caller, stream_arn)?).await?;
+    let mut stream = caller.node().stream(&authorize(caller, stream_arn)?).await?;
     if let Some(parent) = parent {
         let is_child = |shard: &ShardView| shard.parent.is_some_and(|known| known.to_string() == parent);
         stream.shards.retain(is_child);
@@ -107,7 +107,7 @@ pub async fn describe(
 
 /// Discards the records of a stream. Errors: `Invalid` if the stream is on.
 pub async fn discard(caller: &Guarded, stream_arn: &str) -> Result<(), Error> {
-    let arn = authorized(caller, stream_arn)?;
+    let arn = authorize(caller, stream_arn)?;
     let status = caller.node().stream(&arn).await?.status;
     if tables::is_on(status) {
         return Err(invalid(format!("Stream {arn} is on: turn it off before its records are discarded")));
@@ -124,16 +124,17 @@ pub async fn iterator(
     caller: &Guarded,
     stream_arn: &str,
     shard: &str,
-    from: Ask<'_>,
+    from: IteratorStart<'_>,
 ) -> Result<String, Error> {
-    let stream = authorized(caller, stream_arn)?;
+    let stream = authorize(caller, stream_arn)?;
     let shard = shard_id(shard)?;
     let start = start(caller, &stream, shard, from).await?;
     let position = match caller.node().locate(&stream, shard, start).await? {
-        None => Position::TrimHorizon,
-        Some(cursor) => Position::At(cursor),
+        None => IteratorPosition::TrimHorizon,
+        Some(cursor) => IteratorPosition::At(cursor),
     };
-    let token = Token { stream, shard, position, issued_ms: caller.now_ms(), nonce: caller.node().random() };
+    let token =
+        ShardIterator { stream, shard, position, issued_ms: caller.now_ms(), nonce: caller.node().random() };
     Ok(token.seal(&caller.node().catalog().secret))
 }
 
@@ -146,16 +147,21 @@ fn shard_id(text: &str) -> Result<ShardId, Error> {
 }
 
 /// Checks a client's start. Errors: `Invalid` if it is in the future or outside the shard.
-async fn start(caller: &Guarded, stream: &StreamArn, shard: ShardId, from: Ask<'_>) -> Result<Start, Error> {
+async fn start(
+    caller: &Guarded,
+    stream: &StreamArn,
+    shard: ShardId,
+    from: IteratorStart<'_>,
+) -> Result<Start, Error> {
     Ok(match from {
-        Ask::TrimHorizon => Start::TrimHorizon,
-        Ask::Latest => Start::Latest,
-        Ask::At(text) => Start::At(cursor(caller, stream, shard, text).await?),
-        Ask::After(text) => Start::After(cursor(caller, stream, shard, text).await?),
-        Ask::Timestamp(ms) if ms > caller.now_ms() => {
+        IteratorStart::TrimHorizon => Start::TrimHorizon,
+        IteratorStart::Latest => Start::Latest,
+        IteratorStart::At(text) => Start::At(cursor(caller, stream, shard, text).await?),
+        IteratorStart::After(text) => Start::After(cursor(caller, stream, shard, text).await?),
+        IteratorStart::Timestamp(ms) if ms > caller.now_ms() => {
             return Err(invalid("Timestamp must not be in the future"));
         }
-        Ask::Timestamp(ms) => Start::Timestamp(ms),
+        IteratorStart::Timestamp(ms) => Start::Timestamp(ms),
     })
 }
 
@@ -181,18 +187,19 @@ pub async fn records(
     limit: u32,
 ) -> Result<(RecordsPage, Option<String>), Error> {
     let limit = page_size(limit, "limit", RECORDS_MAX)?;
-    caller.node().settled().await?;
+    caller.node().ensure_catalog_synced().await?;
     let secret = caller.node().catalog().secret;
-    let token = Token::open(iterator, &secret, caller.now_ms())?;
+    let token = ShardIterator::open(iterator, &secret, caller.now_ms())?;
     caller.authorize_stream(&token.stream)?;
     let cursor = match token.position {
-        Position::TrimHorizon => None,
-        Position::At(cursor) => Some(cursor),
+        IteratorPosition::TrimHorizon => None,
+        IteratorPosition::At(cursor) => Some(cursor),
     };
     let page = caller.node().records(&token.stream, token.shard, cursor, limit, 0).await?;
     let next = page.next.map(|cursor| {
-        let position = Position::At(cursor);
-        Token { position, issued_ms: caller.now_ms(), nonce: caller.node().random(), ..token }.seal(&secret)
+        let position = IteratorPosition::At(cursor);
+        ShardIterator { position, issued_ms: caller.now_ms(), nonce: caller.node().random(), ..token }
+            .seal(&secret)
     });
     Ok((page, next))
 }
@@ -217,11 +224,11 @@ pub async fn poll(
 }
 
 /// Where a subscription to a shard starts; `None`: at the trim horizon.
-pub async fn subscribe_at(
+pub async fn start_cursor(
     caller: &Guarded,
     stream: &StreamArn,
     shard: ShardId,
-    from: Ask<'_>,
+    from: IteratorStart<'_>,
 ) -> Result<Option<Cursor>, Error> {
     let start = start(caller, stream, shard, from).await?;
     caller.node().locate(stream, shard, start).await
@@ -236,10 +243,10 @@ pub async fn changes_of_item(
     time_ms: Range<u64>,
     after: Option<&str>,
 ) -> Result<(Vec<Record>, Option<SequenceNumber>), Error> {
-    let (stream, started) = (authorized(caller, stream_arn)?, Instant::now());
+    let (stream, started) = (authorize(caller, stream_arn)?, Instant::now());
     let shard = caller.node().shard_of(&stream, key).await?;
-    let from = after.map_or(Ask::Timestamp(time_ms.start), Ask::After);
-    let mut cursor = subscribe_at(caller, &stream, shard, from).await?;
+    let from = after.map_or(IteratorStart::Timestamp(time_ms.start), IteratorStart::After);
+    let mut cursor = start_cursor(caller, &stream, shard, from).await?;
     let (mut found, mut bytes) = (Vec::new(), 0);
     loop {
         let page = caller.node().records(&stream, shard, cursor, RECORDS_MAX, 0).await?;

@@ -14,7 +14,7 @@ use watertable_core::{
         id::NodeId,
         limits::{KEY_NAME_BYTES_MAX, RETENTION_MS},
     },
-    partition::{Place, Size},
+    partition::{IndexLocation, IndexSize},
     stream::{ShardId, StreamArn, table_in_arn},
 };
 use xxhash_rust::xxh3::xxh3_128;
@@ -63,7 +63,7 @@ pub async fn create(caller: &Guarded, table: NewTable) -> Result<Table, Error> {
         ));
     }
     let partitions =
-        if table.partitions == 0 { caller.node().partitions_default() } else { table.partitions };
+        if table.partitions == 0 { caller.node().default_partitions() } else { table.partitions };
     if partitions > PARTITIONS_MAX {
         return Err(invalid(format!("partitions must be between 1 and {PARTITIONS_MAX}, not {partitions}")));
     }
@@ -212,7 +212,7 @@ pub async fn expire(
     attribute: AttributeName,
     enabled: bool,
 ) -> Result<Table, Error> {
-    let table = authorized(caller, name)?;
+    let table = authorize(caller, name)?;
     caller.authorize_action("dynamodb:UpdateTimeToLive", &table)?;
     require_index_format(caller)?;
     if attribute.as_str().len() > KEY_NAME_BYTES_MAX {
@@ -226,13 +226,13 @@ pub async fn expire(
 }
 
 /// The sizes of a table's indexes, by name; may be slightly out of date.
-pub async fn index_sizes(caller: &Guarded, table: &Table) -> Result<BTreeMap<String, Size>, Error> {
+pub async fn index_sizes(caller: &Guarded, table: &Table) -> Result<BTreeMap<String, IndexSize>, Error> {
     let (catalog, local) = (caller.node().catalog(), caller.node().local_index_sizes(table).await?);
     let mut sizes = BTreeMap::new();
     for (name, index) in &table.indexes {
-        let size = match index.place {
-            Place::Local(number) => local.get(&number).copied().unwrap_or_default(),
-            Place::Global(id) => {
+        let size = match index.location {
+            IndexLocation::Local(number) => local.get(&number).copied().unwrap_or_default(),
+            IndexLocation::Global(id) => {
                 let Some(place) = catalog.tables.get(&id) else { continue };
                 size(caller, place).await?
             }
@@ -247,7 +247,9 @@ async fn wait_until_active(caller: &Guarded, name: &TableName) -> Result<Table, 
     let is_done = |table: Option<TableStatus>| matches!(table, Some(TableStatus::Active) | None);
     caller
         .node()
-        .wait_for(CHANGE_TIMEOUT, |catalog| is_done(catalog.table(name).map(|table| catalog.status(table))))
+        .wait_for_catalog(CHANGE_TIMEOUT, |catalog| {
+            is_done(catalog.table(name).map(|table| catalog.status(table)))
+        })
         .await;
     look_up(caller, name).await
 }
@@ -258,7 +260,7 @@ pub async fn update_stream(
     name: &str,
     stream: Option<StreamViewType>,
 ) -> Result<Table, Error> {
-    let name = authorized(caller, name)?;
+    let name = authorize(caller, name)?;
     let command = Command::UpdateStream { name: name.clone(), stream, now_ms: caller.now_ms() };
     caller.node().command(command).await?;
     wait_until_active(caller, &name).await
@@ -266,7 +268,7 @@ pub async fn update_stream(
 
 /// Changes the options of a table.
 pub async fn update_options(caller: &Guarded, name: &str, change: OptionsChange) -> Result<Table, Error> {
-    let name = authorized(caller, name)?;
+    let name = authorize(caller, name)?;
     caller
         .node()
         .command(Command::UpdateOptions { name: name.clone(), change, now_ms: caller.now_ms() })
@@ -287,14 +289,14 @@ pub async fn tag(
 
 /// Deletes a table. Returns it as it was before.
 pub async fn delete(caller: &Guarded, name: &str) -> Result<Table, Error> {
-    let name = authorized(caller, name)?;
+    let name = authorize(caller, name)?;
     let table = find(caller, &name).await?;
     let outcome = caller.node().command(Command::DeleteTable { name, now_ms: caller.now_ms() }).await?;
     if let Outcome::Refused(refusal) = outcome { Err(refusal.into()) } else { Ok(table) }
 }
 
 /// Parses the name of a table, or its ARN.
-pub fn name(text: &str) -> Result<TableName, Error> {
+pub fn parse_name(text: &str) -> Result<TableName, Error> {
     Ok(TableName::parse(table_in_arn(text).unwrap_or(text))?)
 }
 
@@ -308,8 +310,8 @@ pub fn uuid(caller: &Guarded, table: &Table) -> String {
 }
 
 /// Parses the name of a table on which the caller may do the operation.
-pub(super) fn authorized(caller: &Guarded, text: &str) -> Result<TableName, Error> {
-    let name = name(text)?;
+pub(super) fn authorize(caller: &Guarded, text: &str) -> Result<TableName, Error> {
+    let name = parse_name(text)?;
     caller.authorize_table(&name)?;
     Ok(name)
 }
@@ -364,8 +366,8 @@ pub fn status(caller: &Guarded, table: &Table) -> TableStatus {
 }
 
 /// The size of a table that an operation has returned; may be slightly out of date.
-pub async fn size(caller: &Guarded, table: &Table) -> Result<Size, Error> {
-    caller.node().count(table).await.map(|(items, bytes)| Size { items, bytes })
+pub async fn size(caller: &Guarded, table: &Table) -> Result<IndexSize, Error> {
+    caller.node().count(table).await.map(|(items, bytes)| IndexSize { items, bytes })
 }
 
 /// A table with its partitions, and the shards of each.
@@ -373,7 +375,7 @@ pub async fn partitions(
     caller: &Guarded,
     name: &str,
 ) -> Result<(Table, Vec<(PartitionView, Vec<PartitionShard>)>), Error> {
-    let (catalog, id) = caller.node().table(&authorized(caller, name)?).await?;
+    let (catalog, id) = caller.node().table(&authorize(caller, name)?).await?;
     let table = &catalog.tables[&id];
     let partitions = table.partitions.iter().filter_map(|group| catalog.partitions.get(group));
     let partitions = partitions.map(|partition| async move {
@@ -406,7 +408,7 @@ pub async fn list(
         return Err(invalid(format!("limit must be between 1 and {NAMES_MAX}, not {limit}")));
     }
     let limit = if limit == 0 { NAMES_MAX } else { limit };
-    caller.node().settled().await?;
+    caller.node().ensure_catalog_synced().await?;
     let catalog = caller.node().catalog();
     let after = catalog.names.keys().filter(|name| start.is_none_or(|start| name.as_str() > start));
     let mut names: Vec<String> = after.take(limit + 1).map(ToString::to_string).collect();

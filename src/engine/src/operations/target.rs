@@ -15,7 +15,9 @@ use watertable_core::{
         self, AttributeValue, EncodedItem, Item, KeySchema, TableName, codec, id::TableId, index::Unfit,
         lookup::Entries, outline_of_item,
     },
-    partition::{Action, Place, Returns, Write, are_too_large, check_put, item_key, stored_key},
+    partition::{
+        IndexLocation, ReturnImage, Write, WriteAction, are_too_large, check_put, item_key, stored_key,
+    },
 };
 
 use super::{indexes::key_attributes, parameters::Expressions, tables};
@@ -43,7 +45,7 @@ impl Target {
         name: &str,
         index: Option<&str>,
     ) -> Result<Self, Error> {
-        let name = tables::name(name)?;
+        let name = tables::parse_name(name)?;
         let found = Self::look_up(caller, &name).await;
         caller.authorize_items(verb, &name, index, &|| None).and(found)
     }
@@ -78,22 +80,22 @@ impl Target {
         let indexes = &self.table().indexes;
         if !indexes.is_empty() {
             let named = indexes.iter().map(|(name, index)| (name, &index.schema));
-            check_put(named, (&keys, false)).map_err(model::Error::Index)?;
-            let is_local = |index: &&TableIndex| matches!(index.place, Place::Local(_));
+            check_put(named, &keys, false).map_err(model::Error::Index)?;
+            let is_local = |index: &&TableIndex| matches!(index.location, IndexLocation::Local(_));
             let locals = indexes.values().filter(is_local).map(|index| &index.schema);
             if are_too_large(locals, item_key(&key), item.bytes()).unwrap_or(true) {
                 return Err(model::Error::ItemTooLarge);
             }
         }
         item.validate()?;
-        Ok(unconditional(key, Action::Put { item: item.bytes().clone() }))
+        Ok(unconditional(key, WriteAction::Put { item: item.bytes().clone() }))
     }
 
     /// An unconditional update that returns nothing. `stored`: the stored form of `key`; `legacy`: whether the update came
     /// as legacy parameters.
     pub fn update(&self, stored: Bytes, key: &Item, update: Update, legacy: bool) -> Result<Write, Error> {
         self.check_paths(update.paths())?;
-        Ok(unconditional(stored, Action::Update { key: codec::encoded(key), update, legacy }))
+        Ok(unconditional(stored, WriteAction::Update { key: codec::encoded(key), update, legacy }))
     }
 
     /// Checks that no path leads into a key attribute of the table or of one of its indexes. Errors: `Invalid`.
@@ -120,7 +122,7 @@ impl Target {
             return Ok(());
         }
         let indexes = self.table().indexes.iter().map(|(name, index)| (name, &index.schema));
-        check_put(indexes, (&values, true)).map_err(Error::Invalid)
+        check_put(indexes, &values, true).map_err(Error::Invalid)
     }
 
     /// Whether the first index that rejects these attributes does so because one of its keys is empty.
@@ -131,12 +133,12 @@ impl Target {
 
     /// A write that changes nothing, for a condition.
     pub fn check(&self, key: &Item) -> Result<Write, model::Error> {
-        Ok(unconditional(self.stored_key(key)?, Action::Check))
+        Ok(unconditional(self.stored_key(key)?, WriteAction::Check))
     }
 
     /// An unconditional deletion that returns nothing.
     pub fn delete(&self, key: &Item) -> Result<Write, model::Error> {
-        Ok(unconditional(self.stored_key(key)?, Action::Delete))
+        Ok(unconditional(self.stored_key(key)?, WriteAction::Delete))
     }
 
     /// Authorizes a read of the item with this key.
@@ -160,16 +162,16 @@ impl Target {
         verb: Verb,
         item: Subject<'_>,
         expressions: &Expressions,
-        returns: Returns,
+        returns: ReturnImage,
         shows_rejected: bool,
     ) -> Result<(), Error> {
         let returns = Some(match returns {
             _ if shows_rejected => "ALL_OLD", // a condition that fails on purpose would show all attributes
-            Returns::Nothing => "NONE",
-            Returns::AllOld => "ALL_OLD",
-            Returns::AllNew => "ALL_NEW",
-            Returns::UpdatedOld => "UPDATED_OLD",
-            Returns::UpdatedNew => "UPDATED_NEW",
+            ReturnImage::Nothing => "NONE",
+            ReturnImage::AllOld => "ALL_OLD",
+            ReturnImage::AllNew => "ALL_NEW",
+            ReturnImage::UpdatedOld => "UPDATED_OLD",
+            ReturnImage::UpdatedNew => "UPDATED_NEW",
         });
         caller.authorize_items(verb, &self.table().name, None, &|| {
             Some(ItemAccess { returns, ..self.usage(item, expressions) })
@@ -197,9 +199,17 @@ impl Target {
     }
 }
 
-fn unconditional(key: Bytes, action: Action) -> Write {
+fn unconditional(key: Bytes, action: WriteAction) -> Write {
     let (shows_rejected, measures) = (false, false);
-    Write { key, action, condition: None, returns: Returns::Nothing, shows_rejected, measures, call: None }
+    Write {
+        key,
+        action,
+        condition: None,
+        returns: ReturnImage::Nothing,
+        returns_item_on_failure: shows_rejected,
+        reports_size: measures,
+        call: None,
+    }
 }
 
 /// The attributes that the expressions of a request name.

@@ -20,7 +20,10 @@ use watertable_core::{
         limits::{ITEM_BYTES_MAX, REQUEST_ENCODED_BYTES_MAX, TRANSACTION_BYTES_MAX},
         lookup,
     },
-    partition::{self, Answer, Reason, Rejected, Returns, Write, read_units, table_and_hash, write_units},
+    partition::{
+        self, CancelReason, ItemWriteOutput, ReturnImage, Write, WriteRejection, read_units, table_and_hash,
+        write_units,
+    },
 };
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_128};
 
@@ -164,7 +167,11 @@ pub async fn write(
 /// Limits the size of the expressions with their placeholders filled in: each update may set one value many times.
 fn check_repeats(caller: &Guarded, writes: &mut Vec<Write>) -> Result<(), Error> {
     let updates = writes.iter_mut().filter_map(|write| {
-        if let partition::Action::Update { update, .. } = &mut write.action { Some(update) } else { None }
+        if let partition::WriteAction::Update { update, .. } = &mut write.action {
+            Some(update)
+        } else {
+            None
+        }
     });
     if updates.map(Leaves::message_bytes).sum::<usize>() > REQUEST_ENCODED_BYTES_MAX {
         return Err(invalid(format!(
@@ -280,11 +287,11 @@ fn check_distinct<'a>(keys: impl Iterator<Item = &'a Bytes>) -> Result<(), Error
 /// Cancels a transaction in which one key is invalid for its table. The other actions are not evaluated.
 fn invalid_key(count: usize, at: usize, error: Error) -> Error {
     let Error::Invalid(message) = error else { return error };
-    cancelled(count, at, Reason::Rejected(Rejected::Invalid(message)))
+    cancelled(count, at, CancelReason::Rejected(WriteRejection::Invalid(message)))
 }
 
 /// The cancellation of a transaction because of one of its actions.
-pub(super) fn cancelled(count: usize, at: usize, reason: Reason) -> Error {
+pub(super) fn cancelled(count: usize, at: usize, reason: CancelReason) -> Error {
     let mut reasons = vec![None; count];
     reasons[at] = Some(reason);
     Error::Cancelled(reasons)
@@ -354,7 +361,7 @@ fn failing_check(caller: &Guarded, target: &Target, kind: &ActionKind) -> Result
 fn with_reasons(mut error: Error, invalid_actions: Vec<(usize, String)>) -> Error {
     if let Error::Cancelled(reasons) = &mut error {
         for (at, message) in invalid_actions {
-            reasons[at] = Some(Reason::Rejected(Rejected::Invalid(message)));
+            reasons[at] = Some(CancelReason::Rejected(WriteRejection::Invalid(message)));
         }
     }
     error
@@ -390,7 +397,7 @@ fn build_write(
     };
     let (verb, shows_rejected) = (action.kind.verb(), action.shows_rejected);
     target
-        .authorize_write(caller, verb, item, &expressions, Returns::Nothing, shows_rejected)
+        .authorize_write(caller, verb, item, &expressions, ReturnImage::Nothing, shows_rejected)
         .map_err(ActionError::Request)?;
     let write = match &action.kind {
         ActionKind::Put(item) => target.put(item).map_err(|error| {
@@ -410,13 +417,18 @@ fn build_write(
         }
     };
     let measures = return_capacity != ReturnCapacity::None;
-    Ok(Write { condition: expressions.condition, shows_rejected, measures, ..write })
+    Ok(Write {
+        condition: expressions.condition,
+        returns_item_on_failure: shows_rejected,
+        reports_size: measures,
+        ..write
+    })
 }
 
 fn written_units(
     names: &[String],
     targets: &BTreeMap<String, Target>,
-    results: Vec<Answer>,
+    results: Vec<ItemWriteOutput>,
     return_capacity: ReturnCapacity,
 ) -> Vec<ConsumedCapacity> {
     let mut tally = Tally::default();
@@ -450,7 +462,7 @@ async fn read_snapshot(caller: &Guarded, keys: &[Bytes]) -> Result<Vec<Option<By
     loop {
         let parts = group_by_partition(caller.node(), keys.iter())?;
         let keys_of = |part: &Part| part.iter().map(|at| keys[*at].clone()).collect::<Vec<_>>();
-        let read = join_all(parts.iter().map(|part| caller.node().together(keys_of(part)))).await;
+        let read = join_all(parts.iter().map(|part| caller.node().get_atomically(keys_of(part)))).await;
         let (mut found, mut since) = (vec![None; keys.len()], Vec::new());
         let mut reasons = vec![None; keys.len()];
         for (part, read) in parts.iter().zip(read) {
@@ -459,17 +471,17 @@ async fn read_snapshot(caller: &Guarded, keys: &[Bytes]) -> Result<Vec<Option<By
                     part.iter().zip(items).for_each(|(at, item)| found[*at] = item);
                     since.push((part, index));
                 }
-                None => part.iter().for_each(|at| reasons[*at] = Some(Reason::Conflict)),
+                None => part.iter().for_each(|at| reasons[*at] = Some(CancelReason::Conflict)),
             }
         }
         if since.len() == parts.len() {
             if parts.len() == 1 {
                 return Ok(found);
             }
-            let checks = since.iter().map(|(part, index)| caller.node().unchanged(keys_of(part), *index));
+            let checks = since.iter().map(|(part, index)| caller.node().are_unchanged(keys_of(part), *index));
             for ((part, _), is_unchanged) in since.iter().zip(join_all(checks).await) {
                 if !is_unchanged? {
-                    part.iter().for_each(|at| reasons[*at] = Some(Reason::Conflict));
+                    part.iter().for_each(|at| reasons[*at] = Some(CancelReason::Conflict));
                 }
             }
             if reasons.iter().all(Option::is_none) {

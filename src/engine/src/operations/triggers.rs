@@ -5,7 +5,9 @@ use std::{collections::BTreeMap, time::Duration};
 use futures::future::join_all;
 use watertable_core::{
     access::ItemAccess,
-    catalog::{Catalog, SettingsChange, ShardKey, ShardProgress, StartAsked, Streams, Trigger, Trouble},
+    catalog::{
+        Catalog, SettingsChange, ShardKey, ShardProgress, StartingPosition, Streams, Trigger, Trouble,
+    },
     delivery::{Destination, Settings},
     model::id::{NodeId, TriggerId},
     stream::{Cursor, SequenceNumber, ShardId, StreamArn},
@@ -13,7 +15,7 @@ use watertable_core::{
 
 use super::tables;
 use crate::{
-    feeds::{Failed, Redriven, StartTrigger, StreamShard},
+    feeds::{FailedRecord, RedriveResult, StreamShard, TriggerDefinition},
     guard::{Guarded, Verb},
     node::Error,
     telemetry::FunctionCall,
@@ -54,11 +56,11 @@ fn authorize_destination(caller: &Guarded, settings: &Settings) -> Result<(), Er
 }
 
 /// Creates a trigger.
-pub async fn start(caller: &Guarded, new: StartTrigger) -> Result<Trigger, Error> {
+pub async fn start(caller: &Guarded, new: TriggerDefinition) -> Result<Trigger, Error> {
     caller.authorize_records(&new.table)?;
     authorize_destination(caller, &new.settings)?;
     let trigger = caller.feeds().create_trigger(new).await?;
-    caller.concerns(format!("trigger/{}", trigger.id));
+    caller.set_audit_resource(format!("trigger/{}", trigger.id));
     Ok(trigger)
 }
 
@@ -76,17 +78,17 @@ pub async fn change(
 }
 
 /// A trigger and its current progress.
-pub struct Described {
+pub struct TriggerDescription {
     pub trigger: Trigger,
     pub table_name: String,
     /// The stream that feeds it, if it is only this one.
     pub only: Option<StreamArn>,
     pub last_result: String,
-    pub shards: Vec<DescribedShard>,
+    pub shards: Vec<TriggerShardDescription>,
 }
 
 /// The progress of a trigger in a shard.
-pub struct DescribedShard {
+pub struct TriggerShardDescription {
     pub id: ShardId,
     pub node: Option<NodeId>,
     /// Everything before it is delivered or given up; `None`: nothing is.
@@ -117,7 +119,7 @@ pub fn source(catalog: &Catalog, trigger: &Trigger) -> Option<(String, StreamArn
     Some((table.name.to_string(), arn))
 }
 
-async fn describe(caller: &Guarded, trigger: Trigger) -> Described {
+async fn describe(caller: &Guarded, trigger: Trigger) -> TriggerDescription {
     let trigger = caller.feeds().with_progress(trigger).await;
     let catalog = caller.node().catalog();
     let (table_name, arn) =
@@ -127,7 +129,7 @@ async fn describe(caller: &Guarded, trigger: Trigger) -> Described {
         catalog.tables.get(&trigger.table).into_iter().flat_map(|table| trigger.streams.shards(table));
     let shards = shards.map(|shard| describe_shard(caller, &catalog, &trigger, shard));
     let shards = join_all(shards).await;
-    Described {
+    TriggerDescription {
         table_name,
         only: arn.filter(|_| is_only),
         last_result: last_result(&catalog, &trigger),
@@ -141,7 +143,7 @@ async fn describe_shard(
     catalog: &Catalog,
     trigger: &Trigger,
     shard: ShardKey,
-) -> DescribedShard {
+) -> TriggerShardDescription {
     let initial = ShardProgress::default();
     let progress = trigger.shards.get(&shard).unwrap_or(&initial);
     let next = progress.cursor();
@@ -154,7 +156,7 @@ async fn describe_shard(
     } else {
         None
     };
-    DescribedShard {
+    TriggerShardDescription {
         id,
         node: progress.node,
         number: next.map(|at| catalog.numbering(shard.stream_ms, shard.group).number(at.index, at.ordinal)),
@@ -187,7 +189,7 @@ pub async fn calls(caller: &Guarded, text: &str) -> Result<Vec<FunctionCall>, Er
     Ok(caller.node().function_calls(find(caller, text).await?.id).await)
 }
 
-pub async fn create(caller: &Guarded, new: StartTrigger) -> Result<Described, Error> {
+pub async fn create(caller: &Guarded, new: TriggerDefinition) -> Result<TriggerDescription, Error> {
     if let Some(name) = new.tags.get(NAME_TAG) {
         caller.node().catch_up().await?;
         if caller.node().catalog().triggers.values().any(|other| other.tags.get(NAME_TAG) == Some(name)) {
@@ -205,22 +207,22 @@ pub async fn update(
     target: Option<String>,
     enabled: Option<bool>,
     settings: impl FnOnce(Settings) -> Result<Settings, Error> + Send,
-) -> Result<Described, Error> {
+) -> Result<TriggerDescription, Error> {
     let trigger = find(caller, text).await?;
     let to = settings(trigger.settings.clone())?;
     let trigger = change(caller, trigger, target.map(|target| (target, None)), to, enabled).await?;
     Ok(describe(caller, trigger).await)
 }
 
-pub async fn get(caller: &Guarded, text: &str) -> Result<Described, Error> {
+pub async fn get(caller: &Guarded, text: &str) -> Result<TriggerDescription, Error> {
     let trigger = find(caller, text).await?;
     Ok(describe(caller, trigger).await)
 }
 
 /// The triggers of a table, in the order of their creation; of all tables if `table` is empty.
-pub async fn list(caller: &Guarded, table: &str) -> Result<Vec<Described>, Error> {
-    let table = if table.is_empty() { None } else { Some(tables::name(table)?) };
-    caller.node().settled().await?;
+pub async fn list(caller: &Guarded, table: &str) -> Result<Vec<TriggerDescription>, Error> {
+    let table = if table.is_empty() { None } else { Some(tables::parse_name(table)?) };
+    caller.node().ensure_catalog_synced().await?;
     let catalog = caller.node().catalog();
     let is_listed = |trigger: &&Trigger| match &table {
         None => true,
@@ -240,7 +242,11 @@ pub async fn delete(caller: &Guarded, text: &str) -> Result<(), Error> {
     caller.feeds().delete_trigger(find(caller, text).await?.id).await
 }
 
-pub async fn rewind(caller: &Guarded, text: &str, start: StartAsked) -> Result<Described, Error> {
+pub async fn rewind(
+    caller: &Guarded,
+    text: &str,
+    start: StartingPosition,
+) -> Result<TriggerDescription, Error> {
     let trigger = caller.feeds().rewind_trigger(find(caller, text).await?.id, start).await?;
     Ok(describe(caller, trigger).await)
 }
@@ -258,7 +264,7 @@ pub async fn failures(
     text: &str,
     limit: u32,
     after: Option<&str>,
-) -> Result<(Vec<Failed>, bool), Error> {
+) -> Result<(Vec<FailedRecord>, bool), Error> {
     caller.feeds().failures(find(caller, text).await?.id, after, page_size(limit)?).await
 }
 
@@ -267,7 +273,7 @@ pub async fn redrive(
     text: &str,
     limit: u32,
     after: Option<&str>,
-) -> Result<Redriven, Error> {
+) -> Result<RedriveResult, Error> {
     caller.feeds().redrive_trigger(find(caller, text).await?.id, after, page_size(limit)?).await
 }
 

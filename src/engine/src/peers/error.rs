@@ -8,7 +8,7 @@ pub enum Error {
     Unreachable(u64),
     /// No response within the timeout.
     #[error("node {0} did not respond in time")]
-    Deadline(u64),
+    Timeout(u64),
     /// The node refused the request.
     #[error("node {node} refused: {reason}")]
     Refused {

@@ -13,7 +13,7 @@ use watertable_wire::rpc::wire::peer::{Frame, Message, message::Body};
 pub(crate) const NOTIFICATION_ID: u64 = 0;
 
 /// How to respond to a message.
-pub enum Answer {
+pub enum MessageResponse {
     /// No response.
     Nothing,
     /// This body, at once.
@@ -27,7 +27,7 @@ pub enum Answer {
 /// alongside the others. All messages ready to be sent go out as one frame.
 pub fn serve_messages(
     inbound: impl Stream<Item = Result<Frame, Status>> + Send + Unpin + 'static,
-    handle: impl FnMut(u64, Body) -> Answer + Send + 'static,
+    handle: impl FnMut(u64, Body) -> MessageResponse + Send + 'static,
 ) -> impl Stream<Item = Result<Frame, Status>> + Send + 'static {
     let exchange = Exchange { inbound, handle, pending: FuturesUnordered::new(), open: true };
     stream::unfold(exchange, |mut exchange| async move {
@@ -46,7 +46,7 @@ struct Exchange<I, H> {
 impl<I, H> Exchange<I, H>
 where
     I: Stream<Item = Result<Frame, Status>> + Unpin,
-    H: FnMut(u64, Body) -> Answer,
+    H: FnMut(u64, Body) -> MessageResponse,
 {
     /// The next frame to send; `None` once the other end is gone. Pending responses are then dropped.
     async fn next_frame(&mut self) -> Option<Frame> {
@@ -80,9 +80,9 @@ where
         for Message { group, id, body } in frame.messages {
             let Some(body) = body else { continue };
             match (self.handle)(group, body) {
-                Answer::Nothing => {}
-                Answer::Now(body) => messages.push(Message { group, id, body: Some(body) }),
-                Answer::Later(response) => {
+                MessageResponse::Nothing => {}
+                MessageResponse::Now(body) => messages.push(Message { group, id, body: Some(body) }),
+                MessageResponse::Later(response) => {
                     let mut response = response
                         .map(move |body| {
                             (id != NOTIFICATION_ID).then_some(Message { group, id, body: Some(body) })

@@ -29,7 +29,7 @@ async fn messages_are_handled_in_order_however_many_arrive_at_once() {
     let responses = serve_messages(inbound.chain(stream::pending()), move |_, body| {
         let queue = queue.clone();
         let counted = counted.clone();
-        Answer::Later(
+        MessageResponse::Later(
             async move {
                 let Body::Ping(ping) = body else { unreachable!("only pings are sent") };
                 queue.send(ping.now_ms).await.expect("the queue is open");
@@ -62,7 +62,7 @@ async fn a_notification_is_handled_and_gets_no_response() {
     let responses = serve_messages(stream::iter([Ok(frame)]).chain(stream::pending()), move |_, body| {
         let counted = counted.clone();
         let later = tokio::task::yield_now().map(move |()| counted.fetch_add(1, Ordering::Relaxed));
-        Answer::Later(later.map(|_| body).boxed())
+        MessageResponse::Later(later.map(|_| body).boxed())
     });
     let received = Box::pin(responses).next().await.expect("the stream is open").expect("no response fails");
     assert_eq!(received.messages, [message(8)]);

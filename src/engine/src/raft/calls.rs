@@ -7,7 +7,7 @@ use std::{
 
 use watertable_core::{
     model::id::GroupId,
-    partition::{self, Calls, entry},
+    partition::{self, RecentCalls, entry},
 };
 
 use crate::log::Log;
@@ -19,22 +19,26 @@ const BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The calls whose writes were applied recently. Clones share them.
 #[derive(Clone, Default)]
-pub struct SharedCalls(Arc<Mutex<Calls>>);
+pub struct SharedCalls(Arc<Mutex<RecentCalls>>);
 
 impl SharedCalls {
     /// Locks the calls. Hold the lock only briefly: applying entries needs it.
-    pub fn lock(&self) -> MutexGuard<'_, Calls> {
+    pub fn lock(&self) -> MutexGuard<'_, RecentCalls> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Reads the calls of the last [`Calls::KEPT_MS`] from the log, up to the last entry applied.
-pub(super) fn read_recent_calls(log: &Log, group: GroupId, state: &partition::State) -> io::Result<Calls> {
-    let Some(applied) = state.applied else { return Ok(Calls::default()) };
+/// Reads the calls of the last [`RecentCalls::RETENTION_MS`] from the log, up to the last entry applied.
+pub(super) fn read_recent_calls(
+    log: &Log,
+    group: GroupId,
+    state: &partition::State,
+) -> io::Result<RecentCalls> {
+    let Some(applied) = state.applied else { return Ok(RecentCalls::default()) };
     let floor = log.state(group).and_then(|state| state.floor).map_or(0, |floor| floor.index + 1);
     let (mut from, mut bytes, mut recent) = (applied.index + 1, 0, Vec::new());
     let mut since_ms = state.now_ms;
-    while from > floor && bytes < BYTES_MAX && state.now_ms - since_ms < Calls::KEPT_MS {
+    while from > floor && bytes < BYTES_MAX && state.now_ms - since_ms < RecentCalls::RETENTION_MS {
         let end = from;
         from = floor.max(end.saturating_sub(ENTRIES_PER_READ));
         let entries = log.read(group, from, end, usize::MAX).map_err(io::Error::other)?;
@@ -43,11 +47,11 @@ pub(super) fn read_recent_calls(log: &Log, group: GroupId, state: &partition::St
         bytes += entries.iter().map(|(_, entry)| entry.len()).sum::<usize>();
         recent.push(entries);
     }
-    let mut calls = if from == 0 { Calls::default() } else { Calls::since(since_ms) };
+    let mut calls = if from == 0 { RecentCalls::default() } else { RecentCalls::since(since_ms) };
     for (at, bytes) in recent.into_iter().rev().flatten() {
         if entry::time_of(&bytes).is_some() {
             let recorded = entry::Entry::decode(bytes)
-                .and_then(|entry| partition::note_calls(at.index, entry, &mut calls));
+                .and_then(|entry| partition::record_calls(at.index, entry, &mut calls));
             recorded.map_err(|error| io::Error::other(format!("entry {at}: {error}")))?;
         }
     }

@@ -75,7 +75,7 @@ impl ReadTracker {
 impl Group {
     /// Records a read from this replica, so that the leader sends it commit notifications again. Returns an index:
     /// until the replica has applied it, the replica may be one heartbeat behind the leader.
-    pub fn note_read(&self) -> u64 {
+    pub fn record_read(&self) -> u64 {
         self.reads.on_read()
     }
 

@@ -40,11 +40,11 @@ use super::{
     status::{Role, Status},
     type_config::{Proposal, SnapshotMeta, TypeConfig, log_id, position, stored_membership, vote},
 };
-use crate::peers::{Answer, Peers};
+use crate::peers::{MessageResponse, Peers};
 
 /// Timing of a group.
 #[derive(Clone, Copy, Debug)]
-pub struct Options {
+pub struct Timing {
     /// How often an idle leader sends heartbeats.
     pub heartbeat: Duration,
     /// The shortest time without a leader after which a follower stands for election.
@@ -53,7 +53,7 @@ pub struct Options {
     pub election_max: Duration,
 }
 
-impl Default for Options {
+impl Default for Timing {
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(100),
@@ -84,7 +84,7 @@ pub struct GroupConfig {
     /// The state machine.
     pub machine: Box<dyn StateMachine>,
     /// Its timing.
-    pub options: Options,
+    pub timing: Timing,
     /// A clock that keeps running while the computer sleeps.
     pub monotonic: MonotonicClock,
     /// How long a member that has never voted waits before it may stand for election.
@@ -99,7 +99,7 @@ pub enum ProposeError {
     Refused,
     /// It did not reach the log: the leader's lease had expired. It may still lead; a read barrier confirms that.
     #[error("this node may no longer lead the group")]
-    Uncertain,
+    LeaseExpired,
     /// It may have happened, or may still happen.
     #[error("leadership was lost while the entry was in flight")]
     Unknown,
@@ -132,7 +132,7 @@ pub struct Group {
 
 /// An extra delay before standing for election. It differs between the members of a group, so that members started at
 /// the same time do not stand at the same time.
-fn election_jitter(node: u64, group: GroupId, options: Options) -> Duration {
+fn election_jitter(node: u64, group: GroupId, options: Timing) -> Duration {
     let spread = options.election_max.saturating_sub(options.election_min).max(Duration::from_millis(1));
     let hash =
         node.wrapping_mul(0x9E37_79B9_7F4A_7C15).wrapping_add(group.0.wrapping_mul(0xD1B5_4A32_D192_ED03));
@@ -143,7 +143,7 @@ fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn raft_config(group: GroupId, options: Options, is_asleep: bool) -> io::Result<Config> {
+fn raft_config(group: GroupId, options: Timing, is_asleep: bool) -> io::Result<Config> {
     let is_catalog = group == GroupId::CATALOG;
     let config = Config {
         enable_tick: !is_asleep,
@@ -185,7 +185,7 @@ impl PendingProposal {
 
 fn propose_error(reason: ForwardReason) -> ProposeError {
     match reason {
-        ForwardReason::LeaseExpired => ProposeError::Uncertain,
+        ForwardReason::LeaseExpired => ProposeError::LeaseExpired,
         _ => ProposeError::Refused,
     }
 }
@@ -197,12 +197,12 @@ impl Group {
     }
 
     async fn open(config: GroupConfig) -> io::Result<Self> {
-        let options = config.options;
+        let options = config.timing;
         let is_catalog = config.group == GroupId::CATALOG;
         // Thousands of groups may start with their node. They are woken on demand, or else a few at a time.
         let is_asleep = !is_catalog && config.log_store.has_voted();
         let raft_config = Arc::new(raft_config(config.group, options, is_asleep)?);
-        let node = config.peers.me().node.0;
+        let node = config.peers.local_node().node.0;
         let acks = AckTracker::new(config.monotonic);
         let (offers, is_steady) = (watch::Sender::new(()), Arc::<AtomicBool>::default());
         let network = NetworkFactory {
@@ -279,7 +279,7 @@ impl Group {
 
     /// Proposes an entry that is valid in any term, so needs no fence. Returns its position and the state machine's
     /// response.
-    pub async fn command(&self, proposal: Proposal) -> Result<(Position, Bytes), ProposeError> {
+    pub async fn propose_unfenced(&self, proposal: Proposal) -> Result<(Position, Bytes), ProposeError> {
         self.wake();
         match self.raft.client_write(proposal).await {
             Ok(written) => Ok((position(&written.log_id), written.data)),
@@ -300,7 +300,7 @@ impl Group {
 
     /// Whether a quorum has acknowledged this leader within its lease, so that no other leader can exist.
     pub fn holds_lease(&self) -> bool {
-        !self.is_handing_over()
+        !self.is_transferring_leadership()
             && self.is_voter()
             && self.is_confirmed(|sent| self.acks.now_ms() < sent.at_ms + self.lease_ms) == Some(true)
     }
@@ -321,7 +321,7 @@ impl Group {
     }
 
     /// Whether this member leads but refuses every write, because it is transferring its leadership.
-    pub fn is_handing_over(&self) -> bool {
+    pub fn is_transferring_leadership(&self) -> bool {
         self.leadership.led_term().is_some_and(|term| term <= self.transfer_term.load(Ordering::Acquire))
     }
 
@@ -383,7 +383,7 @@ impl Group {
     }
 
     /// Whether a replica is receiving a snapshot from this one: the log above the snapshot must be kept.
-    pub fn is_offering(&self) -> bool {
+    pub fn is_sending_snapshot(&self) -> bool {
         self.offers.receiver_count() > 0
     }
 
@@ -417,7 +417,7 @@ impl Group {
 
     /// Finishes a change of voters that an earlier leader left unfinished; returns like
     /// [`add_learner`](Self::add_learner).
-    pub async fn finish_voters(&self) -> bool {
+    pub async fn finish_voter_change(&self) -> bool {
         self.change_membership(
             self.raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), false),
         )
@@ -430,8 +430,8 @@ impl Group {
     }
 
     /// Transfers leadership to another member, if this one leads. Until that member leads, or this one [steps
-    /// down](Self::stand_down), no member accepts writes.
-    pub async fn transfer(&self, to: NodeId) {
+    /// down](Self::step_down), no member accepts writes.
+    pub async fn transfer_leadership(&self, to: NodeId) {
         self.wake();
         let Some(term) = self.leadership().led_term() else { return };
         self.transfer_term.fetch_max(term, Ordering::AcqRel); // first: see the field
@@ -440,7 +440,7 @@ impl Group {
 
     /// Gives up leadership without naming a successor: moves to the next term and votes for no node in it. Every member
     /// stands for election after the usual time without a leader.
-    pub async fn stand_down(&self) {
+    pub async fn step_down(&self) {
         self.wake();
         let Some(term) = self.leadership().led_term() else { return };
         self.transfer_term.fetch_max(term, Ordering::AcqRel);
@@ -460,7 +460,7 @@ impl Group {
 
     /// For the catalog: stores it durably, and trims the log up to `index` or the last entry applied. It may take
     /// another call to trim that far.
-    pub async fn cut(&self, index: u64) {
+    pub async fn trim_log(&self, index: u64) {
         let flushed = self.raft.with_state_machine(|Adapter { machine, .. }| {
             Box::pin(async move { machine.prepare_snapshot().then(|| machine.snapshot_point().at).flatten() })
         });
@@ -472,14 +472,18 @@ impl Group {
     }
 
     /// Opens a snapshot of this replica, to be sent to another.
-    pub async fn sending(&self) -> io::Result<SnapshotSender> {
+    pub async fn export_snapshot(&self) -> io::Result<SnapshotSender> {
         let sender =
             self.raft.with_state_machine(|adapter| Box::pin(async move { adapter.machine.export() }));
         sender.await.map_err(io::Error::other)?
     }
 
     /// Installs a snapshot offered by the leader of `vote`; returns this member's own vote.
-    pub async fn install(&self, vote: Option<peer::VoteState>, spool: Spool) -> io::Result<peer::VoteState> {
+    pub async fn install_snapshot(
+        &self,
+        vote: Option<peer::VoteState>,
+        spool: Spool,
+    ) -> io::Result<peer::VoteState> {
         let Some(at) = spool.header.at else {
             return Err(io::Error::other("the snapshot is of an empty group"));
         };
@@ -491,17 +495,17 @@ impl Group {
     }
 
     /// Handles a message from another member.
-    pub fn handle(&self, body: Body, is_disk_full: bool) -> Answer {
+    pub fn on_message(&self, body: Body, is_disk_full: bool) -> MessageResponse {
         match body {
             Body::Append(append) if is_disk_full && !append.entries.is_empty() => {
-                Answer::Now(refusal(&"the disk is full"))
+                MessageResponse::Now(refusal(&"the disk is full"))
             }
             Body::Append(append) => self.on_append(append),
             Body::Vote(vote) => self.on_vote(vote),
             Body::Transfer(transfer) => {
                 self.wake();
                 let (raft, request) = (self.raft.clone(), protocol::transfer_from_wire(transfer));
-                Answer::Later(Box::pin(async move {
+                MessageResponse::Later(Box::pin(async move {
                     match raft.handle_transfer_leader(request).await {
                         Ok(response) => Body::TransferAnswer(protocol::transfer_response_to_wire(response)),
                         Err(error) => refusal(&error),
@@ -510,26 +514,26 @@ impl Group {
             }
             Body::Quiet(quiet) => {
                 self.on_leader_message(|_| Some(Position::new(quiet.term, quiet.index)));
-                Answer::Nothing
+                MessageResponse::Nothing
             }
             Body::Hello(_)
             | Body::Ping(_)
             | Body::AppendAnswer(_)
             | Body::VoteAnswer(_)
             | Body::TransferAnswer(_)
-            | Body::Refused(_) => Answer::Nothing,
+            | Body::Refused(_) => MessageResponse::Nothing,
         }
     }
 
-    fn on_append(&self, append: peer::Append) -> Answer {
+    fn on_append(&self, append: peer::Append) -> MessageResponse {
         let Ok(request) = protocol::append_from_wire(append) else {
-            return Answer::Now(refusal(&"could not decode an entry"));
+            return MessageResponse::Now(refusal(&"could not decode an entry"));
         };
         let (member, is_heartbeat) = (self.clone(), request.entries.is_empty());
         // The catalog is read all the time.
         let last = request.entries.last().filter(|_| self.id != GroupId::CATALOG);
         let is_unread = last.is_some_and(|last| self.reads.on_append(last.log_id.index));
-        Answer::Later(Box::pin(async move {
+        MessageResponse::Later(Box::pin(async move {
             let response = match member.raft.append_entries(request).await {
                 Ok(response) => Body::AppendAnswer(protocol::append_response_to_wire(response, is_unread)),
                 Err(error) => refusal(&error),
@@ -541,9 +545,9 @@ impl Group {
         }))
     }
 
-    fn on_vote(&self, vote: peer::Vote) -> Answer {
+    fn on_vote(&self, vote: peer::Vote) -> MessageResponse {
         if !vote.leadership_transfer && Instant::now() < self.votes_from {
-            return Answer::Now(refusal(
+            return MessageResponse::Now(refusal(
                 &"this member has just started: a lease that it granted before may still be valid",
             ));
         }
@@ -551,10 +555,10 @@ impl Group {
         let request = protocol::vote_request_from_wire(vote);
         if pre_vote && self.defends_leader(NodeId(request.vote.leader_id.voted_for)) {
             tracing::debug!(group = self.id.0, "refused a pre-vote: the node of the leader is alive");
-            return Answer::Now(refusal(&"the node of the leader is alive"));
+            return MessageResponse::Now(refusal(&"the node of the leader is alive"));
         }
         let member = self.clone();
-        Answer::Later(Box::pin(async move {
+        MessageResponse::Later(Box::pin(async move {
             let response =
                 if pre_vote { member.raft.pre_vote(request).await } else { member.raft.vote(request).await };
             member.wake();

@@ -6,7 +6,7 @@ use watertable_wire::rpc::{Secret, TcpConnector};
 use super::*;
 use crate::{
     log::{self, Log, MemoryFiles, Writing},
-    peers::Self_,
+    peers::LocalNode,
     raft::{PartitionMachine, type_config::Entry},
     storage::MemoryItems,
 };
@@ -31,13 +31,13 @@ async fn member_of(voters: &[NodeId], disk: &MemoryFiles) -> Group {
     let items = MemoryItems::new().items();
     let machine = PartitionMachine::open(group, TableId(1), HashRange::FULL, items, log).expect("a machine");
     let secrets = tokio::sync::watch::Sender::new(Secret::of([0; 4]).into());
-    let me = Self_ { cluster_id: String::new(), node: ME, address: String::new(), secrets };
+    let me = LocalNode { cluster_id: String::new(), node: ME, address: String::new(), secrets };
     let config = GroupConfig {
         group,
         peers: Peers::new(me, Arc::new(TcpConnector), Arc::new(|| 0), Duration::from_secs(1)),
         log_store,
         machine: Box::new(machine),
-        options: Options::default(),
+        timing: Timing::default(),
         election_delay: Duration::ZERO,
         monotonic: Arc::new(|| 0),
     };
@@ -78,16 +78,16 @@ async fn a_transfer_ends_the_lease_and_stepping_down_ends_the_transfer() {
     member.campaign().await;
     until("it leads", || member.holds_lease()).await;
     let term = member.status().term;
-    member.transfer(NodeId(2)).await; // there is no such member: nobody takes over
+    member.transfer_leadership(NodeId(2)).await; // there is no such member: nobody takes over
     assert!(!member.holds_lease(), "others may vote for another one from now on");
-    assert!(member.is_handing_over());
+    assert!(member.is_transferring_leadership());
     let entry = Bytes::from_static(b"\x01");
     assert!(matches!(member.propose(term, entry).await, Err(ProposeError::Refused)));
 
-    member.stand_down().await;
+    member.step_down().await;
     member.clone().enable_elections().await;
     until("it leads in another term", || member.holds_lease() && member.status().term > term).await;
-    assert!(!member.is_handing_over());
+    assert!(!member.is_transferring_leadership());
 }
 
 /// Sends a follower a message of node 2, which leads in term 1: entry `index`, or a heartbeat after it.
@@ -101,7 +101,8 @@ async fn append(follower: &Group, index: u64, is_heartbeat: bool, committed: u64
         entries,
         leader_commit: Some(at(committed)),
     };
-    let Answer::Later(response) = follower.handle(Body::Append(protocol::append_to_wire(request)), false)
+    let MessageResponse::Later(response) =
+        follower.on_message(Body::Append(protocol::append_to_wire(request)), false)
     else {
         panic!("the message is refused")
     };
@@ -113,13 +114,13 @@ async fn append(follower: &Group, index: u64, is_heartbeat: bool, committed: u64
 async fn a_follower_sleeps_once_it_has_applied_all_and_only_an_entry_wakes_it() {
     let follower = member_of(&[ME, NodeId(2), NodeId(3)], &MemoryFiles::new()).await;
     append(&follower, 1, false, 0).await;
-    follower.handle(Body::Quiet(peer::Quiet { term: 1, index: 1 }), false);
-    follower.sleep_if_told();
+    follower.on_message(Body::Quiet(peer::Quiet { term: 1, index: 1 }), false);
+    follower.sleep_if_leader_asleep();
     assert!(!follower.is_asleep(), "it does not know yet that the entry is committed");
 
     append(&follower, 1, true, 1).await;
     until("it sleeps", || {
-        follower.sleep_if_told();
+        follower.sleep_if_leader_asleep();
         follower.is_asleep()
     })
     .await;
@@ -128,6 +129,6 @@ async fn a_follower_sleeps_once_it_has_applied_all_and_only_an_entry_wakes_it() 
     assert!(follower.lacks_leader(), "node 2 is not alive");
 
     append(&follower, 2, false, 1).await;
-    follower.sleep_if_told();
+    follower.sleep_if_leader_asleep();
     assert!(!follower.is_asleep());
 }

@@ -86,7 +86,11 @@ impl LogStore {
     /// Makes this node the only voter of a group, in a new term, and appends the `proposals` for that term. For use when
     /// the other members are lost for good: entries that only they had are lost, and every entry in this log counts as
     /// committed.
-    pub async fn seize(&self, node: NodeId, proposals: impl FnOnce(u64) -> Vec<Proposal>) -> io::Result<()> {
+    pub async fn force_single_voter(
+        &self,
+        node: NodeId,
+        proposals: impl FnOnce(u64) -> Vec<Proposal>,
+    ) -> io::Result<()> {
         let group = self.reader.group;
         let state = self.reader.log.state(group);
         let state = state.ok_or_else(|| io::Error::other(format!("there is no log of group {group}")))?;

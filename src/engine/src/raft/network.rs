@@ -208,7 +208,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         let offer = OfferSnapshotRequest {
             group: self.group.0,
             vote: Some(protocol::vote_to_wire(&vote)),
-            from: self.peers.me().node.0,
+            from: self.peers.local_node().node.0,
         };
         let failed = |error: &dyn std::fmt::Display| {
             StreamingError::Unreachable(Unreachable::new(&AnyError::error(error.to_string())))

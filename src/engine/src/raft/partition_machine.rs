@@ -12,7 +12,7 @@ use watertable_core::{
         format1,
         id::{GroupId, Position, TableId},
     },
-    partition::{self, Batch, Calls, Indexing, Readers, entry},
+    partition::{self, Batch, Checkpoints, IndexState, RecentCalls, entry},
 };
 
 use super::{
@@ -27,13 +27,15 @@ use crate::{
 };
 
 /// Reads the state of a partition from a view of the items.
-pub fn state_in(view: &dyn ItemsView, group: GroupId) -> io::Result<Published> {
-    let Some(stored) = view.state(group).map_err(io::Error::other)? else { return Ok(Published::default()) };
+pub fn read_partition_state(view: &dyn ItemsView, group: GroupId) -> io::Result<PartitionState> {
+    let Some(stored) = view.state(group).map_err(io::Error::other)? else {
+        return Ok(PartitionState::default());
+    };
     Ok(Persisted::decode(&stored)?.state)
 }
 
 /// Whether a partition's items come from a snapshot that its log does not reach yet.
-pub fn are_items_ahead(group: GroupId, state: &Published, log: &Log) -> io::Result<bool> {
+pub fn are_items_ahead(group: GroupId, state: &PartitionState, log: &Log) -> io::Result<bool> {
     let floor = log.state(group).and_then(|state| state.floor);
     let Some(at) = state.items_at.filter(|at| floor.is_none_or(|floor| floor.index < at.index)) else {
         return Ok(false);
@@ -42,7 +44,7 @@ pub fn are_items_ahead(group: GroupId, state: &Published, log: &Log) -> io::Resu
 }
 
 /// The state of a partition that readers see: as of the last batch applied.
-pub type Published = partition::State;
+pub type PartitionState = partition::State;
 
 /// What is stored with a partition's items.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -52,10 +54,10 @@ struct Persisted {
     /// snapshot at the floor carries the membership at the floor.
     memberships: Vec<LoggedMembers>,
     #[serde(default)]
-    readers: Readers,
+    readers: Checkpoints,
     /// Stored beside `state`, and moved into it when decoded.
     #[serde(default)]
-    indexing: Indexing,
+    indexing: IndexState,
     /// Like `indexing`.
     #[serde(default)]
     locks: u64,
@@ -86,9 +88,9 @@ impl Persisted {
 struct PersistedRef<'a> {
     state: &'a partition::State,
     memberships: &'a [LoggedMembers],
-    readers: &'a Readers,
-    #[serde(skip_serializing_if = "Indexing::is_empty")]
-    indexing: &'a Indexing,
+    readers: &'a Checkpoints,
+    #[serde(skip_serializing_if = "IndexState::is_empty")]
+    indexing: &'a IndexState,
     locks: u64,
 }
 
@@ -99,9 +101,9 @@ pub struct PartitionMachine {
     items: Arc<dyn Items>,
     log: Log,
     persisted: Persisted,
-    published: watch::Sender<Published>,
+    published: watch::Sender<PartitionState>,
     calls: SharedCalls,
-    readers: watch::Sender<Readers>,
+    readers: watch::Sender<Checkpoints>,
     /// The item writes of the entries applied since the last commit.
     writes: Vec<(Bytes, Option<Bytes>)>,
     /// Where the next snapshot is presented and the log is trimmed. Set by the trimmer.
@@ -146,7 +148,7 @@ impl PartitionMachine {
     }
 
     /// Watches the state of the partition.
-    pub fn published(&self) -> watch::Receiver<Published> {
+    pub fn published(&self) -> watch::Receiver<PartitionState> {
         self.published.subscribe()
     }
 
@@ -156,7 +158,7 @@ impl PartitionMachine {
     }
 
     /// How far readers have read the partition's shards.
-    pub fn readers(&self) -> watch::Receiver<Readers> {
+    pub fn readers(&self) -> watch::Receiver<Checkpoints> {
         self.readers.subscribe()
     }
 
@@ -230,7 +232,7 @@ impl PartitionMachine {
             self.items.import_finish(self.group, bytes).map_err(io::Error::other)
         })?;
         self.persisted = imported;
-        *self.calls.lock() = Calls::since(self.persisted.state.now_ms);
+        *self.calls.lock() = RecentCalls::since(self.persisted.state.now_ms);
         self.set_lane();
         self.publish();
         Ok(())
@@ -256,8 +258,8 @@ impl StateMachine for PartitionMachine {
         let Persisted { state, readers, .. } = &mut self.persisted;
         let applied = state.apply(at, entry, &mut self.writes, &mut self.calls.lock(), readers);
         match applied.map_err(corrupt)? {
-            partition::Applied::Items | partition::Applied::Progress => {}
-            partition::Applied::Shards | partition::Applied::Trimmed => self.set_lane(),
+            partition::ApplyOutcome::Items | partition::ApplyOutcome::Progress => {}
+            partition::ApplyOutcome::Shards | partition::ApplyOutcome::Trimmed => self.set_lane(),
         }
         Ok(Bytes::new()) // the leader computed the responses when it evaluated the writes
     }

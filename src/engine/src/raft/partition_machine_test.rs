@@ -43,7 +43,7 @@ fn a_recovered_replica_continues_after_items_that_are_newer_than_its_log() {
     let mut ahead = open(1, Some(9), 3).expect("it opens");
     let at = Position::new(1, 9);
     assert_eq!(ahead.skip_to_items().expect("it is stored"), Some(at));
-    let stored = state_in(&*ahead.items.view().expect("a view"), GROUP).expect("it decodes");
+    let stored = read_partition_state(&*ahead.items.view().expect("a view"), GROUP).expect("it decodes");
     assert_eq!((stored.applied, stored.trimmed), (Some(at), Some(9)));
     assert_eq!(ahead.skip_to_items().expect("it is stored"), Some(at), "until the log is cut there");
 }

@@ -88,7 +88,7 @@ impl Group {
     }
 
     /// Puts a follower to sleep if its leader is asleep and it has since applied all entries.
-    pub fn sleep_if_told(&self) {
+    pub fn sleep_if_leader_asleep(&self) {
         let mut state = self.sleep.lock();
         if state.leader_asleep_at.is_some_and(|at| self.is_at(at)) {
             self.set_asleep(&mut state, true);
@@ -108,9 +108,9 @@ impl Group {
     pub(super) fn defends_leader(&self, candidate: NodeId) -> bool {
         let is_leader = self.leadership.led_term().is_some();
         let is_defended = match self.leadership.leader() {
-            _ if is_leader => !self.is_handing_over() && self.peers.is_alive(candidate),
+            _ if is_leader => !self.is_transferring_leadership() && self.peers.is_alive(candidate),
             Some(leader) => {
-                ![candidate, self.peers.me().node].contains(&leader) && self.peers.is_alive(leader)
+                ![candidate, self.peers.local_node().node].contains(&leader) && self.peers.is_alive(leader)
             }
             None => false,
         };

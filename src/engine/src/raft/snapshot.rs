@@ -75,7 +75,7 @@ impl SnapshotSender {
 }
 
 /// The next chunk of a snapshot; `None` after the last. Reads from disk, so must not run on an async thread.
-pub fn send(sender: &mut SnapshotSender) -> Result<Option<SnapshotChunk>, storage::Error> {
+pub fn next_snapshot_chunk(sender: &mut SnapshotSender) -> Result<Option<SnapshotChunk>, storage::Error> {
     if sender.done {
         return Ok(None);
     }
@@ -145,7 +145,7 @@ impl Drop for SpoolFile {
 }
 
 /// Receives the chunks of one snapshot.
-pub struct Receive {
+pub struct SnapshotReceiver {
     header: Option<Header>,
     file: SpoolFile,
     bytes: u64,
@@ -153,7 +153,7 @@ pub struct Receive {
     done: bool,
 }
 
-impl Receive {
+impl SnapshotReceiver {
     /// Creates the file at `path`, replacing any old one. `sealer` encrypts it.
     pub fn new(files: Arc<dyn Files>, path: PathBuf, sealer: Option<Sealer>) -> io::Result<Self> {
         if files.open(&path).is_ok() {

@@ -22,7 +22,7 @@ use watertable_core::{
 use crate::{
     log::Log,
     node::time_of,
-    raft::{are_items_ahead, state_in},
+    raft::{are_items_ahead, read_partition_state},
     storage::{self, Items},
 };
 
@@ -52,7 +52,7 @@ impl OfflineReplica {
         else {
             return Ok(None);
         };
-        let state = state_in(&*items.view().map_err(io::Error::other)?, group)?;
+        let state = read_partition_state(&*items.view().map_err(io::Error::other)?, group)?;
         if state.applied.map(|at| at.index) < logged.floor.map(|floor| floor.index) {
             return Ok(None);
         }
@@ -62,7 +62,7 @@ impl OfflineReplica {
             let from = state.applied.max(state.items_at).map_or(0, |at| at.index + 1);
             for_each_entry(log, group, from, |entry| {
                 now_ms = entry.now_ms;
-                unapplied.extend(entry.hidden.writes);
+                unapplied.extend(entry.side_effects.writes);
                 if let Body::Control(Control::Indexes(indexes)) = entry.body {
                     index_revision = index_revision.max(indexes.revision);
                 }
@@ -129,7 +129,7 @@ impl OfflineReplica {
     /// The time up to which the log lacks entries whose effects are in the items, ms since 1970; `None` if it is complete.
     pub fn truncated_until_ms(&self) -> io::Result<Option<u64>> {
         let group = self.partition.group;
-        let state = state_in(&*self.items.view().map_err(io::Error::other)?, group)?;
+        let state = read_partition_state(&*self.items.view().map_err(io::Error::other)?, group)?;
         if are_items_ahead(group, &state, &self.log)? {
             return Ok(Some(self.now_ms));
         }

@@ -22,7 +22,7 @@ use watertable_core::{
         id::{GroupId, TransactionId},
     },
     partition::{
-        Attempt, Decision, Hidden, Lock, Space, TRANSACTION_KEPT_MS, decided_about_ms,
+        DECISION_RETENTION_MS, Decision, Lock, SideEffects, Space, TransactionAttempt, decided_about_ms,
         entry::{Body, Entry},
         item_key, read_lock, table_and_hash,
     },
@@ -71,7 +71,7 @@ pub struct TableKey {
 /// An entry that recovery adds to the log of a transaction's home.
 pub(super) struct RecoveredCommit {
     pub now_ms: u64,
-    pub side_effects: Hidden,
+    pub side_effects: SideEffects,
 }
 
 /// What is known of a transaction that lacks a step. Keys are stored keys.
@@ -81,7 +81,7 @@ struct IncompleteTransaction {
     /// The number of its changes; known only if it was committed.
     changes: Option<u32>,
     /// The attempt, if its home has not committed it.
-    undecided: Option<Attempt>,
+    undecided: Option<TransactionAttempt>,
     /// The locked items, and whether the transaction changes them.
     locked: BTreeMap<Bytes, bool>,
     written: Vec<Bytes>,
@@ -108,7 +108,7 @@ pub(super) fn analyze(
     // Every partition has all steps of what is older than the end of the shortest.
     let oldest_ms = replicas.values().filter(|replica| !is_index(replica)).map(|it| it.now_ms).min();
     let oldest_ms = oldest_ms.unwrap_or(0);
-    let since_ms = oldest_ms.saturating_sub(TRANSACTION_KEPT_MS);
+    let since_ms = oldest_ms.saturating_sub(DECISION_RETENTION_MS);
     for replica in of_tables() {
         analysis.find_suspects(replica, oldest_ms, since_ms)?;
     }
@@ -176,7 +176,7 @@ impl<'a> Analysis<'a> {
         entry: Entry,
         locks: &mut BTreeMap<Bytes, Lock>,
     ) -> io::Result<()> {
-        let Hidden { writes, parts, .. } = entry.hidden;
+        let SideEffects { writes, parts, .. } = entry.side_effects;
         for (key, value) in writes {
             match value {
                 Some(stored) if replica.has_key(Space::Decisions, &key) => {
@@ -229,7 +229,7 @@ impl<'a> Analysis<'a> {
 
     fn collect_changes(&mut self, entry: Entry) -> io::Result<()> {
         let Body::Changes(changes) = entry.body else { return Ok(()) };
-        for part in &entry.hidden.parts {
+        for part in &entry.side_effects.parts {
             let Some(suspect) = self.suspects.get_mut(&part.transaction) else { continue };
             (suspect.changes, suspect.at_ms) = (Some(part.total), entry.now_ms);
             for change in changes.clone().skip(part.first as usize).take(part.count as usize) {

@@ -17,7 +17,7 @@ use tokio_rustls::rustls::{
         pem::{self, PemObject},
     },
 };
-use watertable_core::catalog::{Authority, Private};
+use watertable_core::catalog::{Authority, SecretText};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// For how many days a certificate that a node makes is valid. Browsers refuse those for years.
@@ -108,7 +108,7 @@ impl Certificate {
 pub fn new_authority(name: String) -> Result<Authority, Error> {
     let key = KeyPair::generate()?;
     let certificate = authority_named(&name).self_signed(&key)?.pem();
-    Ok(Authority { name, certificate, key: Private(key.serialize_pem()) })
+    Ok(Authority { name, certificate, key: SecretText(key.serialize_pem()) })
 }
 
 pub(super) fn authority_named(name: &str) -> CertificateParams {

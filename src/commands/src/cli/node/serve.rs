@@ -12,7 +12,7 @@ use std::{
 use tokio::time::Instant;
 use watertable_apis::server;
 use watertable_core::{
-    catalog::{AccessKey, Command, Private},
+    catalog::{AccessKey, Command, SecretText},
     model::format,
 };
 use watertable_engine::{
@@ -278,7 +278,7 @@ fn settings_of(config: &Config, master_keys: Option<MasterKeys>) -> Result<Setti
         cors: config.cors.clone(),
         tail_bytes: config.tail_mib << 20,
         segment_bytes: None,
-        timing: raft::Options::default(),
+        timing: raft::Timing::default(),
     })
 }
 
@@ -427,7 +427,7 @@ async fn add_first_key(node: &Node, first: &Credentials) {
     let (id, secret) = first.reveal();
     while node.catalog().access_keys.is_empty() {
         let key = AccessKey {
-            secret: Private(secret.to_owned()),
+            secret: SecretText(secret.to_owned()),
             created_ms: node.now_ms(),
             ..AccessKey::default()
         };

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use watertable_core::{
     catalog::{ConsumerKey, ConsumerShard, ShardKey, ShardPosition},
     model::format,
-    partition::{Action, Kept, Reader, Returns, Step, Stepped, Write},
+    partition::{Checkpoint, ReaderId, ReturnImage, StepResult, TransactionStep, Write, WriteAction},
 };
 
 use super::token;
@@ -26,8 +26,8 @@ const PURPOSE: &str = "acknowledgement";
 pub(crate) struct Acknowledgement {
     /// The stored key that stands for the reader.
     pub key: Bytes,
-    pub reader: Reader,
-    pub to: Kept,
+    pub reader: ReaderId,
+    pub to: Checkpoint,
 }
 
 impl Acknowledgement {
@@ -53,11 +53,11 @@ impl Feeds {
         let Acknowledgement { key, reader, to } = opened.ok_or_else(invalid)?;
         Ok(Write {
             key,
-            action: Action::Acknowledge(reader, to),
+            action: WriteAction::Acknowledge(reader, to),
             condition: None,
-            returns: Returns::Nothing,
-            shows_rejected: false,
-            measures: false,
+            returns: ReturnImage::Nothing,
+            returns_item_on_failure: false,
+            reports_size: false,
             call: None,
         })
     }
@@ -83,10 +83,14 @@ impl Feeds {
             self.node.catalog().partitions.get(&shard.group).map(|partition| partition.range.first);
         let (table, _) = *key;
         let reader_key = reader.key(table, first_hash.ok_or_else(Error::no_table)?);
-        let claim =
-            Step::Claim { reader, key: reader_key.clone(), found, kept: encode_checkpoint(epoch, &position) };
-        match self.node.step(&reader_key, claim).await {
-            Ok(Stepped::Done { .. }) => Ok(position),
+        let claim = TransactionStep::Claim {
+            reader,
+            key: reader_key.clone(),
+            expected: found,
+            checkpoint: encode_checkpoint(epoch, &position),
+        };
+        match self.node.execute_step(&reader_key, claim).await {
+            Ok(StepResult::Done { .. }) => Ok(position),
             Ok(_) => Err(Error::Unavailable("the shard is being acknowledged".to_owned())),
             // The table is deleted, and nothing can be written any more. What is left of its stream can be read.
             Err(Error::NotFound(_)) => Ok(position),

@@ -22,7 +22,7 @@ use watertable_core::{
         ShardPosition, Table,
     },
     model::id::TableId,
-    partition::Kept,
+    partition::Checkpoint,
     stream::{Record, ShardId, StreamArn},
 };
 
@@ -49,7 +49,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A message from the program.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Said {
+pub enum MemberRequest {
     /// All batches of the shard up to this number are processed.
     Acknowledge(ShardId, u64),
     /// The same, and a transaction has acknowledged them.
@@ -60,7 +60,7 @@ pub enum Said {
 
 /// A message to the program.
 #[derive(Clone, Debug)]
-pub enum Delivered {
+pub enum MemberEvent {
     /// The program has joined.
     Opened {
         /// The id of its member.
@@ -125,7 +125,7 @@ pub(super) struct Member {
     owned: BTreeMap<ShardKey, OwnedShard>,
     /// The shard that was served last.
     last_served: Option<ShardKey>,
-    events: VecDeque<Delivered>,
+    events: VecDeque<MemberEvent>,
     reads: Pending<ReadResponse>,
     releases: Pending<Result<(), Error>>,
     /// The consumer's positions: to start reading newly owned shards, and to include the others in table positions.
@@ -141,7 +141,7 @@ impl Member {
             feeds: registration.feeds.clone(),
             key: (table, options.name.clone()),
             id: registration.member,
-            events: VecDeque::from([Delivered::Opened { member: registration.member, created }]),
+            events: VecDeque::from([MemberEvent::Opened { member: registration.member, created }]),
             _registration: registration,
             credit: u64::from(options.credit),
             options,
@@ -157,7 +157,11 @@ impl Member {
     }
 
     /// Serves the program until it disconnects or the consumer ends, then leaves the consumer.
-    pub async fn run(mut self, inbox: mpsc::Receiver<Said>, outbox: mpsc::Sender<Result<Delivered, Error>>) {
+    pub async fn run(
+        mut self,
+        inbox: mpsc::Receiver<MemberRequest>,
+        outbox: mpsc::Sender<Result<MemberEvent, Error>>,
+    ) {
         if let Err(error) = self.serve(inbox, &outbox).await {
             // The program may be gone already.
             let _ = outbox.send_timeout(Err(error), RETRY_DELAY).await;
@@ -174,11 +178,11 @@ impl Member {
 
     async fn serve(
         &mut self,
-        mut inbox: mpsc::Receiver<Said>,
-        outbox: &mpsc::Sender<Result<Delivered, Error>>,
+        mut inbox: mpsc::Receiver<MemberRequest>,
+        outbox: &mpsc::Sender<Result<MemberEvent, Error>>,
     ) -> Result<(), Error> {
         let (table_id, _) = self.key;
-        let mut catalog = self.feeds.node.catalog_changes();
+        let mut catalog = self.feeds.node.watch_catalog();
         loop {
             let now = catalog.borrow_and_update().clone();
             let Some(consumer) = now.consumers.get(&self.key) else {
@@ -276,7 +280,7 @@ impl Member {
             let assigned = consumer.shards.get(shard);
             let stays = assigned.is_some_and(|it| it.owner == Some(id) && it.epoch == owned.epoch);
             if !stays && owned.acknowledged != ShardPosition::Done {
-                events.push_back(Delivered::Revoked(owned.stream.clone(), owned.id));
+                events.push_back(MemberEvent::Revoked(owned.stream.clone(), owned.id));
             }
             stays
         });
@@ -292,7 +296,7 @@ impl Member {
                 let assigned = ConsumerShard { position: start.value.clone(), ..assigned.clone() };
                 let numbering = catalog.numbering(stream.stream_ms, partition.group);
                 let owned = OwnedShard::new(consumer.streams, table, stream, partition, numbering, &assigned);
-                self.events.push_back(Delivered::Assigned(owned.stream.clone(), owned.id));
+                self.events.push_back(MemberEvent::Assigned(owned.stream.clone(), owned.id));
                 self.owned.insert(*shard, owned);
                 new.push(*shard);
             }
@@ -370,7 +374,7 @@ impl Member {
         next.or_else(|| self.owned.iter().find(|(_, owned)| ready(owned))).map(|(shard, _)| *shard)
     }
 
-    fn send(&mut self, shard: ShardKey, consumer: &Consumer, retention_ms: u64) -> Option<Delivered> {
+    fn send(&mut self, shard: ShardKey, consumer: &Consumer, retention_ms: u64) -> Option<MemberEvent> {
         self.last_served = Some(shard);
         self.last_batch += 1;
         let now_ms = self.feeds.node.now_ms();
@@ -393,18 +397,18 @@ impl Member {
             records,
         };
         let acknowledgement = (self.options.transactions && !batch.records.is_empty()).then(|| {
-            let to = Kept { number: self.last_batch, ..encode_checkpoint(owned.epoch, &owned.sent) };
+            let to = Checkpoint { number: self.last_batch, ..encode_checkpoint(owned.epoch, &owned.sent) };
             let reader = consumer_reader(&self.key, shard.stream_ms, owned.epoch);
             let key = reader.key(owned.table, owned.first_hash);
             Acknowledgement { key, reader, to }.seal(&self.feeds.node.catalog().secret)
         });
         if !is_copy {
-            self.feeds.node.metrics().records(&batch.records);
+            self.feeds.node.metrics().record_stream_read(&batch.records);
         }
-        self.feeds.node.metrics().consumed(batch.records.len());
+        self.feeds.node.metrics().record_consumed(batch.records.len());
         self.report(shard, false);
         let position = self.options.positions.then(|| self.table_position(consumer));
-        Some(Delivered::Batch(Box::new(ConsumedBatch { position, acknowledgement, ..batch })))
+        Some(MemberEvent::Batch(Box::new(ConsumedBatch { position, acknowledgement, ..batch })))
     }
 
     /// The consumer's position in all shards, after everything sent to this member.
@@ -417,19 +421,21 @@ impl Member {
         TablePosition { table, positions }.seal(&self.feeds.node.catalog().secret)
     }
 
-    fn on_request(&mut self, request: Said) -> Result<(), Error> {
+    fn on_request(&mut self, request: MemberRequest) -> Result<(), Error> {
         match request {
-            Said::Credit(more) => self.credit = self.credit.saturating_add(u64::from(more)),
-            Said::Acknowledge(_, number) | Said::Committed(_, number) if number > self.last_batch => {
+            MemberRequest::Credit(more) => self.credit = self.credit.saturating_add(u64::from(more)),
+            MemberRequest::Acknowledge(_, number) | MemberRequest::Committed(_, number)
+                if number > self.last_batch =>
+            {
                 return Err(Error::Invalid(format!("batch {number} was acknowledged, but was not sent")));
             }
-            Said::Acknowledge(id, number) | Said::Committed(id, number) => {
+            MemberRequest::Acknowledge(id, number) | MemberRequest::Committed(id, number) => {
                 let shard = ShardKey::from(id);
                 // Too late if the shard went to another member: the records are delivered again.
                 if let Some(owned) = self.owned.get_mut(&shard) {
                     owned.acknowledge(number);
                     // What a transaction has acknowledged is in the log already.
-                    self.report(shard, matches!(request, Said::Acknowledge(..)));
+                    self.report(shard, matches!(request, MemberRequest::Acknowledge(..)));
                 }
             }
         }

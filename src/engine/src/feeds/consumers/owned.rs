@@ -22,7 +22,7 @@ use watertable_core::{
         limits::RECORDS_PER_PAGE_MAX,
     },
     partition::item_key,
-    stream::{Cursor, Numbering, Projection, Record, ShardId, StreamArn},
+    stream::{Cursor, Numbering, Record, RecordBuilder, ShardId, StreamArn},
 };
 
 use super::OpenConsumer;
@@ -31,7 +31,7 @@ use crate::{
         Error,
         reader::{LogReader, Page, PageRequest, RETRY_DELAY, RoutedShard},
     },
-    node::{Copied, CopyRequest, LoggedChange, Node, project},
+    node::{CopyPage, CopyRequest, LoggedChange, Node, project},
 };
 
 /// Most unacknowledged batches of one shard.
@@ -50,7 +50,7 @@ impl ReadRequest {
         match self {
             Self::Changes(request) => ReadResponse::Changes(request.send(&RoutedShard { node, shard }).await),
             Self::Copy(request) => {
-                let copied = node.copy(shard.group, request).await;
+                let copied = node.copy_items(shard.group, request).await;
                 if copied.as_ref().is_err_and(Error::is_unavailable) {
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
@@ -63,7 +63,7 @@ impl ReadRequest {
 /// The result of a read.
 pub(crate) enum ReadResponse {
     Changes(Result<Page<LoggedChange>, Error>),
-    Copied(Result<Copied, Error>),
+    Copied(Result<CopyPage, Error>),
 }
 
 /// The next batch to send.
@@ -97,7 +97,7 @@ pub(crate) struct OwnedShard {
     pub table: TableId,
     /// The first hash of its partition.
     pub first_hash: u64,
-    projection: Projection,
+    projection: RecordBuilder,
     /// Whether another member owned the shard before: it may have been sent more than was acknowledged.
     had_previous_owner: bool,
     /// The log index at which the shard was opened.
@@ -116,7 +116,7 @@ pub(crate) struct OwnedShard {
     unacknowledged: VecDeque<(u64, ShardPosition)>,
     page: Option<BufferedPage>,
     /// Copied items that wait until the changes before them are sent.
-    copied: Option<Copied>,
+    copied: Option<CopyPage>,
     is_reading: bool,
     /// Whether to discard the result of the current read.
     is_stale: bool,
@@ -146,7 +146,7 @@ impl OwnedShard {
             epoch: assigned.epoch,
             table: table.id,
             first_hash: partition.range.first,
-            projection: Projection {
+            projection: RecordBuilder {
                 group: partition.group,
                 numbering,
                 view_type: stream.view_type,
@@ -212,7 +212,7 @@ impl OwnedShard {
                 let at_least = next.map_or(0, |next| next.index.saturating_sub(u64::from(next.ordinal == 0)));
                 // Changes before the shard was opened are in no record, so the copy must include them.
                 let at_least = at_least.max(self.opened);
-                ReadRequest::Copy(CopyRequest { behind: after.clone(), items_max: limit, at_least })
+                ReadRequest::Copy(CopyRequest { after: after.clone(), items_max: limit, min_index: at_least })
             }
             (ShardPosition::Copying { .. }, Some(_)) => {
                 ReadRequest::Changes(self.reader.request(limit, false)?)
@@ -291,7 +291,7 @@ impl OwnedShard {
         // Either no item was sent yet, or it is unknown since when sent items may have changed, and the copy starts
         // again.
         let is_first = after.is_none() && (!self.had_previous_owner || next.is_none());
-        let is_due = |copied: &Copied| is_first || next.is_some_and(|next| next.index > copied.index);
+        let is_due = |copied: &CopyPage| is_first || next.is_some_and(|next| next.index > copied.index);
         let Some(copied) = self.copied.take_if(|copied| is_due(copied)) else { return Ok(()) };
         self.has_gap |= self.had_previous_owner && is_first;
         let next = Some(Cursor { index: copied.index + 1, ordinal: 0 });
@@ -301,7 +301,7 @@ impl OwnedShard {
         } else {
             ShardPosition::Copying { after: last, next }
         };
-        let projection = Projection { view_type: StreamViewType::NewImage, ..self.projection.clone() };
+        let projection = RecordBuilder { view_type: StreamViewType::NewImage, ..self.projection.clone() };
         let mut records = VecDeque::new();
         for (key, item) in copied.items {
             let record =

@@ -61,20 +61,20 @@ impl FakePartition {
                 old,
                 new,
                 is_expiry: false,
-                together: None,
+                transaction: None,
             });
         }
     }
 
     fn respond(&self, request: ReadRequest) -> ReadResponse {
         match request {
-            ReadRequest::Copy(CopyRequest { behind: after, items_max, at_least }) => {
+            ReadRequest::Copy(CopyRequest { after, items_max, min_index: at_least }) => {
                 assert!(at_least <= self.last(), "nobody has entry {at_least}");
                 let rest = self.items.iter().filter(|(key, _)| Some(*key) > after.as_ref());
                 let items: Vec<_> = rest.map(|(key, item)| (key.clone(), item.clone())).collect();
                 let (is_last, index) = (items.len() <= items_max, self.last());
                 let items = items.into_iter().take(items_max).collect();
-                ReadResponse::Copied(Ok(Copied { index, items, is_last }))
+                ReadResponse::Copied(Ok(CopyPage { index, items, is_last }))
             }
             ReadRequest::Changes(PageRequest { cursor, records_max, .. }) => {
                 let from = cursor.unwrap_or(Cursor { index: 2, ordinal: 0 });
@@ -119,7 +119,7 @@ fn owned(assigned: &ConsumerShard) -> OwnedShard {
         range: HashRange::FULL,
         generation: 0,
         replicas: vec![NodeId(1)],
-        founders: 0,
+        initial_members: 0,
         leader: None,
     };
     OwnedShard::new(

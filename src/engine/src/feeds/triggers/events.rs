@@ -1,9 +1,9 @@
 //! Turns changes into the events that a trigger's function receives.
 
 use watertable_core::{
-    delivery::{Filter, Identity, Parcel, Subject, event_of},
+    delivery::{Filter, Identity, LaneRecord, Subject, event_of},
     model::Corrupt,
-    stream::{Cursor, Projection},
+    stream::{Cursor, RecordBuilder},
 };
 
 use crate::node::{LoggedChange, project};
@@ -13,7 +13,7 @@ pub(crate) struct Events {
     /// Which records pass.
     pub filter: Filter,
     /// How changes become records.
-    pub projection: Projection,
+    pub projection: RecordBuilder,
     /// The stream that events name as their source.
     pub stream_arn: String,
 }
@@ -24,7 +24,7 @@ impl Events {
     pub fn read(
         &self,
         changes: Vec<LoggedChange>,
-        mut offer: impl FnMut(&[u8], Parcel),
+        mut offer: impl FnMut(&[u8], LaneRecord),
     ) -> Result<(), (Cursor, Corrupt)> {
         for change in changes {
             let cursor = Cursor { index: change.index, ordinal: change.ordinal };
@@ -36,7 +36,7 @@ impl Events {
         Ok(())
     }
 
-    fn parcel(&self, change: LoggedChange) -> Result<Option<Parcel>, Corrupt> {
+    fn parcel(&self, change: LoggedChange) -> Result<Option<LaneRecord>, Corrupt> {
         let record = project(&self.projection, change)?;
         let (view_type, stream_arn) = (self.projection.view_type, self.stream_arn.as_str());
         let identity = record.is_expiry.then_some(Identity::TIME_TO_LIVE);
@@ -44,7 +44,7 @@ impl Events {
             return Ok(None);
         }
         let event = event_of(&record, view_type, stream_arn)?;
-        Ok(Some(Parcel { number: record.sequence_number, created_ms: record.created_ms, event }))
+        Ok(Some(LaneRecord { number: record.sequence_number, created_ms: record.created_ms, event }))
     }
 }
 
@@ -75,12 +75,12 @@ mod tests {
             old: None,
             new: Some(Bytes::copy_from_slice(new)),
             is_expiry: false,
-            together: None,
+            transaction: None,
         };
         let view_type = StreamViewType::NewImage;
         let events = Events {
             filter: Filter::default(),
-            projection: Projection {
+            projection: RecordBuilder {
                 group: GroupId(7),
                 numbering: watertable_core::stream::Numbering::new(GroupId(7), 0),
                 view_type,

@@ -7,19 +7,19 @@ use std::ops::Bound;
 
 use watertable_core::{
     catalog::{Catalog, Table},
-    delivery::GivenUp,
+    delivery::DiscardReport,
     expression::ast::{KeyCondition, SortCondition},
     model::{
         AttributeName, AttributeValue, Item, KeySchema, KeyType, Number, TableName, codec, id::TriggerId,
         limits::PAGE_BYTES_MAX,
     },
-    partition::{Action, Limits, Returns, Select, Write, query_range, stored_key},
+    partition::{PageLimits, ReturnImage, Select, Write, WriteAction, query_range, stored_key},
     stream::{SequenceNumber, label_of},
 };
 
 use crate::{
     feeds::Error,
-    node::{Node, Read},
+    node::{ItemPageRequest, Node},
 };
 
 /// The partition key: the trigger's id.
@@ -59,7 +59,7 @@ pub(crate) async fn store(
     node: &Node,
     name: &TableName,
     id: TriggerId,
-    given_up: &GivenUp<'_>,
+    given_up: &DiscardReport<'_>,
 ) -> Result<(), Error> {
     let (catalog, table) = node.table(name).await?;
     let table = &catalog.tables[&table];
@@ -84,20 +84,28 @@ async fn write_all(node: &Node, mut writes: Vec<Write>) -> Result<(), Error> {
 }
 
 fn put(table: &Table, item: &Item) -> Result<Write, Error> {
-    write(table, item, Action::Put { item: codec::encoded(item) })
+    write(table, item, WriteAction::Put { item: codec::encoded(item) })
 }
 
 /// A write to the key of an item.
-fn write(table: &Table, item: &Item, action: Action) -> Result<Write, Error> {
+fn write(table: &Table, item: &Item, action: WriteAction) -> Result<Write, Error> {
     let key = stored_key(table.id, &table.key_schema.key_of_item(item)?);
-    let returns = Returns::Nothing;
+    let returns = ReturnImage::Nothing;
     let (shows_rejected, measures) = (false, false);
-    Ok(Write { key, action, condition: None, returns, shows_rejected, measures, call: None })
+    Ok(Write {
+        key,
+        action,
+        condition: None,
+        returns,
+        returns_item_on_failure: shows_rejected,
+        reports_size: measures,
+        call: None,
+    })
 }
 
 /// A record that was given up.
 #[derive(Clone, Debug)]
-pub struct Failed {
+pub struct FailedRecord {
     /// Its `FailureId`.
     pub failure_id: String,
     /// Its shard.
@@ -118,7 +126,7 @@ pub struct Failed {
     parts: usize,
 }
 
-impl Failed {
+impl FailedRecord {
     fn read(item: &Item) -> Option<Self> {
         let text = |name: &str| match item.get(name) {
             Some(AttributeValue::S(text)) => Some(text.clone()),
@@ -170,7 +178,7 @@ pub(crate) async fn list(
     id: TriggerId,
     after: Option<&str>,
     limit: usize,
-) -> Result<(Vec<Failed>, bool), Error> {
+) -> Result<(Vec<FailedRecord>, bool), Error> {
     let (catalog, table) = node.table(name).await?;
     let table = &catalog.tables[&table];
     check(&catalog, name)?;
@@ -178,10 +186,10 @@ pub(crate) async fn list(
     let sort = after.map(|after| SortCondition::Greater(AttributeValue::S(format!("{after}$"))));
     let condition = KeyCondition { partition: AttributeValue::S(id.to_string()), sort };
     let mut range = query_range(table.id, &table.key_schema, &condition)?;
-    let mut records: Vec<Failed> = Vec::new();
+    let mut records: Vec<FailedRecord> = Vec::new();
     loop {
-        let limits = Limits { items_max: limit + 1, bytes_max: PAGE_BYTES_MAX };
-        let read = Read {
+        let limits = PageLimits { items_max: limit + 1, bytes_max: PAGE_BYTES_MAX };
+        let read = ItemPageRequest {
             range: range.clone(),
             reverse: false,
             limits,
@@ -192,7 +200,7 @@ pub(crate) async fn list(
         for stored in &page.items {
             let item = codec::decode_item(stored);
             let item = item.map_err(|error| Error::internal("a stored item does not decode", &error))?;
-            match Failed::read(&item) {
+            match FailedRecord::read(&item) {
                 Some(failed) => records.push(failed),
                 None => records.iter_mut().last().into_iter().for_each(|failed| failed.add(&item)),
             }
@@ -211,7 +219,7 @@ pub(crate) async fn delete(
     node: &Node,
     name: &TableName,
     id: TriggerId,
-    failed: &[Failed],
+    failed: &[FailedRecord],
 ) -> Result<(), Error> {
     let (catalog, table) = node.table(name).await?;
     let table = &catalog.tables[&table];
@@ -221,15 +229,15 @@ pub(crate) async fn delete(
             (SORT_KEY, AttributeValue::S(failure_id)),
         ])
     };
-    let keys = failed.iter().flat_map(Failed::ids).map(key);
-    let writes: Result<Vec<_>, Error> = keys.map(|key| write(table, &key, Action::Delete)).collect();
+    let keys = failed.iter().flat_map(FailedRecord::ids).map(key);
+    let writes: Result<Vec<_>, Error> = keys.map(|key| write(table, &key, WriteAction::Delete)).collect();
     write_all(node, writes?).await
 }
 
-fn items(id: TriggerId, given_up: &GivenUp<'_>) -> Vec<Item> {
+fn items(id: TriggerId, given_up: &DiscardReport<'_>) -> Vec<Item> {
     let text = |text: &str| AttributeValue::S(text.to_owned());
-    let mut items = Vec::with_capacity(given_up.batch.parcels.len());
-    for parcel in &given_up.batch.parcels {
+    let mut items = Vec::with_capacity(given_up.batch.records.len());
+    for parcel in &given_up.batch.records {
         let failure_id = format!("{:013}-{}-{}", parcel.created_ms, given_up.shard, parcel.number);
         let record = String::from_utf8_lossy(&parcel.event);
         for (index, part) in parts(&record).into_iter().enumerate() {
@@ -290,7 +298,7 @@ mod tests {
             ("ShardId", AttributeValue::S("shard".to_owned())),
             ("Record", AttributeValue::S("a".to_owned())),
         ]);
-        let mut failed = Failed::read(&first).expect("a record");
+        let mut failed = FailedRecord::read(&first).expect("a record");
         failed.add(&part("1-shard-7#01", "b"));
         failed.add(&part("1-shard-8#01", "of another, whose first part is missing"));
         failed.add(&part("1-shard-7#02", "c"));

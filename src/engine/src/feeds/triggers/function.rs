@@ -9,7 +9,10 @@ use hyper::header::{HeaderName, HeaderValue};
 use sha2::Sha256;
 use tokio::{sync::oneshot, time::Instant};
 use watertable_core::{
-    delivery::{Answer, Asked, Batch, CallLimit, Destination, Face, Failure, GivenUp, Settings, Verdict},
+    delivery::{
+        Batch, CallFailure, CallLimit, Destination, DiscardReport, FunctionResponse, InvokeProtocol,
+        ResponseContext, Settings, Verdict,
+    },
     model::id::TriggerId,
     stream::{ShardId, StreamArn},
 };
@@ -37,7 +40,7 @@ const DESTINATION_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct Caller {
     pub id: TriggerId,
     pub target: String,
-    pub protocol: Face,
+    pub protocol: InvokeProtocol,
     pub settings: Settings,
     pub shard: ShardId,
     pub stream: StreamArn,
@@ -56,7 +59,7 @@ impl Caller {
         stream: StreamArn,
         rewinds: u32,
     ) -> Self {
-        let (protocol, stream_arn) = (Face::of(&target), stream.to_string());
+        let (protocol, stream_arn) = (InvokeProtocol::of(&target), stream.to_string());
         Self { id, target, protocol, settings, shard, stream, stream_arn, rewinds }
     }
 
@@ -78,7 +81,7 @@ impl Caller {
             }
             drop(turn);
         });
-        verdict.await.unwrap_or_else(|_| Verdict::Busy(Failure::new("the node is stopping")))
+        verdict.await.unwrap_or_else(|_| Verdict::Busy(CallFailure::new("the node is stopping")))
     }
 
     async fn post(&self, node: &Node, batch: &Batch) -> Verdict {
@@ -87,7 +90,7 @@ impl Caller {
         let mut headers = self.headers(node, &body);
         headers.extend(self.batch_headers(batch));
         let payload = FunctionCall::excerpt(&body, FunctionCall::PAYLOAD_BYTES_MAX);
-        let (started, records) = (Instant::now(), batch.parcels.len() as u32);
+        let (started, records) = (Instant::now(), batch.records.len() as u32);
         let mut call = FunctionCall { at_ms: node.now_ms(), records, payload, ..FunctionCall::default() };
         let verdict = match node.http().post(&self.target, &headers, body, timeout).await {
             Ok(response) => {
@@ -96,13 +99,17 @@ impl Caller {
                 let function_error = response.headers.get(FUNCTION_ERROR).and_then(|kind| kind.to_str().ok());
                 let function_error = function_error.map(str::to_owned);
                 let has_error_type = response.headers.contains_key(ERROR_TYPE);
-                let response =
-                    Answer { status: response.status, function_error, has_error_type, body: response.body };
-                let expected = Asked {
-                    face: self.protocol,
+                let response = FunctionResponse {
+                    status: response.status,
+                    function_error,
+                    has_error_type,
+                    body: response.body,
+                };
+                let expected = ResponseContext {
+                    protocol: self.protocol,
                     report_failures: self.settings.report_failures,
                     wants_state: batch.window.as_ref().is_some_and(|window| !window.is_final),
-                    contains: &|number| batch.parcels.iter().any(|parcel| parcel.number == number),
+                    contains: &|number| batch.records.iter().any(|parcel| parcel.number == number),
                 };
                 response.verdict(expected)
             }
@@ -121,18 +128,18 @@ impl Caller {
 
     /// The headers that name a batch; none if it has no records.
     fn batch_headers(&self, batch: &Batch) -> Vec<(HeaderName, HeaderValue)> {
-        if batch.parcels.is_empty() {
+        if batch.records.is_empty() {
             return Vec::new();
         }
         let numbers =
-            batch.parcels.iter().map(|parcel| parcel.number.to_string()).collect::<Vec<_>>().join(" ");
+            batch.records.iter().map(|parcel| parcel.number.to_string()).collect::<Vec<_>>().join(" ");
         let name = format!(
             "{:032x}",
             xxh3_128(format!("{} {} {} {numbers}", self.id, self.rewinds, self.shard).as_bytes())
         );
         let text = |text: &str| HeaderValue::from_str(text).expect("digits and letters make a header");
         let mut headers = vec![(BATCH, text(&name))];
-        if self.protocol == Face::Lambda {
+        if self.protocol == InvokeProtocol::Lambda {
             let context = format!(r#"{{"custom":{{"batch":"{name}"}}}}"#);
             headers.push((CLIENT_CONTEXT, text(&STANDARD.encode(context))));
         }
@@ -142,7 +149,7 @@ impl Caller {
     fn headers(&self, node: &Node, body: &Bytes) -> Vec<(HeaderName, HeaderValue)> {
         let text = |text: String| HeaderValue::from_str(&text).expect("digits and letters make a header");
         let mut headers = vec![(TRIGGER, text(self.id.to_string()))];
-        if self.protocol == Face::Lambda {
+        if self.protocol == InvokeProtocol::Lambda {
             headers.push((INVOCATION_TYPE, HeaderValue::from_static("RequestResponse")));
         }
         if let Some(secret) = &self.settings.secret {
@@ -153,7 +160,7 @@ impl Caller {
 
     /// Sends records that were given up to the trigger's destination, if it has one. Errors: some or all did not
     /// arrive.
-    pub async fn send_to_destination(&self, node: &Node, given_up: &GivenUp<'_>) -> Result<(), String> {
+    pub async fn send_to_destination(&self, node: &Node, given_up: &DiscardReport<'_>) -> Result<(), String> {
         match &self.settings.on_failure {
             None => Ok(()),
             Some(Destination::Url(url)) => self.notify(node, url, given_up.document()).await,
@@ -180,8 +187,8 @@ impl Caller {
     }
 }
 
-fn failure(error: &HttpError) -> Failure {
-    Failure::new(format!("the function {error}"))
+fn failure(error: &HttpError) -> CallFailure {
+    CallFailure::new(format!("the function {error}"))
 }
 
 fn signature(secret: &str, now_ms: u64, body: &[u8]) -> String {

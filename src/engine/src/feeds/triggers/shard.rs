@@ -28,10 +28,13 @@ use watertable_core::{
         Catalog, Claim, Command, Outcome, ProgressReport, ShardKey, ShardPosition, ShardProgress,
         TriggerCommand, Trouble,
     },
-    delivery::{Batch, Condition, Failure, GivenUp, Lane, LaneProgress, Rules, Step, Verdict},
+    delivery::{
+        Batch, CallFailure, DiscardReason, DiscardReport, Lane, LaneAction, LaneProgress, LaneSettings,
+        Verdict,
+    },
     model::{id::TriggerId, limits::RECORDS_PER_PAGE_MAX},
     partition::{Control, table_and_hash},
-    stream::{Cursor, Projection, StreamArn},
+    stream::{Cursor, RecordBuilder, StreamArn},
 };
 
 use super::{
@@ -66,7 +69,7 @@ const DESTINATION_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// The result of a call or a discard.
 enum Completion {
     Called(Verdict),
-    Discarded(Condition),
+    Discarded(DiscardReason),
 }
 
 /// A batch with which the function is to be called.
@@ -170,12 +173,12 @@ impl Delivery {
         let stream = table.stream(shard.stream_ms).ok_or(Error::Trimmed)?;
         let partition = catalog.partitions.get(&shard.group).ok_or_else(Error::no_table)?;
         let filter = settings.check()?;
-        let rules = Rules::new(&settings, table.retention_ms);
+        let rules = LaneSettings::new(&settings, table.retention_ms);
         let lanes = lanes(&rules, &progress.lanes, settings.parallel as usize);
         let arn = StreamArn { table: table.name.clone(), stream_ms: shard.stream_ms };
         let caller = Caller::new(id, target, settings, shard.id(), arn, progress.rewinds());
         tracing::info!(trigger = %id, table = %table.label(feeds.node.is_encrypted()), group = shard.group.0, epoch = progress.epoch, "delivery started");
-        let projection = Projection {
+        let projection = RecordBuilder {
             group: partition.group,
             numbering: catalog.numbering(stream.stream_ms, partition.group),
             view_type: stream.view_type,
@@ -208,7 +211,7 @@ impl Delivery {
     }
 
     async fn run(mut self) {
-        let mut catalog = self.feeds.node.catalog_changes();
+        let mut catalog = self.feeds.node.watch_catalog();
         let mut validity = Validity::Valid;
         loop {
             match self.validity(&catalog.borrow_and_update()) {
@@ -342,15 +345,17 @@ impl Delivery {
         let mut wake_ms: Option<u64> = None;
         for index in 0..self.lanes.len() {
             if !has_capacity {
-                self.lanes[index].hurry();
+                self.lanes[index].flush();
             }
-            match self.lanes[index].step(now_ms) {
-                Step::Call(batch) => self.unstored.push(PendingBatch { lane: index, batch }),
-                Step::Discard(batch, condition, failure) => self.discard(index, batch, condition, failure),
-                Step::Wait(Some(until_ms)) => {
+            match self.lanes[index].next_action(now_ms) {
+                LaneAction::Call(batch) => self.unstored.push(PendingBatch { lane: index, batch }),
+                LaneAction::Discard(batch, condition, failure) => {
+                    self.discard(index, batch, condition, failure)
+                }
+                LaneAction::Wait(Some(until_ms)) => {
                     wake_ms = Some(wake_ms.map_or(until_ms, |wake| wake.min(until_ms)))
                 }
-                Step::Wait(None) | Step::Done => {}
+                LaneAction::Wait(None) | LaneAction::Done => {}
             }
         }
         if has_capacity && self.reading.is_none() {
@@ -397,7 +402,7 @@ impl Delivery {
             return self.block(&format!("the change at {index}/{ordinal} does not decode: {error}"));
         }
         self.is_blocked = false;
-        self.lanes.iter_mut().for_each(|lane| lane.drained(drained_ms));
+        self.lanes.iter_mut().for_each(|lane| lane.on_drained(drained_ms));
         match self.reader.position().cursor() {
             Some(next) => self.lanes.iter_mut().for_each(|lane| lane.read_to(next)),
             None => self.lanes.iter_mut().for_each(Lane::end),
@@ -429,9 +434,9 @@ impl Delivery {
     fn call(&mut self, PendingBatch { lane, batch }: PendingBatch, turn: Option<Turn>) {
         let (feeds, caller) = (self.feeds.clone(), self.caller.clone());
         let call = async move {
-            let (started, records) = (Instant::now(), batch.parcels.len());
+            let (started, records) = (Instant::now(), batch.records.len());
             let verdict = caller.call(&feeds.node, batch, turn).await;
-            feeds.node.metrics().trigger_call(started.elapsed(), records, &verdict);
+            feeds.node.metrics().record_trigger_call(started.elapsed(), records, &verdict);
             (lane, Completion::Called(verdict))
         };
         self.running_calls += 1;
@@ -439,13 +444,13 @@ impl Delivery {
     }
 
     /// Sends records that are given up to their destination, and retries until it accepts them.
-    fn discard(&mut self, lane: usize, batch: Batch, condition: Condition, failure: Option<Failure>) {
+    fn discard(&mut self, lane: usize, batch: Batch, condition: DiscardReason, failure: Option<CallFailure>) {
         let (feeds, caller) = (self.feeds.clone(), self.caller.clone());
         let request_id = random_id(&feeds.node).to_string();
         let discard = async move {
             let mut pause = Duration::ZERO;
-            while !batch.parcels.is_empty() {
-                let given_up = GivenUp {
+            while !batch.records.is_empty() {
+                let given_up = DiscardReport {
                     batch: &batch,
                     condition,
                     failure: failure.as_ref(),
@@ -460,8 +465,8 @@ impl Delivery {
                 pause = (pause * 2).clamp(RETRY_DELAY, DESTINATION_PAUSE_MAX);
                 tokio::time::sleep(pause).await;
             }
-            feeds.node.metrics().trigger_discarded(batch.parcels.len());
-            let (count, name) = (batch.parcels.len(), condition.name());
+            feeds.node.metrics().record_discarded(batch.records.len());
+            let (count, name) = (batch.records.len(), condition.name());
             tracing::info!(trigger = %caller.id, records = count, condition = name, "gave up delivering records");
             (lane, Completion::Discarded(condition))
         };
@@ -475,19 +480,19 @@ impl Delivery {
             Completion::Called(verdict) => {
                 self.running_calls -= 1;
                 let delivered = matches!(verdict, Verdict::Delivered { .. });
-                lane.answered(verdict, now_ms);
+                lane.on_response(verdict, now_ms);
                 if delivered {
                     self.delivered_ms = Some(now_ms);
                     if let Some(trouble) = &mut self.trouble {
                         (trouble.attempts, trouble.is_over) = (0, true);
                     }
-                } else if let Some((attempts, failure)) = lane.trouble() {
+                } else if let Some((attempts, failure)) = lane.last_failure() {
                     let error = failure.error.clone();
                     self.trouble = Some(Trouble { attempts, is_over: false, error, at_ms: now_ms });
                 }
             }
             Completion::Discarded(condition) => {
-                lane.discarded(now_ms);
+                lane.on_discarded(now_ms);
                 match &mut self.trouble {
                     Some(trouble) if !trouble.is_over => (trouble.attempts, trouble.at_ms) = (0, now_ms),
                     _ => {
@@ -518,7 +523,7 @@ impl Delivery {
 }
 
 /// Creates `count` lanes that continue from the stored progress.
-fn lanes(rules: &Rules, stored: &[LaneProgress], count: usize) -> Vec<Lane> {
+fn lanes(rules: &LaneSettings, stored: &[LaneProgress], count: usize) -> Vec<Lane> {
     let lane = |index: usize| {
         let stored = if stored.len() == count { stored.get(index) } else { stored.first() };
         Lane::new(*rules, stored.cloned().unwrap_or_default())
@@ -536,11 +541,11 @@ fn lane_of(stored_key: &[u8], lanes: usize) -> usize {
 /// is not outdated.
 async fn claim(node: &Node, id: TriggerId, shard: ShardKey) -> Result<Claim, Error> {
     let known = || node.catalog().triggers.get(&id).and_then(|trigger| trigger.claim(shard));
-    node.settled().await?;
+    node.ensure_catalog_synced().await?;
     if known().is_none() {
         node.catch_up().await?;
     }
-    if let Some(known) = known().filter(|_| node.keeps_in_logs()) {
+    if let Some(known) = known().filter(|_| node.logs_store_checkpoints()) {
         return Ok(known);
     }
     // The catalog does not list this shard for the trigger yet, or it keeps the progress itself.
@@ -567,11 +572,11 @@ async fn store_checkpoint(
     shard: ShardKey,
     progress: ShardProgress,
 ) -> Result<ShardProgress, Error> {
-    let in_logs = node.keeps_in_logs();
+    let in_logs = node.logs_store_checkpoints();
     if in_logs {
         let checkpoint =
             (trigger_reader(id, shard.stream_ms), Some(encode_checkpoint(progress.epoch, &progress)));
-        let stored = replica.control(Control::Progress(vec![checkpoint])).await;
+        let stored = replica.propose_control(Control::Progress(vec![checkpoint])).await;
         if !progress.is_done {
             stored?;
         }
@@ -587,7 +592,7 @@ async fn store_checkpoint(
 /// stored progress is such an entry itself, so each would cause the next.
 fn store_delay(stored: &ShardProgress, current: &ShardProgress, has_read: bool) -> Option<Duration> {
     let tries = |progress: &ShardProgress| -> Vec<_> {
-        progress.lanes.iter().map(|lane| lane.tries.clone()).collect()
+        progress.lanes.iter().map(|lane| lane.pending.clone()).collect()
     };
     if stored.trouble != current.trouble {
         return Some(Duration::ZERO); // before the batch is tried again

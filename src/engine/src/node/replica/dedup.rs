@@ -6,8 +6,9 @@ use bytes::Bytes;
 use watertable_core::{
     model::id::{CallId, GroupId},
     partition::{
-        Answer, Calls, Change, Write, answer_again,
+        Change, ItemWriteOutput, RecentCalls, Write,
         entry::{Body, Entry},
+        rebuild_output,
     },
     stream::CLOCK_OFFSET_MS_MAX,
 };
@@ -20,7 +21,7 @@ const RESPONSES_MAX: usize = 1024;
 const ITEMS_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The response to a write.
-pub(crate) type WriteResult = Result<Answer, Error>;
+pub(crate) type WriteResult = Result<ItemWriteOutput, Error>;
 
 /// Finds the earlier response to a retried write.
 ///
@@ -49,7 +50,7 @@ impl Deduplicator {
         if let Some(result) = self.responses.get(&call.id) {
             return Some(result.clone());
         }
-        let calls: &Calls = &self.applied_calls.lock();
+        let calls: &RecentCalls = &self.applied_calls.lock();
         if let Some((index, ordinal)) = calls.find(call.id) {
             return self.output_from_log(index, ordinal, call.id, write).transpose();
         }
@@ -65,18 +66,18 @@ impl Deduplicator {
         ordinal: u32,
         id: CallId,
         write: &Write,
-    ) -> Result<Option<Answer>, Error> {
+    ) -> Result<Option<ItemWriteOutput>, Error> {
         let read = self.log.read(self.group, index, index + 1, usize::MAX);
         let Some((_, entry)) = read.ok().and_then(|entries| entries.into_iter().next()) else {
             // The entry is trimmed or unreadable: the write was applied, but its response is lost.
-            let returns_nothing = write.returns == Default::default() && !write.measures;
-            return if returns_nothing { Ok(Some(Answer::default())) } else { Err(Error::Unknown) };
+            let returns_nothing = write.returns == Default::default() && !write.reports_size;
+            return if returns_nothing { Ok(Some(ItemWriteOutput::default())) } else { Err(Error::Unknown) };
         };
         let corrupt = |error| Error::internal("could not decode an entry", &error);
         let Body::Changes(mut changes) = Entry::decode(entry).map_err(corrupt)?.body else { return Ok(None) };
         let change: Option<Change> = changes.nth(ordinal as usize).transpose().map_err(corrupt)?;
         let change = change.filter(|change| change.call == Some(id) && change.key == write.key);
-        change.map(|change| answer_again(write, &change).map_err(corrupt)).transpose()
+        change.map(|change| rebuild_output(write, &change).map_err(corrupt)).transpose()
     }
 
     /// Caches the response to a write that left no change in the log.
@@ -107,7 +108,7 @@ impl Deduplicator {
 fn detach(result: &WriteResult) -> WriteResult {
     let copy = |item: &Option<Bytes>| item.as_deref().map(Bytes::copy_from_slice);
     match result {
-        Ok(output) => Ok(Answer { image: copy(&output.image), ..output.clone() }),
+        Ok(output) => Ok(ItemWriteOutput { image: copy(&output.image), ..output.clone() }),
         Err(Error::ConditionFailed { item }) => Err(Error::ConditionFailed { item: copy(item) }),
         Err(error) => Err(error.clone()),
     }

@@ -11,33 +11,33 @@ use watertable_core::{
         HashRange,
         id::{CallId, NodeId, TableId},
     },
-    partition::{Control, Feed, Readers, Step, Stepped, Write},
+    partition::{Checkpoints, Control, IndexFeedBatch, StepResult, TransactionStep, Write},
 };
 
 use super::{dedup::WriteResult, queue::WriteBatcher};
 use crate::{
     node::{
         Error,
-        routing::{items::Forwarded, partition::PartitionRequest},
+        routing::{items::ForwardedWrites, partition::PartitionRequest},
     },
-    raft::{Group, Published, SharedCalls},
+    raft::{Group, PartitionState, SharedCalls},
 };
 
 /// A request to a replica's loop.
-pub(crate) enum Request {
+pub(crate) enum ReplicaRequest {
     /// Evaluate a write, and log its change.
     Write(Box<Write>, WriteReply),
     /// Execute a step of a transaction.
-    Step(Box<Step>, StepReply),
+    Step(Box<TransactionStep>, StepReply),
     /// Log a control entry.
     Control(Control, ControlReply),
     /// Log changes of a global index.
-    Feed(Box<Feed>, ControlReply),
+    Feed(Box<IndexFeedBatch>, ControlReply),
     /// Log expiry keys for the next items that were written before time to live was enabled.
-    Survey(ControlReply),
+    BackfillExpiry(ControlReply),
 }
 
-impl Request {
+impl ReplicaRequest {
     /// Whether it is evaluated against the items, in an entry that it shares with other such requests.
     pub fn is_write(&self) -> bool {
         matches!(self, Self::Write(..) | Self::Step(..))
@@ -48,7 +48,7 @@ impl Request {
         match self {
             Self::Write(_, reply) => drop(reply.send(Err(error))),
             Self::Step(_, reply) => drop(reply.send(Err(error))),
-            Self::Control(_, reply) | Self::Feed(_, reply) | Self::Survey(reply) => {
+            Self::Control(_, reply) | Self::Feed(_, reply) | Self::BackfillExpiry(reply) => {
                 drop(reply.send(Err(error)))
             }
         }
@@ -60,12 +60,12 @@ pub(crate) struct Replica {
     pub table: TableId,
     pub range: HashRange,
     pub group: Group,
-    pub published: watch::Receiver<Published>,
-    pub(crate) queue: mpsc::Sender<Request>,
+    pub state: watch::Receiver<PartitionState>,
+    pub(crate) queue: mpsc::Sender<ReplicaRequest>,
     /// Shared by the table's partitions on this node.
     pub(crate) batcher: Arc<WriteBatcher>,
     /// The writes that this node has forwarded to the leader.
-    pub(crate) forwarded: Forwarded,
+    pub(crate) forwarded: ForwardedWrites,
     /// The last index of the log when the replica started.
     pub(crate) last_index_at_start: u64,
     /// The term in which this replica leads and serves requests; 0: none.
@@ -73,12 +73,12 @@ pub(crate) struct Replica {
     /// The calls whose writes were applied recently.
     pub calls: SharedCalls,
     /// The progress of the readers of its shards.
-    pub readers: watch::Receiver<Readers>,
+    pub readers: watch::Receiver<Checkpoints>,
     /// Number of snapshots being sent from here; while there are any, the log is not trimmed.
-    pub sending: Arc<AtomicU64>,
+    pub snapshots_in_transfer: Arc<AtomicU64>,
     /// Whether full disks leave the group without a majority. A write might then neither commit nor fail, and block the
     /// entry that frees space.
-    pub is_cramped: Arc<AtomicBool>,
+    pub is_quorum_disk_full: Arc<AtomicBool>,
     /// Whether the replica was needed since `rest` last checked.
     pub is_used: AtomicBool,
     /// Notifies the loop that its table has changed in the catalog.
@@ -88,24 +88,24 @@ pub(crate) struct Replica {
 
 impl Replica {
     /// Whether this replica leads and has applied all entries of earlier terms.
-    pub fn serves(&self) -> bool {
+    pub fn is_serving(&self) -> bool {
         self.served_term().is_some()
     }
 
-    /// The term in which this replica [serves](Self::serves).
+    /// The term in which this replica [serves](Self::is_serving).
     pub fn served_term(&self) -> Option<u64> {
         Some(self.served_term.load(Ordering::Acquire)).filter(|term| *term != 0)
     }
 
     /// Whether this replica has applied what its log held when it started. Before that, its items and records are older
     /// than those it showed before the restart.
-    pub fn is_level(&self) -> bool {
-        self.published.borrow().applied.is_some_and(|applied| applied.index >= self.last_index_at_start)
+    pub fn has_replayed_log(&self) -> bool {
+        self.state.borrow().applied.is_some_and(|applied| applied.index >= self.last_index_at_start)
     }
 
     /// The index of the last entry that this replica has applied; 0 if there is none.
     pub fn applied_index(&self) -> u64 {
-        self.published.borrow().applied.map_or(0, |applied| applied.index)
+        self.state.borrow().applied.map_or(0, |applied| applied.index)
     }
 
     /// Whether a read here might miss a write that this node has forwarded and answered.
@@ -115,19 +115,19 @@ impl Replica {
 
     /// Returns once this replica has applied everything it now knows to be committed. Other replicas may commit and
     /// show an entry before the disk here has written it. `false`: the replica has stopped.
-    pub async fn applies_committed(&self) -> bool {
+    pub async fn wait_until_applied(&self) -> bool {
         let committed = self.group.committed_index();
-        let mut published = self.published.clone();
+        let mut published = self.state.clone();
         let applied = published.wait_for(|state| state.applied.map(|at| at.index) >= committed).await;
         applied.is_ok()
     }
 
     /// Stops the replica. Returns once its state machine is gone. That is a moment after the group has stopped: the
     /// state machine waits until the entries it was given are durable, and applies them.
-    pub async fn end(&self) {
+    pub async fn shutdown(&self) {
         self.stop.send_replace(true);
         self.group.stop().await;
-        let mut published = self.published.clone();
+        let mut published = self.state.clone();
         while published.changed().await.is_ok() {}
     }
 
@@ -140,7 +140,7 @@ impl Replica {
     /// already been evaluated.
     pub fn write(&self, write: Write) -> Result<oneshot::Receiver<WriteResult>, Error> {
         let (reply, response) = oneshot::channel();
-        match self.queue.try_send(Request::Write(Box::new(write), reply)) {
+        match self.queue.try_send(ReplicaRequest::Write(Box::new(write), reply)) {
             Ok(()) => Ok(response),
             Err(mpsc::error::TrySendError::Full(_)) => Err(Error::Overloaded),
             Err(mpsc::error::TrySendError::Closed(_)) => Err(replica_stopped()),
@@ -148,26 +148,26 @@ impl Replica {
     }
 
     /// Executes a step of a transaction; returns once its changes are applied.
-    pub async fn step(&self, step: Step) -> Result<Stepped, Error> {
+    pub async fn execute_step(&self, step: TransactionStep) -> Result<StepResult, Error> {
         let (reply, response) = oneshot::channel();
-        self.request(Request::Step(Box::new(step), reply)).await?;
+        self.enqueue(ReplicaRequest::Step(Box::new(step), reply)).await?;
         response.await.map_err(|_| Error::Unknown)?
     }
 
     /// Logs a control entry; returns its index once it is applied.
-    pub async fn control(&self, control: Control) -> Result<u64, Error> {
+    pub async fn propose_control(&self, control: Control) -> Result<u64, Error> {
         let (reply, response) = oneshot::channel();
-        self.request(Request::Control(control, reply)).await?;
+        self.enqueue(ReplicaRequest::Control(control, reply)).await?;
         response.await.map_err(|_| Error::Unknown)?
     }
 
     /// Adds expiry keys for the items that were written before time to live was enabled.
-    pub async fn survey(&self) -> Result<(), Error> {
-        while self.serves() {
+    pub async fn backfill_expiry(&self) -> Result<(), Error> {
+        while self.is_serving() {
             let (reply, response) = oneshot::channel();
-            self.request(Request::Survey(reply)).await?;
+            self.enqueue(ReplicaRequest::BackfillExpiry(reply)).await?;
             response.await.map_err(|_| Error::Unknown)??;
-            if self.published.borrow().indexing.surveyed.is_whole {
+            if self.state.borrow().indexing.expiry_backfill.is_complete {
                 break;
             }
         }
@@ -175,7 +175,7 @@ impl Replica {
     }
 
     /// Queues an internal request, waiting for space in the queue.
-    pub(crate) async fn request(&self, request: Request) -> Result<(), Error> {
+    pub(crate) async fn enqueue(&self, request: ReplicaRequest) -> Result<(), Error> {
         self.queue.send(request).await.map_err(|_| replica_stopped())
     }
 }
@@ -191,7 +191,7 @@ pub(crate) type WriteReply = oneshot::Sender<WriteResult>;
 pub(crate) type ControlReply = oneshot::Sender<Result<u64, Error>>;
 
 /// Receives the result of a step of a transaction.
-pub(crate) type StepReply = oneshot::Sender<Result<Stepped, Error>>;
+pub(crate) type StepReply = oneshot::Sender<Result<StepResult, Error>>;
 
 /// A response that is held back until its entry is committed.
 pub(crate) enum PendingResponse {
@@ -204,7 +204,7 @@ pub(crate) enum PendingResponse {
         is_logged: bool,
     },
     /// To a step of a transaction.
-    Step(StepReply, Result<Stepped, Error>),
+    Step(StepReply, Result<StepResult, Error>),
 }
 
 impl PendingResponse {

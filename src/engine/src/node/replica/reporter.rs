@@ -4,11 +4,11 @@ use std::{collections::BTreeMap, time::Duration};
 
 use tokio::sync::mpsc;
 use watertable_core::{
-    catalog::{Command, Report},
+    catalog::{Command, LeaderReport},
     model::id::{GroupId, NodeId},
 };
 
-use crate::{node::Node, raft::Published};
+use crate::{node::Node, raft::PartitionState};
 
 /// Reports that may wait. Of several reports from one group, only the newest is sent.
 const QUEUE_MAX: usize = 16_384;
@@ -16,8 +16,13 @@ const QUEUE_MAX: usize = 16_384;
 const COLLECT_DELAY: Duration = Duration::from_millis(5);
 
 /// The report of a partition's leader to the catalog.
-pub(crate) fn leader_report(group: GroupId, node: NodeId, term: u64, published: &Published) -> Report {
-    Report {
+pub(crate) fn leader_report(
+    group: GroupId,
+    node: NodeId,
+    term: u64,
+    published: &PartitionState,
+) -> LeaderReport {
+    LeaderReport {
         group,
         node,
         term,
@@ -30,17 +35,17 @@ pub(crate) fn leader_report(group: GroupId, node: NodeId, term: u64, published: 
 
 /// Queues reports. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Reporter(mpsc::Sender<Report>);
+pub(crate) struct Reporter(mpsc::Sender<LeaderReport>);
 
 impl Reporter {
     /// Returns a reporter and the queue that [`run`] reads.
-    pub fn new() -> (Self, mpsc::Receiver<Report>) {
+    pub fn new() -> (Self, mpsc::Receiver<LeaderReport>) {
         let (queue, reports) = mpsc::channel(QUEUE_MAX);
         (Self(queue), reports)
     }
 
     /// Queues a report for the catalog. It is lost if the queue is full.
-    pub fn report(&self, report: Report) {
+    pub fn report(&self, report: LeaderReport) {
         if self.0.try_send(report).is_err() {
             tracing::warn!("the report queue is full: dropped a leader report");
         }
@@ -48,8 +53,8 @@ impl Reporter {
 }
 
 /// Sends reports until all reporters are dropped.
-pub(crate) async fn run(node: Node, mut reports: mpsc::Receiver<Report>) {
-    let mut pending: BTreeMap<GroupId, Report> = BTreeMap::new();
+pub(crate) async fn run(node: Node, mut reports: mpsc::Receiver<LeaderReport>) {
+    let mut pending: BTreeMap<GroupId, LeaderReport> = BTreeMap::new();
     loop {
         if pending.is_empty() {
             let Some(report) = reports.recv().await else { return };

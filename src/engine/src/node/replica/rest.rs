@@ -26,7 +26,7 @@ use watertable_core::{
 
 use super::handle::Replica;
 use crate::{
-    node::{Inspected, Node, shards::trimmer},
+    node::{MemberState, Node, shards::trimmer},
     raft::Role,
 };
 
@@ -52,7 +52,7 @@ struct RestingReplica {
     table: TableId,
     range: HashRange,
     /// Its state when it stopped, without the members: they were the `holders`, and all had the whole log.
-    last_state: Inspected,
+    last_state: MemberState,
     /// The nodes that were to hold the partition then.
     holders: Vec<NodeId>,
     /// When its records must be checked for trimming, ms since 1970.
@@ -61,7 +61,7 @@ struct RestingReplica {
 
 impl RestingReplica {
     /// Its whole state when it stopped.
-    fn inspect(&self) -> Inspected {
+    fn inspect(&self) -> MemberState {
         let mut last_state = self.last_state.clone();
         let status = &mut last_state.status;
         status.voters = self.holders.iter().copied().collect();
@@ -110,7 +110,7 @@ impl RestingReplicas {
     }
 
     /// A view of each replica at rest, as it was when it stopped.
-    pub fn inspect<T>(&self, view: impl Fn(&Inspected) -> T) -> Vec<T> {
+    pub fn inspect<T>(&self, view: impl Fn(&MemberState) -> T) -> Vec<T> {
         self.lock().values().map(|rest| view(&rest.inspect())).collect()
     }
 
@@ -158,10 +158,12 @@ fn may_rest(node: &Node, catalog: &Catalog, replica: &Replica) -> bool {
     if status.is_joint() || wanted.is_none_or(|wanted| wanted.collect::<BTreeSet<_>>() != status.voters) {
         return false;
     }
-    let published = replica.published.borrow();
+    let published = replica.state.borrow();
     // The trimmer has to watch a log whose timestamps are in the future.
     let is_ahead = published.now_ms > node.now_ms() + CLOCK_OFFSET_MS_MAX;
-    published.open_shard().is_none() && !is_ahead && replica.sending.load(Ordering::Acquire) == 0
+    published.open_shard().is_none()
+        && !is_ahead
+        && replica.snapshots_in_transfer.load(Ordering::Acquire) == 0
 }
 
 /// Whether a stream of the table is discarded, and so trimmed at once.
@@ -176,7 +178,7 @@ async fn stop_replica(node: &Node, catalog: &Catalog, replica: Arc<Replica>) {
     else {
         return;
     };
-    let mut last_state = Inspected { rests: true, ..node.inspect_replica(catalog, &replica) };
+    let mut last_state = MemberState { is_resting: true, ..node.inspect_replica(catalog, &replica) };
     (last_state.status.voters, last_state.status.majorities, last_state.status.matched) = Default::default(); // half of its memory
 
     let rest = RestingReplica {
@@ -189,7 +191,7 @@ async fn stop_replica(node: &Node, catalog: &Catalog, replica: Arc<Replica>) {
     node.shared.replicas.write().unwrap_or_else(PoisonError::into_inner).remove(&group);
     // From here on the replica can be resumed. This same task would start it, so not before it has stopped.
     node.shared.resting.lock().insert(group, rest.into());
-    replica.end().await;
+    replica.shutdown().await;
     node.shared.log.shrink(group);
     tracing::debug!(group = group.0, "stopped the replica of a deleted table until it is needed");
 }

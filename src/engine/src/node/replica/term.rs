@@ -9,14 +9,14 @@ use watertable_core::{
     partition::Control,
 };
 
-use crate::raft::{ProposeError, Published};
+use crate::raft::{PartitionState, ProposeError};
 
 /// Delay before a refused schema change is proposed again. A leader refuses everything while it transfers its
 /// leadership.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Whether a partition has logged all indexes of its table. Until then nothing is written: the indexes would miss it.
-pub(crate) fn has_logged_indexes(table: &Table, published: &Published) -> bool {
+pub(crate) fn has_logged_indexes(table: &Table, published: &PartitionState) -> bool {
     table.index_revision <= published.indexing.indexes.revision
 }
 
@@ -58,7 +58,7 @@ impl Term {
 
     /// Begins to serve the term that this replica leads, once its first entry is applied: everything from earlier terms
     /// is applied, too. Returns the term if it begins now.
-    pub fn begin(&mut self, led_term: Option<u64>, published: &Published) -> Option<u64> {
+    pub fn begin(&mut self, led_term: Option<u64>, published: &PartitionState) -> Option<u64> {
         let term = led_term.filter(|term| self.served.is_none() && *term > self.ended)?;
         published.applied.filter(|applied| applied.term == term)?;
         self.served = Some(term);
@@ -72,14 +72,14 @@ impl Term {
     /// this replica still leads, as when its lease had expired.
     pub fn continues_after(&self, error: ProposeError, led_term: Option<u64>) -> bool {
         let may_be_logged = match error {
-            ProposeError::Refused | ProposeError::Uncertain => false,
+            ProposeError::Refused | ProposeError::LeaseExpired => false,
             ProposeError::Unknown => true,
         };
         !may_be_logged && self.served.is_some() && !self.is_over(led_term)
     }
 
     /// Rolls back to the applied state after an entry was refused.
-    pub fn on_refused(&mut self, is_schema_change: bool, published: &Published, now: Instant) {
+    pub fn on_refused(&mut self, is_schema_change: bool, published: &PartitionState, now: Instant) {
         if is_schema_change {
             self.is_schema_change_pending = false;
             self.retry_at = Some(now + RETRY_DELAY);
@@ -105,7 +105,7 @@ impl Term {
         table: &Table,
         group: GroupId,
         range: HashRange,
-        published: &Published,
+        published: &PartitionState,
     ) -> Option<Control> {
         if self.is_schema_change_pending || self.retry_at.is_some() {
             return None;
@@ -160,9 +160,9 @@ mod tests {
 
     const GROUP: GroupId = GroupId(7);
 
-    fn published(term: u64, index: u64, shards: Vec<ShardState>) -> Published {
+    fn published(term: u64, index: u64, shards: Vec<ShardState>) -> PartitionState {
         let applied = Some(Position { term, index });
-        Published { applied, shards, now_ms: 1000, ..Published::default() }
+        PartitionState { applied, shards, now_ms: 1000, ..PartitionState::default() }
     }
 
     fn shard(stream_ms: u64) -> ShardState {
@@ -224,7 +224,7 @@ mod tests {
     fn a_refused_entry_does_not_end_the_term() {
         let term = serving();
         assert!(term.continues_after(ProposeError::Refused, Some(5)));
-        assert!(term.continues_after(ProposeError::Uncertain, Some(5)));
+        assert!(term.continues_after(ProposeError::LeaseExpired, Some(5)));
         assert!(!term.continues_after(ProposeError::Unknown, Some(5)), "the entry may be in the log");
         assert!(!term.continues_after(ProposeError::Refused, None), "it no longer leads");
     }
@@ -239,14 +239,14 @@ mod tests {
     #[test]
     fn shards_follow_the_streams_of_the_table() {
         let open = |stream_ms| Control::OpenShard { stream_ms, view_type: StreamViewType::NewImage };
-        let due = |streams: &[_], state: &Published| {
+        let due = |streams: &[_], state: &PartitionState| {
             serving().next_schema_change(&table(streams), GROUP, HashRange::FULL, state)
         };
         assert_eq!(due(&[(10, None)], &published(5, 9, vec![])), Some(open(10)));
         assert_eq!(due(&[(10, None)], &published(5, 9, vec![shard(10)])), None);
         let closes = Some(Control::CloseShard { stream_ms: 10 });
         assert_eq!(due(&[(10, Some(20)), (30, None)], &published(5, 9, vec![shard(10)])), closes);
-        let trimmed = Published { newest_stream_ms: 10, ..published(5, 9, vec![]) };
+        let trimmed = PartitionState { newest_stream_ms: 10, ..published(5, 9, vec![]) };
         assert_eq!(due(&[(10, Some(20))], &trimmed), None, "it had its shard here, which is trimmed");
     }
 

@@ -6,7 +6,7 @@
 //! - *Conflict* means that a transaction has locked the item. Locks are short-lived, so a write is retried briefly.
 //!
 //! A caller that gives up before it has a response must assume *unknown*. So if the caller states its timeout, retries
-//! stop in time for it to learn that nothing was done ([`answer_within`]).
+//! stop in time for it to learn that nothing was done ([`with_caller_timeout`]).
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ tokio::task_local! {
 }
 
 /// Handles a request whose caller needs a response within `timeout`: nothing is retried for longer than that.
-pub async fn answer_within<T>(timeout: Duration, request: impl Future<Output = T>) -> T {
+pub async fn with_caller_timeout<T>(timeout: Duration, request: impl Future<Output = T>) -> T {
     CALLER_DEADLINE.scope(Instant::now() + timeout, request).await
 }
 
@@ -144,9 +144,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn retries_stop_before_the_caller_gives_up() {
         let failures = [(0, Error::no_leader()), (990, Error::no_leader()), (1010, Error::no_leader())];
-        let write = answer_within(1000 * MS, async { Attempts::for_write(Instant::now()) }).await;
+        let write = with_caller_timeout(1000 * MS, async { Attempts::for_write(Instant::now()) }).await;
         assert_error(write, &failures, Some((1010, Error::no_leader())));
-        let generous = answer_within(9000 * MS, async { Attempts::for_write(Instant::now()) }).await;
+        let generous = with_caller_timeout(9000 * MS, async { Attempts::for_write(Instant::now()) }).await;
         assert_error(generous, &failures, None);
     }
 

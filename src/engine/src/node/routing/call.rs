@@ -63,7 +63,7 @@ impl Node {
             // Do not wait for a node that hangs: the caller can try another one.
             () = peers.wait_until_dead(node) => return Err(Error::Unknown),
         };
-        if let Some(replica) = (response.applied_index > 0).then(|| self.running(group)).flatten() {
+        if let Some(replica) = (response.applied_index > 0).then(|| self.running_replica(group)).flatten() {
             replica.forwarded.record(&request, response.applied_index);
         }
         Ok(response)

@@ -35,10 +35,10 @@ pub(super) fn no_catalog_leader() -> Error {
 /// Responds with the outcome, and the index of the command's entry.
 impl CatalogRequest for Command {
     async fn handle(self, node: &Node, _: u64) -> Result<(Outcome, u64), Error> {
-        let command = Command::Taken { absent: node.absent(), command: Box::new(self) };
+        let command = Command::WithLiveness { absent: node.dead_nodes(), command: Box::new(self) };
         match CatalogMachine::propose(&node.shared.catalog_group, &command).await? {
             // Nothing was done, and a retry may soon succeed.
-            (Outcome::Refused(refusal @ Refusal::NotFounded), _) => Err(refusal.into()),
+            (Outcome::Refused(refusal @ Refusal::NotBootstrapped), _) => Err(refusal.into()),
             applied => Ok(applied),
         }
     }
@@ -69,7 +69,7 @@ impl Node {
     /// Looks something up in the catalog. This node's copy may be stale, so what is missing is looked up again in a
     /// copy as new as the leader's: "not found" is returned only if it is true for the cluster.
     pub async fn look_up<T>(&self, find: impl Fn(&Arc<Catalog>) -> Result<T, Error>) -> Result<T, Error> {
-        self.settled().await?;
+        self.ensure_catalog_synced().await?;
         match find(&self.catalog()) {
             Err(Error::NotFound(_)) => {
                 self.catch_up().await?;
@@ -81,12 +81,12 @@ impl Node {
 
     /// Returns once this node's copy of the catalog has been as new as the leader's since the node started; from then
     /// on it follows closely. The copy that a node finds on its disk may be long out of date.
-    pub async fn settled(&self) -> Result<(), Error> {
-        if *self.shared.settled.borrow() {
+    pub async fn ensure_catalog_synced(&self) -> Result<(), Error> {
+        if *self.shared.catalog_synced.borrow() {
             return Ok(());
         }
         self.catch_up().await?;
-        self.shared.settled.send_replace(true);
+        self.shared.catalog_synced.send_replace(true);
         Ok(())
     }
 

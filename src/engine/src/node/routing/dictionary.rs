@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use watertable_core::{
     expression::sharing::{Dictionary, Leaf, Leaves},
     model::format::{self, Unreadable},
-    partition::{Action, Write},
+    partition::{Write, WriteAction},
 };
 
 use super::{
@@ -59,7 +59,7 @@ impl AnyRequest {
 
     fn may_have_expressions(&self) -> bool {
         let has_any =
-            |write: &Write| write.condition.is_some() || matches!(write.action, Action::Update { .. });
+            |write: &Write| write.condition.is_some() || matches!(write.action, WriteAction::Update { .. });
         match self {
             Self::Write(WriteItems(writes)) => writes.iter().any(has_any),
             Self::Get(GetItems { projection, .. }) => projection.is_some(),
@@ -75,7 +75,7 @@ mod tests {
     use watertable_core::{
         expression::{Kind, Placeholders, parse},
         model::AttributeValue,
-        partition::Returns,
+        partition::ReturnImage,
     };
 
     /// A write that uses a name and a value of 10 KB, each a hundred times.
@@ -88,15 +88,15 @@ mod tests {
         let update = parse(Kind::Update, "SET #n = if_not_exists(b, :v), c = :w REMOVE d[1]").unwrap();
         Write {
             key: Bytes::new(),
-            action: Action::Update {
+            action: WriteAction::Update {
                 key: Bytes::new(),
                 update: placeholders.update(&update).unwrap(),
                 legacy: false,
             },
             condition: Some(placeholders.condition(&condition).unwrap()),
-            returns: Returns::Nothing,
-            shows_rejected: false,
-            measures: false,
+            returns: ReturnImage::Nothing,
+            returns_item_on_failure: false,
+            reports_size: false,
             call: None,
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! A follower learns of a commit a moment after the leader has responded. A client that writes and then reads would often
 //! miss its own write there. DynamoDB allows that too, but it is so rare that programs do not expect it. So an eventually
-//! consistent read goes to the leader while the local replica lacks a write that this node has forwarded ([`Forwarded`]).
+//! consistent read goes to the leader while the local replica lacks a write that this node has forwarded ([`ForwardedWrites`]).
 
 use std::{
     collections::BTreeMap,
@@ -17,13 +17,16 @@ use watertable_core::{
     catalog::Table,
     expression::{ast::Projection, sharing::Leaves},
     model::id::{CallId, GroupId, TableId},
-    partition::{self, Answer, Call, Found, KeyRange, Limits, Page, Size, Write, part_of, table_and_hash},
+    partition::{
+        self, CallAttempt, IndexSize, ItemWriteOutput, KeyRange, Page, PageLimits, ProjectedItem, Write,
+        part_of, table_and_hash,
+    },
 };
 
 use super::{
     attempts::{Attempts, RETRY_DELAY},
     partition::{PartitionRequest, ReadFrom},
-    request::{CountItems, GetItems, GetLocalIndexSizes, Read, WriteItems},
+    request::{CountItems, GetItems, GetLocalIndexSizes, ItemPageRequest, WriteItems},
     wire::AnyRequest,
 };
 use crate::node::{Error, Node, replica::handle::Replica};
@@ -33,21 +36,21 @@ const READS_MAX: usize = 8;
 /// Each read has its own copy of the expressions. With larger ones, partitions are read one after another.
 const EXPRESSION_BYTES_MAX: usize = 256 * 1024;
 
-/// Partition keys share this many slots of [`Forwarded`]. Under load, dozens of writes to a partition are not yet applied
+/// Partition keys share this many slots of [`ForwardedWrites`]. Under load, dozens of writes to a partition are not yet applied
 /// by a follower; most reads should not share a slot with them.
 const SLOTS: usize = 256;
 
 /// The writes to one partition that this node has forwarded: for each slot of partition keys, an index of the log that
 /// includes the last of them.
-pub(crate) struct Forwarded([AtomicU64; SLOTS]);
+pub(crate) struct ForwardedWrites([AtomicU64; SLOTS]);
 
-impl Default for Forwarded {
+impl Default for ForwardedWrites {
     fn default() -> Self {
         Self([const { AtomicU64::new(0) }; SLOTS])
     }
 }
 
-impl Forwarded {
+impl ForwardedWrites {
     /// Records that the leader had applied the entry at `index` when it responded to a request.
     pub fn record(&self, request: &AnyRequest, index: u64) {
         let raise = |slot: &AtomicU64| {
@@ -84,7 +87,11 @@ fn parse_key(key: &[u8]) -> Result<(TableId, u64), Error> {
 }
 
 impl PartitionRequest for WriteItems {
-    async fn handle(self, node: &Node, replica: &Replica) -> Result<Vec<Result<Answer, Error>>, Error> {
+    async fn handle(
+        self,
+        node: &Node,
+        replica: &Replica,
+    ) -> Result<Vec<Result<ItemWriteOutput, Error>>, Error> {
         node.ensure_leader(replica)?;
         let Self(writes) = self;
         let queued: Vec<_> = writes.into_iter().map(|write| replica.write(write)).collect();
@@ -98,11 +105,11 @@ impl PartitionRequest for GetItems {
         ReadFrom::for_consistency(self.consistent)
     }
 
-    fn min_index(&self, forwarded: &Forwarded) -> u64 {
+    fn min_index(&self, forwarded: &ForwardedWrites) -> u64 {
         max_index(self.keys.iter().filter_map(|key| forwarded.slot(key)))
     }
 
-    async fn handle(self, node: &Node, replica: &Replica) -> Result<Vec<Option<Found>>, Error> {
+    async fn handle(self, node: &Node, replica: &Replica) -> Result<Vec<Option<ProjectedItem>>, Error> {
         node.ensure_readable(replica, self.consistent).await?;
         let (store, projection) = (&*node.shared.items, self.projection.as_ref());
         let items: Result<_, _> =
@@ -111,12 +118,12 @@ impl PartitionRequest for GetItems {
     }
 }
 
-impl PartitionRequest for Read {
+impl PartitionRequest for ItemPageRequest {
     fn read_from(&self) -> ReadFrom {
         ReadFrom::for_consistency(self.consistent)
     }
 
-    fn min_index(&self, forwarded: &Forwarded) -> u64 {
+    fn min_index(&self, forwarded: &ForwardedWrites) -> u64 {
         let (from, to) = &self.range;
         match forwarded.slot(key_of(from)) {
             Some(slot) if table_and_hash(key_of(from)) == table_and_hash(key_of(to)) => max_index([slot]),
@@ -125,7 +132,7 @@ impl PartitionRequest for Read {
     }
 
     async fn handle(self, node: &Node, replica: &Replica) -> Result<Page, Error> {
-        let Read { range: (from, to), reverse, limits, select, consistent } = self;
+        let ItemPageRequest { range: (from, to), reverse, limits, select, consistent } = self;
         node.ensure_readable(replica, consistent).await?;
         let (items, is_heavy) = (node.shared.items.clone(), select.filter.is_some());
         let read = move || {
@@ -139,8 +146,11 @@ impl PartitionRequest for Read {
                 }
             }
         };
-        let page =
-            if is_heavy { node.run_heavy(&node.shared.bodies.filtered_reads, read).await? } else { read() };
+        let page = if is_heavy {
+            node.run_heavy(&node.shared.admission.filtered_reads, read).await?
+        } else {
+            read()
+        };
         page.map_err(Error::unreadable_items)
     }
 }
@@ -152,7 +162,7 @@ impl PartitionRequest for CountItems {
 
     async fn handle(self, node: &Node, replica: &Replica) -> Result<(u64, u64), Error> {
         node.ensure_readable(replica, false).await?;
-        let published = replica.published.borrow();
+        let published = replica.state.borrow();
         Ok((published.items, published.bytes))
     }
 }
@@ -162,9 +172,9 @@ impl PartitionRequest for GetLocalIndexSizes {
         ReadFrom::AnyReplica
     }
 
-    async fn handle(self, node: &Node, replica: &Replica) -> Result<BTreeMap<u8, Size>, Error> {
+    async fn handle(self, node: &Node, replica: &Replica) -> Result<BTreeMap<u8, IndexSize>, Error> {
         node.ensure_readable(replica, false).await?;
-        Ok(replica.published.borrow().indexing.sizes.clone())
+        Ok(replica.state.borrow().indexing.sizes.clone())
     }
 }
 
@@ -190,14 +200,14 @@ impl Node {
     }
 
     /// The sizes of a table's local indexes, by number; may be slightly out of date.
-    pub async fn local_index_sizes(&self, table: &Table) -> Result<BTreeMap<u8, Size>, Error> {
-        let mut sizes: BTreeMap<u8, Size> = BTreeMap::new();
+    pub async fn local_index_sizes(&self, table: &Table) -> Result<BTreeMap<u8, IndexSize>, Error> {
+        let mut sizes: BTreeMap<u8, IndexSize> = BTreeMap::new();
         if table.indexes_in_order(true).is_empty() {
             return Ok(sizes);
         }
         let requests = table.partitions.iter().map(|group| self.send(*group, GetLocalIndexSizes));
         for response in join_all(requests).await {
-            for (number, Size { items, bytes }) in response? {
+            for (number, IndexSize { items, bytes }) in response? {
                 let size = sizes.entry(number).or_default();
                 size.items += items;
                 size.bytes += bytes;
@@ -207,7 +217,7 @@ impl Node {
     }
 
     /// Writes one item.
-    pub async fn write(&self, write: Write) -> Result<Answer, Error> {
+    pub async fn write(&self, write: Write) -> Result<ItemWriteOutput, Error> {
         let started = Instant::now();
         let result = self.write_with_retries(write, started).await;
         self.shared.metrics.record_write(started.elapsed(), &result);
@@ -216,7 +226,7 @@ impl Node {
 
     /// Writes several items, each independently; returns the results in their order. Writes to one partition can share
     /// an entry.
-    pub async fn write_many(&self, writes: Vec<Write>) -> Vec<Result<Answer, Error>> {
+    pub async fn write_many(&self, writes: Vec<Write>) -> Vec<Result<ItemWriteOutput, Error>> {
         let started = Instant::now();
         let results = join_all(writes.into_iter().map(|write| self.write_with_retries(write, started))).await;
         for result in &results {
@@ -227,12 +237,12 @@ impl Node {
 
     /// Retries a write that did not happen, and also one that may have happened: the next leader recognises the id of
     /// its call, and does not apply it twice.
-    async fn write_with_retries(&self, mut write: Write, started: Instant) -> Result<Answer, Error> {
+    async fn write_with_retries(&self, mut write: Write, started: Instant) -> Result<ItemWriteOutput, Error> {
         self.shared.pulse.steady().await;
         let mut attempts = Attempts::for_write(started);
         let id = write.call.map_or_else(|| CallId(self.random_id()), |call| call.id);
         loop {
-            write.call = Some(Call { id, tried_ms: attempts.tried_ms(Instant::now()) });
+            write.call = Some(CallAttempt { id, tried_ms: attempts.tried_ms(Instant::now()) });
             let result = match self.partition_of(&write.key) {
                 Ok(group) => self.write_once(group, write.clone(), attempts.deadline).await,
                 Err(_) if attempts.may_have_succeeded() => return Err(Error::Unknown),
@@ -246,8 +256,13 @@ impl Node {
         }
     }
 
-    async fn write_once(&self, group: GroupId, write: Write, deadline: Instant) -> Result<Answer, Error> {
-        let Some(replica) = self.replica(group).filter(|replica| replica.serves()) else {
+    async fn write_once(
+        &self,
+        group: GroupId,
+        write: Write,
+        deadline: Instant,
+    ) -> Result<ItemWriteOutput, Error> {
+        let Some(replica) = self.replica(group).filter(|replica| replica.is_serving()) else {
             let mut results =
                 self.forward(group, ReadFrom::Leader, WriteItems(vec![write]), deadline).await?;
             return results.pop().unwrap_or(Err(Error::Unknown));
@@ -269,7 +284,7 @@ impl Node {
         key: Bytes,
         projection: Option<Projection>,
         consistent: bool,
-    ) -> Result<Option<Found>, Error> {
+    ) -> Result<Option<ProjectedItem>, Error> {
         let started = Instant::now();
         let request = GetItems { keys: vec![key.clone()], projection, consistent };
         let mut items = self.send_by_key(&key, request).await?;
@@ -278,7 +293,7 @@ impl Node {
     }
 
     /// Reads a page of a table's items in a range of stored keys, which may lie in many partitions.
-    pub async fn read(&self, read: Read) -> Result<Page, Error> {
+    pub async fn read(&self, read: ItemPageRequest) -> Result<Page, Error> {
         let started = Instant::now();
         let parts = self.split_by_partition(&read)?;
         let page = self.read_parts(&parts, &read).await?;
@@ -287,7 +302,7 @@ impl Node {
     }
 
     /// Splits the range of keys by partition, in the order of reading.
-    fn split_by_partition(&self, read: &Read) -> Result<Vec<KeyRange>, Error> {
+    fn split_by_partition(&self, read: &ItemPageRequest) -> Result<Vec<KeyRange>, Error> {
         let (from, to) = &read.range;
         let (id, first) = parse_key(key_of(from))?;
         let last =
@@ -308,13 +323,14 @@ impl Node {
 
     /// Reads parts in order into one page. While they hold few items, it reads more and more of them at once: otherwise a
     /// table of many small partitions would cost a round trip for each.
-    async fn read_parts(&self, parts: &[KeyRange], read: &Read) -> Result<Page, Error> {
-        let Limits { items_max, bytes_max } = read.limits;
+    async fn read_parts(&self, parts: &[KeyRange], read: &ItemPageRequest) -> Result<Page, Error> {
+        let PageLimits { items_max, bytes_max } = read.limits;
         let mut page = Page::default();
         let (mut next, mut width) = (0, 1);
         let is_light = parts.len() > 2 && read.select.clone().message_bytes() <= EXPRESSION_BYTES_MAX;
         while next < parts.len() {
-            let limits = Limits { items_max: items_max - page.scanned, bytes_max: bytes_max - page.bytes };
+            let limits =
+                PageLimits { items_max: items_max - page.scanned, bytes_max: bytes_max - page.bytes };
             let reads = parts[next..].iter().take(width).map(|part| self.read_part(part, limits, read));
             for (at, read) in join_all(reads).await.into_iter().enumerate() {
                 let read = read?;
@@ -339,8 +355,13 @@ impl Node {
         Ok(page)
     }
 
-    async fn read_part(&self, range: &KeyRange, limits: Limits, read: &Read) -> Result<Page, Error> {
+    async fn read_part(
+        &self,
+        range: &KeyRange,
+        limits: PageLimits,
+        read: &ItemPageRequest,
+    ) -> Result<Page, Error> {
         let (from, _) = range;
-        self.send_by_key(key_of(from), Read { range: range.clone(), limits, ..read.clone() }).await
+        self.send_by_key(key_of(from), ItemPageRequest { range: range.clone(), limits, ..read.clone() }).await
     }
 }

@@ -8,7 +8,7 @@ use watertable_core::model::id::{GroupId, NodeId};
 
 use super::{
     attempts::{Attempts, RETRY_DELAY},
-    items::Forwarded,
+    items::ForwardedWrites,
     wire::{Request, ResultOf},
 };
 use crate::node::{Error, Node, replica::handle::Replica};
@@ -36,7 +36,7 @@ pub(crate) trait PartitionRequest: Request {
     }
 
     /// The index that a follower must have applied for this request to see the writes that its node has forwarded.
-    fn min_index(&self, _: &Forwarded) -> u64 {
+    fn min_index(&self, _: &ForwardedWrites) -> u64 {
         0
     }
 
@@ -82,10 +82,11 @@ impl Node {
         loop {
             let group = find_partition()?;
             // Only the first attempt avoids a lagging follower: if the leader fails, an older item is better than none.
-            let is_fresh =
-                |replica: &Replica| self.shows(replica) && !(is_first && replica.lacks_own_writes(&request));
+            let is_fresh = |replica: &Replica| {
+                self.is_readable(replica) && !(is_first && replica.lacks_own_writes(&request))
+            };
             let local = self.replica(group).filter(|replica| {
-                replica.serves() || (read_from == ReadFrom::AnyReplica && is_fresh(replica))
+                replica.is_serving() || (read_from == ReadFrom::AnyReplica && is_fresh(replica))
             });
             if let Some(leader) = local.as_ref().and_then(|replica| self.leader_if_lagging(replica))
                 && is_first
@@ -112,7 +113,7 @@ impl Node {
     /// Records a read from a replica. Returns the leader if this follower may have missed commit notifications, which
     /// are not sent while nobody reads.
     fn leader_if_lagging(&self, replica: &Replica) -> Option<NodeId> {
-        let (min_index, applied) = (replica.group.note_read(), replica.applied_index());
+        let (min_index, applied) = (replica.group.record_read(), replica.applied_index());
         let last = || self.shared.log.state(replica.group.id())?.last.map(|last| last.index);
         let lags = min_index > applied && last() > Some(applied);
         lags.then(|| replica.leader()).flatten().filter(|leader| *leader != self.id())
@@ -154,17 +155,17 @@ impl Node {
     pub(crate) async fn ensure_readable(&self, replica: &Replica, consistent: bool) -> Result<(), Error> {
         if !consistent {
             let stale = || Error::unavailable(format!("the replica on node {} is out of date", self.id()));
-            return self.shows(replica).then_some(()).ok_or_else(stale);
+            return self.is_readable(replica).then_some(()).ok_or_else(stale);
         }
-        let leads = replica.serves() && replica.group.read_barrier().await;
-        if leads && replica.applies_committed().await && replica.serves() {
+        let leads = replica.is_serving() && replica.group.read_barrier().await;
+        if leads && replica.wait_until_applied().await && replica.is_serving() {
             return Ok(());
         }
         Err(self.not_leader())
     }
 
     pub(crate) fn ensure_leader(&self, replica: &Replica) -> Result<(), Error> {
-        replica.serves().then_some(()).ok_or_else(|| self.not_leader())
+        replica.is_serving().then_some(()).ok_or_else(|| self.not_leader())
     }
 
     fn not_leader(&self) -> Error {

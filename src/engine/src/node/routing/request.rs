@@ -6,9 +6,9 @@ use watertable_core::{
     expression::ast::Projection,
     model::{
         format::{self, Unreadable},
-        id::{GroupId, Together, TriggerId},
+        id::{GroupId, TransactionInfo, TriggerId},
     },
-    partition::{Kept, KeyRange, Limits, Reader, Select, Write},
+    partition::{Checkpoint, KeyRange, PageLimits, ReaderId, Select, Write},
     stream::{Cursor, Start},
 };
 
@@ -26,13 +26,13 @@ pub(crate) struct GetItems {
 
 /// Reads a page of one partition's items.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Read {
+pub struct ItemPageRequest {
     /// The stored keys to read.
     pub range: KeyRange,
     /// Whether to read them from the last to the first.
     pub reverse: bool,
     /// The page ends with the item that reaches one of these limits.
-    pub limits: Limits,
+    pub limits: PageLimits,
     /// Which items to return, and which parts of them.
     pub select: Select,
     /// Whether to see every write acknowledged before.
@@ -72,11 +72,11 @@ pub(crate) struct Locate {
 
 /// Stores the checkpoints of readers of the partition's shards; `None` deletes a reader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct SaveCheckpoints(pub Vec<(Reader, Option<Kept>)>);
+pub(crate) struct SaveCheckpoints(pub Vec<(ReaderId, Option<Checkpoint>)>);
 
 /// Reads a reader's checkpoint, as far as the replica knows it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct GetCheckpoint(pub Reader);
+pub(crate) struct GetCheckpoint(pub ReaderId);
 
 /// Reads how far a partition of a global index has followed a partition of its table.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -113,16 +113,16 @@ pub(crate) struct GetFunctionCalls(pub TriggerId);
 pub(crate) struct CopyRequest {
     /// The last stored key of the previous page; `None`: start at the first item.
     #[serde(rename = "behind")]
-    pub behind: Option<Bytes>,
+    pub after: Option<Bytes>,
     pub items_max: usize,
     /// The page must be as of this index of the log or a later one.
     #[serde(rename = "at_least")]
-    pub at_least: u64,
+    pub min_index: u64,
 }
 
 /// The response to a [`CopyRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Copied {
+pub(crate) struct CopyPage {
     /// The page shows the items as of this index of the log.
     pub index: u64,
     /// Stored keys and encoded items, in the order of the keys.
@@ -148,7 +148,7 @@ pub(crate) struct RecordsRequest {
 
 /// Records of a shard, as logged (images encoded).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Changes {
+pub(crate) struct ChangePage {
     pub changes: Vec<LoggedChange>,
     /// Where to continue; `None`: the shard is closed and has no more records.
     pub next: Option<Cursor>,
@@ -170,7 +170,7 @@ pub(crate) struct LoggedChange {
     pub is_expiry: bool,
     /// The transaction that it belongs to.
     #[serde(default, rename = "together")]
-    pub together: Option<Together>,
+    pub transaction: Option<TransactionInfo>,
 }
 
 /// The counters of a node since it started, and its sizes.

@@ -26,7 +26,7 @@ use watertable_wire::rpc::{
 use super::wire::{AnyRequest, encode_error};
 use crate::{
     node::{Error, Node},
-    peers::{Answer, serve_calls, serve_messages},
+    peers::{MessageResponse, serve_calls, serve_messages},
 };
 
 /// The longest timeout that another node may set: its estimate of this node's clock may be wrong.
@@ -48,7 +48,7 @@ async fn execute(node: Node, call: CallRequest) -> Result<CallResponse, Status> 
         None => Err(Error::unavailable("the call arrived too late")),
         Some(left) => timeout(left, request.execute(&node, group)).await.unwrap_or(Err(Error::Unknown)),
     };
-    let written = is_write.then(|| node.running(group)).flatten();
+    let written = is_write.then(|| node.running_replica(group)).flatten();
     Ok(CallResponse {
         result: result.unwrap_or_else(encode_error),
         id: 0,
@@ -88,13 +88,13 @@ impl PeerService {
     }
 
     /// Handles one message of a stream.
-    fn on_message(node: &Node, from: NodeId, group: u64, body: Body) -> Answer {
+    fn on_message(node: &Node, from: NodeId, group: u64, body: Body) -> MessageResponse {
         match body {
             Body::Ping(ping) => {
                 let (clock, reaches_you) = (&node.shared.clock, node.shared.peers.reaches(from));
                 let (now_ms, jump_ms) = (clock.now_ms(), clock.jump_ms());
                 let (is_full, generation) = (node.shared.log.is_full(), Some(node.shared.peers.generation()));
-                Answer::Now(Body::Ping(Ping {
+                MessageResponse::Now(Body::Ping(Ping {
                     now_ms,
                     echo_ms: ping.now_ms,
                     reaches_you,
@@ -110,11 +110,11 @@ impl PeerService {
                     // The catalog is small, and its commands may free disk space.
                     let log = &node.shared.log;
                     let full = if group == GroupId::CATALOG.0 { log.is_crammed() } else { log.is_packed() };
-                    member.handle(body, full)
+                    member.on_message(body, full)
                 }
-                None => {
-                    Answer::Now(Body::Refused(Refused { reason: "the group is not on this node".to_owned() }))
-                }
+                None => MessageResponse::Now(Body::Refused(Refused {
+                    reason: "the group is not on this node".to_owned(),
+                })),
             },
         }
     }

@@ -13,7 +13,8 @@ use tokio::time::Instant;
 use watertable_core::{
     model::id::TransactionId,
     partition::{
-        Attempt, Lock, Space, Step, Stepped, TRANSACTION_KEPT_MS, lock_of, range_of, read_lock, stored_item,
+        DECISION_RETENTION_MS, Lock, Space, StepResult, TransactionAttempt, TransactionStep, lock_of,
+        range_of, read_lock, stored_item,
     },
 };
 
@@ -30,9 +31,9 @@ const PAGES_MAX: usize = 4;
 /// The tokens of transactions that this node has committed recently, with the digests of their requests. The
 /// deciding partition knows its own tokens, but a different request with the same token may be decided elsewhere.
 #[derive(Default)]
-pub(crate) struct Tokens(Mutex<[HashMap<TransactionId, (u128, Instant)>; 2]>);
+pub(crate) struct RecentTokens(Mutex<[HashMap<TransactionId, (u128, Instant)>; 2]>);
 
-/// The size of each of the two generations of [`Tokens`].
+/// The size of each of the two generations of [`RecentTokens`].
 const TOKENS_MAX: usize = 50_000;
 
 impl Node {
@@ -40,12 +41,12 @@ impl Node {
     pub fn is_token_used(&self, token: TransactionId, digest: u128) -> bool {
         let tokens = self.shared.tokens.0.lock().unwrap_or_else(PoisonError::into_inner);
         let known = tokens.iter().find_map(|tokens| tokens.get(&token));
-        let is_recent = |since: &Instant| since.elapsed() < Duration::from_millis(TRANSACTION_KEPT_MS);
+        let is_recent = |since: &Instant| since.elapsed() < Duration::from_millis(DECISION_RETENTION_MS);
         known.is_some_and(|(known, since)| *known != digest && is_recent(since))
     }
 
     /// Remembers the token of a transaction that was committed.
-    pub fn use_token(&self, token: TransactionId, digest: u128) {
+    pub fn record_token(&self, token: TransactionId, digest: u128) {
         let mut tokens = self.shared.tokens.0.lock().unwrap_or_else(PoisonError::into_inner);
         if tokens[0].len() >= TOKENS_MAX {
             tokens[1] = std::mem::take(&mut tokens[0]);
@@ -55,37 +56,47 @@ impl Node {
 
     /// Executes a step of a transaction at the leader of the partition that has `key`. Steps can be repeated. Errors:
     /// *unknown* if the step may have been executed.
-    pub(crate) async fn step(&self, key: &[u8], step: Step) -> Result<Stepped, Error> {
+    pub(crate) async fn execute_step(&self, key: &[u8], step: TransactionStep) -> Result<StepResult, Error> {
         let mut attempts = Attempts::for_write(Instant::now());
-        let Step::Commit { attempt, .. } = &step else {
+        let TransactionStep::Commit { attempt, .. } = &step else {
             return self.send_step(&mut attempts, key, step).await;
         };
-        let abort = Step::Outcome { attempt: attempt.clone(), since_ms: self.now_ms() };
+        let abort = TransactionStep::Resolve { attempt: attempt.clone(), since_ms: self.now_ms() };
         let result = self.send_step(&mut attempts, key, step).await?;
-        if !(attempts.may_have_succeeded() && matches!(result, Stepped::Refused(_))) {
+        if !(attempts.may_have_succeeded() && matches!(result, StepResult::Rejected(_))) {
             return Ok(result);
         }
         // A refusal is not logged. An earlier copy of the commit may still arrive, and succeed when the locks elsewhere are gone.
         let outcome = self.send_step(&mut attempts, key, abort).await?;
-        Ok(if outcome == Stepped::Aborted { result } else { outcome })
+        Ok(if outcome == StepResult::Aborted { result } else { outcome })
     }
 
-    async fn send_step(&self, attempts: &mut Attempts, key: &[u8], step: Step) -> Result<Stepped, Error> {
+    async fn send_step(
+        &self,
+        attempts: &mut Attempts,
+        key: &[u8],
+        step: TransactionStep,
+    ) -> Result<StepResult, Error> {
         self.route(attempts, ReadFrom::Leader, || self.partition_of(key), step).await
     }
 
     /// Gets an attempt's outcome from its deciding partition: the number of changes if it is committed. If nothing is
     /// decided yet, the attempt is aborted. `since_ms`: when it began, ms since 1970.
-    pub(crate) async fn outcome(&self, attempt: &Attempt, since_ms: u64) -> Result<Option<u32>, Error> {
+    pub(crate) async fn resolve_transaction(
+        &self,
+        attempt: &TransactionAttempt,
+        since_ms: u64,
+    ) -> Result<Option<u32>, Error> {
         let request = async {
             // A copy of the catalog that is stale may lack the table. That must not be mistaken for its deletion.
             self.look_up(|_| self.partition_of(&attempt.home)).await?;
-            self.step(&attempt.home, Step::Outcome { attempt: attempt.clone(), since_ms }).await
+            self.execute_step(&attempt.home, TransactionStep::Resolve { attempt: attempt.clone(), since_ms })
+                .await
         };
         match request.await {
-            Ok(Stepped::Committed { changes, .. }) => Ok(Some(changes)),
+            Ok(StepResult::Committed { changes, .. }) => Ok(Some(changes)),
             // If the deciding table is deleted, nobody can see the part of the transaction that was there.
-            Ok(Stepped::Aborted) | Err(Error::NotFound(_)) => Ok(None),
+            Ok(StepResult::Aborted) | Err(Error::NotFound(_)) => Ok(None),
             Ok(result) => Err(unexpected(&result)),
             Err(error) => Err(error),
         }
@@ -93,15 +104,18 @@ impl Node {
 
     /// Finishes items of one partition that an attempt has locked: with the changes that were prepared, or without.
     /// `changes`: the number of changes in all partitions, if the transaction is committed.
-    pub(crate) async fn finish(
+    pub(crate) async fn finish_transaction(
         &self,
         attempt: TransactionId,
         mut keys: Vec<Bytes>,
         changes: Option<u32>,
     ) -> Result<(), Error> {
         while let Some(first) = keys.first().cloned() {
-            match self.step(&first, Step::Finish { attempt, keys: keys.clone(), changes }).await {
-                Ok(Stepped::Done { changes: finished, .. }) if finished > 0 => {
+            match self
+                .execute_step(&first, TransactionStep::Finish { attempt, keys: keys.clone(), changes })
+                .await
+            {
+                Ok(StepResult::Done { changes: finished, .. }) if finished > 0 => {
                     keys.drain(..keys.len().min(finished as usize));
                 }
                 Ok(result) => return Err(unexpected(&result)),
@@ -114,13 +128,13 @@ impl Node {
 
     /// Reads items of one partition as of one moment: encoded items, and an index of the log that they are at least as
     /// new as. `None`: a transaction has locked some of them.
-    pub async fn together(&self, keys: Vec<Bytes>) -> Result<Option<(Vec<Option<Bytes>>, u64)>, Error> {
+    pub async fn get_atomically(&self, keys: Vec<Bytes>) -> Result<Option<(Vec<Option<Bytes>>, u64)>, Error> {
         let first = keys.first().cloned().unwrap_or_default();
         self.send_by_key(&first, GetAtomically(keys)).await
     }
 
     /// Whether items of one partition have not changed since an index of the log, and are not locked.
-    pub async fn unchanged(&self, keys: Vec<Bytes>, since: u64) -> Result<bool, Error> {
+    pub async fn are_unchanged(&self, keys: Vec<Bytes>, since: u64) -> Result<bool, Error> {
         let first = keys.first().cloned().unwrap_or_default();
         self.send_by_key(&first, CheckUnchanged { keys, since }).await
     }
@@ -132,7 +146,7 @@ impl Node {
 
     /// The locks in this replica, at most `max`, with the stored keys of their items.
     pub(crate) async fn locks(&self, replica: &Replica, max: usize) -> Result<Vec<(Bytes, Lock)>, Error> {
-        if replica.published.borrow().locks == 0 {
+        if replica.state.borrow().locks == 0 {
             return Ok(Vec::new());
         }
         let (items, (first, end)) =
@@ -154,16 +168,16 @@ impl Node {
     }
 }
 
-fn unexpected(result: &Stepped) -> Error {
+fn unexpected(result: &StepResult) -> Error {
     // Only the variant: its fields may hold items, which must stay out of the log.
     let variant = std::mem::discriminant(result);
     Error::internal("a transaction step had an unexpected result", &format_args!("{variant:?}"))
 }
 
-impl PartitionRequest for Step {
-    async fn handle(self, node: &Node, replica: &Replica) -> Result<Stepped, Error> {
+impl PartitionRequest for TransactionStep {
+    async fn handle(self, node: &Node, replica: &Replica) -> Result<StepResult, Error> {
         node.ensure_leader(replica)?;
-        replica.step(self).await
+        replica.execute_step(self).await
     }
 }
 

@@ -26,7 +26,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The turns that this node grants.
 #[derive(Default)]
-pub(crate) struct Granter {
+pub(crate) struct TurnGranter {
     /// Absent while it does not lead the catalog.
     state: Mutex<Option<TermState>>,
     call_ended: Notify,
@@ -38,7 +38,7 @@ struct TermState {
     turns: Turns,
 }
 
-impl Granter {
+impl TurnGranter {
     fn lock(&self) -> MutexGuard<'_, Option<TermState>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

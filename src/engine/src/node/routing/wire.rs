@@ -11,9 +11,12 @@ use serde::{Deserialize, Serialize};
 use watertable_core::{
     catalog::{Command, Outcome},
     delivery::TurnRequest,
-    health::Condition,
+    health::NodeReport,
     model::{format::Unreadable, id::GroupId},
-    partition::{Answer, Feed, Followed, Found, Kept, Page, Size, Step, Stepped},
+    partition::{
+        Checkpoint, IndexFeedBatch, IndexFeedPosition, IndexSize, ItemWriteOutput, Page, ProjectedItem,
+        StepResult, TransactionStep,
+    },
     stream::Cursor,
 };
 
@@ -90,20 +93,20 @@ macro_rules! requests {
 
 requests! {
     partition {
-        Write(WriteItems) -> Write(Vec<Result<Answer, Error>>),
-        Get(GetItems) -> Get(Vec<Option<Found>>),
-        Read(Read) -> Page(Page),
+        Write(WriteItems) -> Write(Vec<Result<ItemWriteOutput, Error>>),
+        Get(GetItems) -> Get(Vec<Option<ProjectedItem>>),
+        Read(ItemPageRequest) -> Page(Page),
         Count(#[serde(skip)] CountItems) -> Count((u64, u64)),
-        LocalIndexSizes(#[serde(skip)] GetLocalIndexSizes) -> LocalIndexSizes(BTreeMap<u8, Size>),
+        LocalIndexSizes(#[serde(skip)] GetLocalIndexSizes) -> LocalIndexSizes(BTreeMap<u8, IndexSize>),
         Locate(Locate) -> Locate(Cursor),
-        Records(RecordsRequest) -> Records(Changes),
-        Copy(CopyRequest) -> Copied(Copied),
+        Records(RecordsRequest) -> Records(ChangePage),
+        Copy(CopyRequest) -> Copied(CopyPage),
         Keep(SaveCheckpoints) -> Kept(#[serde(skip)] ()),
-        Progress(GetCheckpoint) -> Progress(Option<Kept>),
-        Feed(Feed) -> Followed(Option<Followed>),
-        Followed(GetIndexPosition) -> Followed(Option<Followed>),
+        Progress(GetCheckpoint) -> Progress(Option<Checkpoint>),
+        Feed(IndexFeedBatch) -> Followed(Option<IndexFeedPosition>),
+        Followed(GetIndexPosition) -> Followed(Option<IndexFeedPosition>),
         // Since format 5:
-        Step(Step) -> Step(Stepped),
+        Step(TransactionStep) -> Step(StepResult),
         Together(GetAtomically) -> Together(Option<(Vec<Option<Bytes>>, u64)>),
         Unchanged(CheckUnchanged) -> Unchanged(bool),
         OldestLock(#[serde(skip)] GetOldestLock) -> OldestLock(Option<u64>),
@@ -116,7 +119,7 @@ requests! {
     }
     broadcast {
         Vitals(#[serde(skip)] GetVitals) -> Vitals(Vitals),
-        Condition(#[serde(skip)] GetCondition) -> Condition(Condition),
+        Condition(#[serde(skip)] GetCondition) -> Condition(NodeReport),
         Inventory(#[serde(skip)] GetInventory) -> Inventory(Inventory),
         // Older versions reject these:
         Load(GetLoad) -> Load(Vec<LoadSample>),

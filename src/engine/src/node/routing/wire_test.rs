@@ -5,7 +5,7 @@ use watertable_core::{
     catalog::MemberCommand,
     expression::ast::Projection,
     model::id::{NodeId, TransactionId, TriggerId},
-    partition::{KeyRange, Limits, Origin, Reader, Select, Write},
+    partition::{IndexFeedOrigin, KeyRange, PageLimits, ReaderId, Select, Write},
     stream::Start,
 };
 
@@ -15,20 +15,20 @@ use super::*;
 #[derive(Serialize)]
 enum WireRequest {
     Write(Vec<Write>),
-    Step(Step),
+    Step(TransactionStep),
     Together(Vec<Bytes>),
     Unchanged { keys: Vec<Bytes>, since: u64 },
     OldestLock,
     Get { keys: Vec<Bytes>, projection: Option<Projection>, consistent: bool },
-    Read { range: KeyRange, reverse: bool, limits: Limits, select: Select, consistent: bool },
+    Read { range: KeyRange, reverse: bool, limits: PageLimits, select: Select, consistent: bool },
     Locate { stream_ms: u64, start: Start },
     Records(RecordsRequest),
     Copy { behind: Option<Bytes>, items_max: usize, at_least: u64 },
     Count,
     LocalIndexSizes,
-    Keep(Vec<(Reader, Option<Kept>)>),
-    Progress(Reader),
-    Feed(Feed),
+    Keep(Vec<(ReaderId, Option<Checkpoint>)>),
+    Progress(ReaderId),
+    Feed(IndexFeedBatch),
     Followed(GroupId),
     Command(Command),
     CatalogIndex,
@@ -43,25 +43,25 @@ enum WireRequest {
 /// The responses as other versions define them. Never change a variant.
 #[derive(Serialize)]
 enum WireResponse {
-    Write(Vec<Result<Answer, Error>>),
-    Step(Stepped),
+    Write(Vec<Result<ItemWriteOutput, Error>>),
+    Step(StepResult),
     Together(Option<(Vec<Option<Bytes>>, u64)>),
     Unchanged(bool),
     OldestLock(Option<u64>),
-    Get(Vec<Option<Found>>),
+    Get(Vec<Option<ProjectedItem>>),
     Page(Page),
     Locate(Cursor),
-    Records(Changes),
+    Records(ChangePage),
     Copied { index: u64, items: Vec<(Bytes, Bytes)>, is_last: bool },
     Count(u64, u64),
-    LocalIndexSizes(BTreeMap<u8, Size>),
+    LocalIndexSizes(BTreeMap<u8, IndexSize>),
     Kept,
-    Progress(Option<Kept>),
-    Followed(Option<Followed>),
+    Progress(Option<Checkpoint>),
+    Followed(Option<IndexFeedPosition>),
     Command(Outcome, u64),
     CatalogIndex(u64),
     Vitals(Vitals),
-    Condition(Condition),
+    Condition(NodeReport),
     Inventory(Inventory),
     Load(Vec<LoadSample>),
     FunctionCalls(Vec<FunctionCall>),
@@ -86,28 +86,34 @@ fn keys() -> Vec<Bytes> {
 
 #[test]
 fn item_requests_keep_their_encoding() {
-    let results = vec![Ok(Answer::default()), Err(Error::Conflict)];
+    let results = vec![Ok(ItemWriteOutput::default()), Err(Error::Conflict)];
     check(WriteItems(Vec::new()), In::Write(Vec::new()), Out::Write(results));
     check(
         GetItems { keys: keys(), projection: None, consistent: true },
         In::Get { keys: keys(), projection: None, consistent: true },
-        Out::Get(vec![None, Some(Found::default())]),
+        Out::Get(vec![None, Some(ProjectedItem::default())]),
     );
     let range = || (std::ops::Bound::Included(Bytes::new()), std::ops::Bound::Unbounded);
-    let limits = Limits { items_max: 1, bytes_max: 2 };
+    let limits = PageLimits { items_max: 1, bytes_max: 2 };
     check(
-        Read { range: range(), reverse: true, limits, select: Select::default(), consistent: false },
+        ItemPageRequest {
+            range: range(),
+            reverse: true,
+            limits,
+            select: Select::default(),
+            consistent: false,
+        },
         In::Read { range: range(), reverse: true, limits, select: Select::default(), consistent: false },
         Out::Page(Page::default()),
     );
     check(CountItems, In::Count, Out::Count(1, 2));
-    check(GetLocalIndexSizes, In::LocalIndexSizes, Out::LocalIndexSizes([(1, Size::default())].into()));
+    check(GetLocalIndexSizes, In::LocalIndexSizes, Out::LocalIndexSizes([(1, IndexSize::default())].into()));
 }
 
 #[test]
 fn transaction_requests_keep_their_encoding() {
-    let step = Step::Finish { attempt: TransactionId(1), keys: keys(), changes: Some(2) };
-    check(step.clone(), In::Step(step), Out::Step(Stepped::Aborted));
+    let step = TransactionStep::Finish { attempt: TransactionId(1), keys: keys(), changes: Some(2) };
+    check(step.clone(), In::Step(step), Out::Step(StepResult::Aborted));
     check(GetAtomically(keys()), In::Together(keys()), Out::Together(Some((vec![None], 1))));
     check(
         CheckUnchanged { keys: keys(), since: 1 },
@@ -130,18 +136,18 @@ fn requests_of_log_readers_keep_their_encoding() {
         wait_ms: 5,
         consistent: true,
     };
-    check(records, In::Records(records), Out::Records(Changes { changes: Vec::new(), next: None }));
+    check(records, In::Records(records), Out::Records(ChangePage { changes: Vec::new(), next: None }));
     check(
-        CopyRequest { behind: None, items_max: 1, at_least: 2 },
+        CopyRequest { after: None, items_max: 1, min_index: 2 },
         In::Copy { behind: None, items_max: 1, at_least: 2 },
         Out::Copied { index: 3, items: Vec::new(), is_last: true },
     );
-    let reader = Reader { id: 1, stream_ms };
+    let reader = ReaderId { id: 1, stream_ms };
     check(SaveCheckpoints(vec![(reader, None)]), In::Keep(vec![(reader, None)]), Out::Kept);
     check(GetCheckpoint(reader), In::Progress(reader), Out::Progress(None));
-    let origin = Origin { source: group, followed: Followed::default() };
-    let feed = Feed { origin, behind: None, entries: Vec::new() };
-    check(feed.clone(), In::Feed(feed), Out::Followed(Some(Followed::default())));
+    let origin = IndexFeedOrigin { source: group, position: IndexFeedPosition::default() };
+    let feed = IndexFeedBatch { origin, after: None, entries: Vec::new() };
+    check(feed.clone(), In::Feed(feed), Out::Followed(Some(IndexFeedPosition::default())));
     check(GetIndexPosition { source: group }, In::Followed(group), Out::Followed(None));
 }
 
@@ -159,7 +165,7 @@ fn catalog_requests_keep_their_encoding() {
 #[test]
 fn node_requests_keep_their_encoding() {
     check(GetVitals, In::Vitals, Out::Vitals(Vitals::default()));
-    check(GetCondition, In::Condition, Out::Condition(Condition::default()));
+    check(GetCondition, In::Condition, Out::Condition(NodeReport::default()));
     let inventory = Inventory { version: "0.2.0".to_owned(), log_bytes: (1, 2), replicas: Vec::new() };
     check(GetInventory, In::Inventory, Out::Inventory(inventory));
     check(GetLoad { since_ms: 1 }, In::Load(1), Out::Load(Vec::new()));

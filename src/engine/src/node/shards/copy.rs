@@ -25,10 +25,10 @@ use crate::{
         replica::handle::Replica,
         routing::{
             partition::{PartitionRequest, ReadFrom},
-            request::{Copied, CopyRequest},
+            request::{CopyPage, CopyRequest},
         },
     },
-    raft::{self, Group, Receive, Spool, send},
+    raft::{self, Group, SnapshotReceiver, Spool, next_snapshot_chunk},
     runtime::Environment,
 };
 
@@ -43,7 +43,7 @@ struct TrimGuard {
 
 impl TrimGuard {
     fn new(node: Node, replica: Arc<Replica>) -> Self {
-        replica.sending.fetch_add(1, Ordering::AcqRel);
+        replica.snapshots_in_transfer.fetch_add(1, Ordering::AcqRel);
         Self { node, replica }
     }
 }
@@ -53,7 +53,7 @@ impl Drop for TrimGuard {
         let replica = self.replica.clone();
         self.node.shared.tasks.spawn("hold", async move {
             tokio::time::sleep(CATCH_UP_TIME).await;
-            replica.sending.fetch_sub(1, Ordering::AcqRel);
+            replica.snapshots_in_transfer.fetch_sub(1, Ordering::AcqRel);
         });
     }
 }
@@ -73,13 +73,14 @@ impl Node {
     ) -> Result<impl Stream<Item = Result<SnapshotChunk, Status>> + Send + 'static, Status> {
         let hold = self.replica(group).map(|replica| TrimGuard::new(self.clone(), replica));
         let member = self.group(group).ok_or_else(|| Status::not_found("the group is not on this node"))?;
-        let sending = member.sending().await.map_err(|error| Status::unavailable(error.to_string()))?;
+        let sending =
+            member.export_snapshot().await.map_err(|error| Status::unavailable(error.to_string()))?;
         let environment = self.shared.environment.clone();
         tracing::info!(group = group.0, "sending a snapshot");
         Ok(stream::unfold(Some((sending, hold, environment)), |state| async move {
             let (mut sending, hold, environment) = state?;
             let read = environment.blocking(move || {
-                let chunk = send(&mut sending);
+                let chunk = next_snapshot_chunk(&mut sending);
                 (sending, chunk)
             });
             match read.await {
@@ -96,7 +97,7 @@ impl Node {
         let group = GroupId(offer.group);
         let member = self.group(group).ok_or_else(|| io::Error::other("the group is not on this node"))?;
         let spool = self.pull_snapshot(group, NodeId(offer.from)).await?;
-        let vote = member.install(offer.vote, spool).await?;
+        let vote = member.install_snapshot(offer.vote, spool).await?;
         tracing::info!(group = group.0, from = offer.from, "snapshot installed");
         Ok(vote)
     }
@@ -109,7 +110,7 @@ impl Node {
         let path = directory.join(format!("{}-{number}", group.0));
         files.create_dir(&directory)?;
         let sealer = encryption.as_ref().map(|encryption| encryption.of_group(group, "snapshot", number));
-        let mut receive = Receive::new(files.clone(), path, sealer)?;
+        let mut receive = SnapshotReceiver::new(files.clone(), path, sealer)?;
         let mut client = shared.peers.client(from).map_err(io::Error::other)?;
         let request = PullSnapshotRequest { group: group.0 };
         let mut chunks = client.pull_snapshot(request).await.map_err(io::Error::other)?.into_inner();
@@ -134,20 +135,24 @@ impl PartitionRequest for CopyRequest {
         ReadFrom::AnyReplica
     }
 
-    async fn handle(self, node: &Node, replica: &Replica) -> Result<Copied, Error> {
+    async fn handle(self, node: &Node, replica: &Replica) -> Result<CopyPage, Error> {
         node.ensure_readable(replica, false).await?;
-        node.copy_here(replica, self).await
+        node.copy_local_items(replica, self).await
     }
 }
 
 impl Node {
     /// Reads a page of a partition's items on any replica.
-    pub(crate) async fn copy(&self, group: GroupId, request: CopyRequest) -> Result<Copied, Error> {
+    pub(crate) async fn copy_items(&self, group: GroupId, request: CopyRequest) -> Result<CopyPage, Error> {
         self.send(group, request).await
     }
 
     /// Reads a page of this replica's items. Items and index come from one view of the store.
-    pub(crate) async fn copy_here(&self, replica: &Replica, request: CopyRequest) -> Result<Copied, Error> {
+    pub(crate) async fn copy_local_items(
+        &self,
+        replica: &Replica,
+        request: CopyRequest,
+    ) -> Result<CopyPage, Error> {
         let catalog = self.catalog();
         let group = replica.group.id();
         let missing = || Error::unavailable("the partition is not in this node's catalog");
@@ -156,11 +161,11 @@ impl Node {
         let items = self.shared.items.clone();
         let read = move || {
             let view = items.view().map_err(Error::unreadable_items)?;
-            let state = raft::state_in(&*view, group)
+            let state = raft::read_partition_state(&*view, group)
                 .map_err(|error| Error::internal("could not read a partition's state", &error))?;
             // After a snapshot the items are newer than the applied index.
             let index = state.applied.max(state.items_at).map_or(0, |at| at.index);
-            if index < request.at_least {
+            if index < request.min_index {
                 return Err(Error::unavailable("the replica is behind"));
             }
             read_page(&*view, index, &first, end.as_deref(), &request)
@@ -175,13 +180,13 @@ fn read_page<V: View + ?Sized>(
     first: &[u8],
     end: Option<&[u8]>,
     request: &CopyRequest,
-) -> Result<Copied, Error> {
-    let from = match &request.behind {
+) -> Result<CopyPage, Error> {
+    let from = match &request.after {
         Some(key) => Bound::Excluded(&key[..]),
         None => Bound::Included(first),
     };
     let to = end.map_or(Bound::Unbounded, Bound::Excluded);
-    let mut page = Copied { index, items: Vec::new(), is_last: true };
+    let mut page = CopyPage { index, items: Vec::new(), is_last: true };
     let mut bytes = 0;
     let read = view.range(from, to, false, &mut |key, stored| {
         if page.items.len() >= request.items_max || bytes >= PAGE_BYTES {

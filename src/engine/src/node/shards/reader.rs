@@ -9,7 +9,7 @@ use watertable_core::{
         id::{GroupId, Position},
     },
     partition::{
-        Change, Control, Feed, Followed, Kept, Limits, Offset, ShardState,
+        Change, Checkpoint, Control, IndexFeedBatch, IndexFeedPosition, Offset, PageLimits, ShardState,
         entry::{self, Body, Entry},
     },
     stream::{Cursor, Start, last_before},
@@ -23,12 +23,12 @@ use crate::{
         routing::{
             partition::{PartitionRequest, ReadFrom},
             request::{
-                Changes, GetCheckpoint, GetIndexPosition, Locate, LoggedChange, RecordsRequest,
+                ChangePage, GetCheckpoint, GetIndexPosition, Locate, LoggedChange, RecordsRequest,
                 SaveCheckpoints,
             },
         },
     },
-    raft::Published,
+    raft::PartitionState,
 };
 
 /// Bytes of log read at once.
@@ -37,7 +37,7 @@ const READ_BYTES: usize = 2 * 1024 * 1024;
 impl PartitionRequest for Locate {
     async fn handle(self, node: &Node, replica: &Replica) -> Result<Cursor, Error> {
         node.ensure_readable(replica, true).await?;
-        let published = replica.published.borrow().clone();
+        let published = replica.state.borrow().clone();
         let shard = published.shard(self.stream_ms).ok_or(Error::Trimmed)?;
         let (first, last) = readable_range(&published, shard);
         let at = |index| Cursor { index, ordinal: 0 };
@@ -64,9 +64,9 @@ impl PartitionRequest for RecordsRequest {
         ReadFrom::for_consistency(self.consistent)
     }
 
-    async fn handle(self, node: &Node, replica: &Replica) -> Result<Changes, Error> {
+    async fn handle(self, node: &Node, replica: &Replica) -> Result<ChangePage, Error> {
         node.ensure_readable(replica, self.consistent).await?;
-        node.records_here(replica, self).await
+        node.read_local_records(replica, self).await
     }
 }
 
@@ -74,43 +74,43 @@ impl PartitionRequest for SaveCheckpoints {
     async fn handle(self, node: &Node, replica: &Replica) -> Result<(), Error> {
         node.ensure_leader(replica)?;
         let Self(checkpoints) = self;
-        replica.control(Control::Progress(checkpoints)).await.map(drop)
+        replica.propose_control(Control::Progress(checkpoints)).await.map(drop)
     }
 }
 
 impl PartitionRequest for GetCheckpoint {
-    async fn handle(self, node: &Node, replica: &Replica) -> Result<Option<Kept>, Error> {
-        node.ensure_readable(replica, replica.serves()).await?;
+    async fn handle(self, node: &Node, replica: &Replica) -> Result<Option<Checkpoint>, Error> {
+        node.ensure_readable(replica, replica.is_serving()).await?;
         let Self(reader) = self;
-        Ok(node.progress_here(replica, reader))
+        Ok(node.local_checkpoint(replica, reader))
     }
 }
 
-impl PartitionRequest for Feed {
-    async fn handle(self, node: &Node, replica: &Replica) -> Result<Option<Followed>, Error> {
-        node.feed_here(replica, self).await
+impl PartitionRequest for IndexFeedBatch {
+    async fn handle(self, node: &Node, replica: &Replica) -> Result<Option<IndexFeedPosition>, Error> {
+        node.accept_feed(replica, self).await
     }
 }
 
 impl PartitionRequest for GetIndexPosition {
-    async fn handle(self, node: &Node, replica: &Replica) -> Result<Option<Followed>, Error> {
+    async fn handle(self, node: &Node, replica: &Replica) -> Result<Option<IndexFeedPosition>, Error> {
         node.ensure_readable(replica, true).await?;
-        Ok(replica.published.borrow().indexing.followed.get(&self.source).cloned())
+        Ok(replica.state.borrow().indexing.feed_positions.get(&self.source).cloned())
     }
 }
 
 impl Node {
     /// Returns the records of a shard that this replica has applied; waits up to `wait_ms` for the first.
-    pub(crate) async fn records_here(
+    pub(crate) async fn read_local_records(
         &self,
         replica: &Replica,
         request: RecordsRequest,
-    ) -> Result<Changes, Error> {
-        let mut published = replica.published.clone();
+    ) -> Result<ChangePage, Error> {
+        let mut published = replica.state.clone();
         let deadline = tokio::time::Instant::now() + Duration::from_millis(request.wait_ms);
         let mut cursor = request.cursor;
         loop {
-            replica.group.note_read();
+            replica.group.record_read();
             let state = published.borrow_and_update().clone();
             let page =
                 self.read_records(replica.group.id(), &state, RecordsRequest { cursor, ..request }).await;
@@ -136,9 +136,9 @@ impl Node {
     async fn read_records(
         &self,
         group: GroupId,
-        state: &Published,
+        state: &PartitionState,
         request: RecordsRequest,
-    ) -> Result<Changes, Error> {
+    ) -> Result<ChangePage, Error> {
         let Some(shard) = state.shard(request.stream_ms) else {
             return match request.cursor {
                 // This replica has not applied the entry that opens the shard yet.
@@ -146,11 +146,11 @@ impl Node {
                     Err(Error::unavailable("the replica has not opened the shard yet"))
                 }
                 // The shard was closed and is trimmed completely: nothing follows the trim horizon.
-                None => Ok(Changes { changes: Vec::new(), next: None }),
+                None => Ok(ChangePage { changes: Vec::new(), next: None }),
                 Some(Cursor { index, ordinal })
                     if state.trimmed_end.is_some_and(|end| end <= Offset { index, ordinal }) =>
                 {
-                    Ok(Changes { changes: Vec::new(), next: None })
+                    Ok(ChangePage { changes: Vec::new(), next: None })
                 }
                 Some(_) => Err(Error::Trimmed),
             };
@@ -164,7 +164,7 @@ impl Node {
             }
             Some(cursor) => cursor.max(Cursor { index: first, ordinal: 0 }),
         };
-        let mut page = Changes { changes: Vec::new(), next: None };
+        let mut page = ChangePage { changes: Vec::new(), next: None };
         let mut bytes = 0;
         'page: while cursor.index <= last && page.changes.len() < request.records_max {
             let entries = match self.read_log(group, cursor.index, last + 1).await {
@@ -176,7 +176,7 @@ impl Node {
                 break;
             }
             for (at, payload) in entries {
-                let limits = Limits {
+                let limits = PageLimits {
                     items_max: request.records_max,
                     bytes_max: request.bytes_max.saturating_sub(bytes),
                 };
@@ -206,7 +206,7 @@ impl Node {
     /// Where the changes end that a trim up to `index` removes, with those trimmed before. `None`: that is unknown, or the
     /// partition has no shards.
     pub(crate) async fn changes_end(&self, replica: &Replica, index: u64) -> Option<Offset> {
-        let state = Some(replica.published.borrow().clone()).filter(|state| !state.shards.is_empty())?;
+        let state = Some(replica.state.borrow().clone()).filter(|state| !state.shards.is_empty())?;
         let (log, group) = (self.shared.log.clone(), replica.group.id());
         let search = move || {
             for index in (state.trimmed.map_or(0, |trimmed| trimmed + 1)..=index).rev() {
@@ -236,7 +236,7 @@ impl Node {
             }
             match Entry::decode(payload).map_err(corrupt)?.body {
                 Body::Changes(changes) => Ok((at.index, changes.collect::<Result<_, _>>().map_err(corrupt)?)),
-                Body::Fed(..) | Body::Control(_) => Ok((at.index, Vec::new())),
+                Body::IndexChanges(..) | Body::Control(_) => Ok((at.index, Vec::new())),
             }
         });
         changes.collect()
@@ -259,7 +259,7 @@ impl Node {
 }
 
 /// The first and last index that may hold records of a shard now. There are none if the first is above the last.
-fn readable_range(state: &Published, shard: &ShardState) -> (u64, u64) {
+fn readable_range(state: &PartitionState, shard: &ShardState) -> (u64, u64) {
     let first = (shard.opened + 1).max(state.trimmed.map_or(0, |trimmed| trimmed + 1));
     let applied = state.applied.map_or(0, |applied| applied.index);
     (first, shard.closed.map_or(applied, |closed| applied.min(closed - 1)))
@@ -271,14 +271,14 @@ fn append_changes(
     index: u64,
     ordinal: u32,
     payload: Bytes,
-    limits: Limits,
+    limits: PageLimits,
     into: &mut Vec<LoggedChange>,
 ) -> Result<(usize, Cursor), Error> {
     let after = Cursor { index: index + 1, ordinal: 0 };
     if entry::time_of(&payload).is_none() {
         return Ok((0, after)); // one of Raft's own entries
     }
-    let Entry { now_ms, body, hidden, .. } = Entry::decode(payload).map_err(corrupt)?;
+    let Entry { now_ms, body, side_effects: hidden, .. } = Entry::decode(payload).map_err(corrupt)?;
     let Body::Changes(changes) = body else { return Ok((0, after)) };
     let mut bytes = 0;
     for (position, change) in (0..).zip(changes) {
@@ -300,7 +300,7 @@ fn append_changes(
             key: change.key,
             old: change.old,
             is_expiry: change.is_expiry,
-            together: hidden.together(position),
+            transaction: hidden.transaction_at(position),
         });
     }
     Ok((bytes, after))

@@ -20,17 +20,17 @@ use watertable_core::{
     catalog::Stream,
     model::id::{GroupId, NodeId, Position},
     partition::{
-        Calls, Control,
+        Control, RecentCalls,
         entry::{self, Body, Entry},
     },
-    stream::{CLOCK_OFFSET_MS_MAX, Watched, cutoff, last_before},
+    stream::{CLOCK_OFFSET_MS_MAX, LogSamples, cutoff, last_before},
 };
 
 use super::reader::time_of;
 use crate::{
     log::Log,
     node::{Node, replica::handle::Replica},
-    raft::{Published, Status},
+    raft::{PartitionState, Status},
 };
 
 /// Pause between two rounds over all groups.
@@ -42,7 +42,7 @@ const MOVES_MAX: usize = 16;
 /// How long the log is kept for a follower that makes no progress; after that it will need a snapshot.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a log without a stream is kept, milliseconds.
-const NO_STREAM_RETENTION_MS: u64 = Calls::KEPT_MS;
+const NO_STREAM_RETENTION_MS: u64 = RecentCalls::RETENTION_MS;
 /// A log without a stream is trimmed by at least this many entries, unless it pins segments: the trim is an entry itself.
 const NO_STREAM_ENTRIES_MIN: u64 = 64;
 /// How many entries without changes (new leaders, progress of readers) are searched for the last change. If there are
@@ -68,14 +68,14 @@ const HOLDS: &[Hold] = &[Node::index_hold];
 /// Trims until the node stops.
 pub(crate) async fn run(node: Node) {
     let mut due: BTreeMap<GroupId, Instant> = BTreeMap::new();
-    let mut ahead: BTreeMap<GroupId, Watched> = BTreeMap::new();
+    let mut ahead: BTreeMap<GroupId, LogSamples> = BTreeMap::new();
     let mut followers = Followers::default();
     let mut warned = false;
     loop {
         tokio::time::sleep(TICK).await;
         let offset_ms = clock_offset_ms_max(&node);
         let (replicas, in_doubt) = (node.replicas(), node.shared.clock.is_in_doubt());
-        let runs = |group: &GroupId| node.running(*group).is_some();
+        let runs = |group: &GroupId| node.running_replica(*group).is_some();
         ahead.retain(|group, _| runs(group));
         due.retain(|group, _| runs(group));
         followers.progress.retain(|(group, _), _| runs(group));
@@ -84,7 +84,7 @@ pub(crate) async fn run(node: Node) {
             let group = replica.group.id();
             replica.calls.lock().forget(node.now_ms());
             let seen = watch(&node, replica, &mut ahead);
-            if in_doubt || !replica.serves() {
+            if in_doubt || !replica.is_serving() {
                 continue;
             }
             let discarded = discarded(&node, replica);
@@ -124,14 +124,14 @@ async fn cut_catalog(node: &Node) {
     if let Some(state) = log.state(GroupId::CATALOG)
         && let Some(index) = log.pinning(GroupId::CATALOG, state.first_index)
     {
-        node.shared.catalog_group.cut(index).await;
+        node.shared.catalog_group.trim_log(index).await;
     }
 }
 
 /// Watches a log whose timestamps are in the future; returns the last index seen long enough ago to be trimmed.
-fn watch(node: &Node, replica: &Replica, ahead: &mut BTreeMap<GroupId, Watched>) -> Option<u64> {
+fn watch(node: &Node, replica: &Replica, ahead: &mut BTreeMap<GroupId, LogSamples>) -> Option<u64> {
     let (stamped_ms, applied) = {
-        let published = replica.published.borrow();
+        let published = replica.state.borrow();
         (published.now_ms, published.applied?.index)
     };
     let group = replica.group.id();
@@ -140,7 +140,7 @@ fn watch(node: &Node, replica: &Replica, ahead: &mut BTreeMap<GroupId, Watched>)
         return None;
     }
     let monotonic_ms = (node.shared.environment.monotonic)();
-    ahead.entry(group).or_default().look(monotonic_ms, applied, log_retention_ms(node, replica))
+    ahead.entry(group).or_default().sample(monotonic_ms, applied, log_retention_ms(node, replica))
 }
 
 /// The largest offset between the clocks of this node and another, milliseconds. For a node not measured since this one
@@ -153,7 +153,7 @@ fn clock_offset_ms_max(node: &Node) -> u64 {
 
 /// How long this replica's log is kept, milliseconds.
 fn log_retention_ms(node: &Node, replica: &Replica) -> u64 {
-    if replica.published.borrow().shards.is_empty() {
+    if replica.state.borrow().shards.is_empty() {
         return NO_STREAM_RETENTION_MS;
     }
     let catalog = node.catalog();
@@ -176,7 +176,7 @@ fn check_interval_ms(retention_ms: u64) -> u64 {
 pub(crate) async fn due_ms(node: &Node, replica: &Replica) -> Option<u64> {
     let (group, log, retention_ms) =
         (replica.group.id(), node.shared.log.clone(), log_retention_ms(node, replica));
-    let state = replica.published.borrow().clone();
+    let state = replica.state.borrow().clone();
     if state.shards.is_empty() {
         return Some(u64::MAX); // nothing is left to trim
     }
@@ -204,7 +204,7 @@ struct Cutoff {
 
 /// On the leader: proposes the new horizon if there is something to trim.
 async fn move_horizon(node: &Node, replica: &Replica, old: Cutoff) {
-    let state = replica.published.borrow().clone();
+    let state = replica.state.borrow().clone();
     let (log, group) = (node.shared.log.clone(), replica.group.id());
     let trimmed = state.trimmed;
     let pins = pins_needlessly(&log, replica, &state);
@@ -218,7 +218,7 @@ async fn move_horizon(node: &Node, replica: &Replica, old: Cutoff) {
     // An unchanged horizon would add a useless entry at every check.
     if let Some(index) = found.filter(|index| Some(*index) > trimmed) {
         let changes_end = node.changes_end(replica, index).await;
-        match replica.control(Control::Trim { index, changes_end }).await {
+        match replica.propose_control(Control::Trim { index, changes_end }).await {
             Ok(_) => tracing::debug!(group = group.0, index, "trimmed"),
             Err(error) => tracing::debug!(group = group.0, %error, "could not move the trim horizon"),
         }
@@ -227,7 +227,7 @@ async fn move_horizon(node: &Node, replica: &Replica, old: Cutoff) {
 
 /// Whether a log without a stream pins segments although every replica has all of it. While one is away, the log stays:
 /// otherwise that one would have to copy all items of a partition in which little or nothing has changed.
-fn pins_needlessly(log: &Log, replica: &Replica, state: &Published) -> bool {
+fn pins_needlessly(log: &Log, replica: &Replica, state: &PartitionState) -> bool {
     let (group, applied) = (replica.group.id(), state.applied.map(|applied| applied.index));
     state.shards.is_empty()
         && log.pinning(group, first_retained(log, group, state)).is_some()
@@ -236,7 +236,7 @@ fn pins_needlessly(log: &Log, replica: &Replica, state: &Published) -> bool {
 
 /// Where the discarded shards at the start of the log end; `None`: there are none.
 fn discarded(node: &Node, replica: &Replica) -> Option<u64> {
-    let (catalog, state) = (node.catalog(), replica.published.borrow());
+    let (catalog, state) = (node.catalog(), replica.state.borrow());
     let table = catalog.tables.get(&replica.table)?;
     let is_discarded = |stream_ms| table.stream(stream_ms).is_some_and(Stream::is_discarded);
     let shards = state.shards.iter().take_while(|shard| is_discarded(shard.stream_ms));
@@ -244,7 +244,7 @@ fn discarded(node: &Node, replica: &Replica) -> Option<u64> {
 }
 
 /// The first index after both the cut and the trim horizon.
-fn first_retained(log: &Log, group: GroupId, state: &Published) -> u64 {
+fn first_retained(log: &Log, group: GroupId, state: &PartitionState) -> u64 {
     let floor = log.state(group).and_then(|state| state.floor).map(|floor| floor.index);
     floor.max(state.trimmed).map_or(0, |index| index + 1)
 }
@@ -253,7 +253,7 @@ fn first_retained(log: &Log, group: GroupId, state: &Published) -> u64 {
 fn horizon(
     log: &Log,
     group: GroupId,
-    state: &Published,
+    state: &PartitionState,
     old: Cutoff,
     pins: bool,
 ) -> Result<Option<u64>, crate::log::Error> {
@@ -304,14 +304,14 @@ async fn cut(node: &Node, followers: &mut Followers) {
         .into_iter()
         .filter_map(|replica| {
             let (trimmed, applied) = {
-                let published = replica.published.borrow();
+                let published = replica.state.borrow();
                 (published.trimmed?, published.applied?.index)
             };
             let floor = node.shared.log.state(replica.group.id()).and_then(|state| state.floor);
             let is_full = node.shared.log.is_full();
-            let is_held =
-                replica.sending.load(Ordering::Acquire) > 0 || (replica.group.is_offering() && !is_full);
-            let slowest = if is_held || is_full || !replica.serves() {
+            let is_held = replica.snapshots_in_transfer.load(Ordering::Acquire) > 0
+                || (replica.group.is_sending_snapshot() && !is_full);
+            let slowest = if is_held || is_full || !replica.is_serving() {
                 followers.forget(replica.group.id());
                 u64::MAX
             } else {
@@ -400,7 +400,8 @@ mod tests {
             |now_ms| entry::encode_control(1, now_ms, &Control::Trim { index: 0, changes_end: None });
         let entries = [stamped(100), stamped(200), bytes::Bytes::from_static(&[0])];
         log.append(GROUP, (0..).map(|index| Position::new(1, index)).zip(entries).collect(), Box::new(drop));
-        let state = Published { applied: Some(Position::new(1, 2)), now_ms: 200, ..Published::default() };
+        let state =
+            PartitionState { applied: Some(Position::new(1, 2)), now_ms: 200, ..PartitionState::default() };
         let horizons = |pins| {
             [100, 101, 201].map(|before_ms| {
                 horizon(&log, GROUP, &state, Cutoff { before_ms, up_to: None }, pins).expect("it is read")
