@@ -31,9 +31,11 @@ pub fn mutant_is_on(number: usize) -> bool {
 /// The mutants of one program, by their numbers.
 #[derive(Default)]
 pub struct Switches {
-    /// The bodies that mutants give to functions: by file, and by where the body begins and ends.
-    files: BTreeMap<PathBuf, BTreeMap<(usize, usize), Vec<(usize, String)>>>,
+    files: BTreeMap<PathBuf, Functions>,
 }
+
+/// The bodies that mutants give to the functions of a file, with their numbers: by where the real body begins and ends.
+type Functions = BTreeMap<(usize, usize), Vec<(usize, String)>>;
 
 /// Lines of a merged file, and the mutants that may be to blame if they do not compile.
 type Blame = (Range<usize>, Vec<usize>);

@@ -51,7 +51,7 @@ const LAYERS: &[(&str, &str)] = &[
         "model access expression partition stream delivery catalog rpc node feeds operations guard import aws",
     ),
     ("lambda", "model access stream delivery catalog node feeds operations guard aws"),
-    ("aws", "model access rpc catalog node guard"),
+    ("aws", "model partition access rpc catalog node guard"),
     ("console", ""),
     (
         "server",

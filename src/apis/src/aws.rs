@@ -2,8 +2,8 @@
 
 #![cfg_attr(not(test), warn(clippy::wildcard_enum_match_arm))] // handle each new variant explicitly
 
-pub mod compression;
-pub mod cors;
-pub mod error;
-pub mod request;
-pub mod response;
+pub(crate) mod compression;
+pub(crate) mod cors;
+pub(crate) mod error;
+pub(crate) mod request;
+pub(crate) mod response;

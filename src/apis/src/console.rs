@@ -17,4 +17,4 @@
 mod files;
 mod first;
 
-pub use files::routes;
+pub(crate) use files::routes;

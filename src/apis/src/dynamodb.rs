@@ -29,4 +29,5 @@ mod tags;
 mod transactions;
 mod warm;
 
-pub use dispatch::{check_json, execute, exists};
+pub(crate) use dispatch::check_json;
+pub(crate) use dispatch::{execute, exists};

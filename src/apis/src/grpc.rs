@@ -11,7 +11,7 @@
 mod bundles;
 mod cluster;
 mod consumers;
-pub mod deprecated;
+pub(crate) mod deprecated;
 mod error;
 mod indexes;
 mod items;
@@ -26,6 +26,7 @@ mod transactions;
 mod triggers;
 
 pub(crate) use error::status;
-pub use json::{Json, operation};
+pub(crate) use json::Json;
+pub(crate) use json::operation;
 pub(crate) use services::SERVICES;
-pub use services::routes;
+pub(crate) use services::routes;

@@ -57,7 +57,7 @@ const ECHOED_BYTES_MAX: usize = 4096;
 const NAME_BYTES_MAX: usize = 512;
 
 /// Adds the endpoint to the routes of the port.
-pub fn routes(router: Router, guard: Guard) -> Router {
+pub(crate) fn routes(router: Router, guard: Guard) -> Router {
     let handler = any(respond);
     let mappings = Router::new()
         .route(PATH, handler.clone())

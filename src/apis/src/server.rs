@@ -17,7 +17,6 @@ mod probes;
 
 use std::sync::Arc;
 
-pub use access::OPEN;
 use futures::future::BoxFuture;
 use watertable_engine::{
     controller,

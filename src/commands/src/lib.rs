@@ -1,8 +1,8 @@
 //! The commands of the program, and what they need.
 
-#![cfg_attr(not(test), warn(clippy::too_many_lines))]
+#![cfg_attr(not(test), warn(unreachable_pub, clippy::too_many_lines))]
 
-pub mod bench;
+mod bench;
 pub mod cli;
 pub mod config;
 pub mod terminal;

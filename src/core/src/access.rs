@@ -24,7 +24,7 @@ mod timestamp;
 #[cfg(test)]
 mod policy_test;
 
-pub use credentials::{Credentials, CredentialsError, Unsigned};
+pub use credentials::{Credentials, Unsigned};
 pub use error::PolicyError;
-pub use policy::{Denial, Policy, PolicyKind, decide};
+pub use policy::{Policy, PolicyKind, decide};
 pub use request::{Detail, ItemAccess, Request, User};

@@ -46,8 +46,7 @@ pub use access::{
 };
 pub use command::{Command, LeaderReport, Outcome};
 pub use consumer::{
-    CONSUMERS_PER_TABLE_MAX, Consumer, ConsumerCommand, ConsumerKey, ConsumerProgress, ConsumerShard,
-    ConsumerStart, Join, MEMBERS_MAX, Member,
+    Consumer, ConsumerCommand, ConsumerKey, ConsumerProgress, ConsumerShard, ConsumerStart, Join, Member,
 };
 pub use index::{GLOBAL_INDEXES_MAX, IndexCapacity, IndexCommand, NewIndex, TableIndex};
 pub use map::Map;
@@ -60,6 +59,6 @@ pub use state::{Catalog, Node, Partition, Table, TableStatus};
 pub use stored::Writes;
 pub use stream::{Shard, Stream, StreamStatus};
 pub use trigger::{
-    Claim, NewTrigger, ProgressReport, SettingsChange, ShardProgress, ShardStart, StartingPosition,
-    TRIGGERS_PER_TABLE_MAX, Trigger, TriggerCommand, Trouble,
+    Claim, NewTrigger, ProgressReport, SettingsChange, ShardProgress, ShardStart, StartingPosition, Trigger,
+    TriggerCommand, Trouble,
 };

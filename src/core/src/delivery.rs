@@ -71,18 +71,14 @@ mod text;
 mod turns;
 
 pub use event::{DiscardReport, event_of};
-pub use lane::{
-    BATCH_BYTES_MAX, Batch, DiscardReason, Lane, LaneAction, LaneRecord, LaneSettings, WindowView,
-};
-pub use pattern::{FILTERS_MAX, Filter, PATTERN_CHARS_MAX, PatternError};
-pub use progress::{BatchProgress, LaneProgress, WindowProgress};
-pub use response::{
-    CallFailure, FunctionResponse, InvokeProtocol, ResponseContext, STATE_BYTES_MAX, Verdict,
-};
+pub use lane::{Batch, DiscardReason, Lane, LaneAction, LaneRecord, LaneSettings};
+pub use pattern::Filter;
+#[cfg(test)]
+pub(crate) use progress::BatchProgress;
+pub use progress::LaneProgress;
+pub use response::{CallFailure, FunctionResponse, InvokeProtocol, ResponseContext, Verdict};
 pub use settings::{
-    BATCH_RECORDS_MAX, BATCHING_WINDOW_MS_MAX, CONCURRENCY_MAX, Concurrency, Destination, InertSettings,
-    PARALLEL_MAX, RECORD_AGE_MS, RETRIES_MAX, Secret, Settings, SettingsError, TIMEOUT_MS_MAX,
-    TUMBLING_MS_MAX, check_target,
+    Concurrency, Destination, InertSettings, Secret, Settings, SettingsError, TIMEOUT_MS_MAX, check_target,
 };
 pub use subject::{Identity, Subject};
 pub use turns::{CallLimit, CallPhase, TURN_RENEWAL_MS, TurnRequest, Turns};

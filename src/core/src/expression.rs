@@ -44,15 +44,12 @@ mod syntax;
 mod update;
 
 pub use cache::Cache;
-pub use error::{Error, Fault, KeyConditionFault, Map, MapFault};
+pub use error::{Error, Fault, Map, MapFault};
 pub use key_condition::check_key_paths;
 pub use parser::parse;
-pub use placeholders::{PLACEHOLDER_BYTES_MAX, PLACEHOLDERS_BYTES_MAX, Placeholders};
+pub use placeholders::Placeholders;
 pub use subject::Subject;
-pub use syntax::{
-    DEPTH_MAX, EXPRESSION_BYTES_MAX, IN_OPERANDS_MAX, Kind, LIST_INDEX_MAX, OPERATORS_MAX, PATH_LEVELS_MAX,
-    Parsed,
-};
+pub use syntax::{Kind, Parsed};
 pub use update::Refused;
 
 #[cfg(test)]

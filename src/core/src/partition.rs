@@ -81,10 +81,8 @@ pub use calls::RecentCalls;
 pub use capacity::{Units, read_units, write_units};
 pub use collection::{CollectionResize, collection_bytes, collection_key};
 pub use decision::{DECISION_RETENTION_MS, Decision, old_decisions};
-pub use entry::{
-    Change, Control, Entry, ExpiryBackfill, IndexFeedOrigin, IndexFeedPosition, Offset, SideEffects,
-    TransactionPart,
-};
+pub use entry::{Change, Control, Entry, IndexFeedOrigin, IndexFeedPosition, Offset, SideEffects};
+pub(crate) use entry::{ExpiryBackfill, TransactionPart};
 pub use error::Error;
 pub use evaluate::{Evaluation, ItemWriteOutput, WriteRejection, evaluate, rebuild_output};
 pub use expiry::{backfill_expiry, expired_item, stale_expiry_keys};

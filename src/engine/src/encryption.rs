@@ -23,6 +23,7 @@ mod keys;
 mod sealer;
 mod tree;
 
-pub use keys::{Encryption, MasterKey, MasterKeyError, Wrapped};
-pub use sealer::Sealer;
-pub use tree::Needed;
+pub use keys::Encryption;
+pub(crate) use keys::{MasterKey, Wrapped};
+pub(crate) use sealer::Sealer;
+pub(crate) use tree::Needed;

@@ -27,13 +27,16 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+pub use consumers::OpenConsumer;
 pub use consumers::member::{ConsumedBatch, MemberEvent, MemberRequest};
-pub use consumers::{CONSUMER_NAME_BYTES_MAX, Membership, OpenConsumer, is_at_risk};
-pub use reader::{LogReader, Source, StreamShard};
+pub(crate) use consumers::{Membership, is_at_risk};
+pub(crate) use reader::StreamShard;
+pub use reader::{LogReader, Source};
+pub(crate) use triggers::RedriveResult;
+pub use triggers::TriggerDefinition;
 pub use triggers::failures::{
     FailedRecord, PARTITION_KEY as FAILURES_PARTITION_KEY, SORT_KEY as FAILURES_SORT_KEY,
 };
-pub use triggers::{RedriveResult, TriggerDefinition};
 
 use watertable_core::catalog::ConsumerKey;
 

@@ -5,7 +5,7 @@
 
 mod denied;
 
-pub use denied::{DeniedAddresses, UnknownAddresses};
+pub use denied::DeniedAddresses;
 use std::{
     io,
     pin::Pin,

@@ -1,6 +1,6 @@
 //! The modules of a node: log, storage, consensus, and the operations on them.
 
-#![cfg_attr(not(test), warn(clippy::too_many_lines))]
+#![cfg_attr(not(test), warn(unreachable_pub, clippy::too_many_lines))]
 
 pub mod controller;
 pub mod encryption;

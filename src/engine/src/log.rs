@@ -85,12 +85,10 @@ mod tail;
 mod writer;
 
 pub use error::Error;
-pub use files::{File, Files, FilesLock, StdFiles};
-pub use group::GroupState;
-pub use handle::{Clock, Done, LaneStats, Log, Observer, Options, Stats, Work, WriteBatch, Writing};
+pub use files::{File, Files, StdFiles};
+pub use handle::{Clock, Done, Log, Observer, Options, Work, WriteBatch, Writing};
 pub use memory::{Crash, MemoryFiles};
 pub use segment::Lane;
-pub use submit::Deferred;
 
 #[cfg(test)]
 mod compact_test;

@@ -52,11 +52,14 @@ pub use crate::raft::Role;
 pub use admission::Reservation;
 pub use cluster::MemberState;
 pub use error::{Error, cancellation_code};
-pub use handle::{Inventory, Node, NodeView, ReplicaView};
-pub use metrics::Metrics;
+pub(crate) use handle::NodeView;
+pub use handle::{Inventory, Node};
+pub(crate) use metrics::Metrics;
 pub use routing::attempts::with_caller_timeout;
-pub use routing::request::{ItemPageRequest, Vitals};
-pub use shards::{RecordsPage, ShardView, StreamView};
+pub(crate) use routing::request::ItemPageRequest;
+pub use routing::request::Vitals;
+pub(crate) use shards::StreamView;
+pub use shards::{RecordsPage, ShardView};
 pub use start::{Settings, StartError, StartedNode, start};
 
 // For `feeds`, which reads logs, `controller`, `recovery` and `server`.

@@ -45,12 +45,9 @@ use watertable_wire::rpc::{
     },
 };
 
+pub use self::{calls::Call, error::Error, exchange::MessageResponse};
 use self::{calls::Calls, exchange::NOTIFICATION_ID};
-pub use self::{
-    calls::{Call, serve_calls},
-    error::Error,
-    exchange::{MessageResponse, serve_messages},
-};
+pub(crate) use self::{calls::serve_calls, exchange::serve_messages};
 
 /// Maximum number of messages that may wait for one node; more are refused.
 const QUEUE_MESSAGES_MAX: usize = 4096;
@@ -183,7 +180,7 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 
 impl Peers {
     /// No peers yet. `clock` gives ms since 1970; `ping`: how often nodes ping each other.
-    pub fn new(
+    pub(crate) fn new(
         me: LocalNode,
         connector: Arc<dyn Connector>,
         clock: Arc<dyn Fn() -> u64 + Send + Sync>,
@@ -206,40 +203,40 @@ impl Peers {
     }
 
     /// This node.
-    pub fn local_node(&self) -> &LocalNode {
+    pub(crate) fn local_node(&self) -> &LocalNode {
         &self.shared.me
     }
 
     /// Sets addresses at which other nodes may be, if all have moved and none knows where the others are.
-    pub fn set_hints(&self, addresses: &[String]) {
+    pub(crate) fn set_hints(&self, addresses: &[String]) {
         *lock(&self.shared.hints) = addresses.to_vec();
     }
 
     /// The addresses of those of `nodes` that this node reaches.
-    pub fn locate_all(&self, nodes: &[u64]) -> Vec<Member> {
+    pub(crate) fn locate_all(&self, nodes: &[u64]) -> Vec<Member> {
         let reached = nodes.iter().map(|node| NodeId(*node)).filter(|node| self.reaches(*node));
         let peers = reached.filter_map(|node| self.peer(node).ok());
         peers.map(|peer| Member { node: peer.node.0, address: peer.address.borrow().clone() }).collect()
     }
 
     /// The generation of this node's data directory.
-    pub fn generation(&self) -> Generation {
+    pub(crate) fn generation(&self) -> Generation {
         *lock(&self.shared.generation)
     }
 
     /// Sets the generation number that this node reports. It must be durable already.
-    pub fn set_generation(&self, number: u64) {
+    pub(crate) fn set_generation(&self, number: u64) {
         lock(&self.shared.generation).number = number;
     }
 
     /// Records the generation with which a node introduces itself. `false`: it had a newer one before its restart.
-    pub fn admit_generation(&self, node: NodeId, generation: Generation) -> bool {
+    pub(crate) fn admit_generation(&self, node: NodeId, generation: Generation) -> bool {
         self.peer(node).map_or(true, |peer| lock(&peer.state).record_generation(generation))
     }
 
     /// Sets the address of a node in the catalog. Returns a future for a new node: it keeps the connection open and must
     /// be run.
-    pub fn set_address(
+    pub(crate) fn set_address(
         &self,
         node: NodeId,
         address: &str,
@@ -249,7 +246,11 @@ impl Peers {
 
     /// Sets the address that a node sends when it connects to this one. It applies until the address in the catalog changes:
     /// a node that has moved is in the catalog with its old address. Returns the same as `set_address`.
-    pub fn on_hello(&self, node: NodeId, address: &str) -> Option<impl Future<Output = ()> + Send + 'static> {
+    pub(crate) fn on_hello(
+        &self,
+        node: NodeId,
+        address: &str,
+    ) -> Option<impl Future<Output = ()> + Send + 'static> {
         self.update_address(node, address, false)
     }
 
@@ -290,7 +291,7 @@ impl Peers {
     }
 
     /// Closes the connections to nodes that are no longer members of the cluster.
-    pub fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
+    pub(crate) fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
         lock(&self.shared.peers).retain(|node, peer| {
             let keep = is_member(*node);
             if !keep {
@@ -301,19 +302,19 @@ impl Peers {
     }
 
     /// Waits until another node reports that this one has left the cluster, and returns its message.
-    pub async fn wait_until_expelled(&self) -> String {
+    pub(crate) async fn wait_until_expelled(&self) -> String {
         let mut expelled = self.shared.expelled.subscribe();
         let reason = expelled.wait_for(Option::is_some).await.map(|reason| reason.clone());
         reason.ok().flatten().unwrap_or_default()
     }
 
     /// Whether another node has reported that this one has left the cluster.
-    pub fn is_expelled(&self) -> bool {
+    pub(crate) fn is_expelled(&self) -> bool {
         self.shared.expelled.borrow().is_some()
     }
 
     /// Closes all connections.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.retain(|_| false);
     }
 
@@ -323,7 +324,7 @@ impl Peers {
 
     /// Sends a message; the future returns the response, or fails after `timeout`. The message is queued when this
     /// returns.
-    pub fn request(
+    pub(crate) fn request(
         &self,
         node: NodeId,
         group: GroupId,
@@ -357,7 +358,7 @@ impl Peers {
     }
 
     /// Sends a message that has no response, unless the queue is full.
-    pub fn notify(&self, node: NodeId, group: GroupId, body: Body) {
+    pub(crate) fn notify(&self, node: NodeId, group: GroupId, body: Body) {
         if let Ok(peer) = self.peer(node) {
             // A notification that does not fit is lost, as it may be on the network: all notifications are only hints.
             let _ = peer.queue.try_send(Message { group: group.0, id: NOTIFICATION_ID, body: Some(body) });
@@ -366,13 +367,13 @@ impl Peers {
 
     /// Sends a call on the stream for calls. `None`: nothing was sent, because that stream is not open or does not accept the
     /// call; use [`client`](Self::client).
-    pub fn call(&self, node: NodeId, request: &CallRequest) -> Option<Call> {
+    pub(crate) fn call(&self, node: NodeId, request: &CallRequest) -> Option<Call> {
         let peer = self.peer(node).ok()?;
         lock(&peer.state).calls.call(request)
     }
 
     /// A gRPC client for calls to a node outside the streams.
-    pub fn client(&self, node: NodeId) -> Result<NodeClient, Error> {
+    pub(crate) fn client(&self, node: NodeId) -> Result<NodeClient, Error> {
         let peer = self.peer(node)?;
         let address = peer.address.borrow().clone();
         let mut state = lock(&peer.state);
@@ -390,20 +391,20 @@ impl Peers {
 
     /// Whether a node has responded recently and also reaches this one; always true for this node. A node that is
     /// reached but reaches nobody cannot lead anything.
-    pub fn is_alive(&self, node: NodeId) -> bool {
+    pub(crate) fn is_alive(&self, node: NodeId) -> bool {
         node == self.shared.me.node
             || (self.reaches(node) && self.peer(node).is_ok_and(|peer| lock(&peer.state).reaches_us))
     }
 
     /// Whether a node has responded recently.
-    pub fn reaches(&self, node: NodeId) -> bool {
+    pub(crate) fn reaches(&self, node: NodeId) -> bool {
         let silence_max = self.shared.silence_max();
         let heard = self.peer(node).ok().and_then(|peer| lock(&peer.state).last_heard);
         heard.is_some_and(|heard| heard.elapsed() < silence_max)
     }
 
     /// Waits until a node is not alive.
-    pub async fn wait_until_dead(&self, node: NodeId) {
+    pub(crate) async fn wait_until_dead(&self, node: NodeId) {
         let mut liveness = self.liveness();
         while self.is_alive(node) {
             // When a node falls silent its connection ends, which changes `liveness`.
@@ -414,7 +415,7 @@ impl Peers {
     }
 
     /// Clock of that node minus this node's, milliseconds; `None` if not measured yet.
-    pub fn clock_offset_ms(&self, node: NodeId) -> Option<i64> {
+    pub(crate) fn clock_offset_ms(&self, node: NodeId) -> Option<i64> {
         if node == self.shared.me.node {
             return Some(0);
         }
@@ -424,17 +425,17 @@ impl Peers {
     }
 
     /// How far the clock of that node's machine has jumped, if the node does not follow it, milliseconds.
-    pub fn clock_jump_ms(&self, node: NodeId) -> i64 {
+    pub(crate) fn clock_jump_ms(&self, node: NodeId) -> i64 {
         self.peer(node).map_or(0, |peer| lock(&peer.state).clock_jump_ms)
     }
 
     /// Whether that node's disk is too full for more writes.
-    pub fn is_full(&self, node: NodeId) -> bool {
+    pub(crate) fn is_full(&self, node: NodeId) -> bool {
         self.peer(node).is_ok_and(|peer| lock(&peer.state).is_full)
     }
 
     /// Changes whenever a connection is made, fails or is lost, or a node starts or stops reaching this one.
-    pub fn liveness(&self) -> watch::Receiver<u64> {
+    pub(crate) fn liveness(&self) -> watch::Receiver<u64> {
         self.shared.liveness.subscribe()
     }
 }

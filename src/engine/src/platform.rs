@@ -18,7 +18,7 @@ use std::io;
 use apple as system;
 #[cfg(target_os = "linux")]
 use linux as system;
-pub use system::{open_direct, process_usage, synchronised_seconds};
+pub(crate) use system::{open_direct, process_usage, synchronised_seconds};
 
 #[cfg(not(any(target_os = "linux", target_vendor = "apple")))]
 compile_error!(
@@ -26,7 +26,7 @@ compile_error!(
 );
 
 /// What this process uses, as far as the system tells.
-pub struct ProcessUsage {
+pub(crate) struct ProcessUsage {
     /// Memory in use.
     pub resident_bytes: Option<u64>,
     /// CPU time, also in the kernel.
@@ -36,13 +36,13 @@ pub struct ProcessUsage {
 }
 
 /// Makes all files that this process creates from now on private to its user.
-pub fn keep_files_private() {
+pub(crate) fn keep_files_private() {
     // SAFETY: it takes a number, and cannot fail.
     unsafe { libc::umask(0o077) };
 }
 
 /// Raises the number of files that this process may have open as far as the system allows, and returns it.
-pub fn raise_files_max() -> u64 {
+pub(crate) fn raise_files_max() -> u64 {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: `limit` is ours and writable.
     if unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit) } != 0 {
@@ -57,12 +57,12 @@ pub fn raise_files_max() -> u64 {
 }
 
 /// Whether an error says that the process or the machine has too many files open.
-pub fn is_out_of_files(error: &io::Error) -> bool {
+pub(crate) fn is_out_of_files(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
 }
 
 /// Milliseconds since the machine was booted. Unlike the standard library's clock, it runs while the machine sleeps.
-pub fn monotonic_ms() -> u64 {
+pub(crate) fn monotonic_ms() -> u64 {
     let mut now = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: `now` is writable, and outlives the call.
     let failed = unsafe { libc::clock_gettime(system::SINCE_BOOT, &raw mut now) };
@@ -71,7 +71,7 @@ pub fn monotonic_ms() -> u64 {
 }
 
 /// The memory of this machine, or less if the process's container or service has a limit. `u64::MAX` if it is unknown.
-pub fn memory_bytes() -> u64 {
+pub(crate) fn memory_bytes() -> u64 {
     // SAFETY: it takes a number, and returns one.
     let ask = |name| u64::try_from(unsafe { libc::sysconf(name) }).ok();
     let total = ask(libc::_SC_PHYS_PAGES).zip(ask(libc::_SC_PAGESIZE)).map(|(pages, bytes)| pages * bytes);

@@ -20,8 +20,10 @@ mod tasks;
 mod time;
 mod waits;
 
-pub use data_key::{DataKeyError, Envelope, MasterKeys, encryption_of};
-pub use environment::{Environment, Listen, Listening, Milliseconds, OpenStores, Stores, Work};
+pub(crate) use data_key::{DataKeyError, Envelope};
+pub use data_key::{MasterKeys, encryption_of};
+pub(crate) use environment::Milliseconds;
+pub use environment::{Environment, Listening, Stores, Work};
 pub use identity::Identity;
 pub use master_key::{KeySource, KeySourceError};
 
@@ -31,7 +33,7 @@ pub(crate) use identity::{nonce, read as read_json, write as write_json, write_b
 pub use join::JoinError;
 pub(crate) use join::Joining;
 pub(crate) use pulse::Pulse;
-pub use readiness::Readiness;
+pub(crate) use readiness::Readiness;
 pub(crate) use tasks::Tasks;
 pub(crate) use time::Other;
 pub(crate) use waits::{finished, reached};

@@ -78,10 +78,11 @@ mod space_test;
 #[cfg(test)]
 mod store_test;
 
-pub use aside::aside;
+pub(crate) use aside::aside;
 pub use catalog::CatalogStore;
-pub use engine::{Engine, UnknownEngine};
-pub use error::{Damage, Error};
-pub use items::{Items, ItemsView, Reclaimed, Trouble};
+pub use engine::Engine;
+pub use error::Error;
+pub use items::{Items, Trouble};
+pub(crate) use items::{ItemsView, Reclaimed};
 pub use memory::MemoryItems;
-pub use open::{Opened, condemn, open};
+pub use open::{Opened, open};

@@ -13,9 +13,12 @@ mod load;
 mod operations;
 mod process;
 
-pub use calls::{FunctionCall, FunctionCalls};
+pub use calls::FunctionCall;
+pub(crate) use calls::FunctionCalls;
 pub use deprecated::with_former_names;
-pub use exposition::{Histogram, counter, duration_gauge, gauge, unlabelled};
-pub use load::{LoadHistory, LoadSample, SAMPLE_MS};
-pub use operations::OperationCounts;
-pub use process::render_process;
+pub use exposition::{Histogram, gauge, unlabelled};
+pub(crate) use exposition::{counter, duration_gauge};
+pub use load::LoadSample;
+pub(crate) use load::{LoadHistory, SAMPLE_MS};
+pub(crate) use operations::OperationCounts;
+pub(crate) use process::render_process;

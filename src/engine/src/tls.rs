@@ -20,7 +20,8 @@ mod invitation;
 mod nodes;
 mod port;
 
-pub use clients::{Certificate, CertificateSource, Error, new_authority};
-pub use invitation::{Invitation, InvitationError};
-pub use nodes::{SECRET_LEN_MIN, connector_with};
+pub(crate) use clients::new_authority;
+pub use clients::{Certificate, CertificateSource, Error};
+pub use invitation::Invitation;
+pub(crate) use nodes::{SECRET_LEN_MIN, connector_with};
 pub use port::Tls;

@@ -14,12 +14,12 @@ use watertable_engine::node::Reservation;
 use super::error::Fault;
 
 /// Whether the headers say that the body is compressed.
-pub fn is_compressed(headers: &HeaderMap) -> bool {
+pub(crate) fn is_compressed(headers: &HeaderMap) -> bool {
     headers.get(header::CONTENT_ENCODING).is_some_and(|name| !name.is_empty() && name != "identity")
 }
 
 /// Decompresses a body.
-pub fn decompress(parts: &Parts, received: Bytes) -> Result<Bytes, Fault> {
+pub(crate) fn decompress(parts: &Parts, received: Bytes) -> Result<Bytes, Fault> {
     let encoding =
         parts.headers.get(header::CONTENT_ENCODING).map(|name| name.as_bytes().to_ascii_lowercase());
     let decompressed = match encoding.as_deref() {
@@ -47,20 +47,20 @@ fn read_bounded(compressed: impl Read) -> Result<Bytes, Fault> {
 
 /// How a response is compressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Encoding {
+pub(crate) enum Encoding {
     Gzip,
     Deflate,
 }
 
 impl Encoding {
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Gzip => "gzip",
             Self::Deflate => "deflate",
         }
     }
 
-    pub fn compress(self, body: &[u8]) -> Vec<u8> {
+    pub(crate) fn compress(self, body: &[u8]) -> Vec<u8> {
         let mut compressed = Vec::with_capacity(body.len() / 4);
         let level = Compression::fast();
         let read = match self {
@@ -73,7 +73,7 @@ impl Encoding {
 }
 
 /// The best compression a client accepts. Source: RFC 9110, 12.5.3.
-pub fn accepted(headers: &HeaderMap) -> Option<Encoding> {
+pub(crate) fn accepted(headers: &HeaderMap) -> Option<Encoding> {
     let values = headers.get_all(header::ACCEPT_ENCODING).iter();
     let values = values.filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(','));
     let mut best = None;

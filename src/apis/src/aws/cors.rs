@@ -17,7 +17,7 @@ const ANY: &str = "*";
 static FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 /// Whether a request may use this node as far as web pages are concerned. If there are access keys, they alone decide.
-pub fn allows(node: &Node, headers: &HeaderMap) -> bool {
+pub(crate) fn allows(node: &Node, headers: &HeaderMap) -> bool {
     !node.catalog().access_keys.is_empty() || is_allowed(headers, node.address(), node.cors())
 }
 

@@ -77,7 +77,7 @@ impl Fault {
     /// did not happen, 500 that it may have happened.
     ///
     /// Source: Amazon DynamoDB Developer Guide, "Error messages and codes".
-    pub fn exception(&self) -> Exception<'_> {
+    pub(crate) fn exception(&self) -> Exception<'_> {
         let service = |name, message| (400, SERVICE, name, message);
         let (status, namespace, name, message) = match self {
             Self::Node(error) => {
@@ -149,7 +149,7 @@ fn row(error: &Error) -> (u16, &'static str, &'static str) {
 
 impl Exception<'_> {
     /// The JSON member with the message; AWS's service model capitalizes it for some exceptions.
-    pub fn message_member(&self) -> &'static str {
+    pub(crate) fn message_member(&self) -> &'static str {
         let is_capital = [
             "SerializationException",
             "TransactionCanceledException",
@@ -160,7 +160,7 @@ impl Exception<'_> {
     }
 
     /// Writes why a transaction was cancelled.
-    pub fn reasons_out(&self, object: &mut Object<'_>) -> Result<(), model::Corrupt> {
+    pub(crate) fn reasons_out(&self, object: &mut Object<'_>) -> Result<(), model::Corrupt> {
         if self.reasons.is_empty() {
             return Ok(());
         }

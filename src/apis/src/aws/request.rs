@@ -25,11 +25,11 @@ use watertable_wire::rpc::Remote;
 use super::{compression::is_compressed, cors, error::Fault};
 
 /// The content type of AWS's JSON protocol.
-pub const CONTENT_TYPE: &str = "application/x-amz-json-1.0";
+pub(crate) const CONTENT_TYPE: &str = "application/x-amz-json-1.0";
 /// Maximum bytes of all headers together, and of the query.
-pub const HEADERS_BYTES_MAX: usize = 16 * 1024;
+pub(crate) const HEADERS_BYTES_MAX: usize = 16 * 1024;
 /// Largest body of a rejected request that is still read, so that its syntax can be checked.
-pub const SMALL_BYTES_MAX: usize = 16 * 1024;
+pub(crate) const SMALL_BYTES_MAX: usize = 16 * 1024;
 /// How long a client may take to send a body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The same for a request that is already rejected.
@@ -39,7 +39,7 @@ const DRAIN_BYTES_MAX: usize = 8 * REQUEST_BYTES_MAX;
 const BROKEN: Fault = Fault::Serialization(None);
 
 /// A request that is rejected before its signature is verified.
-pub struct Rejection {
+pub(crate) struct Rejection {
     pub fault: Fault,
     /// Its body, if that is small and the head is the reason; otherwise empty.
     pub body: Bytes,
@@ -51,12 +51,12 @@ impl From<Fault> for Rejection {
     }
 }
 
-pub fn remote(parts: &Parts) -> Remote {
+pub(crate) fn remote(parts: &Parts) -> Remote {
     parts.extensions.get().copied().unwrap_or_default()
 }
 
 /// Whether the headers say that the body is JSON.
-pub fn has_json(headers: &HeaderMap) -> bool {
+pub(crate) fn has_json(headers: &HeaderMap) -> bool {
     let kind = headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
     let kind = kind.split(';').next().unwrap_or_default().trim();
     kind.eq_ignore_ascii_case(CONTENT_TYPE) || kind.eq_ignore_ascii_case("application/json")
@@ -64,7 +64,7 @@ pub fn has_json(headers: &HeaderMap) -> bool {
 
 /// Reads the body of a request if its head passes all checks; otherwise only a small body. `known`: whether the API
 /// has the operation.
-pub async fn read(
+pub(crate) async fn read(
     node: &Node,
     service: &'static str,
     known: Result<(), Fault>,
@@ -121,7 +121,7 @@ fn admit_without_keys(node: &Node, parts: &Parts) -> Result<(), Fault> {
 }
 
 /// Verifies the signature of a request with an accepted head. Without access keys, only checks the client again.
-pub fn verify(
+pub(crate) fn verify(
     node: &Node,
     service: &'static str,
     parts: &Parts,
@@ -149,7 +149,7 @@ fn signed<'a>(service: &'static str, parts: &'a Parts, body: &'a [u8]) -> signat
 
 /// Reads and discards the body of a rejected request, so that the client can read the response; gives up if that takes
 /// too long. Releases the request's share of memory first, as nothing is kept.
-pub async fn drain(parts: &Parts, body: Body) {
+pub(crate) async fn drain(parts: &Parts, body: Body) {
     if let Some(share) = parts.extensions.get::<Reservation>() {
         share.release();
     }

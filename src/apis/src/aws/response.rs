@@ -13,7 +13,7 @@ const COMPRESSED_BYTES_MIN: usize = 4 * 1024;
 static CHECKSUM: HeaderName = HeaderName::from_static("x-amz-crc32");
 
 /// `encoding`: the compression that the client accepts.
-pub fn respond(encoding: Option<Encoding>, result: Result<Vec<u8>, Fault>) -> Response<Body> {
+pub(crate) fn respond(encoding: Option<Encoding>, result: Result<Vec<u8>, Fault>) -> Response<Body> {
     if let Err(Fault::TooLarge) = result {
         // DynamoDB's response to this one fault is empty.
         let response =

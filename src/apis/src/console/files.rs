@@ -59,7 +59,7 @@ files! {
 }
 
 /// The routes of the console.
-pub fn routes() -> Router {
+pub(crate) fn routes() -> Router {
     Router::new()
         .route("/console", get(async || Redirect::permanent("/console/")))
         .route("/console/", get(async |headers: HeaderMap| file("index.html", &headers)))

@@ -36,7 +36,7 @@ macro_rules! operations {
         all others: $(($service:ident, $operation:literal, $wording:ident) => $run:path,)*
     ) => {
         /// Whether a target names an operation.
-        pub fn exists(target: &str) -> bool {
+        pub(crate) fn exists(target: &str) -> bool {
             const NAMES: &[(&str, &str)] =
                 &[$(($write_service, $write),)* $(($whole_service, $whole),)* $(($service, $operation),)*];
             split(target) == (TABLES, "DescribeEndpoints") || NAMES.contains(&split(target))
@@ -45,7 +45,7 @@ macro_rules! operations {
         /// Executes an operation, if the target names one; returns the body of the response.
         /// `host`: the address at which the client reached this node.
         /// `call`: the id of the call and the number of the attempt, if the client marks attempts that belong together.
-        pub fn execute<'a>(
+        pub(crate) fn execute<'a>(
             caller: &'a Guarded,
             target: &'a str,
             host: &'a str,
@@ -78,7 +78,7 @@ fn split(target: &str) -> (&str, &str) {
 }
 
 /// Checks that a body is JSON. This fault is reported before any fault of operation or signature.
-pub fn check_json(body: &[u8]) -> Result<(), Fault> {
+pub(crate) fn check_json(body: &[u8]) -> Result<(), Fault> {
     json::parse::<super::requests::Nothing>(body).map(drop).map_err(Fault::from)
 }
 

@@ -140,7 +140,7 @@ pub(super) struct Changes {
 
 impl Changes {
     /// How many there are. Capacities of the table and its indexes are one.
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         let capacity = self.billing || self.throughput || self.index_capacity;
         let alone = [self.encryption, self.class, self.deletion_protection, self.warm_throughput];
         let others = [self.on_demand_throughput, capacity, self.stream, self.indexes];
@@ -148,7 +148,7 @@ impl Changes {
     }
 
     /// Checks that the changes may be made together. Source: answers of AWS, recorded in October 2026.
-    pub fn check(&self) -> Result<(), Error> {
+    pub(crate) fn check(&self) -> Result<(), Error> {
         let alone = [
             (self.encryption, "Server-Side Encryption modification"),
             (self.class, "TableClass modification"),

@@ -154,15 +154,15 @@ enum Step<'a> {
 
 impl At<'_> {
     /// The request itself.
-    pub const REQUEST: At<'static> = At { parent: None, step: Step::Request };
+    pub(crate) const REQUEST: At<'static> = At { parent: None, step: Step::Request };
 
     /// The path of a member of the structure at this path.
-    pub fn member<'a>(&'a self, name: &'a str) -> At<'a> {
+    pub(crate) fn member<'a>(&'a self, name: &'a str) -> At<'a> {
         At { parent: Some(self), step: Step::Member(name) }
     }
 
     /// The innermost member of the path.
-    pub fn last_member(&self) -> &str {
+    pub(crate) fn last_member(&self) -> &str {
         match (&self.step, self.parent) {
             (Step::Member(name), _) => name,
             (Step::Element(_) | Step::Key(_), Some(parent)) => parent.last_member(),
@@ -171,7 +171,7 @@ impl At<'_> {
     }
 
     /// The path with members named as in the service's model.
-    pub fn named(&self) -> String {
+    pub(crate) fn named(&self) -> String {
         let before = self.parent.map(At::named).filter(|parent| !parent.is_empty());
         let before = before.map(|parent| parent + ".").unwrap_or_default();
         match self.step {

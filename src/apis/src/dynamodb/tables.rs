@@ -180,7 +180,7 @@ pub(super) async fn create(caller: &Guarded, request: CreateTable) -> Response {
 
 pub(super) async fn update(caller: &Guarded, request: UpdateTable) -> Response {
     let name = given(request.table_name).0.0;
-    tables::parse_name(&name)?;
+    let table_name = tables::parse_name(&name)?;
     refuse("VectorIndexes", is_given(&request.vector_indexes))?;
     let global =
         is_given(&request.replicas) || is_given(&request.witnesses) || request.disassociation.is_some();
@@ -214,16 +214,14 @@ pub(super) async fn update(caller: &Guarded, request: UpdateTable) -> Response {
         changes.check()?;
     }
     let stream = request.stream.map(|requested| stream(requested, false)).transpose()?;
-    let now = tables::find(caller, &tables::parse_name(&name)?).await?;
+    let now = tables::find(caller, &table_name).await?;
     let is = now.options.billing;
     let change = OptionsChange {
         billing: new_billing(is, mode, request.throughput)?,
         class: class(word(&request.class)),
         deletion_protected: request.deletion_protected.map(|flag| flag.0),
         on_demand_throughput,
-        warm_throughput: warm_throughput
-            .map(|requested| warm::of_table(&requested, &now.options))
-            .transpose()?,
+        warm_throughput: warm_throughput.map(|it| warm::of_table(&it, &now.options)).transpose()?,
         encryption: request.encryption.map(encryption).transpose()?,
     };
     if is == Billing::OnDemand && matches!(change.billing, Some(Billing::Provisioned(_))) {

@@ -19,7 +19,7 @@ const PREFIX: &str = "Watertable_V1.";
 macro_rules! operations {
     ($($name:ident => $service:ident.$method:ident($request:ty) -> $respond:expr,)*) => {
         /// The name in `watertable.v1` of the operation that a target of 0.1 names. The guard goes by that name.
-        pub fn replacement(target: &str) -> Option<&'static str> {
+        pub(crate) fn replacement(target: &str) -> Option<&'static str> {
             match target.strip_prefix(PREFIX)? {
                 $(stringify!($name) => Some(stringify!($method)),)*
                 _ => None,
@@ -27,7 +27,7 @@ macro_rules! operations {
         }
 
         /// Does the operation of a target of 0.1; `None` if there is no such operation.
-        pub async fn call(services: &Json, caller: &Guarded, target: &str, body: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+        pub(crate) async fn call(services: &Json, caller: &Guarded, target: &str, body: &[u8]) -> Result<Option<Vec<u8>>, Error> {
             check_length(body)?;
             let response: Value = match target.strip_prefix(PREFIX) {
                 $(Some(stringify!($name)) => {

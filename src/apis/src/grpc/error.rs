@@ -14,7 +14,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(50);
 const MESSAGE_BYTES_MAX: usize = 3 * 1024;
 
 /// The status of an error.
-pub fn status(error: &Error) -> Status {
+pub(crate) fn status(error: &Error) -> Status {
     let (code, reason) = match error {
         Error::Invalid(_) => (Code::InvalidArgument, "ValidationException"),
         Error::NotFound(_) => (Code::NotFound, "ResourceNotFoundException"),

@@ -50,7 +50,7 @@ pub(super) struct Items {
 }
 
 impl Items {
-    pub fn read(&mut self, item: &Item) -> Result<EncodedItem, Error> {
+    pub(crate) fn read(&mut self, item: &Item) -> Result<EncodedItem, Error> {
         let item = item.encoded()?;
         self.bytes += item.bytes().len();
         if self.bytes > REQUEST_ENCODED_BYTES_MAX {

@@ -30,13 +30,13 @@ const HEAVY_BYTES_MIN: usize = 64 * 1024;
 
 /// The services, to be called in JSON.
 #[derive(Clone)]
-pub struct Json {
+pub(crate) struct Json {
     services: Router,
 }
 
 /// Finds an operation by its name: `watertable.v1.Triggers.CreateTrigger`. Streaming operations are not available in
 /// JSON, nor are items, which DynamoDB's protocol has in its own JSON, nor changes of keys and members.
-pub fn operation(name: &str) -> Option<MethodDescriptor> {
+pub(crate) fn operation(name: &str) -> Option<MethodDescriptor> {
     let (service, method) = name.rsplit_once('.')?;
     let is_left_out = [
         access_keys_server::SERVICE_NAME,
@@ -57,12 +57,12 @@ pub fn operation(name: &str) -> Option<MethodDescriptor> {
 
 impl Json {
     /// JSON for these services of a node.
-    pub fn new(services: Routes) -> Self {
+    pub(crate) fn new(services: Routes) -> Self {
         Self { services: services.into_axum_router() }
     }
 
     /// Does an operation.
-    pub async fn call(
+    pub(crate) async fn call(
         &self,
         caller: &Guarded,
         operation: &MethodDescriptor,

@@ -34,7 +34,7 @@ pub(crate) const SERVICES: [&str; 10] = [
 ];
 
 /// All services but that of health, which `server` adds.
-pub fn routes() -> Routes {
+pub(crate) fn routes() -> Routes {
     let reflection = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(DESCRIPTORS)

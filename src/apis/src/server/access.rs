@@ -41,7 +41,7 @@ const HEALTH: &str = "/grpc.health.v1.Health/";
 
 /// All that is served without a key: whether the node is ready, and the files of the console, which are the same in every
 /// cluster and ask for the key. A path that ends in `*` stands for all that begin with it.
-pub const OPEN: [&str; 7] =
+pub(crate) const OPEN: [&str; 7] =
     ["/", "/ping", "/ready", "/health", "/grpc.health.v1.Health/*", "/console", "/console/*"];
 
 /// Whether a path is that of a gRPC method: `/package.Service/Method`.

@@ -27,7 +27,7 @@ pub(super) struct CatchUp {
 
 impl CatchUp {
     /// Asks the other nodes, unless it is done already.
-    pub async fn is_done(&mut self, node: &Node) -> bool {
+    pub(crate) async fn is_done(&mut self, node: &Node) -> bool {
         if self.is_done {
             return true;
         }

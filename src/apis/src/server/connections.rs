@@ -96,7 +96,7 @@ pub(super) struct Port {
 }
 
 impl Port {
-    pub fn new(endpoint: Endpoint, router: Router) -> Arc<Self> {
+    pub(crate) fn new(endpoint: Endpoint, router: Router) -> Arc<Self> {
         Arc::new(Self { endpoint, router: router.with_state(()) }) // once for all requests
     }
 }

@@ -50,13 +50,13 @@ pub(super) struct Endpoint {
 
 impl Endpoint {
     /// Adds the endpoint to the routes of the port.
-    pub fn routes(self, router: Router) -> Router {
+    pub(crate) fn routes(self, router: Router) -> Router {
         let handler = any(async |State(endpoint): State<Self>, request| endpoint.handle(request).await);
         let endpoint = Router::new().route("/", handler.clone()).route("/ping", handler).with_state(self);
         router.merge(endpoint).fallback(unknown_path)
     }
 
-    pub fn handle(&self, request: Request) -> BoxFuture<'_, Response<Body>> {
+    pub(crate) fn handle(&self, request: Request) -> BoxFuture<'_, Response<Body>> {
         Box::pin(root(self, request))
     }
 }

@@ -59,7 +59,7 @@ pub(super) struct Probes {
 }
 
 impl Probes {
-    pub fn new(feeds: Feeds) -> Self {
+    pub(crate) fn new(feeds: Feeds) -> Self {
         Self {
             feeds,
             health: Cache(Mutex::default()),
@@ -69,7 +69,7 @@ impl Probes {
     }
 
     /// `false` if clients are better off at another node.
-    pub async fn is_ready(&self) -> bool {
+    pub(crate) async fn is_ready(&self) -> bool {
         self.feeds.node().readiness().wants_clients()
             && self.feeds.node().is_ready()
             && self.health().await.groups.iter().any(GroupHealth::is_writable)

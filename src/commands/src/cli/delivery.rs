@@ -65,7 +65,7 @@ fn parse_age(text: &str) -> Result<i32, String> {
 }
 
 impl Settings {
-    pub fn wire(&self) -> TriggerSettings {
+    pub(crate) fn wire(&self) -> TriggerSettings {
         let ms = |duration: Duration| duration.as_millis() as u64;
         let filters = self.filter.as_ref().map(|patterns| {
             let patterns = patterns.iter().filter(|pattern| !pattern.is_empty());
@@ -122,7 +122,7 @@ impl Settings {
     }
 
     /// Creates that table if necessary and runs `act`. Deletes the table again if `act` certainly failed.
-    pub async fn with_failures_table<T>(
+    pub(crate) async fn with_failures_table<T>(
         &self,
         client: &Client,
         act: impl Future<Output = Result<T, client::Error>>,

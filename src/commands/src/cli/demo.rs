@@ -398,7 +398,7 @@ impl Board {
         self.began.elapsed().as_micros() as u64
     }
 
-    pub fn acknowledged(&self, partition: usize) {
+    pub(crate) fn acknowledged(&self, partition: usize) {
         self.acknowledged.fetch_add(1, Ordering::Relaxed);
         let now_us = self.now_us();
         let before_us = self.last_us[partition].fetch_max(now_us, Ordering::Relaxed);

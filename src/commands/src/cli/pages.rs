@@ -162,7 +162,7 @@ pub(super) struct Source {
 }
 
 impl Source {
-    pub async fn find(
+    pub(crate) async fn find(
         output: Output,
         client: &Client,
         (table, index): (&TableName, Option<&TableName>),

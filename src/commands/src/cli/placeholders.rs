@@ -24,7 +24,7 @@ pub(super) struct Expressions {
 
 impl Placeholders {
     /// Parses the placeholders. Errors: `Invalid`, also if there are placeholders but no expression uses them.
-    pub fn read(&self, form: Form, used: bool) -> Result<Expressions, Error> {
+    pub(crate) fn read(&self, form: Form, used: bool) -> Result<Expressions, Error> {
         let mut placeholders = Expression::default();
         for text in &self.names {
             let (key, name) = pair("--name", text)?;
@@ -51,14 +51,19 @@ impl From<Expression> for Expressions {
 
 impl Expressions {
     /// The expression with this text.
-    pub fn of(&self, text: impl Into<String>) -> Expression {
+    pub(crate) fn of(&self, text: impl Into<String>) -> Expression {
         Expression { text: text.into(), ..self.placeholders.clone() }
     }
 
     /// Builds the update with these clauses; `None` if there are none. The value of a clause `PATH=VALUE` is JSON if it
     /// parses as JSON, otherwise an expression. Nothing is both, because `true`, `false` and `null` are reserved words.
     /// Paths may contain reserved words.
-    pub fn update(&self, form: Form, set: &[String], remove: &[String]) -> Result<Option<Expression>, Error> {
+    pub(crate) fn update(
+        &self,
+        form: Form,
+        set: &[String],
+        remove: &[String],
+    ) -> Result<Option<Expression>, Error> {
         let mut update = self.of("");
         for (at, text) in set.iter().enumerate() {
             let (path, value) = pair("--set", text)?;

@@ -53,7 +53,7 @@ impl Error {
     }
 
     /// The program's exit code.
-    pub fn exit_code(&self) -> u8 {
+    pub(crate) fn exit_code(&self) -> u8 {
         match self {
             Self::Client(error) => match error.kind() {
                 client::Kind::Rejected => 1,

@@ -29,22 +29,22 @@ pub(crate) enum Form {
 
 impl Form {
     /// The form that the flag `--dynamodb-json` selects.
-    pub fn of(dynamodb_json: bool) -> Self {
+    pub(crate) fn of(dynamodb_json: bool) -> Self {
         if dynamodb_json { Self::Typed } else { Self::Plain }
     }
 
     /// Parses an item.
-    pub fn parse(self, text: &str) -> Result<Item, Error> {
+    pub(crate) fn parse(self, text: &str) -> Result<Item, Error> {
         import::parse_item(text, self == Self::Typed).map_err(Error::Invalid)
     }
 
     /// Parses an attribute value.
-    pub fn value(self, text: &str) -> Result<AttributeValue, Error> {
+    pub(crate) fn value(self, text: &str) -> Result<AttributeValue, Error> {
         import::parse_value(text, self == Self::Typed).map_err(Error::Invalid)
     }
 
     /// Converts an item to a JSON object.
-    pub fn write(self, item: &Item) -> Value {
+    pub(crate) fn write(self, item: &Item) -> Value {
         let attributes = item.iter().map(|(name, value)| {
             let value = match self {
                 Self::Plain => to_plain(value),

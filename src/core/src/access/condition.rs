@@ -86,7 +86,7 @@ impl Key {
 }
 
 impl Condition {
-    pub fn parse(operator: &str, key: &str, values: &[String]) -> Result<Self, PolicyError> {
+    pub(crate) fn parse(operator: &str, key: &str, values: &[String]) -> Result<Self, PolicyError> {
         let unknown = || PolicyError(format!("the condition operator {operator} is not supported"));
         let (set, name) = operator.split_once(':').unwrap_or(("", operator));
         let (name, if_exists) = name.strip_suffix("IfExists").map_or((name, false), |name| (name, true));
@@ -119,7 +119,7 @@ impl Condition {
     }
 
     /// Whether it holds; `None`: that depends on details that are not known yet.
-    pub fn holds(&self, request: &Request<'_>) -> Option<bool> {
+    pub(crate) fn holds(&self, request: &Request<'_>) -> Option<bool> {
         let values = self.key.values(request)?;
         let passes = |value: &String| {
             let is_met = match &self.test {

@@ -19,7 +19,7 @@ enum Part {
 
 impl Pattern {
     /// Parses a text; without `has_wildcards`, `*` and `?` are ordinary characters.
-    pub fn parse(text: &str, has_wildcards: bool) -> Result<Self, PolicyError> {
+    pub(crate) fn parse(text: &str, has_wildcards: bool) -> Result<Self, PolicyError> {
         let (mut parts, mut rest) = (Vec::new(), text);
         while let Some(first) = rest.chars().next() {
             let variable = rest.strip_prefix("${").and_then(|rest| rest.split_once('}'));
@@ -47,7 +47,7 @@ impl Pattern {
 
     /// Parses the pattern of an ARN. A cluster has one partition, region and account, so those in a policy written for AWS
     /// are replaced by them.
-    pub fn of_arn(text: &str) -> Result<Self, PolicyError> {
+    pub(crate) fn of_arn(text: &str) -> Result<Self, PolicyError> {
         let mut fields: Vec<&str> = text.splitn(6, ':').collect();
         let is_arn = fields[0] == "arn" && (fields.len() == 6 || text.ends_with('*'));
         if text != "*" && !is_arn {
@@ -63,7 +63,7 @@ impl Pattern {
     }
 
     /// Whether it matches the whole text. Takes at most as many steps as the product of both lengths.
-    pub fn matches(&self, text: &str, user: User<'_>) -> bool {
+    pub(crate) fn matches(&self, text: &str, user: User<'_>) -> bool {
         let behind_one = |text| str::strip_prefix(text, |_| true);
         let (mut at, mut rest) = (0, text);
         // The part behind the last `*`, and the text that this `*` has not taken.

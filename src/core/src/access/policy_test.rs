@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use super::{pattern::Pattern, *};
+use super::{pattern::Pattern, policy::Denial, *};
 
 const ORDERS: &str = "arn:aws:dynamodb:us-east-1:000000000000:table/orders";
 const ANNA: User<'_> = User { id: "WT1", name: "anna" };

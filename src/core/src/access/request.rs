@@ -13,7 +13,7 @@ pub struct User<'a> {
 
 impl User<'_> {
     /// Its ARN, as that of a user of IAM.
-    pub fn arn(&self) -> String {
+    pub(crate) fn arn(&self) -> String {
         format!("arn:aws:iam::000000000000:user/{}", self.name)
     }
 }

@@ -25,7 +25,7 @@ const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 /// The service in credentials for tables and streams.
 pub const DYNAMODB: &str = "dynamodb";
 /// The service in credentials for gRPC calls.
-pub const GRPC: &str = "watertable";
+pub(crate) const GRPC: &str = "watertable";
 /// Stands for the hash of a body that is not signed.
 pub(super) const UNSIGNED: &str = "UNSIGNED-PAYLOAD";
 const TERMINATOR: &str = "aws4_request";
@@ -149,7 +149,7 @@ pub(super) fn authorization(
 }
 
 /// The key that signs the requests of one day, in one region, for one service. `date` is `yyyymmdd`.
-pub fn signing_key(secret: &str, date: &str, region: &str, service: &str) -> [u8; 32] {
+pub(crate) fn signing_key(secret: &str, date: &str, region: &str, service: &str) -> [u8; 32] {
     let mut key: [u8; 32] = mac(format!("AWS4{secret}").as_bytes(), date).finalize().into_bytes().into();
     for part in [region, service, TERMINATOR] {
         key = mac(&key, part).finalize().into_bytes().into();

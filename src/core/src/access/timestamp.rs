@@ -8,10 +8,10 @@ use crate::stream::label_of;
 
 /// A UTC time in ISO 8601's basic format: `20150830T123600Z`. These texts sort like the times.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Timestamp(String);
+pub(super) struct Timestamp(String);
 
 impl Timestamp {
-    pub fn of_ms(ms: u64) -> Self {
+    pub(crate) fn of_ms(ms: u64) -> Self {
         // A stream's label is a time in the extended format, with milliseconds.
         let mut text = label_of(ms / 1000 * 1000).replace(['-', ':'], "").replace(".000", "");
         text.push('Z');
@@ -19,14 +19,14 @@ impl Timestamp {
     }
 
     /// Parses `20150830T123600Z`.
-    pub fn parse_basic(text: &str) -> Option<Self> {
+    pub(crate) fn parse_basic(text: &str) -> Option<Self> {
         let (day, time) = text.strip_suffix('Z')?.split_once('T')?;
         let day = [day.get(..4)?, day.get(4..6)?, day.get(6..)?];
         Self::of(day, [time.get(..2)?, time.get(2..4)?, time.get(4..)?])
     }
 
     /// Parses `Sun, 30 Aug 2015 12:36:00 GMT`, as in RFC 1123 and HTTP. Accepts other names of the zone, too.
-    pub fn parse_http(text: &str) -> Option<Self> {
+    pub(crate) fn parse_http(text: &str) -> Option<Self> {
         const MONTHS: [&str; 12] =
             ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
         let (_weekday, text) = text.split_once(", ")?;
@@ -58,7 +58,7 @@ impl Timestamp {
     }
 
     /// The day: `20150830`.
-    pub fn day(&self) -> &str {
+    pub(crate) fn day(&self) -> &str {
         self.0.split('T').next().unwrap_or_default()
     }
 }

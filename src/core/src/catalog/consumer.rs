@@ -19,9 +19,9 @@ use crate::model::{
 };
 
 /// Most consumers of one table. Our limit.
-pub const CONSUMERS_PER_TABLE_MAX: usize = 50;
+pub(crate) const CONSUMERS_PER_TABLE_MAX: usize = 50;
 /// Most members of one consumer. Our limit.
-pub const MEMBERS_MAX: usize = 256;
+pub(crate) const MEMBERS_MAX: usize = 256;
 
 /// The key of a consumer: its table and its name.
 pub type ConsumerKey = (TableId, String);

@@ -132,7 +132,7 @@ impl Table {
     }
 
     /// Whether an index that was added does not have all older items yet.
-    pub fn builds_index(&self) -> bool {
+    pub(crate) fn builds_index(&self) -> bool {
         self.indexes.values().any(|index| !index.missing.is_empty())
     }
 

@@ -32,7 +32,7 @@ pub fn target_group_size(members: usize, candidates: usize, max: usize) -> usize
 /// one that leads the fewest partitions becomes the leader.
 ///
 /// `leads`: how many partitions each node already should lead.
-pub fn place(
+pub(crate) fn place(
     nodes: &BTreeMap<NodeId, Node>,
     absent: &BTreeSet<NodeId>,
     group: GroupId,

@@ -18,7 +18,7 @@ use crate::model::{
 use crate::stream::Cursor;
 
 /// Most triggers of one table. Our limit: each reads the table's streams by itself.
-pub const TRIGGERS_PER_TABLE_MAX: usize = 20;
+pub(crate) const TRIGGERS_PER_TABLE_MAX: usize = 20;
 
 /// A trigger: a function that is fed by the streams of a table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -28,7 +28,7 @@ use crate::stream::{Cursor, SequenceNumber};
 
 /// Largest batch, bytes of its records' events. Source: AWS Lambda Developer Guide, "Lambda quotas" (6 MB for a
 /// synchronous call), less room for the rest of the event and for the state of a window.
-pub const BATCH_BYTES_MAX: usize = 6 * 1024 * 1024 - 64 * 1024 - STATE_BYTES_MAX;
+pub(crate) const BATCH_BYTES_MAX: usize = 6 * 1024 * 1024 - 64 * 1024 - STATE_BYTES_MAX;
 const PAUSE_MS_MIN: u64 = 100;
 const PAUSE_MS_MAX: u64 = 30_000;
 /// How long after the end of a tumbling window its records may still come, milliseconds.

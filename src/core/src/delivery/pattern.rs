@@ -8,10 +8,10 @@ use super::operator::{OPERATORS, Test};
 use crate::model::AttributeName;
 
 /// Most patterns of one filter. Source: AWS Lambda Developer Guide, "Filter criteria" (5, and 10 by quota).
-pub const FILTERS_MAX: usize = 10;
+pub(crate) const FILTERS_MAX: usize = 10;
 
 /// Longest pattern, in characters. Source: AWS Lambda API Reference, "Filter".
-pub const PATTERN_CHARS_MAX: usize = 4096;
+pub(crate) const PATTERN_CHARS_MAX: usize = 4096;
 
 /// Most names on the path to a leaf, `$or` included. Our limit: bounds the stack. No leaf of an event is as deep.
 const DEPTH_MAX: usize = 100;

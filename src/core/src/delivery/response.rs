@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::stream::SequenceNumber;
 
 /// Largest state of a tumbling window, bytes. Source: AWS Lambda Developer Guide, "Tumbling windows".
-pub const STATE_BYTES_MAX: usize = 1024 * 1024;
+pub(crate) const STATE_BYTES_MAX: usize = 1024 * 1024;
 /// Most characters kept of an error's text.
 const ERROR_CHARS_MAX: usize = 500;
 
@@ -248,7 +248,7 @@ mod tests {
         let answer = FunctionResponse { status, function_error, has_error_type: false, body: body.into() };
         let contains = |at: SequenceNumber| (3..8).contains(&at.index);
         answer.verdict(ResponseContext {
-            protocol: protocol,
+            protocol,
             report_failures: true,
             wants_state: state,
             contains: &contains,

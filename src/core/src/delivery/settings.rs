@@ -6,25 +6,25 @@ use super::{Filter, pattern::PatternError};
 use crate::model::TableName;
 
 /// Most records of a batch. Source: AWS Lambda API Reference, "CreateEventSourceMapping", also for the limits below.
-pub const BATCH_RECORDS_MAX: u32 = 10_000;
+pub(crate) const BATCH_RECORDS_MAX: u32 = 10_000;
 /// Longest time a batch gathers, milliseconds.
-pub const BATCHING_WINDOW_MS_MAX: u64 = 300_000;
+pub(crate) const BATCHING_WINDOW_MS_MAX: u64 = 300_000;
 /// Most batches of one shard that are delivered at once.
-pub const PARALLEL_MAX: u32 = 10;
+pub(crate) const PARALLEL_MAX: u32 = 10;
 /// The largest limit of calls at once that can be set. Source: the same, "ScalingConfig".
-pub const CONCURRENCY_MAX: u32 = 1000;
+pub(crate) const CONCURRENCY_MAX: u32 = 1000;
 /// Most retries that can be set.
-pub const RETRIES_MAX: u32 = 10_000;
+pub(crate) const RETRIES_MAX: u32 = 10_000;
 /// Smallest and largest age limit that can be set, milliseconds.
-pub const RECORD_AGE_MS: (u64, u64) = (60_000, 604_800_000);
+pub(crate) const RECORD_AGE_MS: (u64, u64) = (60_000, 604_800_000);
 /// Longest tumbling window, milliseconds.
-pub const TUMBLING_MS_MAX: u64 = 900_000;
+pub(crate) const TUMBLING_MS_MAX: u64 = 900_000;
 /// Longest time a function may take, milliseconds. Source: AWS Lambda Developer Guide, "Lambda quotas".
 pub const TIMEOUT_MS_MAX: u64 = 900_000;
 /// Longest address of a target, bytes. Our limit.
-pub const TARGET_BYTES_MAX: usize = 2048;
+pub(crate) const TARGET_BYTES_MAX: usize = 2048;
 /// Longest secret, bytes. Our limit.
-pub const SECRET_BYTES_MAX: usize = 256;
+pub(crate) const SECRET_BYTES_MAX: usize = 256;
 
 /// How a trigger delivers. The defaults are those of AWS Lambda, except `timeout_ms`; times are in milliseconds here.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

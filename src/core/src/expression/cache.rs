@@ -45,13 +45,15 @@ impl Cache {
     }
 
     /// The number of cached expressions.
-    pub fn len(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn len(&self) -> usize {
         let generations = self.generations();
         generations.young.entries + generations.old.entries
     }
 
     /// Whether the cache is empty.
-    pub fn is_empty(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 

@@ -54,7 +54,7 @@ pub(super) struct Effects<'a> {
 
 impl<'a> Effects<'a> {
     /// The effects of an update on `old`, or on a new item with this key.
-    pub fn of(update: &'a Update, key: &[u8], old: Option<&[u8]>) -> Result<Self, Failure> {
+    pub(crate) fn of(update: &'a Update, key: &[u8], old: Option<&[u8]>) -> Result<Self, Failure> {
         let mut effects = Self::default();
         let subject = old.map_or(Subject::Nothing, Subject::Encoded);
         for (path, value) in &update.set {
@@ -105,7 +105,7 @@ impl<'a> Effects<'a> {
     }
 
     /// The stored item with the effects.
-    pub fn apply(mut self, item: &[u8]) -> Result<Vec<u8>, Failure> {
+    pub(crate) fn apply(mut self, item: &[u8]) -> Result<Vec<u8>, Failure> {
         self.all.sort_unstable_by(|left, right| left.path.order(right.path));
         let mut out = Builder::default();
         copy_map(Entries::of_item(item), &self.all, 0, &mut out)?;

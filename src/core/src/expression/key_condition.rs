@@ -248,7 +248,7 @@ fn check_type(attribute: &KeyAttribute, value: &AttributeValue) -> Result<(), Ke
 
 impl Condition {
     /// The top-level attributes that the condition reads.
-    pub fn attributes(&self) -> BTreeSet<&AttributeName> {
+    pub(crate) fn attributes(&self) -> BTreeSet<&AttributeName> {
         self.paths().into_iter().map(|path| &path.name).collect()
     }
 
@@ -305,7 +305,7 @@ pub fn check_key_paths<'a>(paths: impl Iterator<Item = &'a Path>, schema: &KeySc
 
 impl Update {
     /// The paths that the update writes to or removes.
-    pub fn targets(&self) -> impl Iterator<Item = &Path> {
+    pub(crate) fn targets(&self) -> impl Iterator<Item = &Path> {
         let set = self.set.iter().map(|(path, _)| path);
         let sets_and_numbers = self.add.iter().chain(&self.delete).map(|(path, _)| path);
         set.chain(&self.remove).chain(sets_and_numbers)

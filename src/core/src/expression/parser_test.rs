@@ -6,10 +6,8 @@ use proptest::sample::select;
 
 use super::ast::Comparator;
 use super::syntax::{Call, Clause, Condition, Function, Name, Operand, Path, SetValue, Step, Tree, Update};
-use super::{
-    DEPTH_MAX, EXPRESSION_BYTES_MAX, IN_OPERANDS_MAX, Kind, OPERATORS_MAX, PATH_LEVELS_MAX, Parsed,
-    Placeholders, Refused, Subject, parse,
-};
+use super::syntax::{DEPTH_MAX, EXPRESSION_BYTES_MAX, IN_OPERANDS_MAX, OPERATORS_MAX, PATH_LEVELS_MAX};
+use super::{Kind, Parsed, Placeholders, Refused, Subject, parse};
 use crate::model::{AttributeName, Item, format};
 
 const KINDS: [Kind; Kind::COUNT] =

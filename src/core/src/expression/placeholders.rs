@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use crate::model::limits::COMPARED_NESTING_MAX;
-use crate::model::{self, AttributeName, AttributeValue, KeySchema, SharedValue};
+use crate::model::{self, AttributeName, AttributeValue, SharedValue};
 
 use super::ast;
 use super::error::{Error, Fault, Map, MapFault};
@@ -13,10 +13,10 @@ use super::syntax::{self, Kind, Name, Parsed, Step, Tree};
 
 /// Longest placeholder in bytes, including its `#` or `:`. Source: Amazon DynamoDB Developer Guide, quotas, "Expression
 /// parameters".
-pub const PLACEHOLDER_BYTES_MAX: usize = 255;
+pub(crate) const PLACEHOLDER_BYTES_MAX: usize = 255;
 
 /// Largest total size of the placeholders and their values, in bytes. Source: the same quotas.
-pub const PLACEHOLDERS_BYTES_MAX: usize = 2 * 1024 * 1024;
+pub(crate) const PLACEHOLDERS_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// The `ExpressionAttributeNames` and `ExpressionAttributeValues` of a request. Bind the expressions in the order in
 /// which DynamoDB checks them, then call `finish`.
@@ -71,7 +71,7 @@ impl Placeholders {
 
     /// Rejects the maps of a request without expressions; the arguments say which maps it has. Errors: `Map` with
     /// `Unneeded`.
-    pub fn refuse(names: bool, values: bool) -> Result<(), Error> {
+    pub(crate) fn refuse(names: bool, values: bool) -> Result<(), Error> {
         for (map, given) in [(Map::Names, names), (Map::Values, values)] {
             if given {
                 return Err(Error::Map { map, fault: MapFault::Unneeded });
@@ -97,7 +97,12 @@ impl Placeholders {
     /// order, call `condition`, then `finish`, then `ast::KeyCondition::of`.
     ///
     /// Panics if `parsed` is an update or a projection.
-    pub fn key_condition(&mut self, parsed: &Parsed, schema: &KeySchema) -> Result<ast::KeyCondition, Error> {
+    #[cfg(test)]
+    pub(crate) fn key_condition(
+        &mut self,
+        parsed: &Parsed,
+        schema: &model::KeySchema,
+    ) -> Result<ast::KeyCondition, Error> {
         Ok(ast::KeyCondition::of(self.condition(parsed)?, schema)?)
     }
 

@@ -8,7 +8,7 @@ use super::syntax::{Call, Clause, Condition, Name, Operand, Parsed, Path, SetVal
 
 impl Comparator {
     /// The comparator as written in expressions.
-    pub fn symbol(self) -> &'static str {
+    pub(crate) fn symbol(self) -> &'static str {
         match self {
             Self::Equal => "=",
             Self::NotEqual => "<>",

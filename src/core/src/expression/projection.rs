@@ -7,22 +7,12 @@
 use bytes::Bytes;
 
 use crate::model::lookup::{Elements, Entries, Stored};
-use crate::model::{Builder, Corrupt, Item, codec};
+use crate::model::{Builder, Corrupt};
 
 use super::ast::{Path, Projection};
 use super::path::Key;
-use super::subject::Subject;
 
 impl Projection {
-    /// The selected parts of the subject, decoded; empty if there is no item. Errors: `Corrupt` if they do not decode.
-    pub fn project(&self, subject: Subject<'_>) -> Result<Item, Corrupt> {
-        match subject {
-            Subject::Nothing => Ok(Item::new()),
-            Subject::Item(item) => self.project(Subject::Encoded(&codec::encoded(item))),
-            Subject::Encoded(item) => codec::decode_item(&self.project_encoded(item)?),
-        }
-    }
-
     /// The selected parts of a stored item, in stored form. They are copied without decoding or checking them. Errors:
     /// `Corrupt` if the bytes that lead to them do not decode.
     pub fn project_encoded(&self, item: &[u8]) -> Result<Bytes, Corrupt> {
@@ -103,4 +93,17 @@ fn elements(
         }
     }
     Ok(shown.position() > start)
+}
+
+#[cfg(test)]
+impl Projection {
+    /// The selected parts of the subject, decoded; empty if there is no item.
+    pub(crate) fn project(&self, subject: super::Subject<'_>) -> Result<crate::model::Item, Corrupt> {
+        use crate::model::codec;
+        match subject {
+            super::Subject::Nothing => Ok(Default::default()),
+            super::Subject::Item(item) => codec::decode_item(&self.project_encoded(&codec::encoded(item))?),
+            super::Subject::Encoded(item) => codec::decode_item(&self.project_encoded(item)?),
+        }
+    }
 }

@@ -8,24 +8,24 @@ use crate::model::AttributeName;
 use super::ast::Comparator;
 
 /// Longest expression, in bytes. Source: Amazon DynamoDB Developer Guide, quotas, "Expression parameters".
-pub const EXPRESSION_BYTES_MAX: usize = 4096;
+pub(crate) const EXPRESSION_BYTES_MAX: usize = 4096;
 
 /// Most operators in an expression: comparisons, `AND`, `OR`, `NOT`, `BETWEEN`, `IN`, `+` and `-`, and in updates also
 /// functions. Source: the same quotas; which operators count is observed.
-pub const OPERATORS_MAX: usize = 300;
+pub(crate) const OPERATORS_MAX: usize = 300;
 
 /// Most values in the list of an `IN`. Source: Developer Guide, "Condition and filter expressions, operators, and functions".
-pub const IN_OPERANDS_MAX: usize = 100;
+pub(crate) const IN_OPERANDS_MAX: usize = 100;
 
 /// Most attributes and indexes in a document path. Source: the same quotas, nested attribute depth.
-pub const PATH_LEVELS_MAX: usize = 32;
+pub(crate) const PATH_LEVELS_MAX: usize = 32;
 
 /// Largest list index. Source: observed; a signed 32-bit integer.
-pub const LIST_INDEX_MAX: u32 = i32::MAX as u32;
+pub(crate) const LIST_INDEX_MAX: u32 = i32::MAX as u32;
 
 /// Most operands around an operand: calls that have it as an argument, and parentheses. Ours: bounds the stack. Valid
 /// conditions need only a few levels; in updates, nested `if_not_exists` could need more.
-pub const DEPTH_MAX: usize = 64;
+pub(crate) const DEPTH_MAX: usize = 64;
 
 /// The request parameter that contains the expression.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -47,7 +47,7 @@ impl Kind {
     pub(super) const COUNT: usize = 5;
 
     /// The name of the parameter, as it appears in error messages.
-    pub fn parameter(self) -> &'static str {
+    pub(crate) fn parameter(self) -> &'static str {
         match self {
             Self::Condition => "ConditionExpression",
             Self::Filter => "FilterExpression",
@@ -68,7 +68,8 @@ pub struct Parsed {
 
 impl Parsed {
     /// The request parameter that contains the expression.
-    pub fn kind(&self) -> Kind {
+    #[cfg(test)]
+    pub(crate) fn kind(&self) -> Kind {
         self.kind
     }
 }

@@ -33,7 +33,7 @@ pub enum Refused {
 
 impl Refused {
     /// The message for an update given as legacy `AttributeUpdates`.
-    pub fn legacy_message(&self) -> String {
+    pub(crate) fn legacy_message(&self) -> String {
         match self {
             Self::OperandType => "Type mismatch for attribute to update".to_owned(),
             Self::AttributeMissing | Self::PathInvalid | Self::Number(_) | Self::TooLarge => self.to_string(),
@@ -47,7 +47,7 @@ impl Update {
     /// actions creates an item.
     ///
     /// The caller must check that key attributes do not change. If several reasons to refuse apply, any is returned.
-    pub fn apply_encoded(
+    pub(crate) fn apply_encoded(
         &self,
         key: &[u8],
         old: Option<&[u8]>,
@@ -120,7 +120,7 @@ impl Update {
     ///
     /// Paths are taken literally, as DynamoDB does. So an element set past the end of a list is shown only if it got
     /// the index in the path, and in place of a removed element the one that moved to its index is shown.
-    pub fn touched(&self, item: &[u8]) -> Result<Bytes, Corrupt> {
+    pub(crate) fn touched(&self, item: &[u8]) -> Result<Bytes, Corrupt> {
         projection::project(item, self.targets().collect())
     }
 

@@ -13,7 +13,7 @@ use crate::{
 const NAMES_MAX: usize = 5;
 
 /// The findings, the worst first.
-pub fn of(catalog: &Catalog, view: &ClusterView, groups: &[GroupHealth]) -> Vec<Finding> {
+pub(crate) fn of(catalog: &Catalog, view: &ClusterView, groups: &[GroupHealth]) -> Vec<Finding> {
     let (of_catalog, partitions): (Vec<&GroupHealth>, Vec<_>) =
         groups.iter().partition(|it| it.group == GroupId::CATALOG);
     let describer = Describer { catalog, view, partitions };

@@ -128,7 +128,7 @@ pub struct Health {
 
 impl Health {
     /// The severity of the worst finding; `Note` if there are none.
-    pub fn severity(&self) -> Severity {
+    pub(crate) fn severity(&self) -> Severity {
         self.findings.iter().map(|finding| finding.severity).max().unwrap_or(Severity::Note)
     }
 

@@ -42,20 +42,20 @@ use super::value::AttributeValue;
 /// The first byte of each field: field number * 8 + wire type.
 pub(super) mod tag {
     /// A repeated field: an entry of a map, an element of a list, a member of a set.
-    pub const EACH: u8 = 0x0A;
-    pub const NAME: u8 = 0x0A;
-    pub const VALUE: u8 = 0x12;
+    pub(crate) const EACH: u8 = 0x0A;
+    pub(crate) const NAME: u8 = 0x0A;
+    pub(crate) const VALUE: u8 = 0x12;
 
-    pub const S: u8 = 0x0A;
-    pub const N: u8 = 0x12;
-    pub const B: u8 = 0x1A;
-    pub const BOOL: u8 = 0x20;
-    pub const NULL: u8 = 0x28;
-    pub const M: u8 = 0x32;
-    pub const L: u8 = 0x3A;
-    pub const SS: u8 = 0x42;
-    pub const NS: u8 = 0x4A;
-    pub const BS: u8 = 0x52;
+    pub(crate) const S: u8 = 0x0A;
+    pub(crate) const N: u8 = 0x12;
+    pub(crate) const B: u8 = 0x1A;
+    pub(crate) const BOOL: u8 = 0x20;
+    pub(crate) const NULL: u8 = 0x28;
+    pub(crate) const M: u8 = 0x32;
+    pub(crate) const L: u8 = 0x3A;
+    pub(crate) const SS: u8 = 0x42;
+    pub(crate) const NS: u8 = 0x4A;
+    pub(crate) const BS: u8 = 0x52;
 }
 
 /// The stored form of an item, without spare capacity: the bytes may be kept for long. The item must be valid.

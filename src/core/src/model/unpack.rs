@@ -34,7 +34,7 @@ pub(super) struct Decoder<'de> {
 }
 
 impl<'de> Decoder<'de> {
-    pub fn new(bytes: &'de [u8], depth_max: usize) -> Self {
+    pub(super) fn new(bytes: &'de [u8], depth_max: usize) -> Self {
         Self { rest: bytes, depth_left: depth_max }
     }
 

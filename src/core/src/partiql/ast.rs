@@ -161,7 +161,7 @@ pub enum Comparison {
 
 impl Comparison {
     /// As expressions write it.
-    pub fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Equal => "=",
             Self::Unequal => "<>",
@@ -173,7 +173,7 @@ impl Comparison {
     }
 
     /// The comparison that is true when this one is, with the operands exchanged.
-    pub fn exchanged(self) -> Self {
+    pub(crate) fn exchanged(self) -> Self {
         match self {
             Self::Equal | Self::Unequal => self,
             Self::Less => Self::Greater,

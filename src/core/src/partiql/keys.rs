@@ -4,7 +4,7 @@ use super::ast::{Comparison, Condition, Operand, Path, Step};
 use crate::model::{AttributeValue, KeyAttribute};
 
 /// Whether an operand is this attribute.
-pub fn is_attribute(operand: &Operand, name: &str) -> bool {
+pub(crate) fn is_attribute(operand: &Operand, name: &str) -> bool {
     matches!(operand, Operand::Path(Path(steps)) if matches!(&steps[..], [Step::Name(only)] if only == name))
 }
 

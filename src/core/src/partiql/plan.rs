@@ -24,7 +24,7 @@ const ORDER_OF_SEVERAL: &str =
     "Must have hash key in ORDER BY clause when more than one hash key condition specified in WHERE clause.";
 
 /// The partition key and the sort key of what is read.
-pub type Keys<'a> = (&'a KeyAttribute, Option<&'a KeyAttribute>);
+pub(super) type Keys<'a> = (&'a KeyAttribute, Option<&'a KeyAttribute>);
 
 /// What a `SELECT` reads.
 #[derive(Debug)]

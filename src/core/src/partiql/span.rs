@@ -22,10 +22,10 @@ enum End {
 }
 
 impl Span {
-    pub const ALL: Self = Self { low: None, high: None };
+    pub(crate) const ALL: Self = Self { low: None, high: None };
 
     /// The values for which a condition on the sort key holds.
-    pub fn of(condition: &Condition) -> Self {
+    pub(crate) fn of(condition: &Condition) -> Self {
         use End::{Excluded, Included, Prefix};
         let end = |operand: &Operand, end| match operand {
             Operand::Value(value) => Some((value.clone(), end)),
@@ -45,18 +45,18 @@ impl Span {
     }
 
     /// The values at its ends.
-    pub fn ends(&self) -> impl Iterator<Item = &SharedValue> {
+    pub(crate) fn ends(&self) -> impl Iterator<Item = &SharedValue> {
         self.low.iter().chain(&self.high).map(|(value, _)| value)
     }
 
     /// The last value in it, read forward or backward, if that is known.
-    pub fn last(&self, forward: bool) -> Option<&AttributeValue> {
+    pub(crate) fn last(&self, forward: bool) -> Option<&AttributeValue> {
         let end = if forward { &self.high } else { &self.low };
         end.as_ref().filter(|(_, end)| *end == End::Included).map(|(value, _)| value.outline())
     }
 
     /// Orders spans by where they begin.
-    pub fn order(&self, other: &Self) -> Ordering {
+    pub(crate) fn order(&self, other: &Self) -> Ordering {
         match (&self.low, &other.low) {
             (Some((one, end)), Some((other, other_end))) => compare(one, other).then(end.cmp(other_end)),
             (one, other) => one.is_some().cmp(&other.is_some()),
@@ -64,7 +64,7 @@ impl Span {
     }
 
     /// Whether a value may be in both.
-    pub fn meets(&self, other: &Self) -> bool {
+    pub(crate) fn meets(&self, other: &Self) -> bool {
         !self.is_below(other) && !other.is_below(self)
     }
 

@@ -31,7 +31,7 @@ impl Text {
     }
 
     /// The placeholder of a name.
-    pub fn name(&mut self, name: &str) -> String {
+    pub(crate) fn name(&mut self, name: &str) -> String {
         let known = self.names.iter().find(|(_, known)| *known == name).map(|(key, _)| key.clone());
         known.unwrap_or_else(|| {
             let key = format!("#n{}", self.names.len());

@@ -46,7 +46,7 @@ impl RecentCalls {
     }
 
     /// Records the call of the change at `offset`. Must be called in the order of the log.
-    pub fn record(&mut self, call: CallId, offset: Offset, now_ms: u64) {
+    pub(crate) fn record(&mut self, call: CallId, offset: Offset, now_ms: u64) {
         // Entries replayed after the import of a snapshot are older than it: their calls are known, too.
         self.old.began_ms = self.old.began_ms.min(now_ms);
         if self.young.offsets.len() >= CALLS_MAX {

@@ -43,7 +43,8 @@ impl Units {
     }
 
     /// The number of half units.
-    pub fn halves(self) -> u64 {
+    #[cfg(test)]
+    pub(crate) fn halves(self) -> u64 {
         self.halves
     }
 

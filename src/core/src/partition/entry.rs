@@ -184,7 +184,7 @@ pub struct TransactionPart {
 
 impl SideEffects {
     /// Whether it does nothing.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.writes.is_empty() && self.readers.is_empty()
     }
 

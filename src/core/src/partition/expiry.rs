@@ -60,7 +60,7 @@ impl Expiry {
     }
 
     /// The time at which an encoded item expires, seconds since 1970; `None`: never.
-    pub fn time_of(&self, item: &[u8]) -> Result<Option<u64>, Corrupt> {
+    pub(crate) fn time_of(&self, item: &[u8]) -> Result<Option<u64>, Corrupt> {
         let Some(value) = Entries::of_item(item).find(self.attribute.as_str())? else { return Ok(None) };
         let Stored::N(number) = Stored::read(value)? else { return Ok(None) };
         let seconds: f64 = number.to_string().parse().unwrap_or(0.0);
@@ -79,7 +79,7 @@ impl Expiry {
     }
 
     /// The key of an encoded item in the expiry space; `None`: it never expires.
-    pub fn key_of(&self, stored_key: &[u8], item: &[u8]) -> Result<Option<Bytes>, Corrupt> {
+    pub(crate) fn key_of(&self, stored_key: &[u8], item: &[u8]) -> Result<Option<Bytes>, Corrupt> {
         let (table, _) = table_and_hash(stored_key).ok_or(Corrupt { what: "a stored key", offset: 0 })?;
         Ok(self.time_of(item)?.map(|secs| self.key(table, secs, super::item_key(stored_key))))
     }

@@ -109,7 +109,7 @@ impl Indexes {
     }
 
     /// Whether changes have to carry the old image.
-    pub fn want_old(&self) -> bool {
+    pub(crate) fn want_old(&self) -> bool {
         !self.all.is_empty() || self.expiry.is_some()
     }
 

@@ -53,7 +53,8 @@ impl Overlay {
     }
 
     /// How many proposals are in flight.
-    pub fn in_flight(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn in_flight(&self) -> usize {
         self.proposals.len()
     }
 

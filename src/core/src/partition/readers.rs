@@ -40,7 +40,7 @@ pub struct Checkpoint {
 
 impl Checkpoint {
     /// A later version replaces an earlier one.
-    pub fn version(&self) -> (u64, u64) {
+    pub(crate) fn version(&self) -> (u64, u64) {
         (self.epoch, self.number)
     }
 }

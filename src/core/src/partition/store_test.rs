@@ -47,7 +47,7 @@ impl View for Store {
 
 impl Store {
     /// Encodes a change into an entry, decodes it and applies it, as every replica does.
-    pub fn apply(&mut self, change: &Change) {
+    pub(crate) fn apply(&mut self, change: &Change) {
         let index = self.state.applied.map_or(0, |applied| applied.index + 1);
         let mut encoder = entry::Encoder::new(1, index);
         encoder.push(change);
@@ -71,26 +71,26 @@ impl Store {
     }
 
     /// Stores an item at version 1.
-    pub fn put(&mut self, key: Bytes, item: &Item) {
+    pub(crate) fn put(&mut self, key: Bytes, item: &Item) {
         self.items.insert(key, stored::stored(1, &codec::encoded(item)));
     }
 }
 
-pub fn name(text: &str) -> AttributeName {
+pub(crate) fn name(text: &str) -> AttributeName {
     AttributeName::parse(text).expect("a name")
 }
 
-pub fn decode(bytes: &[u8]) -> Item {
+pub(crate) fn decode(bytes: &[u8]) -> Item {
     codec::decode_item(bytes).expect("an item")
 }
 
 /// The value as another node receives it.
-pub fn travelled<T: Serialize + DeserializeOwned>(sent: &T) -> T {
+pub(crate) fn travelled<T: Serialize + DeserializeOwned>(sent: &T) -> T {
     format::decode(&format::encode(sent)).expect("arrives")
 }
 
 /// The key `pk`, and `sk` if it has a type.
-pub fn schema(partition: KeyType, sort: Option<KeyType>) -> KeySchema {
+pub(crate) fn schema(partition: KeyType, sort: Option<KeyType>) -> KeySchema {
     let attribute = |text, kind| KeyAttribute { name: name(text), kind };
     KeySchema { partition: attribute("pk", partition), sort: sort.map(|kind| attribute("sk", kind)) }
 }
@@ -102,33 +102,33 @@ pub struct Expressions {
 
 impl Expressions {
     /// `names` and `values` by placeholder, such as `#N` and `:v`.
-    pub fn new(names: BTreeMap<String, String>, values: BTreeMap<String, AttributeValue>) -> Self {
+    pub(crate) fn new(names: BTreeMap<String, String>, values: BTreeMap<String, AttributeValue>) -> Self {
         let names = (!names.is_empty()).then_some(names);
         let values = (!values.is_empty()).then_some(values);
         Self { placeholders: Placeholders::new(names, values).expect("good placeholders") }
     }
 
-    pub fn condition(&mut self, kind: Kind, text: &str) -> Condition {
+    pub(crate) fn condition(&mut self, kind: Kind, text: &str) -> Condition {
         let parsed = expression::parse(kind, text).expect("parses");
         self.placeholders.condition(&parsed).expect("binds")
     }
 
-    pub fn update(&mut self, text: &str) -> Update {
+    pub(crate) fn update(&mut self, text: &str) -> Update {
         let parsed = expression::parse(Kind::Update, text).expect("parses");
         self.placeholders.update(&parsed).expect("binds")
     }
 
-    pub fn projection(&mut self, text: &str) -> Projection {
+    pub(crate) fn projection(&mut self, text: &str) -> Projection {
         let parsed = expression::parse(Kind::Projection, text).expect("parses");
         self.placeholders.projection(&parsed).expect("binds")
     }
 
-    pub fn key_condition(&mut self, text: &str, schema: &KeySchema) -> KeyCondition {
+    pub(crate) fn key_condition(&mut self, text: &str, schema: &KeySchema) -> KeyCondition {
         let parsed = expression::parse(Kind::KeyCondition, text).expect("parses");
         self.placeholders.key_condition(&parsed, schema).expect("binds")
     }
 
-    pub fn finish(self) {
+    pub(crate) fn finish(self) {
         self.placeholders.finish().expect("all placeholders are used");
     }
 }

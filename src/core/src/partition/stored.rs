@@ -20,7 +20,7 @@ pub(super) struct Current {
 }
 
 impl Current {
-    pub fn of(stored: Bytes) -> Result<Self, Corrupt> {
+    pub(crate) fn of(stored: Bytes) -> Result<Self, Corrupt> {
         let (version, _) = split(&stored)?;
         Ok(Self { version, item: stored_item(&stored) })
     }

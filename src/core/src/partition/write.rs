@@ -103,7 +103,7 @@ pub enum ReturnImage {
 
 impl ReturnImage {
     /// Whether it shows attributes of the item before the write.
-    pub fn shows_old(self) -> bool {
+    pub(crate) fn shows_old(self) -> bool {
         match self {
             Self::AllOld | Self::UpdatedOld => true,
             Self::Nothing | Self::AllNew | Self::UpdatedNew => false,

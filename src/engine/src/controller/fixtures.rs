@@ -6,17 +6,17 @@ use watertable_core::model::id::{NodeId, Position};
 
 use crate::raft::{Role, Status};
 
-pub fn nodes(ids: &[u64]) -> BTreeSet<NodeId> {
+pub(crate) fn nodes(ids: &[u64]) -> BTreeSet<NodeId> {
     ids.iter().copied().map(NodeId).collect()
 }
 
 /// A follower that has the log up to here.
-pub fn at(index: u64) -> Option<u64> {
+pub(crate) fn at(index: u64) -> Option<u64> {
     Some(index)
 }
 
 /// A group as its leader, node 1, sees it, with all entries applied.
-pub fn leader(voters: &[u64], last_index: u64, matched: &[(u64, Option<u64>)]) -> Status {
+pub(crate) fn leader(voters: &[u64], last_index: u64, matched: &[(u64, Option<u64>)]) -> Status {
     Status {
         role: Role::Leader,
         term: 3,

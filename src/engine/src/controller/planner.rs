@@ -17,7 +17,7 @@ const REBALANCE_DELAY: Duration = Duration::from_secs(5);
 const DISK_FULL_DELAY: Duration = Duration::from_secs(1);
 
 /// A group as this node sees it at one moment.
-pub struct GroupView<'a> {
+pub(super) struct GroupView<'a> {
     pub me: NodeId,
     pub status: &'a Status,
     /// The nodes that should have a replica, the preferred leader first; `None` if the group no longer exists.
@@ -37,7 +37,7 @@ pub struct GroupView<'a> {
 
 /// What to do for a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Action {
+pub(super) enum Action {
     ChangeMembership(MembershipChange),
     TransferLeader {
         to: NodeId,
@@ -48,7 +48,7 @@ pub enum Action {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TransferReason {
+pub(super) enum TransferReason {
     /// This node's disk is full, and the other's is not.
     DiskFull,
     /// The other node is the preferred leader.
@@ -56,7 +56,7 @@ pub enum TransferReason {
 }
 
 /// Decides a group's actions, and holds what that needs to remember between checks.
-pub struct GroupPlanner {
+pub(super) struct GroupPlanner {
     last_index: Option<u64>,
     /// Since when the group has been awake without work.
     idle_since: Option<Instant>,
@@ -67,21 +67,21 @@ pub struct GroupPlanner {
 }
 
 impl GroupPlanner {
-    pub fn new(now: Instant) -> Self {
+    pub(crate) fn new(now: Instant) -> Self {
         Self { last_index: None, idle_since: None, busy_checks: 0, leader_since: now, was_leader: false }
     }
 
     /// Resets the idle time, so that the group stays awake long enough to send heartbeats once it is woken.
-    pub fn on_asleep(&mut self) {
+    pub(crate) fn on_asleep(&mut self) {
         self.idle_since = None;
     }
 
     /// Whether the group is awake because it is being written to. An election adds only one entry.
-    pub fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         self.busy_checks > 2
     }
 
-    pub fn next_action(&mut self, view: &GroupView<'_>, now: Instant) -> Option<Action> {
+    pub(crate) fn next_action(&mut self, view: &GroupView<'_>, now: Instant) -> Option<Action> {
         let GroupView { me, status, .. } = *view;
         let is_leader = status.role == Role::Leader;
         let has_grown = self.last_index != status.last_index;
@@ -140,7 +140,7 @@ impl GroupPlanner {
 
 impl GroupView<'_> {
     /// Whether this member leads a group in which full disks leave no majority that accepts entries.
-    pub fn is_out_of_space(&self) -> bool {
+    pub(crate) fn is_out_of_space(&self) -> bool {
         self.status.role == Role::Leader
             && self.status.majorities.iter().any(|voters| {
                 let alive = voters.iter().copied().filter(|other| (self.is_alive)(*other));

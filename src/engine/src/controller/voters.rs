@@ -11,7 +11,7 @@ const LAG_MAX: u64 = 16;
 
 /// One step of changing a group's members, executed by its leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum MembershipChange {
+pub(super) enum MembershipChange {
     /// Leave joint consensus.
     FinishJoint,
     AddLearners(BTreeSet<NodeId>),
@@ -22,13 +22,13 @@ pub enum MembershipChange {
 }
 
 /// Whether a follower lags by at most `entries` entries.
-pub fn is_caught_up(status: &Status, member: NodeId, entries: u64) -> bool {
+pub(crate) fn is_caught_up(status: &Status, member: NodeId, entries: u64) -> bool {
     let matched = status.matched.get(&member).copied().flatten();
     matched.is_some_and(|at| at + entries >= status.last_index.unwrap_or(0))
 }
 
 /// The next step towards the voters `wanted` in a group led by `me`. New members join as learners first.
-pub fn next_change(
+pub(crate) fn next_change(
     status: &Status,
     wanted: &BTreeSet<NodeId>,
     me: NodeId,

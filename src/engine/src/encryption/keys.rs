@@ -108,7 +108,7 @@ impl Encryption {
     }
 
     /// Decrypts the keys of a node; `None` if they were encrypted with another master key.
-    pub fn open(wrapped: &Wrapped, master: &MasterKey, random: Random) -> Option<Self> {
+    pub(crate) fn open(wrapped: &Wrapped, master: &MasterKey, random: Random) -> Option<Self> {
         let data: Key = unwrap(&master.0, DATA_KEY, &wrapped.data_key, &random)?.try_into().ok()?;
         let tables = format::decode(&unwrap(&data, TABLE_KEYS, &wrapped.table_keys, &random)?).ok()?;
         let (items, has_item_keys, logs) = Default::default();
@@ -116,45 +116,45 @@ impl Encryption {
     }
 
     /// Encrypts the stored keys with another master key.
-    pub fn rewrap(&self, wrapped: &mut Wrapped, master: &MasterKey) {
+    pub(crate) fn rewrap(&self, wrapped: &mut Wrapped, master: &MasterKey) {
         wrapped.data_key = wrap(&master.0, DATA_KEY, &self.0.data, &self.0.random);
     }
 
     /// Removes those of all other tables and partitions from the stored keys.
-    pub fn prune(&self, wrapped: &mut Wrapped, tables: &Needed, groups: &Needed) {
+    pub(crate) fn prune(&self, wrapped: &mut Wrapped, tables: &Needed, groups: &Needed) {
         let TableKeys { items, logs } = &self.0.tables;
         let pruned = TableKeys { items: items.pruned(tables), logs: logs.pruned(groups) };
         wrapped.table_keys = self.seal_text(TABLE_KEYS, &format::encode(&pruned));
     }
 
     /// Encrypts something small, as text.
-    pub fn seal_text(&self, what: &str, plain: &[u8]) -> String {
+    pub(crate) fn seal_text(&self, what: &str, plain: &[u8]) -> String {
         wrap(&self.0.data, what, plain, &self.0.random)
     }
 
     /// Decrypts the result of [`seal_text`](Self::seal_text); `None` if it was changed.
-    pub fn open_text(&self, what: &str, sealed: &str) -> Option<Vec<u8>> {
+    pub(crate) fn open_text(&self, what: &str, sealed: &str) -> Option<Vec<u8>> {
         unwrap(&self.0.data, what, sealed, &self.0.random)
     }
 
     /// The cipher for a group's records in one file: a log segment or a snapshot, by its number.
-    pub fn of_group(&self, group: GroupId, file: &str, number: u64) -> Sealer {
+    pub(crate) fn of_group(&self, group: GroupId, file: &str, number: u64) -> Sealer {
         let key = cached(&self.0.logs, group.0, || self.leaf(&self.0.tables.logs, group.0));
         Sealer::new(&derive(&key, file, number), self.0.random.clone())
     }
 
     /// From now on, seals each item with a key of its own. Only for format 8 and later: version 0.2 cannot open those.
-    pub fn use_item_keys(&self) {
+    pub(crate) fn use_item_keys(&self) {
         self.0.has_item_keys.store(true, Ordering::Relaxed);
     }
 
     /// Encrypts the item that is stored at `key`.
-    pub fn seal_item(&self, table: TableId, key: &[u8], item: &[u8]) -> Vec<u8> {
+    pub(crate) fn seal_item(&self, table: TableId, key: &[u8], item: &[u8]) -> Vec<u8> {
         self.of_item(table, key, self.0.has_item_keys.load(Ordering::Relaxed)).sealed(key, item)
     }
 
     /// Decrypts an item, whichever of the two keys has sealed it; `None` if it was changed or belongs elsewhere.
-    pub fn open_item(&self, table: TableId, key: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
+    pub(crate) fn open_item(&self, table: TableId, key: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
         let likely = self.0.has_item_keys.load(Ordering::Relaxed);
         [likely, !likely].into_iter().find_map(|is_own| self.of_item(table, key, is_own).opened(key, sealed))
     }
@@ -183,7 +183,7 @@ impl Encryption {
     }
 
     /// The cipher for the pages in one extent of a store.
-    pub fn of_pages(&self, store: &str, extent: u64) -> Sealer {
+    pub(crate) fn of_pages(&self, store: &str, extent: u64) -> Sealer {
         Sealer::new(&derive(&self.0.data, store, extent), self.0.random.clone())
     }
 }

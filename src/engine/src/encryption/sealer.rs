@@ -8,14 +8,14 @@ const TAG_BYTES: usize = 16;
 
 /// Encrypts records with one key.
 #[derive(Clone)]
-pub struct Sealer {
+pub(crate) struct Sealer {
     key: Arc<LessSafeKey>,
     random: Arc<dyn Fn() -> u64 + Send + Sync>,
 }
 
 impl Sealer {
     /// By how many bytes a sealed record is longer.
-    pub const OVERHEAD_BYTES: usize = TAG_BYTES + NONCE_LEN;
+    pub(crate) const OVERHEAD_BYTES: usize = TAG_BYTES + NONCE_LEN;
 
     pub(super) fn new(key: &[u8; 32], random: Arc<dyn Fn() -> u64 + Send + Sync>) -> Self {
         let key = UnboundKey::new(&AES_256_GCM, key).expect("a key of 32 bytes");
@@ -24,7 +24,7 @@ impl Sealer {
 
     /// Encrypts `record` in place; returns what must follow it. It can be opened only with the same `context`.
     #[must_use]
-    pub fn seal(&self, context: &[u8], record: &mut [u8]) -> [u8; Self::OVERHEAD_BYTES] {
+    pub(crate) fn seal(&self, context: &[u8], record: &mut [u8]) -> [u8; Self::OVERHEAD_BYTES] {
         let mut nonce = [0; NONCE_LEN];
         nonce[..8].copy_from_slice(&(self.random)().to_le_bytes());
         nonce[8..].copy_from_slice(&(self.random)().to_le_bytes()[..4]);
@@ -40,7 +40,7 @@ impl Sealer {
     }
 
     /// A sealed copy of a record.
-    pub fn sealed(&self, context: &[u8], record: &[u8]) -> Vec<u8> {
+    pub(crate) fn sealed(&self, context: &[u8], record: &[u8]) -> Vec<u8> {
         let mut sealed = Vec::with_capacity(record.len() + Self::OVERHEAD_BYTES);
         sealed.extend_from_slice(record);
         let end = self.seal(context, &mut sealed);
@@ -49,7 +49,7 @@ impl Sealer {
     }
 
     /// A decrypted copy of a record; see [`open`](Self::open).
-    pub fn opened(&self, context: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
+    pub(crate) fn opened(&self, context: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
         let mut record = sealed.to_vec();
         let length = self.open(context, &mut record)?;
         record.truncate(length);
@@ -58,7 +58,7 @@ impl Sealer {
 
     /// Decrypts a record, with what follows it, in place. Returns its length; `None` if it was changed or belongs
     /// elsewhere.
-    pub fn open(&self, context: &[u8], sealed: &mut [u8]) -> Option<usize> {
+    pub(crate) fn open(&self, context: &[u8], sealed: &mut [u8]) -> Option<usize> {
         let (record, nonce) = sealed.split_last_chunk_mut::<NONCE_LEN>()?;
         let nonce = Nonce::assume_unique_for_key(*nonce);
         self.key.open_in_place(nonce, Aad::from(context), record).ok().map(|opened| opened.len())

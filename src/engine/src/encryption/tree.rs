@@ -22,7 +22,7 @@ pub(super) fn derive(key: &Key, purpose: &str, number: u64) -> Key {
 
 /// The ids whose keys are needed.
 #[derive(Clone, Debug)]
-pub struct Needed {
+pub(crate) struct Needed {
     /// Those in use.
     pub live: BTreeSet<u64>,
     /// The newest id given out. All above it are needed, too.
@@ -41,12 +41,12 @@ fn halves((first, (last, key)): Subtree) -> [Subtree; 2] {
 }
 
 impl Tree {
-    pub fn new(root: Key) -> Self {
+    pub(crate) fn new(root: Key) -> Self {
         Self([(0, (u64::MAX, root))].into())
     }
 
     /// The key of a number; `None` if it is forgotten.
-    pub fn leaf(&self, number: u64) -> Option<Key> {
+    pub(crate) fn leaf(&self, number: u64) -> Option<Key> {
         let (first, rest) = self.0.range(..=number).next_back().filter(|(_, (last, _))| number <= *last)?;
         let mut subtree = (*first, *rest);
         while subtree.0 < subtree.1.0 {
@@ -57,7 +57,7 @@ impl Tree {
     }
 
     /// The tree from which only the needed keys can be derived.
-    pub fn pruned(&self, needed: &Needed) -> Self {
+    pub(crate) fn pruned(&self, needed: &Needed) -> Self {
         let (mut open, mut kept): (Vec<Subtree>, _) = (self.0.clone().into_iter().collect(), BTreeMap::new());
         while let Some(subtree @ (first, (last, _))) = open.pop() {
             let live = needed.live.range(first..=last).count() as u64;

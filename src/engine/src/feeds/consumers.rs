@@ -40,7 +40,7 @@ use super::{
 };
 
 /// Longest name of a consumer, bytes. Our own limit.
-pub const CONSUMER_NAME_BYTES_MAX: usize = 255;
+pub(crate) const CONSUMER_NAME_BYTES_MAX: usize = 255;
 /// Messages queued in each direction between a program and its member.
 const MESSAGES_MAX: usize = 16;
 /// How often to look for members that are gone.
@@ -115,7 +115,7 @@ pub(super) struct Lag {
 
 impl Feeds {
     /// A consumer and its table.
-    pub async fn consumer(&self, table: &TableName, name: &str) -> Result<(Consumer, Table), Error> {
+    pub(crate) async fn consumer(&self, table: &TableName, name: &str) -> Result<(Consumer, Table), Error> {
         let missing = || format!("Requested resource not found: Table {table} has no consumer {name}");
         let lookup = self.node.look_up(|catalog| {
             let source = catalog.table_read_by(table, name).ok_or_else(Error::no_table)?;
@@ -126,14 +126,14 @@ impl Feeds {
     }
 
     /// A consumer's positions in all shards, as text that clients can start from.
-    pub fn position(&self, table: TableId, consumer: &Consumer) -> String {
+    pub(crate) fn position(&self, table: TableId, consumer: &Consumer) -> String {
         let positions = consumer.shards.iter().map(|(shard, assigned)| (*shard, assigned.position.clone()));
         let position = TablePosition { table, positions: positions.collect() };
         position.seal(&self.node.catalog().secret)
     }
 
     /// Deletes a consumer; its members' calls end.
-    pub async fn delete_consumer(&self, table: &TableName, name: &str) -> Result<(), Error> {
+    pub(crate) async fn delete_consumer(&self, table: &TableName, name: &str) -> Result<(), Error> {
         self.node.catch_up().await?; // the table may just have been replaced by another one of its name
         let (_, table) = self.consumer(table, name).await?;
         let delete = ConsumerCommand::Delete { key: (table.id, name.to_owned()) };
@@ -141,7 +141,7 @@ impl Feeds {
     }
 
     /// Joins a consumer, and creates it if it does not exist.
-    pub async fn open_consumer(&self, options: OpenConsumer) -> Result<Membership, Error> {
+    pub(crate) async fn open_consumer(&self, options: OpenConsumer) -> Result<Membership, Error> {
         if options.name.is_empty() || options.name.len() > CONSUMER_NAME_BYTES_MAX {
             let why = format!("a consumer's name has 1 to {CONSUMER_NAME_BYTES_MAX} bytes");
             return Err(Error::Invalid(why));
@@ -180,7 +180,7 @@ impl Feeds {
         let (requests, inbox) = mpsc::channel(MESSAGES_MAX);
         let (outbox, events) = mpsc::channel(MESSAGES_MAX);
         self.node.spawn("consumer", Member::new(registration, table, created, options).run(inbox, outbox));
-        Ok(Membership { requests: requests, events: events })
+        Ok(Membership { requests, events })
     }
 
     /// The streams of a new consumer, and where it starts in their shards.
@@ -356,6 +356,6 @@ async fn measure_lags(feeds: &Feeds, catalog: &Catalog) {
 }
 
 /// Whether a consumer risks losing records: its oldest unacknowledged record is older than half the retention.
-pub fn is_at_risk(oldest_ms: u64, retention_ms: u64) -> bool {
+pub(crate) fn is_at_risk(oldest_ms: u64, retention_ms: u64) -> bool {
     oldest_ms > retention_ms / 2
 }

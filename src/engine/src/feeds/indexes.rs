@@ -374,7 +374,7 @@ impl<'a> Feeder<'a> {
         let lacking = self.targets.iter().filter(|target| !target.is_whole());
         let copied = |target: &Target| target.at.as_ref().and_then(|at| at.copied.clone());
         let after = lacking.map(copied).min().flatten();
-        let request = CopyRequest { after: after, items_max: PAGE_ITEMS, min_index: since.max(self.seen) };
+        let request = CopyRequest { after, items_max: PAGE_ITEMS, min_index: since.max(self.seen) };
         let page = self.node.copy_local_items(self.replica, request).await?;
         for (stored_key, item) in &page.items {
             let entry = index_entries(self.schema, stored_key, None, Some(item));

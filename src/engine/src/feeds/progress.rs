@@ -77,12 +77,12 @@ type Reports = BTreeMap<ReaderId, ConsumerProgress>;
 
 impl Progress {
     /// For each delivery running here, when its oldest record read but not delivered was written, ms since 1970.
-    pub fn oldest_ms(&self) -> BTreeMap<(TriggerId, ShardKey), Option<u64>> {
+    pub(crate) fn oldest_ms(&self) -> BTreeMap<(TriggerId, ShardKey), Option<u64>> {
         lock(&self.oldest_ms).clone()
     }
 
     /// Queues a report on a consumer, to be stored soon.
-    pub fn report(&self, reader: ReaderId, report: ConsumerProgress) {
+    pub(crate) fn report(&self, reader: ReaderId, report: ConsumerProgress) {
         lock(&self.waiting).entry(report.shard.group).or_default().insert(reader, report);
         self.reported.notify_one();
     }
@@ -197,7 +197,7 @@ impl Feeds {
     }
 
     /// Returns the consumer with its current positions, from the logs of its partitions.
-    pub async fn with_positions(&self, key: &ConsumerKey, mut consumer: Consumer) -> Consumer {
+    pub(crate) async fn with_positions(&self, key: &ConsumerKey, mut consumer: Consumer) -> Consumer {
         let open =
             consumer.shards.iter_mut().filter(|(_, assigned)| assigned.position != ShardPosition::Done);
         join_all(open.map(async |(shard, assigned)| {

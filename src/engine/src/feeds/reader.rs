@@ -69,7 +69,7 @@ impl LogReader {
 
     /// Reads the next page, waiting for records if the last one was empty. Returns `None` if the source is unavailable
     /// or the shard has ended. After [`Error::Trimmed`] the reader continues at the trim horizon.
-    pub async fn next<S: Source>(
+    pub(crate) async fn next<S: Source>(
         &mut self,
         source: &S,
         records_max: usize,
@@ -168,7 +168,7 @@ impl Source for RoutedShard {
 }
 
 /// The records of a shard as clients see them. Fails once the stream no longer exists.
-pub struct StreamShard<'a> {
+pub(crate) struct StreamShard<'a> {
     /// The node to read through.
     pub node: &'a Node,
     /// The stream.

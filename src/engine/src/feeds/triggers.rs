@@ -113,7 +113,7 @@ impl Feeds {
     }
 
     /// Returns the trigger with its current progress, as its partitions know it.
-    pub async fn with_progress(&self, mut trigger: Trigger) -> Trigger {
+    pub(crate) async fn with_progress(&self, mut trigger: Trigger) -> Trigger {
         let catalog = self.node.catalog();
         let shards: Vec<ShardKey> = match catalog.tables.get(&trigger.table) {
             Some(table) if self.node.logs_store_checkpoints() => {
@@ -137,14 +137,14 @@ impl Feeds {
     }
 
     /// A trigger with all changes acknowledged before the call, but without its current progress.
-    pub async fn trigger(&self, id: TriggerId) -> Result<Trigger, Error> {
+    pub(crate) async fn trigger(&self, id: TriggerId) -> Result<Trigger, Error> {
         self.node.catch_up().await?;
         let missing = || Error::NotFound(format!("The resource you requested does not exist: trigger {id}"));
         self.node.catalog().triggers.get(&id).cloned().ok_or_else(missing)
     }
 
     /// Creates a trigger. Its start is fixed before this returns: the records of all later writes are delivered.
-    pub async fn create_trigger(&self, request: TriggerDefinition) -> Result<Trigger, Error> {
+    pub(crate) async fn create_trigger(&self, request: TriggerDefinition) -> Result<Trigger, Error> {
         let TriggerDefinition { table, only, target, function, settings, enabled, start, tags } = request;
         check_target(&target)?;
         let (streams, table_now, view_type) =
@@ -170,7 +170,7 @@ impl Feeds {
     }
 
     /// Changes a trigger; what is absent stays the same.
-    pub async fn update_trigger(
+    pub(crate) async fn update_trigger(
         &self,
         id: TriggerId,
         target: Option<(String, Option<String>)>,
@@ -195,7 +195,7 @@ impl Feeds {
     }
 
     /// Sets tags of a trigger; `None` removes one.
-    pub async fn tag_trigger(
+    pub(crate) async fn tag_trigger(
         &self,
         id: TriggerId,
         tags: BTreeMap<String, Option<String>>,
@@ -205,12 +205,16 @@ impl Feeds {
     }
 
     /// Deletes a trigger. Calls under way are not waited for.
-    pub async fn delete_trigger(&self, id: TriggerId) -> Result<(), Error> {
+    pub(crate) async fn delete_trigger(&self, id: TriggerId) -> Result<(), Error> {
         self.change_trigger(TriggerCommand::Delete { id }).await
     }
 
     /// Moves a trigger to another position in its streams.
-    pub async fn rewind_trigger(&self, id: TriggerId, start: StartingPosition) -> Result<Trigger, Error> {
+    pub(crate) async fn rewind_trigger(
+        &self,
+        id: TriggerId,
+        start: StartingPosition,
+    ) -> Result<Trigger, Error> {
         let trigger = self.trigger(id).await?;
         let table = self.node.catalog().tables.get(&trigger.table).cloned().ok_or_else(Error::no_table)?;
         let starts = self.starts(&table, trigger.streams, start).await?;
@@ -289,7 +293,7 @@ pub struct RedriveResult {
 
 impl Feeds {
     /// Lists a trigger's records in its failure table after an id, oldest first, and says whether there are more.
-    pub async fn failures(
+    pub(crate) async fn failures(
         &self,
         id: TriggerId,
         after: Option<&str>,
@@ -301,7 +305,7 @@ impl Feeds {
 
     /// Calls a trigger's function again with given-up records, and deletes those that it accepts from the failure
     /// table.
-    pub async fn redrive_trigger(
+    pub(crate) async fn redrive_trigger(
         &self,
         id: TriggerId,
         after: Option<&str>,
@@ -353,7 +357,7 @@ impl Feeds {
 
     /// Calls a trigger's function once without records; the result is not stored. Returns the error; `None`: it
     /// accepted the call.
-    pub async fn test_trigger(&self, id: TriggerId) -> Result<Option<String>, Error> {
+    pub(crate) async fn test_trigger(&self, id: TriggerId) -> Result<Option<String>, Error> {
         let mut trigger = self.trigger(id).await?;
         // A call in a turn is not cut short: the function would go on with it during the next turn.
         if trigger.settings.calls_max(&trigger.target).is_none() {

@@ -43,7 +43,7 @@ impl Audit {
     }
 
     /// Records an event. `resource`: the name of its resource in the log.
-    pub fn record(&self, event: AuditEvent, resource: &str) {
+    pub(crate) fn record(&self, event: AuditEvent, resource: &str) {
         let AuditEvent { user, source, operation, outcome, .. } = &event;
         tracing::info!(target: "audit", user, source, operation, resource, outcome = outcome.name());
         let capacity = if *outcome != AuditOutcome::Done { QUEUE_MAX / 10 } else { QUEUE_MAX };
@@ -55,7 +55,7 @@ impl Audit {
     }
 
     /// Records the use of an access key.
-    pub fn record_key_use(&self, id: &str, catalog: &Catalog, now_ms: u64) {
+    pub(crate) fn record_key_use(&self, id: &str, catalog: &Catalog, now_ms: u64) {
         if catalog.used_ms.get(id).is_none_or(|used_ms| now_ms > used_ms + LAST_USE_PRECISION_MS) {
             self.queue().used_ms.insert(id.to_owned(), now_ms);
             self.has_more.notify_one();
@@ -63,7 +63,7 @@ impl Audit {
     }
 
     /// Sends what is queued to the catalog, until the node stops.
-    pub async fn run(&self, node: &Node) {
+    pub(crate) async fn run(&self, node: &Node) {
         loop {
             self.has_more.notified().await;
             let Queue { events, used_ms } = std::mem::take(&mut *self.queue());

@@ -131,7 +131,7 @@ impl Guarded {
     }
 
     /// Whether every node serves this caller, wherever it is.
-    pub fn has_key(&self) -> bool {
+    pub(crate) fn has_key(&self) -> bool {
         matches!(self.0.principal, Principal::Key(..) | Principal::Owner(_))
     }
 
@@ -151,12 +151,12 @@ impl Guarded {
     }
 
     /// Authorizes an operation that names no resource: on `*`, or on all that it lists.
-    pub fn authorize_cluster(&self) -> Result<(), Error> {
+    pub(crate) fn authorize_cluster(&self) -> Result<(), Error> {
         self.check(&self.node().catalog(), self.0.rule.action, None, &|| self.0.rule.resource().to_owned())
     }
 
     /// Authorizes the operation on a table.
-    pub fn authorize_table(&self, table: &TableName) -> Result<(), Error> {
+    pub(crate) fn authorize_table(&self, table: &TableName) -> Result<(), Error> {
         self.authorize_action(self.0.rule.action, table)
     }
 
@@ -179,7 +179,7 @@ impl Guarded {
 
     /// Authorizes the use of items of a table, or of one of its indexes. `access` is called only if a policy applies. If it
     /// returns `None`, this checks only that some items are allowed.
-    pub fn authorize_items(
+    pub(crate) fn authorize_items(
         &self,
         verb: Verb,
         table: &TableName,
@@ -201,12 +201,12 @@ impl Guarded {
     }
 
     /// Authorizes the operation on a stream.
-    pub fn authorize_stream(&self, arn: &StreamArn) -> Result<(), Error> {
+    pub(crate) fn authorize_stream(&self, arn: &StreamArn) -> Result<(), Error> {
         self.check_stream(&self.node().catalog(), self.0.rule.action, arn)
     }
 
     /// Authorizes reading all present and future streams of a table, as triggers and consumers do.
-    pub fn authorize_records(&self, table: &TableName) -> Result<(), Error> {
+    pub(crate) fn authorize_records(&self, table: &TableName) -> Result<(), Error> {
         const ACTION: &str = "dynamodb:GetRecords";
         let catalog = self.node().catalog();
         self.set_audit_table(table);
@@ -222,7 +222,7 @@ impl Guarded {
     }
 
     /// Authorizes the operation on a trigger.
-    pub fn authorize_trigger(&self, id: TriggerId) -> Result<(), Error> {
+    pub(crate) fn authorize_trigger(&self, id: TriggerId) -> Result<(), Error> {
         self.set_audit_resource(format!("trigger/{id}"));
         let arn = || format!("arn:aws:lambda:us-east-1:000000000000:event-source-mapping:{id}");
         self.check(&self.node().catalog(), self.0.rule.action, None, &arn)

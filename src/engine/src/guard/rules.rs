@@ -92,7 +92,7 @@ pub enum Verb {
 impl Rule {
     /// The action for items. Source: Amazon DynamoDB Developer Guide, "Using IAM with DynamoDB transactions" and "IAM
     /// security policies with PartiQL".
-    pub fn action_for(&self, verb: Verb) -> &'static str {
+    pub(crate) fn action_for(&self, verb: Verb) -> &'static str {
         let is_statement =
             matches!(self.operation, "ExecuteStatement" | "BatchExecuteStatement" | "ExecuteTransaction");
         match (verb, is_statement) {
@@ -112,7 +112,7 @@ impl Rule {
     }
 
     /// The resource of an operation that names none. Lists have a pattern of what they show, which `*` in a policy matches, too.
-    pub fn resource(&self) -> &'static str {
+    pub(crate) fn resource(&self) -> &'static str {
         match self.operation {
             "ListTables" => "arn:aws:dynamodb:us-east-1:000000000000:table/*",
             "ListStreams" => "arn:aws:dynamodb:us-east-1:000000000000:table/*/stream/*",
@@ -121,7 +121,7 @@ impl Rule {
     }
 
     /// The operation, if it is a transaction.
-    pub fn enclosing(&self) -> Option<&'static str> {
+    pub(crate) fn enclosing(&self) -> Option<&'static str> {
         matches!(self.operation, "TransactGetItems" | "TransactWriteItems" | "ExecuteTransaction")
             .then_some(self.operation)
     }

@@ -48,7 +48,7 @@ impl DeniedAddresses {
     }
 
     /// A connector that refuses these addresses.
-    pub fn around(self, below: Arc<dyn Connector>) -> Arc<dyn Connector> {
+    pub(crate) fn around(self, below: Arc<dyn Connector>) -> Arc<dyn Connector> {
         if self.0.is_empty() { below } else { Arc::new(Filtering(self, below)) }
     }
 }

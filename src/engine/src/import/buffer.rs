@@ -20,22 +20,22 @@ pub(super) struct Buffer<'a> {
 }
 
 impl<'a> Buffer<'a> {
-    pub fn new(decoder: Decoder<'a>, limit: usize) -> Self {
+    pub(crate) fn new(decoder: Decoder<'a>, limit: usize) -> Self {
         Self { decoder, bytes: Vec::new(), start: 0, is_ended: false, place: Place::START, limit }
     }
 
-    pub fn text(&self) -> &[u8] {
+    pub(crate) fn text(&self) -> &[u8] {
         &self.bytes[self.start..]
     }
 
     /// Whether the window reaches the end of the text.
-    pub fn is_ended(&self) -> bool {
+    pub(crate) fn is_ended(&self) -> bool {
         self.is_ended
     }
 
     /// Doubles the window, so that a parser that starts again each time takes linear time. Returns `false` if nothing
     /// has changed: the text had ended, or the window is at its limit.
-    pub fn grow(&mut self) -> io::Result<bool> {
+    pub(crate) fn grow(&mut self) -> io::Result<bool> {
         let length = self.text().len();
         if self.is_ended || length >= self.limit {
             return Ok(false);
@@ -51,7 +51,7 @@ impl<'a> Buffer<'a> {
     }
 
     /// Grows the window until `find` returns a length; at the end of the text, that is all of it.
-    pub fn measure(&mut self, mut find: impl FnMut(&[u8]) -> Option<usize>) -> io::Result<usize> {
+    pub(crate) fn measure(&mut self, mut find: impl FnMut(&[u8]) -> Option<usize>) -> io::Result<usize> {
         loop {
             match find(self.text()) {
                 Some(length) => return Ok(length),
@@ -63,20 +63,20 @@ impl<'a> Buffer<'a> {
     }
 
     /// Refuses the text because what begins here does not fit the window.
-    pub fn too_long<T>(&self) -> io::Result<T> {
+    pub(crate) fn too_long<T>(&self) -> io::Result<T> {
         let (line, limit) = (self.place.line, self.limit >> 20);
         refuse(format!(
             "line {line}: no item ends within {limit} MiB, which is the most that one may take in a file"
         ))
     }
 
-    pub fn consume(&mut self, length: usize) {
+    pub(crate) fn consume(&mut self, length: usize) {
         self.place = self.place.after(&self.text()[..length]);
         self.start += length;
     }
 
     /// Puts text of one line before the window.
-    pub fn prepend(&mut self, text: &[u8]) {
+    pub(crate) fn prepend(&mut self, text: &[u8]) {
         self.bytes.splice(..std::mem::take(&mut self.start), text.iter().copied());
         self.place.column = self.place.column.saturating_sub(text.len() as u64);
     }

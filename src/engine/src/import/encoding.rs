@@ -30,12 +30,12 @@ pub(super) struct Decoder<'a> {
 }
 
 impl<'a> Decoder<'a> {
-    pub fn new(input: Box<dyn Read + 'a>, encoding: Option<&'static Encoding>) -> Self {
+    pub(crate) fn new(input: Box<dyn Read + 'a>, encoding: Option<&'static Encoding>) -> Self {
         Self { input, state: State::Start(encoding), chunk: Vec::new(), notice: None }
     }
 
     /// Appends the next piece of the text; returns `false` at its end.
-    pub fn decode(&mut self, out: &mut Vec<u8>) -> io::Result<bool> {
+    pub(crate) fn decode(&mut self, out: &mut Vec<u8>) -> io::Result<bool> {
         self.chunk.clear();
         let is_last = self.read_chunk()? == 0;
         if let State::Start(given) = self.state {

@@ -238,7 +238,7 @@ fn verify_md5(mut content: impl Read, expected: &str) -> io::Result<()> {
 }
 
 impl DataFile {
-    pub fn verify(&self, limits: Limits, progress: &dyn Fn(u64)) -> io::Result<()> {
+    pub(crate) fn verify(&self, limits: Limits, progress: &dyn Fn(u64)) -> io::Result<()> {
         if let Some(expected) = &self.md5 {
             verify_md5(File::open(&self.path)?, expected)?;
         }

@@ -75,14 +75,14 @@ pub struct Limits {
 
 impl Limits {
     /// For a command on the user's own machine. An item of 400 KB can take 14 MB as indented JSON.
-    pub const COMMAND: Self = Self {
+    pub(crate) const COMMAND: Self = Self {
         entry_bytes: 16 * MIB,
         resident_bytes: 96 * MIB,
         unpacked_bytes: 512 * MIB,
         unpacked_ratio: 250,
     };
     /// For a file in a request.
-    pub const UPLOAD: Self =
+    pub(crate) const UPLOAD: Self =
         Self { entry_bytes: 4 * MIB, resident_bytes: 24 * MIB, unpacked_bytes: 50 * MIB, unpacked_ratio: 0 };
 }
 

@@ -63,7 +63,7 @@ pub(super) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    pub fn new(
+    pub(crate) fn new(
         options: &'a Options,
         is_ordered: bool,
         progress: &'a dyn Fn(u64),
@@ -86,7 +86,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a file that can be read more than once.
-    pub fn read_file(&mut self, name: &Path, mut file: impl Read + Seek) -> io::Result<()> {
+    pub(crate) fn read_file(&mut self, name: &Path, mut file: impl Read + Seek) -> io::Result<()> {
         let mut magic = Vec::new();
         file.by_ref().take(ZIP.len() as u64).read_to_end(&mut magic)?;
         file.rewind()?;
@@ -99,7 +99,7 @@ impl<'a> Reader<'a> {
         self.read_stream(name, file)
     }
 
-    pub fn read_stream(&mut self, name: &Path, file: impl Read) -> io::Result<()> {
+    pub(crate) fn read_stream(&mut self, name: &Path, file: impl Read) -> io::Result<()> {
         let (progress, limits) = (self.progress, self.options.limits);
         let file = Counting(file, |bytes| {
             progress(bytes);
@@ -147,12 +147,12 @@ impl<'a> Reader<'a> {
         outcome
     }
 
-    pub fn notice(&mut self, text: &str) -> io::Result<()> {
+    pub(crate) fn notice(&mut self, text: &str) -> io::Result<()> {
         (self.sink)(Event::Notice(format!("{}: {text}", self.file.display())))
     }
 
     /// Takes the file's definition of the table, unless the key is known.
-    pub fn schema(&mut self, schema: Schema) -> io::Result<()> {
+    pub(crate) fn schema(&mut self, schema: Schema) -> io::Result<()> {
         if self.key.is_some() {
             return Ok(());
         }
@@ -163,7 +163,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reports columns, unless the file before had the same.
-    pub fn columns(&mut self, columns: Vec<Column>) -> io::Result<()> {
+    pub(crate) fn columns(&mut self, columns: Vec<Column>) -> io::Result<()> {
         let outline =
             |columns: &[Column]| columns.iter().map(|it| (it.name.clone(), it.kind)).collect::<Vec<_>>();
         if outline(&columns) == outline(&self.columns) {
@@ -174,7 +174,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Notes that this file has a record of an incremental export.
-    pub fn increment(&mut self) -> io::Result<()> {
+    pub(crate) fn increment(&mut self) -> io::Result<()> {
         if self.is_ordered || *self.first_increment.get_or_insert_with(|| self.file.clone()) == self.file {
             return Ok(());
         }
@@ -184,7 +184,7 @@ impl<'a> Reader<'a> {
         )
     }
 
-    pub fn entry(&mut self, origin: Origin, request: Result<Request, String>) -> io::Result<()> {
+    pub(crate) fn entry(&mut self, origin: Origin, request: Result<Request, String>) -> io::Result<()> {
         let change = request.and_then(|request| self.check(request));
         (self.sink)(Event::Entry(Entry { origin, change }))
     }

@@ -20,7 +20,7 @@ use super::{
 
 impl Writer {
     /// Commits the current batch. Operations of lanes that could not be written (`failed`) are refused.
-    pub fn commit(&mut self, failed: &[Option<Error>; 2]) {
+    pub(crate) fn commit(&mut self, failed: &[Option<Error>; 2]) {
         let mut placed = mem::take(&mut self.placed).into_iter();
         // There may be thousands of segments, and most batches only append.
         let only_appends = |it: &Encoded| matches!(it.operation.work, Some((_, Action::Append { .. })));
@@ -138,7 +138,7 @@ impl Writer {
 
     /// Hands sealed segments without runs to the keeper, and counts the others. The last segment of a lane stays: recovery
     /// needs its hard state.
-    pub fn release_dead(&mut self) {
+    pub(crate) fn release_dead(&mut self) {
         let last = |lane: Lane| self.live.values().rfind(|live| live.segment.lane == lane);
         let kept = Lane::ALL.map(|lane| last(lane).map(|live| live.segment.sequence));
         for (last, sequence) in self.shared.counters.lasts.iter().zip(kept) {
@@ -179,7 +179,7 @@ impl Writer {
     }
 
     /// Fails the current batch and all that waits with `error`. After a full disk, resets groups to what is durable.
-    pub fn give_up(&mut self, error: &Error, mut operations: VecDeque<Operation>) {
+    pub(crate) fn give_up(&mut self, error: &Error, mut operations: VecDeque<Operation>) {
         let full = matches!(error, Error::Full { .. });
         let error = if full { self.shared.full() } else { error.clone() };
         for lane in &mut self.lanes {
@@ -232,7 +232,7 @@ impl Writer {
     }
 
     /// Publishes whether the log is crammed.
-    pub fn publish(&self) {
+    pub(crate) fn publish(&self) {
         let is_crammed = Lane::ALL.into_iter().any(|lane| self.is_crammed(lane));
         self.shared.counters.crammed.store(is_crammed, Ordering::Relaxed);
     }

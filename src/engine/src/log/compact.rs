@@ -65,7 +65,7 @@ pub(super) fn saves_enough(shared: &Shared, capacity: u64, copy_bytes: u64) -> b
 
 impl Remains {
     /// Reads the lists of frames. `None`: the segment is gone, or is the last of its lane.
-    pub fn find(shared: &Shared, sequence: u64) -> Result<Option<Self>, Error> {
+    pub(crate) fn find(shared: &Shared, sequence: u64) -> Result<Option<Self>, Error> {
         let mut found = Vec::new();
         for cell in shared.all_cells() {
             let locked = cell.lock();
@@ -92,7 +92,7 @@ impl Remains {
     }
 
     /// The size of a copy.
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         let frames = self.runs.iter().flat_map(|(_, _, frames)| frames);
         let frames: u64 = frames.map(|frame| align(u64::from(frame.length)) + FRAME_AT_BYTES).sum();
         self.header.frames_start() + frames + self.runs.len() as u64 * RUN_BYTES + TRAILER_BYTES
@@ -173,7 +173,7 @@ impl Output<'_> {
 impl Log {
     /// Replaces a segment by a smaller copy, if that saves enough; see [`sparse_segments`](Self::sparse_segments). Blocks
     /// while it copies. An error harms nothing: the segment stays as it is.
-    pub fn compact(&self, sequence: u64, done: Done) {
+    pub(crate) fn compact(&self, sequence: u64, done: Done) {
         let shared = &self.0.shared;
         match copy(shared, sequence) {
             Ok(Some(compacted)) => {
@@ -204,7 +204,7 @@ fn copy(shared: &Shared, sequence: u64) -> Result<Option<Compacted>, Error> {
 
 impl Writer {
     /// Puts the copies that wait in place of their segments. Call it between batches.
-    pub fn install_compacted(&mut self) {
+    pub(crate) fn install_compacted(&mut self) {
         let waiting = std::mem::take(&mut *lock(&self.shared.compacted));
         for compacted in waiting {
             let (files, path) = (self.shared.files.clone(), compacted.path.clone());

@@ -15,7 +15,7 @@ use std::{
 use bytes::Bytes;
 use watertable_core::model::id::{GroupId, Position};
 
-use super::{Crash, Done, Error, GroupState, Lane, Log, MemoryFiles, Options, Writing};
+use super::{Crash, Done, Error, Lane, Log, MemoryFiles, Options, Writing, group::GroupState};
 use crate::encryption::Encryption;
 
 /// Options without threads, with tiny segments and tails.
@@ -47,7 +47,7 @@ pub(super) fn told() -> Options {
 pub(super) struct Random(pub u64);
 
 impl Random {
-    pub fn below(&mut self, bound: u64) -> u64 {
+    pub(crate) fn below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut bits = self.0;
         bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -97,7 +97,7 @@ pub(super) struct Workload {
 }
 
 impl Workload {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let groups = (0..5).map(|group| (GroupId(group), History::of(Group::default()))).collect();
         Self { groups, term: 1, hot: 0, failed: Arc::default(), errors: Arc::default(), options: told() }
     }
@@ -108,24 +108,24 @@ impl Workload {
     }
 
     /// A workload on a log that writes whole pages.
-    pub fn paged() -> Self {
+    pub(crate) fn paged() -> Self {
         Self { options: Options { writes_pages: true, segment_bytes: 2 * 4096, ..told() }, ..Self::new() }
     }
 
-    pub fn open(&self, disk: &MemoryFiles) -> Result<Log, Error> {
+    pub(crate) fn open(&self, disk: &MemoryFiles) -> Result<Log, Error> {
         Log::open(Arc::new(disk.clone()), "/log", self.options.clone())
     }
 
-    pub fn has_failed(&self) -> bool {
+    pub(crate) fn has_failed(&self) -> bool {
         self.failed.load(Ordering::SeqCst)
     }
 
-    pub fn errors(&self) -> Vec<Error> {
+    pub(crate) fn errors(&self) -> Vec<Error> {
         std::mem::take(&mut self.errors.lock().expect("no test panics holding it"))
     }
 
     /// Submits one random operation and records the expected state.
-    pub fn step(&mut self, log: &Log, random: &mut Random) {
+    pub(crate) fn step(&mut self, log: &Log, random: &mut Random) {
         if random.below(12) == 0 {
             self.term += 1;
         }
@@ -172,7 +172,7 @@ impl Workload {
     }
 
     /// Submits several operations that become one batch.
-    pub fn batch(&mut self, log: &Log, random: &mut Random) {
+    pub(crate) fn batch(&mut self, log: &Log, random: &mut Random) {
         for _ in 0..=random.below(8) {
             self.step(log, random);
         }
@@ -180,7 +180,7 @@ impl Workload {
     }
 
     /// Runs `batches` batches, or until an operation fails or the disk crashes. Compares the whole log after every eighth.
-    pub fn run(&mut self, log: &Log, disk: &MemoryFiles, random: &mut Random, batches: u64) {
+    pub(crate) fn run(&mut self, log: &Log, disk: &MemoryFiles, random: &mut Random, batches: u64) {
         for batch in 1..=batches {
             self.batch(log, random);
             if batch % 3 == 0 && !self.has_failed() {
@@ -197,14 +197,14 @@ impl Workload {
     }
 
     /// Checks that the log shows everything that was submitted.
-    pub fn check_submitted(&self, log: &Log) {
+    pub(crate) fn check_submitted(&self, log: &Log) {
         for (id, history) in &self.groups {
             assert_eq!(&observe(log, *id), history.last(), "group {id} as submitted");
         }
     }
 
     /// After a crash: checks that each group is in one of its possible states, and continues from there.
-    pub fn check_recovered(&mut self, log: &Log) {
+    pub(crate) fn check_recovered(&mut self, log: &Log) {
         for (id, history) in &mut self.groups {
             let found = observe(log, *id);
             let acknowledged = history.acknowledged.load(Ordering::SeqCst) as usize;
@@ -216,7 +216,7 @@ impl Workload {
     }
 
     /// After a refusal: checks that each group is in its last acknowledged state, and continues from there.
-    pub fn check_refused(&mut self, log: &Log) {
+    pub(crate) fn check_refused(&mut self, log: &Log) {
         for (id, history) in &mut self.groups {
             let acknowledged = history.acknowledged.load(Ordering::SeqCst) as usize;
             assert_eq!(observe(log, *id), history.states[acknowledged], "group {id} as acknowledged");

@@ -87,7 +87,8 @@ fn of_group(group: Option<GroupId>) -> String {
 
 impl Error {
     /// Whether the process must stop: nothing the log says from now on can be trusted.
-    pub fn is_fatal(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_fatal(&self) -> bool {
         match self {
             Self::Fatal { .. } | Self::Corrupt { .. } => true,
             Self::Trimmed { .. }
@@ -100,7 +101,8 @@ impl Error {
     }
 
     /// Whether the operation did not happen and may be tried again later.
-    pub fn is_unavailable(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_unavailable(&self) -> bool {
         matches!(self, Self::Full { .. } | Self::Closed)
     }
 

@@ -26,7 +26,7 @@ pub(super) struct Hard {
 
 /// The state of a group as submitted, durable or not.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GroupState {
+pub(crate) struct GroupState {
     /// The vote saved last.
     pub vote: Option<Bytes>,
     /// The last position trimmed. Everything up to it is gone.
@@ -62,29 +62,29 @@ pub(super) struct Group {
 }
 
 impl Cell {
-    pub fn new(id: GroupId, hard: Hard, index: Index) -> Arc<Self> {
+    pub(crate) fn new(id: GroupId, hard: Hard, index: Index) -> Arc<Self> {
         let group = Group { hard, index, ..Group::default() };
         Arc::new(Self { id, group: Mutex::new(group) })
     }
 
-    pub fn lock(&self) -> MutexGuard<'_, Group> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Group> {
         lock(&self.group)
     }
 }
 
 impl Group {
-    pub fn state(&self) -> GroupState {
+    pub(crate) fn state(&self) -> GroupState {
         let Hard { vote, floor, last, lane } = self.hard.clone();
         GroupState { vote, floor, last, lane, first_index: first_index(floor) }
     }
 
     /// The index the next entry must have.
-    pub fn next_index(&self) -> u64 {
+    pub(crate) fn next_index(&self) -> u64 {
         self.hard.last.map_or(0, |last| last.index + 1)
     }
 
     /// The term of the entry at `index`, or of the floor; `None` if there is no such entry.
-    pub fn term_of(&self, index: u64) -> Option<u64> {
+    pub(crate) fn term_of(&self, index: u64) -> Option<u64> {
         match (self.hard.floor, self.hard.last) {
             (Some(floor), _) if index == floor.index => return Some(floor.term),
             (Some(floor), _) if index < floor.index => return None,

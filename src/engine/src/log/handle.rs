@@ -205,27 +205,27 @@ pub(super) struct Shared {
 
 impl Shared {
     /// The group's cell, if the group is known.
-    pub fn cell(&self, group: GroupId) -> Option<Arc<Cell>> {
+    pub(crate) fn cell(&self, group: GroupId) -> Option<Arc<Cell>> {
         let cells = self.cells.read().unwrap_or_else(std::sync::PoisonError::into_inner);
         cells.get(&group).cloned()
     }
 
     /// The cells of all groups.
-    pub fn all_cells(&self) -> Vec<Arc<Cell>> {
+    pub(crate) fn all_cells(&self) -> Vec<Arc<Cell>> {
         self.cells.read().unwrap_or_else(std::sync::PoisonError::into_inner).values().cloned().collect()
     }
 
     /// The map of cells, locked for changes. Lock order: group, then this.
-    pub fn cells_mut(&self) -> std::sync::RwLockWriteGuard<'_, BTreeMap<GroupId, Arc<Cell>>> {
+    pub(crate) fn cells_mut(&self) -> std::sync::RwLockWriteGuard<'_, BTreeMap<GroupId, Arc<Cell>>> {
         self.cells.write().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    pub fn full(&self) -> Error {
+    pub(crate) fn full(&self) -> Error {
         Error::Full { dir: self.dir.clone() }
     }
 
     /// Accepts appends again if they were refused and there is space.
-    pub fn resume_if_space(&self) {
+    pub(crate) fn resume_if_space(&self) {
         if self.queue.is_refused() && self.has_space() {
             self.queue.resume();
         }
@@ -306,13 +306,13 @@ impl Log {
     }
 
     /// All groups, by id.
-    pub fn groups(&self) -> Vec<GroupId> {
+    pub(crate) fn groups(&self) -> Vec<GroupId> {
         let cells = self.0.shared.cells.read().unwrap_or_else(std::sync::PoisonError::into_inner);
         cells.keys().copied().collect()
     }
 
     /// The state of a group as submitted; `None` if the group is unknown.
-    pub fn state(&self, group: GroupId) -> Option<GroupState> {
+    pub(crate) fn state(&self, group: GroupId) -> Option<GroupState> {
         let cell = self.0.shared.cell(group)?;
         let group = cell.lock();
         (!group.removed).then(|| group.state())
@@ -332,7 +332,7 @@ impl Log {
     }
 
     /// Whether a read from `index` on needs no disk: the entry is in the tail, or behind the last one.
-    pub fn is_in_tail(&self, group: GroupId, index: u64) -> bool {
+    pub(crate) fn is_in_tail(&self, group: GroupId, index: u64) -> bool {
         self.0.shared.cell(group).is_none_or(|cell| {
             let group = cell.lock();
             index >= group.tail.first().unwrap_or_else(|| group.next_index())
@@ -340,7 +340,7 @@ impl Log {
     }
 
     /// Frees what memory it can of a group that will be idle for long. Its durable entries are then read from the disk.
-    pub fn shrink(&self, group: GroupId) {
+    pub(crate) fn shrink(&self, group: GroupId) {
         let Some(cell) = self.0.shared.cell(group) else { return };
         let mut group = cell.lock();
         self.0.shared.counters.tail_bytes.fetch_sub(group.tail.shrink(), Ordering::Relaxed);
@@ -360,7 +360,7 @@ impl Log {
 
     /// Whether the entry at `index` keeps a segment on the disk that the log has long left behind. If so, returns the last
     /// index of the group in a sealed segment: trimming up to there lets go of all of them. Never reads the disk.
-    pub fn pinning(&self, group: GroupId, index: u64) -> Option<u64> {
+    pub(crate) fn pinning(&self, group: GroupId, index: u64) -> Option<u64> {
         let cell = self.0.shared.cell(group)?;
         let locked = cell.lock();
         let next = self.0.shared.counters.sequence.load(Ordering::Relaxed);
@@ -373,24 +373,24 @@ impl Log {
     }
 
     /// Whether a submission would have to wait for room in the queue.
-    pub fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         self.0.shared.queue.is_busy()
     }
 
     /// Whether to refuse new writes: the disk is full, or was nearly full at the last
     /// [look](Self::look_at_disk).
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.refuses() || self.0.shared.counters.disk_low.load(Ordering::Relaxed)
     }
 
     /// Whether to refuse even entries that other nodes have accepted. This limit comes a little later than that of
     /// `is_full`: when all disks fill up together, groups can still agree on changes that free space.
-    pub fn is_packed(&self) -> bool {
+    pub(crate) fn is_packed(&self) -> bool {
         self.refuses() || self.0.shared.counters.disk_lower.load(Ordering::Relaxed)
     }
 
     /// Whether not even a few small entries fit, such as those that free space.
-    pub fn is_crammed(&self) -> bool {
+    pub(crate) fn is_crammed(&self) -> bool {
         let crammed = |crammed: &AtomicBool| crammed.load(Ordering::Relaxed);
         self.refuses() || (self.is_packed() && crammed(&self.0.shared.counters.crammed))
     }
@@ -402,14 +402,14 @@ impl Log {
 
     /// Sets the free space that others on this disk need. From the next [look](Self::look_at_disk) on, [`is_full`](Self::is_full)
     /// counts it instead of `free_bytes_min` if it is more. Entries that free space are not held up by it.
-    pub fn reserve(&self, bytes: u64) {
+    pub(crate) fn reserve(&self, bytes: u64) {
         self.0.shared.counters.reserved.store(bytes, Ordering::Relaxed);
     }
 
     /// Measures the disk's free space, and accepts appends again if there is some. Call it a few times a second, so
     /// that writes are refused before appends are: a refused append ends a Raft group, a refused write is tried
     /// again.
-    pub fn look_at_disk(&self) {
+    pub(crate) fn look_at_disk(&self) {
         let shared = &self.0.shared;
         let (least, segment) = (shared.options.free_bytes_min, shared.options.segment_bytes);
         let reserved = least.max(shared.counters.reserved.load(Ordering::Relaxed));
@@ -460,7 +460,7 @@ impl Log {
 
 impl Inner {
     /// Returns once there is room for more.
-    pub fn wait_for_room(&self) {
+    pub(crate) fn wait_for_room(&self) {
         match self.shared.options.writing {
             Writing::Threads => self.shared.queue.wait_for_room(),
             Writing::Inline => {}
@@ -470,7 +470,7 @@ impl Inner {
     }
 
     /// Has what was just submitted written: wakes the writer thread, or else writes it or schedules that.
-    pub fn submitted(self: &Arc<Self>) {
+    pub(crate) fn submitted(self: &Arc<Self>) {
         match &self.shared.options.writing {
             Writing::Threads => self.shared.queue.wake(),
             Writing::Inline => self.pump(),
@@ -488,7 +488,7 @@ impl Inner {
     }
 
     /// Without a writer thread: writes what waits, and what callbacks submit meanwhile. Otherwise does nothing.
-    pub fn pump(&self) {
+    pub(crate) fn pump(&self) {
         while self.write_batch() {}
     }
 

@@ -101,7 +101,7 @@ fn has_room(shared: &Shared, bytes: u64) -> bool {
 impl Keeper {
     /// Finds the spares. Removes files of another size, which a crash has left, and surplus ones. If the disk is
     /// nearly full it removes all: the node must still open its stores and accept requests that free space.
-    pub fn open(
+    pub(crate) fn open(
         files: &dyn Files,
         dir: &Path,
         (segment_bytes, free_bytes_min): (u64, u64),
@@ -124,26 +124,26 @@ impl Keeper {
         Ok(Self { jobs: Mutex::new(jobs), wake: Condvar::new(), next: AtomicU64::new(next) })
     }
 
-    pub fn spares(&self) -> usize {
+    pub(crate) fn spares(&self) -> usize {
         lock(&self.jobs).spares.len()
     }
 
-    pub fn has_spare(&self) -> bool {
+    pub(crate) fn has_spare(&self) -> bool {
         self.spares() > 0
     }
 
     /// Takes a file ready to become a segment of `segment_bytes`.
-    pub fn take_spare(&self) -> Option<PathBuf> {
+    pub(crate) fn take_spare(&self) -> Option<PathBuf> {
         lock(&self.jobs).spares.pop()
     }
 
     /// A path for a new file in `spare/`.
-    pub fn new_path(&self, shared: &Shared) -> PathBuf {
+    pub(crate) fn new_path(&self, shared: &Shared) -> PathBuf {
         spare_dir(&shared.dir).join(file_name(self.next.fetch_add(1, Ordering::Relaxed)))
     }
 
     /// Requests a spare, if there is none.
-    pub fn prepare(&self) {
+    pub(crate) fn prepare(&self) {
         let mut jobs = lock(&self.jobs);
         jobs.prepare = jobs.spares.is_empty();
         drop(jobs);
@@ -151,7 +151,7 @@ impl Keeper {
     }
 
     /// Requests zeros ahead of `position` in a segment that was not made from a spare.
-    pub fn fill(&self, segment: &Arc<Segment>, position: u64) {
+    pub(crate) fn fill(&self, segment: &Arc<Segment>, position: u64) {
         let target = segment.capacity.min(position + FILL_AHEAD_BYTES);
         if segment.filled() >= segment.capacity.min(position + FILL_AHEAD_BYTES / 2) {
             return;
@@ -161,7 +161,7 @@ impl Keeper {
     }
 
     /// Hands over a segment that is no longer needed.
-    pub fn free(&self, segment: Arc<Segment>) {
+    pub(crate) fn free(&self, segment: Arc<Segment>) {
         let mut jobs = lock(&self.jobs);
         jobs.fill.remove(&segment.sequence);
         jobs.free.push(segment);
@@ -170,20 +170,20 @@ impl Keeper {
     }
 
     /// Hands over a segment whose file has durably lost its name.
-    pub fn discard(&self, shared: &Shared, segment: Arc<Segment>) {
+    pub(crate) fn discard(&self, shared: &Shared, segment: Arc<Segment>) {
         if let (Ok(segment), Writing::Threads) = (Arc::try_unwrap(segment), &shared.options.writing) {
             lock(&self.jobs).removed.push((segment.file, segment.capacity));
             self.wake.notify_one();
         }
     }
 
-    pub fn stop(&self) {
+    pub(crate) fn stop(&self) {
         lock(&self.jobs).stop = true;
         self.wake.notify_one();
     }
 
     /// Blocks until there is a job; false when stopped.
-    pub fn wait(&self) -> bool {
+    pub(crate) fn wait(&self) -> bool {
         let mut jobs = lock(&self.jobs);
         while jobs.is_idle() && !jobs.stop {
             if !jobs.removed.is_empty() {
@@ -196,7 +196,7 @@ impl Keeper {
     }
 
     /// Does one job; false if there was none.
-    pub fn step(&self, shared: &Shared) -> bool {
+    pub(crate) fn step(&self, shared: &Shared) -> bool {
         let mut jobs = lock(&self.jobs);
         if let Some(entry) = jobs.fill.first_entry() {
             let (segment, target) = entry.get().clone();

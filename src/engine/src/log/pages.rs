@@ -31,19 +31,19 @@ pub(super) struct Pages {
 
 impl Pages {
     /// For the open file at `path`.
-    pub fn open(files: &dyn Files, (file, path): (&Arc<dyn File>, &Path)) -> Self {
+    pub(crate) fn open(files: &dyn Files, (file, path): (&Arc<dyn File>, &Path)) -> Self {
         let memory = vec![0; STEP_BYTES + 2 * PAGE];
         Self { cached: file.clone(), direct: files.open_direct(path), memory, end: None }
     }
 
     /// Writes `bytes` at `offset`, and zeros behind them up to the end of their last page.
-    pub fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+    pub(crate) fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let mut steps = (offset..).step_by(STEP_BYTES).zip(bytes.chunks(STEP_BYTES));
         steps.try_for_each(|(offset, bytes)| self.step(offset, bytes))
     }
 
     /// Writes zeros over the pages that begin in `from..to`.
-    pub fn zero(&mut self, from: u64, to: u64) -> io::Result<()> {
+    pub(crate) fn zero(&mut self, from: u64, to: u64) -> io::Result<()> {
         self.end = None;
         aligned(&mut self.memory)[..ZEROS_BYTES].fill(0);
         let mut steps = (from.next_multiple_of(PAGE_BYTES)..to).step_by(ZEROS_BYTES);

@@ -98,14 +98,14 @@ pub(super) struct Entrance<'a> {
 
 impl Entrance<'_> {
     /// Adds the operation. The writer must be [woken](Queue::wake) for it.
-    pub fn push(mut self, operation: Operation) {
+    pub(crate) fn push(mut self, operation: Operation) {
         self.state.bytes += operation.bytes();
         self.state.operations.push(operation);
     }
 }
 
 impl Queue {
-    pub fn new(bytes_max: usize) -> Self {
+    pub(crate) fn new(bytes_max: usize) -> Self {
         Self {
             state: Mutex::new(State { operations: Vec::new(), bytes: 0, mode: Mode::Open, is_idle: false }),
             work: Condvar::new(),
@@ -117,18 +117,18 @@ impl Queue {
     }
 
     /// Registers this thread as the writer.
-    pub fn set_writer(&self) {
+    pub(crate) fn set_writer(&self) {
         self.writer.set(thread::current().id()).expect("a log has one writer thread");
     }
 
     /// Whether this thread is the writer.
-    pub fn is_writer(&self) -> bool {
+    pub(crate) fn is_writer(&self) -> bool {
         self.writer.get() == Some(&thread::current().id())
     }
 
     /// Blocks until there is room. Call it without holding any lock. Several waiting threads may enter at once, so
     /// the queue may exceed its limit by what they add.
-    pub fn wait_for_room(&self) {
+    pub(crate) fn wait_for_room(&self) {
         let mut state = lock(&self.state);
         while state.bytes >= self.bytes_max && !self.is_writer() {
             self.work.notify_one();
@@ -137,7 +137,7 @@ impl Queue {
     }
 
     /// Admits one operation, or returns why not. `full` makes the error for a full disk.
-    pub fn enter(&self, append: bool, full: impl FnOnce() -> Error) -> Result<Entrance<'_>, Error> {
+    pub(crate) fn enter(&self, append: bool, full: impl FnOnce() -> Error) -> Result<Entrance<'_>, Error> {
         let state = lock(&self.state);
         match &state.mode {
             Mode::Open => {}
@@ -150,7 +150,7 @@ impl Queue {
     }
 
     /// Wakes the writer if it is idle while something waits.
-    pub fn wake(&self) {
+    pub(crate) fn wake(&self) {
         let mut state = lock(&self.state);
         if !state.operations.is_empty() && mem::take(&mut state.is_idle) {
             drop(state);
@@ -159,17 +159,17 @@ impl Queue {
     }
 
     /// Bytes that wait.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         lock(&self.state).bytes
     }
 
     /// Whether `wait_for_room` would block.
-    pub fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         self.bytes() >= self.bytes_max
     }
 
     /// Takes all that waits, blocking until there is something; `None` when closed and empty.
-    pub fn take(&self) -> Option<Vec<Operation>> {
+    pub(crate) fn take(&self) -> Option<Vec<Operation>> {
         let mut state = lock(&self.state);
         while state.operations.is_empty() {
             if matches!(state.mode, Mode::Closed) {
@@ -183,7 +183,7 @@ impl Queue {
     }
 
     /// Takes all that waits; `None` if nothing does.
-    pub fn try_take(&self) -> Option<Vec<Operation>> {
+    pub(crate) fn try_take(&self) -> Option<Vec<Operation>> {
         let state = lock(&self.state);
         (!state.operations.is_empty()).then(|| self.drain(state))
     }
@@ -199,7 +199,7 @@ impl Queue {
     }
 
     /// The disk is full: accepts nothing until `refused` is called. Returns what waited.
-    pub fn refuse(&self) -> Vec<Operation> {
+    pub(crate) fn refuse(&self) -> Vec<Operation> {
         let mut state = lock(&self.state);
         if matches!(state.mode, Mode::Open | Mode::Refused) {
             state.mode = Mode::Refusing;
@@ -208,7 +208,7 @@ impl Queue {
     }
 
     /// Groups are reset: accepts everything but appends.
-    pub fn refused(&self) {
+    pub(crate) fn refused(&self) {
         let mut state = lock(&self.state);
         if matches!(state.mode, Mode::Refusing) {
             state.mode = Mode::Refused;
@@ -217,12 +217,12 @@ impl Queue {
     }
 
     /// Whether appends are refused.
-    pub fn is_refused(&self) -> bool {
+    pub(crate) fn is_refused(&self) -> bool {
         self.refused.load(Ordering::Acquire)
     }
 
     /// There is space again: accepts everything.
-    pub fn resume(&self) {
+    pub(crate) fn resume(&self) {
         let mut state = lock(&self.state);
         if matches!(state.mode, Mode::Refused) {
             state.mode = Mode::Open;
@@ -231,7 +231,7 @@ impl Queue {
     }
 
     /// Accepts nothing any more and answers with `error`. Returns what waited.
-    pub fn fail(&self, error: &Error) -> Vec<Operation> {
+    pub(crate) fn fail(&self, error: &Error) -> Vec<Operation> {
         let mut state = lock(&self.state);
         state.mode = match state.mode {
             Mode::Closed => Mode::Closed,
@@ -241,7 +241,7 @@ impl Queue {
     }
 
     /// Accepts nothing any more; what waits is still written. Replaces a failure: callers then get `Closed`.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         lock(&self.state).mode = Mode::Closed;
         self.work.notify_all();
         self.room.notify_all();

@@ -27,12 +27,12 @@ const RESERVE_DIVISOR: u64 = 64;
 
 impl Writer {
     /// The sequence number that the next segment gets. Only the writer changes it.
-    pub fn sequence(&self) -> u64 {
+    pub(crate) fn sequence(&self) -> u64 {
         self.shared.counters.sequence.load(Ordering::Relaxed)
     }
 
     /// Makes sure that a lane has room for `bytes` of frames, `entries_frames` of them with entries.
-    pub fn make_room(&mut self, lane: Lane, bytes: u64, entries_frames: u64) -> Result<(), Error> {
+    pub(crate) fn make_room(&mut self, lane: Lane, bytes: u64, entries_frames: u64) -> Result<(), Error> {
         let footer = entries_frames * (RUN_BYTES + FRAME_AT_BYTES);
         if !self.has_room(lane, bytes + footer, entries_frames == 0) {
             self.flush()?;
@@ -47,7 +47,7 @@ impl Writer {
     }
 
     /// Whether a lane's segment has little room left for small entries that take no more space on the disk.
-    pub fn is_crammed(&self, lane: Lane) -> bool {
+    pub(crate) fn is_crammed(&self, lane: Lane) -> bool {
         let Some(active) = &self.lanes[lane as usize].active else { return false };
         let some = active.segment.capacity / RESERVE_DIVISOR;
         !self.has_room(lane, some, false) || active.segment.filled() < active.position + some

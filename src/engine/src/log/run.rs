@@ -51,12 +51,12 @@ pub(super) struct Index {
 
 impl Index {
     /// The runs, by index.
-    pub fn runs(&self) -> &VecDeque<Run> {
+    pub(crate) fn runs(&self) -> &VecDeque<Run> {
         &self.runs
     }
 
     /// The run that contains `index`.
-    pub fn run_of(&self, index: u64) -> Option<&Run> {
+    pub(crate) fn run_of(&self, index: u64) -> Option<&Run> {
         let after = self.runs.partition_point(|run| run.first <= index);
         let run = self.runs.get(after.checked_sub(1)?)?;
         (index <= run.last).then_some(run)
@@ -64,7 +64,7 @@ impl Index {
 
     /// Adds a frame just written, which replaces all entries from its first index on. Calls `left` with the segment
     /// of each run dropped. Returns whether the frame began a new run.
-    pub fn add(
+    pub(crate) fn add(
         &mut self,
         segment: &Arc<Segment>,
         term: u64,
@@ -92,14 +92,14 @@ impl Index {
     }
 
     /// Adds a run of a sealed segment. It must be newer than all runs present.
-    pub fn place(&mut self, run: Run) {
+    pub(crate) fn place(&mut self, run: Run) {
         self.cut(run.first, |_| {});
         self.runs.push_back(run);
         self.growing = false;
     }
 
     /// Drops every entry from `first` on.
-    pub fn cut(&mut self, first: u64, mut left: impl FnMut(&Arc<Segment>)) {
+    pub(crate) fn cut(&mut self, first: u64, mut left: impl FnMut(&Arc<Segment>)) {
         while let Some(run) = self.runs.back_mut() {
             if run.last < first {
                 break;
@@ -115,7 +115,7 @@ impl Index {
     }
 
     /// Drops every entry up to and including `floor`.
-    pub fn trim(&mut self, floor: u64, mut left: impl FnMut(&Arc<Segment>)) {
+    pub(crate) fn trim(&mut self, floor: u64, mut left: impl FnMut(&Arc<Segment>)) {
         while let Some(run) = self.runs.front_mut() {
             if run.first > floor {
                 break;
@@ -135,12 +135,12 @@ impl Index {
     }
 
     /// Ends the last run: the next frame begins a new one.
-    pub fn end_run(&mut self) {
+    pub(crate) fn end_run(&mut self) {
         self.growing = false;
     }
 
     /// Gives up the room for more runs and frames.
-    pub fn shrink(&mut self) {
+    pub(crate) fn shrink(&mut self) {
         self.runs.shrink_to_fit();
         for run in &mut self.runs {
             if let Frames::Open(frames) = &mut run.frames {
@@ -150,13 +150,13 @@ impl Index {
     }
 
     /// The runs in one segment.
-    pub fn runs_in(&mut self, sequence: u64) -> impl Iterator<Item = &mut Run> {
+    pub(crate) fn runs_in(&mut self, sequence: u64) -> impl Iterator<Item = &mut Run> {
         self.runs.iter_mut().filter(move |run| run.segment.sequence == sequence)
     }
 
     /// Cuts the runs to the entries behind `floor` up to `last`. Returns the first index that is missing then, or the
     /// last one if its term is wrong.
-    pub fn clip(&mut self, floor: Option<Position>, last: Option<Position>) -> Result<(), u64> {
+    pub(crate) fn clip(&mut self, floor: Option<Position>, last: Option<Position>) -> Result<(), u64> {
         let mut next = first_index(floor);
         self.cut(last.map_or(0, |last| last.index + 1), |_| {});
         if let Some(floor) = floor {

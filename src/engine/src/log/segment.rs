@@ -107,10 +107,10 @@ pub enum Lane {
 
 impl Lane {
     /// Both, in the order of their stored ordinals.
-    pub const ALL: [Self; 2] = [Self::Plain, Self::Stream];
+    pub(crate) const ALL: [Self; 2] = [Self::Plain, Self::Stream];
 
     /// The name of its directory.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Plain => "plain",
             Self::Stream => "stream",
@@ -141,11 +141,11 @@ pub(super) struct Header {
 
 impl Header {
     /// Where the first frame begins.
-    pub fn frames_start(&self) -> u64 {
+    pub(crate) fn frames_start(&self) -> u64 {
         frame::align(HEADER_BYTES + u64::from(self.checkpoint_bytes))
     }
 
-    pub fn encode(&self) -> [u8; HEADER_BYTES as usize] {
+    pub(crate) fn encode(&self) -> [u8; HEADER_BYTES as usize] {
         let mut bytes = [0; HEADER_BYTES as usize];
         bytes[..8].copy_from_slice(MAGIC);
         let version = if self.is_encrypted { ENCRYPTED } else { PLAIN };
@@ -162,7 +162,7 @@ impl Header {
     }
 
     /// Decodes a header. The error is what is wrong, and whether that is damage (not a file of another version).
-    pub fn decode(bytes: &[u8; HEADER_BYTES as usize]) -> Result<Self, (&'static str, bool)> {
+    pub(crate) fn decode(bytes: &[u8; HEADER_BYTES as usize]) -> Result<Self, (&'static str, bool)> {
         if &bytes[..8] != MAGIC {
             return Err(("invalid segment header", true));
         }
@@ -207,7 +207,7 @@ pub(super) struct Trailer {
 }
 
 impl Trailer {
-    pub fn encode(&self) -> [u8; TRAILER_BYTES as usize] {
+    pub(crate) fn encode(&self) -> [u8; TRAILER_BYTES as usize] {
         let mut bytes = [0; TRAILER_BYTES as usize];
         bytes[..8].copy_from_slice(TRAILER_MAGIC);
         bytes[8..16].copy_from_slice(&self.sequence.to_le_bytes());
@@ -220,7 +220,7 @@ impl Trailer {
     }
 
     /// The trailer in `bytes`, if it is one of the segment `sequence`.
-    pub fn decode(bytes: &[u8; TRAILER_BYTES as usize], sequence: u64) -> Option<Self> {
+    pub(crate) fn decode(bytes: &[u8; TRAILER_BYTES as usize], sequence: u64) -> Option<Self> {
         let intact = &bytes[..8] == TRAILER_MAGIC && crc_holds(bytes) && u64_at(bytes, 8) == sequence;
         intact.then(|| Self {
             sequence,
@@ -252,7 +252,7 @@ pub(super) struct SealedFrames {
 }
 
 impl SealedRun {
-    pub fn encode(&self, into: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, into: &mut Vec<u8>) {
         for number in [self.group.0, self.first, self.last, self.term, self.number] {
             into.extend_from_slice(&number.to_le_bytes());
         }
@@ -357,7 +357,7 @@ impl std::fmt::Debug for Segment {
 
 impl Segment {
     /// `None`: it is encrypted, and there is no key.
-    pub fn new(
+    pub(crate) fn new(
         (file, path): (Arc<dyn File>, PathBuf),
         header: &Header,
         filled: u64,
@@ -377,12 +377,12 @@ impl Segment {
     }
 
     /// The cipher for a group's entries, if the segment is encrypted.
-    pub fn sealer(&self, group: GroupId) -> Option<Sealer> {
+    pub(crate) fn sealer(&self, group: GroupId) -> Option<Sealer> {
         self.encryption.as_ref().map(|encryption| encryption.of_group(group, "log segment", self.sequence))
     }
 
     /// Lets the writer write up to `end`, also if zeros have not been written that far.
-    pub fn claim(&self, end: u64) {
+    pub(crate) fn claim(&self, end: u64) {
         assert!(end <= self.capacity, "a write up to {end} ends within the capacity {}", self.capacity);
         if end > self.filled() {
             // Zeros being written now must not overwrite these bytes, and later ones must start behind them.
@@ -393,7 +393,7 @@ impl Segment {
     }
 
     /// Writes and syncs zeros over at most the next `step` bytes behind `filled`.
-    pub fn fill(&self, files: &dyn Files, step: u64) -> io::Result<()> {
+    pub(crate) fn fill(&self, files: &dyn Files, step: u64) -> io::Result<()> {
         let mut pages = Pages::open(files, (&self.file, &self.path));
         let filling = lock(&self.filling);
         let from = self.filled();
@@ -405,23 +405,23 @@ impl Segment {
         Ok(())
     }
 
-    pub fn filled(&self) -> u64 {
+    pub(crate) fn filled(&self) -> u64 {
         self.filled.load(Ordering::Acquire)
     }
 
     /// The error that `what` is wrong at `offset`.
-    pub fn corrupt(&self, offset: u64, group: Option<GroupId>, what: &'static str) -> Error {
+    pub(crate) fn corrupt(&self, offset: u64, group: Option<GroupId>, what: &'static str) -> Error {
         Error::Corrupt { file: self.path.clone(), offset, group, what }
     }
 
-    pub fn read(&self, offset: u64, length: usize) -> Result<Vec<u8>, Error> {
+    pub(crate) fn read(&self, offset: u64, length: usize) -> Result<Vec<u8>, Error> {
         let mut bytes = vec![0; length];
         self.file.read_at(offset, &mut bytes).map_err(Error::io("read", &self.path))?;
         Ok(bytes)
     }
 
     /// The trailer, if the segment is sealed.
-    pub fn trailer(&self) -> Result<Option<Trailer>, Error> {
+    pub(crate) fn trailer(&self) -> Result<Option<Trailer>, Error> {
         let length = self.file.length().map_err(Error::io("measure", &self.path))?;
         if length < self.capacity {
             return Ok(None);
@@ -432,7 +432,7 @@ impl Segment {
     }
 
     /// The runs a trailer points to; `None` if they are damaged.
-    pub fn sealed_runs(&self, trailer: &Trailer) -> Result<Option<Vec<SealedRun>>, Error> {
+    pub(crate) fn sealed_runs(&self, trailer: &Trailer) -> Result<Option<Vec<SealedRun>>, Error> {
         let length = u64::from(trailer.runs) * RUN_BYTES;
         if trailer.runs_offset.saturating_add(length) > self.capacity {
             return Ok(None);
@@ -445,7 +445,7 @@ impl Segment {
     }
 
     /// The frames of a sealed run.
-    pub fn sealed_frames(&self, group: GroupId, sealed: &SealedFrames) -> Result<Vec<FrameAt>, Error> {
+    pub(crate) fn sealed_frames(&self, group: GroupId, sealed: &SealedFrames) -> Result<Vec<FrameAt>, Error> {
         let length = sealed.count as usize * FRAME_AT_BYTES as usize;
         let bytes = self.read(u64::from(sealed.offset), length)?;
         if crc32c::crc32c_append(self.seed, &bytes) != sealed.crc {

@@ -41,7 +41,7 @@ struct Usage {
 impl Log {
     /// The segments to [compact](Self::compact), those with the smallest copies first. Call it every few seconds. It reads
     /// the indexes of segments that have changed.
-    pub fn sparse_segments(&self) -> Vec<u64> {
+    pub(crate) fn sparse_segments(&self) -> Vec<u64> {
         let shared = &self.0.shared;
         let mut survey = lock(&shared.survey);
         let sequence = shared.counters.sequence.load(Ordering::Relaxed);

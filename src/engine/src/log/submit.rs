@@ -20,7 +20,7 @@ const APPEND_BYTES_MAX: usize = 1 << 30;
 const VOTE_BYTES_MAX: usize = 1024;
 
 /// Submitted work that may wait for more. Dropping this has it written.
-pub struct Deferred<'a>(&'a Log);
+pub(crate) struct Deferred<'a>(&'a Log);
 
 impl Drop for Deferred<'_> {
     fn drop(&mut self) {
@@ -40,7 +40,7 @@ impl Log {
 
     /// As [`append`](Self::append), but the entries need not be written before the result is dropped. What is submitted
     /// meanwhile shares their write and their sync.
-    pub fn append_deferred(
+    pub(crate) fn append_deferred(
         &self,
         group: GroupId,
         entries: Vec<(Position, Bytes)>,
@@ -83,7 +83,7 @@ impl Log {
     }
 
     /// Saves the group's vote, in order with its appends. The log does not interpret it. At most 1 KiB.
-    pub fn save_vote(&self, group: GroupId, vote: Bytes, done: Done) {
+    pub(crate) fn save_vote(&self, group: GroupId, vote: Bytes, done: Done) {
         assert!(vote.len() <= VOTE_BYTES_MAX, "a vote of {} bytes is too long to be one", vote.len());
         self.submit(group, false, done, |group| {
             group.hard.vote = Some(vote.clone());

@@ -24,24 +24,24 @@ fn cost(length: usize) -> usize {
 
 impl Tail {
     /// Index of the first entry here.
-    pub fn first(&self) -> Option<u64> {
+    pub(crate) fn first(&self) -> Option<u64> {
         self.entries.front().map(|(position, _)| position.index)
     }
 
     /// The entry at `index`, if it is here.
-    pub fn get(&self, index: u64) -> Option<&(Position, Bytes)> {
+    pub(crate) fn get(&self, index: u64) -> Option<&(Position, Bytes)> {
         let offset = index.checked_sub(self.first()?)?;
         self.entries.get(usize::try_from(offset).ok()?)
     }
 
     /// Adds entries; returns the bytes they take.
-    pub fn extend(&mut self, entries: &[(Position, Bytes)]) -> usize {
+    pub(crate) fn extend(&mut self, entries: &[(Position, Bytes)]) -> usize {
         self.entries.extend(entries.iter().cloned());
         entries.iter().map(|(_, bytes)| cost(bytes.len())).sum()
     }
 
     /// Drops entries from `first` on; returns the bytes freed.
-    pub fn cut(&mut self, first: u64) -> usize {
+    pub(crate) fn cut(&mut self, first: u64) -> usize {
         self.durable_end = self.durable_end.min(first);
         let mut freed = 0;
         while self.entries.back().is_some_and(|(position, _)| position.index >= first) {
@@ -51,7 +51,7 @@ impl Tail {
     }
 
     /// Drops entries below `end`; returns the bytes freed.
-    pub fn drop_below(&mut self, end: u64) -> usize {
+    pub(crate) fn drop_below(&mut self, end: u64) -> usize {
         let mut freed = 0;
         while self.entries.front().is_some_and(|(position, _)| position.index < end) {
             freed += self.entries.pop_front().map_or(0, |(_, bytes)| cost(bytes.len()));
@@ -60,24 +60,24 @@ impl Tail {
     }
 
     /// Marks entries below `end` durable.
-    pub fn set_durable(&mut self, end: u64) {
+    pub(crate) fn set_durable(&mut self, end: u64) {
         self.durable_end = self.durable_end.max(end);
     }
 
     /// Drops durable entries below `end`; returns the bytes freed.
-    pub fn evict(&mut self, end: u64) -> usize {
+    pub(crate) fn evict(&mut self, end: u64) -> usize {
         self.drop_below(end.min(self.durable_end))
     }
 
     /// Drops all durable entries, and the room for them; returns the bytes freed.
-    pub fn shrink(&mut self) -> usize {
+    pub(crate) fn shrink(&mut self) -> usize {
         let freed = self.evict(u64::MAX);
         self.entries.shrink_to_fit();
         freed
     }
 
     /// Drops all entries; returns the bytes freed.
-    pub fn clear(&mut self) -> usize {
+    pub(crate) fn clear(&mut self) -> usize {
         self.cut(0)
     }
 }

@@ -60,13 +60,13 @@ pub(super) struct Active {
 }
 
 impl Active {
-    pub fn new(segment: Arc<Segment>, position: u64, life: u32) -> Self {
+    pub(crate) fn new(segment: Arc<Segment>, position: u64, life: u32) -> Self {
         let (cells, footer_bytes) = (BTreeMap::new(), TRAILER_BYTES);
         Self { segment, position, life, reopen: false, footer_bytes, cells, asked: false, pages: None }
     }
 
     /// Writes at `offset`. What follows in the same page may be cleared.
-    pub fn write(&mut self, shared: &Shared, offset: u64, bytes: &[u8]) -> io::Result<()> {
+    pub(crate) fn write(&mut self, shared: &Shared, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let (segment, end) = (&self.segment, offset + bytes.len() as u64);
         if !shared.options.writes_pages {
             segment.claim(end);
@@ -79,7 +79,7 @@ impl Active {
     }
 
     /// Counts the bytes of a run with this many frames in the footer.
-    pub fn count_run(&mut self, frames: usize) {
+    pub(crate) fn count_run(&mut self, frames: usize) {
         self.footer_bytes += RUN_BYTES + frames as u64 * FRAME_AT_BYTES;
     }
 }
@@ -130,7 +130,7 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub fn new(shared: Arc<Shared>, recovered: Recovered) -> Self {
+    pub(crate) fn new(shared: Arc<Shared>, recovered: Recovered) -> Self {
         shared.counters.sequence.store(recovered.sequence, Ordering::Relaxed);
         let lanes = recovered.actives.map(|active| LaneFile { active, ..LaneFile::default() });
         Self {
@@ -150,7 +150,7 @@ impl Writer {
     }
 
     /// Writes or refuses all of `operations`, and puts the results into `finished`.
-    pub fn run(&mut self, operations: Vec<Operation>) {
+    pub(crate) fn run(&mut self, operations: Vec<Operation>) {
         let mut operations = VecDeque::from(operations);
         let outcome = loop {
             let Some(operation) = operations.front() else { break self.flush() };
@@ -248,7 +248,7 @@ impl Writer {
 
     /// Writes and syncs the current batch, then commits it in memory. If one lane has no space, the other's part is
     /// still committed.
-    pub fn flush(&mut self) -> Result<(), Error> {
+    pub(crate) fn flush(&mut self) -> Result<(), Error> {
         let mut failed = [None, None];
         for lane in Lane::ALL {
             match self.write_lane(lane) {

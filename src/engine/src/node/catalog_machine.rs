@@ -52,7 +52,7 @@ const KIND_OLD_COMMAND: u8 = 3;
 
 impl CatalogMachine {
     /// Opens the machine on the stored catalog.
-    pub fn open(store: CatalogStore) -> io::Result<(Self, watch::Receiver<Arc<Catalog>>)> {
+    pub(crate) fn open(store: CatalogStore) -> io::Result<(Self, watch::Receiver<Arc<Catalog>>)> {
         let stored: BTreeMap<Bytes, Bytes> = store.scan(b"").map_err(io::Error::other)?.into_iter().collect();
         let whole = stored.get(WHOLE);
         let is_fresh = whole.is_none_or(|whole| whole != BY_KEY);
@@ -71,14 +71,14 @@ impl CatalogMachine {
     }
 
     /// Encodes a command as a proposal.
-    pub fn encode(command: &Command) -> Proposal {
+    pub(crate) fn encode(command: &Command) -> Proposal {
         let mut bytes = vec![KIND_COMMAND];
         bytes.extend(format::encode(command));
         Proposal(bytes.into())
     }
 
     /// Proposes a command to the catalog's group, which this node must lead. Returns its outcome and its log index.
-    pub async fn propose(group: &Group, command: &Command) -> Result<(Outcome, u64), Error> {
+    pub(crate) async fn propose(group: &Group, command: &Command) -> Result<(Outcome, u64), Error> {
         let (at, response) = group.propose_unfenced(Self::encode(command)).await?;
         let outcome = format::decode(&response)
             .map_err(|error| Error::internal("could not decode the outcome of a catalog command", &error))?;
@@ -86,13 +86,13 @@ impl CatalogMachine {
     }
 
     /// The catalog as last stored.
-    pub fn stored(&self) -> Arc<Catalog> {
+    pub(crate) fn stored(&self) -> Arc<Catalog> {
         self.published.borrow().clone()
     }
 
     /// The catalog as it will be if everything in this node's log commits. It is only a hint, but nodes need it to find
     /// each other before they can commit anything.
-    pub fn with_log_applied(&self, log: &Log) -> io::Result<Catalog> {
+    pub(crate) fn with_log_applied(&self, log: &Log) -> io::Result<Catalog> {
         let mut catalog = self.persisted.catalog.clone();
         for (at, proposal) in self.unapplied(log)? {
             catalog.apply(decode_command(at, &proposal)?);
@@ -101,7 +101,7 @@ impl CatalogMachine {
     }
 
     /// Whether all that this node has of the catalog, in its store and in its log, was written by version 0.1.
-    pub fn is_of_version_0_1(&self, log: &Log) -> io::Result<bool> {
+    pub(crate) fn is_of_version_0_1(&self, log: &Log) -> io::Result<bool> {
         let unapplied = self.unapplied(log)?;
         let is_old = |(_, bytes): &(Position, Bytes)| bytes.first() == Some(&KIND_OLD_COMMAND);
         let has_old_state = self.is_format_1 || (self.persisted.applied.is_none() && !unapplied.is_empty());
@@ -123,7 +123,7 @@ impl CatalogMachine {
 
     /// Applies everything in this node's log, committed or not, and stores the result durably. Only for a node that is
     /// stopped and is the only voter.
-    pub fn apply_all(&mut self, log: &Log) -> io::Result<()> {
+    pub(crate) fn apply_all(&mut self, log: &Log) -> io::Result<()> {
         let next = self.persisted.applied.map_or(0, |at| at.index + 1);
         for (at, bytes) in log.read(GroupId::CATALOG, next, u64::MAX, usize::MAX).map_err(io::Error::other)? {
             self.apply(at, Payload::decode(at, bytes)?)?;

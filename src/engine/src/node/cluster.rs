@@ -39,7 +39,7 @@ impl Node {
 
     /// Errors: `Unavailable` while the node, having just joined, has not received the catalog that lists it. Its view
     /// of the cluster would be wrong.
-    pub fn ensure_joined(&self) -> Result<(), Error> {
+    pub(crate) fn ensure_joined(&self) -> Result<(), Error> {
         let is_listed = self.catalog().nodes.contains_key(&self.id());
         let joining = || Error::unavailable("the node has just joined and does not know the cluster yet");
         is_listed.then_some(()).ok_or_else(joining)
@@ -47,13 +47,13 @@ impl Node {
 
     /// The address at which this node's clients reach another node by gRPC. `None`: it is unknown, or that node would
     /// refuse them; this node then forwards their requests.
-    pub fn grpc_address_of(&self, node: NodeId) -> Option<String> {
+    pub(crate) fn grpc_address_of(&self, node: NodeId) -> Option<String> {
         let address = self.address_of(node)?;
         (self.shared.insecure_grpc || is_one_machine(self.address(), &address)).then_some(address)
     }
 
     /// The node that leads the catalog.
-    pub fn catalog_leader_id(&self) -> Option<NodeId> {
+    pub(crate) fn catalog_leader_id(&self) -> Option<NodeId> {
         self.catalog_leader().filter(|leader| self.shared.peers.is_alive(*leader))
     }
 
@@ -88,7 +88,7 @@ impl Node {
     }
 
     /// Removes a node permanently. Returns once that is decided; its replicas move afterwards.
-    pub async fn remove_node(&self, node: NodeId) -> Result<(), Error> {
+    pub(crate) async fn remove_node(&self, node: NodeId) -> Result<(), Error> {
         let health = self.health(true).await;
         let catalog = health.groups.iter().find(|group| group.group == GroupId::CATALOG);
         if catalog.is_some_and(|group| !group.is_writable()) {
@@ -118,7 +118,7 @@ impl Node {
     }
 
     /// The counters of all nodes that respond.
-    pub async fn vitals(&self) -> BTreeMap<NodeId, Vitals> {
+    pub(crate) async fn vitals(&self) -> BTreeMap<NodeId, Vitals> {
         self.broadcast(GetVitals).await.into_iter().collect()
     }
 
@@ -178,13 +178,13 @@ impl Node {
     }
 
     /// The total load of all nodes that respond, from this time on, ms since 1970.
-    pub async fn load_since(&self, since_ms: u64) -> Vec<LoadSample> {
+    pub(crate) async fn load_since(&self, since_ms: u64) -> Vec<LoadSample> {
         let responses = self.broadcast(GetLoad { since_ms }).await;
         LoadSample::sum(responses.into_iter().flat_map(|(_, samples)| samples))
     }
 
     /// The latest calls of a trigger's function by all nodes that respond, newest first.
-    pub async fn function_calls(&self, trigger: TriggerId) -> Vec<FunctionCall> {
+    pub(crate) async fn function_calls(&self, trigger: TriggerId) -> Vec<FunctionCall> {
         let responses = self.broadcast(GetFunctionCalls(trigger)).await;
         let mut calls: Vec<_> = responses.into_iter().flat_map(|(_, calls)| calls).collect();
         calls.sort_by_key(|call| std::cmp::Reverse(call.at_ms));
@@ -244,7 +244,7 @@ impl Node {
     }
 
     /// Everything this node measures, in Prometheus' text format.
-    pub fn render_metrics(&self) -> String {
+    pub(crate) fn render_metrics(&self) -> String {
         let mut out = String::new();
         self.metrics().render(&mut out);
         let stats = self.shared.log.stats();

@@ -102,7 +102,7 @@ pub fn cancellation_code(reason: Option<&CancelReason>) -> &'static str {
 
 impl Error {
     /// Whether the request certainly did not happen, and trying again may help.
-    pub fn is_unavailable(&self) -> bool {
+    pub(crate) fn is_unavailable(&self) -> bool {
         matches!(self, Self::Unavailable(_) | Self::DiskFull | Self::Overloaded)
     }
 
@@ -117,12 +117,12 @@ impl Error {
     }
 
     /// The request did not happen, for this reason.
-    pub fn unavailable(cause: impl Into<String>) -> Self {
+    pub(crate) fn unavailable(cause: impl Into<String>) -> Self {
         Self::Unavailable(cause.into())
     }
 
     /// The partition has no leader. Any other cause gets its own message: [`Self::unavailable`].
-    pub fn no_leader() -> Self {
+    pub(crate) fn no_leader() -> Self {
         Self::unavailable("the partition has no leader at the moment")
     }
 

@@ -200,7 +200,11 @@ impl Node {
     }
 
     /// Waits until `condition` is true of this node's catalog, or `timeout` has passed.
-    pub async fn wait_for_catalog(&self, timeout: Duration, condition: impl FnMut(&Arc<Catalog>) -> bool) {
+    pub(crate) async fn wait_for_catalog(
+        &self,
+        timeout: Duration,
+        condition: impl FnMut(&Arc<Catalog>) -> bool,
+    ) {
         let mut catalog = self.shared.catalog.clone();
         let _ = tokio::time::timeout(timeout, catalog.wait_for(condition)).await;
     }
@@ -228,7 +232,7 @@ impl Node {
     }
 
     /// How many partitions a table gets when its creator does not say.
-    pub fn default_partitions(&self) -> u32 {
+    pub(crate) fn default_partitions(&self) -> u32 {
         self.shared.default_partitions
     }
 
@@ -262,12 +266,12 @@ impl Node {
     }
 
     /// Whether its data directory is encrypted. Then the names of tables are in neither its log nor its metrics.
-    pub fn is_encrypted(&self) -> bool {
+    pub(crate) fn is_encrypted(&self) -> bool {
         self.shared.environment.encryption.is_some()
     }
 
     /// Errors: `Unavailable` while some node is too old for `feature`, which needs this format.
-    pub fn require_format(&self, format: u8, feature: &str) -> Result<(), Error> {
+    pub(crate) fn require_format(&self, format: u8, feature: &str) -> Result<(), Error> {
         if self.shared.catalog.borrow().format >= format {
             return Ok(());
         }
@@ -282,17 +286,17 @@ impl Node {
     }
 
     /// The endpoint of functions that have none of their own.
-    pub fn function_endpoint(&self) -> Option<&str> {
+    pub(crate) fn function_endpoint(&self) -> Option<&str> {
         self.shared.function_endpoint.as_deref()
     }
 
     /// The cache of expressions that clients have used recently.
-    pub fn expressions(&self) -> &expression::Cache {
+    pub(crate) fn expressions(&self) -> &expression::Cache {
         &self.shared.expressions
     }
 
     /// Its counters.
-    pub fn metrics(&self) -> &Arc<Metrics> {
+    pub(crate) fn metrics(&self) -> &Arc<Metrics> {
         &self.shared.metrics
     }
 
@@ -307,7 +311,7 @@ impl Node {
     }
 
     /// Looks up a table that is not deleted. The error is that of item operations.
-    pub async fn table(&self, name: &TableName) -> Result<(Arc<Catalog>, TableId), Error> {
+    pub(crate) async fn table(&self, name: &TableName) -> Result<(Arc<Catalog>, TableId), Error> {
         self.look_up(|catalog| {
             let id = catalog.table(name).ok_or_else(Error::no_table)?.id;
             Ok((catalog.clone(), id))
@@ -374,12 +378,12 @@ impl Node {
     }
 
     /// The address of a node, "host:port".
-    pub fn address_of(&self, node: NodeId) -> Option<String> {
+    pub(crate) fn address_of(&self, node: NodeId) -> Option<String> {
         self.shared.catalog.borrow().nodes.get(&node).map(|node| node.address.clone())
     }
 
     /// The node that leads a partition, as far as this one knows.
-    pub fn leader(&self, group: GroupId) -> Option<NodeId> {
+    pub(crate) fn leader(&self, group: GroupId) -> Option<NodeId> {
         let catalog = self.catalog();
         self.leader_of(&catalog, group)
     }

@@ -77,7 +77,7 @@ pub(super) struct StartupSecrets {
 
 impl StartupSecrets {
     /// Chooses, in this order: the rotated secrets, the operator's secret, the saved one, the derived one.
-    pub fn new(
+    pub(crate) fn new(
         on_disk: &Identity,
         settings: &Settings,
         catalog: &LocalCatalog,
@@ -112,7 +112,7 @@ impl StartupSecrets {
     }
 
     /// How the node identifies itself to the others.
-    pub fn local_peer(&self, address: &str) -> LocalNode {
+    pub(crate) fn local_peer(&self, address: &str) -> LocalNode {
         LocalNode {
             cluster_id: self.on_disk.cluster_id.clone(),
             node: self.on_disk.node,
@@ -123,7 +123,7 @@ impl StartupSecrets {
 
     /// Saves a changed secret; in an upgrade, removes the one that 0.2 has left. Call it once all startup checks have
     /// passed.
-    pub fn save_before_start(&self, environment: &Environment, data: &Path) -> Result<(), StartError> {
+    pub(crate) fn save_before_start(&self, environment: &Environment, data: &Path) -> Result<(), StartError> {
         let secret = (!self.is_upgrade).then(|| self.secrets.current.clone());
         if secret == self.on_disk.secret {
             return Ok(());
@@ -132,7 +132,7 @@ impl StartupSecrets {
     }
 
     /// In an upgrade, saves the secret as soon as the node is ready.
-    pub fn save_when_ready(&self, node: &Node) {
+    pub(crate) fn save_when_ready(&self, node: &Node) {
         if !self.is_upgrade {
             return;
         }

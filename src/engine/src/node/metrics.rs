@@ -15,7 +15,7 @@ use crate::{
 
 /// A node's counters.
 #[derive(Default)]
-pub struct Metrics {
+pub(crate) struct Metrics {
     /// Operations by kind and table.
     pub(crate) operations: OperationCounts,
     /// The last calls of each trigger's function.
@@ -117,7 +117,7 @@ impl Metrics {
     }
 
     /// Appends the counters in Prometheus' text format.
-    pub fn render(&self, out: &mut String) {
+    pub(crate) fn render(&self, out: &mut String) {
         self.writes.write(out, "node_write_seconds", "Time from a write's arrival to its answer.");
         self.reads.write(out, "node_read_seconds", "Time of a read of items.");
         self.fsyncs.write(out, "log_fsync_seconds", "Time of one sync of one lane of the log.");

@@ -132,7 +132,7 @@ enum Event {
 
 impl ReplicaLoop {
     /// Returns the loop of a replica, and the handle that others use.
-    pub fn new(context: Context, partition: PartitionView, group: Group) -> (Self, Replica) {
+    pub(crate) fn new(context: Context, partition: PartitionView, group: Group) -> (Self, Replica) {
         let PartitionView { table, range, state: published, calls, readers } = partition;
         let (queue, receiver) = Queue::new(context.batcher.clone());
         let (stop, stopped) = watch::channel(false);
@@ -180,7 +180,7 @@ impl ReplicaLoop {
     }
 
     /// Runs until the replica is stopped.
-    pub async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         loop {
             match self.select().await {
                 Event::Stop => break,

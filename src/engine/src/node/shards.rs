@@ -110,7 +110,7 @@ impl Node {
     }
 
     /// All streams, of one table or of all, sorted by ARN.
-    pub fn streams(&self, table: Option<&TableName>) -> Vec<StreamArn> {
+    pub(crate) fn streams(&self, table: Option<&TableName>) -> Vec<StreamArn> {
         let catalog = self.catalog();
         let tables =
             catalog.tables.values().filter(|candidate| table.is_none_or(|name| candidate.name == *name));
@@ -126,7 +126,7 @@ impl Node {
     }
 
     /// A stream with all its shards.
-    pub async fn stream(&self, arn: &StreamArn) -> Result<StreamView, Error> {
+    pub(crate) async fn stream(&self, arn: &StreamArn) -> Result<StreamView, Error> {
         let resolved = self.look_up(|catalog| StreamRef::find(catalog, arn)).await?;
         let (table, stream) = (resolved.table(), resolved.stream()?);
         let mut shards = Vec::new();
@@ -153,7 +153,7 @@ impl Node {
     }
 
     /// The shard with the records of an item.
-    pub async fn shard_of(&self, arn: &StreamArn, key: &Item) -> Result<ShardId, Error> {
+    pub(crate) async fn shard_of(&self, arn: &StreamArn, key: &Item) -> Result<ShardId, Error> {
         let resolved = self.look_up(|catalog| StreamRef::find(catalog, arn)).await?;
         let hash = resolved.table().key_schema.key_of_key(key)?.hash();
         let partition = resolved.catalog.partition_of(resolved.table(), hash).ok_or_else(Error::no_table)?;
@@ -161,7 +161,7 @@ impl Node {
     }
 
     /// Finds where a reader of a shard starts; `None`: at the trim horizon, wherever that is when it reads.
-    pub async fn locate(
+    pub(crate) async fn locate(
         &self,
         arn: &StreamArn,
         shard: ShardId,
@@ -210,7 +210,7 @@ impl Node {
     /// An empty page is confirmed by the leader, if there is one: it misses no record of a write acknowledged before
     /// the call, and none that another node has returned. Records are the same on every replica, so any replica may return
     /// them.
-    pub async fn records(
+    pub(crate) async fn records(
         &self,
         arn: &StreamArn,
         shard: ShardId,

@@ -85,7 +85,7 @@ pub(super) struct Tally<'a>(BTreeMap<&'a str, (Units, BTreeMap<String, Units>)>)
 
 impl<'a> Tally<'a> {
     /// Adds the cost of one item: in the table itself, and in its indexes.
-    pub fn add(&mut self, table: &'a str, own: Units, indexes: BTreeMap<String, Units>) {
+    pub(crate) fn add(&mut self, table: &'a str, own: Units, indexes: BTreeMap<String, Units>) {
         let (own_sum, index_sums) = self.0.entry(table).or_default();
         *own_sum += own;
         for (index, units) in indexes {
@@ -94,7 +94,7 @@ impl<'a> Tally<'a> {
     }
 
     /// The capacity to report; `table` finds a table by its name in the request.
-    pub fn report<'t>(
+    pub(crate) fn report<'t>(
         self,
         mode: ReturnCapacity,
         is_write: Option<bool>,

@@ -106,12 +106,12 @@ pub(super) fn parse_all(
 
 impl ParsedParameters {
     /// Whether there is a key condition, as an expression or in legacy parameters.
-    pub fn has_key_condition(&self) -> bool {
+    pub(crate) fn has_key_condition(&self) -> bool {
         self.key_condition.is_some() || self.key_conditions.is_some()
     }
 
     /// The parameter that the projection came from, if there is one.
-    pub fn projected_by(&self) -> Option<&'static str> {
+    pub(crate) fn projected_by(&self) -> Option<&'static str> {
         self.expressions.projection.as_ref().map(|_| self.expressions.projected_by)
     }
 

@@ -171,7 +171,7 @@ fn first_name(Path(steps): &Path) -> Option<&str> {
 }
 
 /// The selected parts of an encoded item: each under the last part of its path.
-pub fn project(item: &Bytes, columns: &[Path]) -> Result<Bytes, Error> {
+pub(crate) fn project(item: &Bytes, columns: &[Path]) -> Result<Bytes, Error> {
     if columns.is_empty() {
         return Ok(item.clone());
     }

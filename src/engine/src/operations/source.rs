@@ -54,7 +54,7 @@ pub(super) enum Condition {
 
 impl<'a> Source<'a> {
     /// Finds what a request reads.
-    pub fn of(target: &'a Target, index: Option<&'a str>, consistent: bool) -> Result<Self, Error> {
+    pub(crate) fn of(target: &'a Target, index: Option<&'a str>, consistent: bool) -> Result<Self, Error> {
         let Some(name) = index else { return Ok(Self::Table(target)) };
         let unknown = || invalid(format!("The table does not have the specified index: {name}"));
         let index = target.table().indexes.get(name).ok_or_else(unknown)?;
@@ -68,7 +68,7 @@ impl<'a> Source<'a> {
     }
 
     /// The table that holds a global index; `None` for any other source.
-    pub fn global(&self) -> Option<TableId> {
+    pub(crate) fn global(&self) -> Option<TableId> {
         match self {
             Self::Index(_, _, TableIndex { location: IndexLocation::Global(table), .. }) => Some(*table),
             Self::Index(..) | Self::Table(_) => None,
@@ -87,7 +87,7 @@ impl<'a> Source<'a> {
     }
 
     /// Checks the parameters of a query against the key of this table or index.
-    pub fn bind(&self, parsed: ParsedParameters) -> Result<(Expressions, Option<Condition>), Error> {
+    pub(crate) fn bind(&self, parsed: ParsedParameters) -> Result<(Expressions, Option<Condition>), Error> {
         match self {
             Self::Table(target) => {
                 let mut expressions = parsed.bind(target.schema())?;
@@ -102,7 +102,7 @@ impl<'a> Source<'a> {
     }
 
     /// Authorizes a query with this condition, or a scan.
-    pub fn authorize(
+    pub(crate) fn authorize(
         &self,
         caller: &Guarded,
         condition: Option<&Condition>,
@@ -140,7 +140,7 @@ impl<'a> Source<'a> {
     }
 
     /// Checks the filter of a query: it reads nothing that the index does not hold, and no key attributes unless it may.
-    pub fn check_filter(&self, expressions: &Expressions, may_read_keys: bool) -> Result<(), Error> {
+    pub(crate) fn check_filter(&self, expressions: &Expressions, may_read_keys: bool) -> Result<(), Error> {
         let Some(filter) = &expressions.filter else { return Ok(()) };
         let (name, schema) = match self {
             Self::Table(_) if may_read_keys => return Ok(()),
@@ -160,7 +160,11 @@ impl<'a> Source<'a> {
 
     /// Whether entries have to be completed with attributes of their items, and how. Errors: a global index does not have
     /// the requested attributes.
-    pub fn fetch(&self, expressions: &Expressions, selection: Selection) -> Result<Option<Fetch>, Error> {
+    pub(crate) fn fetch(
+        &self,
+        expressions: &Expressions,
+        selection: Selection,
+    ) -> Result<Option<Fetch>, Error> {
         let Self::Index(target, name, TableIndex { location: place, schema, .. }) = self else {
             return Ok(None);
         };
@@ -182,7 +186,7 @@ impl<'a> Source<'a> {
     }
 
     /// The stored keys that a query reads.
-    pub fn query_range(&self, condition: &Condition) -> Result<KeyRange, Error> {
+    pub(crate) fn query_range(&self, condition: &Condition) -> Result<KeyRange, Error> {
         match (self, condition) {
             (Self::Table(target), Condition::Table(condition)) => {
                 Ok(query_range(target.id(), target.schema(), condition)?)
@@ -196,12 +200,12 @@ impl<'a> Source<'a> {
     }
 
     /// The stored keys that a segment of a scan reads.
-    pub fn segment_range(&self, segment: u32, total: u32) -> Result<KeyRange, Error> {
+    pub(crate) fn segment_range(&self, segment: u32, total: u32) -> Result<KeyRange, Error> {
         segment_range(self.place(), segment, total).ok_or_else(|| bug("a segment is out of range"))
     }
 
     /// The stored key after which a scan starts.
-    pub fn start_of_scan(&self, start: &Item) -> Result<Bytes, Error> {
+    pub(crate) fn start_of_scan(&self, start: &Item) -> Result<Bytes, Error> {
         if let Self::Index(_, name, index) = self {
             check_put([(&(*name).to_owned(), &index.schema)].into_iter(), start, false)
                 .map_err(Error::Invalid)?;
@@ -225,7 +229,7 @@ impl<'a> Source<'a> {
     }
 
     /// The stored key after which a query starts. Errors: it could not read an item there.
-    pub fn start_of_query(&self, condition: &Condition, start: &Item) -> Result<Bytes, Error> {
+    pub(crate) fn start_of_query(&self, condition: &Condition, start: &Item) -> Result<Bytes, Error> {
         match (self, condition) {
             (Self::Table(target), Condition::Table(condition)) => {
                 if target.schema().sort.is_none() {
@@ -254,7 +258,7 @@ impl<'a> Source<'a> {
     }
 
     /// Whether a query finds one item at most: it then has no further pages.
-    pub fn finds_one_item(&self, condition: &Condition) -> bool {
+    pub(crate) fn finds_one_item(&self, condition: &Condition) -> bool {
         match (self, condition) {
             (Self::Table(target), Condition::Table(condition)) => {
                 target.schema().sort.is_none() || matches!(condition.sort, Some(SortCondition::Equal(_)))
@@ -264,7 +268,7 @@ impl<'a> Source<'a> {
     }
 
     /// The `LastEvaluatedKey` of a page.
-    pub fn last_key(&self, page: &Page) -> Result<Option<Item>, Error> {
+    pub(crate) fn last_key(&self, page: &Page) -> Result<Option<Item>, Error> {
         let Some(last) = &page.last_key else { return Ok(None) };
         let key = match self {
             Self::Table(target) => target.schema().decode_key(item_key(last)),
@@ -274,7 +278,7 @@ impl<'a> Source<'a> {
     }
 
     /// The capacity to report for a page.
-    pub fn consumed(
+    pub(crate) fn consumed(
         &self,
         table: &str,
         page: &Page,

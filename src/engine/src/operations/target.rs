@@ -34,12 +34,12 @@ pub(super) struct Target {
 
 impl Target {
     /// Finds a table by its name, if the caller may do this with some of its items.
-    pub async fn find(caller: &Guarded, verb: Verb, name: &str) -> Result<Self, Error> {
+    pub(crate) async fn find(caller: &Guarded, verb: Verb, name: &str) -> Result<Self, Error> {
         Self::find_for_index(caller, verb, name, None).await
     }
 
     /// As [`find`](Self::find), for a read that may be of an index.
-    pub async fn find_for_index(
+    pub(crate) async fn find_for_index(
         caller: &Guarded,
         verb: Verb,
         name: &str,
@@ -51,30 +51,30 @@ impl Target {
     }
 
     /// Finds a table for an operation that is authorized already.
-    pub async fn look_up(caller: &Guarded, name: &TableName) -> Result<Self, Error> {
+    pub(crate) async fn look_up(caller: &Guarded, name: &TableName) -> Result<Self, Error> {
         let (catalog, id) = caller.node().table(name).await?;
         Ok(Self { catalog, id })
     }
 
-    pub fn id(&self) -> TableId {
+    pub(crate) fn id(&self) -> TableId {
         self.id
     }
 
-    pub fn table(&self) -> &Table {
+    pub(crate) fn table(&self) -> &Table {
         &self.catalog.tables[&self.id]
     }
 
-    pub fn schema(&self) -> &KeySchema {
+    pub(crate) fn schema(&self) -> &KeySchema {
         &self.table().key_schema
     }
 
     /// The stored key of a `Key` map.
-    pub fn stored_key(&self, key: &Item) -> Result<Bytes, model::Error> {
+    pub(crate) fn stored_key(&self, key: &Item) -> Result<Bytes, model::Error> {
         Ok(stored_key(self.id, &self.schema().key_of_key(key)?))
     }
 
     /// An unconditional put that returns nothing.
-    pub fn put(&self, item: &EncodedItem) -> Result<Write, model::Error> {
+    pub(crate) fn put(&self, item: &EncodedItem) -> Result<Write, model::Error> {
         let keys = item.outline(key_attributes(self.table()).map(|key| &key.name));
         let key = stored_key(self.id, &self.schema().key_of_item(&keys)?);
         let indexes = &self.table().indexes;
@@ -93,13 +93,19 @@ impl Target {
 
     /// An unconditional update that returns nothing. `stored`: the stored form of `key`; `legacy`: whether the update came
     /// as legacy parameters.
-    pub fn update(&self, stored: Bytes, key: &Item, update: Update, legacy: bool) -> Result<Write, Error> {
+    pub(crate) fn update(
+        &self,
+        stored: Bytes,
+        key: &Item,
+        update: Update,
+        legacy: bool,
+    ) -> Result<Write, Error> {
         self.check_paths(update.paths())?;
         Ok(unconditional(stored, WriteAction::Update { key: codec::encoded(key), update, legacy }))
     }
 
     /// Checks that no path leads into a key attribute of the table or of one of its indexes. Errors: `Invalid`.
-    pub fn check_paths<'a>(&self, paths: impl Iterator<Item = &'a Path>) -> Result<(), Error> {
+    pub(crate) fn check_paths<'a>(&self, paths: impl Iterator<Item = &'a Path>) -> Result<(), Error> {
         let mut nested = paths.filter(|path| !path.steps.is_empty());
         let into_key = nested.find(|path| key_attributes(self.table()).any(|key| key.name == path.name));
         let Some(Path { name, .. }) = into_key else { return Ok(()) };
@@ -110,13 +116,13 @@ impl Target {
     }
 
     /// As [`check_paths`](Self::check_paths), for the projection and the filter of a read.
-    pub fn check_read(&self, expressions: &Expressions) -> Result<(), Error> {
+    pub(crate) fn check_read(&self, expressions: &Expressions) -> Result<(), Error> {
         let projected = expressions.projection.iter().flat_map(|projection| &projection.paths);
         self.check_paths(projected.chain(expressions.filter.iter().flat_map(Condition::paths)))
     }
 
     /// Checks that no index has an empty key because of an update that is part of a transaction. Errors: `Invalid`.
-    pub fn check_empty_index_keys(&self, update: &Update) -> Result<(), Error> {
+    pub(crate) fn check_empty_index_keys(&self, update: &Update) -> Result<(), Error> {
         let values = update.given();
         if !self.has_empty_index_key(&values) {
             return Ok(());
@@ -126,23 +132,23 @@ impl Target {
     }
 
     /// Whether the first index that rejects these attributes does so because one of its keys is empty.
-    pub fn has_empty_index_key(&self, item: &Item) -> bool {
+    pub(crate) fn has_empty_index_key(&self, item: &Item) -> bool {
         let checked = self.table().indexes.values().try_for_each(|index| index.schema.check(item, |_| true));
         matches!(checked, Err(Unfit::Empty(..)))
     }
 
     /// A write that changes nothing, for a condition.
-    pub fn check(&self, key: &Item) -> Result<Write, model::Error> {
+    pub(crate) fn check(&self, key: &Item) -> Result<Write, model::Error> {
         Ok(unconditional(self.stored_key(key)?, WriteAction::Check))
     }
 
     /// An unconditional deletion that returns nothing.
-    pub fn delete(&self, key: &Item) -> Result<Write, model::Error> {
+    pub(crate) fn delete(&self, key: &Item) -> Result<Write, model::Error> {
         Ok(unconditional(self.stored_key(key)?, WriteAction::Delete))
     }
 
     /// Authorizes a read of the item with this key.
-    pub fn authorize_get(
+    pub(crate) fn authorize_get(
         &self,
         caller: &Guarded,
         key: &Item,
@@ -156,7 +162,7 @@ impl Target {
     }
 
     /// Authorizes a write of this item, or of the item with this key.
-    pub fn authorize_write(
+    pub(crate) fn authorize_write(
         &self,
         caller: &Guarded,
         verb: Verb,

@@ -42,7 +42,7 @@ pub async fn find(caller: &Guarded, text: &str) -> Result<Trigger, Error> {
 }
 
 /// Authorizes reading the records that feed a trigger.
-pub fn authorize_source(caller: &Guarded, trigger: &Trigger) -> Result<(), Error> {
+pub(crate) fn authorize_source(caller: &Guarded, trigger: &Trigger) -> Result<(), Error> {
     caller.authorize_records(
         &caller.node().catalog().tables.get(&trigger.table).ok_or_else(Error::no_table)?.name,
     )
@@ -100,7 +100,7 @@ pub struct TriggerShardDescription {
 }
 
 /// The latest result of a trigger, in Lambda's words.
-pub fn last_result(catalog: &Catalog, trigger: &Trigger) -> String {
+pub(crate) fn last_result(catalog: &Catalog, trigger: &Trigger) -> String {
     let table = catalog.tables.get(&trigger.table);
     match trigger.trouble() {
         Some(trouble) => format!("PROBLEM: {}", trouble.error),
@@ -113,7 +113,7 @@ pub fn last_result(catalog: &Catalog, trigger: &Trigger) -> String {
 }
 
 /// The table of a trigger, and the first stream that feeds it.
-pub fn source(catalog: &Catalog, trigger: &Trigger) -> Option<(String, StreamArn)> {
+pub(crate) fn source(catalog: &Catalog, trigger: &Trigger) -> Option<(String, StreamArn)> {
     let table = catalog.tables.get(&trigger.table)?;
     let arn = StreamArn { table: table.name.clone(), stream_ms: trigger.streams.first_ms() };
     Some((table.name.to_string(), arn))
@@ -168,7 +168,12 @@ async fn describe_shard(
 
 /// The age of the oldest record at or after a cursor in a shard, ms; 0 if there is none, `None` if it cannot be read at
 /// the moment.
-pub async fn lag_ms(caller: &Guarded, arn: &StreamArn, shard: ShardId, next: Option<Cursor>) -> Option<u64> {
+pub(crate) async fn lag_ms(
+    caller: &Guarded,
+    arn: &StreamArn,
+    shard: ShardId,
+    next: Option<Cursor>,
+) -> Option<u64> {
     StreamShard { node: caller.node(), stream: arn, shard }.lag_ms(next, LAG_TIMEOUT).await
 }
 

@@ -65,14 +65,14 @@ impl Calls {
     }
 
     /// A stream that accepts calls until its [`StreamGuard`] is dropped.
-    pub fn new() -> (Self, StreamGuard) {
+    pub(crate) fn new() -> (Self, StreamGuard) {
         let calls = Self::default();
         calls.state().is_open = true;
         (calls.clone(), StreamGuard { calls })
     }
 
     /// Queues a call. `None`: the stream is not open, is full, or the request is too large; nothing was sent.
-    pub fn call(&self, request: &CallRequest) -> Option<Call> {
+    pub(crate) fn call(&self, request: &CallRequest) -> Option<Call> {
         let mut state = self.state();
         let is_full = state.pending.len() + state.cancelled.len() >= CALLS_MAX;
         if !state.is_open || is_full || request.operation.len() > REQUEST_BYTES_MAX {
@@ -88,7 +88,7 @@ impl Calls {
     }
 
     /// The messages to send. They end when the stream is closed.
-    pub fn outbound(&self) -> impl Stream<Item = CallRequests> + Send + 'static {
+    pub(crate) fn outbound(&self) -> impl Stream<Item = CallRequests> + Send + 'static {
         stream::unfold(self.clone(), |calls| async move { Some((calls.next_message().await?, calls)) })
     }
 
@@ -118,7 +118,7 @@ impl Calls {
 
 impl StreamGuard {
     /// Hands responses to their callers.
-    pub fn on_responses(&self, message: CallResponses) {
+    pub(crate) fn on_responses(&self, message: CallResponses) {
         let mut state = self.calls.state();
         for response in message.responses {
             if let Some(caller) = state.pending.remove(&response.id) {
@@ -137,7 +137,7 @@ impl Drop for StreamGuard {
 
 impl Call {
     /// Waits for the response. `None`: the stream broke, or the other node has no result; the call may have been executed.
-    pub async fn response(mut self) -> Option<CallResponse> {
+    pub(crate) async fn response(mut self) -> Option<CallResponse> {
         (&mut self.response).await.ok().filter(|response| !response.result.is_empty())
     }
 }
@@ -163,7 +163,7 @@ type Execution = BoxFuture<'static, Option<CallResponse>>;
 
 /// The serving end of a stream: executes each call of `inbound` in a task of its own. When `inbound` ends, or the result
 /// is dropped, the calls that still run are cancelled.
-pub fn serve_calls(
+pub(crate) fn serve_calls(
     inbound: impl Stream<Item = Result<CallRequests, Status>> + Send + Unpin + 'static,
     execute: impl Fn(CallRequest) -> Execution + Send + 'static,
 ) -> impl Stream<Item = Result<CallResponses, Status>> + Send + 'static {

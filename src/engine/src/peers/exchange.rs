@@ -25,7 +25,7 @@ pub enum MessageResponse {
 /// Responds to the messages of `inbound`. `handle` is called for each in order of arrival. The future it may return is
 /// polled once immediately, so that what it first puts into a queue is queued in that order too, and then runs
 /// alongside the others. All messages ready to be sent go out as one frame.
-pub fn serve_messages(
+pub(crate) fn serve_messages(
     inbound: impl Stream<Item = Result<Frame, Status>> + Send + Unpin + 'static,
     handle: impl FnMut(u64, Body) -> MessageResponse + Send + 'static,
 ) -> impl Stream<Item = Result<Frame, Status>> + Send + 'static {

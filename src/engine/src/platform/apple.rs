@@ -14,12 +14,12 @@ pub(super) const SINCE_BOOT: libc::clockid_t = libc::CLOCK_MONOTONIC_RAW;
 const OPEN_MAX: u64 = 10_240;
 
 /// Opens a file for writes that bypass the system's cache: never, here.
-pub fn open_direct(_: &Path) -> Option<File> {
+pub(crate) fn open_direct(_: &Path) -> Option<File> {
     None
 }
 
 /// The kernel's seconds since 1970, if its clock is synchronised.
-pub fn synchronised_seconds() -> Option<u64> {
+pub(crate) fn synchronised_seconds() -> Option<u64> {
     // SAFETY: the structure holds nothing but numbers.
     let mut clock: libc::ntptimeval = unsafe { std::mem::zeroed() };
     // SAFETY: `clock` is writable, and outlives the call.
@@ -28,7 +28,7 @@ pub fn synchronised_seconds() -> Option<u64> {
 }
 
 /// What this process uses. Reads a directory, so it may block.
-pub fn process_usage() -> ProcessUsage {
+pub(crate) fn process_usage() -> ProcessUsage {
     let open_files = fs::read_dir("/dev/fd").ok().map(Iterator::count);
     ProcessUsage { resident_bytes: None, cpu_seconds: cpu_seconds(), open_files }
 }

@@ -14,12 +14,12 @@ pub(super) const SINCE_BOOT: libc::clockid_t = libc::CLOCK_BOOTTIME;
 const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Opens a file for writes that bypass the system's cache, if its file system allows that.
-pub fn open_direct(path: &Path) -> Option<File> {
+pub(crate) fn open_direct(path: &Path) -> Option<File> {
     File::options().write(true).custom_flags(libc::O_DIRECT).open(path).ok()
 }
 
 /// The kernel's seconds since 1970, if its clock is synchronised. Whoever sets the clock by hand ends its synchronisation.
-pub fn synchronised_seconds() -> Option<u64> {
+pub(crate) fn synchronised_seconds() -> Option<u64> {
     // SAFETY: the structure holds nothing but numbers, and zeros ask for no change.
     let mut clock: libc::timex = unsafe { std::mem::zeroed() };
     // SAFETY: `clock` is writable, and outlives the call.
@@ -28,7 +28,7 @@ pub fn synchronised_seconds() -> Option<u64> {
 }
 
 /// What this process uses. Reads files, so it may block.
-pub fn process_usage() -> ProcessUsage {
+pub(crate) fn process_usage() -> ProcessUsage {
     let open_files = fs::read_dir("/proc/self/fd").ok().map(Iterator::count);
     ProcessUsage { resident_bytes: resident_bytes(), cpu_seconds: cpu_seconds(), open_files }
 }

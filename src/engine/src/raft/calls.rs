@@ -19,11 +19,11 @@ const BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The calls whose writes were applied recently. Clones share them.
 #[derive(Clone, Default)]
-pub struct SharedCalls(Arc<Mutex<RecentCalls>>);
+pub(crate) struct SharedCalls(Arc<Mutex<RecentCalls>>);
 
 impl SharedCalls {
     /// Locks the calls. Hold the lock only briefly: applying entries needs it.
-    pub fn lock(&self) -> MutexGuard<'_, RecentCalls> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, RecentCalls> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -50,7 +50,7 @@ impl ReadTracker {
     }
 
     /// Records an append of entries up to `last`. Returns whether its response reports the follower as unread.
-    pub fn on_append(&self, last: u64) -> bool {
+    pub(crate) fn on_append(&self, last: u64) -> bool {
         let mut state = self.lock();
         let is_unread = state.appends >= UNREAD_APPENDS;
         // The leader may commit on another follower's response, and then still acts on this one's previous response.
@@ -75,13 +75,13 @@ impl ReadTracker {
 impl Group {
     /// Records a read from this replica, so that the leader sends it commit notifications again. Returns an index:
     /// until the replica has applied it, the replica may be one heartbeat behind the leader.
-    pub fn record_read(&self) -> u64 {
+    pub(crate) fn record_read(&self) -> u64 {
         self.reads.on_read()
     }
 
     /// Sets whether entries follow each other closely. If so, followers learn of each commit with the next entry, or at
     /// most 20 ms later.
-    pub fn set_steady(&self, is_steady: bool) {
+    pub(crate) fn set_steady(&self, is_steady: bool) {
         if !self.is_steady.swap(is_steady, Ordering::Relaxed) && is_steady {
             tracing::debug!(group = self.id().0, "commits travel with the next entry");
         }
@@ -99,7 +99,7 @@ pub(super) struct CommitFilter {
 
 impl CommitFilter {
     /// Drops unneeded notifications. The first request of a stream may be a probe, and is always sent.
-    pub fn apply(
+    pub(crate) fn apply(
         self,
         requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
     ) -> impl Stream<Item = AppendEntriesRequest<TypeConfig>> {

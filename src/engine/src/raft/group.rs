@@ -74,7 +74,7 @@ const NO_QUORUM_DELAY: Duration = Duration::from_millis(20);
 const NO_NODE: u64 = 0;
 
 /// What [`Group::start`] needs.
-pub struct GroupConfig {
+pub(crate) struct GroupConfig {
     /// The group.
     pub group: GroupId,
     /// Connections to the other nodes.
@@ -107,7 +107,7 @@ pub enum ProposeError {
 
 /// A member of a group. Cheap to clone.
 #[derive(Clone)]
-pub struct Group {
+pub(crate) struct Group {
     id: GroupId,
     pub(super) raft: Raft<TypeConfig, Adapter>,
     pub(super) peers: Peers,
@@ -170,11 +170,11 @@ fn raft_config(group: GroupId, options: Timing, is_asleep: bool) -> io::Result<C
 }
 
 /// A proposal that is not yet applied.
-pub struct PendingProposal(oneshot::Receiver<ClientWriteResult<TypeConfig>>);
+pub(crate) struct PendingProposal(oneshot::Receiver<ClientWriteResult<TypeConfig>>);
 
 impl PendingProposal {
     /// Waits until the entry is applied, and returns its position. Cancel safe.
-    pub async fn applied(&mut self) -> Result<Position, ProposeError> {
+    pub(crate) async fn applied(&mut self) -> Result<Position, ProposeError> {
         match (&mut self.0).await {
             Ok(Ok(written)) => Ok(position(&written.log_id)),
             Ok(Err(ClientWriteError::ForwardToLeader(forward))) => Err(propose_error(forward.reason)),
@@ -192,7 +192,7 @@ fn propose_error(reason: ForwardReason) -> ProposeError {
 
 impl Group {
     /// Starts this node's member.
-    pub fn start(config: GroupConfig) -> BoxFuture<'static, io::Result<Self>> {
+    pub(crate) fn start(config: GroupConfig) -> BoxFuture<'static, io::Result<Self>> {
         Box::pin(Self::open(config))
     }
 
@@ -242,24 +242,24 @@ impl Group {
     }
 
     /// Its id.
-    pub fn id(&self) -> GroupId {
+    pub(crate) fn id(&self) -> GroupId {
         self.id
     }
 
     /// Waits until this member may stand for election, then allows it.
-    pub async fn enable_elections(self) {
+    pub(crate) async fn enable_elections(self) {
         tokio::time::sleep_until(self.campaigns_from).await;
         self.raft.runtime_config().elect(true);
     }
 
     /// Stands for election at once if a quorum would vote for it. For a group's only member, or the first of a new one.
-    pub async fn campaign(&self) {
+    pub(crate) async fn campaign(&self) {
         self.wake();
         let _ = self.raft.trigger().elect(true).await; // fails only while stopping
     }
 
     /// Proposes an entry that was evaluated in `term`. When this returns, the entry is queued after all earlier ones.
-    pub async fn propose(&self, term: u64, entry: Bytes) -> Result<PendingProposal, ProposeError> {
+    pub(crate) async fn propose(&self, term: u64, entry: Bytes) -> Result<PendingProposal, ProposeError> {
         self.wake();
         // openraft refuses entries from a leader whose lease has run out, as it has in a group that slept. A round of
         // heartbeats to a quorum renews it.
@@ -279,7 +279,10 @@ impl Group {
 
     /// Proposes an entry that is valid in any term, so needs no fence. Returns its position and the state machine's
     /// response.
-    pub async fn propose_unfenced(&self, proposal: Proposal) -> Result<(Position, Bytes), ProposeError> {
+    pub(crate) async fn propose_unfenced(
+        &self,
+        proposal: Proposal,
+    ) -> Result<(Position, Bytes), ProposeError> {
         self.wake();
         match self.raft.client_write(proposal).await {
             Ok(written) => Ok((position(&written.log_id), written.data)),
@@ -291,7 +294,7 @@ impl Group {
     }
 
     /// Index of the last entry that this member knows to be committed.
-    pub fn committed_index(&self) -> Option<u64> {
+    pub(crate) fn committed_index(&self) -> Option<u64> {
         let metrics = self.raft.data_metrics();
         let metrics = metrics.borrow_watched();
         let committed = metrics.cluster_committed.as_ref().max(metrics.local_committed.as_ref());
@@ -299,7 +302,7 @@ impl Group {
     }
 
     /// Whether a quorum has acknowledged this leader within its lease, so that no other leader can exist.
-    pub fn holds_lease(&self) -> bool {
+    pub(crate) fn holds_lease(&self) -> bool {
         !self.is_transferring_leadership()
             && self.is_voter()
             && self.is_confirmed(|sent| self.acks.now_ms() < sent.at_ms + self.lease_ms) == Some(true)
@@ -321,19 +324,19 @@ impl Group {
     }
 
     /// Whether this member leads but refuses every write, because it is transferring its leadership.
-    pub fn is_transferring_leadership(&self) -> bool {
+    pub(crate) fn is_transferring_leadership(&self) -> bool {
         self.leadership.led_term().is_some_and(|term| term <= self.transfer_term.load(Ordering::Acquire))
     }
 
     /// Returns `true` once every write acknowledged before the call is applied here and this member is confirmed to
     /// have led during the call; `false` if that fails.
-    pub async fn read_barrier(&self) -> bool {
+    pub(crate) async fn read_barrier(&self) -> bool {
         self.holds_lease() || self.read_index().await.is_some()
     }
 
     /// Like [`read_barrier`](Self::read_barrier), but always contacts a quorum, and also waits for the entries of
     /// earlier leaders. Returns the last entry applied.
-    pub async fn read_index(&self) -> Option<Position> {
+    pub(crate) async fn read_index(&self) -> Option<Position> {
         self.wake();
         let (first_number, mut new_acks) = (self.acks.next(), self.acks.subscribe());
         let linearizer = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await.ok()?;
@@ -352,12 +355,12 @@ impl Group {
     }
 
     /// Watches who leads.
-    pub fn leadership(&self) -> Leadership {
+    pub(crate) fn leadership(&self) -> Leadership {
         Leadership { metrics: self.raft.server_metrics() }
     }
 
     /// The state of the group, as this member knows it.
-    pub fn status(&self) -> Status {
+    pub(crate) fn status(&self) -> Status {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let role = match metrics.state {
@@ -383,13 +386,13 @@ impl Group {
     }
 
     /// Whether a replica is receiving a snapshot from this one: the log above the snapshot must be kept.
-    pub fn is_sending_snapshot(&self) -> bool {
+    pub(crate) fn is_sending_snapshot(&self) -> bool {
         self.offers.receiver_count() > 0
     }
 
     /// The fatal error that stopped this member, if there was one. `None` if it was stopped on purpose, for example
     /// because its table was deleted.
-    pub fn failure(&self) -> Option<String> {
+    pub(crate) fn failure(&self) -> Option<String> {
         let metrics = self.raft.metrics();
         let running = metrics.borrow_watched().running_state.clone();
         running.err().filter(|fatal| !matches!(fatal, Fatal::Stopped)).map(|fatal| fatal.to_string())
@@ -397,18 +400,18 @@ impl Group {
 
     /// Adds a learner. Returns `true` once the membership is committed; `false` after an error, or after 5 seconds:
     /// then it may still happen.
-    pub async fn add_learner(&self, node: NodeId) -> bool {
+    pub(crate) async fn add_learner(&self, node: NodeId) -> bool {
         self.change_membership(self.raft.add_learner(node.0, EmptyNode {}, false)).await
     }
 
     /// Changes the voters; returns like [`add_learner`](Self::add_learner). A removed voter does not stay as a learner.
-    pub async fn set_voters(&self, voters: &BTreeSet<NodeId>) -> bool {
+    pub(crate) async fn set_voters(&self, voters: &BTreeSet<NodeId>) -> bool {
         let voters: BTreeSet<u64> = voters.iter().map(|node| node.0).collect();
         self.change_membership(self.raft.change_membership(voters, false)).await
     }
 
     /// Removes a learner; returns like [`add_learner`](Self::add_learner).
-    pub async fn remove_learner(&self, node: NodeId) -> bool {
+    pub(crate) async fn remove_learner(&self, node: NodeId) -> bool {
         self.change_membership(
             self.raft.change_membership(ChangeMembers::RemoveNodes([node.0].into()), false),
         )
@@ -417,7 +420,7 @@ impl Group {
 
     /// Finishes a change of voters that an earlier leader left unfinished; returns like
     /// [`add_learner`](Self::add_learner).
-    pub async fn finish_voter_change(&self) -> bool {
+    pub(crate) async fn finish_voter_change(&self) -> bool {
         self.change_membership(
             self.raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), false),
         )
@@ -431,7 +434,7 @@ impl Group {
 
     /// Transfers leadership to another member, if this one leads. Until that member leads, or this one [steps
     /// down](Self::step_down), no member accepts writes.
-    pub async fn transfer_leadership(&self, to: NodeId) {
+    pub(crate) async fn transfer_leadership(&self, to: NodeId) {
         self.wake();
         let Some(term) = self.leadership().led_term() else { return };
         self.transfer_term.fetch_max(term, Ordering::AcqRel); // first: see the field
@@ -440,7 +443,7 @@ impl Group {
 
     /// Gives up leadership without naming a successor: moves to the next term and votes for no node in it. Every member
     /// stands for election after the usual time without a leader.
-    pub async fn step_down(&self) {
+    pub(crate) async fn step_down(&self) {
         self.wake();
         let Some(term) = self.leadership().led_term() else { return };
         self.transfer_term.fetch_max(term, Ordering::AcqRel);
@@ -451,7 +454,7 @@ impl Group {
     }
 
     /// Presents the next snapshot at `floor`, and trims the log there. The items must already be flushed up to there.
-    pub async fn set_floor(&self, floor: Position) -> bool {
+    pub(crate) async fn set_floor(&self, floor: Position) -> bool {
         let set = self
             .raft
             .with_state_machine(move |adapter| Box::pin(async move { adapter.machine.set_floor(floor) }));
@@ -460,7 +463,7 @@ impl Group {
 
     /// For the catalog: stores it durably, and trims the log up to `index` or the last entry applied. It may take
     /// another call to trim that far.
-    pub async fn trim_log(&self, index: u64) {
+    pub(crate) async fn trim_log(&self, index: u64) {
         let flushed = self.raft.with_state_machine(|Adapter { machine, .. }| {
             Box::pin(async move { machine.prepare_snapshot().then(|| machine.snapshot_point().at).flatten() })
         });
@@ -472,14 +475,14 @@ impl Group {
     }
 
     /// Opens a snapshot of this replica, to be sent to another.
-    pub async fn export_snapshot(&self) -> io::Result<SnapshotSender> {
+    pub(crate) async fn export_snapshot(&self) -> io::Result<SnapshotSender> {
         let sender =
             self.raft.with_state_machine(|adapter| Box::pin(async move { adapter.machine.export() }));
         sender.await.map_err(io::Error::other)?
     }
 
     /// Installs a snapshot offered by the leader of `vote`; returns this member's own vote.
-    pub async fn install_snapshot(
+    pub(crate) async fn install_snapshot(
         &self,
         vote: Option<peer::VoteState>,
         spool: Spool,
@@ -495,7 +498,7 @@ impl Group {
     }
 
     /// Handles a message from another member.
-    pub fn on_message(&self, body: Body, is_disk_full: bool) -> MessageResponse {
+    pub(crate) fn on_message(&self, body: Body, is_disk_full: bool) -> MessageResponse {
         match body {
             Body::Append(append) if is_disk_full && !append.entries.is_empty() => {
                 MessageResponse::Now(refusal(&"the disk is full"))
@@ -570,7 +573,7 @@ impl Group {
     }
 
     /// Stops the member.
-    pub async fn stop(&self) {
+    pub(crate) async fn stop(&self) {
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(group = self.id.0, %error, "a group did not stop cleanly");
         }

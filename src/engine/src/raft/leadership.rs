@@ -10,25 +10,25 @@ use super::type_config::TypeConfig;
 
 /// Watches who leads a group.
 #[derive(Clone)]
-pub struct Leadership {
+pub(crate) struct Leadership {
     pub(super) metrics: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
 }
 
 impl Leadership {
     /// Waits for a change of role, term, leader or membership; `false` once the member has stopped.
-    pub async fn changed(&mut self) -> bool {
+    pub(crate) async fn changed(&mut self) -> bool {
         self.metrics.changed().await.is_ok()
     }
 
     /// The term this member leads in, if it leads.
-    pub fn led_term(&self) -> Option<u64> {
+    pub(crate) fn led_term(&self) -> Option<u64> {
         let metrics = self.metrics.borrow_watched();
         let is_leader = metrics.state == ServerState::Leader && metrics.vote.committed;
         is_leader.then_some(metrics.vote.leader_id.term)
     }
 
     /// The leader, if this member knows one.
-    pub fn leader(&self) -> Option<NodeId> {
+    pub(crate) fn leader(&self) -> Option<NodeId> {
         self.metrics.borrow_watched().current_leader.map(NodeId)
     }
 }

@@ -20,11 +20,11 @@ use std::{
 use tokio::sync::watch;
 
 /// A clock: milliseconds since any fixed moment. It keeps running while the computer sleeps.
-pub type MonotonicClock = Arc<dyn Fn() -> u64 + Send + Sync>;
+pub(super) type MonotonicClock = Arc<dyn Fn() -> u64 + Send + Sync>;
 
 /// When this member sent a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SendStamp {
+pub(super) struct SendStamp {
     /// The number of the message: many are sent in the same millisecond.
     pub number: u64,
     /// The time it was sent, ms.
@@ -33,7 +33,7 @@ pub struct SendStamp {
 
 /// The acknowledgements that this member has received as the leader. Cheap to clone.
 #[derive(Clone)]
-pub struct AckTracker {
+pub(super) struct AckTracker {
     monotonic: MonotonicClock,
     /// The number of the next message.
     next: Arc<AtomicU64>,
@@ -49,27 +49,27 @@ struct Acks {
 }
 
 impl AckTracker {
-    pub fn new(monotonic: MonotonicClock) -> Self {
+    pub(crate) fn new(monotonic: MonotonicClock) -> Self {
         Self { monotonic, next: Arc::default(), acks: Arc::default() }
     }
 
     /// Now, ms.
-    pub fn now_ms(&self) -> u64 {
+    pub(crate) fn now_ms(&self) -> u64 {
         (self.monotonic)()
     }
 
     /// Numbers and stamps a message that is sent now.
-    pub fn stamp(&self) -> SendStamp {
+    pub(crate) fn stamp(&self) -> SendStamp {
         SendStamp { number: self.next.fetch_add(1, Ordering::SeqCst), at_ms: self.now_ms() }
     }
 
     /// The number of the next message.
-    pub fn next(&self) -> u64 {
+    pub(crate) fn next(&self) -> u64 {
         self.next.load(Ordering::SeqCst)
     }
 
     /// Records that `member` has acknowledged the message `sent` by the leader of `term`.
-    pub fn record(&self, term: u64, member: u64, sent: SendStamp) {
+    pub(crate) fn record(&self, term: u64, member: u64, sent: SendStamp) {
         self.acks.send_modify(|acks| {
             if acks.term < term {
                 *acks = Acks { term, sent: BTreeMap::new() };
@@ -83,7 +83,7 @@ impl AckTracker {
 
     /// Whether, in each set of voters, a majority has acknowledged a message of `term` for which `counts` holds. The
     /// leader counts as having acknowledged.
-    pub fn has_quorum(
+    pub(crate) fn has_quorum(
         &self,
         term: u64,
         leader: u64,
@@ -99,7 +99,7 @@ impl AckTracker {
     }
 
     /// Changes with every new acknowledgement.
-    pub fn subscribe(&self) -> watch::Receiver<impl Sized + use<>> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<impl Sized + use<>> {
         self.acks.subscribe()
     }
 }

@@ -28,7 +28,7 @@ use crate::{log::Log, storage::aside};
 const READ_BYTES: usize = 2 * 1024 * 1024;
 
 /// One group's part of the log.
-pub struct LogStore {
+pub(crate) struct LogStore {
     reader: LogReader,
     /// Index of the last durable entry.
     durable: watch::Sender<Option<u64>>,
@@ -36,7 +36,7 @@ pub struct LogStore {
 
 /// Reads one group's part of the log.
 #[derive(Clone)]
-pub struct LogReader {
+pub(crate) struct LogReader {
     log: Log,
     group: GroupId,
     /// The index after the last entry submitted. If the log lacks an entry below it, the disk refused that entry:
@@ -46,7 +46,7 @@ pub struct LogReader {
 
 impl LogStore {
     /// Opens the part of `group`.
-    pub fn new(log: Log, group: GroupId) -> Self {
+    pub(crate) fn new(log: Log, group: GroupId) -> Self {
         let last = log.state(group).and_then(|state| state.last).map(|last| last.index);
         let submitted_end = Arc::new(AtomicU64::new(last.map_or(0, |last| last + 1)));
         Self { reader: LogReader { log, group, submitted_end }, durable: watch::Sender::new(last) }
@@ -58,20 +58,20 @@ impl LogStore {
     }
 
     /// Whether the log holds nothing of the group, except perhaps a vote.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         let state = self.reader.log.state(self.reader.group);
         state.is_none_or(|state| state.last.is_none() && state.floor.is_none())
     }
 
     /// Whether this node has voted in the group, in this run or an earlier one.
-    pub fn has_voted(&self) -> bool {
+    pub(crate) fn has_voted(&self) -> bool {
         self.reader.log.state(self.reader.group).is_some_and(|state| state.vote.is_some())
     }
 
     /// Writes the first entry of a new group, its membership, and returns once it is durable. Every initial member
     /// writes the same entry, even if it has voted since, so no leader can have a different one. Errors: the disk is
     /// full; nothing was written.
-    pub async fn bootstrap(&self, voters: &[NodeId]) -> io::Result<()> {
+    pub(crate) async fn bootstrap(&self, voters: &[NodeId]) -> io::Result<()> {
         assert!(self.is_empty(), "only a group without entries can be bootstrapped");
         let nodes: BTreeSet<u64> = voters.iter().map(|node| node.0).collect();
         let members = Members { configs: vec![nodes.clone()], nodes };
@@ -86,7 +86,7 @@ impl LogStore {
     /// Makes this node the only voter of a group, in a new term, and appends the `proposals` for that term. For use when
     /// the other members are lost for good: entries that only they had are lost, and every entry in this log counts as
     /// committed.
-    pub async fn force_single_voter(
+    pub(crate) async fn force_single_voter(
         &self,
         node: NodeId,
         proposals: impl FnOnce(u64) -> Vec<Proposal>,
@@ -111,7 +111,7 @@ impl LogStore {
     }
 
     /// Drops all entries, so that the log continues after `at`.
-    pub async fn restart_at(&self, at: Position) -> io::Result<()> {
+    pub(crate) async fn restart_at(&self, at: Position) -> io::Result<()> {
         let group = self.reader.group;
         let floor = self.reader.log.state(group).and_then(|state| state.floor);
         self.submit_and_wait(|log, done| log.truncate(group, floor, done)).await?;

@@ -24,7 +24,7 @@ const BATCH_BYTES: usize = 4 * 1024 * 1024;
 
 /// The state that a group replicates: a partition, or the catalog. An error in `apply`, `commit` or `import` stops the
 /// group.
-pub trait StateMachine: Send + Sync {
+pub(crate) trait StateMachine: Send + Sync {
     /// The last entry applied.
     fn applied(&self) -> LogPoint;
 
@@ -53,7 +53,7 @@ pub trait StateMachine: Send + Sync {
 }
 
 /// A position in a log, and the membership in effect there.
-pub struct LogPoint {
+pub(crate) struct LogPoint {
     /// `None`: before the first entry.
     pub at: Option<Position>,
     /// The membership.
@@ -61,7 +61,7 @@ pub struct LogPoint {
 }
 
 /// The content of a log entry.
-pub enum Payload {
+pub(crate) enum Payload {
     /// The first entry of a leader's term.
     Blank,
     /// A change of the group's members.
@@ -72,7 +72,7 @@ pub enum Payload {
 
 impl Payload {
     /// Decodes an entry as the log stores it.
-    pub fn decode(at: Position, bytes: Bytes) -> io::Result<Self> {
+    pub(crate) fn decode(at: Position, bytes: Bytes) -> io::Result<Self> {
         Ok(Self::of(decode_entry(at, bytes)?.payload))
     }
 

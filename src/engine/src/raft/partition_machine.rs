@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// Reads the state of a partition from a view of the items.
-pub fn read_partition_state(view: &dyn ItemsView, group: GroupId) -> io::Result<PartitionState> {
+pub(crate) fn read_partition_state(view: &dyn ItemsView, group: GroupId) -> io::Result<PartitionState> {
     let Some(stored) = view.state(group).map_err(io::Error::other)? else {
         return Ok(PartitionState::default());
     };
@@ -35,7 +35,7 @@ pub fn read_partition_state(view: &dyn ItemsView, group: GroupId) -> io::Result<
 }
 
 /// Whether a partition's items come from a snapshot that its log does not reach yet.
-pub fn are_items_ahead(group: GroupId, state: &PartitionState, log: &Log) -> io::Result<bool> {
+pub(crate) fn are_items_ahead(group: GroupId, state: &PartitionState, log: &Log) -> io::Result<bool> {
     let floor = log.state(group).and_then(|state| state.floor);
     let Some(at) = state.items_at.filter(|at| floor.is_none_or(|floor| floor.index < at.index)) else {
         return Ok(false);
@@ -95,7 +95,7 @@ struct PersistedRef<'a> {
 }
 
 /// The state machine of a partition.
-pub struct PartitionMachine {
+pub(crate) struct PartitionMachine {
     group: GroupId,
     ranges: Vec<partition::Span>,
     items: Arc<dyn Items>,
@@ -113,7 +113,7 @@ pub struct PartitionMachine {
 impl PartitionMachine {
     /// Opens the machine on what the item store holds of the group. Errors: something stored cannot be read, or the log
     /// has lost entries that were applied.
-    pub fn open(
+    pub(crate) fn open(
         group: GroupId,
         table: TableId,
         range: HashRange,
@@ -148,17 +148,17 @@ impl PartitionMachine {
     }
 
     /// Watches the state of the partition.
-    pub fn published(&self) -> watch::Receiver<PartitionState> {
+    pub(crate) fn published(&self) -> watch::Receiver<PartitionState> {
         self.published.subscribe()
     }
 
     /// The calls whose writes were applied recently.
-    pub fn calls(&self) -> SharedCalls {
+    pub(crate) fn calls(&self) -> SharedCalls {
         self.calls.clone()
     }
 
     /// How far readers have read the partition's shards.
-    pub fn readers(&self) -> watch::Receiver<Checkpoints> {
+    pub(crate) fn readers(&self) -> watch::Receiver<Checkpoints> {
         self.readers.subscribe()
     }
 
@@ -177,14 +177,14 @@ impl PartitionMachine {
     }
 
     /// Whether this replica has lost its items: they end below the log's floor, so the log cannot restore them.
-    pub fn is_lost(&self) -> bool {
+    pub(crate) fn is_lost(&self) -> bool {
         let floor = self.log.state(self.group).and_then(|state| state.floor);
         self.persisted.state.applied.map(|at| at.index) < floor.map(|floor| floor.index)
     }
 
     /// Replaces this replica's lost items by those of another replica. The log stays and is applied from its floor on.
     /// Errors: the other replica's items are older than that floor.
-    pub fn rebuild(&mut self, spool: &Spool) -> io::Result<()> {
+    pub(crate) fn rebuild(&mut self, spool: &Spool) -> io::Result<()> {
         let floor = self.log.state(self.group).and_then(|state| state.floor);
         let imported = Persisted::decode(&spool.header.state)?;
         if imported.state.applied.map(|at| at.index) < floor.map(|floor| floor.index) {
@@ -196,7 +196,7 @@ impl PartitionMachine {
     /// For a replica that will never receive the entries between its log and [its items](are_items_ahead): marks them
     /// as applied and trimmed. Otherwise new entries would reuse their indexes and be skipped. Returns where the log
     /// must continue.
-    pub fn skip_to_items(&mut self) -> io::Result<Option<Position>> {
+    pub(crate) fn skip_to_items(&mut self) -> io::Result<Option<Position>> {
         let Persisted { state, readers, .. } = &mut self.persisted;
         let is_ahead = are_items_ahead(self.group, state, &self.log)?;
         let Some(at) = state.items_at.filter(|_| is_ahead) else { return Ok(None) };

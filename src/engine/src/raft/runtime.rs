@@ -19,7 +19,7 @@ const SLEEP_MIN: Duration = Duration::from_millis(1);
 
 /// tokio, with the timers of all groups aligned to a common grid.
 #[derive(Debug)]
-pub struct Runtime(TokioRuntime);
+pub(crate) struct Runtime(TokioRuntime);
 
 /// When a sleep until `deadline` ends.
 fn on_grid(deadline: Instant, now: Instant, origin: Instant) -> Instant {

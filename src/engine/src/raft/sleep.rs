@@ -43,7 +43,7 @@ struct SleepState {
 }
 
 impl Sleep {
-    pub fn new(is_asleep: bool, grace: Duration) -> Self {
+    pub(crate) fn new(is_asleep: bool, grace: Duration) -> Self {
         Self { is_asleep: is_asleep.into(), state: Mutex::default(), grace }
     }
 
@@ -54,19 +54,19 @@ impl Sleep {
 
 impl Group {
     /// Whether the member has stopped ticking: it sends no heartbeats and stands for no election.
-    pub fn is_asleep(&self) -> bool {
+    pub(crate) fn is_asleep(&self) -> bool {
         self.sleep.is_asleep.load(Ordering::Relaxed)
     }
 
     /// Puts a leader to sleep. Its followers must be sent `Quiet`.
-    pub fn sleep(&self) {
+    pub(crate) fn sleep(&self) {
         let mut state = self.sleep.lock();
         *state = SleepState::default();
         self.set_asleep(&mut state, true);
     }
 
     /// Starts ticking again.
-    pub fn wake(&self) {
+    pub(crate) fn wake(&self) {
         if self.is_asleep() {
             let mut state = self.sleep.lock();
             state.leader_asleep_at = None;
@@ -76,7 +76,7 @@ impl Group {
 
     /// Whether this member sleeps without a live leader: it has just started, or the leader's node is
     /// dead. It must be woken.
-    pub fn lacks_leader(&self) -> bool {
+    pub(crate) fn lacks_leader(&self) -> bool {
         if !self.is_asleep() {
             return false;
         }
@@ -88,7 +88,7 @@ impl Group {
     }
 
     /// Puts a follower to sleep if its leader is asleep and it has since applied all entries.
-    pub fn sleep_if_leader_asleep(&self) {
+    pub(crate) fn sleep_if_leader_asleep(&self) {
         let mut state = self.sleep.lock();
         if state.leader_asleep_at.is_some_and(|at| self.is_at(at)) {
             self.set_asleep(&mut state, true);

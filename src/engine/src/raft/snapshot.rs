@@ -32,7 +32,7 @@ const CHUNK_BYTES: usize = 512 * 1024;
 
 /// Describes a snapshot: its group, position, membership and state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Header {
+pub(crate) struct Header {
     /// The group.
     pub group: GroupId,
     /// The position at which it is presented: the floor of the sender's log (see [`raft`](super)), or for the catalog
@@ -56,7 +56,7 @@ pub(super) enum SnapshotData {
 }
 
 /// A snapshot being sent.
-pub struct SnapshotSender {
+pub(crate) struct SnapshotSender {
     header: Header,
     view: Option<Arc<dyn ItemsView>>,
     /// The ranges of keys that are left to send; the first one begins after the last key sent.
@@ -68,14 +68,16 @@ pub struct SnapshotSender {
 
 impl SnapshotSender {
     /// A snapshot of `header` and of the items of `view` in `ranges`.
-    pub fn new(header: Header, view: Option<Arc<dyn ItemsView>>, ranges: Vec<Span>) -> Self {
+    pub(crate) fn new(header: Header, view: Option<Arc<dyn ItemsView>>, ranges: Vec<Span>) -> Self {
         let remaining = ranges.into_iter().map(|(from, to)| (Bound::Included(from), to)).collect();
         Self { header, view, remaining, checksum: 0, started: false, done: false }
     }
 }
 
 /// The next chunk of a snapshot; `None` after the last. Reads from disk, so must not run on an async thread.
-pub fn next_snapshot_chunk(sender: &mut SnapshotSender) -> Result<Option<SnapshotChunk>, storage::Error> {
+pub(crate) fn next_snapshot_chunk(
+    sender: &mut SnapshotSender,
+) -> Result<Option<SnapshotChunk>, storage::Error> {
     if sender.done {
         return Ok(None);
     }
@@ -122,7 +124,7 @@ fn checksum(mut sum: u32, chunk: &SnapshotChunk) -> u32 {
 ///
 /// Layout of the file: for each chunk its length (4 bytes, little-endian), then its key-value pairs in postcard, sealed if
 /// the node's data are encrypted.
-pub struct Spool {
+pub(crate) struct Spool {
     /// What the snapshot contains, apart from the items.
     pub header: Header,
     file: SpoolFile,
@@ -145,7 +147,7 @@ impl Drop for SpoolFile {
 }
 
 /// Receives the chunks of one snapshot.
-pub struct SnapshotReceiver {
+pub(crate) struct SnapshotReceiver {
     header: Option<Header>,
     file: SpoolFile,
     bytes: u64,
@@ -155,7 +157,7 @@ pub struct SnapshotReceiver {
 
 impl SnapshotReceiver {
     /// Creates the file at `path`, replacing any old one. `sealer` encrypts it.
-    pub fn new(files: Arc<dyn Files>, path: PathBuf, sealer: Option<Sealer>) -> io::Result<Self> {
+    pub(crate) fn new(files: Arc<dyn Files>, path: PathBuf, sealer: Option<Sealer>) -> io::Result<Self> {
         if files.open(&path).is_ok() {
             files.remove(&path)?;
         }
@@ -165,7 +167,7 @@ impl SnapshotReceiver {
     }
 
     /// Checks a chunk and writes it to disk. After an error the transfer must start over.
-    pub fn push(&mut self, chunk: &SnapshotChunk) -> io::Result<()> {
+    pub(crate) fn push(&mut self, chunk: &SnapshotChunk) -> io::Result<()> {
         let invalid = |what: &str| io::Error::new(io::ErrorKind::InvalidData, what.to_owned());
         self.checksum = checksum(self.checksum, chunk);
         if self.checksum != chunk.checksum {
@@ -191,7 +193,7 @@ impl SnapshotReceiver {
     }
 
     /// The complete snapshot. Errors: the last chunk is missing.
-    pub fn finish(self) -> io::Result<Spool> {
+    pub(crate) fn finish(self) -> io::Result<Spool> {
         match self.header {
             Some(header) if self.done => Ok(Spool { header, file: self.file, bytes: self.bytes }),
             _ => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the snapshot ended early")),

@@ -45,7 +45,7 @@ pub struct Status {
 
 impl Status {
     /// Whether a change of voters has begun and is not finished.
-    pub fn is_joint(&self) -> bool {
+    pub(crate) fn is_joint(&self) -> bool {
         self.majorities.len() > 1
     }
 }

@@ -15,7 +15,7 @@ use watertable_core::model::{format, format1, id::Position};
 
 /// The types of all our groups.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct TypeConfig;
+pub(crate) struct TypeConfig;
 
 impl RaftTypeConfig for TypeConfig {
     type AsyncRuntime = super::runtime::Runtime;
@@ -47,7 +47,7 @@ pub(super) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<Type
 
 /// A proposal: an entry encoded by the group's state machine. Its first byte is not 0x00, 0xfe or 0xff.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Proposal(pub Bytes);
+pub(crate) struct Proposal(pub Bytes);
 
 impl fmt::Debug for Proposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -76,7 +76,7 @@ pub struct Members {
 }
 
 /// A membership, after the position of the entry that set it. A tuple, because that is how it is stored.
-pub type LoggedMembers = (Option<Position>, Members);
+pub(crate) type LoggedMembers = (Option<Position>, Members);
 
 impl Members {
     pub(super) fn of(membership: &Membership<u64, EmptyNode>) -> Self {

@@ -46,7 +46,7 @@ pub(super) struct OfflineReplica {
 
 impl OfflineReplica {
     /// `None`: this node lacks the group's log, or the items from which the log continues.
-    pub fn open(partition: &Partition, log: &Log, items: &Arc<dyn Items>) -> io::Result<Option<Self>> {
+    pub(crate) fn open(partition: &Partition, log: &Log, items: &Arc<dyn Items>) -> io::Result<Option<Self>> {
         let group = partition.group;
         let Some(logged) = log.state(group).filter(|state| state.last.is_some() || state.floor.is_some())
         else {
@@ -73,12 +73,12 @@ impl OfflineReplica {
         Ok(Some(Self { partition, now_ms, index_revision, log, items, unapplied }))
     }
 
-    pub fn traces(&self) -> Traces<'_, Self> {
+    pub(crate) fn traces(&self) -> Traces<'_, Self> {
         Traces { view: self, first_hash: self.partition.range.first, now_ms: self.now_ms }
     }
 
     /// Whether a stored key is in one of this replica's spaces.
-    pub fn has_key(&self, space: Space, key: &Bytes) -> bool {
+    pub(crate) fn has_key(&self, space: Space, key: &Bytes) -> bool {
         let (first, end) = self.span(space);
         *key >= first && end.is_none_or(|end| *key < end)
     }
@@ -88,7 +88,7 @@ impl OfflineReplica {
     }
 
     /// Visits all locks, or all decisions.
-    pub fn for_each_in(
+    pub(crate) fn for_each_in(
         &self,
         space: Space,
         mut visit: impl FnMut(&Bytes, &Bytes) -> io::Result<()>,
@@ -115,7 +115,7 @@ impl OfflineReplica {
     }
 
     /// Visits the entries of the log from a time on, ms since 1970.
-    pub fn for_each_entry_since(
+    pub(crate) fn for_each_entry_since(
         &self,
         since_ms: u64,
         visit: impl FnMut(Entry) -> io::Result<()>,
@@ -127,7 +127,7 @@ impl OfflineReplica {
     }
 
     /// The time up to which the log lacks entries whose effects are in the items, ms since 1970; `None` if it is complete.
-    pub fn truncated_until_ms(&self) -> io::Result<Option<u64>> {
+    pub(crate) fn truncated_until_ms(&self) -> io::Result<Option<u64>> {
         let group = self.partition.group;
         let state = read_partition_state(&*self.items.view().map_err(io::Error::other)?, group)?;
         if are_items_ahead(group, &state, &self.log)? {

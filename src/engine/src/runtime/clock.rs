@@ -27,7 +27,7 @@ const FILE: &str = "time.json";
 
 /// The node's clock. Cheap to clone.
 #[derive(Clone)]
-pub struct Clock {
+pub(crate) struct Clock {
     machine: Milliseconds,
     monotonic: Milliseconds,
     is_synchronised: Arc<dyn Fn() -> bool + Send + Sync>,
@@ -48,7 +48,7 @@ struct Shared {
 
 impl Clock {
     /// The clock of a node in this environment, with this data directory.
-    pub fn new(environment: &Environment, data: &Path) -> Self {
+    pub(crate) fn new(environment: &Environment, data: &Path) -> Self {
         let (machine, monotonic) = (environment.clock.clone(), environment.monotonic.clone());
         let stopped_ms = identity::read(&*environment.files, &data.join(FILE)).unwrap_or_else(|error| {
             tracing::warn!(%error, "could not read when this node stopped");
@@ -67,38 +67,38 @@ impl Clock {
     }
 
     /// Replaces the clock of an environment by this one.
-    pub fn told_to(&self, environment: Environment) -> Environment {
+    pub(crate) fn told_to(&self, environment: Environment) -> Environment {
         let clock = self.clone();
         Environment { clock: Arc::new(move || clock.now_ms()), ..environment }
     }
 
     /// The node's time, ms since 1970.
-    pub fn now_ms(&self) -> u64 {
+    pub(crate) fn now_ms(&self) -> u64 {
         (self.monotonic)().saturating_add_signed(self.shared.ahead_ms.load(Ordering::Relaxed))
     }
 
     /// The latest time that has certainly passed, ms since 1970. Only by this time is data old enough to be deleted.
-    pub fn certain_ms(&self) -> u64 {
+    pub(crate) fn certain_ms(&self) -> u64 {
         (self.monotonic)().saturating_add_signed(self.shared.certain_ahead_ms.load(Ordering::Relaxed))
     }
 
     /// The time of the machine's clock, ms since 1970.
-    pub fn machine_ms(&self) -> u64 {
+    pub(crate) fn machine_ms(&self) -> u64 {
         (self.machine)()
     }
 
     /// The jump of the machine's clock that the node does not follow, ms; 0: there is none.
-    pub fn jump_ms(&self) -> i64 {
+    pub(crate) fn jump_ms(&self) -> i64 {
         self.shared.jump_ms.load(Ordering::Relaxed)
     }
 
     /// Whether the machine's clock has jumped, and it is not known yet whether it was right before or is right now.
-    pub fn is_in_doubt(&self) -> bool {
+    pub(crate) fn is_in_doubt(&self) -> bool {
         self.shared.is_in_doubt.load(Ordering::Relaxed)
     }
 
     /// Compares the clock with those of other nodes until the node stops.
-    pub async fn run(
+    pub(crate) async fn run(
         self,
         environment: Environment,
         data: PathBuf,

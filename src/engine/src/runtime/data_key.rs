@@ -73,7 +73,7 @@ pub(super) fn envelope_of(data: &Path, environment: &Environment) -> io::Result<
 }
 
 /// Removes the keys of all other tables and partitions from the disk. Blocks.
-pub fn prune_keys(
+pub(crate) fn prune_keys(
     data: &Path,
     environment: &Environment,
     tables: &Needed,

@@ -42,11 +42,12 @@ pub struct Listening {
 }
 
 /// Opens the stores below a directory, which may be encrypted.
-pub type OpenStores = Arc<dyn Fn(&Path, Option<&Encryption>) -> Result<Stores, storage::Error> + Send + Sync>;
+pub(crate) type OpenStores =
+    Arc<dyn Fn(&Path, Option<&Encryption>) -> Result<Stores, storage::Error> + Send + Sync>;
 /// Listens at an address.
-pub type Listen = Arc<dyn Fn(String) -> BoxFuture<'static, io::Result<Listening>> + Send + Sync>;
+pub(crate) type Listen = Arc<dyn Fn(String) -> BoxFuture<'static, io::Result<Listening>> + Send + Sync>;
 /// Returns a time in milliseconds.
-pub type Milliseconds = Arc<dyn Fn() -> u64 + Send + Sync>;
+pub(crate) type Milliseconds = Arc<dyn Fn() -> u64 + Send + Sync>;
 /// A piece of blocking work.
 pub type Work = Box<dyn FnOnce() + Send>;
 
@@ -121,7 +122,7 @@ impl Environment {
     }
 
     /// Runs `work` where it may block, and returns its result. Fails if the work panics.
-    pub async fn blocking<T: Send + 'static>(
+    pub(crate) async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> io::Result<T> {
@@ -133,7 +134,7 @@ impl Environment {
     }
 
     /// Now, ms since 1970.
-    pub fn now_ms(&self) -> u64 {
+    pub(crate) fn now_ms(&self) -> u64 {
         (self.clock)()
     }
 }

@@ -32,7 +32,7 @@ const JOINING: &str = "join.json";
 
 impl Identity {
     /// The identity of a node with these secrets.
-    pub fn new(cluster_id: String, node: NodeId, secrets: Secrets) -> Self {
+    pub(crate) fn new(cluster_id: String, node: NodeId, secrets: Secrets) -> Self {
         Self {
             cluster_id,
             node,
@@ -58,7 +58,7 @@ impl Identity {
 
     /// Writes the identity, durably and whole or not at all. It is encrypted if the data are: a stolen disk must not open
     /// the running cluster.
-    pub fn save(&self, environment: &Environment, data: &Path) -> io::Result<()> {
+    pub(crate) fn save(&self, environment: &Environment, data: &Path) -> io::Result<()> {
         let files = &*environment.files;
         match &environment.encryption {
             Some(encryption) => {
@@ -71,7 +71,7 @@ impl Identity {
 
 /// The number that marks all requests to join from this data directory as the same one: a node that dies before it gets
 /// the answer does not join twice. `fresh` is stored and returned if there is none yet.
-pub fn nonce(files: &dyn Files, data: &Path, fresh: u64) -> io::Result<u64> {
+pub(crate) fn nonce(files: &dyn Files, data: &Path, fresh: u64) -> io::Result<u64> {
     if let Some(nonce) = read(files, &data.join(JOINING))? {
         return Ok(nonce);
     }
@@ -79,7 +79,7 @@ pub fn nonce(files: &dyn Files, data: &Path, fresh: u64) -> io::Result<u64> {
     Ok(fresh)
 }
 
-pub fn read<T: DeserializeOwned>(files: &dyn Files, path: &Path) -> io::Result<Option<T>> {
+pub(crate) fn read<T: DeserializeOwned>(files: &dyn Files, path: &Path) -> io::Result<Option<T>> {
     let file = match files.open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -93,12 +93,12 @@ pub fn read<T: DeserializeOwned>(files: &dyn Files, path: &Path) -> io::Result<O
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, format!("{}: {error}", path.display())))
 }
 
-pub fn write(files: &dyn Files, data: &Path, name: &str, value: &impl Serialize) -> io::Result<()> {
+pub(crate) fn write(files: &dyn Files, data: &Path, name: &str, value: &impl Serialize) -> io::Result<()> {
     write_bytes(files, data, name, &serde_json::to_vec_pretty(value)?)
 }
 
 /// Writes a small file, durably and whole or not at all.
-pub fn write_bytes(files: &dyn Files, data: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
+pub(crate) fn write_bytes(files: &dyn Files, data: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     let fresh = data.join(format!("{name}.new"));
     if files.open(&fresh).is_ok() {
         files.remove(&fresh)?;

@@ -33,7 +33,7 @@ pub enum JoinError {
 }
 
 /// A node that wants to join, and its proof that it may.
-pub struct Joining {
+pub(crate) struct Joining {
     pub request: JoinRequest,
     pub token: Option<Invitation>,
     pub secret: Option<Secret>,
@@ -42,7 +42,11 @@ pub struct Joining {
 
 impl Joining {
     /// Asks these nodes in turn until one answers.
-    pub async fn ask(&self, targets: &[String], below: Arc<dyn Connector>) -> Result<Identity, JoinError> {
+    pub(crate) async fn ask(
+        &self,
+        targets: &[String],
+        below: Arc<dyn Connector>,
+    ) -> Result<Identity, JoinError> {
         let secret = self.secret.clone().filter(|_| self.token.is_none());
         let connector = self.connector(secret.as_ref(), below).map_err(JoinError::Failed)?;
         tracing::info!(

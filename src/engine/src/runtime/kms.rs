@@ -37,7 +37,11 @@ pub(super) struct Kms<'a> {
 impl Kms<'_> {
     /// The master key in the `stored` envelope if that is of this key; otherwise a new one. `has_former`: the operator has
     /// named another source for the key of the data directory.
-    pub async fn keys(&self, stored: Option<&Envelope>, has_former: bool) -> Result<MasterKeys, Failure> {
+    pub(crate) async fn keys(
+        &self,
+        stored: Option<&Envelope>,
+        has_former: bool,
+    ) -> Result<MasterKeys, Failure> {
         let Some(stored) = stored else { return self.generate().await };
         let unchanged = |current| MasterKeys {
             current,
@@ -72,7 +76,7 @@ impl Kms<'_> {
     }
 
     /// The master key in an envelope, if that is of this key or was made under this name.
-    pub async fn former(&self, stored: &Envelope) -> Result<Option<MasterKey>, Failure> {
+    pub(crate) async fn former(&self, stored: &Envelope) -> Result<Option<MasterKey>, Failure> {
         match self.decrypt(stored).await {
             Err(Failure::Permanent(_)) if stored.key_id == self.key_id => {
                 self.decrypt_by_any_key(stored).await.map(Some)

@@ -15,7 +15,7 @@ const STILL_BEATS: u64 = 10;
 const SETTLING_BEATS: u64 = 2;
 
 /// See the top of this file. Times are milliseconds since the node started.
-pub struct Pulse {
+pub(crate) struct Pulse {
     started: Instant,
     /// Time between two beats.
     every_ms: u64,
@@ -26,7 +26,7 @@ pub struct Pulse {
 
 impl Pulse {
     /// `every`: the time between two beats, as long as a leader's heartbeat.
-    pub fn new(every: Duration) -> Self {
+    pub(crate) fn new(every: Duration) -> Self {
         let every_ms = u64::try_from(every.as_millis()).unwrap_or(u64::MAX / STILL_BEATS);
         Self { started: Instant::now(), every_ms, beat: AtomicU64::new(0), resumed: AtomicU64::new(0) }
     }
@@ -40,7 +40,7 @@ impl Pulse {
     }
 
     /// Beats until the node stops.
-    pub async fn run(&self) {
+    pub(crate) async fn run(&self) {
         loop {
             self.beat();
             tokio::time::sleep(Duration::from_millis(self.every_ms)).await;
@@ -56,7 +56,7 @@ impl Pulse {
     }
 
     /// Returns at once, except just after the process stood still: then it waits a moment.
-    pub async fn steady(&self) {
+    pub(crate) async fn steady(&self) {
         if self.now().saturating_sub(self.beat.load(Ordering::Relaxed)) > self.still_ms() {
             self.beat(); // the process resumed just now, and this call is the first to notice
         }

@@ -31,7 +31,7 @@ impl Readiness {
     }
 
     /// Wants no more clients. If a balancer has ever asked, waits until it can have noticed.
-    pub async fn withdraw(&self) {
+    pub(crate) async fn withdraw(&self) {
         self.is_withdrawn.store(true, Relaxed);
         if self.was_asked.load(Relaxed) {
             tokio::time::sleep(NOTICE).await;

@@ -8,7 +8,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 /// The tasks of a node. Cheap to clone.
 #[derive(Clone)]
-pub struct Tasks {
+pub(crate) struct Tasks {
     tracker: TaskTracker,
     stop: CancellationToken,
     fatal: Arc<watch::Sender<Option<String>>>,
@@ -23,7 +23,7 @@ impl Default for Tasks {
 
 impl Tasks {
     /// Runs a task until it ends or the node stops. Use it instead of `tokio::spawn`. A panic stops the node.
-    pub fn spawn(&self, name: &'static str, future: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn spawn(&self, name: &'static str, future: impl Future<Output = ()> + Send + 'static) {
         self.run(name, Box::pin(future)); // what follows is compiled once, not for every task
     }
 
@@ -42,30 +42,30 @@ impl Tasks {
     }
 
     /// Reports an error after which the node cannot go on.
-    pub fn fail(&self, reason: String) {
+    pub(crate) fn fail(&self, reason: String) {
         tracing::error!(reason, "the node cannot go on");
         self.fatal.send_replace(Some(reason));
     }
 
     /// Waits for an error after which the node cannot go on; returns the reason.
-    pub async fn failed(&self) -> String {
+    pub(crate) async fn failed(&self) -> String {
         let mut fatal = self.fatal.subscribe();
         let failed = fatal.wait_for(Option::is_some).await.map(|reason| reason.clone());
         failed.ok().flatten().unwrap_or_default()
     }
 
     /// Cancels all tasks without waiting for them.
-    pub fn cancel(&self) {
+    pub(crate) fn cancel(&self) {
         self.stop.cancel();
     }
 
     /// Whether shutdown has begun.
-    pub fn is_stopping(&self) -> bool {
+    pub(crate) fn is_stopping(&self) -> bool {
         self.stop.is_cancelled()
     }
 
     /// Stops all tasks and waits for them, but not longer than `patience`.
-    pub async fn stop(&self, patience: Duration) {
+    pub(crate) async fn stop(&self, patience: Duration) {
         self.cancel();
         self.tracker.close();
         if tokio::time::timeout(patience, self.tracker.wait()).await.is_err() {

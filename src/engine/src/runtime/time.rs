@@ -23,7 +23,7 @@ const FOLLOWING_PART: u64 = 10;
 
 /// The time and clock of another live node.
 #[derive(Clone, Copy, Debug)]
-pub struct Other {
+pub(crate) struct Other {
     /// The other node's time minus this node's, ms.
     pub time_ms: i64,
     /// The clock of the other machine minus this node's time, ms.
@@ -32,7 +32,7 @@ pub struct Other {
 
 /// A jump of the machine's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Jump {
+pub(super) struct Jump {
     /// The machine's clock minus the node's time, ms.
     pub by_ms: i64,
     /// Since when the jump has lasted without being refuted, by the monotonic clock, ms.
@@ -43,7 +43,7 @@ pub struct Jump {
 
 /// See the top of this file.
 #[derive(Debug)]
-pub struct NodeTime {
+pub(super) struct NodeTime {
     /// The node's time minus the monotonic clock, ms.
     ahead_ms: i64,
     looked_ms: u64,
@@ -58,7 +58,7 @@ pub struct NodeTime {
 
 impl NodeTime {
     /// The time of a node that starts; `stopped_ms`: when it last stopped, if it ran before.
-    pub fn new(clock_ms: u64, monotonic_ms: u64, stopped_ms: Option<u64>) -> Self {
+    pub(crate) fn new(clock_ms: u64, monotonic_ms: u64, stopped_ms: Option<u64>) -> Self {
         Self {
             ahead_ms: less(clock_ms, monotonic_ms),
             looked_ms: monotonic_ms,
@@ -70,29 +70,29 @@ impl NodeTime {
     }
 
     /// The node's time minus the monotonic clock, ms.
-    pub fn ahead_ms(&self) -> i64 {
+    pub(crate) fn ahead_ms(&self) -> i64 {
         self.ahead_ms
     }
 
     /// The time that has certainly been reached, minus the monotonic clock, ms: never later than the node's time.
-    pub fn certain_ahead_ms(&self) -> i64 {
+    pub(crate) fn certain_ahead_ms(&self) -> i64 {
         self.stopped_ms.map_or(self.ahead_ms, |stopped_ms| less(stopped_ms, self.began_ms).min(self.ahead_ms))
     }
 
     /// Notes that the machine's clock is synchronised with a time server.
-    pub fn confirm(&mut self) {
+    pub(crate) fn confirm(&mut self) {
         if self.jump.is_none() {
             self.stopped_ms = None;
         }
     }
 
     /// The jump of the machine's clock that is not followed, if there is one.
-    pub fn jump(&self) -> Option<Jump> {
+    pub(crate) fn jump(&self) -> Option<Jump> {
         self.jump
     }
 
     /// Compares the clocks and corrects the node's time: slowly, or at once; then it returns by how many ms.
-    pub fn look(&mut self, clock_ms: u64, monotonic_ms: u64, others: &[Other]) -> Option<i64> {
+    pub(crate) fn look(&mut self, clock_ms: u64, monotonic_ms: u64, others: &[Other]) -> Option<i64> {
         let gone_by_ms = monotonic_ms.saturating_sub(self.looked_ms);
         self.looked_ms = monotonic_ms;
         self.first_look_ms.get_or_insert(monotonic_ms);

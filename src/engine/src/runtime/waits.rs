@@ -4,7 +4,7 @@ use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep_until};
 
 /// Waits until `time`; forever if it is absent.
-pub async fn reached(time: Option<Instant>) {
+pub(crate) async fn reached(time: Option<Instant>) {
     match time {
         Some(time) => sleep_until(time).await,
         None => std::future::pending().await,
@@ -12,7 +12,7 @@ pub async fn reached(time: Option<Instant>) {
 }
 
 /// Waits for the result of a future; forever if it is absent.
-pub async fn finished<T>(begun: &mut Option<BoxFuture<'static, T>>) -> T {
+pub(crate) async fn finished<T>(begun: &mut Option<BoxFuture<'static, T>>) -> T {
     match begun {
         Some(begun) => begun.await,
         None => std::future::pending().await,

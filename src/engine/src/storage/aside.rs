@@ -8,7 +8,7 @@ use crate::platform::memory_bytes;
 
 /// Does work that may block. On a multi-threaded runtime, the other tasks of this thread continue on other threads
 /// meanwhile. A simulation has only one thread.
-pub fn aside<T>(work: impl FnOnce() -> T) -> T {
+pub(crate) fn aside<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
         _ => work(),
@@ -24,19 +24,19 @@ pub(super) struct Reads {
 
 impl Reads {
     /// For data of this size.
-    pub fn new(size_bytes: u64) -> Self {
+    pub(crate) fn new(size_bytes: u64) -> Self {
         let reads = Self { memory_bytes: memory_bytes(), from_disk: AtomicBool::new(false) };
         reads.measured(size_bytes);
         reads
     }
 
     /// Notes the present size of the data.
-    pub fn measured(&self, size_bytes: u64) {
+    pub(crate) fn measured(&self, size_bytes: u64) {
         self.from_disk.store(size_bytes > self.memory_bytes / 2, Ordering::Relaxed);
     }
 
     /// Does a read.
-    pub fn read<T>(&self, work: impl FnOnce() -> T) -> T {
+    pub(crate) fn read<T>(&self, work: impl FnOnce() -> T) -> T {
         if self.from_disk.load(Ordering::Relaxed) { aside(work) } else { work() }
     }
 }

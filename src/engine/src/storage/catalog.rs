@@ -47,7 +47,8 @@ impl CatalogStore {
     }
 
     /// The value at `key`.
-    pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+    #[cfg(test)]
+    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         self.0.get(key)
     }
 
@@ -57,13 +58,14 @@ impl CatalogStore {
     }
 
     /// Deletes a value. Durable with the next [`flush`](Self::flush).
-    pub fn remove(&self, key: &[u8]) -> Result<(), Error> {
+    #[cfg(test)]
+    pub(crate) fn remove(&self, key: &[u8]) -> Result<(), Error> {
         self.apply(vec![(Bytes::copy_from_slice(key), None)])
     }
 
     /// Stores (or, with `None`, deletes) several values atomically, even if there is a crash. Of two writes to a key
     /// the later one wins.
-    pub fn apply(&self, writes: Vec<(Bytes, Option<Bytes>)>) -> Result<(), Error> {
+    pub(crate) fn apply(&self, writes: Vec<(Bytes, Option<Bytes>)>) -> Result<(), Error> {
         self.0.write(Writes::from_iter(writes))
     }
 

@@ -33,7 +33,7 @@ pub(super) struct Subject {
 }
 
 impl Subject {
-    pub fn new(engine: Engine) -> Self {
+    pub(crate) fn new(engine: Engine) -> Self {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let memory = (engine == Engine::Memory).then(MemoryItems::new);
         let items = match &memory {
@@ -44,7 +44,7 @@ impl Subject {
     }
 
     /// Ends the process in an orderly way, and starts it again.
-    pub fn reopen(&mut self) {
+    pub(crate) fn reopen(&mut self) {
         match &self.memory {
             Some(memory) => memory.reopen(),
             None => {
@@ -55,7 +55,7 @@ impl Subject {
     }
 
     /// Crashes the process. An engine on disk continues with a copy of its files as of this moment.
-    pub fn crash(&mut self) {
+    pub(crate) fn crash(&mut self) {
         match &self.memory {
             Some(memory) => memory.crash(),
             None => {

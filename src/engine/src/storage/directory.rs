@@ -12,7 +12,7 @@ pub(super) struct DirectoryLock {
 
 impl DirectoryLock {
     /// Creates the directory, if missing, and locks it.
-    pub fn take(path: &Path) -> Result<Self, Error> {
+    pub(crate) fn take(path: &Path) -> Result<Self, Error> {
         let create = || {
             std::fs::create_dir_all(path)?;
             File::create(path.join("lock"))

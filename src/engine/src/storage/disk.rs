@@ -29,7 +29,7 @@ pub(super) enum Disk {
 
 impl Disk {
     /// The live value at `key`.
-    pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         match self {
             Self::Fjall(fjall) => fjall.get(key),
             Self::Redb(redb) => redb.get(key),
@@ -39,7 +39,7 @@ impl Disk {
     }
 
     /// Stores all of `writes` or, after a crash, none.
-    pub fn write(&self, writes: Writes) -> Result<(), Error> {
+    pub(crate) fn write(&self, writes: Writes) -> Result<(), Error> {
         match self {
             Self::Fjall(fjall) => fjall.write(writes),
             Self::Redb(redb) => redb.write(writes),
@@ -52,7 +52,7 @@ impl Disk {
     }
 
     /// Deletes most of a range at once, if the engine can. Some keys may stay, also with older values.
-    pub fn drop_range(&self, bounds: Bounds) -> Result<(), Error> {
+    pub(crate) fn drop_range(&self, bounds: Bounds) -> Result<(), Error> {
         match self {
             Self::Fjall(fjall) => fjall.drop_range(bounds),
             Self::Redb(redb) => redb.drop_range(bounds),
@@ -61,12 +61,12 @@ impl Disk {
     }
 
     /// Whether the engine needs [`reclaim`](Self::reclaim).
-    pub fn keeps_garbage(&self) -> bool {
+    pub(crate) fn keeps_garbage(&self) -> bool {
         matches!(self, Self::Fjall(_) | Self::Redb(_))
     }
 
     /// One step towards returning the space of `garbage_bytes` of items whose deletion is flushed.
-    pub fn reclaim(&self, garbage_bytes: u64) -> Result<Reclaimed, Error> {
+    pub(crate) fn reclaim(&self, garbage_bytes: u64) -> Result<Reclaimed, Error> {
         match self {
             Self::Fjall(fjall) => fjall.reclaim(garbage_bytes),
             Self::Redb(redb) => redb.reclaim(garbage_bytes),
@@ -75,7 +75,7 @@ impl Disk {
     }
 
     /// How much free space the work in the background may need soon.
-    pub fn reserve_bytes(&self) -> u64 {
+    pub(crate) fn reserve_bytes(&self) -> u64 {
         match self {
             Self::Fjall(fjall) => fjall.reserve_bytes(),
             Self::Redb(redb) => redb.reserve_bytes(),
@@ -84,7 +84,7 @@ impl Disk {
     }
 
     /// Why the work in the background fails.
-    pub fn trouble(&self) -> Option<Trouble> {
+    pub(crate) fn trouble(&self) -> Option<Trouble> {
         match self {
             Self::Fjall(fjall) => fjall.trouble(),
             Self::Redb(redb) => redb.trouble(),
@@ -94,7 +94,7 @@ impl Disk {
     }
 
     /// Makes every write so far survive a loss of power.
-    pub fn flush(&self) -> Result<(), Error> {
+    pub(crate) fn flush(&self) -> Result<(), Error> {
         match self {
             Self::Fjall(fjall) => fjall.flush(),
             Self::Redb(redb) => redb.flush(),
@@ -107,7 +107,7 @@ impl Disk {
     }
 
     /// A view of everything written so far.
-    pub fn view(&self) -> DiskView {
+    pub(crate) fn view(&self) -> DiskView {
         match self {
             Self::Fjall(fjall) => DiskView::Fjall(fjall.view()),
             Self::Redb(redb) => DiskView::Redb(redb.view()),
@@ -117,7 +117,7 @@ impl Disk {
     }
 
     /// About how many bytes are in use.
-    pub fn size_bytes(&self) -> u64 {
+    pub(crate) fn size_bytes(&self) -> u64 {
         match self {
             Self::Fjall(fjall) => fjall.size_bytes(),
             Self::Redb(redb) => redb.size_bytes(),
@@ -141,7 +141,7 @@ pub(super) enum DiskView {
 
 impl DiskView {
     /// The value at `key`.
-    pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         match self {
             Self::Fjall(view) => view.get(key),
             Self::Redb(view) => view.get(key),
@@ -151,7 +151,7 @@ impl DiskView {
     }
 
     /// Visits a range in the order of its keys, or in reverse, until `visit` breaks.
-    pub fn range(&self, bounds: Bounds, reverse: bool, visit: &mut Visit<'_>) -> Result<(), Error> {
+    pub(crate) fn range(&self, bounds: Bounds, reverse: bool, visit: &mut Visit<'_>) -> Result<(), Error> {
         if is_empty(&bounds) {
             return Ok(());
         }

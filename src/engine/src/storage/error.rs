@@ -19,7 +19,7 @@ pub enum Error {
     },
 
     /// The engine found its own files damaged, or has stopped because of an earlier failure. Call
-    /// [`condemn`](super::condemn), which makes the next start quarantine the store, and stop the process.
+    /// [`Items::condemn`](super::Items::condemn), which makes the next start quarantine the store, and stop the process.
     /// (The catalog's store is never quarantined: an operator has to look.)
     #[error("item store: could not {doing}, because its files are damaged")]
     Corrupt {
@@ -117,22 +117,7 @@ impl Damage {
     }
 }
 
-impl Error {
-    /// Whether the process must stop.
-    pub fn is_fatal(&self) -> bool {
-        match self {
-            Self::Io { .. }
-            | Self::Corrupt { .. }
-            | Self::Locked { .. }
-            | Self::Foreign { .. }
-            | Self::NoKey
-            | Self::Plain { .. } => true,
-            Self::ViewExpired | Self::NoImport { .. } | Self::Importing { .. } | Self::Outside { .. } => {
-                false
-            }
-        }
-    }
-}
+impl Error {}
 
 pub(super) fn io(doing: &'static str) -> impl FnOnce(std::io::Error) -> Error {
     move |source| Error::Io { doing, source }

@@ -58,7 +58,7 @@ pub(super) struct Fjall {
 
 impl Fjall {
     /// Opens or creates the store in `path`.
-    pub fn open(path: &Path, cache_bytes: u64, free_bytes: FreeBytes) -> Result<Self, Error> {
+    pub(crate) fn open(path: &Path, cache_bytes: u64, free_bytes: FreeBytes) -> Result<Self, Error> {
         let opened = || -> Result<Self, ::fjall::Error> {
             let levels = Published::default();
             let writeback = Writeback::new(levels.clone(), free_bytes.clone());

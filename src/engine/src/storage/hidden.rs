@@ -16,13 +16,13 @@ pub(super) struct KeyRange {
 
 impl KeyRange {
     /// The ranges of `spans` that are not empty.
-    pub fn all(spans: &[Span]) -> Vec<Self> {
+    pub(crate) fn all(spans: &[Span]) -> Vec<Self> {
         let ranges = spans.iter().cloned().map(|(from, to)| Self { from, to });
         ranges.filter(|range| !range.is_empty()).collect()
     }
 
     /// The same keys in as few ranges as possible. The ranges must not overlap.
-    pub fn joined(mut ranges: Vec<Self>) -> Vec<Self> {
+    pub(crate) fn joined(mut ranges: Vec<Self>) -> Vec<Self> {
         ranges.sort_by(|a, b| a.from.cmp(&b.from));
         ranges.dedup_by(|next, joined| {
             let touches = joined.to.as_ref() == Some(&next.from);
@@ -35,7 +35,7 @@ impl KeyRange {
     }
 
     /// Whether `key` lies in it.
-    pub fn contains(&self, key: &[u8]) -> bool {
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
         *self.from <= *key && self.to.as_ref().is_none_or(|to| *key < **to)
     }
 
@@ -58,18 +58,18 @@ struct Ranges {
 
 impl Hidden {
     /// Whether the item at `key` must not be seen.
-    pub fn hides(&self, key: &[u8]) -> bool {
+    pub(crate) fn hides(&self, key: &[u8]) -> bool {
         let mut begun = self.0.by_start.range::<[u8], _>((Bound::Unbounded, Bound::Included(key)));
         begun.next_back().is_some_and(|(_, range)| range.contains(key))
     }
 
     /// The hidden ranges of the group.
-    pub fn of(&self, group: GroupId) -> Option<&Vec<KeyRange>> {
+    pub(crate) fn of(&self, group: GroupId) -> Option<&Vec<KeyRange>> {
         self.0.by_group.get(&group)
     }
 
     /// Hides a group's ranges.
-    pub fn insert(&mut self, group: GroupId, ranges: Vec<KeyRange>) {
+    pub(crate) fn insert(&mut self, group: GroupId, ranges: Vec<KeyRange>) {
         self.remove(group);
         let Ranges { by_group, by_start } = Arc::make_mut(&mut self.0);
         by_start.extend(ranges.iter().map(|range| (range.from.clone(), range.clone())));
@@ -77,7 +77,7 @@ impl Hidden {
     }
 
     /// Shows a group's ranges again.
-    pub fn remove(&mut self, group: GroupId) {
+    pub(crate) fn remove(&mut self, group: GroupId) {
         let Ranges { by_group, by_start } = Arc::make_mut(&mut self.0);
         for range in by_group.remove(&group).unwrap_or_default() {
             by_start.remove(&range.from);
@@ -85,7 +85,7 @@ impl Hidden {
     }
 
     /// Shows everything.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         *self = Self::default();
     }
 }

@@ -49,7 +49,7 @@ impl MemoryItems {
 
     /// Simulates a restart of the process without a loss of power: nothing committed is lost. As at every open,
     /// unfinished imports are undone and unfinished removals completed.
-    pub fn reopen(&self) {
+    pub(crate) fn reopen(&self) {
         let recovered: Result<(), Error> = self.store.recover();
         recovered.expect("memory holds only what this module wrote");
     }
@@ -102,11 +102,11 @@ impl Memory {
         self.0.lock().expect("nothing panics while the contents are locked")
     }
 
-    pub fn get(&self, key: &[u8]) -> Option<Bytes> {
+    pub(crate) fn get(&self, key: &[u8]) -> Option<Bytes> {
         self.contents().live.get(key).cloned()
     }
 
-    pub fn write(&self, writes: Writes) {
+    pub(crate) fn write(&self, writes: Writes) {
         let mut contents = self.contents();
         for (key, value) in writes {
             let before = contents.put(key.clone(), value);
@@ -116,17 +116,17 @@ impl Memory {
         contents.flush_if_due();
     }
 
-    pub fn flush(&self) {
+    pub(crate) fn flush(&self) {
         self.contents().before.clear();
     }
 
-    pub fn flush_after(&self, writes: u64) {
+    pub(crate) fn flush_after(&self, writes: u64) {
         let mut contents = self.contents();
         contents.flush_after = Some(writes);
         contents.flush_if_due();
     }
 
-    pub fn forget(&self) {
+    pub(crate) fn forget(&self) {
         let mut contents = self.contents();
         contents.flush_after = None;
         for (key, value) in std::mem::take(&mut contents.before) {
@@ -134,11 +134,11 @@ impl Memory {
         }
     }
 
-    pub fn view(&self) -> MemoryView {
+    pub(crate) fn view(&self) -> MemoryView {
         MemoryView { contents: self.contents().live.clone() }
     }
 
-    pub fn size_bytes(&self) -> u64 {
+    pub(crate) fn size_bytes(&self) -> u64 {
         self.contents().size_bytes
     }
 }
@@ -149,11 +149,11 @@ pub(super) struct MemoryView {
 }
 
 impl MemoryView {
-    pub fn get(&self, key: &[u8]) -> Option<Bytes> {
+    pub(crate) fn get(&self, key: &[u8]) -> Option<Bytes> {
         self.contents.get(key).cloned()
     }
 
-    pub fn range(&self, bounds: Bounds, reverse: bool, visit: &mut Visit<'_>) {
+    pub(crate) fn range(&self, bounds: Bounds, reverse: bool, visit: &mut Visit<'_>) {
         let mut range = self.contents.range(bounds);
         while let Some((key, value)) = if reverse { range.next_back() } else { range.next() } {
             if visit(key, value).is_break() {

@@ -78,7 +78,7 @@ pub fn open(
 }
 
 /// Makes the next [`open`] quarantine the store. For a process that got [`Error::Corrupt`], before it stops.
-pub fn condemn(engine: Engine, path: &Path) -> Result<(), Error> {
+pub(crate) fn condemn(engine: Engine, path: &Path) -> Result<(), Error> {
     let write = || {
         File::create(condemned(engine, path))?.sync_all()?;
         File::open(path)?.sync_all()

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use super::contract::{CACHE_BYTES, ONE, Subject, all, batch, encryption, get, open_one, open_whole, text};
-use super::{Engine, Error, MemoryItems, condemn, open};
+use super::{Engine, Error, MemoryItems, open, open::condemn};
 
 #[test]
 fn a_locked_store_is_refused() {

@@ -59,7 +59,7 @@ pub(super) struct Recent {
 
 impl Recent {
     /// Adds a commit.
-    pub fn add(&mut self, writes: Writes) {
+    pub(crate) fn add(&mut self, writes: Writes) {
         let size = |(key, value): (&Bytes, &Option<Bytes>)| key.len() + value.as_ref().map_or(0, Bytes::len);
         self.bytes += writes.iter().map(size).sum::<usize>();
         // Not `append`, which rebuilds the run: it is made for two maps of similar size.
@@ -67,28 +67,28 @@ impl Recent {
     }
 
     /// About how many bytes wait to be written to tables.
-    pub fn waiting_bytes(&self) -> usize {
+    pub(crate) fn waiting_bytes(&self) -> usize {
         self.bytes
     }
 
     /// About how many bytes there are in all, with those being written to tables.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes + self.leaving_bytes
     }
 
     /// About how many keys there are in all.
-    pub fn keys(&self) -> usize {
+    pub(crate) fn keys(&self) -> usize {
         self.open.len() + self.sealed.0.iter().chain(&self.leaving.0).map(|run| run.len()).sum::<usize>()
     }
 
     /// Looks up a key: `None` if it is not here, `Some(None)` if it was deleted.
-    pub fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
+    pub(crate) fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
         let key = Bytes::copy_from_slice(key).into();
         self.open.get(&key).cloned().or_else(|| self.sealed.find(&key)).or_else(|| self.leaving.find(&key))
     }
 
     /// A view of everything here.
-    pub fn view(&mut self) -> Runs {
+    pub(crate) fn view(&mut self) -> Runs {
         self.seal();
         Runs(self.sealed.0.iter().chain(&self.leaving.0).cloned().collect())
     }
@@ -112,7 +112,7 @@ impl Recent {
     }
 
     /// The large runs that are due to be merged, if any are.
-    pub fn unmerged(&self) -> Option<Runs> {
+    pub(crate) fn unmerged(&self) -> Option<Runs> {
         let runs = &self.sealed.0[self.sealed.0.iter().position(|run| run.len() >= LARGE_ENTRIES)?..];
         let mut entries = 0;
         let due = runs.iter().take_while(|run| {
@@ -126,14 +126,14 @@ impl Recent {
 
     /// Replaces what [`unmerged`](Self::unmerged) returned by its [merge](Runs::merged). Does nothing if a view has merged
     /// those runs meanwhile; it merges the newest first.
-    pub fn replace(&mut self, unmerged: &Runs, merged: &Runs) {
+    pub(crate) fn replace(&mut self, unmerged: &Runs, merged: &Runs) {
         if let Some(at) = self.sealed.0.iter().position(|run| Arc::ptr_eq(run, &unmerged.0[0])) {
             self.sealed.0.splice(at..at + unmerged.0.len(), merged.0.iter().cloned());
         }
     }
 
     /// Returns everything that waits, to be written to tables. It stays readable here until [`left`](Self::left).
-    pub fn leave(&mut self) -> Runs {
+    pub(crate) fn leave(&mut self) -> Runs {
         assert!(self.leaving.0.is_empty(), "one group of runs leaves at a time");
         self.seal();
         self.leaving = std::mem::take(&mut self.sealed);
@@ -142,13 +142,13 @@ impl Recent {
     }
 
     /// Removes what [`leave`](Self::leave) returned: the tables are visible. Returns it, to be freed by the caller.
-    pub fn left(&mut self) -> Runs {
+    pub(crate) fn left(&mut self) -> Runs {
         self.leaving_bytes = 0;
         std::mem::take(&mut self.leaving)
     }
 
     /// Keeps what [`leave`](Self::leave) returned: the tables could not be written.
-    pub fn stay(&mut self) {
+    pub(crate) fn stay(&mut self) {
         self.sealed.0.append(&mut self.leaving.0);
         self.bytes += std::mem::take(&mut self.leaving_bytes);
     }
@@ -156,7 +156,7 @@ impl Recent {
 
 impl Runs {
     /// Looks up a key, like [`Recent::get`].
-    pub fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
+    pub(crate) fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
         self.find(&Bytes::copy_from_slice(key).into())
     }
 
@@ -166,7 +166,7 @@ impl Runs {
 
     /// Visits the newest value of each key of a range that is not deleted. `below` holds older values, sorted in the
     /// order of the visit.
-    pub fn merge<E, V: AsRef<[u8]>>(
+    pub(crate) fn merge<E, V: AsRef<[u8]>>(
         &self,
         bounds: &Bounds,
         reverse: bool,
@@ -221,13 +221,13 @@ impl Runs {
     }
 
     /// The size of all keys and values.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         let entries = self.0.iter().flat_map(|run| run.iter());
         entries.map(|(key, value)| key.bytes.len() + value.as_ref().map_or(0, Bytes::len)).sum()
     }
 
     /// The same as one run.
-    pub fn merged(&self) -> Self {
+    pub(crate) fn merged(&self) -> Self {
         let mut entries = Vec::new();
         let Ok(()) = self.for_each(|key, value| {
             entries.push((Key::from(key.clone()), value.cloned()));
@@ -237,7 +237,7 @@ impl Runs {
     }
 
     /// Calls `each` with the newest value of each key, in order; `None` if it was deleted.
-    pub fn for_each<E>(
+    pub(crate) fn for_each<E>(
         &self,
         mut each: impl FnMut(&Bytes, Option<&Bytes>) -> Result<(), E>,
     ) -> Result<(), E> {

@@ -133,7 +133,7 @@ impl Settings {
 
 impl Redb {
     /// Opens or creates the store in `path`; its keys are derived from the name `store`.
-    pub fn open(
+    pub(crate) fn open(
         path: &Path,
         cache_bytes: u64,
         (encryption, store): (&Encryption, &'static str),

@@ -110,7 +110,7 @@ struct Progress {
 
 impl<T: Tables> Rounds<T> {
     /// Starts the thread that writes.
-    pub fn new(tables: T, lock: Arc<DirectoryLock>) -> Result<Self, Error> {
+    pub(crate) fn new(tables: T, lock: Arc<DirectoryLock>) -> Result<Self, Error> {
         let shared = Arc::new(Shared {
             reads: Reads::new(tables.size_bytes()),
             tables,
@@ -125,7 +125,7 @@ impl<T: Tables> Rounds<T> {
         Ok(Self { shared, writer: Some(writer), lock })
     }
 
-    pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         let recent = self.shared.recent().get(key);
         match recent {
             Some(known) => Ok(known),
@@ -134,7 +134,7 @@ impl<T: Tables> Rounds<T> {
         }
     }
 
-    pub fn write(&self, writes: Writes) -> Result<(), Error> {
+    pub(crate) fn write(&self, writes: Writes) -> Result<(), Error> {
         let (before, waiting) = {
             let mut recent = self.shared.recent_mut();
             let before = recent.waiting_bytes();
@@ -162,27 +162,27 @@ impl<T: Tables> Rounds<T> {
     }
 
     /// See [`Tables::drop_range`].
-    pub fn drop_range(&self, bounds: Bounds) -> Result<(), Error> {
+    pub(crate) fn drop_range(&self, bounds: Bounds) -> Result<(), Error> {
         self.shared.tables.drop_range(bounds)
     }
 
     /// See [`Tables::reclaim`].
-    pub fn reclaim(&self, garbage_bytes: u64) -> Result<Reclaimed, Error> {
+    pub(crate) fn reclaim(&self, garbage_bytes: u64) -> Result<Reclaimed, Error> {
         self.shared.tables.reclaim(garbage_bytes)
     }
 
-    pub fn reserve_bytes(&self) -> u64 {
+    pub(crate) fn reserve_bytes(&self) -> u64 {
         let keys = self.shared.recent().keys();
         self.shared.tables.reserve_bytes(keys)
     }
 
     /// The worse of the rounds' trouble and the engine's.
-    pub fn trouble(&self) -> Option<Trouble> {
+    pub(crate) fn trouble(&self) -> Option<Trouble> {
         let of_rounds = self.shared.progress().trouble.clone();
         of_rounds.max(self.shared.tables.trouble())
     }
 
-    pub fn flush(&self) -> Result<(), Error> {
+    pub(crate) fn flush(&self) -> Result<(), Error> {
         if self.shared.recent().bytes() == 0 {
             return Ok(());
         }
@@ -197,7 +197,7 @@ impl<T: Tables> Rounds<T> {
         waited.unwrap_or_else(PoisonError::into_inner).outcome()
     }
 
-    pub fn view(&self) -> RoundsView<T> {
+    pub(crate) fn view(&self) -> RoundsView<T> {
         let mut recent = self.shared.recent_mut();
         // In this order and under the lock: otherwise commits that leave memory in between would be in neither.
         let (runs, tables) = (recent.view(), self.shared.tables.view());
@@ -208,7 +208,7 @@ impl<T: Tables> Rounds<T> {
         RoundsView { runs, tables, shared: self.shared.clone(), _lock: self.lock.clone() }
     }
 
-    pub fn size_bytes(&self) -> u64 {
+    pub(crate) fn size_bytes(&self) -> u64 {
         self.shared.tables.size_bytes() + self.shared.recent().bytes() as u64
     }
 }
@@ -354,14 +354,14 @@ pub(super) struct RoundsView<T: Tables> {
 }
 
 impl<T: Tables> RoundsView<T> {
-    pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         match self.runs.get(key) {
             Some(known) => Ok(known),
             None => self.shared.reads.read(|| self.tables.get(key)),
         }
     }
 
-    pub fn range(&self, bounds: Bounds, reverse: bool, visit: &mut Visit<'_>) -> Result<(), Error> {
+    pub(crate) fn range(&self, bounds: Bounds, reverse: bool, visit: &mut Visit<'_>) -> Result<(), Error> {
         self.shared.reads.read(|| self.tables.range(&self.runs, bounds, reverse, visit))
     }
 }

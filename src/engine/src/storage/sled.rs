@@ -52,7 +52,7 @@ struct Open {
 
 impl Sled {
     /// Opens or creates the store in `path`.
-    pub fn open(path: &Path, cache_bytes: u64, lock: Arc<DirectoryLock>) -> Result<Self, Error> {
+    pub(crate) fn open(path: &Path, cache_bytes: u64, lock: Arc<DirectoryLock>) -> Result<Self, Error> {
         wait_for_predecessor(&path.join("db"))?;
         let config = ::sled::Config::new().path(path).cache_capacity(cache_bytes).flush_every_ms(None);
         let database = config.open().map_err(failed("open"))?;
@@ -68,11 +68,11 @@ impl Sled {
         Ok(Self(Arc::new(Open { database, file, blobs, failure, undos, reads, _lock: lock })))
     }
 
-    pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         self.0.get(key)
     }
 
-    pub fn write(&self, writes: Writes) -> Result<(), Error> {
+    pub(crate) fn write(&self, writes: Writes) -> Result<(), Error> {
         let mut undos = self.0.writing();
         undos.note(writes.keys(), |key| self.0.get(key))?;
         let mut batch = ::sled::Batch::default();
@@ -91,7 +91,7 @@ impl Sled {
         Ok(())
     }
 
-    pub fn flush(&self) -> Result<(), Error> {
+    pub(crate) fn flush(&self) -> Result<(), Error> {
         if self.0.failure.get().is_some() {
             return Err(Error::Io {
                 doing: "flush",
@@ -105,7 +105,7 @@ impl Sled {
         })
     }
 
-    pub fn trouble(&self) -> Option<Trouble> {
+    pub(crate) fn trouble(&self) -> Option<Trouble> {
         self.0.failure.get().cloned()
     }
 
@@ -122,12 +122,12 @@ impl Sled {
         self.0.file.sync_all().map_err(unsynced)
     }
 
-    pub fn view(&self) -> SledView {
+    pub(crate) fn view(&self) -> SledView {
         let id = self.0.writing().open();
         SledView { id, sled: self.0.clone() }
     }
 
-    pub fn size_bytes(&self) -> u64 {
+    pub(crate) fn size_bytes(&self) -> u64 {
         size_bytes(&self.0.file)
     }
 }
@@ -179,7 +179,7 @@ pub(super) struct SledView {
 }
 
 impl SledView {
-    pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         let undos = self.sled.reading();
         match undos.of(self.id)?.get(key) {
             Some(before) => Ok(before.clone()),
@@ -189,7 +189,12 @@ impl SledView {
 
     /// Reads a page of keys at a time, so that `visit` runs without the lock and without pinning sled's pages: it may
     /// read or write the store itself.
-    pub fn range(&self, mut bounds: Bounds, reverse: bool, visit: &mut Visit<'_>) -> Result<(), Error> {
+    pub(crate) fn range(
+        &self,
+        mut bounds: Bounds,
+        reverse: bool,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), Error> {
         let mut keys_max = PAGE_KEYS_MIN;
         loop {
             let page = self.page(&bounds, reverse, keys_max)?;

@@ -12,12 +12,12 @@ pub(super) struct FreeBytes(pub Arc<dyn Fn() -> u64 + Send + Sync + RefUnwindSaf
 
 impl FreeBytes {
     /// Of the file system that holds `path`. If it cannot be measured, writes are tried.
-    pub fn of(path: &Path) -> Self {
+    pub(crate) fn of(path: &Path) -> Self {
         let path = PathBuf::from(path);
         Self(Arc::new(move || fs2::available_space(&path).unwrap_or(u64::MAX)))
     }
 
-    pub fn get(&self) -> u64 {
+    pub(crate) fn get(&self) -> u64 {
         (self.0)()
     }
 }

@@ -75,7 +75,7 @@ pub(super) struct Store {
 
 impl Store {
     /// Opens the store on an engine, and cleans up what a crash interrupted.
-    pub fn open(disk: Disk, condemn: Option<Condemn>) -> Result<Self, Error> {
+    pub(crate) fn open(disk: Disk, condemn: Option<Condemn>) -> Result<Self, Error> {
         let (damage, hidden, marks, marks_flushed, removals) = Default::default();
         let stored = disk.get(keys::GARBAGE)?.and_then(|value| value.first_chunk().copied());
         let garbage = AtomicU64::new(stored.map_or(0, u64::from_be_bytes));
@@ -85,7 +85,7 @@ impl Store {
     }
 
     /// Empties the ranges of all imports and removals that were not finished.
-    pub fn recover(&self) -> Result<(), Error> {
+    pub(crate) fn recover(&self) -> Result<(), Error> {
         self.hide().clear();
         let mut marks = Vec::new();
         self.disk.view().range(keys::all_emptying(), false, &mut |key, value| {

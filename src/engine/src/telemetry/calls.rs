@@ -32,14 +32,14 @@ pub struct FunctionCall {
 
 impl FunctionCall {
     /// Most calls that are kept of one trigger.
-    pub const KEPT_MAX: usize = 10;
+    pub(crate) const KEPT_MAX: usize = 10;
     /// Most bytes that are kept of a payload.
-    pub const PAYLOAD_BYTES_MAX: usize = 8 * 1024;
+    pub(crate) const PAYLOAD_BYTES_MAX: usize = 8 * 1024;
     /// Most bytes that are kept of an answer.
-    pub const ANSWER_BYTES_MAX: usize = 1024;
+    pub(crate) const ANSWER_BYTES_MAX: usize = 1024;
 
     /// The beginning of a body, with `…` if there is more.
-    pub fn excerpt(body: &[u8], bytes_max: usize) -> String {
+    pub(crate) fn excerpt(body: &[u8], bytes_max: usize) -> String {
         let text = String::from_utf8_lossy(&body[..body.len().min(bytes_max)]);
         if body.len() > bytes_max { [&text, "…"].concat() } else { text.into_owned() }
     }
@@ -47,11 +47,11 @@ impl FunctionCall {
 
 /// The calls that one node has made.
 #[derive(Default)]
-pub struct FunctionCalls(Mutex<BTreeMap<TriggerId, VecDeque<FunctionCall>>>);
+pub(crate) struct FunctionCalls(Mutex<BTreeMap<TriggerId, VecDeque<FunctionCall>>>);
 
 impl FunctionCalls {
     /// Adds a call. If there are too many triggers, the one that was idle longest is forgotten.
-    pub fn add(&self, trigger: TriggerId, call: FunctionCall) {
+    pub(crate) fn add(&self, trigger: TriggerId, call: FunctionCall) {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let calls = all.entry(trigger).or_default();
         calls.push_front(call);
@@ -64,7 +64,7 @@ impl FunctionCalls {
     }
 
     /// The calls of a trigger.
-    pub fn of(&self, trigger: TriggerId) -> Vec<FunctionCall> {
+    pub(crate) fn of(&self, trigger: TriggerId) -> Vec<FunctionCall> {
         self.0
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -75,7 +75,7 @@ impl FunctionCalls {
     }
 
     /// Forgets the triggers that no longer exist.
-    pub fn retain(&self, exists: impl Fn(TriggerId) -> bool) {
+    pub(crate) fn retain(&self, exists: impl Fn(TriggerId) -> bool) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).retain(|trigger, _| exists(*trigger));
     }
 }

@@ -24,7 +24,7 @@ pub struct Histogram {
 
 impl Histogram {
     /// Counts one.
-    pub fn record(&self, duration: Duration) {
+    pub(crate) fn record(&self, duration: Duration) {
         let us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         let bucket = BOUNDS_US.partition_point(|bound| *bound < us);
         self.buckets[bucket].fetch_add(1, Ordering::Relaxed);
@@ -32,12 +32,12 @@ impl Histogram {
     }
 
     /// How many were counted.
-    pub fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.buckets.iter().map(|bucket| bucket.load(Ordering::Relaxed)).sum()
     }
 
     /// Writes the histogram.
-    pub fn write(&self, out: &mut String, name: &str, help: &str) {
+    pub(crate) fn write(&self, out: &mut String, name: &str, help: &str) {
         let name = head(out, name, help, "histogram");
         let mut count = 0;
         for (at, bucket) in self.buckets.iter().enumerate() {
@@ -71,7 +71,7 @@ fn lines(out: &mut String, name: &str, values: &[(String, impl Display)]) {
 }
 
 /// Writes a counter. Each value comes with its labels, in braces. No two may have the same labels.
-pub fn counter(out: &mut String, name: &str, help: &str, values: &[(String, impl Display)]) {
+pub(crate) fn counter(out: &mut String, name: &str, help: &str, values: &[(String, impl Display)]) {
     let name = head(out, name, help, "counter");
     lines(out, &name, values);
 }
@@ -84,7 +84,7 @@ pub fn gauge(out: &mut String, name: &str, help: &str, values: &[(String, impl D
 
 /// Writes a gauge of milliseconds twice: as `<stem>_seconds`, in Prometheus' base unit, and under its released name,
 /// `<stem>_milliseconds`.
-pub fn duration_gauge(out: &mut String, stem: &str, help: &str, values_ms: &[(String, u64)]) {
+pub(crate) fn duration_gauge(out: &mut String, stem: &str, help: &str, values_ms: &[(String, u64)]) {
     let in_seconds = |(labels, ms): &(String, u64)| (labels.clone(), seconds(ms.saturating_mul(1000)));
     gauge(out, &format!("{stem}_seconds"), help, &values_ms.iter().map(in_seconds).collect::<Vec<_>>());
     gauge(out, &format!("{stem}_milliseconds"), help, values_ms);

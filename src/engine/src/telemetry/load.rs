@@ -8,7 +8,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 /// The time between two samples. All nodes take theirs at multiples of it, so that they can be added.
-pub const SAMPLE_MS: u64 = 10_000;
+pub(crate) const SAMPLE_MS: u64 = 10_000;
 const SAMPLES_MAX: usize = (6 * 3_600_000 / SAMPLE_MS) as usize;
 
 /// The load since the previous sample.
@@ -28,7 +28,7 @@ pub struct LoadSample {
 
 impl LoadSample {
     /// Adds up the samples of several nodes, oldest first.
-    pub fn sum(samples: impl Iterator<Item = Self>) -> Vec<Self> {
+    pub(crate) fn sum(samples: impl Iterator<Item = Self>) -> Vec<Self> {
         let mut sums = BTreeMap::new();
         for Self { at_ms, writes, reads, records, lag } in samples {
             let sum = sums.entry(at_ms).or_insert(Self { at_ms, ..Self::default() });
@@ -43,11 +43,11 @@ impl LoadSample {
 
 /// The samples of one node.
 #[derive(Default)]
-pub struct LoadHistory(Mutex<VecDeque<LoadSample>>);
+pub(crate) struct LoadHistory(Mutex<VecDeque<LoadSample>>);
 
 impl LoadHistory {
     /// Adds a sample. If the clock was set back, it replaces those that are not older.
-    pub fn add(&self, sample: LoadSample) {
+    pub(crate) fn add(&self, sample: LoadSample) {
         let mut samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let older = samples.partition_point(|known| known.at_ms < sample.at_ms);
         samples.truncate(older);
@@ -58,7 +58,7 @@ impl LoadHistory {
     }
 
     /// The samples from this time on, ms since 1970.
-    pub fn since(&self, at_ms: u64) -> Vec<LoadSample> {
+    pub(crate) fn since(&self, at_ms: u64) -> Vec<LoadSample> {
         let samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         samples.iter().filter(|sample| sample.at_ms >= at_ms).copied().collect()
     }

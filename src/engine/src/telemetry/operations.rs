@@ -11,16 +11,16 @@ use super::counter;
 
 /// The counts. Only tables that exist get their own label, so clients cannot make up labels.
 #[derive(Default)]
-pub struct OperationCounts(Mutex<BTreeMap<(Option<TableId>, &'static str), u64>>);
+pub(crate) struct OperationCounts(Mutex<BTreeMap<(Option<TableId>, &'static str), u64>>);
 
 impl OperationCounts {
     /// Counts one operation.
-    pub fn count(&self, operation: &'static str, table: Option<TableId>) {
+    pub(crate) fn count(&self, operation: &'static str, table: Option<TableId>) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner).entry((table, operation)).or_default() += 1;
     }
 
     /// Forgets the tables that no longer exist.
-    pub fn retain(&self, exists: impl Fn(TableId) -> bool) {
+    pub(crate) fn retain(&self, exists: impl Fn(TableId) -> bool) {
         self.0
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -28,7 +28,7 @@ impl OperationCounts {
     }
 
     /// Writes the counts. `label` names a table; `None`: it no longer exists.
-    pub fn render(&self, out: &mut String, label: impl Fn(TableId) -> Option<String>) {
+    pub(crate) fn render(&self, out: &mut String, label: impl Fn(TableId) -> Option<String>) {
         let counts = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let labelled = counts.into_iter().filter_map(|((table, operation), count)| {
             let table = table.map_or(Some(String::new()), &label)?;

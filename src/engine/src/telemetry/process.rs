@@ -4,7 +4,7 @@ use super::{counter, gauge, unlabelled};
 use crate::platform::process_usage;
 
 /// Version, memory, CPU time and open files. What the system does not tell is left out. Reads files, so it may block.
-pub fn render_process() -> String {
+pub(crate) fn render_process() -> String {
     let mut out = String::new();
     let version = format!("{{version=\"{}\"}}", env!("CARGO_PKG_VERSION"));
     gauge(&mut out, "build_info", "Always 1; the label is the version.", &[(version, 1)]);

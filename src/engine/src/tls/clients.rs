@@ -80,7 +80,7 @@ impl Certificate {
     }
 
     /// Makes one for a host and for this machine's loopback addresses.
-    pub fn issue(authority: &Authority, host: &str, now_ms: u64) -> Result<Self, Error> {
+    pub(crate) fn issue(authority: &Authority, host: &str, now_ms: u64) -> Result<Self, Error> {
         let issuer = Issuer::new(authority_named(&authority.name), KeyPair::from_pem(&authority.key.0)?);
         let mut own = CertificateParams::new([host, "localhost", "127.0.0.1", "::1"].map(str::to_owned))?;
         let now = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_millis(now_ms);
@@ -105,7 +105,7 @@ impl Certificate {
 
 /// Makes an authority for certificates that clients see. It is not that of the nodes: browsers do not accept Ed25519, and
 /// clients should not need a new file whenever the cluster's secret is rotated.
-pub fn new_authority(name: String) -> Result<Authority, Error> {
+pub(crate) fn new_authority(name: String) -> Result<Authority, Error> {
     let key = KeyPair::generate()?;
     let certificate = authority_named(&name).self_signed(&key)?.pem();
     Ok(Authority { name, certificate, key: SecretText(key.serialize_pem()) })

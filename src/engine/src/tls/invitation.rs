@@ -49,7 +49,7 @@ impl Invitation {
     pub const HEADER: &str = "watertable-invitation";
 
     /// An invitation to the cluster with this secret; `expires_ms`: since 1970.
-    pub fn new(secret: &Secret, expires_ms: u64) -> Self {
+    pub(crate) fn new(secret: &Secret, expires_ms: u64) -> Self {
         let proof = hmac::sign(&mac_key(secret), &signed_text(expires_ms));
         let proof = proof.as_ref().try_into().expect("SHA-256 has 32 bytes");
         Self { expires_ms, authority: PublicKey::of(secret), proof }
@@ -65,7 +65,7 @@ impl Invitation {
     }
 
     /// Connects to nodes of the cluster that has made it, and to nobody else.
-    pub fn connector(&self, below: Arc<dyn Connector>) -> SecureConnector {
+    pub(crate) fn connector(&self, below: Arc<dyn Connector>) -> SecureConnector {
         connector_to(self.authority, below)
     }
 }

@@ -16,7 +16,7 @@ use super::clients::authority_named;
 pub(super) const NAME: &str = "node.watertable.invalid";
 const AUTHORITY: &str = "Watertable nodes";
 /// Shortest secret of a cluster with TLS: anyone can test guesses against a certificate.
-pub const SECRET_LEN_MIN: usize = 32;
+pub(crate) const SECRET_LEN_MIN: usize = 32;
 /// What precedes the seed of an Ed25519 key in PKCS #8. Source: RFC 8410, 10.3.
 const PKCS8_PREFIX: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 const SOUND: &str = "certificates are made of constants and fresh keys";
@@ -26,7 +26,7 @@ const SOUND: &str = "certificates are made of constants and fresh keys";
 pub(super) struct PublicKey(pub [u8; 32]);
 
 impl PublicKey {
-    pub fn of(secret: &Secret) -> Self {
+    pub(crate) fn of(secret: &Secret) -> Self {
         Self(authority_key(secret).public_key_raw().try_into().expect("a key of Ed25519 has 32 bytes"))
     }
 }
@@ -71,7 +71,7 @@ pub(super) struct Mutual {
 }
 
 impl Mutual {
-    pub fn of(secrets: Secrets) -> Self {
+    pub(crate) fn of(secrets: Secrets) -> Self {
         let roots = roots(secrets.all().map(PublicKey::of));
         let issuer = Issuer::new(authority_named(AUTHORITY), authority_key(&secrets.current));
         let key = KeyPair::generate_for(&PKCS_ED25519).expect(SOUND);
@@ -91,7 +91,7 @@ impl Mutual {
 }
 
 /// Connects to the nodes of the cluster with this secret, as one of them.
-pub fn connector_with(secret: Secret, below: Arc<dyn Connector>) -> SecureConnector {
+pub(crate) fn connector_with(secret: Secret, below: Arc<dyn Connector>) -> SecureConnector {
     SecureConnector { below, config: Mutual::of(secret.into()).client, name: Some(NAME) }
 }
 

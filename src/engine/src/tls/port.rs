@@ -35,7 +35,7 @@ pub struct Tls {
 
 impl Tls {
     /// Follows the node's secrets. Clients wait until there is a certificate to [`show`](Self::show).
-    pub fn new(
+    pub(crate) fn new(
         source: CertificateSource,
         secrets: watch::Receiver<Secrets>,
         below: Arc<dyn Connector>,
@@ -45,7 +45,7 @@ impl Tls {
     }
 
     /// Shows this certificate to the clients that connect from now on. Returns whether it is a new one.
-    pub fn show(&self, certificate: Certificate) -> bool {
+    pub(crate) fn show(&self, certificate: Certificate) -> bool {
         let is_new = self.shown.borrow().as_ref().is_none_or(|shown| shown.chain != certificate.chain);
         if is_new {
             self.shown.send_replace(Some(certificate));

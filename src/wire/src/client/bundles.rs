@@ -70,7 +70,7 @@ struct Call {
 
 impl Leaders {
     /// The leader of a partition that this node leads.
-    pub fn at(&mut self, node: Arc<Node>) -> Arc<Leader> {
+    pub(super) fn at(&mut self, node: Arc<Node>) -> Arc<Leader> {
         let shared = self.0.entry(node.address.clone()).or_default().clone();
         Arc::new(Leader { node, shared, own: Bundles::default() })
     }
@@ -78,7 +78,7 @@ impl Leaders {
 
 impl Leader {
     /// Whether a call may travel in a bundle.
-    pub fn takes(&self, method: Method, request: &Bytes) -> bool {
+    pub(super) fn takes(&self, method: Method, request: &Bytes) -> bool {
         operation(method).is_some() && request.len() <= BUNDLED_REQUEST_BYTES_MAX && self.node.knows_bundles()
     }
 

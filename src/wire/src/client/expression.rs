@@ -116,7 +116,7 @@ pub(super) struct Placeholders {
 
 impl Placeholders {
     /// Adds an expression's placeholders and returns its text. Errors: `Invalid` if a placeholder has two meanings.
-    pub fn take(&mut self, expression: Option<Expression>) -> Result<Option<String>, Error> {
+    pub(super) fn take(&mut self, expression: Option<Expression>) -> Result<Option<String>, Error> {
         let Some(Expression { text, names, values }) = expression else { return Ok(None) };
         for (key, name) in names {
             if let Some(other) = self.names.get(&key).filter(|other| **other != name) {

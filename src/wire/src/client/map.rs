@@ -23,13 +23,13 @@ pub(super) struct PartitionMap<N> {
 
 impl<N> PartitionMap<N> {
     /// Builds a map from the first hash and the leader of each partition, in any order.
-    pub fn new(key: KeySchema, mut ranges: Vec<(u64, Option<N>)>, asked: Instant) -> Self {
+    pub(super) fn new(key: KeySchema, mut ranges: Vec<(u64, Option<N>)>, asked: Instant) -> Self {
         ranges.sort_by_key(|(first, _)| *first);
         Self { key, ranges, asked }
     }
 
     /// The leader of the partition that contains a hash, if known.
-    pub fn leader(&self, hash: u64) -> Option<&N> {
+    pub(super) fn leader(&self, hash: u64) -> Option<&N> {
         let behind = self.ranges.partition_point(|(first, _)| *first <= hash);
         self.ranges[..behind].last()?.1.as_ref()
     }

@@ -49,28 +49,28 @@ pub(super) struct Node {
 
 impl Node {
     /// Whether to send it bundles.
-    pub fn knows_bundles(&self) -> bool {
+    pub(super) fn knows_bundles(&self) -> bool {
         let refused = self.refused_bundle.lock().expect("nothing panics while holding it");
         refused.is_none_or(|at| at.elapsed() > UPGRADE)
     }
 
     /// Notes that it runs a version without bundles.
-    pub fn lacks_bundles(&self) {
+    pub(super) fn lacks_bundles(&self) {
         *self.refused_bundle.lock().expect("nothing panics while holding it") = Some(Instant::now());
     }
 
     /// Whether it has lately been slow to answer a bundle.
-    pub fn is_slow(&self) -> bool {
+    pub(super) fn is_slow(&self) -> bool {
         self.slow.lock().expect("nothing panics while holding it").is_some_and(|at| at.elapsed() < SLOW_FOR)
     }
 
     /// Notes that it is slow to answer a bundle.
-    pub fn was_slow(&self) {
+    pub(super) fn was_slow(&self) {
         *self.slow.lock().expect("nothing panics while holding it") = Some(Instant::now());
     }
 
     /// A channel to the node; round robin.
-    pub fn channel(&self) -> Channel {
+    pub(super) fn channel(&self) -> Channel {
         if let [only] = self.channels.as_slice() {
             return only.clone();
         }
@@ -78,7 +78,7 @@ impl Node {
     }
 
     /// A new channel, for a stream that may fill the window of its connection.
-    pub fn own_channel(&self) -> Channel {
+    pub(super) fn own_channel(&self) -> Channel {
         self.dialer.channel()
     }
 }
@@ -118,7 +118,7 @@ pub(super) struct Pool {
 
 impl Pool {
     /// A pool of the nodes at these addresses. Errors: `Invalid` for an invalid address or an empty list.
-    pub fn new(
+    pub(super) fn new(
         endpoints: &[String],
         options: &Options,
         connector: Arc<dyn Connector>,
@@ -147,7 +147,7 @@ impl Pool {
     }
 
     /// The node at "host:port"; added if it is new. Errors: `Invalid` for an invalid address.
-    pub fn node(&self, address: &str) -> Result<Arc<Node>, Error> {
+    pub(super) fn node(&self, address: &str) -> Result<Arc<Node>, Error> {
         let mut nodes = self.by_address.lock().expect("nothing panics while holding it");
         if let Some(node) = nodes.get(address) {
             return Ok(node.clone());
@@ -170,7 +170,7 @@ impl Pool {
     }
 
     /// The next node, round robin, that is neither skipped nor `avoid`. If there is none, any node.
-    pub fn any(&self, avoid: Option<&Arc<Node>>) -> Arc<Node> {
+    pub(super) fn any(&self, avoid: Option<&Arc<Node>>) -> Arc<Node> {
         let nodes = self.order.lock().expect("nothing panics while holding it");
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
         let in_turn = || (0..nodes.len()).map(|step| &nodes[(turn + step) % nodes.len()]);
@@ -181,13 +181,13 @@ impl Pool {
     }
 
     /// Whether the node is skipped at the moment.
-    pub fn is_down(&self, node: &Node) -> bool {
+    pub(super) fn is_down(&self, node: &Node) -> bool {
         let until_ms = node.down_until_ms.load(Ordering::Relaxed);
         until_ms != 0 && self.now_ms() < until_ms
     }
 
     /// Notes that the node did not answer.
-    pub fn was_silent(&self, node: &Node) {
+    pub(super) fn was_silent(&self, node: &Node) {
         if self.is_down(node) {
             return;
         }
@@ -197,7 +197,7 @@ impl Pool {
     }
 
     /// Notes that the node answered.
-    pub fn has_answered(&self, node: &Node) {
+    pub(super) fn has_answered(&self, node: &Node) {
         if node.silences.load(Ordering::Relaxed) != 0 {
             node.silences.store(0, Ordering::Relaxed);
             node.down_until_ms.store(0, Ordering::Relaxed);
@@ -205,7 +205,7 @@ impl Pool {
     }
 
     /// The addresses of all known nodes.
-    pub fn addresses(&self) -> Vec<String> {
+    pub(super) fn addresses(&self) -> Vec<String> {
         let nodes = self.order.lock().expect("nothing panics while holding it");
         nodes.iter().map(|node| node.address.clone()).collect()
     }

@@ -22,29 +22,29 @@ pub(super) struct Reopening {
 }
 
 impl Reopening {
-    pub fn new(client: &Client) -> Self {
+    pub(super) fn new(client: &Client) -> Self {
         Self { client: client.clone(), avoid: None, attempts: 0, heard: Instant::now() }
     }
 
     /// The node to open the call at.
-    pub fn node(&self) -> Arc<Node> {
+    pub(super) fn node(&self) -> Arc<Node> {
         self.client.shared.pool.any(self.avoid.as_ref())
     }
 
     /// Whether the call broke and no message has arrived since.
-    pub fn is_broken(&self) -> bool {
+    pub(super) fn is_broken(&self) -> bool {
         self.attempts > 0
     }
 
     /// Notes that a message arrived.
-    pub fn heard_from(&mut self, node: &Arc<Node>) {
+    pub(super) fn heard_from(&mut self, node: &Arc<Node>) {
         self.client.shared.pool.has_answered(node);
         self.attempts = 0;
         self.heard = Instant::now();
     }
 
     /// The call could not be opened at this node. Pauses before the next attempt. Errors: the failure, if it is final.
-    pub async fn refused(&mut self, node: Arc<Node>, failure: Failure) -> Result<(), Error> {
+    pub(super) async fn refused(&mut self, node: Arc<Node>, failure: Failure) -> Result<(), Error> {
         if failure.is_silence() {
             self.client.shared.pool.was_silent(&node);
         }
@@ -52,7 +52,7 @@ impl Reopening {
     }
 
     /// The call was open at this node and broke. Pauses before the next attempt. Errors: the failure, if it is final.
-    pub async fn broke(&mut self, node: Arc<Node>, failure: Failure) -> Result<(), Error> {
+    pub(super) async fn broke(&mut self, node: Arc<Node>, failure: Failure) -> Result<(), Error> {
         self.avoid = Some(node);
         let decision = retry::decide(Intent::Read, failure.sent, failure.answer.code);
         let over = self.heard.elapsed() > self.client.shared.options.deadline && self.attempts > 0;

@@ -32,7 +32,7 @@ impl Default for Keys {
 
 impl Keys {
     /// The key of the next call.
-    pub fn next(&self) -> AsciiMetadataValue {
+    pub(super) fn next(&self) -> AsciiMetadataValue {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         format!("{}-{number:x}", self.client).parse().expect("hexadecimal digits are ASCII")
     }
@@ -62,12 +62,12 @@ pub(super) enum Decision {
 
 impl Failure {
     /// The failure of a call that exceeded its time limit here.
-    pub fn timed_out(limit: Duration) -> Self {
+    pub(super) fn timed_out(limit: Duration) -> Self {
         Self::unanswered(Code::DeadlineExceeded, format!("no answer within {:.1} s", limit.as_secs_f64()))
     }
 
     /// The failure of a call whose bundle has ended without an answer for it.
-    pub fn interrupted() -> Self {
+    pub(super) fn interrupted() -> Self {
         Self::unanswered(Code::Cancelled, "the call was interrupted".to_owned())
     }
 
@@ -80,13 +80,13 @@ impl Failure {
     }
 
     /// The error for the caller.
-    pub fn into_error(self, intent: Intent) -> Error {
+    pub(super) fn into_error(self, intent: Intent) -> Error {
         Error::new(kind_of(self.answer.code, intent, self.sent), self.answer)
     }
 
     /// Keeps a node's answer in `reason`, or adds what a node has said before to a failure without one. The last attempt of
     /// a call is short, and that it timed out would not tell why.
-    pub fn explain(&mut self, reason: &mut Option<String>) {
+    pub(super) fn explain(&mut self, reason: &mut Option<String>) {
         if !self.answer.reason.is_empty() {
             *reason = Some(self.answer.message.clone());
         } else if let Some(reason) = reason {
@@ -95,13 +95,13 @@ impl Failure {
     }
 
     /// Whether this attempt may have been executed.
-    pub fn may_have_happened(&self) -> bool {
+    pub(super) fn may_have_happened(&self) -> bool {
         let unknown = matches!(self.answer.code, Code::Aborted | Code::DeadlineExceeded | Code::Cancelled);
         self.sent == Sent::Maybe || (self.sent == Sent::Answered && unknown)
     }
 
     /// Whether the node did not answer at all.
-    pub fn is_silence(&self) -> bool {
+    pub(super) fn is_silence(&self) -> bool {
         self.sent != Sent::Answered
     }
 }

@@ -50,20 +50,20 @@ const ENTRY_HEAD_BYTES_MAX: usize = 6;
 /// Field numbers of the messages an item is made of.
 mod field {
     /// The repeated field: an entry of a map, an element of a list, a member of a set.
-    pub const EACH: u32 = 1;
-    pub const NAME: u32 = 1;
-    pub const VALUE: u32 = 2;
+    pub(super) const EACH: u32 = 1;
+    pub(super) const NAME: u32 = 1;
+    pub(super) const VALUE: u32 = 2;
 
-    pub const S: u32 = 1;
-    pub const N: u32 = 2;
-    pub const B: u32 = 3;
-    pub const BOOL: u32 = 4;
-    pub const NULL: u32 = 5;
-    pub const M: u32 = 6;
-    pub const L: u32 = 7;
-    pub const SS: u32 = 8;
-    pub const NS: u32 = 9;
-    pub const BS: u32 = 10;
+    pub(super) const S: u32 = 1;
+    pub(super) const N: u32 = 2;
+    pub(super) const B: u32 = 3;
+    pub(super) const BOOL: u32 = 4;
+    pub(super) const NULL: u32 = 5;
+    pub(super) const M: u32 = 6;
+    pub(super) const L: u32 = 7;
+    pub(super) const SS: u32 = 8;
+    pub(super) const NS: u32 = 9;
+    pub(super) const BS: u32 = 10;
 }
 
 impl Item {

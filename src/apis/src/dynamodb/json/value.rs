@@ -45,7 +45,7 @@ pub(crate) struct Attributes(pub Result<EncodedItem, Error>);
 
 impl Attributes {
     /// See [`EncodedItem::key`].
-    pub fn key(self) -> Result<Item, Error> {
+    pub(crate) fn key(self) -> Result<Item, Error> {
         self.0.map(|key| key.key())
     }
 }

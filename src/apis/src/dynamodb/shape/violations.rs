@@ -99,7 +99,7 @@ pub(crate) struct Violations {
 
 impl Violations {
     /// Adds a violation. `value`: as shown in messages; `None` if the member is absent.
-    pub fn add(&mut self, rule: Rule, value: Option<&str>, at: &At<'_>, demand: impl Display) {
+    pub(crate) fn add(&mut self, rule: Rule, value: Option<&str>, at: &At<'_>, demand: impl Display) {
         self.is_strange |= rule == Rule::Presence;
         if self.found.len() < 2 * TOLD_MAX {
             self.found.push(Violation {
@@ -114,12 +114,12 @@ impl Violations {
     }
 
     /// Notes a value that the newer layer cannot read.
-    pub fn add_strange(&mut self) {
+    pub(crate) fn add_strange(&mut self) {
         self.is_strange = true;
     }
 
     /// The message for the client; `None` if there is nothing to report now.
-    pub fn message(&self, wording: Wording) -> Option<String> {
+    pub(crate) fn message(&self, wording: Wording) -> Option<String> {
         let table = self.found.iter().find(|violation| violation.rule == Rule::TableName);
         let table = table.and_then(|violation| violation.value.as_deref()).unwrap_or_default();
         let is_table = |violation: &Violation| violation.place == "tableName";
@@ -147,7 +147,7 @@ impl Violations {
     }
 
     /// The unknown words of a batch, for which [`message`](Self::message) has nothing.
-    pub fn words_of_batch(request: &impl Checked) -> Vec<String> {
+    pub(crate) fn words_of_batch(request: &impl Checked) -> Vec<String> {
         let mut violations = Self::default();
         request.check(&At::REQUEST, &mut violations);
         violations.of(Rule::Word).map(Violation::text).collect()

@@ -25,7 +25,7 @@ pub(super) struct Chunk {
 pub(super) struct Chunks(mpsc::Receiver<Result<Option<Chunk>, import::Error>>);
 
 impl Chunks {
-    pub async fn next(&mut self) -> Result<Option<Chunk>, Error> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Chunk>, Error> {
         Ok(self.0.recv().await.ok_or_else(|| Error::Invalid("the file could not be read".to_owned()))??)
     }
 }

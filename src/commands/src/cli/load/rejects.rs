@@ -19,12 +19,12 @@ pub(super) struct Rejects {
 }
 
 impl Rejects {
-    pub fn new(path: Option<PathBuf>, is_dry_run: bool, bar: ProgressBar) -> Self {
+    pub(crate) fn new(path: Option<PathBuf>, is_dry_run: bool, bar: ProgressBar) -> Self {
         Self { path, is_dry_run, file: None, header: None, bar, count: 0 }
     }
 
     /// Sets a bad entry aside. Without `--skip-bad`, it is an error.
-    pub fn add(&mut self, origin: &Origin, why: &str) -> Result<(), Error> {
+    pub(crate) fn add(&mut self, origin: &Origin, why: &str) -> Result<(), Error> {
         let Some(path) = &self.path else { return Err(Error::Invalid(origin.describe(why))) };
         if self.count > 0 && self.header != origin.header {
             let why = format!("{why}; {} has other columns, so load this file by itself", path.display());

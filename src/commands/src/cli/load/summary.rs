@@ -37,7 +37,7 @@ pub(super) struct Summary {
 }
 
 impl Summary {
-    pub fn new(table: TableName, is_dry_run: bool) -> Self {
+    pub(crate) fn new(table: TableName, is_dry_run: bool) -> Self {
         Self {
             table,
             started: Instant::now(),
@@ -53,14 +53,14 @@ impl Summary {
         }
     }
 
-    pub fn notice(&mut self, notice: String, output: Output) {
+    pub(crate) fn notice(&mut self, notice: String, output: Output) {
         match output {
             Output::Table => eprintln!("note: {notice}"),
             Output::Json => self.notices.extend((self.notices.len() < NOTICES_MAX).then_some(notice)),
         }
     }
 
-    pub fn columns(&mut self, columns: Vec<Column>, output: Output) {
+    pub(crate) fn columns(&mut self, columns: Vec<Column>, output: Output) {
         let width = columns.iter().map(|column| column.name.chars().count()).fold(6, usize::max).min(30);
         if output == Output::Table {
             eprintln!("{:width$}  TYPE   WHY", "COLUMN");
@@ -75,7 +75,7 @@ impl Summary {
     }
 
     /// Counts a change that is made.
-    pub fn count(&mut self, key: Option<&ItemKey>, is_deletion: bool) {
+    pub(crate) fn count(&mut self, key: Option<&ItemKey>, is_deletion: bool) {
         *if is_deletion { &mut self.deleted } else { &mut self.items } += 1;
         match key {
             Some(key) if is_deletion => self.duplicates.delete(key),
@@ -85,7 +85,7 @@ impl Summary {
     }
 
     /// Counts a change of a dry run.
-    pub fn preview(&mut self, change: Change) {
+    pub(crate) fn preview(&mut self, change: Change) {
         self.count(change.key.as_ref(), change.is_deletion);
         if let Some(first) =
             self.preview.as_mut().filter(|first| first.len() < PREVIEW_ITEMS && !change.is_deletion)
@@ -94,11 +94,11 @@ impl Summary {
         }
     }
 
-    pub fn progress(&self) -> String {
+    pub(crate) fn progress(&self) -> String {
         format!("{} items, {:.0}/s", self.items, self.items as f64 / self.started.elapsed().as_secs_f64())
     }
 
-    pub fn print(&self, output: Output, skipped: u64, bytes: u64) -> io::Result<()> {
+    pub(crate) fn print(&self, output: Output, skipped: u64, bytes: u64) -> io::Result<()> {
         let Self { table, items, deleted, batches, doubles, repeated, .. } = self;
         let seconds = self.started.elapsed().as_secs_f64();
         let (rate, is_estimate) = (*items as f64 / seconds, self.duplicates.is_estimate());

@@ -64,7 +64,7 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub fn new(client: Client, table: &Table, concurrency: usize) -> Self {
+    pub(crate) fn new(client: Client, table: &Table, concurrency: usize) -> Self {
         Self {
             client,
             table: table.name.clone(),
@@ -80,7 +80,7 @@ impl Writer {
         }
     }
 
-    pub async fn add(
+    pub(crate) async fn add(
         &mut self,
         Change { item, is_deletion, key }: Change,
         origin: Origin,
@@ -121,7 +121,7 @@ impl Writer {
     }
 
     /// Sends what is left, and waits for all of it.
-    pub async fn finish(&mut self, summary: &mut Summary, rejects: &mut Rejects) -> Result<(), Error> {
+    pub(crate) async fn finish(&mut self, summary: &mut Summary, rejects: &mut Rejects) -> Result<(), Error> {
         let mut outcome = Ok(());
         for first in self.batches.keys().copied().collect::<Vec<_>>() {
             outcome = outcome.and(self.send(first, summary, rejects).await);

@@ -141,7 +141,7 @@ pub(crate) struct Arguments {
 impl Arguments {
     /// How many threads the runtime has. One core is left to those that write the log and the items: passing work between
     /// threads that compete for a core costs more than it gains.
-    pub fn threads(&self) -> usize {
+    pub(crate) fn threads(&self) -> usize {
         let in_file = || Config::read(self.config.as_ref()?).ok()?.threads; // `config` reports errors
         let usual = || std::thread::available_parallelism().map_or(1, |cores| (cores.get() - 1).max(1));
         self.threads.or_else(in_file).map_or_else(usual, NonZero::get)

@@ -9,13 +9,13 @@ use tokio::{
 pub(crate) struct Signals([Signal; 2]);
 
 impl Signals {
-    pub fn listen() -> Self {
+    pub(crate) fn listen() -> Self {
         let kinds = [SignalKind::terminate(), SignalKind::interrupt()];
         Self(kinds.map(|kind| signal(kind).expect("these signals can be handled")))
     }
 
     /// Waits for the next one.
-    pub async fn next(&mut self) {
+    pub(crate) async fn next(&mut self) {
         let [terminate, interrupt] = &mut self.0;
         tokio::select! {
             _ = terminate.recv() => {}

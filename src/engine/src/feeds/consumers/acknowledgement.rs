@@ -31,7 +31,7 @@ pub(crate) struct Acknowledgement {
 }
 
 impl Acknowledgement {
-    pub fn seal(&self, secret: &[u8]) -> String {
+    pub(crate) fn seal(&self, secret: &[u8]) -> String {
         token::seal(self, PURPOSE, secret)
     }
 }
@@ -47,7 +47,7 @@ impl Feeds {
     }
 
     /// The part of a transaction that acknowledges a batch.
-    pub fn acknowledge_in_transaction(&self, acknowledgement: &str) -> Result<Write, Error> {
+    pub(crate) fn acknowledge_in_transaction(&self, acknowledgement: &str) -> Result<Write, Error> {
         let opened = token::open(acknowledgement, PURPOSE, &self.node.catalog().secret);
         let invalid = || Error::Invalid("an acknowledgement is none of this cluster's".to_owned());
         let Acknowledgement { key, reader, to } = opened.ok_or_else(invalid)?;

@@ -136,7 +136,12 @@ pub(super) struct Member {
 }
 
 impl Member {
-    pub fn new(registration: Registration, table: TableId, created: bool, options: OpenConsumer) -> Self {
+    pub(crate) fn new(
+        registration: Registration,
+        table: TableId,
+        created: bool,
+        options: OpenConsumer,
+    ) -> Self {
         Self {
             feeds: registration.feeds.clone(),
             key: (table, options.name.clone()),
@@ -157,7 +162,7 @@ impl Member {
     }
 
     /// Serves the program until it disconnects or the consumer ends, then leaves the consumer.
-    pub async fn run(
+    pub(crate) async fn run(
         mut self,
         inbox: mpsc::Receiver<MemberRequest>,
         outbox: mpsc::Sender<Result<MemberEvent, Error>>,

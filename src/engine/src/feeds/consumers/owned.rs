@@ -46,7 +46,7 @@ pub(crate) enum ReadRequest {
 
 impl ReadRequest {
     /// Reads the records or items. Pauses if they are unavailable, so that the read is not repeated at once.
-    pub async fn send(self, node: Node, shard: ShardKey) -> ReadResponse {
+    pub(crate) async fn send(self, node: Node, shard: ShardKey) -> ReadResponse {
         match self {
             Self::Changes(request) => ReadResponse::Changes(request.send(&RoutedShard { node, shard }).await),
             Self::Copy(request) => {
@@ -130,7 +130,7 @@ pub(crate) struct OwnedShard {
 }
 
 impl OwnedShard {
-    pub fn new(
+    pub(crate) fn new(
         streams: Streams,
         table: &Table,
         stream: &Stream,
@@ -178,7 +178,7 @@ impl OwnedShard {
     }
 
     /// Sets whether the shard is to go to another member, and by when.
-    pub fn set_leaving(&mut self, is_leaving: bool, deadline: Instant) {
+    pub(crate) fn set_leaving(&mut self, is_leaving: bool, deadline: Instant) {
         if is_leaving && self.release_by.is_none() {
             self.release_by = Some(deadline);
             // The next owner reads again what was read but not sent.
@@ -191,16 +191,16 @@ impl OwnedShard {
         }
     }
 
-    pub fn release_deadline(&self) -> Option<Instant> {
+    pub(crate) fn release_deadline(&self) -> Option<Instant> {
         self.release_by.filter(|_| !self.is_releasing)
     }
 
-    pub fn is_acknowledged(&self) -> bool {
+    pub(crate) fn is_acknowledged(&self) -> bool {
         self.unacknowledged.is_empty()
     }
 
     /// The next read, which counts as started; `None` if none is due.
-    pub fn next_read(&mut self, credit: u64) -> Option<ReadRequest> {
+    pub(crate) fn next_read(&mut self, credit: u64) -> Option<ReadRequest> {
         let waits = self.is_reading || self.page.is_some() || self.release_by.is_some();
         if waits || self.unacknowledged.len() >= BATCHES_MAX {
             return None;
@@ -226,7 +226,12 @@ impl OwnedShard {
     }
 
     /// Handles the result of a read. Errors: the shard cannot be read any further.
-    pub fn on_read(&mut self, read: ReadResponse, options: &OpenConsumer, now_ms: u64) -> Result<(), Error> {
+    pub(crate) fn on_read(
+        &mut self,
+        read: ReadResponse,
+        options: &OpenConsumer,
+        now_ms: u64,
+    ) -> Result<(), Error> {
         self.is_reading = false;
         if std::mem::take(&mut self.is_stale) || self.release_by.is_some() {
             return Ok(()); // it is read again, by this member or the next owner
@@ -364,12 +369,12 @@ impl OwnedShard {
     }
 
     /// Whether a batch may be sent with this credit. One without records needs none.
-    pub fn is_ready(&self, credit: u64) -> bool {
+    pub(crate) fn is_ready(&self, credit: u64) -> bool {
         self.page.as_ref().is_some_and(|page| credit > 0 || page.records.is_empty())
     }
 
     /// Takes the next batch, with at most `credit` records.
-    pub fn send(&mut self, number: u64, credit: u64) -> Option<OutgoingBatch> {
+    pub(crate) fn send(&mut self, number: u64, credit: u64) -> Option<OutgoingBatch> {
         let mut page = self.page.take()?;
         let fits = usize::try_from(credit).unwrap_or(usize::MAX).min(page.records.len());
         let rest = page.records.split_off(fits);
@@ -399,7 +404,7 @@ impl OwnedShard {
     }
 
     /// Marks all batches up to `number` as acknowledged.
-    pub fn acknowledge(&mut self, number: u64) {
+    pub(crate) fn acknowledge(&mut self, number: u64) {
         while let Some((first, position)) = self.unacknowledged.pop_front_if(|(first, _)| *first <= number) {
             (self.number, self.acknowledged) = (first, position);
         }
@@ -407,7 +412,7 @@ impl OwnedShard {
 
     /// Whether the acknowledged position is to be reported now: it has changed, and the last report was at least
     /// `interval` ago or this one is wanted `immediately`. It then counts as reported.
-    pub fn take_report(&mut self, immediately: bool, interval: Duration) -> bool {
+    pub(crate) fn take_report(&mut self, immediately: bool, interval: Duration) -> bool {
         let is_due =
             self.reported != self.acknowledged && (immediately || self.reported_at.elapsed() >= interval);
         if is_due {
@@ -417,7 +422,7 @@ impl OwnedShard {
     }
 
     /// The acknowledged position, as the catalog takes it.
-    pub fn progress(&self, key: &ConsumerKey, member: u64) -> ConsumerProgress {
+    pub(crate) fn progress(&self, key: &ConsumerKey, member: u64) -> ConsumerProgress {
         let (shard, position) = (self.id.into(), self.acknowledged.clone());
         ConsumerProgress { key: key.clone(), shard, member, epoch: self.epoch, position, number: 0 }
     }

@@ -23,12 +23,12 @@ pub(crate) struct TablePosition {
 }
 
 impl TablePosition {
-    pub fn seal(&self, secret: &[u8]) -> String {
+    pub(crate) fn seal(&self, secret: &[u8]) -> String {
         token::seal(self, PURPOSE, secret)
     }
 
     /// Parses a position; `None` if this cluster did not issue it.
-    pub fn open(text: &str, secret: &[u8]) -> Option<Self> {
+    pub(crate) fn open(text: &str, secret: &[u8]) -> Option<Self> {
         token::open(text, PURPOSE, secret)
     }
 }

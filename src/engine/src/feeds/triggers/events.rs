@@ -21,7 +21,7 @@ pub(crate) struct Events {
 impl Events {
     /// Passes the stored key and the event of each change that passes the filter to `offer`. Errors: the cursor of the
     /// first change that does not decode, and why; the changes before it were offered.
-    pub fn read(
+    pub(crate) fn read(
         &self,
         changes: Vec<LoggedChange>,
         mut offer: impl FnMut(&[u8], LaneRecord),

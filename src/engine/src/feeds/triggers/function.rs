@@ -51,7 +51,7 @@ pub(crate) struct Caller {
 
 impl Caller {
     /// Creates the caller of a trigger's function for one shard.
-    pub fn new(
+    pub(crate) fn new(
         id: TriggerId,
         target: String,
         settings: Settings,
@@ -64,12 +64,12 @@ impl Caller {
     }
 
     /// The trigger's limit of calls at once, if it has one.
-    pub fn limit(&self) -> Option<CallLimit> {
+    pub(crate) fn limit(&self) -> Option<CallLimit> {
         CallLimit::of(self.id, &self.target, &self.settings)
     }
 
     /// Calls the function with a batch. A call in a turn goes on if this future is dropped, because the function does.
-    pub async fn call(self: Arc<Self>, node: &Node, batch: Batch, turn: Option<Turn>) -> Verdict {
+    pub(crate) async fn call(self: Arc<Self>, node: &Node, batch: Batch, turn: Option<Turn>) -> Verdict {
         let Some(turn) = turn else { return self.post(node, &batch).await };
         let (sender, verdict) = oneshot::channel();
         let owned = node.clone();
@@ -160,7 +160,11 @@ impl Caller {
 
     /// Sends records that were given up to the trigger's destination, if it has one. Errors: some or all did not
     /// arrive.
-    pub async fn send_to_destination(&self, node: &Node, given_up: &DiscardReport<'_>) -> Result<(), String> {
+    pub(crate) async fn send_to_destination(
+        &self,
+        node: &Node,
+        given_up: &DiscardReport<'_>,
+    ) -> Result<(), String> {
         match &self.settings.on_failure {
             None => Ok(()),
             Some(Destination::Url(url)) => self.notify(node, url, given_up.document()).await,

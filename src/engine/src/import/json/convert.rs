@@ -30,16 +30,16 @@ pub(super) struct Converter {
 }
 
 impl Converter {
-    pub fn new(dialect: Dialect) -> Self {
+    pub(crate) fn new(dialect: Dialect) -> Self {
         Self { dialect, size: 0, has_extended: false }
     }
 
     /// For a value of an item whose other attributes have this size.
-    pub fn after(self, size: usize) -> Self {
+    pub(crate) fn after(self, size: usize) -> Self {
         Self { size, ..self }
     }
 
-    pub fn item(&mut self, object: Value<'_>) -> Result<Item, String> {
+    pub(crate) fn item(&mut self, object: Value<'_>) -> Result<Item, String> {
         if object.kind() != Kind::Object {
             return Err("an item is a JSON object".to_owned());
         }
@@ -53,7 +53,7 @@ impl Converter {
         object.members().map(attribute).collect()
     }
 
-    pub fn value(&mut self, value: Value<'_>) -> Result<AttributeValue, String> {
+    pub(crate) fn value(&mut self, value: Value<'_>) -> Result<AttributeValue, String> {
         if self.dialect == Dialect::Typed {
             return self.typed(value);
         }

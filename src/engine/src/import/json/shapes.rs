@@ -83,7 +83,7 @@ impl Shapes<'_> {
     }
 
     /// Whether an item has DynamoDB's types. A key is a scalar, so it shows that beyond doubt.
-    pub fn is_typed(self, item: Value<'_>) -> bool {
+    pub(crate) fn is_typed(self, item: Value<'_>) -> bool {
         match self.key(item) {
             Some(key) => tag(key).is_some(),
             None => item.members().all(|(_, value)| tag(value).is_some()),
@@ -91,7 +91,7 @@ impl Shapes<'_> {
     }
 
     /// Finds the item in a value that is no wrapper.
-    pub fn envelope(self, value: Value<'_>) -> Envelope<'_> {
+    pub(crate) fn envelope(self, value: Value<'_>) -> Envelope<'_> {
         let plain = Envelope { item: value, is_deletion: false, is_increment: false };
         if self.has_key(value) {
             return plain;
@@ -116,7 +116,7 @@ impl Shapes<'_> {
 
     /// Finds the arrays of items in a value; `None` if it is no wrapper. Only a value that is alone in its file may be a
     /// wrapper of an unknown kind: one line among many that lacks the key is a bad item, whatever it contains.
-    pub fn wrapper<'v>(self, value: Value<'v>, is_alone: bool) -> io::Result<Option<Wrapper<'v>>> {
+    pub(crate) fn wrapper<'v>(self, value: Value<'v>, is_alone: bool) -> io::Result<Option<Wrapper<'v>>> {
         if self.has_key(value) {
             return Ok(None);
         }
@@ -215,7 +215,7 @@ impl Shapes<'_> {
     }
 
     /// Whether the rest of a wrapper shows that the array before it was not all there is to the value.
-    pub fn contradicts(self, rest: Value<'_>) -> bool {
+    pub(crate) fn contradicts(self, rest: Value<'_>) -> bool {
         let mut found = Vec::new();
         self.search(rest, &mut Vec::new(), &mut found);
         self.has_key(rest) || (self.partition_key.is_some() && !found.is_empty())

@@ -228,31 +228,31 @@ pub(super) struct Value<'a> {
 
 impl<'a> Value<'a> {
     /// The value that was parsed; `None` if it has not even begun.
-    pub fn root(text: &'a [u8], tape: &'a [Token]) -> Option<Self> {
+    pub(crate) fn root(text: &'a [u8], tape: &'a [Token]) -> Option<Self> {
         (!tape.is_empty()).then_some(Self { text, tape, index: 0 })
     }
 
-    pub fn kind(self) -> Kind {
+    pub(crate) fn kind(self) -> Kind {
         self.tape[self.index].kind
     }
 
     /// Whether its end was parsed.
-    pub fn is_complete(self) -> bool {
+    pub(crate) fn is_complete(self) -> bool {
         self.tape[self.index].end > 0
     }
 
     /// Where it is in the text. Empty if it is not complete.
-    pub fn span(self) -> Range<usize> {
+    pub(crate) fn span(self) -> Range<usize> {
         let Token { start, end, .. } = self.tape[self.index];
         start as usize..end.max(start) as usize
     }
 
-    pub fn raw(self) -> &'a [u8] {
+    pub(crate) fn raw(self) -> &'a [u8] {
         &self.text[self.span()]
     }
 
     /// The elements of an array; of an object, names and values in turn.
-    pub fn children(self) -> impl Iterator<Item = Self> {
+    pub(crate) fn children(self) -> impl Iterator<Item = Self> {
         let end = self.tape.len().min(self.tape[self.index].next as usize);
         let within = move |index: usize| (index < end).then_some(Self { index, ..self });
         std::iter::successors(within(self.index + 1), move |child| {
@@ -261,20 +261,20 @@ impl<'a> Value<'a> {
     }
 
     /// The names and values of an object; none of any other value.
-    pub fn members(self) -> impl Iterator<Item = (Self, Self)> {
+    pub(crate) fn members(self) -> impl Iterator<Item = (Self, Self)> {
         let mut children = self.children().take_while(move |_| self.kind() == Kind::Object);
         std::iter::from_fn(move || children.next().zip(children.next()))
     }
 
     /// The value of an object's member.
-    pub fn get(self, name: &str) -> Option<Self> {
+    pub(crate) fn get(self, name: &str) -> Option<Self> {
         self.members()
             .find(|(found, _)| found.string().is_ok_and(|found| found == name))
             .map(|(_, value)| value)
     }
 
     /// The text of a string or a name.
-    pub fn string(self) -> Result<Cow<'a, str>, String> {
+    pub(crate) fn string(self) -> Result<Cow<'a, str>, String> {
         let raw = match self.kind() {
             Kind::String => &self.raw()[1..self.raw().len() - 1],
             Kind::Symbol => self.raw(),
@@ -290,7 +290,7 @@ impl<'a> Value<'a> {
     }
 
     /// As [`string`](Self::string), but empty if it is none.
-    pub fn name(self) -> Cow<'a, str> {
+    pub(crate) fn name(self) -> Cow<'a, str> {
         self.string().unwrap_or_default()
     }
 }

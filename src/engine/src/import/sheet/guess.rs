@@ -52,7 +52,7 @@ pub(super) struct Rule {
 }
 
 impl Rule {
-    pub fn is_guessed(&self) -> bool {
+    pub(crate) fn is_guessed(&self) -> bool {
         self.column.otherwise.is_some()
     }
 }

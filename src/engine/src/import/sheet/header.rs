@@ -130,7 +130,7 @@ fn attribute_names(reader: &mut Reader<'_>, written: &[&str]) -> io::Result<Vec<
 }
 
 impl Header {
-    pub fn read(reader: &mut Reader<'_>, sample: &[Row], at: usize) -> io::Result<Self> {
+    pub(crate) fn read(reader: &mut Reader<'_>, sample: &[Row], at: usize) -> io::Result<Self> {
         let row = &sample[at];
         if let Some((cell, why)) = &row.fault {
             return refuse(format!("line {}, column {}: {why}", row.line, cell + 1));
@@ -227,7 +227,7 @@ impl Header {
     }
 
     /// Whether a row is the header again, as in files that were joined. An error if its columns have another order.
-    pub fn is_repeated_in(&self, row: &Row) -> io::Result<bool> {
+    pub(crate) fn is_repeated_in(&self, row: &Row) -> io::Result<bool> {
         let names =
             || self.headings.iter().map(|heading| heading.text.as_str()).filter(|text| !text.is_empty());
         let is_name = |text: &str| names().any(|name| name.eq_ignore_ascii_case(text));

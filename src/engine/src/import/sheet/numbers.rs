@@ -19,7 +19,7 @@ pub(super) enum Reading {
 
 impl Reading {
     /// `None` if the text is no number.
-    pub fn of(text: &str) -> Option<Self> {
+    pub(crate) fn of(text: &str) -> Option<Self> {
         let text = text.trim();
         if !text.contains(['.', ',']) {
             return parse(text, Decimal::Point).map(Self::Either);
@@ -32,7 +32,7 @@ impl Reading {
     }
 
     /// The number with this decimal mark.
-    pub fn with(self, decimal: Decimal) -> Option<Number> {
+    pub(crate) fn with(self, decimal: Decimal) -> Option<Number> {
         match self {
             Self::Either(number) => Some(number),
             Self::Only(only, number) => (only == decimal).then_some(number),

@@ -33,9 +33,9 @@ pub(super) struct Cell {
 }
 
 impl Cell {
-    pub const EMPTY: Self = Self { text: String::new(), kind: CellKind::Plain };
+    pub(crate) const EMPTY: Self = Self { text: String::new(), kind: CellKind::Plain };
 
-    pub fn new(text: &str, kind: CellKind, options: &Options) -> Self {
+    pub(crate) fn new(text: &str, kind: CellKind, options: &Options) -> Self {
         let is_exact = options.keep_spaces || kind == CellKind::Quoted;
         let text = if is_exact { text } else { text.trim() };
         if options.missing.iter().any(|missing| missing == text) {
@@ -64,11 +64,11 @@ pub(super) struct Row {
 
 impl Row {
     /// The texts of the cells that are not empty.
-    pub fn filled(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn filled(&self) -> impl Iterator<Item = &str> {
         self.cells.iter().map(|cell| cell.text.trim()).filter(|text| !text.is_empty())
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.fault.is_none() && self.filled().next().is_none()
     }
 }

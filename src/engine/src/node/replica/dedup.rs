@@ -39,13 +39,13 @@ pub(crate) struct Deduplicator {
 }
 
 impl Deduplicator {
-    pub fn new(group: GroupId, log: Log, applied_calls: SharedCalls) -> Self {
+    pub(crate) fn new(group: GroupId, log: Log, applied_calls: SharedCalls) -> Self {
         Self { group, log, applied_calls, responses: HashMap::new(), order: VecDeque::new(), items_bytes: 0 }
     }
 
     /// The earlier response to this write, if there is one. `now_ms` is by the clock that stamps entries.
     /// [`Error::Unknown`] if the write may have been applied so long ago that its call is forgotten.
-    pub fn find(&self, write: &Write, now_ms: u64) -> Option<WriteResult> {
+    pub(crate) fn find(&self, write: &Write, now_ms: u64) -> Option<WriteResult> {
         let call = write.call?;
         if let Some(result) = self.responses.get(&call.id) {
             return Some(result.clone());
@@ -81,7 +81,7 @@ impl Deduplicator {
     }
 
     /// Caches the response to a write that left no change in the log.
-    pub fn record(&mut self, id: CallId, result: &WriteResult) {
+    pub(crate) fn record(&mut self, id: CallId, result: &WriteResult) {
         if !matches!(result, Ok(_) | Err(Error::ConditionFailed { .. } | Error::Invalid(_))) {
             return;
         }
@@ -97,7 +97,7 @@ impl Deduplicator {
     }
 
     /// Forgets all responses when a term ends.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.responses.clear();
         self.order.clear();
         self.items_bytes = 0;

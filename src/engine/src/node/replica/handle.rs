@@ -39,12 +39,12 @@ pub(crate) enum ReplicaRequest {
 
 impl ReplicaRequest {
     /// Whether it is evaluated against the items, in an entry that it shares with other such requests.
-    pub fn is_write(&self) -> bool {
+    pub(crate) fn is_write(&self) -> bool {
         matches!(self, Self::Write(..) | Self::Step(..))
     }
 
     /// Responds with an error. The caller may have given up.
-    pub fn refuse(self, error: Error) {
+    pub(crate) fn refuse(self, error: Error) {
         match self {
             Self::Write(_, reply) => drop(reply.send(Err(error))),
             Self::Step(_, reply) => drop(reply.send(Err(error))),
@@ -88,23 +88,23 @@ pub(crate) struct Replica {
 
 impl Replica {
     /// Whether this replica leads and has applied all entries of earlier terms.
-    pub fn is_serving(&self) -> bool {
+    pub(crate) fn is_serving(&self) -> bool {
         self.served_term().is_some()
     }
 
     /// The term in which this replica [serves](Self::is_serving).
-    pub fn served_term(&self) -> Option<u64> {
+    pub(crate) fn served_term(&self) -> Option<u64> {
         Some(self.served_term.load(Ordering::Acquire)).filter(|term| *term != 0)
     }
 
     /// Whether this replica has applied what its log held when it started. Before that, its items and records are older
     /// than those it showed before the restart.
-    pub fn has_replayed_log(&self) -> bool {
+    pub(crate) fn has_replayed_log(&self) -> bool {
         self.state.borrow().applied.is_some_and(|applied| applied.index >= self.last_index_at_start)
     }
 
     /// The index of the last entry that this replica has applied; 0 if there is none.
-    pub fn applied_index(&self) -> u64 {
+    pub(crate) fn applied_index(&self) -> u64 {
         self.state.borrow().applied.map_or(0, |applied| applied.index)
     }
 
@@ -115,7 +115,7 @@ impl Replica {
 
     /// Returns once this replica has applied everything it now knows to be committed. Other replicas may commit and
     /// show an entry before the disk here has written it. `false`: the replica has stopped.
-    pub async fn wait_until_applied(&self) -> bool {
+    pub(crate) async fn wait_until_applied(&self) -> bool {
         let committed = self.group.committed_index();
         let mut published = self.state.clone();
         let applied = published.wait_for(|state| state.applied.map(|at| at.index) >= committed).await;
@@ -124,7 +124,7 @@ impl Replica {
 
     /// Stops the replica. Returns once its state machine is gone. That is a moment after the group has stopped: the
     /// state machine waits until the entries it was given are durable, and applies them.
-    pub async fn shutdown(&self) {
+    pub(crate) async fn shutdown(&self) {
         self.stop.send_replace(true);
         self.group.stop().await;
         let mut published = self.state.clone();
@@ -132,13 +132,13 @@ impl Replica {
     }
 
     /// The leader, as far as this node knows.
-    pub fn leader(&self) -> Option<NodeId> {
+    pub(crate) fn leader(&self) -> Option<NodeId> {
         self.group.leadership().leader()
     }
 
     /// Queues a write, or refuses it if the queue is full. Dropping the receiver cancels the write, unless it has
     /// already been evaluated.
-    pub fn write(&self, write: Write) -> Result<oneshot::Receiver<WriteResult>, Error> {
+    pub(crate) fn write(&self, write: Write) -> Result<oneshot::Receiver<WriteResult>, Error> {
         let (reply, response) = oneshot::channel();
         match self.queue.try_send(ReplicaRequest::Write(Box::new(write), reply)) {
             Ok(()) => Ok(response),
@@ -148,21 +148,21 @@ impl Replica {
     }
 
     /// Executes a step of a transaction; returns once its changes are applied.
-    pub async fn execute_step(&self, step: TransactionStep) -> Result<StepResult, Error> {
+    pub(crate) async fn execute_step(&self, step: TransactionStep) -> Result<StepResult, Error> {
         let (reply, response) = oneshot::channel();
         self.enqueue(ReplicaRequest::Step(Box::new(step), reply)).await?;
         response.await.map_err(|_| Error::Unknown)?
     }
 
     /// Logs a control entry; returns its index once it is applied.
-    pub async fn propose_control(&self, control: Control) -> Result<u64, Error> {
+    pub(crate) async fn propose_control(&self, control: Control) -> Result<u64, Error> {
         let (reply, response) = oneshot::channel();
         self.enqueue(ReplicaRequest::Control(control, reply)).await?;
         response.await.map_err(|_| Error::Unknown)?
     }
 
     /// Adds expiry keys for the items that were written before time to live was enabled.
-    pub async fn backfill_expiry(&self) -> Result<(), Error> {
+    pub(crate) async fn backfill_expiry(&self) -> Result<(), Error> {
         while self.is_serving() {
             let (reply, response) = oneshot::channel();
             self.enqueue(ReplicaRequest::BackfillExpiry(reply)).await?;
@@ -209,7 +209,7 @@ pub(crate) enum PendingResponse {
 
 impl PendingResponse {
     /// Sends the response. The caller may have given up.
-    pub fn send(self) {
+    pub(crate) fn send(self) {
         match self {
             Self::Write { reply, result, .. } => drop(reply.send(result)),
             Self::Step(reply, result) => drop(reply.send(result)),
@@ -217,7 +217,7 @@ impl PendingResponse {
     }
 
     /// Sends an error instead.
-    pub fn fail(self, error: Error) {
+    pub(crate) fn fail(self, error: Error) {
         match self {
             Self::Write { reply, .. } => drop(reply.send(Err(error))),
             Self::Step(reply, _) => drop(reply.send(Err(error))),

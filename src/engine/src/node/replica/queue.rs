@@ -174,13 +174,13 @@ pub(crate) struct Queue<Request> {
 }
 
 impl<Request> Queue<Request> {
-    pub fn new(batcher: Arc<WriteBatcher>) -> (mpsc::Sender<Request>, Self) {
+    pub(crate) fn new(batcher: Arc<WriteBatcher>) -> (mpsc::Sender<Request>, Self) {
         let (sender, receiver) = mpsc::channel(QUEUE_WRITES_MAX);
         (sender, Self { receiver, batcher })
     }
 
     /// Records that an entry with this many requests is proposed now.
-    pub fn on_proposed(&self, requests: usize) -> BatchGuard {
+    pub(crate) fn on_proposed(&self, requests: usize) -> BatchGuard {
         let mut window = self.batcher.window();
         window.entries += 1;
         window.in_flight += requests;
@@ -194,18 +194,18 @@ impl<Request> Queue<Request> {
     }
 
     /// Records that the entry is applied.
-    pub fn on_applied(&self, batch: BatchGuard) {
+    pub(crate) fn on_applied(&self, batch: BatchGuard) {
         self.batcher.window().count_writers(self.receiver.len());
         drop(batch);
     }
 
     /// Waits for a request; `None`: the replica is gone. Cancel safe.
-    pub async fn next(&mut self) -> Option<Request> {
+    pub(crate) async fn next(&mut self) -> Option<Request> {
         self.receiver.recv().await
     }
 
     /// Waits for the end of the window, and adds the requests that arrive until then to `backlog`.
-    pub async fn gather(&mut self, backlog: &mut VecDeque<Request>) {
+    pub(crate) async fn gather(&mut self, backlog: &mut VecDeque<Request>) {
         let batcher = self.batcher.clone();
         let (number, mut counted) = (batcher.window().number, 0);
         loop {

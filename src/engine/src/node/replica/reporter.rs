@@ -39,13 +39,13 @@ pub(crate) struct Reporter(mpsc::Sender<LeaderReport>);
 
 impl Reporter {
     /// Returns a reporter and the queue that [`run`] reads.
-    pub fn new() -> (Self, mpsc::Receiver<LeaderReport>) {
+    pub(crate) fn new() -> (Self, mpsc::Receiver<LeaderReport>) {
         let (queue, reports) = mpsc::channel(QUEUE_MAX);
         (Self(queue), reports)
     }
 
     /// Queues a report for the catalog. It is lost if the queue is full.
-    pub fn report(&self, report: LeaderReport) {
+    pub(crate) fn report(&self, report: LeaderReport) {
         if self.0.try_send(report).is_err() {
             tracing::warn!("the report queue is full: dropped a leader report");
         }

@@ -88,34 +88,34 @@ impl RestingReplicas {
     }
 
     /// The number of replicas at rest.
-    pub fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.lock().len() as u64
     }
 
     /// Whether a group's replica is at rest.
-    pub fn contains(&self, group: GroupId) -> bool {
+    pub(crate) fn contains(&self, group: GroupId) -> bool {
         self.lock().contains_key(&group)
     }
 
     /// Has a replica started again at once.
-    pub fn resume(&self, group: GroupId) {
+    pub(crate) fn resume(&self, group: GroupId) {
         if self.lock().remove(&group).is_some() {
             self.resumed.notify_one();
         }
     }
 
     /// Returns when a replica is to be started again.
-    pub async fn resumed(&self) {
+    pub(crate) async fn resumed(&self) {
         self.resumed.notified().await;
     }
 
     /// A view of each replica at rest, as it was when it stopped.
-    pub fn inspect<T>(&self, view: impl Fn(&MemberState) -> T) -> Vec<T> {
+    pub(crate) fn inspect<T>(&self, view: impl Fn(&MemberState) -> T) -> Vec<T> {
         self.lock().values().map(|rest| view(&rest.inspect())).collect()
     }
 
     /// Removes and returns the replicas of deleted groups.
-    pub fn remove_deleted(&self, is_gone: impl Fn(GroupId) -> bool) -> Vec<StoppedReplica> {
+    pub(crate) fn remove_deleted(&self, is_gone: impl Fn(GroupId) -> bool) -> Vec<StoppedReplica> {
         let gone = self.lock().extract_if(.., |group, _| is_gone(*group)).collect::<Vec<_>>();
         gone.into_iter()
             .map(|(group, rest)| StoppedReplica { group, table: rest.table, range: rest.range })
@@ -123,7 +123,7 @@ impl RestingReplicas {
     }
 
     /// Resumes the replicas that [must resume](RestingReplica::must_resume).
-    pub fn resume_due(&self, node: &Node, catalog: &Catalog) {
+    pub(crate) fn resume_due(&self, node: &Node, catalog: &Catalog) {
         self.lock().retain(|group, rest| {
             catalog.partitions.get(group).is_none_or(|partition| !rest.must_resume(node, catalog, partition))
         });

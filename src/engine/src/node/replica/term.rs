@@ -40,17 +40,17 @@ pub(crate) struct Term {
 
 impl Term {
     /// The term being served.
-    pub fn served(&self) -> Option<u64> {
+    pub(crate) fn served(&self) -> Option<u64> {
         self.served
     }
 
     /// Whether the served term is over, given the term that this replica leads.
-    pub fn is_over(&self, led_term: Option<u64>) -> bool {
+    pub(crate) fn is_over(&self, led_term: Option<u64>) -> bool {
         self.served.is_some() && self.served != led_term
     }
 
     /// Ends the served term, if there is one, and returns it.
-    pub fn end(&mut self) -> Option<u64> {
+    pub(crate) fn end(&mut self) -> Option<u64> {
         let ended = self.served.take()?;
         self.ended = self.ended.max(ended);
         Some(ended)
@@ -58,7 +58,7 @@ impl Term {
 
     /// Begins to serve the term that this replica leads, once its first entry is applied: everything from earlier terms
     /// is applied, too. Returns the term if it begins now.
-    pub fn begin(&mut self, led_term: Option<u64>, published: &PartitionState) -> Option<u64> {
+    pub(crate) fn begin(&mut self, led_term: Option<u64>, published: &PartitionState) -> Option<u64> {
         let term = led_term.filter(|term| self.served.is_none() && *term > self.ended)?;
         published.applied.filter(|applied| applied.term == term)?;
         self.served = Some(term);
@@ -70,7 +70,7 @@ impl Term {
 
     /// Whether the served term continues after an entry has failed. It does if the entry is certainly not in the log and
     /// this replica still leads, as when its lease had expired.
-    pub fn continues_after(&self, error: ProposeError, led_term: Option<u64>) -> bool {
+    pub(crate) fn continues_after(&self, error: ProposeError, led_term: Option<u64>) -> bool {
         let may_be_logged = match error {
             ProposeError::Refused | ProposeError::LeaseExpired => false,
             ProposeError::Unknown => true,
@@ -79,7 +79,7 @@ impl Term {
     }
 
     /// Rolls back to the applied state after an entry was refused.
-    pub fn on_refused(&mut self, is_schema_change: bool, published: &PartitionState, now: Instant) {
+    pub(crate) fn on_refused(&mut self, is_schema_change: bool, published: &PartitionState, now: Instant) {
         if is_schema_change {
             self.is_schema_change_pending = false;
             self.retry_at = Some(now + RETRY_DELAY);
@@ -88,19 +88,19 @@ impl Term {
     }
 
     /// The timestamp of the next entry: never less than that of the entry before.
-    pub fn stamp(&mut self, now_ms: u64) -> u64 {
+    pub(crate) fn stamp(&mut self, now_ms: u64) -> u64 {
         self.now_ms = self.now_ms.max(now_ms);
         self.now_ms
     }
 
     /// The timestamp of the newest entry.
-    pub fn now_ms(&self) -> u64 {
+    pub(crate) fn now_ms(&self) -> u64 {
         self.now_ms
     }
 
     /// The next schema change: an entry that brings the partition's indexes or shards in line with the catalog. It
     /// counts as in flight from now on.
-    pub fn next_schema_change(
+    pub(crate) fn next_schema_change(
         &mut self,
         table: &Table,
         group: GroupId,
@@ -130,16 +130,16 @@ impl Term {
         due
     }
 
-    pub fn on_schema_change_applied(&mut self) {
+    pub(crate) fn on_schema_change_applied(&mut self) {
         self.is_schema_change_pending = false;
     }
 
     /// When to retry a refused schema change.
-    pub fn retry_at(&self) -> Option<Instant> {
+    pub(crate) fn retry_at(&self) -> Option<Instant> {
         self.retry_at
     }
 
-    pub fn on_retry_due(&mut self) {
+    pub(crate) fn on_retry_due(&mut self) {
         self.retry_at = None;
     }
 }

@@ -63,31 +63,31 @@ impl Attempts {
     }
 
     /// Also for any other request that is safe to repeat.
-    pub fn for_read(started: Instant) -> Self {
+    pub(crate) fn for_read(started: Instant) -> Self {
         Self::new(Kind::Read, started, started + REQUEST_TIMEOUT, started + RETRY_WINDOW)
     }
 
-    pub fn for_write(started: Instant) -> Self {
+    pub(crate) fn for_write(started: Instant) -> Self {
         Self::new(Kind::Write, started, started + REQUEST_TIMEOUT, started + RETRY_WINDOW)
     }
 
     /// For a command to the catalog.
-    pub fn for_command(started: Instant, deadline: Instant) -> Self {
+    pub(crate) fn for_command(started: Instant, deadline: Instant) -> Self {
         Self::new(Kind::Command, started, deadline, deadline - RETRY_DELAY)
     }
 
     /// Whether an earlier attempt may have applied the write.
-    pub fn may_have_succeeded(&self) -> bool {
+    pub(crate) fn may_have_succeeded(&self) -> bool {
         self.may_have_succeeded
     }
 
     /// How long ago the first attempt began, ms, if an earlier one may have applied the write; else 0.
-    pub fn tried_ms(&self, now: Instant) -> u64 {
+    pub(crate) fn tried_ms(&self, now: Instant) -> u64 {
         if self.may_have_succeeded { millis(now - self.started) + 1 } else { 0 }
     }
 
     /// Decides what follows a failed attempt. `Ok`: a retry, after [`RETRY_DELAY`]. `Err`: the error for the caller.
-    pub fn on_failure(&mut self, error: Error, now: Instant) -> Result<(), Error> {
+    pub(crate) fn on_failure(&mut self, error: Error, now: Instant) -> Result<(), Error> {
         match (self.kind, error) {
             (_, Error::Unavailable(_)) if now < self.retry_until => Ok(()),
             (Kind::Write, Error::Conflict) if now < self.started + CONFLICT_RETRY_WINDOW => Ok(()),

@@ -68,7 +68,10 @@ impl Node {
 
     /// Looks something up in the catalog. This node's copy may be stale, so what is missing is looked up again in a
     /// copy as new as the leader's: "not found" is returned only if it is true for the cluster.
-    pub async fn look_up<T>(&self, find: impl Fn(&Arc<Catalog>) -> Result<T, Error>) -> Result<T, Error> {
+    pub(crate) async fn look_up<T>(
+        &self,
+        find: impl Fn(&Arc<Catalog>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
         self.ensure_catalog_synced().await?;
         match find(&self.catalog()) {
             Err(Error::NotFound(_)) => {
@@ -91,7 +94,7 @@ impl Node {
     }
 
     /// Returns once this node's copy of the catalog holds everything acknowledged before the call.
-    pub async fn catch_up(&self) -> Result<(), Error> {
+    pub(crate) async fn catch_up(&self) -> Result<(), Error> {
         let cause = match self.send_to_catalog(GetCatalogIndex, RETRY_WINDOW).await {
             Ok(index) if self.wait_for_catalog_index(index).await => return Ok(()),
             Ok(index) => format!("entry {index} is not applied yet"),

@@ -36,7 +36,7 @@ impl Leaves for AnyRequest {
 
 impl AnyRequest {
     /// Encodes it for another node of a cluster that uses this format.
-    pub fn to_message(&self, cluster_format: u8) -> Bytes {
+    pub(crate) fn to_message(&self, cluster_format: u8) -> Bytes {
         if cluster_format >= format::DICTIONARIES && self.may_have_expressions() {
             let mut request = self.clone();
             if request.repeated_bytes() >= REPEATED_BYTES_MIN {
@@ -47,7 +47,7 @@ impl AnyRequest {
     }
 
     /// Decodes the message of a node of any version.
-    pub fn from_message(bytes: &[u8]) -> Result<Self, Unreadable> {
+    pub(crate) fn from_message(bytes: &[u8]) -> Result<Self, Unreadable> {
         decode(bytes).or_else(|error| {
             let Ok(Message::WithDictionary(dictionary, mut request)) = decode(bytes) else {
                 return Err(error);

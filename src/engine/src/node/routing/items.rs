@@ -52,7 +52,7 @@ impl Default for ForwardedWrites {
 
 impl ForwardedWrites {
     /// Records that the leader had applied the entry at `index` when it responded to a request.
-    pub fn record(&self, request: &AnyRequest, index: u64) {
+    pub(crate) fn record(&self, request: &AnyRequest, index: u64) {
         let raise = |slot: &AtomicU64| {
             slot.fetch_max(index, Ordering::AcqRel);
         };
@@ -189,7 +189,7 @@ impl Node {
     }
 
     /// The number of items in a table, and their bytes as DynamoDB counts them; may be slightly out of date.
-    pub async fn count(&self, table: &Table) -> Result<(u64, u64), Error> {
+    pub(crate) async fn count(&self, table: &Table) -> Result<(u64, u64), Error> {
         let (mut items, mut bytes) = (0, 0);
         for response in join_all(table.partitions.iter().map(|group| self.send(*group, CountItems))).await {
             let (more_items, more_bytes) = response?;
@@ -200,7 +200,7 @@ impl Node {
     }
 
     /// The sizes of a table's local indexes, by number; may be slightly out of date.
-    pub async fn local_index_sizes(&self, table: &Table) -> Result<BTreeMap<u8, IndexSize>, Error> {
+    pub(crate) async fn local_index_sizes(&self, table: &Table) -> Result<BTreeMap<u8, IndexSize>, Error> {
         let mut sizes: BTreeMap<u8, IndexSize> = BTreeMap::new();
         if table.indexes_in_order(true).is_empty() {
             return Ok(sizes);
@@ -217,7 +217,7 @@ impl Node {
     }
 
     /// Writes one item.
-    pub async fn write(&self, write: Write) -> Result<ItemWriteOutput, Error> {
+    pub(crate) async fn write(&self, write: Write) -> Result<ItemWriteOutput, Error> {
         let started = Instant::now();
         let result = self.write_with_retries(write, started).await;
         self.shared.metrics.record_write(started.elapsed(), &result);
@@ -226,7 +226,7 @@ impl Node {
 
     /// Writes several items, each independently; returns the results in their order. Writes to one partition can share
     /// an entry.
-    pub async fn write_many(&self, writes: Vec<Write>) -> Vec<Result<ItemWriteOutput, Error>> {
+    pub(crate) async fn write_many(&self, writes: Vec<Write>) -> Vec<Result<ItemWriteOutput, Error>> {
         let started = Instant::now();
         let results = join_all(writes.into_iter().map(|write| self.write_with_retries(write, started))).await;
         for result in &results {
@@ -279,7 +279,7 @@ impl Node {
     }
 
     /// Reads an item, or the projected part of it.
-    pub async fn get(
+    pub(crate) async fn get(
         &self,
         key: Bytes,
         projection: Option<Projection>,
@@ -293,7 +293,7 @@ impl Node {
     }
 
     /// Reads a page of a table's items in a range of stored keys, which may lie in many partitions.
-    pub async fn read(&self, read: ItemPageRequest) -> Result<Page, Error> {
+    pub(crate) async fn read(&self, read: ItemPageRequest) -> Result<Page, Error> {
         let started = Instant::now();
         let parts = self.split_by_partition(&read)?;
         let page = self.read_parts(&parts, &read).await?;

@@ -24,7 +24,7 @@ pub(crate) enum ReadFrom {
 }
 
 impl ReadFrom {
-    pub fn for_consistency(consistent: bool) -> Self {
+    pub(crate) fn for_consistency(consistent: bool) -> Self {
         if consistent { Self::Leader } else { Self::AnyReplica }
     }
 }

@@ -26,7 +26,7 @@ pub(crate) struct GetItems {
 
 /// Reads a page of one partition's items.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ItemPageRequest {
+pub(crate) struct ItemPageRequest {
     /// The stored keys to read.
     pub range: KeyRange,
     /// Whether to read them from the last to the first.

@@ -38,7 +38,7 @@ const TOKENS_MAX: usize = 50_000;
 
 impl Node {
     /// Whether this node has committed another request with the same token recently.
-    pub fn is_token_used(&self, token: TransactionId, digest: u128) -> bool {
+    pub(crate) fn is_token_used(&self, token: TransactionId, digest: u128) -> bool {
         let tokens = self.shared.tokens.0.lock().unwrap_or_else(PoisonError::into_inner);
         let known = tokens.iter().find_map(|tokens| tokens.get(&token));
         let is_recent = |since: &Instant| since.elapsed() < Duration::from_millis(DECISION_RETENTION_MS);
@@ -46,7 +46,7 @@ impl Node {
     }
 
     /// Remembers the token of a transaction that was committed.
-    pub fn record_token(&self, token: TransactionId, digest: u128) {
+    pub(crate) fn record_token(&self, token: TransactionId, digest: u128) {
         let mut tokens = self.shared.tokens.0.lock().unwrap_or_else(PoisonError::into_inner);
         if tokens[0].len() >= TOKENS_MAX {
             tokens[1] = std::mem::take(&mut tokens[0]);
@@ -128,13 +128,16 @@ impl Node {
 
     /// Reads items of one partition as of one moment: encoded items, and an index of the log that they are at least as
     /// new as. `None`: a transaction has locked some of them.
-    pub async fn get_atomically(&self, keys: Vec<Bytes>) -> Result<Option<(Vec<Option<Bytes>>, u64)>, Error> {
+    pub(crate) async fn get_atomically(
+        &self,
+        keys: Vec<Bytes>,
+    ) -> Result<Option<(Vec<Option<Bytes>>, u64)>, Error> {
         let first = keys.first().cloned().unwrap_or_default();
         self.send_by_key(&first, GetAtomically(keys)).await
     }
 
     /// Whether items of one partition have not changed since an index of the log, and are not locked.
-    pub async fn are_unchanged(&self, keys: Vec<Bytes>, since: u64) -> Result<bool, Error> {
+    pub(crate) async fn are_unchanged(&self, keys: Vec<Bytes>, since: u64) -> Result<bool, Error> {
         let first = keys.first().cloned().unwrap_or_default();
         self.send_by_key(&first, CheckUnchanged { keys, since }).await
     }

@@ -54,7 +54,7 @@ macro_rules! requests {
 
         impl AnyRequest {
             /// Executes the request on this node, and encodes its response.
-            pub fn execute(self, node: &Node, group: GroupId) -> BoxFuture<'_, Result<Bytes, Error>> {
+            pub(crate) fn execute(self, node: &Node, group: GroupId) -> BoxFuture<'_, Result<Bytes, Error>> {
                 match self {
                     $($(Self::$name(request) => Box::pin(async move {
                         $addressee::execute(node, group, request).await.map(<$request>::encode_response)
@@ -129,12 +129,12 @@ requests! {
 
 impl AnyRequest {
     /// Whether it may change items.
-    pub fn is_write(&self) -> bool {
+    pub(crate) fn is_write(&self) -> bool {
         matches!(self, Self::Write(_) | Self::Step(_))
     }
 
     /// Whether its response holds one item at most, so that it can share a stream with other calls.
-    pub fn is_small(&self) -> bool {
+    pub(crate) fn is_small(&self) -> bool {
         match self {
             Self::Write(WriteItems(writes)) => writes.len() == 1,
             Self::Get(GetItems { keys, .. }) => keys.len() == 1,

@@ -67,7 +67,7 @@ const LAG_ENTRIES_MAX: u64 = 10_000;
 
 impl IndexFeeds {
     /// Whether an index is too far behind a partition that has applied so many entries.
-    pub fn lags(&self, source: GroupId, applied: u64) -> bool {
+    pub(crate) fn lags(&self, source: GroupId, applied: u64) -> bool {
         let by_source = self.lock();
         let mut of_source = by_source.range((source, TableId(0))..=(source, TableId(u64::MAX)));
         of_source.any(|(_, progress)| applied.saturating_sub(progress.applied) > LAG_ENTRIES_MAX)
@@ -154,7 +154,7 @@ impl Node {
 
     /// Waits for a global index to follow the changes that the partitions led here have applied, but not long. So the client
     /// of a single node reads its own writes.
-    pub async fn wait_for_index(&self, index: TableId) {
+    pub(crate) async fn wait_for_index(&self, index: TableId) {
         let catalog = self.catalog();
         let table = catalog.tables.get(&index).and_then(|index| catalog.tables.get(&index.index_of?));
         let led = table.into_iter().flat_map(|table| &table.partitions);

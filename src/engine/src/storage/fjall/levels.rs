@@ -42,12 +42,12 @@ pub(crate) struct Published {
 
 impl Published {
     /// Never waits for the disk.
-    pub fn get(&self) -> Arc<Levels> {
+    pub(crate) fn get(&self) -> Arc<Levels> {
         self.newest.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Publishes the present tables, and returns them. Waits while fjall changes them.
-    pub fn update(&self, keyspace: &Keyspace) -> Arc<Levels> {
+    pub(crate) fn update(&self, keyspace: &Keyspace) -> Arc<Levels> {
         let version = keyspace.tree.current_version();
         if version.id() > self.get().version {
             let runs = version.iter_levels().flat_map(|level| level.iter()).map(|run| run.to_vec());
@@ -70,7 +70,7 @@ impl Published {
     }
 
     /// The numbers of all tables that may still be read.
-    pub fn in_use(&self) -> BTreeSet<u64> {
+    pub(crate) fn in_use(&self) -> BTreeSet<u64> {
         let all = self.all.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let all: Vec<Arc<Levels>> = all.iter().filter_map(Weak::upgrade).collect();
         all.iter().flat_map(|levels| levels.tables()).map(Table::id).collect()
@@ -78,17 +78,17 @@ impl Published {
 }
 
 impl Levels {
-    pub fn tables(&self) -> impl Iterator<Item = &Table> {
+    pub(crate) fn tables(&self) -> impl Iterator<Item = &Table> {
         self.runs.iter().flatten()
     }
 
     /// How many tables a read may have to look into. It rises while merges are behind.
-    pub fn depth(&self) -> usize {
+    pub(crate) fn depth(&self) -> usize {
         self.runs.len()
     }
 
     /// The value at `key`.
-    pub fn get(&self, key: &[u8]) -> Result<Option<Slice>> {
+    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Slice>> {
         let hash = standard_bloom::Builder::get_hash(key);
         for run in &self.runs {
             let [table] = within(run, Bound::Included(key), Bound::Included(key)) else { continue };
@@ -100,7 +100,7 @@ impl Levels {
     }
 
     /// The keys and values of a range.
-    pub fn range(&self, (from, to): &Bounds) -> impl DoubleEndedIterator<Item = Result<KvPair>> + '_ {
+    pub(crate) fn range(&self, (from, to): &Bounds) -> impl DoubleEndedIterator<Item = Result<KvPair>> + '_ {
         let bounds = (from.clone().map(Slice::from), to.clone().map(Slice::from));
         let (from, to) = (from.as_ref().map(|key| &key[..]), to.as_ref().map(|key| &key[..]));
         let runs = self.runs.iter().map(|run| within(run, from, to)).filter(|tables| !tables.is_empty());

@@ -84,7 +84,7 @@ struct State {
 type Failure = (Error, u64);
 
 impl Merger {
-    pub fn start(
+    pub(crate) fn start(
         keyspace: Keyspace,
         levels: Published,
         writeback: Writeback,
@@ -103,7 +103,7 @@ impl Merger {
     }
 
     /// Changes the tables by `work`, and publishes them. If it fails, its files are deleted.
-    pub fn change(
+    pub(crate) fn change(
         &self,
         doing: &'static str,
         work: impl FnOnce() -> Result<(), ::fjall::Error>,
@@ -115,7 +115,7 @@ impl Merger {
     }
 
     /// Has the newest tables merged into the levels below, as far down as this much garbage is worth.
-    pub fn reclaim(&self, garbage_bytes: u64) -> Reclaimed {
+    pub(crate) fn reclaim(&self, garbage_bytes: u64) -> Reclaimed {
         let (levels, free_bytes) = (self.shared.levels.get(), self.shared.free_bytes.get());
         let mut state = self.shared.state();
         if let Some(bytes) = state.reclaimed.take() {
@@ -137,7 +137,7 @@ impl Merger {
     }
 
     /// About how much the next ordinary merge may write: the unmerged tables, and a part of a level.
-    pub fn reserve_bytes(&self) -> u64 {
+    pub(crate) fn reserve_bytes(&self) -> u64 {
         let levels = self.shared.levels.get();
         let unmerged = levels.sizes.iter().filter(|(level, _)| *level == 0);
         let merged = levels.sizes.iter().filter(|(level, _)| *level > 0);
@@ -147,7 +147,7 @@ impl Merger {
     }
 
     /// Why ordinary merges fail.
-    pub fn trouble(&self) -> Option<Trouble> {
+    pub(crate) fn trouble(&self) -> Option<Trouble> {
         self.shared.state().trouble.clone()
     }
 }

@@ -45,7 +45,7 @@ pub(crate) struct Reaper {
 }
 
 impl Reaper {
-    pub fn start(keyspace: Keyspace, levels: Published) -> io::Result<Self> {
+    pub(crate) fn start(keyspace: Keyspace, levels: Published) -> io::Result<Self> {
         let (stop, stopped) = sync_channel(1);
         let thread = std::thread::Builder::new().name("items-reaper".to_owned());
         Ok(Self { stop, thread: Some(thread.spawn(move || run(&keyspace, &levels, &stopped))?) })

@@ -58,21 +58,21 @@ pub(crate) struct Steps {
 }
 
 impl Writeback {
-    pub fn new(levels: Published, free_bytes: FreeBytes) -> Self {
+    pub(crate) fn new(levels: Published, free_bytes: FreeBytes) -> Self {
         Self { directory: Arc::default(), levels, is_stopping: Arc::default(), free_bytes }
     }
 
     /// Begins to sync the tables of the keyspace at `path`.
-    pub fn begin(&self, path: &Path) {
+    pub(crate) fn begin(&self, path: &Path) {
         self.directory.get_or_init(|| path.join(lsm_tree::file::TABLES_FOLDER));
     }
 
     /// Ends the pauses and merges for good: the store is being closed.
-    pub fn stop(&self) {
+    pub(crate) fn stop(&self) {
         self.is_stopping.store(true, Ordering::Relaxed);
     }
 
-    pub fn steps(&self) -> Steps {
+    pub(crate) fn steps(&self) -> Steps {
         Steps { writeback: self.clone(), bytes: 0, unchecked_bytes: STEP_BYTES, table: None }
     }
 }
@@ -80,7 +80,7 @@ impl Writeback {
 impl Steps {
     /// Counts bytes that go into a table, and syncs it if a step is complete. `has_time` is asked before a pause. Errors: the
     /// sync failed.
-    pub fn add(&mut self, bytes: usize, has_time: &dyn Fn() -> bool) -> io::Result<()> {
+    pub(crate) fn add(&mut self, bytes: usize, has_time: &dyn Fn() -> bool) -> io::Result<()> {
         let before = self.bytes;
         self.bytes += bytes;
         if before / SLOW_STEP_BYTES == self.bytes / SLOW_STEP_BYTES {

@@ -35,12 +35,12 @@ impl Drop for Temporary {
 }
 
 impl FileCopy {
-    pub fn new(database: Database, file: Temporary, garbage_bytes: u64, free_bytes: u64) -> Self {
+    pub(crate) fn new(database: Database, file: Temporary, garbage_bytes: u64, free_bytes: u64) -> Self {
         Self { database, garbage_bytes, free_bytes, last: None, _file: file }
     }
 
     /// Copies the next items of the store's present table, as they are sealed. Returns whether they were the last.
-    pub fn step(
+    pub(crate) fn step(
         &mut self,
         from: &ReadOnlyTable<&'static [u8], &'static [u8]>,
     ) -> Result<bool, ::redb::Error> {

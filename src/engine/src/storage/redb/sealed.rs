@@ -42,7 +42,7 @@ struct Unsynced {
 }
 
 impl<B> Sealed<B> {
-    pub fn new(below: B, encryption: Encryption, store: &'static str) -> Self {
+    pub(crate) fn new(below: B, encryption: Encryption, store: &'static str) -> Self {
         Self { below, encryption, store, unsynced: Mutex::default() }
     }
 

@@ -27,7 +27,7 @@ pub(crate) struct Blobs {
 
 impl Blobs {
     /// Syncs all files: a process that was killed may have left some unsynced.
-    pub fn open(path: PathBuf, log: File) -> io::Result<Self> {
+    pub(crate) fn open(path: PathBuf, log: File) -> io::Result<Self> {
         let (synced, recent) = Default::default();
         let mut blobs = Self { directory: File::open(&path)?, path, log, synced, recent, is_synced: false };
         blobs.sync_new()?;
@@ -36,13 +36,13 @@ impl Blobs {
     }
 
     /// Whether there may be new files. Much cheaper than listing them.
-    pub fn has_changed(&self) -> bool {
+    pub(crate) fn has_changed(&self) -> bool {
         let modified = self.directory.metadata().and_then(|metadata| metadata.modified());
         !self.is_synced || modified.ok() != Some(UNIX_EPOCH)
     }
 
     /// Makes new files durable, and the changes of names.
-    pub fn sync_new(&mut self) -> io::Result<()> {
+    pub(crate) fn sync_new(&mut self) -> io::Result<()> {
         if !self.has_changed() {
             return Ok(());
         }
@@ -64,7 +64,7 @@ impl Blobs {
     }
 
     /// Syncs the recent files again. Call it when sled has finished writing them.
-    pub fn settle(&mut self) -> io::Result<()> {
+    pub(crate) fn settle(&mut self) -> io::Result<()> {
         self.recent.iter().try_for_each(|name| self.sync(name))?;
         self.recent.clear();
         Ok(())

@@ -24,25 +24,25 @@ pub(crate) struct Undos {
 
 impl Undos {
     /// Starts to take notes for a new view; returns its id.
-    pub fn open(&mut self) -> u64 {
+    pub(crate) fn open(&mut self) -> u64 {
         self.next += 1;
         self.open.insert(self.next, Undo::default());
         self.next
     }
 
     /// Drops a view's notes.
-    pub fn close(&mut self, id: u64) {
+    pub(crate) fn close(&mut self, id: u64) {
         self.open.remove(&id);
     }
 
     /// The notes of a view. Errors: `ViewExpired`.
-    pub fn of(&self, id: u64) -> Result<&Undo, Error> {
+    pub(crate) fn of(&self, id: u64) -> Result<&Undo, Error> {
         let undo = self.open.get(&id).expect("a view's notes are dropped only with it");
         if undo.expired { Err(Error::ViewExpired) } else { Ok(undo) }
     }
 
     /// Notes the values of keys that are about to be written, for the views that have no note of them yet.
-    pub fn note<'a>(
+    pub(crate) fn note<'a>(
         &mut self,
         keys: impl Iterator<Item = &'a Bytes>,
         read: impl Fn(&[u8]) -> Result<Option<Bytes>, Error>,
@@ -94,12 +94,12 @@ impl Undo {
     }
 
     /// The value of `key` when the view was opened, if it was written since.
-    pub fn get(&self, key: &[u8]) -> Option<&Option<Bytes>> {
+    pub(crate) fn get(&self, key: &[u8]) -> Option<&Option<Bytes>> {
         self.before.get(key)
     }
 
     /// Merges the notes with the `live` keys and values, which come in the same order. Reads at most `keys_max` keys.
-    pub fn page(
+    pub(crate) fn page(
         &self,
         bounds: &Bounds,
         reverse: bool,

@@ -17,13 +17,13 @@ pub(super) struct Affinity {
 }
 
 impl Affinity {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let hasher = RandomState::new();
         Self { turn: hasher.hash_one(()) as usize % SLOTS, hasher, slots: vec![None; SLOTS] }
     }
 
     /// The client's node if that is among the `ready` ones, or else the next of those, with which it then stays.
-    pub fn node_for(&mut self, client: IpAddr, ready: &[usize]) -> Option<usize> {
+    pub(crate) fn node_for(&mut self, client: IpAddr, ready: &[usize]) -> Option<usize> {
         // One program may reach `localhost` by both versions of IP.
         let client = client.to_canonical();
         let client = if client.is_loopback() { Ipv4Addr::LOCALHOST.into() } else { client };
