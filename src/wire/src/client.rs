@@ -1,7 +1,7 @@
 //! The Rust client: sends each call to the leader of its partition, and repeats only what is safe to repeat.
 //!
 //! ```no_run
-//! # use watertable_wire as watertable;
+//! # mod watertable { pub use {watertable_core::model, watertable_wire::client}; }
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 //! use watertable::client::{Client, Options, WriteOptions};
 //! use watertable::model::{AttributeName, AttributeValue, Item, TableName};

@@ -7,7 +7,8 @@ mod tape;
 
 use std::io;
 
-use convert::{Converter, Dialect, tag};
+pub(super) use convert::Converter;
+use convert::{Dialect, tag};
 use shapes::{Shapes, Wrapper, is_partial};
 use tape::{Kind, Stop, Syntax, Token, Value, blank_length};
 use watertable_core::model::{AttributeValue, Item};
@@ -28,21 +29,28 @@ fn tokens_max(limits: Limits) -> usize {
 
 /// Parses an item from JSON, plain or with DynamoDB's types.
 pub fn parse_item(text: &str, is_typed: bool) -> Result<Item, String> {
-    parse_whole(text, |value| Converter::new(dialect(is_typed)).item(value))
+    parse_whole(text, Limits::COMMAND, |value| {
+        Converter::new(Limits::COMMAND).with(dialect(is_typed)).item(value)
+    })
 }
 
 /// Parses an attribute value from JSON, plain or with DynamoDB's types.
 pub fn parse_value(text: &str, is_typed: bool) -> Result<AttributeValue, String> {
-    parse_whole(text, |value| Converter::new(dialect(is_typed)).value(value))
+    parse_whole(text, Limits::COMMAND, |value| {
+        Converter::new(Limits::COMMAND).with(dialect(is_typed)).value(value)
+    })
 }
 
-/// The value of a cell that has plain JSON. `size`: of the cells before it.
-pub(super) fn parse_plain_cell(text: &str, size: usize) -> Result<AttributeValue, String> {
-    parse_whole(text, |value| Converter::new(Dialect::Plain).after(size).value(value))
+/// The value of a cell that has plain JSON.
+pub(super) fn parse_plain_cell(text: &str, converter: &mut Converter) -> Result<AttributeValue, String> {
+    parse_whole(text, converter.limits, |value| converter.with(Dialect::Plain).value(value))
 }
 
 /// The value of a cell that has typed JSON: a list or map of typed values, or one typed value. `None` if it has not.
-pub(super) fn parse_typed_cell(text: &str, size: usize) -> Option<Result<AttributeValue, String>> {
+pub(super) fn parse_typed_cell(
+    text: &str,
+    converter: &mut Converter,
+) -> Option<Result<AttributeValue, String>> {
     let kind = match text.as_bytes() {
         [b'[', .., b']'] => "L",
         [b'{', .., b'}'] => "M",
@@ -50,25 +58,30 @@ pub(super) fn parse_typed_cell(text: &str, size: usize) -> Option<Result<Attribu
     };
     // AWS's console writes types in capitals, and `{"n": "1"}` is more likely plain JSON.
     let has_type = |value: Value<'_>| tag(value).is_some_and(|(name, _)| value.get(name).is_some());
-    let convert = |value: Value<'_>| {
+    let limits = converter.limits;
+    let mut convert = |value: Value<'_>| {
         let is_typed = tag(value).filter(|_| has_type(value)).is_some_and(|(name, inner)| match name {
             "L" => inner.children().all(has_type),
             _ => inner.members().all(|(_, member)| has_type(member)),
         });
-        Ok(is_typed.then(|| Converter::new(Dialect::Typed).after(size).value(value)))
+        Ok(is_typed.then(|| converter.with(Dialect::Typed).value(value)))
     };
     let wrapped = format!("{{\"{kind}\":{text}}}");
-    [&wrapped, text].into_iter().find_map(|text| parse_whole(text, convert).ok()?)
+    [&wrapped, text].into_iter().find_map(|text| parse_whole(text, limits, &mut convert).unwrap_or(None))
 }
 
 fn dialect(is_typed: bool) -> Dialect {
     if is_typed { Dialect::Typed } else { Dialect::Plain }
 }
 
-fn parse_whole<T>(text: &str, convert: impl FnOnce(Value<'_>) -> Result<T, String>) -> Result<T, String> {
+fn parse_whole<T>(
+    text: &str,
+    limits: Limits,
+    convert: impl FnOnce(Value<'_>) -> Result<T, String>,
+) -> Result<T, String> {
     // A number ends with the byte after it.
     let (text, mut tape) = ([text.as_bytes(), b"\n"].concat(), Vec::new());
-    match tape::parse(&text, Syntax::Json, &mut tape, tokens_max(Limits::COMMAND)) {
+    match tape::parse(&text, Syntax::Json, &mut tape, tokens_max(limits)) {
         Ok(length) if blank_length(&text[length..]).is_none() => {
             convert(Value::root(&text, &tape).expect("a value was parsed"))
         }
@@ -273,7 +286,8 @@ impl Stream<'_, '_, '_> {
     fn item(&mut self, length: usize) -> io::Result<()> {
         let shapes = self.shapes();
         let envelope = shapes.envelope(self.root().expect("a value was parsed"));
-        let mut converter = Converter::new(match self.syntax {
+        let mut converter = Converter::new(self.reader.options.limits);
+        converter.with(match self.syntax {
             Syntax::Ion => Dialect::Plain,
             Syntax::Json if self.reader.options.is_typed || shapes.is_typed(envelope.item) => Dialect::Typed,
             Syntax::Json => Dialect::Extended,

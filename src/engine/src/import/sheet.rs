@@ -18,9 +18,9 @@ use row::{Cell, CellKind, Row};
 use watertable_core::model::{AttributeName, AttributeValue, Item, KeyType, Number};
 
 use super::{
-    ColumnType, Decimal, Origin, Place,
+    ColumnType, Decimal, Limits, Origin, Place,
     entry::{excerpt, refuse},
-    json::{parse_plain_cell, parse_typed_cell},
+    json::{Converter, parse_plain_cell, parse_typed_cell},
     reader::{Reader, Request},
 };
 
@@ -139,7 +139,9 @@ impl Sheet {
             self.empty_key(reader, &row).map(|(at, name)| (at, format!("the key {name} is missing")));
         let item = match self.fault(&row, reader) {
             Some(fault) => Err(fault),
-            None => self.item(std::mem::take(&mut row.cells)).map_err(|fault| missing.unwrap_or(fault)),
+            None => self
+                .item(std::mem::take(&mut row.cells), reader.options.limits)
+                .map_err(|fault| missing.unwrap_or(fault)),
         };
         let column = item.as_ref().map_or_else(|(at, _)| *at as u64 + 1, |_| 1);
         let (file, header) = (reader.file.clone(), Some(self.above.clone()));
@@ -187,8 +189,8 @@ impl Sheet {
             && self.rules.iter().zip(&row.cells).zip(&self.sums).any(|it| is_sum(it) == Some(true))
     }
 
-    fn item(&mut self, cells: Vec<Cell>) -> Result<Item, (usize, String)> {
-        let (mut item, mut size) = (Item::new(), 0);
+    fn item(&mut self, cells: Vec<Cell>, limits: Limits) -> Result<Item, (usize, String)> {
+        let (mut item, mut converter) = (Item::new(), Converter::new(limits));
         for (at, cell) in
             cells.into_iter().enumerate().take(self.rules.len()).filter(|(_, cell)| !cell.text.is_empty())
         {
@@ -199,8 +201,7 @@ impl Sheet {
                 }
                 return Err((at, "this column has no name in the header".to_owned()));
             };
-            let value = self.value(rule, cell, size).map_err(|why| (at, why))?;
-            size += value.size();
+            let value = self.value(rule, cell, &mut converter).map_err(|why| (at, why))?;
             if let AttributeValue::N(number) = &value {
                 self.sums[at] = self.sums[at].and_then(|sum| sum.checked_add(number).ok());
             }
@@ -209,8 +210,12 @@ impl Sheet {
         Ok(item)
     }
 
-    /// `size`: of the cells before this one.
-    fn value(&self, rule: &Rule, mut cell: Cell, size: usize) -> Result<AttributeValue, String> {
+    fn value(
+        &self,
+        rule: &Rule,
+        mut cell: Cell,
+        converter: &mut Converter,
+    ) -> Result<AttributeValue, String> {
         if rule.has_times && cell.kind == CellKind::Date {
             cell.text += "T00:00:00";
         }
@@ -219,7 +224,7 @@ impl Sheet {
             ColumnType::Scalar(KeyType::S) => return Ok(AttributeValue::S(cell.text)),
             ColumnType::Scalar(KeyType::N) => return self.number(rule, &cell).map(AttributeValue::N),
             ColumnType::Typed => {
-                let typed = parse_typed_cell(&cell.text, size);
+                let typed = parse_typed_cell(&cell.text, converter);
                 return typed.unwrap_or(Ok(AttributeValue::S(cell.text))).map_err(of_column);
             }
             ColumnType::Scalar(KeyType::B) => {
@@ -228,7 +233,7 @@ impl Sheet {
             ColumnType::Bool => {
                 cell.text.to_ascii_lowercase().parse().map(AttributeValue::Bool).map_err(|_| "true or false")
             }
-            ColumnType::Json => return parse_plain_cell(&cell.text, size).map_err(of_column),
+            ColumnType::Json => return parse_plain_cell(&cell.text, converter).map_err(of_column),
         };
         value.map_err(|expected| misfit(rule, &cell, expected))
     }

@@ -12,7 +12,7 @@ use crate::rpc::{item::value_to_wire, wire::v1};
 /// All expressions of a request share their placeholders, so a placeholder must mean the same in all of them.
 ///
 /// ```
-/// # use watertable_wire as watertable;
+/// # mod watertable { pub use {watertable_core::model, watertable_wire::client}; }
 /// use watertable::client::Expression;
 /// use watertable::model::AttributeValue;
 ///

@@ -18,7 +18,7 @@ use crate::rpc::wire::v1;
 /// all attributes of the index's key.
 ///
 /// ```
-/// # use watertable_wire as watertable;
+/// # mod watertable { pub use {watertable_core::model, watertable_wire::client}; }
 /// use watertable::client::Index;
 /// use watertable::model::{AttributeName, KeyAttribute, KeySchema, KeyType, Projected, TableName};
 ///
@@ -137,7 +137,7 @@ impl Client {
     /// Adds a global index to a table. It can be read once `wait_index` returns.
     ///
     /// ```no_run
-    /// # use watertable_wire as watertable;
+    /// # mod watertable { pub use {watertable_core::model, watertable_wire::client}; }
     /// # async fn example(client: watertable::client::Client) -> Result<(), Box<dyn std::error::Error>> {
     /// use std::time::Duration;
     /// use watertable::client::{Expression, Index, Query};

@@ -54,7 +54,7 @@ impl Client {
     /// Executes a PartiQL statement; a SELECT reads one page.
     ///
     /// ```no_run
-    /// # use watertable_wire as watertable;
+    /// # mod watertable { pub use {watertable_core::model, watertable_wire::client}; }
     /// # async fn example(client: watertable::client::Client) -> Result<(), Box<dyn std::error::Error>> {
     /// use watertable::client::Statement;
     /// use watertable::model::AttributeValue;

@@ -22,7 +22,7 @@ const CONFLICT: &str = "TransactionConflict";
 /// Writes that are done together or not at all. Begins with [`Client::transaction`].
 ///
 /// ```no_run
-/// # use watertable_wire as watertable;
+/// # mod watertable { pub use {watertable_core::model, watertable_wire::client}; }
 /// # async fn example(client: watertable::client::Client, accounts: watertable::model::TableName,
 /// #                  anna: watertable::model::Item, ben: watertable::model::Item)
 /// #     -> Result<(), Box<dyn std::error::Error>> {

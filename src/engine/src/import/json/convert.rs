@@ -6,7 +6,10 @@ use chrono::{DateTime, SecondsFormat};
 use watertable_core::model::{self, AttributeName, AttributeValue, Item, Number, limits::ITEM_BYTES_MAX};
 
 use super::tape::{Kind, Value};
-use crate::import::entry::excerpt;
+use crate::import::{Limits, entry::excerpt};
+
+/// About the memory that a small map takes.
+const MAP_BYTES: usize = 1024;
 
 /// How values are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,27 +22,29 @@ pub(super) enum Dialect {
     Typed,
 }
 
-/// Converts one item or value.
-pub(super) struct Converter {
+/// Converts one item, or its values one by one. An item of tiny maps takes 150 times its size in memory, so converting
+/// stops at the limits.
+pub(in crate::import) struct Converter {
     dialect: Dialect,
-    /// At most the item's size so far. An item takes a hundred times its size in memory if it has only tiny maps, so
-    /// converting stops at the limit.
+    pub(super) limits: Limits,
+    /// At most the item's size so far.
     size: usize,
+    maps: usize,
     /// Whether a type of MongoDB was converted.
-    pub has_extended: bool,
+    pub(super) has_extended: bool,
 }
 
 impl Converter {
-    pub(crate) fn new(dialect: Dialect) -> Self {
-        Self { dialect, size: 0, has_extended: false }
+    pub(in crate::import) fn new(limits: Limits) -> Self {
+        Self { dialect: Dialect::Plain, limits, size: 0, maps: 0, has_extended: false }
     }
 
-    /// For a value of an item whose other attributes have this size.
-    pub(crate) fn after(self, size: usize) -> Self {
-        Self { size, ..self }
+    pub(super) fn with(&mut self, dialect: Dialect) -> &mut Self {
+        self.dialect = dialect;
+        self
     }
 
-    pub(crate) fn item(&mut self, object: Value<'_>) -> Result<Item, String> {
+    pub(super) fn item(&mut self, object: Value<'_>) -> Result<Item, String> {
         if object.kind() != Kind::Object {
             return Err("an item is a JSON object".to_owned());
         }
@@ -53,7 +58,7 @@ impl Converter {
         object.members().map(attribute).collect()
     }
 
-    pub(crate) fn value(&mut self, value: Value<'_>) -> Result<AttributeValue, String> {
+    pub(super) fn value(&mut self, value: Value<'_>) -> Result<AttributeValue, String> {
         if self.dialect == Dialect::Typed {
             return self.typed(value);
         }
@@ -107,6 +112,10 @@ impl Converter {
 
     fn map(&mut self, object: Value<'_>) -> Result<AttributeValue, String> {
         self.count(3)?;
+        self.maps += 1;
+        if self.maps * MAP_BYTES > self.limits.resident_bytes {
+            return Err(format!("an item in this file may have at most {} maps", self.maps - 1));
+        }
         let member = |(name, value)| {
             let name = self.name(name)?;
             self.count(1 + name.as_str().len())?;

@@ -8,9 +8,9 @@ use super::{
     row::{Cell, CellKind, Row},
 };
 use crate::import::{
-    Column, ColumnType, Decimal,
+    Column, ColumnType, Decimal, Options,
     entry::{excerpt, refuse},
-    json::parse_typed_cell,
+    json::{Converter, parse_typed_cell},
     reader::Reader,
 };
 
@@ -109,7 +109,7 @@ pub(super) fn rules(
                     Column { name, kind, reason: reason.to_owned(), otherwise: None }
                 }
                 (None, Some(kind)) => guessed(name, *kind, "as in the file before".to_owned()),
-                (None, None) => guess(name, &samples, given, delimiter),
+                (None, None) => guess(name, &samples, reader.options, delimiter),
             };
             if column.otherwise.is_some() && !samples.is_empty() {
                 reader.guessed.insert(column.name.clone(), column.kind);
@@ -142,11 +142,12 @@ fn guessed(name: String, kind: ColumnType, reason: String) -> Column {
     Column { otherwise: Some(other.flag(&name)), name, kind, reason }
 }
 
-fn guess(name: String, samples: &[Sample<'_>], decimal: Option<Decimal>, delimiter: Option<u8>) -> Column {
+fn guess(name: String, samples: &[Sample<'_>], options: &Options, delimiter: Option<u8>) -> Column {
     let is_bool = |it: &Sample<'_>| ["true", "false"].iter().any(|word| word.eq_ignore_ascii_case(it.text));
     let is_nested = |it: &&Sample<'_>| it.text.starts_with(['[', '{']);
-    let is_typed =
-        |it: &&Sample<'_>| it.text.len() > 2 && matches!(parse_typed_cell(it.text, 0), Some(Ok(_)));
+    let is_typed = |it: &&Sample<'_>| {
+        it.text.len() > 2 && parse_typed_cell(it.text, &mut Converter::new(options.limits)).is_some()
+    };
     let Some(first) = samples.first() else {
         return guessed(name, ColumnType::Typed, "empty in the sample".to_owned());
     };
@@ -163,7 +164,7 @@ fn guess(name: String, samples: &[Sample<'_>], decimal: Option<Decimal>, delimit
             ..guessed(name, ColumnType::TEXT, format!("{} has no types", first.show()))
         };
     }
-    match why_text(&name, samples, decimal, delimiter) {
+    match why_text(&name, samples, options.decimal, delimiter) {
         Some(reason) => guessed(name, ColumnType::TEXT, reason),
         None => guessed(name, ColumnType::NUMBER, "all are numbers".to_owned()),
     }

@@ -88,7 +88,7 @@ fn broken_tables_are_refused_with_their_place() {
     read("id,,a\n1,x,2").is_refused("column 2 has values, but no name");
     read("id,a,a\n1,2,3").is_refused("two columns of the header (line 1) are named a");
     read("id,a\n1,x\na,id\ny,2").fails_with("line 3 is the header again, in another order");
-    read("id,weight\n,kg\na,1").is_refused("line 2, column 1: the key id is missing");
+    read("id,weight\n,kg\na,1").fails_with("line 2, column 1: the key id is missing");
     read("Please sign in").is_refused("the key id is missing");
     read("```csv\nid\na\n```").is_refused("Markdown");
     for empty in ["", "\n\n", "id,a\n", ",,\n"] {
