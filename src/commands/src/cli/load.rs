@@ -11,7 +11,9 @@ use indicatif::ProgressBar;
 use rejects::Rejects;
 use summary::Summary;
 use watertable_core::model::{KeyAttribute, KeySchema, TableName};
-use watertable_engine::import::{self, ColumnType, Decimal, Encoding, Entry, Event, Options, Schema, Source};
+use watertable_engine::import::{
+    self, Column, ColumnType, Decimal, Encoding, Entry, Event, Options, Schema, Source,
+};
 use watertable_wire::client::{Client, Index, IndexKind, NewTable};
 use writer::Writer;
 
@@ -108,6 +110,7 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
         summary: Summary::new(arguments.table.clone(), arguments.dry_run),
         rejects: Rejects::new(arguments.skip_bad.clone(), arguments.dry_run, bar.clone()),
         writer: None,
+        columns: None,
         output: global.output,
         client,
         table,
@@ -179,6 +182,8 @@ struct Load {
     writer: Option<Writer>,
     rejects: Rejects,
     summary: Summary,
+    /// Not shown yet: a file that fails at once needs only its error.
+    columns: Option<Vec<Column>>,
     bar: ProgressBar,
 }
 
@@ -187,10 +192,13 @@ impl Load {
         if !matches!(event, Event::Schema(_) | Event::Notice(_)) {
             self.require_key()?;
         }
+        if matches!(event, Event::Columns(_) | Event::Entry(Entry { change: Ok(_), .. })) {
+            self.show_columns();
+        }
         match event {
             Event::Schema(schema) => self.on_schema(schema),
             Event::Notice(notice) => self.notice(notice),
-            Event::Columns(columns) => self.bar.suspend(|| self.summary.columns(columns, self.output)),
+            Event::Columns(columns) => self.columns = Some(columns),
             Event::Entry(Entry { origin, change: Err(why) }) => self.rejects.add(&origin, &why)?,
             Event::Entry(Entry { change: Ok(change), .. }) if self.arguments.dry_run => {
                 self.summary.preview(change)
@@ -207,6 +215,12 @@ impl Load {
             }
         }
         Ok(())
+    }
+
+    fn show_columns(&mut self) {
+        if let Some(columns) = self.columns.take() {
+            self.bar.suspend(|| self.summary.columns(columns, self.output));
+        }
     }
 
     fn notice(&mut self, notice: String) {
@@ -265,6 +279,7 @@ impl Load {
             return Err(error);
         }
         self.require_key()?;
+        self.show_columns();
         if !self.exists && self.summary.items + self.summary.deleted == 0 && self.rejects.count > 0 {
             return Err(Error::Invalid(
                 "there are no items to load, so the table was not created".to_owned(),
