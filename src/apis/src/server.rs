@@ -2,7 +2,7 @@
 //! start it here.
 //!
 //! - Connections and requests are limited in number, size and time (`connections`, `deadline`).
-//! - Every request is authenticated before it is routed (`access`). [`OPEN`] lists what needs no key.
+//! - Every request is authenticated before it is routed (`access`). `OPEN` lists what needs no key.
 //! - `/` serves the DynamoDB protocol and the JSON calls (`endpoint`).
 //! - `/ready`, `/health` and `/metrics` (`probes`) and the console are HTTP on that port. gRPC's health service says
 //!   what `/ready` says (`grpc_health`).

@@ -7,7 +7,7 @@
 //! differ. Only the leader knows which nodes are alive, so it adds that to each command ([`Command::WithLiveness`]).
 //!
 //! The catalog holds intentions and reports. A partition's own log stays the authority on where its shards begin and
-//! end and on who leads it; leaders report both here ([`Command::LeaderReport`]), so that any node can describe a stream or
+//! end and on who leads it; leaders report both here ([`Command::Report`]), so that any node can describe a stream or
 //! find a leader without asking others.
 //!
 //! Invariants:

@@ -6,7 +6,7 @@
 //!                                                                └─► a key for each partition in each segment or snapshot
 //! ```
 //!
-//! - Everything is sealed with AES-256-GCM ([`Sealer`]), so a changed byte is noticed. Nonces are random, never a place in a
+//! - Everything is sealed with AES-256-GCM (`Sealer`), so a changed byte is noticed. Nonces are random, never a place in a
 //!   file, so recycled segments, torn tails and reused pages repeat none.
 //! - An item is sealed twice: by itself, and with its page, which also hides the item's key. Before format 8, all items of a
 //!   table are sealed with the table's key itself.

@@ -58,7 +58,7 @@
 //!
 //! # Price
 //! A segment stays while any group has an entry in it, and compacting it means copying. That is why there are two lanes,
-//! and why a group that writes little must be trimmed for the sake of the others ([`Log::pinning`]). An idle lane keeps its
+//! and why a group that writes little must be trimmed for the sake of the others (`Log::pinning`). An idle lane keeps its
 //! last segment, trimmed or not.
 //! The in-memory index takes about 80 bytes per group and segment, and 24 bytes per frame in unsealed segments.
 

@@ -3,8 +3,8 @@
 //! - [`Peers`] keeps one connection to every other node. All Raft messages of all groups to that node share one
 //!   long-lived stream; messages that wait are sent together as one [`Frame`]. Responses come back on the same stream,
 //!   matched by id. Pings on it show which nodes are alive and how far their clocks are apart.
-//! - [`serve_messages`] is the other end of such a stream.
-//! - A second stream on that connection carries small forwarded calls ([`Peers::call`]), which [`serve_calls`] executes.
+//! - `serve_messages` is the other end of such a stream.
+//! - A second stream on that connection carries small forwarded calls (`Peers::call`), which `serve_calls` executes.
 //!
 //! Every request has a timeout, chosen by the caller. The queue to a node is bounded: when it is full, a request fails at
 //! once as [`Error::Unreachable`]. Without a connection it fails when the next attempt to connect does. Raft retries by

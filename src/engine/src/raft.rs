@@ -1,12 +1,12 @@
 //! Consensus: the only module that uses `openraft`.
 //!
-//! A [`Group`] is this node's member of one Raft group. It stores entries in the node's shared log ([`LogStore`]),
-//! applies them to a [`StateMachine`], and exchanges messages with the other members through `peers`.
+//! A `Group` is this node's member of one Raft group. It stores entries in the node's shared log (`LogStore`),
+//! applies them to a `StateMachine`, and exchanges messages with the other members through `peers`.
 //!
 //! How openraft is used, and why:
 //! - *Leader ids are terms only* (`leader_id_std`), so a log id is a [`Position`](watertable_core::model::id::Position), and an
 //!   entry's term identifies the leader that evaluated it.
-//! - *Proposals are fenced*: [`Group::propose`] names the term in which the entry was evaluated. If the leader has
+//! - *Proposals are fenced*: `Group::propose` names the term in which the entry was evaluated. If the leader has
 //!   changed since, openraft refuses the entry before appending it. A refusal means *it did not happen*; every later
 //!   failure means *unknown*.
 //! - *A partition applies an entry only once it is durable on this node.* openraft may apply an entry that only a

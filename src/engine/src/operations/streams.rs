@@ -210,7 +210,7 @@ pub async fn view(caller: &Guarded, stream: &StreamArn) -> Result<StreamView, Er
     caller.authorize_stream(stream).and(view)
 }
 
-/// Reads the next records of a subscription; see [`LogReader::next`]. Authorizes after the wait, during which the caller may
+/// Reads the next records of a subscription; see `LogReader::next`. Authorizes after the wait, during which the caller may
 /// have lost the right.
 pub async fn poll(
     caller: &Guarded,
