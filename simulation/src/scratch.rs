@@ -51,19 +51,7 @@ impl Scratch {
     /// Copies all files that git does not ignore, in their current state. Files that are already equal are not written,
     /// so that only what differs is rebuilt.
     pub fn make(workspace: &Path, directory: &Path) -> anyhow::Result<Self> {
-        let mut git = Command::new("git");
-        git.args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"]).current_dir(workspace);
-        let names = String::from_utf8(output(&mut git)?).context("a file has a name that is not text")?;
-        let mut files = BTreeMap::new();
-        for name in names.split_terminator('\0') {
-            match fs::read(workspace.join(name)) {
-                Ok(bytes) => files.insert(PathBuf::from(name), bytes),
-                // Deleted, but still in git's index.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-                Err(error) => return Err(error).with_context(|| format!("reading {name}")),
-            };
-        }
-        Self::open(directory, files)
+        Self::open(directory, read_files(workspace)?)
     }
 
     fn open(directory: &Path, files: BTreeMap<PathBuf, Vec<u8>>) -> anyhow::Result<Self> {
@@ -139,6 +127,27 @@ impl Scratch {
         output(&mut cargo)?;
         Ok(self.build.join(PROFILE).join("simulation"))
     }
+}
+
+/// The files below a folder that git does not ignore. A link to a folder counts as a copy of it.
+fn read_files(folder: &Path) -> anyhow::Result<BTreeMap<PathBuf, Vec<u8>>> {
+    let mut git = Command::new("git");
+    git.args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"]).current_dir(folder);
+    let names = String::from_utf8(output(&mut git)?).context("a file has a name that is not text")?;
+    let mut files = BTreeMap::new();
+    for name in names.split_terminator('\0').map(Path::new) {
+        match fs::read(folder.join(name)) {
+            Ok(bytes) => drop(files.insert(name.to_owned(), bytes)),
+            // Deleted, but still in git's index.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) if error.kind() == io::ErrorKind::IsADirectory => {
+                let linked = read_files(&folder.join(name))?;
+                files.extend(linked.into_iter().map(|(file, bytes)| (name.join(file), bytes)));
+            }
+            Err(error) => return Err(error).with_context(|| format!("reading {}", name.display())),
+        }
+    }
+    Ok(files)
 }
 
 /// Runs a program and returns its standard output. Errors: it failed, with the errors that it printed.

@@ -68,7 +68,7 @@ impl Update {
         }
     }
 
-    /// As [`apply_encoded`](Self::apply_encoded), for valid decoded items. The limits of the result are not checked.
+    /// As `apply_encoded`, for valid decoded items. The limits of the result are not checked.
     pub fn apply(&self, key: &Item, old: Option<Item>) -> Result<Option<Item>, Refused> {
         let decoded =
             |new: Vec<u8>| codec::decode_item_within(&new, LEVELS_MAX).expect("it was just encoded");
