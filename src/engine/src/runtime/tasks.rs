@@ -64,11 +64,11 @@ impl Tasks {
         self.stop.is_cancelled()
     }
 
-    /// Stops all tasks and waits for them, but not longer than `patience`.
-    pub(crate) async fn stop(&self, patience: Duration) {
+    /// Stops all tasks and waits for them, but not longer than `timeout`.
+    pub(crate) async fn stop(&self, timeout: Duration) {
         self.cancel();
         self.tracker.close();
-        if tokio::time::timeout(patience, self.tracker.wait()).await.is_err() {
+        if tokio::time::timeout(timeout, self.tracker.wait()).await.is_err() {
             tracing::warn!(left = self.tracker.len(), "some tasks did not stop in time");
         }
     }
