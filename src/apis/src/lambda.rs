@@ -78,8 +78,8 @@ impl From<Error> for Exception {
             Error::Invalid(_) => Self::invalid(message),
             Error::Denied(_) => Self("AccessDeniedException", 403, message),
             Error::NotFound(_) | Error::NoPolicy => Self("ResourceNotFoundException", 404, message),
-            Error::LimitExceeded(_) => Self("ResourceConflictException", 409, message),
-            Error::Conflict
+            Error::LimitExceeded(_)
+            | Error::Conflict
             | Error::Duplicate
             | Error::CollectionFull
             | Error::Cancelled(_)
@@ -325,34 +325,33 @@ impl MappingRequest {
         if let Some(name) = self.unread.keys().next() {
             return Err(Exception::invalid(format!("Unsupported parameter for a DynamoDB stream: {name}")));
         }
-        let natural = |name: &str, value: i64, (min, max): (i64, i64)| match (min..=max).contains(&value) {
+        let natural = |name: &str, value: i64, min: i64, max: i64| match (min..=max).contains(&value) {
             true => Ok(value.unsigned_abs()),
             false => Err(constraint(name, value, min, max)),
         };
         let small = |number: u64| u32::try_from(number).unwrap_or(u32::MAX);
         if let Some(size) = self.batch_size {
-            settings.batch_size = small(natural("batchSize", size, (1, 10_000))?);
+            settings.batch_size = small(natural("batchSize", size, 1, 10_000)?);
         }
         if let Some(seconds) = self.maximum_batching_window_in_seconds {
-            settings.batching_window_ms =
-                natural("maximumBatchingWindowInSeconds", seconds, (0, 300))? * 1000;
+            settings.batching_window_ms = natural("maximumBatchingWindowInSeconds", seconds, 0, 300)? * 1000;
         }
         if let Some(factor) = self.parallelization_factor {
-            settings.parallel = small(natural("parallelizationFactor", factor, (1, 10))?);
+            settings.parallel = small(natural("parallelizationFactor", factor, 1, 10)?);
         }
         if let Some(attempts) = self.maximum_retry_attempts {
-            let attempts_max = natural("maximumRetryAttempts", attempts, (-1, 10_000))?;
+            let attempts_max = natural("maximumRetryAttempts", attempts, -1, 10_000)?;
             settings.retries_max = (attempts >= 0).then_some(small(attempts_max));
         }
         if let Some(seconds) = self.maximum_record_age_in_seconds {
-            let age = natural("maximumRecordAgeInSeconds", seconds, (-1, 604_800))?;
+            let age = natural("maximumRecordAgeInSeconds", seconds, -1, 604_800)?;
             if (0..60).contains(&seconds) {
                 return Err(Exception::invalid("MaximumRecordAgeInSeconds must be -1 or from 60 to 604800"));
             }
             settings.record_age_ms_max = (seconds >= 0).then_some(age * 1000);
         }
         if let Some(seconds) = self.tumbling_window_in_seconds {
-            settings.tumbling_ms = natural("tumblingWindowInSeconds", seconds, (0, 900))? * 1000;
+            settings.tumbling_ms = natural("tumblingWindowInSeconds", seconds, 0, 900)? * 1000;
         }
         settings.bisect = self.bisect_batch_on_function_error.unwrap_or(settings.bisect);
         if let Some(types) = &self.function_response_types {

@@ -168,17 +168,10 @@ impl Exception<'_> {
             object.text("Code", cancellation_code(reason.as_ref()));
             let Some(reason) = reason else { return Ok(()) };
             object.text("Message", &reason.to_string());
-            match reason {
-                CancelReason::Rejected(WriteRejection::Condition { item: Some(item) }) => {
-                    object.item("Item", item)
-                }
-                CancelReason::Rejected(_)
-                | CancelReason::Conflict
-                | CancelReason::InProgress
-                | CancelReason::Duplicate
-                | CancelReason::NoTable
-                | CancelReason::NotOwned => Ok(()),
+            if let CancelReason::Rejected(WriteRejection::Condition { item: Some(item) }) = reason {
+                object.item("Item", item)?;
             }
+            Ok(())
         })
     }
 }

@@ -19,13 +19,15 @@ use watertable_engine::{
 
 use super::{
     json::List,
-    options::{capacity_out, maximum, throughput, units_out},
+    options::{capacity_out, maximum, provisioned_out, throughput},
     requests::{
         AttributeDefinition, GlobalSecondaryIndex, GlobalSecondaryIndexUpdate, KeySchemaElement,
         LocalSecondaryIndex, Projection, UpdateGlobalSecondaryIndexAction,
     },
-    shape::given,
-    tables::{invalid, invalid_parameter},
+    shape::{
+        given,
+        violations::{invalid, invalid_parameter, missing},
+    },
     warm,
 };
 
@@ -115,11 +117,6 @@ pub(super) fn of_new_table(
     globals: Option<List<GlobalSecondaryIndex>>,
     is_provisioned: bool,
 ) -> Result<(KeySchema, Vec<NewIndex>), Error> {
-    let missing = |member| {
-        invalid(format!(
-            "1 validation error detected: Value null at '{member}' failed to satisfy constraint: Member must not be null"
-        ))
-    };
     let defined = definitions(defined.ok_or_else(|| missing("attributeDefinitions"))?)?;
     let schema = elements(schema.ok_or_else(|| missing("keySchema"))?);
     check_length(&schema, 2)?;
@@ -384,24 +381,32 @@ pub(super) fn indexes_out(
     Ok(())
 }
 
-fn index_out(object: &mut Object<'_>, index: &TableIndex) -> Result<(), Corrupt> {
-    let schema = &index.schema;
-    let keys = schema.partition.iter().map(|key| (key, "HASH"));
-    let keys = keys.chain(schema.sort.iter().map(|key| (key, "RANGE")));
+/// Describes the key of a table or an index.
+pub(super) fn key_schema_out<'a>(
+    object: &mut Object<'_>,
+    partition: impl IntoIterator<Item = &'a KeyAttribute>,
+    sort: impl IntoIterator<Item = &'a KeyAttribute>,
+) -> Result<(), Corrupt> {
+    let keys = partition.into_iter().map(|key| (key, "HASH"));
+    let keys = keys.chain(sort.into_iter().map(|key| (key, "RANGE")));
     object.objects("KeySchema", keys, |object, (key, role)| {
         object.text("AttributeName", key.name.as_str());
         object.text("KeyType", role);
         Ok(())
-    })?;
+    })
+}
+
+fn index_out(object: &mut Object<'_>, index: &TableIndex) -> Result<(), Corrupt> {
+    let schema = &index.schema;
+    key_schema_out(object, &schema.partition, &schema.sort)?;
     object.object("Projection", |object| {
-        let (kind, names) = match &schema.projected {
-            Projected::All => ("ALL", None),
-            Projected::KeysOnly => ("KEYS_ONLY", None),
-            Projected::Include(names) => ("INCLUDE", Some(names)),
-        };
-        object.text("ProjectionType", kind);
-        if let Some(names) = names {
-            object.texts("NonKeyAttributes", names.iter().map(AttributeName::as_str));
+        match &schema.projected {
+            Projected::All => object.text("ProjectionType", "ALL"),
+            Projected::KeysOnly => object.text("ProjectionType", "KEYS_ONLY"),
+            Projected::Include(names) => {
+                object.text("ProjectionType", "INCLUDE");
+                object.texts("NonKeyAttributes", names.iter().map(AttributeName::as_str));
+            }
         }
         Ok(())
     })
@@ -419,11 +424,6 @@ fn status_out(
     if is_building {
         object.boolean("Backfilling", table != TableStatus::Updating);
     }
-    object.object("ProvisionedThroughput", |object| {
-        object.unsigned("NumberOfDecreasesToday", 0);
-        let booked = index.throughput.unwrap_or_default();
-        units_out(object, booked, ["ReadCapacityUnits", "WriteCapacityUnits"]);
-        Ok(())
-    })?;
+    provisioned_out(object, index.throughput)?;
     capacity_out(object, index.capacity.on_demand, index.capacity.warm, index.throughput)
 }

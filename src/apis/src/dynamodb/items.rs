@@ -224,7 +224,21 @@ pub(super) fn summed(all: Vec<ConsumedCapacity>) -> Vec<ConsumedCapacity> {
     sums.into_values().collect()
 }
 
-pub(super) fn collection_out(collection: &Collection, object: &mut Object<'_>) -> Result<(), Corrupt> {
+pub(super) fn collections_out(
+    collections: &BTreeMap<impl AsRef<str>, Vec<Collection>>,
+    object: &mut Object<'_>,
+) -> Result<(), Corrupt> {
+    if collections.is_empty() {
+        return Ok(());
+    }
+    object.object("ItemCollectionMetrics", |object| {
+        collections.iter().try_for_each(|(table, each)| {
+            object.objects(table.as_ref(), each, |object, collection| collection_out(collection, object))
+        })
+    })
+}
+
+fn collection_out(collection: &Collection, object: &mut Object<'_>) -> Result<(), Corrupt> {
     object.item("ItemCollectionKey", &collection.key)?;
     let size = format!("[{}.0,{}.0]", collection.gigabytes_max - 1, collection.gigabytes_max);
     object.raw("SizeEstimateRangeGB", |out| out.extend_from_slice(size.as_bytes()));
@@ -240,12 +254,8 @@ async fn written_out(caller: &Guarded, table: &str, written: WriteOutput, item: 
             object.item("Attributes", attributes)?;
         }
         one_consumed(written.consumed.as_ref(), object)?;
-        match collections.values().flatten().next() {
-            Some(collection) => {
-                object.object("ItemCollectionMetrics", |object| collection_out(collection, object))
-            }
-            None => Ok(()),
-        }
+        let Some(collection) = collections.values().flatten().next() else { return Ok(()) };
+        object.object("ItemCollectionMetrics", |object| collection_out(collection, object))
     })
 }
 
@@ -455,13 +465,7 @@ pub(super) async fn write_batch(caller: &Guarded, request: BatchWriteItem, call:
                 })
             })
         })?;
-        if !collections.is_empty() {
-            object.object("ItemCollectionMetrics", |object| {
-                collections.iter().try_for_each(|(table, each)| {
-                    object.objects(table, each, |object, collection| collection_out(collection, object))
-                })
-            })?;
-        }
+        collections_out(&collections, object)?;
         all_consumed(&written.consumed, object)
     })
 }
@@ -515,13 +519,11 @@ impl UnprocessedKeys {
         if let Some(projection) = &self.projection {
             object.text("ProjectionExpression", projection);
         }
-        match &self.names {
-            Some(names) => object.object("ExpressionAttributeNames", |object| {
-                names.iter().for_each(|(name, text)| object.text(name, text));
-                Ok(())
-            }),
-            None => Ok(()),
-        }
+        let Some(names) = &self.names else { return Ok(()) };
+        object.object("ExpressionAttributeNames", |object| {
+            names.iter().for_each(|(name, text)| object.text(name, text));
+            Ok(())
+        })
     }
 }
 

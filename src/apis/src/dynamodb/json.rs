@@ -233,7 +233,7 @@ impl<'de, S: DeserializeSeed<'de>> Visitor<'de> for Maybe<S> {
     }
 }
 
-/// Reads a type of the protocol at this place.
+/// Reads a type of the protocol at this place. It is also the form of lists, maps and structures.
 struct Of<T>(Place, PhantomData<T>);
 
 impl<T> Of<T> {
@@ -349,7 +349,7 @@ impl<'de, T: FromJson<'de>> FromJson<'de> for List<T> {
     }
 
     fn from_json<D: Deserializer<'de>>(deserializer: D, place: Place) -> Result<Self, D::Error> {
-        Visit(Elements { place, element: || Of::new(Place::ELEMENT) }).deserialize(deserializer).map(Self)
+        Visit(Of::<Self>::new(place)).deserialize(deserializer)
     }
 }
 
@@ -363,7 +363,7 @@ impl<'de, T: FromJson<'de>> FromJson<'de> for Map<T> {
     }
 
     fn from_json<D: Deserializer<'de>>(deserializer: D, place: Place) -> Result<Self, D::Error> {
-        Visit(Pairs { place, value: PhantomData }).deserialize(deserializer)
+        Visit(Of::<Self>::new(place)).deserialize(deserializer)
     }
 }
 
@@ -373,7 +373,7 @@ impl<'de, T: Members<'de>> FromJson<'de> for T {
     }
 
     fn from_json<D: Deserializer<'de>>(deserializer: D, place: Place) -> Result<Self, D::Error> {
-        Visit(Whole { place, structure: PhantomData }).deserialize(deserializer)
+        Visit(Of::<Self>::new(place)).deserialize(deserializer)
     }
 }
 
@@ -432,47 +432,36 @@ impl<'de> Form<'de> for Truth {
     }
 }
 
-/// A list. `element` creates the seed of each element.
-struct Elements<F> {
-    place: Place,
-    element: F,
-}
-
-impl<'de, S: DeserializeSeed<'de>, F: Fn() -> S> Form<'de> for Elements<F> {
-    type Output = Vec<S::Value>;
+impl<'de, T: FromJson<'de>> Form<'de> for Of<List<T>> {
+    type Output = List<T>;
 
     fn wanted(&self) -> Wanted {
         Wanted::List
     }
 
     fn place(&self) -> Place {
-        self.place
+        self.0
     }
 
     fn list<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Output, A::Error> {
         let mut elements = Vec::new();
-        while let Some(element) = list.next_element_seed((self.element)())? {
+        while let Some(element) = list.next_element_seed(Of::<T>::new(Place::ELEMENT))? {
             if elements.len() == MEMBERS_MAX {
-                return Err(too_many(MEMBERS_MAX));
+                return Err(too_many());
             }
             // A list begins with room for four, and doubles.
-            charge(size_of::<S::Value>() * if elements.is_empty() { 4 } else { 2 })?;
+            charge(size_of::<T>() * if elements.is_empty() { 4 } else { 2 })?;
             elements.push(element);
         }
-        Ok(elements)
+        Ok(List(elements))
     }
 }
 
-fn too_many<E: serde::de::Error>(max: usize) -> E {
-    E::custom(format_args!("A list or map of a request has at most {max} members"))
+fn too_many<E: serde::de::Error>() -> E {
+    E::custom(format_args!("A list or map of a request has at most {MEMBERS_MAX} members"))
 }
 
-struct Pairs<T> {
-    place: Place,
-    value: PhantomData<T>,
-}
-
-impl<'de, T: FromJson<'de>> Form<'de> for Pairs<T> {
+impl<'de, T: FromJson<'de>> Form<'de> for Of<Map<T>> {
     type Output = Map<T>;
 
     fn wanted(&self) -> Wanted {
@@ -480,7 +469,7 @@ impl<'de, T: FromJson<'de>> Form<'de> for Pairs<T> {
     }
 
     fn place(&self) -> Place {
-        self.place
+        self.0
     }
 
     fn map<A: MapAccess<'de>>(self, mut map: A) -> Result<Map<T>, A::Error> {
@@ -491,23 +480,18 @@ impl<'de, T: FromJson<'de>> Form<'de> for Pairs<T> {
                 return self.numeral(map.next_value_seed(Visit(Characters(Numeral::of)))?);
             }
             if pairs.len() == MEMBERS_MAX {
-                return Err(too_many(MEMBERS_MAX));
+                return Err(too_many());
             }
             // A map begins with room for eleven, and is half full.
             charge(size_of::<(String, T)>() * if pairs.is_empty() { 11 } else { 2 })?;
-            let place = if number { self.place.of_map() } else { Place::ELEMENT };
+            let place = if number { self.0.of_map() } else { Place::ELEMENT };
             pairs.insert(name.into_owned(), map.next_value_seed(Of::new(place))?);
         }
         Ok(Map(pairs))
     }
 }
 
-struct Whole<T> {
-    place: Place,
-    structure: PhantomData<T>,
-}
-
-impl<'de, T: Members<'de>> Form<'de> for Whole<T> {
+impl<'de, T: Members<'de>> Form<'de> for Of<T> {
     type Output = T;
 
     fn wanted(&self) -> Wanted {
@@ -515,7 +499,7 @@ impl<'de, T: Members<'de>> Form<'de> for Whole<T> {
     }
 
     fn place(&self) -> Place {
-        self.place
+        self.0
     }
 
     fn map<A: MapAccess<'de>>(self, mut map: A) -> Result<T, A::Error> {

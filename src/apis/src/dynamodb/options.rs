@@ -10,8 +10,10 @@ use watertable_engine::node::Error;
 use super::{
     json::{Boolean, Long},
     requests::{OnDemandThroughput, ProvisionedThroughput, SSESpecification, StreamSpecification},
-    shape::given,
-    tables::{invalid, invalid_parameter, word},
+    shape::{
+        given, optional_word,
+        violations::{invalid, invalid_parameter},
+    },
 };
 
 /// Maximum capacity units of a table. Source: DynamoDB's message for larger numbers.
@@ -68,7 +70,7 @@ pub(super) fn stream(
     specification: StreamSpecification,
     is_new: bool,
 ) -> Result<Option<StreamViewType>, Error> {
-    let view_type = word(&specification.view_type).and_then(StreamViewType::parse);
+    let view_type = optional_word(&specification.view_type).and_then(StreamViewType::parse);
     match (given(specification.enabled).0, view_type) {
         (true, Some(view_type)) => Ok(Some(view_type)),
         (false, None) => Ok(None),
@@ -186,9 +188,18 @@ impl Changes {
 
 // ---- responses
 
-pub(super) fn units_out(object: &mut Object<'_>, throughput: Throughput, names: [&str; 2]) {
+fn units_out(object: &mut Object<'_>, throughput: Throughput, names: [&str; 2]) {
     object.unsigned(names[0], throughput.read);
     object.unsigned(names[1], throughput.write);
+}
+
+/// Describes provisioned throughput without its history.
+pub(super) fn provisioned_out(object: &mut Object<'_>, booked: Option<Throughput>) -> Result<(), Corrupt> {
+    object.object("ProvisionedThroughput", |object| {
+        object.unsigned("NumberOfDecreasesToday", 0);
+        units_out(object, booked.unwrap_or_default(), ["ReadCapacityUnits", "WriteCapacityUnits"]);
+        Ok(())
+    })
 }
 
 pub(super) fn billing_out(object: &mut Object<'_>, options: &Options) -> Result<(), Corrupt> {
@@ -202,17 +213,10 @@ pub(super) fn billing_out(object: &mut Object<'_>, options: &Options) -> Result<
 }
 
 pub(super) fn options_out(object: &mut Object<'_>, options: &Options, now_ms: u64) -> Result<(), Corrupt> {
-    let booked = match options.billing {
-        Billing::OnDemand => Throughput::default(),
-        Billing::Provisioned(throughput) => throughput,
-    };
+    let booked = options.billing.provisioned().unwrap_or_default();
     object.object("ProvisionedThroughput", |object| {
-        let times =
-            [("LastIncreaseDateTime", options.increased_ms), ("LastDecreaseDateTime", options.decreased_ms)];
-        times
-            .into_iter()
-            .filter_map(|(name, ms)| Some((name, ms?)))
-            .for_each(|(name, ms)| object.time(name, ms));
+        options.increased_ms.inspect(|ms| object.time("LastIncreaseDateTime", *ms));
+        options.decreased_ms.inspect(|ms| object.time("LastDecreaseDateTime", *ms));
         object.unsigned("NumberOfDecreasesToday", options.decreases_on(now_ms));
         units_out(object, booked, ["ReadCapacityUnits", "WriteCapacityUnits"]);
         Ok(())

@@ -5,8 +5,7 @@ use watertable_engine::{guard::Guarded, node::Error, operations::policies::Resou
 use super::{
     items::{Response, respond},
     requests::{DeleteResourcePolicy, GetResourcePolicy, PutResourcePolicy},
-    shape::given,
-    tables::word,
+    shape::{given, optional_word},
 };
 use crate::aws::error::Fault;
 
@@ -35,7 +34,7 @@ async fn changed(
 }
 
 pub(super) async fn put(caller: &Guarded, request: PutResourcePolicy) -> Response {
-    let (arn, expected) = (given(request.resource).0.0, word(&request.expected));
+    let (arn, expected) = (given(request.resource).0.0, optional_word(&request.expected));
     let resource = Resource::find(caller, arn.clone()).await?;
     let is_confirmed = request.is_confirmed.is_some_and(|flag| flag.0);
     let revision = resource.put(caller, &given(request.policy).0, expected, is_confirmed).await;
@@ -53,7 +52,7 @@ pub(super) async fn get(caller: &Guarded, request: GetResourcePolicy) -> Respons
 }
 
 pub(super) async fn delete(caller: &Guarded, request: DeleteResourcePolicy) -> Response {
-    let (arn, expected) = (given(request.resource).0.0, word(&request.expected));
+    let (arn, expected) = (given(request.resource).0.0, optional_word(&request.expected));
     let revision = Resource::find(caller, arn.clone()).await?.delete(caller, expected).await;
     changed(caller, arn, expected, revision).await
 }

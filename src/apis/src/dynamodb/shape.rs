@@ -12,7 +12,7 @@
 pub(super) mod constraints;
 pub(super) mod violations;
 
-use std::fmt::{self, Display, Write};
+use std::fmt::{self, Display};
 
 use serde::{Deserialize, Deserializer, de::IgnoredAny};
 use watertable_core::model::{Error, TableName};
@@ -172,36 +172,22 @@ impl At<'_> {
 
     /// The path with members named as in the service's model.
     pub(crate) fn named(&self) -> String {
-        let before = self.parent.map(At::named).filter(|parent| !parent.is_empty());
+        self.path(str::to_owned)
+    }
+
+    /// The path with members in lower camel case.
+    pub(crate) fn place(&self) -> String {
+        self.path(|name| name[..1].to_ascii_lowercase() + &name[1..])
+    }
+
+    fn path(&self, spell: fn(&str) -> String) -> String {
+        let before = self.parent.map(|parent| parent.path(spell)).filter(|parent| !parent.is_empty());
         let before = before.map(|parent| parent + ".").unwrap_or_default();
         match self.step {
             Step::Request => String::new(),
-            Step::Member(name) => before + name,
+            Step::Member(name) => before + &spell(name),
             Step::Element(at) => format!("{before}{}.member", at + 1),
             Step::Key(key) => format!("{before}{}.member", shortened(key)),
-        }
-    }
-}
-
-impl Display for At<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let nested = self.parent.is_some_and(|parent| !matches!(parent.step, Step::Request));
-        if let Some(parent) = self.parent {
-            parent.fmt(f)?;
-        }
-        if nested {
-            f.write_char('.')?;
-        }
-        match self.step {
-            Step::Request => Ok(()),
-            Step::Member(name) => {
-                let mut characters = name.chars();
-                let first = characters.next().map(|first| first.to_ascii_lowercase());
-                f.write_char(first.unwrap_or_default())?;
-                f.write_str(characters.as_str())
-            }
-            Step::Element(at) => write!(f, "{}.member", at + 1),
-            Step::Key(key) => write!(f, "{}.member", shortened(key)),
         }
     }
 }
@@ -342,6 +328,11 @@ pub(super) fn check_member<T: Checked>(
 /// Unwraps a required member of a request that has been checked.
 pub(super) fn given<T>(member: Option<T>) -> T {
     member.expect("a required member was checked to be there")
+}
+
+/// The text of an optional member.
+pub(super) fn optional_word<S: Shape<Value = Text>>(word: &Option<Shaped<S>>) -> Option<&str> {
+    word.as_ref().map(|word| word.0.0.as_str())
 }
 
 macro_rules! required {

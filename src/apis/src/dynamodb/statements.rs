@@ -120,7 +120,6 @@ pub(super) async fn execute_transaction(
     let options = Options {
         token: owned(request.token),
         return_capacity: return_capacity(word(&request.return_capacity)),
-        shows_collections: false,
         call,
         ..Options::default()
     };

@@ -12,16 +12,14 @@ use watertable_engine::{
 };
 
 use super::{
+    indexes::key_schema_out,
     items::{Response, respond},
     requests::{DescribeStream, GetRecords, GetShardIterator, ListStreams, ShardFilter},
-    shape::{Shape, Shaped, given},
-    tables::key_schema_out,
+    shape::{
+        Shape, Shaped, given, optional_word,
+        violations::{invalid, missing},
+    },
 };
-use crate::aws::error::Fault;
-
-fn invalid(message: &str) -> Error {
-    Error::Invalid(message.to_owned())
-}
 
 /// Checks that a limit is at most `max`. Its shape has already checked the minimum. An absent limit is 0.
 fn limit<S: Shape<Value = super::json::Integer>>(limit: Option<Shaped<S>>, max: i64) -> Result<u32, Error> {
@@ -37,9 +35,8 @@ fn limit<S: Shape<Value = super::json::Integer>>(limit: Option<Shaped<S>>, max: 
 
 pub(super) async fn list(caller: &Guarded, request: ListStreams) -> Response {
     let limit = limit(request.limit, 100)?;
-    let table = request.table_name.map(|name| name.0.0).unwrap_or_default();
-    let start = request.start.map(|arn| arn.0.0);
-    let (arns, last) = streams::list(caller, &table, limit, start.as_deref()).await?;
+    let table = optional_word(&request.table_name).unwrap_or_default();
+    let (arns, last) = streams::list(caller, table, limit, optional_word(&request.start)).await?;
     respond(|object| {
         object.objects("Streams", &arns, |object, arn| {
             object.text("StreamArn", &arn.to_string());
@@ -83,14 +80,8 @@ fn parent(filter: Option<ShardFilter>) -> Result<Option<String>, Error> {
     let Some(filter) = filter else { return Ok(None) };
     match (filter.kind, filter.shard) {
         (Some(_), Some(shard)) => Ok(Some(shard.0.0)),
-        (None, _) => Err(invalid(
-            "1 validation error detected: Value null at 'shardFilter.type' failed to satisfy \
-                                  constraint: Member must not be null",
-        )),
-        (Some(_), None) => Err(invalid(
-            "1 validation error detected: Value null at 'shardFilter.shardId' failed to \
-                                        satisfy constraint: Member must not be null",
-        )),
+        (None, _) => Err(missing("shardFilter.type")),
+        (Some(_), None) => Err(missing("shardFilter.shardId")),
     }
 }
 
@@ -107,7 +98,7 @@ pub(super) async fn describe(caller: &Guarded, request: DescribeStream) -> Respo
             object.text("StreamViewType", view.view_type.name());
             object.time("CreationRequestDateTime", view.arn.stream_ms);
             object.text("TableName", view.arn.table.as_str());
-            key_schema_out(object, &view.key_schema)?;
+            key_schema_out(object, [&view.key_schema.partition], &view.key_schema.sort)?;
             object.objects("Shards", &view.shards, shard_out)?;
             if let Some(last) = &last {
                 object.text("LastEvaluatedShardId", &last.to_string());
@@ -117,35 +108,34 @@ pub(super) async fn describe(caller: &Guarded, request: DescribeStream) -> Respo
     })
 }
 
+fn iterator_start<'a>(
+    kind: &str,
+    number: Option<&'a str>,
+    ms: Option<u64>,
+) -> Result<IteratorStart<'a>, Error> {
+    match (kind, number, ms) {
+        ("TRIM_HORIZON", None, None) => Ok(IteratorStart::TrimHorizon),
+        ("LATEST", None, None) => Ok(IteratorStart::Latest),
+        ("AT_SEQUENCE_NUMBER", Some(number), None) => Ok(IteratorStart::At(number)),
+        ("AFTER_SEQUENCE_NUMBER", Some(number), None) => Ok(IteratorStart::After(number)),
+        ("AT_TIMESTAMP", None, Some(ms)) => Ok(IteratorStart::Timestamp(ms)),
+        ("AT_SEQUENCE_NUMBER" | "AFTER_SEQUENCE_NUMBER", None, _) => Err(invalid(
+            "SequenceNumber is required for AT_SEQUENCE_NUMBER and AFTER_SEQUENCE_NUMBER shard iterator types",
+        )),
+        ("AT_TIMESTAMP", _, None) => {
+            Err(invalid("Timestamp is required for the AT_TIMESTAMP shard iterator type"))
+        }
+        _ => {
+            let member = if number.is_some() { "SequenceNumber" } else { "Timestamp" };
+            Err(invalid(format!("{member} must not be given for the shard iterator type {kind}")))
+        }
+    }
+}
+
 pub(super) async fn iterator(caller: &Guarded, request: GetShardIterator) -> Response {
     let (arn, shard) = (given(request.stream).0.0, given(request.shard).0.0);
-    let kind = given(request.kind).0.0;
-    let number = request.sequence_number.map(|number| number.0.0);
-    let timestamp = request.timestamp.map(|timestamp| timestamp.0);
-    let start = match (kind.as_str(), number.as_deref(), timestamp) {
-        ("TRIM_HORIZON", None, None) => IteratorStart::TrimHorizon,
-        ("LATEST", None, None) => IteratorStart::Latest,
-        ("AT_SEQUENCE_NUMBER", Some(number), None) => IteratorStart::At(number),
-        ("AFTER_SEQUENCE_NUMBER", Some(number), None) => IteratorStart::After(number),
-        ("AT_TIMESTAMP", None, Some(ms)) => IteratorStart::Timestamp(ms),
-        ("AT_SEQUENCE_NUMBER" | "AFTER_SEQUENCE_NUMBER", None, _) => {
-            return Err(invalid(
-                "SequenceNumber is required for AT_SEQUENCE_NUMBER and AFTER_SEQUENCE_NUMBER shard iterator types",
-            )
-            .into());
-        }
-        ("AT_TIMESTAMP", _, None) => {
-            return Err(invalid("Timestamp is required for the AT_TIMESTAMP shard iterator type").into());
-        }
-        (kind, Some(_), _) => {
-            let message = format!("SequenceNumber must not be given for the shard iterator type {kind}");
-            return Err(Error::Invalid(message).into());
-        }
-        (kind, None, _) => {
-            let message = format!("Timestamp must not be given for the shard iterator type {kind}");
-            return Err(Error::Invalid(message).into());
-        }
-    };
+    let (kind, timestamp) = (given(request.kind).0.0, request.timestamp.map(|timestamp| timestamp.0));
+    let start = iterator_start(&kind, optional_word(&request.sequence_number), timestamp)?;
     let iterator = streams::iterator(caller, &arn, &shard, start).await?;
     respond(|object| {
         object.text("ShardIterator", &iterator);
@@ -153,7 +143,7 @@ pub(super) async fn iterator(caller: &Guarded, request: GetShardIterator) -> Res
     })
 }
 
-pub(super) async fn records(caller: &Guarded, request: GetRecords) -> Result<Vec<u8>, Fault> {
+pub(super) async fn records(caller: &Guarded, request: GetRecords) -> Response {
     let limit = limit(request.limit, 1000)?;
     let (page, next) = streams::records(caller, &given(request.iterator).0.0, limit).await?;
     respond(|object| {

@@ -2,8 +2,8 @@
 //! yet: requests for them are rejected as a whole.
 
 use watertable_core::{
-    catalog::{Billing, Options, OptionsChange, Table, TableStatus, Throughput},
-    model::{AttributeName, Corrupt, KeySchema, json::Object},
+    catalog::{Billing, Options, OptionsChange, Table, TableStatus},
+    model::{AttributeName, Corrupt, json::Object},
     partition::IndexSize,
     stream::{StreamArn, label_of, table_arn},
 };
@@ -18,36 +18,29 @@ use watertable_engine::{
 
 use super::{
     indexes::{self, Changing, Sizes},
-    items::{Response, respond},
-    json::{List, Text},
+    items::{Response, flag, respond, small},
+    json::List,
     options::{
         Changes, billing, billing_out, check_maximum, class, encryption, maximum, new_billing, options_out,
-        stream, units_out,
+        provisioned_out, stream,
     },
     requests::{
         CreateTable, ListTables, Nothing, OfTable, TimeToLiveSpecification, UpdateTable, UpdateTimeToLive,
     },
-    shape::{Shape, Shaped, given},
+    shape::{
+        given, optional_word,
+        violations::{invalid, invalid_parameter},
+    },
     tags::tags,
     warm,
 };
 use crate::aws::error::Fault;
 
-pub(super) use watertable_engine::operations::indexes::invalid_parameter;
-
 /// Quotas of an account. Source: Amazon DynamoDB Developer Guide, "Service, account, and table quotas".
 const ACCOUNT_UNITS_MAX: u64 = 80_000;
 const TABLE_UNITS_MAX: u64 = 40_000;
 
-pub(super) fn invalid(message: impl Into<String>) -> Error {
-    Error::Invalid(message.into())
-}
-
 // ---- requests
-
-pub(super) fn word<S: Shape<Value = Text>>(word: &Option<Shaped<S>>) -> Option<&str> {
-    word.as_ref().map(|word| word.0.0.as_str())
-}
 
 fn refuse(what: &str, is_asked: bool) -> Result<(), Error> {
     if is_asked { Err(invalid_parameter(&format!("{what} are not available here"))) } else { Ok(()) }
@@ -58,15 +51,6 @@ fn is_given<T>(list: &Option<List<T>>) -> bool {
 }
 
 // ---- responses
-
-pub(super) fn key_schema_out(object: &mut Object<'_>, schema: &KeySchema) -> Result<(), Corrupt> {
-    let keys = [Some((&schema.partition, "HASH")), schema.sort.as_ref().map(|key| (key, "RANGE"))];
-    object.objects("KeySchema", keys.into_iter().flatten(), |object, (key, role)| {
-        object.text("AttributeName", key.name.as_str());
-        object.text("KeyType", role);
-        Ok(())
-    })
-}
 
 fn status_name(status: TableStatus) -> &'static str {
     match status {
@@ -110,19 +94,15 @@ async fn described(
         TableStatus::Active | TableStatus::Updating => tables::size(caller, table).await.unwrap_or_default(),
         TableStatus::Creating | TableStatus::Deleting => IndexSize::default(),
     };
-    let sizes = match status {
-        TableStatus::Active if !table.indexes.is_empty() => {
-            tables::index_sizes(caller, table).await.unwrap_or_default()
-        }
-        TableStatus::Creating | TableStatus::Active | TableStatus::Updating | TableStatus::Deleting => {
-            Sizes::default()
-        }
+    let sizes = match status == TableStatus::Active && !table.indexes.is_empty() {
+        true => tables::index_sizes(caller, table).await.unwrap_or_default(),
+        false => Sizes::default(),
     };
     respond(|object| {
         object.object(name, |object| {
             indexes::definitions_out(object, table)?;
             object.text("TableName", table.name.as_str());
-            key_schema_out(object, &table.key_schema)?;
+            indexes::key_schema_out(object, [&table.key_schema.partition], &table.key_schema.sort)?;
             object.text("TableStatus", status_name(status));
             object.time("CreationDateTime", table.created_ms);
             object.unsigned("TableSizeBytes", bytes);
@@ -143,7 +123,7 @@ pub(super) async fn create(caller: &Guarded, request: CreateTable) -> Response {
     refuse("VectorIndexes", is_given(&request.vector_indexes))?;
     refuse("Global tables", request.global_table_source.is_some() || request.global_table_mode.is_some())?;
     let policy = request.resource_policy.map(|text| policies::parse(caller, &text.0, false)).transpose()?;
-    let billing = billing(word(&request.billing_mode), request.throughput)?;
+    let billing = billing(optional_word(&request.billing_mode), request.throughput)?;
     let (key_schema, indexes) = indexes::of_new_table(
         request.attribute_definitions,
         request.key_schema.map(|schema| schema.0.0),
@@ -160,8 +140,8 @@ pub(super) async fn create(caller: &Guarded, request: CreateTable) -> Response {
         retention_ms: 0,
         options: Options {
             billing,
-            class: class(word(&request.class)),
-            deletion_protected: request.deletion_protected.is_some_and(|flag| flag.0),
+            class: class(optional_word(&request.class)),
+            deletion_protected: flag(request.deletion_protected),
             on_demand_throughput: maximum(request.on_demand_throughput).map(check_maximum).transpose()?,
             warm_throughput: request
                 .warm_throughput
@@ -187,7 +167,7 @@ pub(super) async fn update(caller: &Guarded, request: UpdateTable) -> Response {
     refuse("Global tables", global || request.consistency.is_some() || request.global_table_mode.is_some())?;
     let has_index_updates = request.global_indexes.is_some();
     let index_updates = request.global_indexes.map_or(Vec::new(), |updates| updates.0);
-    let mode = word(&request.billing_mode);
+    let mode = optional_word(&request.billing_mode);
     let warm_throughput =
         request.warm_throughput.filter(|requested| requested.read.is_some() || requested.write.is_some());
     let on_demand_throughput = maximum(request.on_demand_throughput);
@@ -218,7 +198,7 @@ pub(super) async fn update(caller: &Guarded, request: UpdateTable) -> Response {
     let is = now.options.billing;
     let change = OptionsChange {
         billing: new_billing(is, mode, request.throughput)?,
-        class: class(word(&request.class)),
+        class: class(optional_word(&request.class)),
         deletion_protected: request.deletion_protected.map(|flag| flag.0),
         on_demand_throughput,
         warm_throughput: warm_throughput.map(|it| warm::of_table(&it, &now.options)).transpose()?,
@@ -259,15 +239,7 @@ pub(super) async fn delete(caller: &Guarded, request: OfTable) -> Response {
             object.unsigned("ItemCount", 0);
             object.text("TableArn", &table_arn(&table.name));
             object.text("TableId", &tables::uuid(caller, &table));
-            object.object("ProvisionedThroughput", |object| {
-                object.unsigned("NumberOfDecreasesToday", 0);
-                let booked = match table.options.billing {
-                    Billing::OnDemand => Throughput::default(),
-                    Billing::Provisioned(booked) => booked,
-                };
-                units_out(object, booked, ["ReadCapacityUnits", "WriteCapacityUnits"]);
-                Ok(())
-            })?;
+            provisioned_out(object, table.options.billing.provisioned())?;
             billing_out(object, &table.options)?;
             object.boolean("DeletionProtectionEnabled", table.options.deletion_protected);
             Ok(())
@@ -286,8 +258,8 @@ pub(super) async fn describe(caller: &Guarded, request: OfTable) -> Response {
 }
 
 pub(super) async fn list(caller: &Guarded, request: ListTables) -> Response {
-    let limit = request.limit.map_or(0, |limit| u32::try_from(limit.0.0).unwrap_or(0));
-    let (names, last) = tables::list(caller, word(&request.start), limit).await?;
+    let limit = small(&request.limit).unwrap_or(0);
+    let (names, last) = tables::list(caller, optional_word(&request.start), limit).await?;
     respond(|object| {
         object.texts("TableNames", names.iter().map(String::as_str));
         if let Some(last) = &last {

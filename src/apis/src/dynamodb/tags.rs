@@ -13,8 +13,10 @@ use super::{
     items::{Response, respond},
     json::List,
     requests::{ListTagsOfResource, Tag, TagResource, UntagResource},
-    shape::given,
-    tables::{invalid, invalid_parameter},
+    shape::{
+        given,
+        violations::{invalid, invalid_parameter},
+    },
 };
 use crate::aws::error::Fault;
 

@@ -103,14 +103,7 @@ pub(super) async fn write(
     let written = transactions::write(caller, actions, options).await?;
     respond(|object| {
         items::all_consumed(&written.consumed, object)?;
-        if written.collections.is_empty() {
-            return Ok(());
-        }
-        object.object("ItemCollectionMetrics", |object| {
-            written.collections.iter().try_for_each(|(table, each)| {
-                object.objects(table, each, |object, collection| items::collection_out(collection, object))
-            })
-        })
+        items::collections_out(&written.collections, object)
     })
 }
 

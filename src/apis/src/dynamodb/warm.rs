@@ -4,7 +4,7 @@
 use watertable_core::catalog::{Options, Throughput};
 use watertable_engine::node::Error;
 
-use super::{requests::WarmThroughput, tables::invalid_parameter};
+use super::{json::Long, requests::WarmThroughput, shape::violations::invalid_parameter};
 
 /// Of a new on-demand table. Source: Amazon DynamoDB Developer Guide, "Understanding DynamoDB warm throughput".
 const ON_DEMAND: Throughput = Throughput { read: 12_000, write: 4_000 };
@@ -58,27 +58,16 @@ fn at_least(
     names: [&str; 2],
     subject: &str,
 ) -> Result<Throughput, Error> {
-    let units = |requested: Option<i64>, least: u64, member: &str, name: &str| {
-        let units =
-            requested.map_or(Some(least), |units| u64::try_from(units).ok().filter(|units| *units >= least));
-        units.ok_or_else(|| {
+    let units = |requested: &Option<Long>, least: u64, member: &str, name: &str| {
+        let units = requested.as_ref().map_or(Some(least), |units| u64::try_from(units.0).ok());
+        units.filter(|units| *units >= least).ok_or_else(|| {
             invalid_parameter(&format!(
                 "Requested {member} for WarmThroughput for {subject} is lower than {name}"
             ))
         })
     };
     Ok(Throughput {
-        read: units(
-            requested.read.as_ref().map(|units| units.0),
-            least.read,
-            "ReadUnitsPerSecond",
-            names[0],
-        )?,
-        write: units(
-            requested.write.as_ref().map(|units| units.0),
-            least.write,
-            "WriteUnitsPerSecond",
-            names[1],
-        )?,
+        read: units(&requested.read, least.read, "ReadUnitsPerSecond", names[0])?,
+        write: units(&requested.write, least.write, "WriteUnitsPerSecond", names[1])?,
     })
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use watertable_core::{
-    catalog::{Billing, IndexCapacity, NewIndex, OptionsChange, Table, Throughput},
+    catalog::{IndexCapacity, NewIndex, OptionsChange, Table, Throughput},
     model::{KeyAttribute, KeySchema, Projected},
 };
 use watertable_engine::{
@@ -74,10 +74,8 @@ pub(super) fn indexes_in(indexes: Vec<v1::Index>, table: &KeySchema) -> Result<V
 
 /// Describes the indexes of a table, without their sizes.
 pub(super) fn indexes_out(table: &Table) -> Vec<v1::IndexDescription> {
-    let indexes = [true, false].into_iter().flat_map(|is_local| {
-        table.indexes_in_order(is_local).into_iter().map(move |(name, index)| (is_local, name, index))
-    });
-    let described = indexes.map(|(is_local, name, index)| {
+    let of_kind = |is_local| table.indexes_in_order(is_local).into_iter().map(move |it| (is_local, it));
+    let described = of_kind(true).chain(of_kind(false)).map(|(is_local, (name, index))| {
         let schema = &index.schema;
         let (kind, names) = match &schema.projected {
             Projected::All => (v1::ProjectionType::All, Vec::new()),
@@ -124,11 +122,7 @@ pub(super) async fn add_index(
 ) -> Result<v1::CreateIndexResponse, Error> {
     let table = tables::find(caller, &tables::parse_name(&request.table_name)?).await?;
     let index = request.index.ok_or_else(|| Error::Invalid("index is missing".to_owned()))?;
-    let throughput = match table.options.billing {
-        Billing::OnDemand => None,
-        Billing::Provisioned(throughput) => Some(throughput),
-    };
-    let (requested, keys) = index_in(index, &table.key_schema, throughput)?;
+    let (requested, keys) = index_in(index, &table.key_schema, table.options.billing.provisioned())?;
     if requested.is_local {
         return Err(Error::Invalid("a local index can only be created together with its table".to_owned()));
     }

@@ -1,10 +1,7 @@
 //! Streams and their records.
 
-use std::pin::Pin;
-
-use futures::Stream;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Status};
+use tonic::Request;
 use watertable_core::{
     catalog::StreamStatus,
     stream::{EventName, Record},
@@ -112,26 +109,9 @@ async fn changes(
     })
 }
 
-async fn start_subscription(
-    caller: &Guarded,
-    request: v1::SubscribeRequest,
-) -> Result<ReceiverStream<Pushed>, Error> {
-    let arn = match (request.stream_arn.as_str(), request.table_name.as_str()) {
-        (arn, "") => streams::authorize(caller, arn)?,
-        ("", name) => streams::latest(caller, name).await?,
-        _ => return Err(Error::Invalid("give either stream_arn or table_name".to_owned())),
-    };
-    let start = v1::ShardIteratorType::try_from(request.start).unwrap_or_default();
-    let from =
-        subscribe::SubscriptionStart { start, timestamp_ms: request.timestamp_ms, resume: request.resume };
-    Ok(ReceiverStream::new(subscribe::subscribe(caller, arn, from).await?))
-}
-
-type Pushed = Result<v1::SubscribeResponse, Status>;
-
 #[tonic::async_trait]
 impl streams_server::Streams for Services {
-    type SubscribeStream = Pin<Box<dyn Stream<Item = Pushed> + Send>>;
+    type SubscribeStream = ReceiverStream<subscribe::Pushed>;
 
     async fn list_item_changes(
         &self,
@@ -144,19 +124,13 @@ impl streams_server::Streams for Services {
         let caller = caller_of(&request)?;
         let v1::ListStreamsRequest { table_name, limit, exclusive_start_stream_arn } = request.into_inner();
         let listed = streams::list(&caller, &table_name, limit, exclusive_start_stream_arn.as_deref()).await;
-        reply(listed.map(|(arns, last_evaluated_stream_arn)| {
-            v1::ListStreamsResponse {
-                streams: arns
-                    .into_iter()
-                    .map(|arn| v1::StreamSummary {
-                        stream_arn: arn.to_string(),
-                        table_name: arn.table.to_string(),
-                        stream_label: watertable_core::stream::label_of(arn.stream_ms),
-                    })
-                    .collect(),
-                last_evaluated_stream_arn,
-            }
-        }))
+        let (arns, last_evaluated_stream_arn) = listed.map_err(|error| status(&error))?;
+        let streams = arns.into_iter().map(|arn| v1::StreamSummary {
+            stream_arn: arn.to_string(),
+            table_name: arn.table.to_string(),
+            stream_label: watertable_core::stream::label_of(arn.stream_ms),
+        });
+        reply(Ok(v1::ListStreamsResponse { streams: streams.collect(), last_evaluated_stream_arn }))
     }
 
     async fn describe_stream(
@@ -197,7 +171,8 @@ impl streams_server::Streams for Services {
     }
 
     async fn subscribe(&self, request: Request<v1::SubscribeRequest>) -> Reply<Self::SubscribeStream> {
-        let pushed = start_subscription(&caller_of(&request)?, request.into_inner()).await;
-        reply(pushed.map(|pushed| Box::pin(pushed) as Self::SubscribeStream))
+        reply(
+            subscribe::subscribe(&caller_of(&request)?, request.into_inner()).await.map(ReceiverStream::new),
+        )
     }
 }

@@ -25,36 +25,34 @@ const PAGE_RECORDS_MAX: usize = 250;
 /// How often to check whether a stream has been turned on.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Where the shards of a subscription start.
-pub(super) struct SubscriptionStart {
-    pub start: v1::ShardIteratorType,
-    pub timestamp_ms: Option<u64>,
-    pub resume: Vec<v1::ShardPosition>,
-}
+pub(super) type Pushed = Result<v1::SubscribeResponse, Status>;
 
-impl SubscriptionStart {
-    fn in_shard(&self, shard: ShardId) -> Result<IteratorStart<'_>, Error> {
-        let id = shard.to_string();
-        if let Some(position) = self.resume.iter().find(|position| position.shard_id == id) {
-            return Ok(IteratorStart::After(&position.sequence_number));
-        }
-        match (self.start, self.timestamp_ms) {
-            (v1::ShardIteratorType::TrimHorizon, None) => Ok(IteratorStart::TrimHorizon),
-            (v1::ShardIteratorType::Latest, None) => Ok(IteratorStart::Latest),
-            (v1::ShardIteratorType::AtTimestamp, Some(ms)) => Ok(IteratorStart::Timestamp(ms)),
-            _ => Err(Error::Invalid(
-                "start must be TRIM_HORIZON or LATEST, or AT_TIMESTAMP with a timestamp_ms".to_owned(),
-            )),
-        }
+/// Where a subscription starts in a shard.
+fn start_in(request: &v1::SubscribeRequest, shard: ShardId) -> Result<IteratorStart<'_>, Error> {
+    let id = shard.to_string();
+    if let Some(position) = request.resume.iter().find(|position| position.shard_id == id) {
+        return Ok(IteratorStart::After(&position.sequence_number));
+    }
+    match (request.start(), request.timestamp_ms) {
+        (v1::ShardIteratorType::TrimHorizon, None) => Ok(IteratorStart::TrimHorizon),
+        (v1::ShardIteratorType::Latest, None) => Ok(IteratorStart::Latest),
+        (v1::ShardIteratorType::AtTimestamp, Some(ms)) => Ok(IteratorStart::Timestamp(ms)),
+        _ => Err(Error::Invalid(
+            "start must be TRIM_HORIZON or LATEST, or AT_TIMESTAMP with a timestamp_ms".to_owned(),
+        )),
     }
 }
 
 /// Begins a subscription; it ends when the receiver is dropped or all shards are closed and read.
 pub(super) async fn subscribe(
     caller: &Guarded,
-    arn: StreamArn,
-    start: SubscriptionStart,
-) -> Result<mpsc::Receiver<Result<v1::SubscribeResponse, Status>>, Error> {
+    request: v1::SubscribeRequest,
+) -> Result<mpsc::Receiver<Pushed>, Error> {
+    let arn = match (request.stream_arn.as_str(), request.table_name.as_str()) {
+        (arn, "") => streams::authorize(caller, arn)?,
+        ("", name) => streams::latest(caller, name).await?,
+        _ => return Err(Error::Invalid("give either stream_arn or table_name".to_owned())),
+    };
     let mut view = streams::view(caller, &arn).await?;
     while view.status == StreamStatus::Enabling {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -62,7 +60,7 @@ pub(super) async fn subscribe(
     }
     let (pages, receiver) = mpsc::channel(PAGES_MAX);
     for shard in view.shards {
-        let cursor = start_cursor(caller, &arn, shard.id, start.in_shard(shard.id)?).await?;
+        let cursor = start_cursor(caller, &arn, shard.id, start_in(&request, shard.id)?).await?;
         let reader = LogReader::new(ShardPosition::At(cursor));
         caller.spawn("subscription", push(caller.clone(), arn.clone(), shard.id, reader, pages.clone()));
     }
@@ -75,7 +73,7 @@ async fn push(
     arn: StreamArn,
     shard: ShardId,
     mut reader: LogReader,
-    pages: mpsc::Sender<Result<v1::SubscribeResponse, Status>>,
+    pages: mpsc::Sender<Pushed>,
 ) {
     let shard_id = shard.to_string();
     loop {

@@ -49,19 +49,11 @@ pub(super) fn reasons_out(error: Error) -> Result<Vec<v1::CancellationReason>, E
     let reasons = reasons.into_iter().map(|reason| {
         let code = cancellation_code(reason.as_ref()).to_owned();
         let message = reason.as_ref().map(ToString::to_string).unwrap_or_default();
-        let item = match reason {
-            Some(CancelReason::Rejected(WriteRejection::Condition { item })) => item.map(Item::from_encoded),
-            Some(
-                CancelReason::Rejected(_)
-                | CancelReason::Conflict
-                | CancelReason::InProgress
-                | CancelReason::Duplicate
-                | CancelReason::NoTable
-                | CancelReason::NotOwned,
-            )
-            | None => None,
-        };
-        v1::CancellationReason { code, message, item }
+        let mut out = v1::CancellationReason { code, message, item: None };
+        if let Some(CancelReason::Rejected(WriteRejection::Condition { item })) = reason {
+            out.item = item.map(Item::from_encoded);
+        }
+        out
     });
     Ok(reasons.collect())
 }

@@ -1,6 +1,5 @@
 //! `watertable.v1.Triggers`: converts between proto and the triggers of the catalog.
 
-use tonic::Request;
 use watertable_core::{
     catalog::StartingPosition,
     delivery::{Concurrency, Destination, Secret, Settings},
@@ -17,7 +16,7 @@ use watertable_engine::{
 };
 use watertable_wire::rpc::wire::v1::{self, triggers_server};
 
-use super::services::{Reply, Services, caller_of, reply};
+use super::services::unary_service;
 
 /// Applies the requested settings to existing ones. What is absent stays the same.
 fn settings_in(requested: Option<v1::TriggerSettings>, mut settings: Settings) -> Result<Settings, Error> {
@@ -58,13 +57,8 @@ fn settings_in(requested: Option<v1::TriggerSettings>, mut settings: Settings) -
 
 /// Parses a limit; -1 means none.
 fn limit_in(name: &str, requested: i32) -> Result<Option<u32>, Error> {
-    match requested {
-        -1 => Ok(None),
-        _ => match u32::try_from(requested) {
-            Ok(limit) => Ok(Some(limit)),
-            Err(_) => Err(Error::Invalid(format!("{name} must not be below -1, but is {requested}"))),
-        },
-    }
+    let below = |_| Error::Invalid(format!("{name} must not be below -1, but is {requested}"));
+    (requested != -1).then(|| u32::try_from(requested).map_err(below)).transpose()
 }
 
 fn concurrency_in(requested: i32) -> Result<Concurrency, Error> {
@@ -170,7 +164,7 @@ fn start_in(position: i32, timestamp_ms: Option<u64>) -> Result<StartingPosition
     }
 }
 
-async fn create_one(caller: &Guarded, request: v1::CreateTriggerRequest) -> Result<v1::Trigger, Error> {
+async fn create(caller: &Guarded, request: v1::CreateTriggerRequest) -> Result<v1::Trigger, Error> {
     let new = TriggerDefinition {
         table: tables::parse_name(&request.table_name)?,
         only: None,
@@ -189,100 +183,75 @@ async fn rewind(caller: &Guarded, request: v1::RewindTriggerRequest) -> Result<v
     triggers::rewind(caller, &request.trigger_id, start).await.map(trigger_out)
 }
 
-#[tonic::async_trait]
-impl triggers_server::Triggers for Services {
-    async fn create_trigger(&self, request: Request<v1::CreateTriggerRequest>) -> Reply<v1::Trigger> {
-        reply(create_one(&caller_of(&request)?, request.into_inner()).await)
-    }
+async fn get(caller: &Guarded, request: v1::GetTriggerRequest) -> Result<v1::Trigger, Error> {
+    triggers::get(caller, &request.trigger_id).await.map(trigger_out)
+}
 
-    async fn get_trigger(&self, request: Request<v1::GetTriggerRequest>) -> Reply<v1::Trigger> {
-        let caller = caller_of(&request)?;
-        reply(triggers::get(&caller, &request.get_ref().trigger_id).await.map(trigger_out))
-    }
+async fn list(caller: &Guarded, request: v1::ListTriggersRequest) -> Result<v1::ListTriggersResponse, Error> {
+    let listed = triggers::list(caller, &request.table_name).await?;
+    Ok(v1::ListTriggersResponse { triggers: listed.into_iter().map(trigger_out).collect() })
+}
 
-    async fn list_triggers(
-        &self,
-        request: Request<v1::ListTriggersRequest>,
-    ) -> Reply<v1::ListTriggersResponse> {
-        let caller = caller_of(&request)?;
-        let listed = triggers::list(&caller, &request.get_ref().table_name).await;
-        reply(listed.map(|listed| v1::ListTriggersResponse {
-            triggers: listed.into_iter().map(trigger_out).collect(),
-        }))
-    }
+async fn update(caller: &Guarded, request: v1::UpdateTriggerRequest) -> Result<v1::Trigger, Error> {
+    let v1::UpdateTriggerRequest { trigger_id, target, settings, enabled } = request;
+    let settings = |present| settings_in(settings, present);
+    triggers::update(caller, &trigger_id, target, enabled, settings).await.map(trigger_out)
+}
 
-    async fn update_trigger(&self, request: Request<v1::UpdateTriggerRequest>) -> Reply<v1::Trigger> {
-        let caller = caller_of(&request)?;
-        let v1::UpdateTriggerRequest { trigger_id, target, settings, enabled } = request.into_inner();
-        let settings = |present| settings_in(settings, present);
-        let updated = triggers::update(&caller, &trigger_id, target, enabled, settings).await;
-        reply(updated.map(trigger_out))
-    }
+async fn delete(
+    caller: &Guarded,
+    request: v1::DeleteTriggerRequest,
+) -> Result<v1::DeleteTriggerResponse, Error> {
+    triggers::delete(caller, &request.trigger_id).await.map(|()| v1::DeleteTriggerResponse {})
+}
 
-    async fn delete_trigger(
-        &self,
-        request: Request<v1::DeleteTriggerRequest>,
-    ) -> Reply<v1::DeleteTriggerResponse> {
-        let caller = caller_of(&request)?;
-        let deleted = triggers::delete(&caller, &request.get_ref().trigger_id).await;
-        reply(deleted.map(|()| v1::DeleteTriggerResponse {}))
-    }
+async fn failures(
+    caller: &Guarded,
+    request: v1::ListFailuresRequest,
+) -> Result<v1::ListFailuresResponse, Error> {
+    let after = request.exclusive_start_failure_id.as_deref();
+    let (failed, more) = triggers::failures(caller, &request.trigger_id, request.limit, after).await?;
+    let last_failure_id = failed.last().filter(|_| more).map(|last| last.failure_id.clone());
+    Ok(v1::ListFailuresResponse { failures: failed.into_iter().map(failure_out).collect(), last_failure_id })
+}
 
-    async fn rewind_trigger(&self, request: Request<v1::RewindTriggerRequest>) -> Reply<v1::Trigger> {
-        reply(rewind(&caller_of(&request)?, request.into_inner()).await)
-    }
+async fn redrive(
+    caller: &Guarded,
+    request: v1::RedriveTriggerRequest,
+) -> Result<v1::RedriveTriggerResponse, Error> {
+    let after = request.exclusive_start_failure_id.as_deref();
+    let redriven = triggers::redrive(caller, &request.trigger_id, request.limit, after).await?;
+    let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+    Ok(v1::RedriveTriggerResponse {
+        redriven: count(redriven.delivered),
+        failed: count(redriven.failed),
+        last_failure_id: redriven.last,
+        error: redriven.error,
+    })
+}
 
-    async fn list_failures(
-        &self,
-        request: Request<v1::ListFailuresRequest>,
-    ) -> Reply<v1::ListFailuresResponse> {
-        let caller = caller_of(&request)?;
-        let v1::ListFailuresRequest { trigger_id, limit, exclusive_start_failure_id } = request.into_inner();
-        let after = exclusive_start_failure_id.as_deref();
-        let listed = triggers::failures(&caller, &trigger_id, limit, after).await;
-        reply(listed.map(|(failed, more)| {
-            let last_failure_id = failed.last().filter(|_| more).map(|last| last.failure_id.clone());
-            v1::ListFailuresResponse {
-                failures: failed.into_iter().map(failure_out).collect(),
-                last_failure_id,
-            }
-        }))
-    }
+async fn calls(
+    caller: &Guarded,
+    request: v1::ListTriggerCallsRequest,
+) -> Result<v1::ListTriggerCallsResponse, Error> {
+    let calls = triggers::calls(caller, &request.trigger_id).await?;
+    Ok(v1::ListTriggerCallsResponse { calls: calls.into_iter().map(call_out).collect() })
+}
 
-    async fn redrive_trigger(
-        &self,
-        request: Request<v1::RedriveTriggerRequest>,
-    ) -> Reply<v1::RedriveTriggerResponse> {
-        let caller = caller_of(&request)?;
-        let v1::RedriveTriggerRequest { trigger_id, limit, exclusive_start_failure_id } =
-            request.into_inner();
-        let after = exclusive_start_failure_id.as_deref();
-        let redriven = triggers::redrive(&caller, &trigger_id, limit, after).await;
-        let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-        reply(redriven.map(|redriven| v1::RedriveTriggerResponse {
-            redriven: count(redriven.delivered),
-            failed: count(redriven.failed),
-            last_failure_id: redriven.last,
-            error: redriven.error,
-        }))
-    }
+async fn test(caller: &Guarded, request: v1::TestTriggerRequest) -> Result<v1::TestTriggerResponse, Error> {
+    Ok(v1::TestTriggerResponse { error: triggers::test(caller, &request.trigger_id).await? })
+}
 
-    async fn list_trigger_calls(
-        &self,
-        request: Request<v1::ListTriggerCallsRequest>,
-    ) -> Reply<v1::ListTriggerCallsResponse> {
-        let caller = caller_of(&request)?;
-        let calls = triggers::calls(&caller, &request.get_ref().trigger_id).await;
-        reply(
-            calls.map(|calls| v1::ListTriggerCallsResponse {
-                calls: calls.into_iter().map(call_out).collect(),
-            }),
-        )
-    }
-
-    async fn test_trigger(&self, request: Request<v1::TestTriggerRequest>) -> Reply<v1::TestTriggerResponse> {
-        let caller = caller_of(&request)?;
-        let tested = triggers::test(&caller, &request.into_inner().trigger_id).await;
-        reply(tested.map(|error| v1::TestTriggerResponse { error }))
-    }
+unary_service! {
+    triggers_server::Triggers:
+    create_trigger(CreateTriggerRequest) -> Trigger = create;
+    rewind_trigger(RewindTriggerRequest) -> Trigger = rewind;
+    get_trigger(GetTriggerRequest) -> Trigger = get;
+    list_triggers(ListTriggersRequest) -> ListTriggersResponse = list;
+    update_trigger(UpdateTriggerRequest) -> Trigger = update;
+    delete_trigger(DeleteTriggerRequest) -> DeleteTriggerResponse = delete;
+    list_failures(ListFailuresRequest) -> ListFailuresResponse = failures;
+    redrive_trigger(RedriveTriggerRequest) -> RedriveTriggerResponse = redrive;
+    list_trigger_calls(ListTriggerCallsRequest) -> ListTriggerCallsResponse = calls;
+    test_trigger(TestTriggerRequest) -> TestTriggerResponse = test;
 }

@@ -1,10 +1,8 @@
 //! Parses attribute values of the DynamoDB protocol (see `json`) into their stored form.
 
-use std::fmt;
-
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess};
 use watertable_core::model::{
     Builder, EncodedItem, Error, Item, KeyType, Number, SharedValue,
     limits::{COMPARED_NESTING_MAX, NESTING_MAX},
@@ -137,13 +135,14 @@ impl<'de> Form<'de> for AnyValue<'_> {
             return Ok(());
         };
         let (start, mut held, mut several) = (self.out.position(), None, false);
-        while let Some(datatype) = map.next_key_seed(DatatypeName)? {
-            let Some(datatype) = datatype else {
+        while let Some(datatype) = map.next_key_seed(Name)? {
+            if datatype == NUMBER {
                 return self.numeral(map.next_value_seed(Visit(Characters(Numeral::of)))?);
-            };
+            }
             let earlier_end = self.out.position();
-            if datatype.value(inner, &mut map, self.out)?.is_some() {
-                several |= held.replace(datatype).is_some_and(|earlier| earlier != datatype);
+            if read_typed(&datatype, inner, &mut map, self.out)?.is_some() {
+                several |= held.as_ref().is_some_and(|earlier| *earlier != datatype);
+                held = Some(datatype);
             } else if held.take_if(|earlier| *earlier == datatype).is_none() {
                 continue;
             }
@@ -158,45 +157,27 @@ impl<'de> Form<'de> for AnyValue<'_> {
     }
 }
 
-/// The datatype of an attribute value: the name of its only member.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Datatype {
-    S,
-    N,
-    B,
-    Bool,
-    Null,
-    M,
-    L,
-    Ss,
-    Ns,
-    Bs,
-    /// To be skipped.
-    Unknown,
-}
-
-impl Datatype {
-    /// Reads the value of this datatype; `None` if it is null. `levels`: how many levels may be nested inside.
-    fn value<'de, A: MapAccess<'de>>(
-        self,
-        levels: usize,
-        map: &mut A,
-        out: &mut Builder,
-    ) -> Result<Option<()>, A::Error> {
-        Ok(match self {
-            Self::S => read(map, Characters(|text: &str| out.string(text)))?,
-            Self::N => read(map, Characters(Number::parse))?.map(|number| out.number(number)),
-            Self::B => read(map, Binary)?.map(|bytes| out.binary(&bytes)),
-            Self::Bool => read(map, Truth)?.map(|value| out.boolean(value)),
-            Self::Null => read(map, Truth)?.map(|flag| out.null(flag)),
-            Self::M => read(map, Entries { place: Place::FIELD, levels, is_item: false, out })?,
-            Self::L => read(map, Elements { set: None, levels, out })?,
-            Self::Ss => read(map, Elements { set: Some(KeyType::S), levels, out })?,
-            Self::Ns => read(map, Elements { set: Some(KeyType::N), levels, out })?,
-            Self::Bs => read(map, Elements { set: Some(KeyType::B), levels, out })?,
-            Self::Unknown => skip(map).map(|()| None)?,
-        })
-    }
+/// Reads the value of a datatype; `None` if it is null, or if there is no such datatype. `levels`: how many levels may be
+/// nested inside.
+fn read_typed<'de, A: MapAccess<'de>>(
+    datatype: &str,
+    levels: usize,
+    map: &mut A,
+    out: &mut Builder,
+) -> Result<Option<()>, A::Error> {
+    Ok(match datatype {
+        "S" => read(map, Characters(|text: &str| out.string(text)))?,
+        "N" => read(map, Characters(Number::parse))?.map(|number| out.number(number)),
+        "B" => read(map, Binary)?.map(|bytes| out.binary(&bytes)),
+        "BOOL" => read(map, Truth)?.map(|value| out.boolean(value)),
+        "NULL" => read(map, Truth)?.map(|flag| out.null(flag)),
+        "M" => read(map, Entries { place: Place::FIELD, levels, is_item: false, out })?,
+        "L" => read(map, Elements { set: None, levels, out })?,
+        "SS" => read(map, Elements { set: Some(KeyType::S), levels, out })?,
+        "NS" => read(map, Elements { set: Some(KeyType::N), levels, out })?,
+        "BS" => read(map, Elements { set: Some(KeyType::B), levels, out })?,
+        _ => skip(map).map(|()| None)?,
+    })
 }
 
 /// Reads a member of an attribute value; `None` if it is null.
@@ -256,42 +237,6 @@ impl<'de> DeserializeSeed<'de> for Element<'_> {
             }
             Some(KeyType::B) => Visit(Binary).deserialize(deserializer).map(|bytes| out.member(&bytes)),
         }
-    }
-}
-
-/// Reads the name of a datatype without copying it; `None` for `NUMBER`.
-struct DatatypeName;
-
-impl<'de> DeserializeSeed<'de> for DatatypeName {
-    type Value = Option<Datatype>;
-
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
-        deserializer.deserialize_str(self)
-    }
-}
-
-impl Visitor<'_> for DatatypeName {
-    type Value = Option<Datatype>;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a name")
-    }
-
-    fn visit_str<E: serde::de::Error>(self, name: &str) -> Result<Self::Value, E> {
-        Ok(Some(match name {
-            "S" => Datatype::S,
-            "N" => Datatype::N,
-            "B" => Datatype::B,
-            "BOOL" => Datatype::Bool,
-            "NULL" => Datatype::Null,
-            "M" => Datatype::M,
-            "L" => Datatype::L,
-            "SS" => Datatype::Ss,
-            "NS" => Datatype::Ns,
-            "BS" => Datatype::Bs,
-            NUMBER => return Ok(None),
-            _ => Datatype::Unknown,
-        }))
     }
 }
 

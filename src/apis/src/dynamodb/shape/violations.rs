@@ -23,6 +23,8 @@ use watertable_engine::node::Error;
 use super::{At, Checked};
 use crate::aws::error::Fault;
 
+pub(crate) use watertable_engine::operations::indexes::invalid_parameter;
+
 /// Maximum number of reported violations.
 const TOLD_MAX: usize = 10;
 /// Maximum characters of a value in a message. Our own limit; the longest valid value of a shape is a bit longer.
@@ -105,7 +107,7 @@ impl Violations {
             self.found.push(Violation {
                 rule,
                 member: at.last_member().to_owned(),
-                place: at.to_string(),
+                place: at.place(),
                 named: at.named(),
                 value: value.map(str::to_owned),
                 demand: demand.to_string(),
@@ -236,6 +238,17 @@ const NO_TABLE: &str = "The parameter 'TableName' is required but was not presen
 
 /// The text for an unknown `ReturnValues`. `UPDATE_NEW` is DynamoDB's; the word that it accepts is `UPDATED_NEW`.
 const RETURN_VALUES: &str = "Failed to satisfy constraint: Member must satisfy enum value set: [ALL_OLD, UPDATED_OLD, ALL_NEW, UPDATE_NEW, NONE]";
+
+pub(crate) fn invalid(message: impl Into<String>) -> Error {
+    Error::Invalid(message.into())
+}
+
+/// The error for a missing member that no shape requires.
+pub(crate) fn missing(place: &str) -> Error {
+    invalid(format!(
+        "1 validation error detected: Value null at '{place}' failed to satisfy constraint: Member must not be null"
+    ))
+}
 
 pub(crate) fn envelope(faults: &[String]) -> Option<String> {
     let count = faults.len().min(TOLD_MAX);
