@@ -3,6 +3,7 @@
 //! Requests are encoded before the clock runs (`requests`). Many clients share one connection (`clients`). The report
 //! includes the load of the machine (`report`), because a figure means nothing without it.
 
+mod arguments;
 mod clients;
 mod commands;
 mod dynamodb;

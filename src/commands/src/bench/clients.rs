@@ -25,6 +25,7 @@ use watertable_wire::{
 
 use super::{
     Error, Output,
+    arguments::Arguments,
     dynamodb::{self, Connection, Dialer},
     output::progress,
     requests::{Keys, Operation, Random, Template},
@@ -64,6 +65,12 @@ pub(super) struct Plan {
     pub clients: u32,
     /// Calls per second in an open loop; `None`: a closed loop.
     pub rate: Option<f64>,
+    pub schedule: Schedule,
+}
+
+/// The times of a run.
+#[derive(Clone, Copy)]
+pub(super) struct Schedule {
     pub start: Instant,
     /// Calls that end earlier are not counted.
     pub measure_from: Instant,
@@ -71,13 +78,20 @@ pub(super) struct Plan {
     pub until: Instant,
 }
 
-/// Calls that have ended so far, for the progress display.
-#[derive(Clone, Default)]
-pub(super) struct Live(Arc<AtomicU64>);
+impl Schedule {
+    pub(super) fn starting_now(arguments: &Arguments) -> Self {
+        let start = Instant::now();
+        let measure_from = start + arguments.warm_up;
+        Self { start, measure_from, until: measure_from + arguments.duration }
+    }
 
-impl Live {
-    pub(super) fn count(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
+    /// Records the time from a write to its `arrival`, if it was made during the measurement. `stamp`: when it was made,
+    /// in nanoseconds since the start.
+    pub(super) fn record_delivery(&self, delivery: &mut Histogram<u32>, stamp: u64, arrival: Instant) {
+        let written = self.start + Duration::from_nanos(stamp);
+        if (self.measure_from..self.until).contains(&written) {
+            record(delivery, arrival.saturating_duration_since(written));
+        }
     }
 }
 
@@ -102,7 +116,7 @@ pub(super) fn latencies() -> Histogram<u32> {
     Histogram::new_with_bounds(1, LATENCY_US_MAX, 3).expect("the bounds are good")
 }
 
-pub(super) fn record(latency: &mut Histogram<u32>, taken: Duration) {
+fn record(latency: &mut Histogram<u32>, taken: Duration) {
     latency.saturating_record((taken.as_micros() as u64).max(1));
 }
 
@@ -173,10 +187,6 @@ impl Done {
 }
 
 impl Plan {
-    pub(super) fn live(&self) -> Live {
-        Live::default()
-    }
-
     /// Makes one call.
     async fn once(&self, connection: &mut Option<Connection>, random: &mut Random) -> Result<Done, Failure> {
         match &self.work {
@@ -188,7 +198,7 @@ impl Plan {
             Work::StampedPut(put) => {
                 let number = self.keys.some(random, put.operation);
                 let value = self.keys.value(random, put.value_len());
-                let stamp = self.start.elapsed().as_nanos() as u64;
+                let stamp = self.schedule.start.elapsed().as_nanos() as u64;
                 let body = put.fill_stamped(&self.keys.key(number), value, stamp);
                 let (method, hash) = (put.operation.method(), self.keys.hash(number));
                 self.client.send_prepared(method, &self.table, hash, body).await?;
@@ -232,7 +242,7 @@ impl Plan {
     /// When call number `slot` of one client is due.
     fn due(&self, rate: f64, client: u32, slot: u64) -> Instant {
         let call = slot as f64 * f64::from(self.clients) + f64::from(client);
-        self.start + Duration::from_secs_f64(call / rate)
+        self.schedule.start + Duration::from_secs_f64(call / rate)
     }
 }
 
@@ -245,8 +255,8 @@ fn items_of(operation: Operation, answer: Bytes) -> u64 {
     }
 }
 
-/// Runs all clients of a plan until its end, and adds up their tallies.
-pub(super) async fn run(plan: Plan, live: Live) -> Tally {
+/// Runs all clients of a plan until its end, and adds up their tallies. `live` counts the calls that have ended.
+pub(super) async fn run(plan: Plan, live: Arc<AtomicU64>) -> Tally {
     let plan = Arc::new(plan);
     let mut clients = JoinSet::new();
     let seed = entropy();
@@ -261,10 +271,11 @@ pub(super) async fn run(plan: Plan, live: Live) -> Tally {
 }
 
 /// Runs one client.
-async fn drive(plan: Arc<Plan>, number: u32, seed: u64, live: Live) -> Tally {
+async fn drive(plan: Arc<Plan>, number: u32, seed: u64, live: Arc<AtomicU64>) -> Tally {
     let mut random = Random::new(seed);
     let mut tally = Tally::new();
     let mut connection = plan.dialer.as_ref().map(|dialer| dialer.connection(number as usize));
+    let Schedule { measure_from, until, .. } = plan.schedule;
     let mut slot = 0;
     loop {
         let begun = match plan.rate {
@@ -272,23 +283,23 @@ async fn drive(plan: Arc<Plan>, number: u32, seed: u64, live: Live) -> Tally {
             Some(rate) => {
                 let due = plan.due(rate, number, slot);
                 slot += 1;
-                if due >= plan.until {
+                if due >= until {
                     break;
                 }
                 begin(due).await
             }
         };
-        if Instant::now() >= plan.until {
+        if Instant::now() >= until {
             if let Some(rate) = plan.rate {
-                let left = (plan.until - begun).as_secs_f64() * rate / f64::from(plan.clients);
+                let left = (until - begun).as_secs_f64() * rate / f64::from(plan.clients);
                 tally.unsent = left.ceil() as u64;
             }
             break;
         }
         let outcome = plan.once(&mut connection, &mut random).await;
         let ended = Instant::now();
-        live.0.fetch_add(1, Ordering::Relaxed);
-        let counts = plan.measure_from <= ended && ended < plan.until;
+        live.fetch_add(1, Ordering::Relaxed);
+        let counts = measure_from <= ended && ended < until;
         match outcome {
             Ok(done) if counts => {
                 record(&mut tally.latency, ended - begun);
@@ -364,12 +375,7 @@ async fn write_batch(
     let items = numbers.len() as u64;
     let (body, hash) = joined(keys, part, numbers, random);
     let answer = client.send_prepared(part.operation.method(), table, hash, body).await?;
-    let unprocessed = match answer.is_empty() {
-        true => 0,
-        false => {
-            v1::BatchWriteItemResponse::decode(answer).map_or(0, |answer| answer.unprocessed.len() as u64)
-        }
-    };
+    let unprocessed = v1::BatchWriteItemResponse::decode(answer).map_or(0, |it| it.unprocessed.len() as u64);
     let items = items - unprocessed;
     Ok(Done { items, bytes: items * part.value_len() as u64, missing: unprocessed > 0 })
 }

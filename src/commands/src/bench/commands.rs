@@ -1,25 +1,21 @@
-//! The commands of `bench`: their arguments, and the order of steps. The steps are in `requests` (what is sent),
+//! The commands of `bench`: which there are, and the order of steps. The steps are in `requests` (what is sent),
 //! `clients` (how), `dynamodb` (the same over the DynamoDB protocol), `streams` (reading streams), `trigger`
 //! (functions) and `report` (the result).
 
-use std::time::Duration;
-
 use futures::FutureExt;
-use tokio::time::Instant;
 use watertable_core::model::{KeySchema, KeyType, TableName, limits::PAGE_BYTES_MAX};
 use watertable_wire::client::{Client, NewTable, Options, StreamViewType, Table};
 
 use super::{
     Error, Global,
-    clients::{self, Plan, Work},
+    arguments::{Arguments, Protocol},
+    clients::{self, Plan, Schedule, Work},
     dynamodb::{self, Dialer},
     global::PATIENCE,
     key,
-    output::progress,
-    report::{Measured, Moment, Report},
+    report::{Report, run_plan},
     requests::{Keys, Operation, QUERY_ITEMS, Subject, Template},
-    streams, time, trigger,
-    view::parse_view,
+    streams, trigger,
 };
 
 /// Bytes of an item besides its value, by DynamoDB's rules: two keys and three names, rounded up.
@@ -69,116 +65,6 @@ pub(crate) enum Command {
     /// The function is part of this program and does nothing.
     #[command(after_help = "Example:\n  watertable bench trigger --rate 1000 --partitions 3")]
     Trigger(Arguments),
-}
-
-/// The options of all commands.
-#[derive(Clone, Debug, clap::Args)]
-pub(crate) struct Arguments {
-    /// Protocol of the clients; batch, transact, latency and trigger support only gRPC.
-    ///
-    /// The DynamoDB protocol is JSON over HTTP/1.1, with one connection per client. Its requests carry a dummy
-    /// signature, which nodes accept only from their own machine, and only while there are no access keys.
-    #[arg(long, value_enum, default_value_t)]
-    pub protocol: Protocol,
-    /// Number of clients, each with one call at a time, 1 to 65536.
-    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=65_536))]
-    pub clients: u32,
-    /// Calls per second, started on a fixed schedule (open loop).
-    ///
-    /// Latency counts from the time a call was due, even if no client was free to start it. Without this option, each
-    /// client starts a call when its previous one has ended (closed loop).
-    #[arg(long)]
-    pub rate: Option<f64>,
-    /// How long to measure.
-    #[arg(long, value_parser = time::parse_duration, default_value = "10s")]
-    pub duration: Duration,
-    /// How long to run before measuring.
-    #[arg(long, value_parser = time::parse_duration, default_value = "2s")]
-    pub warm_up: Duration,
-    /// Size of each item's value, without its 17-byte key, 20 to 400000 bytes.
-    #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u32).range(20..=400_000))]
-    pub item_bytes: u32,
-    /// Number of different keys, 1 to 50000000.
-    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..=50_000_000))]
-    pub keys: u32,
-    /// Number of partitions of a new table [default: set by the cluster].
-    #[arg(long, default_value_t = 0, hide_default_value = true)]
-    pub partitions: u32,
-    /// Stream of a new table: a view type, or none.
-    ///
-    /// The default is NEW_IMAGE for stream-tail, latency and trigger, and none for the other commands.
-    #[arg(long, value_parser = parse_stream)]
-    pub stream: Option<StreamChoice>,
-    /// Table to use; it is created if it does not exist, and kept.
-    ///
-    /// Without this option, a new table is created, and deleted at the end.
-    #[arg(long)]
-    pub table: Option<TableName>,
-    /// For batch and transact: number of items per call, 1 to 25.
-    #[arg(long, default_value_t = 25, value_parser = clap::value_parser!(u32).range(1..=25))]
-    pub batch: u32,
-    /// For mixed: percentage of calls that read, 0 to 100.
-    #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(0..=100))]
-    pub reads: u32,
-    /// Use eventually consistent reads.
-    #[arg(long)]
-    pub eventual: bool,
-    /// For query: the index to read; its partition key must be that of the table. A global index needs --eventual.
-    #[arg(long, requires = "table")]
-    pub index: Option<TableName>,
-    /// For latency: number of subscribers.
-    #[arg(long, default_value_t = 1)]
-    pub subscribers: u32,
-    /// Process ids of the nodes, separated by commas, to report their CPU time.
-    #[arg(long, value_delimiter = ',', value_name = "PID")]
-    pub server_pids: Vec<u32>,
-    /// Number of HTTP/2 connections to each node, 1 to 256.
-    ///
-    /// One costs the least CPU time. Use more if a node cannot read fast enough from one.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=256))]
-    pub channels: u16,
-    /// Send each gRPC call by itself, as clients in separate programs do.
-    ///
-    /// Otherwise, calls to one partition that are made at the same moment travel together.
-    #[arg(long)]
-    pub no_bundles: bool,
-    /// Number of threads of this program, 1 to 256.
-    ///
-    /// One costs the least CPU time. Use more if one cannot load the cluster.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=256))]
-    pub threads: u16,
-}
-
-/// The protocol of the clients.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum Protocol {
-    /// Watertable's gRPC API.
-    #[default]
-    Grpc,
-    /// The DynamoDB protocol, on the same port.
-    #[value(name = "dynamodb")]
-    DynamoDb,
-}
-
-impl Protocol {
-    /// The name used in reports.
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Self::Grpc => "grpc",
-            Self::DynamoDb => "dynamodb",
-        }
-    }
-}
-
-/// A view type, or none.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct StreamChoice(pub Option<StreamViewType>);
-
-fn parse_stream(text: &str) -> Result<StreamChoice, String> {
-    if text.eq_ignore_ascii_case("none") {
-        return Ok(StreamChoice(None));
-    }
-    parse_view(text).map(|view| StreamChoice(Some(view))).map_err(|error| format!("{error}, nor none"))
 }
 
 impl Command {
@@ -252,7 +138,7 @@ pub(crate) async fn run(global: &Global, command: Command) -> Result<(), Error> 
     };
     let (table, fresh) = prepare_table(&client, &command).await?;
     let measured = tokio::select! {
-        measured = measure(global, (&client, dialer), &command, &table, fresh) => measured,
+        measured = measure(global, &client, dialer, &command, &table, fresh) => measured,
         _ = tokio::signal::ctrl_c().map(drop) => Err(Error::Negative("interrupted".into())),
     };
     if fresh {
@@ -267,7 +153,8 @@ pub(crate) async fn run(global: &Global, command: Command) -> Result<(), Error> 
 
 async fn measure(
     global: &Global,
-    (client, dialer): (&Client, Option<Dialer>),
+    client: &Client,
+    dialer: Option<Dialer>,
     command: &Command,
     table: &Table,
     fresh: bool,
@@ -289,6 +176,7 @@ async fn measure(
         Protocol::Grpc => Template::grpc(operation, &subject),
         Protocol::DynamoDb => dynamodb::template(operation, &subject),
     };
+    let size = arguments.batch.min(arguments.keys);
     let work = match command {
         Command::Put(_) => Work::One(template(Operation::Put)),
         Command::Latency(_) | Command::Trigger(_) => Work::StampedPut(template(Operation::Put)),
@@ -300,19 +188,12 @@ async fn measure(
             get: template(Operation::Get),
             reads: arguments.reads,
         },
-        Command::Batch(_) => {
-            let size = arguments.batch.min(arguments.keys);
-            Work::Batch { part: template(Operation::BatchWrite), size }
-        }
-        Command::Transact(_) => {
-            let size = arguments.batch.min(arguments.keys);
-            Work::Batch { part: template(Operation::TransactWrite), size }
-        }
+        Command::Batch(_) => Work::Batch { part: template(Operation::BatchWrite), size },
+        Command::Transact(_) => Work::Batch { part: template(Operation::TransactWrite), size },
         Command::StreamTail(_) => {
-            return streams::tail(global.output, (client, dialer), table, name, arguments).await;
+            return streams::tail(global.output, client, dialer, table, name, arguments).await;
         }
     };
-    let start = Instant::now();
     let plan = Plan {
         client: client.clone(),
         dialer,
@@ -321,45 +202,14 @@ async fn measure(
         work,
         clients: arguments.clients,
         rate: arguments.rate,
-        start,
-        measure_from: start + arguments.warm_up,
-        until: start + arguments.warm_up + arguments.duration,
+        schedule: Schedule::starting_now(arguments),
     };
     let measured = match command {
         Command::Latency(_) => streams::latency(global.output, plan, table, arguments).await?,
         Command::Trigger(_) => trigger::latency(global.output, plan, table, arguments).await?,
-        _ => run_plan(global.output, plan, arguments).await?,
+        _ => run_plan(global.output, plan, arguments).await,
     };
-    Report::new(name, table, arguments).print(global.output, &measured)
-}
-
-/// Runs a plan, and takes the CPU time at the beginning and the end of the measurement.
-pub(super) async fn run_plan(
-    output: super::Output,
-    plan: Plan,
-    arguments: &Arguments,
-) -> Result<Measured, Error> {
-    let (from, until) = (plan.measure_from, plan.until);
-    let bar = progress(output, 0, "{spinner} {msg}");
-    let live = plan.live();
-    let clients = clients::run(plan, live.clone());
-    let watch = async {
-        tokio::time::sleep_until(from).await;
-        let before = Moment::now(&arguments.server_pids);
-        let mut last = live.count();
-        while Instant::now() < until {
-            let second = Duration::from_secs(1);
-            tokio::time::sleep_until(until.min(Instant::now() + second)).await;
-            let now = live.count();
-            bar.set_message(format!("{} a second", now - last));
-            bar.tick();
-            last = now;
-        }
-        (before, Moment::now(&arguments.server_pids))
-    };
-    let (tally, (before, after)) = tokio::join!(clients, watch);
-    bar.finish_and_clear();
-    Ok(Measured { tally, seconds: (until - from).as_secs_f64(), before, after, delivery: None })
+    Report { name, table, arguments }.print(global.output, &measured)
 }
 
 /// The table to run on, and whether to delete it afterwards.
@@ -374,11 +224,7 @@ async fn prepare_table(client: &Client, command: &Command) -> Result<(Table, boo
         }
     }
     let fresh_name = || TableName::parse(&format!("bench-{:08x}", clients::entropy() as u32));
-    let name = arguments
-        .table
-        .clone()
-        .map_or_else(fresh_name, Ok)
-        .map_err(|error| Error::Invalid(error.to_string()))?;
+    let name = arguments.table.clone().unwrap_or_else(|| fresh_name().expect("a good name"));
     let attribute = |text: &str| key::parse_attribute(text).map_err(Error::Invalid);
     let sort = if sorted { Some(attribute("sort:S")?) } else { None };
     let default_stream = command.reads_stream().then_some(StreamViewType::NewImage);
@@ -404,16 +250,4 @@ fn check_table(table: Table, sorted: bool) -> Result<Table, Error> {
     }
     let sort = if sorted { "a sort key of type S" } else { "no sort key, or one of type S" };
     Err(Error::Invalid(format!("table {} must have a partition key of type S and {sort}", table.name)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn streams_by_name() {
-        assert_eq!(parse_stream("none"), Ok(StreamChoice(None)));
-        assert_eq!(parse_stream("KEYS_ONLY"), Ok(StreamChoice(Some(StreamViewType::KeysOnly))));
-        assert!(parse_stream("some").is_err());
-    }
 }

@@ -12,7 +12,7 @@
 
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
@@ -47,9 +47,6 @@ const PAUSE_MIN: Duration = Duration::from_millis(10);
 
 /// Longest pause.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
-
-/// Initial buffer size for bodies that do not come from a template.
-const SMALL_BODY_BYTES: usize = 512;
 
 /// Precedes the size of each record.
 const SIZE: Needle = Needle::new(b"\"SizeBytes\":");
@@ -234,15 +231,9 @@ impl Connection {
 
     /// Reads the records at an iterator.
     pub(super) async fn records(&mut self, iterator: &str) -> Result<Page, Failure> {
-        let render = |out: &mut BytesMut| {
-            out.extend_from_slice(b"{\"ShardIterator\":\"");
-            out.extend_from_slice(iterator.as_bytes());
-            out.extend_from_slice(b"\",\"Limit\":");
-            out.extend_from_slice(RECORDS_PER_PAGE_MAX.to_string().as_bytes());
-            out.put_u8(b'}');
-        };
-        let answer = self.call(Call::RECORDS, SMALL_BODY_BYTES, render).await?;
-        Ok(Page::read(answer))
+        let body = format!(r#"{{"ShardIterator":"{iterator}","Limit":{RECORDS_PER_PAGE_MAX}}}"#);
+        let render = |out: &mut BytesMut| out.extend_from_slice(body.as_bytes());
+        Ok(Page::read(self.call(Call::RECORDS, body.len(), render).await?))
     }
 
     /// Sends a request once and reads the answer. If this future is dropped, the connection is dropped, too, because

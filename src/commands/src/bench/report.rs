@@ -4,16 +4,20 @@
 //! servers given by pid. The report also has load and steal of the machine, because the result is useless without them.
 
 use std::fs;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use serde_json::{Map, Value, json};
+use tokio::time::Instant;
 use watertable_wire::client::Table;
 
 use super::{
     Error, Output,
-    clients::Tally,
-    commands::Arguments,
-    output::{print_json, print_pairs},
+    arguments::Arguments,
+    clients::{self, Plan, Schedule, Tally},
+    output::{print_json, print_pairs, progress},
     view::view_name,
 };
 
@@ -73,18 +77,39 @@ pub(super) struct Measured {
     pub delivery: Option<Histogram<u32>>,
 }
 
-/// The conditions of a measurement.
-pub(super) struct Report<'a> {
-    name: &'a str,
-    table: &'a Table,
-    arguments: &'a Arguments,
+/// Runs a plan, and takes the CPU time at the beginning and the end of the measurement.
+pub(super) async fn run_plan(output: Output, plan: Plan, arguments: &Arguments) -> Measured {
+    let Schedule { measure_from: from, until, .. } = plan.schedule;
+    let bar = progress(output, 0, "{spinner} {msg}");
+    let live = Arc::new(AtomicU64::new(0));
+    let clients = clients::run(plan, live.clone());
+    let watch = async {
+        tokio::time::sleep_until(from).await;
+        let before = Moment::now(&arguments.server_pids);
+        let mut last = live.load(Ordering::Relaxed);
+        while Instant::now() < until {
+            let second = Duration::from_secs(1);
+            tokio::time::sleep_until(until.min(Instant::now() + second)).await;
+            let now = live.load(Ordering::Relaxed);
+            bar.set_message(format!("{} a second", now - last));
+            bar.tick();
+            last = now;
+        }
+        (before, Moment::now(&arguments.server_pids))
+    };
+    let (tally, (before, after)) = tokio::join!(clients, watch);
+    bar.finish_and_clear();
+    Measured { tally, seconds: (until - from).as_secs_f64(), before, after, delivery: None }
 }
 
-impl<'a> Report<'a> {
-    pub(super) fn new(name: &'a str, table: &'a Table, arguments: &'a Arguments) -> Self {
-        Self { name, table, arguments }
-    }
+/// The conditions of a measurement.
+pub(super) struct Report<'a> {
+    pub name: &'a str,
+    pub table: &'a Table,
+    pub arguments: &'a Arguments,
+}
 
+impl Report<'_> {
     pub(super) fn print(&self, output: Output, measured: &Measured) -> Result<(), Error> {
         match output {
             Output::Json => Ok(print_json(&self.to_json(measured))?),

@@ -16,11 +16,11 @@ use watertable_wire::{
 
 use super::{
     Error, Output,
-    clients::{Failure, Plan, Tally, latencies, record},
-    commands::{Arguments, run_plan},
-    dynamodb::{Connection, Dialer},
+    arguments::Arguments,
+    clients::{Failure, Plan, Schedule, Tally, latencies},
+    dynamodb::{Connection, Dialer, Page},
     output::{print_json, print_line, progress},
-    report::{Measured, Moment, Report},
+    report::{Measured, Moment, Report, run_plan},
     requests::{VALUE_NAME, read_stamp},
 };
 
@@ -47,9 +47,12 @@ struct Volume {
 }
 
 impl Volume {
-    fn add(&mut self, records: &[v1::Record]) {
-        self.records += records.len() as u64;
-        self.bytes += records.iter().map(|record| record.size_bytes).sum::<u64>();
+    fn of(records: &[v1::Record]) -> Self {
+        Self { records: records.len() as u64, bytes: records.iter().map(|record| record.size_bytes).sum() }
+    }
+
+    fn plus(self, other: Self) -> Self {
+        Self { records: self.records + other.records, bytes: self.bytes + other.bytes }
     }
 }
 
@@ -79,7 +82,8 @@ impl Way {
 /// Reads a stream from its start, over and over for the duration, in each way that the protocol has.
 pub(super) async fn tail(
     output: Output,
-    (client, dialer): (&Client, Option<Dialer>),
+    client: &Client,
+    dialer: Option<Dialer>,
     table: &Table,
     name: &str,
     arguments: &Arguments,
@@ -109,8 +113,7 @@ pub(super) async fn tail(
                 Way::GetRecords => read_by_get_records(client, &stream).await?,
                 Way::DynamoDb => read_by_dynamodb(&mut connections, &stream).await?,
             };
-            volume.records += one.records;
-            volume.bytes += one.bytes;
+            volume = volume.plus(one);
             count = one.records;
             passes += 1;
             bar.set_position(volume.records);
@@ -120,7 +123,7 @@ pub(super) async fn tail(
         documents.push((way.name(), Measured { tally, seconds, before, after, delivery: None }));
     }
     bar.finish_and_clear();
-    let report = Report::new(name, table, arguments);
+    let report = Report { name, table, arguments };
     if output == Output::Json {
         let documents = documents.iter().map(|(way, measured)| {
             let mut document = report.to_json(measured);
@@ -149,7 +152,7 @@ async fn read_by_subscribe(client: &Client, stream: &Stream) -> Result<Volume, E
     let mut volume = Volume::default();
     while !subscription.caught_up() {
         match tokio::time::timeout(IDLE, subscription.next_undecoded()).await {
-            Ok(Ok(Some(response))) => volume.add(&response.records),
+            Ok(Ok(Some(response))) => volume = volume.plus(Volume::of(&response.records)),
             Ok(Ok(None)) => break,
             Ok(Err(error)) => return Err(error.into()),
             Err(_) => {
@@ -192,38 +195,39 @@ async fn read_by_consumer(client: &Client, table: &Table, count: u64) -> Result<
 
 async fn read_by_get_records(client: &Client, stream: &Stream) -> Result<Volume, Error> {
     let shards = stream.shards.iter().map(|shard| read_shard(client, &stream.arn, &shard.id));
-    Ok(sum(&futures::future::try_join_all(shards).await?))
+    Ok(futures::future::try_join_all(shards).await?.into_iter().fold(Volume::default(), Volume::plus))
 }
 
-fn sum(volumes: &[Volume]) -> Volume {
-    let add = |sum: Volume, each: &Volume| Volume {
-        records: sum.records + each.records,
-        bytes: sum.bytes + each.bytes,
-    };
-    volumes.iter().fold(Volume::default(), add)
+/// Reads a shard page by page, from an iterator on.
+async fn read_pages<E>(
+    iterator: String,
+    mut read: impl AsyncFnMut(&str) -> Result<Page, E>,
+) -> Result<Volume, E> {
+    let (mut next, mut volume, mut empty) = (Some(iterator), Volume::default(), 0);
+    while let Some(iterator) = next.filter(|_| empty < EMPTY_PAGES) {
+        let page = read(&iterator).await?;
+        volume = volume.plus(Volume { records: page.records, bytes: page.bytes });
+        empty = if page.records == 0 { empty + 1 } else { 0 };
+        next = page.next;
+    }
+    Ok(volume)
 }
 
 async fn read_shard(client: &Client, arn: &str, shard_id: &str) -> Result<Volume, Error> {
-    let mut iterator = client.shard_iterator(arn, shard_id, &Start::TrimHorizon).await?;
-    let mut volume = Volume::default();
-    let mut empty = 0;
-    while empty < EMPTY_PAGES {
-        let page = client.get_records_undecoded(&iterator, 0).await?;
-        volume.add(&page.records);
-        empty = if page.records.is_empty() { empty + 1 } else { 0 };
-        match page.next_shard_iterator {
-            Some(next) => iterator = next,
-            None => break,
-        }
-    }
-    Ok(volume)
+    let iterator = client.shard_iterator(arn, shard_id, &Start::TrimHorizon).await?;
+    let read = async |iterator: &str| {
+        let page = client.get_records_undecoded(iterator, 0).await?;
+        let Volume { records, bytes } = Volume::of(&page.records);
+        Ok(Page { records, bytes, next: page.next_shard_iterator })
+    };
+    read_pages(iterator, read).await
 }
 
 async fn read_by_dynamodb(connections: &mut [Connection], stream: &Stream) -> Result<Volume, Error> {
     let shards = stream.shards.iter().zip(connections);
     let shards = shards.map(|(shard, connection)| read_shard_by_dynamodb(connection, &stream.arn, &shard.id));
     match futures::future::try_join_all(shards).await {
-        Ok(volumes) => Ok(sum(&volumes)),
+        Ok(volumes) => Ok(volumes.into_iter().fold(Volume::default(), Volume::plus)),
         Err(failure) => Err(Error::Negative(format!("the stream could not be read: {}", failure.name()))),
     }
 }
@@ -233,20 +237,8 @@ async fn read_shard_by_dynamodb(
     arn: &str,
     shard_id: &str,
 ) -> Result<Volume, Failure> {
-    let mut iterator = connection.shard_iterator(arn, shard_id).await?;
-    let mut volume = Volume::default();
-    let mut empty = 0;
-    while empty < EMPTY_PAGES {
-        let page = connection.records(&iterator).await?;
-        volume.records += page.records;
-        volume.bytes += page.bytes;
-        empty = if page.records == 0 { empty + 1 } else { 0 };
-        match page.next {
-            Some(next) => iterator = next,
-            None => break,
-        }
-    }
-    Ok(volume)
+    let iterator = connection.shard_iterator(arn, shard_id).await?;
+    read_pages(iterator, async |iterator: &str| connection.records(iterator).await).await
 }
 
 /// Runs writers whose values begin with the time, and subscribers that compare it with the time of arrival.
@@ -262,14 +254,12 @@ pub(super) async fn latency(
         subscriptions.push(plan.client.subscribe(arn, Start::Latest, BTreeMap::new()).await?);
     }
     // Restart the clock: opening the subscriptions took time.
-    plan.start = Instant::now();
-    plan.measure_from = plan.start + arguments.warm_up;
-    plan.until = plan.measure_from + arguments.duration;
+    plan.schedule = Schedule::starting_now(arguments);
     let mut subscribers = JoinSet::new();
     for subscription in subscriptions {
-        subscribers.spawn(receive(subscription, plan.start, plan.measure_from, plan.until));
+        subscribers.spawn(receive(subscription, plan.schedule));
     }
-    let mut measured = run_plan(output, plan, arguments).await?;
+    let mut measured = run_plan(output, plan, arguments).await;
     let mut delivery = latencies();
     while let Some(received) = subscribers.join_next().await {
         let received = received.expect("a subscriber does not panic and is not cancelled")?;
@@ -282,14 +272,12 @@ pub(super) async fn latency(
 /// Records the time from write to arrival of each record that was written during the measurement.
 async fn receive(
     mut subscription: Subscription,
-    start: Instant,
-    from: Instant,
-    until: Instant,
+    schedule: Schedule,
 ) -> Result<Histogram<u32>, client::Error> {
     let mut delivery = latencies();
     let mut missing = 0u64;
     loop {
-        let next = tokio::time::timeout_at(until + LINGER, subscription.next_undecoded()).await;
+        let next = tokio::time::timeout_at(schedule.until + LINGER, subscription.next_undecoded()).await;
         let response = match next {
             Ok(Ok(Some(response))) => response,
             Ok(Ok(None)) | Err(_) => break,
@@ -297,13 +285,9 @@ async fn receive(
         };
         let now = Instant::now();
         for each in &response.records {
-            let Some(written) = written(each).map(|nanoseconds| start + Duration::from_nanos(nanoseconds))
-            else {
-                missing += 1;
-                continue;
-            };
-            if from <= written && written < until {
-                record(&mut delivery, now.saturating_duration_since(written));
+            match written(each) {
+                Some(stamp) => schedule.record_delivery(&mut delivery, stamp, now),
+                None => missing += 1,
             }
         }
     }

@@ -12,36 +12,23 @@ use watertable_wire::client::{NewTrigger, StartingPosition, Table, TriggerSettin
 
 use super::{
     Error, Output,
-    clients::{Plan, latencies, record},
-    commands::{Arguments, run_plan},
-    report::Measured,
+    arguments::Arguments,
+    clients::{Plan, Schedule, latencies},
+    report::{Measured, run_plan},
     requests::{VALUE_NAME, read_stamp},
 };
 
 /// How long to wait for the calls of the last writes after the run.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// What the function measures.
-struct Seen {
-    start: Instant,
-    from: Instant,
-    until: Instant,
-    delivery: Mutex<Histogram<u32>>,
-}
-
-impl Seen {
-    /// Records the time from write to call of each record that was written during the measurement.
-    fn take(&self, event: &[u8]) {
-        let now = Instant::now();
-        let Ok(event) = serde_json::from_slice::<Value>(event) else { return };
-        let mut delivery = self.delivery.lock().unwrap_or_else(PoisonError::into_inner);
-        for each in event["Records"].as_array().into_iter().flatten() {
-            let text = each["dynamodb"]["NewImage"][VALUE_NAME]["S"].as_str();
-            let Some(nanoseconds) = text.and_then(read_stamp) else { continue };
-            let written = self.start + Duration::from_nanos(nanoseconds);
-            if self.from <= written && written < self.until {
-                record(&mut delivery, now.saturating_duration_since(written));
-            }
+/// Records the time from write to call of the records of an event.
+fn record_event(event: &[u8], schedule: Schedule, delivery: &Mutex<Histogram<u32>>) {
+    let now = Instant::now();
+    let Ok(event) = serde_json::from_slice::<Value>(event) else { return };
+    let mut delivery = delivery.lock().unwrap_or_else(PoisonError::into_inner);
+    for each in event["Records"].as_array().into_iter().flatten() {
+        if let Some(stamp) = each["dynamodb"]["NewImage"][VALUE_NAME]["S"].as_str().and_then(read_stamp) {
+            schedule.record_delivery(&mut delivery, stamp, now);
         }
     }
 }
@@ -63,33 +50,25 @@ pub(super) async fn latency(
         ..NewTrigger::default()
     };
     let trigger = plan.client.create_trigger(&new).await?;
-    plan.start = Instant::now();
-    plan.measure_from = plan.start + arguments.warm_up;
-    plan.until = plan.measure_from + arguments.duration;
-    let seen = Arc::new(Seen {
-        start: plan.start,
-        from: plan.measure_from,
-        until: plan.until,
-        delivery: Mutex::new(latencies()),
-    });
-    let takes = seen.clone();
+    plan.schedule = Schedule::starting_now(arguments);
+    let (client, schedule) = (plan.client.clone(), plan.schedule);
+    let delivery = Arc::new(Mutex::new(latencies()));
+    let recorded = delivery.clone();
     let function = post(move |event: Bytes| {
-        takes.take(&event);
+        record_event(&event, schedule, &recorded);
         std::future::ready("")
     });
     let router = Router::new().route("/function", function).layer(DefaultBodyLimit::disable());
-    let (client, until) = (plan.client.clone(), plan.until);
     let measuring = async {
         let measured = run_plan(output, plan, arguments).await;
-        tokio::time::sleep_until(until + LINGER).await;
+        tokio::time::sleep_until(schedule.until + LINGER).await;
         measured
     };
     let measured = tokio::select! {
-        measured = measuring => measured,
+        measured = measuring => Ok(measured),
         served = axum::serve(listener, router) => Err(Error::Node(format!("the function stopped: {served:?}"))),
     };
     client.delete_trigger(&trigger.trigger_id).await?;
-    let mut measured = measured?;
-    measured.delivery = Some(seen.delivery.lock().unwrap_or_else(PoisonError::into_inner).clone());
-    Ok(measured)
+    let delivery = delivery.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    Ok(Measured { delivery: Some(delivery), ..measured? })
 }

@@ -191,10 +191,7 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
         Some(change) => client.update_access_key(&key, change).await?,
         None => client.delete_access_key(&key).await?,
     }
-    Ok(match global.output {
-        Output::Json => print_json(&json!({ "accessKeyId": key, done: true })),
-        Output::Table => print_line(&format!("{key} is {done}")),
-    }?)
+    global.output.print(json!({ "accessKeyId": key, done: true }), &format!("{key} is {done}"))
 }
 
 fn print_secret(global: &Global, key: AccessKeySecret, quiet: bool) -> Result<(), Error> {

@@ -112,11 +112,8 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
         Command::Describe { table, name } => show(global.output, &client.consumer(&table, &name).await?),
         Command::Delete { table, name } => {
             client.delete_consumer(&table, &name).await?;
-            match global.output {
-                Output::Json => print_json(&json!({ "tableName": table, "name": name, "deleted": true }))?,
-                Output::Table => print_line(&format!("{name} is deleted"))?,
-            }
-            Ok(())
+            let document = json!({ "tableName": table, "name": name, "deleted": true });
+            global.output.print(document, &format!("{name} is deleted"))
         }
     }
 }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 use tokio::time::{Instant, sleep};
 use watertable_core::model::{AttributeValue, Item, KeyAttribute, KeySchema, KeyType, TableName, id::NodeId};
 use watertable_engine::node::Node;
@@ -94,12 +94,11 @@ async fn play(
     stage.say(&format!("{} writers begin; this is the stream, a part of it:", writers.len()));
     let end = Instant::now() + duration;
     let story = story(stage, cluster, &client, &table, &board, duration);
-    let told = tokio::select! {
-        told = story => told,
-        failed = tail.follow(stage, &board) => failed,
-    };
-    told?;
-    tail.follow_until(stage, &board, end).await?;
+    tokio::select! {
+        told = story => told?,
+        failed = tail.follow(stage, &board) => failed?,
+    }
+    tokio::time::timeout_at(end, tail.follow(stage, &board)).await.unwrap_or(Ok(()))?;
     board.stop.store(true, Ordering::Relaxed);
     writers.join_all().await;
     stage.bar.set_message("checking");
@@ -321,10 +320,8 @@ impl Cluster {
     }
 
     async fn stop(&mut self) {
-        for member in &mut self.nodes {
-            if let Some(node) = member.node.take() {
-                node.halt().await;
-            }
+        for node in self.nodes.iter_mut().filter_map(|member| member.node.take()) {
+            node.halt().await;
         }
     }
 }
@@ -443,13 +440,6 @@ impl Tail {
         }
     }
 
-    async fn follow_until(&mut self, stage: &Stage, board: &Board, end: Instant) -> Result<(), Error> {
-        match tokio::time::timeout_at(end, self.follow(stage, board)).await {
-            Ok(failed) => failed,
-            Err(_) => Ok(()),
-        }
-    }
-
     /// Reads the next records; sometimes shows one.
     async fn next(&mut self, stage: &Stage, board: &Board, show: bool) -> Result<(), Error> {
         let Some(Delivery::Records(shard, records)) = self.subscription.next_delivery().await? else {
@@ -514,11 +504,7 @@ fn difference(record: &Record) -> String {
 fn text(value: &AttributeValue) -> String {
     match value {
         AttributeValue::S(text) => text.clone(),
-        other => {
-            let item: Item = [(attribute("value"), other.clone())].into_iter().collect();
-            let value = Form::Plain.write(&item);
-            value.get("value").map_or_else(String::new, ToString::to_string)
-        }
+        other => Form::Plain.write_value(other).to_string(),
     }
 }
 
@@ -536,11 +522,7 @@ struct Stage {
 
 impl Stage {
     fn new() -> Self {
-        let bar = progress(Output::Table, 0, "{spinner} {msg}");
-        bar.set_style(
-            ProgressStyle::with_template("{spinner:.cyan} {elapsed} {msg}")
-                .unwrap_or_else(|_| ProgressStyle::default_spinner()),
-        );
+        let bar = progress(Output::Table, 0, "{spinner:.cyan} {elapsed} {msg}");
         bar.enable_steady_tick(Duration::from_millis(120));
         Self { bar, began: Instant::now() }
     }

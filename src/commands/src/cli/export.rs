@@ -20,7 +20,7 @@ use super::{
     Error, Global,
     escape::Escaping,
     json::Form,
-    output::{Output, print_json, print_line, progress},
+    output::{Output, progress},
 };
 
 /// The arguments.
@@ -91,15 +91,10 @@ pub(super) async fn run(global: &Global, Arguments { file, table, plain }: Argum
         })?;
     let seconds = started.elapsed().as_secs_f64();
     let rate = items as f64 / seconds;
-    Ok(match global.output {
-        Output::Json => print_json(
-            &json!({ "tableName": table.as_str(), "items": items, "seconds": seconds, "itemsPerSecond": rate }),
-        ),
-        Output::Table => print_line(&format!(
-            "{items} items into {} in {seconds:.2} s ({rate:.0} items/s)",
-            file.display()
-        )),
-    }?)
+    global.output.print(
+        json!({ "tableName": table.as_str(), "items": items, "seconds": seconds, "itemsPerSecond": rate }),
+        &format!("{items} items into {} in {seconds:.2} s ({rate:.0} items/s)", file.display()),
+    )
 }
 
 impl Export {

@@ -12,7 +12,7 @@ use watertable_wire::client::{Client, Index, IndexKind, IndexStatus, Kind, Table
 
 use super::{
     Error, Global, key,
-    output::{Output, print_json, print_line, print_table, progress},
+    output::{Output, print_table, progress},
     table,
     view::short_name,
 };
@@ -57,12 +57,9 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
         }
         Command::Delete { table, index } => {
             client.delete_index(&table, &index).await?;
-            match global.output {
-                Output::Json => Ok(print_json(
-                    &json!({ "tableName": table.as_str(), "indexName": index.as_str(), "deleted": true }),
-                )?),
-                Output::Table => Ok(print_line(&format!("index {index} of table {table} is deleted"))?),
-            }
+            let document =
+                json!({ "tableName": table.as_str(), "indexName": index.as_str(), "deleted": true });
+            global.output.print(document, &format!("index {index} of table {table} is deleted"))
         }
     }
 }
@@ -149,11 +146,7 @@ fn parse(text: &str) -> Result<Parsed, String> {
 
 /// Formats the key of an index, as `parse_global` reads it.
 fn key_text(index: &Index) -> String {
-    let part = |keys: &[KeyAttribute]| {
-        let keys: Vec<String> =
-            keys.iter().map(|key| format!("{}:{}", key.name, key.kind.type_name())).collect();
-        keys.join("+")
-    };
+    let part = |keys: &[KeyAttribute]| keys.iter().map(key::format_attribute).collect::<Vec<_>>().join("+");
     let parts = [part(&index.partition), part(&index.sort)];
     let parts: Vec<&str> = parts.iter().map(String::as_str).filter(|part| !part.is_empty()).collect();
     parts.join(",")

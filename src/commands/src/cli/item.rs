@@ -2,9 +2,7 @@
 
 use serde_json::json;
 use watertable_core::model::{Item, TableName};
-use watertable_wire::client::{
-    Client, ConsumedCapacity, Expression, ReadOptions, ReturnValues, WriteOptions, Written,
-};
+use watertable_wire::client::{Client, ConsumedCapacity, ReadOptions, ReturnValues, WriteOptions, Written};
 
 use super::flags::{CapacityFlag, FormFlag, capacity_json, tell_capacity};
 use super::{
@@ -12,7 +10,7 @@ use super::{
     json::Form,
     output::{Output, print_line, print_lines},
     pages::{self, PageFlags, SegmentFlags},
-    placeholders::{Expressions, Placeholders},
+    placeholders::{Expressions, Placeholders, SHORT, written_out},
     transact,
 };
 
@@ -246,7 +244,7 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
         }
         Command::Transact(arguments) => transact::run(global, arguments).await,
         Command::Query { table, key, reverse, flags } => {
-            pages::query(output, &client, &table, (&key, reverse), &flags).await
+            pages::query(output, &client, &table, &key, reverse, &flags).await
         }
         Command::Scan { table, segment, flags } => {
             pages::scan(output, &client, &table, &segment, &flags).await
@@ -270,7 +268,7 @@ async fn get(
     };
     let got = client.get_item_with(table, &form.parse(key)?, options).await?;
     let found = got.item.is_some();
-    show(output, form, "item", (got.item, got.capacity))?;
+    show(output, form, "item", got.item, got.capacity)?;
     if found { Ok(()) } else { Err(Error::Negative(format!("table {table} has no such item"))) }
 }
 
@@ -304,10 +302,10 @@ impl WriteFlags {
     ) -> Result<(), Error> {
         let form = self.form.form();
         match written {
-            Ok(written) => show(output, form, "attributes", (written.attributes, written.capacity)),
+            Ok(written) => show(output, form, "attributes", written.attributes, written.capacity),
             Err(error) => {
                 if let Some(item) = error.item() {
-                    show(output, form, "item", (Some(item.clone()), None))?;
+                    show(output, form, "item", Some(item.clone()), None)?;
                 }
                 Err(error.into())
             }
@@ -315,28 +313,13 @@ impl WriteFlags {
     }
 }
 
-/// Abbreviated conditions; neither is a valid expression.
-const SHORT: [&str; 2] = ["exists", "not-exists"];
-
-/// A condition that may be one of [`SHORT`], written out.
-pub(super) async fn written_out(
-    client: &Client,
-    table: &TableName,
-    condition: Expression,
-) -> Result<Expression, Error> {
-    if !SHORT.contains(&condition.text.as_str()) {
-        return Ok(condition);
-    }
-    let key = client.describe_table(table).await?.key.partition.name;
-    Ok(if condition.text == SHORT[0] { Expression::exists(&key) } else { Expression::not_exists(&key) })
-}
-
 /// Prints an item as JSON; formatted for people unless the output is JSON.
 fn show(
     output: Output,
     form: Form,
     name: &str,
-    (item, capacity): (Option<Item>, Option<ConsumedCapacity>),
+    item: Option<Item>,
+    capacity: Option<ConsumedCapacity>,
 ) -> Result<(), Error> {
     let item = item.map(|item| form.write(&item));
     if let (Output::Json, Some(capacity)) = (output, &capacity) {

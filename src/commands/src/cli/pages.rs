@@ -7,9 +7,7 @@ use std::pin::pin;
 use futures::{Stream, TryStreamExt};
 use serde_json::{Value, json};
 use watertable_core::model::{AttributeName, Item, TableName};
-use watertable_wire::client::{
-    self, Client, ConsumedCapacity, Expression, IndexKind, Page, Query, Scan, Select,
-};
+use watertable_wire::client::{self, Client, ConsumedCapacity, IndexKind, Page, Query, Scan, Select};
 
 use super::{
     Error,
@@ -108,17 +106,17 @@ pub(super) async fn query(
     output: Output,
     client: &Client,
     table: &TableName,
-    (key, reverse): (&str, bool),
+    key: &str,
+    reverse: bool,
     flags: &PageFlags,
 ) -> Result<(), Error> {
     let expressions = flags.expressions(true)?;
-    let source = Source::find(output, client, (table, flags.index.as_ref()), !flags.eventual).await?;
-    let of = |text: &Option<String>| -> Option<Expression> { text.as_ref().map(|text| expressions.of(text)) };
+    let source = Source::find(output, client, table, flags.index.as_ref(), !flags.eventual).await?;
     let query = Query {
         key: expressions.of(key),
         index: flags.index.clone(),
-        filter: of(&flags.filter),
-        projection: of(&flags.projection),
+        filter: flags.filter.as_ref().map(|text| expressions.of(text)),
+        projection: flags.projection.as_ref().map(|text| expressions.of(text)),
         reverse,
         limit: flags.limit,
         start: flags.start()?,
@@ -137,12 +135,11 @@ pub(super) async fn scan(
     flags: &PageFlags,
 ) -> Result<(), Error> {
     let expressions = flags.expressions(false)?;
-    let source = Source::find(output, client, (table, flags.index.as_ref()), !flags.eventual).await?;
-    let of = |text: &Option<String>| -> Option<Expression> { text.as_ref().map(|text| expressions.of(text)) };
+    let source = Source::find(output, client, table, flags.index.as_ref(), !flags.eventual).await?;
     let scan = Scan {
         index: flags.index.clone(),
-        filter: of(&flags.filter),
-        projection: of(&flags.projection),
+        filter: flags.filter.as_ref().map(|text| expressions.of(text)),
+        projection: flags.projection.as_ref().map(|text| expressions.of(text)),
         segment: segment.segment.zip(segment.segments),
         limit: flags.limit,
         start: flags.start()?,
@@ -165,7 +162,8 @@ impl Source {
     pub(crate) async fn find(
         output: Output,
         client: &Client,
-        (table, index): (&TableName, Option<&TableName>),
+        table: &TableName,
+        index: Option<&TableName>,
         consistent: bool,
     ) -> Result<Self, Error> {
         if output == Output::Json && index.is_none() {
@@ -227,7 +225,7 @@ impl Printer {
             let units = self.capacity.as_ref().map_or(0.0, |sum| sum.capacity_units) + more.capacity_units;
             self.capacity = Some(ConsumedCapacity { capacity_units: units, ..more.clone() });
         }
-        print_items((self.output, self.form), &self.keys, &page.items)
+        print_items(self.output, self.form, &self.keys, &page.items)
     }
 
     /// Prints counts and capacity after the items.
@@ -255,7 +253,8 @@ impl Printer {
 
 /// Prints items: as a table that begins with these attributes, or as one JSON object per line.
 pub(super) fn print_items(
-    (output, form): (Output, Form),
+    output: Output,
+    form: Form,
     keys: &[AttributeName],
     items: &[Item],
 ) -> Result<(), Error> {

@@ -1,7 +1,8 @@
 //! The placeholders `#name` and `:value` of expressions, and updates that are built from clauses.
 
 use serde_json::value::RawValue;
-use watertable_wire::client::Expression;
+use watertable_core::model::TableName;
+use watertable_wire::client::{Client, Expression};
 
 use super::{Error, json::Form};
 
@@ -93,6 +94,22 @@ impl Expressions {
         }
         Ok((!update.text.is_empty()).then_some(update))
     }
+}
+
+/// Abbreviated conditions; neither is a valid expression.
+pub(super) const SHORT: [&str; 2] = ["exists", "not-exists"];
+
+/// A condition that may be one of [`SHORT`], written out.
+pub(super) async fn written_out(
+    client: &Client,
+    table: &TableName,
+    condition: Expression,
+) -> Result<Expression, Error> {
+    if !SHORT.contains(&condition.text.as_str()) {
+        return Ok(condition);
+    }
+    let key = client.describe_table(table).await?.key.partition.name;
+    Ok(if condition.text == SHORT[0] { Expression::exists(&key) } else { Expression::not_exists(&key) })
 }
 
 /// Replaces the names in a path by placeholders, so that they may be reserved words.

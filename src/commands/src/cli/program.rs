@@ -84,20 +84,7 @@ impl Arguments {
             Command::Serve(arguments) => arguments.threads(),
             Command::Demo(_) => return Builder::new_multi_thread(),
             Command::Bench(command) if command.threads() > 1 => command.threads(),
-            Command::Bench(_)
-            | Command::Export(_)
-            | Command::Proxy(_)
-            | Command::Table(_)
-            | Command::Item(_)
-            | Command::Sql(_)
-            | Command::Load(_)
-            | Command::Stream(_)
-            | Command::Trigger(_)
-            | Command::Consumer(_)
-            | Command::Verify(_)
-            | Command::Recover(_)
-            | Command::Cluster(_)
-            | Command::Key(_) => return Builder::new_current_thread(),
+            _ => return Builder::new_current_thread(),
         };
         let mut runtime = Builder::new_multi_thread();
         runtime.worker_threads(threads);

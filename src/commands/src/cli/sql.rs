@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{IsTerminal, Read};
 use std::path::PathBuf;
 
-use rustyline::completion::{Completer, Pair};
+use rustyline::completion::Completer;
 use rustyline::error::ReadlineError;
 use rustyline::highlight::Highlighter;
 use rustyline::hint::Hinter;
@@ -125,7 +125,7 @@ impl Session {
             let mut page = self.client.execute(&statement).await?;
             let is_cut = page.items.len() > limit - printed;
             page.items.truncate(limit - printed);
-            print_items((self.output, self.form), &keys, &page.items)?;
+            print_items(self.output, self.form, &keys, &page.items)?;
             printed += page.items.len();
             if is_cut || (printed == limit && page.next.is_some()) {
                 eprintln!("There may be more: this is --limit {limit}");
@@ -145,7 +145,7 @@ impl Session {
             && let Ok(table) = TableName::parse(&select.source.table)
         {
             let index = select.source.index.and_then(|name| TableName::parse(&name).ok());
-            return Source::find(self.output, &self.client, (&table, index.as_ref()), consistent).await;
+            return Source::find(self.output, &self.client, &table, index.as_ref(), consistent).await;
         }
         Ok(Source { keys: Vec::new(), consistent })
     }
@@ -233,12 +233,10 @@ impl Words {
 }
 
 impl Completer for Words {
-    type Candidate = Pair;
+    type Candidate = String;
 
-    fn complete(&self, line: &str, at: usize, _: &Context<'_>) -> rustyline::Result<(usize, Vec<Pair>)> {
-        let (begin, words) = self.of(&line[..at]);
-        let pairs = words.into_iter().map(|word| Pair { display: word.clone(), replacement: word });
-        Ok((begin, pairs.collect()))
+    fn complete(&self, line: &str, at: usize, _: &Context<'_>) -> rustyline::Result<(usize, Vec<String>)> {
+        Ok(self.of(&line[..at]))
     }
 }
 

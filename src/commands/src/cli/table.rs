@@ -147,10 +147,8 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
             }
             client.delete_table(&table).await?;
             client.wait_deleted(&table, PATIENCE).await?;
-            match global.output {
-                Output::Json => Ok(print_json(&json!({ "tableName": table.as_str(), "deleted": true }))?),
-                Output::Table => Ok(print_line(&format!("table {table} is deleted"))?),
-            }
+            let document = json!({ "tableName": table.as_str(), "deleted": true });
+            global.output.print(document, &format!("table {table} is deleted"))
         }
     }
 }

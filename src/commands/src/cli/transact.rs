@@ -7,10 +7,9 @@ use watertable_wire::client::{Client, Expression, Transaction};
 use super::{
     Error, Global,
     flags::FormFlag,
-    item,
     json::Form,
     output::{Output, print_json, print_line},
-    placeholders::{Expressions, Placeholders},
+    placeholders::{Expressions, Placeholders, written_out},
 };
 
 /// The arguments.
@@ -59,7 +58,7 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
     let client = global.client()?;
     for Action { table, condition, .. } in &mut actions {
         if let Some(short) = condition.take() {
-            *condition = Some(item::written_out(&client, table, short).await?);
+            *condition = Some(written_out(&client, table, short).await?);
         }
     }
     match actions.iter().filter(|action| action.verb == Verb::Get).count() {

@@ -62,17 +62,12 @@ pub(super) enum Command {
     },
     /// Show the settings of a trigger and its position in each shard.
     #[command(after_help = "Example:\n  watertable trigger describe mailer")]
-    Describe {
-        /// The name of the trigger, or the beginning of its id.
-        #[arg(value_name = "TRIGGER")]
-        id: String,
-    },
+    Describe(Chosen),
     /// Change settings of a trigger; all others stay the same.
     #[command(after_help = "Example:\n  watertable trigger update mailer --batch-size 500")]
     Update {
-        /// The name of the trigger, or the beginning of its id.
-        #[arg(value_name = "TRIGGER")]
-        id: String,
+        #[command(flatten)]
+        chosen: Chosen,
         /// New address of the function.
         #[arg(long, value_name = "URL")]
         target: Option<String>,
@@ -81,74 +76,56 @@ pub(super) enum Command {
     },
     /// Pause deliveries; the trigger keeps its position.
     #[command(after_help = "Example:\n  watertable trigger pause mailer")]
-    Pause {
-        /// The name of the trigger, or the beginning of its id.
-        #[arg(value_name = "TRIGGER")]
-        id: String,
-    },
+    Pause(Chosen),
     /// Resume deliveries where they were paused.
     #[command(after_help = "Example:\n  watertable trigger resume mailer")]
-    Resume {
-        /// The name of the trigger, or the beginning of its id.
-        #[arg(value_name = "TRIGGER")]
-        id: String,
-    },
+    Resume(Chosen),
     /// Deliver again from an earlier position, or skip to a later one.
     #[command(after_help = "Example:\n  watertable trigger rewind mailer --to 2026-01-31T12:00:00Z")]
     Rewind {
-        /// The name of the trigger, or the beginning of its id.
-        #[arg(value_name = "TRIGGER")]
-        id: String,
+        #[command(flatten)]
+        chosen: Chosen,
         /// New position: latest, trim-horizon, or a time like 2026-01-31T12:00:00Z.
         #[arg(long, value_parser = parse_start)]
         to: Start,
     },
     /// List the records that were given up and saved in the `--on-failure` table.
     #[command(after_help = "Example:\n  watertable trigger failures mailer --output json")]
-    Failures {
-        /// The name of the trigger, or the beginning of its id.
-        #[arg(value_name = "TRIGGER")]
-        id: String,
-    },
+    Failures(Chosen),
     /// Deliver the records in the `--on-failure` table again.
     ///
     /// Records that succeed are deleted from the table.
     #[command(after_help = "Example:\n  watertable trigger redrive mailer")]
-    Redrive {
-        /// The name of the trigger, or the beginning of its id.
-        #[arg(value_name = "TRIGGER")]
-        id: String,
-    },
+    Redrive(Chosen),
     /// Call the function once without records, to check that it answers.
     #[command(after_help = "Example:\n  watertable trigger test mailer")]
-    Test {
-        /// The name of the trigger, or the beginning of its id.
-        #[arg(value_name = "TRIGGER")]
-        id: String,
-    },
+    Test(Chosen),
     /// Show the last error of each shard.
     #[command(after_help = "Example:\n  watertable trigger logs mailer --follow")]
     Logs {
-        /// The name of the trigger, or the beginning of its id.
-        #[arg(value_name = "TRIGGER")]
-        id: String,
+        #[command(flatten)]
+        chosen: Chosen,
         /// Keep running and print new errors as they occur.
         #[arg(long)]
         follow: bool,
     },
     /// Delete a trigger and its position.
     #[command(after_help = "Example:\n  watertable trigger delete mailer")]
-    Delete {
-        /// The name of the trigger, or the beginning of its id.
-        #[arg(value_name = "TRIGGER")]
-        id: String,
-    },
+    Delete(Chosen),
     /// Send the changes of a table to a local program, to develop a function.
     ///
     /// The program reads one event per line from standard input, and answers each with one line on standard output. If it
     /// ends, the event has failed: it is started again.
     #[command(after_help = "Example:\n  watertable trigger dev --table airports -- ./handler.py")]
     Dev(dev::Arguments),
+}
+
+/// The trigger that a command is about.
+#[derive(Debug, clap::Args)]
+pub(super) struct Chosen {
+    /// The name of the trigger, or the beginning of its id.
+    #[arg(value_name = "TRIGGER")]
+    id: String,
 }
 
 fn position(start: &Start) -> (StartingPosition, Option<u64>) {
@@ -164,16 +141,16 @@ impl Command {
     fn trigger(&mut self) -> Option<&mut String> {
         match self {
             Self::Create { .. } | Self::List { .. } | Self::Dev(_) => None,
-            Self::Describe { id }
-            | Self::Update { id, .. }
-            | Self::Pause { id }
-            | Self::Resume { id }
-            | Self::Rewind { id, .. }
-            | Self::Failures { id }
-            | Self::Redrive { id }
-            | Self::Test { id }
-            | Self::Logs { id, .. }
-            | Self::Delete { id } => Some(id),
+            Self::Describe(chosen)
+            | Self::Update { chosen, .. }
+            | Self::Pause(chosen)
+            | Self::Resume(chosen)
+            | Self::Rewind { chosen, .. }
+            | Self::Failures(chosen)
+            | Self::Redrive(chosen)
+            | Self::Test(chosen)
+            | Self::Logs { chosen, .. }
+            | Self::Delete(chosen) => Some(&mut chosen.id),
         }
     }
 }
@@ -233,29 +210,29 @@ pub(super) async fn run(global: &Global, mut command: Command) -> Result<(), Err
             Ok(())
         }
         Command::List { table } => list(global.output, &client.list_triggers(table.as_ref()).await?),
-        Command::Describe { id } => show(global.output, &client.trigger(&id).await?),
-        Command::Update { id, target, settings } => {
+        Command::Describe(Chosen { id }) => show(global.output, &client.trigger(&id).await?),
+        Command::Update { chosen: Chosen { id }, target, settings } => {
             let change =
                 TriggerChange { trigger_id: id, target, settings: Some(settings.wire()), enabled: None };
             show(global.output, &settings.with_failures_table(&client, client.update_trigger(&change)).await?)
         }
-        Command::Pause { id } => show(global.output, &client.update_trigger(&change(id, false)).await?),
-        Command::Resume { id } => show(global.output, &client.update_trigger(&change(id, true)).await?),
-        Command::Rewind { id, to } => {
+        Command::Pause(Chosen { id }) => {
+            show(global.output, &client.update_trigger(&change(id, false)).await?)
+        }
+        Command::Resume(Chosen { id }) => {
+            show(global.output, &client.update_trigger(&change(id, true)).await?)
+        }
+        Command::Rewind { chosen: Chosen { id }, to } => {
             let (position, timestamp) = position(&to);
             show(global.output, &client.rewind_trigger(&id, position, timestamp).await?)
         }
-        Command::Failures { id } => failures(global.output, &client, &id).await,
-        Command::Redrive { id } => redrive(global.output, &client, &id).await,
-        Command::Test { id } => test(global.output, &id, client.test_trigger(&id).await?),
-        Command::Logs { id, follow } => logs(global.output, &client, &id, follow).await,
-        Command::Delete { id } => {
+        Command::Failures(Chosen { id }) => failures(global.output, &client, &id).await,
+        Command::Redrive(Chosen { id }) => redrive(global.output, &client, &id).await,
+        Command::Test(Chosen { id }) => test(global.output, &id, client.test_trigger(&id).await?),
+        Command::Logs { chosen: Chosen { id }, follow } => logs(global.output, &client, &id, follow).await,
+        Command::Delete(Chosen { id }) => {
             client.delete_trigger(&id).await?;
-            match global.output {
-                Output::Json => print_json(&json!({ "triggerId": id, "deleted": true }))?,
-                Output::Table => print_line(&format!("{id} is deleted"))?,
-            }
-            Ok(())
+            global.output.print(json!({ "triggerId": id, "deleted": true }), &format!("{id} is deleted"))
         }
         Command::Dev(arguments) => dev::run(&client, arguments).await,
     }
@@ -276,16 +253,14 @@ fn list(output: Output, triggers: &[Trigger]) -> Result<(), Error> {
         return Ok(print_json(&triggers.iter().map(to_json).collect())?);
     }
     let row = |trigger: &Trigger| {
-        let (id, table, target) =
-            (trigger.trigger_id.clone(), trigger.table_name.clone(), trigger.target.clone());
         [
-            id,
+            trigger.trigger_id.clone(),
             trigger.name.clone(),
-            table,
+            trigger.table_name.clone(),
             state(trigger).to_owned(),
             lag(trigger),
             trigger.last_result.clone(),
-            target,
+            trigger.target.clone(),
         ]
     };
     Ok(print_table(
@@ -305,6 +280,7 @@ fn show(output: Output, trigger: &Trigger) -> Result<(), Error> {
         _ => "no limit".to_owned(),
     };
     let patterns = settings.filters.map(|filters| filters.patterns).unwrap_or_default();
+    let tumbling = settings.tumbling_window_seconds.filter(|seconds| *seconds > 0);
     let none = |text: String| if text.is_empty() { "-".to_owned() } else { text };
     print_pairs(&[
         ("trigger", trigger.trigger_id.clone()),
@@ -323,11 +299,7 @@ fn show(output: Output, trigger: &Trigger) -> Result<(), Error> {
         ("max age", limit(settings.maximum_record_age_seconds, " s")),
         ("bisect", settings.bisect_batch_on_function_error.unwrap_or_default().to_string()),
         ("report failures", settings.report_batch_item_failures.unwrap_or_default().to_string()),
-        (
-            "tumbling",
-            limit(settings.tumbling_window_seconds.map(|it| it as i32).filter(|it| *it > 0), " s")
-                .replace("no limit", "-"),
-        ),
+        ("tumbling", tumbling.map_or("-".to_owned(), |seconds| format!("{seconds} s"))),
         ("filters", none(patterns.join("  "))),
         ("on failure", none(settings.on_failure.unwrap_or_default())),
         ("call timeout", time::short_duration(settings.timeout_millis.unwrap_or_default())),
@@ -455,10 +427,8 @@ async fn redrive(output: Output, client: &Client, id: &str) -> Result<(), Error>
         }
     }
     bar.finish_and_clear();
-    match output {
-        Output::Json => print_json(&json!({ "redriven": delivered, "failed": failed, "error": error }))?,
-        Output::Table => print_line(&format!("{delivered} records delivered, {failed} failed again"))?,
-    }
+    let document = json!({ "redriven": delivered, "failed": failed, "error": error });
+    output.print(document, &format!("{delivered} records delivered, {failed} failed again"))?;
     match error {
         Some(error) => Err(Error::Negative(format!("the function failed: {error}"))),
         None => Ok(()),

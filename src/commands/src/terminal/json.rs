@@ -11,9 +11,11 @@
 //!
 //! Numbers are never converted to floating point: serde_json keeps their text (`arbitrary_precision`).
 
+use std::collections::BTreeMap;
+
 use base64::{Engine, engine::general_purpose::STANDARD};
-use serde_json::{Map, Value};
-use watertable_core::model::{AttributeValue, Item, Number};
+use serde_json::Value;
+use watertable_core::model::{AttributeName, AttributeValue, Item, Number};
 use watertable_engine::import;
 
 use super::Error;
@@ -45,58 +47,39 @@ impl Form {
 
     /// Converts an item to a JSON object.
     pub(crate) fn write(self, item: &Item) -> Value {
-        let attributes = item.iter().map(|(name, value)| {
-            let value = match self {
-                Self::Plain => to_plain(value),
-                Self::Typed => to_typed(value),
-            };
-            (name.to_string(), value)
-        });
-        Value::Object(attributes.collect())
+        self.write_map(item.as_map())
     }
-}
 
-fn to_plain(value: &AttributeValue) -> Value {
-    match value {
-        AttributeValue::S(text) => Value::String(text.clone()),
-        AttributeValue::N(number) => plain_number(number),
-        AttributeValue::B(bytes) => Value::String(STANDARD.encode(bytes)),
-        AttributeValue::Bool(value) => Value::Bool(*value),
-        AttributeValue::Null => Value::Null,
-        AttributeValue::M(map) => {
-            Value::Object(map.iter().map(|(name, value)| (name.to_string(), to_plain(value))).collect())
-        }
-        AttributeValue::L(list) => Value::Array(list.iter().map(to_plain).collect()),
-        AttributeValue::Ss(set) => set.iter().cloned().map(Value::String).collect(),
-        AttributeValue::Ns(set) => set.iter().map(plain_number).collect(),
-        AttributeValue::Bs(set) => set.iter().map(|bytes| Value::String(STANDARD.encode(bytes))).collect(),
+    fn write_map(self, map: &BTreeMap<AttributeName, AttributeValue>) -> Value {
+        map.iter().map(|(name, value)| (name.to_string(), self.write_value(value))).collect()
     }
-}
 
-/// A number as JSON: its canonical text is valid JSON.
-fn plain_number(number: &Number) -> Value {
-    let text = number.to_string();
-    serde_json::from_str(&text).unwrap_or(Value::String(text))
-}
+    /// Converts an attribute value to JSON.
+    pub(crate) fn write_value(self, value: &AttributeValue) -> Value {
+        let inner = match value {
+            AttributeValue::S(text) => Value::String(text.clone()),
+            AttributeValue::N(number) => self.write_number(number),
+            AttributeValue::B(bytes) => Value::String(STANDARD.encode(bytes)),
+            AttributeValue::Bool(value) => Value::Bool(*value),
+            AttributeValue::Null if self == Self::Plain => Value::Null,
+            AttributeValue::Null => Value::Bool(true),
+            AttributeValue::M(map) => self.write_map(map),
+            AttributeValue::L(list) => list.iter().map(|element| self.write_value(element)).collect(),
+            AttributeValue::Ss(set) => set.iter().cloned().collect(),
+            AttributeValue::Ns(set) => set.iter().map(|number| self.write_number(number)).collect(),
+            AttributeValue::Bs(set) => set.iter().map(|bytes| STANDARD.encode(bytes)).collect(),
+        };
+        if self == Self::Plain { inner } else { Value::from_iter([(value.type_name(), inner)]) }
+    }
 
-fn to_typed(value: &AttributeValue) -> Value {
-    let inner = match value {
-        AttributeValue::S(text) => Value::String(text.clone()),
-        AttributeValue::N(number) => Value::String(number.to_string()),
-        AttributeValue::B(bytes) => Value::String(STANDARD.encode(bytes)),
-        AttributeValue::Bool(value) => Value::Bool(*value),
-        AttributeValue::Null => Value::Bool(true),
-        AttributeValue::M(map) => {
-            Value::Object(map.iter().map(|(name, value)| (name.to_string(), to_typed(value))).collect())
+    /// The canonical text of a number is valid JSON.
+    fn write_number(self, number: &Number) -> Value {
+        let text = number.to_string();
+        match self {
+            Self::Plain => serde_json::from_str(&text).unwrap_or(Value::String(text)),
+            Self::Typed => Value::String(text),
         }
-        AttributeValue::L(list) => Value::Array(list.iter().map(to_typed).collect()),
-        AttributeValue::Ss(set) => set.iter().cloned().map(Value::String).collect(),
-        AttributeValue::Ns(set) => set.iter().map(|number| Value::String(number.to_string())).collect(),
-        AttributeValue::Bs(set) => set.iter().map(|bytes| Value::String(STANDARD.encode(bytes))).collect(),
-    };
-    let mut object = Map::new();
-    object.insert(value.type_name().to_owned(), inner);
-    Value::Object(object)
+    }
 }
 
 #[cfg(test)]

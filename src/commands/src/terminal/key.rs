@@ -28,13 +28,14 @@ pub(crate) fn parse_attribute(text: &str) -> Result<KeyAttribute, String> {
     Ok(KeyAttribute { name, kind })
 }
 
-/// Formats a key schema, each attribute as `parse_attribute` reads it.
+/// Formats a key attribute as `parse_attribute` reads it.
+pub(crate) fn format_attribute(attribute: &KeyAttribute) -> String {
+    format!("{}:{}", attribute.name, attribute.kind.type_name())
+}
+
+/// Formats a key schema.
 pub(crate) fn format(key: &KeySchema) -> String {
-    let attribute = |attribute: &KeyAttribute| format!("{}:{}", attribute.name, attribute.kind.type_name());
-    match &key.sort {
-        Some(sort) => format!("{} {}", attribute(&key.partition), attribute(sort)),
-        None => attribute(&key.partition),
-    }
+    std::iter::once(&key.partition).chain(&key.sort).map(format_attribute).collect::<Vec<_>>().join(" ")
 }
 
 /// Only the key attributes of an item.

@@ -7,7 +7,10 @@ use comfy_table::presets::NOTHING;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;
 
-use super::escape::{Escaping, escape, escape_lines};
+use super::{
+    Error,
+    escape::{Escaping, escape, escape_lines},
+};
 
 /// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -17,6 +20,13 @@ pub enum Output {
     Table,
     /// JSON for programs.
     Json,
+}
+
+impl Output {
+    /// Prints an answer: the document for programs, or the line for people.
+    pub(crate) fn print(self, document: Value, line: &str) -> Result<(), Error> {
+        Ok(if self == Self::Json { print_json(&document) } else { print_line(line) }?)
+    }
 }
 
 /// Prints one document.

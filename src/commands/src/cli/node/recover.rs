@@ -70,14 +70,11 @@ pub(crate) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
         ));
     }
     let cluster_id = recovery.recover(&survey, &config.data, &environment).await.map_err(failed)?;
-    match global.output {
-        Output::Json => print_json(&to_json(&survey, Some(&cluster_id)))?,
-        Output::Table => print_line(&format!(
-            "Node {} is cluster {cluster_id} now. Start it as before, then others with --join and empty data directories.",
-            survey.node
-        ))?,
-    }
-    Ok(())
+    let line = format!(
+        "Node {} is cluster {cluster_id} now. Start it as before, then others with --join and empty data directories.",
+        survey.node
+    );
+    global.output.print(to_json(&survey, Some(&cluster_id)), &line)
 }
 
 fn show(survey: &Survey) -> Result<(), Error> {
