@@ -8,7 +8,6 @@ mod denied;
 pub use denied::DeniedAddresses;
 use std::{
     io,
-    pin::Pin,
     sync::{Arc, OnceLock},
     task::{Context, Poll},
     time::Duration,
@@ -20,13 +19,9 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::{
     HeaderMap, Request, Uri,
     header::{CONTENT_TYPE, HeaderName, HeaderValue},
-    rt::ReadBufCursor,
 };
 use hyper_util::{
-    client::legacy::{
-        Client,
-        connect::{Connected, Connection},
-    },
+    client::legacy::Client,
     rt::{TokioExecutor, TokioIo},
 };
 use tower::Service;
@@ -90,10 +85,9 @@ impl HttpClient {
         for (name, value) in headers {
             request.headers_mut().insert(name, value.clone());
         }
-        match tokio::time::timeout(timeout, self.exchange(request)).await {
-            Ok(answered) => answered,
-            Err(_) => Err(HttpError::TimedOut(timeout)),
-        }
+        tokio::time::timeout(timeout, self.exchange(request))
+            .await
+            .map_err(|_| HttpError::TimedOut(timeout))?
     }
 
     async fn exchange(&self, request: Request<Full<Bytes>>) -> Result<HttpAnswer, HttpError> {
@@ -125,9 +119,9 @@ struct Outward {
 }
 
 impl Service<Uri> for Outward {
-    type Response = Outgoing;
+    type Response = TokioIo<Io>;
     type Error = io::Error;
-    type Future = BoxFuture<'static, io::Result<Outgoing>>;
+    type Future = BoxFuture<'static, io::Result<TokioIo<Io>>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
@@ -135,69 +129,18 @@ impl Service<Uri> for Outward {
 
     fn call(&mut self, uri: Uri) -> Self::Future {
         let this = self.clone();
-        Box::pin(async move {
-            match tokio::time::timeout(CONNECT_TIMEOUT, this.connect(uri)).await {
-                Ok(connected) => connected,
-                Err(_) => {
-                    Err(io::Error::new(io::ErrorKind::TimedOut, "the connection was not accepted in time"))
-                }
-            }
-        })
+        let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the connection was not accepted in time");
+        Box::pin(async move { tokio::time::timeout(CONNECT_TIMEOUT, this.connect(uri)).await.map_err(late)? })
     }
 }
 
 impl Outward {
-    async fn connect(&self, uri: Uri) -> io::Result<Outgoing> {
+    async fn connect(&self, uri: Uri) -> io::Result<TokioIo<Io>> {
         let is_tls = uri.scheme_str() == Some("https");
         let host = uri.host().unwrap_or_default().to_owned();
         let port = uri.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
         let secure = || SecureConnector::new(self.connector.clone(), Authorities::of_machine(), "http/1.1");
         let connector: &dyn Connector = if is_tls { self.tls.get_or_init(secure) } else { &*self.connector };
-        Ok(Outgoing(TokioIo::new(connector.connect(format!("{host}:{port}")).await?)))
-    }
-}
-
-/// A connection as the pool holds it.
-struct Outgoing(TokioIo<Io>);
-
-impl Connection for Outgoing {
-    fn connected(&self) -> Connected {
-        Connected::new()
-    }
-}
-
-impl hyper::rt::Read for Outgoing {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buffer: ReadBufCursor<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(cx, buffer)
-    }
-}
-
-impl hyper::rt::Write for Outgoing {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(cx, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(cx)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.0.is_write_vectored()
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write_vectored(cx, bytes)
+        connector.connect(format!("{host}:{port}")).await.map(TokioIo::new)
     }
 }

@@ -14,7 +14,7 @@ use super::Identity;
 use crate::tls::{Invitation, connector_with};
 
 /// How long a node tries to join its cluster.
-const PATIENCE: Duration = Duration::from_secs(60);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long one attempt may take, and the pause after it.
 const ATTEMPT: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_millis(200);
@@ -52,12 +52,12 @@ impl Joining {
         tracing::info!(
             nodes = targets.join(","),
             "waiting for one of these to let this node join, for up to {} s",
-            PATIENCE.as_secs()
+            JOIN_TIMEOUT.as_secs()
         );
         let mut ended: fn(String) -> JoinError = JoinError::Failed;
         let (begun, mut reported) = (Instant::now(), Instant::now());
         let mut last = String::from("no node answered");
-        while begun.elapsed() < PATIENCE {
+        while begun.elapsed() < JOIN_TIMEOUT {
             for target in targets {
                 let channel = channel(connector.clone(), target)
                     .map_err(|error| ended(format!("{target}: {error}")))?;

@@ -112,7 +112,8 @@ impl Client {
         &self,
         leader: &Leader,
         method: Method,
-        (request, key): (Bytes, Option<AsciiMetadataValue>),
+        request: Bytes,
+        key: Option<AsciiMetadataValue>,
         limit: Duration,
     ) -> Result<Bytes, Failure> {
         let (reply, answer) = oneshot::channel();
@@ -162,11 +163,11 @@ impl Client {
     }
 
     async fn attempt_alone(&self, node: &Arc<Node>, mut call: Call) {
-        let request = (call.request, call.key.as_ref().map(|key| (key, 1)));
+        let (key, limit) = (call.key.as_ref().map(|key| (key, 1)), call.deadline - Instant::now());
         tokio::select! {
             biased;
             () = call.reply.closed() => {}
-            result = self.attempt(node, call.method, request, call.deadline - Instant::now()) => drop(call.reply.send(result)),
+            result = self.attempt(node, call.method, call.request, key, limit) => drop(call.reply.send(result)),
         }
     }
 
@@ -183,7 +184,7 @@ impl Client {
         let answered = tokio::select! {
             biased;
             _ = given_up, if are_writes => return None,
-            answered = self.attempt(node, Method::BUNDLE, (request.encode_to_vec().into(), None), limit) => answered,
+            answered = self.attempt(node, Method::BUNDLE, request.encode_to_vec().into(), None, limit) => answered,
         };
         let decoded = |answer| v1::BundleResponse::decode(answer).map_err(|_| Failure::interrupted());
         Some(answered.and_then(decoded).map(|answer| answer.answers))
@@ -247,7 +248,7 @@ mod tests {
         let [first, second, elsewhere] = [a.clone(), a, b].map(|node| leaders.at(node));
         assert!(share([&first, &second]) && !share([&first, &elsewhere]));
 
-        let read = client.attempt_in_bundle(&first, Method::GET_ITEM, (Bytes::new(), None), 2 * SLOW);
+        let read = client.attempt_in_bundle(&first, Method::GET_ITEM, Bytes::new(), None, 2 * SLOW);
         assert!(read.await.is_err());
         assert!(!share([&first, &second]) && share([&first, &first]));
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
 use tokio::time::{Instant, timeout};
-use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::Stream;
 use tonic::client::Grpc;
 use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder, Streaming};
 use tonic::metadata::AsciiMetadataValue;
@@ -81,11 +81,11 @@ impl Client {
             let bundles = attempt == 0 && self.shared.options.bundles;
             let answered = match leader.filter(|leader| bundles && leader.takes(method, &request)) {
                 Some(leader) => {
-                    self.attempt_in_bundle(&leader, method, (request.clone(), key.clone()), limit).await
+                    self.attempt_in_bundle(&leader, method, request.clone(), key.clone(), limit).await
                 }
                 None => {
                     let key = key.as_ref().map(|key| (key, attempt + 1));
-                    self.attempt(&node, method, (request.clone(), key), limit).await
+                    self.attempt(&node, method, request.clone(), key, limit).await
                 }
             };
             let mut failure = match answered {
@@ -134,7 +134,8 @@ impl Client {
         &self,
         node: &Arc<Node>,
         method: Method,
-        (request, key): (Bytes, Option<(&AsciiMetadataValue, u32)>),
+        request: Bytes,
+        key: Option<(&AsciiMetadataValue, u32)>,
         limit: Duration,
     ) -> Result<Bytes, Failure> {
         let codec = BytesCodec { request_bytes: request.len(), answer_bytes: 512 };
@@ -167,35 +168,12 @@ impl Client {
         outcome
     }
 
-    /// Opens a stream of answers, on its own connection.
+    /// Opens a stream of answers to a stream of requests, on its own connection.
     pub(super) async fn open(
         &self,
         node: &Node,
         method: Method,
-        request: Bytes,
-    ) -> Result<Streaming<Bytes>, Failure> {
-        let limit = self.shared.options.deadline;
-        let codec = BytesCodec { request_bytes: request.len(), answer_bytes: 64 << 10 };
-        let mut request = Request::new(request);
-        self.sign(&mut request, node, method);
-        let mut grpc = grpc(node.own_channel());
-        let answer = async {
-            grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
-            grpc.server_streaming(request, method.path(), codec).await
-        };
-        match timeout(limit, answer).await {
-            Ok(Ok(answer)) => Ok(answer.into_inner()),
-            Ok(Err(status)) => Err(failure_at(node, status)),
-            Err(_) => Err(Failure::timed_out(limit)),
-        }
-    }
-
-    /// Opens a stream of answers to a stream of requests, on its own connection.
-    pub(super) async fn open_both(
-        &self,
-        node: &Node,
-        method: Method,
-        requests: ReceiverStream<Bytes>,
+        requests: impl Stream<Item = Bytes> + Send + 'static,
     ) -> Result<Streaming<Bytes>, Failure> {
         let limit = self.shared.options.deadline;
         let codec = BytesCodec { request_bytes: 512, answer_bytes: 64 << 10 };
@@ -270,17 +248,13 @@ impl Client {
             return known;
         }
         let deadline = Instant::now() + MAP_WAIT.min(self.shared.options.deadline);
-        match &known {
-            Some(_) => {
-                let Ok(_turn) = self.shared.refresh.try_lock() else { return known };
-                let _ = tokio::time::timeout_at(deadline, self.ask_map(table)).await; // the old one will do
-                self.known_map(table)
-            }
-            None => {
-                self.refresh(table, deadline).await;
-                self.known_map(table)
-            }
+        if known.is_some() {
+            let Ok(_turn) = self.shared.refresh.try_lock() else { return known };
+            let _ = tokio::time::timeout_at(deadline, self.ask_map(table)).await; // the old one will do
+        } else {
+            self.refresh(table, deadline).await;
         }
+        self.known_map(table)
     }
 
     /// Renews a map, unless another call has just done so.
@@ -311,7 +285,7 @@ impl Client {
         let mut avoid = None;
         for _ in 0..self.shared.pool.addresses().len() {
             let node = self.shared.pool.any(avoid.as_ref());
-            match self.attempt(&node, Method::DESCRIBE_TABLE, (request.clone(), None), MAP_WAIT / 2).await {
+            match self.attempt(&node, Method::DESCRIBE_TABLE, request.clone(), None, MAP_WAIT / 2).await {
                 Ok(answer) => {
                     if let Some(map) = self.read_map(answer, asked) {
                         let mut maps = self.shared.maps.write().expect("nothing panics while holding it");

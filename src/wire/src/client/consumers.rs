@@ -133,8 +133,7 @@ impl Client {
     /// Deletes a consumer.
     pub async fn delete_consumer(&self, table: &TableName, name: &str) -> Result<(), Error> {
         let request = v1::DeleteConsumerRequest { table_name: table.to_string(), name: name.to_owned() };
-        let gone = self.call::<v1::DeleteConsumerResponse>(Method::DELETE_CONSUMER, Target::Any, &request);
-        gone.await.map(|_| ())
+        self.call(Method::DELETE_CONSUMER, Target::Any, &request).await
     }
 }
 
@@ -240,14 +239,8 @@ impl Consumption {
             let (requests, outgoing) = mpsc::channel(REQUESTS_MAX);
             let open = consume_request::Request::Open(self.open.clone());
             let open = v1::ConsumeRequest { request: Some(open) }.encode_to_vec().into();
-            let opened = match requests.try_send(open) {
-                Ok(()) => {
-                    let outgoing = ReceiverStream::new(outgoing);
-                    self.reopening.client.open_both(&node, Method::CONSUME, outgoing).await
-                }
-                Err(_) => unreachable!("an empty queue has room"),
-            };
-            match opened {
+            requests.try_send(open).expect("an empty queue has room");
+            match self.reopening.client.open(&node, Method::CONSUME, ReceiverStream::new(outgoing)).await {
                 Ok(told) => {
                     self.opened += 1;
                     self.link = Some(Link { node, requests, told });

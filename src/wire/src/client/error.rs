@@ -7,6 +7,8 @@ use watertable_core::model::Item;
 use super::method::Intent;
 
 const CONDITION_FAILED: &str = "ConditionalCheckFailedException";
+/// The reason for an acknowledgement that comes too late.
+pub(super) const NOT_OWNED: &str = "AcknowledgementRefused";
 
 /// Why a call failed.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -163,7 +165,7 @@ impl Error {
     /// Whether a transaction was cancelled because it acknowledged records that are acknowledged already, or whose shard has
     /// gone to another member.
     pub fn is_acknowledgement_refused(&self) -> bool {
-        self.reason() == super::transactions::NOT_OWNED
+        self.reason() == NOT_OWNED
     }
 
     /// Whether a condition did not hold.

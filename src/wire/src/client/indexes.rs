@@ -177,14 +177,14 @@ impl Client {
         described(answer.table)
     }
 
-    /// Waits until an index can be read. Errors: `Unavailable` after `patience`.
+    /// Waits until an index can be read. Errors: `Unavailable` after `timeout`.
     pub async fn wait_index(
         &self,
         table: &TableName,
         index: &TableName,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Table, Error> {
-        self.wait(patience, format!("index {index} of table {table} did not become active"), async || {
+        self.wait(timeout, format!("index {index} of table {table} did not become active"), async || {
             let table = self.describe_table(table).await?;
             let is_active = table.index(index).is_some_and(|index| index.status == IndexStatus::Active);
             Ok(is_active.then_some(table))

@@ -3,7 +3,6 @@
 //! A node that does not answer is skipped for `DOWN_MIN`, doubling up to `DOWN_MAX` while it stays silent. So an
 //! address that is not reachable from here (a cluster behind address translation) is not tried by every call.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -108,8 +107,7 @@ impl Dialer {
 /// All known nodes.
 pub(super) struct Pool {
     /// First the nodes the client was given, in that order, then those it has learned of.
-    order: Mutex<Vec<Arc<Node>>>,
-    by_address: Mutex<BTreeMap<String, Arc<Node>>>,
+    nodes: Mutex<Vec<Arc<Node>>>,
     turn: AtomicUsize,
     born: Instant,
     options: Options,
@@ -130,8 +128,7 @@ impl Pool {
             None => connector,
         };
         let pool = Self {
-            order: Mutex::default(),
-            by_address: Mutex::default(),
+            nodes: Mutex::default(),
             turn: AtomicUsize::new(0),
             born: Instant::now(),
             options: options.clone(),
@@ -148,8 +145,8 @@ impl Pool {
 
     /// The node at "host:port"; added if it is new. Errors: `Invalid` for an invalid address.
     pub(super) fn node(&self, address: &str) -> Result<Arc<Node>, Error> {
-        let mut nodes = self.by_address.lock().expect("nothing panics while holding it");
-        if let Some(node) = nodes.get(address) {
+        let mut nodes = self.nodes.lock().expect("nothing panics while holding it");
+        if let Some(node) = nodes.iter().find(|node| node.address == address) {
             return Ok(node.clone());
         }
         let (endpoint, connector) = (self.endpoint(address)?, self.connector.clone());
@@ -164,14 +161,13 @@ impl Pool {
             refused_bundle: Mutex::default(),
             slow: Mutex::default(),
         });
-        nodes.insert(address.to_owned(), node.clone());
-        self.order.lock().expect("nothing panics while holding it").push(node.clone());
+        nodes.push(node.clone());
         Ok(node)
     }
 
     /// The next node, round robin, that is neither skipped nor `avoid`. If there is none, any node.
     pub(super) fn any(&self, avoid: Option<&Arc<Node>>) -> Arc<Node> {
-        let nodes = self.order.lock().expect("nothing panics while holding it");
+        let nodes = self.nodes.lock().expect("nothing panics while holding it");
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
         let in_turn = || (0..nodes.len()).map(|step| &nodes[(turn + step) % nodes.len()]);
         let other = |node: &&Arc<Node>| avoid.is_none_or(|avoid| !Arc::ptr_eq(node, avoid));
@@ -206,7 +202,7 @@ impl Pool {
 
     /// The addresses of all known nodes.
     pub(super) fn addresses(&self) -> Vec<String> {
-        let nodes = self.order.lock().expect("nothing panics while holding it");
+        let nodes = self.nodes.lock().expect("nothing panics while holding it");
         nodes.iter().map(|node| node.address.clone()).collect()
     }
 

@@ -75,7 +75,8 @@ pub struct Page {
 impl Page {
     fn from_wire(
         items: &[WireItem],
-        (count, scanned): (u32, u32),
+        count: u32,
+        scanned: u32,
         next: Option<WireItem>,
         capacity: Option<ConsumedCapacity>,
     ) -> Result<Self, Error> {
@@ -90,9 +91,9 @@ impl Client {
     pub async fn query(&self, table: &TableName, query: Query) -> Result<Page, Error> {
         let target = self.target_of_query(table, &query.key).await;
         let request = requests::query(table, query)?;
-        let answer: v1::QueryResponse = self.call(Method::QUERY, target, &request).await?;
-        let counts = (answer.count, answer.scanned_count);
-        Page::from_wire(&answer.items, counts, answer.last_evaluated_key, answer.consumed_capacity)
+        let v1::QueryResponse { items, count, scanned_count, last_evaluated_key, consumed_capacity } =
+            self.call(Method::QUERY, target, &request).await?;
+        Page::from_wire(&items, count, scanned_count, last_evaluated_key, consumed_capacity)
     }
 
     /// Reads all pages of a query. Ends after the first error.
@@ -117,9 +118,9 @@ impl Client {
             None => self.target_of_hash(table, first_hash(scan.segment)).await,
         };
         let request = requests::scan(table, scan)?;
-        let answer: v1::ScanResponse = self.call(Method::SCAN, target, &request).await?;
-        let counts = (answer.count, answer.scanned_count);
-        Page::from_wire(&answer.items, counts, answer.last_evaluated_key, answer.consumed_capacity)
+        let v1::ScanResponse { items, count, scanned_count, last_evaluated_key, consumed_capacity } =
+            self.call(Method::SCAN, target, &request).await?;
+        Page::from_wire(&items, count, scanned_count, last_evaluated_key, consumed_capacity)
     }
 
     /// Reads all pages of a table or of one segment. Ends after the first error.

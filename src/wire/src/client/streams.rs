@@ -139,8 +139,7 @@ impl Client {
     /// Discards the records of a stream before their retention has passed. The stream must be off or its table deleted.
     pub async fn discard_stream(&self, arn: &str) -> Result<(), Error> {
         let request = v1::DiscardStreamRequest { stream_arn: arn.to_owned() };
-        let _: v1::DiscardStreamResponse = self.call(Method::DISCARD_STREAM, Target::Any, &request).await?;
-        Ok(())
+        self.call(Method::DISCARD_STREAM, Target::Any, &request).await
     }
 
     /// Creates an iterator at a position in a shard.

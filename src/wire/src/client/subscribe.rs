@@ -182,7 +182,7 @@ impl Subscription {
     async fn ensure_open(&mut self) -> Result<(), Error> {
         while self.open.is_none() {
             let node = self.reopening.node();
-            let request = self.request().encode_to_vec().into();
+            let request = tokio_stream::once(self.request().encode_to_vec().into());
             match self.reopening.client.open(&node, Method::SUBSCRIBE, request).await {
                 Ok(stream) => self.open = Some((node, stream)),
                 Err(failure) => self.reopening.refused(node, failure).await?,

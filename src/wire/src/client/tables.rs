@@ -102,9 +102,9 @@ impl Client {
         described(answer.table)
     }
 
-    /// Waits until a table can be used. Errors: `Unavailable` after `patience`.
-    pub async fn wait_active(&self, table: &TableName, patience: Duration) -> Result<Table, Error> {
-        self.wait(patience, format!("table {table} did not become active"), async || {
+    /// Waits until a table can be used. Errors: `Unavailable` after `timeout`.
+    pub async fn wait_active(&self, table: &TableName, timeout: Duration) -> Result<Table, Error> {
+        self.wait(timeout, format!("table {table} did not become active"), async || {
             match self.describe_table(table).await {
                 Ok(description) => Ok((description.status == TableStatus::Active).then_some(description)),
                 // A node that was down when the table was created may not know it yet.
@@ -115,9 +115,9 @@ impl Client {
         .await
     }
 
-    /// Waits until a table is gone. Errors: `Unavailable` after `patience`.
-    pub async fn wait_deleted(&self, table: &TableName, patience: Duration) -> Result<(), Error> {
-        self.wait(patience, format!("table {table} is still being deleted"), async || {
+    /// Waits until a table is gone. Errors: `Unavailable` after `timeout`.
+    pub async fn wait_deleted(&self, table: &TableName, timeout: Duration) -> Result<(), Error> {
+        self.wait(timeout, format!("table {table} is still being deleted"), async || {
             match self.describe_table(table).await {
                 Ok(_) => Ok(None),
                 Err(error) if error.is_not_found() => Ok(Some(())),
@@ -129,20 +129,15 @@ impl Client {
 
     /// The status of the cluster as one node knows it, including fresh answers of the other nodes.
     pub async fn cluster_status(&self) -> Result<ClusterStatus, Error> {
-        self.call(
-            Method::GET_CLUSTER_STATUS,
-            Target::Any,
-            &v1::GetClusterStatusRequest { fresh: true, ..Default::default() },
-        )
-        .await
+        let request = v1::GetClusterStatusRequest { fresh: true, ..Default::default() };
+        self.call(Method::GET_CLUSTER_STATUS, Target::Any, &request).await
     }
 
     /// Makes a node leave the cluster for good; `cluster_status` shows when it has left. Errors: `Rejected` if some
     /// data could not be written any more without it.
     pub async fn remove_node(&self, node_id: u64) -> Result<(), Error> {
         let request = v1::RemoveNodeRequest { node_id };
-        let _: v1::RemoveNodeResponse = self.call(Method::REMOVE_NODE, Target::Any, &request).await?;
-        Ok(())
+        self.call(Method::REMOVE_NODE, Target::Any, &request).await
     }
 
     /// The status of the cluster as the node at "host:port" knows it. Makes only one attempt.
@@ -150,19 +145,19 @@ impl Client {
         let node = self.shared.pool.node(address)?;
         let method = Method::GET_CLUSTER_STATUS;
         let limit = self.shared.options.deadline;
-        let answer = self.attempt(&node, method, (Default::default(), None), limit).await;
+        let answer = self.attempt(&node, method, Default::default(), None, limit).await;
         let answer = answer.map_err(|failure| failure.into_error(method.intent))?;
         prost::Message::decode(answer).map_err(Error::malformed)
     }
 
-    /// Calls `look` until it returns something or `patience` is over.
+    /// Calls `look` until it returns something or `timeout` is over.
     pub(super) async fn wait<T>(
         &self,
-        patience: Duration,
+        timeout: Duration,
         what: String,
         look: impl AsyncFn() -> Result<Option<T>, Error>,
     ) -> Result<T, Error> {
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         let mut pause = LOOK_MIN;
         loop {
             match look().await {
@@ -172,7 +167,7 @@ impl Client {
                 Err(error) => return Err(error),
             }
             if Instant::now() + pause >= deadline {
-                return Err(Error::local(Kind::Unavailable, format!("{what} within {patience:?}")));
+                return Err(Error::local(Kind::Unavailable, format!("{what} within {timeout:?}")));
             }
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(LOOK_MAX);

@@ -6,7 +6,7 @@ use super::{
     Client,
     call::Target,
     consumers::ConsumedBatch,
-    error::{Answer, Error, Kind},
+    error::{Answer, Error, Kind, NOT_OWNED},
     expression::{Expression, Placeholders},
     items::decode,
     method::Method,
@@ -14,8 +14,6 @@ use super::{
 use crate::rpc::{item::Item as WireItem, wire::v1};
 
 const CANCELLED: &str = "TransactionCanceledException";
-/// The reason for an acknowledgement that comes too late.
-pub(super) const NOT_OWNED: &str = "AcknowledgementRefused";
 /// The reason for an action whose item another transaction is changing.
 const CONFLICT: &str = "TransactionConflict";
 
@@ -53,7 +51,7 @@ impl Transaction {
     /// Puts an item, if the condition holds for the existing one.
     pub fn put(self, table: &TableName, item: &Item, condition: Option<Expression>) -> Self {
         let action = v1::transact_write::Action::Put(WireItem::encode(item));
-        self.with((table, item), action, (None, condition))
+        self.with(table, item, action, None, condition)
     }
 
     /// Updates the item with this key, if the condition holds.
@@ -65,19 +63,19 @@ impl Transaction {
         condition: Option<Expression>,
     ) -> Self {
         let action = v1::transact_write::Action::Update(WireItem::encode(key));
-        self.with((table, key), action, (Some(update), condition))
+        self.with(table, key, action, Some(update), condition)
     }
 
     /// Deletes the item with this key, if the condition holds.
     pub fn delete(self, table: &TableName, key: &Item, condition: Option<Expression>) -> Self {
         let action = v1::transact_write::Action::Delete(WireItem::encode(key));
-        self.with((table, key), action, (None, condition))
+        self.with(table, key, action, None, condition)
     }
 
     /// Requires that a condition holds for the item with this key, which is not changed.
     pub fn check(self, table: &TableName, key: &Item, condition: Expression) -> Self {
         let action = v1::transact_write::Action::Check(WireItem::encode(key));
-        self.with((table, key), action, (None, Some(condition)))
+        self.with(table, key, action, None, Some(condition))
     }
 
     /// Names the transaction, in at most 36 characters: within 10 minutes, transactions with the same name take effect
@@ -109,9 +107,11 @@ impl Transaction {
 
     fn with(
         mut self,
-        (table, item): (&TableName, &Item),
+        table: &TableName,
+        item: &Item,
         action: v1::transact_write::Action,
-        (update, condition): (Option<Expression>, Option<Expression>),
+        update: Option<Expression>,
+        condition: Option<Expression>,
     ) -> Self {
         self.first.get_or_insert_with(|| (table.clone(), item.clone()));
         self.writes = self.writes.and_then(|mut writes| {

@@ -40,9 +40,7 @@ impl Client {
     /// Deletes a trigger.
     pub async fn delete_trigger(&self, id: &str) -> Result<(), Error> {
         let request = v1::DeleteTriggerRequest { trigger_id: id.to_owned() };
-        self.call::<v1::DeleteTriggerResponse>(Method::DELETE_TRIGGER, Target::Any, &request)
-            .await
-            .map(|_| ())
+        self.call(Method::DELETE_TRIGGER, Target::Any, &request).await
     }
 
     /// Moves a trigger to another position in its streams. `timestamp_ms`: since 1970, with `AtTimestamp`.

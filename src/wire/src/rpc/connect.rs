@@ -10,7 +10,7 @@ use std::{
 };
 
 use futures::future::BoxFuture;
-use hyper_util::rt::TokioIo;
+use hyper_util::{client::legacy::connect as pooled, rt::TokioIo};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpStream,
@@ -114,6 +114,12 @@ impl Connected for Io {
 
     fn connect_info(&self) -> Self::ConnectInfo {
         self.remote
+    }
+}
+
+impl pooled::Connection for Io {
+    fn connected(&self) -> pooled::Connected {
+        pooled::Connected::new()
     }
 }
 
