@@ -44,6 +44,7 @@ mod syntax;
 mod update;
 
 pub use cache::Cache;
+pub(crate) use comparison::order;
 pub use error::{Error, Fault, Map, MapFault};
 pub use key_condition::check_key_paths;
 pub use parser::parse;

@@ -20,7 +20,7 @@ mod span;
 mod text;
 mod values;
 
-pub use ast::{Change, Comparison, Condition, Operand, Path, Returning, Select, Source, Statement, Step};
+pub use ast::{Change, Condition, Operand, Path, Returning, Select, Source, Statement, Step};
 pub use keys::{check_key, is_equality, parts};
 pub use lexer::{is_unfinished, statements};
 pub use parser::parse;

@@ -42,6 +42,22 @@ fn invalid(message: impl Into<String>) -> Error {
     Error::Invalid(message.into())
 }
 
+/// The number of entries in a page, for a client's limit; 0: as many as possible.
+fn page_size(limit: u32, max: usize) -> Result<usize, Error> {
+    match limit as usize {
+        0 => Ok(max),
+        limit if limit <= max => Ok(limit),
+        _ => Err(invalid(format!("limit must be between 1 and {max}, not {limit}"))),
+    }
+}
+
+/// Cuts a list to one page. Returns its last entry if there were more.
+fn cut_to_page<T>(list: &mut Vec<T>, size: usize) -> Option<&T> {
+    let has_more = list.len() > size;
+    list.truncate(size);
+    list.last().filter(|_| has_more)
+}
+
 /// The error for a case that earlier checks rule out.
 fn bug(cause: &'static str) -> Error {
     Error::internal("an operation reached an impossible state", &cause)

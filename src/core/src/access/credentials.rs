@@ -2,9 +2,11 @@
 
 use std::{fmt, str::FromStr};
 
+use hmac::Mac;
 use sha2::{Digest, Sha256};
 
-use super::{signature, timestamp::Timestamp};
+use super::signature::{self, ALGORITHM, Scope, TERMINATOR};
+use super::timestamp::Timestamp;
 
 /// An access key with its secret. As text: `ID:SECRET`.
 #[derive(Clone, PartialEq, Eq)]
@@ -70,11 +72,12 @@ impl Credentials {
         let hash = body.map(|body| format!("{:x}", Sha256::digest(body)));
         let hash = hash.as_deref().unwrap_or(signature::UNSIGNED);
         let canonical = format!("{method}\n{path}\n\n{lines}\n{names}\n{hash}");
-        let signed = signature::authorization(
-            (&self.id, &self.secret),
-            (&date, region, service),
-            (&canonical, &names),
-        );
+        let (key_id, day) = (&self.id, date.day());
+        let scope = Scope { key_id, date: day, region, service, terminator: TERMINATOR };
+        let code = signature::sign(&self.secret, &scope, &date, canonical.as_bytes()).finalize().into_bytes();
+        let credential = format!("{key_id}/{day}/{region}/{service}/{TERMINATOR}");
+        let signed =
+            format!("{ALGORITHM} Credential={credential}, SignedHeaders={names}, Signature={code:x}");
         (date.to_string(), signed)
     }
 }

@@ -21,14 +21,14 @@ use thiserror::Error;
 
 use super::timestamp::Timestamp;
 
-const ALGORITHM: &str = "AWS4-HMAC-SHA256";
+pub(super) const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 /// The service in credentials for tables and streams.
 pub const DYNAMODB: &str = "dynamodb";
 /// The service in credentials for gRPC calls.
 pub(crate) const GRPC: &str = "watertable";
 /// Stands for the hash of a body that is not signed.
 pub(super) const UNSIGNED: &str = "UNSIGNED-PAYLOAD";
-const TERMINATOR: &str = "aws4_request";
+pub(super) const TERMINATOR: &str = "aws4_request";
 static AMZ_DATE: HeaderName = HeaderName::from_static("x-amz-date");
 const CONTENT_HASH: &str = "x-amz-content-sha256";
 /// Largest difference between the clocks of client and node; also how long a signature is valid.
@@ -133,21 +133,6 @@ pub fn accept_any(request: &Request<'_>) -> Result<(), Fault> {
     Claim::find(request, &parameters(request.query))?.check_algorithm()
 }
 
-/// Signs a canonical request with these signed headers; returns the value of the header `authorization`.
-pub(super) fn authorization(
-    (id, secret): (&str, &str),
-    (date, region, service): (&Timestamp, &str, &str),
-    (canonical, headers): (&str, &str),
-) -> String {
-    let day = date.day();
-    let scope = Scope { key_id: id, date: day, region, service, terminator: TERMINATOR };
-    let signature = sign(secret, &scope, date, canonical.as_bytes()).finalize().into_bytes();
-    format!(
-        "{ALGORITHM} Credential={id}/{day}/{region}/{service}/{TERMINATOR}, SignedHeaders={headers}, \
-         Signature={signature:x}"
-    )
-}
-
 /// The key that signs the requests of one day, in one region, for one service. `date` is `yyyymmdd`.
 pub(crate) fn signing_key(secret: &str, date: &str, region: &str, service: &str) -> [u8; 32] {
     let mut key: [u8; 32] = mac(format!("AWS4{secret}").as_bytes(), date).finalize().into_bytes().into();
@@ -158,7 +143,7 @@ pub(crate) fn signing_key(secret: &str, date: &str, region: &str, service: &str)
 }
 
 /// The authentication code that the signature must equal.
-fn sign(secret: &str, scope: &Scope<'_>, date: &Timestamp, canonical: &[u8]) -> Hmac<Sha256> {
+pub(super) fn sign(secret: &str, scope: &Scope<'_>, date: &Timestamp, canonical: &[u8]) -> Hmac<Sha256> {
     let Scope { date: day, region, service, terminator, .. } = scope;
     let hash = Sha256::digest(canonical);
     let text = format!("{ALGORITHM}\n{date}\n{day}/{region}/{service}/{terminator}\n{hash:x}");
@@ -338,12 +323,12 @@ impl Claim {
 }
 
 /// The scope of a signing key: whose it is, and where and when it is valid.
-struct Scope<'a> {
-    key_id: &'a str,
-    date: &'a str,
-    region: &'a str,
-    service: &'a str,
-    terminator: &'a str,
+pub(super) struct Scope<'a> {
+    pub key_id: &'a str,
+    pub date: &'a str,
+    pub region: &'a str,
+    pub service: &'a str,
+    pub terminator: &'a str,
 }
 
 impl<'a> Scope<'a> {

@@ -1,8 +1,9 @@
 //! The alternatives at a leaf of a pattern: literal values, and objects with one operator.
 
-use core::net::{IpAddr, Ipv4Addr, Ipv6Addr}; // addresses as values: `core` has no sockets
+use core::net::IpAddr; // addresses as values: `core` has no sockets
 use std::ops::{Bound, RangeBounds};
 
+use ipnet::IpNet;
 use serde_json::{Map, Value};
 
 use super::subject::Scalar;
@@ -42,7 +43,7 @@ pub(super) enum Test {
     Numeric(Range<f64>),
     /// An extension: also compares the text of DynamoDB numbers.
     Decimal(Range<Number>),
-    Cidr(Network),
+    Cidr(IpNet),
 }
 
 type Range<T> = (Bound<T>, Bound<T>);
@@ -63,7 +64,10 @@ impl Test {
             Self::AnythingButNumbers(numbers) => !number.is_some_and(|number| numbers.contains(&number)),
             Self::Numeric(range) => number.is_some_and(|number| range.contains(&number)),
             Self::Decimal(range) => scalar.decimal()?.is_some_and(|number| range.contains(&number)),
-            Self::Cidr(network) => scalar.with_text(|text| network.holds(text)).unwrap_or(false),
+            Self::Cidr(network) => {
+                let address = scalar.with_text(|text| text.parse::<IpAddr>().ok()).flatten();
+                address.is_some_and(|address| network.contains(&address))
+            }
         })
     }
 
@@ -103,7 +107,7 @@ impl Test {
             ("anything-but", operand) => anything_but(operand),
             ("numeric", operand) => range(name, operand, numeric_bound).map(Self::Numeric),
             ("decimal", operand) => range(name, operand, decimal_bound).map(Self::Decimal),
-            ("cidr", Value::String(text)) => Network::parse(text).map(Self::Cidr),
+            ("cidr", Value::String(text)) => network(text).map(Self::Cidr),
             ("cidr", _) => Err(r#""cidr" takes a text"#.to_owned()),
             _ => Err(format!(r#"there is no operator "{name}""#)),
         }
@@ -226,39 +230,11 @@ fn range<T: Copy + PartialOrd>(
     }
 }
 
-/// A range of IP addresses that begin with the same bits.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Network {
-    V4 { address: u32, mask: u32 },
-    V6 { address: u128, mask: u128 },
-}
-
-impl Network {
-    fn parse(text: &str) -> Result<Self, String> {
-        let wrong = || format!(r#""cidr" takes a network as 10.0.0.0/24 or 2001:db8::/32, not "{text}""#);
-        let (address, bits) = text.split_once('/').ok_or_else(wrong)?;
-        let digits = !bits.is_empty() && bits.bytes().all(|byte| byte.is_ascii_digit());
-        let bits: u32 = bits.parse().ok().filter(|_| digits).ok_or_else(wrong)?;
-        match address.parse().map_err(|_| wrong())? {
-            IpAddr::V4(address) => {
-                let mask = u32::MAX.checked_shl(32u32.checked_sub(bits).ok_or_else(wrong)?).unwrap_or(0);
-                Ok(Self::V4 { address: address.to_bits() & mask, mask })
-            }
-            IpAddr::V6(address) => {
-                let mask = u128::MAX.checked_shl(128u32.checked_sub(bits).ok_or_else(wrong)?).unwrap_or(0);
-                Ok(Self::V6 { address: address.to_bits() & mask, mask })
-            }
-        }
-    }
-
-    fn holds(&self, text: &str) -> bool {
-        match self {
-            Self::V4 { address, mask } => {
-                text.parse().is_ok_and(|other: Ipv4Addr| other.to_bits() & mask == *address)
-            }
-            Self::V6 { address, mask } => {
-                text.parse().is_ok_and(|other: Ipv6Addr| other.to_bits() & mask == *address)
-            }
-        }
-    }
+/// Parses a range of IP addresses that begin with the same bits.
+fn network(text: &str) -> Result<IpNet, String> {
+    let parts = text.split_once('/').filter(|(_, bits)| bits.bytes().all(|byte| byte.is_ascii_digit()));
+    let network =
+        parts.and_then(|(address, bits)| IpNet::new(address.parse().ok()?, bits.parse().ok()?).ok());
+    let wrong = || format!(r#""cidr" takes a network as 10.0.0.0/24 or 2001:db8::/32, not "{text}""#);
+    network.map(|network| network.trunc()).ok_or_else(wrong)
 }

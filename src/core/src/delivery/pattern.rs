@@ -204,20 +204,9 @@ impl Parser {
         }
         for part in parts {
             if all.len() > 1 || part.len() > 1 {
-                let fields = |part: &[Object]| part.iter().map(Object::fields_below).sum::<usize>();
-                self.count(
-                    fields(&all)
-                        .saturating_mul(part.len())
-                        .saturating_add(fields(&part).saturating_mul(all.len())),
-                )?;
+                self.count(product_fields(&all, &part))?;
             }
-            let mut product = Vec::with_capacity(all.len() * part.len());
-            for left in &all {
-                for right in &part {
-                    product.push(self.merge(left, right)?);
-                }
-            }
-            all = product;
+            all = self.product(&all, &part)?;
         }
         Ok(all)
     }
@@ -262,16 +251,8 @@ impl Parser {
         parts.extend(choices);
         while let Some((first, second)) = sharing(&parts) {
             let (right, left) = (parts.remove(second), parts.remove(first));
-            let fields = |part: &[Object]| part.iter().map(Object::fields_below).sum::<usize>();
-            let product = fields(&left).saturating_mul(right.len());
-            self.count(product.saturating_add(fields(&right).saturating_mul(left.len())))?;
-            let mut merged = Vec::with_capacity(left.len() * right.len());
-            for left in &left {
-                for right in &right {
-                    merged.push(self.merge(left, right)?);
-                }
-            }
-            parts.insert(0, merged);
+            self.count(product_fields(&left, &right))?;
+            parts.insert(0, self.product(&left, &right)?);
         }
         let mut settled = Object::default();
         for mut part in parts {
@@ -287,6 +268,12 @@ impl Parser {
         }
         settled.fields.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(settled)
+    }
+
+    /// Merges each object on the left with each on the right.
+    fn product(&mut self, left: &[Object], right: &[Object]) -> Result<Vec<Object>, String> {
+        let pairs = left.iter().flat_map(|left| right.iter().map(move |right| (left, right)));
+        pairs.map(|(left, right)| self.merge(left, right)).collect()
     }
 
     /// An object that matches where both match. Their objects of the same name are merged.
@@ -305,6 +292,12 @@ impl Parser {
         }
         self.settle(merged, left.choices.iter().chain(&right.choices).cloned().collect())
     }
+}
+
+/// How many fields a [product](Parser::product) has.
+fn product_fields(left: &[Object], right: &[Object]) -> usize {
+    let fields = |part: &[Object]| part.iter().map(Object::fields_below).sum::<usize>();
+    fields(left).saturating_mul(right.len()).saturating_add(fields(right).saturating_mul(left.len()))
 }
 
 /// The objects of a `$or`; `None` if it is an ordinary name.

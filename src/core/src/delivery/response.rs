@@ -98,35 +98,25 @@ pub struct ResponseContext<'a> {
 impl FunctionResponse {
     /// What the response means for a batch.
     pub fn verdict(&self, context: ResponseContext<'_>) -> Verdict {
-        if let Some(failed) = self.failure(context.protocol) {
-            return failed;
-        }
-        let value =
-            if context.report_failures || context.wants_state { self.value() } else { Ok(Value::Null) };
-        let value = match value {
-            Ok(value) => value,
-            Err(error) => return Verdict::Failed(self.failure_with(error, None)),
-        };
-        let lowest =
-            if context.report_failures { lowest_failure(&value, context.contains) } else { Ok(None) };
-        let lowest = match lowest {
-            Ok(lowest) => lowest,
-            Err(error) => return Verdict::Failed(self.failure_with(error.to_owned(), None)),
-        };
+        let failed = |error| Verdict::Failed(self.failure_with(error, None));
+        self.failure(context.protocol).unwrap_or_else(|| self.reported(context).unwrap_or_else(failed))
+    }
+
+    /// What a function that has not failed reports. Errors: the report is malformed, so the whole batch has failed.
+    fn reported(&self, context: ResponseContext<'_>) -> Result<Verdict, String> {
+        let value = if context.report_failures || context.wants_state { self.value()? } else { Value::Null };
+        let lowest = if context.report_failures { lowest_failure(&value, context.contains)? } else { None };
         let state = match value.get("state") {
             _ if !context.wants_state => Bytes::new(),
             Some(state @ Value::Object(_)) => {
                 serde_json::to_vec(state).expect("JSON that was read is written").into()
             }
-            _ => {
-                let error = "the function of a tumbling window must return {\"state\": {...}}".to_owned();
-                return Verdict::Failed(self.failure_with(error, None));
-            }
+            _ => return Err("the function of a tumbling window must return {\"state\": {...}}".to_owned()),
         };
-        match lowest {
+        Ok(match lowest {
             Some(number) => Verdict::FailedFrom { number, state },
             None => Verdict::Delivered { state },
-        }
+        })
     }
 
     /// Whether the response is an error from before the function ran. Source: AWS Lambda Developer Guide, "Retain

@@ -1,7 +1,8 @@
 //! A record seen as the event that Lambda would deliver for it. The event is never built: its places are read when
 //! needed.
 
-use std::fmt::{self, Write};
+use std::fmt;
+use std::io::{Cursor, Write};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -222,8 +223,8 @@ impl Scalar<'_> {
         match self {
             Self::Text(text) | Self::Decimal(text) => Some(read(text)),
             Self::Binary(bytes) => Some(read(&STANDARD.encode(bytes))),
-            Self::Id(id) => Some(Written::new(format_args!("{id:032x}")).read(read)),
-            Self::Position(position) => Some(Written::new(format_args!("{position}")).read(read)),
+            Self::Id(id) => Some(with_written(format_args!("{id:032x}"), read)),
+            Self::Position(position) => Some(with_written(format_args!("{position}"), read)),
             Self::Number(_) | Self::Bool(_) => None,
         }
     }
@@ -260,31 +261,11 @@ impl Scalar<'_> {
     }
 }
 
-/// A short text, written without an allocation.
-struct Written {
-    bytes: [u8; 40],
-    len: usize,
-}
-
-impl Written {
-    fn new(text: fmt::Arguments<'_>) -> Self {
-        let mut written = Self { bytes: [0; 40], len: 0 };
-        written.write_fmt(text).expect("event ids have 32 digits, and sequence numbers at most 40");
-        written
-    }
-
-    fn read<T>(&self, read: impl FnOnce(&str) -> T) -> T {
-        read(std::str::from_utf8(&self.bytes[..self.len]).expect("digits are ASCII"))
-    }
-}
-
-impl Write for Written {
-    fn write_str(&mut self, text: &str) -> fmt::Result {
-        let room = self.bytes.get_mut(self.len..self.len + text.len()).ok_or(fmt::Error)?;
-        room.copy_from_slice(text.as_bytes());
-        self.len += text.len();
-        Ok(())
-    }
+/// Applies `read` to a short text, which is written without an allocation.
+fn with_written<T>(text: fmt::Arguments<'_>, read: impl FnOnce(&str) -> T) -> T {
+    let mut written = Cursor::new([0; 40]);
+    written.write_fmt(text).expect("event ids have 32 digits, and sequence numbers at most 40");
+    read(std::str::from_utf8(&written.get_ref()[..written.position() as usize]).expect("digits are ASCII"))
 }
 
 #[cfg(test)]

@@ -20,12 +20,12 @@ impl Placeholders {
 
     pub(super) fn bind_update(&mut self, update: &Update) -> Result<ast::Update, Fault> {
         update.visit(&mut |reference| match reference {
-            Reference::Name(key) => self.check_name(key),
+            Reference::Name(key) => self.name(key).map(drop),
             Reference::Value(_) => Ok(()),
         })?;
         update.visit(&mut |reference| match reference {
             Reference::Name(_) => Ok(()),
-            Reference::Value(key) => self.check_value(key),
+            Reference::Value(key) => self.value(key).map(drop),
         })?;
         let mut bound = ast::Update::default();
         let mut set_targets = Vec::new();

@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 use memchr::memmem;
 
 use crate::model::lookup::{Elements, Stored};
-use crate::model::{AttributeValue, Corrupt, Number};
+use crate::model::{AttributeValue, Corrupt, Number, SharedValue};
 
 use super::ast::Type;
 use super::subject::ValueRef;
@@ -60,6 +60,12 @@ impl<'a> Scalar<'a> {
             _ => false,
         }
     }
+}
+
+/// The order of two values of a request; `None` if their types differ or have no order.
+pub(crate) fn order(left: &SharedValue, right: &SharedValue) -> Option<Ordering> {
+    let [left, right] = [left, right].map(|value| Scalar::of(value.into()).expect("it is not corrupt"));
+    left?.order(right?)
 }
 
 /// Whether two values are equal. Compares deeply, and numbers numerically; sets and maps have no order.
@@ -186,13 +192,8 @@ pub(super) fn size(value: ValueRef<'_>) -> Result<Option<usize>, Corrupt> {
     }
 }
 
-fn count<I: Iterator<Item = Result<T, Corrupt>>, T>(elements: I) -> Result<Option<usize>, Corrupt> {
-    let mut count = 0;
-    for element in elements {
-        element?;
-        count += 1;
-    }
-    Ok(Some(count))
+fn count<T>(mut elements: impl Iterator<Item = Result<T, Corrupt>>) -> Result<Option<usize>, Corrupt> {
+    elements.try_fold(0, |count, element| element.map(|_| count + 1)).map(Some)
 }
 
 /// The type of a value.

@@ -360,16 +360,6 @@ pub enum KeyConditionFault {
         /// The key attribute without condition.
         name: String,
     },
-    /// More conditions than an index has key attributes.
-    #[error(
-        "The number of query conditions ({conditions}) exceeds the number of key attributes defined in the schema ({keys})"
-    )]
-    TooMany {
-        /// How many conditions there are.
-        conditions: usize,
-        /// How many key attributes there are.
-        keys: usize,
-    },
     /// An attribute of an index's partition key without `=`.
     #[error("HASH key attributes {name} must have equality conditions specified in the query")]
     PartitionWithoutEqual {

@@ -6,9 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::model::{
-    AttributeName, AttributeValue, IndexSchema, KeyAttribute, KeySchema, KeyType, SharedValue,
-};
+use crate::model::{AttributeName, AttributeValue, IndexSchema, KeyAttribute, KeySchema, SharedValue};
 
 use super::ast::{
     Comparator, Condition, IndexCondition, KeyCondition, Operand, Path, SetOperand, SortCondition, Update,
@@ -60,7 +58,7 @@ impl IndexCondition {
         take_terms(condition, &mut terms)?;
         let keys = schema.partition.len() + schema.sort.len();
         if terms.len() > keys {
-            return Err(KeyConditionFault::TooMany { conditions: terms.len(), keys });
+            return Err(KeyConditionFault::Count { conditions: terms.len(), keys });
         }
         let mut found = Self { equal: Vec::new(), last: None };
         for attribute in &schema.partition {
@@ -153,19 +151,15 @@ fn take_terms(condition: Condition, terms: &mut Vec<Term>) -> Result<(), KeyCond
 }
 
 fn comparison(left: Operand, comparator: Comparator, right: Operand) -> Result<Term, KeyConditionFault> {
-    let reversed = !matches!(left, Operand::Path(_));
+    let comparator = if matches!(left, Operand::Path(_)) { comparator } else { comparator.exchanged() };
     let (name, [value]) = Operands::of([left, right])?.split()?;
-    let condition = match (comparator, reversed) {
-        (Comparator::Less, false) | (Comparator::Greater, true) => SortCondition::Less(value),
-        (Comparator::LessOrEqual, false) | (Comparator::GreaterOrEqual, true) => {
-            SortCondition::LessOrEqual(value)
-        }
-        (Comparator::Greater, false) | (Comparator::Less, true) => SortCondition::Greater(value),
-        (Comparator::GreaterOrEqual, false) | (Comparator::LessOrEqual, true) => {
-            SortCondition::GreaterOrEqual(value)
-        }
+    let condition = match comparator {
+        Comparator::Less => SortCondition::Less(value),
+        Comparator::LessOrEqual => SortCondition::LessOrEqual(value),
+        Comparator::Greater => SortCondition::Greater(value),
+        Comparator::GreaterOrEqual => SortCondition::GreaterOrEqual(value),
         // `<>` was rejected before.
-        (Comparator::Equal | Comparator::NotEqual, _) => SortCondition::Equal(value),
+        Comparator::Equal | Comparator::NotEqual => SortCondition::Equal(value),
     };
     Ok(Term { name, condition })
 }
@@ -238,12 +232,7 @@ fn values(condition: &SortCondition) -> [Option<&AttributeValue>; 2] {
 }
 
 fn check_type(attribute: &KeyAttribute, value: &AttributeValue) -> Result<(), KeyConditionFault> {
-    let right = match attribute.kind {
-        KeyType::S => matches!(value, AttributeValue::S(_)),
-        KeyType::N => matches!(value, AttributeValue::N(_)),
-        KeyType::B => matches!(value, AttributeValue::B(_)),
-    };
-    if right { Ok(()) } else { Err(KeyConditionFault::Type) }
+    if value.type_name() == attribute.kind.type_name() { Ok(()) } else { Err(KeyConditionFault::Type) }
 }
 
 impl Condition {
@@ -263,7 +252,7 @@ impl Condition {
     /// belong in the key condition. The filter of a scan may read them. Errors: `FilterOnKey`.
     pub fn check_filter(&self, schema: &KeySchema) -> Result<(), Error> {
         let looked_at = self.attributes();
-        match key_names(schema).find(|name| looked_at.contains(name)) {
+        match schema.names().find(|name| looked_at.contains(name)) {
             Some(name) => Err(Error::FilterOnKey { name: name.to_string() }),
             None => Ok(()),
         }
@@ -273,8 +262,7 @@ impl Condition {
         match self {
             Self::And(parts) | Self::Or(parts) => parts.iter().for_each(|part| part.collect_paths(paths)),
             Self::Not(part) => part.collect_paths(paths),
-            Self::Compare(left, _, right) => paths.extend([left, right].into_iter().filter_map(path)),
-            Self::BeginsWith(left, right) | Self::Contains(left, right) => {
+            Self::Compare(left, _, right) | Self::BeginsWith(left, right) | Self::Contains(left, right) => {
                 paths.extend([left, right].into_iter().filter_map(path));
             }
             Self::Between(operand, low, high) => {
@@ -319,13 +307,9 @@ impl Update {
 
     /// Checks that the update does not change a key attribute. Errors: `UpdateOfKey`.
     pub fn check_targets(&self, schema: &KeySchema) -> Result<(), Error> {
-        match key_names(schema).find(|name| self.targets().any(|path| path.name == **name)) {
+        match schema.names().find(|name| self.targets().any(|path| path.name == **name)) {
             Some(name) => Err(Error::UpdateOfKey { name: name.to_string() }),
             None => Ok(()),
         }
     }
-}
-
-fn key_names(schema: &KeySchema) -> impl Iterator<Item = &AttributeName> {
-    std::iter::once(&schema.partition.name).chain(schema.sort.as_ref().map(|sort| &sort.name))
 }

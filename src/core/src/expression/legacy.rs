@@ -5,6 +5,7 @@
 //! errors, the first in the order of attribute names is returned, because requests may have the attributes in any
 //! order.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -14,7 +15,7 @@ use super::ast::{
     Comparator, Condition, KeyCondition, Operand, Path, Projection, SetOperand, SetValue, SortCondition,
     Update,
 };
-use super::comparison::Scalar;
+use super::comparison::order;
 
 /// The entry of `Expected` for one attribute.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -211,7 +212,9 @@ impl Operator {
             ));
         }
         match (self, arguments) {
-            (Self::Between, [low, high]) if is_greater(low, high) => Err(Invalid::RangeReversed),
+            (Self::Between, [low, high]) if order(low, high).is_some_and(Ordering::is_gt) => {
+                Err(Invalid::RangeReversed)
+            }
             _ => Ok(()),
         }
     }
@@ -239,18 +242,8 @@ impl Operator {
     }
 }
 
-fn operator_at(parameter: &str, name: &AttributeName) -> String {
-    format!("{parameter}.{name}.member.comparisonOperator")
-}
-
 fn attribute(name: &AttributeName) -> Path {
     Path { name: name.clone(), steps: Vec::new() }
-}
-
-fn is_greater(low: &SharedValue, high: &SharedValue) -> bool {
-    let [low, high] = [low, high].map(|value| Scalar::of(value.into()).expect("it is not corrupt"));
-    let order = low.zip(high).and_then(|(low, high)| low.order(high));
-    order.is_some_and(|order| order.is_gt())
 }
 
 /// Translates `Expected` and `ConditionalOperator`. `None` if there is no condition: `Expected` may be empty or absent.
@@ -360,7 +353,8 @@ fn filter(
 impl Filter {
     fn checked(self, parameter: &str, name: &AttributeName) -> Result<(Operator, Vec<SharedValue>), Invalid> {
         let Some(word) = &self.operator else {
-            return Err(Invalid::OperatorMissing { at: operator_at(parameter, name) });
+            let at = format!("{parameter}.{name}.member.comparisonOperator");
+            return Err(Invalid::OperatorMissing { at });
         };
         let operator = Operator::parse(word)?;
         let arguments = self.list.unwrap_or_default();

@@ -8,6 +8,7 @@ use std::cmp::Ordering;
 use crate::model::{AttributeValue, SharedValue};
 
 use super::ast::{self, Comparator, Type};
+use super::comparison::order;
 use super::error::Fault;
 use super::overlap::path_list;
 use super::placeholders::Placeholders;
@@ -61,7 +62,7 @@ impl Placeholders {
         all.into_iter().try_for_each(Bound::check_types)?;
         check_orderable("BETWEEN", all)?;
         if let (Bound::Value(low), Bound::Value(high)) = (&low, &high) {
-            check_bounds(low.outline(), high.outline())?;
+            check_bounds(low, high)?;
         }
         Ok(ast::Condition::Between(operand.operand(), low.operand(), high.operand()))
     }
@@ -223,14 +224,8 @@ fn check_orderable<const N: usize>(operator: &'static str, operands: [&Bound; N]
 }
 
 /// Checks that both bounds have the same orderable type, and that the lower one is not above the upper one.
-fn check_bounds(low: &AttributeValue, high: &AttributeValue) -> Result<(), Fault> {
-    let order = match (low, high) {
-        (AttributeValue::S(low), AttributeValue::S(high)) => Some(low.cmp(high)),
-        (AttributeValue::N(low), AttributeValue::N(high)) => Some(low.cmp(high)),
-        (AttributeValue::B(low), AttributeValue::B(high)) => Some(low.cmp(high)),
-        _ => None,
-    };
-    match order {
+fn check_bounds(low: &SharedValue, high: &SharedValue) -> Result<(), Fault> {
+    match order(low, high) {
         None => Err(Fault::BoundsTypes { low: shown(low), high: shown(high) }),
         Some(Ordering::Greater) => Err(Fault::BoundsOrder { low: shown(low), high: shown(high) }),
         Some(Ordering::Less | Ordering::Equal) => Ok(()),
@@ -238,8 +233,8 @@ fn check_bounds(low: &AttributeValue, high: &AttributeValue) -> Result<(), Fault
 }
 
 /// A bound as it appears in an error message. How DynamoDB shows binaries is not known; we show their length.
-fn shown(value: &AttributeValue) -> String {
-    match value {
+fn shown(value: &SharedValue) -> String {
+    match value.outline() {
         AttributeValue::S(text) => format!("S:{text}"),
         AttributeValue::N(number) => format!("N:{number}"),
         AttributeValue::B(bytes) => format!("B:{} bytes", bytes.len()),

@@ -2,8 +2,6 @@
 //! may treat the same value as a map and as a list. Source: Amazon DynamoDB Developer Guide, "Update expressions"; that
 //! the rules also apply to projections is observed.
 
-use std::cmp::Ordering;
-use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use super::ast::{Path, Step};
@@ -13,24 +11,23 @@ use super::path::Key;
 /// Errors: `PathsOverlap` for the first path that overlaps with an earlier one; if there is none, `PathsConflict` for
 /// the first path that conflicts with an earlier one.
 ///
-/// Takes O(n log n) time, because there may be two thousand paths. Each path is compared only with its neighbours among
+/// Takes O(n log n) comparisons, as there may be two thousand paths. Each path is compared only with its neighbours among
 /// the earlier paths in sorted order. That is enough: as long as the earlier paths do not overlap, any path that
 /// overlaps with the new one is its neighbour. The same holds for a path that conflicts, because indexes sort before
 /// names.
 pub(super) fn check_apart(paths: &[&Path]) -> Result<(), Fault> {
-    let mut before: BTreeSet<Ordered<'_>> = BTreeSet::new();
+    let mut before: Vec<&Path> = Vec::with_capacity(paths.len());
     let mut conflict = None;
     for (index, path) in paths.iter().enumerate() {
-        let ordered = Ordered(path);
-        let neighbours = [before.range(..=ordered).next_back(), before.range(ordered..).next()];
-        for neighbour in neighbours.into_iter().flatten() {
-            match relation(neighbour.0, path) {
+        let at = before.partition_point(|earlier| earlier.order(path).is_lt());
+        for neighbour in before[..at].last().into_iter().chain(before.get(at)) {
+            match relation(neighbour, path) {
                 Relation::Overlap => return Err(first_pair(paths, index, Relation::Overlap)),
                 Relation::Conflict => conflict = conflict.or(Some(index)),
                 Relation::Apart => {}
             }
         }
-        before.insert(ordered);
+        before.insert(at, path);
     }
     match conflict {
         Some(index) => Err(first_pair(paths, index, Relation::Conflict)),
@@ -69,30 +66,6 @@ fn relation(one: &Path, two: &Path) -> Relation {
     }
     unreachable!("paths end")
 }
-
-/// A path, ordered by `Path::order`.
-#[derive(Clone, Copy)]
-struct Ordered<'a>(&'a Path);
-
-impl Ord for Ordered<'_> {
-    fn cmp(&self, other: &Self) -> Ordering {
-        self.0.order(other.0)
-    }
-}
-
-impl PartialOrd for Ordered<'_> {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl PartialEq for Ordered<'_> {
-    fn eq(&self, other: &Self) -> bool {
-        self.cmp(other).is_eq()
-    }
-}
-
-impl Eq for Ordered<'_> {}
 
 /// A path as it appears in error messages: `[a, b, [0]]`.
 pub(super) fn path_list(path: &Path) -> String {

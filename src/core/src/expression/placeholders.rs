@@ -154,18 +154,6 @@ impl Placeholders {
         found.ok_or_else(|| Fault::ValueUndefined { key: key.to_owned() })
     }
 
-    /// Checks that the request defines a `#name`. Errors: `NameUndefined`.
-    pub(super) fn check_name(&self, key: &str) -> Result<(), Fault> {
-        let known = self.names.as_ref().is_some_and(|names| names.find(key).is_some());
-        if known { Ok(()) } else { Err(Fault::NameUndefined { key: key.to_owned() }) }
-    }
-
-    /// Checks that the request defines a `:value`. Errors: `ValueUndefined`.
-    pub(super) fn check_value(&self, key: &str) -> Result<(), Fault> {
-        let known = self.values.as_ref().is_some_and(|values| values.find(key).is_some());
-        if known { Ok(()) } else { Err(Fault::ValueUndefined { key: key.to_owned() }) }
-    }
-
     /// Replaces the placeholders in a path. Errors: `NameUndefined`.
     pub(super) fn path(&mut self, path: &syntax::Path) -> Result<ast::Path, Fault> {
         let name = self.path_name(&path.head)?;
@@ -228,13 +216,9 @@ impl<T: Clone> Entries<T> {
         Ok(Self { entries, bytes })
     }
 
-    fn find(&self, key: &str) -> Option<usize> {
-        self.entries.binary_search_by(|entry| entry.key.as_str().cmp(key)).ok()
-    }
-
     /// The name or value for a placeholder, which is then marked as used.
     fn take(&mut self, key: &str) -> Option<T> {
-        let index = self.find(key)?;
+        let index = self.entries.binary_search_by(|entry| entry.key.as_str().cmp(key)).ok()?;
         let entry = &mut self.entries[index];
         entry.used = true;
         Some(entry.stands_for.clone())

@@ -27,7 +27,7 @@
 //! of the public API, which only grows, and whatever contains an item (a log entry, a stored item) has its own version.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::{self, Write};
+use std::io::{Cursor, Write};
 
 use bytes::Bytes;
 
@@ -134,28 +134,17 @@ pub struct Attributes<'a> {
     previous: Option<&'a str>,
 }
 
-impl<'a> Attributes<'a> {
-    fn step(&mut self) -> Result<(&'a str, &'a [u8]), Corrupt> {
-        let (name, mut value) = self.reader.entry(self.previous)?;
-        self.previous = Some(name);
-        let bytes = &value.bytes[value.at..];
-        value.measure(NESTING_MAX)?;
-        Ok((name, bytes))
-    }
-}
-
 impl<'a> Iterator for Attributes<'a> {
     type Item = Result<(&'a str, &'a [u8]), Corrupt>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if self.reader.done() {
-            return None;
-        }
-        let step = self.step();
-        if step.is_err() {
-            self.reader.at = self.reader.bytes.len();
-        }
-        Some(step)
+        self.reader.next_part(|reader| {
+            let (name, mut value) = reader.entry(self.previous)?;
+            self.previous = Some(name);
+            let bytes = &value.bytes[value.at..];
+            value.measure(NESTING_MAX)?;
+            Ok((name, bytes))
+        })
     }
 }
 
@@ -239,9 +228,9 @@ impl<'a> Writer<'a> {
     }
 
     fn number(&mut self, tag: u8, number: &Number) {
-        let mut text = NumberText { bytes: [0; NUMBER_TEXT_BYTES_MAX], len: 0 };
+        let mut text = Cursor::new([0; NUMBER_TEXT_BYTES_MAX]);
         write!(text, "{number}").expect("a number's text fits its bound");
-        self.field(tag, &text.bytes[..text.len]);
+        self.field(tag, &text.get_ref()[..text.position() as usize]);
     }
 
     fn value(&mut self, value: &AttributeValue) {
@@ -282,21 +271,6 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// A buffer for a number's text, to avoid an allocation.
-struct NumberText {
-    bytes: [u8; NUMBER_TEXT_BYTES_MAX],
-    len: usize,
-}
-
-impl Write for NumberText {
-    fn write_str(&mut self, text: &str) -> fmt::Result {
-        let room = self.bytes.get_mut(self.len..self.len + text.len()).ok_or(fmt::Error)?;
-        room.copy_from_slice(text.as_bytes());
-        self.len += text.len();
-        Ok(())
-    }
-}
-
 /// A reading position in an untrusted message. `bytes` ends where the message ends; offsets count from the start of the
 /// decoder's input.
 #[derive(Clone, Debug)]
@@ -310,8 +284,17 @@ impl<'a> Reader<'a> {
         Corrupt { what, offset: self.at }
     }
 
-    pub(super) fn done(&self) -> bool {
+    fn done(&self) -> bool {
         self.at == self.bytes.len()
+    }
+
+    /// The next element of an iterator over this message, which ends after the first error.
+    #[inline]
+    pub(super) fn next_part<T>(
+        &mut self,
+        read: impl FnOnce(&mut Self) -> Result<T, Corrupt>,
+    ) -> Option<Result<T, Corrupt>> {
+        (!self.done()).then(|| read(self).inspect_err(|_| self.at = self.bytes.len()))
     }
 
     pub(super) fn end(&self) -> Result<(), Corrupt> {

@@ -50,19 +50,6 @@ impl<'a> Entries<'a> {
         }
         Ok(None)
     }
-
-    #[inline]
-    fn step(&mut self) -> Result<Entry<'a>, Corrupt> {
-        let start = self.reader.at;
-        self.reader.tag(tag::EACH)?;
-        let mut entry = self.reader.message()?;
-        entry.tag(tag::NAME)?;
-        let name = entry.slice()?;
-        entry.tag(tag::VALUE)?;
-        let value = entry.slice()?;
-        entry.end()?;
-        Ok(Entry { name, value, whole: &self.reader.bytes[start..self.reader.at] })
-    }
 }
 
 impl<'a> Iterator for Entries<'a> {
@@ -70,14 +57,17 @@ impl<'a> Iterator for Entries<'a> {
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
-        if self.reader.done() {
-            return None;
-        }
-        let step = self.step();
-        if step.is_err() {
-            self.reader.at = self.reader.bytes.len();
-        }
-        Some(step)
+        self.reader.next_part(|reader| {
+            let start = reader.at;
+            reader.tag(tag::EACH)?;
+            let mut entry = reader.message()?;
+            entry.tag(tag::NAME)?;
+            let name = entry.slice()?;
+            entry.tag(tag::VALUE)?;
+            let value = entry.slice()?;
+            entry.end()?;
+            Ok(Entry { name, value, whole: &reader.bytes[start..reader.at] })
+        })
     }
 }
 
@@ -104,14 +94,7 @@ impl<'a> Iterator for Elements<'a> {
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
-        if self.reader.done() {
-            return None;
-        }
-        let step = self.reader.tag(tag::EACH).and_then(|()| self.reader.slice());
-        if step.is_err() {
-            self.reader.at = self.reader.bytes.len();
-        }
-        Some(step)
+        self.reader.next_part(|reader| reader.tag(tag::EACH).and_then(|()| reader.slice()))
     }
 }
 

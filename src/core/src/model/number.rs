@@ -318,6 +318,7 @@ impl Layout {
 }
 
 /// The result of one pass over a number's text.
+#[derive(Default)]
 struct Scan {
     negative: bool,
     /// The significant digits; meaningless if there are too many.
@@ -333,14 +334,7 @@ struct Scan {
 impl Scan {
     /// `None` if the text is not a number.
     fn of(text: &[u8]) -> Option<Self> {
-        let mut scan = Self {
-            negative: false,
-            coefficient: 0,
-            digits: 0,
-            magnitude: 0,
-            exponent: 0,
-            too_precise: false,
-        };
+        let mut scan = Self::default();
         let mut at = 0;
         if let Some(sign @ (b'+' | b'-')) = text.first() {
             scan.negative = *sign == b'-';
@@ -392,17 +386,7 @@ fn scan_exponent(text: &[u8]) -> Option<i64> {
     let Some((b'e' | b'E', text)) = text.split_first() else {
         return text.is_empty().then_some(0);
     };
-    let (negative, digits) = match text.split_first()? {
-        (b'-', rest) => (true, rest),
-        (b'+', rest) => (false, rest),
-        _ => (false, text),
-    };
-    if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
-        return None;
-    }
-    let add = |value: i64, digit: &u8| value.checked_mul(10)?.checked_sub(i64::from(digit - b'0'));
-    let below_zero = digits.iter().try_fold(0, add)?;
-    if negative { Some(below_zero) } else { below_zero.checked_neg() }
+    std::str::from_utf8(text).ok()?.parse().ok()
 }
 
 impl fmt::Display for Number {

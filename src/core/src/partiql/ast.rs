@@ -1,5 +1,6 @@
 //! Statements, after parsing.
 
+use crate::expression::ast::Comparator;
 use crate::model::SharedValue;
 
 /// A statement.
@@ -142,48 +143,6 @@ pub enum Operand {
     Sum(Box<Operand>, char, Box<Operand>),
 }
 
-/// How two values are compared.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Comparison {
-    /// `=`
-    Equal,
-    /// `<>`, `!=`
-    Unequal,
-    /// `<`
-    Less,
-    /// `<=`
-    LessOrEqual,
-    /// `>`
-    Greater,
-    /// `>=`
-    GreaterOrEqual,
-}
-
-impl Comparison {
-    /// As expressions write it.
-    pub(crate) fn as_str(self) -> &'static str {
-        match self {
-            Self::Equal => "=",
-            Self::Unequal => "<>",
-            Self::Less => "<",
-            Self::LessOrEqual => "<=",
-            Self::Greater => ">",
-            Self::GreaterOrEqual => ">=",
-        }
-    }
-
-    /// The comparison that is true when this one is, with the operands exchanged.
-    pub(crate) fn exchanged(self) -> Self {
-        match self {
-            Self::Equal | Self::Unequal => self,
-            Self::Less => Self::Greater,
-            Self::LessOrEqual => Self::GreaterOrEqual,
-            Self::Greater => Self::Less,
-            Self::GreaterOrEqual => Self::LessOrEqual,
-        }
-    }
-}
-
 /// A condition.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Condition {
@@ -194,7 +153,7 @@ pub enum Condition {
     /// Not.
     Not(Box<Condition>),
     /// `a < b`
-    Compare(Operand, Comparison, Operand),
+    Compare(Operand, Comparator, Operand),
     /// `a BETWEEN b AND c`
     Between(Operand, Operand, Operand),
     /// `a IN [b, c]`

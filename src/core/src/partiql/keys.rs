@@ -1,6 +1,7 @@
 //! Finds the keys in a condition.
 
-use super::ast::{Comparison, Condition, Operand, Path, Step};
+use super::ast::{Condition, Operand, Path, Step};
+use crate::expression::ast::Comparator;
 use crate::model::{AttributeValue, KeyAttribute};
 
 /// Whether an operand is this attribute.
@@ -19,7 +20,7 @@ pub fn parts(condition: Option<Condition>) -> Vec<Condition> {
 
 /// Whether a condition says that an attribute has a certain value.
 pub fn is_equality(condition: &Condition, name: &str) -> bool {
-    matches!(condition, Condition::Compare(left, Comparison::Equal, Operand::Value(_)) if is_attribute(left, name))
+    matches!(condition, Condition::Compare(left, Comparator::Equal, Operand::Value(_)) if is_attribute(left, name))
 }
 
 /// Checks the type of a key's value. Errors: DynamoDB's text.

@@ -4,10 +4,11 @@ use std::collections::{BTreeSet, VecDeque};
 
 use super::lexer::malformed;
 use super::{
-    ast::{Change, Comparison, Condition, Operand, Path, Returning, Select, Source, Statement},
+    ast::{Change, Condition, Operand, Path, Returning, Select, Source, Statement},
     lexer::{Placed, Token, tokens},
     values::without_root,
 };
+use crate::expression::ast::Comparator;
 use crate::model::{AttributeValue, SharedValue};
 
 /// Deepest nesting of conditions and literals.
@@ -134,6 +135,23 @@ impl Parser {
         found
     }
 
+    /// Takes a keyword that must be next.
+    fn expect_word(&mut self, wanted: &str, why: &str) -> Result<(), String> {
+        if self.word(wanted) { Ok(()) } else { Err(malformed(why)) }
+    }
+
+    /// Parses one or more elements, separated by commas.
+    fn separated<T>(
+        &mut self,
+        mut element: impl FnMut(&mut Self) -> Result<T, String>,
+    ) -> Result<Vec<T>, String> {
+        let mut elements = vec![element(self)?];
+        while self.sign(",") {
+            elements.push(element(self)?);
+        }
+        Ok(elements)
+    }
+
     pub(super) fn deeper<T>(
         &mut self,
         parse: impl FnOnce(&mut Self) -> Result<T, String>,
@@ -153,21 +171,15 @@ impl Parser {
         }
         if self.word("exists") {
             self.expect("(")?;
-            if !self.word("select") {
-                return Err(malformed("Expected SELECT"));
-            }
+            self.expect_word("select", "Expected SELECT")?;
             let select = self.select()?;
             self.expect(")")?;
             return Ok(Statement::Exists(select));
         }
         if self.word("insert") {
-            if !self.word("into") {
-                return Err(malformed("Expected INTO"));
-            }
+            self.expect_word("into", "Expected INTO")?;
             let table = self.table()?;
-            if !self.word("value") {
-                return Err(malformed("Unexpected term"));
-            }
+            self.expect_word("value", "Unexpected term")?;
             return Ok(Statement::Insert { table, item: self.literal()? });
         }
         if self.word("update") {
@@ -204,22 +216,8 @@ impl Parser {
     }
 
     fn select(&mut self) -> Result<Select, String> {
-        let mut columns = Vec::new();
-        if !self.sign("*") {
-            loop {
-                let place = self.tokens.front().map(|placed| placed.place);
-                columns.push(self.path()?);
-                if let (Some(Token::Sign("(")), Some((line, column, length))) = (self.peek(), place) {
-                    return Err(format!("Unexpected path component at {line}:{column}:{length}"));
-                }
-                if !self.sign(",") {
-                    break;
-                }
-            }
-        }
-        if !self.word("from") {
-            return Err(malformed("Expected FROM after SELECT list"));
-        }
+        let columns = if self.sign("*") { Vec::new() } else { self.separated(Self::column)? };
+        self.expect_word("from", "Expected FROM after SELECT list")?;
         let mut names = BTreeSet::new();
         if let Some(name) = columns.iter().map(Path::last_part).find(|name| !names.insert(name.clone())) {
             return Err(format!("Duplicate identifiers in select clause: {name}"));
@@ -228,22 +226,25 @@ impl Parser {
         let condition = self.filter()?;
         let mut order = Vec::new();
         if self.word("order") {
-            if !self.word("by") {
-                return Err(malformed("Expected BY"));
-            }
-            loop {
-                let path = self.path()?;
-                let is_descending = self.word("desc");
+            self.expect_word("by", "Expected BY")?;
+            order = self.separated(|parser| {
+                let (path, is_descending) = (parser.path()?, parser.word("desc"));
                 if !is_descending {
-                    self.word("asc");
+                    parser.word("asc");
                 }
-                order.push((path, is_descending));
-                if !self.sign(",") {
-                    break;
-                }
-            }
+                Ok((path, is_descending))
+            })?;
         }
         Ok(Select { columns, source, condition, order })
+    }
+
+    fn column(&mut self) -> Result<Path, String> {
+        let place = self.tokens.front().map(|placed| placed.place);
+        let path = self.path()?;
+        if let (Some(Token::Sign("(")), Some((line, column, length))) = (self.peek(), place) {
+            return Err(format!("Unexpected path component at {line}:{column}:{length}"));
+        }
+        Ok(path)
     }
 
     fn table(&mut self) -> Result<String, String> {
@@ -282,19 +283,9 @@ impl Parser {
         let mut changes = Vec::new();
         loop {
             if self.word("set") {
-                loop {
-                    changes.push(self.assignment()?);
-                    if !self.sign(",") {
-                        break;
-                    }
-                }
+                changes.extend(self.separated(Self::assignment)?);
             } else if self.word("remove") {
-                loop {
-                    changes.push(Change::Remove(self.path()?));
-                    if !self.sign(",") {
-                        break;
-                    }
-                }
+                changes.extend(self.separated(Self::path)?.into_iter().map(Change::Remove));
             } else if changes.is_empty() {
                 return Err(malformed("Expected data manipulation"));
             } else {
@@ -389,8 +380,8 @@ impl Parser {
             self.expect(")")?;
             return Ok(condition);
         }
-        if let Some(name) = self.function(&CONDITIONS) {
-            let condition = self.call(name)?;
+        if let Some((name, count)) = self.function(&CONDITIONS) {
+            let condition = self.call(name, count)?;
             if self.sign("=") {
                 return match self.literal()?.outline() {
                     AttributeValue::Bool(true) => Ok(condition),
@@ -411,14 +402,21 @@ impl Parser {
         known.iter().copied().find(|(name, _)| opens && name.eq_ignore_ascii_case(word))
     }
 
-    fn call(&mut self, (name, count): (&'static str, usize)) -> Result<Condition, String> {
+    /// The operands of the function whose name is next, which takes `count` of them.
+    pub(super) fn arguments(&mut self, name: &str, count: usize) -> Result<Vec<Operand>, String> {
         self.next();
         let operands = self.operands()?;
-        let told = |why: &str| Err(format!("{why} for operator or function; operator or function: {name}"));
-        if operands.len() != count {
-            return told("Incorrect number of operands")
-                .map_err(|text| format!("{text}, number of operands: {}", operands.len()));
+        match operands.len() {
+            given if given == count => Ok(operands),
+            given => Err(format!(
+                "Incorrect number of operands for operator or function; operator or function: {name}, number of \
+                 operands: {given}"
+            )),
         }
+    }
+
+    fn call(&mut self, name: &'static str, count: usize) -> Result<Condition, String> {
+        let operands = self.arguments(name, count)?;
         if !matches!(operands[0], Operand::Path(_)) {
             return Err(format!(
                 "Operator or function requires a document path; operator or function: {name}"
@@ -433,18 +431,12 @@ impl Parser {
         Ok(Condition::Call(name, operands))
     }
 
-    pub(super) fn operands(&mut self) -> Result<Vec<Operand>, String> {
+    fn operands(&mut self) -> Result<Vec<Operand>, String> {
         self.expect("(")?;
-        let mut operands = Vec::new();
         if self.sign(")") {
-            return Ok(operands);
+            return Ok(Vec::new());
         }
-        loop {
-            operands.push(self.operand()?);
-            if !self.sign(",") {
-                break;
-            }
-        }
+        let operands = self.separated(Self::operand)?;
         self.expect(")")?;
         Ok(operands)
     }
@@ -454,26 +446,16 @@ impl Parser {
         let negated = |condition| if is_negated { Condition::Not(Box::new(condition)) } else { condition };
         if self.word("between") {
             let low = self.operand()?;
-            if !self.word("and") {
-                return Err(malformed("Expected AND"));
-            }
+            self.expect_word("and", "Expected AND")?;
             return Ok(negated(Condition::Between(left, low, self.operand()?)));
         }
         if self.word("in") {
-            let close = if self.sign("[") {
-                "]"
-            } else if self.sign("(") {
-                ")"
-            } else {
-                ""
+            let close = match self.next() {
+                Some(Token::Sign("[")) => "]",
+                Some(Token::Sign("(")) => ")",
+                _ => return Err(malformed("Unexpected term")),
             };
-            if close.is_empty() {
-                return Err(malformed("Unexpected term"));
-            }
-            let mut list = vec![self.operand()?];
-            while self.sign(",") {
-                list.push(self.operand()?);
-            }
+            let list = self.separated(Self::operand)?;
             self.expect(close)?;
             if list.len() > 100 {
                 let count = list.len();
@@ -490,12 +472,12 @@ impl Parser {
             return self.kind(left);
         }
         let comparison = match self.next() {
-            Some(Token::Sign("=")) => Comparison::Equal,
-            Some(Token::Sign("<>" | "!=")) => Comparison::Unequal,
-            Some(Token::Sign("<")) => Comparison::Less,
-            Some(Token::Sign("<=")) => Comparison::LessOrEqual,
-            Some(Token::Sign(">")) => Comparison::Greater,
-            Some(Token::Sign(">=")) => Comparison::GreaterOrEqual,
+            Some(Token::Sign("=")) => Comparator::Equal,
+            Some(Token::Sign("<>" | "!=")) => Comparator::NotEqual,
+            Some(Token::Sign("<")) => Comparator::Less,
+            Some(Token::Sign("<=")) => Comparator::LessOrEqual,
+            Some(Token::Sign(">")) => Comparator::Greater,
+            Some(Token::Sign(">=")) => Comparator::GreaterOrEqual,
             _ => return Err(malformed("Unexpected term")),
         };
         let right = self.operand()?;

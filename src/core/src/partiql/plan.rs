@@ -6,11 +6,12 @@
 use std::cmp::Ordering;
 
 use super::{
-    ast::{Comparison, Condition, Operand, Path, Select, Step},
+    ast::{Condition, Operand, Path, Select, Step},
     keys::{check_key, is_attribute, is_equality, parts},
     span::{Span, compare},
     text::Text,
 };
+use crate::expression::ast::Comparator;
 use crate::model::{AttributeValue, KeyAttribute, SharedValue};
 
 /// Most queries of a statement. Source: Amazon DynamoDB Developer Guide, "PartiQL select statements", of values for `IN`.
@@ -72,13 +73,8 @@ pub fn plan(select: &Select, keys: Keys<'_>) -> Result<Plan, String> {
         let turned =
             |order: Ordering, by: Option<bool>| if by == Some(true) { order.reverse() } else { order };
         branches.sort_by(|a, b| {
-            let partitions = a
-                .partition
-                .iter()
-                .zip(&b.partition)
-                .map(|(a, b)| compare(a, b))
-                .next()
-                .unwrap_or(Ordering::Equal);
+            let partitions = a.partition.as_ref().zip(b.partition.as_ref());
+            let partitions = partitions.map_or(Ordering::Equal, |(a, b)| compare(a, b));
             let lowest = a.span.order(&b.span);
             turned(partitions, by_partition).then(turned(lowest, by_sort))
         });
@@ -198,7 +194,7 @@ fn whole_partitions(queries: Vec<Branch>, condition: &[Condition], key: &KeyAttr
     for value in queries.into_iter().filter_map(|query| query.partition) {
         if whole.iter().all(|known| known.partition.as_ref() != Some(&value)) {
             let path = Operand::Path(Path(vec![Step::Name(key.name.to_string())]));
-            let key = Condition::Compare(path, Comparison::Equal, Operand::Value(value.clone()));
+            let key = Condition::Compare(path, Comparator::Equal, Operand::Value(value.clone()));
             whole.push(Branch { partition: Some(value), ..Branch::new(&[key], condition) });
         }
     }
@@ -244,7 +240,7 @@ fn alternatives(condition: Vec<Condition>, keys: Keys<'_>) -> Vec<Vec<Condition>
     let chosen: Vec<Condition> = match choice.map(|at| rest.remove(at)) {
         None => return vec![rest],
         Some(Condition::In(left, list)) => {
-            let equals = |value| Condition::Compare(left.clone(), Comparison::Equal, value);
+            let equals = |value| Condition::Compare(left.clone(), Comparator::Equal, value);
             list.into_iter().map(equals).collect()
         }
         Some(Condition::Or(all)) => all,
@@ -286,7 +282,7 @@ fn is_sort_condition(condition: &Condition, name: &str) -> bool {
     let is_value = |operand: &Operand| matches!(operand, Operand::Value(_));
     match condition {
         Condition::Compare(left, comparison, right) => {
-            *comparison != Comparison::Unequal && is_attribute(left, name) && is_value(right)
+            *comparison != Comparator::NotEqual && is_attribute(left, name) && is_value(right)
         }
         Condition::Between(left, low, high) => is_attribute(left, name) && is_value(low) && is_value(high),
         Condition::Call("begins_with", operands) => {
@@ -301,13 +297,13 @@ fn take_range(rest: &mut Vec<Condition>, sort: &str) -> Option<Condition> {
     let find = |wanted: fn(&Condition) -> bool| {
         rest.iter().position(|part| is_sort_condition(part, sort) && wanted(part))
     };
-    let exact = find(|part| matches!(part, Condition::Compare(_, Comparison::Equal, _)));
+    let exact = find(|part| matches!(part, Condition::Compare(_, Comparator::Equal, _)));
     let closed = find(|part| matches!(part, Condition::Between(..) | Condition::Call(..)));
     let low = find(|part| {
-        matches!(part, Condition::Compare(_, Comparison::Greater | Comparison::GreaterOrEqual, _))
+        matches!(part, Condition::Compare(_, Comparator::Greater | Comparator::GreaterOrEqual, _))
     });
     let high =
-        find(|part| matches!(part, Condition::Compare(_, Comparison::Less | Comparison::LessOrEqual, _)));
+        find(|part| matches!(part, Condition::Compare(_, Comparator::Less | Comparator::LessOrEqual, _)));
     if let (None, None, Some(low), Some(high)) = (exact, closed, low, high)
         && let Condition::Compare(path, over, Operand::Value(first)) = rest[low].clone()
         && let Condition::Compare(_, under, Operand::Value(last)) = rest[high].clone()
@@ -316,8 +312,8 @@ fn take_range(rest: &mut Vec<Condition>, sort: &str) -> Option<Condition> {
     {
         // A query includes both ends. If one is excluded, the filter leaves it out.
         let mut said = Vec::new();
-        said.extend((over == Comparison::GreaterOrEqual).then_some(low));
-        said.extend((under == Comparison::LessOrEqual).then_some(high));
+        said.extend((over == Comparator::GreaterOrEqual).then_some(low));
+        said.extend((under == Comparator::LessOrEqual).then_some(high));
         let mut at = 0..;
         rest.retain(|_| !at.next().is_some_and(|at| said.contains(&at)));
         return Some(Condition::Between(path, Operand::Value(first), Operand::Value(last)));

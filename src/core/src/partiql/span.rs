@@ -2,7 +2,8 @@
 
 use std::cmp::Ordering;
 
-use super::ast::{Comparison, Condition, Operand};
+use super::ast::{Condition, Operand};
+use crate::expression::{ast::Comparator, order};
 use crate::model::{AttributeValue, SharedValue};
 
 /// A range of sort keys.
@@ -32,11 +33,11 @@ impl Span {
             _ => None,
         };
         let (low, high) = match condition {
-            Condition::Compare(_, Comparison::Equal, right) => (end(right, Included), end(right, Included)),
-            Condition::Compare(_, Comparison::Less, right) => (None, end(right, Excluded)),
-            Condition::Compare(_, Comparison::LessOrEqual, right) => (None, end(right, Included)),
-            Condition::Compare(_, Comparison::Greater, right) => (end(right, Excluded), None),
-            Condition::Compare(_, Comparison::GreaterOrEqual, right) => (end(right, Included), None),
+            Condition::Compare(_, Comparator::Equal, right) => (end(right, Included), end(right, Included)),
+            Condition::Compare(_, Comparator::Less, right) => (None, end(right, Excluded)),
+            Condition::Compare(_, Comparator::LessOrEqual, right) => (None, end(right, Included)),
+            Condition::Compare(_, Comparator::Greater, right) => (end(right, Excluded), None),
+            Condition::Compare(_, Comparator::GreaterOrEqual, right) => (end(right, Included), None),
             Condition::Between(_, low, high) => (end(low, Included), end(high, Included)),
             Condition::Call(_, operands) => (end(&operands[1], Included), end(&operands[1], Prefix)),
             _ => (None, None),
@@ -88,10 +89,5 @@ fn begins_with(value: &SharedValue, prefix: &SharedValue) -> bool {
 
 /// Compares values of one key.
 pub(super) fn compare(a: &SharedValue, b: &SharedValue) -> Ordering {
-    match (a.outline(), b.outline()) {
-        (AttributeValue::S(a), AttributeValue::S(b)) => a.cmp(b),
-        (AttributeValue::N(a), AttributeValue::N(b)) => a.cmp(b),
-        (AttributeValue::B(a), AttributeValue::B(b)) => a.cmp(b),
-        _ => Ordering::Equal,
-    }
+    order(a, b).unwrap_or(Ordering::Equal)
 }

@@ -52,8 +52,7 @@ impl Text {
             Operand::Value(value) => self.value(value),
             Operand::Call(name, operands) => format!("{name}({})", self.operands(operands)),
             Operand::Sum(left, sign, right) => {
-                let (left, right) = (self.operand(left), self.operand(right));
-                format!("{left} {sign} {right}")
+                format!("{} {sign} {}", self.operand(left), self.operand(right))
             }
         }
     }
@@ -73,17 +72,12 @@ impl Text {
             Condition::Or(parts) => joined(parts, " OR "),
             Condition::Not(part) => format!("(NOT {})", self.condition(part)),
             Condition::Compare(left, comparison, right) => {
-                let (left, right) = (self.operand(left), self.operand(right));
-                format!("{left} {} {right}", comparison.as_str())
+                format!("{} {} {}", self.operand(left), comparison.symbol(), self.operand(right))
             }
             Condition::Between(operand, low, high) => {
-                let (operand, low, high) = (self.operand(operand), self.operand(low), self.operand(high));
-                format!("{operand} BETWEEN {low} AND {high}")
+                format!("{} BETWEEN {} AND {}", self.operand(operand), self.operand(low), self.operand(high))
             }
-            Condition::In(operand, list) => {
-                let operand = self.operand(operand);
-                format!("{operand} IN ({})", self.operands(list))
-            }
+            Condition::In(operand, list) => format!("{} IN ({})", self.operand(operand), self.operands(list)),
             Condition::Call(name, operands) => format!("{name}({})", self.operands(operands)),
         }
     }
@@ -94,17 +88,14 @@ impl Text {
         for change in changes {
             match change {
                 Change::Set(path, value) => {
-                    let path = self.path(path);
-                    set.push(format!("{path} = {}", self.operand(value)));
+                    set.push(format!("{} = {}", self.path(path), self.operand(value)))
                 }
                 Change::Remove(path) => remove.push(self.path(path)),
-                Change::AddTo(path, members) => {
-                    let path = self.path(path);
-                    add.push(format!("{path} {}", self.value(members)));
+                Change::AddTo(path, values) => {
+                    add.push(format!("{} {}", self.path(path), self.value(values)))
                 }
-                Change::DeleteFrom(path, members) => {
-                    let path = self.path(path);
-                    delete.push(format!("{path} {}", self.value(members)));
+                Change::DeleteFrom(path, values) => {
+                    delete.push(format!("{} {}", self.path(path), self.value(values)))
                 }
             }
         }

@@ -30,15 +30,7 @@ impl Parser {
 
     fn term(&mut self) -> Result<Operand, String> {
         if let Some((name, count)) = self.function(&VALUES) {
-            self.next();
-            let operands = self.operands()?;
-            return match operands.len() {
-                given if given == count => Ok(Operand::Call(name, operands)),
-                given => Err(format!(
-                    "Incorrect number of operands for operator or function; operator or function: {name}, number of \
-                     operands: {given}"
-                )),
-            };
+            return Ok(Operand::Call(name, self.arguments(name, count)?));
         }
         let opens = matches!(self.tokens.get(1).map(|placed| &placed.token), Some(Token::Sign("(")));
         match self.tokens.front().cloned() {

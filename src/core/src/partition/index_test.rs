@@ -106,7 +106,7 @@ proptest! {
         let indexes = store.state.indexing.indexes.clone();
         for (number, index) in [(1_u8, &indexes.all["by1"]), (2, &indexes.all["by2"])] {
             let expected = recomputed(&store, number, &index.schema);
-            let (from, to) = segment_range((Space::Local(number), TABLE), 0, 1).expect("a segment");
+            let (from, to) = segment_range(Space::Local(number), TABLE, 0, 1).expect("a segment");
             let found = store.items.range((from, to));
             let found: BTreeMap<Bytes, Bytes> = found.map(|(key, it)| (key.clone(), stored_item(it))).collect();
             prop_assert_eq!(&found, &expected);
@@ -155,7 +155,7 @@ proptest! {
             (Some(SortCondition::Between(least, most)), Box::new(move |a| low <= a && a <= high)),
         ];
         for (condition, meets) in conditions {
-            let range = index_range((Space::Local(1), TABLE), schema, &[&text("1")], condition.as_ref());
+            let range = index_range(Space::Local(1), TABLE, schema, &[&text("1")], condition.as_ref());
             let (from, to) = range.expect("good values");
             let limits = PageLimits { items_max: usize::MAX, bytes_max: usize::MAX };
             let (from, to) = (from.as_ref().map(|key| &key[..]), to.as_ref().map(|key| &key[..]));
@@ -181,7 +181,7 @@ fn texts_are_found_by_their_beginning() {
         IndexSchema { partition: vec![table.partition.clone()], sort, projected: Projected::All, table };
     let begins = |prefix: &str| {
         let condition = SortCondition::BeginsWith(text(prefix));
-        index_range((Space::Local(1), TABLE), &schema, &[&text("1")], Some(&condition)).expect("a range")
+        index_range(Space::Local(1), TABLE, &schema, &[&text("1")], Some(&condition)).expect("a range")
     };
     let key =
         |t: &str| stored_in(Space::Local(1), TABLE, &schema.prefix(&[&text("1"), &text(t)]).expect("a key"));

@@ -165,7 +165,7 @@ pub fn segment_of_hash(hash: u64, total: u32) -> u32 {
 }
 
 /// The stored keys of a segment of a parallel scan. `None` if there is no such segment.
-pub fn segment_range((space, table): (Space, TableId), segment: u32, total: u32) -> Option<KeyRange> {
+pub fn segment_range(space: Space, table: TableId, segment: u32, total: u32) -> Option<KeyRange> {
     let (from, end) = span(space.of(table), segment_hashes(segment, total)?);
     Some((Bound::Included(from), end.map_or(Bound::Unbounded, Bound::Excluded)))
 }
@@ -198,7 +198,8 @@ pub fn query_range(
 ///
 /// Errors: as [`query_range`].
 pub fn index_range(
-    (space, table): (Space, TableId),
+    space: Space,
+    table: TableId,
     schema: &IndexSchema,
     equal: &[&AttributeValue],
     last: Option<&SortCondition>,

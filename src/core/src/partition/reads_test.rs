@@ -246,7 +246,7 @@ proptest! {
         let mut read = Vec::new();
         for segment in 0..total {
             for within in HashRange::split_even(partitions) {
-                let range = segment_range((Space::Items, TABLE), segment, total).expect("a segment");
+                let range = segment_range(Space::Items, TABLE, segment, total).expect("a segment");
                 let Some(range) = part_of(&range, within) else { continue };
                 for bytes in read_all(&store, range, false, limits, &Select::default()).items {
                     let item = decode(&bytes);
@@ -325,7 +325,7 @@ proptest! {
 fn ranges_end_with_all_keys() {
     let last = HashRange { first: u64::MAX, last: u64::MAX };
     let in_last =
-        |segment| part_of(&segment_range((Space::Items, TABLE), segment, 2).expect("a segment"), last);
+        |segment| part_of(&segment_range(Space::Items, TABLE, segment, 2).expect("a segment"), last);
     let (from, end) = table_range(TABLE, last);
     assert_eq!(in_last(0), None);
     assert_eq!(

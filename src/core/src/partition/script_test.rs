@@ -231,7 +231,7 @@ impl Script {
             let number = |text: Option<&str>| text.map(str::parse::<u32>).transpose();
             let (segment, total) =
                 (number(arguments.take_key("segment"))?, number(arguments.take_key("total"))?);
-            segment_range((Space::Items, TABLE), segment.unwrap_or(0), total.unwrap_or(1))
+            segment_range(Space::Items, TABLE, segment.unwrap_or(0), total.unwrap_or(1))
                 .ok_or("no such segment")?
         };
         Ok(match after {

@@ -29,7 +29,18 @@ pub(super) struct Unpacked<'a> {
 }
 
 /// Calls a function with the number of bytes of each read.
-pub(super) struct Counting<R, F>(pub R, pub F);
+pub(super) struct Counting<R, F>(R, F);
+
+/// As [`Counting`], for a function that cannot fail.
+pub(super) fn reporting<R>(
+    file: R,
+    progress: impl Fn(u64),
+) -> Counting<R, impl FnMut(u64) -> io::Result<()>> {
+    Counting(file, move |bytes| {
+        progress(bytes);
+        Ok(())
+    })
+}
 
 impl<R: Read, F: FnMut(u64) -> io::Result<()>> Read for Counting<R, F> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
@@ -47,11 +58,8 @@ impl<R: io::Seek, F> io::Seek for Counting<R, F> {
 pub(super) fn unpack<'a>(file: impl Read + 'a, limits: Limits) -> io::Result<Unpacked<'a>> {
     let packed = Rc::new(Cell::new(0));
     let counter = packed.clone();
-    let count = move |bytes| {
-        counter.set(counter.get() + bytes);
-        Ok(())
-    };
-    let mut content: Box<dyn Read + 'a> = Box::new(Counting(file, count));
+    let count = move |bytes| counter.set(counter.get() + bytes);
+    let mut content: Box<dyn Read + 'a> = Box::new(reporting(file, count));
     for layer in 0..=LAYERS_MAX {
         let mut magic = Vec::new();
         content.by_ref().take(MAGIC_BYTES).read_to_end(&mut magic)?;

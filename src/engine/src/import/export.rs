@@ -17,7 +17,7 @@ use watertable_core::model::TableName;
 
 use super::{
     Error, Limits,
-    compression::{Counting, unpack},
+    compression::{reporting, unpack},
     entry::{list, refuse},
     schema::{read_description, select_table},
 };
@@ -242,10 +242,7 @@ impl DataFile {
         if let Some(expected) = &self.md5 {
             verify_md5(File::open(&self.path)?, expected)?;
         }
-        let file = Counting(File::open(&self.path)?, |bytes| {
-            progress(bytes);
-            Ok(())
-        });
+        let file = reporting(File::open(&self.path)?, progress);
         let found = count_items(BufReader::new(unpack(file, limits)?.content))?;
         match self.items {
             Some(listed) if listed != found => {

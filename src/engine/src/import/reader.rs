@@ -12,7 +12,7 @@ use watertable_core::model::{Item, KeySchema, KeyType};
 use super::{
     Change, Column, ColumnType, Entry, Event, Options, Origin, Schema,
     buffer::Buffer,
-    compression::{self, Counting},
+    compression::{self, reporting},
     encoding::Decoder,
     entry::{list, refuse},
     json,
@@ -101,10 +101,7 @@ impl<'a> Reader<'a> {
 
     pub(crate) fn read_stream(&mut self, name: &Path, file: impl Read) -> io::Result<()> {
         let (progress, limits) = (self.progress, self.options.limits);
-        let file = Counting(file, |bytes| {
-            progress(bytes);
-            Ok(())
-        });
+        let file = reporting(file, progress);
         let compression::Unpacked { magic, content, .. } = compression::unpack(file, limits)?;
         if let Some((_, why)) = FOREIGN.iter().find(|(start, _)| magic.starts_with(start)) {
             return refuse(*why);

@@ -73,8 +73,7 @@ pub async fn put(
 ) -> Result<WriteOutput, Error> {
     let (target, expressions) =
         authorize_write(caller, table, Verb::Put, Subject::Encoded(item.bytes()), &mut options).await?;
-    let write = with_options(target.put(item)?, expressions.condition, &options);
-    execute(caller, table, &target, write, options.return_capacity).await
+    execute(caller, table, &target, target.put(item)?, expressions.condition, options).await
 }
 
 /// Deletes an item.
@@ -86,8 +85,7 @@ pub async fn delete(
 ) -> Result<WriteOutput, Error> {
     let (target, expressions) =
         authorize_write(caller, table, Verb::Delete, Subject::Item(key), &mut options).await?;
-    let write = with_options(target.delete(key)?, expressions.condition, &options);
-    execute(caller, table, &target, write, options.return_capacity).await
+    execute(caller, table, &target, target.delete(key)?, expressions.condition, options).await
 }
 
 /// Updates an item.
@@ -105,8 +103,7 @@ pub async fn update(
     if is_too_large {
         return Err(Error::Invalid(Refused::TooLarge.to_string())); // DynamoDB checks this before the condition
     }
-    let write = with_options(write, expressions.condition, &options);
-    execute(caller, table, &target, write, options.return_capacity).await
+    execute(caller, table, &target, write, expressions.condition, options).await
 }
 
 /// Authorizes a write; returns its table and its expressions.
@@ -123,28 +120,19 @@ async fn authorize_write(
     Ok((target, expressions))
 }
 
-/// Adds the condition and the options to a write.
-fn with_options(write: Write, condition: Option<Condition>, options: &WriteOptions) -> Write {
-    let measures = options.return_capacity != ReturnCapacity::None;
-    let call = options.call.map(CallAttempt::first);
-    let WriteOptions { returns, shows_rejected, .. } = *options;
-    Write {
-        condition,
-        returns,
-        returns_item_on_failure: shows_rejected,
-        reports_size: measures,
-        call,
-        ..write
-    }
-}
-
+/// Executes a write with this condition and these options.
 async fn execute(
     caller: &Guarded,
     table: &str,
     target: &Target,
     write: Write,
-    return_capacity: ReturnCapacity,
+    condition: Option<Condition>,
+    options: WriteOptions,
 ) -> Result<WriteOutput, Error> {
+    let WriteOptions { returns, shows_rejected: returns_item_on_failure, return_capacity, call, .. } =
+        options;
+    let (reports_size, call) = (return_capacity != ReturnCapacity::None, call.map(CallAttempt::first));
+    let write = Write { condition, returns, returns_item_on_failure, reports_size, call, ..write };
     let result = caller.node().write(write).await?;
     let indexes = index_units(target.table(), result.index_units);
     let consumed = return_capacity.report(table, write_units(result.bytes), indexes);

@@ -18,7 +18,7 @@ pub struct Mapping {
 /// Describes a trigger that an operation has returned.
 pub fn describe(caller: &Guarded, trigger: Trigger) -> Mapping {
     let catalog = caller.node().catalog();
-    let source = triggers::source(&catalog, &trigger).map(|(_, arn)| arn.to_string());
+    let source = triggers::source(&catalog, &trigger).map(|arn| arn.to_string());
     Mapping { source, last_result: triggers::last_result(&catalog, &trigger), trigger }
 }
 
@@ -57,7 +57,7 @@ pub async fn list(
     caller.node().ensure_catalog_synced().await?;
     let catalog = caller.node().catalog();
     let mut matching = catalog.triggers.values().filter(|trigger| {
-        let arn = triggers::source(&catalog, trigger).map(|(_, arn)| arn.to_string());
+        let arn = triggers::source(&catalog, trigger).map(|arn| arn.to_string());
         (source.is_none() || arn.as_deref() == source)
             && triggers::authorize_source(caller, trigger).is_ok()
             && filter(trigger)

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use watertable_core::{
     catalog::TableIndex,
     expression::ast::{IndexCondition, KeyCondition, Path, SortCondition},
-    model::{IndexSchema, Item, KeyAttribute, KeySchema, Projected, id::TableId, limits::KEY_NAME_BYTES_MAX},
+    model::{IndexSchema, Item, KeySchema, Projected, id::TableId, limits::KEY_NAME_BYTES_MAX},
     partition::{
         Fetch, IndexLocation, KeyRange, Page, Space, StartKeyError, check_put, check_start, index_range,
         item_key, query_range, read_units, segment_range, stored_in,
@@ -147,8 +147,8 @@ impl<'a> Source<'a> {
             Self::Table(target) => return Ok(filter.check_filter(target.schema())?),
             Self::Index(_, name, index) => (name, &index.schema),
         };
-        for keys in key_schemas(schema).filter(|_| !may_read_keys) {
-            filter.check_filter(&keys)?;
+        for key in schema.partition.iter().chain(&schema.sort).filter(|_| !may_read_keys) {
+            filter.check_filter(&KeySchema { partition: key.clone(), sort: None })?;
         }
         // A statement lists each once.
         let Some(unprojected) = unprojected(filter.paths(), schema, may_read_keys) else { return Ok(()) };
@@ -192,8 +192,9 @@ impl<'a> Source<'a> {
                 Ok(query_range(target.id(), target.schema(), condition)?)
             }
             (Self::Index(_, _, index), Condition::Index(IndexCondition { equal, last })) => {
+                let (space, table) = self.place();
                 let equal: Vec<_> = equal.iter().collect();
-                Ok(index_range(self.place(), &index.schema, &equal, last.as_ref())?)
+                Ok(index_range(space, table, &index.schema, &equal, last.as_ref())?)
             }
             _ => Err(bug("a key condition does not match its source")),
         }
@@ -201,7 +202,8 @@ impl<'a> Source<'a> {
 
     /// The stored keys that a segment of a scan reads.
     pub(crate) fn segment_range(&self, segment: u32, total: u32) -> Result<KeyRange, Error> {
-        segment_range(self.place(), segment, total).ok_or_else(|| bug("a segment is out of range"))
+        let (space, table) = self.place();
+        segment_range(space, table, segment, total).ok_or_else(|| bug("a segment is out of range"))
     }
 
     /// The stored key after which a scan starts.
@@ -246,7 +248,8 @@ impl<'a> Source<'a> {
                 let key = self.start_key(start)?;
                 if !self.query_range(condition)?.contains(&key) {
                     let partition: Vec<_> = keys.equal.iter().take(index.schema.partition.len()).collect();
-                    let whole = index_range(self.place(), &index.schema, &partition, None)?;
+                    let (space, table) = self.place();
+                    let whole = index_range(space, table, &index.schema, &partition, None)?;
                     let fault =
                         if whole.contains(&key) { StartKeyError::Sort } else { StartKeyError::Partition };
                     return Err(fault.into());
@@ -312,10 +315,4 @@ fn unprojected<'a>(
     let names = paths.into_iter().map(|path| path.name.as_str()).filter(|name| !schema.holds(name));
     let names = names.filter(|name| seen.insert(*name) || !(are_distinct || name.len() > KEY_NAME_BYTES_MAX));
     Some(names.collect::<Vec<_>>().join(", ")).filter(|names| !names.is_empty())
-}
-
-/// Each key attribute of an index as a schema of its own, which the check of filters needs.
-fn key_schemas(schema: &IndexSchema) -> impl Iterator<Item = KeySchema> + '_ {
-    let keys: Vec<&KeyAttribute> = schema.partition.iter().chain(&schema.sort).collect();
-    keys.into_iter().map(|key| KeySchema { partition: key.clone(), sort: None })
 }

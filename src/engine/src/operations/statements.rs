@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use futures::future::join_all;
 use watertable_core::{
+    expression::ast::Comparator,
     model::{Item, KeySchema, SharedValue, format, id::CallId},
     partiql::{
-        Comparison, Condition, Operand, Path, Returning, Source, Statement, Step, Text, check_key,
-        is_equality, parse, parts,
+        Condition, Operand, Path, Returning, Source, Statement, Step, Text, check_key, is_equality, parse,
+        parts,
     },
     partition::{CancelReason, ReturnImage, WriteRejection},
 };
@@ -89,7 +90,7 @@ async fn parse_statement(
             Condition::And(all) | Condition::Or(all) => pending.extend(all.iter().rev()),
             Condition::Not(next) => pending.push(next),
             // Their operands may have any type.
-            Condition::In(..) | Condition::Compare(_, Comparison::Equal | Comparison::Unequal, _) => {}
+            Condition::In(..) | Condition::Compare(_, Comparator::Equal | Comparator::NotEqual, _) => {}
             Condition::Compare(..) | Condition::Between(..) | Condition::Call(..) => {
                 let mut text = Text::default();
                 let filter = text.condition(next);

@@ -9,7 +9,7 @@ use watertable_core::{
     stream::{Cursor, IteratorPosition, Record, SequenceNumber, ShardId, ShardIterator, Start, StreamArn},
 };
 
-use super::{invalid, tables};
+use super::{cut_to_page, invalid, page_size, tables};
 use crate::{
     feeds::{LogReader, StreamShard},
     guard::Guarded,
@@ -32,14 +32,6 @@ pub enum IteratorStart<'a> {
     At(&'a str),
     After(&'a str),
     Timestamp(u64),
-}
-
-fn page_size(limit: u32, what: &str, max: usize) -> Result<usize, Error> {
-    let limit = limit as usize;
-    if limit > max {
-        return Err(invalid(format!("{what} must be between 1 and {max}, not {limit}")));
-    }
-    Ok(if limit == 0 { max } else { limit })
 }
 
 /// Parses a stream ARN. Errors: `Invalid`.
@@ -71,15 +63,13 @@ pub async fn list(
     limit: u32,
     start: Option<&str>,
 ) -> Result<(Vec<StreamArn>, Option<String>), Error> {
-    let limit = page_size(limit, "limit", LIST_MAX)?;
+    let limit = page_size(limit, LIST_MAX)?;
     let table = if table.is_empty() { None } else { Some(TableName::parse(table)?) };
     let start = start.map(arn).transpose()?.map(|start| start.to_string());
     caller.node().ensure_catalog_synced().await?;
     let mut arns = caller.node().streams(table.as_ref());
     arns.retain(|arn| start.as_ref().is_none_or(|start| arn.to_string() > *start));
-    let more = arns.len() > limit;
-    arns.truncate(limit);
-    let last = if more { arns.last().map(ToString::to_string) } else { None };
+    let last = cut_to_page(&mut arns, limit).map(ToString::to_string);
     Ok((arns, last))
 }
 
@@ -92,16 +82,14 @@ pub async fn describe(
     start: Option<&str>,
     parent: Option<&str>,
 ) -> Result<(StreamView, Option<ShardId>), Error> {
-    let limit = page_size(limit, "limit", LIST_MAX)?;
+    let limit = page_size(limit, LIST_MAX)?;
     let mut stream = caller.node().stream(&authorize(caller, stream_arn)?).await?;
     if let Some(parent) = parent {
         let is_child = |shard: &ShardView| shard.parent.is_some_and(|known| known.to_string() == parent);
         stream.shards.retain(is_child);
     }
     stream.shards.retain(|shard: &ShardView| start.is_none_or(|start| shard.id.to_string().as_str() > start));
-    let more = stream.shards.len() > limit;
-    stream.shards.truncate(limit);
-    let last = if more { stream.shards.last().map(|shard| shard.id) } else { None };
+    let last = cut_to_page(&mut stream.shards, limit).map(|shard| shard.id);
     Ok((stream, last))
 }
 
@@ -128,11 +116,8 @@ pub async fn iterator(
 ) -> Result<String, Error> {
     let stream = authorize(caller, stream_arn)?;
     let shard = shard_id(shard)?;
-    let start = start(caller, &stream, shard, from).await?;
-    let position = match caller.node().locate(&stream, shard, start).await? {
-        None => IteratorPosition::TrimHorizon,
-        Some(cursor) => IteratorPosition::At(cursor),
-    };
+    let cursor = start_cursor(caller, &stream, shard, from).await?;
+    let position = cursor.map_or(IteratorPosition::TrimHorizon, IteratorPosition::At);
     let token =
         ShardIterator { stream, shard, position, issued_ms: caller.now_ms(), nonce: caller.node().random() };
     Ok(token.seal(&caller.node().catalog().secret))
@@ -146,14 +131,15 @@ fn shard_id(text: &str) -> Result<ShardId, Error> {
     ShardId::parse(text).ok_or_else(missing)
 }
 
-/// Checks a client's start. Errors: `Invalid` if it is in the future or outside the shard.
-async fn start(
+/// Where a reader of a shard starts; `None`: at the trim horizon. Errors: `Invalid` if that is in the future or outside
+/// the shard.
+pub async fn start_cursor(
     caller: &Guarded,
     stream: &StreamArn,
     shard: ShardId,
     from: IteratorStart<'_>,
-) -> Result<Start, Error> {
-    Ok(match from {
+) -> Result<Option<Cursor>, Error> {
+    let start = match from {
         IteratorStart::TrimHorizon => Start::TrimHorizon,
         IteratorStart::Latest => Start::Latest,
         IteratorStart::At(text) => Start::At(cursor(caller, stream, shard, text).await?),
@@ -162,7 +148,8 @@ async fn start(
             return Err(invalid("Timestamp must not be in the future"));
         }
         IteratorStart::Timestamp(ms) => Start::Timestamp(ms),
-    })
+    };
+    caller.node().locate(stream, shard, start).await
 }
 
 /// The cursor of a sequence number, which must lie in the shard.
@@ -186,7 +173,7 @@ pub async fn records(
     iterator: &str,
     limit: u32,
 ) -> Result<(RecordsPage, Option<String>), Error> {
-    let limit = page_size(limit, "limit", RECORDS_MAX)?;
+    let limit = page_size(limit, RECORDS_MAX)?;
     caller.node().ensure_catalog_synced().await?;
     let secret = caller.node().catalog().secret;
     let token = ShardIterator::open(iterator, &secret, caller.now_ms())?;
@@ -221,17 +208,6 @@ pub async fn poll(
 ) -> Result<Option<Vec<Record>>, Error> {
     let records = reader.next(&StreamShard { node: caller.node(), stream, shard }, limit).await;
     caller.authorize_stream(stream).and(records)
-}
-
-/// Where a subscription to a shard starts; `None`: at the trim horizon.
-pub async fn start_cursor(
-    caller: &Guarded,
-    stream: &StreamArn,
-    shard: ShardId,
-    from: IteratorStart<'_>,
-) -> Result<Option<Cursor>, Error> {
-    let start = start(caller, stream, shard, from).await?;
-    caller.node().locate(stream, shard, start).await
 }
 
 /// The records of one item within a time, ms since 1970, after a sequence number. If the search is not finished, also

@@ -6,8 +6,8 @@ use futures::future::join_all;
 use tokio::time::timeout;
 use watertable_core::{
     catalog::{
-        Billing, Command, IndexCapacity, IndexCommand, NewIndex, Options, OptionsChange, Outcome, Partition,
-        StreamStatus, Table, TableStatus, Throughput,
+        Billing, Catalog, Command, IndexCapacity, IndexCommand, NewIndex, Options, OptionsChange, Outcome,
+        Partition, StreamStatus, Table, TableStatus, Throughput,
     },
     model::{
         AttributeName, KeySchema, StreamViewType, TableName, format,
@@ -19,7 +19,7 @@ use watertable_core::{
 };
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::{invalid, triggers::lag_ms};
+use super::{cut_to_page, invalid, page_size, triggers::lag_ms};
 use crate::{guard::Guarded, node::Error};
 
 const PARTITIONS_MAX: u32 = 256;
@@ -244,13 +244,9 @@ pub async fn index_sizes(caller: &Guarded, table: &Table) -> Result<BTreeMap<Str
 
 /// Waits until the table is active, at most `CHANGE_TIMEOUT`, and returns it.
 async fn wait_until_active(caller: &Guarded, name: &TableName) -> Result<Table, Error> {
-    let is_done = |table: Option<TableStatus>| matches!(table, Some(TableStatus::Active) | None);
-    caller
-        .node()
-        .wait_for_catalog(CHANGE_TIMEOUT, |catalog| {
-            is_done(catalog.table(name).map(|table| catalog.status(table)))
-        })
-        .await;
+    let is_done =
+        |catalog: &Catalog| catalog.table(name).is_none_or(|it| catalog.status(it) == TableStatus::Active);
+    caller.node().wait_for_catalog(CHANGE_TIMEOUT, |catalog| is_done(catalog)).await;
     look_up(caller, name).await
 }
 
@@ -403,18 +399,12 @@ pub async fn list(
     start: Option<&str>,
     limit: u32,
 ) -> Result<(Vec<String>, Option<String>), Error> {
-    let limit = limit as usize;
-    if limit > NAMES_MAX {
-        return Err(invalid(format!("limit must be between 1 and {NAMES_MAX}, not {limit}")));
-    }
-    let limit = if limit == 0 { NAMES_MAX } else { limit };
+    let limit = page_size(limit, NAMES_MAX)?;
     caller.node().ensure_catalog_synced().await?;
     let catalog = caller.node().catalog();
     let after = catalog.names.keys().filter(|name| start.is_none_or(|start| name.as_str() > start));
     let mut names: Vec<String> = after.take(limit + 1).map(ToString::to_string).collect();
-    let more = names.len() > limit;
-    names.truncate(limit);
-    let last = if more { names.last().cloned() } else { None };
+    let last = cut_to_page(&mut names, limit).cloned();
     Ok((names, last))
 }
 

@@ -206,14 +206,13 @@ impl Target {
 }
 
 fn unconditional(key: Bytes, action: WriteAction) -> Write {
-    let (shows_rejected, measures) = (false, false);
     Write {
         key,
         action,
         condition: None,
         returns: ReturnImage::Nothing,
-        returns_item_on_failure: shows_rejected,
-        reports_size: measures,
+        returns_item_on_failure: false,
+        reports_size: false,
         call: None,
     }
 }

@@ -112,25 +112,23 @@ pub(crate) fn last_result(catalog: &Catalog, trigger: &Trigger) -> String {
     }
 }
 
-/// The table of a trigger, and the first stream that feeds it.
-pub(crate) fn source(catalog: &Catalog, trigger: &Trigger) -> Option<(String, StreamArn)> {
+/// The first stream that feeds a trigger.
+pub(crate) fn source(catalog: &Catalog, trigger: &Trigger) -> Option<StreamArn> {
     let table = catalog.tables.get(&trigger.table)?;
-    let arn = StreamArn { table: table.name.clone(), stream_ms: trigger.streams.first_ms() };
-    Some((table.name.to_string(), arn))
+    Some(StreamArn { table: table.name.clone(), stream_ms: trigger.streams.first_ms() })
 }
 
 async fn describe(caller: &Guarded, trigger: Trigger) -> TriggerDescription {
     let trigger = caller.feeds().with_progress(trigger).await;
     let catalog = caller.node().catalog();
-    let (table_name, arn) =
-        source(&catalog, &trigger).map_or((String::new(), None), |(name, arn)| (name, Some(arn)));
+    let arn = source(&catalog, &trigger);
     let is_only = trigger.streams == Streams::Only(trigger.streams.first_ms());
     let shards =
         catalog.tables.get(&trigger.table).into_iter().flat_map(|table| trigger.streams.shards(table));
     let shards = shards.map(|shard| describe_shard(caller, &catalog, &trigger, shard));
     let shards = join_all(shards).await;
     TriggerDescription {
-        table_name,
+        table_name: arn.as_ref().map(|arn| arn.table.to_string()).unwrap_or_default(),
         only: arn.filter(|_| is_only),
         last_result: last_result(&catalog, &trigger),
         shards,

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::import::{
     Limits, Options,
-    compression::{Counting, check_expansion},
+    compression::{check_expansion, reporting},
     entry::{list, refuse},
     reader::Reader,
 };
@@ -28,10 +28,7 @@ pub(in crate::import) fn read(
     let options = reader.options;
     let has_formulas = inspect(&mut file, options.limits)?;
     file.rewind()?;
-    let file = Counting(file, |bytes| {
-        progress(bytes);
-        Ok(())
-    });
+    let file = reporting(file, progress);
     let mut workbook = Xlsx::new(BufReader::new(file)).map_err(damaged)?;
     let Some(name) = select(reader, &mut workbook)? else { return Ok(()) };
     if let Some((line, column)) =
