@@ -23,7 +23,7 @@
 //! - *One process.* We lock the directory ourselves, in the same way for all engines.
 //!
 //! # The parts
-//! `items` is the interface. `store` implements it once, on `disk`, the closed set of engines: `fjall` and `redb` (with
+//! `items` is the interface. `store` implements it once, on `disk`, which every engine gives: `fjall` and `redb` (with
 //! `rounds` and `recent` before them), `sled`, and `memory` (for simulation: no threads, deterministic, and `crash` makes it
 //! forget what was not flushed). `keys` defines the layout of keys, `open` that of the directory. `catalog` is the control
 //! plane's small store. `contract` and `store_test` test that all engines behave the same.

@@ -10,5 +10,10 @@ pub(super) type Bounds = (Bound<Bytes>, Bound<Bytes>);
 /// What one atomic write stores (`None` deletes). Sorted and without duplicates, as the engines prefer.
 pub(super) type Writes = BTreeMap<Bytes, Option<Bytes>>;
 
+/// A range, read from its start or from its end.
+pub(super) fn directed<I: DoubleEndedIterator>(mut range: I, reverse: bool) -> impl Iterator<Item = I::Item> {
+    std::iter::from_fn(move || if reverse { range.next_back() } else { range.next() })
+}
+
 /// Tests write less than nodes do, so there everything is smaller.
 pub(super) const SCALE: usize = if cfg!(test) { 64 } else { 1 };

@@ -20,36 +20,37 @@ const CACHE_BYTES: u64 = 1024 * 1024;
 
 /// Keys and values of the control plane. Clones share the same store.
 #[derive(Clone)]
-pub struct CatalogStore(Arc<Disk>);
+pub struct CatalogStore {
+    disk: Arc<dyn Disk>,
+    /// The same, if it is in memory.
+    memory: Option<Memory>,
+}
 
 impl CatalogStore {
     /// Opens the store in the directory `path`, which is created if missing.
     pub fn open(path: &Path, encryption: Option<&Encryption>) -> Result<Self, Error> {
         let lock = Arc::new(DirectoryLock::take(path)?);
-        let disk = match encryption {
-            None => Disk::Sled(Sled::open(&path.join("sled"), CACHE_BYTES, lock)?),
+        let disk: Arc<dyn Disk> = match encryption {
+            None => Arc::new(Sled::open(&path.join("sled"), CACHE_BYTES, lock)?),
             Some(encryption) => {
-                let redb = Redb::open(
-                    &path.join("redb"),
-                    CACHE_BYTES,
-                    (encryption, "catalog"),
-                    FreeBytes::of(path),
-                )?;
-                Disk::Redb(Rounds::new(redb, lock)?)
+                let redb =
+                    Redb::open(&path.join("redb"), CACHE_BYTES, encryption, "catalog", FreeBytes::of(path))?;
+                Arc::new(Rounds::new(redb, lock)?)
             }
         };
-        Ok(Self(Arc::new(disk)))
+        Ok(Self { disk, memory: None })
     }
 
     /// An empty store in memory.
     pub fn memory() -> Self {
-        Self(Arc::new(Disk::Memory(Memory::default())))
+        let memory = Memory::default();
+        Self { disk: Arc::new(memory.clone()), memory: Some(memory) }
     }
 
     /// The value at `key`.
     #[cfg(test)]
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        self.0.get(key)
+        self.disk.get(key)
     }
 
     /// Stores a value. Durable with the next [`flush`](Self::flush).
@@ -66,14 +67,14 @@ impl CatalogStore {
     /// Stores (or, with `None`, deletes) several values atomically, even if there is a crash. Of two writes to a key
     /// the later one wins.
     pub(crate) fn apply(&self, writes: Vec<(Bytes, Option<Bytes>)>) -> Result<(), Error> {
-        self.0.write(Writes::from_iter(writes))
+        self.disk.write(Writes::from_iter(writes))
     }
 
     /// Everything whose key begins with `prefix`, in key order, as of one moment.
     pub fn scan(&self, prefix: &[u8]) -> Result<Vec<(Bytes, Bytes)>, Error> {
         let mut found = Vec::new();
         let bounds = (Bound::Included(Bytes::copy_from_slice(prefix)), Bound::Unbounded);
-        self.0.view().range(bounds, false, &mut |key, value| {
+        self.disk.view().range(bounds, false, &mut |key, value| {
             if !key.starts_with(prefix) {
                 return ControlFlow::Break(());
             }
@@ -85,7 +86,7 @@ impl CatalogStore {
 
     /// Makes everything stored so far survive a loss of power. Blocks until the disk has synced.
     pub fn flush(&self) -> Result<(), Error> {
-        self.0.flush()
+        self.disk.flush()
     }
 
     /// Simulates a loss of power: forgets everything since the last flush. Only for a store in memory.
@@ -99,12 +100,7 @@ impl CatalogStore {
     }
 
     fn memory_of_simulation(&self) -> &Memory {
-        match &*self.0 {
-            Disk::Memory(memory) => memory,
-            Disk::Sled(_) | Disk::Redb(_) | Disk::Fjall(_) => {
-                panic!("only a catalog in memory does what it is told by a test")
-            }
-        }
+        self.memory.as_ref().expect("only a catalog in memory does what it is told by a test")
     }
 }
 

@@ -117,8 +117,6 @@ impl Damage {
     }
 }
 
-impl Error {}
-
 pub(super) fn io(doing: &'static str) -> impl FnOnce(std::io::Error) -> Error {
     move |source| Error::Io { doing, source }
 }

@@ -20,7 +20,7 @@ use watertable_core::partition::Visit;
 
 use super::{
     Error, Reclaimed, Trouble,
-    batch::Bounds,
+    batch::{Bounds, directed},
     directory::sync_names,
     error::Damage,
     recent::Runs,
@@ -103,10 +103,6 @@ impl Fjall {
 impl Tables for Fjall {
     type View = Arc<Levels>;
 
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        TablesView::get(&self.levels.get(), key)
-    }
-
     fn store(&self, round: &Runs, urgency: &dyn Fn() -> Urgency) -> Result<(), Error> {
         // Not while merges fail: the round may hold the deletions that make room for them.
         while self.levels.get().unmerged > UNMERGED_TABLES_MAX
@@ -158,8 +154,7 @@ impl TablesView for Arc<Levels> {
     }
 
     fn range(&self, above: &Runs, bounds: Bounds, reverse: bool, visit: &mut Visit<'_>) -> Result<(), Error> {
-        let mut range = Levels::range(self, &bounds);
-        let below = std::iter::from_fn(|| if reverse { range.next_back() } else { range.next() });
+        let below = directed(Levels::range(self, &bounds), reverse);
         above.merge(&bounds, reverse, below, visit).map_err(|error| failed("read items")(error.into()))
     }
 }
@@ -184,7 +179,7 @@ mod tests {
 
     use super::*;
     use crate::log::polling::{TIMEOUT, until};
-    use crate::storage::{directory::DirectoryLock, recent::Recent, rounds::Rounds};
+    use crate::storage::{directory::DirectoryLock, disk::Disk, recent::Recent, rounds::Rounds};
 
     /// The size of all files below a directory.
     fn files_bytes(directory: &Path) -> u64 {
@@ -215,7 +210,11 @@ mod tests {
                 std::ops::ControlFlow::Continue(())
             });
             visited.expect("they are read");
-            (all, [b"a", b"b"].map(|key| fjall.get(key).expect("it is read")), fjall.size_bytes() > 0)
+            (
+                all,
+                [b"a", b"b"].map(|key| TablesView::get(&fjall.view(), key).expect("it is read")),
+                fjall.size_bytes() > 0,
+            )
         };
         let (done, result) = sync_channel(1);
         let found = std::thread::scope(|scope| {

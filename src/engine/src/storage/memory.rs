@@ -9,8 +9,8 @@ use watertable_core::partition::Visit;
 
 use super::{
     Error, Items,
-    batch::{Bounds, Writes},
-    disk::Disk,
+    batch::{Bounds, Writes, directed},
+    disk::{Disk, DiskView},
     store::Store,
 };
 
@@ -26,7 +26,7 @@ impl MemoryItems {
     pub fn new() -> Self {
         let memory = Memory::default();
         let store =
-            Store::open(Disk::Memory(memory.clone()), None).expect("an empty memory has nothing to recover");
+            Store::open(Box::new(memory.clone()), None).expect("an empty memory has nothing to recover");
         Self { memory, store: Arc::new(store) }
     }
 
@@ -102,24 +102,6 @@ impl Memory {
         self.0.lock().expect("nothing panics while the contents are locked")
     }
 
-    pub(crate) fn get(&self, key: &[u8]) -> Option<Bytes> {
-        self.contents().live.get(key).cloned()
-    }
-
-    pub(crate) fn write(&self, writes: Writes) {
-        let mut contents = self.contents();
-        for (key, value) in writes {
-            let before = contents.put(key.clone(), value);
-            contents.before.entry(key).or_insert(before);
-        }
-        contents.flush_after = contents.flush_after.map(|writes| writes - 1);
-        contents.flush_if_due();
-    }
-
-    pub(crate) fn flush(&self) {
-        self.contents().before.clear();
-    }
-
     pub(crate) fn flush_after(&self, writes: u64) {
         let mut contents = self.contents();
         contents.flush_after = Some(writes);
@@ -133,32 +115,52 @@ impl Memory {
             contents.put(key, value);
         }
     }
+}
 
-    pub(crate) fn view(&self) -> MemoryView {
-        MemoryView { contents: self.contents().live.clone() }
+impl Disk for Memory {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        Ok(self.contents().live.get(key).cloned())
     }
 
-    pub(crate) fn size_bytes(&self) -> u64 {
+    fn write(&self, writes: Writes) -> Result<(), Error> {
+        let mut contents = self.contents();
+        for (key, value) in writes {
+            let before = contents.put(key.clone(), value);
+            contents.before.entry(key).or_insert(before);
+        }
+        contents.flush_after = contents.flush_after.map(|writes| writes - 1);
+        contents.flush_if_due();
+        Ok(())
+    }
+
+    fn flush(&self) -> Result<(), Error> {
+        self.contents().before.clear();
+        Ok(())
+    }
+
+    fn view(&self) -> Box<dyn DiskView> {
+        Box::new(MemoryView(self.contents().live.clone()))
+    }
+
+    fn size_bytes(&self) -> u64 {
         self.contents().size_bytes
+    }
+
+    fn is_in_memory(&self) -> bool {
+        true
     }
 }
 
 /// The map as of one moment.
-pub(super) struct MemoryView {
-    contents: Arc<BTreeMap<Bytes, Bytes>>,
-}
+struct MemoryView(Arc<BTreeMap<Bytes, Bytes>>);
 
-impl MemoryView {
-    pub(crate) fn get(&self, key: &[u8]) -> Option<Bytes> {
-        self.contents.get(key).cloned()
+impl DiskView for MemoryView {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        Ok(self.0.get(key).cloned())
     }
 
-    pub(crate) fn range(&self, bounds: Bounds, reverse: bool, visit: &mut Visit<'_>) {
-        let mut range = self.contents.range(bounds);
-        while let Some((key, value)) = if reverse { range.next_back() } else { range.next() } {
-            if visit(key, value).is_break() {
-                return;
-            }
-        }
+    fn walk(&self, bounds: Bounds, reverse: bool, visit: &mut Visit<'_>) -> Result<(), Error> {
+        let _ = directed(self.0.range(bounds), reverse).try_for_each(|(key, value)| visit(key, value));
+        Ok(())
     }
 }

@@ -59,7 +59,7 @@ pub fn open(
     let attempt = if condemned.exists() && directory.exists() {
         Err(Error::Corrupt { doing: "open", source: Damage::Condemned })
     } else {
-        open_engine(engine, &directory, (cache_bytes, encryption), &lock)
+        open_engine(engine, &directory, cache_bytes, encryption, &lock)
     };
     let (items, quarantined) = match attempt {
         Ok(items) => (items, None),
@@ -67,7 +67,7 @@ pub fn open(
             let aside = put_aside(&directory).map_err(io("quarantine"))?;
             let why = &error as &dyn std::error::Error;
             tracing::warn!(error = why, path = %aside.display(), "item store quarantined");
-            (open_engine(engine, &directory, (cache_bytes, encryption), &lock)?, Some(aside))
+            (open_engine(engine, &directory, cache_bytes, encryption, &lock)?, Some(aside))
         }
         Err(error) => return Err(error),
     };
@@ -105,25 +105,20 @@ fn refuse_other(engine: Engine, path: &Path) -> Result<(), Error> {
 fn open_engine(
     engine: Engine,
     directory: &Path,
-    (cache_bytes, encryption): (u64, Option<&Encryption>),
+    cache_bytes: u64,
+    encryption: Option<&Encryption>,
     lock: &Arc<DirectoryLock>,
 ) -> Result<Arc<dyn Items>, Error> {
     let open = || {
-        let disk = match engine {
-            Engine::Fjall => Disk::Fjall(Rounds::new(
-                Fjall::open(directory, cache_bytes, FreeBytes::of(directory))?,
-                lock.clone(),
-            )?),
-            Engine::Redb => Disk::Redb(Rounds::new(
-                Redb::open(
-                    directory,
-                    cache_bytes,
-                    (encryption.ok_or(Error::NoKey)?, "items"),
-                    FreeBytes::of(directory),
-                )?,
-                lock.clone(),
-            )?),
-            Engine::Sled => Disk::Sled(Sled::open(directory, cache_bytes, lock.clone())?),
+        let (free_bytes, lock) = (FreeBytes::of(directory), lock.clone());
+        let disk: Box<dyn Disk> = match engine {
+            Engine::Fjall => Box::new(Rounds::new(Fjall::open(directory, cache_bytes, free_bytes)?, lock)?),
+            Engine::Redb => {
+                let encryption = encryption.ok_or(Error::NoKey)?;
+                let redb = Redb::open(directory, cache_bytes, encryption, "items", free_bytes)?;
+                Box::new(Rounds::new(redb, lock)?)
+            }
+            Engine::Sled => Box::new(Sled::open(directory, cache_bytes, lock)?),
             Engine::Memory => unreachable!("items in memory have no directory"),
         };
         let path = directory.parent().map(Path::to_path_buf).unwrap_or_default();

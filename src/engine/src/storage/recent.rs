@@ -7,13 +7,14 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::iter::Peekable;
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use watertable_core::partition::Visit;
 
-use super::batch::{Bounds, SCALE, Writes};
+use super::batch::{Bounds, SCALE, Writes, directed};
 
 /// A run with this many entries is large.
 const LARGE_ENTRIES: usize = 1024 / SCALE;
@@ -178,18 +179,12 @@ impl Runs {
             .0
             .iter()
             .map(|run| run.range((bound(&bounds.0), bound(&bounds.1))))
-            .map(|range| Directed { range, reverse }.peekable())
+            .map(|range| directed(range, reverse).map(|(key, value)| (&key.bytes, value)).peekable())
             .collect();
         let mut below = below.peekable();
         loop {
-            let found = match below.peek() {
-                Some(Err(_)) => match below.next() {
-                    Some(Err(error)) => return Err(error),
-                    _ => unreachable!("it was an error a moment ago"),
-                },
-                Some(Ok((key, _))) => Some(key.as_ref()),
-                None => None,
-            };
+            below.next_if(Result::is_err).transpose()?;
+            let found = below.peek().and_then(|pair| Some(pair.as_ref().ok()?.0.as_ref()));
             let first = |a: &[u8], b: &[u8]| if reverse { a > b } else { a < b };
             let mut next: Option<&[u8]> = None;
             for run in &mut runs {
@@ -255,10 +250,12 @@ impl Runs {
     }
 }
 
-type Ranges<'a> = Vec<std::iter::Peekable<Directed<'a>>>;
-
 /// Moves all runs past a key, and visits its newest value unless it was deleted.
-fn advance(runs: &mut Ranges<'_>, key: &[u8], visit: &mut Visit<'_>) -> ControlFlow<()> {
+fn advance<'a>(
+    runs: &mut [Peekable<impl Iterator<Item = (&'a Bytes, &'a Option<Bytes>)>>],
+    key: &[u8],
+    visit: &mut Visit<'_>,
+) -> ControlFlow<()> {
     let mut newest = None;
     for run in runs {
         if let Some((_, value)) = run.next_if(|(other, _)| other[..] == *key) {
@@ -268,21 +265,6 @@ fn advance(runs: &mut Ranges<'_>, key: &[u8], visit: &mut Visit<'_>) -> ControlF
     match newest.and_then(Option::as_ref) {
         Some(value) => visit(key, value),
         None => ControlFlow::Continue(()),
-    }
-}
-
-/// A range, in either direction.
-struct Directed<'a> {
-    range: std::collections::btree_map::Range<'a, Key, Option<Bytes>>,
-    reverse: bool,
-}
-
-impl<'a> Iterator for Directed<'a> {
-    type Item = (&'a Bytes, &'a Option<Bytes>);
-
-    fn next(&mut self) -> Option<Self::Item> {
-        let next = if self.reverse { self.range.next_back() } else { self.range.next() };
-        next.map(|(key, value)| (&key.bytes, value))
     }
 }
 

@@ -28,7 +28,7 @@ use watertable_core::{
 
 use super::{
     Error, Reclaimed, Trouble,
-    batch::{Bounds, SCALE},
+    batch::{Bounds, SCALE, directed},
     directory::sync_names,
     error::Damage,
     keys::parse_item,
@@ -136,7 +136,8 @@ impl Redb {
     pub(crate) fn open(
         path: &Path,
         cache_bytes: u64,
-        (encryption, store): (&Encryption, &'static str),
+        encryption: &Encryption,
+        store: &'static str,
         free_bytes: FreeBytes,
     ) -> Result<Self, Error> {
         let (directory, encryption) = (path.to_owned(), encryption.clone());
@@ -292,10 +293,6 @@ pub(super) fn begin(database: &Database) -> Result<WriteTransaction, ::redb::Err
 impl Tables for Redb {
     type View = RedbView;
 
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        self.view().get(key)
-    }
-
     fn store(&self, round: &Runs, _: &dyn Fn() -> Urgency) -> Result<(), Error> {
         // A round that does not begin can be tried again; one that fails ends the store.
         if self.settings.free_bytes.get() < round.bytes() as u64 + ROUND_FREE_BYTES_MIN {
@@ -396,9 +393,8 @@ impl TablesView for RedbView {
     fn range(&self, above: &Runs, bounds: Bounds, reverse: bool, visit: &mut Visit<'_>) -> Result<(), Error> {
         let ends = (bounds.0.as_ref().map(|key| &key[..]), bounds.1.as_ref().map(|key| &key[..]));
         let unread = |error: StorageError| failed("read items")(error.into());
-        let mut range = self.table().and_then(|table| table.range_owned(ends)).map_err(unread)?;
-        let below = std::iter::from_fn(|| if reverse { range.next_back() } else { range.next() });
-        let below = below.map(|pair| {
+        let range = self.table().and_then(|table| table.range_owned(ends)).map_err(unread)?;
+        let below = directed(range, reverse).map(|pair| {
             let (key, value) = pair?;
             Ok((key.value().to_vec(), self.plain(key.value(), value.value())?))
         });

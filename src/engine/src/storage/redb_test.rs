@@ -92,9 +92,9 @@ fn write(store: &Redb, round: u8) {
 /// The round whose values a disk has, all of them.
 fn round_on(disk: &Disk) -> Result<u8, Error> {
     let store = disk.open()?;
-    let round = store.get(&[0])?.map_or(0, |value| value[0]);
+    let round = store.view().get(&[0])?.map_or(0, |value| value[0]);
     for key in 0..KEYS {
-        assert_eq!(store.get(&[key])?, value(key, round));
+        assert_eq!(store.view().get(&[key])?, value(key, round));
     }
     Ok(round)
 }
@@ -131,7 +131,7 @@ fn a_loss_of_power_while_the_file_is_compacted_in_place_loses_nothing() {
     disk.crashed();
     assert_eq!(store.reclaim(u64::MAX).unwrap(), Reclaimed::Done(u64::MAX));
     assert!(disk.len().unwrap() < before);
-    assert_eq!(store.get(&[7]).unwrap(), value(7, 2));
+    assert_eq!(store.view().get(&[7]).unwrap(), value(7, 2));
     for crashed in disk.crashed() {
         assert_eq!(round_on(&crashed).unwrap(), 2);
     }

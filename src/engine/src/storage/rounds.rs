@@ -19,6 +19,7 @@ use super::{
     aside::{Reads, aside},
     batch::{Bounds, SCALE, Writes},
     directory::DirectoryLock,
+    disk::{Disk, DiskView},
     recent::{Recent, Runs},
 };
 
@@ -49,9 +50,6 @@ pub(super) enum Urgency {
 pub(super) trait Tables: Send + Sync + 'static {
     /// The tables as of one moment.
     type View: TablesView;
-
-    /// The value at `key`.
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error>;
     /// Stores a round, whole and durably or not at all; then it is visible. May ask for the `urgency` at any time.
     fn store(&self, round: &Runs, urgency: &dyn Fn() -> Urgency) -> Result<(), Error>;
     /// Deletes most of a range at once, if the engine can. Some keys may stay, also with older values.
@@ -124,17 +122,19 @@ impl<T: Tables> Rounds<T> {
         let writer = writer.map_err(|source| Error::Io { doing: "start its thread", source })?;
         Ok(Self { shared, writer: Some(writer), lock })
     }
+}
 
-    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+impl<T: Tables> Disk for Rounds<T> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         let recent = self.shared.recent().get(key);
         match recent {
             Some(known) => Ok(known),
             // Not in memory, so in the tables: commits leave memory only when their tables are visible.
-            None => self.shared.reads.read(|| self.shared.tables.get(key)),
+            None => self.shared.reads.read(|| self.shared.tables.view().get(key)),
         }
     }
 
-    pub(crate) fn write(&self, writes: Writes) -> Result<(), Error> {
+    fn write(&self, writes: Writes) -> Result<(), Error> {
         let (before, waiting) = {
             let mut recent = self.shared.recent_mut();
             let before = recent.waiting_bytes();
@@ -161,28 +161,30 @@ impl<T: Tables> Rounds<T> {
         })
     }
 
-    /// See [`Tables::drop_range`].
-    pub(crate) fn drop_range(&self, bounds: Bounds) -> Result<(), Error> {
+    fn drop_range(&self, bounds: Bounds) -> Result<(), Error> {
         self.shared.tables.drop_range(bounds)
     }
 
-    /// See [`Tables::reclaim`].
-    pub(crate) fn reclaim(&self, garbage_bytes: u64) -> Result<Reclaimed, Error> {
+    fn keeps_garbage(&self) -> bool {
+        true
+    }
+
+    fn reclaim(&self, garbage_bytes: u64) -> Result<Reclaimed, Error> {
         self.shared.tables.reclaim(garbage_bytes)
     }
 
-    pub(crate) fn reserve_bytes(&self) -> u64 {
+    fn reserve_bytes(&self) -> u64 {
         let keys = self.shared.recent().keys();
         self.shared.tables.reserve_bytes(keys)
     }
 
     /// The worse of the rounds' trouble and the engine's.
-    pub(crate) fn trouble(&self) -> Option<Trouble> {
+    fn trouble(&self) -> Option<Trouble> {
         let of_rounds = self.shared.progress().trouble.clone();
         of_rounds.max(self.shared.tables.trouble())
     }
 
-    pub(crate) fn flush(&self) -> Result<(), Error> {
+    fn flush(&self) -> Result<(), Error> {
         if self.shared.recent().bytes() == 0 {
             return Ok(());
         }
@@ -197,7 +199,7 @@ impl<T: Tables> Rounds<T> {
         waited.unwrap_or_else(PoisonError::into_inner).outcome()
     }
 
-    pub(crate) fn view(&self) -> RoundsView<T> {
+    fn view(&self) -> Box<dyn DiskView> {
         let mut recent = self.shared.recent_mut();
         // In this order and under the lock: otherwise commits that leave memory in between would be in neither.
         let (runs, tables) = (recent.view(), self.shared.tables.view());
@@ -205,10 +207,10 @@ impl<T: Tables> Rounds<T> {
             self.shared.changed.notify_all();
         }
         drop(recent);
-        RoundsView { runs, tables, shared: self.shared.clone(), _lock: self.lock.clone() }
+        Box::new(RoundsView { runs, tables, shared: self.shared.clone(), _lock: self.lock.clone() })
     }
 
-    pub(crate) fn size_bytes(&self) -> u64 {
+    fn size_bytes(&self) -> u64 {
         self.shared.tables.size_bytes() + self.shared.recent().bytes() as u64
     }
 }
@@ -236,10 +238,7 @@ fn delay(bytes: usize, waiting: usize) -> Duration {
 
 impl Progress {
     fn outcome(&mut self) -> Result<(), Error> {
-        match self.failed.take() {
-            None => Ok(()),
-            Some(error) => Err(error),
-        }
+        self.failed.take().map_or(Ok(()), Err)
     }
 }
 
@@ -345,7 +344,7 @@ impl<T: Tables> Shared<T> {
 }
 
 /// A consistent view of the store.
-pub(super) struct RoundsView<T: Tables> {
+struct RoundsView<T: Tables> {
     runs: Runs,
     tables: T::View,
     /// A view may outlive the store it came from, so it keeps the store open and locked.
@@ -353,15 +352,15 @@ pub(super) struct RoundsView<T: Tables> {
     _lock: Arc<DirectoryLock>,
 }
 
-impl<T: Tables> RoundsView<T> {
-    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+impl<T: Tables> DiskView for RoundsView<T> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         match self.runs.get(key) {
             Some(known) => Ok(known),
             None => self.shared.reads.read(|| self.tables.get(key)),
         }
     }
 
-    pub(crate) fn range(&self, bounds: Bounds, reverse: bool, visit: &mut Visit<'_>) -> Result<(), Error> {
+    fn walk(&self, bounds: Bounds, reverse: bool, visit: &mut Visit<'_>) -> Result<(), Error> {
         self.shared.reads.read(|| self.tables.range(&self.runs, bounds, reverse, visit))
     }
 }

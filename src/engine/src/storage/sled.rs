@@ -16,8 +16,9 @@ use watertable_core::partition::Visit;
 use super::{
     Error, Trouble,
     aside::{Reads, aside},
-    batch::{Bounds, Writes},
+    batch::{Bounds, Writes, directed},
     directory::{DirectoryLock, sync_names},
+    disk::{Disk, DiskView},
     error::Damage,
 };
 
@@ -68,11 +69,26 @@ impl Sled {
         Ok(Self(Arc::new(Open { database, file, blobs, failure, undos, reads, _lock: lock })))
     }
 
-    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+    /// Syncs a second time: on Linux sled only calls `sync_file_range`, which guarantees neither the file's length nor
+    /// that the disk's own cache is written.
+    fn sync(&self) -> Result<(), Error> {
+        let unsynced = |source| Error::Io { doing: "flush", source };
+        let mut blobs = self.0.blobs();
+        blobs.sync_new().map_err(unsynced)?;
+        self.0.database.flush().map_err(failed("flush"))?;
+        blobs.settle().and_then(|()| blobs.sync_new()).map_err(unsynced)?;
+        drop(blobs);
+        self.0.reads.measured(self.size_bytes());
+        self.0.file.sync_all().map_err(unsynced)
+    }
+}
+
+impl Disk for Sled {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         self.0.get(key)
     }
 
-    pub(crate) fn write(&self, writes: Writes) -> Result<(), Error> {
+    fn write(&self, writes: Writes) -> Result<(), Error> {
         let mut undos = self.0.writing();
         undos.note(writes.keys(), |key| self.0.get(key))?;
         let mut batch = ::sled::Batch::default();
@@ -91,7 +107,7 @@ impl Sled {
         Ok(())
     }
 
-    pub(crate) fn flush(&self) -> Result<(), Error> {
+    fn flush(&self) -> Result<(), Error> {
         if self.0.failure.get().is_some() {
             return Err(Error::Io {
                 doing: "flush",
@@ -105,29 +121,16 @@ impl Sled {
         })
     }
 
-    pub(crate) fn trouble(&self) -> Option<Trouble> {
+    fn trouble(&self) -> Option<Trouble> {
         self.0.failure.get().cloned()
     }
 
-    /// Syncs a second time: on Linux sled only calls `sync_file_range`, which guarantees neither the file's length nor
-    /// that the disk's own cache is written.
-    fn sync(&self) -> Result<(), Error> {
-        let unsynced = |source| Error::Io { doing: "flush", source };
-        let mut blobs = self.0.blobs();
-        blobs.sync_new().map_err(unsynced)?;
-        self.0.database.flush().map_err(failed("flush"))?;
-        blobs.settle().and_then(|()| blobs.sync_new()).map_err(unsynced)?;
-        drop(blobs);
-        self.0.reads.measured(self.size_bytes());
-        self.0.file.sync_all().map_err(unsynced)
-    }
-
-    pub(crate) fn view(&self) -> SledView {
+    fn view(&self) -> Box<dyn DiskView> {
         let id = self.0.writing().open();
-        SledView { id, sled: self.0.clone() }
+        Box::new(SledView { id, sled: self.0.clone() })
     }
 
-    pub(crate) fn size_bytes(&self) -> u64 {
+    fn size_bytes(&self) -> u64 {
         size_bytes(&self.0.file)
     }
 }
@@ -173,13 +176,13 @@ fn wait_for_predecessor(path: &Path) -> Result<(), Error> {
 }
 
 /// A consistent view of the store.
-pub(super) struct SledView {
+struct SledView {
     id: u64,
     sled: Arc<Open>,
 }
 
-impl SledView {
-    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+impl DiskView for SledView {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         let undos = self.sled.reading();
         match undos.of(self.id)?.get(key) {
             Some(before) => Ok(before.clone()),
@@ -189,12 +192,7 @@ impl SledView {
 
     /// Reads a page of keys at a time, so that `visit` runs without the lock and without pinning sled's pages: it may
     /// read or write the store itself.
-    pub(crate) fn range(
-        &self,
-        mut bounds: Bounds,
-        reverse: bool,
-        visit: &mut Visit<'_>,
-    ) -> Result<(), Error> {
+    fn walk(&self, mut bounds: Bounds, reverse: bool, visit: &mut Visit<'_>) -> Result<(), Error> {
         let mut keys_max = PAGE_KEYS_MIN;
         loop {
             let page = self.page(&bounds, reverse, keys_max)?;
@@ -212,16 +210,16 @@ impl SledView {
             keys_max = (2 * keys_max).min(PAGE_KEYS_MAX);
         }
     }
+}
 
+impl SledView {
     fn page(&self, bounds: &Bounds, reverse: bool, keys_max: usize) -> Result<Page, Error> {
         let undos = self.sled.reading();
         let undo = undos.of(self.id)?;
-        let mut range = self.sled.database.range::<Bytes, _>(bounds.clone());
-        let live = || {
-            let found = if reverse { range.next_back() } else { range.next() };
-            let found = found.transpose().map_err(failed("read items"))?;
-            Ok(found.map(|(key, value)| (Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value))))
-        };
+        let live = directed(self.sled.database.range::<Bytes, _>(bounds.clone()), reverse).map(|found| {
+            let (key, value) = found.map_err(failed("read items"))?;
+            Ok((Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value)))
+        });
         undo.page(bounds, reverse, keys_max, live)
     }
 }
@@ -236,10 +234,6 @@ impl Drop for SledView {
 fn failed(doing: &'static str) -> impl FnOnce(::sled::Error) -> Error {
     move |error| match error {
         ::sled::Error::Io(source) if !Damage::explains(&source) => Error::Io { doing, source },
-        error @ (::sled::Error::Io(_)
-        | ::sled::Error::Corruption { .. }
-        | ::sled::Error::ReportableBug(_)
-        | ::sled::Error::Unsupported(_)
-        | ::sled::Error::CollectionNotFound(_)) => Error::Corrupt { doing, source: Damage::Sled(error) },
+        error => Error::Corrupt { doing, source: Damage::Sled(error) },
     }
 }

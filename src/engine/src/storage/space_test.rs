@@ -95,11 +95,11 @@ fn open_with_space(engine: Engine, path: &Path) -> (Store, Arc<AtomicU64>) {
     let (lock, measured) = (Arc::new(DirectoryLock::take(path).unwrap()), free.clone());
     let (path, free_bytes) =
         (path.join("engine"), FreeBytes(Arc::new(move || measured.load(Ordering::SeqCst))));
-    let disk = if engine == Engine::Fjall {
-        Disk::Fjall(Rounds::new(Fjall::open(&path, CACHE_BYTES, free_bytes).unwrap(), lock).unwrap())
+    let disk: Box<dyn Disk> = if engine == Engine::Fjall {
+        Box::new(Rounds::new(Fjall::open(&path, CACHE_BYTES, free_bytes).unwrap(), lock).unwrap())
     } else {
-        let redb = Redb::open(&path, CACHE_BYTES, (&encryption(), "items"), free_bytes).unwrap();
-        Disk::Redb(Rounds::new(redb, lock).unwrap())
+        let redb = Redb::open(&path, CACHE_BYTES, &encryption(), "items", free_bytes).unwrap();
+        Box::new(Rounds::new(redb, lock).unwrap())
     };
     (Store::open(disk, None).unwrap(), free)
 }

@@ -58,7 +58,7 @@ impl Watch {
 
 /// The item store on one engine.
 pub(super) struct Store {
-    disk: Disk,
+    disk: Box<dyn Disk>,
     /// Marks the store as damaged for the next open; absent if it is not on disk.
     condemn: Option<Condemn>,
     damage: Watch,
@@ -75,7 +75,7 @@ pub(super) struct Store {
 
 impl Store {
     /// Opens the store on an engine, and cleans up what a crash interrupted.
-    pub(crate) fn open(disk: Disk, condemn: Option<Condemn>) -> Result<Self, Error> {
+    pub(crate) fn open(disk: Box<dyn Disk>, condemn: Option<Condemn>) -> Result<Self, Error> {
         let (damage, hidden, marks, marks_flushed, removals) = Default::default();
         let stored = disk.get(keys::GARBAGE)?.and_then(|value| value.first_chunk().copied());
         let garbage = AtomicU64::new(stored.map_or(0, u64::from_be_bytes));
@@ -181,7 +181,7 @@ impl Store {
                 writes.extend([garbage_write(self.garbage.fetch_add(more, Ordering::AcqRel) + more)]);
             }
             self.disk.write(writes)?;
-            if !matches!(self.disk, Disk::Memory(_)) && !is_urgent() {
+            if !self.disk.is_in_memory() && !is_urgent() {
                 std::thread::sleep(pause);
             }
             if bytes > DROPPED_BYTES_MIN && !is_dropped {
@@ -340,7 +340,7 @@ impl Items for Store {
 
 /// The store as of one moment.
 struct StoreView {
-    disk: DiskView,
+    disk: Box<dyn DiskView>,
     damage: Watch,
     hidden: Hidden,
 }

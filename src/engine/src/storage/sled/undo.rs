@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::storage::{
     Error,
-    batch::{Bounds, Writes},
+    batch::{Bounds, Writes, directed},
 };
 
 /// A view whose notes take more than this expires, so that a forgotten view does not use up the memory.
@@ -104,12 +104,11 @@ impl Undo {
         bounds: &Bounds,
         reverse: bool,
         keys_max: usize,
-        live: impl FnMut() -> Result<Option<(Bytes, Bytes)>, Error>,
+        live: impl Iterator<Item = Result<(Bytes, Bytes), Error>>,
     ) -> Result<Page, Error> {
-        let mut range = self.before.range(bounds.clone());
-        let notes = std::iter::from_fn(|| if reverse { range.next_back() } else { range.next() });
+        let notes = directed(self.before.range(bounds.clone()), reverse);
         let mut notes = notes.map(|(key, before)| (key.clone(), before.clone())).peekable();
-        let mut live = fused(live).peekable();
+        let mut live = live.fuse().peekable();
         let mut page = Page { found: Vec::with_capacity(keys_max), last: None };
         for _ in 0..keys_max {
             let Some((key, value)) = next(&mut notes, &mut live, reverse)? else {
@@ -121,11 +120,6 @@ impl Undo {
         }
         Ok(page)
     }
-}
-
-/// A fallible source as an iterator.
-fn fused<T>(mut source: impl FnMut() -> Result<Option<T>, Error>) -> impl Iterator<Item = Result<T, Error>> {
-    std::iter::from_fn(move || source().transpose()).fuse()
 }
 
 /// The next key of either, with its value in the view. If both have the key, the note is right.
