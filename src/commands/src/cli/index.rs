@@ -1,4 +1,4 @@
-//! Secondary indexes as people write and read them, and `table index`: adds and deletes them.
+//! Secondary indexes as people write and read them, and the arguments of `table index`.
 //!
 //! An index is one text, for example `by-customer=customer:S,created:N`: its name, its partition key and its sort key. After
 //! a slash come the only attributes that it contains besides the keys: `by-customer=customer:S/total,status`.
@@ -8,12 +8,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use watertable_core::model::{AttributeName, KeyAttribute, Projected, TableName};
-use watertable_wire::client::{Client, Index, IndexKind, IndexStatus, Kind, Table, TableIndex};
+use watertable_wire::client::{Client, Index, IndexKind, IndexStatus, Kind, TableIndex};
 
 use super::{
-    Error, Global, key,
+    Error, key,
     output::{Output, print_table, progress},
-    table,
     view::short_name,
 };
 
@@ -47,25 +46,13 @@ pub(super) enum Command {
     },
 }
 
-pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> {
-    let client = global.client()?;
-    match command {
-        Command::Add { table, index } => {
-            client.create_index(&table, &index).await?;
-            wait(global.output, &client, &table, &index.name).await?;
-            table::show(global.output, &describe(&client, &table).await?)
-        }
-        Command::Delete { table, index } => {
-            client.delete_index(&table, &index).await?;
-            let document =
-                json!({ "tableName": table.as_str(), "indexName": index.as_str(), "deleted": true });
-            global.output.print(document, &format!("index {index} of table {table} is deleted"))
-        }
-    }
-}
-
 /// Waits until an index can be read, however long that takes, and shows how far it is.
-async fn wait(output: Output, client: &Client, table: &TableName, index: &TableName) -> Result<(), Error> {
+pub(super) async fn wait(
+    output: Output,
+    client: &Client,
+    table: &TableName,
+    index: &TableName,
+) -> Result<(), Error> {
     let bar = progress(output, 100, "copying items {bar:30} {pos} % {elapsed}");
     loop {
         match client.wait_index(table, index, SHOW_EVERY).await {
@@ -80,15 +67,6 @@ async fn wait(output: Output, client: &Client, table: &TableName, index: &TableN
     }
     bar.finish_and_clear();
     Ok(())
-}
-
-/// Describes a table, with the sizes of its indexes.
-pub(super) async fn describe(client: &Client, name: &TableName) -> Result<Table, Error> {
-    let mut table = client.describe_table(name).await?;
-    if !table.indexes.is_empty() {
-        table.indexes = client.describe_indexes(name).await?;
-    }
-    Ok(table)
 }
 
 /// Parses a global index.
@@ -191,9 +169,14 @@ pub(super) fn show(indexes: &[TableIndex]) -> Result<(), Error> {
     Ok(print_table(heading, indexes.iter().map(row))?)
 }
 
+/// A key attribute as JSON.
+pub(super) fn attribute_json(attribute: &KeyAttribute) -> Value {
+    json!({ "name": attribute.name.as_str(), "type": attribute.kind.type_name() })
+}
+
 /// An index as JSON.
 pub(super) fn to_json(known: &TableIndex) -> Value {
-    let keys = |keys: &[KeyAttribute]| keys.iter().map(table::attribute_json).collect::<Vec<_>>();
+    let keys = |keys: &[KeyAttribute]| keys.iter().map(attribute_json).collect::<Vec<_>>();
     let (projection, attributes) = match &known.index.projected {
         Projected::All => ("ALL", None),
         Projected::KeysOnly => ("KEYS_ONLY", None),

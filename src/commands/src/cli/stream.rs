@@ -78,7 +78,9 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
         }
         Command::List { table } => list(global, &client, table).await,
         Command::Discard { table, yes } => discard(global, &client, &table, yes).await,
-        Command::Tail(arguments) => tail::run(global, &client, arguments).await,
+        Command::Tail(arguments) => {
+            tail::run(global, &client, &arn(&client, &arguments.table).await?, arguments).await
+        }
     }
 }
 

@@ -7,12 +7,13 @@ use std::{
 
 use serde_json::{Value, json};
 use watertable_core::model::{AttributeName, KeyAttribute, KeySchema, TableName};
-use watertable_wire::client::{Index, NewTable, Partition, StreamViewType, Table};
+use watertable_wire::client::{Client, Index, NewTable, Partition, StreamViewType, Table};
 
 use super::{
     Error, Global,
     global::PATIENCE,
-    index, key,
+    index::{self, attribute_json},
+    key,
     output::{Output, confirm, print_json, print_line, print_pairs, print_table},
     time,
     view::{parse_view, short_name, view_name},
@@ -124,7 +125,7 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
             let table = create.shape.table(create.table, key);
             client.create_table(&table).await?;
             client.wait_active(&table.name, PATIENCE).await?;
-            show(global.output, &index::describe(&client, &table.name).await?)
+            show(global.output, &describe(&client, &table.name).await?)
         }
         Command::List => {
             let names = client.list_tables().await?;
@@ -133,8 +134,18 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
                 Output::Table => Ok(names.iter().try_for_each(|name| print_line(name.as_str()))?),
             }
         }
-        Command::Describe { table } => show(global.output, &index::describe(&client, &table).await?),
-        Command::Index(command) => index::run(global, command).await,
+        Command::Describe { table } => show(global.output, &describe(&client, &table).await?),
+        Command::Index(index::Command::Add { table, index }) => {
+            client.create_index(&table, &index).await?;
+            index::wait(global.output, &client, &table, &index.name).await?;
+            show(global.output, &describe(&client, &table).await?)
+        }
+        Command::Index(index::Command::Delete { table, index }) => {
+            client.delete_index(&table, &index).await?;
+            let document =
+                json!({ "tableName": table.as_str(), "indexName": index.as_str(), "deleted": true });
+            global.output.print(document, &format!("index {index} of table {table} is deleted"))
+        }
         Command::Ttl { table, attribute, off: _ } => {
             show(global.output, &client.update_time_to_live(&table, attribute.as_ref()).await?)
         }
@@ -151,6 +162,15 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
             global.output.print(document, &format!("table {table} is deleted"))
         }
     }
+}
+
+/// Describes a table, with the sizes of its indexes.
+async fn describe(client: &Client, name: &TableName) -> Result<Table, Error> {
+    let mut table = client.describe_table(name).await?;
+    if !table.indexes.is_empty() {
+        table.indexes = client.describe_indexes(name).await?;
+    }
+    Ok(table)
 }
 
 /// Prints a table's description.
@@ -192,11 +212,6 @@ pub(super) fn show(output: Output, table: &Table) -> Result<(), Error> {
 
 fn status(table: &Table) -> &'static str {
     short_name("TABLE_STATUS_", table.status.as_str_name())
-}
-
-/// A key attribute as JSON.
-pub(super) fn attribute_json(attribute: &KeyAttribute) -> Value {
-    json!({ "name": attribute.name.as_str(), "type": attribute.kind.type_name() })
 }
 
 fn to_json(table: &Table) -> Value {

@@ -13,7 +13,7 @@ use super::{
     flags::FormFlag,
     json::Form,
     output::{Output, lines},
-    stream, time, view,
+    time, view,
 };
 
 /// With `--until-idle`: also end after this time without news.
@@ -23,7 +23,7 @@ const IDLE: Duration = Duration::from_secs(3);
 #[derive(Debug, clap::Args)]
 pub(super) struct Arguments {
     /// The name of the table, or the ARN of a stream.
-    table: String,
+    pub table: String,
     /// Where to start: latest, trim-horizon, or a time like 2026-01-31T12:00:00Z.
     #[arg(long, value_parser = parse_start, default_value = "latest")]
     from: Start,
@@ -47,9 +47,13 @@ pub(super) fn parse_start(text: &str) -> Result<Start, String> {
     }
 }
 
-pub(super) async fn run(global: &Global, client: &Client, arguments: Arguments) -> Result<(), Error> {
-    let arn = stream::arn(client, &arguments.table).await?;
-    let mut subscription = client.subscribe(&arn, arguments.from.clone(), BTreeMap::new()).await?;
+pub(super) async fn run(
+    global: &Global,
+    client: &Client,
+    arn: &str,
+    arguments: Arguments,
+) -> Result<(), Error> {
+    let mut subscription = client.subscribe(arn, arguments.from.clone(), BTreeMap::new()).await?;
     let mut left = arguments.limit.unwrap_or(u64::MAX);
     while left > 0 {
         let next = subscription.next_delivery();
