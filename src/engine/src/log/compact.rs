@@ -137,7 +137,7 @@ impl Remains {
         assert_eq!(output.position(), header.capacity, "the trailer ends the copy of {from:?}");
         output.flush()?;
         let encryption = shared.options.encryption.as_ref();
-        let segment = Segment::new((file, from.path.clone()), &header, header.capacity, encryption);
+        let segment = Segment::new(file, from.path.clone(), &header, header.capacity, encryption);
         Ok(Compacted { path: path.into(), segment: segment.expect("the original has its key"), runs })
     }
 }

@@ -4,7 +4,7 @@ use std::{io, path::PathBuf, sync::Arc};
 
 use watertable_core::model::id::{GroupId, Position};
 
-use super::files::is_exhausted;
+use crate::platform::is_out_of_files;
 
 /// Why a call to the log failed. Cheap to clone: one failure may answer many callers.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -89,15 +89,7 @@ impl Error {
     /// Whether the process must stop: nothing the log says from now on can be trusted.
     #[cfg(test)]
     pub(crate) fn is_fatal(&self) -> bool {
-        match self {
-            Self::Fatal { .. } | Self::Corrupt { .. } => true,
-            Self::Trimmed { .. }
-            | Self::Full { .. }
-            | Self::Closed
-            | Self::Locked { .. }
-            | Self::WrongDirectory { .. }
-            | Self::Io { .. } => false,
-        }
+        matches!(self, Self::Fatal { .. } | Self::Corrupt { .. })
     }
 
     /// Whether the operation did not happen and may be tried again later.
@@ -131,5 +123,6 @@ impl Error {
 
 /// Whether an I/O error means that the disk is full or too many files are open. Both are temporary and harm no data.
 fn is_full(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) || is_exhausted(error)
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+        || is_out_of_files(error)
 }

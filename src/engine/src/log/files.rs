@@ -53,16 +53,11 @@ pub trait FilesLock: Send + Sync {}
 const PATIENCE: u32 = 100;
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Whether an error means that the process or machine has too many files open. That is temporary and harms no data.
-pub(super) fn is_exhausted(error: &io::Error) -> bool {
-    platform::is_out_of_files(error)
-}
-
 /// Opens a file. While too many are open, waits for others to be closed, for at most `pauses` pauses.
 pub(super) fn patiently<T>(mut pauses: u32, open: impl Fn() -> io::Result<T>) -> io::Result<T> {
     loop {
         match open() {
-            Err(error) if is_exhausted(&error) && pauses > 0 => pauses -= 1,
+            Err(error) if platform::is_out_of_files(&error) && pauses > 0 => pauses -= 1,
             opened => return opened,
         }
         thread::sleep(PAUSE);
@@ -73,9 +68,8 @@ pub(super) fn patiently<T>(mut pauses: u32, open: impl Fn() -> io::Result<T>) ->
 #[derive(Clone, Copy, Debug, Default)]
 pub struct StdFiles;
 
-struct StdLock(#[expect(dead_code, reason = "held, never read: closing it gives the lock back")] fs::File);
-
-impl FilesLock for StdLock {}
+/// Closing the file gives the lock back.
+impl FilesLock for fs::File {}
 
 impl Files for StdFiles {
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
@@ -125,7 +119,7 @@ impl Files for StdFiles {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FilesLock>> {
         let file = fs::File::options().read(true).write(true).create(true).truncate(false).open(path)?;
         match file.try_lock() {
-            Ok(()) => Ok(Box::new(StdLock(file))),
+            Ok(()) => Ok(Box::new(file)),
             Err(fs::TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
             Err(fs::TryLockError::Error(error)) => Err(error),
         }

@@ -103,7 +103,8 @@ pub(super) fn encode(buffer: &mut Vec<u8>, seed: u32, head: &Head, payload: &[u8
 /// Appends an entries frame to `buffer`, padded; sealed if its segment is encrypted. Returns its length without padding.
 pub(super) fn encode_entries(
     buffer: &mut Vec<u8>,
-    (seed, sealer): (u32, Option<&Sealer>),
+    seed: u32,
+    sealer: Option<&Sealer>,
     head: &Head,
     entries: &[(Position, Bytes)],
 ) -> u32 {

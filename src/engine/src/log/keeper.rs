@@ -295,7 +295,7 @@ impl Keeper {
     /// Writes a spare in steps, so that the writer's syncs never wait for the whole file. False when stopped.
     fn fill_spare(&self, shared: &Shared, path: &Path, bytes: u64) -> io::Result<bool> {
         let file = shared.files.create(path)?;
-        let (mut pages, mut filled) = (Pages::open(&*shared.files, (&file, path)), 0);
+        let (mut pages, mut filled) = (Pages::open(&*shared.files, &file, path), 0);
         while filled < bytes {
             if lock(&self.jobs).stop {
                 return Ok(false);

@@ -31,7 +31,7 @@ pub(super) struct Pages {
 
 impl Pages {
     /// For the open file at `path`.
-    pub(crate) fn open(files: &dyn Files, (file, path): (&Arc<dyn File>, &Path)) -> Self {
+    pub(crate) fn open(files: &dyn Files, file: &Arc<dyn File>, path: &Path) -> Self {
         let memory = vec![0; STEP_BYTES + 2 * PAGE];
         Self { cached: file.clone(), direct: files.open_direct(path), memory, end: None }
     }
@@ -103,7 +103,7 @@ mod tests {
         let file = files.create(path)?;
         let (mut expected, mut end) = (b"a header".to_vec(), 8);
         file.write_at(0, &expected)?;
-        let mut pages = Pages::open(files, (&file, path));
+        let mut pages = Pages::open(files, &file, path);
         for (number, (offset, length)) in (1..).zip(writes) {
             let offset = offset.unwrap_or(end);
             end = offset + length;
@@ -133,7 +133,7 @@ mod tests {
         files.create_dir(Path::new("/log"))?;
         let file = files.create(path)?;
         file.write_at(0, &[7; 3 * PAGE])?;
-        Pages::open(&files, (&file, path)).zero(100, 2 * PAGE_BYTES)?;
+        Pages::open(&files, &file, path).zero(100, 2 * PAGE_BYTES)?;
         assert!(contents(&*file)? == [[7; PAGE], [0; PAGE], [7; PAGE]].concat());
         Ok(())
     }

@@ -57,12 +57,6 @@ impl FrameCache {
     }
 }
 
-/// What to read next.
-enum Step {
-    End,
-    Disk(Stretch),
-}
-
 /// Entries of one run to read from disk, below `end`.
 struct Stretch {
     segment: Arc<Segment>,
@@ -100,7 +94,7 @@ pub(super) fn read(
             }
             reading.step(&locked)?
         };
-        let Step::Disk(stretch) = step else { return Ok(reading.entries) };
+        let Some(stretch) = step else { return Ok(reading.entries) };
         if !reading.read_stretch(&stretch)? {
             return Ok(reading.entries);
         }
@@ -109,16 +103,16 @@ pub(super) fn read(
 
 impl Reading<'_> {
     /// Takes entries from the tail, or returns where on disk to continue.
-    fn step(&mut self, group: &Group) -> Result<Step, Error> {
+    fn step(&mut self, group: &Group) -> Result<Option<Stretch>, Error> {
         if let Some(floor) = group.hard.floor
             && self.next <= floor.index
         {
             let error = Error::Trimmed { group: self.group, index: self.next, floor };
-            return if self.entries.is_empty() { Err(error) } else { Ok(Step::End) };
+            return if self.entries.is_empty() { Err(error) } else { Ok(None) };
         }
         let end = self.to.min(group.next_index());
         if self.next >= end {
-            return Ok(Step::End);
+            return Ok(None);
         }
         let tail_first = group.tail.first().unwrap_or(u64::MAX);
         if self.next >= tail_first {
@@ -126,7 +120,7 @@ impl Reading<'_> {
                 && let Some((position, bytes)) = group.tail.get(self.next)
                 && self.take(*position, bytes.len(), || bytes.clone())
             {}
-            return Ok(Step::End);
+            return Ok(None);
         }
         let run = group.index.run_of(self.next).expect("an entry before the tail is durable");
         let end = end.min(run.last + 1).min(tail_first);
@@ -134,7 +128,7 @@ impl Reading<'_> {
             Frames::Open(frames) => Frames::Open(pick(frames, self.next, end, self.left).to_vec()),
             Frames::Sealed(sealed) => Frames::Sealed(*sealed),
         };
-        Ok(Step::Disk(Stretch { segment: run.segment.clone(), term: run.term, end, frames }))
+        Ok(Some(Stretch { segment: run.segment.clone(), term: run.term, end, frames }))
     }
 
     /// Adds an entry; false if there is no more room for it.
@@ -186,7 +180,8 @@ impl Reading<'_> {
 
     /// Takes the entries of one frame below `end`; false if there is no more room.
     fn read_frame(&mut self, stretch: &Stretch, at: &FrameAt, bytes: Bytes, end: u64) -> Result<bool, Error> {
-        let corrupt = |what| Err(stretch.segment.corrupt(u64::from(at.offset), Some(self.group), what));
+        let group = self.group;
+        let corrupt = |what| Err(stretch.segment.corrupt(u64::from(at.offset), Some(group), what));
         let Some((head, length)) = frame::decode(&bytes, stretch.segment.seed) else {
             return corrupt("the checksum of a frame does not match");
         };
@@ -213,11 +208,7 @@ impl Reading<'_> {
         });
         match ranges {
             Some(()) => Ok(room),
-            None => Err(stretch.segment.corrupt(
-                u64::from(at.offset),
-                Some(self.group),
-                "the lengths of a frame's entries do not add up",
-            )),
+            None => corrupt("the lengths of a frame's entries do not add up"),
         }
     }
 }

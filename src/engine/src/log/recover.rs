@@ -134,7 +134,7 @@ fn read_lane(
             let what = "unexpected file name";
             return Err(Error::WrongDirectory { file: dir.join(name), what });
         };
-        found.segments.push(read_header(files, dir.join(name), (lane, sequence), encryption)?);
+        found.segments.push(read_header(files, dir.join(name), lane, sequence, encryption)?);
     }
     found.segments.sort_by_key(|found| found.segment.sequence);
     let count = found.segments.len();
@@ -170,7 +170,8 @@ fn has_lists(segment: &Segment, runs: &[SealedRun]) -> bool {
 fn read_header(
     files: &dyn Files,
     path: PathBuf,
-    (lane, sequence): (Lane, u64),
+    lane: Lane,
+    sequence: u64,
     encryption: Option<&Encryption>,
 ) -> Result<Found, Error> {
     let file = files.open(&path).map_err(Error::io("open", &path))?;
@@ -192,7 +193,7 @@ fn read_header(
     if header.frames_start() > length || header.capacity > segment::CAPACITY_MAX {
         return Err(corrupt("less data than the segment header says"));
     }
-    match Segment::new((file, path.clone()), &header, length, encryption) {
+    match Segment::new(file, path.clone(), &header, length, encryption) {
         Some(segment) => Ok(Found { segment: Arc::new(segment), header }),
         None => Err(Error::WrongDirectory { file: path, what: "it is encrypted, and there is no key" }),
     }

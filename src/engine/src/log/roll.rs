@@ -2,7 +2,7 @@
 //! the new segment's checkpoint reflects exactly what is durable.
 
 use std::{
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{Arc, atomic::Ordering},
 };
 
@@ -104,7 +104,7 @@ impl Writer {
         let made = self
             .settle_others(lane)
             .and_then(|()| self.seal(lane))
-            .and_then(|()| self.make_segment(lane, capacity, &checkpoint, (file, &path, filled)));
+            .and_then(|()| self.make_segment(lane, capacity, &checkpoint, file, &path, filled));
         if made.is_err() {
             // It never became a segment. If this fails, the next start removes it.
             let _ = self.shared.files.remove(&path);
@@ -149,7 +149,9 @@ impl Writer {
         lane: Lane,
         capacity: u64,
         checkpoint: &[u8],
-        (file, path, filled): (Arc<dyn File>, &PathBuf, u64),
+        file: Arc<dyn File>,
+        path: &Path,
+        filled: u64,
     ) -> Result<(), Error> {
         let sequence = self.sequence();
         let encryption = self.shared.options.encryption.as_ref();
@@ -178,7 +180,7 @@ impl Writer {
         shared.counters.syncs.fetch_add(3, Ordering::Relaxed);
         shared.counters.rolls.fetch_add(1, Ordering::Relaxed);
         let filled = filled.max(header.frames_start());
-        let segment = Segment::new((file, name), &header, filled, encryption);
+        let segment = Segment::new(file, name, &header, filled, encryption);
         let segment = Arc::new(segment.expect("what is encrypted now has a key"));
         self.live.insert(sequence, Live { segment: segment.clone(), runs: 0, sealed: false });
         self.lanes[lane as usize].active = Some(Active::new(segment, header.frames_start(), self.life));

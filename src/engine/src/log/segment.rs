@@ -358,7 +358,8 @@ impl std::fmt::Debug for Segment {
 impl Segment {
     /// `None`: it is encrypted, and there is no key.
     pub(crate) fn new(
-        (file, path): (Arc<dyn File>, PathBuf),
+        file: Arc<dyn File>,
+        path: PathBuf,
         header: &Header,
         filled: u64,
         encryption: Option<&Encryption>,
@@ -394,7 +395,7 @@ impl Segment {
 
     /// Writes and syncs zeros over at most the next `step` bytes behind `filled`.
     pub(crate) fn fill(&self, files: &dyn Files, step: u64) -> io::Result<()> {
-        let mut pages = Pages::open(files, (&self.file, &self.path));
+        let mut pages = Pages::open(files, &self.file, &self.path);
         let filling = lock(&self.filling);
         let from = self.filled();
         let to = self.capacity.min((from + step).next_multiple_of(PAGE_BYTES));

@@ -74,7 +74,7 @@ impl Active {
         }
         segment.claim(end.next_multiple_of(PAGE_BYTES));
         let pages =
-            self.pages.get_or_insert_with(|| Pages::open(&*shared.files, (&segment.file, &segment.path)));
+            self.pages.get_or_insert_with(|| Pages::open(&*shared.files, &segment.file, &segment.path));
         pages.write(offset, bytes)
     }
 
@@ -218,7 +218,7 @@ impl Writer {
             let (index, term) = (first.index, first.term);
             let head = Head { number: 0, group, index, term, life: 0, batch: 0, count, kind: Kind::Entries };
             let (number, offset, length) = self.put(lane, head, |buffer, segment, head| {
-                frame::encode_entries(buffer, (segment.seed, segment.sealer(group).as_ref()), head, chunk)
+                frame::encode_entries(buffer, segment.seed, segment.sealer(group).as_ref(), head, chunk)
             });
             let frame = FrameAt { first: index, offset, length, count };
             self.placed.push(Placed { term, number, frame });
