@@ -26,6 +26,7 @@ mod iterator;
 mod record;
 mod retention;
 mod shard;
+pub mod token;
 
 pub use arn::{REGION, StreamArn, label_of, table_arn, table_in_arn};
 pub use event::{EVENT_SOURCE, EVENT_VERSION, write_identity};

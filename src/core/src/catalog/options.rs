@@ -148,12 +148,10 @@ impl Options {
         let mut changed = self.clone();
         if let Some(billing) = change.billing {
             if let (Billing::Provisioned(current), Billing::Provisioned(requested)) = (self.billing, billing)
-                && current == requested
             {
-                return Err(requested.unchanged("the table"));
-            }
-            if let (Billing::Provisioned(current), Billing::Provisioned(requested)) = (self.billing, billing)
-            {
+                if current == requested {
+                    return Err(requested.unchanged("the table"));
+                }
                 if requested.read > current.read || requested.write > current.write {
                     changed.increased_ms = Some(now_ms);
                 }

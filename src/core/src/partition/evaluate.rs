@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::stored::{Current, stored};
-use super::{Change, Error, Indexes, ReturnImage, Units, View, Write, WriteAction, item_key};
+use super::stored::{split, stored, stored_item};
+use super::{Change, Error, Indexes, ReturnImage, Units, View, Write, WriteAction, check_put, item_key};
 use crate::expression::{Refused, Subject, ast::Update};
 use crate::model::{Corrupt, lookup, lookup::Entries, outline_of_item};
 
@@ -67,17 +67,19 @@ pub fn evaluate<V: View + ?Sized>(
     wants_old: bool,
     indexes: &Indexes,
 ) -> Result<Evaluation, Error<V::Error>> {
-    let current = view.get(&write.key).map_err(Error::View)?.map(Current::of).transpose()?;
+    let current = view.get(&write.key).map_err(Error::View)?;
     Ok(decide(current.as_ref(), write, wants_old || indexes.want_old(), indexes)?)
 }
 
 fn decide(
-    current: Option<&Current>,
+    current: Option<&Bytes>,
     write: &Write,
     wants_old: bool,
     indexes: &Indexes,
 ) -> Result<Evaluation, Corrupt> {
-    let old = current.map(|current| &current.item);
+    let version_before = current.map(|current| split(current)).transpose()?.map(|(version, _)| version);
+    let old = current.map(stored_item);
+    let old = old.as_ref();
     if let Some(condition) = &write.condition
         && !condition.holds(old.map_or(Subject::Nothing, |item| Subject::Encoded(item)))?
     {
@@ -118,7 +120,6 @@ fn decide(
     if old == new.as_ref() {
         return Ok(Evaluation::Unchanged { output });
     }
-    let version_before = current.map(|current| current.version);
     let size = |item: Option<&Bytes>| item.map_or(Ok(0), |item| lookup::item_size(item));
     let growth = size(new.as_ref())? as i64 - size(old)? as i64;
     let change = Change {
@@ -196,7 +197,8 @@ fn apply_update(
             [old.map_or(&[][..], |old| old), &new].map(|item| Entries::of_item(item).find(name.as_str()));
         changed_keys.extend((before? != after?).then_some(name));
     }
-    if let Err(text) = indexes.check_update(None, &outline_of_item(&new, changed_keys)?) {
+    let schemas = indexes.all.iter().map(|(name, index)| (name, &index.schema));
+    if let Err(text) = check_put(schemas, &outline_of_item(&new, changed_keys)?, true) {
         return Ok(Err(UpdateError::Index(text)));
     }
     if indexes.are_too_large(item_key(&write.key), &new)? {

@@ -19,7 +19,7 @@ use std::ops::{Bound, ControlFlow};
 use bytes::Bytes;
 
 use super::{
-    Control, Error, ExpiryBackfill, ReturnImage, Span, View, Write, WriteAction,
+    Control, Error, ExpiryBackfill, Span, View, Write, WriteAction,
     range::{Space, stored_in, table_and_hash},
     stored::{split, stored},
 };
@@ -44,19 +44,8 @@ impl Expiry {
         let is_due = self.key_of(&key, item)?.is_some_and(|now| now[..] == *due);
         let Some(expected) = self.value_of(item)?.filter(|_| is_due) else { return Ok(None) };
         let attribute = Operand::Path(Path { name: self.attribute.clone(), steps: Vec::new() });
-        Ok(Some(Write {
-            key,
-            action: WriteAction::Expire,
-            condition: Some(Condition::Compare(
-                attribute,
-                Comparator::Equal,
-                Operand::Value(expected.into()),
-            )),
-            returns: ReturnImage::Nothing,
-            returns_item_on_failure: false,
-            reports_size: false,
-            call: None,
-        }))
+        let condition = Condition::Compare(attribute, Comparator::Equal, Operand::Value(expected.into()));
+        Ok(Some(Write { condition: Some(condition), ..Write::new(key, WriteAction::Expire) }))
     }
 
     /// The time at which an encoded item expires, seconds since 1970; `None`: never.

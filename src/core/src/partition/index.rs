@@ -119,14 +119,6 @@ impl Indexes {
         schemas.any(|schema| schema.partition.iter().chain(&schema.sort).any(|key| key.name == *name))
     }
 
-    /// As [`check_put`], for an updated item: attributes that have not changed are not checked.
-    pub(super) fn check_update(&self, old: Option<&Item>, new: &Item) -> Result<(), String> {
-        let has_changed = |name: &AttributeName| old.and_then(|old| old.get(name)) != new.get(name);
-        self.all.iter().try_for_each(|(name, index)| {
-            index.schema.check(new, has_changed).map_err(|unfit| rejection_message(&unfit, name, true))
-        })
-    }
-
     /// Whether an encoded item is too large together with its entries in local indexes.
     pub(super) fn are_too_large(&self, item_key: &[u8], item: &[u8]) -> Result<bool, Corrupt> {
         are_too_large(self.local().map(|(_, schema)| schema), item_key, item)
@@ -176,10 +168,7 @@ impl Indexes {
         let (table, _) = table_and_hash(&change.key).ok_or(Corrupt { what: "a stored key", offset: 0 })?;
         let after = change.stored.as_ref().map(|stored| split(stored)).transpose()?;
         if let Some(expiry) = &self.expiry {
-            let key = |item: Option<&[u8]>| match item {
-                Some(item) => expiry.key_of(&change.key, item),
-                None => Ok(None),
-            };
+            let key = |item: Option<&[u8]>| item.map_or(Ok(None), |item| expiry.key_of(&change.key, item));
             let (old, new) = (key(change.old.as_deref())?, key(after.map(|(_, item)| item))?);
             if old != new {
                 writes.extend(old.map(|key| (key, None)));
@@ -216,10 +205,7 @@ pub fn index_entries(
     before: Option<&[u8]>,
     after: Option<&[u8]>,
 ) -> Result<(Option<IndexEntry>, Option<IndexEntry>), Corrupt> {
-    let entry = |item: Option<&[u8]>| match item {
-        Some(item) => schema.entry(item_key(stored_key), item),
-        None => Ok(None),
-    };
+    let entry = |item: Option<&[u8]>| item.map_or(Ok(None), |item| schema.entry(item_key(stored_key), item));
     Ok((entry(before)?, entry(after)?))
 }
 

@@ -12,20 +12,6 @@ pub fn stored_item(stored: &Bytes) -> Bytes {
     stored.slice(VERSION_BYTES.min(stored.len())..)
 }
 
-/// An item as it is stored now.
-#[derive(Clone, Debug)]
-pub(super) struct Current {
-    pub version: u64,
-    pub item: Bytes,
-}
-
-impl Current {
-    pub(crate) fn of(stored: Bytes) -> Result<Self, Corrupt> {
-        let (version, _) = split(&stored)?;
-        Ok(Self { version, item: stored_item(&stored) })
-    }
-}
-
 /// The version and the encoded item.
 pub(super) fn split(stored: &[u8]) -> Result<(u64, &[u8]), Corrupt> {
     let Some((version, item)) = stored.split_first_chunk::<VERSION_BYTES>() else {

@@ -35,8 +35,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Change, Checkpoint, CollectionResize, Error, Evaluation, ItemWriteOutput, ReaderId, ReturnImage,
-    SideEffects, StepContext, TransactionAttempt, TransactionPart, View, Write, WriteAction, WriteRejection,
+    Change, Checkpoint, CollectionResize, Error, Evaluation, ItemWriteOutput, ReaderId, SideEffects,
+    StepContext, TransactionAttempt, TransactionPart, View, Write, WriteAction, WriteRejection,
     decision::{Decision, decision_key, find_decision, is_finished},
     evaluate, item_key,
     range::{Space, stored_in, table_and_hash},
@@ -242,6 +242,11 @@ impl StepEffect {
     fn unlogged(result: StepResult) -> Self {
         Self { changes: Vec::new(), side_effects: SideEffects::default(), result }
     }
+
+    /// A step that only stores or deletes decisions.
+    fn writing(writes: Vec<(Bytes, Option<Bytes>)>, result: StepResult) -> Self {
+        Self { side_effects: SideEffects { writes, ..SideEffects::default() }, ..Self::unlogged(result) }
+    }
 }
 
 /// Decides what a step does.
@@ -271,22 +276,15 @@ pub fn evaluate_step<V: View + ?Sized>(
             if let Some(decision) = find_decision(view, attempt, context, false, context.now_ms)? {
                 return Ok(StepEffect::unlogged(previous_result(&decision, *digest)));
             }
-            let result = DONE;
-            let Some((call, number)) = attempt.call else { return Ok(StepEffect::unlogged(result)) };
+            let Some((call, number)) = attempt.call else { return Ok(StepEffect::unlogged(DONE)) };
             let key = decision_key(&attempt.home, TransactionId(call.0), context, 0)?;
             let writes = vec![(key, Some(encode_value(&Decision::Forbidden(number))))];
-            Ok(StepEffect {
-                changes: Vec::new(),
-                side_effects: SideEffects { writes, ..SideEffects::default() },
-                result,
-            })
+            Ok(StepEffect::writing(writes, DONE))
         }
         TransactionStep::Resolve { attempt, since_ms } => outcome(view, attempt, *since_ms, context),
         TransactionStep::Finish { attempt, keys, changes } => finish(view, *attempt, keys, *changes, context),
         TransactionStep::Forget(keys) => {
-            let writes = keys.iter().map(|key| (key.clone(), None)).collect();
-            let side_effects = SideEffects { writes, ..SideEffects::default() };
-            Ok(StepEffect { side_effects, ..StepEffect::unlogged(DONE) })
+            Ok(StepEffect::writing(keys.iter().map(|key| (key.clone(), None)).collect(), DONE))
         }
         TransactionStep::Claim { reader, key, expected, checkpoint } => {
             let known = context.readers.get(*reader);
@@ -494,11 +492,7 @@ fn outcome<V: View + ?Sized>(
         Some(_) => Ok(StepEffect::unlogged(StepResult::Aborted)),
         None => {
             let key = decision_key(&attempt.home, attempt.id, context, 0)?;
-            let side_effects = SideEffects {
-                writes: vec![(key, Some(encode_value(&Decision::Aborted)))],
-                ..SideEffects::default()
-            };
-            Ok(StepEffect { changes: Vec::new(), side_effects, result: StepResult::Aborted })
+            Ok(StepEffect::writing(vec![(key, Some(encode_value(&Decision::Aborted)))], StepResult::Aborted))
         }
     }
 }
@@ -530,17 +524,7 @@ fn finish<V: View + ?Sized>(
             }
             Intent::Put(_) | Intent::Delete | Intent::Nothing => continue,
         };
-        let (returns, condition) = (ReturnImage::Nothing, None);
-        let (returns_item_on_failure, reports_size, call) = (false, false, None);
-        let write = Write {
-            key: key.clone(),
-            action,
-            condition,
-            returns,
-            returns_item_on_failure,
-            reports_size,
-            call,
-        };
+        let write = Write::new(key.clone(), action);
         // The images are made now: streams and indexes may have changed since the lock.
         if let Evaluation::Changed { change, .. } =
             evaluate(view, &write, context.wants_old, context.indexes)?

@@ -74,15 +74,7 @@ fn key(id: &str) -> Bytes {
 }
 
 fn put(id: &str) -> Write {
-    Write {
-        key: key(id),
-        action: WriteAction::Put { item: codec::encoded(&item(id)) },
-        condition: None,
-        returns: ReturnImage::Nothing,
-        returns_item_on_failure: false,
-        reports_size: false,
-        call: None,
-    }
+    Write::new(key(id), WriteAction::Put { item: codec::encoded(&item(id)) })
 }
 
 fn if_absent(write: Write) -> Write {

@@ -33,6 +33,21 @@ pub struct Write {
     pub call: Option<CallAttempt>,
 }
 
+impl Write {
+    /// A write without a condition or a call, whose response shows nothing.
+    pub fn new(key: Bytes, action: WriteAction) -> Self {
+        Self {
+            key,
+            action,
+            condition: None,
+            returns: ReturnImage::Nothing,
+            returns_item_on_failure: false,
+            reports_size: false,
+            call: None,
+        }
+    }
+}
+
 impl Leaves for Write {
     fn visit(&mut self, visit: &mut dyn FnMut(Leaf<'_>)) {
         self.condition.visit(visit);

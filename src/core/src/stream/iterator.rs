@@ -1,11 +1,8 @@
 //! Shard iterators: where reading starts, and the tokens that keep where it continues.
 
-use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use hmac::{Hmac, Mac};
 use serde::{Deserialize, Serialize};
-use sha2::Sha256;
 
-use super::{SequenceNumber, ShardId, StreamArn};
+use super::{SequenceNumber, ShardId, StreamArn, token};
 use crate::model::limits::ITERATOR_LIFE_MS;
 
 /// Where a reader of a shard starts.
@@ -94,8 +91,6 @@ struct Body {
     nonce: u64,
 }
 
-const SIGNATURE: usize = 16;
-
 impl ShardIterator {
     /// The token as text.
     pub fn seal(&self, secret: &[u8]) -> String {
@@ -106,22 +101,14 @@ impl ShardIterator {
             issued_ms: self.issued_ms,
             nonce: self.nonce,
         };
-        let mut bytes = postcard::to_allocvec(&body).expect("plain numbers serialize");
         let arn = self.stream.to_string();
-        let signature = mac(secret, &arn, &bytes).finalize().into_bytes();
-        bytes.extend_from_slice(&signature[..SIGNATURE]);
-        format!("{arn}|1|{}", URL_SAFE_NO_PAD.encode(bytes))
+        format!("{arn}|{}", token::seal(&body, &arn, secret))
     }
 
     /// Reads a token. Errors: it is malformed, forged or expired.
     pub fn open(text: &str, secret: &[u8], now_ms: u64) -> Result<Self, Error> {
         let (arn, rest) = text.split_once('|').ok_or(Error::Invalid)?;
-        let bytes = rest.strip_prefix("1|").and_then(|body| URL_SAFE_NO_PAD.decode(body).ok());
-        let bytes = bytes.ok_or(Error::Invalid)?;
-        let (body, signature) =
-            bytes.split_at_checked(bytes.len().saturating_sub(SIGNATURE)).ok_or(Error::Invalid)?;
-        mac(secret, arn, body).verify_truncated_left(signature).map_err(|_| Error::Invalid)?;
-        let body: Body = postcard::from_bytes(body).map_err(|_| Error::Invalid)?;
+        let body: Body = token::open(rest, arn, secret).ok_or(Error::Invalid)?;
         if now_ms.saturating_sub(body.issued_ms) > ITERATOR_LIFE_MS {
             return Err(Error::Expired);
         }
@@ -133,14 +120,6 @@ impl ShardIterator {
             nonce: body.nonce,
         })
     }
-}
-
-fn mac(secret: &[u8], arn: &str, body: &[u8]) -> Hmac<Sha256> {
-    let mut mac = Hmac::<Sha256>::new_from_slice(secret).expect("HMAC takes keys of any length");
-    mac.update(arn.as_bytes());
-    mac.update(b"|");
-    mac.update(body);
-    mac
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::{Numbering, SequenceNumber};
+use super::{Cursor, Numbering, SequenceNumber};
 use crate::model::{
     Corrupt, KeySchema, StreamViewType, codec,
     id::{GroupId, TransactionInfo},
@@ -78,12 +78,12 @@ pub struct RecordBuilder {
 }
 
 impl RecordBuilder {
-    /// The record of the change at (`index`, `ordinal`). `key`: the item key; `existed`: whether the item existed
+    /// The record of the change at `cursor`. `key`: the item key; `existed`: whether the item existed
     /// before the change; `old`, `new`: encoded items, `new` absent if the change deleted it. Errors: `Corrupt` if
     /// one of them does not decode.
     pub fn record(
         &self,
-        (index, ordinal): (u64, u32),
+        cursor: Cursor,
         created_ms: u64,
         key: &[u8],
         existed: bool,
@@ -102,6 +102,7 @@ impl RecordBuilder {
         for image in [&new_image, &old_image].into_iter().flatten() {
             size_bytes += codec::item_size_encoded(image)?;
         }
+        let Cursor { index, ordinal } = cursor;
         let sequence_number = self.numbering.number(index, ordinal);
         let mut place = [0; 20];
         place[..8].copy_from_slice(&self.group.0.to_le_bytes());
@@ -149,6 +150,7 @@ mod tests {
     #[test]
     fn each_view_type_shows_what_it_says() {
         use StreamViewType::{KeysOnly, NewAndOldImages, NewImage, OldImage};
+        let cursor = Cursor { index: 4, ordinal: 2 };
         let (key_item, before) = item(&[("id", "Fred")]);
         let (_, after) = item(&[("id", "Fred"), ("name", "Fred")]);
         for (view_type, new, old, size) in [
@@ -160,7 +162,7 @@ mod tests {
             let projection = projection(view_type);
             let key = projection.key_schema.key_of_item(&key_item).expect("a key");
             let record = projection
-                .record((4, 2), 99, key.as_bytes(), true, Some(before.clone()), Some(after.clone()))
+                .record(cursor, 99, key.as_bytes(), true, Some(before.clone()), Some(after.clone()))
                 .expect("a record");
             assert_eq!(record.event_name, EventName::Modify);
             assert_eq!(record.keys, before);
@@ -171,7 +173,7 @@ mod tests {
         let projection = projection(NewAndOldImages);
         let key = projection.key_schema.key_of_item(&key_item).expect("a key");
         let record = |existed, old, new| {
-            projection.record((4, 2), 99, key.as_bytes(), existed, old, new).expect("a record")
+            projection.record(cursor, 99, key.as_bytes(), existed, old, new).expect("a record")
         };
         let insert = record(false, None, Some(before.clone()));
         assert_eq!((insert.event_name, insert.size_bytes), (EventName::Insert, 12));

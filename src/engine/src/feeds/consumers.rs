@@ -7,7 +7,6 @@ pub(super) mod acknowledgement;
 pub(super) mod member;
 pub(super) mod owned;
 pub(super) mod position;
-pub(super) mod token;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -338,7 +338,7 @@ impl<'a> Feeder<'a> {
             let feed = IndexFeedBatch { origin, after: target.at.clone(), entries };
             let node = self.node;
             async move {
-                let at = node.feed(target.group, feed).await?;
+                let at = node.send(target.group, feed).await?;
                 if at.as_ref() != Some(&followed) {
                     return Err(Error::Unavailable("the index is at an unexpected position".to_owned()));
                 }

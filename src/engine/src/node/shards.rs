@@ -270,6 +270,6 @@ impl Node {
 pub(crate) fn project(projection: &RecordBuilder, change: LoggedChange) -> Result<Record, Corrupt> {
     let LoggedChange { index, ordinal, now_ms, key, existed, old, new, is_expiry, transaction: together } =
         change;
-    let record = projection.record((index, ordinal), now_ms, item_key(&key), existed, old, new)?;
+    let record = projection.record(Cursor { index, ordinal }, now_ms, item_key(&key), existed, old, new)?;
     Ok(Record { is_expiry, transaction: together, ..record })
 }

@@ -29,7 +29,7 @@ pub(crate) fn serve_messages(
     inbound: impl Stream<Item = Result<Frame, Status>> + Send + Unpin + 'static,
     handle: impl FnMut(u64, Body) -> MessageResponse + Send + 'static,
 ) -> impl Stream<Item = Result<Frame, Status>> + Send + 'static {
-    let exchange = Exchange { inbound, handle, pending: FuturesUnordered::new(), open: true };
+    let exchange = Exchange { inbound, handle, pending: FuturesUnordered::new() };
     stream::unfold(exchange, |mut exchange| async move {
         let frame = exchange.next_frame().await?;
         Some((Ok(frame), exchange))
@@ -40,7 +40,6 @@ struct Exchange<I, H> {
     inbound: I,
     handle: H,
     pending: FuturesUnordered<BoxFuture<'static, Option<Message>>>,
-    open: bool,
 }
 
 impl<I, H> Exchange<I, H>
@@ -54,15 +53,11 @@ where
         loop {
             tokio::select! {
                 biased;
-                frame = self.inbound.next(), if self.open => match frame {
+                frame = self.inbound.next() => match frame {
                     Some(Ok(frame)) => self.on_frame(frame, &mut messages),
-                    Some(Err(_)) | None => self.open = false,
+                    Some(Err(_)) | None => return None, // nobody would receive the responses
                 },
                 Some(message) = self.pending.next(), if !self.pending.is_empty() => messages.extend(message),
-                else => return (!messages.is_empty()).then_some(Frame { messages }),
-            }
-            if !self.open {
-                return None; // nobody would receive the responses
             }
             if !messages.is_empty() && !self.pending.is_empty() {
                 yield_now().await; // groups that are ready to run may add their responses

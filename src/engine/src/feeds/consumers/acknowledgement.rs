@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 use watertable_core::{
     catalog::{ConsumerKey, ConsumerShard, ShardKey, ShardPosition},
     model::format,
-    partition::{Checkpoint, ReaderId, ReturnImage, StepResult, TransactionStep, Write, WriteAction},
+    partition::{Checkpoint, ReaderId, StepResult, TransactionStep, Write, WriteAction},
+    stream::token,
 };
 
-use super::token;
 use crate::feeds::{
     Error, Feeds,
     progress::{consumer_reader, encode_checkpoint},
@@ -51,15 +51,7 @@ impl Feeds {
         let opened = token::open(acknowledgement, PURPOSE, &self.node.catalog().secret);
         let invalid = || Error::Invalid("an acknowledgement is none of this cluster's".to_owned());
         let Acknowledgement { key, reader, to } = opened.ok_or_else(invalid)?;
-        Ok(Write {
-            key,
-            action: WriteAction::Acknowledge(reader, to),
-            condition: None,
-            returns: ReturnImage::Nothing,
-            returns_item_on_failure: false,
-            reports_size: false,
-            call: None,
-        })
+        Ok(Write::new(key, WriteAction::Acknowledge(reader, to)))
     }
 
     /// Where a consumer is in a shard that has a new owner. From then on, no transaction of a former owner can move it.

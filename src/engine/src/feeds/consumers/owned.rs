@@ -307,10 +307,10 @@ impl OwnedShard {
             ShardPosition::Copying { after: last, next }
         };
         let projection = RecordBuilder { view_type: StreamViewType::NewImage, ..self.projection.clone() };
+        let cursor = Cursor { index: copied.index, ordinal: 0 };
         let mut records = VecDeque::new();
         for (key, item) in copied.items {
-            let record =
-                projection.record((copied.index, 0), now_ms, item_key(&key), false, None, Some(item))?;
+            let record = projection.record(cursor, now_ms, item_key(&key), false, None, Some(item))?;
             let record = self.filtered(record, StreamViewType::NewImage, options)?;
             records.extend(record.map(|record| (RecordEnd::Item(key), record)));
         }

@@ -9,9 +9,8 @@ use serde::{Deserialize, Serialize};
 use watertable_core::{
     catalog::{ShardKey, ShardPosition},
     model::id::TableId,
+    stream::token,
 };
-
-use super::token;
 
 const PURPOSE: &str = "position";
 

@@ -10,10 +10,10 @@ use watertable_core::{
     delivery::DiscardReport,
     expression::ast::{KeyCondition, SortCondition},
     model::{
-        AttributeName, AttributeValue, Item, KeySchema, KeyType, Number, TableName, codec, id::TriggerId,
-        limits::PAGE_BYTES_MAX,
+        AttributeName, AttributeValue, Item, KeyAttribute, KeySchema, KeyType, Number, TableName, codec,
+        id::TriggerId, limits::PAGE_BYTES_MAX,
     },
-    partition::{PageLimits, ReturnImage, Select, Write, WriteAction, query_range, stored_key},
+    partition::{PageLimits, Select, Write, WriteAction, query_range, stored_key},
     stream::{SequenceNumber, label_of},
 };
 
@@ -48,9 +48,7 @@ pub(crate) fn check(catalog: &Catalog, name: &TableName) -> Result<(), Error> {
 }
 
 fn has_failure_key(schema: &KeySchema) -> bool {
-    let is = |key: &watertable_core::model::KeyAttribute, name| {
-        key.name.as_str() == name && key.kind == KeyType::S
-    };
+    let is = |key: &KeyAttribute, name| key.name.as_str() == name && key.kind == KeyType::S;
     is(&schema.partition, PARTITION_KEY) && schema.sort.as_ref().is_some_and(|sort| is(sort, SORT_KEY))
 }
 
@@ -66,8 +64,8 @@ pub(crate) async fn store(
     if !has_failure_key(&table.key_schema) {
         return check(&catalog, name);
     }
-    let items = items(id, given_up);
-    let writes: Result<Vec<_>, Error> = items.iter().map(|item| put(table, item)).collect();
+    let put = |item: &Item| write(table, item, WriteAction::Put { item: codec::encoded(item) });
+    let writes: Result<Vec<_>, Error> = items(id, given_up).iter().map(put).collect();
     write_all(node, writes?).await
 }
 
@@ -83,24 +81,10 @@ async fn write_all(node: &Node, mut writes: Vec<Write>) -> Result<(), Error> {
     Ok(())
 }
 
-fn put(table: &Table, item: &Item) -> Result<Write, Error> {
-    write(table, item, WriteAction::Put { item: codec::encoded(item) })
-}
-
 /// A write to the key of an item.
 fn write(table: &Table, item: &Item, action: WriteAction) -> Result<Write, Error> {
     let key = stored_key(table.id, &table.key_schema.key_of_item(item)?);
-    let returns = ReturnImage::Nothing;
-    let (shows_rejected, measures) = (false, false);
-    Ok(Write {
-        key,
-        action,
-        condition: None,
-        returns,
-        returns_item_on_failure: shows_rejected,
-        reports_size: measures,
-        call: None,
-    })
+    Ok(Write::new(key, action))
 }
 
 /// A record that was given up.

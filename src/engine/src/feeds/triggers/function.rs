@@ -199,7 +199,5 @@ fn signature(secret: &str, now_ms: u64, body: &[u8]) -> String {
     let mut mac = Hmac::<Sha256>::new_from_slice(secret.as_bytes()).expect("HMAC takes keys of any length");
     mac.update(format!("{now_ms}.").as_bytes());
     mac.update(body);
-    let digest = mac.finalize().into_bytes();
-    let hex: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
-    format!("t={now_ms},v1={hex}")
+    format!("t={now_ms},v1={:x}", mac.finalize().into_bytes())
 }

@@ -23,8 +23,7 @@ use watertable_core::{
         id::{GroupId, TableId},
     },
     partition::{
-        Checkpoint, IndexFeedBatch, IndexFeedPosition, Indexes, ReaderId, ReturnImage, Write, WriteAction,
-        entry,
+        Checkpoint, IndexFeedBatch, IndexFeedPosition, Indexes, ReaderId, Write, WriteAction, entry,
     },
 };
 
@@ -79,16 +78,6 @@ impl IndexFeeds {
 }
 
 impl Node {
-    /// Sends changes to a partition of a global index. Returns how far that has followed the source: other than expected
-    /// if it refused them.
-    pub(crate) async fn feed(
-        &self,
-        group: GroupId,
-        feed: IndexFeedBatch,
-    ) -> Result<Option<IndexFeedPosition>, Error> {
-        self.send(group, feed).await
-    }
-
     /// How far a partition of a global index has followed a partition of the table.
     pub(crate) async fn followed(
         &self,
@@ -98,6 +87,8 @@ impl Node {
         self.send(group, GetIndexPosition { source }).await
     }
 
+    /// Logs changes in a partition of a global index. Returns how far that has followed the source: other than expected
+    /// if it refused them.
     pub(crate) async fn accept_feed(
         &self,
         replica: &Replica,
@@ -260,15 +251,7 @@ impl ReplicaLoop {
                 tokio::task::yield_now().await;
             }
             let action = item.map_or(WriteAction::Delete, |item| WriteAction::Put { item });
-            let write = Write {
-                key,
-                action,
-                condition: None,
-                returns: ReturnImage::Nothing,
-                returns_item_on_failure: false,
-                reports_size: false,
-                call: None,
-            };
+            let write = Write::new(key, action);
             if let Err(error) = self.evaluate(&write, false, &Indexes::default(), &mut encoder) {
                 self.overlay.clear(); // of the changes before: they will not be logged
                 return drop(reply.send(Err(error)));

@@ -12,7 +12,7 @@ const SIGNATURE_BYTES: usize = 16;
 const PREFIX: &str = "1|";
 
 /// Writes a value as text. `purpose`: what the text is for; it is of no use for anything else.
-pub(crate) fn seal(value: &impl Serialize, purpose: &str, secret: &[u8]) -> String {
+pub fn seal(value: &impl Serialize, purpose: &str, secret: &[u8]) -> String {
     let mut bytes = postcard::to_allocvec(value).expect("plain values serialize");
     let signature = mac(purpose, secret, &bytes).finalize().into_bytes();
     bytes.extend_from_slice(&signature[..SIGNATURE_BYTES]);
@@ -20,7 +20,7 @@ pub(crate) fn seal(value: &impl Serialize, purpose: &str, secret: &[u8]) -> Stri
 }
 
 /// Reads the text; `None` if this cluster did not write it for this purpose.
-pub(crate) fn open<T: DeserializeOwned>(text: &str, purpose: &str, secret: &[u8]) -> Option<T> {
+pub fn open<T: DeserializeOwned>(text: &str, purpose: &str, secret: &[u8]) -> Option<T> {
     let bytes = URL_SAFE_NO_PAD.decode(text.strip_prefix(PREFIX)?).ok()?;
     let (body, signature) = bytes.split_at_checked(bytes.len().checked_sub(SIGNATURE_BYTES)?)?;
     mac(purpose, secret, body).verify_truncated_left(signature).ok()?;
