@@ -16,6 +16,26 @@ groups:
         annotations:
           summary: "{{ $value }} partitions take no writes"
           description: "`watertable cluster status` says which nodes they lack."
+      - alert: WatertablePartitionsUnderreplicated
+        expr: min(watertable_cluster_partitions_underreplicated) > 0 and min(watertable_cluster_nodes) >= 3
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} partitions have had fewer than three live replicas for an hour"
+          description: "`watertable cluster plan` says whether they are being rebuilt, or why not."
+      - alert: WatertableMoveStuck
+        expr: max(watertable_cluster_move_age_seconds) > 6 * 3600
+        labels: { severity: warning }
+        annotations:
+          summary: "a replica has been moving for {{ $value | humanizeDuration }}"
+          description: "`watertable cluster plan` shows which, and its size. Look at its nodes, and at move_rate_mib."
+      - alert: WatertablePlannerPaused
+        expr: max(watertable_planner_paused) == 1
+        for: 24h
+        labels: { severity: warning }
+        annotations:
+          summary: "the planner has been paused for a day, and replaces no lost node"
+          description: "Resume it with `watertable cluster plan --resume`."
       - alert: WatertableDiskFilling
         expr: predict_linear(watertable_disk_free_bytes[1h], 4 * 3600) < 0
         for: 15m

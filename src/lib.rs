@@ -20,7 +20,9 @@ pub mod rpc {
 
 // For the simulator and the tests. These may change in any version; `docs/architecture.md` describes them.
 #[doc(hidden)]
-pub use watertable_core::{access, catalog, delivery, expression, health, partiql, partition, stream};
+pub use watertable_core::{
+    access, catalog, delivery, expression, health, partiql, partition, planner, stream,
+};
 #[cfg(feature = "server")]
 #[doc(hidden)]
 pub use {

@@ -154,12 +154,14 @@ impl Machine {
             data: "/data".into(),
             join: match number {
                 0 => Vec::new(),
-                // The spare asks all nodes, because it may replace the first one.
+                // A later machine asks all nodes, because it may replace the first one.
                 _ if number >= plan.nodes => (0..plan.nodes).map(address).collect(),
                 _ => vec![address(0)],
             },
             zone: String::new(),
             partitions: 2,
+            replace_after: (plan.replace_after_ms > 0).then(|| Duration::from_millis(plan.replace_after_ms)),
+            move_rate: if plan.move_rate == 0 { u64::MAX } else { plan.move_rate },
             function_endpoint: None,
             cluster_secret: Some(Secret::of([0; 4])),
             insecure_grpc: true,
@@ -227,6 +229,11 @@ impl Machine {
     /// The newest term of a group that was saved before a crash; 0 if there is none.
     pub fn saved_term(&self, group: GroupId) -> u64 {
         lock(&self.saved_terms).get(&group).copied().unwrap_or(0)
+    }
+
+    /// The node may have deleted its replica of a group, with its votes.
+    pub fn forget_saved_term(&self, group: GroupId) {
+        lock(&self.saved_terms).remove(&group);
     }
 
     /// The clock, randomness, disk and network of this machine's node.

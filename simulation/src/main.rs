@@ -25,6 +25,7 @@ mod scratch;
 mod sdk;
 mod seeds;
 mod shrink;
+mod shuffle;
 mod stage;
 mod storm;
 mod switches;

@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
-use watertable::{model::id::GroupId, node::MemberState};
+use watertable::{
+    catalog::{Partition, Placement, REPLICAS},
+    model::id::GroupId,
+    node::MemberState,
+};
 
 use crate::{
     raft::{self, Look},
     verdict::{Marks, Violation},
     world::World,
 };
-
-/// Replicas of a partition, if the cluster has enough nodes.
-const REPLICAS: usize = 3;
 
 /// Looks into the nodes regularly.
 pub struct Observer {
@@ -47,7 +48,7 @@ impl Observer {
         catalogs.filter(|catalog| catalog.nodes.len() == nodes).count() == nodes
     }
 
-    /// Whether all nodes have joined the same cluster, every partition has a leader that serves, and all replicas of
+    /// Whether all nodes have joined the same cluster, every partition has a leader that serves and no move under way, and all replicas of
     /// each group have applied the same entries.
     pub fn has_converged(&self, world: &World) -> bool {
         let catalogs: Vec<_> =
@@ -56,12 +57,17 @@ impl Observer {
         let look = Self::look(world);
         catalogs.len() == world.members()
             && catalogs.iter().all(|other| other.cluster_id == catalog.cluster_id)
+            && catalogs.iter().all(|other| other.partitions == catalog.partitions)
             && catalog.nodes.len() == world.members()
             && Self::agree(&look, GroupId::CATALOG, catalogs.len())
             && catalog.partitions.iter().all(|(group, partition)| {
                 let serving =
                     look.values().filter_map(|groups| groups.get(group)).filter(|member| member.is_serving);
-                serving.count() == 1 && Self::agree(&look, *group, partition.replicas.len())
+                let Placement { moving, obsolete, .. } = &partition.placement;
+                serving.count() == 1
+                    && moving.is_none()
+                    && obsolete.is_empty()
+                    && Self::agree(&look, *group, partition.replicas.len())
             })
     }
 
@@ -120,6 +126,12 @@ impl Observer {
                     inspected.is_serving
                 ));
             }
+        }
+        let catalog = world.machines.iter().find_map(|machine| Some(machine.node()?.catalog()));
+        for Partition { group, replicas, placement, .. } in
+            catalog.iter().flat_map(|it| it.partitions.values())
+        {
+            text.push_str(&format!("\ngroup {group} belongs on {replicas:?}: {placement:?}"));
         }
         text
     }

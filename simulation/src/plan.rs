@@ -5,6 +5,7 @@
 mod costs;
 mod delivery;
 mod faults;
+mod growth;
 mod indexes;
 mod leaders;
 mod races;
@@ -247,6 +248,12 @@ pub struct Plan {
     /// Whether the writers of a host use one client, which bundles their calls.
     #[serde(default)]
     pub shares_clients: bool,
+    /// How long a node may be down before its replicas are rebuilt on others, ms; 0: for ever.
+    #[serde(default)]
+    pub replace_after_ms: u64,
+    /// The most that a node copies for moves, bytes a second; 0: any amount.
+    #[serde(default)]
+    pub move_rate: u64,
     /// The tables.
     pub tables: Vec<TablePlan>,
     /// The users of the cluster.
@@ -263,7 +270,7 @@ impl Plan {
 
     /// The plan of a seed.
     pub fn from_seed(seed: u64, scenario: Scenario) -> Self {
-        match scenario {
+        let plan = match scenario {
             Scenario::Short => Self::short(seed, false).with_indexes().with_sessions().with_bank(),
             Scenario::Trimming => {
                 let plan = Self { scenario, ..Self::short(seed, true) };
@@ -275,7 +282,9 @@ impl Plan {
             Scenario::Leaders => Self::leaders(seed),
             Scenario::Races => Self::races(seed),
             Scenario::Retention => Self::retention(seed),
-        }
+        };
+        // Most runs that aim at one window are left to do that.
+        plan.with_growth(if matches!(scenario, Scenario::Leaders | Scenario::Races) { 15 } else { 40 })
     }
 
     fn short(seed: u64, trims: bool) -> Self {
@@ -305,6 +314,8 @@ impl Plan {
             early: false,
             upgrades: false,
             shares_clients: false,
+            replace_after_ms: 0,
+            move_rate: 0,
             faults: faults::any(&mut random, seed, nodes, faults_ms),
             tables,
             actors,

@@ -10,6 +10,7 @@ mod leader_completeness;
 mod local_index;
 mod log_matching;
 mod monotonic;
+mod obsolete;
 mod quorum;
 mod replicas_equal;
 mod state_machine_safety;
@@ -86,6 +87,7 @@ pub struct Invariants {
     local_index: local_index::Judged,
     log_matching: log_matching::Entries,
     monotonic: monotonic::Newest,
+    obsolete: obsolete::Deleted,
     quorum: quorum::Commits,
     state_machine_safety: state_machine_safety::Applied,
 }
@@ -104,6 +106,7 @@ impl Invariants {
         let sight = Sight { world, look };
         self.election_safety.look(&sight, marks)?;
         self.monotonic.look(&sight, marks)?;
+        self.obsolete.look(&sight, marks)?;
         self.horizon.look(&sight, marks)?;
         self.local_index.look(&sight, marks)?;
         self.log_matching.look(&sight, marks)?;

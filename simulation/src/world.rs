@@ -23,6 +23,7 @@ use crate::{
     machine::{self, Machine, Order, Stall},
     plan::{FaultKind, Plan},
     raft::Look,
+    shuffle::Shuffle,
     storm::{Relay, Squall, Storm},
     verdict::Marks,
 };
@@ -42,8 +43,10 @@ const LIGHTNING: Duration = Duration::from_millis(500);
 pub struct World {
     pub sim: Sim<'static>,
     pub machines: Vec<Arc<Machine>>,
-    /// The machine that can replace another one; `None` once it has.
-    spare: Option<Arc<Machine>>,
+    /// For the machines that come later.
+    plan: Plan,
+    /// Whether a machine has been replaced. Only one may be.
+    has_replaced: bool,
     /// Nodes that have just been replaced and must be removed from the cluster.
     pub leaving: Vec<u64>,
     /// When each machine that is down starts again.
@@ -55,6 +58,7 @@ pub struct World {
     squalls: Vec<Squall>,
     relays: Vec<Relay>,
     coups: Vec<Coup>,
+    shuffles: Vec<Shuffle>,
     health: Health,
     /// Isolated leaders: the number of the group in the fault, the machine, and the client host that does not reach it
     /// either.
@@ -105,7 +109,8 @@ impl World {
         machines.iter().for_each(|machine| plug_in(&mut sim, machine));
         Self {
             sim,
-            spare: Some(Arc::new(Machine::new(plan, plan.nodes))),
+            plan: plan.clone(),
+            has_replaced: false,
             leaving: Vec::new(),
             up_at: vec![None; machines.len()],
             dying: vec![None; machines.len()],
@@ -113,6 +118,7 @@ impl World {
             squalls: Vec::new(),
             relays: Vec::new(),
             coups: Vec::new(),
+            shuffles: Vec::new(),
             health: Health::default(),
             isolated: Vec::new(),
             cuts: 0,
@@ -192,7 +198,9 @@ impl World {
             | FaultKind::KillLeader { .. }
             | FaultKind::SyncFails { .. }
             | FaultKind::Clock { .. }
-            | FaultKind::Replace { .. } => Vec::new(),
+            | FaultKind::Replace { .. }
+            | FaultKind::Join
+            | FaultKind::Moves { .. } => Vec::new(),
             FaultKind::IsolateLeader { group, .. } => {
                 self.leader(*group).into_iter().flat_map(from_others).collect()
             }
@@ -362,20 +370,30 @@ impl World {
             FaultKind::HandOvers { seed, stall_ms } => self.relays.push(Relay::new(*seed, *stall_ms)),
             FaultKind::Misreads { node, seed } => self.machines[*node].misread(Some(*seed)),
             FaultKind::Replace { node, is_lost } => self.replace(*node, *is_lost),
+            FaultKind::Join => self.add_machine(),
+            FaultKind::Moves { seed } => self.shuffles.push(Shuffle::new(*seed, self.plan.faults_ms)),
         }
+    }
+
+    /// Starts a new machine, whose node joins the cluster.
+    fn add_machine(&mut self) {
+        let machine = Arc::new(Machine::new(&self.plan, self.machines.len()));
+        plug_in(&mut self.sim, &machine);
+        self.machines.push(machine);
+        self.up_at.push(None);
+        self.dying.push(None);
+        self.flush_at.push(self.sim.elapsed());
     }
 
     /// Replaces a machine by a new one, unless this could lose data: each group must have three voters.
     fn replace(&mut self, number: usize, is_lost: bool) {
         let old = self.machines[number].clone();
-        let Some(leaving) = old.node().filter(|node| self.is_spread(node)) else { return };
-        let Some(spare) = self.spare.take() else { return };
-        tracing::info!(node = old.name, by = spare.name, "is replaced");
-        plug_in(&mut self.sim, &spare);
-        self.machines.push(spare);
-        self.up_at.push(None);
-        self.dying.push(None);
-        self.flush_at.push(self.sim.elapsed());
+        let Some(leaving) = old.node().filter(|node| !self.has_replaced && self.is_spread(node)) else {
+            return;
+        };
+        tracing::info!(node = old.name, "is replaced");
+        self.has_replaced = true;
+        self.add_machine();
         if is_lost {
             old.lose();
             self.crash(number, Crash::Everything, Duration::MAX);
@@ -463,6 +481,7 @@ impl World {
                 }
             }
             FaultKind::Misreads { node, .. } => self.machines[*node].misread(None),
+            FaultKind::Moves { seed } => self.shuffles.retain(|shuffle| !shuffle.is_of(*seed)),
             FaultKind::ElectionStorm { seed } => self.storms.retain(|storm| !storm.is_of(*seed)),
             FaultKind::Squall { seed } => {
                 for squall in self.squalls.extract_if(.., |squall| squall.is_of(*seed)).collect::<Vec<_>>() {
@@ -477,7 +496,8 @@ impl World {
             | FaultKind::KillLeader { .. }
             | FaultKind::PowerLossOfAll { .. }
             | FaultKind::SyncFails { .. }
-            | FaultKind::Replace { .. } => {}
+            | FaultKind::Replace { .. }
+            | FaultKind::Join => {}
         }
     }
 

@@ -41,6 +41,7 @@ mod json;
 mod legacy;
 mod master_keys;
 mod membership;
+mod moves;
 mod pages;
 mod probes;
 mod proxy;

@@ -30,6 +30,8 @@ async fn start(join: Vec<String>) -> Node {
         join,
         zone: String::new(),
         partitions: 8,
+        replace_after: None,
+        move_rate: 64 << 20,
         function_endpoint: None,
         cluster_secret: Some(Secret::of([1, 2, 3, 4])),
         token: None,

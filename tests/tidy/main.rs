@@ -11,7 +11,7 @@ use source::Source;
 const LAYERS: &[(&str, &str)] = &[
     ("model", ""),
     ("expression", "model"),
-    ("partiql", "model"),
+    ("partiql", "model expression"),
     ("partition", "model expression"),
     ("stream", "model"),
     ("access", "stream"),
@@ -28,11 +28,12 @@ const LAYERS: &[(&str, &str)] = &[
     ("raft", "model expression partition stream encryption log storage rpc peers"),
     ("runtime", "model encryption log storage rpc access tls platform http_client"),
     ("health", "model stream catalog"),
+    ("planner", "model catalog"),
     ("import", "model"),
     ("telemetry", "model platform"),
     (
         "node",
-        "model expression partition stream delivery catalog log storage rpc raft runtime health access encryption tls telemetry peers http_client",
+        "model expression partition stream delivery catalog log storage rpc raft runtime health planner access encryption tls telemetry peers http_client",
     ),
     ("controller", "model catalog rpc partition storage raft health node runtime tls peers"),
     ("recovery", "model partition stream catalog log raft runtime storage node"),
@@ -40,11 +41,11 @@ const LAYERS: &[(&str, &str)] = &[
     ("guard", "model stream access catalog rpc tls node feeds"),
     (
         "operations",
-        "model expression partiql partition stream delivery catalog health node feeds access rpc tls guard telemetry import",
+        "model expression partiql partition stream delivery catalog health planner node feeds access rpc tls guard telemetry import",
     ),
     (
         "grpc",
-        "model expression partition stream delivery catalog health rpc node feeds operations access guard telemetry",
+        "model expression partition stream delivery catalog health planner rpc node feeds operations access guard telemetry",
     ),
     (
         "dynamodb",

@@ -87,6 +87,10 @@ pub enum FaultKind {
     /// A new node replaces this one for good. `is_lost`: the old machine is lost at once with its disk; otherwise it
     /// runs until it has left the cluster.
     Replace { node: usize, is_lost: bool },
+    /// A new node joins, and the planner fills it.
+    Join,
+    /// While it lasts, replicas are moved at random: also back to where they were, and before the last move is done.
+    Moves { seed: u64 },
 }
 
 impl FaultKind {
@@ -139,6 +143,8 @@ impl FaultKind {
             Self::HandOvers { .. } => "hand_overs",
             Self::Misreads { .. } => "misreads",
             Self::Replace { .. } => "replace",
+            Self::Join => "join",
+            Self::Moves { .. } => "moves",
         }
     }
 }

@@ -33,6 +33,8 @@ impl Plan {
             early: false,
             upgrades: false,
             shares_clients: false,
+            replace_after_ms: 0,
+            move_rate: 0,
             faults: faults(&mut random, nodes, faults_ms),
             tables,
             actors,

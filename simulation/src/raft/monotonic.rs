@@ -5,6 +5,8 @@
 //! In a crash, all of them may go back a little: a term may not have been saved yet, and items not flushed. But a term
 //! that was reported as saved is never lost: the member may have voted in it. And a replica that has gone back answers no
 //! reads until it has caught up (`Replica::is_level`): a client that asks one node never sees an item get older.
+//!
+//! A replica that was deleted after a move, and is moved back, begins anew. But it, too, shows nothing older than before.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +39,13 @@ impl Newest {
             let applied = member.published.as_ref().map_or(0, |published| index(published.applied));
             let before = self.0.get(&(node, member.group)).copied().unwrap_or_default();
             let catalog = sight.world.machines[node].node().map(|node| node.catalog());
-            let leader = catalog.and_then(|catalog| catalog.partitions.get(&member.group)?.leader);
+            let partition = catalog.as_ref().and_then(|catalog| catalog.partitions.get(&member.group));
+            let leader = partition.and_then(|partition| partition.leader);
+            let id = sight.world.machines[node].node().map(|node| node.id());
+            let is_incoming = partition.zip(id).is_some_and(|(partition, id)| partition.is_incoming(id));
+            if is_incoming {
+                sight.world.machines[node].forget_saved_term(member.group);
+            }
 
             let now = Seen {
                 life: sight.world.machines[node].life(),
@@ -50,7 +58,7 @@ impl Newest {
             };
             self.0.insert((node, member.group), now);
             marks.hit("invariant: monotonic");
-            let same_life = before.life == now.life;
+            let same_life = before.life == now.life && !is_incoming;
             let saved = sight.world.machines[node].saved_term(member.group);
             let went_back = [
                 // A member that is starting has no term yet.

@@ -1,6 +1,6 @@
 //! Replicas that have applied the same entries are byte-equal: state machines are deterministic (Schneider 1990,
 //! "Implementing Fault-Tolerant Services Using the State Machine Approach"). Judged at the end, when all replicas have
-//! applied everything.
+//! applied everything. A node without a replica has nothing of the partition on its disk.
 
 use std::{
     collections::BTreeMap,
@@ -8,7 +8,13 @@ use std::{
 };
 
 use bytes::Bytes;
-use watertable::{model::id::GroupId, partition::table_range, raft::PartitionState};
+use watertable::{
+    catalog::Partition,
+    log,
+    model::id::GroupId,
+    partition::{all_ranges, table_range},
+    raft::PartitionState,
+};
 
 use super::{Look, item_counts, name};
 use crate::{
@@ -22,11 +28,12 @@ pub fn check(world: &World, look: &Look, marks: &mut Marks) -> Result<(), Violat
     let Some(catalog) = world.machines.iter().find_map(|machine| Some(machine.node()?.catalog())) else {
         return Ok(());
     };
-    for (group, partition) in &*catalog.partitions {
+    for (group, partition) in catalog.partitions.iter() {
         let (from, to) = table_range(partition.table, partition.range);
         let mut first: Option<(usize, BTreeMap<Bytes, Bytes>)> = None;
         for (node, groups) in look {
             if !groups.contains_key(group) {
+                has_nothing(world, *node, partition)?;
                 continue;
             }
             let items = dump(world, *node, (&from, to.as_ref()))?;
@@ -42,6 +49,17 @@ pub fn check(world: &World, look: &Look, marks: &mut Marks) -> Result<(), Violat
         }
     }
     Ok(())
+}
+
+fn has_nothing(world: &World, node: usize, partition: &Partition) -> Result<(), Violation> {
+    let logged = world.machines[node].node().map(|it| it.log_entries(partition.group, 0, u64::MAX));
+    let mut has_some = matches!(logged, Some(Err(log::Error::Trimmed { .. })));
+    has_some |= logged.is_some_and(|entries| entries.is_ok_and(|entries| !entries.is_empty()));
+    for (from, to) in all_ranges(partition.table, partition.range) {
+        has_some |= !dump(world, node, (&from, to.as_ref()))?.is_empty();
+    }
+    let what = format!("{} has no replica of group {}, but items or entries", name(node), partition.group);
+    if has_some { Err(Violation::new("replicas_equal", what)) } else { Ok(()) }
 }
 
 /// What a node stores in a range of keys.

@@ -1,4 +1,4 @@
-//! The part of the world that carries out storms, squalls, relays and coups: see `storm` and `coup`.
+//! The part of the world that carries out storms, squalls, relays, coups and shuffles: see `storm`, `coup` and `shuffle`.
 
 use std::collections::BTreeSet;
 
@@ -7,14 +7,20 @@ use watertable::log::Crash;
 use super::World;
 use crate::{
     coup::Deed,
-    machine,
+    machine::{self, Order},
     storm::{Gust, Pass},
     verdict::Marks,
 };
 
 impl World {
-    /// Lets storms, squalls, relays and coups act.
+    /// Lets them all act.
     pub(super) fn strike(&mut self, marks: &mut Marks) {
+        let (machines, now) = (&self.machines, self.sim.elapsed());
+        let moves: Vec<_> = self.shuffles.iter_mut().filter_map(|it| it.next_move(machines, now)).collect();
+        for command in moves {
+            tracing::info!(?command, "a replica is moved");
+            self.order(Order { command, done: tokio::sync::oneshot::channel().0 });
+        }
         let mut storms = std::mem::take(&mut self.storms);
         for storm in &mut storms {
             for (number, seed, down) in storm.strike(&self.machines) {

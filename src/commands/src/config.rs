@@ -34,6 +34,10 @@ pub struct Config {
     pub threads: Option<NonZero<usize>>,
     /// Partitions of a new table if its creator gives no number.
     pub partitions: u32,
+    /// How long a node may be down before its replicas are rebuilt on others: a duration, or `never`.
+    pub replace_after: String,
+    /// The most that this node copies for moves of replicas, MiB a second.
+    pub move_rate_mib: NonZero<u32>,
     /// Endpoint for functions that are given by an AWS name or ARN: "http://host:port".
     pub function_endpoint: Option<String>,
     /// Addresses that triggers must not call: ranges, `private`, `loopback`, `metadata`.
@@ -75,6 +79,8 @@ impl Default for Config {
             tail_mib: 128,
             threads: None,
             partitions: 4,
+            replace_after: "30m".to_owned(),
+            move_rate_mib: const { NonZero::new(64).expect("it is not 0") },
             function_endpoint: None,
             function_deny: Vec::new(),
             tls: None,

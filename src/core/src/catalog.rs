@@ -3,8 +3,9 @@
 //! partitions; the catalog knows which shards they have begun and finished, and where they were last positioned.
 //!
 //! It is group 0, replicated like any partition, with a copy on every node. [`Catalog::apply`] is a pure function of
-//! state and [`Command`]. Placement is decided inside it as well, from replicated state, so that replicas cannot
-//! differ. Only the leader knows which nodes are alive, so it adds that to each command ([`Command::WithLiveness`]).
+//! state and [`Command`]. New partitions are placed inside it as well, from replicated state, so that replicas cannot
+//! differ. Only the leader knows which nodes are alive, so it adds that to each command ([`Command::WithLiveness`]). Later
+//! moves are decided outside, by the [planner](crate::planner).
 //!
 //! The catalog holds intentions and reports. A partition's own log stays the authority on where its shards begin and
 //! end and on who leads it; leaders report both here ([`Command::Report`]), so that any node can describe a stream or
@@ -31,9 +32,12 @@ mod format1_test;
 mod index;
 mod map;
 mod membership;
+mod moves;
 mod options;
 mod placement;
 mod refusal;
+#[cfg(any(test, feature = "samples"))]
+mod samples;
 mod shard;
 mod state;
 mod stored;
@@ -51,8 +55,9 @@ pub use consumer::{
 pub use index::{GLOBAL_INDEXES_MAX, IndexCapacity, IndexCommand, NewIndex, TableIndex};
 pub use map::Map;
 pub use membership::{MOVES_MAX, MemberCommand};
+pub use moves::{Assignment, Move, MoveCommand, Placement, Reason};
 pub use options::{Billing, Encryption, Maximum, Options, OptionsChange, TAGS_MAX, TableClass, Throughput};
-pub use placement::{CATALOG_VOTERS_MAX, target_group_size};
+pub use placement::{CATALOG_VOTERS_MAX, REPLICAS, Share, target_group_size};
 pub use refusal::Refusal;
 pub use shard::{ShardKey, ShardPosition, Streams};
 pub use state::{Catalog, Node, Partition, Table, TableStatus};

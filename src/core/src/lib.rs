@@ -15,4 +15,5 @@ pub mod health;
 pub mod model;
 pub mod partiql;
 pub mod partition;
+pub mod planner;
 pub mod stream;

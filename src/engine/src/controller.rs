@@ -1,14 +1,15 @@
 //! Background maintenance of a node's Raft groups and, on the catalog's leader, of the cluster.
 //!
 //! ```text
-//!   group status, catalog, liveness ──► decision (`planner`, `voters`: pure) ──► membership change, leadership transfer,
+//!   group status, catalog, liveness ──► decision (`actions`, `voters`: pure) ──► membership change, leadership transfer,
 //!                                                                                sleep (`groups`, `cluster`)
 //! ```
 //!
 //! - Groups grow from one voter to three, and the catalog's to five, in one membership change: the new members join as
 //!   learners, and become voters together once they have caught up. Until then the old voters decide alone, whichever
 //!   node dies.
-//! - A node's replicas move to other nodes before it is removed (`leaving`).
+//! - Replicas and leaders move as the planner decides (`moves`).
+//! - A node that leaves is forgotten once its replicas have moved (`leaving`).
 //! - Idle groups sleep. Elections and leadership transfers are rate-limited (`groups`).
 //! - A leader that does not serve steps down (`watchdog`).
 //! - Expired items are deleted (`expiry`).
@@ -18,6 +19,7 @@
 //! Each decision depends only on the current state, so any node can continue what another has begun. `node` does not
 //! depend on this module.
 
+mod actions;
 mod cluster;
 mod credentials;
 mod disk;
@@ -27,7 +29,7 @@ mod fixtures;
 mod groups;
 mod leaving;
 mod locks;
-mod planner;
+mod moves;
 mod report;
 mod scan;
 mod voters;
@@ -43,6 +45,7 @@ pub fn start(node: &Node, timing: raft::Timing) {
     node.spawn("expiry", expiry::run(node.clone()));
     node.spawn("groups", groups::run(node.clone(), timing.heartbeat));
     node.spawn("cluster", cluster::run(node.clone(), timing.heartbeat));
+    node.spawn("moves", moves::run(node.clone(), timing.heartbeat));
     node.spawn("locks", locks::run(node.clone()));
     node.spawn("watchdog", watchdog::run(node.clone(), timing));
     node.spawn("health", report::run(node.clone(), timing.heartbeat));

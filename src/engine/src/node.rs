@@ -17,6 +17,7 @@
 //! | `replica/` | the write loop of one partition's replica |
 //! | `shards/` | reading the log as a stream, copying items, trimming the log |
 //! | `start`, `reconcile` | starting the node; starting and removing replicas as the catalog changes |
+//! | `usage`, `planning` | the size and load of partitions; what else the planner must know |
 //! | `admission`, `cluster`, `metrics` | limits on requests; status and health; counters |
 //!
 //! Invariants:
@@ -42,11 +43,13 @@ mod generation;
 mod handle;
 mod identity;
 mod metrics;
+mod planning;
 mod reconcile;
 mod replica;
 mod routing;
 mod shards;
 mod start;
+mod usage;
 
 pub use crate::raft::Role;
 pub use admission::Reservation;

@@ -23,6 +23,10 @@
 //!   first confirms its leadership by a round of heartbeats. Followers refuse votes within the lease, so no other
 //!   leader can exist during it. This relies on clocks running at the same rate, not on their showing the same time.
 //!   Acknowledgements are counted here, not by openraft (`lease`).
+//! - *A member may have forgotten its log*: its replica was moved away, deleted, and moved back. Raft does not allow for
+//!   that, so such a member is *fenced* until its log has reached an entry that was committed after it left. Meanwhile it
+//!   stands for no election, and refuses candidates and leaders that lack this entry. None of them could succeed had it
+//!   forgotten nothing.
 //! - *Groups share their wake-ups*: they tick at the same moments (`runtime`), and appends wait for those of other groups
 //!   that are ready to run.
 //!
@@ -42,6 +46,7 @@ mod runtime;
 mod sleep;
 mod snapshot;
 mod status;
+mod throttle;
 mod type_config;
 
 pub(crate) use calls::SharedCalls;
@@ -54,5 +59,6 @@ pub use partition_machine::PartitionState;
 pub(crate) use partition_machine::{PartitionMachine, are_items_ahead, read_partition_state};
 pub(crate) use snapshot::{Header, SnapshotReceiver, SnapshotSender, Spool, next_snapshot_chunk};
 pub use status::{Role, Status};
+pub(crate) use throttle::Throttle;
 pub use type_config::Members;
 pub(crate) use type_config::{LoggedMembers, Proposal};

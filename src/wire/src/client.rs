@@ -90,8 +90,9 @@ pub use triggers::*;
 
 pub use crate::rpc::Authorities;
 pub use crate::rpc::wire::v1::{
-    ConsumedCapacity, EventName, GetClusterStatusResponse as ClusterStatus, IndexKind, IndexStatus,
-    ReturnConsumedCapacity, ReturnValues, Select, StreamStatus, StreamViewType, TableStatus,
+    ConsumedCapacity, EventName, GetClusterStatusResponse as ClusterStatus, GetPlanResponse as ClusterPlan,
+    IndexKind, IndexStatus, ReturnConsumedCapacity, ReturnValues, Select, StreamStatus, StreamViewType,
+    TableStatus,
 };
 pub use watertable_core::access::Credentials;
 

@@ -2,9 +2,10 @@
 
 use tonic::{Request, Response};
 use watertable_core::{
-    catalog::AuditEvent,
+    catalog::{Assignment, AuditEvent},
     health::{Finding, GroupHealth, Health, Severity},
-    model::id::NodeId,
+    model::{TableName, id::NodeId},
+    planner::{Cause, Obstacle, Step, StepState},
 };
 use watertable_engine::{
     node::{Inventory, Role, Vitals},
@@ -79,6 +80,27 @@ impl cluster_server::Cluster for Services {
         reply(removed.map(|()| v1::RemoveNodeResponse {}))
     }
 
+    async fn get_plan(&self, request: Request<v1::GetPlanRequest>) -> Reply<v1::GetPlanResponse> {
+        reply(cluster::plan(&caller_of(&request)?).await.map(|(plan, tables)| v1::GetPlanResponse {
+            done: plan.is_done(),
+            paused: plan.is_paused,
+            deletions: u32::try_from(plan.deletions).unwrap_or(u32::MAX),
+            obstacles: plan.obstacles.into_iter().map(obstacle_out).collect(),
+            steps: plan.steps.iter().map(|step| step_out(step, tables.get(&step.assignment.group))).collect(),
+        }))
+    }
+
+    async fn update_planner(
+        &self,
+        request: Request<v1::UpdatePlannerRequest>,
+    ) -> Reply<v1::UpdatePlannerResponse> {
+        let updated = match request.get_ref().paused {
+            Some(is_paused) => cluster::update_planner(&caller_of(&request)?, is_paused).await,
+            None => Ok(()),
+        };
+        reply(updated.map(|()| v1::UpdatePlannerResponse {}))
+    }
+
     async fn create_invitation(
         &self,
         request: Request<v1::CreateInvitationRequest>,
@@ -103,6 +125,35 @@ impl cluster_server::Cluster for Services {
         let events = access::audit_events(&caller_of(&request)?).into_iter().map(event_out).collect();
         reply(Ok(v1::ListAuditEventsResponse { events }))
     }
+}
+
+fn step_out(step: &Step, table: Option<&TableName>) -> v1::PlanStep {
+    let Assignment { group, from, to, reason } = &step.assignment;
+    let state = match step.state {
+        StepState::Running => "running",
+        StepState::Ready => "ready",
+        StepState::Queued => "queued",
+    };
+    v1::PlanStep {
+        group_id: group.0,
+        table_name: table.map(ToString::to_string).unwrap_or_default(),
+        from: from.iter().map(|node| node.0).collect(),
+        to: to.iter().map(|node| node.0).collect(),
+        reason: reason.name().to_owned(),
+        state: state.to_owned(),
+        bytes: step.bytes,
+    }
+}
+
+fn obstacle_out(Obstacle { node, cause, replicas }: Obstacle) -> v1::PlanObstacle {
+    let (cause, in_ms) = match cause {
+        Cause::NotLostYet { in_ms } => ("not_lost_yet", in_ms),
+        Cause::NeverLost => ("never_lost", 0),
+        Cause::NoSpareNode => ("no_spare_node", 0),
+        Cause::NoMajority => ("no_majority", 0),
+    };
+    let replicas = u32::try_from(replicas).unwrap_or(u32::MAX);
+    v1::PlanObstacle { node_id: node.0, replicas, cause: cause.to_owned(), in_ms }
 }
 
 fn event_out(event: AuditEvent) -> v1::AuditEvent {

@@ -3,6 +3,7 @@
 use watertable_core::{
     catalog::{Options, Table, TableStatus},
     model::{AttributeName, KeyAttribute, KeySchema, KeyType, StreamViewType, TableName},
+    planner::Usage,
     stream::{StreamArn, table_arn},
 };
 use watertable_engine::{
@@ -189,18 +190,39 @@ async fn partitions(
     request: v1::DescribePartitionsRequest,
 ) -> Result<v1::DescribePartitionsResponse, Error> {
     let (table, described) = tables::partitions(caller, &request.table_name).await?;
-    let partitions = described.into_iter().map(|(view, shards)| v1::PartitionDescription {
-        term: view.partition.leader.map_or(0, |(_, term)| term),
-        partition: Some(partition_out(view)),
-        shards: shards
-            .into_iter()
-            .map(|shard| v1::PartitionShard {
-                stream_arn: shard.stream.to_string(),
-                shard_id: shard.id.to_string(),
-                open: shard.is_open,
-                oldest_ms: shard.oldest_ms,
-            })
-            .collect(),
+    let usage = tables::usage(caller, &table).await;
+    let partitions = described.into_iter().map(|(view, shards)| {
+        let partition = &view.partition;
+        let Usage { item_bytes, log_bytes, load } = usage.get(&partition.group).copied().unwrap_or_default();
+        v1::PartitionDescription {
+            term: partition.leader.map_or(0, |(_, term)| term),
+            item_bytes,
+            log_bytes,
+            load,
+            incoming: partition
+                .replicas
+                .iter()
+                .filter(|node| partition.is_incoming(**node))
+                .map(|node| node.0)
+                .collect(),
+            outgoing: partition
+                .placement
+                .moving
+                .iter()
+                .flat_map(|it| &it.outgoing)
+                .map(|node| node.0)
+                .collect(),
+            partition: Some(partition_out(view)),
+            shards: shards
+                .into_iter()
+                .map(|shard| v1::PartitionShard {
+                    stream_arn: shard.stream.to_string(),
+                    shard_id: shard.id.to_string(),
+                    open: shard.is_open,
+                    oldest_ms: shard.oldest_ms,
+                })
+                .collect(),
+        }
     });
     Ok(v1::DescribePartitionsResponse { partitions: partitions.collect(), retention_ms: table.retention_ms })
 }

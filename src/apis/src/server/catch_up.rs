@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use watertable_core::model::id::GroupId;
+use watertable_core::{catalog::Partition, model::id::GroupId};
 use watertable_engine::node::Node;
 
 /// Under load, every follower has this many entries left to apply.
@@ -35,13 +35,13 @@ impl CatchUp {
         if node.node_views().iter().any(|other| other.alive && !inventories.contains_key(&other.node)) {
             return false;
         }
-        let belongs_here = |group: GroupId| {
-            group == GroupId::CATALOG
-                || catalog
-                    .partitions
-                    .get(&group)
-                    .is_some_and(|partition| partition.replicas.contains(&node.id()))
+        // No partition depends on a replica that is coming here only for balance.
+        let is_needed = |partition: &Partition| {
+            let is_balancing = partition.placement.moving.as_ref().is_some_and(|it| it.reason.is_balancing());
+            partition.replicas.contains(&node.id()) && !(is_balancing && partition.is_incoming(node.id()))
         };
+        let belongs_here =
+            |group| group == GroupId::CATALOG || catalog.partitions.get(&group).is_some_and(is_needed);
         let (mut own, mut elsewhere) = (BTreeMap::new(), BTreeMap::new());
         for (holder, inventory) in inventories {
             for replica in inventory.replicas.iter().filter(|replica| belongs_here(replica.group)) {

@@ -1,5 +1,7 @@
 //! `cluster`: nodes and their replicas.
 
+mod plan;
+
 use std::{collections::BTreeMap, time::Duration};
 
 use serde_json::{Value, json};
@@ -16,7 +18,7 @@ use super::{
 };
 
 /// Pause between two checks of the cluster's status.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The commands.
 #[derive(Debug, clap::Subcommand)]
@@ -37,6 +39,12 @@ pub(super) enum Command {
         #[arg(long, value_name = "COUNT", requires = "wait")]
         nodes: Option<usize>,
     },
+    /// Show which replicas and leaders move next and why; wait for that, or pause it.
+    #[command(after_help = "Examples:
+  watertable cluster plan
+  watertable cluster plan --wait           after adding nodes
+  watertable cluster plan --pause          before a long maintenance")]
+    Plan(plan::Arguments),
     /// Remove a node, alive or lost, from the cluster for good.
     ///
     /// Its replicas move to other nodes. Refused if the cluster or a partition could not accept writes without it.
@@ -76,12 +84,13 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
     let client = global.client()?;
     match command {
         Command::Status { wait, nodes } => {
-            let Some(patience) = wait else { return print_status(global, client.cluster_status().await?) };
+            let Some(timeout) = wait else { return print_status(global, client.cluster_status().await?) };
             // What is shown is what ended the wait: a moment later, a leadership may be changing hands.
-            let (cluster, waited) = wait_until_level(&client, nodes.unwrap_or(0), patience).await?;
+            let (cluster, waited) = wait_until_level(&client, nodes.unwrap_or(0), timeout).await?;
             print_status(global, cluster)?;
             waited
         }
+        Command::Plan(arguments) => plan::run(&client, global.output, arguments).await,
         Command::Remove { node, wait } => remove(global, &client, node, wait).await,
         Command::Invite { valid } => {
             let made = client.create_invitation(valid).await?;
@@ -95,8 +104,8 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
     }
 }
 
-async fn rotate(global: &Global, patience: Duration) -> Result<(), Error> {
-    let deadline = Instant::now() + patience;
+async fn rotate(global: &Global, timeout: Duration) -> Result<(), Error> {
+    let deadline = Instant::now() + timeout;
     // Only the node that has begun the rotation is certain to know of it already.
     let client = Client::connect(global.endpoint[..1].to_vec(), global.options()?)?;
     client.rotate_secret().await?;
@@ -111,7 +120,7 @@ async fn rotate(global: &Global, patience: Duration) -> Result<(), Error> {
             );
             return Err(Error::Negative(text));
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(match global.output {
         Output::Json => print_json(&json!({ "rotated": true })),
@@ -138,8 +147,8 @@ async fn audit(global: &Global, client: &Client) -> Result<(), Error> {
     }?)
 }
 
-async fn remove(global: &Global, client: &Client, node: u64, patience: Duration) -> Result<(), Error> {
-    let deadline = Instant::now() + patience;
+async fn remove(global: &Global, client: &Client, node: u64, timeout: Duration) -> Result<(), Error> {
+    let deadline = Instant::now() + timeout;
     let cluster = client.cluster_status().await?;
     let others = cluster.nodes.iter().filter(|other| other.node_id != node && other.alive);
     let others: Vec<String> = others.map(|other| other.address.clone()).collect();
@@ -174,10 +183,10 @@ async fn remove(global: &Global, client: &Client, node: u64, patience: Duration)
         }
         if Instant::now() >= deadline {
             let text =
-                format!("node {node} has not left after {patience:?}; still leaving, see `cluster status`");
+                format!("node {node} has not left after {timeout:?}; still leaving, see `cluster status`");
             return Err(Error::Negative(text));
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     match global.output {
         Output::Json => Ok(print_json(&json!({ "node": node, "removed": true }))?),
@@ -186,11 +195,11 @@ async fn remove(global: &Global, client: &Client, node: u64, patience: Duration)
 }
 
 /// Waits until all nodes are alive, every partition has a leader and all replicas have caught up. Prints what is still
-/// missing. Returns the last status, with `Negative` if `patience` has ended the wait.
+/// missing. Returns the last status, with `Negative` if `timeout` has ended the wait.
 async fn wait_until_level(
     client: &Client,
     nodes: usize,
-    patience: Option<Duration>,
+    timeout: Option<Duration>,
 ) -> Result<(ClusterStatus, Result<(), Error>), Error> {
     let started = Instant::now();
     let mut said = String::new();
@@ -201,9 +210,9 @@ async fn wait_until_level(
         if joined >= nodes && health.is_some_and(|health| health.level) {
             return Ok((asked?, Ok(())));
         }
-        if let Some(patience) = patience.filter(|patience| started.elapsed() >= *patience) {
+        if let Some(timeout) = timeout.filter(|timeout| started.elapsed() >= *timeout) {
             let what = if joined < nodes { "nodes have joined" } else { "replicas have caught up" };
-            return Ok((asked?, Err(Error::Negative(format!("not all {what} after {patience:?}")))));
+            return Ok((asked?, Err(Error::Negative(format!("not all {what} after {timeout:?}")))));
         }
         let finding = health.and_then(|health| health.findings.first());
         let waits_for = match (finding, &asked) {
@@ -216,7 +225,7 @@ async fn wait_until_level(
             eprintln!("waiting: {waits_for}");
             said = waits_for;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -243,10 +252,10 @@ fn show_health(health: &Health) -> Result<(), Error> {
 }
 
 /// The inventory of each node; `None` if the node did not answer.
-type Said = BTreeMap<u64, Option<Inventory>>;
+type Inventories = BTreeMap<u64, Option<Inventory>>;
 
 fn print_status(global: &Global, mut cluster: ClusterStatus) -> Result<(), Error> {
-    let mut said: Said = cluster.nodes.iter().map(|node| (node.node_id, None)).collect();
+    let mut said: Inventories = cluster.nodes.iter().map(|node| (node.node_id, None)).collect();
     let asked = Inventory {
         node_id: cluster.node_id,
         replicas: std::mem::take(&mut cluster.replicas),
@@ -262,7 +271,7 @@ fn print_status(global: &Global, mut cluster: ClusterStatus) -> Result<(), Error
     }
 }
 
-fn show(cluster: &ClusterStatus, said: &Said) -> Result<(), Error> {
+fn show(cluster: &ClusterStatus, said: &Inventories) -> Result<(), Error> {
     if let Some(health) = &cluster.health {
         show_health(health)?;
     }
@@ -270,7 +279,7 @@ fn show(cluster: &ClusterStatus, said: &Said) -> Result<(), Error> {
     show_replicas(said)
 }
 
-fn show_nodes(cluster: &ClusterStatus, said: &Said) -> Result<(), Error> {
+fn show_nodes(cluster: &ClusterStatus, said: &Inventories) -> Result<(), Error> {
     print_pairs(&[
         ("cluster", cluster.cluster_id.clone()),
         (
@@ -301,7 +310,7 @@ fn show_nodes(cluster: &ClusterStatus, said: &Said) -> Result<(), Error> {
     Ok(print_line("")?)
 }
 
-fn show_replicas(said: &Said) -> Result<(), Error> {
+fn show_replicas(said: &Inventories) -> Result<(), Error> {
     let replicas = said
         .values()
         .flatten()
@@ -329,7 +338,7 @@ fn show_replicas(said: &Said) -> Result<(), Error> {
     Ok(())
 }
 
-fn to_json(cluster: &ClusterStatus, said: &Said) -> Value {
+fn to_json(cluster: &ClusterStatus, said: &Inventories) -> Value {
     let nodes = cluster.nodes.iter().map(|node| {
         json!({
             "node": node.node_id, "address": node.address, "zone": node.zone, "alive": node.alive,

@@ -273,20 +273,21 @@ impl Catalog {
 
     fn record(&mut self, events: Vec<AuditEvent>, used_ms: BTreeMap<String, u64>) {
         for event in events {
-            let number = self.audit.last_key_value().map_or(0, |(number, _)| number + 1);
+            let number = self.audit.keys().next_back().map_or(0, |number| number + 1);
             self.audit.insert(number, event);
             if self.audit.len() > AUDIT_EVENTS_MAX {
                 // Failures go first while they are most of it: a key without rights must not push out what was done.
                 let mut failed = self.audit.iter().filter(|(_, event)| event.outcome != AuditOutcome::Done);
                 let oldest = failed.next().filter(|_| failed.count() >= AUDIT_EVENTS_MAX / 2);
-                if let Some((&oldest, _)) = oldest.or(self.audit.first_key_value()) {
+                let oldest = oldest.or(self.audit.iter().next()).map(|(number, _)| *number);
+                if let Some(oldest) = oldest {
                     self.audit.remove(&oldest);
                 }
             }
         }
         for (id, at_ms) in used_ms.into_iter().filter(|(id, _)| self.access_keys.contains_key(id)) {
-            let known = self.used_ms.entry(id).or_default();
-            *known = at_ms.max(*known);
+            let known = self.used_ms.get(&id).copied().unwrap_or(0);
+            self.used_ms.insert(id, at_ms.max(known));
         }
     }
 }

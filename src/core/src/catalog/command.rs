@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AccessCommand, AccessKey, Claim, ConsumerCommand, IndexCommand, MemberCommand, Options, OptionsChange,
-    Refusal, TriggerCommand,
+    AccessCommand, AccessKey, Claim, ConsumerCommand, IndexCommand, MemberCommand, MoveCommand, Options,
+    OptionsChange, Refusal, TriggerCommand,
 };
 use crate::model::{
     KeySchema, StreamViewType, TableName,
@@ -122,7 +122,7 @@ pub enum Command {
         /// Now, ms since 1970.
         now_ms: u64,
     },
-    /// Adds replicas to partitions that have too few, if there are nodes for them.
+    /// Adds replicas to partitions that have too few, if there are nodes for them. Until format 8.
     Replicate,
     /// A command about triggers.
     Trigger(TriggerCommand),
@@ -160,6 +160,8 @@ pub enum Command {
     Index(IndexCommand),
     /// A command about access. Since format 7.
     Access(AccessCommand),
+    /// A command about moves of replicas. Since format 9.
+    Moves(MoveCommand),
 }
 
 impl Command {

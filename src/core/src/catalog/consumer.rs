@@ -353,16 +353,23 @@ impl Catalog {
     }
 
     /// Assigns new shards, and removes the state of streams and tables that are gone.
-    pub(super) fn follow_tables(&mut self) {
-        if self.consumers.is_empty() {
-            return; // mutable access would copy the map
-        }
-        let tables = &self.tables;
-        self.consumers.retain(|(table, _), _| tables.contains_key(table));
-        for ((table, _), consumer) in &mut *self.consumers {
-            let Some(table) = tables.get(table) else { continue };
-            consumer.shards.retain(|shard, _| table.stream(shard.stream_ms).is_some());
-            consumer.assign(table);
+    pub(super) fn follow_tables(&mut self, before: &Self) {
+        let mut tables: BTreeSet<TableId> =
+            self.tables.changes_since(&before.tables).into_iter().map(|(table, _)| *table).collect();
+        tables.extend(
+            self.consumers.changes_since(&before.consumers).into_iter().map(|((table, _), _)| *table),
+        );
+        // Older versions go through all consumers, and all nodes must get the same result.
+        let is_affected = |(table, _): &&ConsumerKey| self.format < format::MOVES || tables.contains(table);
+        for key in self.consumers.keys().filter(is_affected).cloned().collect::<Vec<_>>() {
+            let (table, _) = &key;
+            match (self.tables.get(table), self.consumers.get_mut(&key)) {
+                (Some(table), Some(consumer)) => {
+                    consumer.shards.retain(|shard, _| table.stream(shard.stream_ms).is_some());
+                    consumer.assign(table);
+                }
+                _ => drop(self.consumers.remove(&key)),
+            }
         }
     }
 }

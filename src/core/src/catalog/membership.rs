@@ -1,6 +1,6 @@
 //! Removing nodes permanently, and recovering a cluster from one of its nodes.
 //!
-//! A leaving node gets no new replicas. Its replicas move to other nodes, a few partitions at a time, and once
+//! A leaving node gets no new replicas. The planner moves its replicas to other nodes, and once
 //! nothing needs the node any more the catalog forgets it. Node ids are never reused: an id that was given out but is
 //! not a member belongs to a node that has left, and the other nodes reject its connections.
 //!
@@ -13,10 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Catalog, Outcome, Partition, Refusal, Shard, placement::choose};
+use super::{Catalog, Outcome, Partition, Placement, Refusal, Shard, placement::choose};
 use crate::model::id::{GroupId, NodeId, TableId};
 
-/// Most partitions whose replicas are moved at the same time: each move copies items.
+/// Most partitions that [`MemberCommand::Relocate`] moves at the same time: each move copies items.
 pub const MOVES_MAX: usize = 8;
 
 /// A command about nodes that leave.
@@ -27,7 +27,7 @@ pub enum MemberCommand {
         /// The node.
         node: NodeId,
     },
-    /// Moves some replicas from leaving nodes to others.
+    /// Moves some replicas from leaving nodes to others. Until format 8.
     Relocate,
     /// Forgets a leaving node that holds no replicas any more.
     Forget {
@@ -55,9 +55,9 @@ impl Catalog {
         node.0 <= self.last_node && !self.nodes.contains_key(&node)
     }
 
-    /// How many replicas a node holds.
+    /// How many replicas a node holds, with those that it is getting, and those that others are still copying.
     pub fn replicas_on(&self, node: NodeId) -> usize {
-        self.partitions.values().filter(|partition| partition.replicas.contains(&node)).count()
+        self.partitions.values().filter(|it| it.replicas.contains(&node) || it.is_outgoing(node)).count()
     }
 
     pub(super) fn change_members(
@@ -88,6 +88,11 @@ impl Catalog {
                     return Err(Refusal::MayNotLeave(format!("node {node} still holds replicas")));
                 }
                 self.nodes.remove(&node);
+                for partition in self.partitions.clone().values().filter(|it| it.lists(node)) {
+                    if let Some(partition) = self.partitions.get_mut(&partition.group) {
+                        partition.placement.obsolete.remove(&node);
+                    }
+                }
                 self.release_claims(|other| other == node);
             }
             MemberCommand::Recover { cluster_id, node, held, index_revisions } => {
@@ -194,8 +199,9 @@ impl Catalog {
                 table.index_revision = revision + 1;
             }
         }
-        for partition in std::mem::take(&mut *self.partitions).into_values() {
-            let mut partition = Partition { replicas: vec![me], initial_members: 0, ..partition };
+        for partition in std::mem::take(&mut self.partitions).values().cloned() {
+            let placement = Placement::default();
+            let mut partition = Partition { replicas: vec![me], initial_members: 0, placement, ..partition };
             if !held.contains(&partition.group) {
                 affected.insert(partition.table);
                 partition = self.replace_lost_partition(partition);

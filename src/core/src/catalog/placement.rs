@@ -1,19 +1,26 @@
-//! Which nodes hold which replicas: a pure function of the cluster, and of the nodes that the catalog's leader knows
-//! to be alive.
+//! Which nodes hold the replicas of a new partition: a pure function of the cluster, and of the nodes that the catalog's
+//! leader knows to be alive.
 //!
 //! A group has an odd number of replicas and voters: two stop when either dies, and four survive no more deaths than
 //! three. So a group grows from one member to three when there are two more nodes for it, not before.
 
+mod former;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use hashring::HashRing;
+use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3DefaultBuilder;
 
-use super::{Catalog, Node};
-use crate::model::id::{GroupId, NodeId};
+pub(super) use self::former::choose;
+use super::{Catalog, Map, Node, Partition};
+use crate::model::{
+    format,
+    id::{GroupId, NodeId},
+};
 
 /// Replicas of a partition, if there are enough nodes.
-const REPLICAS: usize = 3;
+pub const REPLICAS: usize = 3;
 
 /// Maximum number of voters of the catalog; further nodes are learners.
 pub const CATALOG_VOTERS_MAX: usize = 5;
@@ -26,187 +33,109 @@ pub fn target_group_size(members: usize, candidates: usize, max: usize) -> usize
     odd.max(members)
 }
 
-/// The nodes that should hold a partition's replicas: `count` of them, or all there are. The first one should lead
-/// it. Nodes are taken in the order of a consistent hash ring, so that adding or removing one moves few partitions.
-/// Absent nodes come last. Replicas go to different zones as long as there are unused ones. Of the chosen nodes, the
-/// one that leads the fewest partitions becomes the leader.
-///
-/// `leads`: how many partitions each node already should lead.
-pub(crate) fn place(
-    nodes: &BTreeMap<NodeId, Node>,
-    absent: &BTreeSet<NodeId>,
-    group: GroupId,
-    count: usize,
-    leads: &BTreeMap<NodeId, usize>,
-) -> Vec<NodeId> {
-    // A single replica goes to the node that leads the fewest partitions: the ring could leave a node without any.
-    let choice = if count == 1 { nodes.len() } else { count };
-    let mut chosen = choose(nodes, absent, group, Vec::new(), choice);
-    let leader = chosen
-        .iter()
-        .enumerate()
-        .min_by_key(|(at, node)| (absent.contains(node), leads.get(node).copied().unwrap_or(0), *at))
-        .map_or(0, |(at, _)| at);
-    if !chosen.is_empty() {
-        chosen.swap(0, leader);
-    }
-    chosen.truncate(count);
-    chosen
+/// A node's part of some partitions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Share {
+    /// How many it should have a replica of.
+    pub replicas: usize,
+    /// How many it should lead.
+    pub leads: usize,
 }
 
-/// Adds nodes to `chosen` until there are `count`, in the order described at [`place`].
-pub(super) fn choose(
-    nodes: &BTreeMap<NodeId, Node>,
-    absent: &BTreeSet<NodeId>,
-    group: GroupId,
-    mut chosen: Vec<NodeId>,
-    count: usize,
-) -> Vec<NodeId> {
+type Shares = BTreeMap<NodeId, Share>;
+
+/// Adds a partition with these replicas to the shares, or with `-1` subtracts it.
+fn count(shares: &mut Shares, replicas: &[NodeId], sign: isize) {
+    for (at, node) in replicas.iter().enumerate() {
+        let share = shares.entry(*node).or_default();
+        share.replicas = share.replicas.saturating_add_signed(sign);
+        share.leads = share.leads.saturating_add_signed(if at == 0 { sign } else { 0 });
+    }
+}
+
+/// All nodes, in the order in which they follow a partition on a consistent hash ring.
+fn ring_order(nodes: &BTreeMap<NodeId, Node>, group: GroupId) -> Vec<NodeId> {
     let mut ring: HashRing<u64, Xxh3DefaultBuilder> = HashRing::with_hasher(Xxh3DefaultBuilder::new());
     ring.batch_add(nodes.keys().map(|node| node.0).collect());
     let in_order = ring.get_with_replicas(&group.0, nodes.len().saturating_sub(1)).unwrap_or_default();
-    let zone_of = |node: &NodeId| nodes.get(node).map_or("", |node| node.zone.as_str());
-    let mut zones: BTreeSet<&str> = chosen.iter().map(zone_of).collect();
-    for (is_absent, fresh_zone) in [(false, true), (false, false), (true, true), (true, false)] {
-        for node in in_order.iter().copied().map(NodeId) {
-            let zone = zone_of(&node);
-            let is_fresh = zone.is_empty() || !zones.contains(zone);
-            let fits = absent.contains(&node) == is_absent && is_fresh == fresh_zone;
-            if chosen.len() < count && !chosen.contains(&node) && fits {
-                zones.insert(zone);
-                chosen.push(node);
-            }
-        }
-    }
-    chosen
+    in_order.into_iter().map(NodeId).collect()
 }
 
 impl Catalog {
-    fn leads(&self) -> BTreeMap<NodeId, usize> {
-        let mut leads = BTreeMap::new();
-        for leader in self.partitions.values().filter_map(|partition| partition.replicas.first()) {
-            *leads.entry(*leader).or_default() += 1;
-        }
-        leads
-    }
-
-    /// The first replicas of a partition. If few nodes are alive, absent ones may be among them, but never a
-    /// majority; those get their replicas when they return.
-    pub(super) fn first_replicas(&self, group: GroupId, absent: Option<&BTreeSet<NodeId>>) -> Vec<NodeId> {
-        let Some(absent) = absent else {
-            return place(&self.nodes, &BTreeSet::new(), group, REPLICAS, &self.leads());
+    /// The first replicas of a partition, the preferred leader first. `table_shares`: the shares in the table's earlier
+    /// partitions.
+    ///
+    /// The ring has bounded loads: it gives the order, but a node with fewer of the table's replicas, or else with fewer
+    /// in all, comes first. Replicas go to different zones as long as there are unused ones. If few nodes are alive, absent
+    /// ones may be chosen, but never as a majority; those get their replicas when they return.
+    pub(super) fn first_replicas(
+        &mut self,
+        group: GroupId,
+        absent: Option<&BTreeSet<NodeId>>,
+        table_shares: &mut Shares,
+    ) -> Vec<NodeId> {
+        let Some(absent) = absent.filter(|_| self.format >= format::MOVES) else {
+            return self.former_first_replicas(group, absent);
         };
         let absent = &(absent | &self.leaving); // leaving nodes get no new replicas
+        let shares = |node: &NodeId| {
+            [&*table_shares, &self.shares].map(|it| it.get(node).copied().unwrap_or_default())
+        };
+        let (ring, mut chosen) = (ring_order(&self.nodes, group), Vec::new());
+        for _ in 0..self.first_size(absent) {
+            let rank = |node: &&NodeId| {
+                (absent.contains(node), self.shares_zone(**node, &chosen), shares(node).map(|it| it.replicas))
+            };
+            let best = ring.iter().filter(|node| !chosen.contains(node)).min_by_key(rank).copied();
+            chosen.extend(best);
+        }
+        chosen.sort_by_key(|node| (absent.contains(node), shares(node).map(|it| it.leads)));
+        count(table_shares, &chosen, 1);
+        count(&mut self.shares, &chosen, 1); // for the next partition of the same command
+        chosen
+    }
+
+    /// How many replicas a new partition gets.
+    fn first_size(&self, absent: &BTreeSet<NodeId>) -> usize {
         let alive = self.nodes.keys().filter(|node| !absent.contains(node)).count();
-        let count = target_group_size(0, self.nodes.len().min((2 * alive).saturating_sub(1)), REPLICAS);
-        place(&self.nodes, absent, group, count, &self.leads())
+        target_group_size(0, self.nodes.len().min((2 * alive).saturating_sub(1)), REPLICAS)
     }
 
-    /// The partitions that should have more replicas, each with all the nodes that should hold one.
-    pub fn under_replicated(&self, absent: &BTreeSet<NodeId>) -> BTreeMap<GroupId, Vec<NodeId>> {
-        let absent = &(absent | &self.leaving); // as in `first_replicas`
-        let mut lacking = BTreeMap::new();
-        for partition in self.partitions.values() {
-            let (group, held) = (partition.group, &partition.replicas);
-            let candidates = self.nodes.keys().filter(|node| !absent.contains(node) && !held.contains(node));
-            let count = target_group_size(held.len(), candidates.count(), REPLICAS);
-            if held.is_empty() {
-                lacking.insert(group, self.first_replicas(group, Some(absent)));
-            } else if count > held.len() && partition.leader.is_some() {
-                lacking.insert(group, choose(&self.nodes, absent, group, held.clone(), count));
-            }
-        }
-        lacking
+    /// Whether a node is in the same zone as another one of `others`.
+    pub fn shares_zone(&self, node: NodeId, others: &[NodeId]) -> bool {
+        let zone_of = |node: &NodeId| self.nodes.get(node).map_or("", |node| node.zone.as_str());
+        let zone = zone_of(&node);
+        !zone.is_empty() && others.iter().any(|other| *other != node && zone_of(other) == zone)
     }
 
-    /// Gives partitions more replicas.
-    pub(super) fn replicate(&mut self, absent: Option<&BTreeSet<NodeId>>) {
-        let Some(absent) = absent else { return self.replicate_by_one() };
-        for (group, replicas) in self.under_replicated(absent) {
-            let Some(partition) = self.partitions.get_mut(&group) else { continue };
-            if partition.replicas.is_empty() {
-                partition.initial_members = replicas.len();
-            }
-            partition.replicas = replicas;
+    /// How many replicas a partition should have, with the nodes that are there now.
+    pub fn wanted_size(&self, partition: &Partition, absent: &BTreeSet<NodeId>) -> usize {
+        let held = &partition.replicas;
+        let is_free =
+            |node: &&NodeId| !absent.contains(node) && !self.leaving.contains(node) && !held.contains(node);
+        match held.len() {
+            0 => self.first_size(&(absent | &self.leaving)),
+            len if len >= REPLICAS || partition.leader.is_none() => len,
+            len => target_group_size(len, self.nodes.keys().filter(is_free).count(), REPLICAS),
         }
     }
 
-    /// The rule of version 0.1, when a partition could have two replicas; see
-    /// [`Command::WithLiveness`](super::Command::WithLiveness).
-    fn replicate_by_one(&mut self) {
-        let wanted = REPLICAS.min(self.nodes.len());
-        for partition in self.partitions.values_mut() {
-            if partition.replicas.len() < wanted && partition.leader.is_some() {
-                let all = self.nodes.len();
-                let placed = place(&self.nodes, &BTreeSet::new(), partition.group, all, &BTreeMap::new());
-                let fresh = placed.into_iter().find(|node| !partition.replicas.contains(node));
-                partition.replicas.extend(fresh);
-            }
+    /// Brings the shares up to date after a command, by the partitions that it has changed.
+    pub(super) fn count_shares(&mut self, before: &Self) {
+        if self.format < format::MOVES {
+            return;
         }
+        let none = Map::default();
+        let counted = if before.format < format::MOVES { &none } else { &before.partitions };
+        self.shares.clone_from(&before.shares);
+        for (group, partition) in self.partitions.changes_since(counted) {
+            count(&mut self.shares, counted.get(group).map_or(&[], |it| &it.replicas), -1);
+            count(&mut self.shares, partition.map_or(&[], |it| &it.replicas), 1);
+        }
+        self.shares.retain(|_, share| share.replicas > 0);
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn nodes(zones: &[&str]) -> BTreeMap<NodeId, Node> {
-        zones
-            .iter()
-            .enumerate()
-            .map(|(at, zone)| {
-                let id = NodeId(at as u64 + 1);
-                (id, Node { id, address: format!("n{at}:1"), zone: (*zone).to_owned(), nonce: 0 })
-            })
-            .collect()
-    }
-
-    #[test]
-    fn replicas_are_distinct_and_zones_kept_apart() {
-        let nodes = nodes(&["a", "a", "a", "b", "c"]);
-        for group in 1..200 {
-            let chosen = place(&nodes, &BTreeSet::new(), GroupId(group), 3, &BTreeMap::new());
-            let zones: BTreeSet<_> = chosen.iter().map(|node| &nodes[node].zone).collect();
-            assert_eq!((chosen.len(), zones.len()), (3, 3), "{group}: {chosen:?}");
-        }
-        assert_eq!(place(&nodes, &BTreeSet::new(), GroupId(1), 9, &BTreeMap::new()).len(), 5);
-    }
-
-    #[test]
-    fn groups_grow_when_it_is_worth_it() {
-        let sizes = |members, max| {
-            (0..5).map(|candidates| target_group_size(members, candidates, max)).collect::<Vec<_>>()
-        };
-        assert_eq!(sizes(0, 3), [0, 1, 1, 3, 3]);
-        assert_eq!(sizes(1, 5), [1, 1, 3, 3, 5]);
-        assert_eq!(sizes(2, 5), [2, 3, 3, 5, 5], "of two voters it gets rid as soon as it can");
-        assert_eq!(sizes(3, 3), [3; 5]);
-        assert_eq!(sizes(4, 5), [4, 5, 5, 5, 5]);
-    }
-
-    #[test]
-    fn a_node_more_moves_few_partitions() {
-        let (four, five) = (nodes(&["", "", "", ""]), nodes(&["", "", "", "", ""]));
-        let moved: usize = (1..=300)
-            .map(|group| {
-                let old: BTreeSet<_> =
-                    place(&four, &BTreeSet::new(), GroupId(group), 3, &BTreeMap::new()).into_iter().collect();
-                let new = place(&five, &BTreeSet::new(), GroupId(group), 3, &BTreeMap::new());
-                new.iter().filter(|node| !old.contains(node)).count()
-            })
-            .sum();
-        assert!(moved < 300, "{moved} of 900 replicas moved");
-        assert!(moved > 60, "{moved} of 900 replicas moved: the new node is not used");
-    }
-
-    #[test]
-    fn leadership_is_spread() {
-        let nodes = nodes(&["", "", ""]);
-        let mut leads = BTreeMap::new();
-        for group in 1..=30 {
-            let leader = place(&nodes, &BTreeSet::new(), GroupId(group), 3, &leads)[0];
-            *leads.entry(leader).or_default() += 1;
-        }
-        assert!(leads.values().all(|count| *count == 10), "{leads:?}");
-    }
-}
+#[path = "placement_test.rs"]
+mod tests;

@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AccessKey, AuditEvent, Authority, Billing, Command, Consumer, ConsumerKey, Options, OptionsChange,
-    Outcome, Refusal, Rotation, Stream, StreamStatus, TableIndex, Trigger, map::Map,
+    AccessKey, AuditEvent, Authority, Billing, Command, Consumer, ConsumerKey, MemberCommand, Options,
+    OptionsChange, Outcome, Placement, Refusal, Rotation, Share, Stream, StreamStatus, TableIndex, Trigger,
+    map::Map,
 };
 use crate::model::{
-    AttributeName, HashRange, IndexLocation, KeySchema, StreamViewType, TableName,
+    AttributeName, HashRange, IndexLocation, KeySchema, StreamViewType, TableName, format,
     id::{GroupId, NodeId, TableId, TriggerId},
 };
 
@@ -67,6 +68,12 @@ pub struct Catalog {
     /// Streams requested up to this time, ms since 1970, have the sequence numbers of version 0.1. Since format 8.
     #[serde(default)]
     pub former_numbers_ms: u64,
+    /// What each node should hold and lead. Since format 9.
+    #[serde(default)]
+    pub shares: BTreeMap<NodeId, Share>,
+    /// Whether the planner neither balances nor replaces lost nodes. Since format 9.
+    #[serde(default)]
+    pub is_planner_paused: bool,
 }
 
 /// A member of the cluster.
@@ -148,13 +155,16 @@ pub struct Partition {
     pub range: HashRange,
     /// 0 in a new table; one more when a lost partition is replaced.
     pub generation: u32,
-    /// The nodes that hold it; the first one should lead it.
+    /// The nodes that should hold it; the first one should lead it.
     pub replicas: Vec<NodeId>,
     /// How many of `replicas`, from the front, initialize the group; 0 if it exists already.
     #[serde(rename = "founders")]
     pub initial_members: usize,
     /// Its leader and the leader's term, as last reported.
     pub leader: Option<(NodeId, u64)>,
+    /// The moves of its replicas. Since format 9.
+    #[serde(default, skip_serializing_if = "Placement::is_initial")]
+    pub placement: Placement,
 }
 
 /// The parameters of [`Command::CreateTable`].
@@ -203,8 +213,8 @@ impl Catalog {
 
     /// The partition of a table that a hash belongs to.
     pub fn partition_of(&self, table: &Table, hash: u64) -> Option<&Partition> {
-        let partitions = table.partitions.iter().filter_map(|group| self.partitions.get(group));
-        partitions.into_iter().find(|partition| partition.range.contains(hash))
+        let is_before = |group: &GroupId| self.partitions.get(group).is_some_and(|it| it.range.last < hash);
+        self.partitions.get(table.partitions.get(table.partitions.partition_point(is_before))?)
     }
 
     /// Applies a command. Total: every command has an outcome on every state. A refused command changes nothing.
@@ -220,10 +230,11 @@ impl Catalog {
             Ok(outcome) => outcome,
             Err(refusal) => return Outcome::Refused(refusal),
         };
-        *self = next;
+        let before = std::mem::replace(self, next);
         if affects_tables {
-            self.follow_tables();
+            self.follow_tables(&before);
             self.raise_format();
+            self.count_shares(&before);
         }
         self.advance_rotation();
         outcome
@@ -282,10 +293,15 @@ impl Catalog {
                 self.reap(now_ms);
                 Ok(Outcome::Done)
             }
+            // The leader may have asked for these before the format rose.
+            Command::Replicate | Command::Member(MemberCommand::Relocate) if self.format >= format::MOVES => {
+                Ok(Outcome::Done)
+            }
             Command::Replicate => {
                 self.replicate(absent);
                 Ok(Outcome::Done)
             }
+            Command::Moves(command) => Ok(self.change_moves(command)),
             Command::Trigger(command) => self.change_trigger(command),
             Command::Consumer(command) => self.change_consumer(command),
             Command::Member(command) => self.change_members(command, absent.unwrap_or(&BTreeSet::new())),
@@ -379,18 +395,25 @@ impl Catalog {
         count: usize,
         absent: Option<&BTreeSet<NodeId>>,
     ) -> Vec<GroupId> {
-        let ranges = HashRange::split_even(count).into_iter();
+        let mut table_shares = BTreeMap::new();
         let add = |range| {
             self.last_group += 1;
             let group = GroupId(self.last_group);
-            let replicas = self.first_replicas(group, absent);
-            let initial_members = replicas.len();
-            let partition =
-                Partition { group, table, range, generation: 0, replicas, initial_members, leader: None };
+            let replicas = self.first_replicas(group, absent, &mut table_shares);
+            let partition = Partition {
+                group,
+                table,
+                range,
+                generation: 0,
+                initial_members: replicas.len(),
+                replicas,
+                leader: None,
+                placement: Placement::default(),
+            };
             self.partitions.insert(group, partition);
             group
         };
-        ranges.map(add).collect()
+        HashRange::split_even(count).into_iter().map(add).collect()
     }
 
     /// The table, if it is neither being created nor changed.

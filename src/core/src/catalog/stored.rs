@@ -73,13 +73,9 @@ fn compare<K: Ord + Serialize, V: PartialEq + Serialize>(
     before: &Map<K, V>,
     writes: &mut Writes,
 ) {
-    if now.is_same(before) {
-        return;
-    }
     let at = |key: &K| Bytes::from([prefix.as_bytes(), &format::encode_key(key)].concat());
-    writes
-        .extend(now.changed_since(before).map(|(key, value)| (at(key), Some(format::encode(value).into()))));
-    writes.extend(before.keys().filter(|key| !now.contains_key(key)).map(|key| (at(key), None)));
+    let changes = now.changes_since(before).into_iter();
+    writes.extend(changes.map(|(key, value)| (at(key), value.map(|value| format::encode(value).into()))));
 }
 
 fn read<K: Ord + Clone + DeserializeOwned, V: Clone + DeserializeOwned>(

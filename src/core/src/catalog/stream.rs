@@ -142,8 +142,9 @@ impl Catalog {
     /// Marks a stream that is off as discarded. It is removed once its last record is trimmed, which is soon. A
     /// deleted table is removed at once if all its streams are discarded.
     pub(super) fn discard_stream(&mut self, name: &TableName, stream_ms: u64) {
-        let mut tables = self.tables.values_mut().filter(|table| table.name == *name);
-        let Some(table) = tables.find(|table| table.stream(stream_ms).is_some()) else { return };
+        let has_it = |table: &&Table| table.name == *name && table.stream(stream_ms).is_some();
+        let id = self.tables.values().find(has_it).map(|table| table.id);
+        let Some(table) = id.and_then(|id| self.tables.get_mut(&id)) else { return };
         let is_off = |stream: &&mut Stream| stream.stream_ms == stream_ms && stream.ended_ms.is_some();
         if let Some(stream) = table.streams.iter_mut().find(is_off) {
             stream.ended_ms = Some(DISCARDED_MS);
@@ -184,7 +185,12 @@ impl Catalog {
     pub(super) fn reap(&mut self, now_ms: u64) {
         let mut removed = Vec::new();
         let known = &self.partitions;
-        for table in self.tables.values_mut() {
+        let is_due = |table: &&Table| {
+            table.deleted_ms.is_some() && table.streams.is_empty()
+                || table.streams.iter().any(|stream| stream.has_outlived(table.retention_ms, now_ms))
+        };
+        for id in self.tables.values().filter(is_due).map(|table| table.id).collect::<Vec<_>>() {
+            let Some(table) = self.tables.get_mut(&id) else { continue };
             let (retention_ms, partitions) = (table.retention_ms, &table.partitions);
             let trimmed = |stream: &Stream| {
                 partitions.iter().all(|group| match stream.shards.get(group) {

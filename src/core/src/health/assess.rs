@@ -15,7 +15,7 @@ const LAG_ENTRIES_MAX: u64 = 100;
 pub fn assess(catalog: &Catalog, view: &ClusterView) -> Health {
     let all: BTreeSet<NodeId> = catalog.nodes.keys().copied().collect();
     let absent: BTreeSet<NodeId> = all.difference(&view.alive).copied().collect();
-    let lacking = catalog.under_replicated(&absent);
+
     let has_grown = |voters: &BTreeSet<NodeId>| {
         let others = view.alive.difference(voters).count();
         voters.is_subset(&all) && target_group_size(voters.len(), others, CATALOG_VOTERS_MAX) == voters.len()
@@ -24,7 +24,8 @@ pub fn assess(catalog: &Catalog, view: &ClusterView) -> Health {
     for partition in catalog.partitions.values() {
         let wanted: BTreeSet<NodeId> = partition.replicas.iter().copied().collect();
         let mut health = assess_group(partition.group, &wanted, view, |voters| *voters == wanted);
-        health.has_wanted_voters &= !lacking.contains_key(&partition.group);
+        let is_complete = !wanted.is_empty() && catalog.wanted_size(partition, &absent) == wanted.len();
+        health.has_wanted_voters &= is_complete && partition.placement.moving.is_none();
         groups.push(health);
     }
     let is_level = catalog.leaving.is_empty()

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ClusterView, Finding, GroupHealth, Severity};
 use crate::{
-    catalog::{Catalog, Encryption},
+    catalog::{Catalog, Encryption, REPLICAS},
     model::id::{GroupId, NodeId, TableId},
     stream::CLOCK_OFFSET_MS_MAX,
 };
@@ -171,10 +171,16 @@ impl Describer<'_> {
                 continue;
             }
             if !self.view.alive.contains(&node) {
-                let advice = format!(
-                    "Start it again on its data directory. If that is lost: start a new node with --join, then `watertable \
-                     cluster remove {node}`."
-                );
+                let advice = if self.catalog.replicas_on(node) == 0 && self.catalog.nodes.len() > REPLICAS {
+                    format!(
+                        "It holds no replicas. Start it again, or run `watertable cluster remove {node}`."
+                    )
+                } else {
+                    format!(
+                        "Start it again on its data directory. If that is lost: start a new node with --join, then \
+                         `watertable cluster remove {node}`."
+                    )
+                };
                 findings.push(finding(Severity::Warning, format!("{name} does not answer."), advice));
                 continue;
             }
@@ -224,7 +230,15 @@ impl Describer<'_> {
             findings.push(finding(
                 Severity::Note,
                 format!("Replicas are being added or moved: {tables}."),
-                "",
+                "`watertable cluster plan` shows where to, and why.",
+            ));
+        }
+        if self.catalog.is_planner_paused {
+            let text = "The planner is paused: nothing is balanced, and lost nodes are not replaced.";
+            findings.push(finding(
+                Severity::Note,
+                text,
+                "Resume it with `watertable cluster plan --resume`.",
             ));
         }
         findings

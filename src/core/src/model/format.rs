@@ -19,7 +19,9 @@ use serde::{Deserialize, Serialize};
 use super::unpack::Decoder;
 
 /// The newest format that this version knows. It writes all values in this format.
-pub const NEWEST: u8 = NUMBERING;
+pub const NEWEST: u8 = MOVES;
+/// The first format in which the planner moves replicas, and nodes delete those that have moved.
+pub const MOVES: u8 = 9;
 /// The first format in which the catalog knows which streams keep the sequence numbers of version 0.1.
 pub const NUMBERING: u8 = 8;
 /// The first format in which a message between nodes may have a dictionary of the names and values in its expressions.

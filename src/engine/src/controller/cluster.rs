@@ -4,8 +4,8 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use watertable_core::{
-    catalog::{CATALOG_VOTERS_MAX, Catalog, Command, target_group_size},
-    model::id::NodeId,
+    catalog::{CATALOG_VOTERS_MAX, Catalog, Command, Partition, target_group_size},
+    model::{format, id::NodeId},
 };
 
 use super::{
@@ -28,18 +28,26 @@ pub(super) async fn run(node: Node, heartbeat: Duration) {
         if let Some(failure) = failure.or_else(|| node.catalog_group().failure()) {
             return node.fail(failure);
         }
+        let states = node.observe_nodes();
         if node.leads_catalog() {
-            maintain(&node).await;
+            maintain(
+                &node,
+                states.iter().filter(|(_, state)| node.is_lost(state)).map(|(id, _)| *id).collect(),
+            )
+            .await;
         }
     }
 }
 
-async fn maintain(node: &Node) {
+async fn maintain(node: &Node, mut lost: BTreeSet<NodeId>) {
     let group = node.catalog_group();
     let (status, catalog) = (group.status(), node.catalog());
     let absent = &node.dead_nodes() | &catalog.leaving;
     let present = catalog.nodes.keys().copied().filter(|member| !absent.contains(member)).collect();
-    match next_change(&status, &present, node.id()) {
+    if catalog.is_planner_paused {
+        lost.clear();
+    }
+    match next_change(&status, &present, &lost, node.id()) {
         // The rest need not wait for learners.
         Some(step @ MembershipChange::AddLearners(_)) => change_membership(group, step).await,
         Some(step) => return change_membership(group, step).await,
@@ -49,13 +57,23 @@ async fn maintain(node: &Node) {
     reconcile_catalog(node, &catalog, is_moving).await;
 }
 
-/// The next change to the catalog's group, led by `me`: every node is a member, and up to five are voters.
-fn next_change(status: &Status, present: &BTreeSet<NodeId>, me: NodeId) -> Option<MembershipChange> {
+/// The next change to the catalog's group, led by `me`: every node is a member, and up to five are voters. A learner
+/// takes the vote of a node that is lost.
+fn next_change(
+    status: &Status,
+    present: &BTreeSet<NodeId>,
+    lost: &BTreeSet<NodeId>,
+    me: NodeId,
+) -> Option<MembershipChange> {
     if status.is_joint() {
         return Some(MembershipChange::FinishJoint);
     }
     let candidates = present.difference(&status.voters).copied();
     let candidates: Vec<_> = candidates.filter(|member| is_caught_up(status, *member, LAG_MAX)).collect();
+    if let (Some(old), Some(new)) = (status.voters.intersection(lost).next(), candidates.first()) {
+        let others = status.voters.iter().filter(|voter| *voter != old);
+        return Some(MembershipChange::SetVoters(others.chain([new]).copied().collect()));
+    }
     let promotions =
         target_group_size(status.voters.len(), candidates.len(), CATALOG_VOTERS_MAX) - status.voters.len();
     if promotions > 0 {
@@ -68,9 +86,13 @@ fn next_change(status: &Status, present: &BTreeSet<NodeId>, me: NodeId) -> Optio
     (!unknown.is_empty()).then_some(MembershipChange::AddLearners(unknown))
 }
 
-/// Adds missing replicas and deletes expired streams. `is_moving`: replicas are moving off a leaving node.
+/// Deletes expired streams, and adds missing replicas while there is no planner. `is_moving`: replicas are moving off a
+/// leaving node.
 async fn reconcile_catalog(node: &Node, catalog: &Catalog, is_moving: bool) {
-    let needs_replicas = !is_moving && !catalog.under_replicated(&node.dead_nodes()).is_empty();
+    let dead = node.dead_nodes();
+    let lacks_replicas = |it: &Partition| catalog.wanted_size(it, &dead) > it.replicas.len();
+    let needs_replicas =
+        catalog.format < format::MOVES && !is_moving && catalog.partitions.values().any(lacks_replicas);
     if needs_replicas && let Err(error) = node.command(Command::Replicate).await {
         tracing::debug!(%error, "could not add replicas; retrying");
     }
@@ -90,7 +112,7 @@ mod tests {
     use crate::controller::fixtures::{at, leader, nodes};
 
     fn step(status: &Status, present: &[u64]) -> Option<MembershipChange> {
-        next_change(status, &nodes(present), NodeId(1))
+        next_change(status, &nodes(present), &nodes(&[]), NodeId(1))
     }
 
     #[test]
@@ -108,6 +130,16 @@ mod tests {
             Some(MembershipChange::SetVoters(nodes(&[1, 2, 3, 4, 5])))
         );
         assert_eq!(step(&leader(&[1, 2, 3, 4, 5], 50, &many), &all), None, "the others only learn");
+    }
+
+    #[test]
+    fn a_learner_takes_the_vote_of_a_lost_node() {
+        let status = leader(&[1, 2, 3], 50, &[(2, at(50)), (3, at(10)), (4, at(50))]);
+        let step =
+            |present: &[u64], lost: &[u64]| next_change(&status, &nodes(present), &nodes(lost), NodeId(1));
+        assert_eq!(step(&[1, 2, 4], &[3]), Some(MembershipChange::SetVoters(nodes(&[1, 2, 4]))));
+        assert_eq!(step(&[1, 2, 4], &[]), None, "it is only down");
+        assert_eq!(step(&[1, 2], &[3, 4]), None, "no other can");
     }
 
     #[test]

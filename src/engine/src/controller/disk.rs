@@ -108,8 +108,8 @@ async fn compact_log(node: &Node) {
 fn are_others_alive(node: &Node) -> bool {
     let is_other = |other: &&NodeId| **other != node.id();
     let is_alive = |other: &NodeId| node.peers().is_alive(*other);
-    node.catalog().partitions.values().filter(|it| it.replicas.contains(&node.id())).all(|partition| {
-        let mut others = partition.replicas.iter().filter(is_other).peekable();
+    node.catalog().partitions.values().filter(|it| it.holders().contains(&node.id())).all(|partition| {
+        let mut others = partition.holders().iter().filter(is_other).peekable();
         others.peek().is_none() || others.any(is_alive)
     })
 }
@@ -119,7 +119,7 @@ fn are_others_alive(node: &Node) -> bool {
 /// Returns whether there is nothing left to try.
 async fn discard_damaged_items(node: &Node) -> bool {
     let catalog = node.catalog();
-    let is_only_here = |partition: &&Partition| partition.replicas == [node.id()];
+    let is_only_here = |partition: &&Partition| partition.holders() == [node.id()];
     if let Some(partition) = catalog.partitions.values().find(is_only_here) {
         tracing::error!(
             group = partition.group.0,

@@ -1,20 +1,20 @@
-//! Executes what `planner` decides for this node's groups: sleep, wake-ups, membership changes and leadership transfers.
+//! Executes what `actions` decides for this node's groups: sleep, wake-ups, membership changes and leadership transfers.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{Arc, atomic::Ordering},
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
+    sync::{Arc, Weak, atomic::Ordering},
     time::Duration,
 };
 
-use tokio::time::Instant;
+use tokio::{sync::watch, time::Instant};
 use watertable_core::{
-    catalog::Catalog,
+    catalog::{Catalog, Command, MoveCommand, Partition},
     model::id::{GroupId, NodeId},
 };
 use watertable_wire::rpc::wire::peer::{Quiet, message::Body};
 
 use super::{
-    planner::{Action, GroupPlanner, GroupView, TransferReason},
+    actions::{Action, GroupTracker, GroupView, TransferReason},
     voters::MembershipChange,
 };
 use crate::{
@@ -26,20 +26,27 @@ use crate::{
 /// leader; all their elections at once would take longer than an election may take, and never end.
 const IDLE_AWAKE_MAX: usize = 128;
 
-/// While all groups sleep, no node comes or goes, and the catalog stays as it is, only one tick in this many checks them.
+/// While no node comes or goes and no sleeping group has work, only one tick in this many goes through them.
 const QUIET_CHECK_TICKS: u32 = 8;
 
 /// What is remembered between ticks.
 #[derive(Default)]
 struct GroupController {
-    planners: BTreeMap<GroupId, GroupPlanner>,
+    trackers: BTreeMap<GroupId, GroupTracker>,
     /// The nodes that were alive.
     alive: BTreeSet<NodeId>,
     catalog: Arc<Catalog>,
     /// Sleeping groups led here that have work: a member is behind, or the members are to change.
     to_wake: BTreeSet<GroupId>,
+    /// Whether sleeping groups may be waiting for the next tick to wake them.
+    has_spent_budget: bool,
     /// For how many ticks nothing has happened.
     quiet_ticks: u32,
+    /// When the last check began that found the catalog up to date.
+    catalog_synced_at: watch::Sender<Option<Instant>>,
+    /// The requests to the catalog that are under way, by the group that they are for. They may take seconds, so they have
+    /// tasks of their own.
+    requests: BTreeMap<GroupId, Weak<()>>,
 }
 
 /// Checks this node's groups every few heartbeats until the node stops.
@@ -54,7 +61,7 @@ pub(super) async fn run(node: Node, heartbeat: Duration) {
             changed = liveness.changed() => if changed.is_err() { return },
         }
         let awake = node.replicas_where(|replica| !replica.group.is_asleep());
-        let asleep = controller.sleeping_groups(&node, !awake.is_empty());
+        let asleep = controller.sleeping_groups(&node);
         let mut budget = WakeBudget::new(controller.count_idle(&awake));
         // Leaders first. A group that a request needs bypasses the budget (`Node::replica`).
         for Replica { group, .. } in asleep.iter().map(|replica| &**replica) {
@@ -74,6 +81,7 @@ pub(super) async fn run(node: Node, heartbeat: Duration) {
                 controller.check(&node, replica, &mut budget).await;
             }
         }
+        controller.has_spent_budget = !budget.is_available();
     }
 }
 
@@ -104,44 +112,46 @@ fn has_majority(status: &Status, node: &Node) -> bool {
 impl GroupController {
     /// The sleeping groups, if it is time to check them. Notes those that get work because a node has come back or the catalog
     /// has changed.
-    fn sleeping_groups(&mut self, node: &Node, are_some_awake: bool) -> Vec<Arc<Replica>> {
+    fn sleeping_groups(&mut self, node: &Node) -> Vec<Arc<Replica>> {
         let catalog = node.catalog();
         let alive: BTreeSet<NodeId> =
             catalog.nodes.keys().copied().filter(|other| node.is_alive(*other)).collect();
-        let is_same = self.catalog.partitions.is_same(&catalog.partitions);
-        self.quiet_ticks = if is_same && alive == self.alive && !are_some_awake {
-            self.quiet_ticks.wrapping_add(1)
-        } else {
-            0
+
+        let has_work = |replica: &Replica| {
+            let Some(partition) = catalog.partitions.get(&replica.group.id()) else { return false };
+            let status = replica.group.status();
+            let is_lagging =
+                |(other, at): (&NodeId, &Option<u64>)| alive.contains(other) && *at != status.last_index;
+            status.voters != partition.replicas.iter().copied().collect()
+                || partition.placement.moving.is_some()
+                || status.matched.iter().any(is_lagging)
         };
+        let is_due =
+            |replica: &Replica| replica.group.is_asleep() && replica.is_serving() && has_work(replica);
+        for (group, _) in catalog.partitions.changes_since(&self.catalog.partitions) {
+            if node.running_replica(*group).is_some_and(|replica| is_due(&replica)) {
+                self.to_wake.insert(*group);
+            }
+        }
+        if !alive.is_subset(&self.alive) {
+            self.to_wake.extend(node.replicas_where(is_due).iter().map(|replica| replica.group.id()));
+        }
+        let is_quiet = alive == self.alive && self.to_wake.is_empty() && !self.has_spent_budget;
+        self.quiet_ticks = if is_quiet { self.quiet_ticks.wrapping_add(1) } else { 0 };
+        (self.catalog, self.alive) = (catalog, alive);
         if self.quiet_ticks > QUIET_CHECK_TICKS && !self.quiet_ticks.is_multiple_of(QUIET_CHECK_TICKS) {
             return Vec::new();
         }
-        let asleep = node.replicas_where(|replica| replica.group.is_asleep());
-        if !is_same || !alive.is_subset(&self.alive) {
-            let has_work = |replica: &&Arc<Replica>| {
-                let Some(partition) = catalog.partitions.get(&replica.group.id()) else { return false };
-                let status = replica.group.status();
-                let is_lagging =
-                    |(other, at): (&NodeId, &Option<u64>)| alive.contains(other) && *at != status.last_index;
-                status.voters != partition.replicas.iter().copied().collect()
-                    || status.matched.iter().any(is_lagging)
-            };
-            let led = asleep.iter().filter(|replica| replica.is_serving());
-            self.to_wake = led.filter(has_work).map(|replica| replica.group.id()).collect();
-        }
-        if !is_same {
-            self.planners.retain(|group, _| node.running_replica(*group).is_some());
-        }
-        (self.catalog, self.alive) = (catalog, alive);
-        asleep
+        self.trackers.retain(|group, _| node.running_replica(*group).is_some());
+        self.to_wake.retain(|group| node.running_replica(*group).is_some_and(|it| it.group.is_asleep()));
+        node.replicas_where(|replica| replica.group.is_asleep())
     }
 
     /// How many of these groups are awake without work.
     fn count_idle(&self, awake: &[Arc<Replica>]) -> usize {
         awake
             .iter()
-            .filter(|replica| !self.planners.get(&replica.group.id()).is_some_and(GroupPlanner::is_busy))
+            .filter(|replica| !self.trackers.get(&replica.group.id()).is_some_and(GroupTracker::is_busy))
             .count()
     }
 
@@ -152,32 +162,106 @@ impl GroupController {
             && preferred().is_some_and(|preferred| preferred != me && self.alive.contains(&preferred))
     }
 
-    /// Plans and executes a group's next action.
+    /// Decides and executes a group's next action.
     async fn check(&mut self, node: &Node, replica: &Replica, budget: &mut WakeBudget) {
         let (group, status) = (&replica.group, replica.group.status());
-        let planner = self.planners.entry(group.id()).or_insert_with(|| GroupPlanner::new(Instant::now()));
-        match plan(node, replica, &status, budget.is_available(), planner) {
+        let tracker = self.trackers.entry(group.id()).or_insert_with(|| GroupTracker::new(Instant::now()));
+        let synced_at = *self.catalog_synced_at.borrow();
+        let catalog = node.catalog();
+        match decide(node, &catalog, replica, &status, budget.is_available(), synced_at, tracker) {
             Some(action) => {
                 if matches!(action, Action::TransferLeader { reason: TransferReason::Rebalance, .. }) {
                     budget.take();
                 }
-                execute(node, replica, &status, action).await;
+                self.execute(node, &catalog, replica, &status, action).await;
             }
-            None if group.is_asleep() => planner.on_asleep(),
+            None if group.is_asleep() => tracker.on_asleep(),
             None => group.sleep_if_leader_asleep(),
+        }
+    }
+
+    async fn execute(
+        &mut self,
+        node: &Node,
+        catalog: &Catalog,
+        replica: &Replica,
+        status: &Status,
+        action: Action,
+    ) {
+        let group = replica.group.id();
+        match action {
+            Action::ChangeMembership(change) => change_membership(&replica.group, change).await,
+            Action::TransferLeader { to, reason } => {
+                tracing::info!(group = group.0, to = to.0, ?reason, "transferring leadership");
+                replica.group.transfer_leadership(to).await;
+            }
+            Action::SyncCatalog => {
+                let (syncing, synced_at, now) =
+                    (node.clone(), self.catalog_synced_at.clone(), Instant::now());
+                self.request(node, GroupId::CATALOG, async move {
+                    if syncing.catch_up().await.is_ok() {
+                        synced_at.send_replace(Some(now));
+                    }
+                });
+            }
+            Action::Settle => {
+                if let Some(partition) = catalog.partitions.get(&group) {
+                    self.request(node, group, settle(node.clone(), replica.group.clone(), partition.clone()));
+                }
+            }
+            Action::Sleep => {
+                // The followers stop waiting for heartbeats once they have the last entry.
+                let Some(index) = status.last_index else { return };
+                for member in status.voters.iter().filter(|member| **member != node.id()) {
+                    node.peers().notify(*member, group, Body::Quiet(Quiet { term: status.term, index }));
+                }
+                replica.group.sleep();
+            }
+        }
+    }
+
+    /// Starts a request to the catalog, unless the last one for this group is still under way.
+    fn request(&mut self, node: &Node, group: GroupId, request: impl Future<Output = ()> + Send + 'static) {
+        self.requests.retain(|_, alive| alive.strong_count() > 0);
+        if let Entry::Vacant(entry) = self.requests.entry(group) {
+            let alive = Arc::new(());
+            entry.insert(Arc::downgrade(&alive));
+            node.spawn("group", async move {
+                request.await;
+                drop(alive);
+            });
         }
     }
 }
 
-fn plan(
+/// Completes a move. Leadership is confirmed after the partition was read from the catalog, so every later leader finds at
+/// least this epoch there.
+async fn settle(node: Node, member: Group, partition: Partition) {
+    // If a new replica has died just now, the planner may want the old one back.
+    if partition.replicas.iter().any(|it| partition.is_incoming(*it) && !node.is_alive(*it)) {
+        return;
+    }
+    let Some(committed) = member.confirm_members(&partition.replicas.iter().copied().collect()).await else {
+        return;
+    };
+    let settle = MoveCommand::Settle { group: partition.group, epoch: partition.placement.epoch, committed };
+    match node.command(Command::Moves(settle)).await {
+        Ok(_) => tracing::info!(group = partition.group.0, "a move is complete"),
+        Err(error) => tracing::debug!(%error, "could not complete a move; retrying"),
+    }
+}
+
+fn decide(
     node: &Node,
+    catalog: &Catalog,
     replica: &Replica,
     status: &Status,
     may_rebalance: bool,
-    planner: &mut GroupPlanner,
+    catalog_synced_at: Option<Instant>,
+    tracker: &mut GroupTracker,
 ) -> Option<Action> {
     let group = replica.group.id();
-    let (catalog, now) = (node.catalog(), Instant::now());
+
     let partition = catalog.partitions.get(&group);
     let peers = node.peers();
     let view = GroupView {
@@ -185,6 +269,8 @@ fn plan(
         status,
         replicas: partition.map(|partition| &*partition.replicas),
         has_reported_leader: partition.is_some_and(|partition| partition.leader.is_some()),
+        is_moving: partition.is_some_and(|partition| partition.placement.moving.is_some()),
+        catalog_synced_at,
         published_index: replica.state.borrow().applied.map(|at| at.index),
         is_transferring: replica.group.is_transferring_leadership(),
         may_rebalance,
@@ -192,26 +278,7 @@ fn plan(
         is_full: &|other| if other == node.id() { node.log().is_full() } else { peers.is_full(other) },
     };
     replica.is_quorum_disk_full.store(view.is_out_of_space(), Ordering::Release);
-    planner.next_action(&view, now)
-}
-
-async fn execute(node: &Node, replica: &Replica, status: &Status, action: Action) {
-    let group = replica.group.id();
-    match action {
-        Action::ChangeMembership(change) => change_membership(&replica.group, change).await,
-        Action::TransferLeader { to, reason } => {
-            tracing::info!(group = group.0, to = to.0, ?reason, "transferring leadership");
-            replica.group.transfer_leadership(to).await;
-        }
-        Action::Sleep => {
-            // The followers stop waiting for heartbeats once they have the last entry.
-            let Some(index) = status.last_index else { return };
-            for member in status.voters.iter().filter(|member| **member != node.id()) {
-                node.peers().notify(*member, group, Body::Quiet(Quiet { term: status.term, index }));
-            }
-            replica.group.sleep();
-        }
-    }
+    tracker.next_action(&view, Instant::now())
 }
 
 pub(super) async fn change_membership(group: &Group, change: MembershipChange) {

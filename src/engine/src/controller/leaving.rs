@@ -1,12 +1,15 @@
-//! Removes nodes from the cluster permanently. Runs on the catalog's leader: first a node's replicas move to others, then
-//! it leaves the catalog's group, then the catalog forgets it.
+//! Removes nodes from the cluster permanently. Runs on the catalog's leader: first a node's replicas move to others
+//! (`moves`), then it leaves the catalog's group, then the catalog forgets it.
 
 use std::collections::BTreeSet;
 
 use watertable_core::{
     catalog::{Command, MOVES_MAX, MemberCommand},
     health::GroupHealth,
-    model::id::{GroupId, NodeId},
+    model::{
+        format,
+        id::{GroupId, NodeId},
+    },
 };
 
 use super::{
@@ -25,6 +28,9 @@ pub(super) async fn step(node: &Node) -> bool {
     if let Err(reason) = catalog.check_removal(leaving, &node.dead_nodes()) {
         tracing::debug!(node = leaving.0, %reason, "a node cannot leave now");
         return false;
+    }
+    if catalog.format >= format::MOVES && catalog.replicas_on(leaving) > 0 {
+        return true;
     }
     let health = node.health(true).await;
     let status = node.catalog_group().status();

@@ -8,8 +8,8 @@ use crate::node::Node;
 
 /// How often the nodes are asked for a report, in heartbeats: every 2 s by default.
 const CHECK_BEATS: u32 = 20;
-/// Reports list all replicas, so a healthy cluster waits one extra heartbeat per this many partitions, unless a node
-/// comes or goes.
+/// Reports list all replicas, so the check waits one extra heartbeat per this many partitions, unless a node comes or
+/// goes. That holds during problems, too: a cluster that is short of CPU time must not spend more of it on reports.
 const PARTITIONS_PER_BEAT: usize = 10;
 /// The limit on those extra heartbeats.
 const EXTRA_BEATS_MAX: usize = 80;
@@ -35,9 +35,7 @@ pub(super) async fn run(node: Node, heartbeat: Duration) {
         }
         previous = current;
         tokio::time::sleep(heartbeat * CHECK_BEATS).await;
-        if previous.is_empty() && logged.is_empty() {
-            let beats = (node.catalog().partitions.len() / PARTITIONS_PER_BEAT).min(EXTRA_BEATS_MAX);
-            let _ = tokio::time::timeout(heartbeat * beats as u32, liveness.changed()).await;
-        }
+        let beats = (node.catalog().partitions.len() / PARTITIONS_PER_BEAT).min(EXTRA_BEATS_MAX);
+        let _ = tokio::time::timeout(heartbeat * beats as u32, liveness.changed()).await;
     }
 }

@@ -37,6 +37,10 @@ pub(crate) fn next_change(
     if status.is_joint() {
         return Some(MembershipChange::FinishJoint);
     }
+    let mut learners = status.matched.keys().filter(|member| !status.voters.contains(member));
+    if let Some(unwanted) = learners.find(|member| !wanted.contains(member)) {
+        return Some(MembershipChange::RemoveLearner(*unwanted));
+    }
     let alive = wanted.iter().filter(|member| is_alive(**member)).count();
     if status.voters == *wanted || 2 * alive <= wanted.len() {
         return None; // without a majority the change could not finish, and would block all writes until it does

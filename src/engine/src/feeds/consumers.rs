@@ -299,7 +299,7 @@ fn lost_members(
         silent.entry(node).or_insert_with(Instant::now);
     }
     let mut lost = Vec::new();
-    for (key, consumer) in &*catalog.consumers {
+    for (key, consumer) in catalog.consumers.iter() {
         for (id, member) in &consumer.members {
             let is_lost = if member.node == feeds.node.id() {
                 !local.contains(id)
@@ -317,7 +317,7 @@ fn lost_members(
 /// Measures how far consumers are behind in the shards led here, and logs a warning before one loses records.
 async fn measure_lags(feeds: &Feeds, catalog: &Catalog) {
     let mut ages: BTreeMap<ConsumerKey, u64> = BTreeMap::new();
-    for (key @ (table, _), consumer) in &*catalog.consumers {
+    for (key @ (table, _), consumer) in catalog.consumers.iter() {
         let Some(table) = catalog.tables.get(table) else { continue };
         for (shard, assigned) in &consumer.shards {
             let Some(replica) =

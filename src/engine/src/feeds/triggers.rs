@@ -7,7 +7,7 @@ pub(super) mod shard;
 pub(super) mod turn;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -59,10 +59,19 @@ pub(super) async fn run(feeds: Feeds) {
             node.spawn("delivery", shard::run(feeds.clone(), replica, id, shard, alive));
         }
         let tick = if now.triggers.is_empty() { Duration::MAX } else { TICK };
-        if let Ok(Err(_)) = tokio::time::timeout(tick, catalog.changed()).await {
+        let changed = catalog.wait_for(|new| concerns_triggers(new, &now));
+        if let Ok(Err(_)) = tokio::time::timeout(tick, changed).await {
             return;
         }
     }
+}
+
+/// Whether a trigger has changed, or the table or a partition of one.
+fn concerns_triggers(new: &Catalog, old: &Catalog) -> bool {
+    let tables = new.tables.changes_since(&old.tables).into_iter().map(|(table, _)| *table);
+    let partitions = new.partitions.changes_since(&old.partitions).into_iter().filter_map(|(_, it)| it);
+    let changed: BTreeSet<_> = tables.chain(partitions.map(|partition| partition.table)).collect();
+    !new.triggers.is_same(&old.triggers) || new.triggers.values().any(|it| changed.contains(&it.table))
 }
 
 /// The shards that need delivery, on any node.

@@ -69,8 +69,8 @@ rules! {
     "watertable", Resources, audited: false => Consume, GetConsumer, ListConsumers;
     "watertable", Resources, audited: true => DeleteConsumer, DiscardStream;
     "watertable", Cluster, audited: false =>
-        GetClusterStatus, GetLoadHistory as GetClusterStatus, GetMetrics, ServerReflectionInfo as DescribeApi;
-    "watertable", Cluster, audited: true => RemoveNode, Join;
+        GetClusterStatus, GetLoadHistory as GetClusterStatus, GetPlan as GetClusterStatus, GetMetrics, ServerReflectionInfo as DescribeApi;
+    "watertable", Cluster, audited: true => RemoveNode, Join, UpdatePlanner;
     "watertable", Access, audited: false => ListAccessKeys, ListAuditEvents;
     "watertable", Access, audited: true =>
         CreateAccessKey, UpdateAccessKey, RotateAccessKey, DeleteAccessKey, CreateInvitation, RotateSecret;

@@ -59,6 +59,9 @@ pub(super) struct Group {
     pub tail: Tail,
     /// The durable entries.
     pub index: Index,
+    /// How many entries were appended since the log was opened, and their bytes.
+    pub appended_entries: u64,
+    pub appended_bytes: u64,
 }
 
 impl Cell {
@@ -76,6 +79,13 @@ impl Group {
     pub(crate) fn state(&self) -> GroupState {
         let Hard { vote, floor, last, lane } = self.hard.clone();
         GroupState { vote, floor, last, lane, first_index: first_index(floor) }
+    }
+
+    /// The size of its entries, estimated from those appended since the log was opened.
+    pub(crate) fn estimated_bytes(&self) -> u64 {
+        const USUAL_ENTRY_BYTES: u64 = 1024;
+        let mean = (self.appended_bytes + USUAL_ENTRY_BYTES) / (self.appended_entries + 1);
+        self.next_index().saturating_sub(first_index(self.hard.floor)) * mean
     }
 
     /// The index the next entry must have.

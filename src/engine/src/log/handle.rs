@@ -168,6 +168,8 @@ const PINNED_AGE_MIN: u64 = 8;
 pub(super) struct Counters {
     pub disk_low: AtomicBool,
     pub disk_lower: AtomicBool,
+    /// The free space at the last look at the disk, bytes.
+    pub free: AtomicU64,
     /// Free space that others need, bytes.
     pub reserved: AtomicU64,
     /// Whether there is little room left in the segments being written.
@@ -372,6 +374,16 @@ impl Log {
         locked.index.runs().iter().rfind(is_sealed).map(|run| run.last)
     }
 
+    /// About how many bytes the entries of a group have.
+    pub(crate) fn estimated_bytes(&self, group: GroupId) -> u64 {
+        self.0.shared.cell(group).map_or(0, |cell| cell.lock().estimated_bytes())
+    }
+
+    /// The free space at the last [look](Self::look_at_disk), bytes.
+    pub(crate) fn free_bytes(&self) -> u64 {
+        self.0.shared.counters.free.load(Ordering::Relaxed)
+    }
+
     /// Whether a submission would have to wait for room in the queue.
     pub(crate) fn is_busy(&self) -> bool {
         self.0.shared.queue.is_busy()
@@ -415,6 +427,7 @@ impl Log {
         let reserved = least.max(shared.counters.reserved.load(Ordering::Relaxed));
         let spares = shared.keeper.spares() as u64 * segment; // space that the log already has
         let free = shared.files.free_bytes(&shared.dir).map_or(u64::MAX, |free| free.saturating_add(spares));
+        shared.counters.free.store(free, Ordering::Relaxed);
         shared.counters.disk_low.store(free < reserved.saturating_add(2 * segment), Ordering::Relaxed);
         shared
             .counters

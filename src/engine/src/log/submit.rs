@@ -53,6 +53,8 @@ impl Log {
             let Some((last, _)) = entries.last() else { return Action::Nothing };
             check_entries(group, &entries);
             group.hard.last = Some(*last);
+            group.appended_entries += entries.len() as u64;
+            group.appended_bytes += entries.iter().map(|(_, payload)| payload.len() as u64).sum::<u64>();
             tail_bytes.fetch_add(group.tail.extend(&entries), Ordering::Relaxed);
             Action::Append { entries, generation: group.generation }
         })

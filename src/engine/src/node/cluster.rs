@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use tokio::time::Instant;
 use watertable_core::{
-    catalog::{Catalog, Command, MemberCommand},
+    catalog::{Catalog, Command, MemberCommand, Share},
     health::{ClusterView, Health, NodeReport, ReplicaReport, assess},
     model::id::{GroupId, NodeId, Position, TableId, TriggerId},
 };
@@ -28,8 +28,12 @@ use super::{
 use crate::{
     log,
     raft::{Group, PartitionState, Status},
+    storage::aside,
     telemetry::{FunctionCall, LoadSample, SAMPLE_MS, duration_gauge, gauge, render_process, unlabelled},
 };
+
+/// The health of more partitions than this is not assessed on the threads of Raft.
+const ASSESSED_INLINE_MAX: usize = 500;
 
 impl Node {
     /// The cluster's id.
@@ -60,7 +64,11 @@ impl Node {
     /// All nodes.
     pub fn node_views(&self) -> Vec<NodeView> {
         let catalog = self.catalog();
-        let partitions = || catalog.partitions.values();
+        let mut shares = BTreeMap::<NodeId, Share>::new();
+        for partition in catalog.partitions.values() {
+            partition.replicas.iter().for_each(|node| shares.entry(*node).or_default().replicas += 1);
+            partition.leader.iter().for_each(|(node, _)| shares.entry(*node).or_default().leads += 1);
+        }
         catalog
             .nodes
             .values()
@@ -69,10 +77,8 @@ impl Node {
                 address: member.address.clone(),
                 zone: member.zone.clone(),
                 alive: self.shared.peers.is_alive(member.id),
-                leads: partitions()
-                    .filter(|partition| partition.leader.is_some_and(|(leader, _)| leader == member.id))
-                    .count(),
-                replicas: partitions().filter(|partition| partition.replicas.contains(&member.id)).count(),
+                leads: shares.get(&member.id).map_or(0, |share| share.leads),
+                replicas: shares.get(&member.id).map_or(0, |share| share.replicas),
                 clock_offset_ms: self.clock_offset_ms(member.id),
             })
             .collect()
@@ -172,7 +178,10 @@ impl Node {
             reports: self.shared.conditions.lock().unwrap_or_else(PoisonError::into_inner).clone(),
         };
         known.reports.insert(self.id(), GetCondition.handle(self));
-        let mut health = assess(&catalog, &known);
+        let assess = || assess(&catalog, &known);
+        // With thousands of partitions, this takes long enough to delay heartbeats.
+        let mut health =
+            if catalog.partitions.len() < ASSESSED_INLINE_MAX { assess() } else { aside(assess) };
         health.is_converged &= self.is_ready(); // an old catalog may lack nodes and partitions
         health
     }
@@ -209,6 +218,7 @@ impl Node {
                 records: rate(now.stream_records - before.stream_records),
                 lag: self.max_lag() as f32,
             });
+            self.replicas().iter().for_each(|replica| replica.load.sample(since.elapsed()));
             (before, since) = (now, Instant::now());
             metrics.operations.retain(|table| catalog.tables.contains_key(&table));
             metrics.function_calls.retain(|trigger| catalog.triggers.contains_key(&trigger));
@@ -265,6 +275,7 @@ impl Node {
             "How far the machine's clock has jumped, ahead or back, while the node does not follow it.";
         duration_gauge(&mut out, "clock_jump", help, &unlabelled(self.shared.clock.jump_ms().unsigned_abs()));
         self.render_replica_metrics(&mut out);
+        self.render_planning_metrics(&mut out);
         out
     }
 
@@ -272,6 +283,7 @@ impl Node {
         let replicas = self.replicas();
         let led = || replicas.iter().filter(|replica| replica.is_serving());
         let mut plain = |name, help, value: u64| gauge(out, name, help, &unlabelled(value));
+        plain("raft_replicas", "Replicas of partitions that run on this node.", replicas.len() as u64);
         plain("raft_leaderships", "Partitions this node leads.", led().count() as u64);
         let help = "Items locked by transactions, in the partitions this node leads.";
         plain("transactions_locked_items", help, led().map(|replica| replica.state.borrow().locks).sum());
@@ -303,17 +315,17 @@ impl NodeRequest for GetVitals {
 
 impl NodeRequest for GetCondition {
     fn handle(self, node: &Node) -> NodeReport {
-        let holding = |MemberState { group, status, .. }: &MemberState| {
-            let holding = ReplicaReport {
-                leads: status.role == Role::Leader,
-                term: status.term,
-                last_index: status.last_index.unwrap_or(0),
-                applied_index: status.applied.map_or(0, |applied| applied.index),
-                majorities: status.majorities.clone(),
-            };
-            (*group, holding)
+        let report = |status: Status| ReplicaReport {
+            leads: status.role == Role::Leader,
+            term: status.term,
+            last_index: status.last_index.unwrap_or(0),
+            applied_index: status.applied.map_or(0, |applied| applied.index),
+            majorities: status.majorities,
         };
-        let replicas = node.inspect_as(holding).into_iter().collect();
+        let running = node.replicas();
+        let groups = running.iter().map(|replica| &replica.group).chain([node.catalog_group()]);
+        let mut replicas: BTreeMap<_, _> = groups.map(|group| (group.id(), report(group.status()))).collect();
+        replicas.extend(node.shared.resting.inspect(|member| (member.group, report(member.status.clone()))));
         NodeReport { is_full: node.shared.log.is_full(), is_encrypted: node.is_encrypted(), replicas }
     }
 }

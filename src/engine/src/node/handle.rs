@@ -24,6 +24,7 @@ use watertable_wire::rpc::Secrets;
 use super::{
     Error, Metrics,
     admission::AdmissionControl,
+    planning::Planning,
     replica::{handle::Replica, reporter::Reporter, rest::RestingReplicas},
     routing::{transactions::RecentTokens, turns::TurnGranter},
     shards::follow::{IndexFeeds, ServedReaders},
@@ -32,7 +33,7 @@ use crate::{
     http_client::HttpClient,
     log::Log,
     peers::Peers,
-    raft::{Group, Role},
+    raft::{Group, Role, Throttle},
     runtime::{Clock, Environment, Identity, Pulse, Readiness, Tasks},
     storage::Items,
     tls::Tls,
@@ -70,6 +71,8 @@ pub(super) struct Shared {
     pub replicas: RwLock<BTreeMap<GroupId, Arc<Replica>>>,
     pub resting: RestingReplicas,
     pub reporter: Reporter,
+    pub planning: Planning,
+    pub throttle: Arc<Throttle>,
     pub default_partitions: u32,
     pub function_endpoint: Option<String>,
     pub expressions: expression::Cache,
@@ -372,7 +375,8 @@ impl Node {
         let is_assigned = || {
             let catalog = self.shared.catalog.borrow();
             let partition = catalog.partitions.get(&replica.group.id());
-            partition.is_none_or(|partition| partition.replicas.contains(&self.id()))
+            // An incoming replica may be hours behind.
+            partition.is_none_or(|it| it.replicas.contains(&self.id()) && !it.is_incoming(self.id()))
         };
         replica.is_serving() || (replica.has_replayed_log() && is_assigned())
     }

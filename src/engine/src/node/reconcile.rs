@@ -1,114 +1,198 @@
-//! Starts and removes replicas on this node until they match the catalog.
+//! Starts and removes replicas on this node until they match the catalog. It looks only at the groups that have changed.
 //!
-//! A replica that has a log here starts with the node: its group may need it to elect a leader. A replica without a log
-//! waits until the catalog has caught up. The catalog on a node's disk may be stale, and still list the replicas of a
-//! deleted table whose logs are gone. Nodes that trusted it would bootstrap the group a second time, empty.
+//! A replica that has a log here starts with the node: its group may need it to elect a leader. Everything else waits until
+//! the catalog has caught up. The catalog on a node's disk may be stale, and still list the replicas of a deleted table
+//! whose logs are gone. Nodes that trusted it would bootstrap the group a second time, empty.
 //!
-//! Each initial member bootstraps a group by itself: all write the same first entry, the membership, before they take
-//! part. Votes alone would not do: a group whose members had voted but had no entry would never get one.
+//! Before a replica is deleted after a move, or started without a log after one, the catalog is flushed. So after a crash
+//! it neither takes a half-deleted replica for a whole one, nor lacks the fence of a new one.
+
+mod launch;
+mod removal;
 
 use std::{
-    collections::BTreeSet,
-    io,
-    sync::{Arc, PoisonError},
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::Duration,
 };
 
-use futures::{FutureExt, StreamExt, future::join_all, stream::FuturesUnordered};
-use tokio::sync::oneshot;
+use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use watertable_core::{
-    catalog::{Catalog, Partition},
+    catalog::{Catalog, Command, MoveCommand, Partition},
     model::{format, id::GroupId},
-    partition,
 };
 
-use super::{
-    Node,
-    replica::{
-        Context, PartitionView, ReplicaLoop,
-        rest::{self, StoppedReplica},
-    },
-};
-use crate::{
-    encryption::Needed,
-    log::Log,
-    raft::{Group, GroupConfig, LogStore, PartitionMachine, Role, Timing},
-    runtime::prune_keys,
-    storage,
-};
+use self::removal::Removal;
+use super::{Node, replica::rest};
+use crate::raft::Timing;
 
-/// How long the other replicas of a new group leave the election to the preferred leader.
-const ELECTION_DELAY: Duration = Duration::from_secs(3);
-/// The preferred leader's first delay between two campaigns; the delays grow.
-const CAMPAIGN_DELAY: Duration = Duration::from_millis(20);
 /// Delay before retrying to start or remove a replica.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Reconciles the replicas after every change of the catalog.
-pub(super) async fn run(node: Node, options: Timing) {
-    let mut catalog = node.shared.catalog.clone();
-    let mut settled = node.shared.catalog_synced.subscribe();
-    // Removals may take long, so they run concurrently with this loop.
-    let (mut removing, mut removals) = (BTreeSet::new(), FuturesUnordered::new());
-    // Whether the disk may have keys of tables that are gone.
-    let mut has_old_keys = true;
-    let mut idle_checks = tokio::time::interval(rest::check_interval(options.heartbeat));
+pub(super) async fn run(node: Node, timing: Timing) {
+    let (mut catalog, mut synced) = (node.shared.catalog.clone(), node.shared.catalog_synced.subscribe());
+    let mut idle_checks = tokio::time::interval(rest::check_interval(timing.heartbeat));
+    let mut reconciler = Reconciler {
+        node: node.clone(),
+        timing,
+        catalog: Arc::default(),
+        is_synced: false,
+        pending: node.log().groups().into_iter().collect(),
+        busy: BTreeSet::new(),
+        jobs: FuturesUnordered::new(),
+        has_old_keys: true,
+    };
     loop {
-        let is_settled = *settled.borrow_and_update();
+        let is_synced = *synced.borrow_and_update();
         let current = catalog.borrow_and_update().clone();
-        connect(&node, &current);
-        if let Some(encryption) =
-            node.shared.environment.encryption.as_ref().filter(|_| current.format >= format::NUMBERING)
-        {
-            encryption.use_item_keys();
+        if let Err(reason) = reconciler.reconcile(current, is_synced).await {
+            return node.fail(reason);
         }
-        node.shared.resting.resume_due(&node, &current);
-        let mut all_started = true;
-        for partition in current.partitions.values() {
-            if node.running_replica(partition.group).is_some()
-                || node.shared.resting.contains(partition.group)
-            {
-                continue;
-            }
-            let logged = node.shared.log.state(partition.group);
-            let is_logged = logged.is_some_and(|it| it.last.is_some() || it.floor.is_some());
-            // A replica that is to move to another node is needed until others have its data.
-            let is_needed = is_logged || partition.replicas.contains(&node.id());
-            let may_start = is_settled || is_logged;
-            if !is_needed || !may_start {
-                continue;
-            }
-            match start_replica(&node, &current, partition, options).await {
-                Ok(started) => all_started &= started,
-                Err(error) => {
-                    let reason = format!("replica {} does not start: {error}", partition.group);
-                    return node.shared.tasks.fail(reason);
-                }
-            }
-        }
-        let stopped = stop_deleted(&node, &current).await;
-        let groups = node.shared.log.groups().into_iter();
-        let gone: Vec<GroupId> =
-            groups.filter(|group| is_deleted(&current, *group) && !removing.contains(group)).collect();
-        if !gone.is_empty() || !stopped.is_empty() {
-            removing.extend(&gone);
-            removals.push(remove(node.clone(), stopped, gone).boxed());
-            has_old_keys = true;
-        }
-        if has_old_keys && is_settled && removals.is_empty() && node.is_encrypted() {
-            has_old_keys = !remove_unused_keys(&node, &current).await;
-        }
+        let Reconciler { pending, busy, jobs, .. } = &mut reconciler;
         tokio::select! {
             changed = catalog.changed() => if changed.is_err() {
                 return;
             },
-            Ok(()) = settled.changed() => {}
-            () = node.shared.resting.resumed() => {}
-            _ = idle_checks.tick() => rest::stop_unused(&node, &current).await,
-            () = tokio::time::sleep(RETRY_DELAY), if !all_started => {}
-            Some(groups) = removals.next() => removing.retain(|group| !groups.contains(group)),
+            Ok(()) = synced.changed() => {}
+            groups = node.shared.resting.resumed() => pending.extend(groups),
+            _ = idle_checks.tick() => {
+                pending.extend(node.shared.resting.groups());
+                rest::stop_unused(&node, &reconciler.catalog).await;
+            }
+            () = tokio::time::sleep(RETRY_DELAY), if !pending.is_empty() => {}
+            Some(groups) = jobs.next() => {
+                busy.retain(|group| !groups.contains(group));
+                pending.extend(groups);
+            }
         }
     }
+}
+
+struct Reconciler {
+    node: Node,
+    timing: Timing,
+    /// The catalog of the last round, and whether it had caught up with its leader's.
+    catalog: Arc<Catalog>,
+    is_synced: bool,
+    /// The groups to look at in the next round.
+    pending: BTreeSet<GroupId>,
+    /// The groups that a job works on. They are looked at again when it has ended, whether it has succeeded or not.
+    busy: BTreeSet<GroupId>,
+    /// Removals may take long, and so do commands to a catalog without a majority. Each job returns its groups.
+    jobs: FuturesUnordered<BoxFuture<'static, BTreeSet<GroupId>>>,
+    /// Whether the disk may have keys of tables that are gone.
+    has_old_keys: bool,
+}
+
+impl Reconciler {
+    /// One round. Errors: why the node cannot go on.
+    async fn reconcile(&mut self, catalog: Arc<Catalog>, is_synced: bool) -> Result<(), String> {
+        let node = self.node.clone();
+        let previous = self.adopt(catalog.clone(), is_synced);
+        let (mut removals, mut strays, mut is_flushed) = (BTreeMap::new(), Vec::new(), false);
+        for group in std::mem::take(&mut self.pending) {
+            if self.busy.contains(&group) || node.shared.resting.keeps_resting(&node, &catalog, group) {
+                continue;
+            }
+            let logged = node.log().state(group);
+            let Some(partition) = catalog.partitions.get(&group) else {
+                if is_deleted(&catalog, group) && (logged.is_some() || node.running_replica(group).is_some())
+                {
+                    removals.insert(group, Removal::of_deleted(previous.partitions.get(&group)));
+                }
+                continue;
+            };
+            if let Some(epoch) = partition.placement.obsolete.get(&node.id()) {
+                removals.extend(is_synced.then(|| (group, Removal::of_obsolete(partition, *epoch))));
+                continue;
+            }
+            let is_logged = logged.is_some_and(|it| it.last.is_some() || it.floor.is_some());
+            if is_logged && is_synced && catalog.format >= format::MOVES && !partition.lists(node.id()) {
+                strays.push(group);
+            }
+            // A replica that is to move to another node is needed until others have its data.
+            let is_due = is_logged || (is_synced && partition.replicas.contains(&node.id()));
+            if !is_due || node.running_replica(group).is_some() {
+                continue;
+            }
+            let needs_flush = !is_logged && partition.placement.fence.is_some();
+            is_flushed = is_flushed || (needs_flush && node.catalog_group().flush().await);
+            if (needs_flush && !is_flushed) || !self.start(partition).await? {
+                self.pending.insert(group);
+            }
+        }
+        self.remove(removals).await;
+        self.report_strays(strays);
+        if self.has_old_keys && is_synced && self.jobs.is_empty() && node.is_encrypted() {
+            self.has_old_keys = !removal::remove_unused_keys(&node, &catalog).await;
+        }
+        Ok(())
+    }
+
+    /// Takes a new catalog, and notes the groups that it changes. Returns the previous one.
+    fn adopt(&mut self, catalog: Arc<Catalog>, is_synced: bool) -> Arc<Catalog> {
+        let previous = std::mem::replace(&mut self.catalog, catalog);
+        let (node, catalog) = (&self.node, &self.catalog);
+        connect(node, catalog);
+        if let Some(encryption) =
+            node.environment().encryption.as_ref().filter(|_| catalog.format >= format::NUMBERING)
+        {
+            encryption.use_item_keys();
+        }
+        if std::mem::replace(&mut self.is_synced, is_synced) != is_synced || catalog.format != previous.format
+        {
+            self.pending.extend(catalog.partitions.keys().copied().chain(node.log().groups()));
+        }
+        self.pending.extend(
+            catalog.partitions.changes_since(&previous.partitions).into_iter().map(|(group, _)| group),
+        );
+        // A replica that rests must resume if its stream is discarded.
+        let tables =
+            catalog.tables.changes_since(&previous.tables).into_iter().filter_map(|(_, table)| table);
+        self.pending
+            .extend(tables.filter(|table| table.deleted_ms.is_some()).flat_map(|table| &table.partitions));
+        previous
+    }
+
+    /// Returns `false` if that must be tried again.
+    async fn start(&mut self, partition: &Partition) -> Result<bool, String> {
+        let started = launch::start_replica(&self.node, &self.catalog, partition, self.timing).await;
+        started.map_err(|error| format!("replica {} does not start: {error}", partition.group))
+    }
+
+    async fn remove(&mut self, mut removals: BTreeMap<GroupId, Removal>) {
+        if !removals.is_empty() {
+            removal::stop(&self.node, &mut removals).await;
+            self.has_old_keys = true;
+            self.add_job(removals.keys().copied().collect(), removal::delete(self.node.clone(), removals));
+        }
+    }
+
+    fn report_strays(&mut self, groups: Vec<GroupId>) {
+        if !groups.is_empty() {
+            let (node, busy) = (self.node.clone(), groups.iter().copied().collect());
+            let report = MoveCommand::ReportStrays { node: node.id(), groups, now_ms: node.now_ms() };
+            self.add_job(busy, async move { node.command(Command::Moves(report)).await.is_ok() });
+        }
+    }
+
+    /// `job` returns whether it has succeeded.
+    fn add_job(&mut self, groups: BTreeSet<GroupId>, job: impl Future<Output = bool> + Send + 'static) {
+        self.busy.extend(&groups);
+        let job = async move {
+            if !job.await {
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+            groups
+        };
+        self.jobs.push(job.boxed());
+    }
+}
+
+/// Whether a group no longer exists.
+fn is_deleted(catalog: &Catalog, group: GroupId) -> bool {
+    group != GroupId::CATALOG && group.0 <= catalog.last_group && !catalog.partitions.contains_key(&group)
 }
 
 /// Notifies the replicas of each table that changes in the catalog, and no others: there may be thousands.
@@ -117,8 +201,10 @@ pub(super) async fn notify_replicas(node: Node) {
     let mut previous = Arc::<Catalog>::default();
     loop {
         let current = catalog.borrow_and_update().clone();
-        let changed = current.tables.changed_since(&previous.tables).flat_map(|(_, table)| &table.partitions);
+        let changed =
+            current.tables.changes_since(&previous.tables).into_iter().filter_map(|(_, table)| table);
         changed
+            .flat_map(|table| &table.partitions)
             .filter_map(|group| node.running_replica(*group))
             .for_each(|replica| replica.table_changed.notify_one());
         previous = current;
@@ -136,205 +222,4 @@ pub(super) fn connect(node: &Node, catalog: &Catalog) {
         }
     }
     node.shared.peers.retain(|other| !catalog.has_left(other));
-}
-
-/// Starts a replica. Returns `false` if the disk is too full for it.
-async fn start_replica(
-    node: &Node,
-    catalog: &Catalog,
-    partition: &Partition,
-    options: Timing,
-) -> io::Result<bool> {
-    let shared = &node.shared;
-    let group = partition.group;
-    let log_store = LogStore::new(shared.log.clone(), group);
-    let voters: Vec<_> = partition.replicas.iter().copied().take(partition.initial_members).collect();
-    if voters.contains(&node.id())
-        && log_store.is_empty()
-        && let Err(error) = log_store.bootstrap(&voters).await
-    {
-        tracing::warn!(group = group.0, %error, "could not start a replica; retrying");
-        return Ok(false);
-    }
-    let is_preferred_leader = voters.first() == Some(&node.id()) && !log_store.has_voted();
-    let Partition { table, range, .. } = *partition;
-    let mut machine = PartitionMachine::open(group, table, range, shared.items.clone(), shared.log.clone())?;
-    let view = PartitionView {
-        table,
-        range,
-        state: machine.published(),
-        calls: machine.calls(),
-        readers: machine.readers(),
-    };
-    if machine.is_lost() {
-        rebuild(node, partition, &mut machine).await?;
-    }
-    let config = GroupConfig {
-        group,
-        peers: shared.peers.clone(),
-        log_store,
-        machine: Box::new(machine),
-        timing: options,
-        election_delay: if is_preferred_leader { Duration::ZERO } else { ELECTION_DELAY },
-        monotonic: shared.environment.monotonic.clone(),
-    };
-    let member = Group::start(config).await?;
-    shared.tasks.spawn("admit", member.clone().enable_elections());
-    if is_preferred_leader || member.status().voters.iter().eq([&node.id()]) {
-        shared.tasks.spawn("stand", campaign(member.clone()));
-    }
-    let table = catalog.tables.get(&partition.table);
-    let sibling =
-        table.and_then(|table| table.partitions.iter().find_map(|group| node.running_replica(*group)));
-    let context = Context {
-        node: node.id(),
-        environment: shared.environment.clone(),
-        items: shared.items.clone(),
-        log: shared.log.clone(),
-        catalog: shared.catalog.clone(),
-        tasks: shared.tasks.clone(),
-        reporter: shared.reporter.clone(),
-        metrics: shared.metrics.clone(),
-        index_feeds: shared.index_feeds.clone(),
-        batcher: sibling.map_or_else(Arc::default, |sibling| sibling.batcher.clone()),
-    };
-    let (replica_loop, replica) = ReplicaLoop::new(context, view, member);
-    let name = table.map(|table| table.label(node.is_encrypted()));
-    tracing::info!(group = group.0, table = name, "replica started");
-    shared.replicas.write().unwrap_or_else(PoisonError::into_inner).insert(group, replica.into());
-    shared.tasks.spawn("replica", replica_loop.run());
-    Ok(true)
-}
-
-/// Campaigns until there is a leader or the delay exceeds [`ELECTION_DELAY`]: the other members may not have started
-/// their replicas yet. A campaign that cannot win changes nothing.
-async fn campaign(member: Group) {
-    let mut delay = CAMPAIGN_DELAY;
-    loop {
-        let status = member.status();
-        if status.leader.is_some() || delay > ELECTION_DELAY {
-            return;
-        }
-        // A candidate is still waiting for votes; another campaign would start over.
-        if status.role != Role::Candidate {
-            member.campaign().await;
-        }
-        tokio::time::sleep(delay).await;
-        delay = delay * 3 / 2;
-    }
-}
-
-/// Replaces the lost items of a replica with those of another one, before it takes part again.
-async fn rebuild(node: &Node, partition: &Partition, machine: &mut PartitionMachine) -> io::Result<()> {
-    let others: Vec<_> = partition.replicas.iter().copied().filter(|other| *other != node.id()).collect();
-    if others.is_empty() {
-        return Err(io::Error::other("its items are lost, and there is no other replica to get them from"));
-    }
-    tracing::warn!(group = partition.group.0, "the items are lost: they are rebuilt from another replica");
-    loop {
-        for other in &others {
-            match node.pull_snapshot(partition.group, *other).await {
-                Ok(spool) => return machine.rebuild(&spool),
-                Err(error) => tracing::debug!(%error, "could not get a snapshot; retrying"),
-            }
-        }
-        tokio::time::sleep(Duration::from_millis(500)).await;
-    }
-}
-
-/// Whether a group no longer exists.
-fn is_deleted(catalog: &Catalog, group: GroupId) -> bool {
-    group != GroupId::CATALOG && group.0 <= catalog.last_group && !catalog.partitions.contains_key(&group)
-}
-
-/// Stops the replicas of groups that no longer exist.
-async fn stop_deleted(node: &Node, catalog: &Catalog) -> Vec<StoppedReplica> {
-    let shared = &node.shared;
-    let mut stopped = shared.resting.remove_deleted(|group| is_deleted(catalog, group));
-    for replica in node.replicas().into_iter().filter(|replica| is_deleted(catalog, replica.group.id())) {
-        let group = replica.group.id();
-        shared.replicas.write().unwrap_or_else(PoisonError::into_inner).remove(&group);
-        // A replica that still applied entries would restore some of the items that are removed next.
-        replica.shutdown().await;
-        stopped.push(StoppedReplica { group, table: replica.table, range: replica.range });
-    }
-    stopped
-}
-
-/// Deletes the items and the logs of groups that no longer exist. Returns `gone`, the groups with a log.
-async fn remove(node: Node, stopped: Vec<StoppedReplica>, gone: Vec<GroupId>) -> Vec<GroupId> {
-    let warn = |removed: Result<(), storage::Error>| {
-        if let Err(error) = removed {
-            tracing::warn!(%error, "could not delete the items of a removed replica");
-        }
-    };
-    let (items, groups) = (node.shared.items.clone(), gone.clone());
-    let with_items: Vec<GroupId> = stopped.iter().map(|replica| replica.group).collect();
-    let started = node.shared.environment.blocking(move || {
-        // Record all removals first: after a restart, only the store knows their ranges.
-        for StoppedReplica { group, table, range } in &stopped {
-            tracing::info!(%group, "replica removed");
-            warn(items.remove_begin(*group, &partition::all_ranges(*table, *range)));
-        }
-        for group in &groups {
-            if matches!(items.state(*group), Ok(Some(_))) {
-                warn(items.remove(*group, &[])); // the ranges of its items are unknown: they stay
-            }
-        }
-        // Delete the states durably first: a state without a log looks like a node that has lost its votes.
-        items.flush().map_err(io::Error::other)
-    });
-    // Delete the logs before the items: that is quick, and on a full disk it frees space for the rest.
-    let is_done = match started.await.flatten() {
-        Ok(()) => {
-            !join_all(gone.iter().map(|group| remove_log(&node.shared.log, *group))).await.contains(&false)
-        }
-        Err(error) => {
-            tracing::warn!(%error, "could not delete the items of removed replicas");
-            false
-        }
-    };
-    let shared = node.shared.clone();
-    let finished = node.shared.environment.blocking(move || {
-        let is_urgent = || shared.tasks.is_stopping() || shared.log.is_full() || !is_done;
-        warn(shared.items.remove_finish(&with_items, &is_urgent));
-    });
-    if finished.await.is_err() || !is_done {
-        tokio::time::sleep(RETRY_DELAY).await; // groups that still have a log are retried then
-    }
-    gone
-}
-
-/// Removes the keys of tables and partitions that no longer exist; returns whether that was done. Their replicas must be
-/// gone from the disk: a replica that is found there after a crash may be started once more.
-async fn remove_unused_keys(node: &Node, catalog: &Catalog) -> bool {
-    let tables = Needed { live: catalog.tables.keys().map(|id| id.0).collect(), last: catalog.last_table };
-    let groups = catalog.partitions.keys().chain([&GroupId::CATALOG]);
-    let groups = Needed { live: groups.map(|id| id.0).collect(), last: catalog.last_group };
-    let shared = node.shared.clone();
-    let pruned = node.environment().blocking(move || {
-        // After a crash, the store could not finish a removal whose items it cannot decrypt.
-        shared.items.flush().map_err(io::Error::other)?;
-        prune_keys(&shared.data, &shared.environment, &tables, &groups)
-    });
-    let pruned = pruned.await.flatten();
-    match &pruned {
-        Ok(()) => tracing::debug!("removed the keys of deleted tables"),
-        Err(error) => tracing::warn!(%error, "could not remove the keys of deleted tables"),
-    }
-    pruned.is_ok()
-}
-
-/// Deletes the log of a group. Returns whether that was done.
-async fn remove_log(log: &Log, group: GroupId) -> bool {
-    let (sender, receiver) = oneshot::channel();
-    log.remove(group, Box::new(move |result| drop(sender.send(result))));
-    match receiver.await {
-        Ok(Ok(())) => true,
-        Ok(Err(error)) => {
-            tracing::warn!(%group, %error, "could not delete the log of a removed replica");
-            false
-        }
-        Err(_) => false, // the log is closed
-    }
 }

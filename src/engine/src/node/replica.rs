@@ -75,6 +75,8 @@ pub(super) struct Context {
 pub(super) struct PartitionView {
     pub table: TableId,
     pub range: HashRange,
+    /// See [`Placement::fence`](watertable_core::catalog::Placement::fence).
+    pub fence: Option<Position>,
     pub state: watch::Receiver<PartitionState>,
     pub calls: SharedCalls,
     pub readers: watch::Receiver<Checkpoints>,
@@ -133,7 +135,7 @@ enum Event {
 impl ReplicaLoop {
     /// Returns the loop of a replica, and the handle that others use.
     pub(crate) fn new(context: Context, partition: PartitionView, group: Group) -> (Self, Replica) {
-        let PartitionView { table, range, state: published, calls, readers } = partition;
+        let PartitionView { table, range, fence, state: published, calls, readers } = partition;
         let (queue, receiver) = Queue::new(context.batcher.clone());
         let (stop, stopped) = watch::channel(false);
         let (served_term, is_cramped) = (Arc::<AtomicU64>::default(), Arc::<AtomicBool>::default());
@@ -145,7 +147,8 @@ impl ReplicaLoop {
             state: published.clone(),
             queue,
             batcher: context.batcher.clone(),
-            last_index_at_start: last.map_or(0, |last| last.index),
+            load: Default::default(),
+            last_index_at_start: last.into_iter().chain(fence).map(|at| at.index).max().unwrap_or(0),
             served_term: served_term.clone(),
             calls: calls.clone(),
             readers: readers.clone(),
@@ -234,7 +237,7 @@ impl ReplicaLoop {
             self.overlay.clear();
             self.served_term.store(term, Ordering::Release);
             tracing::info!(group = self.group.id().0, term, "became the leader");
-            self.context.index_feeds.indexes_changed.notify_one();
+            self.notify_index_feeds();
             self.report();
         }
     }
@@ -281,7 +284,7 @@ impl ReplicaLoop {
         self.respond(responses);
         if is_schema_change {
             self.term.on_schema_change_applied();
-            self.context.index_feeds.indexes_changed.notify_one();
+            self.notify_index_feeds();
         }
         if is_schema_change || !controls.is_empty() {
             self.report();
@@ -579,6 +582,13 @@ impl ReplicaLoop {
         let catalog = self.context.catalog.borrow();
         let table = catalog.tables.get(&self.table);
         table.is_none_or(|table| has_logged_indexes(table, &self.state.borrow()))
+    }
+
+    /// Has the global indexes fed from here, if there are any: looking for them takes a walk over all replicas.
+    fn notify_index_feeds(&self) {
+        if self.state.borrow().indexing.indexes.global().next().is_some() {
+            self.context.index_feeds.indexes_changed.notify_one();
+        }
     }
 
     /// Whether global indexes are too far behind to take more writes.

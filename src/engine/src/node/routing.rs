@@ -14,7 +14,7 @@
 pub(super) mod attempts;
 pub(super) mod broadcast;
 mod call;
-mod catalog;
+pub(super) mod catalog;
 mod dictionary;
 pub(super) mod items;
 pub(super) mod partition;

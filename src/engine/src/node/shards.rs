@@ -250,7 +250,12 @@ impl Node {
             Some(replica)
                 if self.is_readable(replica) && replica.state.borrow().shard(request.stream_ms).is_some() =>
             {
-                self.read_local_records(replica, request).await?
+                let page = self.read_local_records(replica, request).await;
+                if replica.ensure_running().is_ok() {
+                    page?
+                } else {
+                    self.send_to_any(request.group, request).await?
+                }
             }
             _ => self.send_to_any(request.group, request).await?,
         };

@@ -25,6 +25,7 @@ use super::{
     generation,
     handle::Shared,
     identity::{self, LocalCatalog, StartupSecrets},
+    planning::Planning,
     reconcile,
     replica::{
         handle::Replica,
@@ -36,7 +37,7 @@ use crate::{
     http_client::{DeniedAddresses, HttpClient},
     log::{self, Log},
     peers::{LocalNode, Peers},
-    raft::{self, Group, LogStore},
+    raft::{self, Group, LogStore, Throttle},
     runtime::{
         Clock, DataKeyError, Environment, Identity, JoinError, MasterKeys, Milliseconds, Other, Pulse,
         Readiness, Tasks, encryption_of,
@@ -60,6 +61,10 @@ pub struct Settings {
     pub zone: String,
     /// Number of partitions of a new table if its creator does not set it.
     pub partitions: u32,
+    /// How long a node may be down before others take its place; absent: for ever. That of the catalog's leader counts.
+    pub replace_after: Option<Duration>,
+    /// The most that it copies for moves, bytes a second.
+    pub move_rate: u64,
     /// The endpoint for functions without an address of their own.
     pub function_endpoint: Option<String>,
     /// The cluster's secret; absent: the stored one, the one received on joining, or a new one for a new cluster.
@@ -173,7 +178,7 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
     if let Some(path) = &stores.quarantined {
         tracing::warn!(path = %path.display(), "the item store was damaged: it is rebuilt from other replicas");
     }
-    let http = HttpClient::new(settings.function_deny.clone().around(environment.connector.clone()));
+
     let (machine, catalog) =
         CatalogMachine::open(stores.catalog).map_err(io_error("the catalog does not open"))?;
     let local_catalog = check_data_directory(&identity, &log, &*stores.items, &machine, &settings)?;
@@ -181,9 +186,8 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
     let (peers, tls) = connect(&settings, &environment, secrets.local_peer(&address))?;
     secrets.save_before_start(&environment, &data)?;
     let is_first_node = identity.node == NodeId(1) && local_catalog.stored.cluster_id.is_empty();
-    let monotonic = environment.monotonic.clone();
-    let catalog_group =
-        start_catalog(&log, &peers, machine, is_first_node, settings.timing, monotonic).await?;
+    let (timing, monotonic) = (settings.timing, environment.monotonic.clone());
+    let catalog_group = start_catalog(&log, &peers, machine, is_first_node, timing, monotonic).await?;
     let tasks = Tasks::default();
     tasks.spawn("admit", catalog_group.clone().enable_elections());
     let (reporter, reports) = Reporter::new();
@@ -192,6 +196,7 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
         insecure_grpc: settings.insecure_grpc,
         cors: settings.cors.clone(),
         admission: AdmissionControl::default(),
+        http: HttpClient::new(settings.function_deny.clone().around(environment.connector.clone())),
         address,
         data,
         environment,
@@ -209,10 +214,11 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
         replicas: Default::default(),
         resting: Default::default(),
         reporter,
+        planning: Planning::new(settings.replace_after, timing.heartbeat),
+        throttle: Throttle::new(settings.move_rate).into(),
         default_partitions: settings.partitions,
         function_endpoint: settings.function_endpoint.clone(),
         expressions: expression::Cache::new(EXPRESSIONS_MAX, EXPRESSIONS_BYTES_MAX),
-        http,
         readers: Default::default(),
         index_feeds: Default::default(),
         granter: Default::default(),
@@ -266,6 +272,8 @@ async fn start_catalog(
         machine: Box::new(machine),
         timing: options,
         election_delay: Duration::ZERO,
+        fence: None,
+        throttle: Throttle::new(u64::MAX).into(), // the catalog is small, and a new node needs it first
         monotonic,
     });
     member.await.map_err(io_error("could not start the catalog"))

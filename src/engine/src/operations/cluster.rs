@@ -2,7 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use watertable_core::{health::Health, model::id::NodeId};
+use watertable_core::{
+    health::Health,
+    model::{
+        TableName,
+        id::{GroupId, NodeId},
+    },
+    planner::Plan,
+};
 
 use crate::{
     guard::Guarded,
@@ -50,4 +57,20 @@ pub async fn load_history(caller: &Guarded, span_ms: u64) -> Vec<LoadSample> {
 pub async fn remove_node(caller: &Guarded, id: u64) -> Result<(), Error> {
     caller.set_audit_resource(format!("node/{id}"));
     caller.node().remove_node(NodeId(id)).await
+}
+
+/// The planner's plan, and the table of each partition in it.
+pub async fn plan(caller: &Guarded) -> Result<(Plan, BTreeMap<GroupId, TableName>), Error> {
+    caller.node().ensure_joined()?;
+    let plan = caller.node().plan().await?;
+    let catalog = caller.node().catalog();
+    let name_of =
+        |group| Some((group, catalog.tables.get(&catalog.partitions.get(&group)?.table)?.name.clone()));
+    let names = plan.steps.iter().filter_map(|step| name_of(step.assignment.group)).collect();
+    Ok((plan, names))
+}
+
+pub async fn update_planner(caller: &Guarded, is_paused: bool) -> Result<(), Error> {
+    caller.set_audit_resource(format!("planner/{}", if is_paused { "pause" } else { "resume" }));
+    caller.node().set_planner_paused(is_paused).await
 }

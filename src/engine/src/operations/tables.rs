@@ -11,10 +11,11 @@ use watertable_core::{
     },
     model::{
         AttributeName, KeySchema, StreamViewType, TableName, format,
-        id::NodeId,
+        id::{GroupId, NodeId},
         limits::{KEY_NAME_BYTES_MAX, RETENTION_MS},
     },
     partition::{IndexLocation, IndexSize},
+    planner::Usage,
     stream::{ShardId, StreamArn, table_in_arn},
 };
 use xxhash_rust::xxh3::xxh3_128;
@@ -364,6 +365,11 @@ pub fn status(caller: &Guarded, table: &Table) -> TableStatus {
 /// The size of a table that an operation has returned; may be slightly out of date.
 pub async fn size(caller: &Guarded, table: &Table) -> Result<IndexSize, Error> {
     caller.node().count(table).await.map(|(items, bytes)| IndexSize { items, bytes })
+}
+
+/// The size and load of the partitions of a table that an operation has returned, as far as nodes report them.
+pub async fn usage(caller: &Guarded, table: &Table) -> BTreeMap<GroupId, Usage> {
+    caller.node().usage_of(table.id).await
 }
 
 /// A table with its partitions, and the shards of each.

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeSet,
     io,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
@@ -31,13 +31,14 @@ use super::{
     commits::ReadTracker,
     leadership::Leadership,
     lease::{AckTracker, MonotonicClock, SendStamp},
-    log_store::LogStore,
+    log_store::{LogReader, LogStore},
     machine::{Adapter, StateMachine},
     network::NetworkFactory,
     protocol,
     sleep::Sleep,
     snapshot::{Snapshot, SnapshotData, SnapshotSender, Spool},
     status::{Role, Status},
+    throttle::Throttle,
     type_config::{Proposal, SnapshotMeta, TypeConfig, log_id, position, stored_membership, vote},
 };
 use crate::peers::{MessageResponse, Peers};
@@ -73,6 +74,8 @@ const NO_QUORUM_DELAY: Duration = Duration::from_millis(20);
 /// No node: ids begin at 1.
 const NO_NODE: u64 = 0;
 
+const FENCED: &str = "the sender lacks a committed change of the members";
+
 /// What [`Group::start`] needs.
 pub(crate) struct GroupConfig {
     /// The group.
@@ -89,6 +92,10 @@ pub(crate) struct GroupConfig {
     pub monotonic: MonotonicClock,
     /// How long a member that has never voted waits before it may stand for election.
     pub election_delay: Duration,
+    /// A committed entry: the member is fenced until its log has reached it (see [`raft`](super)).
+    pub fence: Option<Position>,
+    /// Limits the rate at which learners catch up.
+    pub throttle: Arc<Throttle>,
 }
 
 /// Why a proposal was not applied.
@@ -128,6 +135,10 @@ pub(crate) struct Group {
     /// The time from which it may stand for election: a little later, and not at the same time as members that
     /// restarted with it.
     campaigns_from: Instant,
+    fence: Option<Position>,
+    log: LogReader,
+    /// The index of the last durable entry.
+    durable: watch::Receiver<Option<u64>>,
 }
 
 /// An extra delay before standing for election. It differs between the members of a group, so that members started at
@@ -205,7 +216,10 @@ impl Group {
         let node = config.peers.local_node().node.0;
         let acks = AckTracker::new(config.monotonic);
         let (offers, is_steady) = (watch::Sender::new(()), Arc::<AtomicBool>::default());
+        let shared_leadership = Arc::<OnceLock<Leadership>>::default();
         let network = NetworkFactory {
+            throttle: config.throttle,
+            leadership: shared_leadership.clone(),
             peers: config.peers.clone(),
             group: config.group,
             acks: acks.clone(),
@@ -219,15 +233,20 @@ impl Group {
         } else {
             (now, now + config.election_delay)
         };
-        let machine =
-            Adapter { machine: config.machine, durable: (!is_catalog).then(|| config.log_store.durable()) };
+        let (log, durable) = (config.log_store.reader(), config.log_store.durable());
+        let machine = Adapter { machine: config.machine, durable: (!is_catalog).then(|| durable.clone()) };
         let raft = Raft::new(node, raft_config, network, config.log_store, machine).await;
         let raft = raft.map_err(io::Error::other)?;
         let lease_ms = millis(options.election_max.saturating_sub(options.heartbeat));
         Ok(Self {
             id: config.group,
-            leadership: Leadership { metrics: raft.server_metrics() },
+            leadership: shared_leadership
+                .get_or_init(|| Leadership { metrics: raft.server_metrics() })
+                .clone(),
             raft,
+            fence: config.fence,
+            log,
+            durable,
             peers: config.peers,
             sleep: Arc::new(Sleep::new(is_asleep, options.election_max * 2)),
             transfer_term: Arc::default(),
@@ -246,14 +265,32 @@ impl Group {
         self.id
     }
 
+    /// The fence, while this member's log has not reached it.
+    fn active_fence(&self) -> Option<Position> {
+        self.fence.filter(|fence| self.log.last() < Some(*fence))
+    }
+
+    /// Whether a leader may not know that this member has forgotten its log.
+    fn is_fenced_off(&self, term: u64) -> bool {
+        self.active_fence().is_some_and(|fence| term < fence.term)
+    }
+
     /// Waits until this member may stand for election, then allows it.
-    pub(crate) async fn enable_elections(self) {
+    pub(crate) async fn enable_elections(mut self) {
         tokio::time::sleep_until(self.campaigns_from).await;
+        while self.active_fence().is_some() {
+            if self.durable.changed().await.is_err() {
+                return; // it has stopped
+            }
+        }
         self.raft.runtime_config().elect(true);
     }
 
     /// Stands for election at once if a quorum would vote for it. For a group's only member, or the first of a new one.
     pub(crate) async fn campaign(&self) {
+        if self.active_fence().is_some() {
+            return;
+        }
         self.wake();
         let _ = self.raft.trigger().elect(true).await; // fails only while stopping
     }
@@ -311,8 +348,7 @@ impl Group {
     /// Whether this member is a voter. A leader that is not a voter has removed itself from the group; openraft then
     /// transfers its leadership without notice.
     fn is_voter(&self) -> bool {
-        let metrics = self.leadership.metrics.borrow_watched();
-        metrics.membership_config.membership().get_joint_config().iter().any(|it| it.contains(&metrics.id))
+        self.leadership.is_voter(self.peers.local_node().node.0)
     }
 
     /// Whether a majority has acknowledged a message for which `counts` holds; `None` if this member does not lead.
@@ -352,6 +388,19 @@ impl Group {
             return None;
         }
         linearizer.await_ready(&self.raft).await.ok()?.applied().map(position)
+    }
+
+    /// Confirms that this member leads, and that the group has committed exactly these members, all of them voters.
+    /// Returns a committed entry that is not before the last change of members.
+    pub(crate) async fn confirm_members(&self, voters: &BTreeSet<NodeId>) -> Option<Position> {
+        let applied = self.read_index().await?;
+        let logged =
+            self.raft.with_raft_state(|state| state.membership_state.effective().clone()).await.ok()?;
+        let (members, voters) = (logged.membership(), || voters.iter().map(|node| node.0));
+        let is_exact = members.get_joint_config().iter().all(|set| set.iter().copied().eq(voters()))
+            && members.get_joint_config().len() == 1
+            && members.learner_ids().next().is_none();
+        (is_exact && logged.log_id().as_ref().map(position) <= Some(applied)).then_some(applied)
     }
 
     /// Watches who leads.
@@ -461,6 +510,13 @@ impl Group {
         set.await.is_ok() && self.raft.trigger().snapshot().await.is_ok()
     }
 
+    /// For the catalog: stores it durably. Returns whether that was done.
+    pub(crate) async fn flush(&self) -> bool {
+        let flushed =
+            self.raft.with_state_machine(|it| Box::pin(async move { it.machine.prepare_snapshot() }));
+        flushed.await.unwrap_or(false)
+    }
+
     /// For the catalog: stores it durably, and trims the log up to `index` or the last entry applied. It may take
     /// another call to trim that far.
     pub(crate) async fn trim_log(&self, index: u64) {
@@ -490,6 +546,9 @@ impl Group {
         let Some(at) = spool.header.at else {
             return Err(io::Error::other("the snapshot is of an empty group"));
         };
+        if self.is_fenced_off(protocol::vote_from_wire(vote).leader_id.term) {
+            return Err(io::Error::other(FENCED));
+        }
         let last_membership = stored_membership(&spool.header.membership);
         let meta = SnapshotMeta { last_log_id: Some(log_id(at)), last_membership };
         let snapshot = Snapshot { meta, snapshot: SnapshotData::Spool(spool) };
@@ -532,6 +591,9 @@ impl Group {
         let Ok(request) = protocol::append_from_wire(append) else {
             return MessageResponse::Now(refusal(&"could not decode an entry"));
         };
+        if self.is_fenced_off(request.vote.leader_id.term) {
+            return MessageResponse::Now(refusal(&FENCED));
+        }
         let (member, is_heartbeat) = (self.clone(), request.entries.is_empty());
         // The catalog is read all the time.
         let last = request.entries.last().filter(|_| self.id != GroupId::CATALOG);
@@ -556,6 +618,9 @@ impl Group {
         }
         let pre_vote = vote.pre_vote;
         let request = protocol::vote_request_from_wire(vote);
+        if request.last_log_id.as_ref().map(position) < self.active_fence() {
+            return MessageResponse::Now(refusal(&FENCED));
+        }
         if pre_vote && self.defends_leader(NodeId(request.vote.leader_id.voted_for)) {
             tracing::debug!(group = self.id.0, "refused a pre-vote: the node of the leader is alive");
             return MessageResponse::Now(refusal(&"the node of the leader is alive"));

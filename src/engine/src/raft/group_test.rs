@@ -21,6 +21,10 @@ async fn single_member(disk: &MemoryFiles) -> Group {
 
 /// A member of a new group, on a node that reaches no other.
 async fn member_of(voters: &[NodeId], disk: &MemoryFiles) -> Group {
+    fenced_member_of(voters, disk, None).await
+}
+
+async fn fenced_member_of(voters: &[NodeId], disk: &MemoryFiles, fence: Option<Position>) -> Group {
     let group = GroupId(7);
     let options =
         log::Options { segment_bytes: 1 << 20, writing: Writing::Inline, ..log::Options::default() };
@@ -40,6 +44,8 @@ async fn member_of(voters: &[NodeId], disk: &MemoryFiles) -> Group {
         timing: Timing::default(),
         election_delay: Duration::ZERO,
         monotonic: Arc::new(|| 0),
+        fence,
+        throttle: Throttle::new(1 << 20).into(),
     };
     Group::start(config).await.expect("a member")
 }
@@ -131,4 +137,40 @@ async fn a_follower_sleeps_once_it_has_applied_all_and_only_an_entry_wakes_it() 
     append(&follower, 2, false, 1).await;
     follower.sleep_if_leader_asleep();
     assert!(!follower.is_asleep());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_fenced_member_does_not_elect_itself_by_an_old_membership() {
+    let member = fenced_member_of(&[ME], &MemoryFiles::new(), Some(Position::new(1, 2))).await;
+    member.campaign().await;
+    let elections = tokio::time::timeout(TIMEOUT, member.clone().enable_elections());
+    assert!(elections.await.is_err() && member.status().role != Role::Leader);
+    append(&member, 1, false, 0).await;
+    append(&member, 2, false, 0).await;
+    tokio::time::timeout(TIMEOUT, member.clone().enable_elections()).await.expect("the fence is reached");
+    until("it leads once its log has reached the fence", || member.status().role == Role::Leader).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_fenced_member_refuses_candidates_and_leaders_from_before_the_fence() {
+    let fence = Position::new(2, 9);
+    let member = fenced_member_of(&[ME, NodeId(2), NodeId(3)], &MemoryFiles::new(), Some(fence)).await;
+    let is_refused = |body| matches!(member.on_message(body, false), MessageResponse::Now(Body::Refused(_)));
+    let candidate = |last| {
+        let request = VoteRequest {
+            vote: vote(7, 2, false),
+            last_log_id: Some(log_id(last)),
+            leadership_transfer: false,
+        };
+        Body::Vote(protocol::vote_request_to_wire(request, false))
+    };
+    assert!(is_refused(candidate(Position::new(2, 8))) && is_refused(candidate(Position::new(1, 50))));
+    assert!(!is_refused(candidate(fence)));
+    let heartbeat = |term| {
+        let (vote, entries) = (vote(term, 2, true), Vec::new());
+        let request =
+            openraft::raft::AppendEntriesRequest { vote, prev_log_id: None, entries, leader_commit: None };
+        Body::Append(protocol::append_to_wire(request))
+    };
+    assert!(is_refused(heartbeat(1)) && !is_refused(heartbeat(2)));
 }

@@ -27,6 +27,12 @@ impl Leadership {
         is_leader.then_some(metrics.vote.leader_id.term)
     }
 
+    /// Whether a node is a voter, as far as this member knows.
+    pub(super) fn is_voter(&self, node: u64) -> bool {
+        let metrics = self.metrics.borrow_watched();
+        metrics.membership_config.membership().get_joint_config().iter().any(|it| it.contains(&node))
+    }
+
     /// The leader, if this member knows one.
     pub(crate) fn leader(&self) -> Option<NodeId> {
         self.metrics.borrow_watched().current_leader.map(NodeId)

@@ -57,6 +57,10 @@ impl LogStore {
         self.durable.subscribe()
     }
 
+    pub(super) fn reader(&self) -> LogReader {
+        self.reader.clone()
+    }
+
     /// Whether the log holds nothing of the group, except perhaps a vote.
     pub(crate) fn is_empty(&self) -> bool {
         let state = self.reader.log.state(self.reader.group);
@@ -153,6 +157,11 @@ impl RaftLogReader<TypeConfig> for LogReader {
 }
 
 impl LogReader {
+    /// The last position in the log.
+    pub(super) fn last(&self) -> Option<Position> {
+        self.log.state(self.group)?.last
+    }
+
     fn read(&self, range: impl RangeBounds<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
         // Loaded before the state, so that the state includes everything submitted by then.
         let submitted_end = self.submitted_end.load(Ordering::Acquire);

@@ -3,7 +3,7 @@
 use std::{
     future::{Future, ready},
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -11,7 +11,7 @@ use std::{
 
 use futures::{FutureExt, Stream, StreamExt, stream};
 use openraft::{
-    AnyError, EmptyNode, OptionalSend, RaftNetworkFactory, RaftNetworkV2,
+    AnyError, EmptyNode, EntryPayload, OptionalSend, RaftNetworkFactory, RaftNetworkV2,
     base::{BoxFuture, BoxStream},
     errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::RPCOption,
@@ -26,17 +26,19 @@ use watertable_wire::rpc::wire::peer::{OfferSnapshotRequest, message::Body};
 
 use super::{
     commits::CommitFilter,
+    leadership::Leadership,
     lease::AckTracker,
     protocol,
     snapshot::{Snapshot, SnapshotData},
-    type_config::{TypeConfig, Vote},
+    throttle::Throttle,
+    type_config::{Entry, Proposal, TypeConfig, Vote},
 };
 use crate::peers::Peers;
 
 /// Most append requests in flight to one replica.
 const PIPELINE_DEPTH: usize = 32;
 /// How long a replica may take to pull and install a snapshot.
-const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3600);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// How long an append may take: longer than a heartbeat, since it waits for the receiver's disk.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -53,6 +55,9 @@ pub(super) struct NetworkFactory {
     pub offers: watch::Sender<()>,
     /// Whether the leader expects to propose another entry right after its last.
     pub is_steady: Arc<AtomicBool>,
+    pub throttle: Arc<Throttle>,
+    /// Set once the member has started.
+    pub leadership: Arc<OnceLock<Leadership>>,
 }
 
 /// One group's connection to one replica.
@@ -63,15 +68,20 @@ pub(super) struct Network {
     acks: AckTracker,
     offers: watch::Sender<()>,
     commit_filter: CommitFilter,
+    throttle: Arc<Throttle>,
+    leadership: Arc<OnceLock<Leadership>>,
+    /// The commit index when the first entries were sent.
+    backlog_end: OnceLock<u64>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
     type Network = Network;
 
     async fn new_client(&mut self, target: u64, _: &EmptyNode) -> Self::Network {
-        let Self { peers, group, acks, offers, is_steady } = self.clone();
+        let Self { peers, group, acks, offers, is_steady, throttle, leadership } = self.clone();
         let commit_filter = CommitFilter { is_steady, is_unread: Arc::default() };
-        Network { peers, group, target: NodeId(target), acks, offers, commit_filter }
+        let (target, backlog_end) = (NodeId(target), OnceLock::new());
+        Network { peers, group, target, acks, offers, commit_filter, throttle, leadership, backlog_end }
     }
 }
 
@@ -83,6 +93,21 @@ impl Network {
     ) -> impl Future<Output = RpcResult<Body>> + Send + 'static {
         let pending = self.peers.request(self.target, self.group, body, timeout);
         pending.map(|result| result.map_err(|error| RPCError::Unreachable(Unreachable::new(&error))))
+    }
+
+    /// How many bytes of a request count against the rate of moves: the old entries that a learner catches up with. Newer
+    /// ones do not, or it might never catch up with a busy partition.
+    fn backlog_bytes(&self, request: &AppendEntriesRequest<TypeConfig>) -> usize {
+        let Some(first) = request.entries.first() else { return 0 };
+        let end = *self.backlog_end.get_or_init(|| request.leader_commit.map_or(0, |at| at.index));
+        if first.log_id.index > end || self.leadership.get().is_none_or(|it| it.is_voter(self.target.0)) {
+            return 0;
+        }
+        let bytes = |entry: &Entry| match &entry.payload {
+            EntryPayload::Normal(Proposal(bytes)) => bytes.len(),
+            EntryPayload::Blank | EntryPayload::Membership(_) => 0,
+        };
+        request.entries.iter().map(bytes).sum()
     }
 
     async fn request_vote(
@@ -154,6 +179,10 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 this.peers.notify(this.target, this.group, Body::Append(protocol::append_to_wire(request)));
                 ready(None)
             })
+            .then(move |request| match this.backlog_bytes(&request) {
+                0 => ready(request).left_future(),
+                bytes => this.throttle.admit(bytes).map(|()| request).boxed().right_future(),
+            })
             .map(move |request| {
                 let previous = request.prev_log_id;
                 let last = request.entries.last().map(|entry| entry.log_id).or(previous);
@@ -167,7 +196,8 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 }
             })
             .buffered(PIPELINE_DEPTH);
-        let until_failure = stream::unfold(Some(Box::pin(responses)), |state| async move {
+        let responses: BoxStream<'s, RpcResult<_>> = Box::pin(responses);
+        let until_failure = stream::unfold(Some(responses), |state| async move {
             let mut responses = state?;
             match responses.next().await? {
                 Ok((result, partial)) => {

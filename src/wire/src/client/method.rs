@@ -125,6 +125,10 @@ methods! {
     GET_CLUSTER_STATUS = "Cluster/GetClusterStatus", Read;
     /// Removes a node from the cluster for good.
     REMOVE_NODE = "Cluster/RemoveNode", Write;
+    /// Reads the planner's plan.
+    GET_PLAN = "Cluster/GetPlan", Read;
+    /// Pauses the planner, or resumes it.
+    UPDATE_PLANNER = "Cluster/UpdatePlanner", Write;
     /// Makes a token with which nodes may join.
     CREATE_INVITATION = "Cluster/CreateInvitation", Read;
     /// Begins to replace the secret of the nodes.
@@ -152,6 +156,6 @@ mod tests {
             assert!(text.contains(name), "{} is not a method of the API", method.path);
             assert_eq!(method.path().as_str(), method.path);
         }
-        assert_eq!(Method::ALL.len(), 49, "one for each rpc of proto/watertable/v1");
+        assert_eq!(Method::ALL.len(), 51, "one for each rpc of proto/watertable/v1 that the client calls");
     }
 }

@@ -6,7 +6,7 @@ use tokio::time::Instant;
 use watertable_core::model::{AttributeName, TableName};
 
 use super::{
-    Client, ClusterStatus, Index, NewTable, StreamViewType, Table, TableStatus,
+    Client, ClusterPlan, ClusterStatus, Index, NewTable, StreamViewType, Table, TableStatus,
     call::Target,
     error::{Error, Kind},
     method::Method,
@@ -131,6 +131,17 @@ impl Client {
     pub async fn cluster_status(&self) -> Result<ClusterStatus, Error> {
         let request = v1::GetClusterStatusRequest { fresh: true, ..Default::default() };
         self.call(Method::GET_CLUSTER_STATUS, Target::Any, &request).await
+    }
+
+    /// The moves of replicas and leaders that are under way or come next.
+    pub async fn cluster_plan(&self) -> Result<ClusterPlan, Error> {
+        self.call(Method::GET_PLAN, Target::Any, &v1::GetPlanRequest {}).await
+    }
+
+    /// Pauses the planner, or resumes it. While it is paused, nothing is balanced and no lost node is replaced.
+    pub async fn set_planner_paused(&self, paused: bool) -> Result<(), Error> {
+        self.call(Method::UPDATE_PLANNER, Target::Any, &v1::UpdatePlannerRequest { paused: Some(paused) })
+            .await
     }
 
     /// Makes a node leave the cluster for good; `cluster_status` shows when it has left. Errors: `Rejected` if some

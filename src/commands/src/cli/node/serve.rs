@@ -33,7 +33,7 @@ use super::{
     logging::log_to_stderr,
     signals::{Signals, unless_signalled},
 };
-use crate::{cli::Error, config::Config};
+use crate::{cli::Error, config::Config, terminal::time::parse_duration};
 
 /// This file in a data directory says that the node has used TLS. A forgotten flag must not send its secrets in the clear.
 const TLS_MARK: &str = "uses-tls";
@@ -41,6 +41,8 @@ const TLS_MARK: &str = "uses-tls";
 const PREDECESSOR_PATIENCE: Duration = Duration::from_secs(3);
 /// How long to retry a source of the master key: after a power cut, it may come back later than the node.
 const KEY_SOURCE_TIMEOUT: Duration = Duration::from_secs(60);
+/// With less than this, a late ping would be enough to replace a node.
+const REPLACE_AFTER_MIN: Duration = Duration::from_secs(2);
 /// How often a node that is not ready says what it waits for.
 const WAITING_REPORT: Duration = Duration::from_secs(5);
 
@@ -89,6 +91,14 @@ pub(crate) struct Arguments {
     /// Partitions of a new table if its creator gives no number, 1 to 256 [default: 4].
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=256))]
     partitions: Option<u32>,
+    /// How long a node may be down before its replicas are rebuilt on others; or `never` [default: 30m].
+    ///
+    /// Give all nodes the same value: that of the catalog's leader counts.
+    #[arg(long, value_name = "DURATION|never")]
+    replace_after: Option<String>,
+    /// The most that this node copies for moves of replicas, MiB a second [default: 64].
+    #[arg(long, value_name = "MIB")]
+    move_rate_mib: Option<NonZero<u32>>,
     /// Endpoint for functions given by an AWS name or ARN.
     ///
     /// AWS Lambda's API of event source mappings uses such names.
@@ -157,6 +167,8 @@ impl Arguments {
         config.data = self.data.unwrap_or(config.data);
         config.zone = self.zone.unwrap_or(config.zone);
         config.partitions = self.partitions.unwrap_or(config.partitions);
+        config.replace_after = self.replace_after.unwrap_or(config.replace_after);
+        config.move_rate_mib = self.move_rate_mib.unwrap_or(config.move_rate_mib);
         config.log = self.log.unwrap_or(config.log);
         config.advertise = self.advertise.or(config.advertise).map(with_port);
         config.engine = self.engine.or(config.engine);
@@ -267,6 +279,9 @@ fn settings_of(config: &Config, master_keys: Option<MasterKeys>) -> Result<Setti
         join: config.join.clone(),
         zone: config.zone.clone(),
         partitions: config.partitions,
+        replace_after: parse_replace_after(&config.replace_after)
+            .map_err(|why| invalid(format!("replace-after: {why}")))?,
+        move_rate: u64::from(config.move_rate_mib.get()) << 20,
         function_endpoint: config.function_endpoint.clone(),
         cluster_secret: config.cluster_secret.clone(),
         insecure_grpc: config.insecure_grpc,
@@ -280,6 +295,18 @@ fn settings_of(config: &Config, master_keys: Option<MasterKeys>) -> Result<Setti
         segment_bytes: None,
         timing: raft::Timing::default(),
     })
+}
+
+fn parse_replace_after(text: &str) -> Result<Option<Duration>, String> {
+    if text == "never" {
+        return Ok(None);
+    }
+    match parse_duration(text).map_err(|why| why + ", or never")? {
+        after if after < REPLACE_AFTER_MIN => {
+            Err(format!("{text} is less than {REPLACE_AFTER_MIN:?}; to turn it off, say never"))
+        }
+        after => Ok(Some(after)),
+    }
 }
 
 fn invalid(error: impl ToString) -> Error {

@@ -120,6 +120,7 @@ fn owned(assigned: &ConsumerShard) -> OwnedShard {
         generation: 0,
         replicas: vec![NodeId(1)],
         initial_members: 0,
+        placement: Default::default(),
         leader: None,
     };
     OwnedShard::new(

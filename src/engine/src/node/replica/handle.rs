@@ -19,6 +19,7 @@ use crate::{
     node::{
         Error,
         routing::{items::ForwardedWrites, partition::PartitionRequest},
+        usage::LoadMeter,
     },
     raft::{Group, PartitionState, SharedCalls},
 };
@@ -66,7 +67,9 @@ pub(crate) struct Replica {
     pub(crate) batcher: Arc<WriteBatcher>,
     /// The writes that this node has forwarded to the leader.
     pub(crate) forwarded: ForwardedWrites,
-    /// The last index of the log when the replica started.
+    /// The requests that it serves.
+    pub(crate) load: LoadMeter,
+    /// The last index of the log when the replica started, or that of the partition's fence if it is later.
     pub(crate) last_index_at_start: u64,
     /// The term in which this replica leads and serves requests; 0: none.
     pub(crate) served_term: Arc<AtomicU64>,
@@ -131,6 +134,11 @@ impl Replica {
         while published.changed().await.is_ok() {}
     }
 
+    /// Errors: the replica has been stopped, so its items and its log may be gone.
+    pub(crate) fn ensure_running(&self) -> Result<(), Error> {
+        if *self.stop.borrow() { Err(replica_stopped()) } else { Ok(()) }
+    }
+
     /// The leader, as far as this node knows.
     pub(crate) fn leader(&self) -> Option<NodeId> {
         self.group.leadership().leader()
@@ -139,6 +147,7 @@ impl Replica {
     /// Queues a write, or refuses it if the queue is full. Dropping the receiver cancels the write, unless it has
     /// already been evaluated.
     pub(crate) fn write(&self, write: Write) -> Result<oneshot::Receiver<WriteResult>, Error> {
+        self.load.record();
         let (reply, response) = oneshot::channel();
         match self.queue.try_send(ReplicaRequest::Write(Box::new(write), reply)) {
             Ok(()) => Ok(response),
@@ -149,6 +158,7 @@ impl Replica {
 
     /// Executes a step of a transaction; returns once its changes are applied.
     pub(crate) async fn execute_step(&self, step: TransactionStep) -> Result<StepResult, Error> {
+        self.load.record();
         let (reply, response) = oneshot::channel();
         self.enqueue(ReplicaRequest::Step(Box::new(step), reply)).await?;
         response.await.map_err(|_| Error::Unknown)?

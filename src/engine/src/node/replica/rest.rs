@@ -17,10 +17,7 @@ use futures::future::join_all;
 use tokio::sync::Notify;
 use watertable_core::{
     catalog::{Catalog, Partition, Stream},
-    model::{
-        HashRange,
-        id::{GroupId, NodeId, TableId},
-    },
+    model::id::{GroupId, NodeId, TableId},
     stream::CLOCK_OFFSET_MS_MAX,
 };
 
@@ -33,24 +30,17 @@ use crate::{
 /// The interval between checks for unused replicas, in heartbeats: 5 s by default.
 const CHECK_HEARTBEATS: u32 = 50;
 
-/// A stopped replica of a group that no longer exists. Its items are still to be deleted.
-pub(crate) struct StoppedReplica {
-    pub group: GroupId,
-    pub table: TableId,
-    pub range: HashRange,
-}
-
 /// The resting replicas of a node.
 #[derive(Default)]
 pub(crate) struct RestingReplicas {
     /// Boxed: the nodes of the map are half empty.
     replicas: Mutex<BTreeMap<GroupId, Box<RestingReplica>>>,
-    resumed: Notify,
+    /// Those that are to be started again.
+    resumed: Mutex<Vec<GroupId>>,
+    has_resumed: Notify,
 }
 
 struct RestingReplica {
-    table: TableId,
-    range: HashRange,
     /// Its state when it stopped, without the members: they were the `holders`, and all had the whole log.
     last_state: MemberState,
     /// The nodes that were to hold the partition then.
@@ -77,6 +67,7 @@ impl RestingReplica {
         let leader = self.last_state.status.leader;
         self.due_ms <= node.now_ms()
             || self.holders != partition.replicas
+            || partition.placement.moving.is_some()
             || !leader.is_some_and(|leader| node.shared.peers.is_alive(leader))
             || has_discarded_stream(catalog, partition.table)
     }
@@ -92,21 +83,18 @@ impl RestingReplicas {
         self.lock().len() as u64
     }
 
-    /// Whether a group's replica is at rest.
-    pub(crate) fn contains(&self, group: GroupId) -> bool {
-        self.lock().contains_key(&group)
-    }
-
     /// Has a replica started again at once.
     pub(crate) fn resume(&self, group: GroupId) {
         if self.lock().remove(&group).is_some() {
-            self.resumed.notify_one();
+            self.resumed.lock().unwrap_or_else(PoisonError::into_inner).push(group);
+            self.has_resumed.notify_one();
         }
     }
 
-    /// Returns when a replica is to be started again.
-    pub(crate) async fn resumed(&self) {
-        self.resumed.notified().await;
+    /// Waits until replicas are to be started again, and returns them. Cancel safe.
+    pub(crate) async fn resumed(&self) -> Vec<GroupId> {
+        self.has_resumed.notified().await;
+        std::mem::take(&mut self.resumed.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// A view of each replica at rest, as it was when it stopped.
@@ -114,19 +102,21 @@ impl RestingReplicas {
         self.lock().values().map(|rest| view(&rest.inspect())).collect()
     }
 
-    /// Removes and returns the replicas of deleted groups.
-    pub(crate) fn remove_deleted(&self, is_gone: impl Fn(GroupId) -> bool) -> Vec<StoppedReplica> {
-        let gone = self.lock().extract_if(.., |group, _| is_gone(*group)).collect::<Vec<_>>();
-        gone.into_iter()
-            .map(|(group, rest)| StoppedReplica { group, table: rest.table, range: rest.range })
-            .collect()
+    /// Whether a replica rests and may go on so. One that [must resume](RestingReplica::must_resume) no longer rests
+    /// afterwards; the caller starts or deletes it.
+    pub(crate) fn keeps_resting(&self, node: &Node, catalog: &Catalog, group: GroupId) -> bool {
+        let mut replicas = self.lock();
+        let Some(rest) = replicas.get(&group) else { return false };
+        let may_rest = catalog.partitions.get(&group).is_some_and(|it| !rest.must_resume(node, catalog, it));
+        if !may_rest {
+            replicas.remove(&group);
+        }
+        may_rest
     }
 
-    /// Resumes the replicas that [must resume](RestingReplica::must_resume).
-    pub(crate) fn resume_due(&self, node: &Node, catalog: &Catalog) {
-        self.lock().retain(|group, rest| {
-            catalog.partitions.get(group).is_none_or(|partition| !rest.must_resume(node, catalog, partition))
-        });
+    /// The groups whose replicas rest.
+    pub(crate) fn groups(&self) -> Vec<GroupId> {
+        self.lock().keys().copied().collect()
     }
 }
 
@@ -153,8 +143,8 @@ fn may_rest(node: &Node, catalog: &Catalog, replica: &Replica) -> bool {
     if replica.group.lacks_leader() || status.matched.values().any(|at| *at != status.last_index) {
         return false;
     }
-    let wanted =
-        catalog.partitions.get(&replica.group.id()).map(|partition| partition.replicas.iter().copied());
+    let partition = catalog.partitions.get(&replica.group.id()).filter(|it| it.placement.moving.is_none());
+    let wanted = partition.map(|partition| partition.replicas.iter().copied());
     if status.is_joint() || wanted.is_none_or(|wanted| wanted.collect::<BTreeSet<_>>() != status.voters) {
         return false;
     }
@@ -181,13 +171,7 @@ async fn stop_replica(node: &Node, catalog: &Catalog, replica: Arc<Replica>) {
     let mut last_state = MemberState { is_resting: true, ..node.inspect_replica(catalog, &replica) };
     (last_state.status.voters, last_state.status.majorities, last_state.status.matched) = Default::default(); // half of its memory
 
-    let rest = RestingReplica {
-        table: replica.table,
-        range: replica.range,
-        last_state,
-        holders: partition.replicas.clone(),
-        due_ms,
-    };
+    let rest = RestingReplica { last_state, holders: partition.replicas.clone(), due_ms };
     node.shared.replicas.write().unwrap_or_else(PoisonError::into_inner).remove(&group);
     // From here on the replica can be resumed. This same task would start it, so not before it has stopped.
     node.shared.resting.lock().insert(group, rest.into());

@@ -106,7 +106,7 @@ impl Node {
     }
 
     /// Sends a request to the catalog's leader; retries while it is certain that nothing was done.
-    pub(super) fn send_to_catalog<R: CatalogRequest>(
+    pub(in crate::node) fn send_to_catalog<R: CatalogRequest>(
         &self,
         request: R,
         timeout: Duration,

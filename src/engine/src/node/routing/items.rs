@@ -87,6 +87,8 @@ fn parse_key(key: &[u8]) -> Result<(TableId, u64), Error> {
 }
 
 impl PartitionRequest for WriteItems {
+    const IS_READ: bool = false;
+
     async fn handle(
         self,
         node: &Node,

@@ -35,6 +35,9 @@ pub(crate) trait PartitionRequest: Request {
         ReadFrom::Leader
     }
 
+    /// Whether it only reads. Its result is then void if the replica was deleted meanwhile.
+    const IS_READ: bool = true;
+
     /// The index that a follower must have applied for this request to see the writes that its node has forwarded.
     fn min_index(&self, _: &ForwardedWrites) -> u64 {
         0
@@ -48,7 +51,12 @@ pub(crate) trait PartitionRequest: Request {
 pub(super) async fn execute<R: PartitionRequest>(node: &Node, group: GroupId, request: R) -> ResultOf<R> {
     let missing = || Error::unavailable(format!("node {} runs no replica of the partition", node.id()));
     let replica = node.replica(group).ok_or_else(missing)?;
-    request.handle(node, &replica).await
+    let result = request.handle(node, &replica).await;
+    if R::IS_READ {
+        replica.load.record();
+        replica.ensure_running()?;
+    }
+    result
 }
 
 impl Node {
@@ -132,8 +140,9 @@ impl Node {
         let target = match read_from {
             ReadFrom::Leader => leader.ok_or_else(Error::no_leader)?,
             ReadFrom::AnyReplica => {
+                let partition = catalog.partitions.get(&group).into_iter();
                 let replicas =
-                    catalog.partitions.get(&group).map_or(&[][..], |partition| &partition.replicas);
+                    partition.flat_map(|it| it.replicas.iter().filter(|node| !it.is_incoming(**node)));
                 let mut candidates = leader.iter().chain(replicas).copied();
                 let live = candidates.find(|node| *node != self.id() && self.shared.peers.is_alive(*node));
                 live.ok_or_else(|| Error::unavailable("no up-to-date replica of the partition is reachable"))?

@@ -6,9 +6,10 @@ use watertable_core::{
     expression::ast::Projection,
     model::{
         format::{self, Unreadable},
-        id::{GroupId, TransactionInfo, TriggerId},
+        id::{GroupId, TableId, TransactionInfo, TriggerId},
     },
     partition::{Checkpoint, KeyRange, PageLimits, ReaderId, Select, Write},
+    planner::Usage,
     stream::{Cursor, Start},
 };
 
@@ -88,6 +89,24 @@ pub(crate) struct GetIndexPosition {
 /// Reads the catalog's applied index, which includes everything acknowledged.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct GetCatalogIndex;
+
+/// Runs the planner, without executing its plan.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct GetPlan;
+
+/// Reads the size and load of a node's replicas: all of one table, or else those that are large or busy.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct GetUsage {
+    pub table: Option<TableId>,
+}
+
+/// The response to [`GetUsage`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct UsageReport {
+    /// The free space on the node's disk.
+    pub free_bytes: u64,
+    pub partitions: Vec<(GroupId, Usage)>,
+}
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct GetVitals;

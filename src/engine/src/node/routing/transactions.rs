@@ -178,6 +178,8 @@ fn unexpected(result: &StepResult) -> Error {
 }
 
 impl PartitionRequest for TransactionStep {
+    const IS_READ: bool = false;
+
     async fn handle(self, node: &Node, replica: &Replica) -> Result<StepResult, Error> {
         node.ensure_leader(replica)?;
         replica.execute_step(self).await

@@ -17,6 +17,7 @@ use watertable_core::{
         Checkpoint, IndexFeedBatch, IndexFeedPosition, IndexSize, ItemWriteOutput, Page, ProjectedItem,
         StepResult, TransactionStep,
     },
+    planner::Plan,
     stream::Cursor,
 };
 
@@ -116,6 +117,8 @@ requests! {
         CatalogIndex(#[serde(skip)] GetCatalogIndex) -> CatalogIndex(u64),
         // Since format 8:
         Turn(TurnRequest) -> Turn(bool),
+        // Since format 9:
+        Plan(#[serde(skip)] GetPlan) -> Plan(Plan),
     }
     broadcast {
         Vitals(#[serde(skip)] GetVitals) -> Vitals(Vitals),
@@ -124,6 +127,7 @@ requests! {
         // Older versions reject these:
         Load(GetLoad) -> Load(Vec<LoadSample>),
         FunctionCalls(GetFunctionCalls) -> FunctionCalls(Vec<FunctionCall>),
+        Usage(GetUsage) -> Usage(UsageReport),
     }
 }
 

@@ -114,7 +114,11 @@ impl Node {
         let mut client = shared.peers.client(from).map_err(io::Error::other)?;
         let request = PullSnapshotRequest { group: group.0 };
         let mut chunks = client.pull_snapshot(request).await.map_err(io::Error::other)?.into_inner();
+        let is_move = self.catalog().partitions.get(&group).is_some_and(|it| it.is_incoming(self.id()));
         while let Some(chunk) = chunks.message().await.map_err(io::Error::other)? {
+            if is_move {
+                shared.throttle.admit(chunk.items.iter().map(|it| it.key.len() + it.value.len()).sum()).await;
+            }
             let written = shared.environment.blocking(move || {
                 let pushed = receive.push(&chunk);
                 (receive, pushed)

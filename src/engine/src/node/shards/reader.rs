@@ -71,6 +71,8 @@ impl PartitionRequest for RecordsRequest {
 }
 
 impl PartitionRequest for SaveCheckpoints {
+    const IS_READ: bool = false;
+
     async fn handle(self, node: &Node, replica: &Replica) -> Result<(), Error> {
         node.ensure_leader(replica)?;
         let Self(checkpoints) = self;
@@ -87,6 +89,8 @@ impl PartitionRequest for GetCheckpoint {
 }
 
 impl PartitionRequest for IndexFeedBatch {
+    const IS_READ: bool = false;
+
     async fn handle(self, node: &Node, replica: &Replica) -> Result<Option<IndexFeedPosition>, Error> {
         node.accept_feed(replica, self).await
     }

@@ -24,6 +24,10 @@ pub(super) struct GroupView<'a> {
     pub replicas: Option<&'a [NodeId]>,
     /// Whether a leader has been reported to the catalog.
     pub has_reported_leader: bool,
+    /// Whether the catalog waits for this group to confirm its members.
+    pub is_moving: bool,
+    /// When the last check began that found this node's catalog up to date.
+    pub catalog_synced_at: Option<Instant>,
     /// The last applied index that clients can see.
     pub published_index: Option<u64>,
     /// Whether this member is transferring its leadership.
@@ -39,6 +43,10 @@ pub(super) struct GroupView<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Action {
     ChangeMembership(MembershipChange),
+    /// Bring this node's catalog up to date, so that the members can be changed.
+    SyncCatalog,
+    /// Tell the catalog that the group has the members that it should have.
+    Settle,
     TransferLeader {
         to: NodeId,
         reason: TransferReason,
@@ -56,19 +64,28 @@ pub(super) enum TransferReason {
 }
 
 /// Decides a group's actions, and holds what that needs to remember between checks.
-pub(super) struct GroupPlanner {
+pub(super) struct GroupTracker {
     last_index: Option<u64>,
     /// Since when the group has been awake without work.
     idle_since: Option<Instant>,
     /// How many consecutive checks have found a new entry.
     busy_checks: u32,
     leader_since: Instant,
-    was_leader: bool,
+    led_term: Option<u64>,
+    /// When this member was first seen leading in its term.
+    elected_at: Instant,
 }
 
-impl GroupPlanner {
+impl GroupTracker {
     pub(crate) fn new(now: Instant) -> Self {
-        Self { last_index: None, idle_since: None, busy_checks: 0, leader_since: now, was_leader: false }
+        Self {
+            last_index: None,
+            idle_since: None,
+            busy_checks: 0,
+            leader_since: now,
+            led_term: None,
+            elected_at: now,
+        }
     }
 
     /// Resets the idle time, so that the group stays awake long enough to send heartbeats once it is woken.
@@ -89,25 +106,37 @@ impl GroupPlanner {
         if has_grown {
             (self.last_index, self.idle_since) = (status.last_index, None);
         }
-        if self.was_leader != is_leader {
-            (self.was_leader, self.leader_since) = (is_leader, now);
+        let led_term = is_leader.then_some(status.term);
+        if self.led_term != led_term {
+            (self.led_term, self.leader_since, self.elected_at) = (led_term, now, now);
         }
         let replicas = view.replicas.filter(|_| is_leader)?;
         let wanted: BTreeSet<NodeId> = replicas.iter().copied().collect();
-        if status.is_joint() || status.voters != wanted {
-            return voters::next_change(status, &wanted, me, view.is_alive).map(Action::ChangeMembership);
-        }
         let (idle_for, leader_for) = (now - *self.idle_since.get_or_insert(now), now - self.leader_since);
         let has_space = |other: NodeId| (view.is_alive)(other) && !(view.is_full)(other);
         let matched = |other: NodeId| status.matched.get(&other).copied().flatten();
-        let others = || wanted.iter().copied().filter(|other| *other != me);
+        let others = || status.voters.iter().copied().filter(|other| *other != me);
+        // This comes first: a move may take hours.
         if (view.is_full)(me)
             && leader_for > DISK_FULL_DELAY
-            && 2 * others().filter(|other| has_space(*other)).count() > wanted.len()
+            && 2 * others().filter(|other| has_space(*other)).count() > status.voters.len()
             && let Some(to) = others().find(|other| has_space(*other) && matched(*other) == status.last_index)
         {
             self.leader_since = now;
             return Some(Action::TransferLeader { to, reason: TransferReason::DiskFull });
+        }
+        if status.is_joint()
+            || status.voters != wanted
+            || status.matched.keys().any(|it| !wanted.contains(it))
+        {
+            let change = voters::next_change(status, &wanted, me, view.is_alive)?;
+            // With a catalog that is older than its term, a leader might bring back a member that is being deleted.
+            let is_safe =
+                change == MembershipChange::FinishJoint || view.catalog_synced_at >= Some(self.elected_at);
+            return Some(if is_safe { Action::ChangeMembership(change) } else { Action::SyncCatalog });
+        }
+        if view.is_moving {
+            return Some(Action::Settle);
         }
         let is_out_of_space = view.is_out_of_space();
         if let Some(to) = replicas.first().copied().filter(|preferred| *preferred != me)
@@ -163,6 +192,8 @@ mod tests {
             status,
             replicas: Some(replicas),
             has_reported_leader: true,
+            is_moving: false,
+            catalog_synced_at: Some(Instant::now() + Duration::from_secs(3600)),
             published_index: status.last_index,
             is_transferring: false,
             may_rebalance: true,
@@ -186,8 +217,8 @@ mod tests {
         let mut view = GroupView { is_alive: &is_alive, is_full: &is_full, ..view_of(status, &replicas) };
         change(&mut view);
         let start = Instant::now();
-        let mut planner = GroupPlanner::new(start);
-        let mut check = |tenth| planner.next_action(&view, start + Duration::from_millis(100 * tenth));
+        let mut tracker = GroupTracker::new(start);
+        let mut check = |tenth| tracker.next_action(&view, start + Duration::from_millis(100 * tenth));
         let actions = (0..600).filter_map(|tenth| Some((check(tenth)?, tenth)));
         actions.min_by_key(|(action, tenth)| (*action == Action::Sleep, *tenth))
     }
@@ -223,10 +254,10 @@ mod tests {
     fn a_group_stays_awake_for_heartbeats_after_a_slow_member_has_caught_up() {
         let (lagging, caught_up) = (leader(&[1, 2, 3], 500, &[(2, at(500)), (3, at(499))]), caught_up());
         let (start, replicas) = (Instant::now(), [1, 2, 3].map(NodeId));
-        let mut planner = GroupPlanner::new(start);
+        let mut tracker = GroupTracker::new(start);
         let sleeps = (0..100).find(|tenth| {
             let view = view_of(if *tenth < 20 { &lagging } else { &caught_up }, &replicas);
-            planner.next_action(&view, start + Duration::from_millis(100 * tenth)) == Some(Action::Sleep)
+            tracker.next_action(&view, start + Duration::from_millis(100 * tenth)) == Some(Action::Sleep)
         });
         assert_eq!(sleeps, Some(25));
     }
@@ -261,12 +292,41 @@ mod tests {
     }
 
     #[test]
-    fn membership_changes_come_first() {
+    fn leadership_moves_off_a_full_disk_also_during_a_move() {
+        let copying = leader(&[1, 2, 3], 500, &[(2, at(500)), (3, at(500)), (4, None)]);
+        let transfer = Action::TransferLeader { to: NodeId(2), reason: TransferReason::DiskFull };
+        assert_eq!(first_action(&copying, &[1, 2, 4], &[], &[1], |_| {}), Some((transfer, 11)));
+    }
+
+    #[test]
+    fn membership_changes_come_before_rebalancing() {
         let alone = leader(&[1], 500, &[]);
         let action = first_action(&alone, &[2, 1, 3], &[], &[], |_| {});
         assert_eq!(
             action,
             Some((Action::ChangeMembership(MembershipChange::AddLearners(nodes(&[2, 3]))), 0))
+        );
+    }
+
+    #[test]
+    fn members_change_only_by_a_catalog_that_is_as_new_as_the_term() {
+        let before_the_term = Instant::now() - Duration::from_millis(1);
+        for synced_at in [None, Some(before_the_term)] {
+            let action =
+                first_action(&caught_up(), &[1, 2, 4], &[], &[], |view| view.catalog_synced_at = synced_at);
+            assert_eq!(action, Some((Action::SyncCatalog, 0)));
+        }
+    }
+
+    #[test]
+    fn a_move_is_settled_once_no_other_member_is_left() {
+        let action = |status| first_action(status, &[1, 2, 3], &[], &[], |view| view.is_moving = true);
+        let with_learner = leader(&[1, 2, 3], 500, &[(2, at(500)), (3, at(500)), (4, None)]);
+        let removal = Action::ChangeMembership(MembershipChange::RemoveLearner(NodeId(4)));
+        let settled = caught_up();
+        assert_eq!(
+            (action(&with_learner), action(&settled)),
+            (Some((removal, 0)), Some((Action::Settle, 0)))
         );
     }
 

@@ -1,0 +1,143 @@
+//! Starts one replica.
+//!
+//! Each initial member bootstraps a group by itself: all write the same first entry, the membership, before they take
+//! part. Votes alone would not do: a group whose members had voted but had no entry would never get one.
+
+use std::{
+    io,
+    sync::{Arc, PoisonError},
+    time::Duration,
+};
+
+use watertable_core::{
+    catalog::{Catalog, Partition},
+    model::id::GroupId,
+};
+
+use super::RETRY_DELAY;
+use crate::{
+    node::{
+        Node,
+        replica::{Context, PartitionView, ReplicaLoop},
+    },
+    raft::{Group, GroupConfig, LogStore, PartitionMachine, Role, Timing},
+};
+
+/// How long the other replicas of a new group leave the election to the preferred leader.
+const ELECTION_DELAY: Duration = Duration::from_secs(3);
+/// The preferred leader's first delay between two campaigns; the delays grow.
+const CAMPAIGN_DELAY: Duration = Duration::from_millis(20);
+
+/// Starts a replica. Returns `false` if it was not started: the disk is too full for it, or the catalog has changed.
+pub(super) async fn start_replica(
+    node: &Node,
+    catalog: &Catalog,
+    partition: &Partition,
+    timing: Timing,
+) -> io::Result<bool> {
+    let shared = &node.shared;
+    let group = partition.group;
+    let log_store = LogStore::new(shared.log.clone(), group);
+    let voters: Vec<_> = partition.replicas.iter().copied().take(partition.initial_members).collect();
+    if voters.contains(&node.id())
+        && log_store.is_empty()
+        && let Err(error) = log_store.bootstrap(&voters).await
+    {
+        tracing::warn!(group = group.0, %error, "could not start a replica; retrying");
+        return Ok(false);
+    }
+    let is_preferred_leader = voters.first() == Some(&node.id()) && !log_store.has_voted();
+    let Partition { table, range, .. } = *partition;
+    let mut machine = PartitionMachine::open(group, table, range, shared.items.clone(), shared.log.clone())?;
+    let view = PartitionView {
+        table,
+        range,
+        fence: partition.placement.fence,
+        state: machine.published(),
+        calls: machine.calls(),
+        readers: machine.readers(),
+    };
+    if machine.is_lost() && !rebuild(node, group, &mut machine).await? {
+        return Ok(false);
+    }
+    let config = GroupConfig {
+        group,
+        peers: shared.peers.clone(),
+        log_store,
+        machine: Box::new(machine),
+        timing,
+        election_delay: if is_preferred_leader { Duration::ZERO } else { ELECTION_DELAY },
+        monotonic: shared.environment.monotonic.clone(),
+        fence: partition.placement.fence,
+        throttle: shared.throttle.clone(),
+    };
+    let member = Group::start(config).await?;
+    shared.tasks.spawn("admit", member.clone().enable_elections());
+    if is_preferred_leader || member.status().voters.iter().eq([&node.id()]) {
+        shared.tasks.spawn("stand", campaign(member.clone()));
+    }
+    let table = catalog.tables.get(&partition.table);
+    let sibling =
+        table.and_then(|table| table.partitions.iter().find_map(|group| node.running_replica(*group)));
+    let context = Context {
+        node: node.id(),
+        environment: shared.environment.clone(),
+        items: shared.items.clone(),
+        log: shared.log.clone(),
+        catalog: shared.catalog.clone(),
+        tasks: shared.tasks.clone(),
+        reporter: shared.reporter.clone(),
+        metrics: shared.metrics.clone(),
+        index_feeds: shared.index_feeds.clone(),
+        batcher: sibling.map_or_else(Arc::default, |sibling| sibling.batcher.clone()),
+    };
+    let (replica_loop, replica) = ReplicaLoop::new(context, view, member);
+    let name = table.map(|table| table.label(node.is_encrypted()));
+    tracing::info!(group = group.0, table = name, "replica started");
+    shared.replicas.write().unwrap_or_else(PoisonError::into_inner).insert(group, replica.into());
+    shared.tasks.spawn("replica", replica_loop.run());
+    Ok(true)
+}
+
+/// Campaigns until there is a leader or the delay exceeds [`ELECTION_DELAY`]: the other members may not have started
+/// their replicas yet. A campaign that cannot win changes nothing.
+async fn campaign(member: Group) {
+    let mut delay = CAMPAIGN_DELAY;
+    loop {
+        let status = member.status();
+        if status.leader.is_some() || delay > ELECTION_DELAY {
+            return;
+        }
+        // A candidate is still waiting for votes; another campaign would start over.
+        if status.role != Role::Candidate {
+            member.campaign().await;
+        }
+        tokio::time::sleep(delay).await;
+        delay = delay * 3 / 2;
+    }
+}
+
+/// Replaces the lost items of a replica with those of another one, before it takes part again. Returns `false` if the
+/// replica is no longer needed.
+async fn rebuild(node: &Node, group: GroupId, machine: &mut PartitionMachine) -> io::Result<bool> {
+    tracing::warn!(group = group.0, "the items are lost: they are rebuilt from another replica");
+    loop {
+        let catalog = node.catalog();
+        let partition =
+            catalog.partitions.get(&group).filter(|it| !it.placement.obsolete.contains_key(&node.id()));
+        let Some(partition) = partition else { return Ok(false) };
+        let others: Vec<_> = partition.holders().iter().filter(|other| **other != node.id()).collect();
+        if others.is_empty() {
+            return Err(io::Error::other(
+                "its items are lost, and there is no other replica to get them from",
+            ));
+        }
+        for other in others {
+            match node.pull_snapshot(group, *other).await {
+                Ok(spool) => return machine.rebuild(&spool).map(|()| true),
+                Err(error) => tracing::debug!(%error, "could not get a snapshot; retrying"),
+            }
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}

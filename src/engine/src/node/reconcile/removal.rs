@@ -1,0 +1,118 @@
+//! Deletes replicas: those of groups that no longer exist, and those that have moved to another node.
+
+use std::{collections::BTreeMap, io, sync::PoisonError};
+
+use futures::future::join_all;
+use tokio::sync::oneshot;
+use watertable_core::{
+    catalog::{Catalog, Command, MoveCommand, Partition},
+    model::id::GroupId,
+    partition::{Span, all_ranges},
+};
+
+use crate::{encryption::Needed, log::Log, node::Node, runtime::prune_keys, storage};
+
+/// A replica to be deleted.
+pub(super) struct Removal {
+    /// The stored keys of its items; empty if they are unknown.
+    ranges: Vec<Span>,
+    /// If it has moved: the epoch in which it became obsolete.
+    epoch: Option<u64>,
+}
+
+impl Removal {
+    /// `partition`: as it was last known.
+    pub(super) fn of_deleted(partition: Option<&Partition>) -> Self {
+        Self { ranges: partition.map_or(Vec::new(), |it| all_ranges(it.table, it.range)), epoch: None }
+    }
+
+    pub(super) fn of_obsolete(partition: &Partition, epoch: u64) -> Self {
+        Self { epoch: Some(epoch), ..Self::of_deleted(Some(partition)) }
+    }
+}
+
+/// Stops those of the replicas that run. One that still applied entries would restore some of its items.
+pub(super) async fn stop(node: &Node, removals: &mut BTreeMap<GroupId, Removal>) {
+    for (group, removal) in removals {
+        let running = node.shared.replicas.write().unwrap_or_else(PoisonError::into_inner).remove(group);
+        if let Some(replica) = running {
+            replica.shutdown().await;
+            removal.ranges = all_ranges(replica.table, replica.range);
+        }
+    }
+}
+
+/// Deletes the items and the logs of stopped replicas, and tells the catalog of those that had moved. Returns whether all
+/// that was done.
+pub(super) async fn delete(node: Node, removals: BTreeMap<GroupId, Removal>) -> bool {
+    let groups: Vec<GroupId> = removals.keys().copied().collect();
+    let moved: BTreeMap<GroupId, u64> =
+        removals.iter().filter_map(|(group, it)| Some((*group, it.epoch?))).collect();
+    if !moved.is_empty() && !node.catalog_group().flush().await {
+        return false;
+    }
+    let items = node.shared.items.clone();
+    let begun = node.environment().blocking(move || {
+        // Record all removals first: after a restart, only the store knows their ranges.
+        for (group, Removal { ranges, .. }) in &removals {
+            tracing::info!(%group, "replica removed");
+            items.remove_begin(*group, ranges)?;
+        }
+        // Delete the states durably first: a state without a log looks like a node that has lost its votes.
+        items.flush()
+    });
+    // Delete the logs before the items: that is quick, and on a full disk it frees space for the rest.
+    let are_logs_deleted = is_done(begun.await)
+        && !join_all(groups.iter().map(|group| remove_log(node.log(), *group))).await.contains(&false);
+    let shared = node.shared.clone();
+    let finished = node.environment().blocking(move || {
+        let is_urgent = || shared.tasks.is_stopping() || shared.log.is_full() || !are_logs_deleted;
+        shared.items.remove_finish(&groups, &is_urgent)
+    });
+    if !is_done(finished.await) || !are_logs_deleted {
+        return false;
+    }
+    moved.is_empty()
+        || node.command(Command::Moves(MoveCommand::Release { node: node.id(), groups: moved })).await.is_ok()
+}
+
+fn is_done(result: io::Result<Result<(), storage::Error>>) -> bool {
+    let result = result.and_then(|result| result.map_err(io::Error::other));
+    result
+        .inspect_err(|error| tracing::warn!(%error, "could not delete the items of removed replicas"))
+        .is_ok()
+}
+
+/// Removes the keys of tables and partitions that no longer exist; returns whether that was done. Their replicas must be
+/// gone from the disk: a replica that is found there after a crash may be started once more.
+pub(super) async fn remove_unused_keys(node: &Node, catalog: &Catalog) -> bool {
+    let tables = Needed { live: catalog.tables.keys().map(|id| id.0).collect(), last: catalog.last_table };
+    let groups = catalog.partitions.keys().chain([&GroupId::CATALOG]);
+    let groups = Needed { live: groups.map(|id| id.0).collect(), last: catalog.last_group };
+    let shared = node.shared.clone();
+    let pruned = node.environment().blocking(move || {
+        // After a crash, the store could not finish a removal whose items it cannot decrypt.
+        shared.items.flush().map_err(io::Error::other)?;
+        prune_keys(&shared.data, &shared.environment, &tables, &groups)
+    });
+    let pruned = pruned.await.flatten();
+    match &pruned {
+        Ok(()) => tracing::debug!("removed the keys of deleted tables"),
+        Err(error) => tracing::warn!(%error, "could not remove the keys of deleted tables"),
+    }
+    pruned.is_ok()
+}
+
+/// Deletes the log of a group. Returns whether that was done.
+async fn remove_log(log: &Log, group: GroupId) -> bool {
+    let (sender, receiver) = oneshot::channel();
+    log.remove(group, Box::new(move |result| drop(sender.send(result))));
+    match receiver.await {
+        Ok(Ok(())) => true,
+        Ok(Err(error)) => {
+            tracing::warn!(%group, %error, "could not delete the log of a removed replica");
+            false
+        }
+        Err(_) => false, // the log is closed
+    }
+}
