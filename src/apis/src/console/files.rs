@@ -40,6 +40,7 @@ files! {
     "logo.svg",
     "merge.js",
     "palette.js",
+    "placement.js",
     "plot.js",
     "search.js",
     "sign.js",

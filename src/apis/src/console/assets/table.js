@@ -2,11 +2,12 @@
 
 import { call, nodeLabel, poll } from "./cluster.js";
 import {
-    button, bytes, count, dataTable, duration, el, facts, link, moment, pageHead, plural, problem, update,
+    button, bytes, count, dataTable, duration, el, facts, link, moment, pageHead, plural, problem, rate, update,
 } from "./dom.js";
 import { expiryPanel } from "./expiry.js";
 import { indexesCard } from "./indexes.js";
 import { itemsBrowser } from "./items.js";
+import { placementMap } from "./placement.js";
 import { statementCard } from "./statement.js";
 import { streamPanel } from "./streamswitch.js";
 import { deleteTable, keyChips, keysOf, statusBadge } from "./tables.js";
@@ -33,7 +34,7 @@ function hashMap(partitions) {
     return el("ol.hash-map", { "aria-label": "Partitions on the range of hashes, coloured by leader" }, segments);
 }
 
-function partitionRow({ partition, term, shards }) {
+function partitionRow({ partition, term, shards, itemBytes, logBytes, load, incoming, outgoing }) {
     const node = (id) => {
         const { text, title } = nodeLabel(id);
         return el("span", { title, class: id === partition.leader ? "strong" : "muted" }, text, " ");
@@ -44,9 +45,9 @@ function partitionRow({ partition, term, shards }) {
         cells: [
             partition.groupId,
             el("span.mono", `${hashText(partition.firstHash)} – ${hashText(partition.lastHash)}`),
-            `${share(partition)} %`,
+            `${share(partition)} %`, bytes(itemBytes), bytes(logBytes), rate(load),
             partition.leader === 0 ? el("span.badge.bad", "none") : node(partition.leader),
-            partition.replicas.map(node), term,
+            [partition.replicas.map(node), incoming.length + outgoing.length > 0 && el("span.badge", "moving")], term,
             open ? el("span.mono", { title: open.shardId }, open.shardId.slice(-8)) : "–",
         ],
     };
@@ -54,7 +55,9 @@ function partitionRow({ partition, term, shards }) {
 
 function partitionsCard({ partitions, retentionMs: retention }) {
     const heads = [
-        { text: "Partition", class: "num" }, "Hashes", { text: "Share", class: "num" }, "Leader", "Replicas",
+        { text: "Partition", class: "num" }, "Hashes", { text: "Share", class: "num" },
+        { text: "Items", class: "num" }, { text: "Log", class: "num", title: "An estimate" },
+        { text: "Requests/s", class: "num", title: "Averaged over about a minute" }, "Leader", "Replicas",
         { text: "Term", class: "num" }, "Open shard",
     ];
     return el("details.card", { "data-key": "partitions" },
@@ -62,6 +65,7 @@ function partitionsCard({ partitions, retentionMs: retention }) {
             el("span.muted", ` spread over ${plural(new Set(partitions.map((it) => it.partition.leader)).size, "node")}; `
                 + `records are kept for ${duration(retention)}`),
             hashMap(partitions)),
+        placementMap(partitions),
         dataTable("Partitions", heads, partitions.map(partitionRow)));
 }
 
