@@ -161,6 +161,8 @@ impl Machine {
             zone: String::new(),
             partitions: 2,
             replace_after: (plan.replace_after_ms > 0).then(|| Duration::from_millis(plan.replace_after_ms)),
+            split_bytes: None,
+            shard_rollover: (plan.rollover_ms > 0).then(|| Duration::from_millis(plan.rollover_ms)),
             move_rate: if plan.move_rate == 0 { u64::MAX } else { plan.move_rate },
             function_endpoint: None,
             cluster_secret: Some(Secret::of([0; 4])),

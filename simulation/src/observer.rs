@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use watertable::{
-    catalog::{Partition, Placement, REPLICAS},
+    catalog::{Catalog, Partition, Placement, REPLICAS},
     model::id::GroupId,
     node::MemberState,
 };
@@ -67,7 +67,19 @@ impl Observer {
                 serving.count() == 1
                     && moving.is_none()
                     && obsolete.is_empty()
+                    && Self::has_settled_splits(catalog, partition, &look)
                     && Self::agree(&look, *group, partition.replicas.len())
+            })
+    }
+
+    /// Whether no split of a partition is under way, its items are counted, and every node has given birth to its children.
+    fn has_settled_splits(catalog: &Catalog, partition: &Partition, look: &Look) -> bool {
+        let is_deleted = catalog.tables.get(&partition.table).is_none_or(|table| table.deleted_ms.is_some());
+        let mut states = look.values().filter_map(|groups| groups.get(&partition.group)?.published.as_ref());
+        let is_due = partition.is_splitting() && (partition.is_split() || !is_deleted);
+        !is_due
+            && states.all(|it| {
+                if partition.is_split() { it.is_hollow } else { !it.is_estimated && !it.is_split() }
             })
     }
 
@@ -128,10 +140,10 @@ impl Observer {
             }
         }
         let catalog = world.machines.iter().find_map(|machine| Some(machine.node()?.catalog()));
-        for Partition { group, replicas, placement, .. } in
+        for Partition { group, replicas, placement, split, .. } in
             catalog.iter().flat_map(|it| it.partitions.values())
         {
-            text.push_str(&format!("\ngroup {group} belongs on {replicas:?}: {placement:?}"));
+            text.push_str(&format!("\ngroup {group} belongs on {replicas:?}: {placement:?} {split:?}"));
         }
         text
     }
@@ -142,6 +154,17 @@ impl Observer {
         self.is_led = Self::is_led(world, &look);
         if look.values().any(|groups| groups.values().any(|member| member.is_resting)) {
             marks.hit("path: a replica rested");
+        }
+        let states =
+            || look.values().flat_map(|groups| groups.values()).filter_map(|it| it.published.as_ref());
+        if states().any(|state| state.birth.is_some()) {
+            marks.hit("path: a partition was split");
+        }
+        if states()
+            .flat_map(|state| &state.shards)
+            .any(|it| it.rollovers.last().is_some_and(|last| last.index > it.opened))
+        {
+            marks.hit("path: a shard rolled over");
         }
         self.last = look;
         self.raft.look(world, &self.last, marks)

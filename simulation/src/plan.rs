@@ -254,6 +254,9 @@ pub struct Plan {
     /// The most that a node copies for moves, bytes a second; 0: any amount.
     #[serde(default)]
     pub move_rate: u64,
+    /// The age at which shards roll over, ms; 0: never.
+    #[serde(default)]
+    pub rollover_ms: u64,
     /// The tables.
     pub tables: Vec<TablePlan>,
     /// The users of the cluster.
@@ -285,6 +288,7 @@ impl Plan {
         };
         // Most runs that aim at one window are left to do that.
         plan.with_growth(if matches!(scenario, Scenario::Leaders | Scenario::Races) { 15 } else { 40 })
+            .with_lineage(if matches!(scenario, Scenario::Leaders | Scenario::Races) { 25 } else { 60 })
     }
 
     fn short(seed: u64, trims: bool) -> Self {
@@ -315,6 +319,7 @@ impl Plan {
             upgrades: false,
             shares_clients: false,
             replace_after_ms: 0,
+            rollover_ms: 0,
             move_rate: 0,
             faults: faults::any(&mut random, seed, nodes, faults_ms),
             tables,

@@ -200,6 +200,7 @@ impl World {
             | FaultKind::Clock { .. }
             | FaultKind::Replace { .. }
             | FaultKind::Join
+            | FaultKind::Splits { .. }
             | FaultKind::Moves { .. } => Vec::new(),
             FaultKind::IsolateLeader { group, .. } => {
                 self.leader(*group).into_iter().flat_map(from_others).collect()
@@ -371,6 +372,7 @@ impl World {
             FaultKind::Misreads { node, seed } => self.machines[*node].misread(Some(*seed)),
             FaultKind::Replace { node, is_lost } => self.replace(*node, *is_lost),
             FaultKind::Join => self.add_machine(),
+            FaultKind::Splits { seed } => self.shuffles.push(Shuffle::of_splits(*seed, self.plan.faults_ms)),
             FaultKind::Moves { seed } => self.shuffles.push(Shuffle::new(*seed, self.plan.faults_ms)),
         }
     }
@@ -481,7 +483,9 @@ impl World {
                 }
             }
             FaultKind::Misreads { node, .. } => self.machines[*node].misread(None),
-            FaultKind::Moves { seed } => self.shuffles.retain(|shuffle| !shuffle.is_of(*seed)),
+            FaultKind::Moves { seed } | FaultKind::Splits { seed } => {
+                self.shuffles.retain(|shuffle| !shuffle.is_of(*seed))
+            }
             FaultKind::ElectionStorm { seed } => self.storms.retain(|storm| !storm.is_of(*seed)),
             FaultKind::Squall { seed } => {
                 for squall in self.squalls.extract_if(.., |squall| squall.is_of(*seed)).collect::<Vec<_>>() {

@@ -207,10 +207,10 @@ async fn members_whose_node_is_killed_go_on_elsewhere_and_nothing_is_skipped() {
 
 /// A copy of a table that a consumer keeps up to date.
 #[derive(Default)]
-struct Mirror(BTreeMap<String, Item>);
+pub struct Mirror(pub BTreeMap<String, Item>);
 
 impl Mirror {
-    fn take(&mut self, batch: &ConsumedBatch) {
+    pub fn take(&mut self, batch: &ConsumedBatch) {
         for item in &batch.copied {
             let key = text(item, "id").expect("a key");
             assert!(

@@ -53,6 +53,7 @@ mod repeats;
 mod rest;
 mod restart;
 mod retention;
+mod splits;
 mod stream;
 mod support;
 mod transactions;

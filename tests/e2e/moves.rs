@@ -13,7 +13,7 @@ use crate::support::{
 };
 
 /// Runs a command against a node; returns its exit code and all its output.
-fn run(cluster: &Cluster, at: usize, arguments: &[&str]) -> (i32, String) {
+pub fn run(cluster: &Cluster, at: usize, arguments: &[&str]) -> (i32, String) {
     let endpoint = format!("http://{}", cluster.nodes[at].address);
     let (status, output) = run_in(cluster.root(), &[&["--endpoint", &endpoint], arguments].concat());
     (status.code().expect("it ended by itself"), output)
@@ -24,7 +24,7 @@ fn wait_for_plan(cluster: &Cluster, at: usize) {
     assert!(code == 0 && output.contains("Nothing is left to do."), "{output}");
 }
 
-async fn start(count: usize, flags: &[&str]) -> Cluster {
+pub async fn start(count: usize, flags: &[&str]) -> Cluster {
     let mut cluster = Cluster::unstarted(count).await;
     for node in &mut cluster.nodes {
         node.flags = flags.iter().map(ToString::to_string).collect();

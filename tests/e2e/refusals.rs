@@ -338,10 +338,10 @@ fn invalid_tables() -> Vec<Case> {
             "Both the Hash Key and the Range Key element in the KeySchema have the same name",
         ),
         (
-            "257 partitions",
+            "10,001 partitions",
             c,
-            with(vec![4 << 3, 0x81, 0x02]),
-            "partitions must be between 1 and 256, not 257",
+            with(vec![4 << 3, 0x91, 0x4e]),
+            "replicas, and may have 10000",
         ),
         (
             "retention too short",

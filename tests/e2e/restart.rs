@@ -104,7 +104,7 @@ async fn what_cannot_be_run_is_refused_with_the_reason() {
             vec!["serve", "--engine", "rocks"],
             "`rocks` is no storage engine: say fjall, redb, sled or memory",
         ),
-        ("", vec!["serve", "--partitions", "257"], "257 is not in 1..=256"),
+        ("", vec!["serve", "--partitions", "10001"], "10001 is not in 1..=10000"),
         ("", vec!["serve", "--bootstrap", "--join", &cluster.nodes[0].address], "cannot be used with"),
     ] {
         fs::write(&other, text).expect("written");

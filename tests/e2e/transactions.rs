@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use watertable::client::{
     Client, Consumed, ConsumerStart, Expression, Kind, OpenConsumer, Scan, Statement, StreamViewType,
 };
-use watertable::model::{AttributeValue, TableName, id::TableId};
+use watertable::model::{AttributeValue, HashRange, TableName, id::TableId};
 use watertable::{partition, storage};
 
 use super::consumers::{background, open, text};
@@ -72,7 +72,7 @@ async fn stored_decisions(cluster: &mut Cluster) -> Vec<usize> {
         cluster.level(at).await;
     }
     cluster.nodes.iter().for_each(|node| node.signal_stop());
-    let (from, to) = partition::old_decisions(TableId(1), 0, u64::MAX);
+    let (from, to) = partition::range_of(partition::Space::Decisions, TableId(1), HashRange::FULL);
     let mut counts = Vec::new();
     for node in &mut cluster.nodes {
         assert!(node.stopped().await.success());

@@ -31,6 +31,8 @@ async fn start(join: Vec<String>) -> Node {
         zone: String::new(),
         partitions: 8,
         replace_after: None,
+        split_bytes: None,
+        shard_rollover: None,
         move_rate: 64 << 20,
         function_endpoint: None,
         cluster_secret: Some(Secret::of([1, 2, 3, 4])),

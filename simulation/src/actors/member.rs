@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use watertable::client::{Client, Consumed, ConsumedBatch, ConsumerStart, Consumption, Error, OpenConsumer};
+use watertable::{
+    client::{Client, Consumed, ConsumedBatch, ConsumerStart, Consumption, Error, OpenConsumer},
+    stream::{ShardId, StreamArn},
+};
 
 use super::Cast;
 use crate::{
@@ -92,8 +95,11 @@ async fn leave(cast: &mut Cast, consumption: Consumption) {
 }
 
 fn note(cast: &Cast, receiver: usize, batch: &ConsumedBatch) {
+    // A consumer's id of a shard stands for all its rollovers, so only its stream is noted.
+    let stream_ms = ShardId::parse(&batch.shard_id).expect("it is an id").created_ms;
+    let arn = StreamArn { table: table_name(cast.table), stream_ms }.to_string();
     let received = batch.records.iter().map(|record| Received {
-        place: batch.shard_id.clone(),
+        place: arn.clone(),
         key: Key::of(cast.table, &record.keys).expect("records have the keys of their table"),
         number: record.sequence_number.clone(),
     });

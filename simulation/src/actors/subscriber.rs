@@ -9,7 +9,7 @@ use super::{
     reader::{began, note},
 };
 use crate::{
-    history::{Age, Reading},
+    history::{Age, Key, Reading},
     stage::{Asked, now},
 };
 
@@ -42,6 +42,7 @@ async fn subscribe(cast: &mut Cast, client: &Client, arn: &str, pace_ms: u64) {
     let began = began(&Start::TrimHorizon, asked, now());
     tracing::debug!(reader = cast.number, arn, ?began, "a subscription begins");
     let mut readings: BTreeMap<String, usize> = BTreeMap::new();
+    let mut newest = BTreeMap::new();
     let mut patience = cast.random.between(5, 200);
     while cast.goes_on() && patience > 0 {
         patience -= 1;
@@ -67,6 +68,14 @@ async fn subscribe(cast: &mut Cast, client: &Client, arn: &str, pace_ms: u64) {
                 history.readings.len() - 1
             })
         });
+        for record in &records {
+            let number = &record.sequence_number;
+            let before = newest.insert(Key::of(table, &record.keys), number.clone());
+            assert!(
+                before.as_ref() < Some(number),
+                "a subscription shows record {number} after {before:?} of its item"
+            );
+        }
         note(cast, reading, records);
         if ended {
             cast.shared.history(|history| history.readings[reading].ended = true);

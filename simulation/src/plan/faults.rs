@@ -91,6 +91,8 @@ pub enum FaultKind {
     Join,
     /// While it lasts, replicas are moved at random: also back to where they were, and before the last move is done.
     Moves { seed: u64 },
+    /// While it lasts, some partitions are split, also while they move.
+    Splits { seed: u64 },
 }
 
 impl FaultKind {
@@ -145,6 +147,7 @@ impl FaultKind {
             Self::Replace { .. } => "replace",
             Self::Join => "join",
             Self::Moves { .. } => "moves",
+            Self::Splits { .. } => "splits",
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Nodes that join or are lost, and replicas that move, on top of any plan.
+//! Nodes that join or are lost, replicas that move, partitions that split and shards that roll over, on top of any plan.
 
 use super::{Fault, FaultKind, Plan};
 use crate::entropy::Random;
@@ -26,6 +26,25 @@ impl Plan {
             });
         }
         self.faults.sort_by_key(|fault| fault.at_ms);
+        self
+    }
+
+    /// Adds splits to `percent` of all runs, and rollovers to most of those and some others.
+    pub(super) fn with_lineage(mut self, percent: u64) -> Self {
+        let (mut random, faults_ms) = (Random::new(self.seed, "lineage"), self.faults_ms);
+        let splits = random.percent(percent);
+        if random.percent(if splits { 60 } else { 20 }) {
+            self.rollover_ms = random.between(faults_ms / 6, faults_ms / 2).max(2000);
+        }
+        if splits {
+            let at_ms = random.below(faults_ms / 2);
+            self.faults.push(Fault {
+                at_ms,
+                for_ms: faults_ms - at_ms,
+                kind: FaultKind::Splits { seed: random.next() },
+            });
+            self.faults.sort_by_key(|fault| fault.at_ms);
+        }
         self
     }
 }

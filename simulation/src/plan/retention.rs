@@ -34,6 +34,7 @@ impl Plan {
             upgrades: false,
             shares_clients: false,
             replace_after_ms: 0,
+            rollover_ms: 0,
             move_rate: 0,
             faults: faults(&mut random, nodes, faults_ms),
             tables,

@@ -49,7 +49,10 @@ impl Judged {
             let applied = index(published.applied);
             let all = &published.indexing.indexes.all;
             let has_local = all.values().any(|index| matches!(index.place, IndexLocation::Local(_)));
-            if !has_local || self.at.insert((node, member.group), applied) == Some(applied) {
+            if !has_local
+                || published.is_split()
+                || self.at.insert((node, member.group), applied) == Some(applied)
+            {
                 continue;
             }
             let Some(machine) = sight.world.machines[node].node() else { continue };
@@ -81,7 +84,9 @@ impl Judged {
                 let size = compare(&index.schema, &items, &stored(Space::Local(number))?).map_err(wrong)?;
                 marks.add("invariant: local_index", 1 + size.items);
                 let counted = published.indexing.sizes.get(&number).copied().unwrap_or_default();
-                judge_size(counted, size).map_err(wrong)?;
+                if !published.is_estimated {
+                    judge_size(counted, size).map_err(wrong)?;
+                }
             }
         }
         Ok(())

@@ -36,8 +36,11 @@ pub fn check(world: &World, look: &Look, marks: &mut Marks) -> Result<(), Violat
                 has_nothing(world, *node, partition)?;
                 continue;
             }
-            let items = dump(world, *node, (&from, to.as_ref()))?;
-            item_counts::check(*group, *node, items.len(), look, marks)?;
+            let mut items = BTreeMap::new();
+            if !partition.is_split() {
+                items = dump(world, *node, (&from, to.as_ref()))?;
+                item_counts::check(*group, *node, items.len(), look, marks)?;
+            }
             match &first {
                 None => first = Some((*node, items)),
                 Some((other, expected)) => {
@@ -55,7 +58,9 @@ fn has_nothing(world: &World, node: usize, partition: &Partition) -> Result<(), 
     let logged = world.machines[node].node().map(|it| it.log_entries(partition.group, 0, u64::MAX));
     let mut has_some = matches!(logged, Some(Err(log::Error::Trimmed { .. })));
     has_some |= logged.is_some_and(|entries| entries.is_ok_and(|entries| !entries.is_empty()));
-    for (from, to) in all_ranges(partition.table, partition.range) {
+    for (from, to) in
+        all_ranges(partition.table, partition.range).into_iter().filter(|_| !partition.is_split())
+    {
         has_some |= !dump(world, node, (&from, to.as_ref()))?.is_empty();
     }
     let what = format!("{} has no replica of group {}, but items or entries", name(node), partition.group);

@@ -16,9 +16,10 @@ impl World {
     /// Lets them all act.
     pub(super) fn strike(&mut self, marks: &mut Marks) {
         let (machines, now) = (&self.machines, self.sim.elapsed());
-        let moves: Vec<_> = self.shuffles.iter_mut().filter_map(|it| it.next_move(machines, now)).collect();
+        let moves: Vec<_> =
+            self.shuffles.iter_mut().filter_map(|it| it.next_command(machines, now)).collect();
         for command in moves {
-            tracing::info!(?command, "a replica is moved");
+            tracing::info!(?command, "a replica is moved, or a partition split");
             self.order(Order { command, done: tokio::sync::oneshot::channel().0 });
         }
         let mut storms = std::mem::take(&mut self.storms);

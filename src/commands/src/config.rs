@@ -34,6 +34,10 @@ pub struct Config {
     pub threads: Option<NonZero<usize>>,
     /// Partitions of a new table if its creator gives no number.
     pub partitions: u32,
+    /// The size of its items at which a partition is split, MiB.
+    pub split_size_mib: NonZero<u32>,
+    /// The age at which a shard is closed and continued by a child: a duration, or `never`.
+    pub shard_rollover: String,
     /// How long a node may be down before its replicas are rebuilt on others: a duration, or `never`.
     pub replace_after: String,
     /// The most that this node copies for moves of replicas, MiB a second.
@@ -79,6 +83,8 @@ impl Default for Config {
             tail_mib: 128,
             threads: None,
             partitions: 4,
+            split_size_mib: const { NonZero::new(2048).expect("it is not 0") },
+            shard_rollover: "4h".to_owned(),
             replace_after: "30m".to_owned(),
             move_rate_mib: const { NonZero::new(64).expect("it is not 0") },
             function_endpoint: None,

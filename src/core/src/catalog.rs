@@ -13,7 +13,8 @@
 //!
 //! Invariants:
 //! - Ids of nodes, tables and groups rise and are never reused.
-//! - The partitions of a table cover every hash exactly once.
+//! - The partitions of a table cover every hash exactly once. One that was split is no longer among them, but
+//!   stays until its shards are trimmed (`split`).
 //! - A table name belongs to at most one table that is not deleted.
 //! - At most one stream of a table is on, and it is the last one.
 //! - A shard of a trigger or a consumer has one epoch at a time; reports from other epochs are ignored (`trigger`,
@@ -39,6 +40,7 @@ mod refusal;
 #[cfg(any(test, feature = "samples"))]
 mod samples;
 mod shard;
+mod split;
 mod state;
 mod stored;
 mod stream;
@@ -48,7 +50,7 @@ pub use access::{
     AccessCommand, AccessKey, AuditEvent, AuditOutcome, Authority, KeyChange, ResourcePolicy, Rotation,
     SecretText,
 };
-pub use command::{Command, LeaderReport, Outcome};
+pub use command::{Command, LeaderReport, Lineage, Outcome};
 pub use consumer::{
     Consumer, ConsumerCommand, ConsumerKey, ConsumerProgress, ConsumerShard, ConsumerStart, Join, Member,
 };
@@ -57,12 +59,13 @@ pub use map::Map;
 pub use membership::{MOVES_MAX, MemberCommand};
 pub use moves::{Assignment, Move, MoveCommand, Placement, Reason};
 pub use options::{Billing, Encryption, Maximum, Options, OptionsChange, TAGS_MAX, TableClass, Throughput};
-pub use placement::{CATALOG_VOTERS_MAX, REPLICAS, Share, target_group_size};
+pub use placement::{CATALOG_VOTERS_MAX, REPLICAS, REPLICAS_PER_NODE_MAX, Share, target_group_size};
 pub use refusal::Refusal;
 pub use shard::{ShardKey, ShardPosition, Streams};
+pub use split::{ReportedSeal, Split, SplitCommand};
 pub use state::{Catalog, Node, Partition, Table, TableStatus};
 pub use stored::Writes;
-pub use stream::{Shard, Stream, StreamStatus};
+pub use stream::{Shard, ShardSpan, Stream, StreamStatus};
 pub use trigger::{
     Claim, NewTrigger, ProgressReport, SettingsChange, ShardProgress, ShardStart, StartingPosition, Trigger,
     TriggerCommand, Trouble,

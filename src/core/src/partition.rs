@@ -38,6 +38,8 @@
 //! **Readers continue where they were.** The checkpoints of triggers and consumers in the partition's shards are kept in the
 //! same log ([`Checkpoints`]).
 //!
+//! **A split seals the partition.** Its log then takes no more changes, and its children start from its state (`split`).
+//!
 //! **Bytes, not trees.** Items are equal if their canonical bytes are (`model::codec`), so "changes nothing" is a
 //! memcmp, by value: 1 and 1.0 are the same. Conditions, filters and projections work on the stored bytes, where they
 //! find a few attributes faster than the item could be decoded. Only an update decodes an item, and only the one it
@@ -68,6 +70,7 @@ mod overlay;
 mod range;
 mod read;
 mod readers;
+mod split;
 mod stored;
 mod traces;
 mod transaction;
@@ -80,7 +83,7 @@ pub use attempt::{StepContext, TransactionAttempt};
 pub use calls::RecentCalls;
 pub use capacity::{Units, read_units, write_units};
 pub use collection::{CollectionResize, collection_bytes, collection_key};
-pub use decision::{DECISION_RETENTION_MS, Decision, old_decisions};
+pub use decision::{DECISION_RETENTION_MS, Decision, DecisionKeys, former_decisions, is_old_decision};
 pub use entry::{Change, Control, Entry, IndexFeedOrigin, IndexFeedPosition, Offset, SideEffects};
 pub(crate) use entry::{ExpiryBackfill, TransactionPart};
 pub use error::Error;
@@ -95,6 +98,7 @@ pub use range::{
 };
 pub use read::{Fetch, Page, PageLimits, ProjectedItem, Select, find, get, page};
 pub use readers::{Checkpoint, Checkpoints, ReaderId};
+pub use split::{Birth, Recount, Seal, recount};
 pub use stored::stored_item;
 pub use traces::{Traces, decided_about_ms};
 pub use transaction::{CancelReason, Lock, StepResult, TransactionStep, evaluate_step, lock_of, read_lock};

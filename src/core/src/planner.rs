@@ -7,6 +7,7 @@
 //! 2. *Zones*: two replicas in one zone, while another zone has none.
 //! 3. *Replicas* are balanced by number, size and load (`balance`).
 //! 4. *Leaders* are balanced by number and load, once no replica moves.
+//! 5. *Splits* of partitions that are too large, or too busy while another node has room (`split`).
 //!
 //! A replica is always replaced by one on a live node, and is removed only after that one has caught up. So the planner never
 //! lowers the number of live replicas, unless an operator removes a node for which there is no other.
@@ -16,6 +17,7 @@ mod model;
 mod repair;
 #[cfg(test)]
 mod script_test;
+mod split;
 
 use std::collections::BTreeMap;
 
@@ -23,7 +25,7 @@ use serde::{Deserialize, Serialize};
 
 use self::model::Model;
 use crate::{
-    catalog::{Assignment, Catalog},
+    catalog::{Assignment, Catalog, Reason},
     model::id::{GroupId, NodeId},
 };
 
@@ -39,6 +41,8 @@ pub struct Observation {
     pub usage: BTreeMap<GroupId, Usage>,
     /// How long a node may be down before it counts as lost, ms; `None`: for ever.
     pub replace_after_ms: Option<u64>,
+    /// The size at which a partition is split, bytes; `None`: never.
+    pub split_bytes: Option<u64>,
 }
 
 /// The state of a node.
@@ -63,6 +67,12 @@ pub struct Usage {
     pub log_bytes: u64,
     /// Requests a second, averaged over about a minute.
     pub load: f32,
+    /// The hash that divides its items; absent if they have only one, or it is small.
+    #[serde(default)]
+    pub size_cut: Option<u64>,
+    /// The hash that divides its recent requests; absent if most are for one hash, or there are few.
+    #[serde(default)]
+    pub load_cut: Option<u64>,
 }
 
 impl Usage {
@@ -83,6 +93,12 @@ pub struct Plan {
     pub deletions: usize,
     /// Whether the planner is paused.
     pub is_paused: bool,
+    /// The splits that are under way or due.
+    #[serde(default)]
+    pub splits: Vec<SplitStep>,
+    /// Whether partitions split and shards roll over by themselves.
+    #[serde(default)]
+    pub splits_automatically: bool,
 }
 
 impl Plan {
@@ -98,7 +114,10 @@ impl Plan {
     /// Whether nothing is left that will be done without an operator.
     pub fn is_done(&self) -> bool {
         let is_coming = |obstacle: &Obstacle| matches!(obstacle.cause, Cause::NotLostYet { .. });
-        self.steps.is_empty() && self.deletions == 0 && !self.obstacles.iter().any(is_coming)
+        self.steps.is_empty()
+            && self.splits.is_empty()
+            && self.deletions == 0
+            && !self.obstacles.iter().any(is_coming)
     }
 }
 
@@ -111,6 +130,21 @@ pub struct Step {
     pub state: StepState,
     /// How many bytes each new replica has to copy.
     pub bytes: u64,
+}
+
+/// The split of one partition.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SplitStep {
+    /// The partition.
+    pub group: GroupId,
+    /// The first hash of each child but the first.
+    pub cuts: Vec<u64>,
+    /// Why; absent: an operator has asked for it, or it is sealed.
+    pub reason: Option<Reason>,
+    /// Whether its children have taken over already.
+    pub is_sealed: bool,
+    /// How far it is.
+    pub state: StepState,
 }
 
 /// How far a step is.
@@ -161,6 +195,7 @@ pub fn plan(catalog: &Catalog, observation: &Observation) -> Plan {
         model.balance_leaders();
     }
     model.list_transfers();
+    model.split();
     model.plan.steps.sort_by_key(|step| step.state != StepState::Running);
     model.plan
 }

@@ -33,4 +33,4 @@ pub use event::{EVENT_SOURCE, EVENT_VERSION, write_identity};
 pub use iterator::{Cursor, Error, IteratorPosition, ShardIterator, Start};
 pub use record::{EventName, Record, RecordBuilder};
 pub use retention::{CLOCK_OFFSET_MS_MAX, LogSamples, cutoff, last_before};
-pub use shard::{Numbering, SequenceNumber, ShardId};
+pub use shard::{Numbering, Rollover, SequenceNumber, ShardId};

@@ -9,6 +9,7 @@
 //!   learners, and become voters together once they have caught up. Until then the old voters decide alone, whichever
 //!   node dies.
 //! - Replicas and leaders move as the planner decides (`moves`).
+//! - Partitions are split, and shards roll over (`splits`).
 //! - A node that leaves is forgotten once its replicas have moved (`leaving`).
 //! - Idle groups sleep. Elections and leadership transfers are rate-limited (`groups`).
 //! - A leader that does not serve steps down (`watchdog`).
@@ -32,6 +33,7 @@ mod locks;
 mod moves;
 mod report;
 mod scan;
+mod splits;
 mod voters;
 mod watchdog;
 
@@ -46,6 +48,7 @@ pub fn start(node: &Node, timing: raft::Timing) {
     node.spawn("groups", groups::run(node.clone(), timing.heartbeat));
     node.spawn("cluster", cluster::run(node.clone(), timing.heartbeat));
     node.spawn("moves", moves::run(node.clone(), timing.heartbeat));
+    node.spawn("splits", splits::run(node.clone()));
     node.spawn("locks", locks::run(node.clone()));
     node.spawn("watchdog", watchdog::run(node.clone(), timing));
     node.spawn("health", report::run(node.clone(), timing.heartbeat));

@@ -58,17 +58,21 @@ pub use error::{Error, cancellation_code};
 pub(crate) use handle::NodeView;
 pub use handle::{Inventory, Node};
 pub(crate) use metrics::Metrics;
+pub use reconcile::survivor::PartitionRecovery;
 pub use routing::attempts::with_caller_timeout;
 pub(crate) use routing::request::ItemPageRequest;
 pub use routing::request::Vitals;
-pub(crate) use shards::StreamView;
 pub use shards::{RecordsPage, ShardView};
+pub(crate) use shards::{ShardRef, StreamView};
 pub use start::{Settings, StartError, StartedNode, start};
 
 // For `feeds`, which reads logs, `controller`, `recovery` and `server`.
 pub use admission::{AdmissionControl, REQUEST_MEMORY_MAX};
 pub(crate) use catalog_machine::CatalogMachine;
-pub(crate) use replica::handle::Replica;
+pub(crate) use replica::{
+    handle::{Replica, SealRequest},
+    reporter::leader_report,
+};
 pub(crate) use routing::request::{
     ChangePage, CopyPage, CopyRequest, LoggedChange, RecordsRequest, decode, encode,
 };

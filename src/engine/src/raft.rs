@@ -54,7 +54,7 @@ pub use group::Timing;
 pub(crate) use group::{Group, GroupConfig, PendingProposal, ProposeError};
 pub(crate) use leadership::Leadership;
 pub(crate) use log_store::LogStore;
-pub(crate) use machine::{LogPoint, Payload, StateMachine};
+pub(crate) use machine::{Children, LogPoint, Payload, StateMachine};
 pub use partition_machine::PartitionState;
 pub(crate) use partition_machine::{PartitionMachine, are_items_ahead, read_partition_state};
 pub(crate) use snapshot::{Header, SnapshotReceiver, SnapshotSender, Spool, next_snapshot_chunk};

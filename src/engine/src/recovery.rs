@@ -13,11 +13,16 @@
 mod replica;
 mod transactions;
 
-use std::{collections::BTreeMap, io, path::Path, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    path::Path,
+    sync::Arc,
+};
 
 use self::{replica::OfflineReplica, transactions::RecoveredCommit};
 use watertable_core::{
-    catalog::{Catalog, Command, MemberCommand},
+    catalog::{Catalog, Command, MemberCommand, Partition},
     model::{
         TableName, format,
         id::{GroupId, NodeId, TableId},
@@ -103,6 +108,10 @@ impl Recovery {
         Ok(Self { identity, log, items: stores.items, machine, catalog, replicas })
     }
 
+    fn owner(&self, partition: &Partition) -> Option<&OfflineReplica> {
+        replica::owner(&self.catalog, &self.replicas, partition)
+    }
+
     /// How often [`survey`](Self::survey) reports progress.
     pub fn survey_steps(&self) -> u64 {
         2 * self.replicas.len() as u64
@@ -113,7 +122,10 @@ impl Recovery {
         let others = self.catalog.nodes.values().filter(|node| node.id != self.identity.node);
         let tables = self.catalog.tables.values().filter(|table| table.deleted_ms.is_none());
         let tables = tables.map(|table| {
-            let ends = table.partitions.iter().filter_map(|group| Some(self.replicas.get(group)?.now_ms));
+            let ends = table
+                .partitions
+                .iter()
+                .filter_map(|group| Some(self.owner(self.catalog.partitions.get(group)?)?.now_ms));
             TableSurvey {
                 name: table.name.clone(),
                 partitions: table.partitions.len(),
@@ -148,12 +160,20 @@ impl Recovery {
         let io = || io_error("the log cannot be written");
         let mut index_revisions: BTreeMap<TableId, u64> = BTreeMap::new();
         for (group, replica) in &self.replicas {
-            let commits = survey.commits.get(group).map_or(&[][..], Vec::as_slice);
+            let commits =
+                survey.commits.get(group).filter(|_| !replica.is_sealed).map_or(&[][..], Vec::as_slice);
             self.force_single_voter(replica, commits).await.map_err(io())?;
             let revision = index_revisions.entry(replica.partition.table).or_default();
             *revision = replica.index_revision.max(*revision);
         }
-        let held = std::mem::take(&mut self.replicas).into_keys().collect();
+        let mut held: BTreeSet<GroupId> = self.replicas.keys().copied().collect();
+        for unborn in self.catalog.partitions.values().filter(|it| self.owner(it).is_some()) {
+            let log_store = LogStore::new(self.log.clone(), unborn.group);
+            // Its birth was not flushed, and is repeated when the node starts.
+            if held.insert(unborn.group) && !log_store.is_empty() {
+                log_store.force_single_voter(node, |_| Vec::new()).await.map_err(io())?;
+            }
+        }
         let recover = MemberCommand::Recover { cluster_id: cluster_id.clone(), node, held, index_revisions };
         // Older versions would skip `index_revisions`, so they must not join.
         let commands = [Command::SetNodeFormat { node, format: format::NEWEST }, Command::Member(recover)];

@@ -5,10 +5,10 @@ use watertable_core::{
     catalog::{Assignment, AuditEvent},
     health::{Finding, GroupHealth, Health, Severity},
     model::{TableName, id::NodeId},
-    planner::{Cause, Obstacle, Step, StepState},
+    planner::{Cause, Obstacle, SplitStep, Step, StepState},
 };
 use watertable_engine::{
-    node::{Inventory, Role, Vitals},
+    node::{Inventory, PartitionRecovery, Role, Vitals},
     operations::{access, cluster},
     telemetry::LoadSample,
 };
@@ -84,6 +84,8 @@ impl cluster_server::Cluster for Services {
         reply(cluster::plan(&caller_of(&request)?).await.map(|(plan, tables)| v1::GetPlanResponse {
             done: plan.is_done(),
             paused: plan.is_paused,
+            automatic_splits: plan.splits_automatically,
+            splits: plan.splits.iter().map(|split| split_out(split, tables.get(&split.group))).collect(),
             deletions: u32::try_from(plan.deletions).unwrap_or(u32::MAX),
             obstacles: plan.obstacles.into_iter().map(obstacle_out).collect(),
             steps: plan.steps.iter().map(|step| step_out(step, tables.get(&step.assignment.group))).collect(),
@@ -94,11 +96,39 @@ impl cluster_server::Cluster for Services {
         &self,
         request: Request<v1::UpdatePlannerRequest>,
     ) -> Reply<v1::UpdatePlannerResponse> {
-        let updated = match request.get_ref().paused {
-            Some(is_paused) => cluster::update_planner(&caller_of(&request)?, is_paused).await,
-            None => Ok(()),
+        let (caller, request) = (caller_of(&request)?, request.into_inner());
+        let updated = async {
+            if let Some(is_on) = request.automatic_splits {
+                cluster::set_automatic_splits(&caller, is_on).await?;
+            }
+            if let Some(is_paused) = request.paused {
+                cluster::update_planner(&caller, is_paused).await?;
+            }
+            Ok(v1::UpdatePlannerResponse {})
         };
-        reply(updated.map(|()| v1::UpdatePlannerResponse {}))
+        reply(updated.await)
+    }
+
+    async fn recover_partition(
+        &self,
+        request: Request<v1::RecoverPartitionRequest>,
+    ) -> Reply<v1::RecoverPartitionResponse> {
+        let v1::RecoverPartitionRequest { group_id, confirmed } = *request.get_ref();
+        let recovered = cluster::recover_partition(&caller_of(&request)?, group_id.into(), confirmed).await;
+        reply(recovered.map(|(PartitionRecovery { partition, survivor }, table)| {
+            let (survivor, last_index) = survivor.unzip();
+            v1::RecoverPartitionResponse {
+                table_name: table.map(|name| name.to_string()).unwrap_or_default(),
+                survivor: survivor.map(|node| node.0),
+                last_index: last_index.unwrap_or(0),
+                lost: partition
+                    .holders()
+                    .iter()
+                    .filter(|node| Some(**node) != survivor)
+                    .map(|node| node.0)
+                    .collect(),
+            }
+        }))
     }
 
     async fn create_invitation(
@@ -127,20 +157,35 @@ impl cluster_server::Cluster for Services {
     }
 }
 
-fn step_out(step: &Step, table: Option<&TableName>) -> v1::PlanStep {
-    let Assignment { group, from, to, reason } = &step.assignment;
-    let state = match step.state {
+fn state_out(state: StepState) -> String {
+    let name = match state {
         StepState::Running => "running",
         StepState::Ready => "ready",
         StepState::Queued => "queued",
     };
+    name.to_owned()
+}
+
+fn split_out(split: &SplitStep, table: Option<&TableName>) -> v1::PlanSplit {
+    let otherwise = if split.is_sealed { "completion" } else { "request" };
+    v1::PlanSplit {
+        group_id: split.group.0,
+        table_name: table.map(ToString::to_string).unwrap_or_default(),
+        children: u32::try_from(split.cuts.len() + 1).unwrap_or(u32::MAX),
+        reason: split.reason.map_or(otherwise, |reason| reason.name()).to_owned(),
+        state: state_out(split.state),
+    }
+}
+
+fn step_out(step: &Step, table: Option<&TableName>) -> v1::PlanStep {
+    let Assignment { group, from, to, reason } = &step.assignment;
     v1::PlanStep {
         group_id: group.0,
         table_name: table.map(ToString::to_string).unwrap_or_default(),
         from: from.iter().map(|node| node.0).collect(),
         to: to.iter().map(|node| node.0).collect(),
         reason: reason.name().to_owned(),
-        state: state.to_owned(),
+        state: state_out(step.state),
         bytes: step.bytes,
     }
 }

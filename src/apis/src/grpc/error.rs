@@ -31,7 +31,7 @@ pub(crate) fn status(error: &Error) -> Status {
         Error::TokenUsed => (Code::FailedPrecondition, "IdempotentParameterMismatchException"),
         Error::Trimmed => (Code::FailedPrecondition, "TrimmedDataAccessException"),
         Error::IteratorExpired => (Code::FailedPrecondition, "ExpiredIteratorException"),
-        Error::Unavailable(_) | Error::DiskFull => (Code::Unavailable, "ServiceUnavailable"),
+        Error::Unavailable(_) | Error::DiskFull | Error::Moved => (Code::Unavailable, "ServiceUnavailable"),
         Error::Overloaded => (Code::ResourceExhausted, "ThrottlingException"),
         Error::Unknown => (Code::Aborted, "OutcomeUnknown"),
         Error::Internal => (Code::Internal, "InternalServerError"),

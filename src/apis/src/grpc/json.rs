@@ -47,7 +47,8 @@ pub(crate) fn operation(name: &str) -> Option<MethodDescriptor> {
     .contains(&service);
     if !service.starts_with(PACKAGE)
         || is_left_out
-        || ["RemoveNode", "UpdatePlanner", "CreateInvitation", "RotateSecret"].contains(&method)
+        || ["RemoveNode", "UpdatePlanner", "RecoverPartition", "CreateInvitation", "RotateSecret"]
+            .contains(&method)
     {
         return None;
     }

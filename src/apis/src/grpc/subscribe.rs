@@ -1,17 +1,26 @@
 //! Subscriptions: push the records of all shards of a stream to a client.
+//!
+//! A shard is read after its parent, so the records of each item are in order. Clients stop when all shards that they know
+//! have ended, so each child has a response before its parent's end. They also take an empty response to mean that a shard
+//! has nothing more for now. So a child that existed when the subscription began is announced by its first page.
 
-use std::time::Duration;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
 
-use tokio::sync::mpsc;
+use futures::future::BoxFuture;
+use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 use watertable_core::{
     catalog::{ShardPosition, StreamStatus},
-    stream::{ShardId, StreamArn},
+    stream::{Cursor, ShardId, StreamArn},
 };
 use watertable_engine::{
     feeds::LogReader,
     guard::Guarded,
-    node::Error,
+    node::{Error, ShardView},
     operations::streams::{self, IteratorStart, start_cursor},
 };
 use watertable_wire::rpc::wire::v1;
@@ -22,16 +31,24 @@ use super::{error::status, streams::record_out};
 const PAGES_MAX: usize = 4;
 /// Most records in a page. Larger pages are no faster, and hold up the node's other tasks for longer.
 const PAGE_RECORDS_MAX: usize = 250;
-/// How often to check whether a stream has been turned on.
+/// How often to check whether a stream has been turned on, or a shard has children.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) type Pushed = Result<v1::SubscribeResponse, Status>;
 
 /// Where a subscription starts in a shard.
-fn start_in(request: &v1::SubscribeRequest, shard: ShardId) -> Result<IteratorStart<'_>, Error> {
-    let id = shard.to_string();
-    if let Some(position) = request.resume.iter().find(|position| position.shard_id == id) {
-        return Ok(IteratorStart::After(&position.sequence_number));
+fn start_in<'a>(
+    request: &'a v1::SubscribeRequest,
+    shard: &ShardView,
+    is_oldest: bool,
+) -> Result<IteratorStart<'a>, Error> {
+    let positions =
+        request.resume.iter().filter_map(|it| Some((ShardId::parse(&it.shard_id)?, &it.sequence_number)));
+    // A position in a shard that has rolled over and is trimmed shows whether records were missed since.
+    let counts =
+        |id: &ShardId| *id == shard.id || (is_oldest && id.group == shard.id.group && *id < shard.id);
+    if let Some((_, number)) = positions.filter(|(id, _)| counts(id)).max_by_key(|(id, _)| *id) {
+        return Ok(IteratorStart::After(number));
     }
     match (request.start(), request.timestamp_ms) {
         (v1::ShardIteratorType::TrimHorizon, None) => Ok(IteratorStart::TrimHorizon),
@@ -58,43 +75,131 @@ pub(super) async fn subscribe(
         tokio::time::sleep(POLL_INTERVAL).await;
         view = streams::view(caller, &arn).await?;
     }
+    let (mut starts, mut oldest) = (BTreeMap::new(), Vec::new());
+    for shard in &view.shards {
+        // They are sorted, and a parent comes before its children.
+        let is_oldest = shard.parent.is_none_or(|parent| !starts.contains_key(&parent));
+        starts.insert(
+            shard.id,
+            start_cursor(caller, &arn, shard.id, start_in(&request, shard, is_oldest)?).await?,
+        );
+        oldest.extend(is_oldest.then_some(*shard));
+    }
     let (pages, receiver) = mpsc::channel(PAGES_MAX);
-    for shard in view.shards {
-        let cursor = start_cursor(caller, &arn, shard.id, start_in(&request, shard.id)?).await?;
-        let reader = LogReader::new(ShardPosition::At(cursor));
-        caller.spawn("subscription", push(caller.clone(), arn.clone(), shard.id, reader, pages.clone()));
+    let subscription =
+        Arc::new(Subscription { caller: caller.clone(), arn, starts: Mutex::new(starts), pages });
+    for shard in oldest {
+        subscription.follow(shard, None);
     }
     Ok(receiver)
 }
 
-/// Pushes the records of one shard.
-async fn push(
+/// What the tasks of a subscription's shards share.
+struct Subscription {
     caller: Guarded,
     arn: StreamArn,
-    shard: ShardId,
-    mut reader: LogReader,
+    /// Where to start in the shards that existed at the beginning, until they are begun.
+    starts: Mutex<BTreeMap<ShardId, Option<Cursor>>>,
     pages: mpsc::Sender<Pushed>,
-) {
-    let shard_id = shard.to_string();
-    loop {
-        let read = tokio::select! {
-            read = streams::poll(&caller, &arn, shard, &mut reader, PAGE_RECORDS_MAX) => read,
-            () = pages.closed() => return,
-        };
-        match read {
-            Ok(Some(records)) => {
-                let records: Vec<_> = records.into_iter().map(record_out).collect();
-                let shard_end = *reader.position() == ShardPosition::Done;
-                let response = v1::SubscribeResponse { shard_id: shard_id.clone(), records, shard_end };
-                if pages.send(Ok(response)).await.is_err() || shard_end {
-                    return;
-                }
+}
+
+/// The handshake between a child and its parent: the child is announced, then the parent ends.
+struct Succession {
+    /// Dropped once the child is announced.
+    announced: oneshot::Sender<()>,
+    /// Closed once the parent's end is sent.
+    parent_ended: oneshot::Receiver<()>,
+}
+
+impl Subscription {
+    /// Starts the task that pushes the records of a shard.
+    fn follow(self: &Arc<Self>, shard: ShardView, succession: Option<Succession>) {
+        let this = self.clone();
+        let task: BoxFuture<'static, ()> = Box::pin(async move {
+            // It is kept until an error is sent: the parent's end must not overtake that.
+            let mut succession = succession;
+            if let Err(error) = this.push(shard, &mut succession).await {
+                let _ = this.pages.send(Err(status(&error))).await; // the subscriber may be gone
             }
-            Ok(None) => {}
-            Err(error) => {
-                let _ = pages.send(Err(status(&error))).await; // the subscriber may be gone
-                return;
-            }
+        });
+        self.caller.spawn("subscription", task);
+    }
+
+    /// Pushes the records of one shard, and has its children followed. Returns early if the subscriber is gone.
+    async fn push(
+        self: &Arc<Self>,
+        shard: ShardView,
+        succession: &mut Option<Succession>,
+    ) -> Result<(), Error> {
+        let start = self.starts.lock().unwrap_or_else(PoisonError::into_inner).remove(&shard.id);
+        if start.is_none() {
+            self.send(shard.id, Vec::new(), false, succession).await;
         }
+        let mut reader = LogReader::new(ShardPosition::At(start.unwrap_or(Some(Cursor::at(shard.starting)))));
+        let last = loop {
+            let read = tokio::select! {
+                read = streams::poll(&self.caller, &self.arn, shard.id, &mut reader, PAGE_RECORDS_MAX) => read?,
+                () = self.pages.closed() => return Ok(()),
+            };
+            let Some(records) = read else { continue };
+            let records = records.into_iter().map(record_out).collect();
+            if reader.position().is_done() {
+                break records;
+            }
+            self.send(shard.id, records, false, succession).await;
+        };
+        let children = self.children(shard.id).await?;
+        if children.is_empty() && succession.is_none() {
+            self.send(shard.id, last, true, succession).await;
+            return Ok(());
+        }
+        if !last.is_empty() || succession.is_some() {
+            self.send(shard.id, last, false, succession).await;
+        }
+        let mut waiting = Vec::new();
+        for child in children {
+            let ((announced, is_announced), (ended, parent_ended)) =
+                (oneshot::channel(), oneshot::channel::<()>());
+            self.follow(child, Some(Succession { announced, parent_ended }));
+            waiting.push((is_announced, ended));
+        }
+        for (is_announced, _) in &mut waiting {
+            let _ = is_announced.await; // nothing is ever sent
+        }
+        self.send(shard.id, Vec::new(), true, succession).await;
+        Ok(())
+    }
+
+    /// Sends a response. After a child's first, it waits for the parent's end.
+    async fn send(
+        &self,
+        shard: ShardId,
+        records: Vec<v1::Record>,
+        shard_end: bool,
+        succession: &mut Option<Succession>,
+    ) {
+        let response = v1::SubscribeResponse { shard_id: shard.to_string(), records, shard_end };
+        let _ = self.pages.send(Ok(response)).await; // the next read notices if the subscriber is gone
+        if let Some(Succession { announced, parent_ended }) = succession.take() {
+            drop(announced);
+            let _ = parent_ended.await; // nothing is ever sent
+        }
+    }
+
+    /// The children of a shard that has ended, once this node's catalog knows of the end.
+    async fn children(&self, parent: ShardId) -> Result<Vec<ShardView>, Error> {
+        while !self.pages.is_closed() {
+            let mut view = match streams::view(&self.caller, &self.arn).await {
+                Err(Error::NotFound(_)) => break,
+                view => view?,
+            };
+            if view.shards.iter().all(|shard| shard.id != parent || shard.ending.is_some()) {
+                view.shards.retain(|shard| shard.parent == Some(parent));
+                let are_trimmed = view.shards.is_empty() && view.status == StreamStatus::Enabled;
+                return if are_trimmed { Err(Error::Trimmed) } else { Ok(view.shards) };
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(Vec::new())
     }
 }

@@ -126,6 +126,7 @@ pub(super) fn table_out(caller: &Guarded, table: &Table) -> v1::TableDescription
         retention_ms: table.retention_ms,
         table_arn: table_arn(&table.name),
         indexes: indexes_out(table),
+        splits_pending: u32::try_from(tables::splits_pending(caller, table)).unwrap_or(u32::MAX),
         time_to_live: table.expiry.as_ref().map(|(attribute, _)| v1::TimeToLiveSpecification {
             enabled: true,
             attribute_name: attribute.to_string(),
@@ -193,12 +194,14 @@ async fn partitions(
     let usage = tables::usage(caller, &table).await;
     let partitions = described.into_iter().map(|(view, shards)| {
         let partition = &view.partition;
-        let Usage { item_bytes, log_bytes, load } = usage.get(&partition.group).copied().unwrap_or_default();
+        let Usage { item_bytes, log_bytes, load, .. } =
+            usage.get(&partition.group).copied().unwrap_or_default();
         v1::PartitionDescription {
             term: partition.leader.map_or(0, |(_, term)| term),
             item_bytes,
             log_bytes,
             load,
+            splitting: partition.is_splitting(),
             incoming: partition
                 .replicas
                 .iter()
@@ -227,6 +230,13 @@ async fn partitions(
     Ok(v1::DescribePartitionsResponse { partitions: partitions.collect(), retention_ms: table.retention_ms })
 }
 
+async fn split(caller: &Guarded, request: v1::SplitTableRequest) -> Result<v1::SplitTableResponse, Error> {
+    let count =
+        tables::split(caller, &request.table_name, Some(request.partitions).filter(|count| *count > 0))
+            .await?;
+    Ok(v1::SplitTableResponse { partitions: u32::try_from(count).unwrap_or(u32::MAX) })
+}
+
 async fn list(caller: &Guarded, request: v1::ListTablesRequest) -> Result<v1::ListTablesResponse, Error> {
     let start = request.exclusive_start_table_name.as_deref();
     let (table_names, last_evaluated_table_name) = tables::list(caller, start, request.limit).await?;
@@ -248,5 +258,6 @@ unary_service! {
     update_table(UpdateTableRequest) -> UpdateTableResponse = update;
     create_index(CreateIndexRequest) -> CreateIndexResponse = add_index;
     delete_index(DeleteIndexRequest) -> DeleteIndexResponse = remove_index;
+    split_table(SplitTableRequest) -> SplitTableResponse = split;
     delete_table(DeleteTableRequest) -> DeleteTableResponse = delete;
 }

@@ -39,12 +39,22 @@ pub(super) enum Command {
         #[arg(long, value_name = "COUNT", requires = "wait")]
         nodes: Option<usize>,
     },
-    /// Show which replicas and leaders move next and why; wait for that, or pause it.
+    /// Show what moves or splits next and why; wait for that, or pause it.
     #[command(after_help = "Examples:
   watertable cluster plan
   watertable cluster plan --wait           after adding nodes
   watertable cluster plan --pause          before a long maintenance")]
     Plan(plan::Arguments),
+    /// Show or set whether partitions split and shards roll over by themselves.
+    ///
+    /// It is on in a new cluster. In one that began with version 0.2 it is off: turn it on once all programs that read
+    /// streams look for new shards.
+    #[command(after_help = "Examples:\n  watertable cluster splits\n  watertable cluster splits on")]
+    Splits {
+        /// The new setting.
+        #[arg(value_parser = ["on", "off"])]
+        setting: Option<String>,
+    },
     /// Remove a node, alive or lost, from the cluster for good.
     ///
     /// Its replicas move to other nodes. Refused if the cluster or a partition could not accept writes without it.
@@ -91,6 +101,17 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
             waited
         }
         Command::Plan(arguments) => plan::run(&client, global.output, arguments).await,
+        Command::Splits { setting } => {
+            if let Some(setting) = setting {
+                client.set_automatic_splits(setting == "on").await?;
+            }
+            let is_on = client.cluster_plan().await?.automatic_splits;
+            let line = format!(
+                "Automatic splits and the rollover of shards are {}.",
+                if is_on { "on" } else { "off" }
+            );
+            global.output.print(json!({ "automaticSplits": is_on }), &line)
+        }
         Command::Remove { node, wait } => remove(global, &client, node, wait).await,
         Command::Invite { valid } => {
             let made = client.create_invitation(valid).await?;

@@ -7,17 +7,21 @@ use std::{
 
 use serde_json::{Value, json};
 use watertable_core::model::{AttributeName, KeyAttribute, KeySchema, TableName};
-use watertable_wire::client::{Client, Index, NewTable, Partition, StreamViewType, Table};
+use watertable_wire::client::{Client, Index, Kind, NewTable, Partition, StreamViewType, Table};
 
 use super::{
     Error, Global,
     global::PATIENCE,
     index::{self, attribute_json},
     key,
-    output::{Output, confirm, print_json, print_line, print_pairs, print_table},
+    output::{Output, confirm, print_json, print_line, print_pairs, print_table, progress},
     time,
     view::{parse_view, short_name, view_name},
 };
+
+/// How often `split` looks at the table, and when it says why that may take long.
+const SPLIT_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const SPLIT_HINT_DELAY: Duration = Duration::from_secs(10);
 
 /// The commands.
 #[derive(Debug, clap::Subcommand)]
@@ -55,6 +59,19 @@ pub(super) enum Command {
         /// Items no longer expire.
         #[arg(long, conflicts_with = "attribute")]
         off: bool,
+    },
+    /// Split the partitions of a table and of its global indexes while they are used, and wait until that is done.
+    ///
+    /// No item is copied. The stream's shards end, and their children continue. Partitions are never merged.
+    #[command(after_help = "Examples:
+  watertable table split orders                    halves every partition
+  watertable table split orders --partitions 16")]
+    Split {
+        /// The name of the table.
+        table: TableName,
+        /// How many partitions it is to have [default: twice as many as it has].
+        #[arg(long, value_parser = clap::value_parser!(u32).range(1..), value_name = "COUNT")]
+        partitions: Option<u32>,
     },
     /// Delete a table with all its items and wait until it is gone.
     #[command(after_help = "Example:\n  watertable table delete airports")]
@@ -97,8 +114,8 @@ pub(super) struct Shape {
     /// It orders the items that have the same partition key by another attribute: by-price=price:N.
     #[arg(long = "local-index", value_parser = index::parse_local, value_name = "NAME=SORT[/ATTRIBUTES]")]
     local_indexes: Vec<Index>,
-    /// Number of partitions, 1 to 256 [default: set by the cluster].
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=256))]
+    /// Number of partitions to begin with [default: set by the cluster].
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     pub partitions: Option<u32>,
     /// Turn on a stream with KEYS_ONLY, NEW_IMAGE, OLD_IMAGE or NEW_AND_OLD_IMAGES.
     #[arg(long, value_parser = parse_view, value_name = "VIEW")]
@@ -149,6 +166,11 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
         Command::Ttl { table, attribute, off: _ } => {
             show(global.output, &client.update_time_to_live(&table, attribute.as_ref()).await?)
         }
+        Command::Split { table, partitions } => {
+            let count = client.split_table(&table, partitions).await?;
+            wait_for_splits(global.output, &client, &table, count).await?;
+            show(global.output, &describe(&client, &table).await?)
+        }
         Command::Delete { table, yes } => {
             let asks = !yes && io::stdin().is_terminal();
             if asks && !confirm(&format!("Table {table} and all its items will be deleted."))? {
@@ -162,6 +184,25 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
             global.output.print(document, &format!("table {table} is deleted"))
         }
     }
+}
+
+/// Waits until a table has `count` partitions and no split is under way.
+async fn wait_for_splits(output: Output, client: &Client, name: &TableName, count: u32) -> Result<(), Error> {
+    let bar = progress(output, count.into(), "splitting {bar:30} {pos} of {len} partitions {elapsed} {msg}");
+    loop {
+        match client.describe_table(name).await {
+            Ok(table) if table.partitions.len() >= count as usize && table.splits_pending == 0 => break,
+            Ok(table) => bar.set_position(table.partitions.len() as u64),
+            Err(error) if error.kind() == Kind::Unavailable => {}
+            Err(error) => return Err(error.into()),
+        }
+        if bar.elapsed() > SPLIT_HINT_DELAY {
+            bar.set_message("(splits wait for moves, for index builds and for a majority)");
+        }
+        tokio::time::sleep(SPLIT_POLL_INTERVAL).await;
+    }
+    bar.finish_and_clear();
+    Ok(())
 }
 
 /// Describes a table, with the sizes of its indexes.

@@ -6,11 +6,14 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     AccessCommand, AccessKey, Claim, ConsumerCommand, IndexCommand, MemberCommand, MoveCommand, Options,
-    OptionsChange, Refusal, TriggerCommand,
+    OptionsChange, Refusal, ReportedSeal, SplitCommand, TriggerCommand,
 };
-use crate::model::{
-    KeySchema, StreamViewType, TableName,
-    id::{GroupId, NodeId, TableId, TriggerId},
+use crate::{
+    model::{
+        KeySchema, StreamViewType, TableName,
+        id::{GroupId, NodeId, TableId, TriggerId},
+    },
+    stream::Rollover,
 };
 
 /// A command that changes the catalog.
@@ -162,6 +165,8 @@ pub enum Command {
     Access(AccessCommand),
     /// A command about moves of replicas. Since format 9.
     Moves(MoveCommand),
+    /// A command about splits. Since format 10.
+    Split(SplitCommand),
 }
 
 impl Command {
@@ -191,6 +196,18 @@ pub struct LeaderReport {
     pub newest_stream_ms: u64,
     /// The last trimmed index, if any.
     pub trimmed: Option<u64>,
+    /// Since format 10.
+    #[serde(default)]
+    pub lineage: Lineage,
+}
+
+/// Where a partition's shards have children.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lineage {
+    /// The rollovers of its shards, by stream.
+    pub rollovers: BTreeMap<u64, Vec<Rollover>>,
+    /// Present once it is sealed.
+    pub seal: Option<ReportedSeal>,
 }
 
 /// The outcome of a command.

@@ -157,8 +157,37 @@ pub struct ConsumerProgress {
 impl Consumer {
     /// The shards to read now.
     fn readable_shards(&self, table: &Table) -> Vec<ShardKey> {
-        let is_done = |shard| self.shards.get(&shard).is_some_and(|it| it.position == ShardPosition::Done);
-        self.streams.readable(table, is_done)
+        self.streams.readable(table, |shard| self.is_done(shard))
+    }
+
+    pub(super) fn is_done(&self, shard: ShardKey) -> bool {
+        self.shards.get(&shard).is_some_and(|it| it.position.is_done())
+    }
+
+    /// The state of a shard that the consumer has not begun. It continues the copy of the shard before it, if there is one.
+    fn begin(&self, table: &Table, shard: ShardKey, incarnation: u64) -> ConsumerShard {
+        let known = table.stream(shard.stream_ms).and_then(|stream| stream.shards.get(&shard.group));
+        let position = known.map_or(ShardPosition::At(None), |it| ShardPosition::after_entry(it.opened));
+        let initial = ConsumerShard { epoch: incarnation, owner: None, assignee: None, position };
+        let last_in = |group| {
+            let is_before = |key: &ShardKey| key.group == group && *key < shard;
+            self.shards.iter().rev().find_map(|(key, state)| is_before(key).then_some(state))
+        };
+        match [shard.group].into_iter().chain(table.ancestors(shard.group)).find_map(last_in) {
+            Some(ConsumerShard { position: ShardPosition::DoneCopying { after }, epoch, .. }) => {
+                ConsumerShard {
+                    // That shard's epoch rose once more when it ended. If it had several owners, an earlier one may have been
+                    // sent items beyond `after`.
+                    epoch: incarnation + u64::from(*epoch as u32 > 2),
+                    position: ShardPosition::Copying {
+                        after: after.clone(),
+                        next: initial.position.cursor(),
+                    },
+                    ..initial
+                }
+            }
+            Some(_) | None => initial,
+        }
     }
 
     /// Whether the table is deleted and all its shards are completely read.
@@ -172,10 +201,9 @@ impl Consumer {
         // All shards of a consumer have the same upper half of the epoch, new shards too.
         let incarnation = self.shards.values().next().map_or(0, |state| state.epoch >> 32 << 32);
         for shard in &readable {
-            let known = table.stream(shard.stream_ms).and_then(|stream| stream.shards.get(&shard.group));
-            let position = known.map_or(ShardPosition::At(None), |it| ShardPosition::after_entry(it.opened));
-            let initial = ConsumerShard { epoch: incarnation, owner: None, assignee: None, position };
-            self.shards.entry(*shard).or_insert(initial);
+            if !self.shards.contains_key(shard) {
+                self.shards.insert(*shard, self.begin(table, *shard, incarnation));
+            }
         }
         let mut assigned: BTreeMap<u64, Vec<ShardKey>> =
             self.members.keys().map(|member| (*member, Vec::new())).collect();
@@ -269,7 +297,7 @@ impl Catalog {
             }
             ConsumerCommand::Progress(reports) => {
                 for report in reports {
-                    let (key, is_done) = (report.key.clone(), report.position == ShardPosition::Done);
+                    let (key, is_done) = (report.key.clone(), report.position.is_done());
                     if self.store_position(report) && is_done {
                         self.assign_consumer(&key);
                     }

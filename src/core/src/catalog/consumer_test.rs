@@ -17,8 +17,15 @@ fn name() -> TableName {
 fn report(catalog: &mut Catalog, group: u64, shards: &[(u64, u64, Option<u64>)]) {
     let newest_stream_ms = shards.last().map_or(0, |shard| shard.0);
     let (group, node) = (GroupId(group), NodeId(1));
-    let report =
-        LeaderReport { group, node, term: 1, shards: shards.to_vec(), newest_stream_ms, trimmed: None };
+    let report = LeaderReport {
+        group,
+        node,
+        term: 1,
+        shards: shards.to_vec(),
+        newest_stream_ms,
+        trimmed: None,
+        lineage: Default::default(),
+    };
     catalog.apply(Command::Report(vec![report]));
 }
 

@@ -83,6 +83,7 @@ fn what_partitions_of_0_1_stored_is_converted() {
             opened: 3,
             closed: Some(9),
             closed_ms: Some(3000),
+            rollovers: Vec::new(),
         }],
         newest_stream_ms: 1000,
         trimmed: Some(4),

@@ -1,7 +1,7 @@
 //! Secondary indexes of tables.
 //!
 //! The entries of a local index are in the partitions of its table. A global index is a table of its own that has no name
-//! for clients: `Table::index_of` says whose it is. It has as many partitions as its table, and gets its changes from
+//! for clients: `Table::index_of` says whose it is. It begins with as many partitions as its table, and gets its changes from
 //! them (`feeds`).
 
 use std::{
@@ -150,7 +150,7 @@ impl Table {
 
 impl Catalog {
     /// The table of a global index with this name.
-    fn index_table(&self, table: &Table, name: &str) -> Option<TableId> {
+    pub(super) fn index_table(&self, table: &Table, name: &str) -> Option<TableId> {
         match table.indexes.get(name)?.location {
             IndexLocation::Global(id) => Some(id),
             IndexLocation::Local(_) => None,
@@ -320,18 +320,19 @@ impl Catalog {
             index_revision: 0,
             expiry: None,
             index_of: Some(of),
+            parents: BTreeMap::new(),
         };
         self.tables.insert(id, index_table);
         id
     }
 
     /// Rebuilds the global indexes of a table from its items.
-    pub(super) fn rebuild_indexes(&mut self, id: TableId) {
+    pub(super) fn rebuild_indexes(&mut self, id: TableId, absent: Option<&BTreeSet<NodeId>>) {
         let Some(table) = self.tables.get(&id).cloned() else { return };
         for (name, index) in table.indexes {
             let IndexLocation::Global(location) = index.location else { continue };
             self.forget_table(location);
-            let location = IndexLocation::Global(self.add_index_table(id, &name, None));
+            let location = IndexLocation::Global(self.add_index_table(id, &name, absent));
             let missing = table.partitions.iter().copied().collect();
             if let Some(table) = self.tables.get_mut(&id) {
                 table.index_revision += 1;

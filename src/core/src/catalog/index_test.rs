@@ -55,6 +55,7 @@ fn lead_all(catalog: &mut Catalog) {
         shards: Vec::new(),
         newest_stream_ms: 0,
         trimmed: None,
+        lineage: Default::default(),
     };
     let reports = catalog.partitions.keys().map(report).collect();
     catalog.apply(Command::Report(reports));

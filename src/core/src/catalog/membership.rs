@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Catalog, Outcome, Partition, Placement, Refusal, Shard, placement::choose};
+use super::{Catalog, Outcome, Partition, Placement, Refusal, Shard, Split, placement::choose};
 use crate::model::id::{GroupId, NodeId, TableId};
 
 /// Most partitions that [`MemberCommand::Relocate`] moves at the same time: each move copies items.
@@ -202,8 +202,15 @@ impl Catalog {
         for partition in std::mem::take(&mut self.partitions).values().cloned() {
             let placement = Placement::default();
             let mut partition = Partition { replicas: vec![me], initial_members: 0, placement, ..partition };
+            if let Some(Split::Done { voters, is_complete, .. }) = &mut partition.split {
+                (*voters, *is_complete) = (vec![me], false); // this node may not have given birth yet
+            }
             if !held.contains(&partition.group) {
                 affected.insert(partition.table);
+                if partition.is_split() {
+                    self.forget_parent(partition.table, partition.group);
+                    continue;
+                }
                 partition = self.replace_lost_partition(partition);
             }
             self.partitions.insert(partition.group, partition);
@@ -211,27 +218,37 @@ impl Catalog {
         let of = |table: &TableId| self.tables.get(table).and_then(|table| table.index_of).unwrap_or(*table);
         let affected: BTreeSet<TableId> = affected.iter().map(of).collect();
         for table in affected {
-            self.rebuild_indexes(table); // they may lack entries, or have some of lost items
+            self.rebuild_indexes(table, None); // they may lack entries, or have some of lost items
         }
     }
 
     /// Replaces a lost partition by an empty one.
-    fn replace_lost_partition(&mut self, lost: Partition) -> Partition {
+    pub(super) fn replace_lost_partition(&mut self, lost: Partition) -> Partition {
         self.last_group += 1;
         let group = GroupId(self.last_group);
         if let Some(table) = self.tables.get_mut(&lost.table) {
             for slot in table.partitions.iter_mut().filter(|slot| **slot == lost.group) {
                 *slot = group;
             }
+            let parent = table.parents.remove(&lost.group);
+            table.parents.extend(parent.map(|parent| (group, parent)));
             for stream in &mut table.streams {
                 stream.shards.remove(&lost.group);
+                stream.skipped.remove(&lost.group);
                 if stream.ended_ms.is_some() {
                     // The new partition has no records of a stream that is off.
-                    stream.shards.insert(group, Shard { opened: 0, closed: Some(0), trimmed: true });
+                    stream.shards.insert(group, Shard { closed: Some(0), trimmed: true, ..Shard::default() });
                 }
             }
         }
-        Partition { group, generation: lost.generation + 1, initial_members: 1, leader: None, ..lost }
+        Partition {
+            group,
+            generation: lost.generation + 1,
+            initial_members: 1,
+            leader: None,
+            split: None,
+            ..lost
+        }
     }
 }
 

@@ -55,6 +55,7 @@ fn lead(catalog: &mut Catalog, node: u64) {
         shards: vec![(stream_ms, 3, None)],
         newest_stream_ms: stream_ms,
         trimmed: None,
+        lineage: Default::default(),
     };
     let reports = catalog.partitions.keys().copied().map(report).collect();
     catalog.apply(Command::Report(reports));

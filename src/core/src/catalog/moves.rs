@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Catalog, Outcome, Partition};
+use super::{Catalog, Outcome, Partition, Refusal};
 use crate::model::id::{GroupId, NodeId, Position};
 
 /// What the catalog knows about the moves of a partition's replicas.
@@ -30,6 +30,9 @@ pub struct Placement {
     /// A committed entry that is later than all that deleted replicas have acknowledged. A replica whose log ends before
     /// it does not stand for election, votes for no such log, and follows no leader of an earlier term.
     pub fence: Option<Position>,
+    /// Whether its one replica is to make itself the only voter, without the majority that it has lost. Since format 10.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_recovering: bool,
 }
 
 impl Placement {
@@ -147,6 +150,17 @@ pub enum MoveCommand {
     },
     /// Pauses the planner, or resumes it.
     SetPaused(bool),
+    /// Gives up the replicas of a partition that has lost its majority. Since format 10.
+    Recover {
+        /// The partition.
+        group: GroupId,
+        /// The epoch that it must still have.
+        epoch: u64,
+        /// The node whose replica continues alone; absent: an empty partition takes its place.
+        survivor: Option<NodeId>,
+        /// Now, ms since 1970.
+        now_ms: u64,
+    },
 }
 
 impl Partition {
@@ -183,7 +197,11 @@ impl Partition {
 }
 
 impl Catalog {
-    pub(super) fn change_moves(&mut self, command: MoveCommand) -> Outcome {
+    pub(super) fn change_moves(
+        &mut self,
+        command: MoveCommand,
+        absent: Option<&BTreeSet<NodeId>>,
+    ) -> Result<Outcome, Refusal> {
         match command {
             MoveCommand::Assign { assignments, now_ms } => {
                 assignments.into_iter().for_each(|assignment| self.assign(assignment, now_ms));
@@ -195,7 +213,7 @@ impl Catalog {
                 {
                     let members = moving.outgoing.into_iter().filter(|node| self.nodes.contains_key(node));
                     placement.obsolete.extend(members.map(|node| (node, epoch)));
-                    placement.fence = Some(committed);
+                    (placement.fence, placement.is_recovering) = (Some(committed), false);
                 }
             }
             MoveCommand::Release { node, groups } => {
@@ -213,13 +231,62 @@ impl Catalog {
                 }
             }
             MoveCommand::SetPaused(is_paused) => self.is_planner_paused = is_paused,
+            MoveCommand::Recover { group, epoch, survivor, now_ms } => {
+                let Some(lost) =
+                    self.partitions.get(&group).filter(|it| it.placement.epoch == epoch).cloned()
+                else {
+                    return Err(Refusal::Invalid(format!("partition {group} has changed meanwhile")));
+                };
+                self.recover_partition(lost, survivor, now_ms, absent);
+            }
         }
-        Outcome::Done
+        Ok(Outcome::Done)
+    }
+
+    fn recover_partition(
+        &mut self,
+        lost: Partition,
+        survivor: Option<NodeId>,
+        now_ms: u64,
+        absent: Option<&BTreeSet<NodeId>>,
+    ) {
+        let table = self.tables.get(&lost.table).and_then(|table| table.index_of).unwrap_or(lost.table);
+        match (survivor, self.partitions.get_mut(&lost.group)) {
+            (Some(survivor), Some(partition)) => {
+                let others = self.nodes.keys().filter(|node| **node != survivor && lost.lists(**node));
+                let placement = &mut partition.placement;
+                placement.epoch += 1;
+                placement.obsolete.extend(others.map(|node| (*node, placement.epoch)));
+                placement.is_recovering = true;
+                placement.moving = Some(Move {
+                    from: vec![survivor],
+                    outgoing: BTreeSet::new(),
+                    reason: Reason::Lost,
+                    since_ms: now_ms,
+                });
+                (partition.replicas, partition.initial_members) = (vec![survivor], 0);
+                partition.leader = Some((survivor, 0)); // the lost nodes may have known higher terms
+            }
+            _ if lost.is_split() => self.forget_parent(lost.table, lost.group),
+            _ => {
+                self.partitions.remove(&lost.group);
+                self.forget_readers(lost.group);
+                let new = self.replace_lost_partition(lost);
+                let replicas = self.first_replicas(new.group, absent, &mut BTreeMap::new());
+                let (initial_members, placement) = (replicas.len(), Placement::default());
+                self.partitions.insert(new.group, Partition { replicas, initial_members, placement, ..new });
+            }
+        }
+        if self.tables.get(&table).is_some_and(|table| table.deleted_ms.is_none()) {
+            self.rebuild_indexes(table, absent); // they may lack entries, or have some of lost items
+        }
     }
 
     fn assign(&mut self, assignment: Assignment, now_ms: u64) {
         let Assignment { group, from, to, reason } = assignment;
-        let Some(partition) = self.partitions.get_mut(&group).filter(|it| it.replicas == from) else {
+        let Some(partition) =
+            self.partitions.get_mut(&group).filter(|it| it.replicas == from && !it.placement.is_recovering)
+        else {
             return;
         };
         let (old, new): (BTreeSet<_>, BTreeSet<_>) =

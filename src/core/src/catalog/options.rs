@@ -12,6 +12,9 @@ use super::{Refusal, ResourcePolicy};
 /// Most tags of one table. Source: Amazon DynamoDB Developer Guide, "Tagging restrictions in DynamoDB".
 pub const TAGS_MAX: usize = 50;
 
+/// No throughput asks for more partitions than this: tests often provision absurd amounts.
+const PARTITIONS_WANTED_MAX: u64 = 64;
+
 /// The options of a table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Options {
@@ -173,6 +176,14 @@ impl Options {
         changed.encryption = change.encryption.or(changed.encryption);
         changed.warm_throughput = change.warm_throughput.or(changed.warm_throughput);
         Ok(changed)
+    }
+
+    /// How many partitions its provisioned or warm throughput asks for. One serves what 10 of DynamoDB's do, each of which
+    /// has 3,000 read and 1,000 write units.
+    pub fn partitions_wanted(&self) -> u32 {
+        let wanted = |it: Throughput| it.read.div_ceil(30_000).max(it.write.div_ceil(10_000));
+        let most = self.billing.provisioned().into_iter().chain(self.warm_throughput).map(wanted).max();
+        most.unwrap_or(1).clamp(1, PARTITIONS_WANTED_MAX) as u32
     }
 
     /// How often throughput was lowered on the day (UTC) of a time, ms since 1970.

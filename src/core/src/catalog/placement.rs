@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3DefaultBuilder;
 
 pub(super) use self::former::choose;
-use super::{Catalog, Map, Node, Partition};
+use super::{Catalog, Map, Node, Partition, Refusal};
 use crate::model::{
     format,
     id::{GroupId, NodeId},
@@ -21,6 +21,8 @@ use crate::model::{
 
 /// Replicas of a partition, if there are enough nodes.
 pub const REPLICAS: usize = 3;
+/// The most replicas that the nodes may have on average. It limits new tables and splits, never repairs.
+pub const REPLICAS_PER_NODE_MAX: usize = 10_000;
 
 /// Maximum number of voters of the catalog; further nodes are learners.
 pub const CATALOG_VOTERS_MAX: usize = 5;
@@ -118,6 +120,20 @@ impl Catalog {
             len if len >= REPLICAS || partition.leader.is_none() => len,
             len => target_group_size(len, self.nodes.keys().filter(is_free).count(), REPLICAS),
         }
+    }
+
+    /// Refuses more partitions if the nodes have no room for their replicas.
+    pub fn check_room(&self, partitions: usize) -> Result<(), Refusal> {
+        let nodes = self.nodes.len().saturating_sub(self.leaving.len()).max(1);
+        let replicas = (self.partitions.len() + partitions) * REPLICAS.min(nodes);
+        if partitions == 0 || replicas <= nodes * REPLICAS_PER_NODE_MAX {
+            return Ok(());
+        }
+        Err(Refusal::TooMany(format!(
+            "with {partitions} more partitions each node would have {} replicas, and may have {REPLICAS_PER_NODE_MAX}: add \
+             nodes, or delete tables",
+            replicas.div_ceil(nodes)
+        )))
     }
 
     /// Brings the shares up to date after a command, by the partitions that it has changed.

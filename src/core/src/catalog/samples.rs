@@ -50,8 +50,15 @@ impl Catalog {
     /// Reports a partition's leader, in a new term.
     pub fn report_sample_leader(&mut self, group: GroupId, node: NodeId) {
         let term = self.partitions[&group].leader.map_or(1, |(_, term)| term + 1);
-        let report =
-            LeaderReport { group, node, term, shards: Vec::new(), newest_stream_ms: 0, trimmed: None };
+        let report = LeaderReport {
+            group,
+            node,
+            term,
+            shards: Vec::new(),
+            newest_stream_ms: 0,
+            trimmed: None,
+            lineage: Default::default(),
+        };
         self.execute(Command::Report(vec![report]));
     }
 }

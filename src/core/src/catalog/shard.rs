@@ -1,5 +1,7 @@
 //! What all readers of a table's streams share: how a shard is identified, a position in it, and when it may be read.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +11,7 @@ use crate::{
     stream::{Cursor, ShardId},
 };
 
-/// Identifies a shard of a table. Stored and sent as a pair.
+/// Identifies a shard of a table, with all its rollovers: triggers and consumers read on across them. Stored and sent as a pair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "(u64, GroupId)", into = "(u64, GroupId)")]
 pub struct ShardKey {
@@ -20,14 +22,9 @@ pub struct ShardKey {
 }
 
 impl ShardKey {
-    /// The id that clients see.
+    /// The id that triggers and consumers show.
     pub fn id(self) -> ShardId {
         ShardId { created_ms: self.stream_ms, group: self.group }
-    }
-
-    /// Whether this shard may hold earlier changes of the items in `other`.
-    fn is_ancestor_of(self, other: Self) -> bool {
-        self.group == other.group && self.stream_ms < other.stream_ms
     }
 }
 
@@ -59,7 +56,7 @@ pub enum Streams {
 }
 
 impl Streams {
-    fn contains(self, stream_ms: u64) -> bool {
+    pub(super) fn contains(self, stream_ms: u64) -> bool {
         match self {
             Self::Only(only) => stream_ms == only,
             Self::Since(first) => stream_ms >= first,
@@ -83,7 +80,12 @@ impl Streams {
     /// the changes of each item in order.
     pub(super) fn readable(self, table: &Table, is_done: impl Fn(ShardKey) -> bool) -> Vec<ShardKey> {
         let unfinished: Vec<ShardKey> = self.shards(table).filter(|shard| !is_done(*shard)).collect();
-        let may_begin = |shard: &ShardKey| !unfinished.iter().any(|other| other.is_ancestor_of(*shard));
+        let oldest: BTreeMap<GroupId, u64> =
+            unfinished.iter().rev().map(|it| (it.group, it.stream_ms)).collect();
+        let may_begin = |shard: &ShardKey| {
+            oldest[&shard.group] == shard.stream_ms
+                && !table.ancestors(shard.group).any(|it| oldest.contains_key(&it))
+        };
         unfinished.iter().copied().filter(may_begin).collect()
     }
 }
@@ -104,6 +106,12 @@ pub enum ShardPosition {
     At(Option<Cursor>),
     /// The shard is closed and completely read.
     Done,
+    /// The shard is completely read, but its partition was split during the copy. The children continue that. Since
+    /// format 10.
+    DoneCopying {
+        /// The stored key of the last copied item.
+        after: Option<Bytes>,
+    },
 }
 
 impl ShardPosition {
@@ -113,11 +121,16 @@ impl ShardPosition {
         Self::At(Some(Cursor { index: index + 1, ordinal: 0 }))
     }
 
+    /// Whether nothing is left to read in the shard.
+    pub fn is_done(&self) -> bool {
+        matches!(self, Self::Done | Self::DoneCopying { .. })
+    }
+
     /// Where reading the log continues; `None`: at the trim horizon, or not at all.
     pub fn cursor(&self) -> Option<Cursor> {
         match self {
             Self::Copying { next, .. } | Self::At(next) => *next,
-            Self::Done => None,
+            Self::Done | Self::DoneCopying { .. } => None,
         }
     }
 }

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     AccessKey, AuditEvent, Authority, Billing, Command, Consumer, ConsumerKey, MemberCommand, Options,
-    OptionsChange, Outcome, Placement, Refusal, Rotation, Share, Stream, StreamStatus, TableIndex, Trigger,
-    map::Map,
+    OptionsChange, Outcome, Placement, Refusal, Rotation, Share, Split, Stream, StreamStatus, TableIndex,
+    Trigger, map::Map,
 };
 use crate::model::{
     AttributeName, HashRange, IndexLocation, KeySchema, StreamViewType, TableName, format,
@@ -27,7 +27,7 @@ pub struct Catalog {
     pub tables: Map<TableId, Table>,
     /// The tables that are not deleted, by name.
     pub names: Map<TableName, TableId>,
-    /// All partitions.
+    /// All partitions, including those that were split and have not retired.
     pub partitions: Map<GroupId, Partition>,
     /// The newest node id given out.
     pub last_node: u64,
@@ -74,6 +74,10 @@ pub struct Catalog {
     /// Whether the planner neither balances nor replaces lost nodes. Since format 9.
     #[serde(default)]
     pub is_planner_paused: bool,
+    /// Whether partitions split and shards roll over by themselves. A program written for an earlier format may list shards
+    /// only once, so a cluster that began in one leaves this to its operator. Since format 10.
+    #[serde(default)]
+    pub splits_automatically: bool,
 }
 
 /// A member of the cluster.
@@ -122,6 +126,9 @@ pub struct Table {
     /// If this table holds the entries of a global index: the table of that index.
     #[serde(default)]
     pub index_of: Option<TableId>,
+    /// The parent of each partition that has come from a split, until the parent retires. Since format 10.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub parents: BTreeMap<GroupId, GroupId>,
 }
 
 impl Table {
@@ -165,6 +172,12 @@ pub struct Partition {
     /// The moves of its replicas. Since format 9.
     #[serde(default, skip_serializing_if = "Placement::is_initial")]
     pub placement: Placement,
+    /// The format in which it was created, if that was 10 or later; else 0.
+    #[serde(default)]
+    pub format: u8,
+    /// Present once it is to be split. Since format 10.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub split: Option<Split>,
 }
 
 /// The parameters of [`Command::CreateTable`].
@@ -251,6 +264,7 @@ impl Catalog {
                     return Err(Refusal::AlreadyBootstrapped);
                 }
                 (self.cluster_id, self.secret) = (cluster_id, secret);
+                self.splits_automatically = format >= format::SPLITS;
                 let node = self.join(address, zone, 0);
                 self.formats.extend((format > 0).then_some((node, format)));
                 Ok(Outcome::Node(node))
@@ -301,7 +315,8 @@ impl Catalog {
                 self.replicate(absent);
                 Ok(Outcome::Done)
             }
-            Command::Moves(command) => Ok(self.change_moves(command)),
+            Command::Moves(command) => self.change_moves(command, absent),
+            Command::Split(command) => Ok(self.change_splits(command)),
             Command::Trigger(command) => self.change_trigger(command),
             Command::Consumer(command) => self.change_consumer(command),
             Command::Member(command) => self.change_members(command, absent.unwrap_or(&BTreeSet::new())),
@@ -362,12 +377,7 @@ impl Catalog {
         self.last_table += 1;
         let id = TableId(self.last_table);
         let groups = self.add_partitions(id, partitions as usize, absent);
-        let streams = stream.map(|view_type| Stream {
-            stream_ms: created_ms,
-            view_type,
-            ended_ms: None,
-            shards: BTreeMap::new(),
-        });
+        let streams = stream.map(|view_type| Stream::new(created_ms, view_type));
         let table = Table {
             id,
             name: name.clone(),
@@ -382,6 +392,7 @@ impl Catalog {
             index_revision: 0,
             expiry: None,
             index_of: None,
+            parents: BTreeMap::new(),
         };
         self.tables.insert(id, table);
         self.names.insert(name, id);
@@ -409,6 +420,8 @@ impl Catalog {
                 replicas,
                 leader: None,
                 placement: Placement::default(),
+                format: if self.format >= format::SPLITS { self.format } else { 0 },
+                split: None,
             };
             self.partitions.insert(group, partition);
             group
@@ -498,7 +511,7 @@ impl Catalog {
 
     pub(super) fn forget_table(&mut self, id: TableId) {
         if let Some(table) = self.tables.remove(&id) {
-            for group in table.partitions {
+            for group in table.groups() {
                 self.partitions.remove(&group);
             }
             self.reap_triggers();

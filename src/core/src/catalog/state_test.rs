@@ -62,7 +62,15 @@ fn report_all(
     let newest_stream_ms = table.streams.iter().map(|stream| stream.stream_ms).max().unwrap_or(0);
     for group in &table.partitions {
         let shards = shards.to_vec();
-        let report = LeaderReport { group: *group, node: NodeId(1), term, shards, newest_stream_ms, trimmed };
+        let report = LeaderReport {
+            group: *group,
+            node: NodeId(1),
+            term,
+            shards,
+            newest_stream_ms,
+            trimmed,
+            lineage: Default::default(),
+        };
         assert_eq!(catalog.apply(Command::Report(vec![report])), Outcome::Done);
     }
 }
@@ -214,6 +222,7 @@ fn an_older_leader_is_not_believed() {
             shards: vec![],
             newest_stream_ms: 0,
             trimmed: None,
+            lineage: Default::default(),
         }])
     };
     catalog.apply(report(2, 7));
@@ -245,6 +254,7 @@ fn a_shard_that_was_trimmed_before_it_was_reported_is_closed() {
             shards: vec![],
             newest_stream_ms,
             trimmed: Some(7),
+            lineage: Default::default(),
         }])
     };
     let stream_ms = catalog.table(&name("airports")).expect("exists").streams[0].stream_ms;

@@ -134,6 +134,7 @@ mod tests {
             shards: vec![],
             newest_stream_ms: 0,
             trimmed: None,
+            lineage: Default::default(),
         };
         let found = Command::Bootstrap {
             cluster_id: text("c"),

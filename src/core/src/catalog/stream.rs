@@ -1,13 +1,13 @@
 //! The streams of tables: turning them on and off, what leaders report of their shards, and when they are removed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use super::{Catalog, LeaderReport, Outcome, Refusal, Table};
 use crate::{
     model::{StreamViewType, TableName, format, id::GroupId},
-    stream::Numbering,
+    stream::{Numbering, Rollover, ShardId},
 };
 
 /// A stream of a table.
@@ -21,6 +21,9 @@ pub struct Stream {
     pub ended_ms: Option<u64>,
     /// Its shards, by partition, as far as reported.
     pub shards: BTreeMap<GroupId, Shard>,
+    /// The partitions that have no shard in it, because it had ended when they came from a split. Since format 10.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub skipped: BTreeSet<GroupId>,
 }
 
 /// The end time of a discarded stream. No other stream has it.
@@ -29,6 +32,32 @@ const DISCARDED_MS: u64 = 0;
 const AHEAD_MS_MAX: u64 = 60_000;
 
 impl Stream {
+    /// A stream that no partition has opened yet.
+    pub fn new(stream_ms: u64, view_type: StreamViewType) -> Self {
+        Self { stream_ms, view_type, ended_ms: None, shards: BTreeMap::new(), skipped: BTreeSet::new() }
+    }
+
+    /// The shards that clients see in a partition's log, oldest first.
+    pub fn spans(&self, group: GroupId) -> Vec<ShardSpan> {
+        let Some(shard) = self.shards.get(&group) else { return Vec::new() };
+        // The child of a split begins with a rollover.
+        let first = Rollover { index: shard.opened, created_ms: self.stream_ms };
+        let first = shard.rollovers.first().is_none_or(|next| next.index > shard.opened).then_some(first);
+        let (mut spans, mut parent) = (Vec::<ShardSpan>::new(), shard.parent);
+        for Rollover { index, created_ms } in first.into_iter().chain(shard.rollovers.iter().copied()) {
+            spans.last_mut().into_iter().for_each(|before| before.closed = Some(index));
+            let (id, is_listed) = (ShardId { created_ms, group }, index >= shard.listed_from);
+            spans.push(ShardSpan {
+                id,
+                opened: index,
+                closed: shard.closed,
+                parent: parent.replace(id),
+                is_listed,
+            });
+        }
+        spans
+    }
+
     /// Whether its records are discarded.
     pub fn is_discarded(&self) -> bool {
         self.ended_ms == Some(DISCARDED_MS)
@@ -59,8 +88,23 @@ pub enum StreamStatus {
     Disabled,
 }
 
-/// A shard of a stream, as the partition's leader reported it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// A shard as clients see it: a partition's part of a stream, up to the next rollover.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ShardSpan {
+    /// Its id.
+    pub id: ShardId,
+    /// Its records come after this index.
+    pub opened: u64,
+    /// They come before this one.
+    pub closed: Option<u64>,
+    /// The shard that has the earlier changes of its items.
+    pub parent: Option<ShardId>,
+    /// False once it has rolled over and is trimmed.
+    pub is_listed: bool,
+}
+
+/// A partition's part of a stream, as its leader reported it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shard {
     /// The index it was opened at.
     pub opened: u64,
@@ -68,6 +112,15 @@ pub struct Shard {
     pub closed: Option<u64>,
     /// Whether its last record is trimmed.
     pub trimmed: bool,
+    /// Where it has rolled over, oldest first. Since format 10, like the following.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rollovers: Vec<Rollover>,
+    /// The index of the last rollover that is trimmed; 0: none is.
+    #[serde(default)]
+    pub listed_from: u64,
+    /// The last shard of the partition's parent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parent: Option<ShardId>,
 }
 
 impl Table {
@@ -84,7 +137,9 @@ impl Table {
     /// The status of one of its streams.
     pub fn stream_status(&self, stream: &Stream) -> StreamStatus {
         let all = |done: &dyn Fn(&Shard) -> bool| {
-            self.partitions.iter().all(|group| stream.shards.get(group).is_some_and(done))
+            let is_done =
+                |group| stream.skipped.contains(group) || stream.shards.get(group).is_some_and(done);
+            self.partitions.iter().all(is_done)
         };
         match stream.ended_ms {
             None if all(&|_| true) => StreamStatus::Enabled,
@@ -128,12 +183,7 @@ impl Catalog {
         match (stream, running) {
             (Some(_), Some(_)) => return Err(Refusal::StreamEnabled(name)),
             (None, None) => return Err(Refusal::StreamDisabled(name)),
-            (Some(view_type), None) => table.streams.push(Stream {
-                stream_ms: now_ms,
-                view_type,
-                ended_ms: None,
-                shards: BTreeMap::new(),
-            }),
+            (Some(view_type), None) => table.streams.push(Stream::new(now_ms, view_type)),
             (None, Some(running)) => running.ended_ms = Some(now_ms),
         }
         Ok(Outcome::Table(id))
@@ -157,25 +207,35 @@ impl Catalog {
 
     pub(super) fn report(&mut self, report: LeaderReport) {
         let Some(partition) = self.partitions.get_mut(&report.group) else { return };
-        if partition.leader.is_some_and(|(_, term)| term > report.term) {
+        let is_given_up =
+            self.format >= format::SPLITS && partition.placement.obsolete.contains_key(&report.node);
+        if is_given_up || partition.leader.is_some_and(|(_, term)| term > report.term) {
             return;
         }
         partition.leader = Some((report.node, report.term));
         let Some(table) = self.tables.get_mut(&partition.table) else { return };
-        let reported = table.streams.iter_mut().filter(|stream| stream.stream_ms <= report.newest_stream_ms);
-        for stream in reported {
-            let shard = report.shards.iter().find(|(stream_ms, ..)| *stream_ms == stream.stream_ms);
-            let shard = match (shard, stream.shards.get(&report.group)) {
-                (Some((_, opened, closed)), _) => Shard { opened: *opened, closed: *closed, trimmed: false },
-                // The shard's records are all trimmed, perhaps before it was ever reported.
-                (None, known) => {
-                    let end = report.trimmed.unwrap_or(0);
-                    let opened = known.map_or(end, |known| known.opened);
-                    let closed = known.and_then(|known| known.closed).or(Some(end));
-                    Shard { opened, closed, trimmed: true }
+        let is_reported = |stream: &&mut Stream| {
+            stream.stream_ms <= report.newest_stream_ms && !stream.skipped.contains(&report.group)
+        };
+        for stream in table.streams.iter_mut().filter(is_reported) {
+            let reported = report.shards.iter().find(|(stream_ms, ..)| *stream_ms == stream.stream_ms);
+            let end = report.trimmed.unwrap_or(0);
+            let shard =
+                stream.shards.entry(report.group).or_insert(Shard { opened: end, ..Shard::default() });
+            match reported {
+                Some((_, opened, closed)) => {
+                    (shard.opened, shard.closed, shard.trimmed) = (*opened, *closed, false);
+                    shard.rollovers =
+                        report.lineage.rollovers.get(&stream.stream_ms).cloned().unwrap_or_default();
                 }
-            };
-            stream.shards.insert(report.group, shard);
+                // The shard's records are all trimmed, perhaps before it was ever reported.
+                None => (shard.closed, shard.trimmed) = (shard.closed.or(Some(end)), true),
+            }
+            let indexes = shard.rollovers.iter().map(|rollover| rollover.index);
+            shard.listed_from = indexes.filter(|index| *index <= end).max().unwrap_or(0);
+        }
+        if let Some(seal) = report.lineage.seal {
+            self.add_children(report.group, seal, report.newest_stream_ms);
         }
     }
 
@@ -193,10 +253,10 @@ impl Catalog {
             let Some(table) = self.tables.get_mut(&id) else { continue };
             let (retention_ms, partitions) = (table.retention_ms, &table.partitions);
             let trimmed = |stream: &Stream| {
-                partitions.iter().all(|group| match stream.shards.get(group) {
-                    Some(shard) => shard.trimmed,
-                    None => known.get(group).is_none_or(|partition| partition.leader.is_none()),
-                })
+                let has_none = |group| known.get(group).is_none_or(|partition| partition.leader.is_none());
+                let is_listed = |group| stream.shards.contains_key(group) || stream.skipped.contains(group);
+                stream.shards.values().all(|shard| shard.trimmed)
+                    && partitions.iter().all(|group| is_listed(group) || has_none(group))
             };
             table.streams.retain(|stream| !(stream.has_outlived(retention_ms, now_ms) && trimmed(stream)));
             if table.deleted_ms.is_some() && table.streams.is_empty() {

@@ -50,6 +50,7 @@ fn report(catalog: &mut Catalog, shards: &[(u64, u64, Option<u64>)], trimmed: Op
         shards: shards.to_vec(),
         newest_stream_ms: newest_stream_ms.unwrap_or(0),
         trimmed,
+        lineage: Default::default(),
     };
     catalog.apply(Command::Report(vec![report]));
 }

@@ -46,6 +46,7 @@ fn cluster(nodes: u64) -> Catalog {
         shards: vec![],
         newest_stream_ms: 0,
         trimmed: None,
+        lineage: Default::default(),
     };
     catalog.apply(Command::Report(groups.into_iter().map(report).collect()));
     catalog

@@ -5,7 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{ClusterView, Finding, GroupHealth, Severity};
 use crate::{
     catalog::{Catalog, Encryption, REPLICAS},
-    model::id::{GroupId, NodeId, TableId},
+    model::{
+        format,
+        id::{GroupId, NodeId, TableId},
+    },
     stream::CLOCK_OFFSET_MS_MAX,
 };
 
@@ -239,6 +242,13 @@ impl Describer<'_> {
                 Severity::Note,
                 text,
                 "Resume it with `watertable cluster plan --resume`.",
+            ));
+        }
+        if self.catalog.format >= format::SPLITS && !self.catalog.splits_automatically {
+            findings.push(finding(
+                Severity::Note,
+                "Partitions do not split by themselves, and shards do not roll over.",
+                "Once your readers of streams look for new shards, run `watertable cluster splits on`.",
             ));
         }
         findings

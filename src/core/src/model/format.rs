@@ -19,7 +19,9 @@ use serde::{Deserialize, Serialize};
 use super::unpack::Decoder;
 
 /// The newest format that this version knows. It writes all values in this format.
-pub const NEWEST: u8 = MOVES;
+pub const NEWEST: u8 = SPLITS;
+/// The first format in which partitions split, shards roll over, and decisions are stored by their home item.
+pub const SPLITS: u8 = 10;
 /// The first format in which the planner moves replicas, and nodes delete those that have moved.
 pub const MOVES: u8 = 9;
 /// The first format in which the catalog knows which streams keep the sequence numbers of version 0.1.

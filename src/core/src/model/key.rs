@@ -272,6 +272,32 @@ impl HashRange {
             .then(|| (Self { first: self.first, last: middle }, Self { first: middle + 1, last: self.last }))
     }
 
+    /// The cuts that divide it into `count` even ranges: the first hash of each but the first. `None`: it has fewer
+    /// hashes than that.
+    pub fn even_cuts(&self, count: u32) -> Option<Vec<u64>> {
+        let cut = |at: u32| self.first + (self.width() * u128::from(at) / u128::from(count)) as u64;
+        (u128::from(count) <= self.width()).then(|| (1..count).map(cut).collect())
+    }
+
+    /// The ranges between `cuts`. `None`: there are no cuts, they do not rise, or one would leave a range empty.
+    pub fn cut(&self, cuts: &[u64]) -> Option<Vec<Self>> {
+        let is_inside = *cuts.first()? > self.first && *cuts.last()? <= self.last;
+        let firsts = [self.first].into_iter().chain(cuts.iter().copied());
+        let lasts = cuts.iter().map(|cut| cut - 1).chain([self.last]);
+        (is_inside && cuts.is_sorted_by(|a, b| a < b))
+            .then(|| firsts.zip(lasts).map(|(first, last)| Self { first, last }).collect())
+    }
+
+    /// The number of its hashes.
+    pub fn width(&self) -> u128 {
+        u128::from(self.last - self.first) + 1
+    }
+
+    /// Whether both have a hash in common.
+    pub fn overlaps(&self, other: Self) -> bool {
+        self.first <= other.last && other.first <= self.last
+    }
+
     /// The lower bound, included, of the item keys in the range.
     pub fn first_key(&self) -> [u8; 8] {
         self.first.to_be_bytes()

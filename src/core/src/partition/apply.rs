@@ -6,11 +6,14 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Checkpoints, IndexState, RecentCalls,
+    Birth, Checkpoints, IndexSize, IndexState, RecentCalls, Seal,
     entry::{Body, Changes, Control, Entry, Offset},
     expiry,
 };
-use crate::model::{Corrupt, StreamViewType, id::Position};
+use crate::{
+    model::{Corrupt, StreamViewType, id::Position},
+    stream::Rollover,
+};
 
 /// The state of a partition besides its items. Each batch stores it atomically with them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,7 +34,7 @@ pub struct State {
     pub trimmed_end: Option<Offset>,
     /// The newest time stamp applied, ms since 1970.
     pub now_ms: u64,
-    /// The number of items.
+    /// The number of items, modulo 2^64: see [`Self::size`].
     pub items: u64,
     /// Their total size in bytes, as DynamoDB counts it.
     pub bytes: u64,
@@ -41,6 +44,22 @@ pub struct State {
     /// What it knows of indexes. Stored beside the rest, which had its layout before there were indexes.
     #[serde(skip)]
     pub indexing: IndexState,
+    /// Present once the partition is split. Since format 10, like the following.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sealed: Option<Arc<Seal>>,
+    /// Present if it is the child of a split.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub birth: Option<Birth>,
+    /// Whether its sizes still rest on the estimate made at its birth.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_estimated: bool,
+    /// Whether this replica of a split partition has a log but no items: on its node, they are the children's. This differs
+    /// between replicas, and is not taken from a snapshot.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_hollow: bool,
+    /// Whether this replica's items are being replaced by a snapshot.
+    #[serde(skip)]
+    pub is_importing: bool,
 }
 
 /// A shard: the part of a stream that is in one partition's log.
@@ -56,6 +75,32 @@ pub struct ShardState {
     pub closed: Option<u64>,
     /// When it was closed, ms since 1970.
     pub closed_ms: Option<u64>,
+    /// Where clients see it continue under another id, oldest first. Since format 10.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rollovers: Vec<Rollover>,
+}
+
+impl ShardState {
+    /// The time in its newest id, ms since 1970.
+    pub fn newest_ms(&self) -> u64 {
+        self.rollovers.last().map_or(self.stream_ms, |rollover| rollover.created_ms)
+    }
+
+    /// A child's id sorts after its parent's.
+    pub(super) fn next_rollover(&self, index: u64, now_ms: u64) -> Rollover {
+        Rollover { index, created_ms: now_ms.max(self.newest_ms() + 1) }
+    }
+
+    /// Where the part that clients see opened at `opened` is closed.
+    pub fn end_of(&self, opened: u64) -> Option<u64> {
+        self.rollovers.iter().map(|rollover| rollover.index).find(|index| *index > opened).or(self.closed)
+    }
+
+    /// Keeps two trimmed rollovers: they name the oldest part that is left, and its parent.
+    fn forget_rollovers(&mut self, trimmed: u64) {
+        let count = self.rollovers.partition_point(|rollover| rollover.index <= trimmed);
+        self.rollovers.drain(..count.saturating_sub(2));
+    }
 }
 
 /// What an applied entry has changed.
@@ -82,6 +127,21 @@ impl State {
         self.shards.iter().find(|shard| shard.stream_ms == stream_ms)
     }
 
+    /// The number of items, and their bytes.
+    pub fn size(&self) -> IndexSize {
+        IndexSize { items: self.items, bytes: self.bytes }.clamped()
+    }
+
+    /// Whether the partition's items belong to its children.
+    pub fn is_split(&self) -> bool {
+        self.sealed.is_some() || self.is_hollow
+    }
+
+    /// Whether checkpoints in a stream are kept here: those of its own shards, and of its ancestors'.
+    fn keeps_readers(&self, stream_ms: u64) -> bool {
+        self.shard(stream_ms).is_some() || self.birth.is_some_and(|birth| stream_ms <= birth.stream_ms)
+    }
+
     /// Whether it is certain that no change from this offset on is trimmed.
     pub fn has_all_from(&self, index: u64, ordinal: u32) -> bool {
         self.trimmed < Some(index) || self.trimmed_end.is_some_and(|end| end <= Offset { index, ordinal })
@@ -93,7 +153,8 @@ impl State {
             (self.trimmed, self.trimmed_end) = (Some(to), changes_end);
         }
         self.shards.retain(|shard| shard.closed.is_none_or(|closed| closed > to));
-        readers.retain(|stream_ms| self.shard(stream_ms).is_some());
+        self.shards.iter_mut().for_each(|shard| shard.forget_rollovers(to));
+        readers.retain(|stream_ms| self.keeps_readers(stream_ms));
     }
 
     /// Applies the entry at `position`; `None` is an entry of Raft's own, which changes only the position. Adds the
@@ -126,11 +187,16 @@ impl State {
             return Ok(ApplyOutcome::Items);
         }
         assert!(entry.now_ms >= self.now_ms, "time runs backwards at {position}");
+        assert!(
+            self.sealed.is_none()
+                || matches!(entry.body, Body::Control(Control::Trim { .. } | Control::Progress(_))),
+            "the entry at {position} follows the seal"
+        );
         self.now_ms = entry.now_ms;
         self.locks = self.locks.strict_add_signed(entry.side_effects.locks);
         writes.extend(entry.side_effects.writes);
         for (reader, kept) in entry.side_effects.readers {
-            readers.store(reader, Some(kept).filter(|_| self.shard(reader.stream_ms).is_some()));
+            readers.store(reader, Some(kept).filter(|_| self.keeps_readers(reader.stream_ms)));
         }
         match entry.body {
             Body::Changes(changes) => {
@@ -165,9 +231,9 @@ impl State {
             if let Some(call) = change.call {
                 calls.record(call, Offset { index, ordinal }, now_ms);
             }
-            self.items -= u64::from(change.version_before.is_some());
-            self.items += u64::from(change.stored.is_some());
-            self.bytes = self.bytes.strict_add_signed(change.growth.into());
+            let created = i64::from(change.stored.is_some()) - i64::from(change.version_before.is_some());
+            self.items = self.items.wrapping_add_signed(created);
+            self.bytes = self.bytes.wrapping_add_signed(change.growth.into());
             indexes.update_entries(&change, sizes, writes)?;
             writes.push((change.key, change.stored));
         }
@@ -201,6 +267,7 @@ impl State {
                     opened: index,
                     closed: None,
                     closed_ms: None,
+                    rollovers: Vec::new(),
                 });
                 ApplyOutcome::Shards
             }
@@ -219,7 +286,7 @@ impl State {
             }
             Control::Progress(progress) => {
                 for (reader, kept) in progress {
-                    readers.store(reader, kept.filter(|_| self.shard(reader.stream_ms).is_some()));
+                    readers.store(reader, kept.filter(|_| self.keeps_readers(reader.stream_ms)));
                 }
                 ApplyOutcome::Progress
             }
@@ -233,6 +300,20 @@ impl State {
                 self.indexing.expiry_backfill =
                     progress.unwrap_or(std::mem::take(&mut self.indexing.expiry_backfill));
                 ApplyOutcome::Items
+            }
+            Control::Split { cuts } => {
+                self.seal(index, now_ms, cuts, readers);
+                ApplyOutcome::Shards
+            }
+            Control::Recount(recount) => {
+                self.correct_sizes(recount);
+                ApplyOutcome::Items
+            }
+            Control::Rollover => {
+                if let Some(shard) = self.shards.last_mut().filter(|shard| shard.closed.is_none()) {
+                    shard.rollovers.push(shard.next_rollover(index, now_ms));
+                }
+                ApplyOutcome::Shards
             }
         }
     }

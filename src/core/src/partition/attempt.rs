@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Checkpoints, Indexes};
+use super::{Checkpoints, DecisionKeys, Indexes};
 use crate::model::id::{CallId, TransactionId};
 
 /// One attempt of a transaction.
@@ -25,6 +25,8 @@ pub struct TransactionAttempt {
 pub struct StepContext<'a> {
     /// The first hash of the partition.
     pub first_hash: u64,
+    /// Where the partition has its decisions.
+    pub decision_keys: DecisionKeys,
     /// The time stamp of the entry, ms since 1970.
     pub now_ms: u64,
     /// Whether the stream shows old images.

@@ -10,6 +10,8 @@
 
 use std::collections::HashMap;
 
+use serde::{Deserialize, Serialize};
+
 use super::Offset;
 use crate::model::id::CallId;
 
@@ -17,13 +19,13 @@ use crate::model::id::CallId;
 const CALLS_MAX: usize = 1 << 17;
 
 /// The calls whose writes were applied recently.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct RecentCalls {
     young: Generation,
     old: Generation,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Generation {
     /// The time stamp at which it begins, ms since 1970.
     began_ms: u64,

@@ -1,23 +1,36 @@
 //! What partitions remember of transactions: what was decided, and which attempts have ended.
 //!
-//! The keys begin with the time, in units of [`DECISION_RETENTION_MS`]: a generation. So old decisions are next to each
-//! other, and are deleted together.
+//! A key has a hash (8 bytes), the time in units of [`DECISION_RETENTION_MS`] (a generation, 4 bytes), and an id (16 bytes).
+//! The hash of a decision is that of the transaction's home item, so after a split it is in the child that will be asked.
+//! Notes that an attempt is finished have the partition's first hash: they only stop late copies of steps, which are
+//! addressed to this very partition.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
     Error, Span, StepContext, TransactionAttempt, View,
-    range::{Space, stored_in, table_and_hash},
+    range::{Space, item_key, range_of, stored_in, table_and_hash},
     stored::{corrupt, decode_value},
 };
 use crate::model::{
-    Corrupt,
+    Corrupt, HashRange,
     id::{TableId, TransactionId},
 };
 
 /// How long a decision is kept at least, ms: 10 minutes, as long as DynamoDB remembers a client token. At most twice as long.
 pub const DECISION_RETENTION_MS: u64 = 10 * 60 * 1000;
+
+/// Where a partition has its decisions. Before format 10, all had its first hash.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DecisionKeys {
+    /// New ones get the first hash. Another leader may know a newer format, and have stored some by their items.
+    Former,
+    /// New ones are stored by their items, and older ones may have the first hash.
+    Mixed,
+    /// All are stored by their items.
+    ByItem,
+}
 
 /// What was decided about a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,10 +69,18 @@ impl Decision {
     }
 }
 
-/// The stored keys of the decisions of a partition that may be forgotten.
-pub fn old_decisions(table: TableId, first_hash: u64, now_ms: u64) -> Span {
-    let key = |generation| stored_in(Space::Decisions, table, &prefix(first_hash, generation));
-    (key(0), Some(key(generation(now_ms).saturating_sub(1))))
+/// Whether the decision with this stored key may be forgotten.
+pub fn is_old_decision(key: &[u8], now_ms: u64) -> bool {
+    generation_of(key).is_some_and(|made| made < generation(now_ms).saturating_sub(1))
+}
+
+/// The stored keys that have a partition's first hash. Only its first child would find decisions there.
+pub fn former_decisions(table: TableId, first_hash: u64) -> Span {
+    range_of(Space::Decisions, table, HashRange { first: first_hash, last: first_hash })
+}
+
+pub(super) fn generation_of(key: &[u8]) -> Option<u32> {
+    Some(u32::from_be_bytes(*item_key(key).get(8..)?.first_chunk()?))
 }
 
 /// Whether an attempt has ended in this partition, which has the item with this stored key.
@@ -70,7 +91,7 @@ pub(super) fn is_finished<V: View + ?Sized>(
     context: StepContext<'_>,
 ) -> Result<bool, Error<V::Error>> {
     for age in 0..=1 {
-        if view.get(&decision_key(key, attempt, context, age)?).map_err(Error::View)?.is_some() {
+        if view.get(&finished_key(key, attempt, context, age)?).map_err(Error::View)?.is_some() {
             return Ok(true);
         }
     }
@@ -89,9 +110,12 @@ pub(super) fn find_decision<V: View + ?Sized>(
     let age_max = 1 + generation(context.now_ms).saturating_sub(generation(since_ms));
     let aborted = may_be_aborted.then_some(attempt.id);
     let call = attempt.call.map(|(call, _)| TransactionId(call.0)).filter(|call| *call != attempt.token);
+    let (table, home) = table_and_hash(&attempt.home).ok_or(corrupt())?;
+    let hashes =
+        &[home, context.first_hash][..if context.decision_keys == DecisionKeys::ByItem { 1 } else { 2 }];
     for id in aborted.into_iter().chain([attempt.token]).chain(call) {
-        for age in 0..=age_max {
-            let stored = view.get(&decision_key(&attempt.home, id, context, age)?).map_err(Error::View)?;
+        for (age, hash) in (0..=age_max).flat_map(|age| hashes.iter().map(move |hash| (age, *hash))) {
+            let stored = view.get(&key(table, hash, id, context, age)).map_err(Error::View)?;
             match stored.map(|stored| decode_value(&stored)).transpose()? {
                 Some(Decision::Forbidden(first))
                     if attempt.call.is_some_and(|(_, number)| number >= first) => {}
@@ -103,22 +127,35 @@ pub(super) fn find_decision<V: View + ?Sized>(
     Ok(None)
 }
 
-/// `item`: the stored key of an item in this partition. `age`: 0 for a decision made now, 1 for the generation before.
+/// The stored key for a decision made now. `home`: the stored key of the transaction's home item.
 pub(super) fn decision_key(
-    item: &Bytes,
+    home: &Bytes,
     id: TransactionId,
+    context: StepContext<'_>,
+) -> Result<Bytes, Corrupt> {
+    let (table, hash) = table_and_hash(home).ok_or(corrupt())?;
+    let hash = if context.decision_keys == DecisionKeys::Former { context.first_hash } else { hash };
+    Ok(key(table, hash, id, context, 0))
+}
+
+/// The stored key of [`Decision::Finished`]. `item`: the stored key of an item in this partition.
+pub(super) fn finished_key(
+    item: &Bytes,
+    attempt: TransactionId,
     context: StepContext<'_>,
     age: u32,
 ) -> Result<Bytes, Corrupt> {
     let (table, _) = table_and_hash(item).ok_or(corrupt())?;
-    let prefix = prefix(context.first_hash, generation(context.now_ms).saturating_sub(age));
-    Ok(stored_in(Space::Decisions, table, &[&prefix[..], &id.0.to_be_bytes()].concat()))
+    Ok(key(table, context.first_hash, attempt, context, age))
+}
+
+/// `age`: 0 for a decision made now, 1 for the generation before.
+fn key(table: TableId, hash: u64, id: TransactionId, context: StepContext<'_>, age: u32) -> Bytes {
+    let generation = generation(context.now_ms).saturating_sub(age);
+    let parts = [&hash.to_be_bytes()[..], &generation.to_be_bytes(), &id.0.to_be_bytes()];
+    stored_in(Space::Decisions, table, &parts.concat())
 }
 
 fn generation(now_ms: u64) -> u32 {
     u32::try_from(now_ms / DECISION_RETENTION_MS).unwrap_or(u32::MAX)
-}
-
-fn prefix(first_hash: u64, generation: u32) -> Vec<u8> {
-    [&first_hash.to_be_bytes()[..], &generation.to_be_bytes()].concat()
 }

@@ -28,7 +28,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-use super::{Checkpoint, Indexes, ReaderId};
+use super::{Checkpoint, Indexes, ReaderId, Recount};
 use crate::model::{
     Corrupt, StreamViewType, format, format1,
     id::{CallId, GroupId, TransactionId, TransactionInfo},
@@ -129,6 +129,15 @@ pub enum Control {
         #[serde(rename = "surveyed")]
         progress: Option<ExpiryBackfill>,
     },
+    /// Seals the partition: no change follows. Since format 10.
+    Split {
+        /// The first hash of each child but the first.
+        cuts: Vec<u64>,
+    },
+    /// Corrects the sizes that a child has estimated at its birth. Since format 10.
+    Recount(Recount),
+    /// Ends the open shard for clients, and begins its child in the same log. Since format 10.
+    Rollover,
 }
 
 /// A decoded entry. Images are slices of the entry's own bytes.

@@ -38,6 +38,26 @@ pub struct IndexSize {
     pub bytes: u64,
 }
 
+/// An estimate may fall below 0, so sizes are counted modulo 2^64.
+impl IndexSize {
+    /// The size to show: not below 0.
+    pub fn clamped(self) -> Self {
+        let clamp = |count: u64| count.cast_signed().max(0).cast_unsigned();
+        Self { items: clamp(self.items), bytes: clamp(self.bytes) }
+    }
+
+    /// Adds another size.
+    pub fn add(&mut self, other: Self) {
+        (self.items, self.bytes) =
+            (self.items.wrapping_add(other.items), self.bytes.wrapping_add(other.bytes));
+    }
+
+    pub(super) fn subtract(&mut self, other: Self) {
+        (self.items, self.bytes) =
+            (self.items.wrapping_sub(other.items), self.bytes.wrapping_sub(other.bytes));
+    }
+}
+
 /// What a partition knows of indexes. Cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IndexState {
@@ -184,13 +204,11 @@ impl Indexes {
             let size = sizes.entry(number).or_default();
             let key = |entry: &IndexEntry| stored_in(Space::Local(number), table, &entry.key);
             if let Some(old) = &old {
-                size.items -= 1;
-                size.bytes -= lookup::item_size(&old.item)? as u64;
+                size.subtract(IndexSize { items: 1, bytes: lookup::item_size(&old.item)? as u64 });
                 writes.push((key(old), None));
             }
             if let Some((new, (version, _))) = new.as_ref().zip(after) {
-                size.items += 1;
-                size.bytes += lookup::item_size(&new.item)? as u64;
+                size.add(IndexSize { items: 1, bytes: lookup::item_size(&new.item)? as u64 });
                 writes.push((key(new), Some(stored(version, &new.item))));
             }
         }

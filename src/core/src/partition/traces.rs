@@ -4,9 +4,10 @@
 use bytes::Bytes;
 
 use super::{
-    Checkpoints, Decision, Error, Indexes, Lock, SideEffects, StepContext, TransactionAttempt, View,
-    decision::{DECISION_RETENTION_MS, decision_key, find_decision, is_finished},
-    item_key, lock_of,
+    Checkpoints, Decision, DecisionKeys, Error, Indexes, Lock, SideEffects, StepContext, TransactionAttempt,
+    View,
+    decision::{DECISION_RETENTION_MS, decision_key, find_decision, generation_of, is_finished},
+    lock_of,
     stored::encode_value,
 };
 use crate::model::{Corrupt, id::TransactionId};
@@ -56,7 +57,7 @@ impl<V: View + ?Sized> Traces<'_, V> {
         now_ms: u64,
     ) -> Result<SideEffects, Corrupt> {
         // By the attempt's id and not by its token, because the request's digest is lost.
-        let key = self.with_context(now_ms, |context| decision_key(&attempt.home, attempt.id, context, 0))?;
+        let key = self.with_context(now_ms, |context| decision_key(&attempt.home, attempt.id, context))?;
         let decision = Decision::Committed { by: attempt.id, digest: 0, changes, others: locked };
         Ok(SideEffects { writes: vec![(key, Some(encode_value(&decision)))], ..SideEffects::default() })
     }
@@ -65,6 +66,7 @@ impl<V: View + ?Sized> Traces<'_, V> {
         let (indexes, readers) = (&Indexes::default(), &Checkpoints::default());
         run(StepContext {
             first_hash: self.first_hash,
+            decision_keys: DecisionKeys::Mixed,
             now_ms,
             wants_old: false,
             has_locks: true,
@@ -76,6 +78,5 @@ impl<V: View + ?Sized> Traces<'_, V> {
 
 /// The middle of the period in which the decision with this stored key was made, ms since 1970.
 pub fn decided_about_ms(key: &[u8]) -> Option<u64> {
-    let generation = u32::from_be_bytes(*item_key(key).get(8..)?.first_chunk()?);
-    Some(u64::from(generation) * DECISION_RETENTION_MS + DECISION_RETENTION_MS / 2)
+    Some(u64::from(generation_of(key)?) * DECISION_RETENTION_MS + DECISION_RETENTION_MS / 2)
 }

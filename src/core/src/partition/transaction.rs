@@ -18,7 +18,7 @@
 //! | space | key, after space and table | value |
 //! |---|---|---|
 //! | locks | the item key | a [`Lock`] |
-//! | decisions | the partition's first hash (8 bytes), the time in generations (4 bytes), an id (16 bytes) | a [`Decision`] |
+//! | decisions | see `decision` | a [`Decision`] |
 //!
 //! A decision to commit has the id of the client's token, so a repeated call finds it; one to abort has the id of the
 //! attempt. Clients repeat calls that timed out, while the first attempt may still be under way. If the
@@ -37,7 +37,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     Change, Checkpoint, CollectionResize, Error, Evaluation, ItemWriteOutput, ReaderId, SideEffects,
     StepContext, TransactionAttempt, TransactionPart, View, Write, WriteAction, WriteRejection,
-    decision::{Decision, decision_key, find_decision, is_finished},
+    decision::{Decision, decision_key, find_decision, finished_key, is_finished},
     evaluate, item_key,
     range::{Space, stored_in, table_and_hash},
     stored::{corrupt, decode_value, encode_value},
@@ -125,6 +125,20 @@ pub enum TransactionStep {
         #[serde(rename = "kept")]
         checkpoint: Checkpoint,
     },
+}
+
+impl TransactionStep {
+    /// The stored keys that must all lie in the partition.
+    pub fn keys(&self) -> Vec<&Bytes> {
+        match self {
+            Self::Prepare { writes, .. } | Self::Validate { writes, .. } | Self::Commit { writes, .. } => {
+                writes.iter().map(|write| &write.key).collect()
+            }
+            Self::Forbid { attempt, .. } | Self::Resolve { attempt, .. } => vec![&attempt.home],
+            Self::Finish { keys, .. } | Self::Forget(keys) => keys.iter().collect(),
+            Self::Claim { key, .. } => vec![key],
+        }
+    }
 }
 
 impl Leaves for TransactionStep {
@@ -277,7 +291,7 @@ pub fn evaluate_step<V: View + ?Sized>(
                 return Ok(StepEffect::unlogged(previous_result(&decision, *digest)));
             }
             let Some((call, number)) = attempt.call else { return Ok(StepEffect::unlogged(DONE)) };
-            let key = decision_key(&attempt.home, TransactionId(call.0), context, 0)?;
+            let key = decision_key(&attempt.home, TransactionId(call.0), context)?;
             let writes = vec![(key, Some(encode_value(&Decision::Forbidden(number))))];
             Ok(StepEffect::writing(writes, DONE))
         }
@@ -462,10 +476,7 @@ fn commit<V: View + ?Sized>(
     let decision = Decision::Committed { by: attempt.id, digest, changes, others: others.to_vec() };
     let part = TransactionPart { transaction: attempt.id, first: 0, count: own, total: changes };
     let mut side_effects = SideEffects {
-        writes: vec![(
-            decision_key(&attempt.home, attempt.token, context, 0)?,
-            Some(encode_value(&decision)),
-        )],
+        writes: vec![(decision_key(&attempt.home, attempt.token, context)?, Some(encode_value(&decision)))],
         parts: vec![part],
         ..SideEffects::default()
     };
@@ -491,7 +502,7 @@ fn outcome<V: View + ?Sized>(
         // If another attempt was committed, this one never will be.
         Some(_) => Ok(StepEffect::unlogged(StepResult::Aborted)),
         None => {
-            let key = decision_key(&attempt.home, attempt.id, context, 0)?;
+            let key = decision_key(&attempt.home, attempt.id, context)?;
             Ok(StepEffect::writing(vec![(key, Some(encode_value(&Decision::Aborted)))], StepResult::Aborted))
         }
     }
@@ -538,7 +549,7 @@ fn finish<V: View + ?Sized>(
     {
         side_effects
             .writes
-            .push((decision_key(key, attempt, context, 0)?, Some(encode_value(&Decision::Finished))));
+            .push((finished_key(key, attempt, context, 0)?, Some(encode_value(&Decision::Finished))));
     }
     let count = u32::try_from(changes.len()).unwrap_or(u32::MAX);
     if let Some(total) = total.filter(|_| count > 0) {

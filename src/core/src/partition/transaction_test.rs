@@ -9,7 +9,9 @@ use crate::{
         AttributeName, AttributeValue, Item, codec,
         id::{CallId, TableId},
     },
-    partition::{Checkpoints, DECISION_RETENTION_MS, Indexes, Visit, old_decisions, stored_key},
+    partition::{
+        Checkpoints, DECISION_RETENTION_MS, DecisionKeys, Indexes, Visit, is_old_decision, stored_key,
+    },
 };
 
 /// A partition with its hidden spaces.
@@ -35,7 +37,15 @@ impl Store {
     fn take_at(&mut self, step: &TransactionStep, now_ms: u64) -> StepResult {
         let indexes = Indexes::default();
         let (wants_old, has_locks, readers) = (false, true, &self.1.clone());
-        let here = StepContext { first_hash: 0, now_ms, wants_old, has_locks, indexes: &indexes, readers };
+        let here = StepContext {
+            first_hash: 0,
+            now_ms,
+            wants_old,
+            has_locks,
+            indexes: &indexes,
+            readers,
+            decision_keys: DecisionKeys::ByItem,
+        };
         let StepEffect { changes, side_effects, result } =
             evaluate_step(self, step, here).expect("the store is sound");
         side_effects.readers.into_iter().for_each(|(reader, kept)| self.1.store(reader, Some(kept)));
@@ -234,8 +244,8 @@ fn a_token_stands_for_one_request_for_ten_minutes_at_least() {
     };
     assert_eq!(store.take_at(&other, NOW_MS + DECISION_RETENTION_MS), StepResult::TokenUsed);
     assert!(matches!(store.take_at(&other, NOW_MS + 2 * DECISION_RETENTION_MS), StepResult::Done { .. }));
-    let (first, end) = old_decisions(TableId(1), 0, NOW_MS + 2 * DECISION_RETENTION_MS);
-    let old = store.0.range(first..end.expect("an end")).count();
+    let decisions = store.0.iter().filter(|(_, stored)| Decision::read(stored).is_ok());
+    let old = decisions.filter(|(key, _)| is_old_decision(key, NOW_MS + 2 * DECISION_RETENTION_MS)).count();
     assert_eq!(old, 1, "the first one can be forgotten, the second one cannot");
 }
 

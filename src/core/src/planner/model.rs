@@ -75,7 +75,11 @@ impl<'a> Model<'a> {
             catalog,
             observation,
             nodes: catalog.nodes.keys().map(node).collect(),
-            plan: Plan { is_paused: catalog.is_planner_paused, ..Plan::default() },
+            plan: Plan {
+                is_paused: catalog.is_planner_paused,
+                splits_automatically: catalog.splits_automatically,
+                ..Plan::default()
+            },
             changed: BTreeSet::new(),
             unit_bytes: mean(|usage| usage.bytes() as f64).max(UNIT_BYTES_MIN),
             unit_load: mean(|usage| usage.load.into()).max(UNIT_LOAD_MIN),
@@ -115,18 +119,19 @@ impl<'a> Model<'a> {
         }
     }
 
-    fn usage(&self, partition: &Partition) -> Usage {
+    pub(super) fn usage(&self, partition: &Partition) -> Usage {
         self.observation.usage.get(&partition.group).copied().unwrap_or_default()
     }
 
-    /// The partitions of deleted tables will be gone soon, and count only by their size.
+    /// Split partitions and those of deleted tables will be gone soon, and count only by their size.
     pub(super) fn weight(&self, partition: &Partition) -> Weight {
         let usage = self.usage(partition);
-        let number = if self.is_deleted(partition) { 0.0 } else { 1.0 };
-        [number, usage.bytes() as f64 / self.unit_bytes, f64::from(usage.load) / self.unit_load]
+        let number = if self.is_deleted(partition) || partition.is_split() { 0.0 } else { 1.0 };
+        let load = if partition.is_split() { 0.0 } else { f64::from(usage.load) };
+        [number, usage.bytes() as f64 / self.unit_bytes, load / self.unit_load]
     }
 
-    fn is_deleted(&self, partition: &Partition) -> bool {
+    pub(super) fn is_deleted(&self, partition: &Partition) -> bool {
         self.catalog.tables.get(&partition.table).is_none_or(|table| table.deleted_ms.is_some())
     }
 
@@ -145,6 +150,7 @@ impl<'a> Model<'a> {
     pub(super) fn is_movable(&self, partition: &Partition) -> bool {
         partition.placement.moving.is_none()
             && partition.leader.is_some()
+            && partition.split.is_none()
             && !self.changed.contains(&partition.group)
             && partition.replicas.iter().all(|node| self.is_alive(*node))
             && !self.is_deleted(partition)

@@ -164,8 +164,13 @@ impl Runner for Cluster {
             }
             "usage" => {
                 for group in words {
-                    let usage =
-                        Usage { item_bytes: number("mib") << 20, log_bytes: 0, load: number("load") as f32 };
+                    let usage = Usage {
+                        item_bytes: number("mib") << 20,
+                        log_bytes: 0,
+                        load: number("load") as f32,
+                        load_cut: None,
+                        size_cut: None,
+                    };
                     self.observation.usage.insert(GroupId(group.parse()?), usage);
                 }
             }
@@ -218,7 +223,7 @@ proptest! {
         zones[..3].iter().for_each(|zone| cluster.join(zone, ALIVE));
         cluster.catalog.add_sample_table(usages.len() as u32);
         zones[3..].iter().for_each(|zone| cluster.join(zone, ALIVE));
-        let usage = |(mib, load): (u64, u16)| Usage { item_bytes: mib << 20, log_bytes: 0, load: load.into() };
+        let usage = |(mib, load): (u64, u16)| Usage { item_bytes: mib << 20, log_bytes: 0, load: load.into(), load_cut: None, size_cut: None };
         cluster.observation.usage = (1..).map(GroupId).zip(usages.into_iter().map(usage)).collect();
         let down = NodeState { for_ms: MINUTE_MS, ..NodeState::default() };
         cluster.observation.nodes.extend(lost.map(|node| (NodeId(node), down)));

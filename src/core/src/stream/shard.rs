@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 use crate::model::{
     id::GroupId,
     limits::{ENTRY_CHANGES_MAX, TRANSACTION_ITEMS_MAX},
@@ -100,12 +102,21 @@ impl fmt::Display for SequenceNumber {
 
 /// `shardId-<20 digits: ms since 1970>-<8 hex digits: group>`: ids sort by time of creation, and client libraries
 /// read the time out of the middle.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ShardId {
     /// When it was created, ms since 1970.
     pub created_ms: u64,
     /// The partition whose log contains the shard.
     pub group: GroupId,
+}
+
+/// A point in a partition's log from which clients see its records under a new shard id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rollover {
+    /// The index of the entry, which has no records.
+    pub index: u64,
+    /// The time in the new id, ms since 1970.
+    pub created_ms: u64,
 }
 
 impl ShardId {

@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use watertable_core::{
-    catalog::{CATALOG_VOTERS_MAX, Catalog, Command, Partition, target_group_size},
+    catalog::{CATALOG_VOTERS_MAX, Catalog, Command, Partition, SplitCommand, target_group_size},
     model::{format, id::NodeId},
 };
 
@@ -86,7 +86,7 @@ fn next_change(
     (!unknown.is_empty()).then_some(MembershipChange::AddLearners(unknown))
 }
 
-/// Deletes expired streams, and adds missing replicas while there is no planner. `is_moving`: replicas are moving off a
+/// Deletes expired streams and split partitions, and adds missing replicas while there is no planner. `is_moving`: replicas are moving off a
 /// leaving node.
 async fn reconcile_catalog(node: &Node, catalog: &Catalog, is_moving: bool) {
     let dead = node.dead_nodes();
@@ -103,6 +103,11 @@ async fn reconcile_catalog(node: &Node, catalog: &Catalog, is_moving: bool) {
         .any(|table| table.streams.iter().any(|stream| stream.has_outlived(table.retention_ms, now_ms)));
     if has_expired && let Err(error) = node.command(Command::Reap { now_ms }).await {
         tracing::debug!(%error, "could not delete expired streams; retrying");
+    }
+    if !catalog.retirements(now_ms).is_empty()
+        && let Err(error) = node.command(Command::Split(SplitCommand::Retire { now_ms })).await
+    {
+        tracing::debug!(%error, "could not retire split partitions; retrying");
     }
 }
 

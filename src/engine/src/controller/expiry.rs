@@ -32,7 +32,7 @@ pub(super) async fn run(node: Node) {
         if tick.is_multiple_of(CLEANUP_TICKS) {
             clean.clear();
         }
-        let serving = node.replicas_where(Replica::is_serving).into_iter();
+        let serving = node.replicas_where(Replica::serves_items).into_iter();
         let candidates = serving.filter(|replica| replica.state.borrow().indexing.indexes.revision > 0);
         let checks = candidates.map(|replica| check(&node, replica, &clean)).collect::<Vec<_>>();
         let cleaned = join_all(checks).await;
@@ -86,7 +86,14 @@ async fn first_keys(node: &Node, span: Span) -> Result<Vec<Bytes>, Error> {
 /// Deletes items that have expired.
 async fn delete(node: &Node, replica: &Replica, expiry: &Expiry) -> Result<(), Error> {
     let range = expiry.expired(replica.table, node.certain_ms() / 1000);
-    let due = first_keys(node, range).await?;
+    // The first child of a split has inherited the keys of its siblings' items.
+    let is_own = |key: &Bytes| replica.ensure_in_range([&expired_item(replica.table, key)]).is_ok();
+    let (due, foreign): (Vec<_>, Vec<_>) = first_keys(node, range).await?.into_iter().partition(is_own);
+    if !foreign.is_empty() {
+        replica
+            .propose_control(Control::BackfillExpiry { added: Vec::new(), removed: foreign, progress: None })
+            .await?;
+    }
     let writes = due.iter().filter_map(|key| deletion(node, replica.table, expiry, key).transpose());
     let queued = writes.map(|write| replica.write(write?)).collect::<Result<Vec<_>, _>>()?;
     for response in queued {

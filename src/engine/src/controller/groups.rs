@@ -262,7 +262,12 @@ fn decide(
 ) -> Option<Action> {
     let group = replica.group.id();
 
-    let partition = catalog.partitions.get(&group);
+    // Until its split is complete, a sealed partition keeps its members.
+    let is_sealed = replica.state.borrow().sealed.is_some();
+    let partition = catalog
+        .partitions
+        .get(&group)
+        .filter(|it| !is_sealed || it.is_split_complete() || it.placement.is_recovering);
     let peers = node.peers();
     let view = GroupView {
         me: node.id(),

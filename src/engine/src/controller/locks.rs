@@ -16,7 +16,10 @@ use watertable_core::{
         Corrupt,
         id::{GroupId, TransactionId},
     },
-    partition::{DECISION_RETENTION_MS, Decision, Span, TransactionAttempt, TransactionStep, old_decisions},
+    partition::{
+        DECISION_RETENTION_MS, Decision, Space, TransactionAttempt, TransactionStep, is_old_decision,
+        range_of,
+    },
 };
 
 use super::scan::scan;
@@ -43,7 +46,7 @@ pub(super) async fn run(node: Node) {
 async fn finish_all(node: &Node) {
     loop {
         tokio::time::sleep(TICK).await;
-        let serving = node.replicas_where(Replica::is_serving);
+        let serving = node.replicas_where(Replica::serves_items);
         let locked = serving.iter().filter(|replica| replica.state.borrow().locks > 0);
         let checks = join_all(locked.map(|replica| finish_old(node, replica))).await;
         for error in checks.into_iter().filter_map(Result::err) {
@@ -53,25 +56,24 @@ async fn finish_all(node: &Node) {
 }
 
 async fn forget_all(node: &Node) {
-    // The old decisions of each partition that are all forgotten. They become old a whole generation at a time.
-    let mut forgotten = BTreeMap::<GroupId, Span>::new();
+    // The generation in which each partition has forgotten all old decisions. They become old a whole generation at a time.
+    let mut forgotten = BTreeMap::<GroupId, u64>::new();
     loop {
         tokio::time::sleep(FORGET_TICK).await;
         let (now_ms, mut before) = (node.certain_ms(), std::mem::take(&mut forgotten));
-        let mut checks = Vec::new();
-        for replica in node.replicas_where(Replica::is_serving) {
-            let (group, old) =
-                (replica.group.id(), old_decisions(replica.table, replica.range.first, now_ms));
-            if before.remove(&group).as_ref() == Some(&old) {
-                forgotten.insert(group, old);
+        let (generation, mut checks) = (now_ms / DECISION_RETENTION_MS, Vec::new());
+        for replica in node.replicas_where(Replica::serves_items) {
+            let group = replica.group.id();
+            if before.remove(&group) == Some(generation) {
+                forgotten.insert(group, generation);
             } else {
-                checks.push(async move { (group, forget(node, &replica, old.clone(), now_ms).await, old) });
+                checks.push(async move { (group, forget(node, &replica, now_ms).await) });
             }
         }
         let mut checks = futures::stream::iter(checks).buffer_unordered(FORGETTING_MAX);
-        while let Some((group, result, old)) = checks.next().await {
+        while let Some((group, result)) = checks.next().await {
             match result {
-                Ok(true) => drop(forgotten.insert(group, old)),
+                Ok(true) => drop(forgotten.insert(group, generation)),
                 Ok(false) => {}
                 Err(error) => tracing::debug!(%error, "could not forget old decisions; retrying"),
             }
@@ -104,18 +106,23 @@ async fn finish_old(node: &Node, replica: &Arc<Replica>) -> Result<(), Error> {
     join_all(finished).await.into_iter().collect()
 }
 
-/// Forgets the decisions in `old`, unless a partition may still have to ask about them. Returns whether none is left.
-async fn forget(node: &Node, replica: &Arc<Replica>, old: Span, now_ms: u64) -> Result<bool, Error> {
-    let (mut from, to) = old;
+/// Forgets old decisions, unless a partition may still have to ask about them. Returns whether none is left.
+async fn forget(node: &Node, replica: &Arc<Replica>, now_ms: u64) -> Result<bool, Error> {
+    let (mut from, to) = range_of(Space::Decisions, replica.table, replica.range);
     let (mut count, mut checked) = (0, BTreeSet::<GroupId>::new());
     loop {
         let decode = |key: &[u8], stored: &[u8]| Ok((Bytes::copy_from_slice(key), Decision::read(stored)?));
         let rows = scan(node, (from, to.clone()), DECISIONS_MAX, decode).await?;
         let decisions: Result<Vec<_>, Corrupt> = rows.into_iter().collect();
-        let decisions = decisions.map_err(|error| Error::internal("a decision does not decode", &error))?;
+        let mut decisions =
+            decisions.map_err(|error| Error::internal("a decision does not decode", &error))?;
         let Some((last, _)) = decisions.last() else { break };
         // The next key after it: reading from the start would have to skip everything that was deleted.
         from = [&last[..], &[0]].concat().into();
+        decisions.retain(|(key, _)| is_old_decision(key, now_ms));
+        if decisions.is_empty() {
+            continue;
+        }
         if count == 0 {
             node.catch_up().await?; // a table that is missing below must be a deleted one
         }

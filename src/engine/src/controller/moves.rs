@@ -4,14 +4,17 @@
 use std::time::Duration;
 
 use watertable_core::{
-    catalog::{Assignment, Command, MoveCommand},
+    catalog::{Assignment, Command, MoveCommand, SplitCommand},
     model::format,
+    planner::{SplitStep, StepState},
 };
 
 use crate::node::{Error, Node};
 
 /// The pause between two plans, in heartbeats.
 const PAUSE_HEARTBEATS: usize = 5;
+/// A single node has only splits to plan, and pauses for this many more.
+const ALONE_HEARTBEATS: usize = 25;
 /// A plan goes through all partitions. So the pause is a heartbeat longer for every so many of them, and while there is
 /// nothing to do, for every tenth of that.
 const PARTITIONS_PER_HEARTBEAT: usize = 5000;
@@ -22,7 +25,9 @@ pub(super) async fn run(node: Node, heartbeat: Duration) {
     loop {
         let catalog = node.catalog();
         let extra = catalog.partitions.len() * if is_idle { 10 } else { 1 } / PARTITIONS_PER_HEARTBEAT;
-        let is_planned = catalog.format >= format::MOVES && catalog.nodes.len() > 1;
+        let is_alone = catalog.nodes.len() == 1;
+        let is_planned = catalog.format >= format::MOVES && (!is_alone || catalog.splits_automatically);
+        let extra = extra + if is_alone { ALONE_HEARTBEATS } else { 0 };
         drop(catalog);
         tokio::time::sleep(heartbeat * (PAUSE_HEARTBEATS + extra) as u32).await;
         if is_planned && node.leads_catalog() {
@@ -45,5 +50,11 @@ async fn step(node: &Node) -> Result<bool, Error> {
     if !assignments.is_empty() {
         node.command(Command::Moves(MoveCommand::Assign { assignments, now_ms: node.now_ms() })).await?;
     }
-    Ok(plan.steps.is_empty())
+    for SplitStep { group, cuts, reason, .. } in plan.splits.iter().filter(|it| it.state == StepState::Ready)
+    {
+        tracing::info!(group = group.0, reason = reason.map(|it| it.name()), "requesting a split");
+        let request = SplitCommand::Request { cuts: [(*group, cuts.clone())].into(), reason: *reason };
+        node.command(Command::Split(request)).await?;
+    }
+    Ok(plan.steps.is_empty() && plan.splits.is_empty())
 }

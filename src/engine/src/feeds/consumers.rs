@@ -34,9 +34,10 @@ use self::{
 };
 use super::{
     Error, Feeds, StreamShard, lock,
-    progress::{consumer_reader, decode_position},
+    progress::{checkpoint_holder, consumer_reader, decode_position},
     triggers::{check_filter, find_streams},
 };
+use crate::node::ShardRef;
 
 /// Longest name of a consumer, bytes. Our own limit.
 pub(crate) const CONSUMER_NAME_BYTES_MAX: usize = 255;
@@ -209,11 +210,12 @@ impl Feeds {
             return Err(Error::Unavailable("the stream is still being turned on".to_owned()));
         }
         let starts = self.starts(table, streams, start).await?;
-        let position = |start: ShardStart| match is_copied {
+        let split = table.split_partitions();
+        let position = |shard: ShardKey, start: ShardStart| match is_copied && !split.contains(&shard.group) {
             true => ShardPosition::Copying { after: None, next: start.cursor() },
             false => ShardPosition::At(start.cursor()),
         };
-        Ok((streams, starts.into_iter().map(|(shard, start)| (shard, position(start))).collect()))
+        Ok((streams, starts.into_iter().map(|(shard, start)| (shard, position(shard, start))).collect()))
     }
 
     /// The current positions of the oldest records. With a fixed position, records trimmed before they are read are
@@ -239,7 +241,8 @@ impl Feeds {
             return Err(Error::Invalid("the position belongs to another table".to_owned()));
         }
         let first_ms = position.positions.keys().map(|shard| shard.stream_ms).min();
-        Ok((Streams::Since(first_ms.unwrap_or(0)), position.positions))
+        let streams = Streams::Since(first_ms.unwrap_or(0));
+        Ok((streams, position.among(table, streams)))
     }
 
     /// How far each consumer is behind in the shards led here: Prometheus labels and milliseconds. A deleted table and
@@ -320,20 +323,17 @@ async fn measure_lags(feeds: &Feeds, catalog: &Catalog) {
     for (key @ (table, _), consumer) in catalog.consumers.iter() {
         let Some(table) = catalog.tables.get(table) else { continue };
         for (shard, assigned) in &consumer.shards {
-            let Some(replica) =
-                feeds.node.running_replica(shard.group).filter(|replica| replica.is_serving())
-            else {
-                continue;
-            };
-            let reader = consumer_reader(key, shard.stream_ms, assigned.epoch);
+            let holder = feeds.node.running_replica(checkpoint_holder(catalog, shard.group));
+            let Some(replica) = holder.filter(|replica| replica.is_serving()) else { continue };
+            let reader = consumer_reader(catalog, key, *shard, assigned.epoch);
             let stored = replica.readers.borrow().get(reader).and_then(decode_position::<ShardPosition>);
             let position =
                 stored.as_ref().map_or(&assigned.position, |stored| stored.max(&assigned.position));
-            if *position == ShardPosition::Done {
+            if position.is_done() {
                 continue;
             }
             let stream = &StreamArn { table: table.name.clone(), stream_ms: shard.stream_ms };
-            let source = StreamShard { node: &feeds.node, stream, shard: shard.id() };
+            let source = StreamShard { node: &feeds.node, stream, shard: ShardRef::Partition(shard.group) };
             let age_ms = source.lag_ms(position.cursor(), Duration::MAX).await;
             let oldest = ages.entry(key.clone()).or_default();
             *oldest = age_ms.unwrap_or(0).max(*oldest);

@@ -8,6 +8,9 @@
 //! Each partition of the index stores how far it has followed this source (`partition::Followed`), and refuses changes
 //! that do not continue it. The table's log is kept until every partition of the index has followed it. So partitions that
 //! get no changes are regularly sent the position in the log.
+//!
+//! The children of a split source begin once the index has all changes of their parent. The children of a split partition
+//! of the index inherit its positions.
 
 use std::{
     collections::BTreeMap,
@@ -22,7 +25,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 use watertable_core::{
-    catalog::{Command, IndexCommand, Partition, ShardPosition},
+    catalog::{Catalog, Command, IndexCommand, Partition, ShardPosition},
     model::{
         HashRange, IndexSchema,
         id::{GroupId, TableId},
@@ -73,6 +76,9 @@ pub(super) async fn run(feeds: Feeds) {
         let mut has_indexes = false;
         for replica in node.replicas() {
             let indexes = replica.state.borrow().indexing.indexes.clone();
+            if indexes.global().next().is_none() || is_finished(&node.catalog(), replica.group.id()) {
+                continue;
+            }
             for (index, schema) in indexes.global() {
                 has_indexes = true;
                 let key = (replica.group.id(), index);
@@ -93,8 +99,18 @@ async fn feed(feeds: Feeds, replica: Arc<Replica>, index: TableId, schema: Index
     let (node, source) = (&feeds.node, replica.group.id());
     // Until the index says how far it has followed, it counts as caught up: writes go on for a while.
     let level = replica.applied_index();
-    node.set_index_progress(source, index, Some(IndexProgress { applied: level, stored: 0 }));
-    while let Some(mut feeder) = Feeder::new(&feeds, &replica, index, &schema) {
+    node.set_index_progress(
+        source,
+        index,
+        Some(IndexProgress { applied: level, stored: 0, is_backfilled: false }),
+    );
+    let is_due = |catalog: &Arc<Catalog>| {
+        catalog.partitions.get(&source).is_none_or(|it| !catalog.depends_on_parent(it))
+    };
+    while replica.is_serving() && !is_due(&node.catalog()) {
+        node.wait_for_catalog(TICK, is_due).await;
+    }
+    while let Some(mut feeder) = Feeder::new(&feeds, &replica, index, &schema).filter(|it| !it.is_over()) {
         match feeder.run().await {
             Ok(()) => break,
             Err(error) => {
@@ -104,6 +120,11 @@ async fn feed(feeds: Feeds, replica: Arc<Replica>, index: TableId, schema: Index
         }
     }
     node.set_index_progress(source, index, None);
+}
+
+/// Whether a source is split, and the indexes have all its changes.
+fn is_finished(catalog: &Catalog, source: GroupId) -> bool {
+    catalog.partitions.get(&source).is_none_or(Partition::is_split_complete)
 }
 
 /// Whole log entries up to `last`, with their indexes. Unlike a shard, they exist without a stream.
@@ -143,7 +164,10 @@ struct Feeder<'a> {
 struct Target {
     group: GroupId,
     range: HashRange,
+    /// How far it has followed; absent: it has nothing of this source.
     at: Option<IndexFeedPosition>,
+    /// The same, as it has stored it. A child's items are in the index before it has sent anything.
+    stored: Option<IndexFeedPosition>,
     /// When it last stored its position.
     stored_at: Instant,
     /// Entries to be sent to it.
@@ -174,6 +198,7 @@ impl<'a> Feeder<'a> {
             group: partition.group,
             range: partition.range,
             at: None,
+            stored: None,
             stored_at: Instant::now(),
             queued: Vec::new(),
             bytes: 0,
@@ -196,7 +221,10 @@ impl<'a> Feeder<'a> {
     }
 
     fn is_over(&self) -> bool {
-        self.replica.served_term() != Some(self.term) || !self.node.catalog().tables.contains_key(&self.index)
+        let catalog = self.node.catalog();
+        self.replica.served_term() != Some(self.term)
+            || !catalog.tables.contains_key(&self.index)
+            || is_finished(&catalog, self.replica.group.id())
     }
 
     async fn run(&mut self) -> Result<(), Error> {
@@ -205,8 +233,12 @@ impl<'a> Feeder<'a> {
         let source = self.replica.group.id();
         let responses =
             join_all(self.targets.iter().map(|target| self.node.followed(target.group, source))).await;
+        let is_inherited = self.replica.state.borrow().birth.is_some_and(|birth| birth.index == since);
+        let inherited =
+            is_inherited.then_some(IndexFeedPosition { index: since, copied: None, is_backfilled: true });
         for (target, response) in self.targets.iter_mut().zip(responses) {
-            target.at = response?;
+            target.stored = response?;
+            target.at = target.stored.clone().or(inherited.clone());
         }
         let followed = self.targets.iter().map(|target| target.index().max(since));
         self.seen = followed.min().unwrap_or(since);
@@ -242,7 +274,7 @@ impl<'a> Feeder<'a> {
                     >= BUSY_RATE * window_start.elapsed().as_secs_f64();
                 (window_start, window_index) = (Instant::now(), self.seen);
             }
-            if is_busy && started.elapsed() < BATCH_INTERVAL {
+            if is_busy && published.borrow().sealed.is_none() && started.elapsed() < BATCH_INTERVAL {
                 // All feeders send at the same moments, so that their entries share syncs and messages.
                 let past = Duration::from_millis(self.node.now_ms() % BATCH_INTERVAL.as_millis() as u64);
                 let _ = timeout(BATCH_INTERVAL - past, wanted).await;
@@ -335,14 +367,14 @@ impl<'a> Feeder<'a> {
             let origin = IndexFeedOrigin { source, position: followed.clone() };
             let entries = std::mem::take(&mut target.queued);
             target.bytes = 0;
-            let feed = IndexFeedBatch { origin, after: target.at.clone(), entries };
+            let feed = IndexFeedBatch { origin, after: target.stored.clone(), entries };
             let node = self.node;
             async move {
                 let at = node.send(target.group, feed).await?;
                 if at.as_ref() != Some(&followed) {
                     return Err(Error::Unavailable("the index is at an unexpected position".to_owned()));
                 }
-                (target.at, target.stored_at) = (at, Instant::now());
+                (target.at, target.stored, target.stored_at) = (at.clone(), at, Instant::now());
                 Ok(())
             }
         });
@@ -409,7 +441,7 @@ impl<'a> Feeder<'a> {
     /// Publishes how far the index has followed, for the trimmer and for queries.
     fn publish_progress(&self) {
         let stored = self.targets.iter().map(Target::index).min().unwrap_or(self.seen);
-        let progress = IndexProgress { applied: self.seen, stored };
+        let progress = IndexProgress { applied: self.seen, stored, is_backfilled: true };
         self.node.set_index_progress(self.replica.group.id(), self.index, Some(progress));
     }
 }

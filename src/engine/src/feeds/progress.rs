@@ -23,7 +23,10 @@ use watertable_core::{
         Catalog, Command, Consumer, ConsumerCommand, ConsumerKey, ConsumerProgress, ConsumerShard, ShardKey,
         ShardPosition, ShardProgress,
     },
-    model::id::{GroupId, TriggerId},
+    model::{
+        format,
+        id::{GroupId, TriggerId},
+    },
     partition::{Checkpoint, Control, ReaderId},
 };
 use xxhash_rust::xxh3::xxh3_128;
@@ -37,18 +40,33 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long a partition may take to forget readers.
 const FORGET_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// A first child inherits its parent's checkpoints, so since format 10 the ids of readers differ between partitions.
+fn reader_in(catalog: &Catalog, shard: ShardKey, id: u128) -> ReaderId {
+    let has_own_ids = catalog.partitions.get(&shard.group).is_none_or(|it| it.format >= format::SPLITS);
+    ReaderId { id: if has_own_ids { id ^ u128::from(shard.group.0) } else { id }, stream_ms: shard.stream_ms }
+}
+
 /// The reader that stands for a trigger in a shard.
-pub(super) fn trigger_reader(id: TriggerId, stream_ms: u64) -> ReaderId {
-    ReaderId { id: id.0, stream_ms }
+pub(super) fn trigger_reader(catalog: &Catalog, id: TriggerId, shard: ShardKey) -> ReaderId {
+    reader_in(catalog, shard, id.0)
 }
 
 /// The reader that stands for a consumer in a shard. It changes if the consumer is deleted and created again, or moved
 /// to a position.
-pub(super) fn consumer_reader(key: &ConsumerKey, stream_ms: u64, epoch: u64) -> ReaderId {
+pub(super) fn consumer_reader(catalog: &Catalog, key: &ConsumerKey, shard: ShardKey, epoch: u64) -> ReaderId {
     let (table, name) = key;
     let incarnation = ConsumerShard::incarnation(epoch).to_le_bytes();
-    let id = [&table.0.to_le_bytes()[..], &incarnation, name.as_bytes()].concat();
-    ReaderId { id: xxh3_128(&id), stream_ms }
+    reader_in(catalog, shard, xxh3_128(&[&table.0.to_le_bytes()[..], &incarnation, name.as_bytes()].concat()))
+}
+
+/// The partition whose log has the checkpoints of consumers in the shards of `group`: the one that has its first hash now.
+/// Transactions move these checkpoints, and a split partition takes none.
+pub(super) fn checkpoint_holder(catalog: &Catalog, group: GroupId) -> GroupId {
+    let of_first_hash = || {
+        let partition = catalog.partitions.get(&group)?;
+        catalog.partition_of(catalog.tables.get(&partition.table)?, partition.range.first)
+    };
+    of_first_hash().map_or(group, |holder| holder.group)
 }
 
 /// Encodes a position for storage.
@@ -148,14 +166,18 @@ impl Feeds {
         };
         drop(oldest_ms);
         let checkpoint = progress.map(|progress| encode_checkpoint(progress.epoch, progress));
-        self.node.set_served_checkpoint(shard.group, trigger_reader(id, shard.stream_ms), checkpoint);
+        self.node.set_served_checkpoint(
+            shard.group,
+            trigger_reader(&self.node.catalog(), id, shard),
+            checkpoint,
+        );
     }
 
     /// Stores the progress of consumers in a partition's log. Shards read to their end are reported to the catalog,
     /// which then assigns the shards after them.
     async fn store_reports(&self, group: GroupId, reports: &Reports) -> Result<(), Error> {
         let in_logs = self.node.logs_store_checkpoints();
-        let is_for_log = |report: &ConsumerProgress| in_logs && report.position != ShardPosition::Done;
+        let is_for_log = |report: &ConsumerProgress| in_logs && !report.position.is_done();
         let ended: Vec<_> = reports.values().filter(|it| !is_for_log(it)).cloned().collect();
         if !ended.is_empty() {
             self.node.command(Command::Consumer(ConsumerCommand::Progress(ended))).await?;
@@ -167,7 +189,7 @@ impl Feeds {
         };
         let open: Vec<_> = open.map(|(reader, it)| (*reader, Some(encode(it)))).collect();
         if !open.is_empty() {
-            self.node.store_checkpoints(group, open).await?;
+            self.node.store_checkpoints(checkpoint_holder(&self.node.catalog(), group), open).await?;
         }
         Ok(())
     }
@@ -182,10 +204,9 @@ impl Feeds {
         if !self.node.logs_store_checkpoints() {
             return Ok((None, assigned.position.clone()));
         }
-        let checkpoint = self
-            .node
-            .load_checkpoint(shard.group, consumer_reader(key, shard.stream_ms, assigned.epoch))
-            .await?;
+        let catalog = self.node.catalog();
+        let reader = consumer_reader(&catalog, key, shard, assigned.epoch);
+        let checkpoint = self.node.load_checkpoint(checkpoint_holder(&catalog, shard.group), reader).await?;
         let position = checkpoint.as_ref().and_then(decode_position::<ShardPosition>);
         let is_newest = checkpoint.as_ref().is_some_and(|checkpoint| checkpoint.epoch >= assigned.epoch);
         let position = match position {
@@ -198,8 +219,7 @@ impl Feeds {
 
     /// Returns the consumer with its current positions, from the logs of its partitions.
     pub(crate) async fn with_positions(&self, key: &ConsumerKey, mut consumer: Consumer) -> Consumer {
-        let open =
-            consumer.shards.iter_mut().filter(|(_, assigned)| assigned.position != ShardPosition::Done);
+        let open = consumer.shards.iter_mut().filter(|(_, assigned)| !assigned.position.is_done());
         join_all(open.map(async |(shard, assigned)| {
             if let Ok((_, position)) = self.find_position(key, *shard, assigned).await {
                 assigned.position = position;
@@ -217,7 +237,7 @@ impl Feeds {
             let obsolete: Vec<_> = readers.iter().filter(|reader| !known.contains(&reader.id)).collect();
             (!obsolete.is_empty()).then_some((replica, obsolete))
         };
-        let served = self.node.replicas_where(Replica::is_serving).into_iter();
+        let served = self.node.replicas_where(Replica::serves_items).into_iter();
         let served: Vec<_> = served.filter_map(unknown).collect();
         // This node's catalog may be behind: an unknown reader may be a new one.
         if served.is_empty() || self.node.catch_up().await.is_err() {
@@ -226,7 +246,7 @@ impl Feeds {
         for (replica, mut obsolete) in served {
             let known = readers_of(&self.node.catalog(), &replica);
             obsolete.retain(|reader| !known.contains(&reader.id));
-            if obsolete.is_empty() {
+            if obsolete.is_empty() || !replica.serves_items() {
                 continue;
             }
             let forget = replica
@@ -242,9 +262,13 @@ impl Feeds {
 fn readers_of(catalog: &Catalog, replica: &Replica) -> BTreeSet<u128> {
     let triggers = catalog.triggers.values().filter(|trigger| trigger.table == replica.table);
     let consumers = catalog.consumers.iter().filter(|((table, _), _)| *table == replica.table);
+    let group = replica.group.id();
     let consumers = consumers.flat_map(|(key, consumer)| {
-        let here = consumer.shards.iter().filter(|(shard, _)| shard.group == replica.group.id());
-        here.map(|(shard, assigned)| consumer_reader(key, shard.stream_ms, assigned.epoch).id)
+        let here =
+            consumer.shards.iter().filter(|(shard, _)| checkpoint_holder(catalog, shard.group) == group);
+        here.map(|(shard, assigned)| consumer_reader(catalog, key, *shard, assigned.epoch).id)
     });
-    triggers.map(|trigger| trigger.id.0).chain(consumers).collect()
+    let triggers =
+        triggers.map(|trigger| trigger_reader(catalog, trigger.id, ShardKey { stream_ms: 0, group }).id);
+    triggers.chain(consumers).collect()
 }

@@ -8,10 +8,10 @@ use std::{sync::Arc, time::Duration};
 
 use watertable_core::{
     catalog::{ShardKey, ShardPosition},
-    stream::{Cursor, Record, ShardId, StreamArn},
+    stream::{Cursor, Record, StreamArn},
 };
 
-use crate::node::{ChangePage, Error, LoggedChange, Node, PAGE_BYTES, RecordsRequest, Replica};
+use crate::node::{ChangePage, Error, LoggedChange, Node, PAGE_BYTES, RecordsRequest, Replica, ShardRef};
 
 /// How long a request that waits does so for the first record, ms.
 const WAIT_MS: u64 = 1000;
@@ -81,7 +81,7 @@ impl LogReader {
     /// The request for the next page; `None` at the end of the shard.
     pub(super) fn request(&self, records_max: usize, waits: bool) -> Option<PageRequest> {
         let (cursor, wait_ms) = (self.position.cursor(), if waits { WAIT_MS } else { 0 });
-        (self.position != ShardPosition::Done).then_some(PageRequest { cursor, records_max, wait_ms })
+        (!self.position.is_done()).then_some(PageRequest { cursor, records_max, wait_ms })
     }
 
     /// Moves past a page. Returns the same as [`Self::next`].
@@ -103,7 +103,7 @@ impl LogReader {
                 self.position = match self.position {
                     // Changes to copied items are missing, so the copy starts again.
                     ShardPosition::Copying { .. } => ShardPosition::Copying { after: None, next: None },
-                    ShardPosition::At(_) | ShardPosition::Done => ShardPosition::At(None),
+                    _ => ShardPosition::At(None),
                 };
                 Err(Error::Trimmed)
             }
@@ -129,7 +129,16 @@ impl PageRequest {
     fn in_shard(self, ShardKey { stream_ms, group }: ShardKey) -> RecordsRequest {
         let Self { cursor, records_max, wait_ms } = self;
         let bytes_max = PAGE_BYTES;
-        RecordsRequest { group, stream_ms, cursor, records_max, bytes_max, wait_ms, consistent: false }
+        RecordsRequest {
+            group,
+            stream_ms,
+            opened: None,
+            cursor,
+            records_max,
+            bytes_max,
+            wait_ms,
+            consistent: false,
+        }
     }
 }
 
@@ -174,7 +183,7 @@ pub(crate) struct StreamShard<'a> {
     /// The stream.
     pub stream: &'a StreamArn,
     /// The shard.
-    pub shard: ShardId,
+    pub shard: ShardRef,
 }
 
 impl Source for StreamShard<'_> {

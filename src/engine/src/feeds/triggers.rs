@@ -32,7 +32,7 @@ use super::{
     Error, Feeds,
     progress::{decode_position, trigger_reader},
 };
-use crate::node::Node;
+use crate::node::{Node, ShardRef};
 
 /// How often to look for deliveries that have ended and must start again, while there are triggers.
 const TICK: Duration = Duration::from_millis(250);
@@ -130,9 +130,9 @@ impl Feeds {
             }
             Some(_) | None => return trigger,
         };
-        let id = trigger.id;
+        let (id, catalog) = (trigger.id, &catalog);
         let requests = shards.into_iter().map(|shard| async move {
-            (shard, self.node.load_checkpoint(shard.group, trigger_reader(id, shard.stream_ms)).await)
+            (shard, self.node.load_trigger_checkpoint(shard.group, trigger_reader(catalog, id, shard)).await)
         });
         for (shard, checkpoint) in futures::future::join_all(requests).await {
             let Ok(Some(checkpoint)) = checkpoint else { continue };
@@ -277,7 +277,7 @@ impl Feeds {
         let mut starts = BTreeMap::new();
         for shard in streams.shards(table) {
             let arn = StreamArn { table: table.name.clone(), stream_ms: shard.stream_ms };
-            let cursor = match self.node.locate(&arn, shard.id(), start).await {
+            let cursor = match self.node.locate(&arn, ShardRef::Partition(shard.group), start).await {
                 Err(Error::Trimmed) => None, // closed and completely trimmed
                 cursor => cursor?,
             };

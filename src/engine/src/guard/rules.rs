@@ -53,6 +53,7 @@ rules! {
         DescribeStream, GetShardIterator, GetRecords, Subscribe as GetRecords, ListItemChanges as GetRecords;
     "dynamodb", Resources, audited: true =>
         CreateTable, UpdateTable, CreateIndex as UpdateTable, DeleteIndex as UpdateTable, DeleteTable,
+        SplitTable as UpdateTable,
         UpdateTimeToLive, TagResource, UntagResource, PutResourcePolicy, DeleteResourcePolicy;
     "dynamodb", Cluster, audited: false => ListTables, ListStreams, DescribeLimits, DescribeEndpoints;
 
@@ -70,7 +71,7 @@ rules! {
     "watertable", Resources, audited: true => DeleteConsumer, DiscardStream;
     "watertable", Cluster, audited: false =>
         GetClusterStatus, GetLoadHistory as GetClusterStatus, GetPlan as GetClusterStatus, GetMetrics, ServerReflectionInfo as DescribeApi;
-    "watertable", Cluster, audited: true => RemoveNode, Join, UpdatePlanner;
+    "watertable", Cluster, audited: true => RemoveNode, Join, UpdatePlanner, RecoverPartition;
     "watertable", Access, audited: false => ListAccessKeys, ListAuditEvents;
     "watertable", Access, audited: true =>
         CreateAccessKey, UpdateAccessKey, RotateAccessKey, DeleteAccessKey, CreateInvitation, RotateSecret;

@@ -76,6 +76,9 @@ pub enum Error {
     /// *Unavailable*: refused early, because too many requests are waiting.
     #[error("overloaded: try again later")]
     Overloaded,
+    /// *Unavailable*: the partition was split, and the request is for keys that it does not have. Since format 10.
+    #[error("unavailable: the partition has been split")]
+    Moved,
     /// *Unknown*: it may have happened, or may happen still.
     #[error("unknown: the write may have happened or may still happen")]
     Unknown,
@@ -103,7 +106,7 @@ pub fn cancellation_code(reason: Option<&CancelReason>) -> &'static str {
 impl Error {
     /// Whether the request certainly did not happen, and trying again may help.
     pub(crate) fn is_unavailable(&self) -> bool {
-        matches!(self, Self::Unavailable(_) | Self::DiskFull | Self::Overloaded)
+        matches!(self, Self::Unavailable(_) | Self::DiskFull | Self::Overloaded | Self::Moved)
     }
 
     /// Logs an error, and returns [`Self::Internal`], which has no details.
@@ -124,6 +127,11 @@ impl Error {
     /// The partition has no leader. Any other cause gets its own message: [`Self::unavailable`].
     pub(crate) fn no_leader() -> Self {
         Self::unavailable("the partition has no leader at the moment")
+    }
+
+    /// The partition is sealed. A request by key is retried, and finds a child once the catalog has them.
+    pub(crate) fn splitting() -> Self {
+        Self::unavailable("the partition is being split")
     }
 
     /// There is no such table, with DynamoDB's message for item operations.

@@ -74,6 +74,9 @@ pub(super) struct Shared {
     pub planning: Planning,
     pub throttle: Arc<Throttle>,
     pub default_partitions: u32,
+    pub shard_rollover: Option<Duration>,
+    /// The children that were born here since the items were last flushed.
+    pub unflushed_births: std::sync::Mutex<std::collections::BTreeSet<GroupId>>,
     pub function_endpoint: Option<String>,
     pub expressions: expression::Cache,
     /// The client that calls functions.
@@ -237,6 +240,11 @@ impl Node {
     /// How many partitions a table gets when its creator does not say.
     pub(crate) fn default_partitions(&self) -> u32 {
         self.shared.default_partitions
+    }
+
+    /// The age at which shards roll over; `None`: they do not.
+    pub(crate) fn shard_rollover(&self) -> Option<Duration> {
+        self.shared.shard_rollover.filter(|_| self.shared.catalog.borrow().splits_automatically)
     }
 
     /// The origins of web pages that may use this node while there are no access keys; `*`: any.

@@ -14,7 +14,7 @@ use watertable_core::{
 };
 
 use super::{
-    Error, Node,
+    Error, Node, Settings,
     routing::{
         attempts::{RETRY_WINDOW, millis},
         catalog::CatalogRequest,
@@ -30,6 +30,7 @@ const REPORT_HEARTBEATS: u32 = 100;
 /// What a node remembers for the planner.
 pub(super) struct Planning {
     replace_after: Option<Duration>,
+    pub split_bytes: Option<u64>,
     report_age_max: Duration,
     memory: Mutex<Memory>,
 }
@@ -46,8 +47,14 @@ struct Memory {
 }
 
 impl Planning {
-    pub(super) fn new(replace_after: Option<Duration>, heartbeat: Duration) -> Self {
-        Self { replace_after, report_age_max: heartbeat * REPORT_HEARTBEATS, memory: Mutex::default() }
+    pub(super) fn new(settings: &Settings) -> Self {
+        let Settings { replace_after, split_bytes, timing, .. } = *settings;
+        Self {
+            replace_after,
+            split_bytes,
+            report_age_max: timing.heartbeat * REPORT_HEARTBEATS,
+            memory: Mutex::default(),
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, Memory> {
@@ -104,9 +111,10 @@ impl Node {
         let (catalog, planning) = (self.catalog(), &self.shared.planning);
         let nodes = self.observe_nodes();
         let usage = usage::combine(planning.lock().reports.values());
-        let observation = Observation { nodes, usage, replace_after_ms: planning.replace_after.map(millis) };
+        let (replace_after_ms, split_bytes) = (planning.replace_after.map(millis), planning.split_bytes);
+        let observation = Observation { nodes, usage, replace_after_ms, split_bytes };
         let plan = self.run_blocking(move || planner::plan(&catalog, &observation)).await?;
-        planning.lock().steps = plan.steps.len();
+        planning.lock().steps = plan.steps.len() + plan.splits.len();
         Ok(plan)
     }
 
@@ -133,6 +141,8 @@ impl Node {
         plain("planner_paused", "1 while the planner is paused.", catalog.is_planner_paused.into());
         plain("planner_steps", "Steps under way or planned, on the catalog's leader.", steps);
         plain("cluster_moves", "Partitions whose replicas are being moved.", moves().count());
+        let splitting = catalog.partitions.values().filter(|partition| partition.is_splitting());
+        plain("cluster_splits", "Partitions whose split is requested and not complete.", splitting.count());
         let age_ms = moves().map(|moving| now_ms.saturating_sub(moving.since_ms)).max().unwrap_or(0);
         duration_gauge(
             out,

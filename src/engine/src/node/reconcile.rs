@@ -7,23 +7,26 @@
 //! Before a replica is deleted after a move, or started without a log after one, the catalog is flushed. So after a crash
 //! it neither takes a half-deleted replica for a whole one, nor lacks the fence of a new one.
 
+mod birth;
 mod launch;
 mod removal;
+pub(super) mod survivor;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    io,
     sync::Arc,
     time::Duration,
 };
 
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use watertable_core::{
-    catalog::{Catalog, Command, MoveCommand, Partition},
+    catalog::{Catalog, Command, MoveCommand, Partition, Stream, Table},
     model::{format, id::GroupId},
 };
 
 use self::removal::Removal;
-use super::{Node, replica::rest};
+use super::{Node, Replica, replica::rest};
 use crate::raft::Timing;
 
 /// Delay before retrying to start or remove a replica.
@@ -41,6 +44,8 @@ pub(super) async fn run(node: Node, timing: Timing) {
         pending: node.log().groups().into_iter().collect(),
         busy: BTreeSet::new(),
         jobs: FuturesUnordered::new(),
+        deleting: BTreeMap::new(),
+        awaited_seals: BTreeSet::new(),
         has_old_keys: true,
     };
     loop {
@@ -49,7 +54,7 @@ pub(super) async fn run(node: Node, timing: Timing) {
         if let Err(reason) = reconciler.reconcile(current, is_synced).await {
             return node.fail(reason);
         }
-        let Reconciler { pending, busy, jobs, .. } = &mut reconciler;
+        let Reconciler { pending, busy, jobs, deleting, awaited_seals, .. } = &mut reconciler;
         tokio::select! {
             changed = catalog.changed() => if changed.is_err() {
                 return;
@@ -61,8 +66,10 @@ pub(super) async fn run(node: Node, timing: Timing) {
                 rest::stop_unused(&node, &reconciler.catalog).await;
             }
             () = tokio::time::sleep(RETRY_DELAY), if !pending.is_empty() => {}
+            group = next_seal(&node, awaited_seals) => drop(pending.insert(group)),
             Some(groups) = jobs.next() => {
                 busy.retain(|group| !groups.contains(group));
+                deleting.retain(|group, _| busy.contains(group) || node.log().state(*group).is_some());
                 pending.extend(groups);
             }
         }
@@ -81,6 +88,10 @@ struct Reconciler {
     busy: BTreeSet<GroupId>,
     /// Removals may take long, and so do commands to a catalog without a majority. Each job returns its groups.
     jobs: FuturesUnordered<BoxFuture<'static, BTreeSet<GroupId>>>,
+    /// The removals that have not succeeded yet. One that is tried again can no longer tell which items were its own.
+    deleting: BTreeMap<GroupId, Removal>,
+    /// Split partitions whose replicas here have not applied their seals yet.
+    awaited_seals: BTreeSet<GroupId>,
     /// Whether the disk may have keys of tables that are gone.
     has_old_keys: bool,
 }
@@ -90,8 +101,11 @@ impl Reconciler {
     async fn reconcile(&mut self, catalog: Arc<Catalog>, is_synced: bool) -> Result<(), String> {
         let node = self.node.clone();
         let previous = self.adopt(catalog.clone(), is_synced);
-        let (mut removals, mut strays, mut is_flushed) = (BTreeMap::new(), Vec::new(), false);
-        for group in std::mem::take(&mut self.pending) {
+        let (mut removals, mut strays, mut is_flushed) = (BTreeSet::new(), Vec::new(), false);
+        self.awaited_seals.clear(); // they are pending
+        // By rising id, so a parent comes before its children.
+        let mut groups = std::mem::take(&mut self.pending);
+        while let Some(group) = groups.pop_first() {
             if self.busy.contains(&group) || node.shared.resting.keeps_resting(&node, &catalog, group) {
                 continue;
             }
@@ -99,12 +113,16 @@ impl Reconciler {
             let Some(partition) = catalog.partitions.get(&group) else {
                 if is_deleted(&catalog, group) && (logged.is_some() || node.running_replica(group).is_some())
                 {
-                    removals.insert(group, Removal::of_deleted(previous.partitions.get(&group)));
+                    self.stop(group, previous.partitions.get(&group), None).await?;
+                    removals.insert(group);
                 }
                 continue;
             };
             if let Some(epoch) = partition.placement.obsolete.get(&node.id()) {
-                removals.extend(is_synced.then(|| (group, Removal::of_obsolete(partition, *epoch))));
+                if is_synced {
+                    self.stop(group, Some(partition), Some(*epoch)).await?;
+                    removals.insert(group);
+                }
                 continue;
             }
             let is_logged = logged.is_some_and(|it| it.last.is_some() || it.floor.is_some());
@@ -113,16 +131,33 @@ impl Reconciler {
             }
             // A replica that is to move to another node is needed until others have its data.
             let is_due = is_logged || (is_synced && partition.replicas.contains(&node.id()));
-            if !is_due || node.running_replica(group).is_some() {
-                continue;
+            if is_due && node.running_replica(group).is_none() {
+                let waits =
+                    self.must_wait_for_owner(partition).map_err(|error| does_not_start(group, &error))?;
+                // A flush wakes this loop, so there is none for a replica that waits.
+                let needs_flush = !waits && !is_logged && partition.placement.fence.is_some();
+                is_flushed = is_flushed || (needs_flush && node.catalog_group().flush().await);
+                if waits || (needs_flush && !is_flushed) || !self.start(partition).await? {
+                    self.pending.insert(group);
+                }
             }
-            let needs_flush = !is_logged && partition.placement.fence.is_some();
-            is_flushed = is_flushed || (needs_flush && node.catalog_group().flush().await);
-            if (needs_flush && !is_flushed) || !self.start(partition).await? {
-                self.pending.insert(group);
+            // Only by a catalog that is up to date: by an older one, a group that has recovered would lose its new members.
+            if is_synced && partition.placement.is_recovering && partition.replicas == [node.id()] {
+                let is_alone = survivor::continue_alone(&node, partition).await;
+                if !is_alone.map_err(|error| format!("partition {group} cannot be recovered: {error}"))? {
+                    self.pending.insert(group);
+                }
+            }
+            let owner =
+                node.running_replica(group).filter(|it| partition.is_split() && !it.state.borrow().is_hollow);
+            if let Some(parent) = owner {
+                match self.give_birth(partition, &parent).await? {
+                    true => groups.extend(partition.children()),
+                    false => drop(self.pending.insert(group)),
+                }
             }
         }
-        self.remove(removals).await;
+        self.delete(removals);
         self.report_strays(strays);
         if self.has_old_keys && is_synced && self.jobs.is_empty() && node.is_encrypted() {
             self.has_old_keys = !removal::remove_unused_keys(&node, &catalog).await;
@@ -150,22 +185,60 @@ impl Reconciler {
         // A replica that rests must resume if its stream is discarded.
         let tables =
             catalog.tables.changes_since(&previous.tables).into_iter().filter_map(|(_, table)| table);
-        self.pending
-            .extend(tables.filter(|table| table.deleted_ms.is_some()).flat_map(|table| &table.partitions));
+        let has_closed_logs =
+            |table: &&Table| table.deleted_ms.is_some() || table.streams.iter().any(Stream::is_discarded);
+        self.pending.extend(tables.filter(has_closed_logs).flat_map(Table::groups));
         previous
     }
 
     /// Returns `false` if that must be tried again.
     async fn start(&mut self, partition: &Partition) -> Result<bool, String> {
         let started = launch::start_replica(&self.node, &self.catalog, partition, self.timing).await;
-        started.map_err(|error| format!("replica {} does not start: {error}", partition.group))
+        started.map_err(|error| does_not_start(partition.group, &error))
     }
 
-    async fn remove(&mut self, mut removals: BTreeMap<GroupId, Removal>) {
-        if !removals.is_empty() {
-            removal::stop(&self.node, &mut removals).await;
+    /// Whether a replica that has no items yet must wait, because those in its range still belong to an ancestor.
+    fn must_wait_for_owner(&self, partition: &Partition) -> io::Result<bool> {
+        let is_child = partition.format >= format::SPLITS && partition.initial_members == 0;
+        if !is_child || self.node.items().state(partition.group).map_err(io::Error::other)?.is_some() {
+            return Ok(false);
+        }
+        Ok(self.deleting.values().any(|removal| removal.overlaps(partition))
+            || birth::has_older_owner(&self.node, &self.catalog, partition)?)
+    }
+
+    /// Returns `false` if that must be tried again.
+    async fn give_birth(&mut self, partition: &Partition, parent: &Replica) -> Result<bool, String> {
+        if parent.state.borrow().sealed.is_none() {
+            self.awaited_seals.insert(partition.group);
+            return Ok(false);
+        }
+        if partition.children().iter().any(|child| self.deleting.contains_key(child)) {
+            return Ok(false);
+        }
+        let born = birth::give_birth(&self.node, &self.catalog, partition, parent).await;
+        born.map_err(|error| format!("partition {} cannot be split: {error}", partition.group))
+    }
+
+    /// Stops a replica that is to be deleted. `epoch`: that in which it became obsolete, if it has moved.
+    async fn stop(
+        &mut self,
+        group: GroupId,
+        partition: Option<&Partition>,
+        epoch: Option<u64>,
+    ) -> Result<(), String> {
+        let removal = removal::stop(&self.node, group, partition, epoch).await;
+        let removal =
+            removal.map_err(|error| format!("the state of replica {group} cannot be read: {error}"))?;
+        self.deleting.entry(group).or_insert(removal).epoch = epoch;
+        Ok(())
+    }
+
+    fn delete(&mut self, groups: BTreeSet<GroupId>) {
+        if !groups.is_empty() {
+            let removals = groups.iter().map(|group| (*group, self.deleting[group])).collect();
             self.has_old_keys = true;
-            self.add_job(removals.keys().copied().collect(), removal::delete(self.node.clone(), removals));
+            self.add_job(groups, removal::delete(self.node.clone(), removals));
         }
     }
 
@@ -188,6 +261,30 @@ impl Reconciler {
         };
         self.jobs.push(job.boxed());
     }
+}
+
+fn does_not_start(group: GroupId, error: &io::Error) -> String {
+    format!("replica {group} does not start: {error}")
+}
+
+/// Waits until one of these replicas has applied its seal.
+async fn next_seal(node: &Node, groups: &BTreeSet<GroupId>) -> GroupId {
+    let sealed = groups.iter().filter_map(|group| node.running_replica(*group)).map(async |replica| {
+        replica
+            .state
+            .clone()
+            .wait_for(|state| state.sealed.is_some())
+            .await
+            .is_ok()
+            .then(|| replica.group.id())
+    });
+    let mut sealed: FuturesUnordered<_> = sealed.collect();
+    while let Some(group) = sealed.next().await {
+        if let Some(group) = group {
+            return group;
+        }
+    }
+    std::future::pending().await
 }
 
 /// Whether a group no longer exists.

@@ -33,15 +33,15 @@ use watertable_core::{
         limits::{ENTRY_BYTES_MAX, ENTRY_CHANGES_MAX},
     },
     partition::{
-        Change, Checkpoints, CollectionResize, Control, Evaluation, IndexState, Indexes, Overlay,
-        SideEffects, StepContext, StepResult, TransactionStep, Write, backfill_expiry, entry, evaluate,
-        evaluate_step, lock_of, table_range,
+        CancelReason, Change, Checkpoints, CollectionResize, Control, DecisionKeys, Evaluation, IndexState,
+        Indexes, Overlay, SideEffects, StepContext, StepResult, TransactionStep, Write, backfill_expiry,
+        entry, evaluate, evaluate_step, lock_of, table_range,
     },
 };
 
 use self::{
-    dedup::{Deduplicator, WriteResult},
-    handle::{ControlReply, PendingResponse, Replica, ReplicaRequest},
+    dedup::{Deduplicator, InheritedCalls, WriteResult},
+    handle::{ControlReply, PendingResponse, Replica, ReplicaRequest, SealRequest},
     queue::{BatchGuard, Queue, WriteBatcher, has_capacity},
     reporter::{Reporter, leader_report},
     term::{Term, has_logged_indexes},
@@ -77,6 +77,8 @@ pub(super) struct PartitionView {
     pub range: HashRange,
     /// See [`Placement::fence`](watertable_core::catalog::Placement::fence).
     pub fence: Option<Position>,
+    /// See [`Partition::format`](watertable_core::catalog::Partition::format).
+    pub format: u8,
     pub state: watch::Receiver<PartitionState>,
     pub calls: SharedCalls,
     pub readers: watch::Receiver<Checkpoints>,
@@ -94,6 +96,8 @@ pub(super) struct ReplicaLoop {
     context: Context,
     table: TableId,
     range: HashRange,
+    format: u8,
+    is_draining: Arc<AtomicBool>,
     group: Group,
     leadership: Leadership,
     pub(super) state: watch::Receiver<PartitionState>,
@@ -135,7 +139,7 @@ enum Event {
 impl ReplicaLoop {
     /// Returns the loop of a replica, and the handle that others use.
     pub(crate) fn new(context: Context, partition: PartitionView, group: Group) -> (Self, Replica) {
-        let PartitionView { table, range, fence, state: published, calls, readers } = partition;
+        let PartitionView { table, range, fence, format, state: published, calls, readers } = partition;
         let (queue, receiver) = Queue::new(context.batcher.clone());
         let (stop, stopped) = watch::channel(false);
         let (served_term, is_cramped) = (Arc::<AtomicU64>::default(), Arc::<AtomicBool>::default());
@@ -151,6 +155,8 @@ impl ReplicaLoop {
             last_index_at_start: last.into_iter().chain(fence).map(|at| at.index).max().unwrap_or(0),
             served_term: served_term.clone(),
             calls: calls.clone(),
+            inherited_calls: InheritedCalls::default(),
+            is_draining: Arc::default(),
             readers: readers.clone(),
             snapshots_in_transfer: Arc::default(),
             is_quorum_disk_full: is_cramped.clone(),
@@ -161,7 +167,13 @@ impl ReplicaLoop {
         };
         let this = Self {
             leadership: group.leadership(),
-            dedup: Deduplicator::new(group.id(), context.log.clone(), calls),
+            dedup: Deduplicator::new(
+                context.log.clone(),
+                (group.id(), calls),
+                replica.inherited_calls.clone(),
+            ),
+            format,
+            is_draining: replica.is_draining.clone(),
             readers,
             context,
             table,
@@ -303,7 +315,9 @@ impl ReplicaLoop {
         if !self.backlog.is_empty() && !self.group.read_barrier().await {
             return self.refuse(no_quorum, |_| false);
         }
-        if let Some(control) = self.next_schema_change() {
+        if self.state.borrow().sealed.is_some() {
+            self.refuse_after_seal();
+        } else if let Some(control) = self.next_schema_change() {
             self.propose_control(term, control, Vec::new(), true).await;
         }
         while self.term.served() == Some(term) && self.in_flight.is_none() && !self.backlog.is_empty() {
@@ -338,6 +352,7 @@ impl ReplicaLoop {
                 Some(ReplicaRequest::BackfillExpiry(reply)) => {
                     self.propose_expiry_backfill(term, reply).await
                 }
+                Some(ReplicaRequest::Seal(request, reply)) => self.propose_seal(term, request, reply).await,
                 _ => {} // cancelled by the caller, or all were refused
             }
         }
@@ -351,6 +366,44 @@ impl ReplicaLoop {
             } else {
                 request.refuse(error());
             }
+        }
+    }
+
+    /// Refuses the waiting requests that a sealed partition does not take.
+    fn refuse_after_seal(&mut self) {
+        for request in std::mem::take(&mut self.backlog) {
+            match request {
+                ReplicaRequest::Control(Control::Trim { .. } | Control::Progress(_), _) => {
+                    self.backlog.push_back(request)
+                }
+                ReplicaRequest::Feed(..) => request.refuse(Error::Moved),
+                _ => request.refuse(Error::splitting()),
+            }
+        }
+    }
+
+    /// Proposes the seal. No entry is in flight, so the state that is checked here is the one that is sealed.
+    async fn propose_seal(&mut self, term: u64, request: SealRequest, reply: ControlReply) {
+        let (locks, revision) = {
+            let state = self.state.borrow();
+            (state.locks, state.indexing.indexes.revision)
+        };
+        match request.ready_in {
+            Some(ready_in) if ready_in != (term, revision) => {
+                drop(
+                    reply.send(Err(Error::unavailable("the partition has changed since it was found ready"))),
+                );
+            }
+            Some(_) if locks > 0 => drop(reply.send(Err(Error::Conflict))),
+            _ => self.propose_control(term, Control::Split { cuts: request.cuts }, vec![reply], false).await,
+        }
+    }
+
+    fn decision_keys(&self) -> DecisionKeys {
+        match self.format {
+            format::SPLITS.. => DecisionKeys::ByItem,
+            _ if self.context.catalog.borrow().format >= format::SPLITS => DecisionKeys::Mixed,
+            _ => DecisionKeys::Former,
         }
     }
 
@@ -393,6 +446,7 @@ impl ReplicaLoop {
                 Some(ReplicaRequest::Step(step, reply)) if !reply.is_closed() => {
                     let step_context = StepContext {
                         first_hash: self.range.first,
+                        decision_keys: self.decision_keys(),
                         now_ms: self.term.now_ms(),
                         wants_old,
                         has_locks,
@@ -447,6 +501,12 @@ impl ReplicaLoop {
         encoder: &mut entry::Encoder,
         readers: &mut Checkpoints,
     ) -> Result<StepResult, Error> {
+        // To let it wait could deadlock: it may hold locks in another partition that is being drained.
+        if let TransactionStep::Prepare { writes, .. } = step
+            && self.is_draining.load(Ordering::Acquire)
+        {
+            return Ok(StepResult::Rejected(vec![Some(CancelReason::Conflict); writes.len()]));
+        }
         let effect = evaluate_step(&self.overlay.over(&*self.context.items), step, step_context);
         let effect =
             effect.map_err(|error| Error::internal("could not evaluate a transaction step", &error))?;
@@ -539,10 +599,7 @@ impl ReplicaLoop {
         match &control {
             Control::OpenShard { view_type, .. } => self.term.view_type = Some(*view_type),
             Control::CloseShard { .. } => self.term.view_type = None,
-            Control::Trim { .. }
-            | Control::Progress(_)
-            | Control::Indexes(_)
-            | Control::BackfillExpiry { .. } => {}
+            _ => {}
         }
         let bytes = entry::encode_control(term, self.next_timestamp(), &control);
         self.propose(term, bytes, Vec::new(), replies, is_schema_change).await;
@@ -574,6 +631,8 @@ impl ReplicaLoop {
 
     fn next_schema_change(&mut self) -> Option<Control> {
         let catalog = self.context.catalog.borrow();
+        // After a recovery, the catalog may know of a split that this log lacks. The children then catch up.
+        catalog.partitions.get(&self.group.id()).filter(|partition| !partition.is_split())?;
         let table = catalog.tables.get(&self.table)?;
         self.term.next_schema_change(table, self.group.id(), self.range, &self.state.borrow())
     }
@@ -660,6 +719,7 @@ fn frees_space(control: &Control) -> bool {
     match control {
         Control::Trim { .. } | Control::OpenShard { .. } | Control::CloseShard { .. } => true,
         Control::Progress(_) | Control::Indexes(_) | Control::BackfillExpiry { .. } => false,
+        Control::Split { .. } | Control::Recount(_) | Control::Rollover => false,
     }
 }
 

@@ -5,10 +5,10 @@ pub(super) mod follow;
 pub(super) mod reader;
 pub(super) mod trimmer;
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use watertable_core::{
-    catalog::{Catalog, Stream, StreamStatus, Table},
+    catalog::{Catalog, ShardSpan, Stream, StreamStatus, Table},
     model::{
         Corrupt, Item, KeySchema, StreamViewType, TableName,
         id::{GroupId, TableId},
@@ -25,6 +25,18 @@ use super::{
 
 /// Approximate limit for the images in a page of records, bytes (AWS: 1 MB).
 pub(crate) const PAGE_BYTES: usize = 1024 * 1024;
+
+/// How long the end of a shard waits for this node's catalog to list the shard's children.
+const CHILDREN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What is read.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ShardRef {
+    /// A shard as it is listed for clients. It ends when it rolls over.
+    Listed(ShardId),
+    /// All of a stream that is in one partition.
+    Partition(GroupId),
+}
 
 /// Describes a stream to clients.
 #[derive(Clone, Debug)]
@@ -91,20 +103,47 @@ impl StreamRef {
         Ok(Self { catalog: catalog.clone(), table, stream_ms: arn.stream_ms })
     }
 
-    fn has_shard(&self, shard: ShardId) -> Result<bool, Error> {
-        let stream = self.stream()?;
-        let is_listed = shard.created_ms == stream.stream_ms && stream.shards.contains_key(&shard.group);
-        Ok(is_listed && self.catalog.partitions.contains_key(&shard.group))
+    fn span(&self, shard: ShardRef) -> Result<ShardSpan, Error> {
+        let (ShardRef::Listed(ShardId { group, .. }) | ShardRef::Partition(group)) = shard;
+        let spans = self.stream()?.spans(group);
+        let span = match shard {
+            ShardRef::Listed(id) => spans.into_iter().find(|span| span.id == id),
+            ShardRef::Partition(_) => spans
+                .first()
+                .zip(spans.last())
+                .map(|(first, last)| ShardSpan { closed: last.closed, ..*first }),
+        };
+        let missing = || Error::NotFound("Requested resource not found: Shard does not exist".to_owned());
+        span.filter(|_| self.catalog.partitions.contains_key(&group)).ok_or_else(missing)
+    }
+
+    fn is_split(&self, group: GroupId) -> bool {
+        self.catalog.partitions.get(&group).is_some_and(|partition| partition.is_split())
+    }
+}
+
+impl ShardRef {
+    fn request(self, span: ShardSpan, stream_ms: u64, cursor: Option<Cursor>) -> RecordsRequest {
+        RecordsRequest {
+            group: span.id.group,
+            stream_ms,
+            opened: matches!(self, Self::Listed(_)).then_some(span.opened),
+            cursor,
+            records_max: 1,
+            bytes_max: 1,
+            wait_ms: 0,
+            consistent: false,
+        }
     }
 }
 
 impl Node {
-    /// Finds a stream that has this shard.
-    async fn find_shard(&self, arn: &StreamArn, shard: ShardId) -> Result<StreamRef, Error> {
-        let missing = || Error::NotFound("Requested resource not found: Shard does not exist".to_owned());
+    /// Finds a shard and its stream.
+    async fn find_shard(&self, arn: &StreamArn, shard: ShardRef) -> Result<(StreamRef, ShardSpan), Error> {
         self.look_up(|catalog| {
             let resolved = StreamRef::find(catalog, arn)?;
-            resolved.has_shard(shard)?.then_some(resolved).ok_or_else(missing)
+            let span = resolved.span(shard)?;
+            Ok((resolved, span))
         })
         .await
     }
@@ -131,16 +170,21 @@ impl Node {
         let (table, stream) = (resolved.table(), resolved.stream()?);
         let mut shards = Vec::new();
         for (group, shard) in &stream.shards {
-            if !resolved.catalog.partitions.contains_key(group) {
+            if !resolved.catalog.partitions.contains_key(group)
+                || (shard.trimmed && resolved.is_split(*group))
+            {
                 continue;
             }
-            let number = |index| resolved.catalog.numbering(stream.stream_ms, *group).number(index, 0);
-            shards.push(ShardView {
-                id: ShardId { created_ms: stream.stream_ms, group: *group },
-                starting: number(shard.opened),
-                ending: shard.closed.map(number),
-                parent: None,
-            });
+            let numbering = resolved.catalog.numbering(stream.stream_ms, *group);
+            shards.extend(stream.spans(*group).into_iter().filter(|span| span.is_listed).map(|span| {
+                ShardView {
+                    id: span.id,
+                    // A rollover is the end of one shard, and the beginning of the next.
+                    starting: numbering.number(span.opened, span.parent.is_some().into()),
+                    ending: span.closed.map(|closed| numbering.number(closed, 0)),
+                    parent: span.parent,
+                }
+            }));
         }
         shards.sort_by_key(|shard| shard.id);
         Ok(StreamView {
@@ -152,44 +196,51 @@ impl Node {
         })
     }
 
-    /// The shard with the records of an item.
-    pub(crate) async fn shard_of(&self, arn: &StreamArn, key: &Item) -> Result<ShardId, Error> {
+    /// The partitions whose logs have the records of an item, oldest first, each with the index at which its shard is closed.
+    pub(crate) async fn lineage_of(
+        &self,
+        arn: &StreamArn,
+        key: &Item,
+    ) -> Result<Vec<(GroupId, Option<u64>)>, Error> {
         let resolved = self.look_up(|catalog| StreamRef::find(catalog, arn)).await?;
-        let hash = resolved.table().key_schema.key_of_key(key)?.hash();
-        let partition = resolved.catalog.partition_of(resolved.table(), hash).ok_or_else(Error::no_table)?;
-        Ok(ShardId { created_ms: arn.stream_ms, group: partition.group })
+        let (table, stream) = (resolved.table(), resolved.stream()?);
+        let partition = resolved.catalog.partition_of(table, table.key_schema.key_of_key(key)?.hash());
+        let group = partition.ok_or_else(Error::no_table)?.group;
+        let groups = [group].into_iter().chain(table.ancestors(group));
+        let mut lineage: Vec<_> =
+            groups.filter_map(|group| Some((group, stream.shards.get(&group)?.closed))).collect();
+        lineage.reverse();
+        Ok(lineage)
     }
 
     /// Finds where a reader of a shard starts; `None`: at the trim horizon, wherever that is when it reads.
     pub(crate) async fn locate(
         &self,
         arn: &StreamArn,
-        shard: ShardId,
+        shard: ShardRef,
         start: Start,
     ) -> Result<Option<Cursor>, Error> {
-        let (group, stream_ms) = (shard.group, arn.stream_ms);
-        let resolved = self.find_shard(arn, shard).await?;
-        let opened = resolved.stream()?.shards.get(&group).map(|shard| shard.opened);
+        let (resolved, span) = self.find_shard(arn, shard).await?;
+        let group = span.id.group;
+        // A split partition may rest, and need not be woken for this.
+        let end = span.closed.filter(|_| resolved.is_split(group)).map(|index| Cursor { index, ordinal: 0 });
         match start {
             Start::TrimHorizon => Ok(None),
             // No record has the starting sequence number of its shard: a reader that starts there wants all records.
-            Start::At(Cursor { index, ordinal: 0 }) if Some(index) == opened => Ok(None),
+            Start::At(Cursor { index, ordinal: 0 | 1 }) if index == span.opened => Ok(None),
             Start::At(cursor) | Start::After(cursor) => {
                 let cursor = if matches!(start, Start::After(_)) { cursor.next() } else { cursor };
-                let probe = RecordsRequest {
-                    group,
-                    stream_ms,
-                    cursor: Some(cursor),
-                    records_max: 1,
-                    bytes_max: 1,
-                    wait_ms: 0,
-                    consistent: false,
-                };
-                self.send(group, probe).await?;
+                self.send(group, shard.request(span, arn.stream_ms, Some(cursor))).await?;
                 Ok(Some(cursor))
             }
+            Start::Latest if end.is_some() => Ok(end),
             Start::Latest | Start::Timestamp(_) => {
-                self.locate_on_leader(group, stream_ms, start).await.map(Some)
+                match self.locate_on_leader(group, arn.stream_ms, start).await {
+                    Err(Error::Trimmed) if end.is_some() => Ok(end),
+                    cursor => {
+                        cursor.map(|cursor| Some(cursor.max(Cursor { index: span.opened + 1, ordinal: 0 })))
+                    }
+                }
             }
         }
     }
@@ -213,25 +264,35 @@ impl Node {
     pub(crate) async fn records(
         &self,
         arn: &StreamArn,
-        shard: ShardId,
+        shard: ShardRef,
         cursor: Option<Cursor>,
         records_max: usize,
         wait_ms: u64,
     ) -> Result<RecordsPage, Error> {
-        let resolved = self.find_shard(arn, shard).await?;
+        let (resolved, span) = self.find_shard(arn, shard).await?;
         let request = RecordsRequest {
-            group: shard.group,
-            stream_ms: arn.stream_ms,
-            cursor,
             records_max: records_max.min(RECORDS_PER_PAGE_MAX),
             bytes_max: PAGE_BYTES,
             wait_ms,
-            consistent: false,
+            ..shard.request(span, arn.stream_ms, cursor)
         };
-        let page = self.read_confirmed_records(request).await?;
+        let page = match span.closed.zip(cursor) {
+            Some((closed, cursor)) if cursor.index >= closed => {
+                ChangePage { changes: Vec::new(), next: None }
+            }
+            _ => self.read_confirmed_records(request).await?,
+        };
+        if page.next.is_none() && span.closed.is_none() {
+            // A reader that reaches the end of a shard looks for its children next.
+            let span_in = |catalog: &Arc<Catalog>| StreamRef::find(catalog, arn)?.span(shard);
+            self.wait_for_catalog(CHILDREN_TIMEOUT, |it| {
+                span_in(it).ok().is_none_or(|it| it.closed.is_some())
+            })
+            .await;
+        }
         let projection = RecordBuilder {
-            group: shard.group,
-            numbering: resolved.catalog.numbering(arn.stream_ms, shard.group),
+            group: span.id.group,
+            numbering: resolved.catalog.numbering(arn.stream_ms, span.id.group),
             view_type: resolved.stream()?.view_type,
             key_schema: resolved.table().key_schema.clone(),
         };

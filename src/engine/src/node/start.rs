@@ -63,6 +63,10 @@ pub struct Settings {
     pub partitions: u32,
     /// How long a node may be down before others take its place; absent: for ever. That of the catalog's leader counts.
     pub replace_after: Option<Duration>,
+    /// The size at which a partition is split, bytes; absent: never. That of the catalog's leader counts.
+    pub split_bytes: Option<u64>,
+    /// The age at which the shards led here roll over; absent: never.
+    pub shard_rollover: Option<Duration>,
     /// The most that it copies for moves, bytes a second.
     pub move_rate: u64,
     /// The endpoint for functions without an address of their own.
@@ -214,9 +218,11 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
         replicas: Default::default(),
         resting: Default::default(),
         reporter,
-        planning: Planning::new(settings.replace_after, timing.heartbeat),
+        planning: Planning::new(&settings),
+        unflushed_births: Default::default(),
         throttle: Throttle::new(settings.move_rate).into(),
         default_partitions: settings.partitions,
+        shard_rollover: settings.shard_rollover,
         function_endpoint: settings.function_endpoint.clone(),
         expressions: expression::Cache::new(EXPRESSIONS_MAX, EXPRESSIONS_BYTES_MAX),
         readers: Default::default(),

@@ -2,12 +2,14 @@
 
 use std::{
     collections::BTreeMap,
+    ops::{Bound, ControlFlow},
     sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
 
 use watertable_core::{
     model::id::{GroupId, TableId},
+    partition::{table_and_hash, table_range},
     planner::Usage,
 };
 
@@ -26,6 +28,10 @@ const LOAD_SPAN: Duration = Duration::from_secs(60);
 const BYTES_MIN: u64 = 1 << 20;
 const LOAD_MIN: f32 = 1.0;
 
+/// The hashes that a replica remembers, and of how many requests it remembers one: a client's batch is no sample.
+const SAMPLES: usize = 32;
+const SAMPLE_EVERY: u64 = 17;
+
 /// Measures the requests that a replica serves.
 #[derive(Default)]
 pub(crate) struct LoadMeter {
@@ -33,11 +39,33 @@ pub(crate) struct LoadMeter {
     requests: AtomicU64,
     /// The bits of an `f32`: requests a second.
     average: AtomicU32,
+    /// The hashes of some recent requests, and how many there were in all.
+    hashes: [AtomicU64; SAMPLES],
+    keys: AtomicU64,
 }
 
 impl LoadMeter {
     pub(crate) fn record(&self) {
         self.requests.fetch_add(1, Relaxed);
+    }
+
+    /// Notes the stored key of a request.
+    pub(crate) fn record_key(&self, key: &[u8]) {
+        let count = self.keys.fetch_add(1, Relaxed);
+        if let Some((_, hash)) = table_and_hash(key).filter(|_| count.is_multiple_of(SAMPLE_EVERY)) {
+            self.hashes[(count / SAMPLE_EVERY) as usize % SAMPLES].store(hash, Relaxed);
+        }
+    }
+
+    /// The hash nearest to the median of recent requests that leaves a quarter of them on each side.
+    fn cut(&self) -> Option<u64> {
+        if self.keys.load(Relaxed) < SAMPLES as u64 * SAMPLE_EVERY {
+            return None;
+        }
+        let mut hashes = self.hashes.each_ref().map(|hash| hash.load(Relaxed));
+        hashes.sort_unstable();
+        let between = (SAMPLES / 4..=SAMPLES * 3 / 4).filter(|at| hashes[at - 1] < hashes[*at]);
+        between.min_by_key(|at| at.abs_diff(SAMPLES / 2)).map(|at| hashes[at])
     }
 
     /// `elapsed`: the time since the last sample.
@@ -54,13 +82,26 @@ impl LoadMeter {
 
 impl NodeRequest for GetUsage {
     fn handle(self, node: &Node) -> UsageReport {
-        let usage = |replica: &Replica| Usage {
-            item_bytes: replica.state.borrow().bytes,
-            log_bytes: node.log().estimated_bytes(replica.group.id()),
-            load: replica.load.average(),
+        let usage = |replica: &Replica| {
+            let (state, serves) = (replica.state.borrow().clone(), replica.serves_items());
+            let item_bytes = if state.is_split() { 0 } else { state.size().bytes };
+            let is_large = node.shared.planning.split_bytes.is_some_and(|limit| item_bytes >= limit);
+            Usage {
+                item_bytes,
+                log_bytes: node.log().estimated_bytes(replica.group.id()),
+                load: replica.load.average(),
+                size_cut: (serves && is_large && !state.is_estimated)
+                    .then(|| size_cut(node, replica))
+                    .flatten(),
+                load_cut: serves.then(|| replica.load.cut()).flatten(),
+            }
         };
-        let matters =
-            |usage: &Usage| self.table.is_some() || usage.bytes() >= BYTES_MIN || usage.load >= LOAD_MIN;
+        let matters = |usage: &Usage| {
+            self.table.is_some()
+                || usage.size_cut.is_some()
+                || usage.bytes() >= BYTES_MIN
+                || usage.load >= LOAD_MIN
+        };
         let replicas = node.replicas_where(|replica| self.table.is_none_or(|table| replica.table == table));
         let partitions = replicas.iter().map(|replica| (replica.group.id(), usage(replica)));
         UsageReport {
@@ -68,6 +109,21 @@ impl NodeRequest for GetUsage {
             partitions: partitions.filter(|(_, usage)| matters(usage)).collect(),
         }
     }
+}
+
+/// The hash halfway between those of a partition's first and last item; `None` if they are the same.
+fn size_cut(node: &Node, replica: &Replica) -> Option<u64> {
+    let (from, to) = table_range(replica.table, replica.range);
+    let outermost = |reverse| {
+        let (to, mut hash) = (to.as_deref().map_or(Bound::Unbounded, Bound::Excluded), None);
+        let read = node.items().range(Bound::Included(&from), to, reverse, &mut |key, _| {
+            hash = table_and_hash(key).map(|(_, hash)| hash);
+            ControlFlow::Break(())
+        });
+        read.ok().and(hash)
+    };
+    let (first, last) = (outermost(false)?, outermost(true)?);
+    (first < last).then(|| first.midpoint(last) + 1)
 }
 
 /// Combines the reports of nodes. Loads are added, so a partition's load stays when another replica takes over.
@@ -78,6 +134,8 @@ pub(super) fn combine<'a>(reports: impl Iterator<Item = &'a UsageReport>) -> BTr
         known.item_bytes = known.item_bytes.max(usage.item_bytes);
         known.log_bytes = known.log_bytes.max(usage.log_bytes);
         known.load += usage.load;
+        known.size_cut = known.size_cut.or(usage.size_cut);
+        known.load_cut = known.load_cut.or(usage.load_cut);
     }
     all
 }
@@ -104,5 +162,19 @@ mod tests {
         assert_eq!((0..40).map(|_| serve(&old)).last(), Some(100.0));
         assert!((0..40).all(|_| serve(&new) == 100.0));
         assert!(old.average() < 1.0);
+    }
+
+    #[test]
+    fn requests_are_cut_in_the_middle_unless_one_key_has_most() {
+        let cut = |hash_of: fn(u64) -> u64| {
+            let meter = LoadMeter::default();
+            let key = |request| [[0; 8], hash_of(request).to_be_bytes()].concat();
+            (0..SAMPLES as u64 * SAMPLE_EVERY).for_each(|request| meter.record_key(&key(request)));
+            meter.cut()
+        };
+        assert_eq!(cut(|request| request), Some(16 * SAMPLE_EVERY));
+        assert_eq!(cut(|request| if request % 10 == 0 { request } else { 300 }), None);
+        assert_eq!(cut(|request| 7 + request % 2), Some(8), "two hot keys are parted");
+        assert_eq!(LoadMeter::default().cut(), None);
     }
 }

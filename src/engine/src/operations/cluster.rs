@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use watertable_core::{
+    catalog::{Command, SplitCommand},
     health::Health,
     model::{
-        TableName,
+        TableName, format,
         id::{GroupId, NodeId},
     },
     planner::Plan,
@@ -13,7 +14,7 @@ use watertable_core::{
 
 use crate::{
     guard::Guarded,
-    node::{Error, Inventory, NodeView, Vitals},
+    node::{Error, Inventory, NodeView, PartitionRecovery, Vitals},
     telemetry::LoadSample,
 };
 
@@ -66,11 +67,34 @@ pub async fn plan(caller: &Guarded) -> Result<(Plan, BTreeMap<GroupId, TableName
     let catalog = caller.node().catalog();
     let name_of =
         |group| Some((group, catalog.tables.get(&catalog.partitions.get(&group)?.table)?.name.clone()));
-    let names = plan.steps.iter().filter_map(|step| name_of(step.assignment.group)).collect();
+    let groups = plan.steps.iter().map(|it| it.assignment.group).chain(plan.splits.iter().map(|it| it.group));
+    let names = groups.filter_map(name_of).collect();
     Ok((plan, names))
 }
 
 pub async fn update_planner(caller: &Guarded, is_paused: bool) -> Result<(), Error> {
     caller.set_audit_resource(format!("planner/{}", if is_paused { "pause" } else { "resume" }));
     caller.node().set_planner_paused(is_paused).await
+}
+
+/// Turns automatic splits and the rollover of shards on or off.
+pub async fn set_automatic_splits(caller: &Guarded, is_on: bool) -> Result<(), Error> {
+    caller.set_audit_resource(format!("splits/{}", if is_on { "on" } else { "off" }));
+    caller.node().require_format(format::SPLITS, "splits")?;
+    caller.node().command(Command::Split(SplitCommand::SetAutomatic(is_on))).await.map(drop)
+}
+
+/// Says what the recovery of a partition would keep, with the name of its table. Begins it if `is_confirmed`.
+pub async fn recover_partition(
+    caller: &Guarded,
+    group: GroupId,
+    is_confirmed: bool,
+) -> Result<(PartitionRecovery, Option<TableName>), Error> {
+    caller.set_audit_resource(format!("partition/{group}{}", if is_confirmed { "" } else { "/dry-run" }));
+    let recovery = caller.node().survey_partition(group).await?;
+    let name = caller.node().catalog().tables.get(&recovery.partition.table).map(|table| table.name.clone());
+    if is_confirmed {
+        caller.node().recover_partition(&recovery).await?;
+    }
+    Ok((recovery, name))
 }

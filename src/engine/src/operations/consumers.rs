@@ -151,7 +151,7 @@ async fn describe_shard(
     let (phase, next) = match &assigned.position {
         ShardPosition::Copying { next, .. } => (Phase::Copy, *next),
         ShardPosition::At(next) => (Phase::Stream, *next),
-        ShardPosition::Done => (Phase::Done, None),
+        ShardPosition::Done | ShardPosition::DoneCopying { .. } => (Phase::Done, None),
     };
     let number = next.map(|at| catalog.numbering(stream_ms, group).number(at.index, at.ordinal));
     let lag_ms = if phase == Phase::Done { Some(0) } else { lag_ms(caller, &stream, id, next).await };

@@ -45,7 +45,7 @@ enum Outcome {
     Repeated,
     /// Nothing was done, for these reasons.
     Refused(Vec<Option<CancelReason>>),
-    /// Another node considered it abandoned, and aborted it.
+    /// Another node considered it abandoned and aborted it, or a split has parted the items of one step.
     Aborted,
 }
 
@@ -95,7 +95,10 @@ async fn retry(
                 coordinator.resolve(since_ms).await?;
                 return Err(Error::Unknown);
             }
-            outcome = coordinator.run() => outcome?,
+            outcome = coordinator.run() => match outcome {
+                Err(Error::Moved) => Outcome::Aborted,
+                outcome => outcome?,
+            },
         };
         match outcome {
             Outcome::Committed(results) => {

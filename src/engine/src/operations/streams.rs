@@ -13,7 +13,7 @@ use super::{cut_to_page, invalid, page_size, tables};
 use crate::{
     feeds::{LogReader, StreamShard},
     guard::Guarded,
-    node::{Error, RecordsPage, ShardView, StreamView},
+    node::{Error, RecordsPage, ShardRef, ShardView, StreamView},
 };
 
 /// Most entries in a page of streams or shards.
@@ -83,7 +83,12 @@ pub async fn describe(
     parent: Option<&str>,
 ) -> Result<(StreamView, Option<ShardId>), Error> {
     let limit = page_size(limit, LIST_MAX)?;
-    let mut stream = caller.node().stream(&authorize(caller, stream_arn)?).await?;
+    let arn = authorize(caller, stream_arn)?;
+    if parent.is_some() {
+        // Another node may just have shown the parent's end. Without a majority of the catalog, nothing is newer.
+        let _ = caller.node().catch_up().await;
+    }
+    let mut stream = caller.node().stream(&arn).await?;
     if let Some(parent) = parent {
         let is_child = |shard: &ShardView| shard.parent.is_some_and(|known| known.to_string() == parent);
         stream.shards.retain(is_child);
@@ -115,12 +120,29 @@ pub async fn iterator(
     from: IteratorStart<'_>,
 ) -> Result<String, Error> {
     let stream = authorize(caller, stream_arn)?;
-    let shard = shard_id(shard)?;
+    let shard = listed_shard(caller, &stream, shard_id(shard)?, &from).await?;
     let cursor = start_cursor(caller, &stream, shard, from).await?;
     let position = cursor.map_or(IteratorPosition::TrimHorizon, IteratorPosition::At);
     let token =
         ShardIterator { stream, shard, position, issued_ms: caller.now_ms(), nonce: caller.node().random() };
     Ok(token.seal(&caller.node().catalog().secret))
+}
+
+/// Triggers and consumers show one id for all shards of a partition. With a sequence number, it stands for the listed shard
+/// that has this number.
+async fn listed_shard(
+    caller: &Guarded,
+    stream: &StreamArn,
+    shard: ShardId,
+    from: &IteratorStart<'_>,
+) -> Result<ShardId, Error> {
+    let (IteratorStart::At(text) | IteratorStart::After(text)) = from else { return Ok(shard) };
+    let Some(number) = SequenceNumber::parse(text).filter(|_| shard.created_ms == stream.stream_ms) else {
+        return Ok(shard);
+    };
+    let has_it =
+        |view: &ShardView| view.id.group == shard.group && view.ending.is_none_or(|ending| number <= ending);
+    Ok(caller.node().stream(stream).await?.shards.into_iter().find(has_it).map_or(shard, |view| view.id))
 }
 
 fn shard_id(text: &str) -> Result<ShardId, Error> {
@@ -149,7 +171,7 @@ pub async fn start_cursor(
         }
         IteratorStart::Timestamp(ms) => Start::Timestamp(ms),
     };
-    caller.node().locate(stream, shard, start).await
+    caller.node().locate(stream, ShardRef::Listed(shard), start).await
 }
 
 /// The cursor of a sequence number, which must lie in the shard.
@@ -182,7 +204,7 @@ pub async fn records(
         IteratorPosition::TrimHorizon => None,
         IteratorPosition::At(cursor) => Some(cursor),
     };
-    let page = caller.node().records(&token.stream, token.shard, cursor, limit, 0).await?;
+    let page = caller.node().records(&token.stream, ShardRef::Listed(token.shard), cursor, limit, 0).await?;
     let next = page.next.map(|cursor| {
         let position = IteratorPosition::At(cursor);
         ShardIterator { position, issued_ms: caller.now_ms(), nonce: caller.node().random(), ..token }
@@ -206,7 +228,9 @@ pub async fn poll(
     reader: &mut LogReader,
     limit: usize,
 ) -> Result<Option<Vec<Record>>, Error> {
-    let records = reader.next(&StreamShard { node: caller.node(), stream, shard }, limit).await;
+    let records = reader
+        .next(&StreamShard { node: caller.node(), stream, shard: ShardRef::Listed(shard) }, limit)
+        .await;
     caller.authorize_stream(stream).and(records)
 }
 
@@ -220,29 +244,41 @@ pub async fn changes_of_item(
     after: Option<&str>,
 ) -> Result<(Vec<Record>, Option<SequenceNumber>), Error> {
     let (stream, started) = (authorize(caller, stream_arn)?, Instant::now());
-    let shard = caller.node().shard_of(&stream, key).await?;
-    let from = after.map_or(IteratorStart::Timestamp(time_ms.start), IteratorStart::After);
-    let mut cursor = start_cursor(caller, &stream, shard, from).await?;
-    let (mut found, mut bytes) = (Vec::new(), 0);
-    loop {
-        let page = caller.node().records(&stream, shard, cursor, RECORDS_MAX, 0).await?;
-        let last = page.records.last().map(|record| record.sequence_number);
-        for record in page.records {
-            if record.created_ms >= time_ms.end {
-                return Ok((found, None));
-            }
-            if decode_item(&record.keys).is_ok_and(|keys| keys == *key) {
-                bytes += record.size_bytes;
-                found.push(record);
-            }
-        }
-        if last.is_none() || page.next.is_none() {
-            return Ok((found, None));
-        }
-        if bytes >= SEARCH_BYTES_MAX || started.elapsed() >= SEARCH_TIMEOUT {
-            return Ok((found, last));
-        }
-        cursor = page.next;
-        tokio::task::yield_now().await;
+    let parse =
+        |text| SequenceNumber::parse(text).ok_or_else(|| invalid(format!("Invalid SequenceNumber: {text}")));
+    let after = after.map(parse).transpose()?.map(Cursor::at);
+    if after.is_none() && time_ms.start > caller.now_ms() {
+        return Err(invalid("Timestamp must not be in the future"));
     }
+    let (mut found, mut bytes) = (Vec::new(), 0);
+    for (group, closed) in caller.node().lineage_of(&stream, key).await? {
+        if closed.zip(after).is_some_and(|(closed, after)| closed < after.index) {
+            continue;
+        }
+        let (shard, start) =
+            (ShardRef::Partition(group), after.map_or(Start::Timestamp(time_ms.start), Start::After));
+        let mut cursor = caller.node().locate(&stream, shard, start).await?;
+        loop {
+            let page = caller.node().records(&stream, shard, cursor, RECORDS_MAX, 0).await?;
+            let last = page.records.last().map(|record| record.sequence_number);
+            for record in page.records {
+                if record.created_ms >= time_ms.end {
+                    return Ok((found, None));
+                }
+                if decode_item(&record.keys).is_ok_and(|keys| keys == *key) {
+                    bytes += record.size_bytes;
+                    found.push(record);
+                }
+            }
+            if last.is_none() || page.next.is_none() {
+                break;
+            }
+            if bytes >= SEARCH_BYTES_MAX || started.elapsed() >= SEARCH_TIMEOUT {
+                return Ok((found, last));
+            }
+            cursor = page.next;
+            tokio::task::yield_now().await;
+        }
+    }
+    Ok((found, None))
 }

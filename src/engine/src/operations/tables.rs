@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use watertable_core::{
     catalog::{
         Billing, Catalog, Command, IndexCapacity, IndexCommand, NewIndex, Options, OptionsChange, Outcome,
-        Partition, StreamStatus, Table, TableStatus, Throughput,
+        Partition, REPLICAS_PER_NODE_MAX, SplitCommand, StreamStatus, Table, TableStatus, Throughput,
     },
     model::{
         AttributeName, KeySchema, StreamViewType, TableName, format,
@@ -23,7 +23,6 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::{cut_to_page, invalid, page_size, triggers::lag_ms};
 use crate::{guard::Guarded, node::Error};
 
-const PARTITIONS_MAX: u32 = 256;
 const RETENTION_MS_MIN: u64 = 1000;
 /// How long to wait for a change of a table to complete before responding. Programs check the table right after the
 /// response; if it is not ready then, the SDKs' waiters sleep for 20 seconds.
@@ -63,10 +62,14 @@ pub async fn create(caller: &Guarded, table: NewTable) -> Result<Table, Error> {
             "Both the Hash Key and the Range Key element in the KeySchema have the same name",
         ));
     }
-    let partitions =
-        if table.partitions == 0 { caller.node().default_partitions() } else { table.partitions };
-    if partitions > PARTITIONS_MAX {
-        return Err(invalid(format!("partitions must be between 1 and {PARTITIONS_MAX}, not {partitions}")));
+    let default = || caller.node().default_partitions().max(table.options.partitions_wanted());
+    let partitions = if table.partitions == 0 { default() } else { table.partitions };
+    let tables = 1 + table.indexes.iter().filter(|index| !index.is_local).count();
+    match caller.node().catalog().check_room(partitions as usize * tables) {
+        Err(refusal) if table.partitions as usize > REPLICAS_PER_NODE_MAX => {
+            return Err(invalid(refusal.to_string()));
+        }
+        checked => checked?,
     }
     let retention_ms = if table.retention_ms == 0 { RETENTION_MS } else { table.retention_ms };
     if !(RETENTION_MS_MIN..=RETENTION_MS).contains(&retention_ms) {
@@ -387,7 +390,8 @@ pub async fn partitions(
         });
         let shards = shards.map(|(stream_ms, shard)| async move {
             let stream = StreamArn { table: table.name.clone(), stream_ms };
-            let id = ShardId { created_ms: stream_ms, group: partition.group };
+            let created_ms = shard.rollovers.last().map_or(stream_ms, |rollover| rollover.created_ms);
+            let id = ShardId { created_ms, group: partition.group };
             let lag_ms = if shard.trimmed { None } else { lag_ms(caller, &stream, id, None).await };
             let oldest_ms =
                 lag_ms.filter(|lag_ms| *lag_ms > 0).map(|lag_ms| caller.now_ms().saturating_sub(lag_ms));
@@ -397,6 +401,32 @@ pub async fn partitions(
         (partition_view(caller, partition), shards)
     });
     Ok((table.clone(), join_all(partitions).await))
+}
+
+/// Requests the splits that grow a table and its global indexes to `count` partitions each; without a count, that halve
+/// every partition. Returns how many partitions the table will have.
+pub async fn split(caller: &Guarded, name: &str, count: Option<u32>) -> Result<usize, Error> {
+    let (name, node) = (authorize(caller, name)?, caller.node());
+    node.catch_up().await?;
+    node.require_format(watertable_core::model::format::SPLITS, "splits")?;
+    let catalog = node.catalog();
+    let cuts = catalog.cuts_for(&name, count)?;
+    let partitions = catalog.table(&name).into_iter().flat_map(|table| &table.partitions);
+    let count = partitions.map(|group| 1 + cuts.get(group).map_or(0, Vec::len)).sum();
+    node.command(Command::Split(SplitCommand::Request { cuts, reason: None })).await?;
+    Ok(count)
+}
+
+/// How many partitions of a table and its global indexes are being split.
+pub fn splits_pending(caller: &Guarded, table: &Table) -> usize {
+    let catalog = caller.node().catalog();
+    let groups = catalog
+        .tables
+        .get(&table.id)
+        .into_iter()
+        .flat_map(|it| catalog.with_index_tables(it))
+        .flat_map(Table::groups);
+    groups.filter(|group| catalog.partitions.get(group).is_some_and(Partition::is_splitting)).count()
 }
 
 /// A page of table names after `start`, and the last of them if there are more.

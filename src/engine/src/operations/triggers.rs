@@ -172,7 +172,9 @@ pub(crate) async fn lag_ms(
     shard: ShardId,
     next: Option<Cursor>,
 ) -> Option<u64> {
-    StreamShard { node: caller.node(), stream: arn, shard }.lag_ms(next, LAG_TIMEOUT).await
+    StreamShard { node: caller.node(), stream: arn, shard: crate::node::ShardRef::Partition(shard.group) }
+        .lag_ms(next, LAG_TIMEOUT)
+        .await
 }
 
 /// The tags of a new trigger with this name; empty: without one.

@@ -21,6 +21,12 @@ const BYTES_MAX: usize = 64 * 1024 * 1024;
 #[derive(Clone, Default)]
 pub(crate) struct SharedCalls(Arc<Mutex<RecentCalls>>);
 
+impl From<RecentCalls> for SharedCalls {
+    fn from(calls: RecentCalls) -> Self {
+        Self(Arc::new(Mutex::new(calls)))
+    }
+}
+
 impl SharedCalls {
     /// Locks the calls. Hold the lock only briefly: applying entries needs it.
     pub(crate) fn lock(&self) -> MutexGuard<'_, RecentCalls> {
@@ -47,7 +53,8 @@ pub(super) fn read_recent_calls(
         bytes += entries.iter().map(|(_, entry)| entry.len()).sum::<usize>();
         recent.push(entries);
     }
-    let mut calls = if from == 0 { RecentCalls::default() } else { RecentCalls::since(since_ms) };
+    let first = state.birth.map_or(0, |birth| birth.index + 1);
+    let mut calls = if from == first { RecentCalls::default() } else { RecentCalls::since(since_ms) };
     for (at, bytes) in recent.into_iter().rev().flatten() {
         if entry::time_of(&bytes).is_some() {
             let recorded = entry::Entry::decode(bytes)

@@ -32,7 +32,7 @@ use super::{
     leadership::Leadership,
     lease::{AckTracker, MonotonicClock, SendStamp},
     log_store::{LogReader, LogStore},
-    machine::{Adapter, StateMachine},
+    machine::{Adapter, Children, StateMachine},
     network::NetworkFactory,
     protocol,
     sleep::Sleep,
@@ -508,6 +508,13 @@ impl Group {
             .raft
             .with_state_machine(move |adapter| Box::pin(async move { adapter.machine.set_floor(floor) }));
         set.await.is_ok() && self.raft.trigger().snapshot().await.is_ok()
+    }
+
+    /// See [`StateMachine::hand_over`].
+    pub(crate) async fn hand_over(&self, children: Children) -> io::Result<()> {
+        let done =
+            self.raft.with_state_machine(move |it| Box::pin(async move { it.machine.hand_over(&children) }));
+        done.await.map_err(io::Error::other)?
     }
 
     /// For the catalog: stores it durably. Returns whether that was done.

@@ -1,7 +1,6 @@
 //! openraft's log storage, on top of the node's log.
 
 use std::{
-    collections::BTreeSet,
     fmt::Debug,
     io,
     ops::{Bound, RangeBounds},
@@ -22,7 +21,10 @@ use super::type_config::{
     Entry, LogId, Members, Proposal, TypeConfig, Vote, decode_entry, decode_vote, encode_entry, encode_vote,
     log_id, position, vote,
 };
-use crate::{log::Log, storage::aside};
+use crate::{
+    log::{Lane, Log},
+    storage::aside,
+};
 
 /// Bytes of entries per replication message: well below the limit of an RPC.
 const READ_BYTES: usize = 2 * 1024 * 1024;
@@ -77,14 +79,26 @@ impl LogStore {
     /// full; nothing was written.
     pub(crate) async fn bootstrap(&self, voters: &[NodeId]) -> io::Result<()> {
         assert!(self.is_empty(), "only a group without entries can be bootstrapped");
-        let nodes: BTreeSet<u64> = voters.iter().map(|node| node.0).collect();
-        let members = Members { configs: vec![nodes.clone()], nodes };
+        let members = Members::of_voters(voters);
         let entry = encode_entry(&EntryPayload::Membership(members.membership()));
         let (group, first) = (self.reader.group, vec![(Position::new(0, 0), entry)]);
         self.submit_and_wait(|log, done| log.append(group, first, done)).await?;
         self.durable.send_replace(Some(0));
         self.reader.submitted_end.store(1, Ordering::Release);
         Ok(())
+    }
+
+    /// Makes the log know the group, without an entry, and returns once that is durable.
+    pub(crate) async fn create(&self) -> io::Result<()> {
+        self.submit_and_wait(|log, done| log.set_lane(self.reader.group, Lane::Stream, done)).await
+    }
+
+    /// Begins an empty log after `at`, and returns once that is durable. A log that has begun stays as it is.
+    pub(crate) async fn begin_after(&self, at: Position) -> io::Result<()> {
+        if !self.is_empty() {
+            return Ok(());
+        }
+        self.submit_and_wait(|log, done| log.trim(self.reader.group, at, done)).await
     }
 
     /// Makes this node the only voter of a group, in a new term, and appends the `proposals` for that term. For use when
@@ -104,7 +118,7 @@ impl LogStore {
         // The log then looks as if this node had been elected in that term.
         let elected = encode_vote(&vote(term, node.0, true));
         self.submit_and_wait(|log, done| log.save_vote(group, elected, done)).await?;
-        let members = Members { configs: vec![[node.0].into()], nodes: [node.0].into() };
+        let members = Members::of_voters(&[node]);
         let payloads = std::iter::once(EntryPayload::Membership(members.membership()))
             .chain(proposals(term).into_iter().map(EntryPayload::Normal));
         let indexes = last.map_or(0, |last| last.index + 1)..;

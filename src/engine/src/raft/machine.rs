@@ -9,7 +9,10 @@ use openraft::{
     storage::{ApplyResponder, EntryResponder, RaftStateMachine},
 };
 use tokio::sync::watch;
-use watertable_core::model::id::Position;
+use watertable_core::model::{
+    HashRange,
+    id::{GroupId, NodeId, Position},
+};
 
 use super::{
     snapshot::{Snapshot, SnapshotData, SnapshotSender, Spool},
@@ -50,6 +53,19 @@ pub(crate) trait StateMachine: Send + Sync {
 
     /// Replaces the whole state with a snapshot.
     fn import(&mut self, spool: &Spool) -> io::Result<()>;
+
+    /// Gives the items of a sealed partition to its children, whose logs must exist. Does nothing if it has none to give.
+    fn hand_over(&mut self, _children: &Children) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// The groups that take over from a sealed partition.
+pub(crate) struct Children {
+    /// Each group, with its hashes.
+    pub ranges: Vec<(GroupId, HashRange)>,
+    /// Their first voters.
+    pub voters: Vec<NodeId>,
 }
 
 /// A position in a log, and the membership in effect there.

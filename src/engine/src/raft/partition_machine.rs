@@ -1,6 +1,10 @@
 //! The state machine of a partition: applies entries to the item store.
 
-use std::{io, sync::Arc};
+use std::{
+    io,
+    ops::{Bound, ControlFlow},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -12,14 +16,14 @@ use watertable_core::{
         format1,
         id::{GroupId, Position, TableId},
     },
-    partition::{self, Batch, Checkpoints, IndexState, RecentCalls, entry},
+    partition::{self, Batch, Checkpoints, IndexState, RecentCalls, Space, entry},
 };
 
 use super::{
     calls::{SharedCalls, read_recent_calls},
-    machine::{LogPoint, Payload, StateMachine},
+    machine::{Children, LogPoint, Payload, StateMachine},
     snapshot::{Header, SnapshotSender, Spool},
-    type_config::LoggedMembers,
+    type_config::{LoggedMembers, Members},
 };
 use crate::{
     log::{Lane, Log},
@@ -97,7 +101,8 @@ struct PersistedRef<'a> {
 /// The state machine of a partition.
 pub(crate) struct PartitionMachine {
     group: GroupId,
-    ranges: Vec<partition::Span>,
+    table: TableId,
+    range: HashRange,
     items: Arc<dyn Items>,
     log: Log,
     persisted: Persisted,
@@ -127,13 +132,13 @@ impl PartitionMachine {
         };
         check_log_length(group, &persisted.state, &log)?;
         let published = watch::Sender::new(persisted.state.clone());
-        let ranges = partition::all_ranges(table, range);
         let calls = SharedCalls::default();
         *calls.lock() = read_recent_calls(&log, group, &persisted.state)?;
         let readers = watch::Sender::new(persisted.readers.clone());
         let machine = Self {
             group,
-            ranges,
+            table,
+            range,
             items,
             log,
             persisted,
@@ -207,6 +212,37 @@ impl PartitionMachine {
         Ok(Some(at))
     }
 
+    /// Makes this a replica that never stores items, durably: it is new, and its partition has been split. The log must know
+    /// the group.
+    pub(crate) fn make_hollow(&mut self) -> io::Result<()> {
+        self.persisted.state.is_hollow = true;
+        self.commit()?;
+        aside(|| self.items.flush()).map_err(io::Error::other)
+    }
+
+    /// The stored keys that are this replica's.
+    fn ranges(&self) -> Vec<partition::Span> {
+        if self.persisted.state.is_hollow {
+            Vec::new()
+        } else {
+            partition::all_ranges(self.table, self.range)
+        }
+    }
+
+    /// How many items in a range are locked. A partition is sealed with locks only after a recovery.
+    fn count_locks(&self, range: HashRange) -> io::Result<u64> {
+        let ((from, to), mut count) = (partition::range_of(Space::Locks, self.table, range), 0);
+        if self.persisted.state.locks > 0 {
+            let to = to.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+            let read = self.items.range(Bound::Included(&from), to, false, &mut |_, _| {
+                count += 1;
+                ControlFlow::Continue(())
+            });
+            read.map_err(io::Error::other)?;
+        }
+        Ok(count)
+    }
+
     fn floor(&self) -> Option<Position> {
         self.floor.max(self.log.state(self.group).and_then(|state| state.floor))
     }
@@ -225,10 +261,15 @@ impl PartitionMachine {
         imported.state.items_at = imported.state.items_at.max(imported.state.applied);
         imported.state.applied = at;
         imported.memberships = vec![spool.header.membership.clone()];
+        // The snapshot of a sealed partition has no items. If this replica had some, the children must get theirs elsewhere.
+        imported.state.is_hollow = self.persisted.state.is_hollow || imported.state.sealed.is_some();
         let bytes = imported.encode();
+        self.published.send_modify(|published| published.is_importing = true);
         aside(|| {
-            self.items.import_begin(self.group, &self.ranges).map_err(io::Error::other)?;
-            spool.for_each_chunk(|items| self.items.import_chunk(self.group, &items))?;
+            self.items.import_begin(self.group, &self.ranges()).map_err(io::Error::other)?;
+            if !imported.state.is_hollow {
+                spool.for_each_chunk(|items| self.items.import_chunk(self.group, &items))?;
+            }
             self.items.import_finish(self.group, bytes).map_err(io::Error::other)
         })?;
         self.persisted = imported;
@@ -265,7 +306,10 @@ impl StateMachine for PartitionMachine {
     }
 
     fn commit(&mut self) -> io::Result<()> {
-        let (state, writes) = (self.persisted.encode(), std::mem::take(&mut self.writes));
+        let (state, mut writes) = (self.persisted.encode(), std::mem::take(&mut self.writes));
+        if self.persisted.state.is_hollow {
+            writes.clear();
+        }
         self.items.commit(Batch { group: self.group, state, writes }).map_err(io::Error::other)?;
         self.publish();
         Ok(())
@@ -289,13 +333,35 @@ impl StateMachine for PartitionMachine {
         let state = state.ok_or_else(|| io::Error::other("this replica has no items yet"))?;
         let LogPoint { at, membership } = self.snapshot_point();
         let header = Header { group: self.group, at, membership, state };
-        Ok(SnapshotSender::new(header, Some(view), self.ranges.clone()))
+        match &self.persisted.state {
+            PartitionState { sealed: Some(_), .. } => Ok(SnapshotSender::new(header, None, Vec::new())),
+            PartitionState { is_hollow: true, .. } => Err(io::Error::other("this replica has no items")),
+            _ => Ok(SnapshotSender::new(header, Some(view), self.ranges())),
+        }
     }
 
     fn import(&mut self, spool: &Spool) -> io::Result<()> {
         let imported = Persisted::decode(&spool.header.state)?;
         self.floor = spool.header.at;
         self.replace(spool, imported, spool.header.at)
+    }
+
+    fn hand_over(&mut self, children: &Children) -> io::Result<()> {
+        let parent = &self.persisted.state;
+        let Some(seal) = parent.sealed.as_ref().filter(|_| !parent.is_hollow) else { return Ok(()) };
+        let mut batches = Vec::new();
+        for (group, range) in &children.ranges {
+            let (state, readers) = parent.child(seal, self.range, *range, self.count_locks(*range)?);
+            let memberships = vec![(state.applied, Members::of_voters(&children.voters))];
+            let child = Persisted { state, memberships, readers, ..Persisted::default() };
+            batches.push(Batch { group: *group, state: child.encode(), writes: Vec::new() });
+        }
+        // One write, so that every item has exactly one owner whatever a crash leaves.
+        self.persisted.state.is_hollow = true;
+        batches.push(Batch { group: self.group, state: self.persisted.encode(), writes: Vec::new() });
+        self.items.commit_many(batches).map_err(io::Error::other)?;
+        self.publish();
+        Ok(())
     }
 }
 

@@ -79,6 +79,12 @@ pub struct Members {
 pub(crate) type LoggedMembers = (Option<Position>, Members);
 
 impl Members {
+    /// These voters, and no learners.
+    pub(super) fn of_voters(voters: &[watertable_core::model::id::NodeId]) -> Self {
+        let nodes: BTreeSet<u64> = voters.iter().map(|node| node.0).collect();
+        Self { configs: vec![nodes.clone()], nodes }
+    }
+
     pub(super) fn of(membership: &Membership<u64, EmptyNode>) -> Self {
         let configs = membership.get_joint_config().clone();
         Self { configs, nodes: membership.nodes().map(|(node, _)| *node).collect() }

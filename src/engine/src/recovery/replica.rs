@@ -9,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use watertable_core::{
-    catalog::Partition,
+    catalog::{Catalog, Partition},
     model::id::GroupId,
     partition::{
         Control, Space, Span, Traces, View, Visit,
@@ -38,10 +38,25 @@ pub(super) struct OfflineReplica {
     pub now_ms: u64,
     /// The newest revision of its table's indexes that it knows.
     pub index_revision: u64,
+    /// Whether its log has a seal.
+    pub is_sealed: bool,
+    /// Whether it has given its items to its children, or never had any.
+    pub is_hollow: bool,
     log: Log,
     items: Arc<dyn Items>,
     /// The locks and decisions that are in the log and not yet in the items.
     unapplied: BTreeMap<Bytes, Option<Bytes>>,
+}
+
+/// The replica that has a partition's items: its own, or that of an ancestor which has not given birth here yet.
+pub(super) fn owner<'a>(
+    catalog: &Catalog,
+    replicas: &'a BTreeMap<GroupId, OfflineReplica>,
+    partition: &Partition,
+) -> Option<&'a OfflineReplica> {
+    let mut line =
+        [partition.group].into_iter().chain(catalog.tables.get(&partition.table)?.ancestors(partition.group));
+    line.find_map(|group| replicas.get(&group)).filter(|replica| !replica.is_hollow)
 }
 
 impl OfflineReplica {
@@ -57,12 +72,14 @@ impl OfflineReplica {
             return Ok(None);
         }
         let (mut now_ms, mut index_revision) = (state.now_ms, state.indexing.indexes.revision);
-        let mut unapplied = BTreeMap::new();
+        let (mut unapplied, mut is_sealed, is_hollow) =
+            (BTreeMap::new(), state.sealed.is_some(), state.is_hollow);
         if !are_items_ahead(group, &state, log)? {
             let from = state.applied.max(state.items_at).map_or(0, |at| at.index + 1);
             for_each_entry(log, group, from, |entry| {
                 now_ms = entry.now_ms;
                 unapplied.extend(entry.side_effects.writes);
+                is_sealed |= matches!(entry.body, Body::Control(Control::Split { .. }));
                 if let Body::Control(Control::Indexes(indexes)) = entry.body {
                     index_revision = index_revision.max(indexes.revision);
                 }
@@ -70,7 +87,7 @@ impl OfflineReplica {
             })?;
         }
         let (partition, log, items) = (partition.clone(), log.clone(), items.clone());
-        Ok(Some(Self { partition, now_ms, index_revision, log, items, unapplied }))
+        Ok(Some(Self { partition, now_ms, index_revision, is_sealed, is_hollow, log, items, unapplied }))
     }
 
     pub(crate) fn traces(&self) -> Traces<'_, Self> {

@@ -28,7 +28,7 @@ use watertable_core::{
     },
 };
 
-use super::replica::OfflineReplica;
+use super::replica::{OfflineReplica, owner};
 
 /// How many transactions that lack a step are examined. It bounds the memory.
 const SUSPECTS_MAX: usize = 100_000;
@@ -102,11 +102,12 @@ pub(super) fn analyze(
     on_progress: &dyn Fn(),
 ) -> io::Result<(Transactions, BTreeMap<GroupId, Vec<RecoveredCommit>>)> {
     let mut analysis = Analysis { catalog, replicas, suspects: BTreeMap::new(), unlisted_until_ms: None };
-    let is_index =
-        |it: &&OfflineReplica| catalog.tables.get(&it.partition.table).is_none_or(|it| it.index_of.is_some());
-    let of_tables = || replicas.values().inspect(|_| on_progress()).filter(|replica| !is_index(replica));
+    let has_none = |it: &&OfflineReplica| {
+        it.is_hollow || catalog.tables.get(&it.partition.table).is_none_or(|it| it.index_of.is_some())
+    };
+    let of_tables = || replicas.values().inspect(|_| on_progress()).filter(|replica| !has_none(replica));
     // Every partition has all steps of what is older than the end of the shortest.
-    let oldest_ms = replicas.values().filter(|replica| !is_index(replica)).map(|it| it.now_ms).min();
+    let oldest_ms = replicas.values().filter(|replica| !has_none(replica)).map(|it| it.now_ms).min();
     let oldest_ms = oldest_ms.unwrap_or(0);
     let since_ms = oldest_ms.saturating_sub(DECISION_RETENTION_MS);
     for replica in of_tables() {
@@ -125,7 +126,7 @@ impl<'a> Analysis<'a> {
     fn replica_of(&self, key: &[u8]) -> Option<&'a OfflineReplica> {
         let (table, hash) = table_and_hash(key)?;
         let table = self.catalog.tables.get(&table).filter(|table| table.deleted_ms.is_none())?;
-        self.replicas.get(&self.catalog.partition_of(table, hash)?.group)
+        owner(self.catalog, self.replicas, self.catalog.partition_of(table, hash)?)
     }
 
     /// `None`: there are too many.

@@ -83,6 +83,8 @@ methods! {
     DELETE_INDEX = "Tables/DeleteIndex", Write;
     /// Deletes a table.
     DELETE_TABLE = "Tables/DeleteTable", Write;
+    /// Splits the partitions of a table.
+    SPLIT_TABLE = "Tables/SplitTable", Write;
     /// Reads a page of the list of streams.
     LIST_STREAMS = "Streams/ListStreams", Read;
     /// Reads a stream and a page of its shards.
@@ -129,6 +131,8 @@ methods! {
     GET_PLAN = "Cluster/GetPlan", Read;
     /// Pauses the planner, or resumes it.
     UPDATE_PLANNER = "Cluster/UpdatePlanner", Write;
+    /// Lets a partition continue without most of its replicas.
+    RECOVER_PARTITION = "Cluster/RecoverPartition", Write;
     /// Makes a token with which nodes may join.
     CREATE_INVITATION = "Cluster/CreateInvitation", Read;
     /// Begins to replace the secret of the nodes.
@@ -156,6 +160,6 @@ mod tests {
             assert!(text.contains(name), "{} is not a method of the API", method.path);
             assert_eq!(method.path().as_str(), method.path);
         }
-        assert_eq!(Method::ALL.len(), 51, "one for each rpc of proto/watertable/v1 that the client calls");
+        assert_eq!(Method::ALL.len(), 53, "one for each rpc of proto/watertable/v1 that the client calls");
     }
 }

@@ -52,6 +52,8 @@ pub struct Table {
     pub time_to_live: Option<AttributeName>,
     /// Its partitions, ordered by hash.
     pub partitions: Vec<Partition>,
+    /// How many partitions of it and of its global indexes are being split.
+    pub splits_pending: u32,
     /// How long stream records are kept, in milliseconds.
     pub retention_ms: u64,
 }
@@ -90,6 +92,7 @@ impl Table {
             latest_stream_arn: table.latest_stream_arn,
             latest_stream_label: table.latest_stream_label,
             indexes: table.indexes.into_iter().map(TableIndex::from_wire).collect::<Result<_, _>>()?,
+            splits_pending: table.splits_pending,
             time_to_live: time_to_live.map_err(Error::malformed)?,
             partitions: table.partitions.into_iter().map(Partition::from_wire).collect(),
             retention_ms: table.retention_ms,

@@ -95,6 +95,15 @@ impl Client {
         described(answer.table)
     }
 
+    /// Begins to split a table and its global indexes into this many partitions each; `None`: into twice as many. Returns
+    /// how many the table will have. Done when it has them, and its `splits_pending` is 0.
+    pub async fn split_table(&self, table: &TableName, partitions: Option<u32>) -> Result<u32, Error> {
+        let request =
+            v1::SplitTableRequest { table_name: table.to_string(), partitions: partitions.unwrap_or(0) };
+        let answer: v1::SplitTableResponse = self.call(Method::SPLIT_TABLE, Target::Any, &request).await?;
+        Ok(answer.partitions)
+    }
+
     /// Deletes a table. Its name is free again once `wait_deleted` returns.
     pub async fn delete_table(&self, table: &TableName) -> Result<Table, Error> {
         let request = v1::DeleteTableRequest { table_name: table.to_string() };
@@ -140,8 +149,28 @@ impl Client {
 
     /// Pauses the planner, or resumes it. While it is paused, nothing is balanced and no lost node is replaced.
     pub async fn set_planner_paused(&self, paused: bool) -> Result<(), Error> {
-        self.call(Method::UPDATE_PLANNER, Target::Any, &v1::UpdatePlannerRequest { paused: Some(paused) })
-            .await
+        let request = v1::UpdatePlannerRequest { paused: Some(paused), ..Default::default() };
+        self.call(Method::UPDATE_PLANNER, Target::Any, &request).await
+    }
+
+    /// Sets whether partitions split and shards roll over by themselves.
+    pub async fn set_automatic_splits(&self, on: bool) -> Result<(), Error> {
+        let request = v1::UpdatePlannerRequest { automatic_splits: Some(on), ..Default::default() };
+        self.call(Method::UPDATE_PLANNER, Target::Any, &request).await
+    }
+
+    /// Says what a partition that has lost most of its replicas would keep. If `confirmed`, it continues with that.
+    pub async fn recover_partition(
+        &self,
+        group_id: u64,
+        confirmed: bool,
+    ) -> Result<v1::RecoverPartitionResponse, Error> {
+        self.call(
+            Method::RECOVER_PARTITION,
+            Target::Any,
+            &v1::RecoverPartitionRequest { group_id, confirmed },
+        )
+        .await
     }
 
     /// Makes a node leave the cluster for good; `cluster_status` shows when it has left. Errors: `Rejected` if some

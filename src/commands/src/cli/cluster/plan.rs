@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 use watertable_wire::{
     client::{Client, ClusterPlan, Kind},
-    rpc::wire::v1::{PlanObstacle, PlanStep},
+    rpc::wire::v1::{PlanObstacle, PlanSplit, PlanStep},
 };
 
 use crate::cli::{
@@ -27,7 +27,7 @@ pub(in crate::cli) struct Arguments {
     #[arg(long, value_name = "DURATION", value_parser = time::parse_duration)]
     #[arg(num_args = 0..=1, require_equals = true, conflicts_with = "pause")]
     wait: Option<Option<Duration>>,
-    /// Stop balancing, and replacing lost nodes. Moves under way are completed.
+    /// Stop balancing, automatic splits, and replacing lost nodes. Moves under way are completed.
     #[arg(long, conflicts_with = "resume")]
     pause: bool,
     /// Continue after --pause.
@@ -76,11 +76,12 @@ async fn wait(client: &Client, timeout: Option<Duration>) -> Result<ClusterPlan,
 
 /// What is left, in one line.
 fn summary(plan: &ClusterPlan) -> String {
-    let running = plan.steps.iter().filter(|step| step.state == "running").count();
+    let states = plan.steps.iter().map(|it| &it.state).chain(plan.splits.iter().map(|it| &it.state));
+    let running = states.filter(|state| *state == "running").count();
     let bytes: u64 = plan.steps.iter().map(|step| step.bytes * added(step).len() as u64).sum();
     let copy = if bytes > 0 { format!("; {} to copy", HumanBytes(bytes)) } else { String::new() };
     let paused = if plan.paused { "; the planner is paused" } else { "" };
-    match (plan.steps.len(), plan.deletions) {
+    match (plan.steps.len() + plan.splits.len(), plan.deletions) {
         _ if plan.done => "Nothing is left to do.".to_owned(),
         (0, 0) => format!("a node is down, and does not count as lost yet{paused}"),
         (0, deletions) => format!("replicas that have moved are being deleted: {deletions}"),
@@ -89,7 +90,7 @@ fn summary(plan: &ClusterPlan) -> String {
 }
 
 fn show(plan: &ClusterPlan) -> Result<(), Error> {
-    if !plan.steps.is_empty() {
+    if !plan.steps.is_empty() || !plan.splits.is_empty() {
         let row = |step: &PlanStep| {
             let size =
                 if added(step).is_empty() { "-".to_owned() } else { HumanBytes(step.bytes).to_string() };
@@ -102,7 +103,8 @@ fn show(plan: &ClusterPlan) -> Result<(), Error> {
                 reason(step).to_owned(),
             ]
         };
-        print_table(["state", "table", "partition", "change", "size", "why"], plan.steps.iter().map(row))?;
+        let rows = plan.steps.iter().map(row).chain(plan.splits.iter().map(split_row));
+        print_table(["state", "table", "partition", "change", "size", "why"], rows)?;
         print_line("")?;
     }
     for obstacle in &plan.obstacles {
@@ -113,6 +115,25 @@ fn show(plan: &ClusterPlan) -> Result<(), Error> {
         print_line("The planner is paused. Resume it with `watertable cluster plan --resume`.")?;
     }
     Ok(())
+}
+
+fn split_row(split: &PlanSplit) -> [String; 6] {
+    let why = match split.reason.as_str() {
+        "size" => "it is large",
+        "load" => "it is busy, and another node has room",
+        "request" => "it was asked for",
+        "completion" => "its children have taken over, and are being made durable",
+        other => other,
+    };
+    let change = format!("split in {}", split.children);
+    [
+        split.state.clone(),
+        split.table_name.clone(),
+        split.group_id.to_string(),
+        change,
+        "-".to_owned(),
+        why.to_owned(),
+    ]
 }
 
 fn added(step: &PlanStep) -> Vec<String> {
@@ -174,7 +195,13 @@ fn to_json(plan: &ClusterPlan) -> Value {
         })
     };
     let obstacle = |it: &PlanObstacle| json!({ "node": it.node_id, "replicas": it.replicas, "cause": it.cause, "inMs": it.in_ms });
+    let split = |it: &PlanSplit| {
+        json!({
+            "group": it.group_id, "tableName": it.table_name, "children": it.children, "reason": it.reason, "state": it.state,
+        })
+    };
     json!({
+        "splits": plan.splits.iter().map(split).collect::<Vec<_>>(), "automaticSplits": plan.automatic_splits,
         "done": plan.done, "paused": plan.paused, "deletions": plan.deletions,
         "steps": plan.steps.iter().map(step).collect::<Vec<_>>(),
         "obstacles": plan.obstacles.iter().map(obstacle).collect::<Vec<_>>(),

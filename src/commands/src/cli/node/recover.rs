@@ -1,4 +1,4 @@
-//! `recover`: makes the last node of a cluster continue alone.
+//! `recover`: makes the last node of a cluster continue alone, or one partition without most of its replicas.
 
 use std::path::PathBuf;
 
@@ -24,9 +24,13 @@ use crate::{
 #[command(after_help = "Example:
   watertable recover --data /var/lib/watertable          says what would be lost, and changes no data
   watertable recover --data /var/lib/watertable --yes
+  watertable recover --partition 17 --yes                one partition, while the cluster runs
 
 Only for when the other nodes are lost for good: what only they had is lost with them.")]
 pub(crate) struct Arguments {
+    /// Recover only this partition of a running cluster. `cluster status` lists those without a majority.
+    #[arg(long, value_name = "GROUP", conflicts_with_all = ["config", "data", "engine"])]
+    partition: Option<u64>,
     /// Configuration file of the node.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -45,6 +49,9 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) async fn run(global: &Global, arguments: Arguments) -> Result<(), Error> {
+    if let Some(group) = arguments.partition {
+        return recover_partition(global, group, arguments.yes).await;
+    }
     let mut config = match &arguments.config {
         Some(path) => Config::read(path).map_err(|error| Error::Invalid(error.to_string()))?,
         None => Config::default(),
@@ -75,6 +82,31 @@ pub(crate) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
         survey.node
     );
     global.output.print(to_json(&survey, Some(&cluster_id)), &line)
+}
+
+async fn recover_partition(global: &Global, group: u64, is_confirmed: bool) -> Result<(), Error> {
+    let recovery = global.client()?.recover_partition(group, is_confirmed).await?;
+    let lost: Vec<String> = recovery.lost.iter().map(ToString::to_string).collect();
+    let verb = if is_confirmed { "continues" } else { "would continue" };
+    let how = match recovery.survivor {
+        Some(node) => {
+            format!("with the replica on node {node}, whose log ends at entry {}", recovery.last_index)
+        }
+        None => "EMPTY, because no live node has a replica".to_owned(),
+    };
+    let line = format!(
+        "Partition {group} of table {} {verb} {how}. What only the replicas on nodes {} have is lost, even if they come back.",
+        recovery.table_name,
+        lost.join(", ")
+    );
+    let document = json!({
+        "group": group, "tableName": recovery.table_name, "survivor": recovery.survivor,
+        "lastIndex": recovery.last_index, "lost": recovery.lost, "recovered": is_confirmed,
+    });
+    global.output.print(document, &line)?;
+    is_confirmed
+        .then_some(())
+        .ok_or_else(|| Error::Invalid("no data was changed: add --yes to do this".to_owned()))
 }
 
 fn show(survey: &Survey) -> Result<(), Error> {

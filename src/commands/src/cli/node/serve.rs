@@ -12,6 +12,7 @@ use std::{
 use tokio::time::Instant;
 use watertable_apis::server;
 use watertable_core::{
+    catalog::REPLICAS_PER_NODE_MAX,
     catalog::{AccessKey, Command, SecretText},
     model::format,
 };
@@ -41,8 +42,8 @@ const TLS_MARK: &str = "uses-tls";
 const PREDECESSOR_PATIENCE: Duration = Duration::from_secs(3);
 /// How long to retry a source of the master key: after a power cut, it may come back later than the node.
 const KEY_SOURCE_TIMEOUT: Duration = Duration::from_secs(60);
-/// With less than this, a late ping would be enough to replace a node.
-const REPLACE_AFTER_MIN: Duration = Duration::from_secs(2);
+/// With less than this, a late ping would be enough to replace a node, and readers could not keep up with shards.
+const DELAY_MIN: Duration = Duration::from_secs(2);
 /// How often a node that is not ready says what it waits for.
 const WAITING_REPORT: Duration = Duration::from_secs(5);
 
@@ -88,9 +89,17 @@ pub(crate) struct Arguments {
     /// Threads for requests and Raft [default: one less than there are cores].
     #[arg(long)]
     threads: Option<NonZero<usize>>,
-    /// Partitions of a new table if its creator gives no number, 1 to 256 [default: 4].
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=256))]
+    /// Partitions of a new table if its creator gives no number [default: 4].
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=REPLICAS_PER_NODE_MAX as i64))]
     partitions: Option<u32>,
+    /// The size of its items at which a partition is split, MiB [default: 2048].
+    ///
+    /// Give all nodes the same value.
+    #[arg(long, value_name = "MIB")]
+    split_size_mib: Option<NonZero<u32>>,
+    /// The age at which a shard is closed and continued by a child; or `never` [default: 4h].
+    #[arg(long, value_name = "DURATION|never")]
+    shard_rollover: Option<String>,
     /// How long a node may be down before its replicas are rebuilt on others; or `never` [default: 30m].
     ///
     /// Give all nodes the same value: that of the catalog's leader counts.
@@ -167,6 +176,8 @@ impl Arguments {
         config.data = self.data.unwrap_or(config.data);
         config.zone = self.zone.unwrap_or(config.zone);
         config.partitions = self.partitions.unwrap_or(config.partitions);
+        config.split_size_mib = self.split_size_mib.unwrap_or(config.split_size_mib);
+        config.shard_rollover = self.shard_rollover.unwrap_or(config.shard_rollover);
         config.replace_after = self.replace_after.unwrap_or(config.replace_after);
         config.move_rate_mib = self.move_rate_mib.unwrap_or(config.move_rate_mib);
         config.log = self.log.unwrap_or(config.log);
@@ -279,7 +290,10 @@ fn settings_of(config: &Config, master_keys: Option<MasterKeys>) -> Result<Setti
         join: config.join.clone(),
         zone: config.zone.clone(),
         partitions: config.partitions,
-        replace_after: parse_replace_after(&config.replace_after)
+        split_bytes: Some(u64::from(config.split_size_mib.get()) << 20),
+        shard_rollover: parse_delay(&config.shard_rollover)
+            .map_err(|why| invalid(format!("shard-rollover: {why}")))?,
+        replace_after: parse_delay(&config.replace_after)
             .map_err(|why| invalid(format!("replace-after: {why}")))?,
         move_rate: u64::from(config.move_rate_mib.get()) << 20,
         function_endpoint: config.function_endpoint.clone(),
@@ -297,13 +311,14 @@ fn settings_of(config: &Config, master_keys: Option<MasterKeys>) -> Result<Setti
     })
 }
 
-fn parse_replace_after(text: &str) -> Result<Option<Duration>, String> {
+/// Parses a duration, or `never`.
+fn parse_delay(text: &str) -> Result<Option<Duration>, String> {
     if text == "never" {
         return Ok(None);
     }
     match parse_duration(text).map_err(|why| why + ", or never")? {
-        after if after < REPLACE_AFTER_MIN => {
-            Err(format!("{text} is less than {REPLACE_AFTER_MIN:?}; to turn it off, say never"))
+        after if after < DELAY_MIN => {
+            Err(format!("{text} is less than {DELAY_MIN:?}; to turn it off, say never"))
         }
         after => Ok(Some(after)),
     }

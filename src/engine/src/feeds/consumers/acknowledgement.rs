@@ -70,9 +70,9 @@ impl Feeds {
             }
             Some(_) | None => {}
         }
-        let reader = consumer_reader(key, shard.stream_ms, epoch);
-        let first_hash =
-            self.node.catalog().partitions.get(&shard.group).map(|partition| partition.range.first);
+        let catalog = self.node.catalog();
+        let reader = consumer_reader(&catalog, key, shard, epoch);
+        let first_hash = catalog.partitions.get(&shard.group).map(|partition| partition.range.first);
         let (table, _) = *key;
         let reader_key = reader.key(table, first_hash.ok_or_else(Error::no_table)?);
         let claim = TransactionStep::Claim {

@@ -250,7 +250,8 @@ impl Member {
         let refreshes = self.options.positions && self.refresh_at <= Instant::now();
         let is_wanted = |(shard, assigned): &(&ShardKey, &ConsumerShard)| {
             let is_mine = assigned.owner == Some(self.id);
-            !self.owned.contains_key(shard) && ((is_mine && !self.looked_up.contains_key(shard)) || refreshes)
+            let is_open = !self.owned.contains_key(shard) && !assigned.position.is_done();
+            is_open && ((is_mine && !self.looked_up.contains_key(shard)) || refreshes)
         };
         let wanted = consumer.shards.iter().filter(is_wanted);
         let wanted: Vec<(ShardKey, ConsumerShard)> =
@@ -284,7 +285,7 @@ impl Member {
         self.owned.retain(|shard, owned| {
             let assigned = consumer.shards.get(shard);
             let stays = assigned.is_some_and(|it| it.owner == Some(id) && it.epoch == owned.epoch);
-            if !stays && owned.acknowledged != ShardPosition::Done {
+            if !stays && !owned.acknowledged.is_done() {
                 events.push_back(MemberEvent::Revoked(owned.stream.clone(), owned.id));
             }
             stays
@@ -394,7 +395,7 @@ impl Member {
             number: self.last_batch,
             is_copy,
             copy_ends,
-            shard_ends: owned.sent == ShardPosition::Done,
+            shard_ends: owned.sent.is_done(),
             has_gap,
             at_risk: !is_copy && is_at_risk(oldest_ms, retention_ms),
             position: None,
@@ -403,7 +404,7 @@ impl Member {
         };
         let acknowledgement = (self.options.transactions && !batch.records.is_empty()).then(|| {
             let to = Checkpoint { number: self.last_batch, ..encode_checkpoint(owned.epoch, &owned.sent) };
-            let reader = consumer_reader(&self.key, shard.stream_ms, owned.epoch);
+            let reader = consumer_reader(&self.feeds.node.catalog(), &self.key, shard, owned.epoch);
             let key = reader.key(owned.table, owned.first_hash);
             Acknowledgement { key, reader, to }.seal(&self.feeds.node.catalog().secret)
         });
@@ -450,11 +451,11 @@ impl Member {
     /// Reports how far a shard is acknowledged, so that it is stored, if that has changed.
     fn report(&mut self, shard: ShardKey, immediately: bool) {
         let Some(owned) = self.owned.get_mut(&shard) else { return };
-        let immediately = immediately || owned.acknowledged == ShardPosition::Done;
+        let immediately = immediately || owned.acknowledged.is_done();
         if owned.take_report(immediately, REPORT_INTERVAL) {
             let number = if self.options.transactions { owned.number } else { 0 };
             let report = ConsumerProgress { number, ..owned.progress(&self.key, self.id) };
-            let reader = consumer_reader(&self.key, shard.stream_ms, owned.epoch);
+            let reader = consumer_reader(&self.feeds.node.catalog(), &self.key, shard, owned.epoch);
             self.feeds.state.progress.report(reader, report);
         }
     }

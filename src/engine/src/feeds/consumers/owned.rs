@@ -4,7 +4,8 @@
 //! changes up to that position are sent for all items copied earlier. So after every page, everything sent adds up to
 //! the copied part of the partition as of that position. The state of the copy is only a stored key and a cursor,
 //! however long the copy takes. (After DBLog: Andreakis, Papapanagiotou, "DBLog: A Watermark Based Change-Data-Capture
-//! Framework", 2020; here the log's own positions are the watermarks.)
+//! Framework", 2020; here the log's own positions are the watermarks.) A split ends the copy with an empty page as of the
+//! seal, and the children continue after the same key.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -25,7 +26,7 @@ use watertable_core::{
     stream::{Cursor, Numbering, Record, RecordBuilder, ShardId, StreamArn},
 };
 
-use super::OpenConsumer;
+use super::{OpenConsumer, position::AFTER_GAP};
 use crate::{
     feeds::{
         Error,
@@ -159,7 +160,7 @@ impl OwnedShard {
             acknowledged: assigned.position.clone(),
             number: 0,
             // A transaction may have acknowledged the end of the shard. The catalog does not know that yet.
-            reported: if assigned.position == ShardPosition::Done {
+            reported: if assigned.position.is_done() {
                 ShardPosition::At(None)
             } else {
                 assigned.position.clone()
@@ -170,7 +171,8 @@ impl OwnedShard {
             copied: None,
             is_reading: false,
             is_stale: false,
-            has_gap: !is_begun && was_off_before(streams, table, stream, partition.group),
+            has_gap: assigned.position.cursor() == Some(AFTER_GAP)
+                || (!is_begun && was_off_before(streams, table, stream, partition.group)),
             is_idle: false,
             release_by: None,
             is_releasing: false,
@@ -217,9 +219,7 @@ impl OwnedShard {
             (ShardPosition::Copying { .. }, Some(_)) => {
                 ReadRequest::Changes(self.reader.request(limit, false)?)
             }
-            (ShardPosition::At(_) | ShardPosition::Done, _) => {
-                ReadRequest::Changes(self.reader.request(limit, self.is_idle)?)
-            }
+            _ => ReadRequest::Changes(self.reader.request(limit, self.is_idle)?),
         };
         self.is_reading = true;
         Some(request)
@@ -301,7 +301,9 @@ impl OwnedShard {
         self.has_gap |= self.had_previous_owner && is_first;
         let next = Some(Cursor { index: copied.index + 1, ordinal: 0 });
         let last = copied.items.last().map(|(key, _)| key.clone()).or_else(|| after.clone());
-        let end = if copied.is_last {
+        let end = if copied.is_sealed {
+            ShardPosition::DoneCopying { after: last }
+        } else if copied.is_last {
             ShardPosition::At(next)
         } else {
             ShardPosition::Copying { after: last, next }
@@ -346,12 +348,7 @@ impl OwnedShard {
         self.reader.seek(page.end.clone());
         let ends_copy = page.is_copy && matches!(page.end, ShardPosition::At(_));
         let signals_idle = is_drained && !self.is_idle && matches!(page.end, ShardPosition::At(_));
-        if !page.records.is_empty()
-            || ends_copy
-            || signals_idle
-            || self.has_gap
-            || page.end == ShardPosition::Done
-        {
+        if !page.records.is_empty() || ends_copy || signals_idle || self.has_gap || page.end.is_done() {
             self.is_idle = page.records.is_empty() && is_drained;
             self.page = Some(page);
         } else {
@@ -433,8 +430,10 @@ impl OwnedShard {
 fn was_off_before(streams: Streams, table: &Table, stream: &Stream, group: GroupId) -> bool {
     let before = table.streams.iter().rfind(|it| it.stream_ms < stream.stream_ms);
     let closed = before.and_then(|it| it.shards.get(&group)?.closed);
-    let opened = stream.shards.get(&group).map(|shard| shard.opened);
-    stream.stream_ms > streams.first_ms() && closed.map(|closed| closed + 1) != opened
+    let shard = stream.shards.get(&group);
+    stream.stream_ms > streams.first_ms()
+        && shard.is_none_or(|shard| shard.parent.is_none())
+        && closed.map(|closed| closed + 1) != shard.map(|shard| shard.opened)
 }
 
 /// The shard's position after a record that is not the last of its page.
@@ -447,10 +446,8 @@ fn position_after(record_end: &RecordEnd, end: &ShardPosition, sent: &ShardPosit
         (RecordEnd::Change(cursor), ShardPosition::Copying { after, .. }, _) => {
             ShardPosition::Copying { after: after.clone(), next: Some(*cursor) }
         }
-        (RecordEnd::Change(cursor), ShardPosition::At(_) | ShardPosition::Done, _) => {
-            ShardPosition::At(Some(*cursor))
-        }
-        (RecordEnd::Item(_), ShardPosition::Done, sent) => sent.clone(),
+        (RecordEnd::Change(cursor), _, _) => ShardPosition::At(Some(*cursor)),
+        (RecordEnd::Item(_), _, sent) => sent.clone(),
     }
 }
 

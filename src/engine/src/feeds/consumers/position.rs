@@ -7,12 +7,15 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use watertable_core::{
-    catalog::{ShardKey, ShardPosition},
+    catalog::{ShardKey, ShardPosition, Streams, Table},
     model::id::TableId,
-    stream::token,
+    stream::{Cursor, token},
 };
 
 const PURPOSE: &str = "position";
+
+/// A cursor before the beginning of any shard: records of its ancestors were missed.
+pub(crate) const AFTER_GAP: Cursor = Cursor { index: 0, ordinal: 0 };
 
 /// The positions in all shards of a table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,12 +33,33 @@ impl TablePosition {
     pub(crate) fn open(text: &str, secret: &[u8]) -> Option<Self> {
         token::open(text, PURPOSE, secret)
     }
+
+    /// The positions in the shards that are left. If one that has retired was not read to its end, the oldest shards that
+    /// were not begun start [after a gap](AFTER_GAP).
+    pub(crate) fn among(self, table: &Table, streams: Streams) -> BTreeMap<ShardKey, ShardPosition> {
+        let has_retired = |shard: &ShardKey| {
+            table.stream(shard.stream_ms).is_some_and(|stream| !stream.shards.contains_key(&shard.group))
+        };
+        let (retired, mut positions): (BTreeMap<_, _>, BTreeMap<_, _>) =
+            self.positions.into_iter().partition(|(shard, _)| has_retired(shard));
+        let missed = retired.into_values().filter(|position| *position != ShardPosition::Done);
+        let restart = missed.map(|position| match position {
+            ShardPosition::At(_) => ShardPosition::At(Some(AFTER_GAP)),
+            _ => ShardPosition::Copying { after: None, next: Some(AFTER_GAP) },
+        });
+        if let Some(restart) = restart.min() {
+            for shard in streams.shards(table).filter(|shard| !table.parents.contains_key(&shard.group)) {
+                positions.entry(shard).or_insert_with(|| restart.clone());
+            }
+        }
+        positions
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use watertable_core::{model::id::GroupId, stream::Cursor};
+    use watertable_core::model::id::GroupId;
 
     #[test]
     fn positions_open_with_their_secret_only() {

@@ -157,7 +157,8 @@ impl Delivery {
     ) -> Result<Self, Error> {
         let term = replica.served_term();
         let Claim { settings, target, revision, mut progress } = claim(&feeds.node, id, shard).await?;
-        let logged = replica.readers.borrow().get(trigger_reader(id, shard.stream_ms)).cloned();
+        let reader = trigger_reader(&feeds.node.catalog(), id, shard);
+        let logged = replica.readers.borrow().get(reader).cloned();
         // If the trigger was rewound since, the catalog has a newer epoch, and its position counts.
         let logged = logged.filter(|logged| logged.epoch >= progress.epoch);
         if let Some(logged) = logged.and_then(|logged| decode_position(&logged)) {
@@ -575,7 +576,7 @@ async fn store_checkpoint(
     let in_logs = node.logs_store_checkpoints();
     if in_logs {
         let checkpoint =
-            (trigger_reader(id, shard.stream_ms), Some(encode_checkpoint(progress.epoch, &progress)));
+            (trigger_reader(&node.catalog(), id, shard), Some(encode_checkpoint(progress.epoch, &progress)));
         let stored = replica.propose_control(Control::Progress(vec![checkpoint])).await;
         if !progress.is_done {
             stored?;

@@ -14,7 +14,7 @@ use watertable_core::{
     model::id::GroupId,
 };
 
-use super::RETRY_DELAY;
+use super::{RETRY_DELAY, birth};
 use crate::{
     node::{
         Node,
@@ -26,7 +26,7 @@ use crate::{
 /// How long the other replicas of a new group leave the election to the preferred leader.
 const ELECTION_DELAY: Duration = Duration::from_secs(3);
 /// The preferred leader's first delay between two campaigns; the delays grow.
-const CAMPAIGN_DELAY: Duration = Duration::from_millis(20);
+const CAMPAIGN_DELAY: Duration = Duration::from_millis(5);
 
 /// Starts a replica. Returns `false` if it was not started: the disk is too full for it, or the catalog has changed.
 pub(super) async fn start_replica(
@@ -46,10 +46,21 @@ pub(super) async fn start_replica(
         tracing::warn!(group = group.0, %error, "could not start a replica; retrying");
         return Ok(false);
     }
-    let is_preferred_leader = voters.first() == Some(&node.id()) && !log_store.has_voted();
+    let is_first_leader = voters.first() == Some(&node.id()) || partition.leader == Some((node.id(), 0));
+    let is_preferred_leader = is_first_leader && !log_store.has_voted() && !log_store.is_empty();
+    let is_new_parent = partition.is_split() && log_store.is_empty();
+    if is_new_parent && let Err(error) = log_store.create().await {
+        tracing::warn!(group = group.0, %error, "could not start a replica; retrying");
+        return Ok(false);
+    }
     let Partition { table, range, .. } = *partition;
     let mut machine = PartitionMachine::open(group, table, range, shared.items.clone(), shared.log.clone())?;
+    if is_new_parent && let Err(error) = machine.make_hollow() {
+        tracing::warn!(group = group.0, %error, "could not start a replica; retrying");
+        return Ok(false);
+    }
     let view = PartitionView {
+        format: partition.format,
         table,
         range,
         fence: partition.placement.fence,
@@ -92,9 +103,11 @@ pub(super) async fn start_replica(
         batcher: sibling.map_or_else(Arc::default, |sibling| sibling.batcher.clone()),
     };
     let (replica_loop, replica) = ReplicaLoop::new(context, view, member);
+    let replica = Arc::new(replica);
+    birth::inherit_calls(node, catalog, &replica);
     let name = table.map(|table| table.label(node.is_encrypted()));
     tracing::info!(group = group.0, table = name, "replica started");
-    shared.replicas.write().unwrap_or_else(PoisonError::into_inner).insert(group, replica.into());
+    shared.replicas.write().unwrap_or_else(PoisonError::into_inner).insert(group, replica);
     shared.tasks.spawn("replica", replica_loop.run());
     Ok(true)
 }

@@ -6,40 +6,51 @@ use futures::future::join_all;
 use tokio::sync::oneshot;
 use watertable_core::{
     catalog::{Catalog, Command, MoveCommand, Partition},
-    model::id::GroupId,
-    partition::{Span, all_ranges},
+    model::{
+        HashRange,
+        id::{GroupId, TableId},
+    },
+    partition::all_ranges,
 };
 
-use crate::{encryption::Needed, log::Log, node::Node, runtime::prune_keys, storage};
+use crate::{
+    encryption::Needed, log::Log, node::Node, raft::read_partition_state, runtime::prune_keys, storage,
+};
 
 /// A replica to be deleted.
+#[derive(Clone, Copy)]
 pub(super) struct Removal {
-    /// The stored keys of its items; empty if they are unknown.
-    ranges: Vec<Span>,
+    /// Where its items are; absent if it has none, or that is unknown.
+    items: Option<(TableId, HashRange)>,
     /// If it has moved: the epoch in which it became obsolete.
-    epoch: Option<u64>,
+    pub epoch: Option<u64>,
 }
 
 impl Removal {
-    /// `partition`: as it was last known.
-    pub(super) fn of_deleted(partition: Option<&Partition>) -> Self {
-        Self { ranges: partition.map_or(Vec::new(), |it| all_ranges(it.table, it.range)), epoch: None }
-    }
-
-    pub(super) fn of_obsolete(partition: &Partition, epoch: u64) -> Self {
-        Self { epoch: Some(epoch), ..Self::of_deleted(Some(partition)) }
+    /// Whether it deletes items in a partition's range.
+    pub(super) fn overlaps(&self, partition: &Partition) -> bool {
+        self.items.is_some_and(|(table, range)| table == partition.table && range.overlaps(partition.range))
     }
 }
 
-/// Stops those of the replicas that run. One that still applied entries would restore some of its items.
-pub(super) async fn stop(node: &Node, removals: &mut BTreeMap<GroupId, Removal>) {
-    for (group, removal) in removals {
-        let running = node.shared.replicas.write().unwrap_or_else(PoisonError::into_inner).remove(group);
-        if let Some(replica) = running {
-            replica.shutdown().await;
-            removal.ranges = all_ranges(replica.table, replica.range);
-        }
+/// Stops a replica if it runs: one that still applied entries would restore some of its items. `partition`: as it was last
+/// known.
+pub(super) async fn stop(
+    node: &Node,
+    group: GroupId,
+    partition: Option<&Partition>,
+    epoch: Option<u64>,
+) -> io::Result<Removal> {
+    let mut items = partition.map(|it| (it.table, it.range));
+    let running = node.shared.replicas.write().unwrap_or_else(PoisonError::into_inner).remove(&group);
+    if let Some(replica) = running {
+        replica.shutdown().await;
+        items = Some((replica.table, replica.range));
     }
+    // Otherwise the items in its range are those of its children or an ancestor, if there are any.
+    let state = read_partition_state(&*node.items().view().map_err(io::Error::other)?, group)?;
+    let is_owner = state.applied.max(state.items_at).is_some() && !state.is_hollow;
+    Ok(Removal { items: items.filter(|_| is_owner), epoch })
 }
 
 /// Deletes the items and the logs of stopped replicas, and tells the catalog of those that had moved. Returns whether all
@@ -48,15 +59,20 @@ pub(super) async fn delete(node: Node, removals: BTreeMap<GroupId, Removal>) -> 
     let groups: Vec<GroupId> = removals.keys().copied().collect();
     let moved: BTreeMap<GroupId, u64> =
         removals.iter().filter_map(|(group, it)| Some((*group, it.epoch?))).collect();
-    if !moved.is_empty() && !node.catalog_group().flush().await {
+    // A stale catalog would start a parent that has lost its state, and let it take its children's items.
+    let has_no_items = removals.values().any(|removal| removal.items.is_none());
+    if (!moved.is_empty() || has_no_items) && !node.catalog_group().flush().await {
         return false;
     }
     let items = node.shared.items.clone();
     let begun = node.environment().blocking(move || {
         // Record all removals first: after a restart, only the store knows their ranges.
-        for (group, Removal { ranges, .. }) in &removals {
+        for (group, removal) in &removals {
             tracing::info!(%group, "replica removed");
-            items.remove_begin(*group, ranges)?;
+            items.remove_begin(
+                *group,
+                &removal.items.map_or(Vec::new(), |(table, range)| all_ranges(table, range)),
+            )?;
         }
         // Delete the states durably first: a state without a log looks like a node that has lost its votes.
         items.flush()

@@ -1,12 +1,15 @@
 //! Deduplicates retried writes: the client got no response, or a node between it and the leader lost the connection.
 
-use std::collections::{HashMap, VecDeque};
+use std::{
+    collections::{HashMap, VecDeque},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
 
 use bytes::Bytes;
 use watertable_core::{
     model::id::{CallId, GroupId},
     partition::{
-        Change, ItemWriteOutput, RecentCalls, Write,
+        Change, ItemWriteOutput, Write,
         entry::{Body, Entry},
         rebuild_output,
     },
@@ -23,15 +26,29 @@ const ITEMS_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The response to a write.
 pub(crate) type WriteResult = Result<ItemWriteOutput, Error>;
 
+/// The recent calls of a partition's ancestors: a write may be repeated across a split. `None` while they are being
+/// fetched. Clones share them.
+#[derive(Clone, Default)]
+pub(crate) struct InheritedCalls(Arc<Mutex<Option<Vec<CallsOf>>>>);
+
+/// A group, and the calls in its log.
+pub(crate) type CallsOf = (GroupId, SharedCalls);
+
+impl InheritedCalls {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Option<Vec<CallsOf>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 /// Finds the earlier response to a retried write.
 ///
 /// A write that changed something is found by its call id among the applied changes, on whichever replica leads now,
 /// and its response is rebuilt from the log. A write that was rejected or changed nothing is in no log, so the leader
 /// caches its response for the rest of the term: a late attempt must change nothing once the client has that response.
 pub(crate) struct Deduplicator {
-    group: GroupId,
     log: Log,
-    applied_calls: SharedCalls,
+    own: CallsOf,
+    inherited: InheritedCalls,
     responses: HashMap<CallId, WriteResult>,
     order: VecDeque<CallId>,
     /// Bytes of the items in `responses`.
@@ -39,8 +56,8 @@ pub(crate) struct Deduplicator {
 }
 
 impl Deduplicator {
-    pub(crate) fn new(group: GroupId, log: Log, applied_calls: SharedCalls) -> Self {
-        Self { group, log, applied_calls, responses: HashMap::new(), order: VecDeque::new(), items_bytes: 0 }
+    pub(crate) fn new(log: Log, own: CallsOf, inherited: InheritedCalls) -> Self {
+        Self { log, own, inherited, responses: HashMap::new(), order: VecDeque::new(), items_bytes: 0 }
     }
 
     /// The earlier response to this write, if there is one. `now_ms` is by the clock that stamps entries.
@@ -50,24 +67,31 @@ impl Deduplicator {
         if let Some(result) = self.responses.get(&call.id) {
             return Some(result.clone());
         }
-        let calls: &RecentCalls = &self.applied_calls.lock();
-        if let Some((index, ordinal)) = calls.find(call.id) {
-            return self.output_from_log(index, ordinal, call.id, write).transpose();
+        let inherited = self.inherited.lock();
+        let Some(inherited) = &*inherited else { return Some(Err(Error::splitting())) };
+        let mut known_since_ms = 0;
+        for (group, calls) in [&self.own].into_iter().chain(inherited) {
+            let calls = calls.lock();
+            if let Some((index, ordinal)) = calls.find(call.id) {
+                return self.output_from_log(*group, index, ordinal, call.id, write).transpose();
+            }
+            known_since_ms = known_since_ms.max(calls.knows_since());
         }
         // The attempt may have been stamped by a slow clock.
         let first_attempt_ms = now_ms.saturating_sub(call.tried_ms + CLOCK_OFFSET_MS_MAX);
-        (call.tried_ms > 0 && first_attempt_ms < calls.knows_since()).then_some(Err(Error::Unknown))
+        (call.tried_ms > 0 && first_attempt_ms < known_since_ms).then_some(Err(Error::Unknown))
     }
 
     /// Rebuilds the response from change `ordinal` of entry `index`, if that change belongs to this write.
     fn output_from_log(
         &self,
+        group: GroupId,
         index: u64,
         ordinal: u32,
         id: CallId,
         write: &Write,
     ) -> Result<Option<ItemWriteOutput>, Error> {
-        let read = self.log.read(self.group, index, index + 1, usize::MAX);
+        let read = self.log.read(group, index, index + 1, usize::MAX);
         let Some((_, entry)) = read.ok().and_then(|entries| entries.into_iter().next()) else {
             // The entry is trimmed or unreadable: the write was applied, but its response is lost.
             let returns_nothing = write.returns == Default::default() && !write.reports_size;

@@ -5,16 +5,20 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
+use bytes::Bytes;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use watertable_core::{
     model::{
         HashRange,
         id::{CallId, NodeId, TableId},
     },
-    partition::{Checkpoints, Control, IndexFeedBatch, StepResult, TransactionStep, Write},
+    partition::{Checkpoints, Control, IndexFeedBatch, StepResult, TransactionStep, Write, table_and_hash},
 };
 
-use super::{dedup::WriteResult, queue::WriteBatcher};
+use super::{
+    dedup::{InheritedCalls, WriteResult},
+    queue::WriteBatcher,
+};
 use crate::{
     node::{
         Error,
@@ -36,6 +40,15 @@ pub(crate) enum ReplicaRequest {
     Feed(Box<IndexFeedBatch>, ControlReply),
     /// Log expiry keys for the next items that were written before time to live was enabled.
     BackfillExpiry(ControlReply),
+    /// Log the seal of a split.
+    Seal(SealRequest, ControlReply),
+}
+
+/// A request to seal a partition.
+pub(crate) struct SealRequest {
+    pub cuts: Vec<u64>,
+    /// The term and the revision of the indexes in which the partition was found ready; absent: it is sealed in any state.
+    pub ready_in: Option<(u64, u64)>,
 }
 
 impl ReplicaRequest {
@@ -49,9 +62,10 @@ impl ReplicaRequest {
         match self {
             Self::Write(_, reply) => drop(reply.send(Err(error))),
             Self::Step(_, reply) => drop(reply.send(Err(error))),
-            Self::Control(_, reply) | Self::Feed(_, reply) | Self::BackfillExpiry(reply) => {
-                drop(reply.send(Err(error)))
-            }
+            Self::Control(_, reply)
+            | Self::Feed(_, reply)
+            | Self::BackfillExpiry(reply)
+            | Self::Seal(_, reply) => drop(reply.send(Err(error))),
         }
     }
 }
@@ -75,6 +89,10 @@ pub(crate) struct Replica {
     pub(crate) served_term: Arc<AtomicU64>,
     /// The calls whose writes were applied recently.
     pub calls: SharedCalls,
+    /// Those of its ancestors.
+    pub(crate) inherited_calls: InheritedCalls,
+    /// Whether it takes no new locks, because it is to be sealed.
+    pub is_draining: Arc<AtomicBool>,
     /// The progress of the readers of its shards.
     pub readers: watch::Receiver<Checkpoints>,
     /// Number of snapshots being sent from here; while there are any, the log is not trimmed.
@@ -93,6 +111,34 @@ impl Replica {
     /// Whether this replica leads and has applied all entries of earlier terms.
     pub(crate) fn is_serving(&self) -> bool {
         self.served_term().is_some()
+    }
+
+    /// Whether this replica [serves](Self::is_serving) a partition that has items: one that is not split.
+    pub(crate) fn serves_items(&self) -> bool {
+        self.is_serving() && !self.state.borrow().is_split()
+    }
+
+    /// Errors: `Moved` if a stored key belongs to another partition. All partitions of a node share one store.
+    pub(crate) fn ensure_in_range<'a>(&self, keys: impl IntoIterator<Item = &'a Bytes>) -> Result<(), Error> {
+        let is_here = |key: &Bytes| table_and_hash(key).is_some_and(|(_, hash)| self.range.contains(hash));
+        keys.into_iter().all(is_here).then_some(()).ok_or(Error::Moved)
+    }
+
+    /// Runs a read of the store. Its result counts only if the items were this replica's from its beginning to its end.
+    pub(crate) async fn read_items<T>(
+        &self,
+        keys: &[Bytes],
+        read: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        self.ensure_in_range(keys)?;
+        let last_import = || match &*self.state.borrow() {
+            state if state.is_split() => Err(Error::splitting()),
+            state if state.is_importing => Err(importing()),
+            state => Ok(state.items_at),
+        };
+        let before = last_import()?;
+        let result = read.await;
+        if last_import()? == before { result } else { Err(importing()) }
     }
 
     /// The term in which this replica [serves](Self::is_serving).
@@ -148,6 +194,7 @@ impl Replica {
     /// already been evaluated.
     pub(crate) fn write(&self, write: Write) -> Result<oneshot::Receiver<WriteResult>, Error> {
         self.load.record();
+        self.load.record_key(&write.key);
         let (reply, response) = oneshot::channel();
         match self.queue.try_send(ReplicaRequest::Write(Box::new(write), reply)) {
             Ok(()) => Ok(response),
@@ -159,6 +206,7 @@ impl Replica {
     /// Executes a step of a transaction; returns once its changes are applied.
     pub(crate) async fn execute_step(&self, step: TransactionStep) -> Result<StepResult, Error> {
         self.load.record();
+        step.keys().into_iter().take(1).for_each(|key| self.load.record_key(key));
         let (reply, response) = oneshot::channel();
         self.enqueue(ReplicaRequest::Step(Box::new(step), reply)).await?;
         response.await.map_err(|_| Error::Unknown)?
@@ -169,6 +217,13 @@ impl Replica {
         let (reply, response) = oneshot::channel();
         self.enqueue(ReplicaRequest::Control(control, reply)).await?;
         response.await.map_err(|_| Error::Unknown)?
+    }
+
+    /// Seals the partition; returns once that is applied. Errors: `Conflict` while items are locked.
+    pub(crate) async fn seal(&self, request: SealRequest) -> Result<(), Error> {
+        let (reply, response) = oneshot::channel();
+        self.enqueue(ReplicaRequest::Seal(request, reply)).await?;
+        response.await.map_err(|_| Error::Unknown)?.map(drop)
     }
 
     /// Adds expiry keys for the items that were written before time to live was enabled.
@@ -188,6 +243,10 @@ impl Replica {
     pub(crate) async fn enqueue(&self, request: ReplicaRequest) -> Result<(), Error> {
         self.queue.send(request).await.map_err(|_| replica_stopped())
     }
+}
+
+fn importing() -> Error {
+    Error::unavailable("the replica's items are being replaced")
 }
 
 fn replica_stopped() -> Error {

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use tokio::sync::mpsc;
 use watertable_core::{
-    catalog::{Command, LeaderReport},
+    catalog::{Command, LeaderReport, Lineage, ReportedSeal},
     model::id::{GroupId, NodeId},
 };
 
@@ -22,7 +22,14 @@ pub(crate) fn leader_report(
     term: u64,
     published: &PartitionState,
 ) -> LeaderReport {
+    let rolled = published.shards.iter().filter(|shard| !shard.rollovers.is_empty());
+    let seal = published.sealed.as_ref().map(|seal| ReportedSeal {
+        cuts: seal.cuts.clone(),
+        sealed_ms: seal.now_ms,
+        shard: seal.shard.as_ref().and_then(|shard| Some((shard.stream_ms, *shard.rollovers.first()?))),
+    });
     LeaderReport {
+        lineage: Lineage { rollovers: rolled.map(|it| (it.stream_ms, it.rollovers.clone())).collect(), seal },
         group,
         node,
         term,

@@ -1,6 +1,6 @@
-//! Resting replicas. The stream of a deleted table is kept for a day and seldom read, but even when idle, each of its
-//! groups takes 200 KB of memory on every node that has a replica. So an unused replica of a deleted table is stopped,
-//! and the status shows its last state.
+//! Resting replicas. The log of a split partition or a deleted table is kept for a day and seldom read, but even when
+//! idle, its group takes 200 KB of memory on every node that has a replica. So such a replica is stopped while it is
+//! unused, and the status shows its last state.
 //!
 //! The replica starts again when it is needed, and is available a moment later. It may be needed by a reader, a
 //! trigger, another member of the group, the catalog if the members are to change, or the trimmer once the oldest
@@ -125,7 +125,7 @@ pub(crate) fn check_interval(heartbeat: Duration) -> Duration {
     heartbeat * CHECK_HEARTBEATS
 }
 
-/// Stops the replicas of deleted tables that nothing has used since the last call.
+/// Stops the replicas of split partitions and deleted tables that nothing has used since the last call.
 pub(crate) async fn stop_unused(node: &Node, catalog: &Catalog) {
     let unused =
         node.replicas().into_iter().filter(|replica| !replica.is_used.swap(false, Ordering::Relaxed));
@@ -135,7 +135,13 @@ pub(crate) async fn stop_unused(node: &Node, catalog: &Catalog) {
 
 fn may_rest(node: &Node, catalog: &Catalog, replica: &Replica) -> bool {
     let is_deleted = catalog.tables.get(&replica.table).is_some_and(|table| table.deleted_ms.is_some());
-    if !is_deleted || !replica.group.is_asleep() || has_discarded_stream(catalog, replica.table) {
+    let is_closed = match catalog.partitions.get(&replica.group.id()).filter(|it| it.is_split()) {
+        Some(it) => {
+            it.is_split_complete() && !it.has_recent_calls(node.now_ms()) && replica.state.borrow().is_hollow
+        }
+        None => is_deleted && replica.state.borrow().sealed.is_none(),
+    };
+    if !is_closed || !replica.group.is_asleep() || has_discarded_stream(catalog, replica.table) {
         return false;
     }
     // An election, members that are behind, and changes of the members come first.
@@ -177,5 +183,5 @@ async fn stop_replica(node: &Node, catalog: &Catalog, replica: Arc<Replica>) {
     node.shared.resting.lock().insert(group, rest.into());
     replica.shutdown().await;
     node.shared.log.shrink(group);
-    tracing::debug!(group = group.0, "stopped the replica of a deleted table until it is needed");
+    tracing::debug!(group = group.0, "stopped a replica until it is needed");
 }

@@ -3,6 +3,7 @@
 //! - *Unavailable* means that nothing was done: every request is retried.
 //! - *Unknown* means that a write may have been done. It is retried, too: the leader knows the ids of recent calls, and
 //!   applies none twice. If a later attempt is unavailable, the caller still gets *unknown*.
+//! - *Moved* means that the keys are no longer in one partition. The caller must group them again.
 //! - *Conflict* means that a transaction has locked the item. Locks are short-lived, so a write is retried briefly.
 //!
 //! A caller that gives up before it has a response must assume *unknown*. So if the caller states its timeout, retries
@@ -98,6 +99,7 @@ impl Attempts {
                 self.retry_until = self.deadline.min(now + RETRY_WINDOW);
                 Ok(())
             }
+            (_, Error::Moved) => Err(Error::Moved),
             (Kind::Write, error) if self.may_have_succeeded && error.is_unavailable() => Err(Error::Unknown),
             (_, error) => Err(error),
         }

@@ -24,7 +24,7 @@ use watertable_core::{
 };
 
 use super::{
-    attempts::{Attempts, RETRY_DELAY},
+    attempts::{Attempts, RETRY_DELAY, RETRY_WINDOW},
     partition::{PartitionRequest, ReadFrom},
     request::{CountItems, GetItems, GetLocalIndexSizes, ItemPageRequest, WriteItems},
     wire::AnyRequest,
@@ -113,10 +113,14 @@ impl PartitionRequest for GetItems {
 
     async fn handle(self, node: &Node, replica: &Replica) -> Result<Vec<Option<ProjectedItem>>, Error> {
         node.ensure_readable(replica, self.consistent).await?;
+        self.keys.iter().for_each(|key| replica.load.record_key(key));
         let (store, projection) = (&*node.shared.items, self.projection.as_ref());
-        let items: Result<_, _> =
-            self.keys.iter().map(|key| partition::find(store, key, projection)).collect();
-        items.map_err(Error::unreadable_items)
+        let read = async {
+            let items: Result<_, _> =
+                self.keys.iter().map(|key| partition::find(store, key, projection)).collect();
+            items.map_err(Error::unreadable_items)
+        };
+        replica.read_items(&self.keys, read).await
     }
 }
 
@@ -134,6 +138,9 @@ impl PartitionRequest for ItemPageRequest {
     }
 
     async fn handle(self, node: &Node, replica: &Replica) -> Result<Page, Error> {
+        if part_of(&self.range, replica.range).is_none_or(|part| part != self.range) {
+            return Err(Error::Moved);
+        }
         let ItemPageRequest { range: (from, to), reverse, limits, select, consistent } = self;
         node.ensure_readable(replica, consistent).await?;
         let (items, is_heavy) = (node.shared.items.clone(), select.filter.is_some());
@@ -148,12 +155,15 @@ impl PartitionRequest for ItemPageRequest {
                 }
             }
         };
-        let page = if is_heavy {
-            node.run_heavy(&node.shared.admission.filtered_reads, read).await?
-        } else {
-            read()
+        let page = async {
+            let page = if is_heavy {
+                node.run_heavy(&node.shared.admission.filtered_reads, read).await?
+            } else {
+                read()
+            };
+            page.map_err(Error::unreadable_items)
         };
-        page.map_err(Error::unreadable_items)
+        replica.read_items(&[], page).await
     }
 }
 
@@ -164,8 +174,8 @@ impl PartitionRequest for CountItems {
 
     async fn handle(self, node: &Node, replica: &Replica) -> Result<(u64, u64), Error> {
         node.ensure_readable(replica, false).await?;
-        let published = replica.state.borrow();
-        Ok((published.items, published.bytes))
+        let IndexSize { items, bytes } = replica.state.borrow().size();
+        Ok((items, bytes))
     }
 }
 
@@ -176,7 +186,14 @@ impl PartitionRequest for GetLocalIndexSizes {
 
     async fn handle(self, node: &Node, replica: &Replica) -> Result<BTreeMap<u8, IndexSize>, Error> {
         node.ensure_readable(replica, false).await?;
-        Ok(replica.state.borrow().indexing.sizes.clone())
+        Ok(replica
+            .state
+            .borrow()
+            .indexing
+            .sizes
+            .iter()
+            .map(|(number, size)| (*number, size.clamped()))
+            .collect())
     }
 }
 
@@ -297,8 +314,13 @@ impl Node {
     /// Reads a page of a table's items in a range of stored keys, which may lie in many partitions.
     pub(crate) async fn read(&self, read: ItemPageRequest) -> Result<Page, Error> {
         let started = Instant::now();
-        let parts = self.split_by_partition(&read)?;
-        let page = self.read_parts(&parts, &read).await?;
+        // A part that was looked up before a split reaches a child only once this node's catalog knows the split.
+        let page = loop {
+            match self.read_parts(&self.split_by_partition(&read)?, &read).await {
+                Err(Error::Moved) if started.elapsed() < RETRY_WINDOW => {}
+                page => break page?,
+            }
+        };
         self.shared.metrics.record_read(started.elapsed());
         Ok(page)
     }

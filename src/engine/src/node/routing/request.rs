@@ -79,6 +79,18 @@ pub(crate) struct SaveCheckpoints(pub Vec<(ReaderId, Option<Checkpoint>)>);
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct GetCheckpoint(pub ReaderId);
 
+/// Reads a trigger's checkpoint in a sealed partition. Those of consumers have gone to its first child.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct GetSealedCheckpoint(pub ReaderId);
+
+/// Reads the recent calls of a sealed partition.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct GetRecentCalls;
+
+/// Asks a node which of these partitions have their items on its disk.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct GetDurable(pub Vec<GroupId>);
+
 /// Reads how far a partition of a global index has followed a partition of its table.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
@@ -147,6 +159,9 @@ pub(crate) struct CopyPage {
     /// Stored keys and encoded items, in the order of the keys.
     pub items: Vec<(Bytes, Bytes)>,
     pub is_last: bool,
+    /// Whether the partition was sealed at `index`. The page then has no items.
+    #[serde(default)]
+    pub is_sealed: bool,
 }
 
 /// Reads records of a shard.
@@ -154,6 +169,9 @@ pub(crate) struct CopyPage {
 pub(crate) struct RecordsRequest {
     pub group: GroupId,
     pub stream_ms: u64,
+    /// Reads only from this opening or rollover up to the next; absent: across rollovers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub opened: Option<u64>,
     /// Where to read; `None`: at the trim horizon.
     pub cursor: Option<Cursor>,
     pub records_max: usize,

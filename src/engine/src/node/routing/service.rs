@@ -105,6 +105,9 @@ impl PeerService {
                     located: node.shared.peers.locate_all(&ping.sought),
                 }))
             }
+            _ if node.is_obsolete(GroupId(group), from) => MessageResponse::Now(Body::Refused(Refused {
+                reason: "the sender is no longer a member of the group".to_owned(),
+            })),
             body => match node.group(GroupId(group)) {
                 Some(member) => {
                     // The catalog is small, and its commands may free disk space.

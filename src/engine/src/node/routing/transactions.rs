@@ -62,13 +62,16 @@ impl Node {
             return self.send_step(&mut attempts, key, step).await;
         };
         let abort = TransactionStep::Resolve { attempt: attempt.clone(), since_ms: self.now_ms() };
-        let result = self.send_step(&mut attempts, key, step).await?;
-        if !(attempts.may_have_succeeded() && matches!(result, StepResult::Rejected(_))) {
-            return Ok(result);
+        let result = self.send_step(&mut attempts, key, step).await;
+        if !(attempts.may_have_succeeded()
+            && matches!(result, Ok(StepResult::Rejected(_)) | Err(Error::Moved)))
+        {
+            return result;
         }
-        // A refusal is not logged. An earlier copy of the commit may still arrive, and succeed when the locks elsewhere are gone.
+        // A refusal is not logged. An earlier copy of the commit may still arrive, and succeed when the locks elsewhere are
+        // gone. Or it has succeeded before the partition was split.
         let outcome = self.send_step(&mut attempts, key, abort).await?;
-        Ok(if outcome == StepResult::Aborted { result } else { outcome })
+        if outcome == StepResult::Aborted { result } else { Ok(outcome) }
     }
 
     async fn send_step(
@@ -102,7 +105,7 @@ impl Node {
         }
     }
 
-    /// Finishes items of one partition that an attempt has locked: with the changes that were prepared, or without.
+    /// Finishes items that an attempt has locked: with the changes that were prepared, or without.
     /// `changes`: the number of changes in all partitions, if the transaction is committed.
     pub(crate) async fn finish_transaction(
         &self,
@@ -111,13 +114,15 @@ impl Node {
         changes: Option<u32>,
     ) -> Result<(), Error> {
         while let Some(first) = keys.first().cloned() {
-            match self
-                .execute_step(&first, TransactionStep::Finish { attempt, keys: keys.clone(), changes })
-                .await
-            {
+            // The items were in one partition when they were locked, or when the attempt began.
+            let group = self.partition_of(&first).ok();
+            let count = keys.iter().take_while(|key| self.partition_of(key).ok() == group).count();
+            let finish = TransactionStep::Finish { attempt, keys: keys[..count].to_vec(), changes };
+            match self.execute_step(&first, finish).await {
                 Ok(StepResult::Done { changes: finished, .. }) if finished > 0 => {
-                    keys.drain(..keys.len().min(finished as usize));
+                    keys.drain(..count.min(finished as usize));
                 }
+                Err(Error::Moved) if self.partition_of(&first).ok() != group => {}
                 Ok(result) => return Err(unexpected(&result)),
                 Err(Error::NotFound(_)) => return Ok(()), // the table is deleted, and its locks with it
                 Err(error) => return Err(error),
@@ -127,19 +132,19 @@ impl Node {
     }
 
     /// Reads items of one partition as of one moment: encoded items, and an index of the log that they are at least as
-    /// new as. `None`: a transaction has locked some of them.
+    /// new as. `None`: a transaction has locked some of them, or a split has parted them.
     pub(crate) async fn get_atomically(
         &self,
         keys: Vec<Bytes>,
     ) -> Result<Option<(Vec<Option<Bytes>>, u64)>, Error> {
         let first = keys.first().cloned().unwrap_or_default();
-        self.send_by_key(&first, GetAtomically(keys)).await
+        self.send_by_key(&first, GetAtomically(keys)).await.or_else(|error| if_moved(error, None))
     }
 
     /// Whether items of one partition have not changed since an index of the log, and are not locked.
     pub(crate) async fn are_unchanged(&self, keys: Vec<Bytes>, since: u64) -> Result<bool, Error> {
         let first = keys.first().cloned().unwrap_or_default();
-        self.send_by_key(&first, CheckUnchanged { keys, since }).await
+        self.send_by_key(&first, CheckUnchanged { keys, since }).await.or_else(|error| if_moved(error, false))
     }
 
     /// When the oldest lock in the partition of a key was taken, ms since 1970.
@@ -171,6 +176,10 @@ impl Node {
     }
 }
 
+fn if_moved<T>(error: Error, value: T) -> Result<T, Error> {
+    if error == Error::Moved { Ok(value) } else { Err(error) }
+}
+
 fn unexpected(result: &StepResult) -> Error {
     // Only the variant: its fields may hold items, which must stay out of the log.
     let variant = std::mem::discriminant(result);
@@ -182,6 +191,7 @@ impl PartitionRequest for TransactionStep {
 
     async fn handle(self, node: &Node, replica: &Replica) -> Result<StepResult, Error> {
         node.ensure_leader(replica)?;
+        replica.ensure_in_range(self.keys())?;
         replica.execute_step(self).await
     }
 }
@@ -191,23 +201,33 @@ impl PartitionRequest for GetAtomically {
         let Self(keys) = self;
         node.ensure_readable(replica, true).await?;
         let index = replica.applied_index();
-        let view = node.shared.items.view().map_err(Error::unreadable_items)?;
-        let mut items = Vec::with_capacity(keys.len());
-        for key in &keys {
-            if lock_of(&*view, key).map_err(Error::unreadable_items)?.is_some() {
-                return Ok(None);
+        let read = async {
+            let view = node.shared.items.view().map_err(Error::unreadable_items)?;
+            let mut items = Vec::with_capacity(keys.len());
+            for key in &keys {
+                if lock_of(&*view, key).map_err(Error::unreadable_items)?.is_some() {
+                    return Ok(None);
+                }
+                items
+                    .push(view.get(key).map_err(Error::unreadable_items)?.map(|stored| stored_item(&stored)));
             }
-            items.push(view.get(key).map_err(Error::unreadable_items)?.map(|stored| stored_item(&stored)));
-        }
-        Ok(Some((items, index)))
+            Ok(Some((items, index)))
+        };
+        replica.read_items(&keys, read).await
     }
 }
 
 impl PartitionRequest for CheckUnchanged {
     async fn handle(self, node: &Node, replica: &Replica) -> Result<bool, Error> {
-        let Self { keys, since } = self;
         node.ensure_readable(replica, true).await?;
-        for key in &keys {
+        replica.read_items(&self.keys, self.check(node, replica)).await
+    }
+}
+
+impl CheckUnchanged {
+    async fn check(&self, node: &Node, replica: &Replica) -> Result<bool, Error> {
+        let Self { keys, since } = self;
+        for key in keys {
             if lock_of(&*node.shared.items, key).map_err(Error::unreadable_items)?.is_some() {
                 return Ok(false);
             }
@@ -238,6 +258,11 @@ impl PartitionRequest for CheckUnchanged {
 impl PartitionRequest for GetOldestLock {
     async fn handle(self, node: &Node, replica: &Replica) -> Result<Option<u64>, Error> {
         node.ensure_readable(replica, true).await?;
-        Ok(node.locks(replica, usize::MAX).await?.iter().map(|(_, lock)| lock.since_ms).min())
+        Ok(replica
+            .read_items(&[], node.locks(replica, usize::MAX))
+            .await?
+            .iter()
+            .map(|(_, lock)| lock.since_ms)
+            .min())
     }
 }

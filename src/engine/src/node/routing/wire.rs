@@ -15,7 +15,7 @@ use watertable_core::{
     model::{format::Unreadable, id::GroupId},
     partition::{
         Checkpoint, IndexFeedBatch, IndexFeedPosition, IndexSize, ItemWriteOutput, Page, ProjectedItem,
-        StepResult, TransactionStep,
+        RecentCalls, StepResult, TransactionStep,
     },
     planner::Plan,
     stream::Cursor,
@@ -111,6 +111,9 @@ requests! {
         Together(GetAtomically) -> Together(Option<(Vec<Option<Bytes>>, u64)>),
         Unchanged(CheckUnchanged) -> Unchanged(bool),
         OldestLock(#[serde(skip)] GetOldestLock) -> OldestLock(Option<u64>),
+        // Since format 10:
+        SealedCheckpoint(GetSealedCheckpoint) -> Progress(Option<Checkpoint>),
+        RecentCalls(#[serde(skip)] GetRecentCalls) -> RecentCalls(RecentCalls),
     }
     catalog {
         Command(Command) -> Command((Outcome, u64)),
@@ -128,6 +131,7 @@ requests! {
         Load(GetLoad) -> Load(Vec<LoadSample>),
         FunctionCalls(GetFunctionCalls) -> FunctionCalls(Vec<FunctionCall>),
         Usage(GetUsage) -> Usage(UsageReport),
+        Durable(GetDurable) -> Durable(Vec<GroupId>),
     }
 }
 

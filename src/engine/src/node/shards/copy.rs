@@ -97,6 +97,9 @@ impl Node {
         let group = GroupId(offer.group);
         let member = self.group(group).ok_or_else(|| io::Error::other("the group is not on this node"))?;
         let spool = self.pull_snapshot(group, NodeId(offer.from)).await?;
+        if self.is_obsolete(group, NodeId(offer.from)) {
+            return Err(io::Error::other("the sender is no longer a member of the group"));
+        }
         let vote = member.install_snapshot(offer.vote, spool).await?;
         tracing::info!(group = group.0, from = offer.from, "snapshot installed");
         Ok(vote)
@@ -169,7 +172,15 @@ impl Node {
                 .map_err(|error| Error::internal("could not read a partition's state", &error))?;
             // After a snapshot the items are newer than the applied index.
             let index = state.applied.max(state.items_at).map_or(0, |at| at.index);
-            if index < request.min_index {
+            if let Some(seal) = state.sealed {
+                return Ok(CopyPage {
+                    index: seal.index,
+                    items: Vec::new(),
+                    is_last: false,
+                    is_sealed: true,
+                });
+            }
+            if index < request.min_index || state.is_hollow {
                 return Err(Error::unavailable("the replica is behind"));
             }
             read_page(&*view, index, &first, end.as_deref(), &request)
@@ -186,11 +197,12 @@ fn read_page<V: View + ?Sized>(
     request: &CopyRequest,
 ) -> Result<CopyPage, Error> {
     let from = match &request.after {
-        Some(key) => Bound::Excluded(&key[..]),
-        None => Bound::Included(first),
+        // A copy that was begun in the parent may have stopped before this child's range.
+        Some(key) if &key[..] >= first => Bound::Excluded(&key[..]),
+        _ => Bound::Included(first),
     };
     let to = end.map_or(Bound::Unbounded, Bound::Excluded);
-    let mut page = CopyPage { index, items: Vec::new(), is_last: true };
+    let mut page = CopyPage { index, items: Vec::new(), is_last: true, is_sealed: false };
     let mut bytes = 0;
     let read = view.range(from, to, false, &mut |key, stored| {
         if page.items.len() >= request.items_max || bytes >= PAGE_BYTES {

@@ -33,7 +33,8 @@ use crate::node::{
         ReplicaLoop,
         handle::{ControlReply, Replica, ReplicaRequest},
     },
-    routing::request::{GetCheckpoint, GetIndexPosition, SaveCheckpoints},
+    routing::partition::PartitionRequest,
+    routing::request::{GetCheckpoint, GetIndexPosition, GetSealedCheckpoint, SaveCheckpoints},
 };
 
 /// How long a query of a global index waits at most for changes that this node has already applied to the table.
@@ -58,6 +59,8 @@ pub(crate) struct IndexProgress {
     pub applied: u64,
     /// The index has stored that it needs no entries up to this one.
     pub stored: u64,
+    /// Whether the index is known to have all older items. Until then, `applied` is a guess.
+    pub is_backfilled: bool,
 }
 
 /// How many entries an index may be behind before writes of the table are refused: the log is kept until the index has
@@ -131,11 +134,28 @@ impl Node {
     /// The hold of global indexes on trimming: the last entry that none of them needs any more; `None`: unknown.
     pub(crate) fn index_hold(&self, replica: &Replica) -> Option<u64> {
         let (catalog, published) = (self.catalog(), replica.state.borrow());
+        if catalog.partitions.get(&replica.group.id()).is_some_and(|partition| partition.is_split_complete())
+        {
+            return Some(u64::MAX);
+        }
         let by_source = self.shared.index_feeds.lock();
         let indexes =
             published.indexing.indexes.global().filter(|(index, _)| !catalog.is_index_dropped(*index));
         let stored = indexes.map(|(index, _)| Some(by_source.get(&(replica.group.id(), index))?.stored));
         stored.min().unwrap_or(Some(u64::MAX))
+    }
+
+    /// Whether all global indexes of a partition led here have its older items, and its changes up to an entry.
+    pub(crate) fn have_indexes_followed(&self, replica: &Replica, index: u64) -> bool {
+        let (catalog, published) = (self.catalog(), replica.state.borrow());
+        let by_source = self.shared.index_feeds.lock();
+        published.indexing.indexes.global().filter(|(table, _)| !catalog.is_index_dropped(*table)).all(
+            |(table, _)| {
+                by_source
+                    .get(&(replica.group.id(), table))
+                    .is_some_and(|it| it.is_backfilled && it.applied >= index)
+            },
+        )
     }
 
     /// Returns once a query waits for a global index, at any time after this call.
@@ -219,11 +239,32 @@ impl Node {
         group: GroupId,
         reader: ReaderId,
     ) -> Result<Option<Checkpoint>, Error> {
-        if let Ok(Ok(checkpoint)) = timeout(CHECKPOINT_TIMEOUT, self.send(group, GetCheckpoint(reader))).await
-        {
-            return Ok(checkpoint);
+        self.send_to_leader_or_any(group, GetCheckpoint(reader)).await
+    }
+
+    /// Like [`load_checkpoint`](Self::load_checkpoint), for a trigger: its progress stays in a partition that is split.
+    pub(crate) async fn load_trigger_checkpoint(
+        &self,
+        group: GroupId,
+        reader: ReaderId,
+    ) -> Result<Option<Checkpoint>, Error> {
+        match self.load_checkpoint(group, reader).await {
+            Err(Error::Moved) => self.send_to_leader_or_any(group, GetSealedCheckpoint(reader)).await,
+            checkpoint => checkpoint,
         }
-        let response = timeout(CHECKPOINT_TIMEOUT, self.send_to_any(group, GetCheckpoint(reader))).await;
+    }
+
+    async fn send_to_leader_or_any<R: PartitionRequest>(
+        &self,
+        group: GroupId,
+        request: R,
+    ) -> Result<R::Response, Error> {
+        if let Ok(response @ (Ok(_) | Err(Error::Moved))) =
+            timeout(CHECKPOINT_TIMEOUT, self.send(group, request.clone())).await
+        {
+            return response;
+        }
+        let response = timeout(CHECKPOINT_TIMEOUT, self.send_to_any(group, request)).await;
         response.map_err(|_| Error::unavailable("no replica of the partition responded in time"))?
     }
 

@@ -9,7 +9,7 @@ use watertable_core::{
         id::{GroupId, Position},
     },
     partition::{
-        Change, Checkpoint, Control, IndexFeedBatch, IndexFeedPosition, Offset, PageLimits, ShardState,
+        Change, Checkpoint, Control, IndexFeedBatch, IndexFeedPosition, Offset, PageLimits,
         entry::{self, Body, Entry},
     },
     stream::{Cursor, Start, last_before},
@@ -23,8 +23,8 @@ use crate::{
         routing::{
             partition::{PartitionRequest, ReadFrom},
             request::{
-                ChangePage, GetCheckpoint, GetIndexPosition, Locate, LoggedChange, RecordsRequest,
-                SaveCheckpoints,
+                ChangePage, GetCheckpoint, GetIndexPosition, GetSealedCheckpoint, Locate, LoggedChange,
+                RecordsRequest, SaveCheckpoints,
             },
         },
     },
@@ -39,7 +39,7 @@ impl PartitionRequest for Locate {
         node.ensure_readable(replica, true).await?;
         let published = replica.state.borrow().clone();
         let shard = published.shard(self.stream_ms).ok_or(Error::Trimmed)?;
-        let (first, last) = readable_range(&published, shard);
+        let (first, last) = readable_range(&published, shard.opened, shard.closed);
         let at = |index| Cursor { index, ordinal: 0 };
         match self.start {
             Start::TrimHorizon => Ok(at(first)),
@@ -76,11 +76,23 @@ impl PartitionRequest for SaveCheckpoints {
     async fn handle(self, node: &Node, replica: &Replica) -> Result<(), Error> {
         node.ensure_leader(replica)?;
         let Self(checkpoints) = self;
-        replica.propose_control(Control::Progress(checkpoints)).await.map(drop)
+        let index = replica.propose_control(Control::Progress(checkpoints)).await?;
+        // Only what was stored before the seal goes to the first child.
+        let is_late = replica.state.borrow().sealed.as_ref().is_some_and(|seal| seal.index < index);
+        if is_late { Err(Error::Moved) } else { Ok(()) }
     }
 }
 
 impl PartitionRequest for GetCheckpoint {
+    async fn handle(self, node: &Node, replica: &Replica) -> Result<Option<Checkpoint>, Error> {
+        node.ensure_readable(replica, replica.is_serving()).await?;
+        let Self(reader) = self;
+        let checkpoint = node.local_checkpoint(replica, reader);
+        if replica.state.borrow().is_split() { Err(Error::Moved) } else { Ok(checkpoint) }
+    }
+}
+
+impl PartitionRequest for GetSealedCheckpoint {
     async fn handle(self, node: &Node, replica: &Replica) -> Result<Option<Checkpoint>, Error> {
         node.ensure_readable(replica, replica.is_serving()).await?;
         let Self(reader) = self;
@@ -159,11 +171,16 @@ impl Node {
                 Some(_) => Err(Error::Trimmed),
             };
         };
-        let (first, last) = readable_range(state, shard);
+        let (opened, closed) =
+            request.opened.map_or((shard.opened, shard.closed), |it| (it, shard.end_of(it)));
+        let (first, last) = readable_range(state, opened, closed);
         let mut cursor = match request.cursor {
             None => Cursor { index: first, ordinal: 0 },
             // Records between the cursor and the oldest record were trimmed.
-            Some(cursor) if first > shard.opened + 1 && !state.has_all_from(cursor.index, cursor.ordinal) => {
+            Some(cursor)
+                if state.trimmed > Some(shard.opened)
+                    && !state.has_all_from(cursor.index, cursor.ordinal) =>
+            {
                 return Err(Error::Trimmed);
             }
             Some(cursor) => cursor.max(Cursor { index: first, ordinal: 0 }),
@@ -202,7 +219,7 @@ impl Node {
                 }
             }
         }
-        let drained = shard.closed.is_some_and(|closed| cursor.index >= closed);
+        let drained = closed.is_some_and(|closed| cursor.index >= closed);
         page.next = (!drained).then_some(cursor);
         Ok(page)
     }
@@ -263,10 +280,10 @@ impl Node {
 }
 
 /// The first and last index that may hold records of a shard now. There are none if the first is above the last.
-fn readable_range(state: &PartitionState, shard: &ShardState) -> (u64, u64) {
-    let first = (shard.opened + 1).max(state.trimmed.map_or(0, |trimmed| trimmed + 1));
+fn readable_range(state: &PartitionState, opened: u64, closed: Option<u64>) -> (u64, u64) {
+    let first = (opened + 1).max(state.trimmed.map_or(0, |trimmed| trimmed + 1));
     let applied = state.applied.map_or(0, |applied| applied.index);
-    (first, shard.closed.map_or(applied, |closed| applied.min(closed - 1)))
+    (first, closed.map_or(applied, |closed| applied.min(closed - 1)))
 }
 
 /// Appends the changes of one entry from `ordinal` on while they fit, and always the first of a page. Returns their

@@ -63,7 +63,14 @@ const RESTS_MAX: u64 = 20;
 type Hold = fn(&Node, &Replica) -> Option<u64>;
 
 /// All holds on trimming. Triggers, consumers and subscriptions have none: they lose records older than the retention.
-const HOLDS: &[Hold] = &[Node::index_hold];
+const HOLDS: &[Hold] = &[Node::index_hold, split_hold];
+
+/// Until a split is complete, a replica that lags must get the seal by the log: a snapshot would have no items for the children.
+fn split_hold(node: &Node, replica: &Replica) -> Option<u64> {
+    let is_complete =
+        || node.catalog().partitions.get(&replica.group.id()).is_some_and(|it| it.is_split_complete());
+    (replica.state.borrow().sealed.is_none() || is_complete()).then_some(u64::MAX)
+}
 
 /// Trims until the node stops.
 pub(crate) async fn run(node: Node) {
@@ -274,7 +281,9 @@ fn horizon(
     }
     // Trim no further than the last old change or the last closed shard: a reader that has got there has missed
     // nothing.
-    let closed = state.shards.iter().filter_map(|shard| shard.closed).filter(|closed| *closed <= last).max();
+    let rollovers = state.shards.iter().flat_map(|shard| &shard.rollovers).map(|rollover| rollover.index);
+    let ends = state.shards.iter().filter_map(|shard| shard.closed).chain(rollovers);
+    let closed = ends.filter(|closed| (first..=last).contains(closed)).max();
     let needed = last_change(log, group, first, last)?.max(closed);
     Ok(needed.or(Some(last).filter(|_| count > OTHER_ENTRIES_MAX)))
 }

@@ -1,0 +1,104 @@
+use super::*;
+use crate::{
+    catalog::{Command, LeaderReport, Lineage, StreamStatus, Streams},
+    model::StreamViewType,
+};
+
+const PARENT: GroupId = GroupId(1);
+
+fn name() -> TableName {
+    TableName::parse("table1").expect("a name")
+}
+
+fn table(catalog: &Catalog) -> &Table {
+    catalog.table(&name()).expect("it is there")
+}
+
+/// Reports the parent's shard, which was opened at 5. `seal`: where it is sealed in the middle of its range.
+fn report(catalog: &mut Catalog, stream_ms: u64, seal: Option<u64>, is_trimmed: bool) {
+    let reported = seal.map(|index| ReportedSeal {
+        cuts: vec![1 << 63],
+        sealed_ms: 1000,
+        shard: Some((stream_ms, Rollover { index: index + 1, created_ms: 1000 })),
+    });
+    catalog.execute(Command::Report(vec![LeaderReport {
+        group: PARENT,
+        node: NodeId(1),
+        term: 9,
+        shards: if is_trimmed { Vec::new() } else { vec![(stream_ms, 5, seal)] },
+        newest_stream_ms: stream_ms,
+        trimmed: seal.filter(|_| is_trimmed),
+        lineage: Lineage { seal: reported, ..Lineage::default() },
+    }]));
+}
+
+/// A table with a stream whose one partition was sealed at 20.
+fn split() -> (Catalog, u64) {
+    let mut catalog = Catalog::sample(&["", "", ""]);
+    catalog.add_sample_table(1);
+    catalog.execute(Command::UpdateStream {
+        name: name(),
+        stream: Some(StreamViewType::KeysOnly),
+        now_ms: 200,
+    });
+    report(&mut catalog, 200, None, false);
+    report(&mut catalog, 200, Some(20), false);
+    (catalog, 200)
+}
+
+#[test]
+fn children_replace_their_parent_once_and_continue_its_shard() {
+    let (mut catalog, stream_ms) = split();
+    report(&mut catalog, stream_ms, Some(20), false);
+    let (table, stream) = (table(&catalog), &table(&catalog).streams[0]);
+    assert_eq!(table.partitions, [GroupId(2), GroupId(3)]);
+    assert_eq!(catalog.partition_of(table, 1 << 63).map(|it| it.group), Some(GroupId(3)));
+    assert_eq!(
+        (catalog.status(table), table.stream_status(stream)),
+        (TableStatus::Active, StreamStatus::Enabled)
+    );
+    let (parent, child) = (stream.spans(PARENT)[0], stream.spans(GroupId(3))[0]);
+    assert_eq!((parent.closed, child.opened, child.parent), (Some(20), 21, Some(parent.id)));
+    assert!(parent.id < child.id);
+}
+
+#[test]
+fn readers_begin_the_children_after_the_parent() {
+    let (catalog, stream_ms) = split();
+    let readable = |done: Option<GroupId>| -> Vec<u64> {
+        let shards = Streams::Since(stream_ms).readable(table(&catalog), |shard| Some(shard.group) == done);
+        shards.into_iter().map(|shard| shard.group.0).collect()
+    };
+    assert_eq!((readable(None), readable(Some(PARENT))), (vec![1], vec![2, 3]));
+}
+
+#[test]
+fn a_parent_retires_when_it_is_complete_trimmed_and_its_calls_are_old() {
+    let (mut catalog, stream_ms) = split();
+    let late = 1_000_000;
+    report(&mut catalog, stream_ms, Some(20), true);
+    assert_eq!(catalog.retirements(late), []);
+    catalog.execute(Command::Split(SplitCommand::Complete(PARENT)));
+    assert_eq!(catalog.retirements(2000), []);
+    let mut untrimmed = catalog.clone();
+    report(&mut untrimmed, stream_ms, Some(20), false);
+    assert_eq!(untrimmed.retirements(late), []);
+    catalog.execute(Command::Split(SplitCommand::Retire { now_ms: late }));
+    assert!(!catalog.partitions.contains_key(&PARENT) && table(&catalog).parents.is_empty());
+    assert_eq!(table(&catalog).streams[0].shards.len(), 2);
+}
+
+#[test]
+fn impossible_splits_are_refused() {
+    let (mut catalog, _) = split();
+    let pieces = |catalog: &Catalog, count| {
+        catalog.cuts_for(&name(), count).map(|cuts| cuts.values().map(|it| it.len() + 1).collect::<Vec<_>>())
+    };
+    assert_eq!(pieces(&catalog, None), Ok(vec![2, 2]));
+    assert_eq!(pieces(&catalog, Some(5)), Ok(vec![2, 3]));
+    assert_eq!(pieces(&catalog, Some(2)), Ok(vec![]));
+    assert!(matches!(pieces(&catalog, Some(1)), Err(Refusal::Invalid(_))));
+    assert!(matches!(pieces(&catalog, Some(u32::MAX)), Err(Refusal::TooMany(_))));
+    catalog.partitions.get_mut(&GroupId(2)).expect("a child").range.last = 0;
+    assert!(matches!(pieces(&catalog, None), Err(Refusal::Invalid(why)) if why.contains("too few hashes")));
+}

@@ -1,0 +1,108 @@
+//! Brings back one partition that has lost its majority, while the cluster runs.
+//!
+//! The catalog names one surviving replica and makes all others obsolete. The survivor logs that it is the only voter, as
+//! `recovery` does for a whole node, and the planner then gives the partition new replicas. The lost replicas are a majority
+//! of the old members, and could elect a leader if they came back. So no node listens to an obsolete replica.
+
+use std::{io, sync::PoisonError};
+
+use watertable_core::{
+    catalog::{Command, MoveCommand, Partition},
+    model::{
+        format,
+        id::{GroupId, NodeId},
+    },
+};
+
+use crate::{
+    node::{Error, Node},
+    raft::{LogStore, PartitionMachine},
+};
+
+/// Makes this node's replica the only voter, and leaves it stopped. Returns `false` if that must be tried again.
+pub(super) async fn continue_alone(node: &Node, partition: &Partition) -> io::Result<bool> {
+    let group = partition.group;
+    let is_due =
+        node.running_replica(group).is_some_and(|it| !it.group.status().voters.iter().eq([&node.id()]));
+    if !is_due {
+        return Ok(true);
+    }
+    // After a crash, too, this node must know whom not to listen to.
+    if !node.catalog_group().flush().await {
+        return Ok(false);
+    }
+    let running = node.shared.replicas.write().unwrap_or_else(PoisonError::into_inner).remove(&group);
+    if let Some(replica) = running {
+        replica.shutdown().await;
+    }
+    let log_store = LogStore::new(node.log().clone(), group);
+    let mut machine = PartitionMachine::open(
+        group,
+        partition.table,
+        partition.range,
+        node.items().clone(),
+        node.log().clone(),
+    )?;
+    if let Some(at) = machine.skip_to_items()? {
+        log_store.restart_at(at).await?;
+    }
+    log_store.force_single_voter(node.id(), |_| Vec::new()).await?;
+    tracing::warn!(group = group.0, "the partition continues with this replica alone");
+    Ok(false)
+}
+
+/// What the recovery of a partition keeps.
+pub struct PartitionRecovery {
+    /// The partition, as it was.
+    pub partition: Partition,
+    /// The live node with the longest log, and the index of its last entry; `None`: no live node has the partition.
+    pub survivor: Option<(NodeId, u64)>,
+}
+
+impl Node {
+    /// Whether a node is to delete its replica of a group.
+    pub(in crate::node) fn is_obsolete(&self, group: GroupId, node: NodeId) -> bool {
+        self.shared
+            .catalog
+            .borrow()
+            .partitions
+            .get(&group)
+            .is_some_and(|it| it.placement.obsolete.contains_key(&node))
+    }
+
+    /// Finds the replica with which a partition could continue. Errors: it has a majority, and needs no recovery.
+    pub(crate) async fn survey_partition(&self, group: GroupId) -> Result<PartitionRecovery, Error> {
+        self.catch_up().await?;
+        self.require_format(format::SPLITS, "recoveries of single partitions")?;
+        let missing = || Error::NotFound(format!("there is no partition {group}"));
+        let partition = self.catalog().partitions.get(&group).cloned().ok_or_else(missing)?;
+        let inventories = self.inventories(true).await;
+        if let Some(silent) =
+            partition.holders().iter().find(|it| self.is_alive(**it) && !inventories.contains_key(it))
+        {
+            return Err(Error::unavailable(format!("node {silent} is alive, but did not say what it has")));
+        }
+        let has_majority =
+            |nodes: &[NodeId]| 2 * nodes.iter().filter(|it| self.is_alive(**it)).count() > nodes.len();
+        if has_majority(partition.holders()) && has_majority(&partition.replicas) {
+            return Err(Error::Invalid(format!(
+                "most replicas of partition {group} are alive: it needs no recovery"
+            )));
+        }
+        let held = inventories.iter().filter(|(node, _)| partition.holders().contains(node));
+        let logs = held.filter_map(|(node, inventory)| {
+            let replica = inventory.replicas.iter().find(|it| it.group == group && it.applied_index > 0)?;
+            Some((*node, replica.last_index))
+        });
+        Ok(PartitionRecovery { survivor: logs.max_by_key(|(_, last)| *last), partition })
+    }
+
+    /// Begins the recovery.
+    pub(crate) async fn recover_partition(&self, recovery: &PartitionRecovery) -> Result<(), Error> {
+        let (group, epoch) = (recovery.partition.group, recovery.partition.placement.epoch);
+        let survivor = recovery.survivor.map(|(node, _)| node);
+        self.command(Command::Moves(MoveCommand::Recover { group, epoch, survivor, now_ms: self.now_ms() }))
+            .await
+            .map(drop)
+    }
+}
