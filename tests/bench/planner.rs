@@ -20,12 +20,22 @@ const ALIVE: NodeState =
 fn observe(catalog: &Catalog) -> Observation {
     let usage = |group: &GroupId| {
         let scattered = group.0.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        (*group, Usage { item_bytes: scattered >> 33, log_bytes: 0, load: (scattered % 200) as f32 })
+        (
+            *group,
+            Usage {
+                item_bytes: scattered >> 33,
+                log_bytes: 0,
+                load: (scattered % 200) as f32,
+                load_cut: None,
+                size_cut: None,
+            },
+        )
     };
     Observation {
         nodes: catalog.nodes.keys().map(|node| (*node, ALIVE)).collect(),
         usage: catalog.partitions.keys().map(usage).collect(),
         replace_after_ms: Some(60_000),
+        split_bytes: None,
     }
 }
 

@@ -6,7 +6,7 @@ use serde_json::json;
 use watertable::client::{Consumed, ConsumerStart, Delivery, OpenConsumer, Start};
 
 use super::{
-    consumers::{Mirror, open, scanned},
+    consumers::{Mirror, background, open, scanned},
     moves::{run, start},
     triggers::{self, all_delivered, create_table, put, put_all},
 };
@@ -27,7 +27,7 @@ async fn triggers_and_subscriptions_follow_splits_in_order() {
     for (round, flags) in [&[][..], &["--partitions", "5"]].into_iter().enumerate() {
         let numbers = 20 * round as u64..20 * (round as u64 + 1);
         let (writer, name) = (cluster.client(), table.clone());
-        let writing = tokio::spawn(async move { put_all(&writer, &name, 12, numbers).await });
+        let writing = background(async move { put_all(&writer, &name, 12, numbers).await });
         let (code, output) = run(&cluster, round, &[&["table", "split", "orders"], flags].concat());
         assert_eq!(code, 0, "{output}");
         writing.await.expect("all is written");
@@ -57,9 +57,12 @@ async fn triggers_and_subscriptions_follow_splits_in_order() {
     assert_eq!((shards.len(), shards.iter().filter(|it| it.ending.is_none()).count()), (8, 5));
     let filter =
         json!({ "StreamArn": arn, "ShardFilter": { "Type": "CHILD_SHARDS", "ShardId": shards[0].id } });
-    let headers = "X-Amz-Target: DynamoDBStreams_20120810.DescribeStream\r\nContent-Type: application/x-amz-json-1.0\r\n";
-    let response = cluster.nodes[1].request("POST / HTTP/1.1", headers, &filter.to_string());
-    assert_eq!(response.matches(&format!(r#""ParentShardId":"{}""#, shards[0].id)).count(), 2, "{response}");
+    let (_, response) = cluster.nodes[1].dynamodb("DescribeStream", &filter.to_string());
+    let children = response["StreamDescription"]["Shards"].as_array().expect("shards");
+    assert!(
+        children.len() == 2 && children.iter().all(|it| it["ParentShardId"] == shards[0].id),
+        "{response}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

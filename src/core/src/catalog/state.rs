@@ -260,14 +260,7 @@ impl Catalog {
     ) -> Result<Outcome, Refusal> {
         match command {
             Command::Bootstrap { cluster_id, secret, address, zone, format } => {
-                if !self.cluster_id.is_empty() {
-                    return Err(Refusal::AlreadyBootstrapped);
-                }
-                (self.cluster_id, self.secret) = (cluster_id, secret);
-                self.splits_automatically = format >= format::SPLITS;
-                let node = self.join(address, zone, 0);
-                self.formats.extend((format > 0).then_some((node, format)));
-                Ok(Outcome::Node(node))
+                self.bootstrap(cluster_id, secret, address, zone, format)
             }
             // The first node is node 1 without asking the catalog: no other node may get that id.
             Command::Join { .. } if self.cluster_id.is_empty() => Err(Refusal::NotBootstrapped),
@@ -332,6 +325,24 @@ impl Catalog {
                 Ok(Outcome::Done)
             }
         }
+    }
+
+    fn bootstrap(
+        &mut self,
+        cluster_id: String,
+        secret: [u8; 32],
+        address: String,
+        zone: String,
+        format: u8,
+    ) -> Result<Outcome, Refusal> {
+        if !self.cluster_id.is_empty() {
+            return Err(Refusal::AlreadyBootstrapped);
+        }
+        (self.cluster_id, self.secret) = (cluster_id, secret);
+        self.splits_automatically = format >= format::SPLITS;
+        let node = self.join(address, zone, 0);
+        self.formats.extend((format > 0).then_some((node, format)));
+        Ok(Outcome::Node(node))
     }
 
     /// Raises the format in use to the newest one that all members know.

@@ -46,6 +46,7 @@ pub(super) async fn run(node: Node, timing: Timing) {
         jobs: FuturesUnordered::new(),
         deleting: BTreeMap::new(),
         awaited_seals: BTreeSet::new(),
+        recovered: BTreeSet::new(),
         has_old_keys: true,
     };
     loop {
@@ -92,6 +93,8 @@ struct Reconciler {
     deleting: BTreeMap<GroupId, Removal>,
     /// Split partitions whose replicas here have not applied their seals yet.
     awaited_seals: BTreeSet<GroupId>,
+    /// The partitions that were made to continue alone here, each with its epoch then.
+    recovered: BTreeSet<(GroupId, u64)>,
     /// Whether the disk may have keys of tables that are gone.
     has_old_keys: bool,
 }
@@ -143,10 +146,7 @@ impl Reconciler {
             }
             // Only by a catalog that is up to date: by an older one, a group that has recovered would lose its new members.
             if is_synced && partition.placement.is_recovering && partition.replicas == [node.id()] {
-                let is_alone = survivor::continue_alone(&node, partition).await;
-                if !is_alone.map_err(|error| format!("partition {group} cannot be recovered: {error}"))? {
-                    self.pending.insert(group);
-                }
+                self.recover(partition).await?;
             }
             let owner =
                 node.running_replica(group).filter(|it| partition.is_split() && !it.state.borrow().is_hollow);
@@ -205,6 +205,19 @@ impl Reconciler {
         }
         Ok(self.deleting.values().any(|removal| removal.overlaps(partition))
             || birth::has_older_owner(&self.node, &self.catalog, partition)?)
+    }
+
+    /// Lets this node's replica continue alone, unless that was done since the node started.
+    async fn recover(&mut self, partition: &Partition) -> Result<(), String> {
+        let (group, epoch) = (partition.group, partition.placement.epoch);
+        if !self.recovered.contains(&(group, epoch)) {
+            let is_alone = survivor::continue_alone(&self.node, partition).await;
+            if is_alone.map_err(|error| format!("partition {group} cannot be recovered: {error}"))? {
+                self.recovered.insert((group, epoch));
+            }
+            self.pending.insert(group);
+        }
+        Ok(())
     }
 
     /// Returns `false` if that must be tried again.

@@ -39,8 +39,8 @@ use crate::{
     peers::{LocalNode, Peers},
     raft::{self, Group, LogStore, Throttle},
     runtime::{
-        Clock, DataKeyError, Environment, Identity, JoinError, MasterKeys, Milliseconds, Other, Pulse,
-        Readiness, Tasks, encryption_of,
+        Clock, DataKeyError, Environment, Identity, JoinError, Listening, MasterKeys, Milliseconds, Other,
+        Pulse, Readiness, Tasks, encryption_of,
     },
     storage,
     tls::{CertificateSource, Invitation, SECRET_LEN_MIN, Tls},
@@ -173,10 +173,7 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
     let clock = Clock::new(&environment, &data);
     let environment = clock.told_to(environment);
     let log = open_log(&settings, &environment, &metrics)?;
-    let listening = (environment.listen)(settings.listen.clone()).await;
-    let listening = listening.map_err(io_error(format!("cannot listen at {}", settings.listen)))?;
-    let address = settings.advertise.clone().unwrap_or_else(|| listening.address.clone());
-    check_address(&settings, &address)?;
+    let (listening, address) = listen(&settings, &environment).await?;
     let identity = identity::load_or_create(&settings, &environment, &address).await?;
     let stores = (environment.stores)(&data, environment.encryption.as_ref())?;
     if let Some(path) = &stores.quarantined {
@@ -357,6 +354,15 @@ fn check_format(expected: &Catalog, known: u8) -> Result<(), StartError> {
         )));
     }
     Ok(())
+}
+
+/// Listens, and returns the address at which others reach the node.
+async fn listen(settings: &Settings, environment: &Environment) -> Result<(Listening, String), StartError> {
+    let listening = (environment.listen)(settings.listen.clone()).await;
+    let listening = listening.map_err(io_error(format!("cannot listen at {}", settings.listen)))?;
+    let address = settings.advertise.clone().unwrap_or_else(|| listening.address.clone());
+    check_address(settings, &address)?;
+    Ok((listening, address))
 }
 
 /// Refuses items without the log they came from: the log holds the votes, and a node that has lost its votes may vote

@@ -74,7 +74,7 @@ impl FakePartition {
                 let items: Vec<_> = rest.map(|(key, item)| (key.clone(), item.clone())).collect();
                 let (is_last, index) = (items.len() <= items_max, self.last());
                 let items = items.into_iter().take(items_max).collect();
-                ReadResponse::Copied(Ok(CopyPage { index, items, is_last }))
+                ReadResponse::Copied(Ok(CopyPage { index, items, is_last, is_sealed: false }))
             }
             ReadRequest::Changes(PageRequest { cursor, records_max, .. }) => {
                 let from = cursor.unwrap_or(Cursor { index: 2, ordinal: 0 });
@@ -91,12 +91,20 @@ impl FakePartition {
 }
 
 fn owned(assigned: &ConsumerShard) -> OwnedShard {
-    let shard = Shard { opened: 1, closed: None, trimmed: false };
+    let shard = Shard {
+        opened: 1,
+        closed: None,
+        trimmed: false,
+        listed_from: Default::default(),
+        parent: Default::default(),
+        rollovers: Vec::new(),
+    };
     let stream = Stream {
         stream_ms: STREAM_MS,
         view_type: StreamViewType::NewImage,
         ended_ms: None,
         shards: BTreeMap::from([(GROUP, shard)]),
+        skipped: Default::default(),
     };
     let table = Table {
         id: TABLE,
@@ -112,6 +120,7 @@ fn owned(assigned: &ConsumerShard) -> OwnedShard {
         index_revision: 0,
         expiry: None,
         index_of: None,
+        parents: Default::default(),
     };
     let partition = Partition {
         group: GROUP,
@@ -122,6 +131,8 @@ fn owned(assigned: &ConsumerShard) -> OwnedShard {
         initial_members: 0,
         placement: Default::default(),
         leader: None,
+        format: 0,
+        split: None,
     };
     OwnedShard::new(
         Streams::Since(STREAM_MS),

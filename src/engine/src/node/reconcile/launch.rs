@@ -38,27 +38,15 @@ pub(super) async fn start_replica(
     let shared = &node.shared;
     let group = partition.group;
     let log_store = LogStore::new(shared.log.clone(), group);
-    let voters: Vec<_> = partition.replicas.iter().copied().take(partition.initial_members).collect();
-    if voters.contains(&node.id())
-        && log_store.is_empty()
-        && let Err(error) = log_store.bootstrap(&voters).await
-    {
+    if let Err(error) = prepare(node, partition, &log_store).await {
         tracing::warn!(group = group.0, %error, "could not start a replica; retrying");
         return Ok(false);
     }
-    let is_first_leader = voters.first() == Some(&node.id()) || partition.leader == Some((node.id(), 0));
+    let is_first_leader = partition.leader == Some((node.id(), 0))
+        || (partition.initial_members > 0 && partition.replicas.first() == Some(&node.id()));
     let is_preferred_leader = is_first_leader && !log_store.has_voted() && !log_store.is_empty();
-    let is_new_parent = partition.is_split() && log_store.is_empty();
-    if is_new_parent && let Err(error) = log_store.create().await {
-        tracing::warn!(group = group.0, %error, "could not start a replica; retrying");
-        return Ok(false);
-    }
     let Partition { table, range, .. } = *partition;
     let mut machine = PartitionMachine::open(group, table, range, shared.items.clone(), shared.log.clone())?;
-    if is_new_parent && let Err(error) = machine.make_hollow() {
-        tracing::warn!(group = group.0, %error, "could not start a replica; retrying");
-        return Ok(false);
-    }
     let view = PartitionView {
         format: partition.format,
         table,
@@ -110,6 +98,21 @@ pub(super) async fn start_replica(
     shared.replicas.write().unwrap_or_else(PoisonError::into_inner).insert(group, replica);
     shared.tasks.spawn("replica", replica_loop.run());
     Ok(true)
+}
+
+/// Stores what a replica without a log needs first: an initial member its first entry, and a new replica of a split partition
+/// that it has no items.
+async fn prepare(node: &Node, partition: &Partition, log_store: &LogStore) -> io::Result<()> {
+    let Partition { group, table, range, .. } = *partition;
+    let voters: Vec<_> = partition.replicas.iter().copied().take(partition.initial_members).collect();
+    if log_store.is_empty() && voters.contains(&node.id()) {
+        log_store.bootstrap(&voters).await?;
+    } else if log_store.is_empty() && partition.is_split() {
+        log_store.create().await?;
+        PartitionMachine::open(group, table, range, node.items().clone(), node.log().clone())?
+            .make_hollow()?;
+    }
+    Ok(())
 }
 
 /// Campaigns until there is a leader or the delay exceeds [`ELECTION_DELAY`]: the other members may not have started

@@ -22,10 +22,8 @@ use crate::{
 /// Makes this node's replica the only voter, and leaves it stopped. Returns `false` if that must be tried again.
 pub(super) async fn continue_alone(node: &Node, partition: &Partition) -> io::Result<bool> {
     let group = partition.group;
-    let is_due =
-        node.running_replica(group).is_some_and(|it| !it.group.status().voters.iter().eq([&node.id()]));
-    if !is_due {
-        return Ok(true);
+    if node.running_replica(group).is_none() {
+        return Ok(false); // it may have to rebuild its items first
     }
     // After a crash, too, this node must know whom not to listen to.
     if !node.catalog_group().flush().await {
@@ -48,7 +46,7 @@ pub(super) async fn continue_alone(node: &Node, partition: &Partition) -> io::Re
     }
     log_store.force_single_voter(node.id(), |_| Vec::new()).await?;
     tracing::warn!(group = group.0, "the partition continues with this replica alone");
-    Ok(false)
+    Ok(true)
 }
 
 /// What the recovery of a partition keeps.

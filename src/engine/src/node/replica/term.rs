@@ -167,7 +167,7 @@ mod tests {
 
     fn shard(stream_ms: u64) -> ShardState {
         let view_type = StreamViewType::NewImage;
-        ShardState { stream_ms, view_type, opened: 3, closed: None, closed_ms: None }
+        ShardState { stream_ms, view_type, opened: 3, closed: None, closed_ms: None, rollovers: Vec::new() }
     }
 
     fn table(streams: &[(u64, Option<u64>)]) -> Table {
@@ -176,6 +176,7 @@ mod tests {
             view_type: StreamViewType::NewImage,
             ended_ms,
             shards: BTreeMap::new(),
+            skipped: Default::default(),
         };
         let name = AttributeName::parse("id").expect("valid");
         Table {
@@ -192,6 +193,7 @@ mod tests {
             index_revision: 0,
             expiry: None,
             index_of: None,
+            parents: Default::default(),
         }
     }
 

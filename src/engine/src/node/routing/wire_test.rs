@@ -135,6 +135,7 @@ fn requests_of_log_readers_keep_their_encoding() {
         bytes_max: 4,
         wait_ms: 5,
         consistent: true,
+        opened: None,
     };
     check(records, In::Records(records), Out::Records(ChangePage { changes: Vec::new(), next: None }));
     check(
