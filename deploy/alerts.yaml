@@ -29,6 +29,13 @@ groups:
         annotations:
           summary: "a replica has been moving for {{ $value | humanizeDuration }}"
           description: "`watertable cluster plan` shows which, and its size. Look at its nodes, and at move_rate_mib."
+      - alert: WatertableSplitStuck
+        expr: max(watertable_cluster_splits) > 0
+        for: 6h
+        labels: { severity: warning }
+        annotations:
+          summary: "for six hours, some partition has always been in a split"
+          description: "`watertable cluster plan` shows which. A split waits for moves, index builds and a majority."
       - alert: WatertablePlannerPaused
         expr: max(watertable_planner_paused) == 1
         for: 24h

@@ -30,6 +30,7 @@ class Node:
         self.is_live = False
         self.command = [program, "serve", "--listen", f"127.0.0.1:{port}", "--data", str(self.folder / "data")]
         self.command += ["--cors", "*"]  # without keys pages from elsewhere are refused, which DynamoDB does not know
+        self.command += ["--partitions", "4"]  # so that requests and streams span partitions and nodes
         if join:
             self.command += ["--join", f"127.0.0.1:{join}"]
 

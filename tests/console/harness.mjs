@@ -87,7 +87,7 @@ export async function startCluster(count) {
         const listen = `127.0.0.1:${ports[i]}`;
         const flags = i === 0 ? [] : ["--join", `127.0.0.1:${ports[0]}`];
         const bootstrap = i === 0 && count > 1 ? ["--bootstrap"] : [];
-        return startProgram(["serve", "--listen", listen, "--data", join(root, `${i}`), ...flags, ...bootstrap]);
+        return startProgram(["serve", "--listen", listen, "--data", join(root, `${i}`), "--partitions", "4", ...flags, ...bootstrap]);
     };
     const nodes = ports.map((_, i) => start(i));
     const origins = ports.map((port) => `http://127.0.0.1:${port}`);

@@ -1,9 +1,9 @@
-// The map of a table's partitions over the nodes.
+// The map of a table's partitions over the nodes, and the family tree of its shards.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { call, createTable, until, useStage } from "./harness.mjs";
+import { call, createTable, startProgram, until, useStage } from "./harness.mjs";
 
 const stage = useStage(4);
 
@@ -48,4 +48,20 @@ test("a move shows on both of its nodes", async () => {
     await page.getByTitle(/moving away/).waitFor();
     assert.equal(await page.getByText("moving", { exact: true }).count(), 1);
     await stage.browser.picture(page, "placement, moving");
+});
+
+test("the shards of a split table are drawn below their parents", async () => {
+    const [origin] = stage.cluster.origins;
+    await createTable(origin, "family");
+    const { Table } = await call(origin, "DescribeTable", { TableName: "family" });
+    const page = await stage.browser.open(`${origin}/console/#/streams/${encodeURIComponent(Table.LatestStreamArn)}`);
+    await page.getByRole("heading", { name: "4 shards" }).click();
+    startProgram(["table", "split", "family", "--partitions", "5", "--endpoint", origin]);
+    await page.getByRole("heading", { name: "6 shards" }).waitFor();
+    const column = (number) => page.locator(`[data-key=shards] td:nth-child(${number})`).allTextContents();
+    const [names, states, parents] = await Promise.all([1, 2, 3].map(column));
+    const at = states.indexOf("closed");
+    assert.deepEqual(parents.slice(at, at + 3), ["–", names[at], names[at]]);
+    assert.deepEqual([names[at + 1][0], names[at + 2][0]], ["├", "└"]);
+    await stage.browser.picture(page, "lineage");
 });

@@ -337,7 +337,12 @@ fn invalid_tables() -> Vec<Case> {
             new("fresh", &[id(), field(2, &key("id", 2))]),
             "Both the Hash Key and the Range Key element in the KeySchema have the same name",
         ),
-        ("10,001 partitions", c, with(vec![4 << 3, 0x91, 0x4e]), "replicas, and may have 10000"),
+        (
+            "10,001 partitions",
+            c,
+            with(vec![4 << 3, 0x91, 0x4e]),
+            "a new table has 1 to 10000 partitions, not 10001",
+        ),
         (
             "retention too short",
             c,

@@ -318,9 +318,14 @@ async fn the_demo_ends_well_and_leaves_nothing() {
     let Output { status, stdout, stderr } = run_within(3 * PATIENCE, &mut demo, "");
     let said = stdout + &stderr;
     assert!(status.success(), "{said}");
-    for expected in
-        ["is killed", "take writes again", "has caught up", "table and stream agree", "0 of them twice"]
-    {
+    for expected in [
+        "from 2 partitions to 4",
+        "is killed",
+        "take writes again",
+        "has caught up",
+        "table and stream agree",
+        "0 of them twice",
+    ] {
         assert!(said.contains(expected), "{expected} is missing:\n{said}");
     }
     let left =

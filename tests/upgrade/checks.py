@@ -1,11 +1,12 @@
-"""What must hold after the upgrade, when the writers have stopped. A check raises Failure, or returns what it saw."""
+"""What must hold at the end, when the writers have stopped. A check raises Failure, or returns what it saw."""
 
 import collections
 import contextlib
 import itertools
 
-from load import ACCOUNTS, INDEX, ITEMS, TABLES, change_of
+from load import ACCOUNTS, INDEX, ITEMS, SESSIONS, TABLES
 from nodes import Failure, wait_until
+from readers import change_of
 
 
 def expect_equal(what, found, expected):
@@ -44,7 +45,12 @@ class Checks:
         self.cluster, self.program, self.load, self.earlier_streams = cluster, program, load, earlier_streams
 
     def last_images(self, table):
-        return {key: images[-1] for key, images in self.load.history[table].items()}
+        return {key: images[-1] for key, images in self.load.history[table].items() if images[-1]}
+
+    def expiry(self):
+        kept = self.last_images(SESSIONS)
+        expect_eventually("the sessions", lambda: self.cluster.scan(SESSIONS, ConsistentRead=True), kept)
+        return f"{len(self.load.history[SESSIONS]) - len(kept)} items have expired, and {len(kept)} are kept"
 
     def items(self):
         for table in TABLES:
@@ -97,8 +103,8 @@ class Checks:
         for table in TABLES:
             count += sum(map(len, self.earlier_streams[table][-1].values()))
         if count == 0:
-            raise Failure("no record was read from a node of the old version")
-        return f"{count} records that old nodes served are unchanged, with their sequence numbers"
+            raise Failure("no record was read earlier")
+        return f"{count} records that were read earlier are unchanged, with their sequence numbers"
 
     def deliveries(self, readers):
         """A change may be delivered again, but its first delivery must follow those of its key's earlier changes."""
@@ -127,7 +133,7 @@ class Checks:
     def versions(self):
         status = self.cluster.run(self.program, "cluster", "status")
         found = {f"node {answer['node']}": answer.get("version") for answer in status["answers"]}
-        expect_equal("the versions", found, {f"node {number}": self.program.version for number in (1, 2, 3)})
+        expect_equal("the versions", found, {node.name: self.program.version for node in self.cluster.nodes})
         return f"all nodes report {self.program.version}"
 
 

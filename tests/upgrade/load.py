@@ -1,46 +1,37 @@
-"""Writers that know what the tables must contain, and the trigger's function and the consumer that read their changes.
+"""Writers that know what the tables must contain.
 
 Each writer has keys of its own and repeats a write until it is acknowledged. So every key has one correct history.
 """
 
 import collections
-import http.server
 import itertools
-import json
-import subprocess
 import threading
+import time
 import uuid
 
-from nodes import ENVIRONMENT, Failure, Rejected, wait_until
+from nodes import Failure, Rejected, wait_until
 
-ITEMS, ACCOUNTS = TABLES = ("items", "accounts")
+ITEMS, ACCOUNTS, SESSIONS = TABLES = ("items", "accounts", "sessions")
 INDEX = "by-colour"
-KINDS = ("puts", "counters", "transactions")
-
-# What all readers get of a record.
-Change = collections.namedtuple("Change", "key sequence_number image")
+KINDS = ("puts", "counters", "transactions", "sessions")
 
 
-def change_of(record):
-    """From a record as GetRecords and triggers have it."""
-    change = record["dynamodb"]
-    return Change(change["Keys"]["id"]["S"], change["SequenceNumber"], change.get("NewImage"))
-
-
-def create_tables(cluster, program):
-    options = ("--key", "id:S", "--stream", "NEW_AND_OLD_IMAGES", "--partitions", "3")
+def create_tables(cluster, program, partitions):
+    options = ("--key", "id:S", "--stream", "NEW_AND_OLD_IMAGES", "--partitions", str(partitions))
     cluster.run(program, "table", "create", ITEMS, *options, "--index", f"{INDEX}=colour:S")
     cluster.run(program, "table", "create", ACCOUNTS, *options)
+    cluster.run(program, "table", "create", SESSIONS, *options)
+    cluster.call("UpdateTimeToLive", {"TableName": SESSIONS, "TimeToLiveSpecification": {"Enabled": True, "AttributeName": "until"}})
 
 
 class Load:
     def __init__(self, cluster):
         self.cluster = cluster
-        # For each table and key, the item after each acknowledged write.
+        # For each table and key, the item after each acknowledged write; None if it is deleted.
         self.history = {table: collections.defaultdict(list) for table in TABLES}
         self.acknowledged = dict.fromkeys(KINDS, 0)
         self.errors, self.stopping = [], threading.Event()
-        writers = zip(KINDS, (self.put, self.count, self.transfer), strict=True)
+        writers = zip(KINDS, (self.put, self.count, self.transfer, self.open_session), strict=True)
         self.threads = [threading.Thread(target=self.keep_writing, args=writer, daemon=True) for writer in writers]
 
     def start(self):
@@ -78,6 +69,13 @@ class Load:
         update = (ITEMS, f"counter-{number % 5}", 1)
         self.cluster.call("UpdateItem", addition(*update))
         self.note_addition(*update)
+
+    def open_session(self, number):
+        """Every other one expires in a few seconds, and the others in a day."""
+        lifetime = 86_400 if number % 2 else 5
+        item = {"id": {"S": f"session-{number}"}, "until": {"N": str(int(time.time()) + lifetime)}}
+        self.cluster.call("PutItem", {"TableName": SESSIONS, "Item": item})
+        self.history[SESSIONS][item["id"]["S"]] += [item] if number % 2 else [item, None]
 
     def transfer(self, number):
         """Moves an amount between two accounts and counts that in the other table, all in one transaction."""
@@ -119,61 +117,3 @@ def addition(table, key, amount):
         "UpdateExpression": "ADD amount :amount",
         "ExpressionAttributeValues": {":amount": {"N": str(amount)}},
     }
-
-
-class Trigger:
-    """A trigger with a function that keeps what it gets."""
-
-    def __init__(self, cluster, program, table):
-        self.name, self.table, self.received = f"the trigger of {table}", table, []
-        received = self.received
-
-        class Function(http.server.BaseHTTPRequestHandler):
-            def do_POST(self):
-                length = int(self.headers["Content-Length"])
-                body = self.rfile.read(length)
-                if len(body) < length:
-                    return  # Its node has stopped; another one delivers the batch again.
-                received.extend([change_of(record) for record in json.loads(body)["Records"]])
-                self.send_response(200)
-                self.send_header("Content-Length", "0")
-                self.end_headers()
-
-            def log_message(self, *_):
-                pass
-
-        self.server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Function)
-        threading.Thread(target=self.server.serve_forever, daemon=True).start()
-        address = f"http://127.0.0.1:{self.server.server_port}/"
-        cluster.run(program, "trigger", "create", table, address, "--from", "trim-horizon")
-
-    def close(self):
-        self.server.shutdown()
-        self.server.server_close()
-
-
-class Consumer:
-    """A `watertable consumer read` that runs all the time and is not upgraded, as a user's program would."""
-
-    def __init__(self, cluster, program, table, folder):
-        self.name, self.table, self.received = f"the consumer of {table}", table, []
-        command = cluster.command(program, "consumer", "read", table, "rolling", "--dynamodb-json")
-        with (folder / f"consumer-{table}.log").open("wb") as log:
-            self.process = subprocess.Popen(
-                command, env=ENVIRONMENT, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=log
-            )
-        threading.Thread(target=self.read, daemon=True).start()
-
-    def read(self):
-        for line in self.process.stdout:
-            if line.endswith(b"\n"):
-                record = json.loads(line)
-                self.received.append(Change(record["keys"]["id"]["S"], record["sequenceNumber"], record["newImage"]))
-
-    def check_alive(self):
-        if self.process.poll() is not None:
-            raise Failure(f"{self.name} ended with exit code {self.process.returncode}")
-
-    def close(self):
-        self.process.kill()
-        self.process.wait()

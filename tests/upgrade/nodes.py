@@ -1,4 +1,4 @@
-"""Three nodes on the loopback address, and the two ways to talk to them: the command line, and DynamoDB's protocol."""
+"""Nodes on the loopback address, and the two ways to talk to them: the command line, and DynamoDB's protocol."""
 
 import http.client
 import itertools
@@ -49,7 +49,7 @@ class Node:
         self.reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         self.reservation.bind(("127.0.0.1", 0))
         self.address = f"127.0.0.1:{self.reservation.getsockname()[1]}"
-        self.name = f"node {number}"
+        self.number, self.name = number, f"node {number}"
         self.data, self.log = folder / f"node{number}", folder / f"node{number}.log"
         self.flags, self.process = [], None
 
@@ -57,6 +57,12 @@ class Node:
         command = [program.path, "serve", "--listen", self.address, "--data", self.data, *self.flags]
         with self.log.open("ab") as log:
             self.process = subprocess.Popen(command, env=ENVIRONMENT, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+
+    def kill(self):
+        process, self.process = self.process, None
+        if process:
+            process.kill()
+            process.wait()
 
     def stop(self):
         self.process.terminate()
@@ -67,17 +73,29 @@ class Node:
 
 
 class Cluster:
-    def __init__(self, folder):
-        self.nodes = [Node(number, folder) for number in (1, 2, 3)]
-        for node in self.nodes[1:]:
-            node.flags = ["--join", self.nodes[0].address]
-        self.turns = itertools.count()
+    def __init__(self, folder, flags):
+        self.folder, self.flags, self.nodes = folder, flags, []
+        self.numbers, self.turns = itertools.count(1), itertools.count()
+
+    def add(self, program):
+        """Starts a node, and waits until it has joined: so its number is its id."""
+        node = Node(next(self.numbers), self.folder)
+        node.flags = [*self.flags, *(["--join", self.nodes[0].address] if self.nodes else [])]
+        node.start(program)
+        self.nodes = [*self.nodes, node]
+        self.call("ListTables", {}, node)
+
+    def remove(self, program, node):
+        self.nodes = [other for other in self.nodes if other is not node]
+        try:
+            self.run(program, "cluster", "remove", str(node.number), "--yes")
+        finally:
+            node.kill()
+            node.reservation.close()
 
     def close(self):
         for node in self.nodes:
-            if node.process:
-                node.process.kill()
-                node.process.wait()
+            node.kill()
             node.reservation.close()
 
     def check_alive(self):
@@ -118,12 +136,13 @@ class Cluster:
             "Authorization": AUTHORIZATION,
             "Content-Type": "application/x-amz-json-1.0",
             "X-Amz-Date": time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()),
-            "X-Amz-Target": f"{service}_20120810.{operation}",
+            "X-Amz-Target": f"{service}_20120810.{operation}" if service else f"watertable.v1.{operation}",
             "amz-sdk-invocation-id": str(uuid.uuid4()),
         }
         deadline = time.monotonic() + TIMEOUT_SECONDS
         for attempt in itertools.count(1):
-            address = (node or self.nodes[next(self.turns) % len(self.nodes)]).address
+            nodes = self.nodes
+            address = (node or nodes[next(self.turns) % len(nodes)]).address
             connection = http.client.HTTPConnection(address, timeout=ATTEMPT_TIMEOUT_SECONDS)
             try:
                 connection.request(
@@ -157,15 +176,30 @@ class Cluster:
                 return items
             start = {"ExclusiveStartKey": page["LastEvaluatedKey"]}
 
+    def call_streams(self, operation, request, node=None):
+        return self.call(operation, request, node, "DynamoDBStreams")
+
+    def stream_arn(self, table):
+        return self.call("DescribeTable", {"TableName": table})["Table"]["LatestStreamArn"]
+
+    def shards(self, arn, node=None):
+        """All shards of a stream. Parents come before their children."""
+        shards, start = [], {}
+        while True:
+            page = self.call_streams("DescribeStream", {"StreamArn": arn} | start, node)["StreamDescription"]
+            shards += page["Shards"]
+            if "LastEvaluatedShardId" not in page:
+                return shards
+            start = {"ExclusiveStartShardId": page["LastEvaluatedShardId"]}
+
     def read_stream(self, table, node, until=math.inf):
         """The records of each shard on this node, up to an empty page, or up to a time in seconds since 1970."""
 
         def call(operation, request):
-            return self.call(operation, request, node, "DynamoDBStreams")
+            return self.call_streams(operation, request, node)
 
-        stream = {"StreamArn": self.call("DescribeTable", {"TableName": table}, node)["Table"]["LatestStreamArn"]}
-        shards = {}
-        for shard in call("DescribeStream", stream)["StreamDescription"]["Shards"]:
+        stream, shards = {"StreamArn": self.stream_arn(table)}, {}
+        for shard in self.shards(stream["StreamArn"], node):
             start = stream | {"ShardId": shard["ShardId"], "ShardIteratorType": "TRIM_HORIZON"}
             iterator = call("GetShardIterator", start)["ShardIterator"]
             records = shards[shard["ShardId"]] = []

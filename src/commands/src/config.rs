@@ -82,7 +82,7 @@ impl Default for Config {
             cache_mib: 128,
             tail_mib: 128,
             threads: None,
-            partitions: 4,
+            partitions: 1,
             split_size_mib: const { NonZero::new(2048).expect("it is not 0") },
             shard_rollover: "4h".to_owned(),
             replace_after: "30m".to_owned(),

@@ -37,6 +37,7 @@ files! {
     "item.js",
     "items.js",
     "json.js",
+    "lineage.js",
     "logo.svg",
     "merge.js",
     "palette.js",

@@ -1,4 +1,4 @@
-//! `demo`: three nodes in one process, a table that changes all the time, its stream, and the death of a node.
+//! `demo`: three nodes in one process, a table that changes all the time, its stream, a split, and the death of a node.
 //!
 //! The nodes are real: started like `serve`'s, on loopback, each with its own folder. The killed node does not hand
 //! over its leaderships (`Node::halt`); it comes back with the same folder and address. At the end, the table must be
@@ -35,7 +35,7 @@ use crate::config::Config;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  watertable demo --duration 1m\n  watertable demo --keep")]
 pub(super) struct Arguments {
-    /// How long to write; a node is killed after a third of it and restarted after two thirds.
+    /// How long to write; the table is split, and a node is killed after a third of it and restarted after two thirds.
     #[arg(long, value_parser = time::parse_duration, default_value = "20s", value_name = "DURATION")]
     duration: Duration,
     /// Keep the cluster running afterwards, with data that changes, until Ctrl+C; at port 8000 if that is free.
@@ -44,6 +44,8 @@ pub(super) struct Arguments {
 }
 
 const NODES: usize = 3;
+/// The partitions of the table after its split. It begins with half as many.
+const PARTITIONS: u32 = 4;
 const ANY_PORT: &str = "127.0.0.1:0";
 /// Pause of a writer between two writes: during the demo, and afterwards, when a person wants to follow them.
 const PACE: Duration = Duration::from_millis(10);
@@ -88,7 +90,7 @@ async fn play(
         subscription: client.subscribe(&arn, Start::TrimHorizon, BTreeMap::new()).await?,
         shown: Instant::now(),
     };
-    let board = Arc::new(Board::new(table.partitions.len()));
+    let board = Arc::new(Board::new());
     stage.say(&format!("{} weather stations are loaded", fill(&client, &table, &board).await?));
     let writers = write(&client, &table, &board, PACE);
     stage.say(&format!("{} writers begin; this is the stream, a part of it:", writers.len()));
@@ -115,7 +117,7 @@ async fn play(
     Ok(())
 }
 
-/// What happens during the writes: the node that leads the most partitions is killed and comes back.
+/// What happens during the writes: the table is split, and the node that leads the most partitions is killed and comes back.
 async fn story(
     stage: &Stage,
     cluster: &mut Cluster,
@@ -124,7 +126,10 @@ async fn story(
     board: &Board,
     duration: Duration,
 ) -> Result<(), Error> {
-    sleep(duration / 3).await;
+    let kill_at = Instant::now() + duration / 3;
+    sleep(duration / 6).await;
+    split(stage, client, table, board).await?;
+    tokio::time::sleep_until(kill_at).await;
     let table = client.describe_table(&table.name).await?;
     let leads = |node: NodeId| table.partitions.iter().filter(move |each| each.leader == Some(node)).count();
     let victim = cluster.ids().max_by_key(|node| leads(*node)).expect("there are nodes");
@@ -145,6 +150,24 @@ async fn story(
     cluster.revive(victim).await?;
     let caught_up = seconds(began.elapsed());
     stage.shout(&format!("node {victim} has caught up, {caught_up} after its start"));
+    Ok(())
+}
+
+async fn split(stage: &Stage, client: &Client, table: &Table, board: &Board) -> Result<(), Error> {
+    let deadline = Instant::now() + PATIENCE;
+    board.wait_all(deadline).await?;
+    board.forget_pauses();
+    let (from, to) =
+        (table.partitions.len(), client.split_table(&table.name, Some(PARTITIONS)).await? as usize);
+    while client.describe_table(&table.name).await?.partitions.len() < to {
+        if Instant::now() > deadline {
+            return Err(Error::Negative("the table was not split in time".to_owned()));
+        }
+        sleep(LOOK).await;
+    }
+    board.wait_all(deadline).await?;
+    let pause = seconds((0..to).map(|at| board.longest_pause(at)).max().unwrap_or_default());
+    stage.shout(&format!("the table is split from {from} partitions to {to}; longest pause: {pause}"));
     Ok(())
 }
 
@@ -333,7 +356,7 @@ async fn create(client: &Client) -> Result<Table, Error> {
         key: KeySchema { partition, sort: None },
         indexes: Vec::new(),
         stream: Some(StreamViewType::NewAndOldImages),
-        partitions: 4,
+        partitions: PARTITIONS / 2,
         retention_ms: 0,
     };
     client.create_table(&table).await?;
@@ -379,8 +402,8 @@ fn load(counter: &AtomicU64) -> u64 {
 }
 
 impl Board {
-    fn new(partitions: usize) -> Self {
-        let zeros = || (0..partitions).map(|_| AtomicU64::new(0)).collect();
+    fn new() -> Self {
+        let zeros = || (0..PARTITIONS).map(|_| AtomicU64::new(0)).collect();
         Self {
             stop: AtomicBool::new(false),
             acknowledged: AtomicU64::new(0),

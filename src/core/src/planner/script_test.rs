@@ -1,9 +1,9 @@
 //! Golden scripts of the planner. `UPDATE_GOLDENFILES=1 cargo test planner` rewrites them; review the difference.
 //!
 //! - `join ZONE...`: one new node for each zone, `-` for none. It has been alive for an hour, unless tagged `[new]`.
-//! - `table PARTITIONS [count=N]`; `usage GROUP... [mib=N] [load=N]`.
+//! - `table PARTITIONS [count=N]`; `usage GROUP... [mib=N] [log_mib=N] [load=N]`: of many keys, unless tagged `[one_key]`.
 //! - `down NODE [minutes=N]`, `up NODE`, `full NODE`, `free NODE mib=N`, `leave NODE`.
-//! - `replace_after MINUTES|never`, `pause`, `resume`.
+//! - `replace_after MINUTES|never`, `pause`, `resume`, `split_size mib=N`.
 //! - `plan`: prints the plan. `begin`: assigns its ready steps. `run`: plans and completes steps until none is ready.
 //! - `nodes`: prints what each node should hold.
 //!
@@ -116,6 +116,9 @@ impl Cluster {
                 writeln!(out, "{state:?}: {} in all", steps.len())?;
             }
         }
+        for SplitStep { group, reason, state, .. } in &plan.splits {
+            writeln!(out, "{state:?} p{group}: split ({})", reason.map_or("by hand", |it| it.name()))?;
+        }
         for Obstacle { node, cause, replicas } in &plan.obstacles {
             writeln!(out, "{replicas} stay on node {node}: {cause:?}")?;
         }
@@ -164,14 +167,17 @@ impl Runner for Cluster {
             }
             "usage" => {
                 for group in words {
+                    let group = GroupId(group.parse()?);
+                    let range = self.catalog.partitions[&group].range;
+                    let cut = (!context.tags.contains("one_key")).then(|| range.first.midpoint(range.last));
                     let usage = Usage {
                         item_bytes: number("mib") << 20,
-                        log_bytes: 0,
+                        log_bytes: number("log_mib") << 20,
                         load: number("load") as f32,
-                        load_cut: None,
-                        size_cut: None,
+                        load_cut: cut,
+                        size_cut: cut,
                     };
-                    self.observation.usage.insert(GroupId(group.parse()?), usage);
+                    self.observation.usage.insert(group, usage);
                 }
             }
             "down" => {
@@ -187,6 +193,7 @@ impl Runner for Cluster {
             name @ ("pause" | "resume") => {
                 self.catalog.execute(Command::Moves(MoveCommand::SetPaused(name == "pause")))
             }
+            "split_size" => self.observation.split_bytes = Some(number("mib") << 20),
             "plan" => return Ok(self.show_plan()?),
             "begin" => drop(self.begin()),
             "run" => return Ok(format!("{:?}", self.run_to_end())),

@@ -65,12 +65,12 @@ pub async fn create(caller: &Guarded, table: NewTable) -> Result<Table, Error> {
     let default = || caller.node().default_partitions().max(table.options.partitions_wanted());
     let partitions = if table.partitions == 0 { default() } else { table.partitions };
     let tables = 1 + table.indexes.iter().filter(|index| !index.is_local).count();
-    match caller.node().catalog().check_room(partitions as usize * tables) {
-        Err(refusal) if table.partitions as usize > REPLICAS_PER_NODE_MAX => {
-            return Err(invalid(refusal.to_string()));
-        }
-        checked => checked?,
+    if partitions as usize > REPLICAS_PER_NODE_MAX {
+        return Err(invalid(format!(
+            "a new table has 1 to {REPLICAS_PER_NODE_MAX} partitions, not {partitions}"
+        )));
     }
+    caller.node().catalog().check_room(partitions as usize * tables)?;
     let retention_ms = if table.retention_ms == 0 { RETENTION_MS } else { table.retention_ms };
     if !(RETENTION_MS_MIN..=RETENTION_MS).contains(&retention_ms) {
         return Err(invalid(format!(

@@ -1,11 +1,12 @@
 // One stream, live: its records as they arrive, what each changed, its shards and what is left of their retention.
 
-import { call, poll } from "./cluster.js";
+import { call, describeStream, poll } from "./cluster.js";
 import { input, segmented } from "./dialog.js";
 import {
-    announce, badge, button, count, dataTable, duration, el, facts, link, moment, pageHead, plural, problem,
+    announce, badge, button, count, el, facts, link, moment, pageHead, plural, problem,
     shardName, update,
 } from "./dom.js";
+import { shardsCard } from "./lineage.js";
 import { manageStream, stateOf, VIEW_TYPES } from "./streamswitch.js";
 import { followStream } from "./tail.js";
 import { brief, compare, keyText, line } from "./value.js";
@@ -158,37 +159,6 @@ function createTail(area, filter, earlier) {
     };
 }
 
-/** The shards by partition, each below the one it follows, with what is left of the time its oldest record is kept. */
-function shardsCard(described, arn, now) {
-    const { retentionMs } = described;
-    const rows = described.partitions.flatMap(({ partition, shards }) => shards
-        .filter(({ streamArn }) => streamArn === arn)
-        .map((shard) => {
-            const age = shard.oldestMs ? now - shard.oldestMs : null;
-            const left = age === null ? null : Math.max(0, retentionMs - age);
-            return {
-                key: shard.shardId,
-                cells: [
-                    el("span.mono", { title: shard.shardId }, shardName(shard.shardId)),
-                    badge(shard.open ? "open" : "closed", shard.open ? "ok" : ""), partition.groupId,
-                    partition.leader ? `node ${partition.leader}` : "–",
-                    shard.oldestMs ? moment(shard.oldestMs) : "–",
-                    left === null ? "–" : el("span.meter-cell",
-                        el("meter", { min: 0, max: 1, value: left / retentionMs, "aria-label": "Retention left" }),
-                        ` ${duration(left)}`),
-                ],
-            };
-        }));
-    const heads = [
-        "Shard", "State", { text: "Partition", class: "num" }, "Leader", "Oldest record",
-        { text: "Kept for", title: "How long its oldest record is still kept" },
-    ];
-    return el("details.card", { "data-key": "shards" },
-        el("summary", el("h2", plural(rows.length, "shard")),
-            el("span.muted", ` each the changes of one partition; records are kept for ${duration(retentionMs)}`)),
-        dataTable("Shards", heads, rows));
-}
-
 export function streamPage({ root, signal, query, parts: [arn] }) {
     const begin = query.has("all") ? "ALL" : "RECENT";
     const table = arn.split(":table/").at(-1).split("/")[0];
@@ -230,7 +200,7 @@ export function streamPage({ root, signal, query, parts: [arn] }) {
     }
     poll(signal, 5000, async () => {
         const described = await call("Tables.DescribePartitions", { tableName: table }, signal);
-        update(shards, shardsCard(described, arn, Date.now()));
+        update(shards, shardsCard((await describeStream(arn, signal)).Shards, described, Date.now()));
     });
     follow(begin);
 }

@@ -34,7 +34,7 @@ function hashMap(partitions) {
     return el("ol.hash-map", { "aria-label": "Partitions on the range of hashes, coloured by leader" }, segments);
 }
 
-function partitionRow({ partition, term, shards, itemBytes, logBytes, load, incoming, outgoing }) {
+function partitionRow({ partition, term, shards, itemBytes, logBytes, load, incoming, outgoing, splitting }) {
     const node = (id) => {
         const { text, title } = nodeLabel(id);
         return el("span", { title, class: id === partition.leader ? "strong" : "muted" }, text, " ");
@@ -47,7 +47,8 @@ function partitionRow({ partition, term, shards, itemBytes, logBytes, load, inco
             el("span.mono", `${hashText(partition.firstHash)} – ${hashText(partition.lastHash)}`),
             `${share(partition)} %`, bytes(itemBytes), bytes(logBytes), rate(load),
             partition.leader === 0 ? el("span.badge.bad", "none") : node(partition.leader),
-            [partition.replicas.map(node), incoming.length + outgoing.length > 0 && el("span.badge", "moving")], term,
+            [partition.replicas.map(node), incoming.length + outgoing.length > 0 && el("span.badge", "moving"),
+                splitting && el("span.badge", "splitting")], term,
             open ? el("span.mono", { title: open.shardId }, open.shardId.slice(-8)) : "–",
         ],
     };

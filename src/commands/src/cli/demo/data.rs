@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use watertable_core::model::{AttributeName, AttributeValue, Item, Number, TableName};
 use watertable_wire::client::{BatchWrite, Client, Kind, Table, WriteOptions};
 
-use super::Board;
+use super::{Board, PARTITIONS};
 use crate::cli::Error;
 
 /// The places of the stations. The weather is made up.
@@ -84,13 +84,12 @@ pub(crate) async fn fill(client: &Client, table: &Table, board: &Board) -> Resul
     Ok(PLACES.len())
 }
 
-/// Starts the writers. Each has its own stations, all in one partition.
+/// Starts the writers. Each has its own stations, all in one partition, before and after the split.
 pub(crate) fn write(client: &Client, table: &Table, board: &Arc<Board>, pace: Duration) -> JoinSet<()> {
     let mut stations: BTreeMap<(usize, usize), Vec<&'static str>> = BTreeMap::new();
     for (number, place) in PLACES.into_iter().enumerate() {
         let hash = table.key.key_of_key(&key(place)).expect("a key of this table").hash();
-        let partition = table.partitions.iter().position(|each| each.range.contains(hash));
-        let partition = partition.expect("every hash has its partition");
+        let partition = (hash / (u64::MAX / u64::from(PARTITIONS) + 1)) as usize;
         stations.entry((partition, number % WRITERS)).or_default().push(place);
     }
     let mut writers = JoinSet::new();

@@ -89,7 +89,7 @@ pub(crate) struct Arguments {
     /// Threads for requests and Raft [default: one less than there are cores].
     #[arg(long)]
     threads: Option<NonZero<usize>>,
-    /// Partitions of a new table if its creator gives no number [default: 4].
+    /// Partitions of a new table if its creator gives no number [default: 1].
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=REPLICAS_PER_NODE_MAX as i64))]
     partitions: Option<u32>,
     /// The size of its items at which a partition is split, MiB [default: 2048].
