@@ -88,7 +88,7 @@ class Cluster:
     def remove(self, program, node):
         self.nodes = [other for other in self.nodes if other is not node]
         try:
-            self.run(program, "cluster", "remove", str(node.number), "--yes")
+            self.run(program, "cluster", "remove", str(node.number))
         finally:
             node.kill()
             node.reservation.close()

@@ -33,6 +33,7 @@
 //! Deliberately absent: evaluation, streams, placement, and snapshots built by openraft.
 
 mod calls;
+mod channel;
 mod commits;
 mod group;
 mod leadership;

@@ -90,7 +90,7 @@ pub(crate) struct GroupConfig {
     pub timing: Timing,
     /// A clock that keeps running while the computer sleeps.
     pub monotonic: MonotonicClock,
-    /// How long a member that has never voted waits before it may stand for election.
+    /// How long a member that has never voted waits for a first leader before it may stand for election.
     pub election_delay: Duration,
     /// A committed entry: the member is fenced until its log has reached it (see [`raft`](super)).
     pub fence: Option<Position>,
@@ -135,6 +135,8 @@ pub(crate) struct Group {
     /// The time from which it may stand for election: a little later, and not at the same time as members that
     /// restarted with it.
     campaigns_from: Instant,
+    /// Until then it leaves the group's first election to another member.
+    defers_until: Instant,
     fence: Option<Position>,
     log: LogReader,
     /// The index of the last durable entry.
@@ -227,11 +229,11 @@ impl Group {
             is_steady: is_steady.clone(),
         };
         let now = Instant::now();
-        let (votes_from, campaigns_from) = if config.log_store.has_voted() {
+        let (votes_from, campaigns_from, defers_until) = if config.log_store.has_voted() {
             let lease_end = now + options.election_max;
-            (lease_end, lease_end + election_jitter(node, config.group, options))
+            (lease_end, lease_end + election_jitter(node, config.group, options), now)
         } else {
-            (now, now + config.election_delay)
+            (now, now, now + config.election_delay)
         };
         let (log, durable) = (config.log_store.reader(), config.log_store.durable());
         let machine = Adapter { machine: config.machine, durable: (!is_catalog).then(|| durable.clone()) };
@@ -257,6 +259,7 @@ impl Group {
             lease_ms,
             votes_from,
             campaigns_from,
+            defers_until,
         })
     }
 
@@ -278,6 +281,9 @@ impl Group {
     /// Waits until this member may stand for election, then allows it.
     pub(crate) async fn enable_elections(mut self) {
         tokio::time::sleep_until(self.campaigns_from).await;
+        let mut leadership = self.leadership();
+        let has_leader = async { while leadership.leader().is_none() && leadership.changed().await {} };
+        let _ = tokio::time::timeout_at(self.defers_until, has_leader).await;
         while self.active_fence().is_some() {
             if self.durable.changed().await.is_err() {
                 return; // it has stopped

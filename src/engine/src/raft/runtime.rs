@@ -34,7 +34,7 @@ impl AsyncRuntime for Runtime {
     type Instant = TokioInstant;
     type JoinError = tokio::task::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = tokio::task::JoinHandle<T>;
-    type Mpsc = <TokioRuntime as AsyncRuntime>::Mpsc;
+    type Mpsc = super::channel::Channel;
     type Mutex<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
     type Oneshot = <TokioRuntime as AsyncRuntime>::Oneshot;
     type Sleep = tokio::time::Sleep;

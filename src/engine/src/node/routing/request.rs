@@ -160,7 +160,7 @@ pub(crate) struct CopyPage {
     pub items: Vec<(Bytes, Bytes)>,
     pub is_last: bool,
     /// Whether the partition was sealed at `index`. The page then has no items.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_sealed: bool,
 }
 
