@@ -21,7 +21,10 @@ def create_tables(cluster, program, partitions):
     cluster.run(program, "table", "create", ITEMS, *options, "--index", f"{INDEX}=colour:S")
     cluster.run(program, "table", "create", ACCOUNTS, *options)
     cluster.run(program, "table", "create", SESSIONS, *options)
-    cluster.call("UpdateTimeToLive", {"TableName": SESSIONS, "TimeToLiveSpecification": {"Enabled": True, "AttributeName": "until"}})
+    cluster.call(
+        "UpdateTimeToLive",
+        {"TableName": SESSIONS, "TimeToLiveSpecification": {"Enabled": True, "AttributeName": "until"}},
+    )
 
 
 class Load:

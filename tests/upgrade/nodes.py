@@ -14,6 +14,7 @@ import uuid
 TIMEOUT_SECONDS = 150
 ATTEMPT_TIMEOUT_SECONDS = 20
 POLL_SECONDS = 0.05
+NODES_MAX = 5
 
 # The user's endpoint, keys and settings must not reach the programs.
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith(("WATERTABLE_", "AWS_"))}
@@ -74,12 +75,13 @@ class Node:
 
 class Cluster:
     def __init__(self, folder, flags):
-        self.folder, self.flags, self.nodes = folder, flags, []
-        self.numbers, self.turns = itertools.count(1), itertools.count()
+        self.flags, self.turns = flags, itertools.count()
+        # The members, and the nodes that may join later.
+        self.nodes, self.spares = [], [Node(number, folder) for number in range(1, NODES_MAX + 1)]
 
     def add(self, program):
         """Starts a node, and waits until it has joined: so its number is its id."""
-        node = Node(next(self.numbers), self.folder)
+        node = self.spares.pop(0)
         node.flags = [*self.flags, *(["--join", self.nodes[0].address] if self.nodes else [])]
         node.start(program)
         self.nodes = [*self.nodes, node]
@@ -94,7 +96,7 @@ class Cluster:
             node.reservation.close()
 
     def close(self):
-        for node in self.nodes:
+        for node in self.nodes + self.spares:
             node.kill()
             node.reservation.close()
 
@@ -103,8 +105,8 @@ class Cluster:
             if node.process and node.process.poll() is not None:
                 raise Failure(f"{node.name} ended by itself, with exit code {node.process.returncode}")
 
-    def command(self, program, *arguments):
-        endpoints = ",".join(f"http://{node.address}" for node in self.nodes)
+    def command(self, program, *arguments, later_nodes=()):
+        endpoints = ",".join(f"http://{node.address}" for node in [*self.nodes, *later_nodes])
         return [program.path, *arguments, "--endpoint", endpoints, "--timeout", "30s", "--output", "json"]
 
     def run(self, program, *arguments):

@@ -54,7 +54,9 @@ class Consumer:
 
     def __init__(self, cluster, program, table, folder):
         self.name, self.table, self.received = f"the consumer of {table}", table, []
-        command = cluster.command(program, "consumer", "read", table, "rolling", "--dynamodb-json")
+        command = cluster.command(
+            program, "consumer", "read", table, "rolling", "--dynamodb-json", later_nodes=cluster.spares
+        )
         with (folder / f"consumer-{table}.log").open("wb") as log:
             self.process = subprocess.Popen(
                 command, env=ENVIRONMENT, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=log
@@ -65,7 +67,9 @@ class Consumer:
         for line in self.process.stdout:
             if line.endswith(b"\n"):
                 record = json.loads(line)
-                self.received.append(Change(record["keys"]["id"]["S"], record["sequenceNumber"], record.get("newImage")))
+                self.received.append(
+                    Change(record["keys"]["id"]["S"], record["sequenceNumber"], record.get("newImage"))
+                )
 
     def check_alive(self):
         if self.process.poll() is not None:

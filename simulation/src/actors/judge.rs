@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, pin::pin, time::Duration};
 use anyhow::{Context, Result, bail};
 use futures::TryStreamExt;
 use watertable::{
-    client::{Client, Error, Kind, Record, Scan, Shard, Start, WriteOptions},
+    client::{Client, Error, Kind, Record, Scan, SequenceNumber, Shard, Start, WriteOptions},
     model::{Item, TableName},
 };
 
@@ -123,14 +123,37 @@ fn is_trimmed(error: &Error) -> bool {
 
 async fn read_all(shared: &Shared, client: &Client, arn: &str, trims: bool) -> Result<Vec<ShardStory>> {
     let stream = client.describe_stream(arn).await?;
-    let mut shards = Vec::new();
+    let mut shards = Vec::<ShardStory>::new();
     for shard in stream.shards {
         glance(shared, client, arn, &shard.id, Place::Horizon).await;
         let records = read_shard(client, arn, &shard, trims).await?;
         let (id, parent, starting, ending) = (shard.id, shard.parent, shard.starting, shard.ending);
+        // Shards are trimmed one by one. What is left of the ancestors of a trimmed one has expired, and is followed by a gap.
+        let is_cut = trims && parent.is_some() && has_lost_start(client, arn, &id, &starting).await?;
+        let mut ancestor = parent.clone().filter(|_| is_cut);
+        while let Some(expired) = shards.iter_mut().find(|it| Some(&it.id) == ancestor.as_ref()) {
+            expired.records.clear();
+            ancestor = expired.parent.clone();
+        }
         shards.push(ShardStory { id, parent, starting, ending, records });
     }
     Ok(shards)
+}
+
+/// Whether the beginning of a shard is trimmed.
+async fn has_lost_start(
+    client: &Client,
+    arn: &str,
+    shard: &str,
+    starting: &SequenceNumber,
+) -> Result<bool, Error> {
+    let read = async {
+        client.get_records(&client.shard_iterator(arn, shard, &Start::At(starting.clone())).await?, 1).await
+    };
+    match read.await {
+        Err(error) if is_trimmed(&error) => Ok(true),
+        read => read.map(|_| false),
+    }
 }
 
 /// Reads a shard from its trim horizon to its end; an open shard until no more records come.
