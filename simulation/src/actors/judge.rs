@@ -148,7 +148,9 @@ async fn has_lost_start(
     starting: &SequenceNumber,
 ) -> Result<bool, Error> {
     let read = async {
-        client.get_records(&client.shard_iterator(arn, shard, &Start::At(starting.clone())).await?, 1).await
+        client
+            .get_records(&client.shard_iterator(arn, shard, &Start::After(starting.clone())).await?, 1)
+            .await
     };
     match read.await {
         Err(error) if is_trimmed(&error) => Ok(true),
