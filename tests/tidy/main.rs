@@ -35,7 +35,7 @@ const LAYERS: &[(&str, &str)] = &[
         "node",
         "model expression partition stream delivery catalog log storage rpc raft runtime health planner access encryption tls telemetry peers http_client",
     ),
-    ("controller", "model catalog rpc partition storage raft health node runtime tls peers"),
+    ("controller", "model catalog planner rpc partition storage raft health node runtime tls peers"),
     ("recovery", "model partition stream catalog log raft runtime storage node"),
     ("feeds", "model expression partition stream delivery catalog rpc runtime node telemetry http_client"),
     ("guard", "model stream access catalog rpc tls node feeds"),

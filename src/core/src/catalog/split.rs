@@ -23,8 +23,8 @@ use crate::{
     model::{
         HashRange, TableName,
         id::{GroupId, NodeId, TableId},
+        limits::CALL_RETENTION_MS,
     },
-    partition::RecentCalls,
     stream::{CLOCK_OFFSET_MS_MAX, Rollover},
 };
 
@@ -109,7 +109,7 @@ impl Partition {
 
     /// Whether it was split so recently that clients may repeat calls that it has executed.
     pub fn has_recent_calls(&self, now_ms: u64) -> bool {
-        let span_ms = RecentCalls::RETENTION_MS + CLOCK_OFFSET_MS_MAX;
+        let span_ms = CALL_RETENTION_MS + CLOCK_OFFSET_MS_MAX;
         matches!(self.split, Some(Split::Done { sealed_ms, .. }) if now_ms < sealed_ms + span_ms)
     }
 }

@@ -126,6 +126,9 @@ const MIB: usize = 1 << 20;
 /// Space around a payload for the log's frame or the envelope of an rpc.
 const ENVELOPE_BYTES: usize = 64 * 1024;
 
+/// How long a partition remembers a call, so that a retry counts once, ms. Our own limit.
+pub const CALL_RETENTION_MS: u64 = 180_000;
+
 const _: () =
     assert!(ENTRY_ENCODED_BYTES_MAX + ENVELOPE_BYTES <= SEGMENT_BYTES, "the largest entry fits a segment");
 const _: () =

@@ -39,7 +39,7 @@ const _: () = assert!(crate::model::limits::ENTRY_CHANGES_MAX <= 1 << ORDINAL_BI
 
 impl RecentCalls {
     /// How long an id is remembered at least, in milliseconds, unless there are too many.
-    pub const RETENTION_MS: u64 = 180_000;
+    pub const RETENTION_MS: u64 = crate::model::limits::CALL_RETENTION_MS;
 
     /// No calls; those before `now_ms` are unknown.
     pub fn since(now_ms: u64) -> Self {
