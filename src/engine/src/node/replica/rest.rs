@@ -1,5 +1,5 @@
 //! Resting replicas. The log of a split partition or a deleted table is kept for a day and seldom read, but even when
-//! idle, its group takes 200 KB of memory on every node that has a replica. So such a replica is stopped while it is
+//! idle, its group takes 140 KB of memory on every node that has a replica. So such a replica is stopped while it is
 //! unused, and the status shows its last state.
 //!
 //! The replica starts again when it is needed, and is available a moment later. It may be needed by a reader, a
