@@ -61,8 +61,8 @@ class Story:
             self.cluster.add(program)
         self.cluster.run(program, "cluster", "status", "--wait", "--nodes", str(len(self.cluster.nodes)))
 
-    def split(self, partitions):
-        for table in TABLES:
+    def split(self, partitions, tables=TABLES):
+        for table in tables:
             self.cluster.run(self.new, "table", "split", table, "--partitions", str(partitions))
 
     def wait_for_moves(self):
