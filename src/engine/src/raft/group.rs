@@ -483,6 +483,11 @@ impl Group {
     }
 
     async fn change_membership<T, E>(&self, change: impl Future<Output = Result<T, E>>) -> bool {
+        // A leader that is no voter any more leads for another moment, in which openraft does not expect such a change.
+        let me = NodeId(self.raft.metrics().borrow_watched().id);
+        if !self.status().voters.contains(&me) {
+            return false;
+        }
         self.wake();
         matches!(tokio::time::timeout(MEMBERSHIP_TIMEOUT, change).await, Ok(Ok(_)))
     }
