@@ -107,3 +107,17 @@ groups:
         annotations:
           summary: "{{ $value | humanize }} records were given up at {{ $labels.instance }}"
           description: "`watertable trigger failures` shows them, `watertable trigger redrive` delivers them again, if their trigger keeps them in a table."
+      - alert: WatertableArchiveBehind
+        expr: max by (table) (watertable_archive_lag_seconds) > 5 * 60
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "the archive is {{ $value | humanizeDuration }} behind on {{ $labels.table }}"
+          description: "A disaster would lose the changes since then. `watertable cluster status` says why."
+      - alert: WatertableArchiveFails
+        expr: watertable_archive_failing == 1
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot use the archive"
+          description: "`watertable cluster status` shows the store's error."

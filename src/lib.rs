@@ -21,12 +21,12 @@ pub mod rpc {
 // For the simulator and the tests. These may change in any version; `docs/architecture.md` describes them.
 #[doc(hidden)]
 pub use watertable_core::{
-    access, catalog, delivery, expression, health, partiql, partition, planner, stream,
+    access, archive, catalog, delivery, expression, health, partiql, partition, planner, stream,
 };
 #[cfg(feature = "server")]
 #[doc(hidden)]
 pub use {
     watertable_apis::server,
     watertable_commands::{cli, config},
-    watertable_engine::{encryption, http_client, log, node, peers, raft, runtime, storage, tls},
+    watertable_engine::{encryption, http_client, log, node, objects, peers, raft, runtime, storage, tls},
 };

@@ -1,5 +1,6 @@
 //! The actors: users of the cluster in a run.
 
+mod archivist;
 mod bank;
 mod bookkeeper;
 mod function;
@@ -86,6 +87,7 @@ pub async fn play(shared: Shared, number: usize, actor: Actor) {
         }
         Role::Sessions { partitions, pace_ms } => sessions::keep(cast, partitions, pace_ms).await,
         Role::Bank { partitions, pace_ms } => bank::keep(cast, partitions, pace_ms).await,
+        Role::Archivist(habits) => archivist::keep(cast, habits).await,
         Role::Prober { pace_ms } => prober::probe(cast, pace_ms).await,
         Role::Switcher { pace_ms } => switcher::switch(cast, pace_ms).await,
         Role::Indexer { batches, pace_ms } => indexer::change_indexes(cast, batches, pace_ms).await,

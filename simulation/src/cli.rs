@@ -112,6 +112,7 @@ impl Children {
             | Scenario::Delivery
             | Scenario::Service
             | Scenario::Transactions
+            | Scenario::Archive
             | Scenario::Leaders
             | Scenario::Races => Duration::from_secs(120),
             Scenario::Retention => Duration::from_secs(600),

@@ -13,6 +13,7 @@ pub fn marks_required(scenario: Scenario) -> &'static [&'static str] {
         Scenario::Delivery => DELIVERY,
         Scenario::Service => SERVICE,
         Scenario::Transactions => TRANSACTIONS,
+        Scenario::Archive => ARCHIVE,
         Scenario::Leaders => LEADERS,
         Scenario::Races => RACES,
         Scenario::Retention => RETENTION,
@@ -129,6 +130,20 @@ const TRANSACTIONS: &[&str] = &[
     "invariant: linearizable",
     "invariant: transactions",
     "path: a transfer was done",
+];
+
+const ARCHIVE: &[&str] = &[
+    "fault: clock",
+    "fault: disk_full",
+    "fault: kill",
+    "fault: splits",
+    "fault: store",
+    "invariant: restores",
+    "path: a backup was restored",
+    "path: a deleted table was restored",
+    "path: a message of the store was lost",
+    "path: a moment within a transaction was restored",
+    "path: records were read from the archive",
 ];
 
 const LEADERS: &[&str] = &[

@@ -1,11 +1,15 @@
 //! What the clients of a run did and saw. The invariants judge only this, not how it came about.
 
+mod archive;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use watertable::{
     client::{Record, SequenceNumber, StreamViewType},
     model::{AttributeName, AttributeValue, Item, KeySchema, Number},
 };
+
+pub use self::archive::{Archived, Content, Restored, Timed};
 
 /// Simulated microseconds since the run began; `NEVER`: it has not ended.
 pub type Micros = u64;
@@ -411,6 +415,8 @@ pub struct History {
     pub stuck: Vec<String>,
     /// Banks whose consumers reported a gap.
     pub uncounted: BTreeSet<u32>,
+    /// What the archivist did and saw.
+    pub archived: Archived,
     /// When faults were active: from, until.
     pub disturbed: Vec<(Micros, Micros)>,
     /// Those of them that lost or delayed messages of clients.

@@ -22,6 +22,7 @@ mod linearizable;
 mod never_unseen;
 mod no_invention;
 mod order_per_key;
+mod restores;
 mod retention;
 mod sequence_rises;
 pub mod show;
@@ -45,7 +46,7 @@ use crate::verdict::{Marks, Violation};
 type Check = fn(&History, &mut Marks) -> Result<(), Violation>;
 
 /// Simple checks come first: if several fail, their messages are the most useful.
-const CHECKS: [Check; 20] = [
+const CHECKS: [Check; 21] = [
     expiry::check,
     retention::check,
     sequence_rises::check,
@@ -57,6 +58,7 @@ const CHECKS: [Check; 20] = [
     batch_names::check,
     time_to_live::check,
     transactions::check,
+    restores::check,
     counted_once::check,
     image_chain::check,
     exactly_one::check,

@@ -18,7 +18,8 @@ use watertable::{
         format,
         id::{GroupId, NodeId},
     },
-    node::{self, Node, Settings},
+    node::{self, ArchiveKeys, ArchiveSettings, Node, Settings},
+    objects::Store,
     raft,
     rpc::Secret,
     runtime::{Environment, MasterKeys, Stores},
@@ -95,6 +96,24 @@ fn timing(plan: &Plan) -> raft::Timing {
     }
 }
 
+/// Half of all plans have keys, so that what fails only with encryption, or only without, shows in neighbouring seeds.
+fn keys(plan: &Plan) -> Option<MasterKeys> {
+    let current = "7".repeat(64).parse().expect("64 digits");
+    plan.seed.is_multiple_of(2).then_some(MasterKeys { current, former: None, envelope: None })
+}
+
+fn archive(plan: &Plan, store: Store) -> ArchiveSettings {
+    let usual = ArchiveSettings::default();
+    let Some(archive) = plan.archive else { return usual };
+    let keys = ArchiveKeys { current: keys(plan).map(|keys| keys.current.into()), former: Vec::new() };
+    ArchiveSettings {
+        shared: Some((store, keys)),
+        interval: Duration::from_millis(archive.interval_ms),
+        local_retention: archive.local_retention_ms.map_or(usual.local_retention, Duration::from_millis),
+        ..usual
+    }
+}
+
 /// A machine. Its disk survives crashes.
 pub struct Machine {
     /// Its name in the network.
@@ -147,10 +166,11 @@ pub fn address(number: usize) -> String {
 
 impl Machine {
     /// Creates a machine with an empty disk.
-    pub fn new(plan: &Plan, number: usize) -> Self {
+    pub fn new(plan: &Plan, number: usize, store: Store) -> Self {
         let settings = Settings {
             listen: address(number),
             advertise: None,
+            archive: archive(plan, store),
             data: "/data".into(),
             join: match number {
                 0 => Vec::new(),
@@ -170,12 +190,7 @@ impl Machine {
             token: None,
             tls: None,
             function_deny: Default::default(),
-            // Half of all plans, so that what fails only with encryption, or only without, shows in neighbouring seeds.
-            master_keys: plan.seed.is_multiple_of(2).then(|| MasterKeys {
-                current: "7".repeat(64).parse().expect("64 digits"),
-                former: None,
-                envelope: None,
-            }),
+            master_keys: keys(plan),
             cors: Vec::new(),
             tail_bytes: 1 << 20,
             segment_bytes: Some(plan.segment_bytes),

@@ -27,6 +27,7 @@ mod seeds;
 mod shrink;
 mod shuffle;
 mod stage;
+mod store;
 mod storm;
 mod switches;
 mod trace;

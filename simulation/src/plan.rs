@@ -2,6 +2,7 @@
 //!
 //! Each actor has its own seed, so leaving out one does not change what the others do.
 
+mod archive;
 mod costs;
 mod delivery;
 mod faults;
@@ -17,8 +18,9 @@ use std::{collections::BTreeSet, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
+pub use archive::{ArchivePlan, Archivist};
 pub use delivery::{FunctionPlan, Habits};
-pub use faults::{Fault, FaultKind};
+pub use faults::{Fault, FaultKind, StoreFault};
 pub use indexes::{Attribute, Held, IndexPlan};
 
 use crate::entropy::Random;
@@ -38,6 +40,8 @@ pub enum Scenario {
     Service,
     /// A few seconds of nothing but transactions.
     Transactions,
+    /// A few seconds of backups and restores, with a store that has faults, too.
+    Archive,
     /// One partition whose leader is attacked again and again.
     Leaders,
     /// A few seconds that aim at one narrow window. The seeds take the windows in turn.
@@ -162,6 +166,8 @@ pub enum Role {
         /// Longest pause between two operations of a clerk, ms.
         pace_ms: u64,
     },
+    /// Writes to two tables of its own, backs them up and restores them.
+    Archivist(Archivist),
     /// Checks now and then that each partition takes a write.
     Prober {
         /// Longest pause between two checks, ms.
@@ -257,6 +263,9 @@ pub struct Plan {
     /// The age at which shards roll over, ms; 0: never.
     #[serde(default)]
     pub rollover_ms: u64,
+    /// The archive, if the nodes have one.
+    #[serde(default)]
+    pub archive: Option<ArchivePlan>,
     /// The tables.
     pub tables: Vec<TablePlan>,
     /// The users of the cluster.
@@ -271,6 +280,11 @@ impl Plan {
         self.faults.iter().any(|fault| fault.jump_ms() > 0)
     }
 
+    /// Whether a disk gets full.
+    pub fn fills_disk(&self) -> bool {
+        self.faults.iter().any(|fault| matches!(fault.kind, FaultKind::DiskFull { .. }))
+    }
+
     /// The plan of a seed.
     pub fn from_seed(seed: u64, scenario: Scenario) -> Self {
         let plan = match scenario {
@@ -282,10 +296,16 @@ impl Plan {
             Scenario::Delivery => Self::delivery(seed).with_indexes(),
             Scenario::Service => Self::service(seed).with_indexes().with_bank(),
             Scenario::Transactions => Self::transactions(seed),
+            Scenario::Archive => Self::of_archive(seed),
             Scenario::Leaders => Self::leaders(seed),
             Scenario::Races => Self::races(seed),
             Scenario::Retention => Self::retention(seed),
         };
+        let plan = plan.with_archive(match scenario {
+            Scenario::Archive => 100,
+            Scenario::Short | Scenario::Trimming | Scenario::Delivery | Scenario::Service => 15,
+            Scenario::Transactions | Scenario::Leaders | Scenario::Races | Scenario::Retention => 0,
+        });
         // Most runs that aim at one window are left to do that.
         plan.with_growth(if matches!(scenario, Scenario::Leaders | Scenario::Races) { 15 } else { 40 })
             .with_lineage(if matches!(scenario, Scenario::Leaders | Scenario::Races) { 25 } else { 60 })
@@ -320,6 +340,7 @@ impl Plan {
             shares_clients: false,
             replace_after_ms: 0,
             rollover_ms: 0,
+            archive: None,
             move_rate: 0,
             faults: faults::any(&mut random, seed, nodes, faults_ms),
             tables,

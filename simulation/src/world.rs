@@ -24,6 +24,7 @@ use crate::{
     plan::{FaultKind, Plan},
     raft::Look,
     shuffle::Shuffle,
+    store::FaultyStore,
     storm::{Relay, Squall, Storm},
     verdict::Marks,
 };
@@ -43,6 +44,7 @@ const LIGHTNING: Duration = Duration::from_millis(500);
 pub struct World {
     pub sim: Sim<'static>,
     pub machines: Vec<Arc<Machine>>,
+    store: Arc<FaultyStore>,
     /// For the machines that come later.
     plan: Plan,
     /// Whether a machine has been replaced. Only one may be.
@@ -105,10 +107,13 @@ impl World {
             .ephemeral_ports(9_000..=65_535)
             .enable_random_order()
             .build();
-        let machines: Vec<_> = (0..plan.nodes).map(|number| Arc::new(Machine::new(plan, number))).collect();
+        let store = Arc::new(FaultyStore::new(plan.seed));
+        let machines: Vec<_> =
+            (0..plan.nodes).map(|number| Arc::new(Machine::new(plan, number, store.clone()))).collect();
         machines.iter().for_each(|machine| plug_in(&mut sim, machine));
         Self {
             sim,
+            store,
             plan: plan.clone(),
             has_replaced: false,
             leaving: Vec::new(),
@@ -200,6 +205,7 @@ impl World {
             | FaultKind::Clock { .. }
             | FaultKind::Replace { .. }
             | FaultKind::Join
+            | FaultKind::Store(_)
             | FaultKind::Splits { .. }
             | FaultKind::Moves { .. } => Vec::new(),
             FaultKind::IsolateLeader { group, .. } => {
@@ -372,6 +378,7 @@ impl World {
             FaultKind::Misreads { node, seed } => self.machines[*node].misread(Some(*seed)),
             FaultKind::Replace { node, is_lost } => self.replace(*node, *is_lost),
             FaultKind::Join => self.add_machine(),
+            FaultKind::Store(fault) => self.store.begin(*fault),
             FaultKind::Splits { seed } => self.shuffles.push(Shuffle::of_splits(*seed, self.plan.faults_ms)),
             FaultKind::Moves { seed } => self.shuffles.push(Shuffle::new(*seed, self.plan.faults_ms)),
         }
@@ -379,7 +386,7 @@ impl World {
 
     /// Starts a new machine, whose node joins the cluster.
     fn add_machine(&mut self) {
-        let machine = Arc::new(Machine::new(&self.plan, self.machines.len()));
+        let machine = Arc::new(Machine::new(&self.plan, self.machines.len(), self.store.clone()));
         plug_in(&mut self.sim, &machine);
         self.machines.push(machine);
         self.up_at.push(None);
@@ -483,6 +490,7 @@ impl World {
                 }
             }
             FaultKind::Misreads { node, .. } => self.machines[*node].misread(None),
+            FaultKind::Store(fault) => self.store.end(*fault),
             FaultKind::Moves { seed } | FaultKind::Splits { seed } => {
                 self.shuffles.retain(|shuffle| !shuffle.is_of(*seed))
             }

@@ -10,6 +10,7 @@ const PROTO: &str = "proto";
 #[expect(clippy::disallowed_methods, reason = "this is how cargo talks to a build script")]
 fn main() -> Result<(), Box<dyn Error>> {
     let files = [
+        "watertable/v1/backups.proto",
         "watertable/v1/cluster.proto",
         "watertable/v1/consumers.proto",
         "watertable/v1/items.proto",

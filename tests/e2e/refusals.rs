@@ -352,8 +352,8 @@ fn invalid_tables() -> Vec<Case> {
         (
             "retention too long",
             c,
-            with(vec![5 << 3, 0x81, 0xb8, 0x99, 0x29]),
-            "streams are kept for 1 s to 24 h (retention_ms from 1000 to 86400000), not 86400001 ms",
+            with(vec![5 << 3, 0x81, 0xa8, 0xfa, 0xa1, 0x0b]),
+            "streams are kept for 1 s to 35 days (retention_ms from 1000 to 3024000000), not 3024000001 ms",
         ),
         (
             "a stream without view type",

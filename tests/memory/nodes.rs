@@ -26,6 +26,7 @@ async fn start(join: Vec<String>) -> Node {
     let settings = Settings {
         listen: "127.0.0.1:0".to_owned(),
         advertise: None,
+        archive: Default::default(),
         data: "data".into(),
         join,
         zone: String::new(),

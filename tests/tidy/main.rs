@@ -27,21 +27,24 @@ const LAYERS: &[(&str, &str)] = &[
     ("tls", "catalog rpc"),
     ("raft", "model expression partition stream encryption log storage rpc peers"),
     ("runtime", "model encryption log storage rpc access tls platform http_client"),
+    ("objects", "rpc http_client"),
+    ("archive", "model partition catalog encryption objects runtime"),
     ("health", "model stream catalog"),
     ("planner", "model catalog"),
-    ("import", "model"),
+    ("import", "model partition::check_put catalog::archive"),
     ("telemetry", "model platform"),
     (
         "node",
-        "model expression partition stream delivery catalog log storage rpc raft runtime health planner access encryption tls telemetry peers http_client",
+        "model expression partition stream delivery catalog log storage rpc raft runtime health planner access encryption tls telemetry peers http_client archive objects",
     ),
     ("controller", "model catalog planner rpc partition storage raft health node runtime tls peers"),
     ("recovery", "model partition stream catalog log raft runtime storage node"),
     ("feeds", "model expression partition stream delivery catalog rpc runtime node telemetry http_client"),
+    ("backups", "model expression partition stream catalog log raft node archive objects import"),
     ("guard", "model stream access catalog rpc tls node feeds"),
     (
         "operations",
-        "model expression partiql partition stream delivery catalog health planner node feeds access rpc tls guard telemetry import",
+        "model expression partiql partition stream delivery catalog health planner node feeds access rpc tls guard telemetry import backups objects",
     ),
     (
         "grpc",
@@ -56,15 +59,15 @@ const LAYERS: &[(&str, &str)] = &[
     ("console", ""),
     (
         "server",
-        "model access catalog rpc runtime health node controller feeds operations aws dynamodb lambda grpc console tls guard telemetry",
+        "model access catalog rpc runtime health node controller feeds operations aws dynamodb lambda grpc console tls guard telemetry backups",
     ),
     ("client", "model stream access rpc"),
-    ("config", "rpc runtime tls"),
+    ("config", "rpc runtime tls objects"),
     ("terminal", "model stream client import"),
     ("bench", "model rpc client terminal"),
     (
         "cli",
-        "model partiql partition stream delivery rpc runtime node recovery feeds server client config terminal bench tls import catalog storage raft http_client",
+        "model partiql partition stream delivery rpc runtime node recovery feeds server client config terminal bench tls import catalog storage raft http_client archive objects",
     ),
 ];
 

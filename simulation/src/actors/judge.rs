@@ -41,7 +41,8 @@ pub async fn judge(shared: &Shared) -> Result<()> {
         });
         let trims = shared.plan().tables[table].retention_ms > 0;
         for (number, (arn, is_on)) in streams.iter().enumerate() {
-            let shards = match again(shared, async || read_all(shared, &client, arn, trims).await).await {
+            let shards = match again(shared, async || read_all(Some(shared), &client, arn, trims).await).await
+            {
                 // A stream that was turned off disappears with its last record.
                 Err(error) if trims && !is_on && is_gone(&error) => Vec::new(),
                 read => read.with_context(|| format!("{arn} is not read"))?,
@@ -121,11 +122,19 @@ fn is_trimmed(error: &Error) -> bool {
     error.reason() == "TrimmedDataAccessException"
 }
 
-async fn read_all(shared: &Shared, client: &Client, arn: &str, trims: bool) -> Result<Vec<ShardStory>> {
+/// Reads all shards of a stream. `noted`: where a glance at each of them is noted.
+pub(super) async fn read_all(
+    noted: Option<&Shared>,
+    client: &Client,
+    arn: &str,
+    trims: bool,
+) -> Result<Vec<ShardStory>> {
     let stream = client.describe_stream(arn).await?;
     let mut shards = Vec::<ShardStory>::new();
     for shard in stream.shards {
-        glance(shared, client, arn, &shard.id, Place::Horizon).await;
+        if let Some(shared) = noted {
+            glance(shared, client, arn, &shard.id, Place::Horizon).await;
+        }
         let records = read_shard(client, arn, &shard, trims).await?;
         let (id, parent, starting, ending) = (shard.id, shard.parent, shard.starting, shard.ending);
         // Shards are trimmed one by one. What is left of the ancestors of a trimmed one has expired, and is followed by a gap.

@@ -30,6 +30,7 @@ fn what_is_right_is_accepted_and_judged() {
         "counted_once",
         "delivered",
         "expiry",
+        "restores",
         "retention",
         "served",
         "time_to_live",

@@ -93,6 +93,17 @@ pub enum FaultKind {
     Moves { seed: u64 },
     /// While it lasts, some partitions are split, also while they move.
     Splits { seed: u64 },
+    /// The store of the archive is slow, or does not answer.
+    Store(StoreFault),
+}
+
+/// What happens to each request to the store, and to each response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoreFault {
+    /// How many of them are lost.
+    pub lost_percent: u64,
+    /// The longest that they take.
+    pub delay_ms: u64,
 }
 
 impl FaultKind {
@@ -148,6 +159,7 @@ impl FaultKind {
             Self::Join => "join",
             Self::Moves { .. } => "moves",
             Self::Splits { .. } => "splits",
+            Self::Store(_) => "store",
         }
     }
 }

@@ -35,6 +35,7 @@ impl Plan {
             shares_clients: false,
             replace_after_ms: 0,
             rollover_ms: 0,
+            archive: None,
             move_rate: 0,
             faults: faults(&mut random, nodes, faults_ms),
             tables,

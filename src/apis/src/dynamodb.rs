@@ -3,7 +3,8 @@
 //! - `dispatch` lists the operations. Each takes JSON and returns JSON; `server::endpoint` and `aws` do the HTTP.
 //! - `requests` defines the members of requests, `shape` checks them, and `violations` words what it finds;
 //!   `json`, `kind`, `value` parse them.
-//! - `items`, `tables` (with `options`, `policies` and `tags`) and `streams` connect requests and responses to the operations.
+//! - `items`, `tables` (with `options`, `policies` and `tags`), `streams`, `backups`, `restores` and `exports` connect
+//!   requests and responses to the operations.
 //!
 //! Invariants and decisions:
 //! - `aws::error` is the only table of errors.
@@ -13,7 +14,9 @@
 
 #![cfg_attr(not(test), warn(clippy::wildcard_enum_match_arm))] // handle each new variant explicitly
 
+mod backups;
 mod dispatch;
+mod exports;
 mod files;
 mod indexes;
 mod items;
@@ -21,6 +24,7 @@ mod json;
 mod options;
 mod policies;
 mod requests;
+mod restores;
 mod shape;
 mod statements;
 mod streams;

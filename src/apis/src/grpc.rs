@@ -8,6 +8,7 @@
 
 #![cfg_attr(not(test), warn(clippy::wildcard_enum_match_arm))] // each match that matters must handle a new variant
 
+mod backups;
 mod bundles;
 mod cluster;
 mod consumers;

@@ -75,7 +75,7 @@ impl From<Error> for Exception {
     fn from(error: Error) -> Self {
         let message = error.to_string();
         match error {
-            Error::Invalid(_) => Self::invalid(message),
+            Error::Invalid(_) | Error::Archive(..) => Self::invalid(message),
             Error::Denied(_) => Self("AccessDeniedException", 403, message),
             Error::NotFound(_) | Error::NoPolicy => Self("ResourceNotFoundException", 404, message),
             Error::LimitExceeded(_)

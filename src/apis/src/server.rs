@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use watertable_engine::{
-    controller,
+    backups, controller,
     feeds::Feeds,
     guard::Guard,
     node::{self, Node, Settings, StartError, StartedNode},
@@ -37,6 +37,7 @@ async fn run(settings: Settings, environment: Environment) -> Result<Node, Start
     let timing = settings.timing;
     let StartedNode { node, connections } = node::start(settings, environment).await?;
     controller::start(&node, timing);
+    backups::start(&node);
     let feeds = Feeds::start(node.clone());
     let services = grpc::routes();
     let json = grpc::Json::new(services.clone());

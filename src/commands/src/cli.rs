@@ -17,6 +17,7 @@ macro_rules! eprintln {
 }
 
 mod access_key;
+mod backup;
 mod cluster;
 mod consumer;
 mod delivery;
@@ -31,6 +32,7 @@ mod node;
 mod pages;
 mod placeholders;
 mod program;
+mod restore;
 mod sql;
 mod stream;
 mod table;

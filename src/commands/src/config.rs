@@ -4,7 +4,11 @@ use std::num::NonZero;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use watertable_engine::{runtime::KeySource, tls::Invitation};
+use watertable_engine::{
+    objects::{Location, S3Credentials},
+    runtime::KeySource,
+    tls::Invitation,
+};
 use watertable_wire::rpc::Secret;
 
 /// A node's configuration. Flags override the file; unknown keys of the file are refused.
@@ -42,6 +46,27 @@ pub struct Config {
     pub replace_after: String,
     /// The most that this node copies for moves of replicas, MiB a second.
     pub move_rate_mib: NonZero<u32>,
+    /// Where backups go: a directory that all nodes share, or `s3://BUCKET/PREFIX`. If absent, a single node keeps them in its
+    /// data directory.
+    pub archive: Option<Location>,
+    /// Where the key that encrypts the archive comes from: file:PATH, env:NAME or command:PROGRAM.
+    pub archive_key: Option<KeySource>,
+    /// The same for keys of older objects; `none` for objects that are not encrypted.
+    pub former_archive_keys: Vec<String>,
+    /// How often changes are archived: a duration.
+    pub archive_interval: String,
+    /// The most log that is kept only because it is not archived yet, MiB.
+    pub archive_backlog_mib: NonZero<u32>,
+    /// How long the records of a stream stay on the disks: a duration. A longer retention is served from the archive.
+    pub local_retention: String,
+    /// The buckets that exports and imports may name, each `NAME=DIRECTORY` or `NAME=s3://BUCKET/PREFIX`.
+    pub buckets: Vec<String>,
+    /// The address of the S3 server. If absent: AWS.
+    pub s3_endpoint: Option<String>,
+    /// Its region.
+    pub s3_region: String,
+    /// Where its credentials come from: `env`, `file:PATH` or `role`.
+    pub s3_credentials: S3Credentials,
     /// Endpoint for functions that are given by an AWS name or ARN: "http://host:port".
     pub function_endpoint: Option<String>,
     /// Addresses that triggers must not call: ranges, `private`, `loopback`, `metadata`.
@@ -87,6 +112,16 @@ impl Default for Config {
             shard_rollover: "4h".to_owned(),
             replace_after: "30m".to_owned(),
             move_rate_mib: const { NonZero::new(64).expect("it is not 0") },
+            archive: None,
+            archive_key: None,
+            former_archive_keys: Vec::new(),
+            archive_interval: "30s".to_owned(),
+            archive_backlog_mib: const { NonZero::new(8192).expect("it is not 0") },
+            local_retention: "24h".to_owned(),
+            buckets: Vec::new(),
+            s3_endpoint: None,
+            s3_region: "us-east-1".to_owned(),
+            s3_credentials: S3Credentials::default(),
             function_endpoint: None,
             function_deny: Vec::new(),
             tls: None,

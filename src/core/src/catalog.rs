@@ -1,5 +1,5 @@
 //! The cluster's own state machine: nodes, tables and their options, partitions and their replicas, streams,
-//! triggers, consumers and access keys. The progress of triggers and consumers is kept in the logs of their
+//! triggers, consumers, access keys, and what the archive holds. The progress of triggers and consumers is kept in the logs of their
 //! partitions; the catalog knows which shards they have begun and finished, and where they were last positioned.
 //!
 //! It is group 0, replicated like any partition, with a copy on every node. [`Catalog::apply`] is a pure function of
@@ -26,6 +26,7 @@
 #![cfg_attr(not(test), warn(clippy::wildcard_enum_match_arm))] // a new variant is decided on wherever it matters
 
 mod access;
+pub mod archive;
 mod command;
 mod consumer;
 #[cfg(test)]

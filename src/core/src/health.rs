@@ -3,9 +3,12 @@
 //! A pure function of the catalog, of which nodes are alive, and of what they report about their replicas. The command
 //! line, gRPC, `/health`, the console and the log all show its findings.
 
+mod archive;
 mod assess;
 mod findings;
 mod report;
 
 pub use assess::assess;
-pub use report::{ClusterView, Finding, GroupHealth, Health, NodeReport, ReplicaReport, Severity};
+pub use report::{
+    ArchiveReport, ClusterView, Finding, GroupHealth, Health, NodeReport, ReplicaReport, Severity,
+};

@@ -8,6 +8,7 @@
 #![cfg_attr(not(test), warn(unreachable_pub, clippy::too_many_lines))]
 
 pub mod access;
+pub mod archive;
 pub mod catalog;
 pub mod delivery;
 pub mod expression;

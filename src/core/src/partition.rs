@@ -84,12 +84,14 @@ pub use calls::RecentCalls;
 pub use capacity::{Units, read_units, write_units};
 pub use collection::{CollectionResize, collection_bytes, collection_key};
 pub use decision::{DECISION_RETENTION_MS, Decision, DecisionKeys, former_decisions, is_old_decision};
-pub use entry::{Change, Control, Entry, IndexFeedOrigin, IndexFeedPosition, Offset, SideEffects};
+pub use entry::{Change, Control, Entry, IndexFeedOrigin, IndexFeedPosition, Offload, Offset, SideEffects};
 pub(crate) use entry::{ExpiryBackfill, TransactionPart};
 pub use error::Error;
 pub use evaluate::{Evaluation, ItemWriteOutput, WriteRejection, evaluate, rebuild_output};
 pub use expiry::{backfill_expiry, expired_item, stale_expiry_keys};
-pub use index::{IndexFeedBatch, IndexSize, IndexState, are_too_large, check_put, index_entries};
+pub use index::{
+    HistoryStart, IndexFeedBatch, IndexSize, IndexState, are_too_large, check_put, index_entries,
+};
 pub use overlay::Overlay;
 pub use range::{
     KeyRange, LOCAL_INDEXES_MAX, Space, StartKeyError, all_ranges, check_start, index_range, item_key,
@@ -101,7 +103,9 @@ pub use readers::{Checkpoint, Checkpoints, ReaderId};
 pub use split::{Birth, Recount, Seal, recount};
 pub use stored::stored_item;
 pub use traces::{Traces, decided_about_ms};
-pub use transaction::{CancelReason, Lock, StepResult, TransactionStep, evaluate_step, lock_of, read_lock};
+pub use transaction::{
+    CancelReason, Commit, Lock, StepResult, TransactionStep, evaluate_step, lock_of, read_lock,
+};
 pub use view::{Batch, Span, View, Visit};
 pub use write::{CallAttempt, ReturnImage, Write, WriteAction};
 

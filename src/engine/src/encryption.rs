@@ -23,7 +23,7 @@ mod keys;
 mod sealer;
 mod tree;
 
-pub use keys::Encryption;
+pub use keys::{ArchiveKey, Encryption};
 pub(crate) use keys::{MasterKey, Wrapped};
 pub(crate) use sealer::Sealer;
 pub(crate) use tree::Needed;

@@ -1,4 +1,4 @@
-//! HTTP calls to other programs: the functions of triggers, and the destinations of records that triggers gave up on.
+//! HTTP calls to other programs: the functions of triggers, the destinations of records that they gave up on, and S3.
 //!
 //! Connections are made by the [`Connector`], and kept for the next call to the same place. `https` trusts the
 //! certificates that the machine trusts (`SSL_CERT_FILE` names others).
@@ -85,18 +85,23 @@ impl HttpClient {
         for (name, value) in headers {
             request.headers_mut().insert(name, value.clone());
         }
-        tokio::time::timeout(timeout, self.exchange(request))
+        tokio::time::timeout(timeout, self.exchange(request, ANSWER_BYTES_MAX))
             .await
             .map_err(|_| HttpError::TimedOut(timeout))?
     }
 
-    async fn exchange(&self, request: Request<Full<Bytes>>) -> Result<HttpAnswer, HttpError> {
+    /// Sends any request, and waits for an answer of at most `bytes_max`.
+    pub(crate) async fn exchange(
+        &self,
+        request: Request<Full<Bytes>>,
+        bytes_max: usize,
+    ) -> Result<HttpAnswer, HttpError> {
         let answer = self.0.request(request).await.map_err(|error| {
             let cause = innermost(&error);
             if error.is_connect() { HttpError::Unreachable(cause) } else { HttpError::Broken(cause) }
         })?;
         let (parts, body) = answer.into_parts();
-        let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
+        let body = Limited::new(body, bytes_max).collect().await;
         let body = body.map_err(|error| HttpError::Broken(error.to_string()))?.to_bytes();
         Ok(HttpAnswer { status: parts.status.as_u16(), headers: parts.headers, body })
     }

@@ -12,7 +12,8 @@
 //! - A bad entry does not end the reading. The caller decides whether to go on.
 //! - Everything is read piece by piece, within [`Limits`]. All of it blocks.
 //!
-//! Deliberately absent: binary Ion, `.xls` and `.ods` (their readers hold a whole sheet in memory), and access to S3.
+//! Deliberately absent: binary Ion, `.xls` and `.ods` (their readers hold a whole sheet in memory), and access to S3: `ImportTable`
+//! fetches its files elsewhere, and reads them by AWS's rules (`strict`).
 
 mod buffer;
 mod compression;
@@ -26,6 +27,7 @@ mod reader;
 mod schema;
 mod sheet;
 mod source;
+mod strict;
 #[cfg(test)]
 mod tests;
 
@@ -37,3 +39,4 @@ pub use options::{
 };
 pub use schema::{IndexDefinition, Schema};
 pub use source::Source;
+pub(crate) use strict::StrictReader;

@@ -2,6 +2,8 @@
 
 #![cfg_attr(not(test), warn(unreachable_pub, clippy::too_many_lines))]
 
+pub mod archive;
+pub mod backups;
 pub mod controller;
 pub mod encryption;
 pub mod feeds;
@@ -10,6 +12,7 @@ pub mod http_client;
 pub mod import;
 pub mod log;
 pub mod node;
+pub mod objects;
 pub mod operations;
 pub mod peers;
 mod platform;

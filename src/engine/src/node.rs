@@ -16,6 +16,7 @@
 //! | `routing/` | typed requests, their retries, and calls to and from other nodes |
 //! | `replica/` | the write loop of one partition's replica |
 //! | `shards/` | reading the log as a stream, copying items, trimming the log |
+//! | `archive/` | reaching the archive, and what partitions do for it |
 //! | `start`, `reconcile` | starting the node; starting and removing replicas as the catalog changes |
 //! | `usage`, `planning` | the size and load of partitions; what else the planner must know |
 //! | `admission`, `cluster`, `metrics` | limits on requests; status and health; counters |
@@ -36,6 +37,7 @@
 //! contents of items.
 
 mod admission;
+mod archive;
 mod catalog_machine;
 mod cluster;
 mod error;
@@ -51,8 +53,10 @@ mod shards;
 mod start;
 mod usage;
 
+pub use crate::archive::Keys as ArchiveKeys;
 pub use crate::raft::Role;
 pub use admission::Reservation;
+pub use archive::ArchiveSettings;
 pub use cluster::MemberState;
 pub use error::{Error, cancellation_code};
 pub(crate) use handle::NodeView;
@@ -68,6 +72,7 @@ pub use start::{Settings, StartError, StartedNode, start};
 
 // For `feeds`, which reads logs, `controller`, `recovery` and `server`.
 pub use admission::{AdmissionControl, REQUEST_MEMORY_MAX};
+pub(crate) use archive::partitions::{Fill, lacks_first_base};
 pub(crate) use catalog_machine::CatalogMachine;
 pub(crate) use replica::{
     handle::{Replica, SealRequest},
@@ -78,5 +83,6 @@ pub(crate) use routing::request::{
 };
 pub(crate) use shards::follow::IndexProgress;
 pub(crate) use shards::reader::time_of;
+pub(crate) use shards::trimmer::log_retention_ms;
 pub(crate) use shards::{PAGE_BYTES, project};
 pub(crate) use start::io_error;

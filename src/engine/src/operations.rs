@@ -14,12 +14,14 @@
 #![allow(missing_docs, reason = "members that are what their names say need no sentence")]
 
 pub mod access;
+pub mod backups;
 pub mod batch;
 pub mod capacity;
 pub mod cluster;
 pub mod collections;
 pub mod consumers;
 mod coordinator;
+pub mod exports;
 pub mod files;
 pub mod indexes;
 pub mod items;
@@ -27,6 +29,7 @@ pub mod mappings;
 pub mod parameters;
 pub mod policies;
 pub mod query;
+pub mod restores;
 mod selects;
 mod source;
 pub mod statements;

@@ -36,6 +36,7 @@
 //! Deliberately absent: splitting of large batches, caches of items.
 
 mod access;
+mod backups;
 mod bundles;
 mod call;
 mod consumers;
@@ -68,6 +69,9 @@ use std::sync::{
 };
 
 pub use access::*;
+pub use backups::{
+    Backup, BackupRestore, BackupStatus, MomentRestore, RecoveryWindow, Restore, RestoreStatus,
+};
 pub use consumers::{
     Consumed, ConsumedBatch, Consumer, ConsumerMember, ConsumerPhase, ConsumerShard, ConsumerStart,
     Consumption, OpenConsumer,

@@ -44,7 +44,7 @@ const SLED: Setup = Setup { name: "sled", flags: &["--engine", "sled"], cuts_cat
 const ENCRYPTED: Setup = Setup { name: "encrypted", flags: ENCRYPTION, since: (0, 2), ..NODE };
 
 #[expect(clippy::disallowed_methods, reason = "a test has no arguments")]
-fn variable(name: &str) -> Option<String> {
+pub fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }
 

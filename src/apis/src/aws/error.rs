@@ -17,8 +17,6 @@ pub(crate) enum Fault {
     Value(model::Error),
     /// The request is invalid; the message never gets an envelope (see `dynamodb::shape::violations`).
     Plain(String),
-    /// The table does not exist; in the words of operations on backups.
-    NoTable(String),
     /// The resource has no policy, or not the expected one; the message.
     NoPolicy(String),
     /// The body is not JSON or, with a message, its values have wrong kinds.
@@ -86,9 +84,6 @@ impl Fault {
             }
             Self::Value(error) => (400, VALIDATE, "ValidationException", Some(error.to_string())),
             Self::Plain(message) => (400, VALIDATE, "ValidationException", Some(message.clone())),
-            Self::NoTable(table) => {
-                (400, DYNAMODB, "TableNotFoundException", Some(format!("Table not found: {table}")))
-            }
             Self::NoPolicy(message) => (400, DYNAMODB, "PolicyNotFoundException", Some(message.clone())),
             Self::Serialization(message) => service("SerializationException", message.clone()),
             Self::UnknownOperation(target) => {
@@ -133,6 +128,7 @@ fn row(error: &Error) -> (u16, &'static str, &'static str) {
         Error::ConditionFailed { .. } => (400, DYNAMODB, "ConditionalCheckFailedException"),
         Error::Denied(_) => (400, SERVICE, "AccessDeniedException"),
         Error::NoPolicy => (400, DYNAMODB, "PolicyNotFoundException"),
+        Error::Archive(fault, _) => (400, DYNAMODB, fault.name()),
         Error::CollectionFull => (400, DYNAMODB, "ItemCollectionSizeLimitExceededException"),
         Error::Duplicate => (400, DYNAMODB, "DuplicateItemException"),
         Error::Conflict => (400, DYNAMODB, "TransactionConflictException"),

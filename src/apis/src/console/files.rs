@@ -24,6 +24,7 @@ macro_rules! files {
 
 files! {
     "audit.js",
+    "backups.js",
     "cluster.js",
     "consumers.js",
     "dialog.js",
@@ -54,6 +55,7 @@ files! {
     "table.js",
     "tables.js",
     "tail.js",
+    "timeline.js",
     "transfer.js",
     "trigger.js",
     "triggers.js",

@@ -5,7 +5,7 @@ use watertable_core::model::id::CallId;
 use watertable_engine::{guard::Guarded, node::Error};
 
 use super::{
-    files, items, json, policies,
+    backups, exports, files, items, json, policies, restores,
     shape::{
         At, Checked,
         violations::{Violations, Wording},
@@ -33,12 +33,13 @@ macro_rules! operations {
     (
         writes of items: $(($write_service:ident, $write:literal, $write_wording:ident) => $run_write:path,)*
         transactions of writes: $(($whole_service:ident, $whole:literal, $whole_wording:ident) => $run_whole:path,)*
+        repeated in descriptions: $(($echo_service:ident, $echo:literal, $echo_wording:ident) => $run_echo:path,)*
         all others: $(($service:ident, $operation:literal, $wording:ident) => $run:path,)*
     ) => {
         /// Whether a target names an operation.
         pub(crate) fn exists(target: &str) -> bool {
             const NAMES: &[(&str, &str)] =
-                &[$(($write_service, $write),)* $(($whole_service, $whole),)* $(($service, $operation),)*];
+                &[$(($write_service, $write),)* $(($whole_service, $whole),)* $(($echo_service, $echo),)* $(($service, $operation),)*];
             split(target) == (TABLES, "DescribeEndpoints") || NAMES.contains(&split(target))
         }
 
@@ -59,6 +60,9 @@ macro_rules! operations {
                 }),)*
                 $(($whole_service, $whole) => Box::pin(async move {
                     $run_whole(caller, request(body, Wording::$whole_wording)?, call).await
+                }),)*
+                $(($echo_service, $echo) => Box::pin(async move {
+                    $run_echo(caller, request(body, Wording::$echo_wording)?, body).await
                 }),)*
                 $(($service, $operation) => Box::pin(async move {
                     $run(caller, request(body, Wording::$wording)?).await
@@ -104,25 +108,40 @@ operations! {
     (TABLES, "ExecuteTransaction", Transaction) => statements::execute_transaction,
     (TABLES, "TransactWriteItems", Transaction) => transactions::write,
 
+    repeated in descriptions:
+    (TABLES, "ExportTableToPointInTime", Model) => exports::export,
+    (TABLES, "ImportTable", Model) => exports::import,
+
     all others:
     (TABLES, "BatchGetItem", Batch) => items::get_batch,
+    (TABLES, "CreateBackup", Model) => backups::create,
     (TABLES, "CreateTable", CreateTable) => tables::create,
+    (TABLES, "DeleteBackup", Model) => backups::delete,
     (TABLES, "DeleteResourcePolicy", Model) => policies::delete,
     (TABLES, "DeleteTable", Table) => tables::delete,
-    (TABLES, "DescribeContinuousBackups", Table) => tables::continuous_backups,
+    (TABLES, "DescribeBackup", Model) => backups::describe,
+    (TABLES, "DescribeContinuousBackups", Table) => backups::describe_continuous,
+    (TABLES, "DescribeExport", Model) => exports::describe_export,
+    (TABLES, "DescribeImport", Model) => exports::describe_import,
     (TABLES, "DescribeLimits", Model) => tables::limits,
     (TABLES, "DescribeTable", Table) => tables::describe,
     (TABLES, "DescribeTimeToLive", Table) => tables::time_to_live,
     (TABLES, "GetItem", Item) => items::get,
     (TABLES, "GetResourcePolicy", Model) => policies::get,
+    (TABLES, "ListBackups", Model) => backups::list,
+    (TABLES, "ListExports", Model) => exports::list_exports,
+    (TABLES, "ListImports", Model) => exports::list_imports,
     (TABLES, "ListTables", Model) => tables::list,
     (TABLES, "ListTagsOfResource", Model) => tags::list_tags,
     (TABLES, "PutResourcePolicy", Model) => policies::put,
     (TABLES, "Query", Item) => items::query,
+    (TABLES, "RestoreTableFromBackup", Model) => restores::from_backup,
+    (TABLES, "RestoreTableToPointInTime", Model) => restores::to_point_in_time,
     (TABLES, "Scan", Item) => items::scan,
     (TABLES, "TagResource", Model) => tags::tag,
     (TABLES, "TransactGetItems", Transaction) => transactions::get,
     (TABLES, "UntagResource", Model) => tags::untag,
+    (TABLES, "UpdateContinuousBackups", Table) => backups::update_continuous,
     (TABLES, "UpdateTable", Table) => tables::update,
     (TABLES, "UpdateTimeToLive", Table) => tables::update_time_to_live,
     (STREAMS, "DescribeStream", Model) => streams::describe,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use watertable_core::{
     catalog::{Billing, IndexCapacity, NewIndex, Table, TableIndex, TableStatus},
-    model::{AttributeName, Corrupt, KeyAttribute, KeySchema, KeyType, Projected, json::Object},
+    model::{AttributeName, Corrupt, IndexSchema, KeyAttribute, KeySchema, KeyType, Projected, json::Object},
     partition::{IndexLocation, IndexSize},
     stream::table_arn,
 };
@@ -51,7 +51,7 @@ fn definitions(definitions: List<AttributeDefinition>) -> Result<Definitions, Er
     Ok(kinds)
 }
 
-fn local(index: LocalSecondaryIndex) -> IndexSpec {
+pub(super) fn local(index: LocalSecondaryIndex) -> IndexSpec {
     let (name, keys) = (given(index.name).0.0, elements(given(index.key_schema).0.0));
     IndexSpec {
         name,
@@ -63,7 +63,7 @@ fn local(index: LocalSecondaryIndex) -> IndexSpec {
 }
 
 /// `is_provisioned`: whether the table has provisioned throughput.
-fn global(index: GlobalSecondaryIndex, is_provisioned: bool) -> IndexSpec {
+pub(super) fn global(index: GlobalSecondaryIndex, is_provisioned: bool) -> IndexSpec {
     let (name, keys) = (given(index.name).0.0, elements(given(index.key_schema).0.0));
     let throughput = match (index.throughput, is_provisioned) {
         (Some(booked), true) => throughput(booked).map(Some),
@@ -367,7 +367,7 @@ pub(super) fn indexes_out(
         }
         object.objects(member, indexes, |object, (name, index)| {
             object.text("IndexName", name);
-            index_out(object, index)?;
+            index_out(object, &index.schema)?;
             let size = sizes.get(name).copied().unwrap_or_default();
             object.unsigned("IndexSizeBytes", size.bytes);
             object.unsigned("ItemCount", size.items);
@@ -396,8 +396,8 @@ pub(super) fn key_schema_out<'a>(
     })
 }
 
-fn index_out(object: &mut Object<'_>, index: &TableIndex) -> Result<(), Corrupt> {
-    let schema = &index.schema;
+/// Describes the keys and the projection of an index.
+pub(super) fn index_out(object: &mut Object<'_>, schema: &IndexSchema) -> Result<(), Corrupt> {
     key_schema_out(object, &schema.partition, &schema.sort)?;
     object.object("Projection", |object| {
         match &schema.projected {

@@ -188,7 +188,7 @@ impl Changes {
 
 // ---- responses
 
-fn units_out(object: &mut Object<'_>, throughput: Throughput, names: [&str; 2]) {
+pub(super) fn units_out(object: &mut Object<'_>, throughput: Throughput, names: [&str; 2]) {
     object.unsigned(names[0], throughput.read);
     object.unsigned(names[1], throughput.write);
 }
@@ -233,17 +233,29 @@ pub(super) fn options_out(object: &mut Object<'_>, options: &Options, now_ms: u6
         })?;
     }
     object.boolean("DeletionProtectionEnabled", options.deletion_protected);
-    if let Some(Encryption::Kms { key }) = &options.encryption {
-        object.object("SSEDescription", |object| {
-            object.text("Status", "ENABLED");
-            object.text("SSEType", "KMS");
-            if let Some(key) = key {
-                object.text("KMSMasterKeyArn", key);
-            }
-            Ok(())
-        })?;
-    }
+    encryption_out(object, options)?;
     capacity_out(object, options.on_demand_throughput, options.warm_throughput, options.billing.provisioned())
+}
+
+pub(super) fn encryption_out(object: &mut Object<'_>, options: &Options) -> Result<(), Corrupt> {
+    let Some(Encryption::Kms { key }) = &options.encryption else { return Ok(()) };
+    object.object("SSEDescription", |object| {
+        object.text("Status", "ENABLED");
+        object.text("SSEType", "KMS");
+        if let Some(key) = key {
+            object.text("KMSMasterKeyArn", key);
+        }
+        Ok(())
+    })
+}
+
+pub(super) fn maximum_out(object: &mut Object<'_>, on_demand: Option<Maximum>) -> Result<(), Corrupt> {
+    let Some(Maximum { read, write }) = on_demand else { return Ok(()) };
+    object.object("OnDemandThroughput", |object| {
+        let units = [("MaxReadRequestUnits", read), ("MaxWriteRequestUnits", write)];
+        units.iter().for_each(|(name, units)| object.integer(name, units.unwrap_or(-1)));
+        Ok(())
+    })
 }
 
 /// Describes the other capacities of a table or an index. `provisioned`: its provisioned throughput, if it has one.
@@ -253,13 +265,7 @@ pub(super) fn capacity_out(
     warm: Option<Throughput>,
     provisioned: Option<Throughput>,
 ) -> Result<(), Corrupt> {
-    if let Some(Maximum { read, write }) = on_demand {
-        object.object("OnDemandThroughput", |object| {
-            let units = [("MaxReadRequestUnits", read), ("MaxWriteRequestUnits", write)];
-            units.iter().for_each(|(name, units)| object.integer(name, units.unwrap_or(-1)));
-            Ok(())
-        })?;
-    }
+    maximum_out(object, on_demand)?;
     let warm = super::warm::current(warm, provisioned);
     object.object("WarmThroughput", |object| {
         units_out(object, warm, ["ReadUnitsPerSecond", "WriteUnitsPerSecond"]);

@@ -2,7 +2,7 @@
 //! yet: requests for them are rejected as a whole.
 
 use watertable_core::{
-    catalog::{Billing, Options, OptionsChange, Table, TableStatus},
+    catalog::{Billing, Options, OptionsChange, Table, TableStatus, archive::Restore},
     model::{AttributeName, Corrupt, json::Object},
     partition::IndexSize,
     stream::{StreamArn, label_of, table_arn},
@@ -11,7 +11,7 @@ use watertable_engine::{
     guard::Guarded,
     node::Error,
     operations::{
-        policies,
+        policies, restores,
         tables::{self, NewTable},
     },
 };
@@ -27,6 +27,7 @@ use super::{
     requests::{
         CreateTable, ListTables, Nothing, OfTable, TimeToLiveSpecification, UpdateTable, UpdateTimeToLive,
     },
+    restores::summary_out,
     shape::{
         given, optional_word,
         violations::{invalid, invalid_parameter},
@@ -34,7 +35,6 @@ use super::{
     tags::tags,
     warm,
 };
-use crate::aws::error::Fault;
 
 /// Quotas of an account. Source: Amazon DynamoDB Developer Guide, "Service, account, and table quotas".
 const ACCOUNT_UNITS_MAX: u64 = 80_000;
@@ -42,11 +42,11 @@ const TABLE_UNITS_MAX: u64 = 40_000;
 
 // ---- requests
 
-fn refuse(what: &str, is_asked: bool) -> Result<(), Error> {
+pub(super) fn refuse(what: &str, is_asked: bool) -> Result<(), Error> {
     if is_asked { Err(invalid_parameter(&format!("{what} are not available here"))) } else { Ok(()) }
 }
 
-fn is_given<T>(list: &Option<List<T>>) -> bool {
+pub(super) fn is_given<T>(list: &Option<List<T>>) -> bool {
     list.as_ref().is_some_and(|list| !list.0.is_empty())
 }
 
@@ -78,17 +78,19 @@ fn stream_out(object: &mut Object<'_>, table: &Table) -> Result<(), Corrupt> {
 
 /// Describes a table with its current status.
 async fn table_out(caller: &Guarded, name: &'static str, table: &Table) -> Response {
-    described(caller, name, table, tables::status(caller, table), &Changing::new()).await
+    let restore = restores::of_table(caller, table);
+    described(caller, name, table, tables::status(caller, table), &Changing::new(), restore.as_ref()).await
 }
 
 /// Describes a table with this status. Sizes that are unknown at the moment are 0: the description may be the response to a
 /// change that is made, whatever becomes of this.
-async fn described(
+pub(super) async fn described(
     caller: &Guarded,
     name: &'static str,
     table: &Table,
     status: TableStatus,
     changing: &Changing,
+    restore: Option<&Restore>,
 ) -> Response {
     let IndexSize { items, bytes } = match status {
         TableStatus::Active | TableStatus::Updating => tables::size(caller, table).await.unwrap_or_default(),
@@ -111,6 +113,7 @@ async fn described(
             object.text("TableId", &tables::uuid(caller, table));
             options_out(object, &table.options, caller.now_ms())?;
             indexes::indexes_out(object, table, &sizes, status, changing)?;
+            restore.map_or(Ok(()), |restore| summary_out(object, restore))?;
             stream_out(object, table)
         })
     })
@@ -155,7 +158,7 @@ pub(super) async fn create(caller: &Guarded, request: CreateTable) -> Response {
     };
     let table = tables::create(caller, new).await?;
     // The response says CREATING even if the table is active by the time it arrives.
-    described(caller, "TableDescription", &table, TableStatus::Creating, &Changing::new()).await
+    described(caller, "TableDescription", &table, TableStatus::Creating, &Changing::new(), None).await
 }
 
 pub(super) async fn update(caller: &Guarded, request: UpdateTable) -> Response {
@@ -213,7 +216,7 @@ pub(super) async fn update(caller: &Guarded, request: UpdateTable) -> Response {
         if !updated.is_empty() {
             let table = tables::change_indexes(caller, now.name.clone(), updated, change).await?;
             let (table, status, changing) = indexes::just_begun(now, table);
-            return described(caller, "TableDescription", &table, status, &changing).await;
+            return described(caller, "TableDescription", &table, status, &changing, None).await;
         }
         changes.check()?;
     }
@@ -247,13 +250,8 @@ pub(super) async fn delete(caller: &Guarded, request: OfTable) -> Response {
     })
 }
 
-async fn found(caller: &Guarded, request: OfTable) -> Result<Table, Fault> {
-    let name = tables::parse_name(&given(request.table_name).0.0)?;
-    Ok(tables::find(caller, &name).await?)
-}
-
 pub(super) async fn describe(caller: &Guarded, request: OfTable) -> Response {
-    let table = found(caller, request).await?;
+    let table = tables::describe(caller, &tables::parse_name(&given(request.table_name).0.0)?).await?;
     table_out(caller, "Table", &table).await
 }
 
@@ -270,7 +268,7 @@ pub(super) async fn list(caller: &Guarded, request: ListTables) -> Response {
 }
 
 pub(super) async fn time_to_live(caller: &Guarded, request: OfTable) -> Response {
-    let table = found(caller, request).await?;
+    let table = tables::find(caller, &tables::parse_name(&given(request.table_name).0.0)?).await?;
     if tables::status(caller, &table) == TableStatus::Creating {
         return Err(invalid(
             "Cannot describe time to live while table is in CREATING state: Current table state is CREATING",
@@ -297,23 +295,6 @@ pub(super) async fn update_time_to_live(caller: &Guarded, request: UpdateTimeToL
             object.boolean("Enabled", enabled);
             object.text("AttributeName", attribute.as_str());
             Ok(())
-        })
-    })
-}
-
-pub(super) async fn continuous_backups(caller: &Guarded, request: OfTable) -> Response {
-    let name = given(request.table_name).0.0;
-    match tables::find(caller, &tables::parse_name(&name)?).await {
-        Err(Error::NotFound(_)) => return Err(Fault::NoTable(name)),
-        found => drop(found?),
-    }
-    respond(|object| {
-        object.object("ContinuousBackupsDescription", |object| {
-            object.text("ContinuousBackupsStatus", "DISABLED");
-            object.object("PointInTimeRecoveryDescription", |object| {
-                object.text("PointInTimeRecoveryStatus", "DISABLED");
-                Ok(())
-            })
         })
     })
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
+use watertable_core::catalog::archive::ArchiveFault;
 use watertable_engine::node::Error;
 
 const DOMAIN: &str = "watertable";
@@ -23,6 +24,10 @@ pub(crate) fn status(error: &Error) -> Status {
         Error::ConditionFailed { .. } => (Code::FailedPrecondition, "ConditionalCheckFailedException"),
         Error::Denied(_) => (Code::PermissionDenied, "AccessDeniedException"),
         Error::NoPolicy => (Code::NotFound, "PolicyNotFoundException"),
+        Error::Archive(fault, _) if fault.name().ends_with("NotFoundException") => {
+            (Code::NotFound, fault.name())
+        }
+        Error::Archive(fault, _) => (Code::FailedPrecondition, fault.name()),
         Error::CollectionFull => (Code::FailedPrecondition, "ItemCollectionSizeLimitExceededException"),
         Error::Duplicate => (Code::FailedPrecondition, "DuplicateItemException"),
         Error::Conflict => (Code::FailedPrecondition, "TransactionConflictException"),
@@ -52,6 +57,9 @@ pub(crate) fn status(error: &Error) -> Status {
 pub(super) fn of(status: &Status) -> Error {
     let reason = status.get_details_error_info().map(|info| info.reason).unwrap_or_default();
     let message = status.message().to_owned();
+    if let Some(fault) = ArchiveFault::ALL.into_iter().find(|fault| fault.name() == reason) {
+        return Error::Archive(fault, message);
+    }
     match (status.code(), reason.as_str()) {
         (Code::InvalidArgument, _) => Error::Invalid(message),
         (Code::PermissionDenied, _) => Error::Denied(message),
@@ -84,6 +92,7 @@ mod tests {
             (Error::ConditionFailed { item: None }, Code::FailedPrecondition),
             (Error::LimitExceeded("x".to_owned()), Code::FailedPrecondition),
             (Error::Trimmed, Code::FailedPrecondition),
+            (Error::Archive(ArchiveFault::BackupNotFound, "x".to_owned()), Code::NotFound),
             (Error::IteratorExpired, Code::FailedPrecondition),
         ] {
             let status = status(&error);

@@ -47,8 +47,15 @@ pub(crate) fn operation(name: &str) -> Option<MethodDescriptor> {
     .contains(&service);
     if !service.starts_with(PACKAGE)
         || is_left_out
-        || ["RemoveNode", "UpdatePlanner", "RecoverPartition", "CreateInvitation", "RotateSecret"]
-            .contains(&method)
+        || [
+            "RemoveNode",
+            "UpdatePlanner",
+            "RecoverPartition",
+            "CreateInvitation",
+            "RotateSecret",
+            "ResetArchive",
+        ]
+        .contains(&method)
     {
         return None;
     }

@@ -6,8 +6,8 @@ use watertable_engine::{guard::Guarded, node::Error};
 use watertable_wire::rpc::wire::{
     DESCRIPTORS,
     v1::{
-        access_keys_server, cluster_server, consumers_server, items_server, statements_server,
-        streams_server, tables_server, transactions_server, triggers_server,
+        access_keys_server, backups_server, cluster_server, consumers_server, items_server,
+        statements_server, streams_server, tables_server, transactions_server, triggers_server,
     },
 };
 
@@ -20,7 +20,7 @@ const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
 const SOUND: &str = "descriptors decode";
 
 /// The services whose health is reported; "" is the node as a whole.
-pub(crate) const SERVICES: [&str; 10] = [
+pub(crate) const SERVICES: [&str; 11] = [
     "",
     items_server::SERVICE_NAME,
     tables_server::SERVICE_NAME,
@@ -31,6 +31,7 @@ pub(crate) const SERVICES: [&str; 10] = [
     consumers_server::SERVICE_NAME,
     access_keys_server::SERVICE_NAME,
     cluster_server::SERVICE_NAME,
+    backups_server::SERVICE_NAME,
 ];
 
 /// All services but that of health, which `server` adds.
@@ -60,6 +61,7 @@ pub(crate) fn routes() -> Routes {
         .add_service(service!(consumers_server::ConsumersServer<Services>))
         .add_service(service!(access_keys_server::AccessKeysServer<Services>))
         .add_service(service!(cluster_server::ClusterServer<Services>))
+        .add_service(service!(backups_server::BackupsServer<Services>))
 }
 
 /// The services. They have no node of their own: each request carries its admitted caller.

@@ -154,7 +154,7 @@ async fn describe(
     request: v1::DescribeTableRequest,
 ) -> Result<v1::DescribeTableResponse, Error> {
     let name = TableName::parse(&request.table_name)?;
-    let table = tables::find(caller, &name).await?;
+    let table = tables::describe(caller, &name).await?;
     let mut described = table_out(caller, &table);
     if request.measure_indexes && !table.indexes.is_empty() {
         measured_out(&mut described.indexes, &measure(caller, &table).await);

@@ -1,5 +1,6 @@
 //! The commands that run a node or act on its data directory, and what they share.
 
+pub(super) mod archive;
 pub(super) mod founding;
 pub(super) mod logging;
 pub(super) mod proxy;

@@ -7,11 +7,11 @@ use futures::future::LocalBoxFuture;
 use tokio::runtime::Builder;
 
 use super::{
-    Error, Global, access_key, cluster, consumer, demo, error,
+    Error, Global, access_key, backup, cluster, consumer, demo, error,
     escape::escape,
     export, item, load,
     node::{proxy, recover, serve},
-    sql, stream, table, trigger, verify,
+    restore, sql, stream, table, trigger, verify,
 };
 use crate::bench;
 
@@ -51,6 +51,11 @@ enum Command {
     ///
     /// `load` and AWS's ImportTable read it. Items that change meanwhile are written as they were before or after.
     Export(export::Arguments),
+    /// Make, list, check and delete backups, and turn point-in-time recovery on and off.
+    #[command(subcommand)]
+    Backup(backup::Command),
+    /// Restore tables from a backup, or to a moment.
+    Restore(restore::Arguments),
     /// Turn streams on and off, describe them and follow them.
     #[command(subcommand)]
     Stream(stream::Command),
@@ -122,6 +127,8 @@ fn run(arguments: Arguments) -> LocalBoxFuture<'static, Result<(), Error>> {
         Command::Serve(arguments) => Box::pin(serve::run(*arguments, global.access_key)),
         Command::Proxy(arguments) => Box::pin(async move { proxy::run(&global, arguments).await }),
         Command::Export(arguments) => Box::pin(async move { export::run(&global, arguments).await }),
+        Command::Backup(command) => Box::pin(async move { backup::run(&global, command).await }),
+        Command::Restore(arguments) => Box::pin(async move { restore::run(&global, arguments).await }),
         Command::Demo(arguments) => Box::pin(demo::run(arguments)),
         Command::Table(command) => Box::pin(async move { table::run(&global, command).await }),
         Command::Item(command) => Box::pin(async move { item::run(&global, command).await }),

@@ -120,7 +120,7 @@ pub(super) struct Shape {
     /// Turn on a stream with KEYS_ONLY, NEW_IMAGE, OLD_IMAGE or NEW_AND_OLD_IMAGES.
     #[arg(long, value_parser = parse_view, value_name = "VIEW")]
     pub stream: Option<StreamViewType>,
-    /// How long to keep stream records, 1s to 24h.
+    /// How long to keep stream records, 1s to 35d; more than 24h are served from the archive.
     #[arg(long, value_parser = time::parse_duration, default_value = "24h", value_name = "DURATION")]
     pub retention: Duration,
 }

@@ -240,7 +240,7 @@ impl Catalog {
                 }
             }
             AccessCommand::SetPolicy { table: name, stream_ms, policy, expected } => {
-                let table = stream_ms.map_or(self.table(&name), |ms| self.table_of_stream(&name, ms));
+                let table = stream_ms.map_or(self.usable_table(&name), |ms| self.table_of_stream(&name, ms));
                 let table = table.map(|table| table.id).and_then(|id| self.tables.get_mut(&id));
                 let table = table.ok_or(Refusal::NoTable(name))?;
                 let policies = &mut table.options.policies;

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     AccessCommand, AccessKey, Claim, ConsumerCommand, IndexCommand, MemberCommand, MoveCommand, Options,
-    OptionsChange, Refusal, ReportedSeal, SplitCommand, TriggerCommand,
+    OptionsChange, Refusal, ReportedSeal, SplitCommand, TriggerCommand, archive::ArchiveCommand,
 };
 use crate::{
     model::{
@@ -167,6 +167,13 @@ pub enum Command {
     Moves(MoveCommand),
     /// A command about splits. Since format 10.
     Split(SplitCommand),
+    /// A command about the archive. Since format 11.
+    Archive {
+        /// The command.
+        command: ArchiveCommand,
+        /// Now, ms since 1970.
+        now_ms: u64,
+    },
 }
 
 impl Command {
@@ -232,4 +239,11 @@ pub enum Outcome {
     },
     /// The command was rejected and changed nothing.
     Refused(Refusal),
+}
+
+impl Outcome {
+    /// The table that was created or changed.
+    pub fn table(&self) -> Option<TableId> {
+        if let Self::Table(id) = self { Some(*id) } else { None }
+    }
 }

@@ -128,7 +128,7 @@ impl Table {
         let expiry = self.expiry.clone();
         let expiry = expiry.map(|(attribute, generation)| Expiry { attribute, generation, first_hash });
         let all = Arc::new(self.indexes.iter().map(known).collect());
-        Indexes { revision: self.index_revision, all, expiry }
+        Indexes { revision: self.index_revision, all, expiry, history: self.archiving.history }
     }
 
     /// Whether an index that was added does not have all older items yet.
@@ -235,7 +235,7 @@ impl Catalog {
     }
 
     fn delete_index(&mut self, table: TableName, name: String) -> Result<Outcome, Refusal> {
-        let known = self.table(&table).ok_or_else(|| Refusal::NoTable(table.clone()))?;
+        let known = self.usable_table(&table).ok_or_else(|| Refusal::NoTable(table.clone()))?;
         let (id, is_known) = (known.id, known.indexes.contains_key(&name));
         let is_built = |name: &String| known.indexes.get(name).is_none_or(|index| index.missing.is_empty());
         // One that is being built can always be deleted, to give it up.
@@ -265,7 +265,7 @@ impl Catalog {
         enabled: bool,
     ) -> Result<Outcome, Refusal> {
         let invalid = |reason: String| Err(Refusal::Invalid(reason));
-        let id = self.table(name).ok_or_else(|| Refusal::NoTable(name.clone()))?.id;
+        let id = self.usable_table(name).ok_or_else(|| Refusal::NoTable(name.clone()))?.id;
         let table = self.tables.get_mut(&id).ok_or_else(|| Refusal::NoTable(name.clone()))?;
         match &table.expiry {
             Some((current, _)) if *current != attribute => {
@@ -321,6 +321,7 @@ impl Catalog {
             expiry: None,
             index_of: Some(of),
             parents: BTreeMap::new(),
+            archiving: Default::default(),
         };
         self.tables.insert(id, index_table);
         id

@@ -112,6 +112,12 @@ impl Catalog {
         if self.nodes.len() == 1 {
             return refused(format!("node {node} is the only one: no other could take over its replicas"));
         }
+        if self.archive.home == Some(node) && !absent.contains(&node) && self.archive.has_own_records() {
+            return refused(format!(
+                "the backups are in the data directory of node {node}: first start all nodes with --archive, so that they \
+                 move there"
+            ));
+        }
         let is_present = |other: &&NodeId| **other != node && !absent.contains(other);
         let others: Vec<&NodeId> = self.nodes.keys().filter(is_present).collect();
         if 2 * others.len() < self.nodes.len() {
@@ -219,6 +225,10 @@ impl Catalog {
         let affected: BTreeSet<TableId> = affected.iter().map(of).collect();
         for table in affected {
             self.rebuild_indexes(table, None); // they may lack entries, or have some of lost items
+        }
+        // The old cluster may live on, and still own its folder.
+        if !self.archive.is_unused() {
+            self.open_folder(self.archive.home.filter(|home| *home == me), "the cluster was recovered");
         }
     }
 

@@ -280,6 +280,7 @@ impl Catalog {
         if self.tables.get(&table).is_some_and(|table| table.deleted_ms.is_none()) {
             self.rebuild_indexes(table, absent); // they may lack entries, or have some of lost items
         }
+        self.restart_archiving(table, "a partition was recovered", now_ms);
     }
 
     fn assign(&mut self, assignment: Assignment, now_ms: u64) {

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::archive::ArchiveFault;
 use crate::model::{
     TableName,
     id::{NodeId, TriggerId},
@@ -117,6 +118,9 @@ pub enum Refusal {
         "Resource-based policy not found for the provided ResourceArn, or its revision is not the expected one"
     )]
     NoPolicy,
+    /// A backup, restore, export or import is refused. Since format 11.
+    #[error("{1}")]
+    Archive(ArchiveFault, String),
 }
 
 impl Refusal {

@@ -255,6 +255,7 @@ impl Catalog {
         }
         table.replace_partition(group, &children);
         table.continue_streams(group, &children, seal.shard, newest_stream_ms);
+        self.archive_children(parent.table, group, &children);
         if let Some(parent) = self.partitions.get_mut(&group) {
             parent.split =
                 Some(Split::Done { children, voters, sealed_ms: seal.sealed_ms, is_complete: false });

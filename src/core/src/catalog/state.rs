@@ -7,7 +7,9 @@ use serde::{Deserialize, Serialize};
 use super::{
     AccessKey, AuditEvent, Authority, Billing, Command, Consumer, ConsumerKey, MemberCommand, Options,
     OptionsChange, Outcome, Placement, Refusal, Rotation, Share, Split, Stream, StreamStatus, TableIndex,
-    Trigger, map::Map,
+    Trigger,
+    archive::{Archive, Archiving},
+    map::Map,
 };
 use crate::model::{
     AttributeName, HashRange, IndexLocation, KeySchema, StreamViewType, TableName, format,
@@ -78,6 +80,9 @@ pub struct Catalog {
     /// only once, so a cluster that began in one leaves this to its operator. Since format 10.
     #[serde(default)]
     pub splits_automatically: bool,
+    /// What the archive holds. Since format 11.
+    #[serde(default, skip_serializing_if = "Archive::is_unused")]
+    pub archive: Archive,
 }
 
 /// A member of the cluster.
@@ -117,7 +122,7 @@ pub struct Table {
     /// Its secondary indexes, by name.
     #[serde(default)]
     pub indexes: BTreeMap<String, TableIndex>,
-    /// Rises whenever an index is created or deleted.
+    /// Rises with every change of what its partitions log: its indexes, its time to live, its history.
     #[serde(default)]
     pub index_revision: u64,
     /// If items expire: the attribute that says when, and the revision that enabled it.
@@ -129,6 +134,9 @@ pub struct Table {
     /// The parent of each partition that has come from a split, until the parent retires. Since format 10.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub parents: BTreeMap<GroupId, GroupId>,
+    /// What the archive does for it. Since format 11.
+    #[serde(default, skip_serializing_if = "Archiving::is_initial")]
+    pub archiving: Archiving,
 }
 
 impl Table {
@@ -141,7 +149,7 @@ impl Table {
 /// The status of a table. Derived, never stored, so that there is only one source of truth.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TableStatus {
-    /// Some partition has not had a leader yet.
+    /// Some partition has not had a leader yet, or a job fills the table.
     Creating,
     /// In use.
     Active,
@@ -196,6 +204,11 @@ impl Catalog {
         self.tables.get(self.names.get(name)?)
     }
 
+    /// A table that clients can use: it is not deleted, and no job fills it.
+    pub fn usable_table(&self, name: &TableName) -> Option<&Table> {
+        self.table(name).filter(|table| table.archiving.filled_by.is_none())
+    }
+
     /// The status of a table.
     pub fn status(&self, table: &Table) -> TableStatus {
         if table.deleted_ms.is_some() {
@@ -203,7 +216,7 @@ impl Catalog {
         }
         let has_leader =
             |group| self.partitions.get(group).is_some_and(|partition| partition.leader.is_some());
-        if !table.partitions.iter().all(has_leader) {
+        if table.archiving.filled_by.is_some() || !table.partitions.iter().all(has_leader) {
             return TableStatus::Creating;
         }
         let global = table.indexes.values().filter_map(|index| match index.location {
@@ -245,6 +258,7 @@ impl Catalog {
         };
         let before = std::mem::replace(self, next);
         if affects_tables {
+            self.follow_archive(&before);
             self.follow_tables(&before);
             self.raise_format();
             self.count_shares(&before);
@@ -310,6 +324,7 @@ impl Catalog {
             }
             Command::Moves(command) => self.change_moves(command, absent),
             Command::Split(command) => Ok(self.change_splits(command)),
+            Command::Archive { command, now_ms } => self.change_archive(command, now_ms, absent),
             Command::Trigger(command) => self.change_trigger(command),
             Command::Consumer(command) => self.change_consumer(command),
             Command::Member(command) => self.change_members(command, absent.unwrap_or(&BTreeSet::new())),
@@ -404,6 +419,7 @@ impl Catalog {
             expiry: None,
             index_of: None,
             parents: BTreeMap::new(),
+            archiving: Archiving::default(),
         };
         self.tables.insert(id, table);
         self.names.insert(name, id);
@@ -442,7 +458,7 @@ impl Catalog {
 
     /// The table, if it is neither being created nor changed.
     pub(super) fn idle_table(&self, name: &TableName) -> Result<TableId, Refusal> {
-        let table = self.table(name).ok_or_else(|| Refusal::NoTable(name.clone()))?;
+        let table = self.usable_table(name).ok_or_else(|| Refusal::NoTable(name.clone()))?;
         let busy = |verb: &str| Refusal::TableBusy { name: name.clone(), verb: verb.to_owned() };
         match self.status(table) {
             TableStatus::Active => Ok(table.id),
@@ -478,7 +494,7 @@ impl Catalog {
         remove: &[String],
     ) -> Result<Outcome, Refusal> {
         let missing = || Refusal::NoTable(name.clone());
-        let id = self.table(name).ok_or_else(missing)?.id;
+        let id = self.usable_table(name).ok_or_else(missing)?.id;
         let table = self.tables.get_mut(&id).ok_or_else(missing)?;
         let mut options = table.options.clone();
         options.tags.extend(set);
@@ -496,6 +512,9 @@ impl Catalog {
         now_ms: u64,
         allows_creating: bool,
     ) -> Result<Outcome, Refusal> {
+        if self.table(&name).is_some_and(|table| table.archiving.filled_by.is_some()) {
+            return Err(Refusal::TableBusy { name, verb: "created".to_owned() });
+        }
         if self.table(&name).is_some_and(|table| table.builds_index() && !table.options.deletion_protected) {
             return Err(Refusal::TableBusy { name, verb: "indexed".to_owned() });
         }
@@ -520,7 +539,11 @@ impl Catalog {
         Ok(Outcome::Table(id))
     }
 
+    /// Forgets a table, unless its history still needs its partitions.
     pub(super) fn forget_table(&mut self, id: TableId) {
+        if self.tables.get(&id).is_some_and(|table| table.archiving.history.is_some()) {
+            return;
+        }
         if let Some(table) = self.tables.remove(&id) {
             for group in table.groups() {
                 self.partitions.remove(&group);

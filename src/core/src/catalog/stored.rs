@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `cluster` | everything that is not in the maps below |
 //! | `name/`, `table/`, `partition/`, `trigger/`, `consumer/`, `used/`, `audit/`, each followed by a key of that map | the map's value for the key |
+//! | `history/`, `archived/`, `backup/`, `job/`, `unswept/`, likewise | the same for the maps of the archive |
 //!
 //! Other keys in the same store are ignored.
 
@@ -12,7 +13,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{Catalog, map::Map};
+use super::{Catalog, archive::Archive, map::Map};
 use crate::model::format::{self, Unreadable};
 
 /// Keys with their new values; `None`: the key is deleted.
@@ -35,13 +36,28 @@ impl Catalog {
         compare("consumer/", &self.consumers, &before.consumers, &mut writes);
         compare("used/", &self.used_ms, &before.used_ms, &mut writes);
         compare("audit/", &self.audit, &before.audit, &mut writes);
+        let (archive, before) = (&self.archive, &before.archive);
+        compare("history/", &archive.histories, &before.histories, &mut writes);
+        compare("archived/", &archive.progress, &before.progress, &mut writes);
+        compare("backup/", &archive.backups, &before.backups, &mut writes);
+        compare("job/", &archive.jobs, &before.jobs, &mut writes);
+        compare("unswept/", &archive.unswept, &before.unswept, &mut writes);
         writes
     }
 
     /// Reads a stored catalog.
     pub fn from_stored(stored: &BTreeMap<Bytes, Bytes>) -> Result<Self, Unreadable> {
         let cluster = stored.get(CLUSTER).map(|value| format::decode(value)).transpose()?;
+        let cluster: Self = cluster.unwrap_or_default();
         Ok(Self {
+            archive: Archive {
+                histories: read("history/", stored)?,
+                progress: read("archived/", stored)?,
+                backups: read("backup/", stored)?,
+                jobs: read("job/", stored)?,
+                unswept: read("unswept/", stored)?,
+                ..cluster.archive.clone()
+            },
             names: read("name/", stored)?,
             tables: read("table/", stored)?,
             partitions: read("partition/", stored)?,
@@ -49,12 +65,14 @@ impl Catalog {
             consumers: read("consumer/", stored)?,
             used_ms: read("used/", stored)?,
             audit: read("audit/", stored)?,
-            ..cluster.unwrap_or_default()
+            ..cluster
         })
     }
 
     fn without_maps(&self) -> Self {
+        let Archive { folder, home, is_marked, version, .. } = self.archive.clone();
         Self {
+            archive: Archive { folder, home, is_marked, version, ..Archive::default() },
             names: Map::default(),
             tables: Map::default(),
             partitions: Map::default(),

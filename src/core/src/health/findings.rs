@@ -26,6 +26,7 @@ pub(crate) fn of(catalog: &Catalog, view: &ClusterView, groups: &[GroupHealth]) 
     findings.extend(describer.node_findings());
     findings.extend(describer.change_findings());
     findings.extend(describer.security_findings());
+    findings.extend(super::archive::findings(catalog, view));
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity)); // stable: equally bad ones keep their order
     findings
 }
@@ -297,7 +298,7 @@ fn are(count: usize, whose: &str) -> String {
     format!("{whose} {}", if count == 1 { "is" } else { "are" })
 }
 
-fn finding(severity: Severity, text: impl Into<String>, advice: impl Into<String>) -> Finding {
+pub(super) fn finding(severity: Severity, text: impl Into<String>, advice: impl Into<String>) -> Finding {
     let text = text.into();
     let mut letters = text.chars();
     let text = letters.next().map_or_else(String::new, |first| first.to_uppercase().chain(letters).collect());
@@ -305,7 +306,7 @@ fn finding(severity: Severity, text: impl Into<String>, advice: impl Into<String
 }
 
 /// `a`, `a and b`, `a, b and 7 more`.
-fn listed(mut names: Vec<String>) -> String {
+pub(super) fn listed(mut names: Vec<String>) -> String {
     let more = names.len().saturating_sub(NAMES_MAX);
     if more > 0 {
         names.truncate(NAMES_MAX);

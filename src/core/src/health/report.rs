@@ -14,8 +14,24 @@ pub struct NodeReport {
     /// Whether its data directory is encrypted.
     #[serde(default)]
     pub is_encrypted: bool,
+    /// How it fares with the archive.
+    #[serde(default)]
+    pub archive: ArchiveReport,
     /// Its replicas, the catalog's among them.
     pub replicas: BTreeMap<GroupId, ReplicaReport>,
+}
+
+/// What a node reports about the archive.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ArchiveReport {
+    /// Whether it was given a store outside its data directory.
+    pub is_shared: bool,
+    /// Why it cannot use the archive.
+    pub failure: Option<String>,
+    /// Whether its store lacks this cluster's folder.
+    pub is_another: bool,
+    /// Why it cannot read the records of another cluster.
+    pub unreadable: Option<String>,
 }
 
 /// What a node reports about one of its replicas.
@@ -44,6 +60,10 @@ pub struct ClusterView {
     pub reports: BTreeMap<NodeId, NodeReport>,
     /// Whether findings call tables by their numbers, not their names: for the log of an encrypted node.
     pub hides_names: bool,
+    /// Now, ms since 1970.
+    pub now_ms: u64,
+    /// How often changes are archived, milliseconds.
+    pub archive_interval_ms: u64,
 }
 
 /// How bad a finding is.

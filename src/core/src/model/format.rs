@@ -19,7 +19,9 @@ use serde::{Deserialize, Serialize};
 use super::unpack::Decoder;
 
 /// The newest format that this version knows. It writes all values in this format.
-pub const NEWEST: u8 = SPLITS;
+pub const NEWEST: u8 = ARCHIVE;
+/// The first format with the archive: backups, restores, exports, imports, and streams that reach back.
+pub const ARCHIVE: u8 = 11;
 /// The first format in which partitions split, shards roll over, and decisions are stored by their home item.
 pub const SPLITS: u8 = 10;
 /// The first format in which the planner moves replicas, and nodes delete those that have moved.

@@ -34,6 +34,10 @@ id! {
     /// A table. A table created again under the same name gets a new id.
     TableId
 }
+id! {
+    /// A span of time for which the archive has every change of a table. Unique among all clusters.
+    HistoryId
+}
 
 /// A transaction, or one attempt of it: a random number, or one made from a client's token.
 #[derive(

@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use super::codec;
 use super::error::{Corrupt, Error};
-use super::id::TableId;
+use super::id::{HistoryId, TableId};
 use super::item::Item;
 use super::key::{
     END_BYTES, HASH_BYTES, KeyAttribute, KeySchema, PartFault, put_hash, put_part, take_part, without_hash,
@@ -68,6 +68,10 @@ pub struct Indexes {
     /// Whether items expire, and when.
     #[serde(default)]
     pub expiry: Option<Expiry>,
+    /// The history in the archive that changes go into. Since format 11.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub history: Option<HistoryId>,
 }
 
 /// An index of a table.

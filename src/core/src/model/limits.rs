@@ -85,6 +85,9 @@ pub const ITERATOR_LIFE_MS: u64 = 15 * 60 * 1000;
 
 /// How long a record stays readable after its write, in milliseconds: 24 hours. DynamoDB's.
 pub const RETENTION_MS: u64 = 24 * 60 * 60 * 1000;
+/// How far point-in-time recovery, and a stream in the archive, can reach back. Source: Amazon DynamoDB Developer Guide,
+/// "Point-in-time backups for DynamoDB".
+pub const ARCHIVE_RETENTION_MS: u64 = 35 * RETENTION_MS;
 
 /// Records are deleted at most this long after their retention ended, in milliseconds: 4 hours. Ours.
 pub const TRIM_DELAY_MS_MAX: u64 = 4 * 60 * 60 * 1000;

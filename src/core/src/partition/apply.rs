@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Birth, Checkpoints, IndexSize, IndexState, RecentCalls, Seal,
-    entry::{Body, Changes, Control, Entry, Offset},
+    entry::{Body, Changes, Control, Entry, Offload, Offset},
     expiry,
 };
 use crate::{
@@ -32,6 +32,9 @@ pub struct State {
     /// Where the trimmed changes end, if that is known: a reader that has got there has missed nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trimmed_end: Option<Offset>,
+    /// The part of the log above the trim horizon that is only in the archive. Since format 11.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub offloaded: Option<Arc<Offload>>,
     /// The newest time stamp applied, ms since 1970.
     pub now_ms: u64,
     /// The number of items, modulo 2^64: see [`Self::size`].
@@ -147,11 +150,17 @@ impl State {
         self.trimmed < Some(index) || self.trimmed_end.is_some_and(|end| end <= Offset { index, ordinal })
     }
 
+    /// The last entry that the replicas need not keep.
+    pub fn cut_index(&self) -> Option<u64> {
+        self.trimmed.max(self.offloaded.as_ref().map(|offloaded| offloaded.index))
+    }
+
     /// Moves the trim horizon to `to`, unless it is further. `changes_end`: see [`Control::Trim`].
     pub fn trim(&mut self, to: u64, changes_end: Option<Offset>, readers: &mut Checkpoints) {
         if self.trimmed < Some(to) {
             (self.trimmed, self.trimmed_end) = (Some(to), changes_end);
         }
+        self.offloaded.take_if(|offloaded| offloaded.index <= to);
         self.shards.retain(|shard| shard.closed.is_none_or(|closed| closed > to));
         self.shards.iter_mut().for_each(|shard| shard.forget_rollovers(to));
         readers.retain(|stream_ms| self.keeps_readers(stream_ms));
@@ -189,7 +198,7 @@ impl State {
         assert!(entry.now_ms >= self.now_ms, "time runs backwards at {position}");
         assert!(
             self.sealed.is_none()
-                || matches!(entry.body, Body::Control(Control::Trim { .. } | Control::Progress(_))),
+                || matches!(&entry.body, Body::Control(control) if control.may_follow_seal()),
             "the entry at {position} follows the seal"
         );
         self.now_ms = entry.now_ms;
@@ -291,7 +300,7 @@ impl State {
                 ApplyOutcome::Progress
             }
             Control::Indexes(indexes) => {
-                self.indexing.update(indexes, index);
+                self.indexing.update(indexes, index, now_ms);
                 ApplyOutcome::Items
             }
             Control::BackfillExpiry { added, removed, progress } => {
@@ -314,6 +323,13 @@ impl State {
                     shard.rollovers.push(shard.next_rollover(index, now_ms));
                 }
                 ApplyOutcome::Shards
+            }
+            Control::Stamp { .. } => ApplyOutcome::Items,
+            Control::Offload(offload) => {
+                if self.cut_index() < Some(offload.index) {
+                    self.offloaded = Some(offload.into());
+                }
+                ApplyOutcome::Items
             }
         }
     }

@@ -31,7 +31,7 @@ use serde::{Deserialize, Serialize};
 use super::{Checkpoint, Indexes, ReaderId, Recount};
 use crate::model::{
     Corrupt, StreamViewType, format, format1,
-    id::{CallId, GroupId, TransactionId, TransactionInfo},
+    id::{CallId, GroupId, HistoryId, TransactionId, TransactionInfo},
 };
 
 const KIND_CHANGES: u8 = 1;
@@ -138,6 +138,35 @@ pub enum Control {
     Recount(Recount),
     /// Ends the open shard for clients, and begins its child in the same log. Since format 10.
     Rollover,
+    /// Only stamps the log: no later entry is stamped earlier. Since format 11, like the following.
+    Stamp {
+        /// The earliest stamp that this entry may get, ms since 1970.
+        at_least_ms: u64,
+    },
+    /// The records up to an entry are read from the archive, and the log is cut there.
+    Offload(Offload),
+}
+
+impl Control {
+    /// Whether the log of a split partition takes it.
+    pub fn may_follow_seal(&self) -> bool {
+        matches!(self, Self::Trim { .. } | Self::Progress(_) | Self::Offload(_))
+    }
+}
+
+/// The part of a log that is only in the archive: from the trim horizon up to an entry.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Offload {
+    /// The last entry of it.
+    pub index: u64,
+    /// Its entries are stamped before this time, ms since 1970.
+    pub before_ms: u64,
+    /// No entry of it after this one has changes.
+    pub chunked: u64,
+    /// The folder of the archive that has it.
+    pub folder: String,
+    /// The history that has it.
+    pub history: HistoryId,
 }
 
 /// A decoded entry. Images are slices of the entry's own bytes.
@@ -189,6 +218,9 @@ pub struct TransactionPart {
     pub count: u32,
     /// How many there are in all partitions.
     pub total: u32,
+    /// The stamp of the commit, if a partition of the transaction was being archived. Since format 11.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub committed_ms: Option<u64>,
 }
 
 impl SideEffects {
@@ -197,10 +229,20 @@ impl SideEffects {
         self.writes.is_empty() && self.readers.is_empty()
     }
 
+    fn part_at(&self, ordinal: u32) -> Option<&TransactionPart> {
+        self.parts.iter().find(|part| (part.first..part.first + part.count).contains(&ordinal))
+    }
+
     /// The transaction that the change with this ordinal belongs to.
     pub fn transaction_at(&self, ordinal: u32) -> Option<TransactionInfo> {
-        let part = self.parts.iter().find(|part| (part.first..part.first + part.count).contains(&ordinal))?;
-        Some(TransactionInfo { transaction: part.transaction, changes: part.total })
+        self.part_at(ordinal)
+            .map(|part| TransactionInfo { transaction: part.transaction, changes: part.total })
+    }
+
+    /// The time at which a change of an entry stamped `now_ms` counts. That of a transaction counts at its commit. Without
+    /// that stamp, every part was prepared before its partition's history began, so it counts at any time.
+    pub fn time_of_change(&self, ordinal: u32, now_ms: u64) -> u64 {
+        self.part_at(ordinal).map_or(now_ms, |part| part.committed_ms.unwrap_or(0))
     }
 }
 

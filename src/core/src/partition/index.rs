@@ -23,7 +23,7 @@ use super::{
 };
 use crate::model::{
     AttributeName, Corrupt, IndexSchema, Item,
-    id::{GroupId, TableId},
+    id::{GroupId, HistoryId, TableId},
     index::{IndexEntry, IndexLocation, Indexes, Unfit},
     limits::ITEM_BYTES_MAX,
     lookup,
@@ -73,6 +73,22 @@ pub struct IndexState {
     /// If the partition belongs to a global index: how far it has followed each partition of the table.
     #[serde(rename = "followed")]
     pub feed_positions: Arc<BTreeMap<GroupId, IndexFeedPosition>>,
+    /// Where the table's history begins in this log. Since format 11.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history: Option<HistoryStart>,
+}
+
+/// Where a history of the archive begins in a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HistoryStart {
+    /// The history.
+    pub id: HistoryId,
+    /// It has the changes after this entry.
+    pub index: u64,
+    /// The stamp of that entry.
+    pub now_ms: u64,
+    /// Whether it has begun in an ancestor, which has the first base.
+    pub is_inherited: bool,
 }
 
 impl IndexState {
@@ -83,12 +99,16 @@ impl IndexState {
     }
 
     /// Takes over newer indexes, made known by the entry `at`.
-    pub(super) fn update(&mut self, indexes: Indexes, at: u64) {
+    pub(super) fn update(&mut self, indexes: Indexes, at: u64, now_ms: u64) {
         if indexes.revision <= self.indexes.revision {
             return; // from a leader whose catalog was older than its log
         }
         let since = |(table, _)| (table, self.since.get(&table).copied().unwrap_or(at));
         self.since = Arc::new(indexes.global().map(since).collect());
+        if indexes.history != self.indexes.history {
+            self.history =
+                indexes.history.map(|id| HistoryStart { id, index: at, now_ms, is_inherited: false });
+        }
         self.indexes = indexes;
     }
 }

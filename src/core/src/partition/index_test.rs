@@ -37,7 +37,8 @@ fn store() -> Store {
     let all = [index(1, "a", Projected::All), index(2, "b", Projected::KeysOnly)];
     let mut store = Store::default();
     let expiry = Some(Expiry { attribute: name("b"), generation: 1, first_hash: 0 });
-    store.state.indexing.indexes = Indexes { revision: 1, all: std::sync::Arc::new(all.into()), expiry };
+    store.state.indexing.indexes =
+        Indexes { revision: 1, all: std::sync::Arc::new(all.into()), expiry, history: None };
     store
 }
 

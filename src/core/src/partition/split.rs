@@ -11,6 +11,7 @@
 //! | keys in the expiry space | the first child keeps all, and drops foreign ones when they are due; the others add their own |
 //! | sizes | a share by the width of their ranges, corrected by a [`Recount`] |
 //! | positions of index feeds | all |
+//! | a history in the archive | the same one, from their birth on |
 
 use std::{
     collections::BTreeMap,
@@ -21,8 +22,8 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Checkpoints, Error, ExpiryBackfill, IndexSize, Offset, ShardState, Space, State, View, range_of,
-    stored::split,
+    Checkpoints, Error, ExpiryBackfill, HistoryStart, IndexSize, Offset, ShardState, Space, State, View,
+    range_of, stored::split,
 };
 use crate::model::{
     HashRange,
@@ -93,6 +94,12 @@ impl State {
         let mut indexing = self.indexing.clone();
         indexing.sizes.values_mut().for_each(|size| *size = share(size.clamped()));
         indexing.since = Arc::new(indexing.since.keys().map(|index| (*index, at.index)).collect());
+        indexing.history = indexing.history.map(|it| HistoryStart {
+            index: at.index,
+            now_ms: seal.now_ms,
+            is_inherited: true,
+            ..it
+        });
         if !is_first {
             indexing.expiry_backfill = ExpiryBackfill::default();
             indexing.indexes.expiry.iter_mut().for_each(|expiry| expiry.first_hash = range.first);

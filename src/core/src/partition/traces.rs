@@ -58,7 +58,8 @@ impl<V: View + ?Sized> Traces<'_, V> {
     ) -> Result<SideEffects, Corrupt> {
         // By the attempt's id and not by its token, because the request's digest is lost.
         let key = self.with_context(now_ms, |context| decision_key(&attempt.home, attempt.id, context))?;
-        let decision = Decision::Committed { by: attempt.id, digest: 0, changes, others: locked };
+        let decision =
+            Decision::Committed { by: attempt.id, digest: 0, changes, others: locked, stamp_ms: None };
         Ok(SideEffects { writes: vec![(key, Some(encode_value(&decision)))], ..SideEffects::default() })
     }
 

@@ -28,6 +28,11 @@
 //! `Prepare` would lock the items again, and a committed transaction would be done twice. And if a repeated `Commit`
 //! is rejected, its sender aborts the attempt.
 //!
+//! A restore must have a transaction whole or not at all, whatever the clocks say. So a partition that is being archived
+//! answers `Prepare` with its stamp, the commit is stamped at least as late as all of these, and each `Finish` at least as
+//! late as the commit. All changes then count at the commit's stamp. Other transactions carry no stamps, so a clock that is
+//! ahead does not spread through them.
+//!
 //! A transaction may also acknowledge records: it moves a reader of the partition's shards as it changes an item
 //! ([`Readers`](super::Readers)).
 
@@ -83,6 +88,9 @@ pub enum TransactionStep {
         prepared: u32,
         /// The stored key of one item in each other partition.
         others: Vec<Bytes>,
+        /// The latest stamp that they have answered with. Since format 11.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        prepared_ms: Option<u64>,
     },
     /// Makes sure that no earlier attempt of a client's call commits, before the client learns that the call has failed.
     Forbid {
@@ -108,6 +116,9 @@ pub enum TransactionStep {
         keys: Vec<Bytes>,
         /// The number of changes in all partitions; absent if the transaction is aborted.
         changes: Option<u32>,
+        /// The stamp that the commit has answered with. Since format 11.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        committed_ms: Option<u64>,
     },
     /// Deletes old decisions.
     Forget(Vec<Bytes>),
@@ -128,6 +139,14 @@ pub enum TransactionStep {
 }
 
 impl TransactionStep {
+    /// The earliest stamp that its entry may get, ms since 1970.
+    pub fn stamp_ms_min(&self) -> Option<u64> {
+        let (Self::Commit { prepared_ms: ms, .. } | Self::Finish { committed_ms: ms, .. }) = self else {
+            return None;
+        };
+        *ms
+    }
+
     /// The stored keys that must all lie in the partition.
     pub fn keys(&self) -> Vec<&Bytes> {
         match self {
@@ -161,6 +180,9 @@ pub enum StepResult {
         outputs: Vec<ItemWriteOutput>,
         /// The number of changes.
         changes: u32,
+        /// The stamp to be carried to the next step. Since format 11.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        stamp_ms: Option<u64>,
     },
     /// Nothing was done, because of these writes: a reason, or nothing, for each.
     #[serde(rename = "Refused")]
@@ -171,11 +193,23 @@ pub enum StepResult {
         by: TransactionId,
         /// The number of changes in all partitions.
         changes: u32,
+        /// The stamp to be carried to the next step. Since format 11.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        stamp_ms: Option<u64>,
     },
     /// Another request with the same token was committed before.
     TokenUsed,
     /// The attempt is aborted.
     Aborted,
+}
+
+/// What the other partitions must know of a commit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Commit {
+    /// The number of changes in all partitions.
+    pub changes: u32,
+    /// The stamp that the home has answered with.
+    pub stamp_ms: Option<u64>,
 }
 
 /// Why a write of a transaction cannot be done.
@@ -239,7 +273,7 @@ enum Intent {
 }
 
 /// The result of a step that has no outputs.
-const DONE: StepResult = StepResult::Done { outputs: Vec::new(), changes: 0 };
+const DONE: StepResult = StepResult::Done { outputs: Vec::new(), changes: 0, stamp_ms: None };
 
 /// What a step does to the partition, and its result. With neither changes nor hidden writes there is nothing to log.
 #[derive(Debug)]
@@ -276,14 +310,19 @@ pub fn evaluate_step<V: View + ?Sized>(
                 return Ok(StepEffect::unlogged(previous_result(&decision, *digest)));
             }
             Ok(StepEffect::unlogged(match evaluate_writes(view, attempt, writes, context)? {
-                Ok(accepted) => StepResult::Done { changes: count(&accepted), outputs: outputs(accepted) },
+                Ok(accepted) => {
+                    StepResult::Done { changes: count(&accepted), outputs: outputs(accepted), stamp_ms: None }
+                }
                 Err(reasons) => StepResult::Rejected(reasons),
             }))
         }
-        TransactionStep::Commit { attempt, writes, digest, prepared, others } => {
+        TransactionStep::Commit { attempt, writes, digest, prepared, others, prepared_ms } => {
             match find_decision(view, attempt, context, true, context.now_ms)? {
                 Some(decision) => Ok(StepEffect::unlogged(previous_result(&decision, *digest))),
-                None => commit(view, attempt, writes, *digest, *prepared, others, context),
+                None => {
+                    let prepared = Commit { changes: *prepared, stamp_ms: *prepared_ms };
+                    commit(view, attempt, writes, *digest, prepared, others, context)
+                }
             }
         }
         TransactionStep::Forbid { attempt, digest } => {
@@ -296,7 +335,13 @@ pub fn evaluate_step<V: View + ?Sized>(
             Ok(StepEffect::writing(writes, DONE))
         }
         TransactionStep::Resolve { attempt, since_ms } => outcome(view, attempt, *since_ms, context),
-        TransactionStep::Finish { attempt, keys, changes } => finish(view, *attempt, keys, *changes, context),
+        TransactionStep::Finish { attempt, keys, changes, committed_ms } => finish(
+            view,
+            *attempt,
+            keys,
+            changes.map(|changes| Commit { changes, stamp_ms: *committed_ms }),
+            context,
+        ),
         TransactionStep::Forget(keys) => {
             Ok(StepEffect::writing(keys.iter().map(|key| (key.clone(), None)).collect(), DONE))
         }
@@ -318,8 +363,8 @@ pub fn evaluate_step<V: View + ?Sized>(
 /// The result for a request whose transaction was decided before.
 fn previous_result(decision: &Decision, request: u128) -> StepResult {
     match decision {
-        Decision::Committed { by, digest, changes, .. } if *digest == request => {
-            StepResult::Committed { by: *by, changes: *changes }
+        Decision::Committed { by, digest, changes, stamp_ms, .. } if *digest == request => {
+            StepResult::Committed { by: *by, changes: *changes, stamp_ms: *stamp_ms }
         }
         Decision::Committed { .. } => StepResult::TokenUsed,
         Decision::Aborted | Decision::Forbidden(_) | Decision::Finished => StepResult::Aborted,
@@ -454,7 +499,8 @@ fn prepare<V: View + ?Sized>(
             side_effects.locks += 1;
         }
     }
-    let result = StepResult::Done { changes: count(&accepted), outputs: outputs(accepted) };
+    let stamp_ms = context.indexes.history.map(|_| context.now_ms);
+    let result = StepResult::Done { changes: count(&accepted), outputs: outputs(accepted), stamp_ms };
     Ok(StepEffect { changes: Vec::new(), side_effects, result })
 }
 
@@ -463,7 +509,7 @@ fn commit<V: View + ?Sized>(
     attempt: &TransactionAttempt,
     writes: &[Write],
     digest: u128,
-    prepared: u32,
+    prepared: Commit,
     others: &[Bytes],
     context: StepContext<'_>,
 ) -> Result<StepEffect, Error<V::Error>> {
@@ -472,9 +518,17 @@ fn commit<V: View + ?Sized>(
         Err(reasons) => return Ok(StepEffect::unlogged(StepResult::Rejected(reasons))),
     };
     let own = count(&accepted);
-    let changes = own + prepared;
-    let decision = Decision::Committed { by: attempt.id, digest, changes, others: others.to_vec() };
-    let part = TransactionPart { transaction: attempt.id, first: 0, count: own, total: changes };
+    let changes = own + prepared.changes;
+    let stamp_ms =
+        (prepared.stamp_ms.is_some() || context.indexes.history.is_some()).then_some(context.now_ms);
+    let decision = Decision::Committed { by: attempt.id, digest, changes, others: others.to_vec(), stamp_ms };
+    let part = TransactionPart {
+        transaction: attempt.id,
+        first: 0,
+        count: own,
+        total: changes,
+        committed_ms: stamp_ms,
+    };
     let mut side_effects = SideEffects {
         writes: vec![(decision_key(&attempt.home, attempt.token, context)?, Some(encode_value(&decision)))],
         parts: vec![part],
@@ -486,7 +540,7 @@ fn commit<V: View + ?Sized>(
         changed.extend(change);
         outputs.push(output);
     }
-    Ok(StepEffect { changes: changed, side_effects, result: StepResult::Done { outputs, changes } })
+    Ok(StepEffect { changes: changed, side_effects, result: StepResult::Done { outputs, changes, stamp_ms } })
 }
 
 fn outcome<V: View + ?Sized>(
@@ -496,8 +550,8 @@ fn outcome<V: View + ?Sized>(
     context: StepContext<'_>,
 ) -> Result<StepEffect, Error<V::Error>> {
     match find_decision(view, attempt, context, true, since_ms)? {
-        Some(Decision::Committed { by, changes, .. }) if by == attempt.id => {
-            Ok(StepEffect::unlogged(StepResult::Committed { by, changes }))
+        Some(Decision::Committed { by, changes, stamp_ms, .. }) if by == attempt.id => {
+            Ok(StepEffect::unlogged(StepResult::Committed { by, changes, stamp_ms }))
         }
         // If another attempt was committed, this one never will be.
         Some(_) => Ok(StepEffect::unlogged(StepResult::Aborted)),
@@ -512,7 +566,7 @@ fn finish<V: View + ?Sized>(
     view: &V,
     attempt: TransactionId,
     keys: &[Bytes],
-    total: Option<u32>,
+    commit: Option<Commit>,
     context: StepContext<'_>,
 ) -> Result<StepEffect, Error<V::Error>> {
     let (mut changes, mut side_effects) = (Vec::new(), SideEffects::default());
@@ -527,10 +581,10 @@ fn finish<V: View + ?Sized>(
         side_effects.writes.push((lock_key(key).ok_or(corrupt())?, None));
         side_effects.locks -= 1;
         let action = match lock.intent {
-            Intent::Put(item) if total.is_some() => WriteAction::Put { item },
-            Intent::Delete if total.is_some() => WriteAction::Delete,
+            Intent::Put(item) if commit.is_some() => WriteAction::Put { item },
+            Intent::Delete if commit.is_some() => WriteAction::Delete,
             Intent::Acknowledge(reader, checkpoint) => {
-                side_effects.readers.extend(total.map(|_| (reader, checkpoint)));
+                side_effects.readers.extend(commit.map(|_| (reader, checkpoint)));
                 continue;
             }
             Intent::Put(_) | Intent::Delete | Intent::Nothing => continue,
@@ -552,13 +606,19 @@ fn finish<V: View + ?Sized>(
             .push((finished_key(key, attempt, context, 0)?, Some(encode_value(&Decision::Finished))));
     }
     let count = u32::try_from(changes.len()).unwrap_or(u32::MAX);
-    if let Some(total) = total.filter(|_| count > 0) {
-        side_effects.parts.push(TransactionPart { transaction: attempt, first: 0, count, total });
+    if let Some(Commit { changes: total, stamp_ms: committed_ms }) = commit.filter(|_| count > 0) {
+        side_effects.parts.push(TransactionPart {
+            transaction: attempt,
+            first: 0,
+            count,
+            total,
+            committed_ms,
+        });
     }
     Ok(StepEffect {
         changes,
         side_effects,
-        result: StepResult::Done { outputs: Vec::new(), changes: finished },
+        result: StepResult::Done { outputs: Vec::new(), changes: finished, stamp_ms: None },
     })
 }
 

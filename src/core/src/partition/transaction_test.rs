@@ -98,7 +98,14 @@ fn attempt(id: u128) -> TransactionAttempt {
 }
 
 fn commit(attempt: TransactionAttempt, writes: Vec<Write>) -> TransactionStep {
-    TransactionStep::Commit { attempt, writes, digest: DIGEST, prepared: 1, others: vec![key("other")] }
+    TransactionStep::Commit {
+        attempt,
+        writes,
+        digest: DIGEST,
+        prepared: 1,
+        others: vec![key("other")],
+        prepared_ms: None,
+    }
 }
 
 fn prepare(id: u128, writes: Vec<Write>) -> TransactionStep {
@@ -114,6 +121,7 @@ fn finish(id: u128, keys: &[&str], changes: Option<u32>) -> TransactionStep {
         attempt: TransactionId(id),
         keys: keys.iter().map(|id| key(id)).collect(),
         changes,
+        committed_ms: None,
     }
 }
 
@@ -138,6 +146,7 @@ fn a_late_commit_within_one_partition_is_refused_once_it_is_aborted() {
         writes: vec![put("a")],
         digest: DIGEST,
         prepared: 0,
+        prepared_ms: None,
         others: Vec::new(),
     };
     assert_eq!(store.take(late), StepResult::Aborted);
@@ -154,7 +163,7 @@ fn steps_can_be_repeated() {
         store.take(finish(1, &["a"], Some(1)));
     }
     assert!(store.has("a") && !store.has_locks());
-    let again = StepResult::Committed { by: TransactionId(1), changes: 2 };
+    let again = StepResult::Committed { by: TransactionId(1), changes: 2, stamp_ms: None };
     assert!(matches!(store.take(commit(attempt(1), vec![put("c")])), StepResult::Done { changes: 2, .. }));
     assert_eq!(store.take(commit(attempt(1), vec![if_absent(put("c"))])), again);
     assert_eq!(store.take(commit(attempt(2), vec![if_absent(put("c"))])), again, "they have the same token");
@@ -179,7 +188,7 @@ fn a_partition_that_was_away_for_a_day_is_told_what_was_decided() {
     store.take(commit(attempt(1), vec![put("a")]));
     assert_eq!(
         store.take_at(&asked(1), NOW_MS + day_ms),
-        StepResult::Committed { by: TransactionId(1), changes: 2 }
+        StepResult::Committed { by: TransactionId(1), changes: 2, stamp_ms: None }
     );
     assert_eq!(store.take_at(&asked(2), NOW_MS + day_ms), StepResult::Aborted);
 }
@@ -240,6 +249,7 @@ fn a_token_stands_for_one_request_for_ten_minutes_at_least() {
         writes: vec![put("b")],
         digest: DIGEST + 1,
         prepared: 0,
+        prepared_ms: None,
         others: Vec::new(),
     };
     assert_eq!(store.take_at(&other, NOW_MS + DECISION_RETENTION_MS), StepResult::TokenUsed);
@@ -281,8 +291,12 @@ fn records_are_acknowledged_with_the_writes_or_not_at_all() {
     assert!(matches!(store.take(prepare(1, both(1))), StepResult::Done { changes: 1, .. }));
     assert_eq!(store.1.get(READER), Some(&kept(1, 0)), "it is only prepared");
     let keys = both(1).into_iter().map(|write| write.key).collect::<Vec<_>>();
-    let finish =
-        |id, changes| TransactionStep::Finish { attempt: TransactionId(id), keys: keys.clone(), changes };
+    let finish = |id, changes| TransactionStep::Finish {
+        attempt: TransactionId(id),
+        keys: keys.clone(),
+        changes,
+        committed_ms: None,
+    };
     store.take(finish(1, None));
     assert_eq!((store.has("a"), store.1.get(READER)), (false, Some(&kept(1, 0))));
     store.take(prepare(2, both(1)));
@@ -305,7 +319,12 @@ fn only_the_owner_of_a_shard_acknowledges() {
     store.take(prepare(2, vec![acknowledge(1, 1)]));
     assert_eq!(store.take(claim(Some((1, 0)), 2)), conflict, "the former owner's transaction is under way");
     let keys = vec![READER.key(TableId(1), 0)];
-    store.take(TransactionStep::Finish { attempt: TransactionId(2), keys, changes: Some(0) });
+    store.take(TransactionStep::Finish {
+        attempt: TransactionId(2),
+        keys,
+        changes: Some(0),
+        committed_ms: None,
+    });
     assert_eq!(store.take(claim(Some((1, 0)), 2)), conflict, "it was moved since it was looked up");
     assert!(matches!(store.take(claim(Some((1, 1)), 2)), StepResult::Done { .. }));
     assert_eq!(store.take(prepare(3, vec![acknowledge(1, 2)])), refused, "the former owner is too late");

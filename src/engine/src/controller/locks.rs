@@ -99,9 +99,9 @@ async fn finish_old(node: &Node, replica: &Arc<Replica>) -> Result<(), Error> {
         }
     }
     let finished = by_attempt.into_values().map(|OldLocks { attempt, since_ms, keys }| async move {
-        let changes = node.resolve_transaction(&attempt, since_ms).await?;
-        tracing::info!(transaction = %attempt.id, is_committed = changes.is_some(), "finishing a transaction");
-        node.finish_transaction(attempt.id, keys, changes).await
+        let commit = node.resolve_transaction(&attempt, since_ms).await?;
+        tracing::info!(transaction = %attempt.id, is_committed = commit.is_some(), "finishing a transaction");
+        node.finish_transaction(attempt.id, keys, commit).await
     });
     join_all(finished).await.into_iter().collect()
 }

@@ -18,7 +18,7 @@ use watertable_core::{
 
 use super::scan::scan;
 use crate::{
-    node::{Error, Node, Replica, SealRequest, leader_report},
+    node::{Error, Node, Replica, SealRequest, lacks_first_base, leader_report},
     raft::read_partition_state,
 };
 
@@ -143,6 +143,10 @@ async fn ensure_ready(
         (!is_settled, "its replicas are moving"),
         (catalog.depends_on_parent(partition), "the split of its parent is not complete"),
         (!node.have_indexes_followed(replica, 0), "a global index is being built"),
+        (
+            lacks_first_base(catalog, partition.table, partition.group, &replica.state.borrow()),
+            "its items are being copied to the archive",
+        ),
     ];
     if let Some((_, obstacle)) = obstacles.into_iter().find(|(is_there, _)| *is_there) {
         return Err(Error::unavailable(obstacle));

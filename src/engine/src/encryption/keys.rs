@@ -55,6 +55,28 @@ impl fmt::Debug for MasterKey {
     }
 }
 
+/// The key of an archive. Each object is sealed with a key that is derived from it.
+#[derive(Clone, Debug)]
+pub struct ArchiveKey(MasterKey);
+
+impl From<MasterKey> for ArchiveKey {
+    fn from(key: MasterKey) -> Self {
+        Self(key)
+    }
+}
+
+impl ArchiveKey {
+    /// Tells it from other keys, and reveals nothing of it.
+    pub(crate) fn id(&self) -> u64 {
+        xxh3_64(&derive(&self.0.0, "archive key id", 0))
+    }
+
+    /// The cipher for one object.
+    pub(crate) fn of_object(&self, salt: u64, random: Random) -> Sealer {
+        Sealer::new(&derive(&self.0.0, "archive", salt), random)
+    }
+}
+
 /// The keys of a node, as they are stored.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Wrapped {
@@ -180,6 +202,11 @@ impl Encryption {
     /// In place of a forgotten key there is one that opens nothing of what that has sealed.
     fn leaf(&self, tree: &Tree, id: u64) -> Key {
         tree.leaf(id).unwrap_or_else(|| derive(&self.0.data, "forgotten", id))
+    }
+
+    /// The key of the archive in this node's data directory.
+    pub fn archive_key(&self) -> ArchiveKey {
+        ArchiveKey(MasterKey(derive(&self.0.data, "own archive", 0)))
     }
 
     /// The cipher for the pages in one extent of a store.

@@ -172,6 +172,13 @@ impl Guarded {
         )
     }
 
+    /// Authorizes the operation on a backup, an export or an import of a table. The table's policy has no say in that.
+    pub(crate) fn authorize_record(&self, table: &TableName, arn: &str) -> Result<(), Error> {
+        self.set_audit_table(table);
+        self.set_audit_resource(arn.splitn(3, '/').nth(2).unwrap_or_default().to_owned());
+        self.check(&self.node().catalog(), self.0.rule.action, None, &|| arn.to_owned())
+    }
+
     /// Authorizes the operation on a resource, as if that had this policy.
     pub(crate) fn authorize_under(&self, policy: &Policy, arn: &str) -> Result<(), Error> {
         self.check(&self.node().catalog(), self.0.rule.action, Some(policy), &|| arn.to_owned())

@@ -49,13 +49,17 @@ rules! {
         ReadFile as BatchWriteItem,
         TransactGetItems, TransactWriteItems, ExecuteStatement, BatchExecuteStatement, ExecuteTransaction,
         DescribeTable, DescribePartitions as DescribeTable, DescribeTimeToLive, DescribeContinuousBackups,
-        ListTagsOfResource, GetResourcePolicy,
+        ListTagsOfResource, GetResourcePolicy, DescribeBackup, DescribeExport, DescribeImport, DescribeRestore as DescribeTable,
         DescribeStream, GetShardIterator, GetRecords, Subscribe as GetRecords, ListItemChanges as GetRecords;
     "dynamodb", Resources, audited: true =>
         CreateTable, UpdateTable, CreateIndex as UpdateTable, DeleteIndex as UpdateTable, DeleteTable,
         SplitTable as UpdateTable,
-        UpdateTimeToLive, TagResource, UntagResource, PutResourcePolicy, DeleteResourcePolicy;
-    "dynamodb", Cluster, audited: false => ListTables, ListStreams, DescribeLimits, DescribeEndpoints;
+        UpdateTimeToLive, TagResource, UntagResource, PutResourcePolicy, DeleteResourcePolicy,
+        CreateBackup, DeleteBackup, UpdateContinuousBackups, RestoreTableFromBackup, RestoreTableToPointInTime,
+        CancelRestore as DeleteTable, ExportTableToPointInTime, ImportTable;
+    "dynamodb", Cluster, audited: false =>
+        ListTables, ListStreams, DescribeLimits, DescribeEndpoints,
+        ListBackups, ListRecoveryWindows as ListBackups, ListRestores as ListBackups, ListExports, ListImports;
 
     "lambda", Resources, audited: false =>
         GetTrigger as GetEventSourceMapping, ListFailures as GetEventSourceMapping, ListTriggerTags as ListTags,
@@ -71,7 +75,7 @@ rules! {
     "watertable", Resources, audited: true => DeleteConsumer, DiscardStream;
     "watertable", Cluster, audited: false =>
         GetClusterStatus, GetLoadHistory as GetClusterStatus, GetPlan as GetClusterStatus, GetMetrics, ServerReflectionInfo as DescribeApi;
-    "watertable", Cluster, audited: true => RemoveNode, Join, UpdatePlanner, RecoverPartition;
+    "watertable", Cluster, audited: true => RemoveNode, Join, UpdatePlanner, RecoverPartition, ResetArchive;
     "watertable", Access, audited: false => ListAccessKeys, ListAuditEvents;
     "watertable", Access, audited: true =>
         CreateAccessKey, UpdateAccessKey, RotateAccessKey, DeleteAccessKey, CreateInvitation, RotateSecret;

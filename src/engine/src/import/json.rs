@@ -92,6 +92,46 @@ fn parse_whole<T>(
     }
 }
 
+/// Reads `{"Item": …}` one after another, and nothing else. Errors: the syntax is broken, or `sink` has failed.
+pub(super) fn read_items(
+    mut content: impl io::Read,
+    is_ion: bool,
+    sink: &mut dyn FnMut(Result<Item, String>) -> io::Result<()>,
+) -> io::Result<()> {
+    let (limits, syntax) = (Limits::COMMAND, if is_ion { Syntax::Ion } else { Syntax::Json });
+    let (mut buffer, mut at, mut tape) = (Vec::new(), 0, Vec::new());
+    loop {
+        at += buffer[at..].iter().take_while(|byte: &&u8| byte.is_ascii_whitespace()).count();
+        let text = &buffer[at..];
+        match text {
+            // Ion's items may stand in a list.
+            [b'[' | b']' | b',', ..] if is_ion => at += 1,
+            _ if is_ion && text.starts_with(ION_MARKER) => at += ION_MARKER.len(),
+            _ => match Some(text)
+                .filter(|it| !ION_MARKER.starts_with(it))
+                .map(|it| tape::parse(it, syntax, &mut tape, tokens_max(limits)))
+            {
+                Some(Ok(length)) => {
+                    let item = Value::root(text, &tape).and_then(|value| value.get("Item"));
+                    let convert = |item| Converter::new(limits).with(dialect(!is_ion)).item(item);
+                    sink(item.ok_or_else(|| "it has no member Item".to_owned()).and_then(convert))?;
+                    at += length;
+                }
+                Some(Err(Stop::Broken(_, why))) => return refuse(why),
+                Some(Err(Stop::Full)) => return refuse("an item is too large"),
+                _ if text.len() > limits.entry_bytes => return refuse("an item is too large"),
+                Some(Err(Stop::Incomplete)) | None => {
+                    buffer.drain(..std::mem::take(&mut at));
+                    let wanted = buffer.len().max(1 << 20) as u64;
+                    if io::Read::read_to_end(&mut io::Read::take(&mut content, wanted), &mut buffer)? == 0 {
+                        return if buffer.is_empty() { Ok(()) } else { refuse("the last item does not end") };
+                    }
+                }
+            },
+        }
+    }
+}
+
 /// The syntax of the text, unless it is a table's.
 pub(super) fn detect(buffer: &mut Buffer<'_>) -> io::Result<Option<Syntax>> {
     let start = buffer.measure(blank_length)?;

@@ -173,6 +173,8 @@ impl Node {
         let offset = |node: NodeId| Some((node, self.shared.peers.clock_offset_ms(node)?));
         let mut known = ClusterView {
             hides_names,
+            now_ms: self.now_ms(),
+            archive_interval_ms: self.archive().settings.interval.as_millis() as u64,
             alive: catalog.nodes.keys().copied().filter(alive).collect(),
             clock_offsets_ms: catalog.nodes.keys().copied().filter_map(offset).collect(),
             reports: self.shared.conditions.lock().unwrap_or_else(PoisonError::into_inner).clone(),
@@ -276,6 +278,7 @@ impl Node {
         duration_gauge(&mut out, "clock_jump", help, &unlabelled(self.shared.clock.jump_ms().unsigned_abs()));
         self.render_replica_metrics(&mut out);
         self.render_planning_metrics(&mut out);
+        self.render_archive_metrics(&mut out);
         out
     }
 
@@ -326,7 +329,12 @@ impl NodeRequest for GetCondition {
         let groups = running.iter().map(|replica| &replica.group).chain([node.catalog_group()]);
         let mut replicas: BTreeMap<_, _> = groups.map(|group| (group.id(), report(group.status()))).collect();
         replicas.extend(node.shared.resting.inspect(|member| (member.group, report(member.status.clone()))));
-        NodeReport { is_full: node.shared.log.is_full(), is_encrypted: node.is_encrypted(), replicas }
+        NodeReport {
+            is_full: node.shared.log.is_full(),
+            is_encrypted: node.is_encrypted(),
+            archive: node.archive_report(),
+            replicas,
+        }
     }
 }
 

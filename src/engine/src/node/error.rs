@@ -61,6 +61,9 @@ pub enum Error {
         "Specified idempotent token was used with different request parameters within the idempotency window"
     )]
     TokenUsed,
+    /// *Rejected*: a backup, restore, export or import is refused. Since format 11.
+    #[error("{1}")]
+    Archive(catalog::archive::ArchiveFault, String),
     /// *Rejected*: the position lies below the trim horizon.
     #[error("The operation attempted to read past the oldest stream record in a shard.")]
     Trimmed,
@@ -194,6 +197,7 @@ impl From<catalog::Refusal> for Error {
             | Refusal::MayNotLeave(_) => Self::InUse(refusal.to_string()),
             Refusal::TriggerChanged(_) | Refusal::NotBootstrapped => Self::Unavailable(refusal.to_string()),
             Refusal::NoPolicy => Self::NoPolicy,
+            Refusal::Archive(fault, message) => Self::Archive(fault, message),
             Refusal::TooMany(_) => Self::LimitExceeded(refusal.to_string()),
             Refusal::NoTable(_)
             | Refusal::NoIndex { .. }

@@ -24,6 +24,7 @@ use watertable_wire::rpc::Secrets;
 use super::{
     Error, Metrics,
     admission::AdmissionControl,
+    archive::ArchiveAccess,
     planning::Planning,
     replica::{handle::Replica, reporter::Reporter, rest::RestingReplicas},
     routing::{transactions::RecentTokens, turns::TurnGranter},
@@ -53,6 +54,7 @@ pub(super) struct Shared {
     /// The origins of web pages that may use this node while there are no access keys.
     pub cors: Vec<String>,
     pub admission: AdmissionControl,
+    pub archive: ArchiveAccess,
     pub address: String,
     pub data: PathBuf,
     pub environment: Environment,
@@ -321,10 +323,10 @@ impl Node {
         self.shared.tasks.failed().await
     }
 
-    /// Looks up a table that is not deleted. The error is that of item operations.
+    /// Looks up a table that clients can use. The error is that of item operations.
     pub(crate) async fn table(&self, name: &TableName) -> Result<(Arc<Catalog>, TableId), Error> {
         self.look_up(|catalog| {
-            let id = catalog.table(name).ok_or_else(Error::no_table)?.id;
+            let id = catalog.usable_table(name).ok_or_else(Error::no_table)?.id;
             Ok((catalog.clone(), id))
         })
         .await

@@ -46,7 +46,7 @@ use self::{
     reporter::{Reporter, leader_report},
     term::{Term, has_logged_indexes},
 };
-use super::{Error, Metrics, shards::follow::IndexFeeds};
+use super::{Error, Metrics, archive::partitions::lacks_first_base, shards::follow::IndexFeeds};
 use crate::{
     log::Log,
     raft::{Group, Leadership, PartitionState, PendingProposal, ProposeError, SharedCalls},
@@ -349,6 +349,9 @@ impl ReplicaLoop {
                 Some(ReplicaRequest::Feed(feed, reply)) if !reply.is_closed() => {
                     self.propose_feed(term, *feed, reply).await;
                 }
+                Some(ReplicaRequest::Fill(fill, reply)) if !reply.is_closed() => {
+                    Box::pin(self.propose_fill(term, fill, reply)).await;
+                }
                 Some(ReplicaRequest::BackfillExpiry(reply)) => {
                     self.propose_expiry_backfill(term, reply).await
                 }
@@ -373,10 +376,10 @@ impl ReplicaLoop {
     fn refuse_after_seal(&mut self) {
         for request in std::mem::take(&mut self.backlog) {
             match request {
-                ReplicaRequest::Control(Control::Trim { .. } | Control::Progress(_), _) => {
+                ReplicaRequest::Control(ref control, _) if control.may_follow_seal() => {
                     self.backlog.push_back(request)
                 }
-                ReplicaRequest::Feed(..) => request.refuse(Error::Moved),
+                ReplicaRequest::Feed(..) | ReplicaRequest::Fill(..) => request.refuse(Error::Moved),
                 _ => request.refuse(Error::splitting()),
             }
         }
@@ -412,11 +415,21 @@ impl ReplicaLoop {
         self.term.stamp(self.context.environment.now_ms())
     }
 
+    /// Whether the stream or the archive needs old images.
+    fn wants_old(&self) -> bool {
+        let catalog = self.context.catalog.borrow();
+        self.term.view_type.is_some_and(StreamViewType::shows_old)
+            || lacks_first_base(&catalog, self.table, self.group.id(), &self.state.borrow())
+    }
+
     /// Evaluates the waiting writes into one entry, and proposes it.
     async fn propose_writes(&mut self, term: u64) {
+        // An entry has one stamp for all its steps.
+        let carried_ms = self.backlog.iter().filter_map(ReplicaRequest::stamp_ms_min).max();
+        self.term.stamp(carried_ms.unwrap_or(0));
         let mut encoder = entry::Encoder::new(term, self.next_timestamp());
         let mut responses = Vec::with_capacity(self.backlog.len());
-        let wants_old = self.term.view_type.is_some_and(StreamViewType::shows_old);
+        let wants_old = self.wants_old();
         // Nothing is in flight, so these are the indexes and the readers at this entry.
         let (indexes, mut has_locks) = {
             let published = self.state.borrow();
@@ -599,6 +612,7 @@ impl ReplicaLoop {
         match &control {
             Control::OpenShard { view_type, .. } => self.term.view_type = Some(*view_type),
             Control::CloseShard { .. } => self.term.view_type = None,
+            Control::Stamp { at_least_ms } => drop(self.term.stamp(*at_least_ms)),
             _ => {}
         }
         let bytes = entry::encode_control(term, self.next_timestamp(), &control);
@@ -651,7 +665,7 @@ impl ReplicaLoop {
     }
 
     /// Whether global indexes are too far behind to take more writes.
-    fn are_indexes_lagging(&self) -> bool {
+    pub(super) fn are_indexes_lagging(&self) -> bool {
         let published = self.state.borrow();
         let applied = published.applied.map_or(0, |applied| applied.index);
         published.indexing.indexes.revision > 0 && self.context.index_feeds.lags(self.group.id(), applied)
@@ -717,9 +731,12 @@ fn merge_progress(
 /// Whether a full disk still accepts a control entry: trimming frees space, and so do shards that end.
 fn frees_space(control: &Control) -> bool {
     match control {
-        Control::Trim { .. } | Control::OpenShard { .. } | Control::CloseShard { .. } => true,
+        Control::Trim { .. }
+        | Control::Offload(_)
+        | Control::OpenShard { .. }
+        | Control::CloseShard { .. } => true,
         Control::Progress(_) | Control::Indexes(_) | Control::BackfillExpiry { .. } => false,
-        Control::Split { .. } | Control::Recount(_) | Control::Rollover => false,
+        Control::Split { .. } | Control::Recount(_) | Control::Rollover | Control::Stamp { .. } => false,
     }
 }
 

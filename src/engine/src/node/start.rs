@@ -21,6 +21,7 @@ use watertable_wire::rpc::{Io, Secret, stands_for_all};
 use super::{
     Metrics, Node,
     admission::AdmissionControl,
+    archive::{ArchiveAccess, ArchiveSettings},
     catalog_machine::CatalogMachine,
     generation,
     handle::Shared,
@@ -31,7 +32,7 @@ use super::{
         handle::Replica,
         reporter::{self, Reporter},
     },
-    shards::trimmer,
+    shards::{offload, trimmer},
 };
 use crate::{
     http_client::{DeniedAddresses, HttpClient},
@@ -69,6 +70,8 @@ pub struct Settings {
     pub shard_rollover: Option<Duration>,
     /// The most that it copies for moves, bytes a second.
     pub move_rate: u64,
+    /// Its archive.
+    pub archive: ArchiveSettings,
     /// The endpoint for functions without an address of their own.
     pub function_endpoint: Option<String>,
     /// The cluster's secret; absent: the stored one, the one received on joining, or a new one for a new cluster.
@@ -197,6 +200,7 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
         insecure_grpc: settings.insecure_grpc,
         cors: settings.cors.clone(),
         admission: AdmissionControl::default(),
+        archive: ArchiveAccess::new(settings.archive.clone(), &environment),
         http: HttpClient::new(settings.function_deny.clone().around(environment.connector.clone())),
         address,
         data,
@@ -417,6 +421,7 @@ async fn spawn_tasks(node: &Node, settings: &Settings, reports: mpsc::Receiver<L
     tasks.spawn("clock", clock.clone().run(environment, data, settings.timing.heartbeat, others));
     tasks.spawn("sample", node.clone().sample_load());
     tasks.spawn("trimmer", trimmer::run(node.clone()));
+    tasks.spawn("offload", offload::run(node.clone()));
     let expelled = node.clone();
     tasks.spawn("expelled", async move {
         expelled.shared.tasks.fail(expelled.shared.peers.wait_until_expelled().await);

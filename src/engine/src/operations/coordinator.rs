@@ -16,7 +16,9 @@ use tokio::{
 };
 use watertable_core::{
     model::id::{CallId, GroupId, TransactionId},
-    partition::{CancelReason, ItemWriteOutput, StepResult, TransactionAttempt, TransactionStep, Write},
+    partition::{
+        CancelReason, Commit, ItemWriteOutput, StepResult, TransactionAttempt, TransactionStep, Write,
+    },
 };
 
 use super::bug;
@@ -184,11 +186,15 @@ impl Coordinator<'_> {
             let step = TransactionStep::Prepare { attempt: self.attempt.clone(), writes: self.writes(part) };
             self.node.execute_step(&self.transaction.writes[part[0]].key, step)
         });
-        let (mut prepared, mut failed, mut is_refused, mut is_aborted) = (0, None, false, false);
+        let mut prepared = Commit { changes: 0, stamp_ms: None };
+        let (mut failed, mut is_refused, mut is_aborted) = (None, false, false);
         for (part, result) in others.iter().zip(join_all(prepares).await) {
             match result {
-                Ok(StepResult::Done { outputs: part_results, changes }) => {
-                    prepared += changes;
+                Ok(StepResult::Done { outputs: part_results, changes, stamp_ms }) => {
+                    prepared = Commit {
+                        changes: prepared.changes + changes,
+                        stamp_ms: prepared.stamp_ms.max(stamp_ms),
+                    };
                     part.iter().zip(part_results).for_each(|(at, result)| results[*at] = result);
                 }
                 Ok(StepResult::Rejected(part_results)) => {
@@ -230,9 +236,10 @@ impl Coordinator<'_> {
         let step = TransactionStep::Forbid { attempt: self.attempt.clone(), digest: self.transaction.digest };
         match self.node.execute_step(&self.attempt.home, step).await? {
             StepResult::Done { .. } => Ok(true),
-            StepResult::Committed { by, changes } => {
+            StepResult::Committed { by, changes, stamp_ms } => {
                 let parts = self.parts()?;
-                self.finish(by, parts.get(1..).unwrap_or_default(), Some(changes)).await?;
+                self.finish(by, parts.get(1..).unwrap_or_default(), Some(Commit { changes, stamp_ms }))
+                    .await?;
                 Ok(false)
             }
             StepResult::TokenUsed => Err(Error::TokenUsed),
@@ -253,8 +260,8 @@ impl Coordinator<'_> {
             .execute_step(&self.attempt.home, TransactionStep::Validate { attempt, writes, digest })
             .await?
         {
-            StepResult::Committed { by, changes } => {
-                self.finish(by, others, Some(changes)).await?;
+            StepResult::Committed { by, changes, stamp_ms } => {
+                self.finish(by, others, Some(Commit { changes, stamp_ms })).await?;
                 Ok(Outcome::Repeated)
             }
             StepResult::TokenUsed => Err(Error::TokenUsed),
@@ -271,27 +278,28 @@ impl Coordinator<'_> {
         &self,
         home: &Part,
         others: &[Part],
-        prepared: u32,
+        prepared: Commit,
         mut results: Vec<ItemWriteOutput>,
     ) -> Result<Outcome, Error> {
         let step = TransactionStep::Commit {
             attempt: self.attempt.clone(),
             writes: self.writes(home),
             digest: self.transaction.digest,
-            prepared,
+            prepared: prepared.changes,
+            prepared_ms: prepared.stamp_ms,
             others: others.iter().map(|part| self.transaction.writes[part[0]].key.clone()).collect(),
         };
         match self.node.execute_step(&self.attempt.home, step).await {
-            Ok(StepResult::Done { outputs: part_results, changes }) => {
+            Ok(StepResult::Done { outputs: part_results, changes, stamp_ms }) => {
                 home.iter().zip(part_results).for_each(|(at, result)| results[*at] = result);
-                self.finish(self.attempt.id, others, Some(changes)).await?;
+                self.finish(self.attempt.id, others, Some(Commit { changes, stamp_ms })).await?;
                 Ok(Outcome::Committed(results))
             }
-            Ok(StepResult::Committed { by, changes }) => {
+            Ok(StepResult::Committed { by, changes, stamp_ms }) => {
                 if by != self.attempt.id {
                     self.finish(self.attempt.id, others, None).await?;
                 }
-                self.finish(by, others, Some(changes)).await?;
+                self.finish(by, others, Some(Commit { changes, stamp_ms })).await?;
                 Ok(if by == self.attempt.id { Outcome::Committed(results) } else { Outcome::Repeated })
             }
             Ok(StepResult::Rejected(part_results)) => {
@@ -317,19 +325,18 @@ impl Coordinator<'_> {
         }
     }
 
-    /// Applies what an attempt has prepared in other partitions, or (without `changes`) removes its locks.
+    /// Applies what an attempt has prepared in other partitions, or (without a commit) removes its locks.
     async fn finish(
         &self,
         attempt: TransactionId,
         parts: &[Part],
-        changes: Option<u32>,
+        commit: Option<Commit>,
     ) -> Result<(), Error> {
-        let finished = join_all(
-            parts.iter().map(|part| self.node.finish_transaction(attempt, self.keys(part), changes)),
-        )
-        .await;
+        let finished =
+            join_all(parts.iter().map(|part| self.node.finish_transaction(attempt, self.keys(part), commit)))
+                .await;
         // Those that are not finished will be, by their leaders. Until then, reads may show the state before.
-        finished.into_iter().collect::<Result<(), _>>().map_err(|error| match changes {
+        finished.into_iter().collect::<Result<(), _>>().map_err(|error| match commit {
             Some(_) => Error::Unknown,
             None => error,
         })
@@ -342,8 +349,8 @@ impl Coordinator<'_> {
         if others.is_empty() {
             return Ok(()); // nothing is locked
         }
-        let changes = self.node.resolve_transaction(&self.attempt, since_ms).await?;
-        self.finish(self.attempt.id, others, changes).await
+        let commit = self.node.resolve_transaction(&self.attempt, since_ms).await?;
+        self.finish(self.attempt.id, others, commit).await
     }
 
     /// Removes the locks without keeping the client waiting.

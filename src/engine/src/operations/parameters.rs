@@ -110,6 +110,11 @@ impl ParsedParameters {
         self.key_condition.is_some() || self.key_conditions.is_some()
     }
 
+    /// The key condition as a condition like any other.
+    pub(super) fn key_filter(&self) -> Option<Condition> {
+        self.key_condition.clone()
+    }
+
     /// The parameter that the projection came from, if there is one.
     pub(crate) fn projected_by(&self) -> Option<&'static str> {
         self.expressions.projection.as_ref().map(|_| self.expressions.projected_by)

@@ -8,25 +8,25 @@ use watertable_core::{
     catalog::{
         Billing, Catalog, Command, IndexCapacity, IndexCommand, NewIndex, Options, OptionsChange, Outcome,
         Partition, REPLICAS_PER_NODE_MAX, SplitCommand, StreamStatus, Table, TableStatus, Throughput,
+        archive::ArchiveCommand,
     },
     model::{
         AttributeName, KeySchema, StreamViewType, TableName, format,
         id::{GroupId, NodeId},
-        limits::{KEY_NAME_BYTES_MAX, RETENTION_MS},
+        limits::{ARCHIVE_RETENTION_MS, KEY_NAME_BYTES_MAX, RETENTION_MS},
     },
     partition::{IndexLocation, IndexSize},
     planner::Usage,
     stream::{ShardId, StreamArn, table_in_arn},
 };
-use xxhash_rust::xxh3::xxh3_128;
 
-use super::{cut_to_page, invalid, page_size, triggers::lag_ms};
+use super::{backups::open_archive, cut_to_page, invalid, page_size, triggers::lag_ms};
 use crate::{guard::Guarded, node::Error};
 
 const RETENTION_MS_MIN: u64 = 1000;
 /// How long to wait for a change of a table to complete before responding. Programs check the table right after the
 /// response; if it is not ready then, the SDKs' waiters sleep for 20 seconds.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(4);
+pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long the lookup of a table waits for the catalog's leader.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(300);
 /// Most names in a page of table names.
@@ -54,14 +54,7 @@ pub async fn create(caller: &Guarded, table: NewTable) -> Result<Table, Error> {
         caller.authorize_action("dynamodb:PutResourcePolicy", &name)?;
     }
     let key_schema = table.key_schema;
-    for key in [Some(&key_schema.partition), key_schema.sort.as_ref()].into_iter().flatten() {
-        check_key_name(key.name.as_str())?;
-    }
-    if key_schema.sort.as_ref().is_some_and(|sort| sort.name == key_schema.partition.name) {
-        return Err(invalid(
-            "Both the Hash Key and the Range Key element in the KeySchema have the same name",
-        ));
-    }
+    check_key(&key_schema)?;
     let default = || caller.node().default_partitions().max(table.options.partitions_wanted());
     let partitions = if table.partitions == 0 { default() } else { table.partitions };
     let tables = 1 + table.indexes.iter().filter(|index| !index.is_local).count();
@@ -72,9 +65,9 @@ pub async fn create(caller: &Guarded, table: NewTable) -> Result<Table, Error> {
     }
     caller.node().catalog().check_room(partitions as usize * tables)?;
     let retention_ms = if table.retention_ms == 0 { RETENTION_MS } else { table.retention_ms };
-    if !(RETENTION_MS_MIN..=RETENTION_MS).contains(&retention_ms) {
+    if !(RETENTION_MS_MIN..=ARCHIVE_RETENTION_MS).contains(&retention_ms) {
         return Err(invalid(format!(
-            "streams are kept for 1 s to 24 h (retention_ms from {RETENTION_MS_MIN} to {RETENTION_MS}), not {retention_ms} ms"
+            "streams are kept for 1 s to 35 days (retention_ms from {RETENTION_MS_MIN} to {ARCHIVE_RETENTION_MS}), not {retention_ms} ms"
         )));
     }
     let mut options = table.options;
@@ -95,6 +88,12 @@ pub async fn create(caller: &Guarded, table: NewTable) -> Result<Table, Error> {
     } else {
         require_index_format(caller)?;
         Command::Index(IndexCommand::CreateTable { table: Box::new(command), indexes: table.indexes })
+    };
+    let command = if u128::from(retention_ms) > caller.node().archive().settings.local_retention.as_millis() {
+        open_archive(caller, "streams with a long retention").await?;
+        Command::Archive { command: ArchiveCommand::CreateTable(command.into()), now_ms: caller.now_ms() }
+    } else {
+        command
     };
     let outcome = caller.node().command(command.clone()).await?;
     match wait_until_active(caller, &name).await {
@@ -120,6 +119,17 @@ fn as_created(
     catalog.apply(command);
     let table = catalog.table(name).ok_or(Error::Unknown)?;
     Ok(Table { id: id.unwrap_or(table.id), ..table.clone() })
+}
+
+/// Checks the key of a new table.
+pub(super) fn check_key(key_schema: &KeySchema) -> Result<(), Error> {
+    key_schema.names().try_for_each(|name| check_key_name(name.as_str()))?;
+    if key_schema.sort.as_ref().is_some_and(|sort| sort.name == key_schema.partition.name) {
+        return Err(invalid(
+            "Both the Hash Key and the Range Key element in the KeySchema have the same name",
+        ));
+    }
+    Ok(())
 }
 
 /// Checks the length of a key attribute's name.
@@ -290,7 +300,7 @@ pub async fn tag(
 /// Deletes a table. Returns it as it was before.
 pub async fn delete(caller: &Guarded, name: &str) -> Result<Table, Error> {
     let name = authorize(caller, name)?;
-    let table = find(caller, &name).await?;
+    let table = describe(caller, &name).await?;
     let outcome = caller.node().command(Command::DeleteTable { name, now_ms: caller.now_ms() }).await?;
     if let Outcome::Refused(refusal) = outcome { Err(refusal.into()) } else { Ok(table) }
 }
@@ -302,11 +312,7 @@ pub fn parse_name(text: &str) -> Result<TableName, Error> {
 
 /// A table's id as a UUID: the same on every node.
 pub fn uuid(caller: &Guarded, table: &Table) -> String {
-    let hash = xxh3_128(format!("{} {}", caller.node().cluster_id(), table.id).as_bytes());
-    // Version 8, variant 10 (RFC 9562): the rest is ours to choose.
-    let hash = hash & !(0xF << 76) & !(0b11 << 62) | 8 << 76 | 0b10 << 62;
-    let text = format!("{hash:032x}");
-    format!("{}-{}-{}-{}-{}", &text[..8], &text[8..12], &text[12..16], &text[16..20], &text[20..])
+    caller.node().catalog().uuid(table.id)
 }
 
 /// Parses the name of a table on which the caller may do the operation.
@@ -322,12 +328,26 @@ pub async fn find(caller: &Guarded, name: &TableName) -> Result<Table, Error> {
     caller.authorize_table(name).and(found)
 }
 
-/// Finds a table that is not deleted, in a catalog as new as the leader's: changes just made through another node are
+/// Like [`find`], but also finds a table that is being restored or imported.
+pub async fn describe(caller: &Guarded, name: &TableName) -> Result<Table, Error> {
+    let found = look_up_by(caller, name, Catalog::table).await;
+    caller.authorize_table(name).and(found)
+}
+
+/// Finds a table that clients can use, in a catalog as new as the leader's: changes just made through another node are
 /// visible. Without a leader, this node's catalog is used.
 pub(super) async fn look_up(caller: &Guarded, name: &TableName) -> Result<Table, Error> {
+    look_up_by(caller, name, Catalog::usable_table).await
+}
+
+async fn look_up_by(
+    caller: &Guarded,
+    name: &TableName,
+    find: for<'a> fn(&'a Catalog, &TableName) -> Option<&'a Table>,
+) -> Result<Table, Error> {
     let _ = timeout(CATCH_UP_TIMEOUT, caller.node().catch_up()).await;
     let missing = || Error::NotFound(format!("Requested resource not found: Table: {name} not found"));
-    caller.node().look_up(|catalog| catalog.table(name).cloned().ok_or_else(missing)).await
+    caller.node().look_up(|catalog| find(catalog, name).cloned().ok_or_else(missing)).await
 }
 
 /// A shard of a partition.

@@ -14,7 +14,7 @@ use super::{
     data_key::{Envelope, envelope_of},
     kms::Kms,
 };
-use crate::encryption::MasterKey;
+use crate::encryption::{ArchiveKey, MasterKey};
 
 /// How long a command may take.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
@@ -123,6 +123,21 @@ impl KeySource {
             keys.former = former.retry(deadline, || former.former(stored, environment)).await?;
         }
         Ok(keys)
+    }
+
+    /// Gets the key of an archive. A key management service would make up a new one, which only this node would have.
+    pub async fn archive_key(
+        &self,
+        environment: &Environment,
+        timeout: Duration,
+    ) -> Result<ArchiveKey, KeySourceError> {
+        if let Self::Kms(..) = self {
+            let why =
+                io::Error::other("the key of an archive comes from file:PATH, env:NAME or command:PROGRAM");
+            return Err(KeySourceError::Failed(self.clone(), why));
+        }
+        let keys = self.retry(Instant::now() + timeout, || self.current(None, false, environment)).await?;
+        Ok(keys.current.into())
     }
 
     async fn retry<T, F: Future<Output = Result<T, Failure>>>(

@@ -139,6 +139,30 @@ methods! {
     ROTATE_SECRET = "Cluster/RotateSecret", Write;
     /// Lists the latest audit events.
     LIST_AUDIT_EVENTS = "Cluster/ListAuditEvents", Read;
+    /// Backs up a table.
+    CREATE_BACKUP = "Backups/CreateBackup", Write;
+    /// Describes a backup.
+    DESCRIBE_BACKUP = "Backups/DescribeBackup", Read;
+    /// Reads a page of backups.
+    LIST_BACKUPS = "Backups/ListBackups", Read;
+    /// Deletes a backup.
+    DELETE_BACKUP = "Backups/DeleteBackup", Write;
+    /// Turns point-in-time recovery on or off.
+    UPDATE_CONTINUOUS_BACKUPS = "Backups/UpdateContinuousBackups", Write;
+    /// Lists the times to which tables can be restored.
+    LIST_RECOVERY_WINDOWS = "Backups/ListRecoveryWindows", Read;
+    /// Begins to restore a backup.
+    RESTORE_TABLE_FROM_BACKUP = "Backups/RestoreTableFromBackup", Write;
+    /// Begins to restore a moment.
+    RESTORE_TABLE_TO_POINT_IN_TIME = "Backups/RestoreTableToPointInTime", Write;
+    /// Describes a restore.
+    DESCRIBE_RESTORE = "Backups/DescribeRestore", Read;
+    /// Lists restores.
+    LIST_RESTORES = "Backups/ListRestores", Read;
+    /// Gives up a restore.
+    CANCEL_RESTORE = "Backups/CancelRestore", Write;
+    /// Begins a new folder in the archive.
+    RESET_ARCHIVE = "Backups/ResetArchive", Write;
 }
 
 impl Method {
@@ -160,6 +184,6 @@ mod tests {
             assert!(text.contains(name), "{} is not a method of the API", method.path);
             assert_eq!(method.path().as_str(), method.path);
         }
-        assert_eq!(Method::ALL.len(), 53, "one for each rpc of proto/watertable/v1 that the client calls");
+        assert_eq!(Method::ALL.len(), 65, "one for each rpc of proto/watertable/v1 that the client calls");
     }
 }

@@ -163,7 +163,7 @@ function clockCorrection(error, response) {
  * Calls an operation. Throws an error whose `name` is the wire's (`ResourceNotFoundException`), `NoAnswer` when the
  * node could not be reached, or `Aborted`. Its `item` is the one that a condition failed on, if that was asked for.
  */
-export async function call(operation, input = {}, signal = undefined) {
+export async function call(operation, input = {}, /** @type {AbortSignal | undefined} */ signal = undefined) {
     const body = JSON.stringify(input);
     let answer;
     try {

@@ -68,7 +68,10 @@ export function confirmByName(title, name, text, submit, run) {
 export const confirm = (title, text, submit, run, kind = "danger") =>
     openForm(title, el("p", text), { submit, kind, run });
 
-/** An input with its label and a hint. The input needs an id. */
+/**
+ * An input with its label and a hint. The input needs an id.
+ * @param {*} hint
+ */
 export function field(label, input, hint = null) {
     const hintId = `${input.id}-hint`;
     if (hint) {
@@ -87,6 +90,7 @@ export function select(id, choices, chosen = undefined, properties = {}) {
         choices.map(([value, text]) => el("option", { value, selected: value === chosen }, text)));
 }
 
+/** @param {*} hint */
 export function checkbox(id, label, checked = false, hint = null) {
     const box = el("input", { type: "checkbox", id, checked });
     return {

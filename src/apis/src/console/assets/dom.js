@@ -135,7 +135,10 @@ export const link = (href, text, properties = {}) => el("a", { href, ...properti
 /** Changes what follows the `?` in the address, without opening the page again. */
 export const setQuery = (query) => history.replaceState(null, "", [location.hash.split("?")[0], `${query}`].filter(Boolean).join("?"));
 
-/** A small label of a state: `ok`, `warn`, `bad` or nothing. */
+/**
+ * A small label of a state: `ok`, `warn`, `bad` or nothing.
+ * @type {(text: string, kind?: string, title?: string) => Element}
+ */
 export const badge = (text, kind = "", title = undefined) => el("span.badge", { class: kind, title }, text);
 
 /** Says something for a few seconds, also to screen readers. */

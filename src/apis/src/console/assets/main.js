@@ -23,6 +23,7 @@ const PAGES = [
         one: async () => (await import("./trigger.js")).triggerPage,
     },
     { path: "consumers", title: "Consumers", key: "c", all: async () => (await import("./consumers.js")).consumersPage },
+    { path: "backups", title: "Backups", key: "b", all: async () => (await import("./backups.js")).backupsPage },
     { path: "audit", title: "Audit", key: "a", all: async () => (await import("./audit.js")).auditPage },
 ];
 const THEME_STORE = "watertable.theme";

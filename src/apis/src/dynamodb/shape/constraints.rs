@@ -31,6 +31,25 @@ shapes! {
     TimeToLiveAttributeName: Text, Length(1, 255);
     TableClass:              Text, OneOf(&["STANDARD", "STANDARD_INFREQUENT_ACCESS"]);
 
+    // backups, exports and imports
+    BackupArn:               Text, Length(37, 1024);
+    BackupName:              Text, Name(3, 255);
+    BackupTypeFilter:        Text, OneOf(&["USER", "SYSTEM", "AWS_BACKUP", "ALL"]);
+    BackupsInputLimit:       Integer, Range(1, 100);
+    CsvDelimiter:            Text, OneOf(&[",", ";", ":", "|", "\t", " "]);
+    CsvHeaderList:           List<Text>, Length(1, 255);
+    ExportFormat:            Text, OneOf(&["DYNAMODB_JSON", "ION"]);
+    ExportType:              Text, OneOf(&["FULL_EXPORT", "INCREMENTAL_EXPORT"]);
+    ExportViewType:          Text, OneOf(&["NEW_IMAGE", "NEW_AND_OLD_IMAGES"]);
+    InputCompressionType:    Text, OneOf(&["GZIP", "ZSTD", "NONE"]);
+    InputFormat:             Text, OneOf(&["DYNAMODB_JSON", "ION", "CSV"]);
+    JobArn:                  Text, Length(37, 1024);
+    JobsLimit:               Integer, Range(1, 25);
+    RecoveryPeriodInDays:    Integer, Range(1, 35);
+    S3Bucket:                Text, Name(1, 255);
+    S3Prefix:                Text, Length(0, 1024);
+    S3SseAlgorithm:          Text, OneOf(&["AES256", "KMS"]);
+
     // tags and policies
     PolicyRevisionId:        Text, Length(1, 255);
     ResourceArnString:       Text, Length(1, 1283);

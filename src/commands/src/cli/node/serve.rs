@@ -18,7 +18,7 @@ use watertable_core::{
 };
 use watertable_engine::{
     http_client::DeniedAddresses,
-    node::{Node, Settings, StartError},
+    node::{ArchiveSettings, Node, Settings, StartError},
     raft,
     runtime::{Environment, Identity, JoinError, KeySource, KeySourceError, MasterKeys, encryption_of},
     storage::{self, Engine},
@@ -30,7 +30,7 @@ use watertable_wire::{
 };
 
 use super::{
-    founding,
+    archive, founding,
     logging::log_to_stderr,
     signals::{Signals, unless_signalled},
 };
@@ -155,6 +155,8 @@ pub(crate) struct Arguments {
     /// A filter sets levels by module, for example `info,watertable::node=debug`.
     #[arg(long, env = "WATERTABLE_LOG")]
     log: Option<String>,
+    #[command(flatten)]
+    archive: archive::Arguments,
 }
 
 impl Arguments {
@@ -190,6 +192,7 @@ impl Arguments {
         config.cluster_secret = self.cluster_secret.or(config.cluster_secret);
         config.encryption_key = self.encryption_key.or(config.encryption_key);
         config.former_encryption_key = self.former_encryption_key.or(config.former_encryption_key);
+        self.archive.apply(&mut config);
         config.memory |= self.memory;
         config.insecure_grpc |= self.insecure_grpc;
         if !self.join.is_empty() || self.bootstrap {
@@ -232,7 +235,8 @@ pub(crate) async fn start(config: &Config) -> Result<Node, Error> {
     if !config.memory {
         close_to_others(&config.data);
     }
-    let settings = settings_of(config, master_keys)?;
+    let archive = archive::settings(config, &environment, KEY_SOURCE_TIMEOUT).await?;
+    let settings = settings_of(config, master_keys, archive)?;
     let new_directories = if config.memory { Vec::new() } else { create_directories(&config.data) };
     let new_log = Some(config.data.join("log")).filter(|log| {
         !config.memory && log.symlink_metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound)
@@ -282,8 +286,13 @@ fn create_directories(path: &Path) -> Vec<&Path> {
     created
 }
 
-fn settings_of(config: &Config, master_keys: Option<MasterKeys>) -> Result<Settings, Error> {
+fn settings_of(
+    config: &Config,
+    master_keys: Option<MasterKeys>,
+    archive: ArchiveSettings,
+) -> Result<Settings, Error> {
     Ok(Settings {
+        archive,
         listen: config.listen.clone(),
         advertise: config.advertise.clone(),
         data: config.data.clone(),

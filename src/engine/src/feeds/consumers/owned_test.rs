@@ -107,6 +107,7 @@ fn owned(assigned: &ConsumerShard) -> OwnedShard {
         skipped: Default::default(),
     };
     let table = Table {
+        archiving: Default::default(),
         id: TABLE,
         name: TableName::parse("orders").expect("valid"),
         key_schema: schema(),

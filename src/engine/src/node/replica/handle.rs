@@ -22,6 +22,7 @@ use super::{
 use crate::{
     node::{
         Error,
+        archive::partitions::Fill,
         routing::{items::ForwardedWrites, partition::PartitionRequest},
         usage::LoadMeter,
     },
@@ -42,6 +43,8 @@ pub(crate) enum ReplicaRequest {
     BackfillExpiry(ControlReply),
     /// Log the seal of a split.
     Seal(SealRequest, ControlReply),
+    /// Log restored items.
+    Fill(Fill, ControlReply),
 }
 
 /// A request to seal a partition.
@@ -57,6 +60,11 @@ impl ReplicaRequest {
         matches!(self, Self::Write(..) | Self::Step(..))
     }
 
+    /// The earliest stamp that the entry of a transaction's step may get.
+    pub(crate) fn stamp_ms_min(&self) -> Option<u64> {
+        if let Self::Step(step, _) = self { step.stamp_ms_min() } else { None }
+    }
+
     /// Responds with an error. The caller may have given up.
     pub(crate) fn refuse(self, error: Error) {
         match self {
@@ -64,6 +72,7 @@ impl ReplicaRequest {
             Self::Step(_, reply) => drop(reply.send(Err(error))),
             Self::Control(_, reply)
             | Self::Feed(_, reply)
+            | Self::Fill(_, reply)
             | Self::BackfillExpiry(reply)
             | Self::Seal(_, reply) => drop(reply.send(Err(error))),
         }

@@ -23,7 +23,7 @@ use watertable_core::{
 
 use super::handle::Replica;
 use crate::{
-    node::{MemberState, Node, shards::trimmer},
+    node::{MemberState, Node, archive::partitions::is_archiving, shards::trimmer},
     raft::Role,
 };
 
@@ -142,6 +142,9 @@ fn may_rest(node: &Node, catalog: &Catalog, replica: &Replica) -> bool {
         None => is_deleted && replica.state.borrow().sealed.is_none(),
     };
     if !is_closed || !replica.group.is_asleep() || has_discarded_stream(catalog, replica.table) {
+        return false;
+    }
+    if is_archiving(catalog, replica.table, replica.group.id()) {
         return false;
     }
     // An election, members that are behind, and changes of the members come first.

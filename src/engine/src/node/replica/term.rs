@@ -194,6 +194,7 @@ mod tests {
             expiry: None,
             index_of: None,
             parents: Default::default(),
+            archiving: Default::default(),
         }
     }
 

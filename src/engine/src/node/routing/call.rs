@@ -18,7 +18,7 @@ const TRANSIT_MS_MAX: u64 = 1000;
 
 impl Node {
     /// Sends a request to another node. Errors: *unavailable* only if it was not sent; *unknown* if the connection broke.
-    pub(super) async fn call<R: Request>(
+    pub(in crate::node) async fn call<R: Request>(
         &self,
         node: NodeId,
         group: GroupId,

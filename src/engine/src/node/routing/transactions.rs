@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use watertable_core::{
     model::id::TransactionId,
     partition::{
-        DECISION_RETENTION_MS, Lock, Space, StepResult, TransactionAttempt, TransactionStep, lock_of,
+        Commit, DECISION_RETENTION_MS, Lock, Space, StepResult, TransactionAttempt, TransactionStep, lock_of,
         range_of, read_lock, stored_item,
     },
 };
@@ -83,13 +83,13 @@ impl Node {
         self.route(attempts, ReadFrom::Leader, || self.partition_of(key), step).await
     }
 
-    /// Gets an attempt's outcome from its deciding partition: the number of changes if it is committed. If nothing is
+    /// Gets an attempt's outcome from its deciding partition: its commit, if there is one. If nothing is
     /// decided yet, the attempt is aborted. `since_ms`: when it began, ms since 1970.
     pub(crate) async fn resolve_transaction(
         &self,
         attempt: &TransactionAttempt,
         since_ms: u64,
-    ) -> Result<Option<u32>, Error> {
+    ) -> Result<Option<Commit>, Error> {
         let request = async {
             // A copy of the catalog that is stale may lack the table. That must not be mistaken for its deletion.
             self.look_up(|_| self.partition_of(&attempt.home)).await?;
@@ -97,7 +97,7 @@ impl Node {
                 .await
         };
         match request.await {
-            Ok(StepResult::Committed { changes, .. }) => Ok(Some(changes)),
+            Ok(StepResult::Committed { changes, stamp_ms, .. }) => Ok(Some(Commit { changes, stamp_ms })),
             // If the deciding table is deleted, nobody can see the part of the transaction that was there.
             Ok(StepResult::Aborted) | Err(Error::NotFound(_)) => Ok(None),
             Ok(result) => Err(unexpected(&result)),
@@ -105,19 +105,20 @@ impl Node {
         }
     }
 
-    /// Finishes items that an attempt has locked: with the changes that were prepared, or without.
-    /// `changes`: the number of changes in all partitions, if the transaction is committed.
+    /// Finishes items that an attempt has locked: with the changes that were prepared, if it is committed.
     pub(crate) async fn finish_transaction(
         &self,
         attempt: TransactionId,
         mut keys: Vec<Bytes>,
-        changes: Option<u32>,
+        commit: Option<Commit>,
     ) -> Result<(), Error> {
+        let (changes, committed_ms) = (commit.map(|it| it.changes), commit.and_then(|it| it.stamp_ms));
         while let Some(first) = keys.first().cloned() {
             // The items were in one partition when they were locked, or when the attempt began.
             let group = self.partition_of(&first).ok();
             let count = keys.iter().take_while(|key| self.partition_of(key).ok() == group).count();
-            let finish = TransactionStep::Finish { attempt, keys: keys[..count].to_vec(), changes };
+            let finish =
+                TransactionStep::Finish { attempt, keys: keys[..count].to_vec(), changes, committed_ms };
             match self.execute_step(&first, finish).await {
                 Ok(StepResult::Done { changes: finished, .. }) if finished > 0 => {
                     keys.drain(..count.min(finished as usize));

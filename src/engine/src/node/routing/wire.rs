@@ -23,7 +23,15 @@ use watertable_core::{
 
 use super::{broadcast, catalog, partition, request::*};
 use crate::{
-    node::{Error, Node, handle::Inventory},
+    node::{
+        Error, Node,
+        archive::{
+            partitions::{Fill, Mark},
+            remote::{self, ObjectRequest, ObjectResponse},
+        },
+        handle::Inventory,
+    },
+    objects,
     telemetry::{FunctionCall, LoadSample},
 };
 
@@ -114,6 +122,12 @@ requests! {
         // Since format 10:
         SealedCheckpoint(GetSealedCheckpoint) -> Progress(Option<Checkpoint>),
         RecentCalls(#[serde(skip)] GetRecentCalls) -> RecentCalls(RecentCalls),
+        // Since format 11:
+        Mark(Mark) -> Mark(u64),
+        Fill(Fill) -> Filled(#[serde(skip)] ()),
+    }
+    remote {
+        Object(ObjectRequest) -> Object(Result<ObjectResponse, objects::Error>),
     }
     catalog {
         Command(Command) -> Command((Outcome, u64)),

@@ -112,7 +112,12 @@ fn item_requests_keep_their_encoding() {
 
 #[test]
 fn transaction_requests_keep_their_encoding() {
-    let step = TransactionStep::Finish { attempt: TransactionId(1), keys: keys(), changes: Some(2) };
+    let step = TransactionStep::Finish {
+        attempt: TransactionId(1),
+        keys: keys(),
+        changes: Some(2),
+        committed_ms: None,
+    };
     check(step.clone(), In::Step(step), Out::Step(StepResult::Aborted));
     check(GetAtomically(keys()), In::Together(keys()), Out::Together(Some((vec![None], 1))));
     check(

@@ -15,6 +15,7 @@ use watertable_core::{
     stream::{Cursor, Start, last_before},
 };
 
+use super::offload::Offloaded;
 use crate::{
     log,
     node::{
@@ -48,6 +49,15 @@ impl PartitionRequest for Locate {
             Start::Timestamp(_) if first > last => Ok(at(first)),
             Start::Timestamp(ms) => {
                 let (log, group) = (node.shared.log.clone(), replica.group.id());
+                if let Some(offloaded) = Offloaded::at(node, group, &published, first)
+                    && let Some(index) = offloaded.first_since(first, ms).await?
+                {
+                    return Ok(at(index.min(last + 1)));
+                }
+                let first = first.max(published.cut_index().map_or(0, |cut| cut + 1));
+                if first > last {
+                    return Ok(at(last + 1));
+                }
                 let search = move || last_before(first, last, ms, |index| time_of(&log, group, index));
                 match node.run_blocking(search).await? {
                     Ok(before) => Ok(at(before.map_or(first, |index| index + 1))),
@@ -135,6 +145,7 @@ impl Node {
                 Err(Error::Trimmed) if cursor.is_none() && published.borrow().trimmed > state.trimmed => {
                     continue;
                 }
+                Err(Error::Trimmed) if published.borrow().offloaded != state.offloaded => continue,
                 page => page?,
             };
             if !page.changes.is_empty() || page.next.is_none() || request.wait_ms == 0 {
@@ -188,7 +199,7 @@ impl Node {
         let mut page = ChangePage { changes: Vec::new(), next: None };
         let mut bytes = 0;
         'page: while cursor.index <= last && page.changes.len() < request.records_max {
-            let entries = match self.read_log(group, cursor.index, last + 1).await {
+            let entries = match self.read_shard(group, state, cursor.index, last + 1).await {
                 // Return what could be read; the next page reports the error.
                 Err(_) if !page.changes.is_empty() => break,
                 read => read?,
@@ -196,15 +207,16 @@ impl Node {
             if entries.is_empty() {
                 break;
             }
-            for (at, payload) in entries {
+            for (index, payload) in entries {
+                let ordinal = if index == cursor.index { cursor.ordinal } else { 0 };
                 let limits = PageLimits {
                     items_max: request.records_max,
                     bytes_max: request.bytes_max.saturating_sub(bytes),
                 };
                 let (appended, next) =
-                    match append_changes(at.index, cursor.ordinal, payload, limits, &mut page.changes) {
+                    match append_changes(index, ordinal, payload, limits, &mut page.changes) {
                         Err(_) if !page.changes.is_empty() => {
-                            let last = page.changes.last().filter(|last| last.index == at.index);
+                            let last = page.changes.last().filter(|last| last.index == index);
                             let after =
                                 last.map(|last| Cursor { index: last.index, ordinal: last.ordinal }.next());
                             cursor = after.unwrap_or(cursor);
@@ -214,7 +226,7 @@ impl Node {
                     };
                 bytes += appended;
                 cursor = next;
-                if cursor.index == at.index {
+                if cursor.index == index {
                     break 'page; // the entry did not fit completely
                 }
             }
@@ -261,6 +273,25 @@ impl Node {
             }
         });
         changes.collect()
+    }
+
+    /// Reads entries that may have records, from the log or the archive.
+    async fn read_shard(
+        &self,
+        group: GroupId,
+        state: &PartitionState,
+        from: u64,
+        end: u64,
+    ) -> Result<Vec<(u64, Bytes)>, Error> {
+        match Offloaded::at(self, group, state, from) {
+            Some(offloaded) => Box::pin(offloaded.read(from, end)).await,
+            None => Ok(self
+                .read_log(group, from, end)
+                .await?
+                .into_iter()
+                .map(|(at, it)| (at.index, it))
+                .collect()),
+        }
     }
 
     /// Reads log entries: at once if they are in memory, else on a thread that may block.

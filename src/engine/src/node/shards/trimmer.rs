@@ -5,7 +5,8 @@
 //! triggers, which may have to give up records. The horizon is replicated, so all replicas agree on it. A node cuts its
 //! log at the horizon or at the last entry its item store has flushed, whichever is lower.
 //!
-//! Readers that must not lose records hold the horizon back ([`HOLDS`]).
+//! Readers that must not lose records hold the horizon back ([`HOLDS`]). The log of a stream that reaches back into the
+//! archive is cut without moving the horizon (`offload`).
 //!
 //! All groups without a stream share their segments, so a few entries of a quiet one can keep gigabytes of the others on
 //! the disk. Such a log is trimmed as soon as it pins old segments, and so is the catalog's, by each node for itself.
@@ -26,7 +27,7 @@ use watertable_core::{
     stream::{CLOCK_OFFSET_MS_MAX, LogSamples, cutoff, last_before},
 };
 
-use super::reader::time_of;
+use super::{offload::offload, reader::time_of};
 use crate::{
     log::Log,
     node::{Node, replica::handle::Replica},
@@ -63,7 +64,7 @@ const RESTS_MAX: u64 = 20;
 type Hold = fn(&Node, &Replica) -> Option<u64>;
 
 /// All holds on trimming. Triggers, consumers and subscriptions have none: they lose records older than the retention.
-const HOLDS: &[Hold] = &[Node::index_hold, split_hold];
+const HOLDS: &[Hold] = &[Node::index_hold, Node::archive_hold, split_hold];
 
 /// Until a split is complete, a replica that lags must get the seal by the log: a snapshot would have no items for the children.
 fn split_hold(node: &Node, replica: &Replica) -> Option<u64> {
@@ -103,7 +104,11 @@ pub(crate) async fn run(node: Node) {
             match cutoff(node.certain_ms(), retention_ms, offset_ms) {
                 Some(cutoff_ms) => {
                     warned = false;
-                    moves.push((replica, Cutoff { before_ms: cutoff_ms, up_to: seen.max(discarded) }));
+                    let offloads = discarded.is_none() && has_long_stream(&node, replica);
+                    moves.push((
+                        replica,
+                        Cutoff { before_ms: cutoff_ms, up_to: seen.max(discarded), offloads },
+                    ));
                 }
                 None if !warned => {
                     warned = true;
@@ -158,8 +163,26 @@ fn clock_offset_ms_max(node: &Node) -> u64 {
     catalog.nodes.keys().map(|id| offset_ms(*id)).max().unwrap_or(0)
 }
 
-/// How long this replica's log is kept, milliseconds.
-fn log_retention_ms(node: &Node, replica: &Replica) -> u64 {
+/// Whether the older records of this replica's log go to the archive.
+fn has_long_stream(node: &Node, replica: &Replica) -> bool {
+    !replica.state.borrow().shards.is_empty()
+        && node.catalog().tables.get(&replica.table).is_some_and(|table| table.archiving.has_long_streams)
+}
+
+/// How long this replica's log is kept on the disk, milliseconds.
+pub(crate) fn log_retention_ms(node: &Node, replica: &Replica) -> u64 {
+    let local_ms = node.archive().settings.local_retention.as_millis() as u64;
+    full_retention_ms(node, replica).min(if has_long_stream(node, replica) { local_ms } else { u64::MAX })
+}
+
+/// The time before which records are too old even for the archive, and the retention; `None`: the clocks are in doubt.
+pub(super) fn full_cutoff_ms(node: &Node, replica: &Replica) -> Option<(u64, u64)> {
+    let retention_ms = Some(full_retention_ms(node, replica)).filter(|_| !node.shared.clock.is_in_doubt())?;
+    Some((cutoff(node.certain_ms(), retention_ms, clock_offset_ms_max(node))?, retention_ms))
+}
+
+/// How long the entries of this replica's log can be read, milliseconds.
+fn full_retention_ms(node: &Node, replica: &Replica) -> u64 {
     if replica.state.borrow().shards.is_empty() {
         return NO_STREAM_RETENTION_MS;
     }
@@ -174,7 +197,7 @@ fn log_retention_ms(node: &Node, replica: &Replica) -> u64 {
 }
 
 /// The time between two checks of a group, milliseconds.
-fn check_interval_ms(retention_ms: u64) -> u64 {
+pub(super) fn check_interval_ms(retention_ms: u64) -> u64 {
     (retention_ms / 20).clamp(1, CHECK_INTERVAL_MS_MAX)
 }
 
@@ -207,13 +230,15 @@ struct Cutoff {
     before_ms: u64,
     /// And all up to this index.
     up_to: Option<u64>,
+    /// Whether they stay readable in the archive.
+    offloads: bool,
 }
 
 /// On the leader: proposes the new horizon if there is something to trim.
 async fn move_horizon(node: &Node, replica: &Replica, old: Cutoff) {
     let state = replica.state.borrow().clone();
     let (log, group) = (node.shared.log.clone(), replica.group.id());
-    let trimmed = state.trimmed;
+    let cut = state.cut_index();
     let pins = pins_needlessly(&log, replica, &state);
     let find = move || horizon(&log, group, &state, old, pins);
     let found = match node.shared.environment.blocking(find).await {
@@ -223,12 +248,22 @@ async fn move_horizon(node: &Node, replica: &Replica, old: Cutoff) {
     };
     let found = HOLDS.iter().map(|hold| hold(node, replica)).fold(found, Ord::min);
     // An unchanged horizon would add a useless entry at every check.
-    if let Some(index) = found.filter(|index| Some(*index) > trimmed) {
-        let changes_end = node.changes_end(replica, index).await;
-        match replica.propose_control(Control::Trim { index, changes_end }).await {
-            Ok(_) => tracing::debug!(group = group.0, index, "trimmed"),
-            Err(error) => tracing::debug!(group = group.0, %error, "could not move the trim horizon"),
-        }
+    let Some(index) = found.filter(|index| Some(*index) > cut) else { return };
+    let offloaded = if old.offloads {
+        let log = node.shared.log.clone();
+        let stamp_ms = node.shared.environment.blocking(move || time_of(&log, group, index).ok()?).await;
+        let before_ms = stamp_ms.ok().flatten().map_or(old.before_ms, |stamp_ms| stamp_ms + 1);
+        offload(node, group, &replica.state.borrow(), index, before_ms)
+    } else {
+        Err(index)
+    };
+    let control = match offloaded {
+        Ok(control) => control,
+        Err(index) => Control::Trim { index, changes_end: node.changes_end(replica, index).await },
+    };
+    match replica.propose_control(control).await {
+        Ok(_) => tracing::debug!(group = group.0, index, "trimmed"),
+        Err(error) => tracing::debug!(group = group.0, %error, "could not move the trim horizon"),
     }
 }
 
@@ -253,7 +288,7 @@ fn discarded(node: &Node, replica: &Replica) -> Option<u64> {
 /// The first index after both the cut and the trim horizon.
 fn first_retained(log: &Log, group: GroupId, state: &PartitionState) -> u64 {
     let floor = log.state(group).and_then(|state| state.floor).map(|floor| floor.index);
-    floor.max(state.trimmed).map_or(0, |index| index + 1)
+    floor.max(state.cut_index()).map_or(0, |index| index + 1)
 }
 
 /// The last index that may be trimmed, if trimming is worth an entry. It always is if the log `pins` segments.
@@ -314,7 +349,7 @@ async fn cut(node: &Node, followers: &mut Followers) {
         .filter_map(|replica| {
             let (trimmed, applied) = {
                 let published = replica.state.borrow();
-                (published.trimmed?, published.applied?.index)
+                (published.cut_index()?, published.applied?.index)
             };
             let floor = node.shared.log.state(replica.group.id()).and_then(|state| state.floor);
             let is_full = node.shared.log.is_full();
@@ -413,7 +448,8 @@ mod tests {
             PartitionState { applied: Some(Position::new(1, 2)), now_ms: 200, ..PartitionState::default() };
         let horizons = |pins| {
             [100, 101, 201].map(|before_ms| {
-                horizon(&log, GROUP, &state, Cutoff { before_ms, up_to: None }, pins).expect("it is read")
+                horizon(&log, GROUP, &state, Cutoff { before_ms, up_to: None, offloads: false }, pins)
+                    .expect("it is read")
             })
         };
         assert_eq!((horizons(false), horizons(true)), ([None; 3], [None, Some(0), Some(2)]));

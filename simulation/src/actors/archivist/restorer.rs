@@ -1,0 +1,131 @@
+//! Restores an archivist's tables into new ones, and reads these.
+
+use std::cell::Cell;
+
+use futures::TryStreamExt;
+use watertable::{
+    client::{BackupRestore, Client, Error, MomentRestore, Restore, RestoreStatus, Scan},
+    model::TableName,
+};
+
+use super::{is_passing, read, source, until};
+use crate::{
+    history::{Content, Micros, Restored},
+    stage::Shared,
+};
+
+pub(super) struct Restorer {
+    shared: Shared,
+    client: Client,
+    count: Cell<u64>,
+}
+
+impl Restorer {
+    pub(super) fn new(shared: Shared, client: Client) -> Self {
+        Self { shared, client, count: Cell::new(0) }
+    }
+
+    /// Notes a failure that only a full disk excuses.
+    pub(super) fn note_failure(&self, what: String) {
+        tracing::debug!(what, "a failure");
+        if !self.shared.plan().fills_disk() {
+            self.shared.history(|history| history.archived.failures.push(what));
+        }
+    }
+
+    /// Restores both tables to a moment. `is_deleted`: the second is.
+    pub(super) async fn moment(&self, time_ms: u64, is_deleted: bool) {
+        let one = async |table| {
+            if let Some((target, restored)) = self.at(table, Some(time_ms)).await {
+                self.note(Restored { was_deleted: is_deleted && table == 1, ..restored });
+                let _ = self.client.delete_table(&target).await; // or it stays
+            }
+        };
+        tokio::join!(one(0), one(1));
+    }
+
+    /// Restores the first table as it is now. The new one stays, so that its index is judged.
+    pub(super) async fn latest(&self) {
+        self.at(0, None).await.into_iter().for_each(|(_, restored)| self.note(restored));
+    }
+
+    /// Restores a backup of a table, which was requested at a time.
+    pub(super) async fn backup(&self, arn: &str, (table, requested): (usize, Micros), is_deleted: bool) {
+        let begin = async |target_table_name| {
+            let restore =
+                BackupRestore { backup_arn: arn.to_owned(), target_table_name, with_settings: false };
+            self.client.restore_backup(&restore).await
+        };
+        if let Some((target, restored)) = self.restore(table, begin).await {
+            self.note(Restored {
+                requested: Some(requested),
+                was_deleted: is_deleted && table == 1,
+                ..restored
+            });
+            let _ = self.client.delete_table(&target).await; // or it stays
+        }
+    }
+
+    fn note(&self, restored: Restored) {
+        tracing::debug!(?restored, "a table is restored");
+        self.shared.history(|history| history.archived.restored.push(restored));
+    }
+
+    async fn at(&self, table: usize, time_ms: Option<u64>) -> Option<(TableName, Restored)> {
+        let begin = async |target_table_name| {
+            let source_table_name = source(table).to_string();
+            self.client
+                .restore_moment(&MomentRestore {
+                    source_table_name,
+                    target_table_name,
+                    time_ms,
+                    ..Default::default()
+                })
+                .await
+        };
+        self.restore(table, begin).await
+    }
+
+    async fn restore(
+        &self,
+        table: usize,
+        begin: impl AsyncFn(String) -> Result<Restore, Error>,
+    ) -> Option<(TableName, Restored)> {
+        let target = TableName::parse(&format!("restored-{}", self.count.replace(self.count.get() + 1)))
+            .expect("a good name");
+        match begin(target.to_string()).await {
+            Ok(_) => {}
+            // The window may have moved on. A call that was repeated finds its own table.
+            Err(error) if is_passing(&error) || MOVED_ON.contains(&error.reason()) => return None,
+            Err(error) => {
+                self.note_failure(format!("the restore into {target} was refused: {error}"));
+                return None;
+            }
+        }
+        let has_ended = |it: &Restore| it.status() != RestoreStatus::InProgress;
+        let described = async || self.client.describe_restore(&target).await.ok().filter(has_ended);
+        let Restore { time_ms, failure, .. } =
+            until(&self.shared, &format!("restore {target}"), described).await?;
+        if let Some(why) = failure {
+            self.note_failure(format!("the restore of {time_ms} into {target} has failed: {why}"));
+            return None;
+        }
+        let content =
+            until(&self.shared, &format!("scan {target}"), async || self.scan(&target).await.ok()).await?;
+        Some((target, Restored { table, time_ms, requested: None, was_deleted: false, content }))
+    }
+
+    async fn scan(&self, table: &TableName) -> Result<Content, Error> {
+        let pages: Vec<_> =
+            self.client.scan_all(table, Scan { consistent: true, ..Scan::default() }).try_collect().await?;
+        let items = pages.iter().flat_map(|page| &page.items).map(read);
+        Ok(items.map(|(id, numbers)| (id, numbers.expect("all items have these numbers"))).collect())
+    }
+}
+
+const MOVED_ON: [&str; 4] = [
+    "InvalidRestoreTimeException",
+    "TableNotFoundException",
+    "TableAlreadyExistsException",
+    "TableInUseException",
+];

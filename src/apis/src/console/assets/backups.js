@@ -1,0 +1,229 @@
+// What can be restored: the windows of point-in-time recovery and the backups; and the restores.
+
+import { call, poll } from "./cluster.js";
+import { confirmByName, field, input, openForm } from "./dialog.js";
+import {
+    badge,
+    button,
+    bytes,
+    count,
+    dataTable,
+    el,
+    empty,
+    link,
+    moment,
+    pageHead,
+    problem,
+    tell,
+    update,
+} from "./dom.js";
+import { openRestore, placeIn, restoreMoment } from "./timeline.js";
+
+/**
+ * @typedef {import("./timeline.js").RecoveryWindow} RecoveryWindow
+ * @typedef {{backupArn: string, backupName: string, tableName: string, status: string, failure?: string,
+ *     createdMs: number, expiresMs?: number, items: number, itemsLeft: number, bytes: number, own: boolean,
+ *     folder: string}} Backup
+ * @typedef {{targetTableName: string, sourceTableName: string, timeMs: number, startedMs: number, items: number,
+ *     itemsExpected: number, failure?: string,
+ *     status: "RESTORE_STATUS_COMPLETED" | "RESTORE_STATUS_FAILED" | "RESTORE_STATUS_IN_PROGRESS"}} Restore
+ */
+
+const EVERY_MILLIS = 2000;
+const RESTORES_SHOWN = 10;
+
+const tableInput = () => input("backup-table", { required: true, autofocus: true });
+/** @param {unknown[]} buttons */
+const actions = (...buttons) => el("div.actions", buttons);
+/** @param {Backup | RecoveryWindow} record */
+const origin = ({ own, folder }) => !own && badge("other cluster", "", folder);
+
+/** @param {() => void} refresh */
+function backUp(refresh) {
+    const [table, name] = [tableInput(), input("backup-name", { placeholder: "that of the table" })];
+    openForm("Back up a table", [field("Table", table), field("Name of the backup", name)], {
+        submit: "Back up",
+        run: async () => {
+            await call("Backups.CreateBackup", { tableName: table.value, backupName: name.value || table.value });
+            refresh();
+        },
+    });
+}
+
+/** @param {() => void} refresh */
+function turnOn(refresh) {
+    const [table, days] = [tableInput(), input("recovery-days", { type: "number", min: 1, max: 35, value: 35 })];
+    openForm("Point-in-time recovery", [field("Table", table), field("Days to keep", days)], {
+        submit: "Turn on",
+        run: async () => {
+            const periodMs = Number(days.value) * 24 * 60 * 60 * 1000;
+            await call("Backups.UpdateContinuousBackups", { tableName: table.value, enabled: true, periodMs });
+            refresh();
+        },
+    });
+}
+
+/**
+ * @param {RecoveryWindow} window
+ * @param {Backup[]} backups
+ * @param {() => void} refresh
+ */
+function windowRow(window, backups, refresh) {
+    const { tableName, earliestMs, latestMs } = window;
+    const marks = backups
+        .filter((it) => it.tableName === tableName && earliestMs <= it.createdMs && it.createdMs <= latestMs)
+        .map((it) => el("i", { title: it.backupName, style: { "--at": placeIn(window, it.createdMs) } }));
+    const text = "The table can then no longer be restored to the moments until now. Its backups stay.";
+    const turnOff = () =>
+        confirmByName(`Turn off recovery of ${tableName}`, tableName, text, "Turn off", async () => {
+            await call("Backups.UpdateContinuousBackups", { tableName, enabled: false });
+            refresh();
+        });
+    const notes = [
+        origin(window),
+        window.deleted && badge("deleted"),
+        window.interrupted && badge("interrupted", "warn"),
+        !window.ready && badge("being copied", "warn"),
+    ];
+    const isCurrent = window.own && !window.deleted && !window.interrupted;
+    const cells = [
+        [tableName, " ", notes],
+        [el("div.timeline", marks), el("div.timeline-ends", moment(earliestMs), moment(latestMs))],
+        count(window.items),
+        actions(
+            // The button outlives this row's data, so it asks for the window again.
+            button("Pick a moment", async () => restoreMoment(await current(window), refresh), "small"),
+            isCurrent && button("Turn off", turnOff, "small quiet"),
+        ),
+    ];
+    return { key: `${window.windowId} ${isCurrent}`, cells };
+}
+
+/** @param {RecoveryWindow} window */
+async function current(window) {
+    /** @type {{windows: RecoveryWindow[]}} */
+    const { windows } = await call("Backups.ListRecoveryWindows", { tableName: window.tableName });
+    return windows.find(({ windowId }) => windowId === window.windowId) ?? window;
+}
+
+/**
+ * @param {Backup} backup
+ * @param {() => void} refresh
+ */
+function backupRow(backup, refresh) {
+    const { backupArn, backupName: name, tableName } = backup;
+    /** @param {import("./timeline.js").Target} target */
+    const begin = (target) => call("Backups.RestoreTableFromBackup", { backupArn, ...target });
+    const restore = () => openRestore(`Restore ${name}`, tableName, [], begin, refresh);
+    const text = backup.expiresMs ? "The deleted table can then no longer be restored." : "It cannot be restored then.";
+    const remove = () =>
+        confirmByName(`Delete backup ${name}`, name, text, "Delete the backup", async () => {
+            await call("Backups.DeleteBackup", { backupArn });
+            tell(`Backup ${name} is deleted`);
+            refresh();
+        });
+    const isAvailable = backup.status === "BACKUP_STATUS_AVAILABLE";
+    const state = backup.failure
+        ? [badge("failed", "bad"), ` ${backup.failure}`]
+        : isAvailable
+          ? badge("available", "ok")
+          : el("progress", { max: backup.items || 1, value: backup.items - backup.itemsLeft, "aria-label": "Copied" });
+    const buttons = actions(
+        isAvailable && button("Restore", restore, "small"),
+        backup.own && button("Delete", remove, "small quiet"),
+    );
+    const cells = [
+        [name, " ", origin(backup)],
+        tableName,
+        moment(backup.createdMs),
+        bytes(backup.bytes),
+        state,
+        buttons,
+    ];
+    return { key: `${backupArn} ${backup.status}`, cells };
+}
+
+/**
+ * @param {Restore} restore
+ * @param {() => void} refresh
+ */
+function restoreRow(restore, refresh) {
+    const { targetTableName, items, itemsExpected } = restore;
+    const cancel = async () => {
+        await call("Backups.CancelRestore", { targetTableName });
+        refresh();
+    };
+    const state = {
+        RESTORE_STATUS_COMPLETED: () => badge("complete", "ok"),
+        RESTORE_STATUS_FAILED: () => [badge("failed", "bad"), ` ${restore.failure}`],
+        RESTORE_STATUS_IN_PROGRESS: () =>
+            actions(
+                el("progress", { max: itemsExpected || 1, value: items, "aria-label": "Restored" }),
+                button("Cancel", cancel, "small quiet"),
+            ),
+    }[restore.status]();
+    const target = link(`#/tables/${targetTableName}`, targetTableName);
+    const cells = [target, restore.sourceTableName, moment(restore.timeMs), count(items), state];
+    return { key: `${targetTableName} ${restore.startedMs}`, cells };
+}
+
+/**
+ * @param {string} title
+ * @param {string[]} heads
+ * @param {object[]} rows
+ */
+const card = (title, heads, rows) =>
+    rows.length > 0 &&
+    el("section.card", { "data-key": title }, el("div.card-head", el("h2", title)), dataTable(title, heads, rows));
+
+/** @param {AbortSignal} signal */
+async function listBackups(signal) {
+    const all = [];
+    for (let request = {}; request; ) {
+        const { backups, lastEvaluatedBackupArn: last } = await call("Backups.ListBackups", request, signal);
+        all.push(...backups);
+        request = last && { exclusiveStartBackupArn: last };
+    }
+    return all.reverse();
+}
+
+/** @param {{root: Element, signal: AbortSignal}} page */
+export function backupsPage({ root, signal }) {
+    const area = el("div", el("p.muted", "Asking the node…"));
+    const draw = async () => {
+        /** @type {[{windows: RecoveryWindow[]}, Backup[], {restores: Restore[]}]} */
+        const [{ windows }, backups, { restores }] = await Promise.all([
+            call("Backups.ListRecoveryWindows", {}, signal),
+            listBackups(signal),
+            call("Backups.ListRestores", {}, signal),
+        ]);
+        const none = "A backup has a table as it was then. Point-in-time recovery has every moment of up to 35 days.";
+        update(
+            area,
+            windows.length + backups.length === 0 && empty("Nothing can be restored yet", none),
+            card(
+                "Point-in-time recovery",
+                ["Table", "Can be restored", "Items", "Actions"],
+                windows.map((window) => windowRow(window, backups, refresh)),
+            ),
+            card(
+                "Backups",
+                ["Name", "Table", "Created", "Size", "Status", "Actions"],
+                backups.map((backup) => backupRow(backup, refresh)),
+            ),
+            card(
+                "Restores",
+                ["New table", "From", "Moment", "Items", "Status"],
+                restores.slice(0, RESTORES_SHOWN).map((restore) => restoreRow(restore, refresh)),
+            ),
+        );
+    };
+    /** @param {Error} [error] */
+    const onError = (error) => update(area, problem(error));
+    const refresh = poll(signal, EVERY_MILLIS, draw, onError);
+    const buttons = [
+        button("Turn on recovery", () => turnOn(refresh)),
+        button("Back up a table", () => backUp(refresh), "primary", { "data-new": "" }),
+    ];
+    root.append(pageHead("Backups", [], buttons), area);
+}

@@ -1,0 +1,203 @@
+//! Backups, point-in-time recovery, and restores.
+
+use watertable_core::{
+    catalog::archive::{End, Job, RecordId, Task},
+    model::{id::HistoryId, limits::ARCHIVE_RETENTION_MS},
+};
+use watertable_engine::{
+    guard::Guarded,
+    node::Error,
+    operations::{
+        backups::{self, BackupFilter, BackupView, Window},
+        restores::{self, RestoreSource},
+        tables::parse_name,
+    },
+};
+use watertable_wire::rpc::wire::v1::{self, backups_server};
+
+use super::services::unary_service;
+
+fn backup_out(view: BackupView) -> v1::Backup {
+    let status = match (&view.backup.failure, view.backup.is_stored) {
+        (Some(_), _) => v1::BackupStatus::Failed,
+        (None, true) => v1::BackupStatus::Available,
+        (None, false) => v1::BackupStatus::Creating,
+    };
+    v1::Backup {
+        backup_arn: view.arn(),
+        backup_name: view.backup.name,
+        table_name: view.backup.definition.name.to_string(),
+        status: status.into(),
+        failure: view.backup.failure,
+        created_ms: view.id.ms,
+        expires_ms: view.backup.expires_ms,
+        items: view.size.items,
+        bytes: view.size.bytes,
+        items_left: view.items_left,
+        folder: view.backup.folder,
+        own: view.is_own,
+    }
+}
+
+fn window_out(Window { id, history, times_ms, is_ready, is_own, size }: Window) -> v1::RecoveryWindow {
+    v1::RecoveryWindow {
+        window_id: format!("{:016x}", id.0),
+        table_name: history.definition.name.to_string(),
+        earliest_ms: *times_ms.start(),
+        latest_ms: *times_ms.end(),
+        period_ms: history.recovery.map_or(0, |recovery| recovery.period_ms),
+        ready: is_ready,
+        deleted: matches!(history.end, Some(End::Deleting | End::Deleted)),
+        interrupted: history.end == Some(End::Interrupted),
+        items: size.items,
+        folder: history.folder,
+        own: is_own,
+    }
+}
+
+fn restore_out((id, job): (RecordId, Job)) -> v1::Restore {
+    let Task::Restore(restore) = &job.task else { return v1::Restore::default() };
+    let status = match (&job.end, job.failure()) {
+        (None, _) => v1::RestoreStatus::InProgress,
+        (Some(_), None) => v1::RestoreStatus::Completed,
+        (Some(_), Some(_)) => v1::RestoreStatus::Failed,
+    };
+    v1::Restore {
+        target_table_name: restore.target.definition.name.to_string(),
+        source_table_name: restore.source.to_string(),
+        backup_arn: restore.backup.map(|backup| backup.arn(&restore.source, "backup")),
+        time_ms: restore.cut.time_ms.unwrap_or(0),
+        status: status.into(),
+        failure: job.failure().map(|failure| failure.message.clone()),
+        started_ms: id.ms,
+        ended_ms: job.end.as_ref().map(|end| end.at_ms),
+        items: job.progress.items,
+        items_expected: restore.items,
+    }
+}
+
+async fn create(caller: &Guarded, request: v1::CreateBackupRequest) -> Result<v1::Backup, Error> {
+    backups::create(caller, &request.table_name, request.backup_name).await.map(backup_out)
+}
+
+async fn describe(caller: &Guarded, request: v1::DescribeBackupRequest) -> Result<v1::Backup, Error> {
+    backups::find(caller, &request.backup_arn).await.map(backup_out)
+}
+
+async fn list(caller: &Guarded, request: v1::ListBackupsRequest) -> Result<v1::ListBackupsResponse, Error> {
+    let filter = BackupFilter {
+        table: request.table_name.as_deref().map(parse_name).transpose()?,
+        times_ms: 0..u64::MAX,
+        has_user: true,
+        has_system: true,
+        after: request.exclusive_start_backup_arn,
+        limit: request.limit,
+    };
+    let (views, last_evaluated_backup_arn) = backups::list(caller, filter).await?;
+    Ok(v1::ListBackupsResponse {
+        backups: views.into_iter().map(backup_out).collect(),
+        last_evaluated_backup_arn,
+    })
+}
+
+async fn delete(caller: &Guarded, request: v1::DeleteBackupRequest) -> Result<v1::Backup, Error> {
+    backups::delete(caller, &request.backup_arn).await.map(backup_out)
+}
+
+async fn update(
+    caller: &Guarded,
+    request: v1::UpdateContinuousBackupsRequest,
+) -> Result<v1::UpdateContinuousBackupsResponse, Error> {
+    let period_ms = request.enabled.then_some(if request.period_ms == 0 {
+        ARCHIVE_RETENTION_MS
+    } else {
+        request.period_ms
+    });
+    let window = backups::set_recovery(caller, &request.table_name, period_ms).await?;
+    Ok(v1::UpdateContinuousBackupsResponse { window: window.map(window_out) })
+}
+
+async fn windows(
+    caller: &Guarded,
+    request: v1::ListRecoveryWindowsRequest,
+) -> Result<v1::ListRecoveryWindowsResponse, Error> {
+    let table = request.table_name.as_deref().map(parse_name).transpose()?;
+    let windows = backups::windows(caller, table.as_ref()).await?;
+    Ok(v1::ListRecoveryWindowsResponse { windows: windows.into_iter().map(window_out).collect() })
+}
+
+async fn restore(
+    caller: &Guarded,
+    source: RestoreSource,
+    target: &str,
+    with_settings: bool,
+) -> Result<v1::Restore, Error> {
+    let (id, job, _) =
+        restores::start(caller, restores::plan(caller, source, target, with_settings).await?).await?;
+    Ok(restore_out((id, job)))
+}
+
+async fn restore_backup(
+    caller: &Guarded,
+    request: v1::RestoreTableFromBackupRequest,
+) -> Result<v1::Restore, Error> {
+    restore(
+        caller,
+        RestoreSource::Backup(request.backup_arn),
+        &request.target_table_name,
+        request.with_settings,
+    )
+    .await
+}
+
+async fn restore_moment(
+    caller: &Guarded,
+    request: v1::RestoreTableToPointInTimeRequest,
+) -> Result<v1::Restore, Error> {
+    let window = request.window_id.map(|id| u64::from_str_radix(&id, 16).map(HistoryId)).transpose();
+    let window = window.map_err(|_| Error::Invalid("window_id is not that of a window".to_owned()))?;
+    let source = RestoreSource::Moment { table: request.source_table_name, time_ms: request.time_ms, window };
+    restore(caller, source, &request.target_table_name, request.with_settings).await
+}
+
+async fn describe_restore(
+    caller: &Guarded,
+    request: v1::DescribeRestoreRequest,
+) -> Result<v1::Restore, Error> {
+    restores::find(caller, &request.target_table_name).await.map(restore_out)
+}
+
+async fn list_restores(
+    caller: &Guarded,
+    _: v1::ListRestoresRequest,
+) -> Result<v1::ListRestoresResponse, Error> {
+    Ok(v1::ListRestoresResponse {
+        restores: restores::list(caller).await?.into_iter().map(restore_out).collect(),
+    })
+}
+
+async fn cancel(
+    caller: &Guarded,
+    request: v1::CancelRestoreRequest,
+) -> Result<v1::CancelRestoreResponse, Error> {
+    restores::cancel(caller, &request.target_table_name).await.map(|()| v1::CancelRestoreResponse {})
+}
+
+async fn reset(caller: &Guarded, _: v1::ResetArchiveRequest) -> Result<v1::ResetArchiveResponse, Error> {
+    backups::reset(caller).await.map(|()| v1::ResetArchiveResponse {})
+}
+
+unary_service! { backups_server::Backups:
+    create_backup(CreateBackupRequest) -> Backup = create;
+    describe_backup(DescribeBackupRequest) -> Backup = describe;
+    list_backups(ListBackupsRequest) -> ListBackupsResponse = list;
+    delete_backup(DeleteBackupRequest) -> Backup = delete;
+    update_continuous_backups(UpdateContinuousBackupsRequest) -> UpdateContinuousBackupsResponse = update;
+    list_recovery_windows(ListRecoveryWindowsRequest) -> ListRecoveryWindowsResponse = windows;
+    restore_table_from_backup(RestoreTableFromBackupRequest) -> Restore = restore_backup;
+    restore_table_to_point_in_time(RestoreTableToPointInTimeRequest) -> Restore = restore_moment;
+    describe_restore(DescribeRestoreRequest) -> Restore = describe_restore;
+    list_restores(ListRestoresRequest) -> ListRestoresResponse = list_restores;
+    cancel_restore(CancelRestoreRequest) -> CancelRestoreResponse = cancel;
+    reset_archive(ResetArchiveRequest) -> ResetArchiveResponse = reset;
+}

@@ -1,0 +1,193 @@
+//! Uploads the applied entries of a log, and finds the time that they cover.
+
+use std::{
+    io,
+    ops::{Bound, ControlFlow},
+    time::Duration,
+};
+
+use tokio::time::timeout;
+use watertable_core::{
+    archive::{ChunkName, push_entry},
+    catalog::archive::{ArchiveCommand, Archived, ProgressUpdate, Size},
+    model::id::GroupId,
+    partition::{
+        Control, Space,
+        entry::{self, Body, Entry},
+        range_of, read_lock,
+    },
+};
+
+use super::{
+    OBJECT_BYTES,
+    uploader::{Stop, Upload},
+};
+use crate::{
+    log::{self, Log},
+    node::Error,
+    raft::read_partition_state,
+};
+
+/// The catalog hears of the progress after this many chunks at the latest.
+const CHUNKS_PER_REPORT: usize = 16;
+/// Bytes of log read at once.
+const READ_BYTES: usize = 1 << 20;
+/// How long a stamp may take. Without it, the chunks are uploaded all the same.
+const STAMP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// An applied entry, and what is known there.
+struct Checkpoint {
+    index: u64,
+    stamp_ms: u64,
+    covered_ms: u64,
+    is_final: bool,
+    size: Size,
+}
+
+/// Uploads what is new. `wanted_ms`: a time that should be covered; `is_last`: the table is deleted.
+pub(super) async fn upload(
+    upload: &Upload<'_>,
+    wanted_ms: Option<u64>,
+    is_last: bool,
+) -> Result<Option<ProgressUpdate>, Stop> {
+    let (start, known) = (upload.start, upload.known.as_ref().map(|known| known.log));
+    let mut log = known.unwrap_or(Archived {
+        start: start.index,
+        is_root: !start.is_inherited,
+        chunked: start.index,
+        scanned: start.index,
+        stamp_ms: start.now_ms,
+        covered_ms: if start.is_inherited { start.now_ms - 1 } else { 0 },
+        ..Archived::default()
+    });
+    let is_stamped = stamp(upload, wanted_ms, is_last).await;
+    let end = checkpoint(upload, is_last && is_stamped).await?;
+    for _ in 0..CHUNKS_PER_REPORT {
+        if log.scanned < end.index {
+            upload_chunk(upload, &mut log, &end).await?;
+        }
+    }
+    if log.scanned == end.index {
+        let Checkpoint { stamp_ms, covered_ms, is_final, .. } = end;
+        log = Archived { stamp_ms, covered_ms: covered_ms.max(log.covered_ms), is_final, ..log };
+    }
+    log.size = end.size;
+    Ok((known != Some(log)).then_some(ProgressUpdate::Log(log)))
+}
+
+/// Stamps a log whose last entry is not recent enough: only a committed entry proves that nothing has happened up to its
+/// time. Returns whether it has.
+async fn stamp(Upload { node, replica, .. }: &Upload<'_>, wanted_ms: Option<u64>, is_last: bool) -> bool {
+    let at_least_ms = wanted_ms.map_or(0, |wanted_ms| wanted_ms + 1);
+    let recent_ms = node.now_ms().saturating_sub(node.archive().settings.interval.as_millis() as u64 / 10);
+    let is_due = {
+        let state = replica.state.borrow();
+        state.sealed.is_none() && (is_last || state.now_ms < at_least_ms.max(recent_ms))
+    };
+    is_due
+        && timeout(STAMP_TIMEOUT, replica.propose_control(Control::Stamp { at_least_ms }))
+            .await
+            .is_ok_and(|it| it.is_ok())
+}
+
+/// Reads the state and the locks from one view. A transaction that has a lock here may have been committed as early as that.
+async fn checkpoint(Upload { node, replica, .. }: &Upload<'_>, is_last: bool) -> Result<Checkpoint, Error> {
+    let (items, group, (from, to)) =
+        (node.items().clone(), replica.group.id(), range_of(Space::Locks, replica.table, replica.range));
+    let read = node.environment().blocking(move || {
+        let view = items.view().map_err(io::Error::other)?;
+        let state = read_partition_state(&*view, group)?;
+        let size = Size { items: state.size().items, bytes: state.size().bytes };
+        if let Some(seal) = state.sealed {
+            let (index, stamp_ms) = (seal.index, seal.now_ms);
+            return Ok(Checkpoint { index, stamp_ms, covered_ms: stamp_ms - 1, is_final: true, size });
+        }
+        let mut open_ms = if is_last { None } else { Some(state.now_ms) };
+        if state.locks > 0 {
+            let to = to.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+            let read = view.range(Bound::Included(&from), to, false, &mut |key, stored| {
+                let since_ms = read_lock(key, stored).map_or(1, |(_, lock)| lock.since_ms);
+                open_ms = Some(open_ms.map_or(since_ms, |open_ms| open_ms.min(since_ms)));
+                ControlFlow::Continue(())
+            });
+            read.map_err(io::Error::other)?;
+        }
+        let applied = state.applied.filter(|applied| Some(*applied) >= state.items_at && !state.is_hollow);
+        let index = applied.ok_or_else(|| io::Error::other("the replica is behind"))?.index;
+        let covered_ms = open_ms.map_or(u64::MAX, |open_ms| open_ms.saturating_sub(1));
+        Ok(Checkpoint { index, stamp_ms: state.now_ms, covered_ms, is_final: is_last, size })
+    });
+    read.await.flatten().map_err(|error| Error::unavailable(error.to_string()))
+}
+
+/// The entries with changes in a part of the log.
+#[derive(Default)]
+struct Chunk {
+    content: Vec<u8>,
+    /// The index and the stamp of the last of them.
+    last: Option<(u64, u64)>,
+    scanned: u64,
+}
+
+fn read_chunk(log: &Log, group: GroupId, after: u64, last: u64) -> Result<Chunk, log::Error> {
+    let mut chunk = Chunk { scanned: after, ..Chunk::default() };
+    while chunk.scanned < last && chunk.content.len() < OBJECT_BYTES {
+        let entries = log.read(group, chunk.scanned + 1, last + 1, READ_BYTES)?;
+        if entries.is_empty() {
+            break;
+        }
+        for (at, payload) in entries {
+            let has_changes = |entry: Entry| matches!(entry.body, Body::Changes(changes) if changes.clone().next().is_some());
+            // One that does not decode is kept: a restore then fails, and does not skip it.
+            if let Some(stamp_ms) =
+                entry::time_of(&payload).filter(|_| Entry::decode(payload.clone()).map_or(true, has_changes))
+            {
+                push_entry(&mut chunk.content, at.index, &payload);
+                chunk.last = Some((at.index, stamp_ms));
+            }
+            chunk.scanned = at.index;
+        }
+    }
+    Ok(chunk)
+}
+
+async fn upload_chunk(upload: &Upload<'_>, archived: &mut Archived, end: &Checkpoint) -> Result<(), Stop> {
+    let _permit = upload.permits.acquire().await;
+    let (log, group, after, last) =
+        (upload.node.log().clone(), upload.replica.group.id(), archived.scanned, end.index);
+    let chunk = match upload.node.environment().blocking(move || read_chunk(&log, group, after, last)).await {
+        Ok(Ok(chunk)) => chunk,
+        Ok(Err(log::Error::Trimmed { .. })) => return Err(give_up(upload, after).await.into()),
+        Ok(Err(error)) => return Err(Error::unavailable(error.to_string()).into()),
+        Err(error) => return Err(Error::unavailable(error.to_string()).into()),
+    };
+    if let Some((last, stamp_ms)) = chunk.last {
+        let covered_ms = if chunk.scanned == end.index { end.covered_ms } else { archived.covered_ms };
+        let name = ChunkName { last, first: archived.chunked + 1, stamp_ms, covered_ms };
+        let bytes = archived.bytes + chunk.content.len() as u64;
+        upload.put(&upload.place.chunk(name), chunk.content.into()).await?;
+        *archived = Archived { chunked: last, stamp_ms, bytes, ..*archived };
+    }
+    archived.scanned = chunk.scanned;
+    Ok(())
+}
+
+/// Ends the history, if the entries after `scanned` are gone and nobody has archived them.
+async fn give_up(upload: &Upload<'_>, scanned: u64) -> Error {
+    let Upload { node, replica, start, .. } = upload;
+    let interrupted = async {
+        node.catch_up().await?;
+        let known =
+            node.catalog().archive.progress.get(&(start.id, replica.group.id())).map(|it| it.log.scanned);
+        if known <= Some(scanned) {
+            tracing::warn!(
+                group = replica.group.id().0,
+                "entries were trimmed before they were archived: the archive begins anew"
+            );
+            let why = "a full disk could not keep the log that waited for the store".to_owned();
+            node.archive_command(ArchiveCommand::Interrupt { history: start.id, why }).await?;
+        }
+        Ok(())
+    };
+    interrupted.await.err().unwrap_or(Error::Trimmed)
+}

@@ -1,0 +1,271 @@
+//! Decides when the partitions led here upload their chunks and bases, and tells the catalog of them, all in one command.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, sleep, sleep_until},
+};
+use watertable_core::{
+    archive::Place,
+    catalog::{
+        Catalog,
+        archive::{ArchiveCommand, End, History, Progress, ProgressUpdate},
+    },
+    model::id::{GroupId, HistoryId},
+    partition::HistoryStart,
+};
+
+use super::{RETRY_DELAY, bases, chunks};
+use crate::{
+    node::{Error, Node, Replica},
+    objects::{self, Store},
+};
+
+/// How often to look for work: usually, and while somebody waits for it.
+const TICK: Duration = Duration::from_millis(500);
+const URGENT_TICK: Duration = Duration::from_millis(20);
+/// Each partition makes the urgent tick longer by this much.
+const TICK_PER_PARTITION: Duration = Duration::from_micros(50);
+/// A log is uploaded before its time once it has this many new entries: they are then still in memory.
+const ENTRIES_MAX: u64 = 2048;
+/// How many chunks, and how many pages, are in memory at once.
+const CHUNKS_MAX: usize = 8;
+const PAGES_MAX: usize = 2;
+/// The most updates in one command.
+const UPDATES_MAX: usize = 1000;
+/// An archive in the data directory leaves this much of the disk free.
+const FREE_BYTES_MIN: u64 = 512 << 20;
+
+/// The work on one partition.
+pub(super) struct Upload<'a> {
+    pub node: &'a Node,
+    pub replica: Arc<Replica>,
+    pub store: Store,
+    pub place: Place,
+    pub start: HistoryStart,
+    pub known: Option<Progress>,
+    pub permits: &'a Semaphore,
+}
+
+/// Why an upload has ended early.
+pub(super) enum Stop {
+    Store(objects::Error),
+    Node(Error),
+}
+
+impl From<objects::Error> for Stop {
+    fn from(error: objects::Error) -> Self {
+        Self::Store(error)
+    }
+}
+
+impl From<Error> for Stop {
+    fn from(error: Error) -> Self {
+        Self::Node(error)
+    }
+}
+
+impl Upload<'_> {
+    pub(super) async fn put(&self, path: &str, content: bytes::Bytes) -> Result<(), objects::Error> {
+        let is_local = self.node.catalog().archive.home == Some(self.node.id())
+            && self.node.archive().layered().is_none();
+        if is_local && self.node.log().free_bytes() < FREE_BYTES_MIN {
+            return Err(objects::Error::Unavailable(
+                "the disk of the data directory is nearly full".to_owned(),
+            ));
+        }
+        self.store.put(path, content).await
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Kind {
+    Log,
+    Base,
+}
+
+type Key = (HistoryId, GroupId, Kind);
+
+enum Event {
+    Uploaded(Key, Option<ProgressUpdate>),
+    Failed(Key),
+    Reported(Vec<Key>),
+}
+
+struct Uploader<'a> {
+    node: &'a Node,
+    chunks: &'a Semaphore,
+    pages: &'a Semaphore,
+    running: FuturesUnordered<BoxFuture<'a, Event>>,
+    /// What runs, or is not reported yet.
+    busy: BTreeSet<Key>,
+    unreported: Vec<(Key, ProgressUpdate)>,
+    is_reporting: bool,
+    /// The interval in which each log was last uploaded. All partitions go at the same moments, and so share a command.
+    rounds: BTreeMap<(HistoryId, GroupId), u64>,
+}
+
+pub(super) async fn run(node: Node) {
+    let (chunks, pages) = (Semaphore::new(CHUNKS_MAX), Semaphore::new(PAGES_MAX));
+    let (running, busy, unreported, rounds) = Default::default();
+    let mut uploader = Uploader {
+        node: &node,
+        chunks: &chunks,
+        pages: &pages,
+        running,
+        busy,
+        unreported,
+        is_reporting: false,
+        rounds,
+    };
+    let (mut catalog, mut due, mut known) = (node.watch_catalog(), Instant::now(), node.catalog());
+    loop {
+        tokio::select! {
+            biased;
+            Some(event) = uploader.running.next() => uploader.on_event(event),
+            () = sleep_until(due) => {
+                known = node.catalog();
+                due = Instant::now() + uploader.begin_due(&known);
+            }
+            changed = catalog.changed() => {
+                if changed.is_err() {
+                    return;
+                }
+                if !catalog.borrow().archive.histories.is_same(&known.archive.histories) {
+                    due = due.min(Instant::now() + URGENT_TICK / 4);
+                }
+            }
+        }
+    }
+}
+
+impl<'a> Uploader<'a> {
+    /// Begins what is due. Returns when to look again.
+    fn begin_due(&mut self, catalog: &Catalog) -> Duration {
+        let interval = self.node.archive().settings.interval;
+        let (store, round) = (self.node.marked_store(), self.node.now_ms() / interval.as_millis() as u64);
+        self.rounds.retain(|_, uploaded| *uploaded == round);
+        let (mut count, mut is_urgent) = (0, false);
+        for (id, history) in catalog.archive.open_histories() {
+            let is_new =
+                || history.leaves().any(|group| !catalog.archive.progress.contains_key(&(id, group)));
+            is_urgent |= !history.waiting.is_empty() || history.end.is_some() || is_new();
+            count += history.members.len() as u32;
+            let wanted_ms = catalog.archive.wanted_ms(id);
+            for group in history.members.keys().copied() {
+                if let Some(upload) = store.as_ref().and_then(|store| self.upload(catalog, store, id, group))
+                {
+                    self.begin(upload, history, wanted_ms, round);
+                }
+            }
+        }
+        let tick = TICK.min(interval / 4);
+        if is_urgent { tick.min(URGENT_TICK + TICK_PER_PARTITION * count) } else { tick }
+    }
+
+    /// The work on a partition, if it is led here and has logged its history.
+    fn upload(&self, catalog: &Catalog, store: &Store, id: HistoryId, group: GroupId) -> Option<Upload<'a>> {
+        let replica = self.node.running_replica(group).filter(|replica| replica.is_serving())?;
+        let start = replica.state.borrow().indexing.history.filter(|start| start.id == id)?;
+        // The lost replicas of a recovered partition may have entries that it has not.
+        catalog.partitions.get(&group).filter(|it| !it.placement.obsolete.contains_key(&self.node.id()))?;
+        let (place, known) =
+            (Place::new(&catalog.archive.folder, id, group), catalog.archive.progress.get(&(id, group)));
+        Some(Upload {
+            node: self.node,
+            replica,
+            store: store.clone(),
+            place,
+            start,
+            known: known.cloned(),
+            permits: self.chunks,
+        })
+    }
+
+    fn begin(&mut self, upload: Upload<'a>, history: &History, wanted_ms: Option<u64>, round: u64) {
+        let (id, group, replica) = (upload.start.id, upload.replica.group.id(), upload.replica.clone());
+        let (is_sealed, has_open_shard) = {
+            let state = replica.state.borrow();
+            (state.sealed.is_some(), state.open_shard().is_some())
+        };
+        // Until its shard is closed, a deleted table may get records. And the first base needs the log up to its own end.
+        let has_base =
+            upload.start.is_inherited || upload.known.as_ref().is_some_and(|it| !it.bases.is_empty());
+        let is_last = history.end == Some(End::Deleting) && !has_open_shard && has_base;
+        let is_log_due = upload.known.as_ref().is_none_or(|Progress { log, bases, .. }| {
+            let is_awaited = wanted_ms > Some(log.covered_ms)
+                || bases.first().is_some_and(|it| it.undo_until > log.scanned);
+            let is_long = replica.applied_index() >= log.scanned + ENTRIES_MAX;
+            !log.is_final
+                && (is_awaited || is_sealed || is_last || is_long || !self.rounds.contains_key(&(id, group)))
+        });
+        if upload.known.as_ref().is_some_and(|known| history.is_base_due(known, upload.start.now_ms))
+            && self.busy.insert((id, group, Kind::Base))
+        {
+            let Upload { node, store, place, start, known, .. } = &upload;
+            let (store, place, known) = (store.clone(), place.clone(), known.clone());
+            let upload = Upload { node, replica, store, place, start: *start, known, permits: self.pages };
+            self.push((id, group, Kind::Base), async move { bases::copy(&upload).await }.boxed());
+        }
+        if is_log_due && self.busy.insert((id, group, Kind::Log)) {
+            self.rounds.insert((id, group), round);
+            self.push(
+                (id, group, Kind::Log),
+                async move { chunks::upload(&upload, wanted_ms, is_last).await }.boxed(),
+            );
+        }
+    }
+
+    fn push(&mut self, key: Key, work: BoxFuture<'a, Result<Option<ProgressUpdate>, Stop>>) {
+        let node = self.node;
+        self.running.push(Box::pin(async move {
+            match work.await {
+                Ok(update) => return Event::Uploaded(key, update),
+                Err(Stop::Store(error)) => node.archive().note_failure(&error),
+                Err(Stop::Node(error)) => {
+                    tracing::debug!(group = key.1.0, %error, "could not archive; retrying")
+                }
+            }
+            sleep(RETRY_DELAY).await;
+            Event::Failed(key)
+        }));
+    }
+
+    fn on_event(&mut self, event: Event) {
+        match event {
+            Event::Uploaded(key, Some(update)) => self.unreported.push((key, update)),
+            Event::Uploaded(key, None) => _ = self.busy.remove(&key),
+            Event::Failed(key @ (id, group, _)) => {
+                self.busy.remove(&key);
+                self.rounds.remove(&(id, group));
+            }
+            Event::Reported(keys) => {
+                self.is_reporting = false;
+                self.busy.retain(|key| !keys.contains(key));
+            }
+        }
+        if !self.is_reporting && !self.unreported.is_empty() {
+            let batch: Vec<_> = self.unreported.drain(..self.unreported.len().min(UPDATES_MAX)).collect();
+            self.is_reporting = true;
+            self.running.push(report(self.node, batch).boxed());
+        }
+    }
+}
+
+/// Reports until the catalog has it: a base may have taken hours.
+async fn report(node: &Node, batch: Vec<(Key, ProgressUpdate)>) -> Event {
+    let updates: Vec<_> = batch.iter().map(|((id, group, _), update)| (*id, *group, *update)).collect();
+    while let Err(error) =
+        node.archive_command(ArchiveCommand::Report { node: node.id(), updates: updates.clone() }).await
+    {
+        tracing::debug!(%error, "could not report what is archived; retrying");
+        sleep(RETRY_DELAY).await;
+    }
+    Event::Reported(batch.into_iter().map(|(key, _)| key).collect())
+}

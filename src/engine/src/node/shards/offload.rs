@@ -1,0 +1,240 @@
+//! Streams that reach back: the older part of their logs is only in the archive.
+//!
+//! ```text
+//!   ─── gone ───┤ trim horizon ─── in the archive ───┤ offloaded ─── on the replicas ───►
+//! ```
+//!
+//! Both bounds are entries in the log. Everything but the reading of entries goes by the trim horizon alone, so shards,
+//! iterators and checkpoints are as in any stream. The offloaded part is in one history: when the log is to be cut at entries
+//! that this one lacks, the trim horizon jumps there.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use tokio::time::{Instant, timeout};
+use watertable_core::{
+    archive::{ChunkName, Place, entries_of},
+    model::id::GroupId,
+    partition::{
+        Control, Offload, Offset,
+        entry::{self, Body, Entry},
+    },
+};
+
+use super::trimmer::{check_interval_ms, full_cutoff_ms};
+use crate::{
+    archive::list_chunks,
+    node::{Error, Node, replica::handle::Replica},
+    objects,
+    raft::PartitionState,
+};
+
+/// The most memory for chunks that readers are in.
+const CACHE_BYTES: usize = 64 << 20;
+/// The most names of chunks that are kept for a partition, and the most partitions.
+const NAMES_MAX: usize = 1000;
+const LISTINGS_MAX: usize = 256;
+const TICK: Duration = Duration::from_secs(1);
+/// How long moving the trim horizon of one partition may take.
+const TRIM_TIMEOUT: Duration = Duration::from_secs(30);
+
+type Entries = Arc<Vec<(u64, Bytes)>>;
+
+/// What was read last: a chunk has many pages of records, and a listing many chunks.
+#[derive(Default)]
+pub(crate) struct ChunkCache {
+    chunks: Mutex<VecDeque<(String, Entries, usize)>>,
+    listings: Mutex<BTreeMap<Place, Vec<ChunkName>>>,
+}
+
+/// The offloaded part of one log.
+pub(super) struct Offloaded<'a> {
+    node: &'a Node,
+    place: Place,
+    offload: &'a Offload,
+}
+
+fn unreadable(node: &Node, error: &objects::Error) -> Error {
+    node.archive().note_failure(error);
+    Error::unavailable(format!("these records are in the archive, and {error}"))
+}
+
+impl<'a> Offloaded<'a> {
+    /// The offloaded part of a log, if it has the entry at `index`.
+    pub(super) fn at(node: &'a Node, group: GroupId, state: &'a PartitionState, index: u64) -> Option<Self> {
+        let offload = state.offloaded.as_deref().filter(|offload| index <= offload.index)?;
+        Some(Self { node, place: Place::new(&offload.folder, offload.history, group), offload })
+    }
+
+    async fn list(&self, index: u64) -> Result<(Vec<ChunkName>, bool), Error> {
+        let listed = async { list_chunks(&self.node.archive_store()?, &self.place, index).await };
+        listed.await.map_err(|error| unreadable(self.node, &error))
+    }
+
+    /// A chunk with all changes from an index on, up to its own end.
+    async fn chunk_at(&self, index: u64) -> Result<ChunkName, Error> {
+        let find =
+            |names: &[ChunkName]| names.iter().find(|it| (it.first..=it.last).contains(&index)).copied();
+        let listings = || self.node.archive().chunks.listings.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(name) = listings().get(&self.place).and_then(|names| find(names)) {
+            return Ok(name);
+        }
+        let (mut names, _) = self.list(index).await?;
+        let last = names.first().map_or(self.offload.chunked, |next| next.first.saturating_sub(1));
+        let missing =
+            || unreadable(self.node, &objects::Error::Missing(self.place.missing_chunk(index, last)));
+        let name = find(&names).ok_or_else(missing)?;
+        names.truncate(NAMES_MAX);
+        let mut listings = listings();
+        if listings.len() >= LISTINGS_MAX {
+            listings.clear();
+        }
+        listings.insert(self.place.clone(), names);
+        Ok(name)
+    }
+
+    async fn entries(&self, name: ChunkName) -> Result<Entries, Error> {
+        let path = self.place.chunk(name);
+        let cache = || self.node.archive().chunks.chunks.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, entries, _)) = cache().iter().find(|(known, ..)| *known == path) {
+            return Ok(entries.clone());
+        }
+        let read = async {
+            let content = self.node.archive_store()?.get(&path, None).await?;
+            let entries = entries_of(content.clone())
+                .map_err(|it| objects::Error::Damaged(path.clone(), it.to_string()))?;
+            Ok((Arc::new(entries), content.len()))
+        };
+        let (entries, bytes) = read.await.map_err(|error| unreadable(self.node, &error))?;
+        tracing::debug!(path, "read a chunk of a stream from the archive");
+        let mut cache = cache();
+        cache.push_back((path, entries.clone(), bytes.max(CACHE_BYTES / LISTINGS_MAX)));
+        while cache.iter().map(|(.., bytes)| bytes).sum::<usize>() > CACHE_BYTES {
+            cache.pop_front();
+        }
+        Ok(entries)
+    }
+
+    /// Some entries in `from..end`, at least one. Those without changes are left out; an empty one may stand for them.
+    pub(super) async fn read(&self, from: u64, end: u64) -> Result<Vec<(u64, Bytes)>, Error> {
+        let (mut last, mut read) = (self.offload.index.min(end - 1), Vec::new());
+        if from <= self.offload.chunked {
+            let name = self.chunk_at(from).await?;
+            last = last.min(name.last);
+            read.extend(
+                self.entries(name).await?.iter().filter(|(index, _)| (from..=last).contains(index)).cloned(),
+            );
+        }
+        if read.last().is_none_or(|(index, _)| *index < last) {
+            read.push((last, Bytes::new()));
+        }
+        Ok(read)
+    }
+
+    /// The first entry from `from` on that has changes and is stamped at a time or later.
+    pub(super) async fn first_since(&self, from: u64, ms: u64) -> Result<Option<u64>, Error> {
+        // Stamps rise with the indexes. Every chunk that ends before `low` is too early, and `found` is not.
+        let (mut low, mut high, mut probe, mut found) = (from, self.offload.chunked + 1, from, None);
+        while low < high && ms < self.offload.before_ms {
+            let (names, is_all) = self.list(probe).await?;
+            let early = names.partition_point(|name| name.stamp_ms < ms);
+            found = names.get(early).copied().or(found);
+            match early.checked_sub(1).map(|at| names[at]) {
+                Some(_) if early < names.len() || is_all => break,
+                Some(last_early) => low = last_early.last + 1,
+                None => high = probe,
+            }
+            probe = low + high.saturating_sub(low) / 2;
+        }
+        let Some(name) = found else { return Ok(None) };
+        let entries = self.entries(name).await?;
+        let first =
+            entries.iter().find(|(index, payload)| *index >= from && entry::time_of(payload) >= Some(ms));
+        Ok(first.map(|(index, _)| *index).filter(|index| *index <= self.offload.index))
+    }
+
+    /// Where the changes in `from..=last` end; `None`: there are none.
+    async fn changes_end(&self, from: u64, last: u64) -> Result<Option<Offset>, Error> {
+        let mut last = last.min(self.offload.chunked);
+        while last >= from {
+            let name = self.chunk_at(last).await?;
+            let entries = self.entries(name).await?;
+            if let Some((index, payload)) = entries.iter().rfind(|(index, _)| *index <= last)
+                && let Ok(Entry { body: Body::Changes(changes), .. }) = Entry::decode(payload.clone())
+            {
+                return Ok(Some(Offset { index: *index, ordinal: changes.count() as u32 })
+                    .filter(|_| *index >= from));
+            }
+            last = name.first - 1;
+        }
+        Ok(None)
+    }
+}
+
+/// The entry that cuts a long stream's log at `index`, which is stamped before `before_ms`; `Err`: the index to trim instead.
+pub(super) fn offload(
+    node: &Node,
+    group: GroupId,
+    state: &PartitionState,
+    index: u64,
+    before_ms: u64,
+) -> Result<Control, u64> {
+    let (catalog, start) = (node.catalog(), state.indexing.history.ok_or(index)?);
+    if state.trimmed < Some(start.index) {
+        return Err(index.min(start.index));
+    }
+    let log = catalog.archive.progress.get(&(start.id, group)).map(|progress| progress.log);
+    let log = log.filter(|log| log.is_final || index <= log.scanned).ok_or(index)?;
+    let folder = catalog.archive.histories.get(&start.id).ok_or(index)?.folder.clone();
+    Ok(Control::Offload(Offload { index, before_ms, chunked: log.chunked, folder, history: start.id }))
+}
+
+/// Moves the trim horizons within the offloaded parts of the logs led here, until the node stops. A task of its own, because
+/// the store may be slow.
+pub(crate) async fn run(node: Node) {
+    let mut catalog = node.watch_catalog();
+    let _ = catalog.wait_for(|catalog| !catalog.archive.folder.is_empty()).await;
+    let mut due: BTreeMap<GroupId, Instant> = BTreeMap::new();
+    loop {
+        tokio::time::sleep(TICK).await;
+        due.retain(|group, at| *at > Instant::now() && node.running_replica(*group).is_some());
+        let is_due = |it: &Replica| {
+            it.is_serving() && it.state.borrow().offloaded.is_some() && !due.contains_key(&it.group.id())
+        };
+        for replica in node.replicas_where(is_due) {
+            let Some((cutoff_ms, retention_ms)) = full_cutoff_ms(&node, &replica) else { continue };
+            due.insert(
+                replica.group.id(),
+                Instant::now() + Duration::from_millis(check_interval_ms(retention_ms)),
+            );
+            if let Ok(Err(error)) = timeout(TRIM_TIMEOUT, trim(&node, &replica, cutoff_ms)).await {
+                tracing::debug!(group = replica.group.id().0, %error, "could not move the trim horizon");
+            }
+        }
+    }
+}
+
+async fn trim(node: &Node, replica: &Replica, cutoff_ms: u64) -> Result<(), Error> {
+    let (group, state) = (replica.group.id(), replica.state.borrow().clone());
+    let first = state.trimmed.map_or(0, |trimmed| trimmed + 1);
+    let Some(part) = Offloaded::at(node, group, &state, first) else { return Ok(()) };
+    let last = if part.offload.before_ms <= cutoff_ms {
+        Some(part.offload.index)
+    } else {
+        let (names, _) = part.list(first).await?;
+        let chunks = names.iter().filter(|name| name.stamp_ms < cutoff_ms).map(|name| name.last);
+        let rollovers =
+            state.shards.iter().flat_map(|shard| &shard.rollovers).map(|it| (it.index, it.created_ms));
+        let closed = state.shards.iter().filter_map(|shard| shard.closed.zip(shard.closed_ms));
+        let ends = rollovers.chain(closed).filter(|(_, ms)| *ms < cutoff_ms).map(|(index, _)| index);
+        let given_up = node.catalog().archive.kept_after(part.offload.history, group);
+        chunks.chain(ends).chain(given_up).max().map(|last| last.min(part.offload.index))
+    };
+    let Some(index) = last.filter(|last| *last >= first) else { return Ok(()) };
+    let changes_end = part.changes_end(first, index).await.ok().and_then(|end| end.or(state.trimmed_end));
+    replica.propose_control(Control::Trim { index, changes_end }).await.map(drop)
+}

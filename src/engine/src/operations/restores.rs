@@ -1,0 +1,244 @@
+//! Restores: each makes a new table, from a backup or from a moment in a table's window.
+
+use std::{ops::RangeInclusive, time::Duration};
+
+use tokio::time::timeout;
+use watertable_core::{
+    catalog::{
+        Billing, Catalog, Options, Table,
+        archive::{
+            ArchiveCommand, ArchiveFault, Cut, Definition, End, Failure, Job, RecordId, Restore, Target, Task,
+        },
+    },
+    model::{TableName, id::HistoryId, limits::RETENTION_MS},
+    stream::label_of,
+};
+
+use super::{
+    backups::{self, current_catalog, new_id, open_archive},
+    invalid,
+    tables::{self, CHANGE_TIMEOUT},
+};
+use crate::{
+    guard::Guarded,
+    node::{Error, Node},
+};
+
+/// How long a request waits for its job. Programs look right after the response, and then sleep for 20 seconds.
+const JOB_TIMEOUT: Duration = Duration::from_secs(1);
+/// What a caller must be allowed to do with the new table. Source: Amazon DynamoDB Developer Guide, "Using IAM with DynamoDB
+/// backup and restore".
+const TARGET_ACTIONS: [&str; 7] =
+    ["Scan", "Query", "GetItem", "PutItem", "UpdateItem", "DeleteItem", "BatchWriteItem"];
+
+/// What is restored.
+pub enum RestoreSource {
+    /// By its ARN.
+    Backup(String),
+    /// Without a time, the latest. Without a window, any of a table of that name that has the time.
+    Moment { table: String, time_ms: Option<u64>, window: Option<HistoryId> },
+}
+
+/// A restore that is checked, and has not begun. A protocol may change the definition of its target.
+pub struct PlannedRestore {
+    pub restore: Restore,
+    partitions: usize,
+}
+
+/// Finds what is to be restored. `with_settings`: the new table also gets the stream, time to live, tags, policies and the
+/// other settings that DynamoDB leaves behind.
+pub async fn plan(
+    caller: &Guarded,
+    source: RestoreSource,
+    target: &str,
+    with_settings: bool,
+) -> Result<PlannedRestore, Error> {
+    let target = TableName::parse(target)?;
+    let (mut definition, backup, cut, partitions, items) = match source {
+        RestoreSource::Backup(arn) => {
+            let found = backups::find(caller, &arn).await?;
+            let pieces = found.backup.cut.recipe.iter().flat_map(|recipe| &recipe.pieces);
+            let partitions = pieces.map(|piece| piece.ranges.len()).sum();
+            (found.backup.definition, Some(found.id), found.backup.cut, partitions, found.size.items)
+        }
+        RestoreSource::Moment { table, time_ms, window } => {
+            let cut = moment(caller.node(), &tables::authorize(caller, &table)?, time_ms, window).await?;
+            let catalog = caller.node().catalog();
+            let history =
+                catalog.archive.histories.get(&cut.history).ok_or_else(|| ArchiveFault::no_table(&table))?;
+            let items = catalog.archive.size(cut.history).0.items;
+            (history.definition.clone(), None, cut, history.leaves().count(), items)
+        }
+    };
+    let source = std::mem::replace(&mut definition.name, target);
+    if !with_settings {
+        let Options { billing, on_demand_throughput, encryption, .. } = definition.options;
+        definition.options = Options { billing, on_demand_throughput, encryption, ..Options::default() };
+        definition.retention_ms = definition.retention_ms.min(RETENTION_MS);
+        (definition.stream, definition.expiry, definition.period_ms, definition.has_long_streams) =
+            Default::default();
+    }
+    let mut actions = TARGET_ACTIONS.to_vec();
+    actions.extend((!definition.options.tags.is_empty()).then_some("TagResource"));
+    actions.extend((!definition.options.policies.is_empty()).then_some("PutResourcePolicy"));
+    actions
+        .iter()
+        .try_for_each(|action| caller.authorize_action(&format!("dynamodb:{action}"), &definition.name))?;
+    let restore = Restore { source, backup, cut, target: Target { definition, is_filled: false }, items };
+    Ok(PlannedRestore { restore, partitions: partitions.max(1) })
+}
+
+/// The windows in which a name can be restored. One that grows reaches to the present: a job waits for the archive.
+pub(super) fn windows_of(
+    catalog: &Catalog,
+    name: &TableName,
+    now_ms: u64,
+) -> Vec<(HistoryId, RangeInclusive<u64>)> {
+    let to_present = |(id, window): (HistoryId, RangeInclusive<u64>)| match catalog.archive.open_history(id) {
+        Some(_) => (id, *window.start()..=now_ms.max(*window.end())),
+        None => (id, window),
+    };
+    catalog.archive.windows(name, now_ms).into_iter().map(to_present).collect()
+}
+
+pub(super) fn recovery_is_off(name: &TableName) -> Error {
+    ArchiveFault::RecoveryUnavailable
+        .with(format!("Point in time recovery is not enabled for table '{name}'"))
+        .into()
+}
+
+/// The latest moment of a window. That of a table in use has every write that was acknowledged before this call.
+pub(super) async fn latest_ms(node: &Node, id: HistoryId) -> Option<u64> {
+    let is_deleting =
+        |it: &Catalog| it.archive.open_history(id).is_some_and(|history| history.end == Some(End::Deleting));
+    node.wait_for_catalog(CHANGE_TIMEOUT, |catalog| !is_deleting(catalog)).await;
+    let catalog = node.catalog();
+    let archived_ms = *catalog.archive.window(id, node.now_ms())?.end();
+    let Some(history) = catalog.archive.open_history(id) else { return Some(archived_ms) };
+    // A partition may be lost: that is when a restore is needed.
+    let marked = timeout(CHANGE_TIMEOUT / 2, node.mark_table(history.definition.table, false)).await;
+    Some(marked.ok().and_then(Result::ok).unwrap_or(0).max(archived_ms))
+}
+
+async fn moment(
+    node: &Node,
+    name: &TableName,
+    time_ms: Option<u64>,
+    window: Option<HistoryId>,
+) -> Result<Cut, Error> {
+    let catalog = current_catalog(node).await?;
+    if window.is_none()
+        && catalog.table(name).is_some()
+        && catalog.archivable(name)?.archiving.recovery.is_none()
+    {
+        return Err(recovery_is_off(name));
+    }
+    let mut windows = windows_of(&catalog, name, node.now_ms());
+    windows.retain(|(id, _)| window.is_none_or(|window| window == *id));
+    let (newest, times) = windows.first().ok_or_else(|| ArchiveFault::no_table(name))?;
+    let (history, time_ms) = match time_ms {
+        None => (*newest, latest_ms(node, *newest).await.ok_or_else(|| recovery_is_off(name))?),
+        Some(time_ms) => {
+            let outside = || {
+                let [asked, earliest, latest] = [time_ms, *times.start(), *times.end()].map(label_of);
+                ArchiveFault::InvalidRestoreTime.with(format!(
+                    "RestoreDateTime '{asked}Z' must be within EarliestRestorableDateTime '{earliest}Z' and \
+                     LatestRestorableDateTime '{latest}Z'"
+                ))
+            };
+            (windows.iter().find(|(_, times)| times.contains(&time_ms)).ok_or_else(outside)?.0, time_ms)
+        }
+    };
+    Ok(Cut { history, time_ms: Some(time_ms), since_ms: None, recipe: None })
+}
+
+/// Begins a restore. Returns it and its table as they were at the beginning.
+pub async fn start(caller: &Guarded, planned: PlannedRestore) -> Result<(RecordId, Job, Table), Error> {
+    let PlannedRestore { restore, partitions } = planned;
+    let (node, definition) = (caller.node(), &restore.target.definition);
+    if definition.period_ms.is_some() || definition.has_long_streams {
+        open_archive(caller, "restores with settings").await?;
+    }
+    node.archive_store()
+        .map_err(|why| invalid(format!("node {} cannot use the archive: {why}", node.id())))?;
+    let (id, job, table) = start_job(node, Job::new(Task::Restore(restore)), partitions).await?;
+    Ok((id, job, table.ok_or(Error::Unknown)?))
+}
+
+/// Begins a job, and creates the table that it fills. A small job has ended when this returns.
+pub(super) async fn start_job(
+    node: &Node,
+    job: Job,
+    partitions: usize,
+) -> Result<(RecordId, Job, Option<Table>), Error> {
+    let (id, token, is_export) = (new_id(node), job.token.clone(), job.is_export());
+    let create = |definition: &Definition| {
+        let tables = 1 + definition.indexes.iter().filter(|index| !index.is_local).count();
+        node.catalog().check_room(partitions * tables)?;
+        let mut definition = definition.clone();
+        definition.options.on_demand_ms = (definition.options.billing == Billing::OnDemand).then_some(id.ms);
+        Ok::<_, Error>(Box::new(definition.create(partitions as u32, id.ms)))
+    };
+    let table = job.task.target().map(|target| create(&target.definition)).transpose()?;
+    node.archive_command(ArchiveCommand::StartJob { id, job: job.into(), table }).await?;
+    let catalog = node.catalog();
+    let id = catalog.archive.job_with_token(token.as_ref(), is_export)?.unwrap_or(id);
+    let job = catalog.archive.jobs.get(&id).ok_or(Error::Unknown)?;
+    let table = job.task.target().and_then(|target| catalog.tables.get(&target.definition.table));
+    node.wait_for_catalog(JOB_TIMEOUT, |it| it.archive.jobs.get(&id).is_none_or(|job| job.end.is_some()))
+        .await;
+    Ok((id, job.clone(), table.cloned()))
+}
+
+/// The restore that fills a table that an operation has returned.
+pub fn of_table(caller: &Guarded, table: &Table) -> Option<Restore> {
+    let catalog = caller.node().catalog();
+    if let Task::Restore(restore) = &catalog.archive.jobs.get(&table.archiving.filled_by?)?.task {
+        Some(restore.clone())
+    } else {
+        None
+    }
+}
+
+/// The latest restore into a table of this name.
+pub async fn find(caller: &Guarded, target: &str) -> Result<(RecordId, Job), Error> {
+    let name = tables::authorize(caller, target)?;
+    let is_it =
+        |job: &Job| matches!(&job.task, Task::Restore(restore) if restore.target.definition.name == name);
+    caller.node().catch_up().await?;
+    let catalog = caller.node().catalog();
+    let found = catalog
+        .archive
+        .jobs
+        .iter()
+        .filter(|(_, job)| is_it(job))
+        .max_by_key(|(_, job)| job.task.target().map(|it| it.definition.table));
+    found
+        .map(|(id, job)| (*id, job.clone()))
+        .ok_or_else(|| Error::NotFound(format!("nothing was restored into a table {name}")))
+}
+
+/// The restores that are listed, newest first.
+pub async fn list(caller: &Guarded) -> Result<Vec<(RecordId, Job)>, Error> {
+    caller.node().catch_up().await?;
+    let catalog = caller.node().catalog();
+    let restores = catalog.archive.jobs.iter().rev().filter(|(_, job)| matches!(job.task, Task::Restore(_)));
+    Ok(restores.map(|(id, job)| (*id, job.clone())).collect())
+}
+
+/// Gives up a restore or an import, and removes its table.
+pub async fn cancel(caller: &Guarded, target: &str) -> Result<(), Error> {
+    let table = tables::describe(caller, &tables::parse_name(target)?).await?;
+    let id = table
+        .archiving
+        .filled_by
+        .ok_or_else(|| Error::NotFound(format!("{} is not being restored", table.name)))?;
+    let failure = Some(Failure::new("Cancelled", "it was cancelled"));
+    caller.node().archive_command(ArchiveCommand::EndJob { id, failure }).await?;
+    let has_ended = caller.node().catalog().tables.contains_key(&table.id);
+    if has_ended {
+        Err(Error::NotFound(format!("{} has been restored meanwhile", table.name)))
+    } else {
+        Ok(())
+    }
+}
