@@ -6,7 +6,14 @@
 tools=$(realpath --canonicalize-missing target/tools)
 
 # Exact versions, so that a new release of a tool cannot change a verdict.
-declare -A conda_packages=([cargo-deny]=cargo-deny=0.19.0 [helm]=kubernetes-helm=4.2.0 [shellcheck]=shellcheck=0.11.0)
+declare -A conda_packages=(
+    [cargo-deny]=cargo-deny=0.19.0
+    [helm]=kubernetes-helm=4.2.0
+    [shellcheck]=shellcheck=0.11.0
+    [weed]=seaweedfs=4.18
+    [tofu]=opentofu=1.11.5
+    [terraform-provider-aws]=terraform-provider-aws=6.46.0
+)
 for program in "${!conda_packages[@]}"; do
     PATH=$tools/${conda_packages[$program]/=/-}/bin:$PATH
 done
@@ -20,7 +27,7 @@ install_from_conda() {
     for program; do
         package=${conda_packages[$program]}
         prefix=$tools/${package/=/-}
-        [[ ! -x $prefix/bin/$program ]] || continue
+        ! compgen -G "$prefix/conda-meta/${package/=/-}-*.json" >/dev/null || continue
         echo "installing $package"
         rm -rf "$prefix"
         micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge "$package" ||

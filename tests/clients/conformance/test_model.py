@@ -12,33 +12,20 @@ from wire import STREAMS, TABLES
 # What the endpoint does not know. This list may only shrink: an operation in it that is answered is a failure.
 NOT_YET = {
     "CancelBulkOperation",
-    "CreateBackup",
     "CreateGlobalTable",
-    "DeleteBackup",
-    "DescribeBackup",
     "DescribeBulkOperation",
     "DescribeContributorInsights",
-    "DescribeExport",
     "DescribeGlobalTable",
     "DescribeGlobalTableSettings",
-    "DescribeImport",
     "DescribeKinesisStreamingDestination",
     "DescribeTableReplicaAutoScaling",
     "DisableKinesisStreamingDestination",
     "EnableKinesisStreamingDestination",
-    "ExportTableToPointInTime",
-    "ImportTable",
-    "ListBackups",
     "ListBulkOperations",
     "ListContributorInsights",
-    "ListExports",
     "ListGlobalTables",
-    "ListImports",
-    "RestoreTableFromBackup",
-    "RestoreTableToPointInTime",
     "SearchVectors",
     "StartBulkPutItems",
-    "UpdateContinuousBackups",
     "UpdateContributorInsights",
     "UpdateGlobalTable",
     "UpdateGlobalTableSettings",
@@ -60,7 +47,7 @@ def test_c_operation_is_known_or_listed(prefix, operation):
     answer = wire.call(prefix + operation, {})
     unknown = answer.status == 400 and answer.kind == "UnknownOperationException"
     assert unknown == (operation in NOT_YET)
-    if operation in ("DescribeEndpoints", "DescribeLimits", "ListTables", "ListStreams"):
+    if operation in ("DescribeEndpoints", "DescribeLimits", "ListTables", "ListStreams", "ListBackups", "ListExports", "ListImports"):
         assert answer.status == 200
     elif not unknown:
         assert (answer.status, answer.kind) == (400, "ValidationException"), "each of them needs some member"
@@ -80,6 +67,7 @@ def test_3_1_the_models_name_the_same_prefixes(service, prefix):
 
 # Errors of the operations there are that nothing causes here yet. This list may only shrink.
 NEVER_YET = {
+    "ContinuousBackupsUnavailableException",  # a new table can be backed up at once
     "ProvisionedThroughputExceededException",
     "ReplicatedWriteConflictException",
     "RequestLimitExceeded",
@@ -97,7 +85,7 @@ COMMON = {
     "UnrecognizedClientException",
     "ValidationException",
 }
-TABLE_OF_ERRORS = [pathlib.Path(__file__).parents[3] / "src" / name for name in ("apis/src/aws/error.rs", "core/src/access/signature.rs")]
+TABLE_OF_ERRORS = [pathlib.Path(__file__).parents[3] / "src" / name for name in ("apis/src/aws/error.rs", "core/src/access/signature.rs", "core/src/catalog/archive.rs")]
 
 
 def answered_errors():

@@ -1,4 +1,4 @@
-"""The gRPC packages against three nodes with TLS and keys, while the node that they use dies.
+"""The gRPC packages against three nodes with TLS and keys, while their table splits and their node dies.
 
 Each argument is the command of an `echo` program, in JSON. It prints the attribute n of each change of the table `source`.
 Now and then it writes that to the table `echoes`, and reads it back."""
@@ -41,6 +41,7 @@ with contextlib.ExitStack() as stack:
     load(range(HALF))
     for program, file in programs:
         until(program.args, lambda: len(set(printed(file))) == HALF or program.poll())
+    cluster.run("table", "split", "source", "--partitions", "3", "--timeout", "30s")
     cluster.nodes[2].kill()
     load(range(HALF, 2 * HALF))
     cluster.run("table", "delete", "source", "--yes", "--timeout", "30s")

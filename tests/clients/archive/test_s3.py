@@ -1,0 +1,167 @@
+"""Clusters whose archive is in a real S3 server, while nodes and that server are killed."""
+
+import contextlib
+import itertools
+import json
+import os
+import pathlib
+import re
+import signal
+import subprocess
+import threading
+
+import botocore.exceptions
+import pytest
+from archiving import PATIENCE_SECONDS, PROGRAM, ROOT, Served, items, new_name, run, until
+from cluster import free_ports
+from seaweed import Seaweed
+from test_exports import export, import_table
+
+ITEMS = 30_000
+
+
+@pytest.fixture(scope="module")
+def store(tmp_path_factory):
+    with Seaweed(tmp_path_factory.mktemp("store") / "seaweed") as seaweed:
+        yield seaweed
+
+
+def flags(store, prefix):
+    return ["--archive", f"s3://backups/{prefix}", "--s3-endpoint", store.endpoint, "--archive-interval", "500ms"]
+
+
+@contextlib.contextmanager
+def cluster(folder, *flags):
+    folder.mkdir()
+    with contextlib.ExitStack() as stack:
+        nodes = [stack.enter_context(Served(folder / "1", *flags))]
+        nodes += [stack.enter_context(Served(folder / name, *flags, "--join", nodes[0].address)) for name in "23"]
+        nodes[0].run("cluster", "status", "--wait", "--nodes", "3")
+        yield nodes
+
+
+def test_the_drill_brings_back_a_destroyed_cluster(store, tmp_path):
+    page = (ROOT / "docs" / "backups.md").read_text().split("## A drill")[1].split("\n## ")[0]
+    script = "".join(re.findall(r"```sh\n(.*?)```", page, re.DOTALL)).replace("http://127.0.0.1:8333", store.endpoint)
+    for number, port in enumerate(free_ports(3), 1):
+        script = script.replace(f"127.0.0.1:800{number}", f"127.0.0.1:{port}")
+    (tmp_path / "bin").mkdir()
+    (tmp_path / "bin" / "watertable").symlink_to(pathlib.Path(PROGRAM))
+    env = os.environ | {"PATH": f"{tmp_path}/bin:{os.environ['PATH']}"}
+    with open(tmp_path / "said", "w") as said:
+        options = {"cwd": tmp_path, "env": env, "stdout": said, "stderr": said, "start_new_session": True}
+        shell = subprocess.Popen(["bash", "-exc", script], **options)
+    try:
+        code = shell.wait(2 * PATIENCE_SECONDS)
+    finally:
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(shell.pid, signal.SIGKILL)
+    said = (tmp_path / "said").read_text()
+    assert code == 0, said
+    assert "open sesame" in said.rsplit("+ watertable item get", 1)[1]
+    for key in store.keys("drill/"):
+        content = key.encode() + store.s3.get_object(Bucket="backups", Key=key)["Body"].read()
+        assert not re.search(b"sesame|secrets", content)
+    wrong = ["--archive", "s3://backups/drill", "--s3-endpoint", store.endpoint]
+    assert "encrypted" in run("backup", "verify", *wrong, code=1)
+
+
+class Transfers(threading.Thread):
+    """Moves money between two tables."""
+
+    def __init__(self, node, tables):
+        super().__init__(daemon=True)
+        self.node, self.tables, self.done, self.ending = node, tables, 0, threading.Event()
+
+    def run(self):
+        for number in itertools.takewhile(lambda _: not self.ending.is_set(), itertools.count()):
+            update = {"Key": items(f"account-{number % 7}")[0], "UpdateExpression": "ADD n :n"}
+            actions = [
+                {"Update": update | {"TableName": table, "ExpressionAttributeValues": {":n": {"N": amount}}}}
+                for table, amount in zip(self.tables, ["1", "-1"], strict=True)
+            ]
+            with contextlib.suppress(botocore.exceptions.BotoCoreError, botocore.exceptions.ClientError):
+                self.node.db.transact_write_items(TransactItems=actions)
+                self.done += 1
+
+    def go_on(self):
+        count = self.done + 20
+        until("transfers go on", lambda: self.done > count)
+
+
+def test_nodes_and_the_store_are_killed_during_a_backup_and_a_restore(store, tmp_path):
+    rows = [{"id": f"{number:06}", "pad": os.urandom(400).hex()} for number in range(ITEMS)]
+    (tmp_path / "rows.jsonl").write_text("".join(json.dumps(row) + "\n" for row in rows))
+
+    def kill_all(nodes, while_down):
+        store.kill()
+        while_down()
+        for node in nodes:
+            node.kill()
+        store.__enter__()
+        for node in nodes:
+            node.start()
+        nodes[0].run("cluster", "status", "--wait", "--nodes", "3")
+
+    with cluster(tmp_path / "old", *flags(store, "kills"), "--partitions", "2") as nodes:
+        node = nodes[0]
+        node.run("load", tmp_path / "rows.jsonl", "--table", "large", "--key", "id:S")
+        tables = [node.create(recovery=True) for _ in range(2)]
+        transfers = Transfers(node, tables)
+        transfers.start()
+        command = [PROGRAM, "backup", "create", "large", "--endpoint", node.address]
+        with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as waiting:
+            [backup] = until("the backup has begun", lambda: node.db.list_backups()["BackupSummaries"])
+
+            def check_outage():
+                assert node.backup(backup["BackupArn"])["BackupDetails"]["BackupStatus"] == "CREATING"
+                until("the status warns", lambda: "The archive fails" in node.health())
+                transfers.go_on()
+
+            kill_all(nodes, check_outage)
+            waiting.kill()
+        arn = backup["BackupArn"]
+        until("it is available", lambda: node.backup(arn)["BackupDetails"]["BackupStatus"] == "AVAILABLE")
+        transfers.go_on()
+        done = transfers.done
+        node.restore(SourceTableName=tables[0], UseLatestRestorableTime=True)
+        node.restore(SourceTableName=tables[1], UseLatestRestorableTime=True)
+        node.back_up(tables[0])  # so the manifests are written
+    transfers.ending.set()
+
+    with cluster(tmp_path / "new", *flags(store, "kills")) as nodes:
+        node = nodes[0]
+        request = {"TargetTableName": "large", "BackupArn": arn}
+        restoring = threading.Thread(target=node.db.restore_table_from_backup, kwargs=request)
+        restoring.start()
+        until("the restore has begun", lambda: node.exists("large"))
+
+        def check_restore():
+            restoring.join()
+            assert node.describe("large")["TableStatus"] == "CREATING"
+
+        kill_all(nodes, check_restore)
+        node.active("large")
+        assert [{name: value["S"] for name, value in item.items()} for item in node.scan("large")] == rows
+        node.run("restore", "--all")
+        plus, minus = (sum(int(item["n"]["N"]) for item in node.scan(table)) for table in tables)
+        assert plus == -minus >= done
+    assert "All of it can be restored" in run("backup", "verify", *flags(store, "kills")[:4])
+
+
+def test_a_bucket_of_s3_takes_exports_and_imports(store, tmp_path):
+    buckets = ["--bucket", "files=s3://backups/files", "--bucket", "missing=s3://missing"]
+    with Served(tmp_path, *flags(store, new_name()), *buckets) as node:
+        name = node.create(items("a", "b"), recovery=True)
+        manifest = export(node, name, S3Prefix="with space+é")["ExportManifest"]
+        assert f"files/{manifest}" in store.keys("files/")
+        imported, _ = import_table(node, manifest.replace("manifest-summary.json", "data"), InputCompressionType="GZIP")
+        assert node.scan(imported) == items("a", "b")
+        assert import_table(node, "any", bucket="missing")[1]["FailureCode"] == "S3NoSuchBucket"
+
+
+def test_wrong_credentials_show_in_the_status(store, tmp_path):
+    (tmp_path / "keys").write_text("local:wrong")
+    with Served(tmp_path, *flags(store, new_name()), "--s3-credentials", f"file:{tmp_path}/keys") as node:
+        node.create(recovery=True)
+        until("the status warns", lambda: "The archive fails" in node.health())
