@@ -347,7 +347,7 @@ fn invalid_tables() -> Vec<Case> {
             "retention too short",
             c,
             with(vec![5 << 3, 0xe7, 0x07]),
-            "streams are kept for 1 s to 24 h (retention_ms from 1000 to 86400000), not 999 ms",
+            "streams are kept for 1 s to 35 days (retention_ms from 1000 to 3024000000), not 999 ms",
         ),
         (
             "retention too long",
