@@ -64,10 +64,13 @@ const LAYERS: &[(&str, &str)] = &[
     ("client", "model stream access rpc"),
     ("config", "rpc runtime tls objects"),
     ("terminal", "model stream client import"),
+    ("sdk", "access rpc runtime http_client terminal"),
+    ("template", ""),
+    ("follower", "model catalog::FOLLOWER_TAG sdk terminal"),
     ("bench", "model rpc client terminal"),
     (
         "cli",
-        "model partiql partition stream delivery rpc runtime node recovery feeds server client config terminal bench tls import catalog storage raft http_client archive objects",
+        "model partiql partition stream delivery rpc runtime node recovery feeds server client config terminal bench tls import catalog storage raft http_client archive objects sdk template follower",
     ),
 ];
 

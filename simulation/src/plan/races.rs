@@ -34,6 +34,8 @@ const RACES: &[fn(Race) -> Race] = &[
     late_reports,
     indexes_behind,
     cut_catalogs,
+    splits_ahead_of_indexes,
+    splits_behind_commits,
 ];
 
 impl Plan {
@@ -139,6 +141,10 @@ fn hold(random: &mut Random) -> FaultKind {
 
 fn squall(random: &mut Random) -> FaultKind {
     FaultKind::Squall { seed: random.next() }
+}
+
+fn splits(random: &mut Random) -> FaultKind {
+    FaultKind::Splits { seed: random.next() }
 }
 
 fn blackout(random: &mut Random) -> FaultKind {
@@ -300,4 +306,22 @@ fn cut_catalogs(mut race: Race) -> Race {
     let kind = FaultKind::Kill { node: node(&mut race.random) };
     race.plan.faults.push(Fault { at_ms: 1_000, for_ms: 5_000, kind });
     race.with(3, &writer(20, 20_000)).with(1, &Role::Creator { pace_ms: 300 }).every(8_000, 50, blackout)
+}
+
+/// A partition is split while its global index has not got its last changes.
+fn splits_ahead_of_indexes(mut race: Race) -> Race {
+    let table = &mut race.plan.tables[0];
+    (race.plan.faults_ms, table.partitions, table.ids) = (6_000, 2, 8);
+    table.indexes.push(IndexPlan { is_local: false, by: Attribute::W, held: Held::W });
+    race.with(4, &writer(20, 0)).every(600, 500, hold).always(splits).always(splits)
+}
+
+/// The answer to a commit is lost, and its partition is split before it is repeated.
+fn splits_behind_commits(mut race: Race) -> Race {
+    race.plan.faults_ms = 7_000;
+    let one_way = |random: &mut Random| {
+        let from = node(random);
+        FaultKind::OneWay { from, to: (from + 1) % NODES }
+    };
+    race.with_bank(2).every(900, 700, one_way).always(splits).always(splits).always(splits)
 }

@@ -14,6 +14,7 @@
 
 #![cfg_attr(not(test), warn(clippy::wildcard_enum_match_arm))] // handle each new variant explicitly
 
+mod absent;
 mod backups;
 mod dispatch;
 mod exports;
@@ -33,5 +34,6 @@ mod tags;
 mod transactions;
 mod warm;
 
+pub(crate) use absent::alternative;
 pub(crate) use dispatch::check_json;
 pub(crate) use dispatch::{execute, exists};

@@ -14,6 +14,7 @@ mod deadline;
 mod endpoint;
 mod grpc_health;
 mod probes;
+mod services;
 
 use std::sync::Arc;
 

@@ -17,6 +17,7 @@ macro_rules! eprintln {
 }
 
 mod access_key;
+mod apply;
 mod backup;
 mod cluster;
 mod consumer;
@@ -25,6 +26,7 @@ mod demo;
 mod dev;
 mod export;
 mod flags;
+mod follow;
 mod index;
 mod item;
 mod load;

@@ -5,4 +5,7 @@
 mod bench;
 pub mod cli;
 pub mod config;
+mod follower;
+mod sdk;
+mod template;
 pub mod terminal;

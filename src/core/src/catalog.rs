@@ -59,7 +59,9 @@ pub use index::{GLOBAL_INDEXES_MAX, IndexCapacity, IndexCommand, NewIndex, Table
 pub use map::Map;
 pub use membership::{MOVES_MAX, MemberCommand};
 pub use moves::{Assignment, Move, MoveCommand, Placement, Reason};
-pub use options::{Billing, Encryption, Maximum, Options, OptionsChange, TAGS_MAX, TableClass, Throughput};
+pub use options::{
+    Billing, Encryption, FOLLOWER_TAG, Maximum, Options, OptionsChange, TAGS_MAX, TableClass, Throughput,
+};
 pub use placement::{CATALOG_VOTERS_MAX, REPLICAS, REPLICAS_PER_NODE_MAX, Share, target_group_size};
 pub use refusal::Refusal;
 pub use shard::{ShardKey, ShardPosition, Streams};

@@ -91,7 +91,7 @@ impl HttpClient {
     }
 
     /// Sends any request, and waits for an answer of at most `bytes_max`.
-    pub(crate) async fn exchange(
+    pub async fn exchange(
         &self,
         request: Request<Full<Bytes>>,
         bytes_max: usize,

@@ -1,7 +1,12 @@
 """A node that the tests share."""
 
+import pathlib
+import sys
+
 import pytest
-from archiving import QUICK, Served
+
+sys.path.append(str(pathlib.Path(__file__).parent.parent))
+from served import QUICK, Served
 
 
 @pytest.fixture(scope="session")

@@ -7,8 +7,8 @@ import subprocess
 import boto3
 import botocore.config
 import botocore.exceptions
-from archiving import until
 from cluster import free_ports
+from served import until
 
 PORTS = [f"{part}.port{kind}" for part in ("s3", "master", "volume", "filer") for kind in ("", ".grpc")]
 NOT_YET = (botocore.exceptions.BotoCoreError, botocore.exceptions.ClientError)

@@ -6,7 +6,7 @@ import shutil
 import time
 
 import pytest
-from archiving import KEY, QUICK, STREAM, Served, fails, items, moment, new_name, run, until
+from served import KEY, QUICK, STREAM, Served, fails, items, moment, new_name, run, until
 
 INVALID = "ValidationException"
 BY_KIND = {"KeySchema": [{"AttributeName": "kind", "KeyType": "HASH"}], "Projection": {"ProjectionType": "ALL"}}

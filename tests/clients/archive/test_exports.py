@@ -8,7 +8,7 @@ import time
 
 import pytest
 import zstandard
-from archiving import KEY, fails, items, moment, new_name, until
+from served import KEY, fails, items, moment, new_name, until
 
 INVALID = "ValidationException"
 EVERY_TYPE = {

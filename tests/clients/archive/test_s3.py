@@ -4,17 +4,14 @@ import contextlib
 import itertools
 import json
 import os
-import pathlib
 import re
-import signal
 import subprocess
 import threading
 
 import botocore.exceptions
 import pytest
-from archiving import PATIENCE_SECONDS, PROGRAM, ROOT, Served, items, new_name, run, until
-from cluster import free_ports
 from seaweed import Seaweed
+from served import PROGRAM, Served, cluster, follow_guide, items, new_name, run, until
 from test_exports import export, import_table
 
 ITEMS = 30_000
@@ -30,34 +27,8 @@ def flags(store, prefix):
     return ["--archive", f"s3://backups/{prefix}", "--s3-endpoint", store.endpoint, "--archive-interval", "500ms"]
 
 
-@contextlib.contextmanager
-def cluster(folder, *flags):
-    folder.mkdir()
-    with contextlib.ExitStack() as stack:
-        nodes = [stack.enter_context(Served(folder / "1", *flags))]
-        nodes += [stack.enter_context(Served(folder / name, *flags, "--join", nodes[0].address)) for name in "23"]
-        nodes[0].run("cluster", "status", "--wait", "--nodes", "3")
-        yield nodes
-
-
 def test_the_drill_brings_back_a_destroyed_cluster(store, tmp_path):
-    page = (ROOT / "docs" / "backups.md").read_text().split("## A drill")[1].split("\n## ")[0]
-    script = "".join(re.findall(r"```sh\n(.*?)```", page, re.DOTALL)).replace("http://127.0.0.1:8333", store.endpoint)
-    for number, port in enumerate(free_ports(3), 1):
-        script = script.replace(f"127.0.0.1:800{number}", f"127.0.0.1:{port}")
-    (tmp_path / "bin").mkdir()
-    (tmp_path / "bin" / "watertable").symlink_to(pathlib.Path(PROGRAM))
-    env = os.environ | {"PATH": f"{tmp_path}/bin:{os.environ['PATH']}"}
-    with open(tmp_path / "said", "w") as said:
-        options = {"cwd": tmp_path, "env": env, "stdout": said, "stderr": said, "start_new_session": True}
-        shell = subprocess.Popen(["bash", "-exc", script], **options)
-    try:
-        code = shell.wait(2 * PATIENCE_SECONDS)
-    finally:
-        with contextlib.suppress(ProcessLookupError):
-            os.killpg(shell.pid, signal.SIGKILL)
-    said = (tmp_path / "said").read_text()
-    assert code == 0, said
+    said = follow_guide("backups.md", "A drill", tmp_path, {"http://127.0.0.1:8333": store.endpoint})
     assert "open sesame" in said.rsplit("+ watertable item get", 1)[1]
     for key in store.keys("drill/"):
         content = key.encode() + store.s3.get_object(Bucket="backups", Key=key)["Body"].read()

@@ -15,6 +15,9 @@ NOT_LOOKED_INTO = {
     "CreateTable.GlobalTableSettingsReplicationMode",
     "CreateTable.GlobalTableSourceArn",
     "CreateTable.VectorIndexes",
+    "ImportTable.TableCreationParameters.VectorIndexes",
+    "RestoreTableFromBackup.VectorIndexOverride",
+    "RestoreTableToPointInTime.VectorIndexOverride",
     "UpdateTable.DisassociationProtectionEnabled",
     "UpdateTable.GlobalTableSettingsReplicationMode",
     "UpdateTable.GlobalTableWitnessUpdates",
@@ -27,6 +30,20 @@ OTHER_WORDS = {
     # Its texts are ours.
     "CreateTable.SSESpecification.SSEType",
     "UpdateTable.SSESpecification.SSEType",
+    "ImportTable.TableCreationParameters.SSESpecification.SSEType",
+    "RestoreTableFromBackup.SSESpecificationOverride.SSEType",
+    "RestoreTableToPointInTime.SSESpecificationOverride.SSEType",
+    "ExportTableToPointInTime.S3Bucket",
+    "ImportTable.S3BucketSource.S3Bucket",
+    "ImportTable.InputFormatOptions.Csv.Delimiter",
+    "ListImports.NextToken",
+}
+# Texts that are taken whatever their pattern says: they are only compared, or returned.
+ANY_TEXT = {
+    "ExportTableToPointInTime.ClientToken",
+    "ExportTableToPointInTime.S3BucketOwner",
+    "ImportTable.ClientToken",
+    "ImportTable.S3BucketSource.S3BucketOwner",
 }
 WRONG_KIND = {"list": "x", "map": "x", "structure": "x"}  # an object is wrong for all others
 
@@ -104,7 +121,7 @@ CONSTRAINTS = [
     (target, path, at, wrap(value), text)
     for target, path, at, shape, wrap in MEMBERS
     for value, text in violations(shape)
-    if looked_into(path) and path not in NOT_LOOKED_INTO and path not in OTHER_WORDS
+    if looked_into(path) and path not in NOT_LOOKED_INTO and path not in OTHER_WORDS | ANY_TEXT
 ]
 
 
@@ -119,4 +136,4 @@ def test_c_every_constraint_holds(target, path, at, body, text):
 
 
 def test_c_the_lists_name_members_of_the_models():
-    assert {path for _, path, *_ in MEMBERS} >= NOT_LOOKED_INTO | OTHER_WORDS
+    assert {path for _, path, *_ in MEMBERS} >= NOT_LOOKED_INTO | OTHER_WORDS | ANY_TEXT

@@ -14,16 +14,9 @@ NOT_YET = {
     "CancelBulkOperation",
     "CreateGlobalTable",
     "DescribeBulkOperation",
-    "DescribeContributorInsights",
-    "DescribeGlobalTable",
-    "DescribeGlobalTableSettings",
-    "DescribeKinesisStreamingDestination",
-    "DescribeTableReplicaAutoScaling",
     "DisableKinesisStreamingDestination",
     "EnableKinesisStreamingDestination",
     "ListBulkOperations",
-    "ListContributorInsights",
-    "ListGlobalTables",
     "SearchVectors",
     "StartBulkPutItems",
     "UpdateContributorInsights",
@@ -32,6 +25,8 @@ NOT_YET = {
     "UpdateKinesisStreamingDestination",
     "UpdateTableReplicaAutoScaling",
 }
+WITHOUT_MEMBERS = {"DescribeEndpoints", "DescribeLimits", "ListTables", "ListStreams", "ListBackups", "ListExports", "ListImports"}
+WITHOUT_MEMBERS |= {"ListContributorInsights", "ListGlobalTables"}
 
 
 def model(service):
@@ -47,7 +42,7 @@ def test_c_operation_is_known_or_listed(prefix, operation):
     answer = wire.call(prefix + operation, {})
     unknown = answer.status == 400 and answer.kind == "UnknownOperationException"
     assert unknown == (operation in NOT_YET)
-    if operation in ("DescribeEndpoints", "DescribeLimits", "ListTables", "ListStreams", "ListBackups", "ListExports", "ListImports"):
+    if operation in WITHOUT_MEMBERS:
         assert answer.status == 200
     elif not unknown:
         assert (answer.status, answer.kind) == (400, "ValidationException"), "each of them needs some member"

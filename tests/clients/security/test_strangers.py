@@ -16,6 +16,7 @@ from closed import ARN, allow, document, signed
 TABLE = "walked"
 KEY = {"id": {"S": "a"}}
 SELECT = f"SELECT * FROM {TABLE} WHERE id = 'a'"
+RECORD = ARN + TABLE + "/{}/01767225600000-00000000"
 UNAUTHENTICATED = ["MissingAuthenticationTokenException", "UnrecognizedClientException", "InvalidSignatureException"]
 
 
@@ -69,6 +70,7 @@ def request_of(method, things):
         "type": 1, "trigger_id": things["UUID"], "target": "http://127.0.0.1:9/", "open": {**of_table, "name": "reader"},
         "requests": [{**of_table, "put": key, "keys": [key]}], "writes": [{**of_table, "put": key}],
         "gets": [{**of_table, "key": key}], "statement": {"text": SELECT}, "statements": [{"text": SELECT}],
+        "backup_arn": RECORD.format("backup"), "backup_name": "backup", "source_table_name": TABLE, "target_table_name": "target",
     }
     if method.name == "Query":
         members |= {"key_condition_expression": "id = :a", "expression_attribute_values": {":a": {"s": "a"}}}
@@ -118,7 +120,12 @@ def test_the_dynamodb_protocol_answers_nothing(cluster, keys, things, methods):
         "AttributeDefinitions": [{"AttributeName": "id", "AttributeType": "S"}],
         "TimeToLiveSpecification": {"Enabled": True, "AttributeName": "until"},
         "KeyConditions": {"id": {"ComparisonOperator": "EQ", "AttributeValueList": [{"S": "a"}]}},
+        **{f"{kind}Arn": RECORD.format(kind.lower()) for kind in ("Backup", "Export", "Import")},
+        "BackupName": "backup", "TargetTableName": "target", "SourceTableName": TABLE, "UseLatestRestorableTime": True,
+        "PointInTimeRecoverySpecification": {"PointInTimeRecoveryEnabled": True}, "TableArn": ARN + TABLE, "S3Bucket": "files",
+        "S3BucketSource": {"S3Bucket": "files"}, "InputFormat": "ION", "GlobalTableName": TABLE,
     }
+    members["TableCreationParameters"] = {it: members[it] for it in ("TableName", "KeySchema", "AttributeDefinitions", "BillingMode")}
     special = {
         "BatchGetItem": {"RequestItems": {TABLE: {"Keys": [KEY]}}},
         "BatchWriteItem": {"RequestItems": {TABLE: [{"PutRequest": {"Item": KEY}}]}},

@@ -23,6 +23,10 @@ pub(crate) enum Fault {
     Serialization(Option<String>),
     /// The operation does not exist; the target as sent.
     UnknownOperation(String),
+    /// The operation belongs to a feature that is not here; what to use instead.
+    Absent(&'static str),
+    /// There is no global table; its name.
+    NoGlobalTable(String),
     /// The signature is missing or wrong.
     Auth(signature::Fault),
     /// There are no access keys, and the client is not on this machine.
@@ -88,6 +92,10 @@ impl Fault {
             Self::Serialization(message) => service("SerializationException", message.clone()),
             Self::UnknownOperation(target) => {
                 service("UnknownOperationException", Some(format!("There is no such operation here: {target}")))
+            }
+            Self::Absent(alternative) => service("UnknownOperationException", Some((*alternative).to_owned())),
+            Self::NoGlobalTable(name) => {
+                (400, DYNAMODB, "GlobalTableNotFoundException", Some(format!("Global table not found: {name}")))
             }
             Self::Auth(fault) => service(fault.name(), Some(fault.to_string())),
             Self::NotLocal => service(

@@ -34,7 +34,7 @@ use super::{
         constraints::{
             BillingMode, CsvDelimiter, CsvHeaderList, ExportFormat, ExportType, ExportViewType,
             InputCompressionType, InputFormat, JobArn, JobsLimit, KeySchema, S3Bucket, S3Prefix,
-            S3SseAlgorithm, TableArn, TableName,
+            S3SseAlgorithm, S3SseKmsKeyId, TableArn, TableName,
         },
         given, optional_word, structure,
         violations::invalid,
@@ -55,6 +55,8 @@ structure! { ExportTable {
     bucket: "S3Bucket" required Shaped<S3Bucket>,
     prefix: "S3Prefix" optional Shaped<S3Prefix>,
     algorithm: "S3SseAlgorithm" optional Shaped<S3SseAlgorithm>,
+    key: "S3SseKmsKeyId" optional Shaped<S3SseKmsKeyId>,
+    owner: "S3BucketOwner" optional Text,
     format: "ExportFormat" optional Shaped<ExportFormat>,
     kind: "ExportType" optional Shaped<ExportType>,
     increment: "IncrementalExportSpecification" optional IncrementalExportSpecification,
@@ -87,6 +89,7 @@ structure! { ImportTable {
 structure! { S3BucketSource {
     bucket: "S3Bucket" required Shaped<S3Bucket>,
     prefix: "S3KeyPrefix" optional Shaped<S3Prefix>,
+    owner: "S3BucketOwner" optional Text,
 }}
 
 structure! { InputFormatOptions {

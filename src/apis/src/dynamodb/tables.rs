@@ -52,7 +52,7 @@ pub(super) fn is_given<T>(list: &Option<List<T>>) -> bool {
 
 // ---- responses
 
-fn status_name(status: TableStatus) -> &'static str {
+pub(super) fn status_name(status: TableStatus) -> &'static str {
     match status {
         TableStatus::Creating => "CREATING",
         TableStatus::Active => "ACTIVE",

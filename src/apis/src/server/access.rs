@@ -32,7 +32,7 @@ use watertable_engine::{
 };
 use watertable_wire::rpc::{Remote, Secret};
 
-use super::endpoint;
+use super::{endpoint, services};
 use crate::{grpc::status, lambda};
 
 const PEER: &str = "/watertable.peer.v1.Peer/";
@@ -96,7 +96,8 @@ pub(super) async fn admit(
         "/health" => Ok(admit_client(guard, head, remote, "GetClusterStatus").await.ok()),
         "/metrics" => admit_client(guard, head, remote, "GetMetrics").await.map(Some).map_err(refuse_metrics),
         path if is_open(path) || lambda::is_its_path(path) => Ok(None),
-        _ => Err(endpoint::not_found()),
+        _ => Err(services::other(&head.headers)
+            .map_or_else(endpoint::not_found, |it| services::refuse(it, &head.headers))),
     };
     admitted.map_err(Box::new)
 }

@@ -20,6 +20,7 @@ use watertable_engine::{
     node::Node,
 };
 
+use super::services;
 use crate::{
     aws::{
         compression::{accepted, decompress, is_compressed},
@@ -105,6 +106,9 @@ async fn root(endpoint: &Endpoint, request: Request) -> Response<Body> {
         Method::GET if request.uri().path() == "/" && wants_page(request.headers()) => {
             Redirect::temporary("/console/").into_response()
         }
+        Method::GET if let Some(service) = services::other(request.headers()) => {
+            services::refuse(service, request.headers())
+        }
         Method::GET | Method::HEAD => {
             let (parts, _) = request.into_parts();
             health(node, format!("healthy: {} ", host(&parts)))
@@ -169,12 +173,16 @@ fn preflight(headers: &HeaderMap, is_allowed: bool) -> Response<Body> {
 /// Handles a request for an operation.
 async fn post(endpoint: &Endpoint, request: Request) -> Response<Body> {
     let (node, (parts, body)) = (endpoint.guard.node(), request.into_parts());
+    let known = check_target(target(&parts.headers));
+    if let Some(service) = known.as_ref().err().and_then(|_| services::other(&parts.headers)) {
+        return Box::pin(services::serve(&endpoint.guard, service, &parts, body)).await;
+    }
     if parts.uri.path() != "/" || !has_json(&parts.headers) {
         drain(&parts, body).await;
         return not_found();
     }
     let encoding = accepted(&parts.headers);
-    let result = match read(node, DYNAMODB, check_target(target(&parts.headers)), &parts, body).await {
+    let result = match read(node, DYNAMODB, known, &parts, body).await {
         Ok(received) if received.len() > HEAVY_BYTES_MIN || is_compressed(&parts.headers) => {
             let endpoint = endpoint.clone();
             let work = async move { execute(&endpoint, &parts, received).await };
@@ -190,7 +198,11 @@ fn check_target(target: &str) -> Result<(), Fault> {
     let exists = dynamodb::exists(target)
         || grpc::operation(target).is_some()
         || deprecated::replacement(target).is_some();
-    if exists { Ok(()) } else { Err(Fault::UnknownOperation(target.to_owned())) }
+    if exists {
+        return Ok(());
+    }
+    Err(dynamodb::alternative(target)
+        .map_or_else(|| Fault::UnknownOperation(target.to_owned()), Fault::Absent))
 }
 
 /// Verifies the signature of a request and executes its operation.

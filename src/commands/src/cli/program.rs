@@ -7,9 +7,9 @@ use futures::future::LocalBoxFuture;
 use tokio::runtime::Builder;
 
 use super::{
-    Error, Global, access_key, backup, cluster, consumer, demo, error,
+    Error, Global, access_key, apply, backup, cluster, consumer, demo, error,
     escape::escape,
-    export, item, load,
+    export, follow, item, load,
     node::{proxy, recover, serve},
     restore, sql, stream, table, trigger, verify,
 };
@@ -40,6 +40,8 @@ enum Command {
     /// Create, list, describe and delete tables and their indexes.
     #[command(subcommand)]
     Table(table::Command),
+    /// Make the tables and triggers of a template of CloudFormation or SAM.
+    Apply(apply::Arguments),
     /// Read and write items.
     #[command(subcommand)]
     Item(item::Command),
@@ -56,6 +58,8 @@ enum Command {
     Backup(backup::Command),
     /// Restore tables from a backup, or to a moment.
     Restore(restore::Arguments),
+    /// Keep a copy of a table of DynamoDB, or of another cluster.
+    Follow(follow::Arguments),
     /// Turn streams on and off, describe them and follow them.
     #[command(subcommand)]
     Stream(stream::Command),
@@ -124,7 +128,9 @@ fn refuse(error: &clap::Error) -> ExitCode {
 fn run(arguments: Arguments) -> LocalBoxFuture<'static, Result<(), Error>> {
     let Arguments { global, command } = arguments;
     match command {
-        Command::Serve(arguments) => Box::pin(serve::run(*arguments, global.access_key)),
+        Command::Serve(arguments) => Box::pin(serve::run(*arguments, global)),
+        Command::Apply(arguments) => Box::pin(async move { apply::run(&global, arguments).await }),
+        Command::Follow(arguments) => Box::pin(async move { follow::run(&global, arguments).await }),
         Command::Proxy(arguments) => Box::pin(async move { proxy::run(&global, arguments).await }),
         Command::Export(arguments) => Box::pin(async move { export::run(&global, arguments).await }),
         Command::Backup(command) => Box::pin(async move { backup::run(&global, command).await }),

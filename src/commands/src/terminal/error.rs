@@ -35,6 +35,12 @@ pub enum Error {
     /// The answer could not be written.
     #[error("standard output: {0}")]
     Output(#[from] io::Error),
+    /// A call in one of AWS's protocols did not happen.
+    #[error("{0}")]
+    Unavailable(String),
+    /// It may have happened.
+    #[error("{0}")]
+    Unknown(String),
     /// A node could not run.
     #[error("{0}")]
     Node(String),
@@ -63,7 +69,8 @@ impl Error {
             },
             Self::Negative(_) | Self::Node(_) => 1,
             Self::Invalid(_) | Self::Configuration(_) | Self::File { .. } => 2,
-            Self::Output(_) => 4,
+            Self::Unavailable(_) => 3,
+            Self::Output(_) | Self::Unknown(_) => 4,
         }
     }
 
@@ -80,7 +87,7 @@ pub(crate) fn exit_code(outcome: Result<(), Error>) -> ExitCode {
         Err(error) => {
             let escape = if matches!(error, Error::Configuration(_)) { escape_lines } else { escape };
             eprintln!("error: {}", escape(&error.to_string()));
-            if let Error::Client(client::Error::Unknown(_)) = error {
+            if let Error::Client(client::Error::Unknown(_)) | Error::Unknown(_) = error {
                 eprintln!("The write may have happened, or may still happen.");
             }
             ExitCode::from(error.exit_code())

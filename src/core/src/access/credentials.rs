@@ -28,7 +28,7 @@ pub struct Unsigned<'a> {
     pub service: &'a str,
     /// Its HTTP method.
     pub method: &'a str,
-    /// Its path, in canonical form.
+    /// Its path, and after `?` its query; both in canonical form.
     pub path: &'a str,
     /// The value of its header `host`.
     pub host: &'a str,
@@ -59,7 +59,7 @@ impl Credentials {
         self.sign_request(&request, now_ms)
     }
 
-    /// Signs any request without a query; returns the same as [`sign`](Self::sign).
+    /// Signs any request; returns the same as [`sign`](Self::sign).
     pub fn sign_request(&self, request: &Unsigned<'_>, now_ms: u64) -> (String, String) {
         let Unsigned { region, service, method, path, host, headers, body } = request;
         let date = Timestamp::of_ms(now_ms);
@@ -71,7 +71,8 @@ impl Credentials {
         }
         let hash = body.map(|body| format!("{:x}", Sha256::digest(body)));
         let hash = hash.as_deref().unwrap_or(signature::UNSIGNED);
-        let canonical = format!("{method}\n{path}\n\n{lines}\n{names}\n{hash}");
+        let (path, query) = path.split_once('?').unwrap_or((path, ""));
+        let canonical = format!("{method}\n{path}\n{query}\n{lines}\n{names}\n{hash}");
         let (key_id, day) = (&self.id, date.day());
         let scope = Scope { key_id, date: day, region, service, terminator: TERMINATOR };
         let code = signature::sign(&self.secret, &scope, &date, canonical.as_bytes()).finalize().into_bytes();

@@ -25,7 +25,7 @@ pub(super) const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 /// The service in credentials for tables and streams.
 pub const DYNAMODB: &str = "dynamodb";
 /// The service in credentials for gRPC calls.
-pub(crate) const GRPC: &str = "watertable";
+pub const GRPC: &str = "watertable";
 /// Stands for the hash of a body that is not signed.
 pub(super) const UNSIGNED: &str = "UNSIGNED-PAYLOAD";
 pub(super) const TERMINATOR: &str = "aws4_request";

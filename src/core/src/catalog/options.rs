@@ -12,6 +12,10 @@ use super::{Refusal, ResourcePolicy};
 /// Most tags of one table. Source: Amazon DynamoDB Developer Guide, "Tagging restrictions in DynamoDB".
 pub const TAGS_MAX: usize = 50;
 
+/// A table with this tag is a read-only copy. The value names the table of its follower's progress: only transactions that
+/// begin with that one can write to the copy.
+pub const FOLLOWER_TAG: &str = "watertable:follower";
+
 /// No throughput asks for more partitions than this: tests often provision absurd amounts.
 const PARTITIONS_WANTED_MAX: u64 = 64;
 

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use watertable_core::{
     access::{Detail, ItemAccess, Policy, Request, User, decide},
-    catalog::{AuditEvent, AuditOutcome, Catalog, Table},
+    catalog::{AuditEvent, AuditOutcome, Catalog, FOLLOWER_TAG, Table},
     model::{
         TableName,
         id::{CallId, TableId, TriggerId},
@@ -61,6 +61,7 @@ impl Guard {
             remote,
             rule,
             table: OnceLock::new(),
+            leading: OnceLock::new(),
             draft,
         }));
         guarded.reauthorize().map(|()| guarded)
@@ -79,6 +80,8 @@ struct Admission {
     rule: &'static Rule,
     /// The first existing table that was named, for the metrics.
     table: OnceLock<TableId>,
+    /// The table of a transaction's first action, as it was named.
+    leading: OnceLock<String>,
     /// Only audited operations have one.
     draft: Option<Mutex<AuditDraft>>,
 }
@@ -115,6 +118,12 @@ impl Guarded {
     /// Whether all nodes of the cluster know this version of the format.
     pub fn supports(&self, format: u8) -> bool {
         self.node().catalog().format >= format
+    }
+
+    /// The id and the name of the caller's access key, if it has one.
+    pub fn key(&self) -> Option<(&str, String)> {
+        let Principal::Key(id, _) = &self.0.principal else { return None };
+        Some((id, self.0.principal.name(&self.node().catalog()).to_owned()))
     }
 
     /// Runs a task until it ends or the node stops.
@@ -194,7 +203,18 @@ impl Guarded {
         access: &dyn Fn() -> Option<ItemAccess>,
     ) -> Result<(), Error> {
         let (catalog, rule) = (self.node().catalog(), self.0.rule);
-        let table_policy = self.note_table(catalog.table(table)).and_then(|table| policy_of(table, None));
+        let found = self.note_table(catalog.table(table));
+        let table_policy = found.and_then(|table| policy_of(table, None));
+        let is_write = matches!(verb, Verb::Put | Verb::Update | Verb::Delete);
+        if let Some(progress) = found.filter(|_| is_write).and_then(|it| it.options.tags.get(FOLLOWER_TAG))
+            && self.0.leading.get() != Some(progress)
+        {
+            // Only those who may write learn that the table exists.
+            self.check(&catalog, rule.action_for(verb), table_policy, &|| table_arn(table))?;
+            return Err(self.deny(format!(
+                "Table {table} is a read-only copy. `watertable follow promote {table}` ends that."
+            )));
+        }
         let Some(policies) = self.policies(&catalog, table_policy)? else { return Ok(()) };
         let arn =
             index.map_or_else(|| table_arn(table), |index| format!("{}/index/{index}", table_arn(table)));
@@ -205,6 +225,11 @@ impl Guarded {
             &arn,
             access.as_ref().map_or(Detail::Pending, Detail::Items),
         )
+    }
+
+    /// Notes the table of a transaction's first action: see [`FOLLOWER_TAG`].
+    pub(crate) fn lead_with(&self, table: &str) {
+        self.0.leading.get_or_init(|| table.to_owned());
     }
 
     /// Authorizes the operation on a stream.

@@ -50,6 +50,7 @@ rules! {
         TransactGetItems, TransactWriteItems, ExecuteStatement, BatchExecuteStatement, ExecuteTransaction,
         DescribeTable, DescribePartitions as DescribeTable, DescribeTimeToLive, DescribeContinuousBackups,
         ListTagsOfResource, GetResourcePolicy, DescribeBackup, DescribeExport, DescribeImport, DescribeRestore as DescribeTable,
+        DescribeKinesisStreamingDestination, DescribeContributorInsights, DescribeTableReplicaAutoScaling,
         DescribeStream, GetShardIterator, GetRecords, Subscribe as GetRecords, ListItemChanges as GetRecords;
     "dynamodb", Resources, audited: true =>
         CreateTable, UpdateTable, CreateIndex as UpdateTable, DeleteIndex as UpdateTable, DeleteTable,
@@ -59,7 +60,12 @@ rules! {
         CancelRestore as DeleteTable, ExportTableToPointInTime, ImportTable;
     "dynamodb", Cluster, audited: false =>
         ListTables, ListStreams, DescribeLimits, DescribeEndpoints,
-        ListBackups, ListRecoveryWindows as ListBackups, ListRestores as ListBackups, ListExports, ListImports;
+        ListBackups, ListRecoveryWindows as ListBackups, ListRestores as ListBackups, ListExports, ListImports,
+        ListContributorInsights, ListGlobalTables, DescribeGlobalTable, DescribeGlobalTableSettings;
+
+    // These tell a caller nothing but who it is.
+    "sts", Resources, audited: false => GetCallerIdentity;
+    "application-autoscaling", Resources, audited: false => DescribeScalableTargets;
 
     "lambda", Resources, audited: false =>
         GetTrigger as GetEventSourceMapping, ListFailures as GetEventSourceMapping, ListTriggerTags as ListTags,

@@ -5,7 +5,7 @@ use std::{ops::RangeInclusive, time::Duration};
 use tokio::time::timeout;
 use watertable_core::{
     catalog::{
-        Billing, Catalog, Options, Table,
+        Billing, Catalog, FOLLOWER_TAG, Options, Table,
         archive::{
             ArchiveCommand, ArchiveFault, Cut, Definition, End, Failure, Job, RecordId, Restore, Target, Task,
         },
@@ -78,6 +78,7 @@ pub async fn plan(
         (definition.stream, definition.expiry, definition.period_ms, definition.has_long_streams) =
             Default::default();
     }
+    definition.options.tags.remove(FOLLOWER_TAG); // nothing would follow into the new table
     let mut actions = TARGET_ACTIONS.to_vec();
     actions.extend((!definition.options.tags.is_empty()).then_some("TagResource"));
     actions.extend((!definition.options.policies.is_empty()).then_some("PutResourcePolicy"));

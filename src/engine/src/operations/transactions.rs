@@ -118,6 +118,7 @@ pub async fn write(
             item.validate()?; // DynamoDB checks this before it looks for the table
         }
     }
+    actions.first().inspect(|first| caller.lead_with(&first.table));
     let tables = actions.iter().map(|action| (action.kind.verb(), &action.table));
     let targets = find_targets(caller, tables.collect()).await?;
     let names: Vec<String> = actions.iter().map(|action| action.table.clone()).collect();

@@ -48,6 +48,9 @@ shapes! {
     RecoveryPeriodInDays:    Integer, Range(1, 35);
     S3Bucket:                Text, Name(1, 255);
     S3Prefix:                Text, Length(0, 1024);
+    S3SseKmsKeyId:           Text, Length(1, 2048);
+    InsightsLimit:           Integer, Range(0, 100);
+    GlobalTablesLimit:       Integer, Range(1, INTEGER_MAX);
     S3SseAlgorithm:          Text, OneOf(&["AES256", "KMS"]);
 
     // tags and policies

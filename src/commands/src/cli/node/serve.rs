@@ -34,7 +34,16 @@ use super::{
     logging::log_to_stderr,
     signals::{Signals, unless_signalled},
 };
-use crate::{cli::Error, config::Config, terminal::time::parse_duration};
+use crate::{
+    cli::{
+        Error, Global,
+        apply::{Template, Values},
+        global::PATIENCE,
+    },
+    config::Config,
+    sdk::Sdk,
+    terminal::time::parse_duration,
+};
 
 /// This file in a data directory says that the node has used TLS. A forgotten flag must not send its secrets in the clear.
 const TLS_MARK: &str = "uses-tls";
@@ -155,6 +164,11 @@ pub(crate) struct Arguments {
     /// A filter sets levels by module, for example `info,watertable::node=debug`.
     #[arg(long, env = "WATERTABLE_LOG")]
     log: Option<String>,
+    /// Make the tables and triggers of this template, as `watertable apply` does, before the node is ready.
+    #[arg(long, value_name = "FILE", help_heading = "Template")]
+    apply: Option<PathBuf>,
+    #[command(flatten, next_help_heading = "Template")]
+    values: Values,
     #[command(flatten)]
     archive: archive::Arguments,
 }
@@ -425,8 +439,13 @@ pub(crate) fn chain(error: &dyn std::error::Error) -> String {
 }
 
 /// Runs a node until a signal or an error stops it.
-pub(crate) async fn run(arguments: Arguments, first_key: Option<Credentials>) -> Result<(), Error> {
+pub(crate) async fn run(mut arguments: Arguments, global: Global) -> Result<(), Error> {
     let mut signals = Signals::listen();
+    let template = match (arguments.apply.take(), std::mem::take(&mut arguments.values)) {
+        (Some(path), values) => Some(Template::read(&path, values, None).await?),
+        (None, values) if values.is_empty() => None,
+        (None, _) => return Err(invalid("--function, --parameter and --stack need --apply")),
+    };
     let mut config = arguments.config()?;
     log_to_stderr(&config.log, &config.log_format)?;
     tracing::info!(version = env!("CARGO_PKG_VERSION"), "starting");
@@ -453,7 +472,10 @@ pub(crate) async fn run(arguments: Arguments, first_key: Option<Credentials>) ->
     let failure = tokio::select! {
         reason = node.failed() => Some(reason),
         () = signals.next() => None,
-        () = see_to_keys(&node, first_key) => None,
+        error = prepare(&node, &config, global, template) => {
+            node.shutdown().await;
+            return Err(error);
+        }
     };
     match failure {
         Some(reason) => {
@@ -494,8 +516,33 @@ async fn add_first_key(node: &Node, first: &Credentials) {
     }
 }
 
-/// Adds the first access key, or warns if there is none. Never returns.
-async fn see_to_keys(node: &Node, first: Option<Credentials>) {
+/// Applies a template as a client of this node.
+async fn apply(node: &Node, config: &Config, mut global: Global, template: &Template) -> Result<(), Error> {
+    let port = node.address().rsplit(':').next().unwrap_or_default();
+    // Without access keys, only clients on the loopback address are served. A certificate names the advertised one.
+    let is_local = stands_for_all(&config.listen) && (node.tls().is_none() || stands_for_all(node.address()));
+    let address = if is_local { format!("127.0.0.1:{port}") } else { node.address().to_owned() };
+    global.endpoint = vec![format!("{}://{address}", if node.tls().is_some() { "https" } else { "http" })];
+    global.ca = global
+        .ca
+        .or_else(|| (config.tls.as_deref() == Some(Path::new("self"))).then(|| config.data.join("ca.pem")));
+    global.timeout = PATIENCE;
+    template.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
+    // An encrypted node logs no names of tables.
+    let tell = |step: &str| {
+        if config.encryption_key.is_none() {
+            tracing::info!(step, "applying the template");
+        }
+    };
+    template.apply(&Sdk::of_cluster(&global)?, false, tell).await?;
+    for (id, table) in template.tables().filter(|_| config.encryption_key.is_none()) {
+        tracing::info!(id, table, "a table of the template");
+    }
+    Ok(())
+}
+
+/// Adds the first access key, or warns if there is none, and applies the template. Returns only if that fails.
+async fn prepare(node: &Node, config: &Config, global: Global, template: Option<Template>) -> Error {
     let prepared = async {
         while tokio::time::timeout(WAITING_REPORT, node.ready()).await.is_err() {
             let absent: Vec<String> = node
@@ -506,11 +553,15 @@ async fn see_to_keys(node: &Node, first: Option<Credentials>) {
                 .collect();
             tracing::warn!(absent = absent.join(","), "waiting for a majority of the nodes");
         }
-        if let Some(first) = first {
-            add_first_key(node, &first).await;
+        if let Some(first) = &global.access_key {
+            add_first_key(node, first).await;
         }
+        let Some(template) = template else { return Ok(()) };
+        apply(node, config, global, &template).await
     };
-    node.readiness().after(prepared).await;
+    if let Err(error) = node.readiness().after(prepared).await {
+        return error;
+    }
     if node.catalog().access_keys.is_empty() {
         tracing::warn!(
             "no access keys: the DynamoDB endpoint takes any signature, and only from this machine; see `watertable key`"

@@ -1,9 +1,11 @@
-"""Nodes with an archive, and what the tests do with their tables."""
+"""Nodes that tests start themselves, what they do with their tables, and guides that they follow."""
 
 import contextlib
 import json
 import os
 import pathlib
+import re
+import signal
 import subprocess
 import sys
 import time
@@ -13,12 +15,10 @@ import boto3
 import botocore.config
 import botocore.exceptions
 import pytest
-
-sys.path.append(str(pathlib.Path(__file__).parent.parent))
 from cluster import Node, free_ports
 
 PROGRAM = os.environ["WATERTABLE_PROGRAM"]
-ROOT = pathlib.Path(__file__).resolve().parents[3]
+ROOT = pathlib.Path(__file__).resolve().parents[2]
 PATIENCE_SECONDS = 120
 QUICK = ["--archive-interval", "100ms"]
 KEY = {
@@ -144,3 +144,44 @@ def moment():
 
 def items(*ids, **attributes):
     return [{"id": {"S": id}} | {name: {"S": text} for name, text in attributes.items()} for id in ids]
+
+
+@contextlib.contextmanager
+def cluster(folder, *flags):
+    folder.mkdir()
+    with contextlib.ExitStack() as stack:
+        nodes = [stack.enter_context(Served(folder / "1", *flags))]
+        nodes += [stack.enter_context(Served(folder / name, *flags, "--join", nodes[0].address)) for name in "23"]
+        nodes[0].run("cluster", "status", "--wait", "--nodes", "3")
+        yield nodes
+
+
+def follow_guide(page, section, folder, replacements=(), programs=(), **variables):
+    """Saves the blocks of a section that begin with a file's name, and runs its commands. Returns their output."""
+    text = (ROOT / "docs" / page).read_text().split(f"## {section}\n")[1].split("\n## ")[0]
+    ports = dict.fromkeys(re.findall(r"127\.0\.0\.1:[89]0\d\d", text))
+    replaced = {old: f"127.0.0.1:{port}" for old, port in zip(ports, free_ports(len(ports)), strict=True)}
+    for old, new in (replaced | dict(replacements)).items():
+        text = text.replace(old, new)
+    script = ""
+    for language, block in re.findall(r"```(\w+)\n(.*?)```", text, re.DOTALL):
+        if language == "sh":
+            script += block
+        elif name := re.match(r"(?:#|//) (\S+)\n", block):
+            (folder / name[1]).write_text(block)
+    (folder / "bin").mkdir()
+    for name, path in {"watertable": PROGRAM, **dict(programs)}.items():
+        (folder / "bin" / name).symlink_to(path)
+    env = os.environ | {"PATH": f"{folder}/bin:{pathlib.Path(sys.executable).parent}:{os.environ['PATH']}"} | variables
+    with open(folder / "said", "w") as said:
+        options = {"cwd": folder, "env": env, "stdout": said, "stderr": said, "start_new_session": True}
+        shell = subprocess.Popen(["bash", "-exc", script], stdin=subprocess.DEVNULL, **options)
+    try:
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            shell.wait(3 * PATIENCE_SECONDS)
+    finally:
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(shell.pid, signal.SIGKILL)
+    said = (folder / "said").read_text()
+    assert shell.wait() == 0, said
+    return said

@@ -1,0 +1,291 @@
+//! Parameters, conditions and intrinsic functions. Source: AWS CloudFormation Template Reference, "Intrinsic function
+//! reference".
+
+use std::cell::Cell;
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use serde_json::Value;
+
+use super::{
+    Fault, Inputs,
+    document::{Kind, Node},
+};
+
+pub(super) const TABLES: [&str; 3] =
+    ["AWS::DynamoDB::Table", "AWS::DynamoDB::GlobalTable", "AWS::Serverless::SimpleTable"];
+pub(super) const FUNCTIONS: [&str; 2] = ["AWS::Serverless::Function", "AWS::Lambda::Function"];
+const REGION: &str = "us-east-1";
+const ACCOUNT: &str = "000000000000";
+/// References deeper than this are taken for a circle.
+const DEPTH_MAX: usize = 150;
+/// The most that all evaluations produce together, in about its bytes: references can multiply it.
+const WORK_MAX: usize = 64 << 20;
+
+/// What references refer to.
+pub(super) struct Scope<'a> {
+    pub root: &'a Node,
+    inputs: &'a Inputs,
+    depth: Cell<usize>,
+    work: Cell<usize>,
+}
+
+fn arguments<'a, const N: usize>(name: &str, node: &'a Node) -> Result<&'a [Node; N], Fault> {
+    node.elements().try_into().map_err(|_| node.fault(format!("{name} takes a list of {N}")))
+}
+
+impl<'a> Scope<'a> {
+    pub(super) fn new(root: &'a Node, inputs: &'a Inputs) -> Self {
+        Self { root, inputs, depth: Cell::new(0), work: Cell::new(0) }
+    }
+
+    fn spend(&self, at: &Node, bytes: usize) -> Result<(), Fault> {
+        self.work.set(self.work.get().saturating_add(bytes));
+        if self.work.get() > WORK_MAX { Err(at.fault("the template evaluates to too much")) } else { Ok(()) }
+    }
+
+    /// The value of a node. `AWS::NoValue` is null, and is left out of lists and maps.
+    pub(super) fn value(&self, node: &Node) -> Result<Value, Fault> {
+        if self.depth.get() > DEPTH_MAX {
+            return Err(node.fault("this refers to itself"));
+        }
+        self.depth.set(self.depth.get() + 1);
+        let value = self.evaluate(node);
+        self.depth.set(self.depth.get() - 1);
+        self.spend(node, 64 + value.as_ref().map_or(0, |value| value.as_str().map_or(0, str::len)))?;
+        value
+    }
+
+    fn evaluate(&self, node: &Node) -> Result<Value, Fault> {
+        match &node.kind {
+            Kind::Null => Ok(Value::Null),
+            Kind::Text(text) if text.contains("{{resolve:") => {
+                Err(node.fault("dynamic references are not supported"))
+            }
+            Kind::Text(text) => Ok(text.as_str().into()),
+            Kind::List(elements) => {
+                elements.iter().map(|it| self.value(it)).filter(|it| !matches!(it, Ok(Value::Null))).collect()
+            }
+            Kind::Map(members) => match &members[..] {
+                [(name, argument)]
+                    if name == "Ref"
+                        || name.starts_with("Fn::")
+                        || name == "Condition" && argument.text().is_some() =>
+                {
+                    self.function(name, argument)
+                }
+                _ => {
+                    let values = members.iter().map(|(name, value)| Ok((name.clone(), self.value(value)?)));
+                    values.filter(|it| !matches!(it, Ok((_, Value::Null)))).collect()
+                }
+            },
+        }
+    }
+
+    pub(super) fn text(&self, node: &Node) -> Result<String, Fault> {
+        if let Value::String(text) = self.value(node)? {
+            Ok(text)
+        } else {
+            Err(node.fault("this must be a text"))
+        }
+    }
+
+    fn list(&self, node: &Node) -> Result<Vec<Value>, Fault> {
+        if let Value::Array(list) = self.value(node)? {
+            Ok(list)
+        } else {
+            Err(node.fault("this must be a list"))
+        }
+    }
+
+    fn holds(&self, node: &Node) -> Result<bool, Fault> {
+        self.text(node)?.to_ascii_lowercase().parse().map_err(|_| node.fault("this must be a condition"))
+    }
+
+    fn condition(&self, name: &Node) -> Result<bool, Fault> {
+        let text = self.text(name)?;
+        self.holds(
+            self.root
+                .at(&["Conditions", &text])
+                .ok_or_else(|| name.fault(format!("there is no condition {text}")))?,
+        )
+    }
+
+    /// Whether the condition of a resource holds.
+    pub(super) fn exists(&self, resource: &Node) -> Result<bool, Fault> {
+        resource.get("Condition").map_or(Ok(true), |name| self.condition(name))
+    }
+
+    fn function(&self, name: &str, node: &Node) -> Result<Value, Fault> {
+        let all = || node.elements().iter().map(|it| self.holds(it)).collect::<Result<Vec<_>, _>>();
+        Ok(match name {
+            "Ref" => self.reference(&self.text(node)?, node)?,
+            "Fn::GetAtt" => match node.text() {
+                Some(text) => self.attribute(text, node)?,
+                None => self.attribute(
+                    &node.elements().iter().map(|it| self.text(it)).collect::<Result<Vec<_>, _>>()?.join("."),
+                    node,
+                )?,
+            },
+            "Fn::Sub" => self.substitute(node)?.into(),
+            "Fn::Join" => {
+                let [glue, list] = arguments(name, node)?;
+                let (glue, parts) = (self.text(glue)?, self.list(list)?);
+                self.spend(node, glue.len().saturating_mul(parts.len()))?;
+                let parts: Option<Vec<&str>> = parts.iter().map(Value::as_str).collect();
+                parts.ok_or_else(|| list.fault("only texts can be joined"))?.join(&glue).into()
+            }
+            "Fn::Split" => {
+                let [glue, text] = arguments(name, node)?;
+                let text = self.text(text)?;
+                self.spend(node, text.len().saturating_mul(64))?;
+                text.split(&self.text(glue)?).collect()
+            }
+            "Fn::Select" => {
+                let [index, list] = arguments(name, node)?;
+                let (at, list) = (self.text(index)?.parse::<usize>().ok(), self.list(list)?);
+                at.and_then(|at| list.get(at).cloned())
+                    .ok_or_else(|| index.fault("the list has no such element"))?
+            }
+            "Fn::FindInMap" => self.look_up(node)?,
+            "Fn::If" => {
+                let [condition, then, otherwise] = arguments(name, node)?;
+                self.value(if self.condition(condition)? { then } else { otherwise })?
+            }
+            "Fn::Equals" => {
+                let [one, other] = arguments(name, node)?;
+                (self.value(one)? == self.value(other)?).to_string().into()
+            }
+            "Fn::And" => (!all()?.contains(&false)).to_string().into(),
+            "Fn::Or" => all()?.contains(&true).to_string().into(),
+            "Fn::Not" => (!self.holds(&arguments::<1>(name, node)?[0])?).to_string().into(),
+            "Condition" => self.condition(node)?.to_string().into(),
+            "Fn::Base64" => STANDARD.encode(self.text(node)?).into(),
+            "Fn::Length" => self.list(node)?.len().to_string().into(),
+            "Fn::ToJsonString" => self.value(node)?.to_string().into(),
+            "Fn::ImportValue" => self.given(&self.text(node)?, node)?.into(),
+            _ => return Err(node.fault(format!("{name} is not supported"))),
+        })
+    }
+
+    fn look_up(&self, node: &Node) -> Result<Value, Fault> {
+        let [map, first, second, more @ ..] = node.elements() else {
+            return Err(node.fault("Fn::FindInMap takes a list of 3"));
+        };
+        let (map, first, second) = (self.text(map)?, self.text(first)?, self.text(second)?);
+        let found =
+            self.root.at(&["Mappings", &map, &first, &second]).or_else(|| more.first()?.get("DefaultValue"));
+        self.value(found.ok_or_else(|| node.fault(format!("the mapping {map} has no {first}.{second}")))?)
+    }
+
+    fn substitute(&self, node: &Node) -> Result<String, Fault> {
+        let (text, variables) =
+            if let [text, variables] = node.elements() { (text, Some(variables)) } else { (node, None) };
+        let text = self.text(text)?;
+        let (mut rest, mut result) = (text.as_str(), String::new());
+        while let Some((before, after)) = rest.split_once("${") {
+            let (name, after) = after.split_once('}').ok_or_else(|| node.fault("a ${ has no }"))?;
+            let value = match (name.strip_prefix('!'), variables.and_then(|it| it.get(name))) {
+                (Some(literal), _) => format!("${{{literal}}}").into(),
+                (None, Some(variable)) => self.value(variable)?,
+                (None, None) if name.contains('.') => self.attribute(name, node)?,
+                (None, None) => self.reference(name, node)?,
+            };
+            let value = value.as_str().ok_or_else(|| node.fault(format!("{name} is not a text")))?;
+            self.spend(node, value.len())?;
+            result.extend([before, value]);
+            rest = after;
+        }
+        Ok(result + rest)
+    }
+
+    fn given(&self, name: &str, at: &Node) -> Result<String, Fault> {
+        self.inputs
+            .parameters
+            .get(name)
+            .cloned()
+            .ok_or_else(|| at.fault(format!("{name} has no value: give --parameter {name}=VALUE")))
+    }
+
+    fn parameter(&self, name: &str, parameter: &Node) -> Result<Value, Fault> {
+        let kind = parameter.get("Type").and_then(Node::text).unwrap_or_default();
+        // The default of such a parameter is where AWS keeps its value.
+        let default = parameter
+            .get("Default")
+            .and_then(Node::text)
+            .filter(|_| !kind.starts_with("AWS::SSM::Parameter::Value"));
+        let value = self.given(name, parameter).or_else(|fault| default.map(str::to_owned).ok_or(fault))?;
+        let is_list = kind.contains("List");
+        let values: Vec<&str> =
+            if is_list { value.split(',').map(str::trim).collect() } else { vec![&value] };
+        if let Some(allowed) = parameter.get("AllowedValues")
+            && let Some(wrong) =
+                values.iter().find(|value| !allowed.elements().iter().any(|it| it.text() == Some(value)))
+        {
+            return Err(allowed.fault(format!("{name} cannot be {wrong}")));
+        }
+        Ok(if is_list { values.into() } else { value.into() })
+    }
+
+    fn reference(&self, name: &str, at: &Node) -> Result<Value, Fault> {
+        let stack = self.inputs.stack.as_deref().unwrap_or("local");
+        if let Some(parameter) = self.root.at(&["Parameters", name]) {
+            return self.parameter(name, parameter);
+        }
+        let usual = match name {
+            "AWS::NoValue" => return Ok(Value::Null),
+            "AWS::Region" => REGION.to_owned(),
+            "AWS::AccountId" => ACCOUNT.to_owned(),
+            "AWS::Partition" => "aws".to_owned(),
+            "AWS::URLSuffix" => "amazonaws.com".to_owned(),
+            "AWS::StackName" => stack.to_owned(),
+            "AWS::StackId" => format!(
+                "arn:aws:cloudformation:{REGION}:{ACCOUNT}:stack/{stack}/00000000-0000-0000-0000-000000000000"
+            ),
+            // SAM's names for the alias and the version of a function.
+            _ => return self.named(name.split('.').next().unwrap_or(name), at).map(|(name, _)| name.into()),
+        };
+        Ok(self.given(name, at).unwrap_or(usual).into())
+    }
+
+    /// The name and the type of a resource.
+    fn named(&self, id: &str, at: &Node) -> Result<(String, &'a str), Fault> {
+        let resource = self
+            .root
+            .at(&["Resources", id])
+            .ok_or_else(|| at.fault(format!("there is no parameter or resource {id}")))?;
+        if !self.exists(resource)? {
+            return Err(at.fault(format!("{id} does not exist, because of its condition")));
+        }
+        Ok((self.name_of(id, resource)?, resource.get("Type").and_then(Node::text).unwrap_or_default()))
+    }
+
+    /// A resource without a name has its id, as in `sam local`. An alias or a version stands for its function.
+    pub(super) fn name_of(&self, id: &str, resource: &Node) -> Result<String, Fault> {
+        let given =
+            ["TableName", "FunctionName"].iter().find_map(|member| resource.at(&["Properties", member]));
+        if let Some(Value::String(name)) = given.map(|name| self.value(name)).transpose()? {
+            return Ok(name);
+        }
+        let is_table = resource.get("Type").and_then(Node::text).is_some_and(|kind| TABLES.contains(&kind));
+        Ok(match &self.inputs.stack {
+            Some(stack) if is_table => format!("{stack}-{id}"),
+            None if is_table && id.len() < 3 => format!("{id}-table"),
+            _ => id.to_owned(),
+        })
+    }
+
+    fn attribute(&self, path: &str, at: &Node) -> Result<Value, Fault> {
+        let (id, attribute) =
+            path.split_once('.').ok_or_else(|| at.fault("Fn::GetAtt takes a resource and an attribute"))?;
+        let (name, kind) = self.named(id, at)?;
+        let service = kind.split("::").nth(1).unwrap_or_default().to_ascii_lowercase();
+        let arn = |service: &str, rest: String| format!("arn:aws:{service}:{REGION}:{ACCOUNT}:{rest}").into();
+        Ok(match attribute {
+            "Arn" if TABLES.contains(&kind) => arn("dynamodb", format!("table/{name}")),
+            "StreamArn" if TABLES.contains(&kind) => arn("dynamodb", format!("table/{name}/stream/latest")),
+            "Arn" if FUNCTIONS.contains(&kind) => arn("lambda", format!("function:{name}")),
+            _ if attribute.ends_with("Arn") && !TABLES.contains(&kind) => arn(&service, name),
+            _ => self.given(path, at)?.into(),
+        })
+    }
+}

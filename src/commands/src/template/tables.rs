@@ -1,0 +1,167 @@
+//! The three types of tables in templates.
+
+use serde_json::{Map, Value, json};
+
+use super::{Fault, Wanted, document::Node, evaluate::Scope, typed};
+
+/// Properties that `CreateTable` takes as they are.
+const SAME: [&str; 9] = [
+    "KeySchema",
+    "AttributeDefinitions",
+    "BillingMode",
+    "ProvisionedThroughput",
+    "OnDemandThroughput",
+    "WarmThroughput",
+    "LocalSecondaryIndexes",
+    "TableClass",
+    "DeletionProtectionEnabled",
+];
+const OF_INDEX: [&str; 6] =
+    ["IndexName", "KeySchema", "Projection", "ProvisionedThroughput", "OnDemandThroughput", "WarmThroughput"];
+/// Properties that are left out, with a warning. A policy would name AWS's roles.
+const IGNORED: [&str; 4] = [
+    "ContributorInsightsSpecification",
+    "KinesisStreamSpecification",
+    "ImportSourceSpecification",
+    "ResourcePolicy",
+];
+/// What a global table has for its replicas' capacity and consistency.
+const OF_REPLICAS: [&str; 6] = [
+    "WriteProvisionedThroughputSettings",
+    "WriteOnDemandThroughputSettings",
+    "ReadProvisionedThroughputSettings",
+    "ReadOnDemandThroughputSettings",
+    "MultiRegionConsistency",
+    "GlobalTableWitnesses",
+];
+
+/// A table that a template asks for.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Table {
+    pub id: String,
+    pub line: usize,
+    pub name: String,
+    /// The request of `CreateTable`.
+    pub create: Value,
+    /// The specification of `UpdateTimeToLive`.
+    pub expiry: Option<Value>,
+    /// That of `UpdateContinuousBackups`.
+    pub recovery: Option<Value>,
+    /// The lines of its properties.
+    pub lines: Vec<(String, usize)>,
+}
+
+impl Table {
+    /// A table with keys of these names and types.
+    pub(crate) fn with_keys(name: &str, line: usize, keys: &[(&str, &str)]) -> Self {
+        let schema = keys
+            .iter()
+            .zip(["HASH", "RANGE"])
+            .map(|((name, _), role)| json!({ "AttributeName": name, "KeyType": role }));
+        let types = keys.iter().map(|(name, kind)| json!({ "AttributeName": name, "AttributeType": kind }));
+        let create = json!({
+            "TableName": name, "BillingMode": "PAY_PER_REQUEST",
+            "KeySchema": schema.collect::<Value>(), "AttributeDefinitions": types.collect::<Value>(),
+        });
+        Self { id: name.to_owned(), line, name: name.to_owned(), create, ..Self::default() }
+    }
+
+    /// The line of the property that a message names first, or else of the table.
+    pub(crate) fn line_of(&self, message: &str) -> usize {
+        let message = message.to_ascii_lowercase();
+        let named = self
+            .lines
+            .iter()
+            .filter_map(|(name, line)| Some((message.find(&name.to_ascii_lowercase())?, *line)));
+        named.min().map_or(self.line, |(_, line)| line)
+    }
+
+    /// Takes a property. Returns whether it is known.
+    fn set(&mut self, name: &str, value: Value) -> bool {
+        match name {
+            "TableName" => {}
+            "TimeToLiveSpecification" => self.expiry = Some(value),
+            "PointInTimeRecoverySpecification" => self.recovery = Some(value),
+            "StreamSpecification" => {
+                self.create[name] =
+                    json!({ "StreamEnabled": true, "StreamViewType": value["StreamViewType"] })
+            }
+            "SSESpecification" if value["SSEEnabled"] == true => {
+                self.create[name] = json!({ "Enabled": true, "SSEType": value["SSEType"], "KMSMasterKeyId": value["KMSMasterKeyId"] });
+            }
+            "SSESpecification" => {}
+            "GlobalSecondaryIndexes" => {
+                let known = |index: &Value| {
+                    OF_INDEX.iter().filter_map(|it| Some((*it, index.get(it)?.clone()))).collect::<Value>()
+                };
+                self.create[name] =
+                    value.as_array().map_or(value.clone(), |indexes| indexes.iter().map(known).collect());
+            }
+            "Tags" => {
+                let of_map = |tags: &Map<String, Value>| {
+                    tags.iter().map(|(key, value)| json!({ "Key": key, "Value": value })).collect()
+                };
+                self.create[name] = value.as_object().map_or(value.clone(), of_map);
+            }
+            _ if SAME.contains(&name) => self.create[name] = value,
+            _ => return false,
+        }
+        true
+    }
+}
+
+pub(super) fn read(
+    scope: &Scope<'_>,
+    id: &str,
+    kind: &str,
+    resource: &Node,
+    wanted: &mut Wanted,
+) -> Result<(), Fault> {
+    let (name, line) = (scope.name_of(id, resource)?, resource.line);
+    let mut table =
+        Table { name: name.clone(), line, create: json!({ "TableName": name }), ..Table::default() };
+    let mut properties: Vec<&(String, Node)> =
+        resource.get("Properties").into_iter().flat_map(Node::members).collect();
+    if kind == "AWS::Serverless::SimpleTable" {
+        let key = properties.extract_if(.., |(name, _)| name == "PrimaryKey").next();
+        let key = key.map(|(_, key)| scope.value(key)).transpose()?.unwrap_or_default();
+        let kind = key["Type"].as_str().unwrap_or("String");
+        let letter = ["String", "Number", "Binary"].contains(&kind).then(|| &kind[..1]).unwrap_or(kind);
+        table = Table::with_keys(&name, line, &[(key["Name"].as_str().unwrap_or("id"), letter)]);
+        if properties.iter().any(|(name, _)| name == "ProvisionedThroughput") {
+            table.create["BillingMode"] = "PROVISIONED".into();
+        }
+        properties
+            .splice(..0, scope.root.at(&["Globals", "SimpleTable"]).into_iter().flat_map(Node::members));
+    }
+    let is_global = kind == "AWS::DynamoDB::GlobalTable";
+    for (property, node) in properties {
+        if IGNORED.contains(&&**property) {
+            wanted.warnings.push(node.fault(format!("{id}: {property} is left out")));
+            continue;
+        }
+        if is_global && OF_REPLICAS.contains(&&**property) {
+            continue;
+        }
+        let value = typed(property, scope.value(node)?);
+        table.lines.push((property.clone(), node.line));
+        if is_global && property == "Replicas" {
+            if value.get(1).is_some() {
+                wanted.warnings.push(
+                    node.fault(format!("{id} gets no replicas in other regions: see `watertable follow`")),
+                );
+            }
+            for own in ["Tags", "TableClass", "DeletionProtectionEnabled", "PointInTimeRecoverySpecification"]
+            {
+                value[0].get(own).map(|value| table.set(own, value.clone()));
+            }
+        } else if !value.is_null() && value != json!([]) && !table.set(property, value) {
+            return Err(node.fault(format!("{id}: {kind} has no property {property}")));
+        }
+    }
+    if is_global {
+        table.create["BillingMode"] = "PAY_PER_REQUEST".into(); // otherwise it would scale automatically
+    }
+    wanted.tables.push(Table { id: id.to_owned(), ..table });
+    Ok(())
+}

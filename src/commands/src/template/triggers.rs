@@ -1,0 +1,130 @@
+//! Event source mappings, and the events of SAM's functions.
+
+use serde_json::{Value, json};
+
+use super::{Fault, Table, Wanted, document::Node, evaluate::Scope, typed};
+
+/// Properties that have no effect here.
+const IGNORED: [&str; 5] =
+    ["Tags", "MetricsConfig", "LoggingConfig", "KmsKeyArn", "StartingPositionTimestamp"];
+
+/// A trigger that a template asks for.
+#[derive(Clone, Debug)]
+pub(crate) struct Trigger {
+    pub id: String,
+    pub line: usize,
+    pub table: String,
+    /// The name of its function.
+    pub function: String,
+    pub start: Value,
+    /// The request of `UpdateEventSourceMapping`, without the function. It has all parameters, so one that is removed is reset.
+    pub settings: Value,
+    /// The table that stands in for a queue or a topic.
+    pub failures: Option<String>,
+}
+
+pub(super) fn of_function(
+    scope: &Scope<'_>,
+    id: &str,
+    function: &Node,
+    wanted: &mut Wanted,
+) -> Result<(), Fault> {
+    let events = function.at(&["Properties", "Events"]).into_iter().flat_map(Node::members);
+    for (name, event) in
+        events.filter(|(_, event)| event.get("Type").and_then(Node::text) == Some("DynamoDB"))
+    {
+        let source = event
+            .at(&["Properties", "Stream"])
+            .ok_or_else(|| event.fault(format!("{name} has no Stream")))?;
+        let table =
+            table_of(&scope.text(source)?).ok_or_else(|| source.fault("this is no stream of a table"))?;
+        read(scope, format!("{id}{name}"), event, table, scope.name_of(id, function)?, wanted)?;
+    }
+    Ok(())
+}
+
+pub(super) fn of_mapping(
+    scope: &Scope<'_>,
+    id: &str,
+    mapping: &Node,
+    wanted: &mut Wanted,
+) -> Result<(), Fault> {
+    let source = mapping.at(&["Properties", "EventSourceArn"]).map(|arn| scope.text(arn)).transpose()?;
+    let Some(table) = source.as_deref().and_then(table_of) else { return Ok(()) };
+    let function = mapping
+        .at(&["Properties", "FunctionName"])
+        .ok_or_else(|| mapping.fault(format!("{id} has no FunctionName")))?;
+    let function = scope.text(function)?;
+    let qualified = function.split_once(":function:").map_or(&*function, |(_, name)| name);
+    let name =
+        if qualified.contains("://") { qualified } else { qualified.split(':').next().unwrap_or_default() };
+    read(scope, id.to_owned(), mapping, table, name.to_owned(), wanted)
+}
+
+fn table_of(stream_arn: &str) -> Option<String> {
+    let (table, _) = stream_arn.split_once(":table/")?.1.split_once("/stream/")?;
+    Some(table.to_owned())
+}
+
+fn read(
+    scope: &Scope<'_>,
+    id: String,
+    node: &Node,
+    table: String,
+    function: String,
+    wanted: &mut Wanted,
+) -> Result<(), Fault> {
+    let settings = json!({
+        "Enabled": true, "BatchSize": 100, "MaximumBatchingWindowInSeconds": 0, "ParallelizationFactor": 1,
+        "MaximumRecordAgeInSeconds": -1, "MaximumRetryAttempts": -1, "BisectBatchOnFunctionError": false,
+        "TumblingWindowInSeconds": 0, "FunctionResponseTypes": [], "FilterCriteria": {}, "DestinationConfig": {},
+    });
+    let mut trigger =
+        Trigger { id, line: node.line, table, function, start: Value::Null, settings, failures: None };
+    for (name, node) in node.get("Properties").into_iter().flat_map(Node::members) {
+        if IGNORED.contains(&&**name) || ["Stream", "EventSourceArn", "FunctionName"].contains(&&**name) {
+            continue;
+        }
+        match (name.as_str(), typed(name, scope.value(node)?)) {
+            (_, Value::Null) => {}
+            ("StartingPosition", value) => trigger.start = value,
+            ("DestinationConfig", value) if value["OnFailure"].is_object() => {
+                let mut destination =
+                    value["OnFailure"]["Destination"].as_str().unwrap_or(&trigger.id).to_owned();
+                if !destination.starts_with("table:")
+                    && !destination.contains("://")
+                    && !destination.contains(":table/")
+                {
+                    let table =
+                        format!("{}-failures", destination.rsplit([':', '/']).next().unwrap_or_default());
+                    let warning = format!(
+                        "{}: records that are given up go to the table {table}, not to a queue or a topic",
+                        trigger.id
+                    );
+                    wanted.warnings.push(node.fault(warning));
+                    destination = format!("table:{table}");
+                    trigger.failures = Some(table);
+                }
+                trigger.settings[name] = json!({ "OnFailure": { "Destination": destination } });
+            }
+            (_, value) if trigger.settings.get(name).is_some() => trigger.settings[name] = value,
+            _ => {
+                return Err(
+                    node.fault(format!("{}: a trigger of a table has no property {name}", trigger.id))
+                );
+            }
+        }
+    }
+    wanted.triggers.push(trigger);
+    Ok(())
+}
+
+pub(super) fn add_failure_tables(Wanted { tables, triggers, .. }: &mut Wanted) {
+    for trigger in triggers {
+        if let Some(name) =
+            trigger.failures.as_ref().filter(|name| tables.iter().all(|table| table.name != **name))
+        {
+            tables.push(Table::with_keys(name, trigger.line, &[("TriggerId", "S"), ("FailureId", "S")]));
+        }
+    }
+}

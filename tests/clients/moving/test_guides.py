@@ -1,0 +1,41 @@
+"""The guides of the manual, followed literally. Only addresses are replaced."""
+
+import os
+import shutil
+
+import boto3
+from served import KEY, follow_guide, items
+
+
+def test_a_sam_project_runs_with_its_functions_in_the_real_emulator(tmp_path):
+    programs = {"aws-lambda-rie": os.environ["WATERTABLE_EMULATOR"]}
+    said = follow_guide("templates.md", "A SAM project on a laptop", tmp_path, programs=programs)
+    assert "ada has spent 30" in said
+
+
+def test_pytest(tmp_path):
+    assert "2 passed" in follow_guide("in-tests.md", "pytest", tmp_path)
+
+
+def test_jest(tmp_path):
+    (tmp_path / "node_modules").symlink_to(os.environ["WATERTABLE_MODULES"])
+    (tmp_path / "package.json").write_text("{}")
+    assert shutil.which("npx")
+    assert "2 passed" in follow_guide(
+        "in-tests.md", "Jest", tmp_path, npm_config_offline="true", npm_config_update_notifier="false"
+    )
+
+
+def test_moving_a_live_table(moto, node, tmp_path):
+    db = boto3.client("dynamodb", endpoint_url=moto)
+    db.create_table(TableName="orders", BillingMode="PAY_PER_REQUEST", **KEY)
+    db.put_item(TableName="orders", Item=items("a")[0])
+    variables = {"AWS_ENDPOINT_URL": moto, "WATERTABLE_ENDPOINT": node.address}
+    follow_guide("follow.md", "Move a live table from AWS", tmp_path, {"--from aws": f"--from {moto}"}, **variables)
+    node.db.put_item(TableName="orders", Item=items("b")[0])
+    assert node.scan("orders") == items("a", "b")
+
+
+def test_a_second_site_and_the_failover(tmp_path):
+    said = follow_guide("follow.md", "A second site", tmp_path)
+    assert all(word in said.rsplit("+ watertable item scan", 1)[1] for word in ("before", "after"))
