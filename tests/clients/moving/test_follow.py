@@ -6,6 +6,7 @@ import http.server
 import json
 import os
 import random
+import signal
 import subprocess
 import threading
 
@@ -40,7 +41,8 @@ class Follower:
 
     def __enter__(self):
         with open(self.log, "w") as log:
-            self.process = subprocess.Popen(self.command, stdout=log, stderr=log, env=self.env)
+            # In an orphaned group, a process that is stopped would get SIGHUP.
+            self.process = subprocess.Popen(self.command, stdout=log, stderr=log, env=self.env, process_group=0)
         return self
 
     def __exit__(self, *_):
@@ -120,11 +122,11 @@ def test_a_copy_stays_whole_while_its_source_splits_and_everything_is_killed(tmp
                 until("it follows", lambda: first.is_in("FOLLOWING") or second.is_in("FOLLOWING"))
                 sources[2].start()
                 source.run("table", "split", name)
-                first.process.send_signal(19)  # SIGSTOP: it wakes up with old positions
+                first.process.send_signal(signal.SIGSTOP)  # it wakes up with old positions
                 copies[2].kill()
                 until("the second takes over", lambda: second.is_in("FOLLOWING"))
                 writer.go_on()
-                first.process.send_signal(18)
+                first.process.send_signal(signal.SIGCONT)
                 writer.go_on()
                 second.restart()
                 writer.go_on()

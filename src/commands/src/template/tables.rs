@@ -126,7 +126,7 @@ pub(super) fn read(
         let key = properties.extract_if(.., |(name, _)| name == "PrimaryKey").next();
         let key = key.map(|(_, key)| scope.value(key)).transpose()?.unwrap_or_default();
         let kind = key["Type"].as_str().unwrap_or("String");
-        let letter = ["String", "Number", "Binary"].contains(&kind).then(|| &kind[..1]).unwrap_or(kind);
+        let letter = if ["String", "Number", "Binary"].contains(&kind) { &kind[..1] } else { kind };
         table = Table::with_keys(&name, line, &[(key["Name"].as_str().unwrap_or("id"), letter)]);
         if properties.iter().any(|(name, _)| name == "ProvisionedThroughput") {
             table.create["BillingMode"] = "PROVISIONED".into();
