@@ -127,7 +127,7 @@ CONSTRAINTS = [
 
 @pytest.mark.parametrize("target, path, at, body, text", CONSTRAINTS, ids=[f"{case[1]}-{case[4][12:40]}" for case in CONSTRAINTS])
 def test_c_every_constraint_holds(target, path, at, body, text):
-    if target.endswith(("CreateTable", "UpdateTable", "UpdateTimeToLive")):
+    if target.endswith(("CreateTable", "UpdateTable", "UpdateTimeToLive", "DescribeContributorInsights")):
         body = {"TableName": "conformance-unknown"} | body  # its absence is told alone
     answer = wire.call(target, body)
     assert answer.kind == "ValidationException"
