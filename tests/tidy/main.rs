@@ -64,7 +64,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("client", "model stream access rpc"),
     ("config", "rpc runtime tls objects"),
     ("terminal", "model stream client import"),
-    ("sdk", "access rpc runtime http_client terminal"),
+    ("sdk", "access rpc client runtime http_client terminal"),
     ("template", ""),
     ("follower", "model catalog::FOLLOWER_TAG sdk terminal"),
     ("bench", "model rpc client terminal"),

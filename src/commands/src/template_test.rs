@@ -36,7 +36,7 @@ fn intrinsic_functions_are_evaluated() {
             "Other-arn:aws:dynamodb:us-east-1:000000000000:table/Other",
         ),
         ("!Join ['.', !Ref Teams]", "red.blue"),
-        ("{'Fn::Select': [1, {'Fn::Split': ['/', {'Fn::GetAtt': [Other, StreamArn]}]}]}", "Other"),
+        ("{'Fn::Select': [2, {'Fn::Split': ['/', {'Fn::GetAtt': [Other, StreamArn]}]}]}", "stream"),
         ("!FindInMap [Sizes, !Ref Stage, name]", "small"),
         ("!FindInMap [Sizes, prod, name, {DefaultValue: usual}]", "usual"),
         ("!If [IsEither, yes, !Ref Unset]", "yes"),
