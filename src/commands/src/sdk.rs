@@ -79,7 +79,7 @@ pub(crate) struct Sdk {
     turn: Cell<usize>,
     keys: Keys,
     region: String,
-    patience: Duration,
+    retry_timeout: Duration,
     /// How far the service's clock is ahead.
     ahead_ms: Cell<i64>,
 }
@@ -108,13 +108,13 @@ pub(crate) fn encode(text: &str, kept: &str) -> String {
 }
 
 impl Sdk {
-    /// `authorities`: use TLS, and trust these. `patience`: how long a call is repeated.
+    /// `authorities`: use TLS, and trust these. `retry_timeout`: how long a call is repeated.
     pub(crate) fn new(
         urls: &[String],
         authorities: Option<Authorities>,
         keys: Keys,
         region: String,
-        patience: Duration,
+        retry_timeout: Duration,
     ) -> Result<Self, Error> {
         let environment = Environment::production(None, 0);
         let address = |url: &String| {
@@ -137,7 +137,7 @@ impl Sdk {
         let connector =
             authorities.map_or(plain.clone(), |it| Arc::new(SecureConnector::new(plain, it, "http/1.1")));
         let (http, turn, ahead_ms) = (HttpClient::new(connector), Cell::new(0), Cell::new(0));
-        Ok(Self { http, environment, addresses, turn, keys, region, patience, ahead_ms })
+        Ok(Self { http, environment, addresses, turn, keys, region, retry_timeout, ahead_ms })
     }
 
     /// A client of the cluster that the global options name.
@@ -223,7 +223,7 @@ impl Sdk {
     }
 
     async fn send(&self, call: Call<'_>) -> Result<Bytes, Fault> {
-        let (deadline, mut pause, mut is_unknown) = (Instant::now() + self.patience, PAUSE_MIN, false);
+        let (deadline, mut pause, mut is_unknown) = (Instant::now() + self.retry_timeout, PAUSE_MIN, false);
         loop {
             let turn = self.turn.get();
             let why = match self.attempt(&call, &self.addresses[turn % self.addresses.len()]).await {

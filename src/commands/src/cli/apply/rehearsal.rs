@@ -64,8 +64,9 @@ async fn rehearse(wanted: &Wanted) -> Result<(), Stop> {
         Config { memory: true, listen: "127.0.0.1:0".to_owned(), function_endpoint, ..Config::default() };
     let node = serve::start(&config).await.map_err(Stop::Other)?;
     node.ready().await;
-    let (urls, patience) = ([node.address().to_owned()], PATIENCE);
-    let sdk = Sdk::new(&urls, None, Keys::given(None), REGION.to_owned(), patience).map_err(Stop::Other)?;
+    let (urls, retry_timeout) = ([node.address().to_owned()], PATIENCE);
+    let sdk =
+        Sdk::new(&urls, None, Keys::given(None), REGION.to_owned(), retry_timeout).map_err(Stop::Other)?;
     let applied = async {
         for step in plan::make(&sdk, wanted, "rehearsal").await? {
             step.execute(&sdk).await.map_err(|fault| step.stop(fault))?;
