@@ -19,7 +19,7 @@ from cluster import Node, free_ports
 
 PROGRAM = os.environ["WATERTABLE_PROGRAM"]
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-PATIENCE_SECONDS = 120
+TIMEOUT_SECONDS = 120
 QUICK = ["--archive-interval", "100ms"]
 KEY = {
     "KeySchema": [{"AttributeName": "id", "KeyType": "HASH"}],
@@ -29,7 +29,7 @@ STREAM = {"StreamEnabled": True, "StreamViewType": "NEW_IMAGE"}
 
 
 def until(what, condition):
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while not (result := condition()):
         assert time.monotonic() < deadline, f"waited in vain until {what}"
         time.sleep(0.05)
@@ -50,7 +50,7 @@ def new_name():
 
 def run(*words, code=0):
     """What the program prints."""
-    done = subprocess.run([PROGRAM, *map(str, words)], capture_output=True, text=True, timeout=PATIENCE_SECONDS)
+    done = subprocess.run([PROGRAM, *map(str, words)], capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
     assert done.returncode == code, done
     return done.stdout + (done.stderr if code else "")
 
@@ -173,15 +173,15 @@ def follow_guide(page, section, folder, replacements=(), programs=(), **variable
     for name, path in {"watertable": PROGRAM, **dict(programs)}.items():
         (folder / "bin" / name).symlink_to(path)
     env = os.environ | {"PATH": f"{folder}/bin:{pathlib.Path(sys.executable).parent}:{os.environ['PATH']}"} | variables
-    with open(folder / "said", "w") as said:
-        options = {"cwd": folder, "env": env, "stdout": said, "stderr": said, "start_new_session": True}
+    with open(folder / "output", "w") as output:
+        options = {"cwd": folder, "env": env, "stdout": output, "stderr": output, "start_new_session": True}
         shell = subprocess.Popen(["bash", "-exc", script], stdin=subprocess.DEVNULL, **options)
     try:
         with contextlib.suppress(subprocess.TimeoutExpired):
-            shell.wait(3 * PATIENCE_SECONDS)
+            shell.wait(3 * TIMEOUT_SECONDS)
     finally:
         with contextlib.suppress(ProcessLookupError):
             os.killpg(shell.pid, signal.SIGKILL)
-    said = (folder / "said").read_text()
-    assert shell.wait() == 0, said
-    return said
+    output = (folder / "output").read_text()
+    assert shell.wait() == 0, output
+    return output

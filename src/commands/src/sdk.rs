@@ -293,8 +293,8 @@ impl Sdk {
         let name =
             error["__type"].as_str().or(header("x-amzn-errortype")).and_then(|it| it.rsplit('#').next());
         let name = name.map_or_else(|| format!("HTTP {status}"), str::to_owned);
-        let said = error["message"].as_str().or(error["Message"].as_str());
-        let message = said.map_or_else(|| format!("{host} refuses the request"), str::to_owned);
+        let reason = error["message"].as_str().or(error["Message"].as_str());
+        let message = reason.map_or_else(|| format!("{host} refuses the request"), str::to_owned);
         Err(match status {
             500.. => Fault::Unknown(format!("{host}: {message} ({name})")),
             _ if status == 429

@@ -28,8 +28,8 @@ def flags(store, prefix):
 
 
 def test_the_drill_brings_back_a_destroyed_cluster(store, tmp_path):
-    said = follow_guide("backups.md", "A drill", tmp_path, {"http://127.0.0.1:8333": store.endpoint})
-    assert "open sesame" in said.rsplit("+ watertable item get", 1)[1]
+    output = follow_guide("backups.md", "A drill", tmp_path, {"http://127.0.0.1:8333": store.endpoint})
+    assert "open sesame" in output.rsplit("+ watertable item get", 1)[1]
     for key in store.keys("drill/"):
         content = key.encode() + store.s3.get_object(Bucket="backups", Key=key)["Body"].read()
         assert not re.search(b"sesame|secrets", content)

@@ -121,9 +121,9 @@ def test_changes_keep_the_items(node, stack):
 )
 def test_a_fault_is_named_by_its_line_and_changes_nothing(node, stack, changes, line, words):
     stack.write(changes)
-    said = node.run(*stack.words, code=2)
-    assert f"template.yaml, line {line}:" in said
-    assert words in said
+    output = node.run(*stack.words, code=2)
+    assert f"template.yaml, line {line}:" in output
+    assert words in output
     assert not node.exists(stack.table)
 
 

@@ -163,8 +163,8 @@ def test_a_copy_is_read_only_until_it_is_promoted(source, node, tmp_path):
     source.db.delete_item(TableName=name, Key=items("a")[0])
     for item in items("b", "new", v="2"):
         source.db.put_item(TableName=name, Item=item)
-    said = node.run("follow", "verify", name, code=1)
-    assert all(word in said for word in ("extra", "different", "missing", "3 items differ"))
+    output = node.run("follow", "verify", name, code=1)
+    assert all(word in output for word in ("extra", "different", "missing", "3 items differ"))
     assert node.db.describe_time_to_live(TableName=name)["TimeToLiveDescription"]["TimeToLiveStatus"] == "DISABLED"
     node.run("follow", "promote", name)
     assert node.scan(name) == source.scan(name)

@@ -9,8 +9,8 @@ from served import KEY, follow_guide, items
 
 def test_a_sam_project_runs_with_its_functions_in_the_real_emulator(tmp_path):
     programs = {"aws-lambda-rie": os.environ["WATERTABLE_EMULATOR"]}
-    said = follow_guide("templates.md", "A SAM project on a laptop", tmp_path, programs=programs)
-    assert "ada has spent 30" in said
+    output = follow_guide("templates.md", "A SAM project on a laptop", tmp_path, programs=programs)
+    assert "ada has spent 30" in output
 
 
 def test_pytest(tmp_path):
@@ -37,5 +37,5 @@ def test_moving_a_live_table(moto, node, tmp_path):
 
 
 def test_a_second_site_and_the_failover(tmp_path):
-    said = follow_guide("follow.md", "A second site", tmp_path)
-    assert all(word in said.rsplit("+ watertable item scan", 1)[1] for word in ("before", "after"))
+    output = follow_guide("follow.md", "A second site", tmp_path)
+    assert all(word in output.rsplit("+ watertable item scan", 1)[1] for word in ("before", "after"))

@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// How long a call is repeated before its error is shown. The follower then goes on trying.
-const PATIENCE: Duration = Duration::from_secs(10);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a line is printed where there is no terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(10);
 /// A follower whose last report is older does not run.
@@ -145,7 +145,7 @@ impl Ends {
             global.ca.as_ref().map(|_| global.options()).transpose()?.and_then(|options| options.authorities);
         let named = aws.and_then(|url| url.split('.').skip_while(|part| !part.contains("dynamodb")).nth(1));
         let region = named.map(str::to_owned).or_else(|| self.region()).unwrap_or_else(|| REGION.to_owned());
-        Sdk::new(&global.endpoint, authorities, keys, region, PATIENCE.max(global.timeout))
+        Sdk::new(&global.endpoint, authorities, keys, region, RETRY_TIMEOUT.max(global.timeout))
     }
 
     fn endpoints(&self, known: &[String]) -> Result<Vec<String>, Error> {
@@ -180,7 +180,7 @@ impl Ends {
                 })
                 .await?
             }
-            None => Sdk::of_cluster(&Global { timeout: PATIENCE.max(global.timeout), ..global.clone() })?,
+            None => Sdk::of_cluster(&Global { timeout: RETRY_TIMEOUT.max(global.timeout), ..global.clone() })?,
         };
         Ok(Ledger::new(sdk, copy.as_str()))
     }
@@ -267,7 +267,7 @@ async fn status(global: &Global, copy: &Copy, waits: bool) -> Result<(), Error> 
         let is_running = ledger.sdk.now_ms() < report.at_ms + SILENCE_MS;
         let is_level = is_running && report.phase == Phase::Following;
         // A follower that was just started gets a moment to appear.
-        if waits && !is_level && (is_running || began.elapsed() < PATIENCE) {
+        if waits && !is_level && (is_running || began.elapsed() < RETRY_TIMEOUT) {
             tell.iter().for_each(|tell| tell(Some(&report)));
             sleep(Duration::from_millis(200)).await;
             continue;

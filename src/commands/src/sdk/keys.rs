@@ -77,12 +77,12 @@ impl Profile {
                 .stderr(Stdio::inherit())
                 .output()
                 .await;
-            let said: Value =
+            let printed: Value =
                 output.ok().and_then(|it| serde_json::from_slice(&it.stdout).ok()).unwrap_or_default();
             let found = session(
-                said["AccessKeyId"].as_str(),
-                said["SecretAccessKey"].as_str(),
-                said["SessionToken"].as_str(),
+                printed["AccessKeyId"].as_str(),
+                printed["SecretAccessKey"].as_str(),
+                printed["SessionToken"].as_str(),
             );
             return found
                 .map(Some)
