@@ -33,6 +33,13 @@ def test_a_backup_is_as_of_its_request_and_outlives_its_table(node):
             call(BackupArn=arn)
 
 
+@pytest.mark.parametrize("folder", ["a\ttab", "latin-\udce9", "50% #1?"])
+def test_any_data_directory_holds_an_archive(tmp_path, folder):
+    with Served(tmp_path / folder) as node:
+        arn = node.back_up(node.create(items("a")))
+        assert node.scan(node.restore(arn)) == items("a")
+
+
 def test_backups_are_listed_oldest_first_in_pages(node):
     name = node.create()
     arns = [node.back_up(name) for _ in range(3)]
@@ -202,9 +209,9 @@ def test_a_harmed_object_fails_the_restore_by_name(tmp_path, kind, harm):
             path.write_bytes(content[:-1] + bytes([content[-1] ^ 1]))
         named = str(path.parent.relative_to(node.data / "archive"))
         restore = node.run("restore", "--backup", arn, "--to", "target", code=1)
-        for said in restore, run("backup", "verify", "--data", node.data, code=1):
-            assert named in said
-            assert f"is {harm}" in said
+        for output in restore, run("backup", "verify", "--data", node.data, code=1):
+            assert named in output
+            assert f"is {harm}" in output
         assert not node.exists("target")
 
 

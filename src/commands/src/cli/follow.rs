@@ -180,7 +180,9 @@ impl Ends {
                 })
                 .await?
             }
-            None => Sdk::of_cluster(&Global { timeout: RETRY_TIMEOUT.max(global.timeout), ..global.clone() })?,
+            None => {
+                Sdk::of_cluster(&Global { timeout: RETRY_TIMEOUT.max(global.timeout), ..global.clone() })?
+            }
         };
         Ok(Ledger::new(sdk, copy.as_str()))
     }

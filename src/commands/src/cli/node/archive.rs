@@ -141,24 +141,12 @@ pub(crate) async fn shared(
     Ok(Some((open(config, location, environment)?, keys)))
 }
 
-/// A path without the directories that do not exist yet and are left again, as `new` in `new/../data`.
-fn without_detours(path: &std::path::Path) -> std::path::PathBuf {
-    path.components().fold(std::path::PathBuf::new(), |mut path, part| {
-        if part == std::path::Component::ParentDir && path.file_name().is_some() && !path.exists() {
-            path.pop();
-        } else {
-            path.push(part);
-        }
-        path
-    })
-}
-
 /// The archive in the data directory.
 pub(crate) fn local(config: &Config, environment: &Environment) -> Result<Store, Error> {
     if config.memory {
         Ok(objects::in_memory())
     } else {
-        open(config, &Location::Directory(without_detours(&config.data).join("archive")), environment)
+        open(config, &Location::Directory(config.data.join("archive")), environment)
     }
 }
 
