@@ -48,6 +48,35 @@ fn intrinsic_functions_are_evaluated() {
 }
 
 #[test]
+fn an_alias_or_a_version_stands_for_its_function() {
+    for function in [
+        "!Ref Live",
+        "!Ref Handler.Alias",
+        "!GetAtt Live.AliasArn",
+        "!GetAtt Latest.FunctionArn",
+        "!Sub '${Handler}:${Latest.Version}'",
+        "!Join ['', [!Select [6, !Split [':', !Ref Live]], ':live']]",
+        "!Join [':', [!Ref Handler, !Select [7, !Split [':', !Ref Latest]]]]",
+    ] {
+        let text = format!(
+            "Resources:
+  Table: {{Type: AWS::Serverless::SimpleTable}}
+  Handler: {{Type: AWS::Lambda::Function}}
+  Live: {{Type: AWS::Lambda::Alias, Properties: {{Name: live, FunctionName: !GetAtt Handler.Arn}}}}
+  Latest: {{Type: AWS::Lambda::Version, Properties: {{FunctionName: !Ref Handler}}}}
+  Mapping:
+    Type: AWS::Lambda::EventSourceMapping
+    Properties:
+      EventSourceArn: arn:aws:dynamodb:us-east-1:000000000000:table/elsewhere/stream/latest
+      StartingPosition: LATEST
+      FunctionName: {function}"
+        );
+        let found = read(&text, &Inputs::default()).map(|mut it| it.triggers.remove(0).function);
+        assert_eq!(found.as_deref(), Ok("Handler"), "{function}");
+    }
+}
+
+#[test]
 fn a_fault_has_its_line() {
     for (expression, line, words) in [
         ("!Ref Nothing", 19, "no parameter or resource Nothing"),

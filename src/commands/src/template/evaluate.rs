@@ -14,6 +14,9 @@ use super::{
 pub(super) const TABLES: [&str; 3] =
     ["AWS::DynamoDB::Table", "AWS::DynamoDB::GlobalTable", "AWS::Serverless::SimpleTable"];
 pub(super) const FUNCTIONS: [&str; 2] = ["AWS::Serverless::Function", "AWS::Lambda::Function"];
+const QUALIFIERS: [&str; 2] = ["AWS::Lambda::Alias", "AWS::Lambda::Version"];
+/// A function has one address, so all its aliases and versions are this one.
+const VERSION: &str = "1";
 const REGION: &str = "us-east-1";
 const ACCOUNT: &str = "000000000000";
 /// References deeper than this are taken for a circle.
@@ -31,6 +34,12 @@ pub(super) struct Scope<'a> {
 
 fn arguments<'a, const N: usize>(name: &str, node: &'a Node) -> Result<&'a [Node; N], Fault> {
     node.elements().try_into().map_err(|_| node.fault(format!("{name} takes a list of {N}")))
+}
+
+/// The ARN of an alias or a version, from the name or the ARN of its function. CDK takes it apart.
+fn qualified_arn(function: &str) -> String {
+    let name = function.split_once(":function:").map_or(function, |(_, name)| name);
+    format!("arn:aws:lambda:{REGION}:{ACCOUNT}:function:{name}:{VERSION}")
 }
 
 impl<'a> Scope<'a> {
@@ -241,8 +250,13 @@ impl<'a> Scope<'a> {
             "AWS::StackId" => format!(
                 "arn:aws:cloudformation:{REGION}:{ACCOUNT}:stack/{stack}/00000000-0000-0000-0000-000000000000"
             ),
-            // SAM's names for the alias and the version of a function.
-            _ => return self.named(name.split('.').next().unwrap_or(name), at).map(|(name, _)| name.into()),
+            _ => {
+                // SAM calls the alias and the version of a function `ID.Alias` and `ID.Version`.
+                let (id, is_qualified) = name.split_once('.').map_or((name, false), |(id, _)| (id, true));
+                let (name, kind) = self.named(id, at)?;
+                let is_arn = is_qualified || QUALIFIERS.contains(&kind);
+                return Ok(if is_arn { qualified_arn(&name) } else { name }.into());
+            }
         };
         Ok(self.given(name, at).unwrap_or(usual).into())
     }
@@ -284,6 +298,8 @@ impl<'a> Scope<'a> {
             "Arn" if TABLES.contains(&kind) => arn("dynamodb", format!("table/{name}")),
             "StreamArn" if TABLES.contains(&kind) => arn("dynamodb", format!("table/{name}/stream/latest")),
             "Arn" if FUNCTIONS.contains(&kind) => arn("lambda", format!("function:{name}")),
+            "AliasArn" | "FunctionArn" if QUALIFIERS.contains(&kind) => qualified_arn(&name).into(),
+            "Version" if QUALIFIERS.contains(&kind) => VERSION.into(),
             _ if attribute.ends_with("Arn") && !TABLES.contains(&kind) => arn(&service, name),
             _ => self.given(path, at)?.into(),
         })
