@@ -2,6 +2,7 @@
 
 import os
 import re
+import secrets
 import subprocess
 
 from closed import Cluster
@@ -20,8 +21,8 @@ def settings(folder):
 def test_the_guide(tmp_path):
     with Served(tmp_path / "node", "--memory") as node:
         address = {"127.0.0.1:8000": node.address}
-        said = follow_guide("terraform.md", "A table with a trigger", tmp_path, address, **settings(tmp_path))
-        assert "No changes" in said
+        output = follow_guide("terraform.md", "A table with a trigger", tmp_path, address, **settings(tmp_path))
+        assert "No changes" in output
         assert not node.exists("orders")
 
 
@@ -29,7 +30,8 @@ def test_apply_change_and_destroy_on_a_closed_cluster(tmp_path):
     [text] = re.findall(r"```hcl\n(.*?)```", (ROOT / "docs" / "terraform.md").read_text(), re.DOTALL)
     cluster = Cluster(tmp_path)
     try:
-        cluster.start(1)
+        (tmp_path / "archive.key").write_text(secrets.token_hex(32))
+        cluster.start(3, {"--archive": tmp_path / "archive", "--archive-key": f"file:{tmp_path}/archive.key"})
         text = text.replace("http://127.0.0.1:8000", cluster.nodes[0].url)
         keys = dict(zip(("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"), cluster.admin.split(":"), strict=True))
         env = os.environ | settings(tmp_path) | keys | {"AWS_CA_BUNDLE": str(cluster.ca)}
