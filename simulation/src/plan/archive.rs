@@ -51,16 +51,9 @@ impl Plan {
         }
         Self {
             scenario: Scenario::Archive,
-            nodes,
-            faults_ms: OPENING_MS + stormy_ms,
-            tick_ms: 5,
-            latency_ms: random.between(8, 24),
-            drift_ppm: vec![0; nodes],
-            segment_bytes: 64 << 10,
-            actors: roles.into_iter().map(|role| Actor { seed: random.next(), table: 0, role }).collect(),
             tables,
             faults,
-            ..Self::short(seed, false)
+            ..Self::coarse(seed, nodes, OPENING_MS + stormy_ms, roles, &mut random)
         }
     }
 

@@ -31,15 +31,28 @@ impl Plan {
         };
         Self {
             scenario: Scenario::Transactions,
+            tables,
+            faults,
+            ..Self::coarse(seed, nodes, OPENING_MS + stormy_ms, roles, &mut random)
+        }
+    }
+
+    /// A short plan without tables and faults, whose coarse clock and slow network make it cheap to run.
+    pub(super) fn coarse(
+        seed: u64,
+        nodes: usize,
+        faults_ms: u64,
+        roles: Vec<Role>,
+        random: &mut Random,
+    ) -> Self {
+        Self {
             nodes,
-            faults_ms: OPENING_MS + stormy_ms,
+            faults_ms,
             tick_ms: 5,
             latency_ms: random.between(8, 24),
             drift_ppm: vec![0; nodes],
             segment_bytes: 64 << 10,
             actors: roles.into_iter().map(|role| Actor { seed: random.next(), table: 0, role }).collect(),
-            tables,
-            faults,
             ..Self::short(seed, false)
         }
     }
