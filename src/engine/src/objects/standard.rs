@@ -61,6 +61,10 @@ fn open_directory(directory: &std::path::Path, is_needed: bool) -> io::Result<Ar
 }
 
 impl Standard {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "`object_store` does the same; simulation has no directory"
+    )]
     async fn store(&self, is_needed: bool) -> object_store::Result<Arc<dyn ObjectStore>> {
         match self {
             Self::Sorted(store) => Ok(store.clone()),
