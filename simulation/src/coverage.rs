@@ -73,6 +73,7 @@ const SHORT: &[&str] = &[
     "invariant: transactions",
     "invariant: unknown_whole",
     "path: a follower was not told of commits",
+    "path: a lazy follower was needed for a commit",
     "path: a read was bad",
     "path: flush by itself",
     "path: power lost at a sync",

@@ -21,11 +21,12 @@ use crate::{machine::lock, verdict::Marks};
 const SHOWN: &str = "off,simulation=debug,watertable=debug,turmoil=info";
 
 /// Lines of nodes' logs that are counted, and as which mark.
-const COUNTED: [(&str, &str); 7] = [
+const COUNTED: [(&str, &str); 8] = [
     ("refused a pre-vote: the node of the leader is alive", "path: a leader was defended"),
     ("leader does not serve: it steps down", "path: a leader that did not serve stood down"),
     ("commits travel with the next entry", "path: a partition was under steady load"),
     ("nobody reads from this follower", "path: a follower was not told of commits"),
+    ("a commit needs the lazy follower", "path: a lazy follower was needed for a commit"),
     ("delivery of a shard is blocked", "path: delivery of a shard was blocked"),
     ("a message of the store is lost", "path: a message of the store was lost"),
     ("read a chunk of a stream from the archive", "path: records were read from the archive"),

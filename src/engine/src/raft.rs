@@ -19,6 +19,7 @@
 //! - *Idle groups sleep*: they stop ticking on all replicas and cost nothing. A request wakes a group, and so does the
 //!   death of its leader's node (`sleep`).
 //! - *Commit notifications* are sent only to followers that serve reads, and only if no entry follows soon (`commits`).
+//! - *The slower follower gets its entries in batches*, while commits do not need it and nobody reads from it (`lazy`).
 //! - *Leases.* A leader serves a strong read at once if a quorum has acknowledged it within the lease; otherwise it
 //!   first confirms its leadership by a round of heartbeats. Followers refuse votes within the lease, so no other
 //!   leader can exist during it. This relies on clocks running at the same rate, not on their showing the same time.
@@ -36,6 +37,7 @@ mod calls;
 mod channel;
 mod commits;
 mod group;
+mod lazy;
 mod leadership;
 mod lease;
 mod log_store;
@@ -51,6 +53,7 @@ mod throttle;
 mod type_config;
 
 pub(crate) use calls::SharedCalls;
+pub(crate) use commits::Missed;
 pub use group::Timing;
 pub(crate) use group::{Group, GroupConfig, PendingProposal, ProposeError};
 pub(crate) use leadership::Leadership;

@@ -22,8 +22,9 @@ use std::{
 
 use futures::{Stream, StreamExt, stream};
 use openraft::raft::AppendEntriesRequest;
+use tokio::time::Instant;
 
-use super::{Group, type_config::TypeConfig};
+use super::{Group, lazy, type_config::TypeConfig};
 
 /// A follower counts as unread after so many appends without a read.
 const UNREAD_APPENDS: u32 = 64;
@@ -42,6 +43,17 @@ struct ReadState {
     reported_unread: bool,
     /// Up to this index, the leader may have committed entries without a notification.
     unnotified_index: u64,
+    /// Until then, the leader may be holding back committed entries (`lazy`).
+    lazy_until: Option<Instant>,
+}
+
+/// What a follower may have missed because nobody read from it.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Missed {
+    /// That its entries up to this index are committed.
+    Commits(u64),
+    /// Committed entries.
+    Entries,
 }
 
 impl ReadTracker {
@@ -58,24 +70,27 @@ impl ReadTracker {
         if is_unread && !was_unread {
             tracing::debug!("nobody reads from this follower");
         }
-        state.unnotified_index =
-            if is_unread || was_unread { last } else { state.unnotified_index.min(last) };
+        let is_neglected = is_unread || was_unread;
+        state.unnotified_index = if is_neglected { last } else { state.unnotified_index.min(last) };
+        state.lazy_until = is_neglected.then(|| Instant::now() + 2 * lazy::INTERVAL);
         state.appends = state.appends.saturating_add(1);
         is_unread
     }
 
-    /// Records a read. Returns the last index that may have been committed without a notification.
-    fn on_read(&self) -> u64 {
+    /// Records a read.
+    fn on_read(&self) -> Missed {
         let mut state = self.lock();
         state.appends = 0;
-        state.unnotified_index
+        match state.lazy_until {
+            Some(until) if Instant::now() < until => Missed::Entries,
+            _ => Missed::Commits(state.unnotified_index),
+        }
     }
 }
 
 impl Group {
-    /// Records a read from this replica, so that the leader sends it commit notifications again. Returns an index:
-    /// until the replica has applied it, the replica may be one heartbeat behind the leader.
-    pub(crate) fn record_read(&self) -> u64 {
+    /// Records a read from this replica, so that the leader sends it entries and commit notifications at once again.
+    pub(crate) fn record_read(&self) -> Missed {
         self.reads.on_read()
     }
 
@@ -124,7 +139,7 @@ impl CommitFilter {
 mod tests {
     use futures::FutureExt;
     use openraft::EntryPayload;
-    use tokio::time::{Instant, sleep_until};
+    use tokio::time::{advance, sleep_until};
 
     use super::*;
     use crate::raft::type_config::{Entry, log_id, vote};
@@ -164,17 +179,21 @@ mod tests {
         assert_eq!(sent(false, true, &requests).await, [(0, 0), (1, 1), (50, 3)]);
     }
 
-    #[test]
-    fn a_read_waits_for_commits_that_may_have_had_no_notification() {
+    #[tokio::test(start_paused = true)]
+    async fn a_read_waits_for_what_the_leader_may_not_have_sent() {
         let (reads, many) = (ReadTracker::default(), u64::from(UNREAD_APPENDS));
         assert!(!(1..=many).any(|last| reads.on_append(last)));
-        assert_eq!(reads.on_read(), 0);
+        assert_eq!(reads.on_read(), Missed::Commits(0));
         assert!(!(101..=100 + many).any(|last| reads.on_append(last)), "a read lasts for as many");
         assert!(reads.on_append(200));
-        assert_eq!(reads.on_read(), 200);
-        assert!(!reads.on_append(201) && !reads.on_append(202));
-        assert_eq!(reads.on_read(), 201, "the leader may commit 201 before it has this response");
+        assert_eq!(reads.on_read(), Missed::Entries);
+        advance(2 * lazy::INTERVAL).await;
+        assert_eq!(reads.on_read(), Missed::Commits(200), "a batch would have come by now");
+        assert!(!reads.on_append(201));
+        assert_eq!(reads.on_read(), Missed::Entries, "the leader does not have this response yet");
+        assert!(!reads.on_append(202));
+        assert_eq!(reads.on_read(), Missed::Commits(201), "it may have committed 201 before that");
         reads.on_append(150);
-        assert_eq!(reads.on_read(), 150, "the others were truncated");
+        assert_eq!(reads.on_read(), Missed::Commits(150), "the others were truncated");
     }
 }

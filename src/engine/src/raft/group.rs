@@ -227,6 +227,7 @@ impl Group {
             acks: acks.clone(),
             offers: offers.clone(),
             is_steady: is_steady.clone(),
+            ranking: Default::default(),
         };
         let now = Instant::now();
         let (votes_from, campaigns_from, defers_until) = if config.log_store.has_voted() {

@@ -11,7 +11,7 @@ use std::{
 
 use futures::{FutureExt, Stream, StreamExt, stream};
 use openraft::{
-    AnyError, EmptyNode, EntryPayload, OptionalSend, RaftNetworkFactory, RaftNetworkV2,
+    AnyError, EmptyNode, OptionalSend, RaftNetworkFactory, RaftNetworkV2,
     base::{BoxFuture, BoxStream},
     errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::RPCOption,
@@ -26,12 +26,13 @@ use watertable_wire::rpc::wire::peer::{OfferSnapshotRequest, message::Body};
 
 use super::{
     commits::CommitFilter,
+    lazy::{Batcher, Ranking},
     leadership::Leadership,
     lease::AckTracker,
     protocol,
     snapshot::{Snapshot, SnapshotData},
     throttle::Throttle,
-    type_config::{Entry, Proposal, TypeConfig, Vote},
+    type_config::{TypeConfig, Vote, payload_bytes},
 };
 use crate::peers::Peers;
 
@@ -55,6 +56,7 @@ pub(super) struct NetworkFactory {
     pub offers: watch::Sender<()>,
     /// Whether the leader expects to propose another entry right after its last.
     pub is_steady: Arc<AtomicBool>,
+    pub ranking: Ranking,
     pub throttle: Arc<Throttle>,
     /// Set once the member has started.
     pub leadership: Arc<OnceLock<Leadership>>,
@@ -68,6 +70,7 @@ pub(super) struct Network {
     acks: AckTracker,
     offers: watch::Sender<()>,
     commit_filter: CommitFilter,
+    batcher: Batcher,
     throttle: Arc<Throttle>,
     leadership: Arc<OnceLock<Leadership>>,
     /// The commit index when the first entries were sent.
@@ -78,10 +81,22 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
     type Network = Network;
 
     async fn new_client(&mut self, target: u64, _: &EmptyNode) -> Self::Network {
-        let Self { peers, group, acks, offers, is_steady, throttle, leadership } = self.clone();
+        let Self { peers, group, acks, offers, is_steady, ranking, throttle, leadership } = self.clone();
         let commit_filter = CommitFilter { is_steady, is_unread: Arc::default() };
         let (target, backlog_end) = (NodeId(target), OnceLock::new());
-        Network { peers, group, target, acks, offers, commit_filter, throttle, leadership, backlog_end }
+        let batcher = Batcher { follower: target, ranking, is_unread: commit_filter.is_unread.clone() };
+        Network {
+            peers,
+            group,
+            target,
+            acks,
+            offers,
+            commit_filter,
+            batcher,
+            throttle,
+            leadership,
+            backlog_end,
+        }
     }
 }
 
@@ -95,19 +110,19 @@ impl Network {
         pending.map(|result| result.map_err(|error| RPCError::Unreachable(Unreachable::new(&error))))
     }
 
+    fn is_voter(&self) -> bool {
+        self.leadership.get().is_none_or(|it| it.is_voter(self.target.0))
+    }
+
     /// How many bytes of a request count against the rate of moves: the old entries that a learner catches up with. Newer
     /// ones do not, or it might never catch up with a busy partition.
     fn backlog_bytes(&self, request: &AppendEntriesRequest<TypeConfig>) -> usize {
         let Some(first) = request.entries.first() else { return 0 };
         let end = *self.backlog_end.get_or_init(|| request.leader_commit.map_or(0, |at| at.index));
-        if first.log_id.index > end || self.leadership.get().is_none_or(|it| it.is_voter(self.target.0)) {
+        if first.log_id.index > end || self.is_voter() {
             return 0;
         }
-        let bytes = |entry: &Entry| match &entry.payload {
-            EntryPayload::Normal(Proposal(bytes)) => bytes.len(),
-            EntryPayload::Blank | EntryPayload::Membership(_) => 0,
-        };
-        request.entries.iter().map(bytes).sum()
+        request.entries.iter().map(payload_bytes).sum()
     }
 
     async fn request_vote(
@@ -128,15 +143,19 @@ impl Network {
         request: AppendEntriesRequest<TypeConfig>,
     ) -> impl Future<Output = RpcResult<AppendEntriesResponse<TypeConfig>>> + Send + 'static {
         let (term, sent) = (request.vote.leader_id.term, self.acks.stamp());
-        let (acks, target) = (self.acks.clone(), self.target.0);
-        let is_unread = self.commit_filter.is_unread.clone();
+        let acks = self.acks.clone();
+        let Batcher { follower, ranking, is_unread } = self.batcher.clone();
+        let ranked = request.entries.last().filter(|_| self.is_voter()).map(|entry| entry.log_id.index);
         let pending = self.request(Body::Append(protocol::append_to_wire(request)), APPEND_TIMEOUT);
         pending.map(move |response| {
             let Body::AppendAnswer(response) = response? else { return Err(unexpected()) };
             is_unread.store(response.is_unread, Ordering::Relaxed);
             let response = protocol::append_response_from_wire(response).ok_or_else(unexpected)?;
             if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-                acks.record(term, target, sent);
+                acks.record(term, follower.0, sent);
+            }
+            if let (AppendEntriesResponse::Success, Some(index)) = (&response, ranked) {
+                ranking.record(follower, index);
             }
             Ok(response)
         })
@@ -169,7 +188,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
     {
         let this = &*self;
         let mut is_first = true;
-        let responses = (self.commit_filter.clone().apply(input))
+        let responses = (self.commit_filter.clone().apply(Box::pin(self.batcher.clone().apply(input))))
             .filter_map(move |request| {
                 // After the first request, one without entries is only a commit notification. If it is lost, the next
                 // heartbeat replaces it.

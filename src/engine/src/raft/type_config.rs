@@ -114,6 +114,14 @@ pub(super) fn position(log_id: &LogId) -> Position {
     Position::new(log_id.committed_leader_id().term, log_id.index)
 }
 
+/// The size of what an entry proposes.
+pub(super) fn payload_bytes(entry: &Entry) -> usize {
+    match &entry.payload {
+        EntryPayload::Normal(Proposal(bytes)) => bytes.len(),
+        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
+    }
+}
+
 /// Encodes an entry for storage.
 pub(super) fn encode_entry(payload: &EntryPayload<Proposal, u64, EmptyNode>) -> Bytes {
     match payload {

@@ -11,7 +11,10 @@ use super::{
     items::ForwardedWrites,
     wire::{Request, ResultOf},
 };
-use crate::node::{Error, Node, replica::handle::Replica};
+use crate::{
+    node::{Error, Node, replica::handle::Replica},
+    raft::Missed,
+};
 
 /// How long a read waits for the leader if the local replica can serve it, too.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(250);
@@ -118,12 +121,14 @@ impl Node {
         }
     }
 
-    /// Records a read from a replica. Returns the leader if this follower may have missed commit notifications, which
-    /// are not sent while nobody reads.
+    /// Records a read from a replica. Returns the leader if this follower may have missed something while nobody read.
     fn leader_if_lagging(&self, replica: &Replica) -> Option<NodeId> {
-        let (min_index, applied) = (replica.group.record_read(), replica.applied_index());
+        let applied = replica.applied_index();
         let last = || self.shared.log.state(replica.group.id())?.last.map(|last| last.index);
-        let lags = min_index > applied && last() > Some(applied);
+        let lags = match replica.group.record_read() {
+            Missed::Commits(index) => index > applied && last() > Some(applied),
+            Missed::Entries => true,
+        };
         lags.then(|| replica.leader()).flatten().filter(|leader| *leader != self.id())
     }
 
