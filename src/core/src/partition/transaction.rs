@@ -158,6 +158,20 @@ impl TransactionStep {
             Self::Claim { key, .. } => vec![key],
         }
     }
+
+    /// The writes that it evaluates.
+    pub fn writes(&self) -> &[Write] {
+        match self {
+            Self::Prepare { writes, .. } | Self::Validate { writes, .. } | Self::Commit { writes, .. } => {
+                writes
+            }
+            Self::Forbid { .. }
+            | Self::Resolve { .. }
+            | Self::Finish { .. }
+            | Self::Forget(_)
+            | Self::Claim { .. } => &[],
+        }
+    }
 }
 
 impl Leaves for TransactionStep {

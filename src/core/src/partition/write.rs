@@ -46,6 +46,11 @@ impl Write {
             call: None,
         }
     }
+
+    /// Whether its response may hold an item.
+    pub fn may_return_item(&self) -> bool {
+        self.returns != ReturnImage::Nothing || self.returns_item_on_failure
+    }
 }
 
 impl Leaves for Write {

@@ -159,6 +159,7 @@ impl AnyRequest {
     pub(crate) fn is_small(&self) -> bool {
         match self {
             Self::Write(WriteItems(writes)) => writes.len() == 1,
+            Self::Step(step) => step.writes().iter().filter(|write| write.may_return_item()).count() <= 1,
             Self::Get(GetItems { keys, .. }) => keys.len() == 1,
             _ => false,
         }
