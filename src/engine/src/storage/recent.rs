@@ -232,9 +232,9 @@ impl Runs {
     }
 
     /// Calls `each` with the newest value of each key, in order; `None` if it was deleted.
-    pub(crate) fn for_each<E>(
-        &self,
-        mut each: impl FnMut(&Bytes, Option<&Bytes>) -> Result<(), E>,
+    pub(crate) fn for_each<'a, E>(
+        &'a self,
+        mut each: impl FnMut(&'a Bytes, Option<&'a Bytes>) -> Result<(), E>,
     ) -> Result<(), E> {
         let mut runs: Vec<_> = self.0.iter().map(|run| run.iter().peekable()).collect();
         while let Some(key) = runs.iter_mut().filter_map(|run| run.peek().map(|(key, _)| *key)).min() {

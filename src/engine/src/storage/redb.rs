@@ -9,16 +9,18 @@
 pub(super) mod copy;
 pub(super) mod sealed;
 
+use std::borrow::Cow;
 use std::fs::{self, File, OpenOptions};
 use std::io;
+use std::ops::Bound;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use ::redb::{
-    CompactionMode, Database, ReadOnlyTable, ReadableDatabase, StorageBackend, StorageError, TableDefinition,
-    WriteTransaction, backends::FileBackend,
+    CompactionMode, Database, ReadOnlyTable, ReadableDatabase, ReadableTable, StorageBackend, StorageError,
+    Table, TableDefinition, WriteTransaction, backends::FileBackend,
 };
 use bytes::Bytes;
 use watertable_core::{
@@ -52,6 +54,8 @@ const FRESH: &str = "db.new";
 const MIB: u64 = 1024 * 1024;
 /// A round writes a page for each scattered key.
 const PAGE_BYTES: u64 = 4096;
+/// A round is written in chunks of this many keys.
+const CHUNK_KEYS: usize = 256 / SCALE;
 /// A round does not begin with less free space than its own size and this.
 const ROUND_FREE_BYTES_MIN: u64 = MIB;
 /// The file is shrunk once the garbage is one part in this many of it.
@@ -117,17 +121,49 @@ impl Settings {
 
     fn write(&self, database: &Database, round: &Runs) -> Result<(), ::redb::Error> {
         let transaction = begin(database)?;
-        {
-            let mut table = transaction.open_table(TABLE)?;
-            round.for_each(|key, value| match value {
-                Some(value) => {
-                    let sealed = table_of(key).map(|id| self.encryption.seal_item(id, key, value));
-                    table.insert(&key[..], sealed.as_deref().unwrap_or(value)).map(drop)
-                }
-                None => table.remove(&key[..]).map(drop),
-            })?;
-        }
+        let (mut table, mut chunk) = (transaction.open_table(TABLE)?, Vec::with_capacity(CHUNK_KEYS));
+        round.for_each(|key, value| {
+            chunk.push((key, value));
+            if chunk.len() == CHUNK_KEYS {
+                self.write_chunk(&mut table, &chunk)?;
+                chunk.clear();
+            }
+            Ok::<_, ::redb::Error>(())
+        })?;
+        self.write_chunk(&mut table, &chunk)?;
+        drop(table);
         Ok(transaction.commit()?)
+    }
+
+    /// Writes sorted keys. If no stored key lies among them, as in a snapshot or a restore, their pages are built whole.
+    fn write_chunk(
+        &self,
+        table: &mut Table<'_, &'static [u8], &'static [u8]>,
+        chunk: &[(&Bytes, Option<&Bytes>)],
+    ) -> Result<(), ::redb::Error> {
+        let (Some((first, _)), Some((last, _))) = (chunk.first(), chunk.last()) else { return Ok(()) };
+        let writes = chunk.iter().map(|(key, value)| (&key[..], value.map(|value| self.stored(key, value))));
+        if table.range(&first[..]..=&last[..])?.next().transpose()?.is_some() {
+            for (key, value) in writes {
+                match value {
+                    Some(value) => table.insert(key, &*value)?,
+                    None => table.remove(key)?,
+                };
+            }
+            return Ok(());
+        }
+        let mut gap = table.lower_bound_mut(Bound::Included(&first[..]))?;
+        for (key, value) in writes {
+            if let Some(value) = value {
+                gap.insert_before(key, &*value)?;
+            }
+        }
+        Ok(gap.close()?)
+    }
+
+    /// A value as it is stored.
+    fn stored<'a>(&self, key: &[u8], value: &'a [u8]) -> Cow<'a, [u8]> {
+        table_of(key).map_or(value.into(), |table| self.encryption.seal_item(table, key, value).into())
     }
 }
 

@@ -138,6 +138,27 @@ fn a_loss_of_power_while_the_file_is_compacted_in_place_loses_nothing() {
 }
 
 #[test]
+fn pages_keep_their_seals_when_their_extents_leave_memory_or_the_file() {
+    const PAGE: u64 = 4096;
+    let disk = Disk::default();
+    let file = Sealed::new(disk.clone(), encryption(), "test");
+    // One in each of more extents than memory holds.
+    let pages = || (1..100u8).map(|number| (u64::from(number) * 128 * PAGE, [number; PAGE as usize]));
+    file.set_len(100 * 128 * PAGE).unwrap();
+    pages().for_each(|(offset, page)| file.write(offset, &page).unwrap());
+    file.set_len(90 * 128 * PAGE).unwrap();
+    file.close().unwrap();
+    for file in [file, Sealed::new(disk, encryption(), "test")] {
+        assert_eq!(file.len().unwrap(), 90 * 128 * PAGE);
+        for (offset, page) in pages().take(89) {
+            let mut read = [0; PAGE as usize];
+            file.read(offset, &mut read).unwrap();
+            assert_eq!(read, page);
+        }
+    }
+}
+
+#[test]
 fn a_changed_bit_is_noticed_or_harmless() {
     let disk = Disk::default();
     write(&disk.open().unwrap(), 1);
