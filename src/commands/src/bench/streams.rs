@@ -1,11 +1,11 @@
 //! Measures streams: how fast a whole stream can be read, and how soon a change arrives.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use serde_json::json;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use watertable_core::model::AttributeValue;
@@ -32,9 +32,6 @@ const IDLE: Duration = Duration::from_secs(3);
 
 /// Unacknowledged records a member may be sent.
 const CREDIT: u32 = 5000;
-
-/// How often a member checks whether the other has read the rest.
-const LOOK: Duration = Duration::from_millis(50);
 
 /// How long subscribers wait for the records of the last writes after the run.
 const LINGER: Duration = Duration::from_secs(1);
@@ -173,24 +170,27 @@ async fn read_by_consumer(client: &Client, table: &Table, count: u64) -> Result<
         credit: CREDIT,
         ..OpenConsumer::default()
     };
-    let read = AtomicU64::new(0);
+    let read = watch::Sender::new(Volume::default());
     let member = async || {
-        let mut consumption = client.consume(open.clone()).await?;
-        let mut bytes = 0;
-        while read.load(Ordering::Relaxed) < count {
-            // Do not wait for ever: the other member may have read the last records.
-            let Ok(next) = tokio::time::timeout(LOOK, consumption.next()).await else { continue };
-            if let Some(Consumed::Batch(batch)) = next? {
-                read.fetch_add(batch.records.len() as u64, Ordering::Relaxed);
-                bytes += batch.records.iter().map(|record| record.size_bytes).sum::<u64>();
+        let (mut consumption, mut progress) = (client.consume(open.clone()).await?, read.subscribe());
+        loop {
+            let next = tokio::select! {
+                biased;
+                _ = progress.wait_for(|read| read.records >= count) => return Ok::<(), Error>(()),
+                next = consumption.next() => next?,
+            };
+            if let Some(Consumed::Batch(batch)) = next {
+                let bytes = batch.records.iter().map(|record| record.size_bytes).sum();
+                read.send_modify(|read| {
+                    *read = read.plus(Volume { records: batch.records.len() as u64, bytes })
+                });
                 consumption.acknowledge(&batch).await;
             }
         }
-        Ok::<u64, Error>(bytes)
     };
-    let (one, other) = futures::future::try_join(member(), member()).await?;
+    futures::future::try_join(member(), member()).await?;
     client.delete_consumer(&table.name, "bench").await?;
-    Ok(Volume { records: read.into_inner(), bytes: one + other })
+    Ok(*read.borrow())
 }
 
 async fn read_by_get_records(client: &Client, stream: &Stream) -> Result<Volume, Error> {
