@@ -231,7 +231,10 @@ impl Node {
             Start::At(Cursor { index, ordinal: 0 | 1 }) if index == span.opened => Ok(None),
             Start::At(cursor) | Start::After(cursor) => {
                 let cursor = if matches!(start, Start::After(_)) { cursor.next() } else { cursor };
-                self.send(group, shard.request(span, arn.stream_ms, Some(cursor))).await?;
+                // A start before the shard may lie in its trimmed parent. A replica that lags would not know, and skip the rest of it.
+                let request = shard.request(span, arn.stream_ms, Some(cursor));
+                self.send(group, RecordsRequest { consistent: cursor.index < span.opened, ..request })
+                    .await?;
                 Ok(Some(cursor))
             }
             Start::Latest if end.is_some() => Ok(end),
