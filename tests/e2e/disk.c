@@ -1,4 +1,4 @@
-/* Preloaded into the program, to give it a disk that fills up, fails, or forgets what was not synced. See disk.rs. */
+/* Preloaded into the program, to give it a disk that fills up, fails, stalls, or forgets what was not synced. See disk.rs. */
 
 #define _GNU_SOURCE
 #include <dirent.h>
@@ -26,7 +26,8 @@ static int is_store(int fd, char link[64], char path[PATH_MAX]) {
     return strncmp(path, data, strlen(data)) == 0 && strncmp(path + strlen(data), "/log", 4) != 0;
 }
 
-/* The file DISK_FAULT holds an error number, and the name of the thread whose writes get it. */
+/* The file DISK_FAULT holds an error number, and the name of the thread whose writes get it. With 0, they wait
+   until the file is gone. */
 static int fails(int fd) {
     char link[64], path[PATH_MAX], thread[16] = "", named[16] = "";
     const char *fault = getenv("DISK_FAULT");
@@ -37,8 +38,9 @@ static int fails(int fd) {
     fclose(file);
     prctl(PR_GET_NAME, thread);
     if (fields != 2 || strcmp(thread, named) != 0) return 0;
+    while (error == 0 && access(fault, F_OK) == 0) usleep(1000);
     errno = error;
-    return 1;
+    return error != 0;
 }
 
 ssize_t write(int fd, const void *bytes, size_t length) {

@@ -1,4 +1,4 @@
-//! The real storage engines on a disk that loses power, fills up or fails. `disk.c`, which is preloaded, makes it so.
+//! The real storage engines on a disk that loses power, fills up, fails or stalls. `disk.c`, which is preloaded, makes it so.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -16,6 +16,11 @@ const SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/disk.c");
 const ENOSPC: i32 = 28;
 const EIO: i32 = 5;
 
+fn compile(library: &Path) {
+    let built = run(Command::new("cc").args(["-shared", "-fPIC", SOURCE, "-o"]).arg(library), "");
+    assert!(built.status.success(), "{SOURCE} does not compile: {}", built.stderr);
+}
+
 /// A single node with `disk.c`.
 struct Machine {
     cluster: Cluster,
@@ -27,9 +32,7 @@ impl Machine {
     async fn start(engine: &str) -> Self {
         let mut cluster = Cluster::unstarted(1).await;
         let root = cluster.root().canonicalize().expect("it exists");
-        let built =
-            run(Command::new("cc").args(["-shared", "-fPIC", SOURCE, "-o"]).arg(root.join("disk.so")), "");
-        assert!(built.status.success(), "{SOURCE} does not compile: {}", built.stderr);
+        compile(&root.join("disk.so"));
         fs::create_dir(root.join("synced")).expect("a folder");
         let node = &mut cluster.nodes[0];
         node.data = root.join("data");
@@ -235,4 +238,44 @@ async fn the_items_of_a_deleted_table_give_their_space_back() {
         machine.lose_power().await;
         machine.check(&kept, 0..5).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_split_waits_for_replicas_that_have_not_applied_their_log() {
+    let mut cluster = Cluster::unstarted(3).await;
+    let root = cluster.root().canonicalize().expect("it exists");
+    let fault = |at: usize| root.join(format!("fault{at}"));
+    compile(&root.join("disk.so"));
+    for (at, node) in cluster.nodes.iter_mut().enumerate() {
+        node.data = root.join(format!("data{at}"));
+        let env = [
+            ("LD_PRELOAD", root.join("disk.so")),
+            ("DISK_DATA", node.data.clone()),
+            ("DISK_FAULT", fault(at)),
+        ];
+        node.env = env.map(|(name, path)| (name.to_owned(), path.display().to_string())).into();
+    }
+    cluster.start_all().await;
+    let (client, new) = (cluster.client(), NewTable { partitions: 1, ..sample::table("large", None) });
+    client.create_table(&new).await.expect("a table");
+    let table = cluster.everywhere(&new.name).await.name;
+    let leader = cluster.leader_of(&client, &table, 0).await;
+    let followers = || (0..3).filter(|at| *at != leader);
+    followers().for_each(|at| fs::write(fault(at), "0 items-writer").expect("a file"));
+
+    // More than the followers keep in memory, so they stop applying.
+    let (client, bytes) = (cluster.client_of(leader), b(&[7; 390_000]));
+    for number in 0..600 {
+        let item = sample::item([("id", s(format!("large{number}"))), ("bytes", bytes.clone())]);
+        client.put_item(&table, &item, WriteOptions::default()).await.expect("it is put");
+    }
+    client.split_table(&table, None).await.expect("the split is requested");
+    for number in 0..200 {
+        client.put_item(&table, &item(number), WriteOptions::default()).await.expect("the table is writable");
+    }
+
+    followers().for_each(|at| fs::remove_file(fault(at)).expect("it is removed"));
+    let is_split = async || client.describe_table(&table).await.ok().filter(|it| it.partitions.len() == 2);
+    until("the split", is_split).await;
+    client.put_item(&table, &item(200), WriteOptions::default()).await.expect("a child takes it");
 }

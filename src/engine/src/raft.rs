@@ -20,6 +20,7 @@
 //!   death of its leader's node (`sleep`).
 //! - *Commit notifications* are sent only to followers that serve reads, and only if no entry follows soon (`commits`).
 //! - *The slower follower gets its entries in batches*, while commits do not need it and nobody reads from it (`lazy`).
+//! - *A member whose log is level may be far from having applied it.* Until it has, it is not caught up (`backlog`).
 //! - *Leases.* A leader serves a strong read at once if a quorum has acknowledged it within the lease; otherwise it
 //!   first confirms its leadership by a round of heartbeats. Followers refuse votes within the lease, so no other
 //!   leader can exist during it. This relies on clocks running at the same rate, not on their showing the same time.
@@ -33,6 +34,7 @@
 //!
 //! Deliberately absent: evaluation, streams, placement, and snapshots built by openraft.
 
+mod backlog;
 mod calls;
 mod channel;
 mod commits;

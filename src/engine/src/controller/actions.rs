@@ -145,6 +145,7 @@ impl GroupTracker {
             && !is_out_of_space
             && has_space(to)
             && matched(to) >= view.published_index
+            && !status.backlogged.contains(&to)
         {
             self.leader_since = now;
             return Some(Action::TransferLeader { to, reason: TransferReason::Rebalance });
@@ -153,8 +154,7 @@ impl GroupTracker {
         // A group accepts no writes during a transfer, and would never complete it while asleep.
         let is_settled = view.has_reported_leader && !is_out_of_space && !view.is_transferring;
         // A dead member is no reason to stay awake: the group is woken when its node returns.
-        let is_replicated =
-            others().all(|other| matched(other) == status.last_index || !(view.is_alive)(other));
+        let is_replicated = others().all(|other| status.is_caught_up(other, 0) || !(view.is_alive)(other));
         if !(is_applied && is_replicated) {
             self.idle_since = None; // followers may learn of the commit only from a later heartbeat
             return None;
@@ -275,6 +275,12 @@ mod tests {
         assert_eq!(full, Some((Action::Sleep, 5)), "nor can one with a full disk");
         let waits = first_action(&caught_up(), &[2, 1, 3], &[], &[], |view| view.may_rebalance = false);
         assert_eq!(waits, Some((Action::Sleep, 5)), "it sleeps while transfers are rate-limited");
+    }
+
+    #[test]
+    fn a_member_with_a_backlog_gets_no_leadership_and_keeps_the_group_awake() {
+        let applying = Status { backlogged: nodes(&[2]), ..caught_up() };
+        assert_eq!(first_action(&applying, &[2, 1, 3], &[], &[], |_| {}), None);
     }
 
     #[test]

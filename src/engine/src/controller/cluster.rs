@@ -8,11 +8,7 @@ use watertable_core::{
     model::{format, id::NodeId},
 };
 
-use super::{
-    groups::change_membership,
-    leaving,
-    voters::{MembershipChange, is_caught_up},
-};
+use super::{groups::change_membership, leaving, voters::MembershipChange};
 use crate::{node::Node, raft::Status};
 
 /// A learner becomes a voter of the catalog once it lags by at most this many entries.
@@ -69,7 +65,7 @@ fn next_change(
         return Some(MembershipChange::FinishJoint);
     }
     let candidates = present.difference(&status.voters).copied();
-    let candidates: Vec<_> = candidates.filter(|member| is_caught_up(status, *member, LAG_MAX)).collect();
+    let candidates: Vec<_> = candidates.filter(|member| status.is_caught_up(*member, LAG_MAX)).collect();
     if let (Some(old), Some(new)) = (status.voters.intersection(lost).next(), candidates.first()) {
         let others = status.voters.iter().filter(|voter| *voter != old);
         return Some(MembershipChange::SetVoters(others.chain([new]).copied().collect()));

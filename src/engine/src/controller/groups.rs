@@ -120,11 +120,10 @@ impl GroupController {
         let has_work = |replica: &Replica| {
             let Some(partition) = catalog.partitions.get(&replica.group.id()) else { return false };
             let status = replica.group.status();
-            let is_lagging =
-                |(other, at): (&NodeId, &Option<u64>)| alive.contains(other) && *at != status.last_index;
+            let is_lagging = |other: &NodeId| alive.contains(other) && !status.is_caught_up(*other, 0);
             status.voters != partition.replicas.iter().copied().collect()
                 || partition.placement.moving.is_some()
-                || status.matched.iter().any(is_lagging)
+                || status.matched.keys().any(is_lagging)
         };
         let is_due =
             |replica: &Replica| replica.group.is_asleep() && replica.is_serving() && has_work(replica);

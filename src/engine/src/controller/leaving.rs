@@ -12,10 +12,7 @@ use watertable_core::{
     },
 };
 
-use super::{
-    groups::change_membership,
-    voters::{MembershipChange, is_caught_up},
-};
+use super::{groups::change_membership, voters::MembershipChange};
 use crate::{node::Node, raft::Status};
 
 /// A node may replace the leaving one as a voter if it lags by at most this many entries.
@@ -82,7 +79,7 @@ fn next_change(
     let is_present = |other: &NodeId| *other != leaving && is_present(*other);
     let others = || status.matched.keys().copied().filter(is_present);
     let is_voter = |other: &NodeId| status.voters.contains(other);
-    let learner = || others().find(|other| !is_voter(other) && is_caught_up(status, *other, LAG_MAX));
+    let learner = || others().find(|other| !is_voter(other) && status.is_caught_up(*other, LAG_MAX));
     if leaving == me {
         let successor = others().filter(is_voter).max_by_key(|other| status.matched.get(other));
         // If the leaving node is the only voter, another one must vote before it can lead.

@@ -12,7 +12,7 @@ use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, timeout, timeout_at};
 use watertable_core::{
     catalog::{Catalog, Command, Partition, Split, SplitCommand},
-    model::id::GroupId,
+    model::id::{GroupId, NodeId},
     partition::{Control, Decision, TransactionStep, former_decisions, recount},
 };
 
@@ -135,12 +135,18 @@ async fn ensure_ready(
         && !status.is_joint()
         && status.voters == partition.replicas.iter().copied().collect()
         && status.matched.keys().all(|member| status.voters.contains(member));
+    // Each replica starts the children when it applies the seal. They have no leader until most have.
+    let is_near = |voter: &&NodeId| {
+        **voter == node.id() || (node.is_alive(**voter) && !status.backlogged.contains(voter))
+    };
+    let is_applied = 2 * status.voters.iter().filter(is_near).count() > status.voters.len();
     let obstacles = [
         (
             catalog.tables.get(&partition.table).is_none_or(|it| it.deleted_ms.is_some()),
             "its table is deleted",
         ),
         (!is_settled, "its replicas are moving"),
+        (!is_applied, "most of its replicas are catching up"),
         (catalog.depends_on_parent(partition), "the split of its parent is not complete"),
         (!node.have_indexes_followed(replica, 0), "a global index is being built"),
         (

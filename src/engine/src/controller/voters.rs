@@ -21,12 +21,6 @@ pub(super) enum MembershipChange {
     TransferLeader(NodeId),
 }
 
-/// Whether a follower lags by at most `entries` entries.
-pub(crate) fn is_caught_up(status: &Status, member: NodeId, entries: u64) -> bool {
-    let matched = status.matched.get(&member).copied().flatten();
-    matched.is_some_and(|at| at + entries >= status.last_index.unwrap_or(0))
-}
-
 /// The next step towards the voters `wanted` in a group led by `me`. New members join as learners first.
 pub(crate) fn next_change(
     status: &Status,
@@ -54,14 +48,13 @@ pub(crate) fn next_change(
     if !unknown.is_empty() {
         return Some(MembershipChange::AddLearners(unknown));
     }
-    if !missing.iter().all(|member| is_caught_up(status, *member, LAG_MAX)) {
+    if !missing.iter().all(|member| status.is_caught_up(*member, LAG_MAX)) {
         return None;
     }
     // A leader that is to be removed transfers leadership first: the next leader removes it without an election.
     let mut successors = status.voters.intersection(wanted);
     if !wanted.contains(&me)
-        && let Some(successor) =
-            successors.find(|other| is_alive(**other) && is_caught_up(status, **other, 0))
+        && let Some(successor) = successors.find(|other| is_alive(**other) && status.is_caught_up(**other, 0))
     {
         return Some(MembershipChange::TransferLeader(*successor));
     }
@@ -87,6 +80,8 @@ mod tests {
         assert_eq!(next(&learning, &[1, 2, 3], &[]), None, "node 3 is far behind");
         let learned = leader(&[1], 500, &[(2, at(490)), (3, at(499))]);
         assert_eq!(next(&learned, &[1, 2, 3], &[]), Some(MembershipChange::SetVoters(nodes(&[1, 2, 3]))));
+        let applying = Status { backlogged: nodes(&[3]), ..learned.clone() };
+        assert_eq!(next(&applying, &[1, 2, 3], &[]), None, "node 3 has the log, but not its items");
         let mut joint = learned;
         joint.majorities.push(nodes(&[1, 2, 3]));
         assert_eq!(next(&joint, &[1, 2, 3], &[]), Some(MembershipChange::FinishJoint));
@@ -109,6 +104,9 @@ mod tests {
         let matched = [(2, at(499)), (3, at(500)), (4, at(500))];
         let status = leader(&[1, 2, 3], 500, &matched);
         assert_eq!(next(&status, &[2, 3, 4], &[]), Some(MembershipChange::TransferLeader(NodeId(3))));
+        let matched = [(2, at(500)), (3, at(500)), (4, at(500))];
+        let applying = Status { backlogged: nodes(&[2]), ..leader(&[1, 2, 3], 500, &matched) };
+        assert_eq!(next(&applying, &[2, 3, 4], &[]), Some(MembershipChange::TransferLeader(NodeId(3))));
         let busy = leader(&[1, 2, 3], 500, &[(2, at(499)), (3, at(499)), (4, at(499))]);
         assert_eq!(
             next(&busy, &[2, 3, 4], &[]),

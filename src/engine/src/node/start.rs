@@ -521,8 +521,9 @@ impl Node {
         let replicas = self.replicas();
         let transfer = |replica: Arc<Replica>| async move {
             let is_other = |node: &NodeId| *node != self.id() && self.shared.peers.is_alive(*node);
-            let others = replica.group.status().matched.into_iter().filter(|(node, _)| is_other(node));
-            if let Some((successor, _)) = others.max_by_key(|(_, matched)| *matched)
+            let status = replica.group.status();
+            let fitness = |node: &NodeId| (!status.backlogged.contains(node), status.matched.get(node));
+            if let Some(successor) = status.voters.iter().copied().filter(is_other).max_by_key(fitness)
                 && replica.is_serving()
             {
                 replica.group.transfer_leadership(successor).await;

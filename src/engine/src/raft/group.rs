@@ -28,6 +28,7 @@ use watertable_core::model::id::{GroupId, NodeId, Position};
 use watertable_wire::rpc::wire::peer::{self, message::Body};
 
 use super::{
+    backlog::Backlogs,
     commits::ReadTracker,
     leadership::Leadership,
     lease::{AckTracker, MonotonicClock, SendStamp},
@@ -124,6 +125,7 @@ pub(crate) struct Group {
     transfer_term: Arc<AtomicU64>,
     pub(super) leadership: Leadership,
     acks: AckTracker,
+    backlogs: Backlogs,
     /// Has one receiver for each replica that is receiving a snapshot from this one.
     offers: watch::Sender<()>,
     pub(super) is_steady: Arc<AtomicBool>,
@@ -219,12 +221,14 @@ impl Group {
         let acks = AckTracker::new(config.monotonic);
         let (offers, is_steady) = (watch::Sender::new(()), Arc::<AtomicBool>::default());
         let shared_leadership = Arc::<OnceLock<Leadership>>::default();
+        let backlogs = Backlogs::default();
         let network = NetworkFactory {
             throttle: config.throttle,
             leadership: shared_leadership.clone(),
             peers: config.peers.clone(),
             group: config.group,
             acks: acks.clone(),
+            backlogs: backlogs.clone(),
             offers: offers.clone(),
             is_steady: is_steady.clone(),
             ranking: Default::default(),
@@ -240,6 +244,7 @@ impl Group {
         let machine = Adapter { machine: config.machine, durable: (!is_catalog).then(|| durable.clone()) };
         let raft = Raft::new(node, raft_config, network, config.log_store, machine).await;
         let raft = raft.map_err(io::Error::other)?;
+        backlogs.watch(raft.data_metrics());
         let lease_ms = millis(options.election_max.saturating_sub(options.heartbeat));
         Ok(Self {
             id: config.group,
@@ -254,6 +259,7 @@ impl Group {
             sleep: Arc::new(Sleep::new(is_asleep, options.election_max * 2)),
             transfer_term: Arc::default(),
             acks,
+            backlogs,
             offers,
             is_steady,
             reads: Arc::default(),
@@ -438,6 +444,7 @@ impl Group {
             voters: voters.iter().flatten().copied().map(NodeId).collect(),
             majorities: voters.iter().map(|voters| voters.iter().copied().map(NodeId).collect()).collect(),
             matched: matched.map(|(node, at)| (NodeId(*node), at.as_ref().map(|at| at.index))).collect(),
+            backlogged: self.backlogs.followers().clone(),
         }
     }
 
@@ -617,9 +624,12 @@ impl Group {
         // The catalog is read all the time.
         let last = request.entries.last().filter(|_| self.id != GroupId::CATALOG);
         let is_unread = last.is_some_and(|last| self.reads.on_append(last.log_id.index));
+        let has_backlog = self.backlogs.has_own(); // before the append: a batch of new entries is none
         MessageResponse::Later(Box::pin(async move {
             let response = match member.raft.append_entries(request).await {
-                Ok(response) => Body::AppendAnswer(protocol::append_response_to_wire(response, is_unread)),
+                Ok(response) => {
+                    Body::AppendAnswer(protocol::append_response_to_wire(response, is_unread, has_backlog))
+                }
                 Err(error) => refusal(&error),
             };
             // Not before the append: after a long sleep, the first tick would find no recent leader, and start an

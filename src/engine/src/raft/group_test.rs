@@ -97,7 +97,7 @@ async fn a_transfer_ends_the_lease_and_stepping_down_ends_the_transfer() {
 }
 
 /// Sends a follower a message of node 2, which leads in term 1: entry `index`, or a heartbeat after it.
-async fn append(follower: &Group, index: u64, is_heartbeat: bool, committed: u64) {
+async fn append(follower: &Group, index: u64, is_heartbeat: bool, committed: u64) -> peer::AppendAnswer {
     let at = |index: u64| log_id(Position::new(index.min(1), index));
     let entry = Entry { log_id: at(index), payload: openraft::EntryPayload::Blank };
     let (previous, entries) = if is_heartbeat { (index, Vec::new()) } else { (index - 1, vec![entry]) };
@@ -114,6 +114,24 @@ async fn append(follower: &Group, index: u64, is_heartbeat: bool, committed: u64
     };
     let Body::AppendAnswer(response) = response.await else { panic!("the member has failed") };
     assert_eq!(response.result, Some(peer::append_answer::Result::Success(true)));
+    response
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_reports_a_backlog_until_it_has_applied_it() {
+    let follower = member_of(&[ME, NodeId(2), NodeId(3)], &MemoryFiles::new()).await;
+    let (resume, paused) = oneshot::channel::<()>();
+    let pause = follower.raft.external_state_machine_request(|_| Box::pin(async move { drop(paused.await) }));
+    pause.await.expect("it runs");
+    for index in 1..=30 {
+        let has_backlog = append(&follower, index, false, index).await.has_backlog;
+        assert!(index > 16 || !has_backlog, "{index} entries are no backlog");
+    }
+    assert!(append(&follower, 30, true, 30).await.has_backlog);
+
+    drop(resume);
+    until("it has applied them", || follower.status().applied == Some(Position::new(1, 30))).await;
+    assert!(!append(&follower, 30, true, 30).await.has_backlog);
 }
 
 #[tokio::test(start_paused = true)]

@@ -25,6 +25,7 @@ use watertable_core::model::id::{GroupId, NodeId};
 use watertable_wire::rpc::wire::peer::{OfferSnapshotRequest, message::Body};
 
 use super::{
+    backlog::Backlogs,
     commits::CommitFilter,
     lazy::{Batcher, Ranking},
     leadership::Leadership,
@@ -52,6 +53,7 @@ pub(super) struct NetworkFactory {
     pub group: GroupId,
     /// Records the followers' acknowledgements, for the lease.
     pub acks: AckTracker,
+    pub backlogs: Backlogs,
     /// Has one receiver for each replica that is receiving a snapshot from this one.
     pub offers: watch::Sender<()>,
     /// Whether the leader expects to propose another entry right after its last.
@@ -68,34 +70,37 @@ pub(super) struct Network {
     group: GroupId,
     target: NodeId,
     acks: AckTracker,
+    backlogs: Backlogs,
     offers: watch::Sender<()>,
     commit_filter: CommitFilter,
     batcher: Batcher,
     throttle: Arc<Throttle>,
     leadership: Arc<OnceLock<Leadership>>,
     /// The commit index when the first entries were sent.
-    backlog_end: OnceLock<u64>,
+    history_end: OnceLock<u64>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
     type Network = Network;
 
     async fn new_client(&mut self, target: u64, _: &EmptyNode) -> Self::Network {
-        let Self { peers, group, acks, offers, is_steady, ranking, throttle, leadership } = self.clone();
+        let Self { peers, group, acks, backlogs, offers, is_steady, ranking, throttle, leadership } =
+            self.clone();
         let commit_filter = CommitFilter { is_steady, is_unread: Arc::default() };
-        let (target, backlog_end) = (NodeId(target), OnceLock::new());
+        let (target, history_end) = (NodeId(target), OnceLock::new());
         let batcher = Batcher { follower: target, ranking, is_unread: commit_filter.is_unread.clone() };
         Network {
             peers,
             group,
             target,
             acks,
+            backlogs,
             offers,
             commit_filter,
             batcher,
             throttle,
             leadership,
-            backlog_end,
+            history_end,
         }
     }
 }
@@ -116,9 +121,9 @@ impl Network {
 
     /// How many bytes of a request count against the rate of moves: the old entries that a learner catches up with. Newer
     /// ones do not, or it might never catch up with a busy partition.
-    fn backlog_bytes(&self, request: &AppendEntriesRequest<TypeConfig>) -> usize {
+    fn history_bytes(&self, request: &AppendEntriesRequest<TypeConfig>) -> usize {
         let Some(first) = request.entries.first() else { return 0 };
-        let end = *self.backlog_end.get_or_init(|| request.leader_commit.map_or(0, |at| at.index));
+        let end = *self.history_end.get_or_init(|| request.leader_commit.map_or(0, |at| at.index));
         if first.log_id.index > end || self.is_voter() {
             return 0;
         }
@@ -143,13 +148,14 @@ impl Network {
         request: AppendEntriesRequest<TypeConfig>,
     ) -> impl Future<Output = RpcResult<AppendEntriesResponse<TypeConfig>>> + Send + 'static {
         let (term, sent) = (request.vote.leader_id.term, self.acks.stamp());
-        let acks = self.acks.clone();
+        let (acks, backlogs) = (self.acks.clone(), self.backlogs.clone());
         let Batcher { follower, ranking, is_unread } = self.batcher.clone();
         let ranked = request.entries.last().filter(|_| self.is_voter()).map(|entry| entry.log_id.index);
         let pending = self.request(Body::Append(protocol::append_to_wire(request)), APPEND_TIMEOUT);
         pending.map(move |response| {
             let Body::AppendAnswer(response) = response? else { return Err(unexpected()) };
             is_unread.store(response.is_unread, Ordering::Relaxed);
+            backlogs.record(follower, response.has_backlog);
             let response = protocol::append_response_from_wire(response).ok_or_else(unexpected)?;
             if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
                 acks.record(term, follower.0, sent);
@@ -198,7 +204,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 this.peers.notify(this.target, this.group, Body::Append(protocol::append_to_wire(request)));
                 ready(None)
             })
-            .then(move |request| match this.backlog_bytes(&request) {
+            .then(move |request| match this.history_bytes(&request) {
                 0 => ready(request).left_future(),
                 bytes => this.throttle.admit(bytes).map(|()| request).boxed().right_future(),
             })
@@ -243,6 +249,10 @@ impl RaftNetworkV2<TypeConfig> for Network {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
+        if self.backlogs.has_own() {
+            let error = AnyError::error("this member has not applied its log yet");
+            return Err(RPCError::Unreachable(Unreachable::new(&error)));
+        }
         self.request_vote(request, true, option).await
     }
 

@@ -61,6 +61,7 @@ pub(super) fn append_from_wire(append: peer::Append) -> std::io::Result<AppendEn
 pub(super) fn append_response_to_wire(
     response: AppendEntriesResponse<TypeConfig>,
     is_unread: bool,
+    has_backlog: bool,
 ) -> peer::AppendAnswer {
     let result = match response {
         AppendEntriesResponse::Success => append_answer::Result::Success(true),
@@ -72,7 +73,7 @@ pub(super) fn append_response_to_wire(
         // No entry of the request is durable: the response is the same as if the follower lacked the previous entry.
         AppendEntriesResponse::PartialSuccess(None) => append_answer::Result::Conflict(true),
     };
-    peer::AppendAnswer { result: Some(result), is_unread }
+    peer::AppendAnswer { result: Some(result), is_unread, has_backlog }
 }
 
 pub(super) fn append_response_from_wire(

@@ -41,11 +41,20 @@ pub struct Status {
     pub majorities: Vec<BTreeSet<NodeId>>,
     /// Up to which index each follower's log matches this one; leader only.
     pub matched: BTreeMap<NodeId, Option<u64>>,
+    /// The followers that have many committed entries left to apply; leader only.
+    pub backlogged: BTreeSet<NodeId>,
 }
 
 impl Status {
     /// Whether a change of voters has begun and is not finished.
     pub(crate) fn is_joint(&self) -> bool {
         self.majorities.len() > 1
+    }
+
+    /// Whether a follower's log lags by at most `entries` entries, and it has applied nearly all of that log.
+    pub(crate) fn is_caught_up(&self, member: NodeId, entries: u64) -> bool {
+        let matched = self.matched.get(&member).copied().flatten();
+        !self.backlogged.contains(&member)
+            && matched.is_some_and(|at| at + entries >= self.last_index.unwrap_or(0))
     }
 }

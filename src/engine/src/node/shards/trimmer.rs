@@ -432,6 +432,7 @@ mod tests {
             voters: Default::default(),
             majorities: Vec::new(),
             matched: matched.map(|(node, index)| (NodeId(node), Some(index))).into(),
+            backlogged: Default::default(),
         }
     }
 
