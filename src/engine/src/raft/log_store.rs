@@ -96,9 +96,14 @@ impl LogStore {
     /// Begins an empty log after `at`, and returns once that is durable. A log that has begun stays as it is.
     pub(crate) async fn begin_after(&self, at: Position) -> io::Result<()> {
         if !self.is_empty() {
-            return Ok(());
+            // The log's state includes what an earlier call submitted, even if that call failed.
+            self.submit_and_wait(Log::sync).await?;
         }
-        self.submit_and_wait(|log, done| log.trim(self.reader.group, at, done)).await
+        // Asked again: a full disk resets the state to what is durable.
+        if self.is_empty() {
+            self.submit_and_wait(|log, done| log.trim(self.reader.group, at, done)).await?;
+        }
+        Ok(())
     }
 
     /// Makes this node the only voter of a group, in a new term, and appends the `proposals` for that term. For use when

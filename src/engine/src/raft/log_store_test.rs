@@ -16,7 +16,7 @@ use watertable_core::model::id::Position;
 
 use super::*;
 use crate::{
-    log::{Options, StdFiles},
+    log::{MemoryFiles, Options, StdFiles, Writing},
     raft::type_config::{SnapshotMeta, StoredMembership},
 };
 
@@ -155,4 +155,20 @@ impl StoreBuilder<TypeConfig, FlooredStore, MinimalMachine, TempDir> for Builder
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn openrafts_suite_passes() {
     Suite::test_all(Builder).await.expect("the suite passes");
+}
+
+#[tokio::test]
+async fn a_log_has_not_begun_if_its_sync_failed() {
+    let files = MemoryFiles::new();
+    let options = Options { segment_bytes: 1 << 20, writing: Writing::Inline, ..Options::default() };
+    let log = Log::open(Arc::new(files.clone()), "/log", options).expect("a log");
+    let begin = async |group, at| LogStore::new(log.clone(), GroupId(group)).begin_after(at).await;
+    let at = Position::new(1, 7);
+    begin(1, at).await.expect("it begins");
+    begin(1, Position::new(1, 9)).await.expect("it has begun");
+    assert_eq!(log.state(GroupId(1)).and_then(|state| state.floor), Some(at));
+
+    files.fail_sync(files.syncs());
+    assert!(begin(2, at).await.is_err());
+    assert!(begin(2, at).await.is_err(), "a retry fails, too");
 }
