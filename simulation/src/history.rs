@@ -403,6 +403,8 @@ pub struct History {
     pub readings: Vec<Reading>,
     /// Looks at single places of shards.
     pub glances: Vec<Glance>,
+    /// The ids of those shards whose partitions have split by the end.
+    pub split_shards: BTreeSet<String>,
     /// Iterators that were kept for a while.
     pub uses: Vec<Use>,
     /// Looks at items that expire.

@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use watertable::stream::ShardId;
+
 use crate::{
     actors,
     history::{Micros, NEVER},
@@ -135,12 +137,19 @@ impl Run {
         let trimmed = self.plan.tables.iter().any(|table| table.retention_ms > 0);
         let clocks = self.clocks();
         let jumped = self.plan.has_jump();
+        let catalog = self.world.machines.iter().find_map(|machine| Some(machine.node()?.catalog()));
+        let catalog = catalog.expect("the cluster has converged");
+        // The catalog forgets a split partition once its log is trimmed.
+        let is_split = |id: ShardId| catalog.partitions.get(&id.group).is_none_or(|it| it.is_split());
         self.shared.history(|history| {
             self.marks.add("path: an index was added to a table in use", history.indexes_added);
             self.marks.add("path: an index was deleted", history.indexes_deleted);
             history.trimmed = trimmed;
             (history.clocks_set, history.clocks_ran) = clocks;
             history.clocks_jumped = jumped;
+            let shards = history.glances.iter().map(|glance| &glance.shard);
+            history.split_shards =
+                shards.filter(|id| ShardId::parse(id).is_some_and(is_split)).cloned().collect();
             invariants::check_history(history, &mut self.marks)
         })
     }

@@ -139,7 +139,9 @@ fn late(history: &History, glance: &Glance, records: &Records, retention: Micros
     if !is_calm {
         return Ok(0);
     }
-    if glance.asked > known.seen.saturating_add(retention).saturating_add(bound) {
+    // The replicas of a split partition rest, and are started for trimming at most 20 times.
+    let rest = if history.split_shards.contains(&glance.shard) { retention / 20 } else { 0 };
+    if glance.asked > known.seen.saturating_add(retention).saturating_add(bound + rest) {
         return Err(format!(
             "{glance:?} shows record {}, which was seen at {} already, and is to be kept for {}",
             first,
@@ -226,6 +228,15 @@ mod tests {
         check(&history, &mut Marks::default()).expect("something held it up");
         history.disturbed = vec![(100 * SECOND, 150 * SECOND)];
         check(&history, &mut Marks::default()).expect_err("that was long ago");
+    }
+
+    #[test]
+    fn a_split_partition_may_trim_a_twentieth_later() {
+        let shown = |second| history(vec![(Place::Horizon, Found::Page(Some(number(1))), second * SECOND)]);
+        let split = |second| History { split_shards: ["s0".to_owned()].into(), ..shown(second) };
+        check(&shown(1_150), &mut Marks::default()).expect_err("it has not split");
+        check(&split(1_150), &mut Marks::default()).expect("it rests");
+        check(&split(1_170), &mut Marks::default()).expect_err("it has rested too long");
     }
 
     #[test]
