@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use super::deployment::{Deployment, list, text};
+use crate::support::cluster::until;
 
 pub const MAPPINGS: &str = "/2015-03-31/event-source-mappings/";
 
@@ -24,13 +25,10 @@ pub async fn collect(nodes: &Deployment) -> Value {
 }
 
 async fn add_table(nodes: &Deployment, name: &str, answers: &mut Value) {
-    let mut table = nodes.active_table(name).await;
-    // Their order has no meaning, and 0.2 changed it.
-    table["AttributeDefinitions"].as_array_mut().expect("an array").sort_by_key(Value::to_string);
+    let table = nodes.active_table(name).await;
     let (by_name, by_arn) = (json!({ "TableName": name }), json!({ "ResourceArn": table["TableArn"] }));
     answers[format!("Scan {name}")] = json!({ "Items": nodes.scan(by_name.clone()).await });
-    let indexes = ["GlobalSecondaryIndexes", "LocalSecondaryIndexes"].map(|kind| table[kind].as_array());
-    for index in indexes.into_iter().flatten().flatten().map(|index| text(&index["IndexName"])) {
+    for index in indexes(&table).map(|index| text(&index["IndexName"])) {
         let entries = nodes.scan(json!({ "TableName": name, "IndexName": index })).await;
         answers[format!("Scan {name} {index}")] = json!({ "Items": entries });
     }
@@ -39,7 +37,35 @@ async fn add_table(nodes: &Deployment, name: &str, answers: &mut Value) {
     if let Ok(policy) = nodes.try_call("GetResourcePolicy", &by_arn).await {
         answers[format!("GetResourcePolicy {name}")] = policy;
     }
-    answers[format!("table describe {name}")] = nodes.command(&format!("table describe {name}"));
+    add_descriptions(nodes, name, answers).await;
+}
+
+fn indexes(table: &Value) -> impl Iterator<Item = &Value> {
+    ["GlobalSecondaryIndexes", "LocalSecondaryIndexes"]
+        .into_iter()
+        .filter_map(|kind| table[kind].as_array())
+        .flatten()
+}
+
+/// A node leaves out the sizes that it cannot measure in time, and estimates them after a split. So this waits until they
+/// are those of the scans in `answers`.
+async fn add_descriptions(nodes: &Deployment, name: &str, answers: &mut Value) {
+    let count = |scanned: &str| list(&answers[format!("Scan {scanned}")]["Items"]).len();
+    let of_index = |index: &Value| count(&format!("{name} {}", text(index)));
+    let (mut table, described) =
+        until(&format!("the sizes of {name} being those of its scans"), async || {
+            let table = nodes.active_table(name).await;
+            let described = nodes.command(&format!("table describe {name}"));
+            let mut listed = described["indexes"].as_array().into_iter().flatten();
+            let is_measured = table["ItemCount"] == count(name)
+                && indexes(&table).all(|index| index["ItemCount"] == of_index(&index["IndexName"]))
+                && listed.all(|index| index["entries"] == of_index(&index["indexName"]));
+            is_measured.then_some((table, described))
+        })
+        .await;
+    // Their order has no meaning, and 0.2 changed it.
+    table["AttributeDefinitions"].as_array_mut().expect("an array").sort_by_key(Value::to_string);
+    answers[format!("table describe {name}")] = described;
     answers[format!("DescribeTable {name}")] = table;
 }
 

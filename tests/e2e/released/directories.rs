@@ -6,10 +6,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::compare::assert_kept;
-use super::deployment::Deployment;
+use super::deployment::{Deployment, list};
 use super::golden::{GOLDEN, Program, read_json, releases, releases_since};
 use super::populate::Saved;
 use super::{answers, archive, resume};
+use crate::support::cluster::{Node, until};
 
 /// The JSON file beside an archive.
 #[derive(Serialize, Deserialize)]
@@ -46,12 +47,38 @@ impl Recording {
         nodes.start().await;
         for entry in (0..self.nodes).rev() {
             nodes.entry = entry;
-            assert_kept(&format!("node {}", entry + 1), &self.answers, &answers::collect(nodes).await);
+            assert_answers(&format!("node {}", entry + 1), &self.answers, nodes).await;
         }
         let mut events = answers::audit_events(nodes);
         events.truncate(self.audit_events.len());
         assert_kept("audit events", &self.audit_events.clone().into(), &events.into());
     }
+}
+
+/// Asserts that the entry node gives the `earlier` answers.
+///
+/// A partition's first replica is its preferred leader, which the planner may change from the moment that the nodes run.
+/// So the replicas may have another order, but only if the planner has logged that it replaced the earlier one.
+async fn assert_answers(what: &str, earlier: &Value, nodes: &Deployment) {
+    let mut present = answers::collect(nodes).await;
+    let log: String = nodes.cluster.nodes.iter().map(Node::log).collect();
+    let sorted = |replicas: &Value| {
+        let mut ids: Vec<_> = list(replicas).iter().filter_map(Value::as_u64).collect();
+        ids.sort_unstable();
+        ids
+    };
+    for (request, answer) in present.as_object_mut().expect("an object") {
+        let partitions = answer.get_mut("partitions").and_then(Value::as_array_mut);
+        for (at, partition) in partitions.into_iter().flatten().enumerate() {
+            let replicas = &earlier[request]["partitions"][at]["replicas"];
+            let from = replicas.to_string().replace(',', ", ");
+            let step = format!("assigning a partition group={} from={from}", partition["group"]);
+            if log.contains(&step) && sorted(replicas) == sorted(&partition["replicas"]) {
+                partition["replicas"] = replicas.clone();
+            }
+        }
+    }
+    assert_kept(what, earlier, &present);
 }
 
 /// After a kill, the nodes read the recorded data together with what this version has added.
@@ -60,7 +87,7 @@ pub async fn assert_survives_kill(nodes: &mut Deployment) {
     let before = answers::collect(nodes).await;
     nodes.kill();
     nodes.start().await;
-    assert_kept("after a kill", &before, &answers::collect(nodes).await);
+    assert_answers("after a kill", &before, nodes).await;
 }
 
 /// Upgrades the directories in `NAME.tar.gz`, whose contents `RECORDING.json` describes.
@@ -102,6 +129,20 @@ async fn three_nodes_of_every_release_are_upgraded() {
     for release in releases() {
         upgrade(&release, "cluster", "cluster").await;
     }
+}
+
+/// In 0.2's cluster, the first node is the preferred leader of too many partitions.
+#[tokio::test(flavor = "multi_thread")]
+async fn three_nodes_of_0_2_give_the_same_answers_after_the_planner_has_balanced_them() {
+    let release = Path::new(GOLDEN).join("0.2");
+    let recording: Recording = read_json(&release.join("cluster.json"));
+    let mut nodes = recording.unpack(&release.join("cluster.tar.gz"), &Program::present()).await;
+    nodes.start().await;
+    let has_planned = |node: &Node| node.log().contains("assigning a partition");
+    until("a step of the planner", async || nodes.cluster.nodes.iter().any(has_planned).then_some(())).await;
+    nodes.command("cluster plan --wait");
+    nodes.wait_until_level().await;
+    assert_answers("after the plan", &recording.answers, &nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,6 +3,7 @@
 //! The recorder runs `session.txt`. The test runs the commands that are in a release's recording, so the session may
 //! change from release to release.
 
+use std::collections::BTreeSet;
 use std::fs;
 
 use serde::{Deserialize, Serialize};
@@ -101,24 +102,33 @@ fn describe(value: &Value, path: &str, lines: &mut Lines) {
     lines.insert(format!("{path}: {kind}"));
 }
 
+/// Runs the recorded commands, whose exit codes must be the same. Returns what their output lacks.
+async fn replay(release: &str, recorded: &[Step]) -> BTreeSet<(usize, String)> {
+    let present = run(&Program::present(), recorded.iter().map(|step| step.command.as_str())).await;
+    let mut missing = BTreeSet::new();
+    for (at, (old, new)) in recorded.iter().zip(&present).enumerate() {
+        assert_eq!(new.exit_code, old.exit_code, "the exit code of {release}'s {}", old.command);
+        // A member that was recorded without a type may have any.
+        let members: Vec<_> = new.output.iter().filter_map(|line| line.split(": ").next()).collect();
+        let lines = old.output.difference(&new.output).filter(|line| !members.contains(&line.as_str()));
+        missing.extend(lines.map(|line| (at, format!("{release}: {}: {line}", old.command))));
+    }
+    missing
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn released_commands_keep_their_exit_codes_and_json() {
     let mut lost = Vec::new();
     for release in releases() {
         let recorded: Vec<Step> = read_json(&release.join("surface/commands.json"));
-        let present = run(&Program::present(), recorded.iter().map(|step| step.command.as_str())).await;
-        for (old, new) in recorded.iter().zip(&present) {
-            let mut report =
-                |what: String| lost.push(format!("{}: {}: {what}", file_name(&release), old.command));
-            if old.exit_code != new.exit_code {
-                report(format!("the exit code {} became {}", old.exit_code, new.exit_code));
-            }
-            // A member that was recorded without a type may have any.
-            let members: Vec<_> = new.output.iter().filter_map(|line| line.split(": ").next()).collect();
-            for line in old.output.difference(&new.output).filter(|line| !members.contains(&line.as_str())) {
-                report(format!("{line} is missing"));
+        let mut missing = replay(file_name(&release), &recorded).await;
+        // A node leaves out what it cannot measure in time. A member that was removed is missing in every session.
+        for _ in 0..2 {
+            if !missing.is_empty() {
+                missing = &missing & &replay(file_name(&release), &recorded).await;
             }
         }
+        lost.extend(missing.into_iter().map(|(_, line)| line));
     }
-    assert!(lost.is_empty(), "changed since its release:\n{}", lost.join("\n"));
+    assert!(lost.is_empty(), "missing since its release:\n{}", lost.join("\n"));
 }
