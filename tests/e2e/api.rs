@@ -408,15 +408,15 @@ async fn calls_end_at_their_deadline() {
     // Without a quorum nothing is written, and no call waits forever.
     cluster.kill(1);
     cluster.kill(2);
-    let options = Options { deadline: Duration::from_secs(2), ..Options::default() };
-    let hurried = Client::connect(vec![cluster.nodes[0].address.clone()], options).expect("a good address");
+    let hurried = cluster.hurried(0, Duration::from_secs(2));
     let error = hurried.put_item(&new.name, &item([("id", s(id.as_str())), ("a", n(1))]), NOTHING).await;
     let error = error.expect_err("no quorum");
     assert!([Kind::Unavailable, Kind::Unknown].contains(&error.kind()), "{error:?}");
     let error = hurried.get_item(&new.name, &key(id.as_str()), true).await.expect_err("no quorum");
     assert_eq!(error.kind(), Kind::Unavailable, "{error:?}");
     // The node can still read its own replica.
-    let read = hurried.get_item(&new.name, &key(id.as_str()), false).await.expect("an eventual read");
+    let read =
+        cluster.client_of(0).get_item(&new.name, &key(id.as_str()), false).await.expect("an eventual read");
     assert_eq!(read, Some(key(id.as_str())));
     cluster.start_node(1);
     cluster.start_node(2);
@@ -445,9 +445,12 @@ async fn health_reflection_and_metrics_answer() {
     for service in
         ["", "watertable.v1.Items", "watertable.v1.Tables", "watertable.v1.Streams", "watertable.v1.Cluster"]
     {
-        let answer =
-            health.check(HealthCheckRequest { service: service.to_owned() }).await.expect("an answer");
-        assert_eq!(answer.into_inner().status(), ServingStatus::Serving, "{service}");
+        until(&format!("{service:?} serving"), async || {
+            let answer =
+                health.check(HealthCheckRequest { service: service.to_owned() }).await.expect("an answer");
+            (answer.into_inner().status() == ServingStatus::Serving).then_some(())
+        })
+        .await;
     }
     let mut reflection = ServerReflectionClient::new(channel);
     let ask = |ask| ServerReflectionRequest { host: String::new(), message_request: Some(ask) };
@@ -466,9 +469,24 @@ async fn health_reflection_and_metrics_answer() {
     assert!(matches!(file, Some(MessageResponse::FileDescriptorResponse(_))), "{file:?}");
 
     assert!(cluster.nodes[0].http("/health").ends_with("ok\n"));
-    let metrics = cluster.nodes[0].http("/metrics");
-    assert!(metrics.starts_with("HTTP/1.1 200"), "{metrics}");
-    let values = parsed(metrics.split_once("\r\n\r\n").expect("a body").1);
+    let measure = || {
+        let metrics = cluster.nodes[0].http("/metrics");
+        assert!(metrics.starts_with("HTTP/1.1 200"), "{metrics}");
+        parsed(metrics.split_once("\r\n\r\n").expect("a body").1)
+    };
+    // A busy node gives the metrics of a moment ago.
+    for (name, least) in [
+        ("watertable_node_write_seconds_count", 14.0),
+        ("watertable_raft_entry_changes_total", 14.0),
+        ("watertable_stream_records_total", 14.0),
+        ("watertable_raft_leaderships", 4.0),
+    ] {
+        until(&format!("{name} reaching {least}"), async || {
+            measure().remove(name).filter(|value| *value >= least)
+        })
+        .await;
+    }
+    let values = measure();
     for promised in [
         "watertable_node_write_seconds_count",
         "watertable_node_write_seconds_sum",
@@ -494,11 +512,6 @@ async fn health_reflection_and_metrics_answer() {
     ] {
         assert!(values.contains_key(promised), "{promised} is not among {:?}", values.keys());
     }
-    let at_least = |name: &str, least: f64| assert!(values[name] >= least, "{name}: {}", values[name]);
-    at_least("watertable_node_write_seconds_count", 14.0);
-    at_least("watertable_raft_entry_changes_total", 14.0);
-    at_least("watertable_stream_records_total", 14.0);
-    at_least("watertable_raft_leaderships", 4.0);
     assert!(values["watertable_log_full"].abs() < 0.1);
 }
 

@@ -1,6 +1,6 @@
 //! The `item` commands as people and programs use them.
 
-use crate::support::cluster::{Cluster, run_in};
+use crate::support::cluster::{Cluster, run_in, until};
 
 /// Runs a command against a node; returns its exit code, and its standard output followed by its standard error.
 fn run(cluster: &Cluster, arguments: &[&str]) -> (i32, String) {
@@ -160,12 +160,16 @@ async fn indexes_are_created_read_and_deleted() {
     let create = ["table", "create", "orders", "--key", "id:S", "--sort", "at:N"];
     let by_customer = ["--index", "by-customer=customer:S,at:N/total", "--local-index", "by-total=total:N/"];
     let created = said(0, &[&create[..], &by_customer].concat());
-    let rows: Vec<Vec<&str>> = created.lines().map(|line| line.split_whitespace().collect()).collect();
-    for row in [
-        "by-total local id:S,total:N keys ACTIVE 0 0",
-        "by-customer global customer:S,at:N keys, total ACTIVE 0 0",
-    ] {
-        assert!(rows.contains(&row.split(' ').collect()), "{row} is not in {created}");
+    let has_row = |text: &str, row: &str| {
+        text.lines().any(|line| line.split_whitespace().collect::<Vec<_>>().join(" ").starts_with(row))
+    };
+    // A node leaves out the sizes that it cannot measure in time.
+    let describe = ["table", "describe", "orders"];
+    for row in
+        ["by-total local id:S,total:N keys ACTIVE", "by-customer global customer:S,at:N keys, total ACTIVE"]
+    {
+        assert!(has_row(&created, row), "{row} is not in {created}");
+        until(row, async || has_row(&said(0, &describe), &format!("{row} 0 0")).then_some(())).await;
     }
     for at in 1..=4 {
         let who = if at % 2 == 0 { "Ada" } else { "Bob" };
@@ -174,8 +178,13 @@ async fn indexes_are_created_read_and_deleted() {
     }
     let query = ["item", "query", "orders", "--index", "by-customer", "--value", ":who=\"Ada\""];
     let query = [&query[..], &["--key", "customer = :who"]].concat();
+    let found = until("the global index following", async || {
+        Some(said(0, &[&query[..], &["--output", "json"]].concat()))
+            .filter(|found| found.lines().count() >= 2)
+    })
+    .await;
     assert_eq!(
-        said(0, &[&query[..], &["--output", "json"]].concat()),
+        found,
         "{\"at\":2,\"customer\":\"Ada\",\"id\":\"a\",\"total\":7}\n\
          {\"at\":4,\"customer\":\"Ada\",\"id\":\"a\",\"total\":5}\n"
     );
@@ -188,8 +197,12 @@ async fn indexes_are_created_read_and_deleted() {
     assert_eq!(said(0, &by_total), "{\"total\":5}\n{\"total\":6}\n{\"total\":7}\n{\"total\":8}\n");
 
     said(0, &["table", "index", "add", "orders", "by-more=customer:S+id:S"]);
-    let described = said(0, &["table", "describe", "orders", "--output", "json"]);
-    let described: serde_json::Value = serde_json::from_str(&described).expect("JSON");
+    let described = until("the index being measured", async || {
+        let described = said(0, &[&describe[..], &["--output", "json"]].concat());
+        let described: serde_json::Value = serde_json::from_str(&described).expect("JSON");
+        described["indexes"][2]["entries"].is_number().then_some(described)
+    })
+    .await;
     let added = &described["indexes"][2];
     assert_eq!(
         (&added["indexName"], &added["status"], &added["entries"]),

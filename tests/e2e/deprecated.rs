@@ -7,7 +7,7 @@ use watertable::access::{Credentials, Unsigned};
 
 use crate::support::cluster::{Cluster, Node, until};
 use crate::support::function::{Function, Reply};
-use crate::support::program::{Output, command, run};
+use crate::support::program::{Output, patient, run};
 
 /// Members whose values differ from run to run.
 const VARYING: &str = "Address ClockOffsetMillis ClusterId CreatedMillis FailedAt FailureId ItemsDiskBytes LagMillis \
@@ -72,7 +72,7 @@ fn refusal(node: &Node, key: &str, operation: &str, request: &Value) -> String {
 
 /// Runs a command, which must succeed, with words that have no spaces.
 fn script(node: &Node, line: &str, stdin: &str) -> Output {
-    let output = run(command(&node.program).args(line.split(' ')).args(["--endpoint", &node.address]), stdin);
+    let output = run(patient().args(line.split(' ')).args(["--endpoint", &node.address]), stdin);
     assert!(output.status.success(), "{line}: {output:?}");
     output
 }
@@ -172,7 +172,7 @@ async fn the_cluster_and_its_consumers_are_described_with_the_calls_of_0_1() {
     });
     assert_eq!(masked(&call(node, "GetClusterStatus", &json!({}))), status);
 
-    script(node, "consumer read orders shipping --from trim-horizon --until-idle", "");
+    script(node, "consumer read orders shipping --from trim-horizon --limit 1", "");
     let partition = json!({
         "PartitionId": 1, "HashStart": "0000000000000000", "HashEnd": "ffffffffffffffff", "Leader": 1, "Term": "number",
         "Replicas": [1], "Shards": [{ "StreamArn": "string", "ShardId": "string", "Open": true, "OldestMillis": "number" }],
@@ -183,8 +183,10 @@ async fn the_cluster_and_its_consumers_are_described_with_the_calls_of_0_1() {
     );
 
     let of_consumer = json!({ "TableName": "orders", "Name": "shipping" });
-    let described = until("the member having left", async || {
-        Some(call(node, "DescribeConsumer", &of_consumer)).filter(|it| it["Consumer"]["Members"] == json!([]))
+    let described = until("the member having left its position", async || {
+        let described = call(node, "DescribeConsumer", &of_consumer);
+        let consumer = &described["Consumer"];
+        (consumer["Members"] == json!([]) && consumer["Shards"][0]["LagMillis"] == 0).then_some(described)
     })
     .await;
     let consumer = json!({

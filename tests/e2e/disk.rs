@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use watertable::client::{Client, NewTable, StreamViewType, WriteOptions};
+use watertable::client::{Client, NewTable, Options, StreamViewType, WriteOptions};
 use watertable::model::{Item, TableName};
 
 use crate::support::cluster::{Cluster, run_in, until};
@@ -181,7 +181,8 @@ async fn a_merge_on_a_full_disk_is_reported_and_done_later() {
     let (mut next, mut has_failed) = (0, false);
     while !has_failed {
         assert!(next < 20, "nothing is merged");
-        let put = machine.client.put_item(&table, &item(next), WriteOptions::default()).await;
+        let hurried = machine.cluster.hurried(0, Options::default().deadline); // the disk may be full
+        let put = hurried.put_item(&table, &item(next), WriteOptions::default()).await;
         next += u64::from(put.is_ok());
         machine.cluster.nodes[0].signal_stop();
         assert!(machine.cluster.nodes[0].stopped().await.success());

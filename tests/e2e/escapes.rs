@@ -6,7 +6,7 @@ use std::process::Stdio;
 use serde_json::{Value, json};
 
 use crate::support::cluster::{Cluster, run_in};
-use crate::support::program::{run, watertable};
+use crate::support::program::{patient, run};
 
 const HOSTILE: &str = "a\x1b[31m\x07\x7f\u{9b}\u{202e}\u{2066}\r\t\nforged";
 
@@ -50,12 +50,12 @@ async fn commands_escape_names_and_values_and_json_means_the_same() {
     assert_harmless(&said(2, &["stream", "tail", "odd", "--from", HOSTILE]));
 
     let export = ["export", "--table", "odd", "--plain"];
-    let piped = watertable().args(export).args(endpoint).stdin(Stdio::null()).output().expect("it runs");
+    let piped = patient().args(export).args(endpoint).stdin(Stdio::null()).output().expect("it runs");
     assert_harmless(&String::from_utf8_lossy(&piped.stdout));
     assert_eq!(serde_json::from_slice::<Value>(&piped.stdout).expect("JSON"), item);
     let file = cluster.root().join("odd.json");
     said(0, &[&export[..], &[file.to_str().expect("a plain path")]].concat());
-    let redirected = run(watertable().args(export).args(endpoint), "").stdout;
+    let redirected = run(patient().args(export).args(endpoint), "").stdout;
     assert_eq!(
         [fs::read_to_string(file).expect("the export"), redirected],
         [(); 2].map(|()| format!("{item}\n"))

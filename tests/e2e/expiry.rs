@@ -5,6 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use serde_json::{Value, json};
 
 use crate::support::cluster::{Cluster, Node, until};
+use crate::support::sample::table_name;
 
 fn ask(node: &Node, operation: &str, body: &Value) -> Value {
     let (status, answer) = node.dynamodb(operation, &body.to_string());
@@ -50,6 +51,7 @@ async fn expired_items_go_and_the_others_stay() {
             "StreamSpecification": {"StreamEnabled": true, "StreamViewType": "KEYS_ONLY"},
         }),
     );
+    cluster.everywhere(&table_name("sessions")).await;
     let now = now_secs();
     put(node, "old", Some(now - 100));
     put(node, "later", Some(now + 10_000));

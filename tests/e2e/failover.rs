@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::time::Instant;
-use watertable::client::{Client, Kind, Options, Start, StreamViewType, WriteOptions};
+use watertable::client::{Client, Kind, Start, StreamViewType, WriteOptions};
 
 use crate::support::cluster::{Cluster, PATIENCE, until};
 use crate::support::history::{key_in_each, outlive_a_record, verified};
@@ -45,8 +45,7 @@ async fn begin() -> (Cluster, Client, watertable::client::Table, Workload) {
 
 /// A client of one node, for calls that cannot succeed: it gives up after a second.
 fn hurried(cluster: &Cluster, at: usize) -> Client {
-    let options = Options { deadline: Duration::from_secs(1), ..Options::default() };
-    Client::connect(vec![cluster.nodes[at].address.clone()], options).expect("an address")
+    cluster.hurried(at, Duration::from_secs(1))
 }
 
 /// Prints the pauses. Only writes that were pending when a node died may have an
@@ -219,7 +218,7 @@ async fn a_write_that_is_forwarded_to_a_leader_that_hangs_is_done_by_the_next() 
     // The node that is asked forwards the write to the frozen leader. If it waited for a response from there, the call
     // would fail at its deadline.
     let began = Instant::now();
-    let (status, answer) = cluster.nodes[(hangs + 1) % 3].dynamodb("PutItem", &put);
+    let (status, answer) = cluster.nodes[(hangs + 1) % 3].dynamodb_once("", "PutItem", &put);
     eprintln!("a leader hangs: a write took {:?}", began.elapsed());
     cluster.nodes[hangs].thaw();
     assert_eq!(status, 200, "{answer}");

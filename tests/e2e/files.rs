@@ -12,13 +12,13 @@ use watertable::{
 
 use crate::support::{
     cluster::Cluster,
-    program::{Output, command, run},
+    program::{Output, patient, run},
     sample::{name, s, table, table_name},
 };
 
 fn watertable(cluster: &Cluster, line: &str) -> Output {
     let node = &cluster.nodes[0];
-    let mut command = command(&node.program);
+    let mut command = patient();
     run(command.current_dir(cluster.root()).args(line.split(' ')).args(["--endpoint", &node.address]), "")
 }
 

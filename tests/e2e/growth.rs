@@ -45,7 +45,7 @@ async fn the_first_table_of_a_new_node_gets_into_use() {
                 new.http("/health").starts_with("HTTP/1.1 200").then_some(())
             })
             .await;
-            assert_eq!(new.dynamodb("CreateTable", &creation("first")).0, 200);
+            assert_eq!(new.dynamodb_once("", "CreateTable", &creation("first")).0, 200);
         }
         let described = new.dynamodb("DescribeTable", r#"{"TableName": "first"}"#);
         assert_eq!(status_of(&described), "ACTIVE", "{described:?}");

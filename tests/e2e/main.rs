@@ -9,6 +9,8 @@
 //!
 //! - Tests wait for conditions ([`support::cluster::until`]), never for a fixed time, and assert nothing about elapsed
 //!   time. To show that something does not happen, they wait for a later event.
+//! - An election may happen at any time. The fixture's clients retry through it; what holds only under one leader is
+//!   asserted only if [`support::cluster::Cluster::terms`] have not changed.
 //! - Every address is one that the test listens on or has reserved ([`support::address::reserve`]).
 //! - Tests print what they measure: `cargo test --test e2e -- --nocapture`.
 //! - `WATERTABLE_ROUNDS=20 cargo test --test e2e failover -- --ignored --nocapture` kills nodes more often than the

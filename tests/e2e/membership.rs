@@ -49,7 +49,7 @@ async fn a_cluster_that_cannot_write_says_so_everywhere() {
     let create = ["table", "create", "new", "--key", "id:S"];
     let item = r#"{"id":"1"}"#;
     for refused in [&["item", "put", "truth", item][..], &["item", "get", "truth", item], &create] {
-        let (code, said) = run(&cluster, 0, refused);
+        let (code, said) = run(&cluster, 0, &[refused, &["--timeout", "5s"]].concat());
         assert_eq!(code, 3, "nothing happened, and {refused:?} says so: {said}");
         assert!(said.contains("leader") || said.contains("catalog"), "{refused:?} gives the reason: {said}");
     }

@@ -1,6 +1,10 @@
 //! Replicas that move by themselves: to new nodes, and away from lost ones.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::BTreeMap,
+    ops::{Range, RangeInclusive},
+    time::Duration,
+};
 
 use serde_json::Value;
 use watertable::client::{NewTable, StreamViewType, Table};
@@ -59,6 +63,14 @@ async fn held(cluster: &Cluster, nodes: impl IntoIterator<Item = usize>) -> Vec<
     held
 }
 
+/// An election may upset the balance at any time, until the leaderships are handed back.
+async fn wait_for_leaderships(cluster: &Cluster, nodes: Range<usize>, share: RangeInclusive<usize>) {
+    until(&format!("each node leading {share:?} partitions"), async || {
+        held(cluster, nodes.clone()).await.iter().all(|(_, leads)| share.contains(leads)).then_some(())
+    })
+    .await;
+}
+
 fn metric(cluster: &Cluster, at: usize, name: &str) -> f64 {
     let metrics = cluster.nodes[at].http("/metrics");
     let value = metrics.lines().find_map(|line| line.strip_prefix(&format!("watertable_{name} ")));
@@ -99,13 +111,17 @@ async fn new_nodes_fill_once_the_planner_is_resumed() {
         "{output}"
     );
     assert_eq!(held(&cluster, 3..5).await, [(0, 0); 2]);
-    assert!(run(&cluster, 2, &["cluster", "status"]).1.contains("The planner is paused"));
-    assert_eq!(metric(&cluster, 2, "planner_paused"), 1.0);
+    until("another node showing the pause", async || {
+        let is_shown = run(&cluster, 2, &["cluster", "status"]).1.contains("The planner is paused");
+        (is_shown && metric(&cluster, 2, "planner_paused") == 1.0).then_some(())
+    })
+    .await;
 
     let (code, output) = run(&cluster, 0, &["cluster", "plan", "--resume", "--wait=2m"]);
     assert_eq!(code, 0, "{output}");
-    let held = held(&cluster, 0..5).await;
-    assert!(held.iter().all(|(replicas, leads)| *replicas == 3 && *leads <= 2), "{held:?}");
+    let shares = held(&cluster, 0..5).await;
+    assert!(shares.iter().all(|(replicas, _)| *replicas == 3), "{shares:?}");
+    wait_for_leaderships(&cluster, 0..5, 0..=2).await;
     workload.goes_on(2).await;
     workload.stop().await.check(&verified(&client, &table.name).await, &table);
 }
@@ -159,8 +175,7 @@ async fn a_cluster_grows_from_one_node_to_five_and_shrinks_to_three_while_nodes_
     add_node(&mut cluster).await;
     add_node(&mut cluster).await;
     wait_for_plan(&cluster, 0);
-    let leads: Vec<usize> = held(&cluster, 0..3).await.into_iter().map(|(_, leads)| leads).collect();
-    assert!(leads.iter().all(|leads| (3..=4).contains(leads)), "{leads:?}");
+    wait_for_leaderships(&cluster, 0..3, 3..=4).await;
 
     for victim in [3, 1] {
         add_node(&mut cluster).await;

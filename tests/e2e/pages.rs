@@ -88,6 +88,10 @@ async fn fill(
         }
         client.batch_write(&writes).await.expect("they are put");
     }
+    // Eventually consistent reads are to show all items, too.
+    for at in 0..cluster.nodes.len() {
+        cluster.level(at).await;
+    }
     Filled { new, of, sorts, items }
 }
 

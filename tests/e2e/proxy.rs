@@ -41,7 +41,13 @@ async fn all_connections_of_a_client_go_to_one_node_until_that_is_lost() {
     let offered = || fs::read_to_string(&log).expect("the log").matches(": ready").count();
     until("the proxy knowing all nodes", async || (offered() >= 3).then_some(())).await;
 
-    let before = answering(&listen.address).await;
+    // The proxy rightly leaves a node that fails a probe, as any node may on a busy machine.
+    let before = until("six calls while the proxy sees no change", async || {
+        let logged = || fs::read_to_string(&log).expect("the log");
+        let (earlier, nodes) = (logged(), answering(&listen.address).await);
+        (logged() == earlier).then_some(nodes)
+    })
+    .await;
     assert_eq!(before.len(), 1, "{before:?}");
     for at in 0..3 {
         if before.contains(&cluster.status(at).await.expect("a status").node_id) {

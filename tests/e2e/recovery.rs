@@ -13,7 +13,7 @@ use watertable::model::id::{GroupId, Position};
 
 use crate::support::cluster::{Cluster, until};
 use crate::support::history::key_in_each;
-use crate::support::program::{run, watertable};
+use crate::support::program::{patient, run};
 use crate::support::sample::{self, key};
 
 /// Ends the logs of groups at these indexes. The items are removed, so that the node replays the logs.
@@ -40,7 +40,7 @@ async fn ends(cluster: &Cluster) -> BTreeMap<String, (u64, u64)> {
 }
 
 async fn recover(cluster: &mut Cluster) -> Value {
-    let mut command = watertable();
+    let mut command = patient();
     command.args(["recover", "--yes", "--output", "json", "--data"]).arg(&cluster.nodes[0].data);
     let output = run(&mut command, "");
     assert!(output.status.success(), "{output:?}");
@@ -109,7 +109,7 @@ async fn a_global_index_loses_what_its_table_has_lost_and_the_oldest_partition_i
     let mut cluster = Cluster::start(1).await;
     let endpoint = format!("http://{}", cluster.nodes[0].address);
     let create = "table create items --key id:S --partitions 2 --index by-id=id:S --endpoint";
-    let created = run(watertable().args(create.split(' ')).arg(&endpoint), "");
+    let created = run(patient().args(create.split(' ')).arg(&endpoint), "");
     assert!(created.status.success(), "{created:?}");
     let (client, table) = (cluster.client(), cluster.everywhere(&name("items")).await);
     let ids = key_in_each(&table, "id");

@@ -3,14 +3,53 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use watertable::client::{Client, Options};
 
 use crate::support::cluster::{Cluster, Node, until};
 use crate::support::sample;
 
-/// Sends an attempt of a call, with the header by which AWS's SDKs name the call.
-fn attempt(node: &Node, call: &str, operation: &str, body: &Value) -> (u16, Value) {
-    node.dynamodb_with(&format!("amz-sdk-invocation-id: {call}\r\n"), operation, &body.to_string())
+/// Sends a call with the header by which AWS's SDKs name it. Like them, it repeats the call while its result is unknown.
+async fn attempt(node: &Node, call: &str, operation: &str, body: &Value) -> (u16, Value) {
+    until("a known result", async || {
+        let response =
+            node.dynamodb_with(&format!("amz-sdk-invocation-id: {call}\r\n"), operation, &body.to_string());
+        (response.0 != 500).then_some(response)
+    })
+    .await
+}
+
+/// Only the leader that has refused a call knows that, because nothing was changed and logged. Another leader may evaluate
+/// the call again, so this tries until a round has no election.
+async fn assert_refusal_is_repeated(cluster: &Cluster) {
+    let mut round = 0;
+    until("a round without an election", async || {
+        round += 1;
+        let (first, call) = (&cluster.nodes[0], format!("refused-{round}"));
+        let key = json!({"id": {"S": call}});
+        let put =
+            json!({"TableName": "repeats", "Item": key, "ConditionExpression": "attribute_not_exists(id)"});
+        let of_key = json!({"TableName": "repeats", "Key": key});
+        assert_eq!(attempt(first, &format!("put-{round}"), "PutItem", &put).await.0, 200);
+        let terms = cluster.terms().await;
+        let refusal = attempt(first, &call, "PutItem", &put).await;
+        assert_eq!(refusal.0, 400);
+        assert_eq!(attempt(first, &format!("delete-{round}"), "DeleteItem", &of_key).await.0, 200);
+        let mut repeated = Vec::new();
+        for node in &cluster.nodes {
+            repeated.push(attempt(node, &call, "PutItem", &put).await);
+        }
+        (cluster.terms().await == terms).then(|| {
+            assert_eq!(repeated, vec![refusal; cluster.nodes.len()]);
+            assert_eq!(read(first, &call), Value::Null);
+        })
+    })
+    .await;
+}
+
+fn read(node: &Node, id: &str) -> Value {
+    let get = json!({"TableName": "repeats", "Key": {"id": {"S": id}}, "ConsistentRead": true});
+    let (status, mut response) = node.dynamodb("GetItem", &get.to_string());
+    assert_eq!(status, 200, "{response}");
+    response["Item"].take()
 }
 
 #[tokio::test]
@@ -26,8 +65,6 @@ async fn each_call_counts_once_however_often_it_is_sent() {
         "ConditionExpression": "attribute_not_exists(id)"});
     let replace = json!({"TableName": "repeats", "Item": {"id": {"S": "new"}, "v": {"N": "2"}},
         "ReturnValues": "ALL_OLD", "ReturnConsumedCapacity": "TOTAL"});
-    let refused = json!({"TableName": "repeats", "Item": {"id": {"S": "new"}, "v": {"N": "3"}},
-        "ConditionExpression": "attribute_not_exists(id)"});
     let batch = json!({"RequestItems": {"repeats": [{"PutRequest": {"Item": {"id": {"S": "b"}, "v": {"N": "1"}}}},
         {"DeleteRequest": {"Key": {"id": {"S": "new"}}}}]}});
     let calls = [
@@ -35,64 +72,42 @@ async fn each_call_counts_once_however_often_it_is_sent() {
         ("two", "UpdateItem", &add),
         ("three", "PutItem", &create),
         ("four", "PutItem", &replace),
-        ("five", "PutItem", &refused),
-        ("six", "BatchWriteItem", &batch),
+        ("five", "BatchWriteItem", &batch),
     ];
-    let answers: Vec<_> = calls
-        .iter()
-        .map(|(call, operation, body)| attempt(&cluster.nodes[0], call, operation, body))
-        .collect();
+    let mut answers = Vec::new();
+    for (call, operation, body) in calls {
+        answers.push(attempt(&cluster.nodes[0], call, operation, body).await);
+    }
     assert_eq!(answers[1], (200, json!({"Attributes": {"n": {"N": "2"}}})));
     assert_eq!(answers[3].1["Attributes"]["v"], json!({"N": "1"}));
-    assert_eq!(answers[4].0, 400);
     // All items are overwritten; then late attempts of the same calls arrive, at every node.
     let rewrite = json!({"TableName": "repeats", "Item": {"id": {"S": "b"}, "v": {"N": "9"}}});
     assert_eq!(cluster.nodes[1].dynamodb("PutItem", &rewrite.to_string()).0, 200);
-    let repeat = |cluster: &Cluster, nodes: &[usize], what: &str| {
-        for node in nodes {
-            for ((call, operation, body), answer) in calls.iter().zip(&answers) {
-                assert_eq!(&attempt(&cluster.nodes[*node], call, operation, body), answer, "{call} {what}");
-            }
+    let repeat = async |node: &Node, what: &str| {
+        for ((call, operation, body), answer) in calls.iter().zip(&answers) {
+            assert_eq!(&attempt(node, call, operation, body).await, answer, "{call} {what}");
         }
-        let read = |id: &str| {
-            let get = json!({"TableName": "repeats", "Key": {"id": {"S": id}}, "ConsistentRead": true});
-            cluster.nodes[nodes[0]].dynamodb("GetItem", &get.to_string()).1["Item"].clone()
-        };
-        assert_eq!(read("count")["n"], json!({"N": "2"}), "{what}");
-        assert_eq!((read("new"), &read("b")["v"]), (Value::Null, &json!({"N": "9"})), "{what}");
+        assert_eq!(read(node, "count")["n"], json!({"N": "2"}), "{what}");
+        assert_eq!((read(node, "new"), &read(node, "b")["v"]), (Value::Null, &json!({"N": "9"})), "{what}");
     };
-    repeat(&cluster, &[0, 1, 2], "by the same leaders");
-    // Call five was refused. Only the leader that refused it knows that, because nothing was changed and logged.
-    // Another leader may evaluate it again.
-    let [rest @ .., ("five", ..), _] = &calls else { panic!("the fifth was refused") };
-    assert_eq!(rest.len(), 4);
+    for node in &cluster.nodes {
+        repeat(node, "with all nodes").await;
+    }
+    assert_refusal_is_repeated(&cluster).await;
     for node in 0..3 {
         cluster.kill(node);
-        let others: Vec<usize> = (0..3).filter(|other| *other != node).collect();
-        for ((call, operation, body), answer) in
-            calls.iter().zip(&answers).filter(|((call, ..), _)| *call != "five")
-        {
-            // Retries while there is no leader, as an SDK does.
-            let again = until("a leader", async || {
-                let again = attempt(&cluster.nodes[others[0]], call, operation, body);
-                let kind = again.1["__type"].as_str().unwrap_or_default();
-                let is_retried =
-                    ["ThrottlingException", "InternalServerError"].iter().any(|it| kind.ends_with(it));
-                (!is_retried).then_some(again)
-            });
-            assert_eq!(&again.await, answer, "{call} without node {node}");
-        }
+        repeat(&cluster.nodes[(node + 1) % 3], &format!("without node {node}")).await;
         cluster.start_node(node);
         cluster.ready().await;
         cluster.level(node).await;
     }
     // Another body under the same name is another call, and so is the same body under another name.
     assert_eq!(
-        attempt(&cluster.nodes[0], "seven", "UpdateItem", &add).1["Attributes"]["n"],
+        attempt(&cluster.nodes[0], "six", "UpdateItem", &add).await.1["Attributes"]["n"],
         json!({"N": "3"})
     );
     let other = json!({"TableName": "repeats", "Item": {"id": {"S": "other"}}});
-    assert_eq!(attempt(&cluster.nodes[0], "seven", "PutItem", &other), (200, json!({})));
+    assert_eq!(attempt(&cluster.nodes[0], "six", "PutItem", &other).await, (200, json!({})));
     let get = json!({"TableName": "repeats", "Key": {"id": {"S": "other"}}, "ConsistentRead": true});
     assert!(cluster.nodes[0].dynamodb("GetItem", &get.to_string()).1["Item"].is_object());
 }
@@ -112,8 +127,7 @@ async fn a_write_that_was_given_up_is_not_done_later() {
         drop(node.begin_dynamodb("", "PutItem", &item.to_string())); // the client gives up
     }
     // So does this client, after longer than the node needs to notice that it stood still (1 s).
-    let options = Options { deadline: Duration::from_secs(2), ..Options::default() };
-    let hurried = Client::connect(vec![node.address.clone()], options).expect("a good address");
+    let hurried = cluster.hurried(0, Duration::from_secs(2));
     hurried.list_tables().await.expect_err("the node is frozen");
     node.thaw();
     // The node accepts connections in order, so it has seen the earlier ones when it answers these.

@@ -8,7 +8,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use futures::TryStreamExt;
-use watertable::client::{Client, Kind, NewTable, Scan, Start, StreamViewType, Table, WriteOptions};
+use watertable::client::{Client, Kind, NewTable, Options, Scan, Start, StreamViewType, Table, WriteOptions};
 use watertable::model::{Item, ItemKey};
 
 use crate::support::cluster::{Cluster, PATIENCE, Polling, run_program, until};
@@ -223,6 +223,7 @@ async fn a_flipped_byte_in_a_sealed_segment_is_found_and_named() {
     let name = rotten.file_name().and_then(|name| name.to_str()).expect("a name").to_owned();
     // The node finds the damage either when it starts, and then refuses to run, or when it reads that part. It never
     // returns the damaged records.
+    let client = cluster.hurried(0, Options::default().deadline); // the node may end
     until("the rot being found", async || {
         if cluster.nodes[0].has_ended() {
             return Some(());

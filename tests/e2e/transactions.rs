@@ -15,7 +15,7 @@ use super::released::shim::Shim;
 use super::triggers::{create_table, put_all};
 use crate::support::cluster::{Cluster, until};
 use crate::support::history::key_in_each;
-use crate::support::program::{run, watertable};
+use crate::support::program::{patient, run};
 use crate::support::sample::{self, key, n, s};
 
 #[tokio::test]
@@ -234,7 +234,7 @@ async fn statements_read_and_write() {
     assert_eq!(client.execute_together(&gets).await.expect("they are read"), [None, None]);
     let sum = format!("UPDATE airports SET n = n{} WHERE id = 'x'", "+1".repeat(3000));
     let script = "INSERT INTO airports VALUE {'id': 'x'}; INSERT INTO airports VALUE {'id': 'x'}";
-    let output = run(watertable().args(["sql", "--endpoint", &cluster.nodes[0].address]), script);
+    let output = run(patient().args(["sql", "--endpoint", &cluster.nodes[0].address]), script);
     assert_eq!(output.status.code(), Some(1), "the second is rejected, not invalid: {output:?}");
     for wrong in ["SELECT FROM airports", "", &sum, &" ".repeat(8193)] {
         let error = client.execute(&Statement::new(wrong)).await.expect_err("it is no statement");

@@ -69,7 +69,10 @@ async fn a_function_that_is_not_there_is_waited_for() {
     .await;
     assert!(shown.last_result.contains("cannot be reached"), "{}", shown.last_result);
     assert_eq!(shown.shards[0].attempts, 0, "it was not called");
-    assert!(shown.shards[0].lag_millis > Some(0));
+    until("the lag being measured", async || {
+        client.trigger(&trigger.trigger_id).await.expect("there").shards[0].lag_millis.filter(|lag| *lag > 0)
+    })
+    .await;
     let listener = tokio::net::TcpListener::bind(address).await.expect("it is reserved");
     let function = Function::serve_at(listener, "/hook", |_| Reply::ok());
     assert_eq!(client.test_trigger(&trigger.trigger_id).await.expect("tried"), None);

@@ -84,12 +84,30 @@ pub async fn all_delivered(function: &Function, keys: usize, count: u64) {
     .await;
 }
 
+/// The delivered numbers of each key. Only a new leader may repeat any, so repetitions are left out only if there was an
+/// election since `terms`.
+async fn delivered_once(
+    function: &Function,
+    cluster: &Cluster,
+    terms: &BTreeMap<u64, u64>,
+) -> BTreeMap<String, Vec<u64>> {
+    let mut delivered = function.delivered("id", "n");
+    if cluster.terms().await != *terms {
+        for numbers in delivered.values_mut() {
+            let mut seen = BTreeSet::new();
+            numbers.retain(|number| seen.insert(*number));
+        }
+    }
+    delivered
+}
+
 #[tokio::test]
 async fn what_is_written_is_delivered_once_and_in_order() {
     let cluster = Cluster::start(3).await;
     let client = cluster.client();
     let table = create_table(&client, &cluster, "orders", 4).await;
     put_all(&client, &table, 5, 0..3).await;
+    let terms = cluster.terms().await;
     let oldest = Function::serve("/hook", |_| Reply::ok()).await;
     let latest = Function::serve("/hook", |_| Reply::ok()).await;
     // It responds only after the last write, so that all its lanes are busy and records pile up.
@@ -119,7 +137,7 @@ async fn what_is_written_is_delivered_once_and_in_order() {
         assert_in_order(&function.delivered("id", "n"), 5, 40);
     }
     all_delivered(&latest, 5, 40).await;
-    for numbers in latest.delivered("id", "n").values() {
+    for numbers in delivered_once(&latest, &cluster, &terms).await.values() {
         assert_eq!(numbers, &(3..40).collect::<Vec<_>>(), "exactly what was written since, once each");
     }
     let call = &lanes.calls()[0];
@@ -178,6 +196,7 @@ async fn a_record_that_fails_is_found_kept_and_delivered_again() {
     );
     client.create_table(&kept).await.expect("a table is created");
     cluster.everywhere(&failures).await;
+    let terms = cluster.terms().await;
     let trigger = create(&client, &new(&table, &function.url, settings)).await;
     until("the failures being kept", async || {
         let (failed, more) = client.list_failures(&trigger.trigger_id, 0, None).await.expect("failures");
@@ -197,7 +216,7 @@ async fn a_record_that_fails_is_found_kept_and_delivered_again() {
         delivered.values().all(|numbers| numbers.contains(&19)).then_some(())
     })
     .await;
-    for numbers in function.delivered("id", "n").values() {
+    for numbers in delivered_once(&function, &cluster, &terms).await.values() {
         assert_eq!(numbers, &(0..20).filter(|number| *number != 7).collect::<Vec<_>>());
     }
     let mut names = BTreeMap::new();

@@ -1,5 +1,7 @@
 //! Two nodes in this process, and clients that send them bytes as they are.
 
+use std::time::Duration;
+
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -7,6 +9,7 @@ use tokio::{
 use tonic::{client::Grpc, transport::Endpoint};
 use watertable::http_client::DeniedAddresses;
 use watertable::{
+    client::{Client, Options},
     model::format,
     node::{Node, Settings},
     raft,
@@ -63,6 +66,10 @@ impl Nodes {
             "AttributeDefinitions": [{"AttributeName": "k", "AttributeType": "S"}]}"#;
         let created = nodes.send(Request { target: "CreateTable", body: body.into() }).await;
         assert!(created.contains("TableDescription"), "{created}");
+        // A slow node responds before the table is active, and would refuse the requests before they take any memory.
+        let client = Client::connect(vec![nodes.first.address().to_owned()], Options::default());
+        let name = "tab".parse().expect("a name");
+        client.expect("an address").wait_active(&name, Duration::from_secs(60)).await.expect("it is active");
         nodes
     }
 

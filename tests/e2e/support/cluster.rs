@@ -15,7 +15,7 @@ use watertable::client::{Client, ClusterStatus, Options, Table};
 use watertable::model::TableName;
 
 use super::address::{Reservation, reserve};
-use super::program::{self, PROGRAM, run, watertable};
+use super::program::{self, PROGRAM, patient, run, watertable};
 
 /// How long a test waits for a condition. It only ends tests that hang, and says nothing about speed.
 pub const PATIENCE: Duration = Duration::from_secs(60);
@@ -54,6 +54,10 @@ impl Polling {
         assert!(!self.is_overdue(), "{what}: not within {PATIENCE:?}");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+fn connect(addresses: Vec<String>, deadline: Duration) -> Client {
+    Client::connect(addresses, Options { deadline, ..Options::default() }).expect("good addresses")
 }
 
 /// One node: its folder, and its process while it runs.
@@ -165,16 +169,19 @@ impl Cluster {
         self.root.path()
     }
 
-    /// A client that knows all nodes.
+    /// A client that knows all nodes. Its calls outlast elections, which a busy machine causes at any time.
     pub fn client(&self) -> Client {
-        let addresses = self.nodes.iter().map(|node| node.address.clone()).collect();
-        Client::connect(addresses, Options::default()).expect("good addresses")
+        connect(self.nodes.iter().map(|node| node.address.clone()).collect(), PATIENCE)
     }
 
     /// A client that knows one node. It sends that node all calls that are not about items.
     pub fn client_of(&self, at: usize) -> Client {
-        let address = self.nodes[at].address.clone();
-        Client::connect(vec![address], Options::default()).expect("a good address")
+        self.hurried(at, PATIENCE)
+    }
+
+    /// A client of one node that gives up after `deadline`, for calls that cannot succeed or need not.
+    pub fn hurried(&self, at: usize, deadline: Duration) -> Client {
+        connect(vec![self.nodes[at].address.clone()], deadline)
     }
 
     /// The status of the cluster according to one node; `None` while the node does not answer.
@@ -194,7 +201,7 @@ impl Cluster {
             let node = &mut self.nodes[at];
             let (address, log) = (node.address.clone(), node.log.clone());
             let child = node.child.as_mut().expect("it runs");
-            let client = Client::connect(vec![address.clone()], Options::default()).expect("a good address");
+            let client = connect(vec![address.clone()], PATIENCE);
             until(&format!("node {address} being ready"), async || {
                 if let Ok(Some(status)) = child.try_wait() {
                     panic!("node {address} ended with {status}:\n{}", tail_of(&log));
@@ -226,6 +233,18 @@ impl Cluster {
             leader.map(|(_, at)| at)
         })
         .await
+    }
+
+    /// The newest term of each group. While these stay the same, no leader has changed. All nodes must run.
+    pub async fn terms(&self) -> BTreeMap<u64, u64> {
+        let mut terms = BTreeMap::new();
+        for at in 0..self.nodes.len() {
+            for replica in self.status(at).await.expect("a status").replicas {
+                let term = terms.entry(replica.group_id).or_default();
+                *term = replica.term.max(*term);
+            }
+        }
+        terms
     }
 
     /// Waits until the table is active on every running node.
@@ -394,8 +413,23 @@ impl Node {
         self.dynamodb_with("", operation, body)
     }
 
-    /// The same with additional headers, each ending with a line break.
+    /// The same with additional headers, each ending with a line break. Like an SDK, it repeats a call that was throttled:
+    /// that is a node's response while there is no leader, and says that nothing has happened.
     pub fn dynamodb_with(&self, more: &str, operation: &str, body: &str) -> (u16, serde_json::Value) {
+        let polling = Polling::begin();
+        loop {
+            let (status, response) = self.dynamodb_once(more, operation, body);
+            let is_throttled =
+                response["__type"].as_str().is_some_and(|it| it.ends_with("#ThrottlingException"));
+            if !is_throttled || polling.is_overdue() {
+                return (status, response);
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// A single attempt of such a call.
+    pub fn dynamodb_once(&self, more: &str, operation: &str, body: &str) -> (u16, serde_json::Value) {
         let mut answer = String::new();
         let mut stream = self.begin_dynamodb(more, operation, body);
         stream.read_to_string(&mut answer).expect("an answer");
@@ -453,7 +487,7 @@ pub fn run_program(arguments: &[&str]) -> (ExitStatus, String) {
 
 /// Runs the program to its end, with `folder` for temporary files; returns its exit status and all its output.
 pub fn run_in(folder: &Path, arguments: &[&str]) -> (ExitStatus, String) {
-    let output = run(watertable().args(arguments).env("TMPDIR", folder), "");
+    let output = run(patient().args(arguments).env("TMPDIR", folder), "");
     (output.status, output.stdout + &output.stderr)
 }
 

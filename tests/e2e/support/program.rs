@@ -32,6 +32,13 @@ pub fn watertable() -> Command {
     command(PROGRAM)
 }
 
+/// The same for a client, whose calls then outlast elections. A `--timeout` after the subcommand overrides this one.
+pub fn patient() -> Command {
+    let mut command = watertable();
+    command.args(["--timeout", "40s"]);
+    command
+}
+
 /// A command that runs any program, without the endpoint, keys and tokens that the developer's shell may have set.
 /// `WATERTABLE_LOG` is inherited: `WATERTABLE_LOG=debug cargo test ...` logs more.
 #[expect(clippy::disallowed_methods, reason = "only to keep the variables from the child")]
