@@ -5,6 +5,7 @@
 //! | in `golden` | what | test |
 //! |---|---|---|
 //! | `VERSION/NAME.tar.gz`, `.json` | the directories of killed nodes, and what the release answered before | [`directories`], [`failed_start`] |
+//! | `VERSION/backups.tar.gz` | an archive that the release wrote | [`backups`] |
 //! | `VERSION/surface/` | flags, configuration keys, metrics, routes, protos, the JSON of commands | [`surface`] |
 //! | `format-N.tar.gz`, `.json` | a directory for each stored format, including those between releases | [`formats`] |
 //! | `backups-N.tar` | an archive with backups, in each version of its format | [`backups`] |

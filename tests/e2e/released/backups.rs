@@ -9,23 +9,27 @@ use std::{path::Path, process::Command};
 use serde_json::{Value, json};
 
 use super::{
-    golden::{GOLDEN, entries, file_name},
+    golden::{GOLDEN, Program, entries, file_name, releases_since},
     recorder::variable,
 };
 use crate::support::{
-    cluster::{Cluster, run_in},
-    program::run,
+    cluster::Cluster,
+    program::{command, run},
 };
 
 /// Each table is from a cluster of its own; the second one's archive is encrypted.
 const TABLES: [&str; 2] = ["plain", "sealed"];
 const KEY: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
 
+/// The archive in a release's folder.
+const OF_RELEASE: &str = "backups.tar.gz";
+
 struct Archived(Cluster);
 
 impl Archived {
-    async fn start(archive: &Path, is_encrypted: bool) -> Self {
+    async fn start(program: &Program, archive: &Path, is_encrypted: bool) -> Self {
         let mut cluster = Cluster::unstarted(1).await;
+        cluster.nodes[0].program.clone_from(&program.path);
         let key = cluster.root().join("key");
         std::fs::write(&key, KEY).expect("it is written");
         let (archive, key) = (archive.display().to_string(), format!("file:{}", key.display()));
@@ -37,9 +41,9 @@ impl Archived {
 
     fn run(&self, line: &str) -> Vec<Value> {
         let line = format!("{line} --output json --timeout 30s --endpoint {}", self.0.nodes[0].address);
-        let (status, output) = run_in(self.0.root(), &line.split(' ').collect::<Vec<_>>());
-        assert!(status.success(), "{line}: {output}");
-        serde_json::Deserializer::from_str(&output).into_iter().map_while(Result::ok).collect()
+        let output = run(command(&self.0.nodes[0].program).args(line.split(' ')), "");
+        assert!(output.status.success(), "{line}: {output:?}");
+        serde_json::Deserializer::from_str(&output.stdout).into_iter().map_while(Result::ok).collect()
     }
 
     fn ids(&self, table: &str, index: Option<&str>) -> String {
@@ -53,9 +57,9 @@ impl Archived {
 }
 
 /// A base, chunks before and after a split, a transaction across partitions, and two backups.
-async fn record(archive: &Path) {
+async fn record(program: &Program, archive: &Path) {
     for table in TABLES {
-        let node = Archived::start(archive, table == "sealed").await;
+        let node = Archived::start(program, archive, table == "sealed").await;
         let put = |id: &str| node.run(&format!(r#"item put {table} {{"id":"{id}","kind":"x"}}"#));
         node.run(&format!("table create {table} --key id:S --index by_kind=kind:S --stream NEW_IMAGE"));
         put("a");
@@ -75,7 +79,7 @@ async fn record(archive: &Path) {
 }
 
 async fn restore(archive: &Path) {
-    let node = Archived::start(archive, true).await;
+    let node = Archived::start(&Program::present(), archive, true).await;
     for table in TABLES {
         let window = node.run(&format!("backup list {table}")).remove(0)["windows"][0].clone();
         let earliest = window["earliestMs"].as_f64().expect("a time") / 1000.0;
@@ -97,10 +101,19 @@ fn tar(action: &str, file: &Path, folder: &Path) {
     assert!(output.status.success(), "{output:?}");
 }
 
+pub async fn record_release(program: &Program, release: &Path) {
+    let file = release.join(OF_RELEASE);
+    if !file.exists() {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        record(program, folder.path()).await;
+        tar("-czf", &file, folder.path());
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn an_archive_of_this_version_is_restored() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    record(folder.path()).await;
+    record(&Program::present(), folder.path()).await;
     if let Some(file) = variable("WATERTABLE_RECORD").map(|name| Path::new(GOLDEN).join(name)) {
         assert!(!file.exists(), "a golden file is never replaced");
         tar("-cf", &file, folder.path());
@@ -113,6 +126,7 @@ async fn every_recorded_archive_is_restored() {
     let mut files = entries(GOLDEN);
     files.retain(|path| file_name(path).starts_with("backups-"));
     assert!(!files.is_empty());
+    files.extend(releases_since((0, 3)).iter().map(|release| release.join(OF_RELEASE)));
     for file in files {
         let folder = tempfile::tempdir().expect("a temporary folder");
         tar("-xf", &file, folder.path());

@@ -36,6 +36,10 @@ pub struct Saved {
     pub transaction: Option<Value>,
     /// When the item `later` of the table `expiring` expires.
     pub expiry_ms: Option<u64>,
+    /// The records of the split table `halved` that its consumer `behind` has not read, parents first.
+    pub unread_across_splits: Option<Vec<Value>>,
+    /// The items in the backup `kept`, which is in the node's data directory.
+    pub backed_up: Option<Vec<Value>>,
 }
 
 /// A token, and the records or items after it.
@@ -67,6 +71,14 @@ pub async fn populate(nodes: &mut Deployment) -> Saved {
         transaction = Some(commit_transaction(nodes).await);
         expiry_ms = Some(expiring_items(nodes).await);
     }
+    let (mut unread_across_splits, mut backed_up) = (None, None);
+    if nodes.program.version >= (0, 3) {
+        unread_across_splits = Some(split_table(nodes).await);
+        // A cluster, and an encrypted node, have an archive only if they are given one.
+        if nodes.cluster.nodes.len() == 1 && !is_encrypted(nodes) {
+            backed_up = Some(backup(nodes).await);
+        }
+    }
     let (trigger, mapping) = triggers(nodes).await;
     let position = consumers(nodes).await;
     let iterators = iterators_and_unread_records(nodes).await;
@@ -75,7 +87,20 @@ pub async fn populate(nodes: &mut Deployment) -> Saved {
     let (dead_letters, unread) = (with_prefix("poison"), with_prefix("unread"));
     wait_until_trimmed(nodes).await;
     let keys = access_keys(nodes);
-    Saved { trigger, mapping, dead_letters, unread, position, iterators, page, keys, transaction, expiry_ms }
+    Saved {
+        trigger,
+        mapping,
+        dead_letters,
+        unread,
+        position,
+        iterators,
+        page,
+        keys,
+        transaction,
+        expiry_ms,
+        unread_across_splits,
+        backed_up,
+    }
 }
 
 /// Logs so many changes to the catalog that the node cuts its log. Then only the catalog's store knows the tables.
@@ -97,6 +122,10 @@ pub async fn flush_audit_events(nodes: &Deployment) {
         event["operation"] == "UntagResource" && text(&event["resource"]).starts_with("table/numbers")
     };
     until("the last audit event", async || audit_events(nodes).pop_if(is_last)).await;
+}
+
+fn is_encrypted(nodes: &Deployment) -> bool {
+    nodes.cluster.nodes[0].data.join("encryption.json").exists()
 }
 
 fn id_of(record: &Value) -> &str {
@@ -182,8 +211,7 @@ async fn item_types(nodes: &Deployment) {
     nodes.command("table create types --key id:S --sort at:N --stream NEW_AND_OLD_IMAGES");
     let nested = (0..30).fold(json!({ "NULL": true }), |inner, _| json!({ "L": [inner] }));
     // Ciphertext does not compress, and the archives must stay small.
-    let is_encrypted = nodes.cluster.nodes[0].data.join("encryption.json").exists();
-    let large = "large ".repeat(if is_encrypted { 1000 } else { 68_000 });
+    let large = "large ".repeat(if is_encrypted(nodes) { 1000 } else { 68_000 });
     let writes = [
         ("-1E+20", ten_types()),
         ("-1E+20", json!({ "replaces": { "S": "all ten" } })),
@@ -304,6 +332,48 @@ async fn expiring_items(nodes: &Deployment) -> u64 {
     let request = json!({ "TableName": "expiring", "ConsistentRead": true });
     until("an item expiring", async || (nodes.scan(request.clone()).await.len() == 2).then_some(())).await;
     (now + 3600) * 1000
+}
+
+/// Writes the next version of each item of `halved`, and waits until its global index has them.
+pub async fn write_halved(nodes: &Deployment, round: &str) {
+    let item = |n| json!({ "id": { "S": format!("item-{n}") }, "round": { "S": round } });
+    put_batch(nodes, "halved", (0..6).map(item)).await;
+    let request = json!({ "TableName": "halved", "IndexName": "by-round" });
+    until("the index following", async || {
+        let entries = nodes.scan(request.clone()).await;
+        (entries.len() == 6 && entries.iter().all(|entry| entry["round"]["S"] == round)).then_some(())
+    })
+    .await;
+}
+
+/// Three generations of partitions and shards, with a consumer that is in the first. Returns the records after it.
+async fn split_table(nodes: &mut Deployment) -> Vec<Value> {
+    nodes.command("table create halved --key id:S --stream NEW_AND_OLD_IMAGES --index by-round=round:S");
+    write_halved(nodes, "read").await;
+    nodes.command("consumer read halved behind --from trim-horizon --limit 6");
+    let shards = nodes.records_of("halved").await;
+    until("the consumer storing its position", async || {
+        is_at_end(&nodes.command("consumer describe halved behind"), &shards).then_some(())
+    })
+    .await;
+    for partitions in [2, 3] {
+        write_halved(nodes, &format!("before-{partitions}")).await;
+        nodes.command(&format!("table split halved --partitions {partitions}"));
+    }
+    write_halved(nodes, "after").await;
+    nodes.wait_until_level().await;
+    nodes.records_of("halved").await.concat().split_off(6)
+}
+
+/// Returns the items in the backup. The table keeps changing, and has point-in-time recovery.
+async fn backup(nodes: &Deployment) -> Vec<Value> {
+    nodes.command("table create archived --key id:S");
+    nodes.command("backup enable archived");
+    change(nodes, "archived", "kept").await;
+    nodes.command("backup create archived kept");
+    let items = nodes.scan(json!({ "TableName": "archived", "ConsistentRead": true })).await;
+    change(nodes, "archived", "later").await;
+    items
 }
 
 /// Returns the ids of the trigger and of the mapping that have read `events`.

@@ -22,7 +22,7 @@ use super::deployment::Deployment;
 use super::directories::{Recording, upgrade};
 use super::golden::{GOLDEN, Program, read_json, write_json};
 use super::populate::{cut_catalog_log, flush_audit_events, populate};
-use super::{answers, archive, formats, surface};
+use super::{answers, archive, backups, formats, surface};
 use crate::support::program::run;
 
 /// A kind of deployment that is recorded for each release.
@@ -83,6 +83,9 @@ async fn record_release(program: &Program, checkout: &Path) {
             record_answers_of_format(program, &name).await;
         }
     }
+    if program.version >= (0, 3) {
+        backups::record_release(program, &folder).await;
+    }
     surface::record(program, checkout, &folder.join("surface")).await;
 }
 
@@ -100,6 +103,10 @@ async fn record_directories(program: &Program, setup: &Setup, folder: &Path, nam
     }
     if program.version >= (0, 2) {
         flush_audit_events(&nodes).await;
+    }
+    if program.version >= (0, 3) {
+        // Otherwise the planner could change the order of replicas between the answers and the kill.
+        nodes.command("cluster plan --wait");
     }
     nodes.wait_until_level().await;
     let (audit_events, answers) = (answers::audit_events(&nodes), answers::collect(&nodes).await);

@@ -10,7 +10,8 @@ use super::answers::MAPPINGS;
 use super::compare::assert_kept;
 use super::deployment::{Deployment, list, text};
 use super::populate::{
-    CONSUMERS, INVOKE, Saved, TRIGGER_SECRET, WEBHOOK, change, pause_at_end, wait_until_at_end,
+    CONSUMERS, INVOKE, Saved, TRIGGER_SECRET, WEBHOOK, change, is_after, pause_at_end, wait_until_at_end,
+    write_halved,
 };
 use crate::support::cluster::until;
 
@@ -24,6 +25,8 @@ pub async fn resume(nodes: &mut Deployment, saved: &Saved) {
     assert_eq!(nodes.scan(request).await, saved.page.rest, "the items after a saved page key");
     consumers(nodes, saved).await;
     triggers(nodes, saved).await;
+    split_table(nodes, saved).await;
+    backup(nodes, saved).await;
     access(nodes, saved).await;
     writes(nodes).await;
 }
@@ -96,6 +99,43 @@ async fn triggers(nodes: &Deployment, saved: &Saved) {
         let expected = mac.chain_update(format!("{time}.{}", call.body)).finalize().into_bytes();
         assert_eq!(signature, format!("{expected:x}"), "the signature of a call");
     }
+}
+
+/// The consumer gets each item's records in order, through the recorded splits and one by this version.
+async fn split_table(nodes: &mut Deployment, saved: &Saved) {
+    let Some(unread) = &saved.unread_across_splits else { return };
+    nodes.command("table split halved --partitions 4");
+    write_halved(nodes, "upgraded").await;
+    nodes.wait_until_level().await;
+    let mut expected = nodes.records_of("halved").await.concat().split_off(6);
+    assert_eq!(expected.len(), unread.len() + 6);
+    assert!(identities(&expected).is_superset(&identities(unread)), "the recorded records of a split table");
+
+    let mut read = nodes.lines(&format!("consumer read halved behind --limit {}", expected.len()));
+    read.sort_by_key(|line| line["keys"].to_string());
+    expected.sort_by_key(|record| record["dynamodb"]["Keys"].to_string());
+    let read: Vec<_> = read.iter().map(|line| &line["eventId"]).collect();
+    assert_eq!(read, expected.iter().map(|record| &record["eventID"]).collect::<Vec<_>>(), "across splits");
+    let ends = nodes.records_of("halved").await;
+    until("the consumer storing its positions", async || {
+        let consumer = nodes.command("consumer describe halved behind");
+        let is_read = |(shard, records): (&Value, &Vec<Value>)| {
+            shard["phase"] == "DONE" || records.last().is_none_or(|last| is_after(shard, last))
+        };
+        let has_left = list(&consumer["members"]).is_empty();
+        (has_left && list(&consumer["shards"]).iter().zip(&ends).all(is_read)).then_some(())
+    })
+    .await;
+}
+
+async fn backup(nodes: &Deployment, saved: &Saved) {
+    let Some(backed_up) = &saved.backed_up else { return };
+    let scan = async |table| nodes.scan(json!({ "TableName": table, "ConsistentRead": true })).await;
+    nodes.command("restore --backup kept --to from-backup");
+    assert_eq!(scan("from-backup").await, *backed_up, "a recorded backup");
+    change(nodes, "archived", "upgraded").await;
+    nodes.command("restore archived --to from-window");
+    assert_eq!(scan("from-window").await, scan("archived").await, "a window that spans the upgrade");
 }
 
 async fn is_allowed(nodes: &Deployment, operation: &str, request: &Value) -> bool {

@@ -1,4 +1,4 @@
-//! A program that uses every function of the Rust client as released in 0.2. Only add to it: if it has to be edited to
+//! A program that uses every function of the Rust client as released in 0.2 and 0.3. Only add to it: if it has to be edited to
 //! compile, so do the programs of users.
 //!
 //! It relies on what the documentation promises, and on no more:
@@ -30,6 +30,9 @@ use watertable::client::{
     Start, StartingPosition, Statement, Stream, StreamName, StreamStatus, StreamViewType, Subscription,
     Table, TableIndex, TableStatus, Transaction, Trigger, TriggerChange, TriggerFilters, TriggerSettings,
     TriggerShard, WriteOptions, Written,
+};
+use watertable::client::{
+    Backup, BackupRestore, BackupStatus, ClusterPlan, MomentRestore, RecoveryWindow, Restore, RestoreStatus,
 };
 use watertable::model::id::{GroupId, NodeId};
 use watertable::model::{
@@ -496,4 +499,77 @@ async fn administration(anonymous: &Client, address: &str) -> Outcome {
     let _: fn() -> Authorities = Authorities::of_machine;
     assert!(Authorities::from_pem(b"no certificate").is_none());
     Ok(())
+}
+
+// What 0.3 has added.
+
+assert_fields! {
+    Table { splits_pending: u32 }
+}
+
+#[rustfmt::skip]
+const _: &[Method] = &[
+    Method::SPLIT_TABLE, Method::GET_PLAN, Method::UPDATE_PLANNER, Method::RECOVER_PARTITION, Method::CREATE_BACKUP,
+    Method::DESCRIBE_BACKUP, Method::LIST_BACKUPS, Method::DELETE_BACKUP, Method::UPDATE_CONTINUOUS_BACKUPS,
+    Method::LIST_RECOVERY_WINDOWS, Method::RESTORE_TABLE_FROM_BACKUP, Method::RESTORE_TABLE_TO_POINT_IN_TIME,
+    Method::DESCRIBE_RESTORE, Method::LIST_RESTORES, Method::CANCEL_RESTORE, Method::RESET_ARCHIVE,
+];
+
+#[tokio::test]
+async fn a_program_written_for_0_3_compiles_and_runs() -> Outcome {
+    let cluster = Cluster::start(1).await;
+    let client = Client::connect(vec![cluster.nodes[0].address.clone()], options(None))?;
+    let table = create_table(&client).await?.name;
+    client.put_item(&table, &order(1, 10), WriteOptions::default()).await?;
+    splits_and_plans(&client, &table).await?;
+    backups(&client, &table).await
+}
+
+async fn splits_and_plans(client: &Client, table: &TableName) -> Outcome {
+    assert_eq!(client.split_table(table, Some(2)).await?, 2_u32);
+    let is_split = |table: &Table| table.splits_pending == 0 && table.partitions.len() == 2;
+    let split = until("the split", async || client.describe_table(table).await.ok().filter(is_split)).await;
+    let recovery: Result<v1::RecoverPartitionResponse, Error> =
+        client.recover_partition(split.partitions[0].group.0, false).await;
+    assert!(recovery.is_err(), "it has its majority");
+
+    client.set_planner_paused(true).await?;
+    client.set_automatic_splits(false).await?;
+    let plan: ClusterPlan = client.cluster_plan().await?;
+    assert!(plan.paused && !plan.automatic_splits);
+    Ok(())
+}
+
+async fn backups(client: &Client, table: &TableName) -> Outcome {
+    let window: Option<RecoveryWindow> =
+        client.set_recovery(table, Some(Duration::from_secs(86_400))).await?;
+    assert_eq!(window.map(|window| window.period_ms), Some(86_400_000));
+    let is_ready = |window: &RecoveryWindow| window.ready;
+    until("the window", async || client.recovery_windows(Some(table)).await.ok()?.into_iter().find(is_ready))
+        .await;
+    let arn = client.create_backup(table, "first").await?.backup_arn;
+    let is_available = |backup: &Backup| backup.status() == BackupStatus::Available;
+    let backup =
+        until("the backup", async || client.describe_backup(&arn).await.ok().filter(is_available)).await;
+    assert_eq!(client.list_backups(Some(table)).await?, [backup]);
+
+    let from_backup =
+        BackupRestore { backup_arn: arn.clone(), target_table_name: "then".to_owned(), ..Default::default() };
+    let from_moment = MomentRestore {
+        source_table_name: table.to_string(),
+        target_table_name: "now".to_owned(),
+        ..Default::default()
+    };
+    for restore in [client.restore_backup(&from_backup).await?, client.restore_moment(&from_moment).await?] {
+        let target: TableName = restore.target_table_name.parse()?;
+        let is_complete = |restore: &Restore| restore.status() == RestoreStatus::Completed;
+        until("the restore", async || client.describe_restore(&target).await.ok().filter(is_complete)).await;
+        client.wait_active(&target, PATIENCE).await?;
+        assert_eq!(client.get_item(&target, &key(1), true).await?, Some(order(1, 10)));
+    }
+    assert_eq!(client.list_restores().await?.len(), 2);
+    assert!(client.cancel_restore(table).await.is_err(), "it is not being restored");
+    assert_eq!(client.delete_backup(&arn).await?.backup_name, "first");
+    assert_eq!(client.set_recovery(table, None).await?, None);
+    Ok(client.reset_archive().await?)
 }

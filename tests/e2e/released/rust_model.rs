@@ -1,4 +1,4 @@
-//! A program that uses the value types of `model` as released in 0.2. Only add to it: see [`rust_client`](super::rust_client).
+//! A program that uses the value types of `model` as released in 0.2 and 0.3. Only add to it: see [`rust_client`](super::rust_client).
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -123,6 +123,17 @@ fn keys() -> Outcome {
     assert_eq!(all.halves().map(|(low, high)| vec![low, high]), Some(HashRange::split_even(2)));
     assert_eq!((all.first_key(), all.end_key()), ([0; 8], None));
     assert_eq!((GroupId::CATALOG, NodeId(1).to_string()), (GroupId(0), "1".to_owned()));
+    Ok(())
+}
+
+/// Since 0.3.
+#[test]
+fn cuts_of_hash_ranges() -> Outcome {
+    let range = HashRange { first: 10, last: 19 };
+    let cuts: Vec<u64> = range.even_cuts(2).ok_or("too narrow")?;
+    let parts: Vec<HashRange> = range.cut(&cuts).ok_or("invalid cuts")?;
+    assert_eq!(parts.iter().map(HashRange::width).collect::<Vec<u128>>(), [5, 5]);
+    assert!(range.overlaps(parts[0]) && !parts[0].overlaps(parts[1]));
     Ok(())
 }
 
