@@ -39,7 +39,7 @@ def git(*arguments):
 
 
 def build_release(commit):
-    """Builds the commit in target/upgrade, where the build is kept for the next time."""
+    """Builds the commit in target/upgrade, where only its program is kept for the next time."""
     try:
         name = git("rev-parse", "--verify", "--end-of-options", f"{commit}^{{commit}}").decode().strip()
     except subprocess.CalledProcessError as error:
@@ -50,12 +50,17 @@ def build_release(commit):
         raise UsageError(f"{commit} is not a release of Watertable") from error
     refuse_version_0_1(version, commit)
     folder = ROOT / "target" / "upgrade" / name[:12]
-    source = folder / "source"
+    source, target, kept = folder / "source", folder / "target", folder / "watertable"
+    if kept.exists():
+        return Program(kept)
     shutil.rmtree(source, ignore_errors=True)
     source.mkdir(parents=True)
     # The files get the time of the commit, so cargo finds them unchanged.
     subprocess.run(["tar", "--extract", "--directory", source], input=git("archive", name), check=True)
-    return build(source, {"CARGO_TARGET_DIR": str(folder / "target")})
+    build(source, {"CARGO_TARGET_DIR": str(target)}).path.rename(kept)
+    shutil.rmtree(source)
+    shutil.rmtree(target)
+    return Program(kept)
 
 
 def build_working_tree():
