@@ -8,8 +8,9 @@
 //!
 //! For the client alone, turn off the default feature `server`.
 
+#[doc(inline)]
+pub use watertable_client as client;
 pub use watertable_core::model;
-pub use watertable_wire::client;
 
 /// The gRPC API.
 pub mod rpc {
@@ -18,7 +19,7 @@ pub mod rpc {
     pub use watertable_wire::rpc::{item, wire};
 }
 
-// For the simulator and the tests. These may change in any version; `docs/architecture.md` describes them.
+// For the tests. These may change in any version; `docs/architecture.md` describes them.
 #[doc(hidden)]
 pub use watertable_core::{
     access, archive, catalog, delivery, expression, health, partiql, partition, planner, stream,
@@ -28,5 +29,10 @@ pub use watertable_core::{
 pub use {
     watertable_apis::server,
     watertable_commands::{cli, config},
-    watertable_engine::{encryption, http_client, log, node, objects, peers, raft, runtime, storage, tls},
+    watertable_encryption as encryption,
+    watertable_engine::node,
+    watertable_log as log,
+    watertable_net::{http_client, peers, tls},
+    watertable_objects as objects, watertable_raft as raft, watertable_runtime as runtime,
+    watertable_storage as storage,
 };

@@ -20,7 +20,7 @@ mod writer;
 
 use std::time::Duration;
 
-use watertable::client::StreamViewType;
+use watertable_client::StreamViewType;
 
 use crate::{
     entropy::Random,

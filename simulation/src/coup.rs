@@ -7,7 +7,8 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use watertable::{model::id::GroupId, node::Role};
+use watertable_core::model::id::GroupId;
+use watertable_engine::node::Role;
 
 use crate::{entropy::Random, machine::Machine};
 

@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use watertable::model::id::{GroupId, NodeId};
+use watertable_core::model::id::{GroupId, NodeId};
 
 use crate::{machine::Machine, plan::FaultKind, raft::Look};
 

@@ -4,10 +4,8 @@ mod archive;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use watertable::{
-    client::{Record, SequenceNumber, StreamViewType},
-    model::{AttributeName, AttributeValue, Item, KeySchema, Number},
-};
+use watertable_client::{Record, SequenceNumber, StreamViewType};
+use watertable_core::model::{AttributeName, AttributeValue, Item, KeySchema, Number};
 
 pub use self::archive::{Archived, Content, Restored, Timed};
 

@@ -11,21 +11,21 @@ use std::{
 
 use futures::{FutureExt, future::select};
 use tokio::sync::{Notify, oneshot};
-use watertable::{
+use watertable_apis::server;
+use watertable_core::{
     catalog::Command,
-    log::{Crash, MemoryFiles, Writing},
     model::{
         format,
         id::{GroupId, NodeId},
     },
-    node::{self, ArchiveKeys, ArchiveSettings, Node, Settings},
-    objects::Store,
-    raft,
-    rpc::Secret,
-    runtime::{Environment, MasterKeys, Stores},
-    server,
-    storage::{CatalogStore, MemoryItems},
 };
+use watertable_engine::node::{self, ArchiveKeys, ArchiveSettings, Node, Settings};
+use watertable_log::{Crash, MemoryFiles, Writing};
+use watertable_objects::Store;
+use watertable_raft as raft;
+use watertable_runtime::{Environment, MasterKeys, Stores};
+use watertable_storage::{CatalogStore, MemoryItems};
+use watertable_wire::rpc::Secret;
 
 use crate::{
     entropy::Random,

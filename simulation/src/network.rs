@@ -11,10 +11,8 @@ use futures::{
     stream,
 };
 use turmoil::net::{TcpListener, TcpStream};
-use watertable::{
-    rpc::{Connector, Io, Remote},
-    runtime::Listening,
-};
+use watertable_runtime::Listening;
+use watertable_wire::rpc::{Connector, Io, Remote};
 
 /// The port of every node.
 pub const PORT: u16 = 8000;

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use watertable::{
+use watertable_core::{
     catalog::{Catalog, Partition, Placement, REPLICAS},
     model::id::GroupId,
-    node::MemberState,
 };
+use watertable_engine::node::MemberState;
 
 use crate::{
     raft::{self, Look},

@@ -18,11 +18,11 @@ mod state_machine_safety;
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
-use watertable::{
+use watertable_core::{
     model::id::{GroupId, Position},
-    node::MemberState,
     partition::{Entry, entry::Body},
 };
+use watertable_engine::node::MemberState;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{

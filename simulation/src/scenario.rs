@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use watertable::stream::ShardId;
+use watertable_core::stream::ShardId;
 
 use crate::{
     actors,

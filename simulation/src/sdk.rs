@@ -10,7 +10,7 @@ use tokio::{
     time::timeout,
 };
 use turmoil::net::TcpStream;
-use watertable::model::{AttributeValue, Item, Number};
+use watertable_core::model::{AttributeValue, Item, Number};
 
 use crate::{entropy::Random, history::name, machine};
 

@@ -2,11 +2,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use watertable::{
+use watertable_core::{
     catalog::{Assignment, Command, MoveCommand, REPLICAS, Reason, SplitCommand},
     model::{format, id::NodeId},
-    node::Node,
 };
+use watertable_engine::node::Node;
 
 use crate::{entropy::Random, machine::Machine};
 

@@ -9,12 +9,12 @@ use std::{
 };
 
 use tokio::sync::oneshot;
-use watertable::{
+use watertable_client::{Client, Error, Kind, Options};
+use watertable_core::{
     catalog::Command,
-    client::{Client, Error, Kind, Options},
     model::{TableName, id::GroupId},
-    node,
 };
+use watertable_engine::node;
 
 use crate::{
     health::{Majorities, Majority},

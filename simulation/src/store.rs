@@ -4,7 +4,7 @@ use std::{ops::Range, sync::Mutex, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use watertable::objects::{self, Error, Object, Objects, Store};
+use watertable_objects::{self as objects, Error, Object, Objects, Store};
 
 use crate::{entropy::Random, machine::lock, plan::StoreFault};
 

@@ -10,11 +10,11 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use watertable::{
+use watertable_core::{
     model::id::{GroupId, NodeId},
-    node::{MemberState, Node, Role},
     partition::{Control, Entry, entry::Body},
 };
+use watertable_engine::node::{MemberState, Node, Role};
 
 use crate::{entropy::Random, machine::Machine};
 

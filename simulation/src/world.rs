@@ -10,11 +10,9 @@ use std::{
 };
 
 use turmoil::Sim;
-use watertable::{
-    log::{Crash, Files},
-    model::id::GroupId,
-    node::{Node, Role},
-};
+use watertable_core::model::id::GroupId;
+use watertable_engine::node::{Node, Role};
+use watertable_log::{Crash, Files};
 
 use crate::{
     coup::Coup,

@@ -1,17 +1,19 @@
 //! What expressions cost: filtering and projecting a page of stored items, and a conditional update from stored bytes
 //! to stored bytes.
 //!
-//! Run one with `cargo bench --bench conditions -- filter`.
+//! Run one with `cargo bench -p benchmarks --bench conditions -- filter`.
 
 use std::hint::black_box;
 
 use bytes::Bytes;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use watertable::expression::Subject;
-use watertable::expression::ast::{
-    Comparator, Condition, Operand, Path, Projection, SetOperand, SetValue, Step, Update,
+use watertable_core::{
+    expression::{
+        Subject,
+        ast::{Comparator, Condition, Operand, Path, Projection, SetOperand, SetValue, Step, Update},
+    },
+    model::{AttributeName, AttributeValue, Item, Number, codec},
 };
-use watertable::model::{AttributeName, AttributeValue, Item, Number, codec};
 
 const PAGE_BYTES: usize = 1024 * 1024;
 

@@ -1,6 +1,6 @@
 //! What the item state machine costs without a disk: evaluating writes into an entry, and reading pages of items.
 //!
-//! Run one with `cargo bench --bench evaluate -- page`.
+//! Run one with `cargo bench -p benchmarks --bench evaluate -- page`.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -9,14 +9,13 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use watertable::expression::ast::{
-    Comparator, Condition, Operand, Path, Projection, SetOperand, SetValue, Update,
-};
-use watertable::model::{AttributeName, AttributeValue, Item, Number, codec, id::CallId};
-use watertable::partition::entry::Encoder;
-use watertable::partition::{
-    CallAttempt, Evaluation, Indexes, PageLimits, ReturnImage, Select, View, Visit, Write, WriteAction,
-    evaluate, page,
+use watertable_core::{
+    expression::ast::{Comparator, Condition, Operand, Path, Projection, SetOperand, SetValue, Update},
+    model::{AttributeName, AttributeValue, Item, Number, codec, id::CallId},
+    partition::{
+        CallAttempt, Evaluation, Indexes, PageLimits, ReturnImage, Select, View, Visit, Write, WriteAction,
+        entry::Encoder, evaluate, page,
+    },
 };
 
 const PAGE_BYTES: usize = 1024 * 1024;

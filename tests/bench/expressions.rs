@@ -1,14 +1,16 @@
 //! What expressions cost before any item is read: parsing, finding a parsed one in the cache, binding. The
 //! expressions are an update of 200 bytes, as a program would send it, and a filter.
 //!
-//! Run with `cargo bench --bench expressions`.
+//! Run with `cargo bench -p benchmarks --bench expressions`.
 
 use std::collections::BTreeMap;
 use std::hint::black_box;
 
 use criterion::{BatchSize, Criterion, criterion_group, criterion_main};
-use watertable::expression::{Cache, Kind, Placeholders, parse};
-use watertable::model::AttributeValue;
+use watertable_core::{
+    expression::{Cache, Kind, Placeholders, parse},
+    model::AttributeValue,
+};
 
 const UPDATE: &str = "SET #status = :status, updated_at = :now, version = version + :one, \
                       history = list_append(if_not_exists(history, :empty), :entry), buyer.id = :owner \

@@ -1,7 +1,7 @@
 //! The speed of the item store's engines: values of 1 KiB, batches of 32 from a single writer; once with everything
 //! in the cache, once with several times as much as the cache holds.
 //!
-//! The results are in `docs/performance.md`. Run one engine with `cargo bench --bench items -- fjall`.
+//! The results are in `docs/performance.md`. Run one engine with `cargo bench -p benchmarks --bench items -- fjall`.
 
 use std::hint::black_box;
 use std::ops::{Bound, ControlFlow};
@@ -10,10 +10,9 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use tempfile::TempDir;
-use watertable::encryption::Encryption;
-use watertable::model::id::GroupId;
-use watertable::partition::Batch;
-use watertable::storage::{Engine, Items, open};
+use watertable_core::{model::id::GroupId, partition::Batch};
+use watertable_encryption::Encryption;
+use watertable_storage::{Engine, Items, open};
 
 const BATCH_ITEMS: u64 = 32;
 const PAGE_ITEMS: usize = 20;

@@ -1,6 +1,6 @@
 //! The speed of the log on this disk: appends of 1 KiB by threads that wait for each, and sequential reads.
 //!
-//! `cargo bench --bench log_append [-- <directory> [seconds]]`. The directory must be on the disk to measure
+//! `cargo bench -p benchmarks --bench log_append [-- <directory> [seconds]]`. The directory must be on the disk to measure
 //! (`/tmp` is often memory); it is left empty.
 
 #![expect(clippy::disallowed_methods, reason = "it measures real time, on real threads")]
@@ -17,10 +17,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use watertable::{
-    log::{Lane, Log, Options, StdFiles},
-    model::id::{GroupId, Position},
-};
+use watertable_core::model::id::{GroupId, Position};
+use watertable_log::{Lane, Log, Options, StdFiles};
 
 const ENTRY_BYTES: usize = 1024;
 
@@ -58,7 +56,7 @@ fn entry(index: u64) -> (Position, Bytes) {
     (Position::new(1, index), Bytes::from_static(&PAYLOAD))
 }
 
-fn wait(submit: impl FnOnce(watertable::log::Done)) {
+fn wait(submit: impl FnOnce(watertable_log::Done)) {
     let (sender, receiver) = mpsc::sync_channel(1);
     submit(Box::new(move |result| sender.send(result).expect("the caller waits")));
     receiver.recv().expect("every submission is answered").expect("the log takes it");
@@ -67,7 +65,7 @@ fn wait(submit: impl FnOnce(watertable::log::Done)) {
 fn append(dir: &Path, threads: u64, groups: u64, time: Duration) {
     let syncs = Arc::new(Mutex::new(Vec::new()));
     let noted = syncs.clone();
-    let observer = Arc::new(move |batch: &watertable::log::WriteBatch| {
+    let observer = Arc::new(move |batch: &watertable_log::WriteBatch| {
         noted.lock().expect("no panic").push((batch.sync, batch.write, batch.frames));
     });
     let log = open(dir, Options { observer: Some(observer), tail_bytes_max: 64 << 20, ..Options::default() });

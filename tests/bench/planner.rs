@@ -1,9 +1,9 @@
-//! The planner and the catalog with 100 nodes, and 1,000 or 100,000 partitions: `cargo bench --bench planner`.
+//! The planner and the catalog with 100 nodes, and 1,000 or 100,000 partitions: `cargo bench -p benchmarks --bench planner`.
 
 use std::hint::black_box;
 
 use criterion::{BatchSize, Criterion};
-use watertable::{
+use watertable_core::{
     catalog::Catalog,
     model::{
         format,

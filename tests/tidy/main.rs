@@ -7,7 +7,8 @@ use std::{fs, path::Path};
 
 use source::Source;
 
-/// The top-level modules of all packages, and what each may import. Cargo keeps the packages in order; this keeps the modules.
+/// The modules, and what each may import. Cargo keeps the packages in order; this keeps the modules. A module is either a
+/// whole package, or at the top of one of [`PACKAGES_OF_MODULES`].
 const LAYERS: &[(&str, &str)] = &[
     ("model", ""),
     ("expression", "model"),
@@ -74,6 +75,9 @@ const LAYERS: &[(&str, &str)] = &[
     ),
 ];
 
+/// The packages that hold several modules.
+const PACKAGES_OF_MODULES: &[&str] = &["core", "wire", "net", "engine", "apis", "commands"];
+
 /// The package without side effects: time, randomness and ids are arguments. Its manifest keeps out the libraries that have
 /// some, which leaves the standard library.
 const PURE: &str = "core";
@@ -132,13 +136,19 @@ fn the_sources_follow_the_rules() {
 /// What is wrong with a file, such as `src/engine/src/node/start.rs`.
 fn check(path: &str, text: &str) -> Vec<String> {
     let parts: Vec<_> = path.trim_end_matches(".rs").split('/').collect();
-    let ["src", package, "src", module, ..] = parts[..] else { return Vec::new() };
+    let ["src", package, "src", top, ..] = parts[..] else { return Vec::new() };
+    let module = if PACKAGES_OF_MODULES.contains(&package) { top } else { package };
     let is_test = |part: &&str| part.ends_with("_test") || ["tests", "contract", "samples"].contains(part);
     if module == "lib" || parts.iter().any(is_test) {
         return Vec::new();
     }
     let source = Source::new(text);
-    let mut findings = imports(&source, module, parts.len() - 3);
+    let mut paths = paths_in_other_packages(&source);
+    if PACKAGES_OF_MODULES.contains(&package) {
+        let up_to_root = vec!["super"; parts.len() - 3].join("::");
+        paths.extend(["crate", &up_to_root].into_iter().flat_map(|root| source.paths(root)));
+    }
+    let mut findings = imports(&source, module, paths);
     if package == PURE {
         findings.extend(impurities(&source));
     }
@@ -152,16 +162,22 @@ fn is_within(path: &str, module: &str) -> bool {
     path.strip_prefix(module).is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
 }
 
-/// `depth`: how many times `super` leads to the package's root.
-fn imports(source: &Source, module: &str, depth: usize) -> Vec<(usize, String)> {
+/// What a file names in our other packages, from the module on, with the lines.
+fn paths_in_other_packages(source: &Source) -> Vec<(usize, String)> {
+    let packages = source.words().filter_map(|(line, word)| Some((line, word.strip_prefix("watertable_")?)));
+    let whole = packages.filter(|(_, package)| !PACKAGES_OF_MODULES.contains(package));
+    let within =
+        PACKAGES_OF_MODULES.iter().flat_map(|package| source.paths(&format!("watertable_{package}")));
+    whole.map(|(line, package)| (line, package.to_owned())).chain(within).collect()
+}
+
+fn imports(source: &Source, module: &str, paths: Vec<(usize, String)>) -> Vec<(usize, String)> {
     let Some((_, allowed)) = LAYERS.iter().find(|(name, _)| *name == module) else {
         return vec![(1, format!("give the module {module} its place in LAYERS"))];
     };
-    let up = vec!["super"; depth].join("::");
-    let roots = ["crate", &up, "watertable_core", "watertable_wire", "watertable_engine", "watertable_apis"];
-    let paths = roots.into_iter().flat_map(|root| source.paths(root));
     let is_allowed = |path: &str| allowed.split_whitespace().chain([module]).any(|it| is_within(path, it));
     let mut findings: Vec<_> = paths
+        .into_iter()
         .filter(|(_, path)| !is_allowed(path))
         .map(|(line, path)| {
             (line, format!("{module} may not import {path}: move what it needs to a lower layer"))
@@ -209,8 +225,12 @@ fn each_rule_finds_its_fault() {
             "use super::super::{model::Item, catalog::Table};",
             "may not import catalog::Table",
         ),
-        ("engine/src/log", "use watertable_core::model::{Item, id::NodeId};", "may not import model::Item"),
+        ("log/src/lib", "use watertable_core::model::{Item, id::NodeId};", "may not import model::Item"),
         ("apis/src/dynamodb/a", "fn f() { crate::grpc::routes() }", "may not import grpc::routes"),
+        ("storage/src/a", "use watertable_log as log;", "may not import log"),
+        ("engine/src/feeds/a", "use watertable_raft::{Group, Role};", "may not import raft"),
+        ("attic/src/lib", "", "LAYERS"),
+        ("raft/src/a", "fn f() { std::thread::sleep(d) }", "may block"),
         ("engine/src/node", "use openraft::Raft;", "only raft"),
         ("engine/src/attic", "", "LAYERS"),
         ("core/src/model", "async fn f() {}", "may not use async"),

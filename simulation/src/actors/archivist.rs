@@ -6,10 +6,10 @@ mod restorer;
 
 use std::time::Duration;
 
-use watertable::{
-    client::{Backup, BackupStatus, Client, Error, Kind, NewTable, Record, RecoveryWindow, StreamViewType},
-    model::{AttributeValue, Item, KeyAttribute, KeySchema, KeyType, TableName},
+use watertable_client::{
+    Backup, BackupStatus, Client, Error, Kind, NewTable, Record, RecoveryWindow, StreamViewType,
 };
+use watertable_core::model::{AttributeValue, Item, KeyAttribute, KeySchema, KeyType, TableName};
 
 use self::{clerk::Clerk, restorer::Restorer};
 use super::{Cast, indexer, judge::read_all};

@@ -5,10 +5,8 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use serde_json::{Value, json};
-use watertable::{
-    client::{Client, Kind, NewTable, StreamViewType},
-    model::{KeyAttribute, KeySchema, KeyType, TableName},
-};
+use watertable_client::{Client, Kind, NewTable, StreamViewType};
+use watertable_core::model::{KeyAttribute, KeySchema, KeyType, TableName};
 
 use super::{
     Cast,

@@ -3,12 +3,10 @@
 
 use std::time::Duration;
 
-use watertable::{
-    client::{
-        Client, Consumed, ConsumedBatch, ConsumerStart, Error, EventName, Expression, OpenConsumer, Scan,
-    },
-    model::{AttributeValue, Item, TableName},
+use watertable_client::{
+    Client, Consumed, ConsumedBatch, ConsumerStart, Error, EventName, Expression, OpenConsumer, Scan,
 };
+use watertable_core::model::{AttributeValue, Item, TableName};
 
 use crate::{entropy::Random, history::name, stage::Shared};
 

@@ -18,7 +18,7 @@ use axum::{
 };
 use serde_json::{Value, json};
 use turmoil::net::{TcpListener, TcpStream};
-use watertable::client::{Client, NewTrigger, SequenceNumber, StartingPosition, TriggerSettings};
+use watertable_client::{Client, NewTrigger, SequenceNumber, StartingPosition, TriggerSettings};
 
 use super::Cast;
 use crate::{

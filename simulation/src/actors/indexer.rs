@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use watertable::{
+use watertable_client::NewTable;
+use watertable_core::{
     catalog::{Command, IndexCapacity, IndexCommand, NewIndex, Options},
-    client::NewTable,
     model::{IndexSchema, KeyAttribute, KeySchema, KeyType, Projected, StreamViewType, limits::RETENTION_MS},
-    node::Error,
 };
+use watertable_engine::node::Error;
 
 use super::{Cast, writer::Writer};
 use crate::{

@@ -5,10 +5,8 @@ use std::{collections::BTreeMap, pin::pin, time::Duration};
 
 use anyhow::{Context, Result, bail};
 use futures::TryStreamExt;
-use watertable::{
-    client::{Client, Error, Kind, Record, Scan, SequenceNumber, Shard, Start, WriteOptions},
-    model::{Item, TableName},
-};
+use watertable_client::{Client, Error, Kind, Record, Scan, SequenceNumber, Shard, Start, WriteOptions};
+use watertable_core::model::{Item, TableName};
 
 use super::laggard::glance;
 use crate::{

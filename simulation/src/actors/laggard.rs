@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use watertable::client::{Client, Error, SequenceNumber, Start};
+use watertable_client::{Client, Error, SequenceNumber, Start};
 
 use super::Cast;
 use crate::{

@@ -4,10 +4,8 @@
 //! writes of other clients in between. Therefore batches only put items with new keys, and only delete items that
 //! certainly exist and that no other client knows. Doing this twice has the same effect as doing it once.
 
-use watertable::{
-    client::{BatchWrite, Error, Expression, Kind, Query},
-    model::AttributeValue,
-};
+use watertable_client::{BatchWrite, Error, Expression, Kind, Query};
+use watertable_core::model::AttributeValue;
 
 use super::writer::{Writer, number, outcome_of};
 use crate::{

@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use watertable::{
-    client::{Client, Consumed, ConsumedBatch, ConsumerStart, Consumption, Error, OpenConsumer},
-    stream::{ShardId, StreamArn},
-};
+use watertable_client::{Client, Consumed, ConsumedBatch, ConsumerStart, Consumption, Error, OpenConsumer};
+use watertable_core::stream::{ShardId, StreamArn};
 
 use super::Cast;
 use crate::{

@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use watertable::client::Partition;
+use watertable_client::Partition;
 
 use super::{Cast, sdk::put_somewhere};
 use crate::{

@@ -1,6 +1,6 @@
 //! Reads streams with iterators of all types.
 
-use watertable::client::{Client, Error, Record, SequenceNumber, Start};
+use watertable_client::{Client, Error, Record, SequenceNumber, Start};
 
 use super::Cast;
 use crate::{

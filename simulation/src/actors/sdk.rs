@@ -160,7 +160,7 @@ async fn read(cast: &mut Cast, sdk: &mut Sdk, (key, with): (Key, Option<Key>)) {
     cast.shared.note(operation, cast.number, key, begun, call);
 }
 
-fn found(answer: &Value) -> Option<watertable::model::Item> {
+fn found(answer: &Value) -> Option<watertable_core::model::Item> {
     answer.get("Item").map(|item| item_in(item).expect("items of a run have strings and numbers"))
 }
 

@@ -2,10 +2,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use watertable::{
-    client::{Client, Kind, NewTable, WriteOptions},
-    model::{AttributeValue, Item, KeyAttribute, KeySchema, KeyType, Number, TableName},
-};
+use watertable_client::{Client, Kind, NewTable, WriteOptions};
+use watertable_core::model::{AttributeValue, Item, KeyAttribute, KeySchema, KeyType, Number, TableName};
 
 use super::Cast;
 use crate::{

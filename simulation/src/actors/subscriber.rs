@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use watertable::client::{Client, Delivery, Error, Start};
+use watertable_client::{Client, Delivery, Error, Start};
 
 use super::{
     Cast,

@@ -2,10 +2,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use watertable::{
-    client::{Client, Error, Kind, NewTable, Start, StreamStatus, WriteOptions},
-    model::{AttributeValue, Item, KeyAttribute, KeySchema, KeyType, TableName},
-};
+use watertable_client::{Client, Error, Kind, NewTable, Start, StreamStatus, WriteOptions};
+use watertable_core::model::{AttributeValue, Item, KeyAttribute, KeySchema, KeyType, TableName};
 
 use super::{Cast, indexer, view_type};
 use crate::{

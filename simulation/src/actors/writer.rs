@@ -1,9 +1,7 @@
 //! Writes and reads items, and notes the results.
 
-use watertable::{
-    client::{Client, Error, Expression, Kind, ReturnValues, WriteOptions, Written},
-    model::{AttributeValue, Item, Number, TableName},
-};
+use watertable_client::{Client, Error, Expression, Kind, ReturnValues, WriteOptions, Written};
+use watertable_core::model::{AttributeValue, Item, Number, TableName};
 
 use super::Cast;
 use crate::{

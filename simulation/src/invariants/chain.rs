@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use watertable::client::{EventName, Record, StreamViewType};
+use watertable_client::{EventName, Record, StreamViewType};
 
 use super::evidence::Image;
 use crate::history::{History, Key, NEVER, ShardStory, StreamStory, written_by};

@@ -11,11 +11,13 @@
 
 use std::collections::BTreeMap;
 
-use watertable::client::SequenceNumber;
+use watertable_client::SequenceNumber;
 
 use super::{judge, show};
-use crate::history::{History, Key, Micros, Receipt, Received, Receiver};
-use crate::verdict::{Marks, Violation};
+use crate::{
+    history::{History, Key, Micros, Receipt, Received, Receiver},
+    verdict::{Marks, Violation},
+};
 
 /// The place of a record: ARN, shard, sequence number.
 type Place<'a> = (&'a str, &'a str, &'a SequenceNumber);

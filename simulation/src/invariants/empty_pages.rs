@@ -11,12 +11,14 @@
 
 use std::collections::BTreeMap;
 
-use watertable::client::{Record, SequenceNumber};
+use watertable_client::{Record, SequenceNumber};
 
 use super::windows::{self, Windows};
 use super::{judge, show};
-use crate::history::{Began, Empty, History, Micros, Reading, ShardStory};
-use crate::verdict::{Marks, Violation};
+use crate::{
+    history::{Began, Empty, History, Micros, Reading, ShardStory},
+    verdict::{Marks, Violation},
+};
 
 type Place<'a> = (&'a str, &'a str, &'a SequenceNumber);
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use watertable::model::Item;
+use watertable_core::model::Item;
 
 use crate::history::{
     Call, Change, Condition, History, Key, Micros, NEVER, Operation, StreamStory, WriteOutcome, written_by,

@@ -168,7 +168,7 @@ fn counted(
 
 #[cfg(test)]
 mod tests {
-    use watertable::client::StreamViewType;
+    use watertable_client::StreamViewType;
 
     use super::super::sample::{BOTH, DONE, KEY, KEYS, VIEWS, fails, history, item, passes, record};
     use super::*;

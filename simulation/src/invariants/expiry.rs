@@ -4,11 +4,13 @@
 //! to the requester." The node that checks the age may not be the one that issued the iterator; their clocks may
 //! differ.
 
-use watertable::model::limits::ITERATOR_LIFE_MS;
+use watertable_core::model::limits::ITERATOR_LIFE_MS;
 
 use super::judge;
-use crate::history::{History, Micros, Use};
-use crate::verdict::{Marks, Violation};
+use crate::{
+    history::{History, Micros, Use},
+    verdict::{Marks, Violation},
+};
 
 /// The error from rounding to milliseconds.
 const ROUNDED: Micros = 2_000;

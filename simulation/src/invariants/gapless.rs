@@ -12,12 +12,14 @@
 
 use std::collections::BTreeMap;
 
-use watertable::client::Record;
+use watertable_client::Record;
 
 use super::windows::{self, Windows};
 use super::{judge, show};
-use crate::history::{Began, History, Micros, Reading, ShardStory};
-use crate::verdict::{Marks, Violation};
+use crate::{
+    history::{Began, History, Micros, Reading, ShardStory},
+    verdict::{Marks, Violation},
+};
 
 /// Judges a run.
 pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
@@ -152,7 +154,7 @@ fn latest(
 
 #[cfg(test)]
 mod tests {
-    use watertable::client::StreamViewType;
+    use watertable_client::StreamViewType;
 
     use super::super::sample::{BOTH, DONE, KEYS, fails, history, item, passes, sequence};
     use super::*;

@@ -6,12 +6,14 @@
 //! enough; a stream and its shards may be gone once the stream was asked to end. A record's creation time gives its
 //! age, if no clock was set in the run. The trim horizon itself is never trimmed, even while it moves.
 
-use watertable::model::limits::ITERATOR_LIFE_MS;
+use watertable_core::model::limits::ITERATOR_LIFE_MS;
 
 use super::{judge, show};
-use crate::history::{Age, History, Reason, Refusal};
-use crate::machine::EPOCH_MS;
-use crate::verdict::{Marks, Violation};
+use crate::{
+    history::{Age, History, Reason, Refusal},
+    machine::EPOCH_MS,
+    verdict::{Marks, Violation},
+};
 
 /// How far clocks may differ that were not set, ms.
 const DRIFT_MS: u64 = 100;

@@ -5,12 +5,14 @@
 //! AWS, "Change data capture for DynamoDB Streams": the records of an item appear in the order of its changes; a write
 //! that changes nothing has no record. The event names are behaviour recorded from AWS.
 
-use watertable::client::{EventName, Record};
+use watertable_client::{EventName, Record};
 
 use super::chain::{self, Version};
 use super::{judge, show};
-use crate::history::{History, Key, StreamStory};
-use crate::verdict::{Marks, Violation};
+use crate::{
+    history::{History, Key, StreamStory},
+    verdict::{Marks, Violation},
+};
 
 /// Judges a run.
 pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
@@ -101,7 +103,7 @@ fn keyed(record: &Record) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
-    use watertable::client::StreamViewType;
+    use watertable_client::StreamViewType;
 
     use super::super::sample::{BOTH, KEY, KEYS, NEW, OLD, VIEWS, fails, history, item, passes};
     use super::*;

@@ -16,14 +16,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use watertable::model::Item;
+use watertable_core::model::Item;
 
 use super::evidence::{self, Image};
 use super::{judge, show};
-use crate::history::{
-    Call, Change, Condition, History, Key, Micros, NEVER, Operation, WriteOutcome, written_by,
+use crate::{
+    history::{Call, Change, Condition, History, Key, Micros, NEVER, Operation, WriteOutcome, written_by},
+    verdict::{Marks, Violation},
 };
-use crate::verdict::{Marks, Violation};
 
 /// The most operations searched per key: with the final scan, they must fit into the bits of a `u64`.
 const OPERATIONS_MAX: usize = 60;

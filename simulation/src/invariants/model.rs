@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use watertable::client::{EventName, Record, StreamViewType};
-use watertable::model::Item;
+use watertable_client::{EventName, Record, StreamViewType};
+use watertable_core::model::Item;
 
 use super::sample;
 use crate::history::{

@@ -1,14 +1,16 @@
 //! Tests all invariants with the model's histories: they accept correct ones, and report each kind of fault whenever it
 //! can be observed.
 
-use watertable::client::{EventName, Record, StreamViewType};
-use watertable::model::AttributeValue;
+use watertable_client::{EventName, Record, StreamViewType};
+use watertable_core::model::AttributeValue;
 
 use super::evidence::{self, Sure};
 use super::model::{self, Dice, Fault, Made, Model};
 use super::{chain, check_history, sample};
-use crate::history::{Change, History, Operation, StreamStory, name, written_by};
-use crate::verdict::Marks;
+use crate::{
+    history::{Change, History, Operation, StreamStory, name, written_by},
+    verdict::Marks,
+};
 
 const SEEDS: u64 = 300;
 

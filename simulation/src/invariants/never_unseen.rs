@@ -10,11 +10,13 @@
 
 use std::collections::BTreeMap;
 
-use watertable::client::{Record, SequenceNumber};
+use watertable_client::{Record, SequenceNumber};
 
 use super::{judge, show};
-use crate::history::History;
-use crate::verdict::{Marks, Violation};
+use crate::{
+    history::History,
+    verdict::{Marks, Violation},
+};
 
 type Place<'a> = (&'a str, &'a str, &'a SequenceNumber);
 

@@ -8,14 +8,16 @@
 
 use std::collections::BTreeMap;
 
-use watertable::client::SequenceNumber;
-use watertable::model::Item;
+use watertable_client::SequenceNumber;
+use watertable_core::model::Item;
 
 use super::chain::{self, Author, Version};
 use super::evidence::{self, Sure};
 use super::{judge, show};
-use crate::history::{Call, Change, History, Key, Micros, NEVER, Operation, WriteOutcome, written_by};
-use crate::verdict::{Marks, Violation};
+use crate::{
+    history::{Call, Change, History, Key, Micros, NEVER, Operation, WriteOutcome, written_by},
+    verdict::{Marks, Violation},
+};
 
 /// Judges a run.
 pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
@@ -245,8 +247,8 @@ impl Run<'_> {
 
 #[cfg(test)]
 mod tests {
-    use watertable::client::StreamViewType;
-    use watertable::model::AttributeValue;
+    use watertable_client::StreamViewType;
+    use watertable_core::model::AttributeValue;
 
     use super::super::sample::{BOTH, DONE, KEY, KEYS, NEW, VIEWS, fails, history, item, passes, record};
     use super::*;

@@ -26,13 +26,15 @@
 
 use std::collections::BTreeMap;
 
-use watertable::model::Item;
+use watertable_core::model::Item;
 
 use super::chain::{self, Author, Version};
 use super::evidence::{self, Image, Sure};
 use super::{judge, show};
-use crate::history::{Call, Change, Condition, History, Key, Operation, WriteOutcome, written_by};
-use crate::verdict::{Marks, Violation};
+use crate::{
+    history::{Call, Change, Condition, History, Key, Operation, WriteOutcome, written_by},
+    verdict::{Marks, Violation},
+};
 
 /// Judges a run.
 pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
@@ -278,7 +280,7 @@ impl<'a> Places<'a> {
 
 #[cfg(test)]
 mod tests {
-    use watertable::client::StreamViewType;
+    use watertable_client::StreamViewType;
 
     use super::super::sample::{BOTH, DONE, KEY, NEW, OLD, fails, history, item, passes};
     use super::*;

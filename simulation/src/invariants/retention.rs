@@ -10,12 +10,14 @@
 
 use std::{collections::BTreeMap, ops::Bound};
 
-use watertable::client::SequenceNumber;
+use watertable_client::SequenceNumber;
 
 use super::{judge, show};
-use crate::history::{Found, Glance, History, Micros, NEVER, Place, written_by};
-use crate::machine::EPOCH_MS;
-use crate::verdict::{Marks, Violation};
+use crate::{
+    history::{Found, Glance, History, Micros, NEVER, Place, written_by},
+    machine::EPOCH_MS,
+    verdict::{Marks, Violation},
+};
 
 /// The error in measuring the offset between two clocks, plus a clock's drift in a day.
 const CLOCKS: Micros = 2_000_000;

@@ -2,14 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use watertable::client::{EventName, Record, SequenceNumber, StreamViewType};
-use watertable::model::{AttributeValue, Item, KeyAttribute, KeySchema, KeyType, Number};
+use watertable_client::{EventName, Record, SequenceNumber, StreamViewType};
+use watertable_core::model::{AttributeValue, Item, KeyAttribute, KeySchema, KeyType, Number};
 
-use crate::history::{
-    Began, Call, Change, Condition, History, Key, Micros, NEVER, Operation, Reading, ShardStory, StreamStory,
-    TableStory, WriteOutcome, name,
+use crate::{
+    history::{
+        Began, Call, Change, Condition, History, Key, Micros, NEVER, Operation, Reading, ShardStory,
+        StreamStory, TableStory, WriteOutcome, name,
+    },
+    verdict::{Marks, Violation},
 };
-use crate::verdict::{Marks, Violation};
 
 /// The one key of most histories.
 pub const KEY: Key = Key { table: 0, id: 1, at: 0 };

@@ -7,11 +7,13 @@
 
 use std::collections::BTreeMap;
 
-use watertable::client::{Record, SequenceNumber};
+use watertable_client::{Record, SequenceNumber};
 
 use super::{chain, judge, show};
-use crate::history::{History, ShardStory, StreamStory};
-use crate::verdict::{Marks, Violation};
+use crate::{
+    history::{History, ShardStory, StreamStory},
+    verdict::{Marks, Violation},
+};
 
 /// Judges a run.
 pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {

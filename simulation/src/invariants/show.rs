@@ -1,7 +1,7 @@
 //! Formats facts for the messages of violations.
 
-use watertable::client::Record;
-use watertable::model::{AttributeValue, Item};
+use watertable_client::Record;
+use watertable_core::model::{AttributeValue, Item};
 
 use crate::history::{Call, Change, Key, Micros, NEVER, Operation, WriteOutcome};
 

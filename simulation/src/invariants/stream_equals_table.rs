@@ -6,12 +6,14 @@
 //! also on from the start must have a record for every key of the table. If records do not show the new image, the last
 //! record's event name shows whether there is an item.
 
-use watertable::client::EventName;
+use watertable_client::EventName;
 
 use super::chain;
 use super::{judge, show};
-use crate::history::History;
-use crate::verdict::{Marks, Violation};
+use crate::{
+    history::History,
+    verdict::{Marks, Violation},
+};
 
 /// Judges a run.
 pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
@@ -61,7 +63,7 @@ pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
 
 #[cfg(test)]
 mod tests {
-    use watertable::client::StreamViewType;
+    use watertable_client::StreamViewType;
 
     use super::super::sample::{BOTH, KEY, NEW, VIEWS, fails, history, item, passes};
     use super::*;

@@ -15,12 +15,14 @@
 
 use std::collections::BTreeMap;
 
-use watertable::model::Item;
+use watertable_core::model::Item;
 
 use super::evidence::{self, Sure};
 use super::{judge, show};
-use crate::history::{Call, Change, History, Micros, Operation, WriteOutcome, written_by};
-use crate::verdict::{Marks, Violation};
+use crate::{
+    history::{Call, Change, History, Micros, Operation, WriteOutcome, written_by},
+    verdict::{Marks, Violation},
+};
 
 /// Judges a run.
 pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {

@@ -9,14 +9,16 @@
 
 use std::collections::BTreeMap;
 
-use watertable::client::Record;
-use watertable::model::Item;
+use watertable_client::Record;
+use watertable_core::model::Item;
 
 use super::chain;
 use super::evidence;
 use super::{judge, show};
-use crate::history::{Call, History, Key, Operation, WriteOutcome, written_by};
-use crate::verdict::{Marks, Violation};
+use crate::{
+    history::{Call, History, Key, Operation, WriteOutcome, written_by},
+    verdict::{Marks, Violation},
+};
 
 /// Where an item was seen.
 #[derive(Clone, Copy)]
@@ -118,8 +120,8 @@ fn place_of(seen: Seen) -> String {
 
 #[cfg(test)]
 mod tests {
-    use watertable::client::StreamViewType;
-    use watertable::model::AttributeValue;
+    use watertable_client::StreamViewType;
+    use watertable_core::model::AttributeValue;
 
     use super::super::sample::{BOTH, KEY, NEW, VIEWS, fails, history, item, passes, record, stream};
     use super::*;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use watertable::client::SequenceNumber;
+use watertable_client::SequenceNumber;
 
 use super::chain::{self, Author, Version};
 use super::evidence::{self, Sure};

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use watertable::catalog::Catalog;
+use watertable_core::catalog::Catalog;
 
 use super::name;
 use crate::{

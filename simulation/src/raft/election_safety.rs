@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use watertable::{model::id::GroupId, node::Role};
+use watertable_core::model::id::GroupId;
+use watertable_engine::node::Role;
 
 use super::{Sight, name};
 use crate::verdict::{Marks, Violation};

@@ -9,7 +9,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use watertable::{model::id::GroupId, partition::ShardState};
+use watertable_core::{model::id::GroupId, partition::ShardState};
 
 use super::{Sight, index, name};
 use crate::verdict::{Marks, Violation};

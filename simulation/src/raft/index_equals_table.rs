@@ -8,7 +8,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
-use watertable::{
+use watertable_core::{
     catalog::{Catalog, Table},
     model::{IndexSchema, Item, Projected, codec::decode_item},
     partition::{IndexLocation, IndexSize, item_key, stored_item, table_range},
@@ -88,7 +88,7 @@ fn held(schema: &IndexSchema, item: &Item) -> Option<Item> {
 
 /// Compares the entries of an index with the items of its table; returns the size of the index.
 pub fn compare(schema: &IndexSchema, items: &Stored, entries: &Stored) -> Result<IndexSize, String> {
-    let corrupt = |error: watertable::model::Corrupt| error.to_string();
+    let corrupt = |error: watertable_core::model::Corrupt| error.to_string();
     let decode = |stored: &Bytes| decode_item(&stored_item(stored)).map_err(corrupt);
     let key_of = |item: &Item| {
         let key = schema.table.key_of_item(item).map_err(|error| error.to_string())?;
@@ -130,7 +130,7 @@ pub fn judge_size(counted: IndexSize, real: IndexSize) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
-    use watertable::model::{AttributeValue, KeyAttribute, KeySchema, KeyType, codec::encode_item};
+    use watertable_core::model::{AttributeValue, KeyAttribute, KeySchema, KeyType, codec::encode_item};
 
     use super::*;
     use crate::history::{Key, name};

@@ -1,7 +1,7 @@
 //! A partition counts its items as they are created and deleted: at the end, every replica's count is the number of
 //! items it has. The count is part of the partition's state, and the table's size is reported from it.
 
-use watertable::model::id::GroupId;
+use watertable_core::model::id::GroupId;
 
 use super::{Look, name};
 use crate::verdict::{Marks, Violation};

@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
-use watertable::{
+use watertable_core::{
     model::{format, id::GroupId, lookup},
     partition::{IndexLocation, Space, all_ranges, collection_bytes, collection_key, stored_item},
 };

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use watertable::model::id::{GroupId, Position};
+use watertable_core::model::id::{GroupId, Position};
 
 use super::{Hashed, Sight, index, name};
 use crate::verdict::{Marks, Violation};

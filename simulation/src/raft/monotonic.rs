@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use watertable::model::id::GroupId;
+use watertable_core::model::id::GroupId;
 
 use super::{Sight, index, name};
 use crate::verdict::{Marks, Violation};

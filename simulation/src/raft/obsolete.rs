@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use watertable::{
+use watertable_core::{
     catalog::{Partition, Reason},
     model::id::{GroupId, NodeId},
-    node::Role,
 };
+use watertable_engine::node::Role;
 
 use super::{Sight, name};
 use crate::verdict::{Marks, Violation};

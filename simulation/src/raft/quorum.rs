@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use watertable::model::id::{GroupId, NodeId};
+use watertable_core::model::id::{GroupId, NodeId};
 
 use super::{Committed, Sight, index, name};
 use crate::verdict::{Marks, Violation};

@@ -8,13 +8,13 @@ use std::{
 };
 
 use bytes::Bytes;
-use watertable::{
+use watertable_core::{
     catalog::Partition,
-    log,
     model::id::GroupId,
     partition::{all_ranges, table_range},
-    raft::PartitionState,
 };
+use watertable_log as log;
+use watertable_raft::PartitionState;
 
 use super::{Look, item_counts, name};
 use crate::{

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use watertable::log::Crash;
+use watertable_log::Crash;
 
 use super::World;
 use crate::{

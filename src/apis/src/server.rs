@@ -24,8 +24,8 @@ use watertable_engine::{
     feeds::Feeds,
     guard::Guard,
     node::{self, Node, Settings, StartError, StartedNode},
-    runtime::Environment,
 };
+use watertable_runtime::Environment;
 
 use crate::{console, grpc, lambda};
 

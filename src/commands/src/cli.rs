@@ -12,7 +12,7 @@
 /// Takes the place of the standard macro in all commands, so that none can forget to escape what it says.
 macro_rules! eprintln {
     ($($text:tt)*) => {
-        std::eprintln!("{}", $crate::terminal::escape::escape(&format!($($text)*)))
+        std::eprintln!("{}", watertable_terminal::escape::escape(&format!($($text)*)))
     };
 }
 
@@ -45,4 +45,4 @@ mod verify;
 
 pub use program::main;
 
-use crate::terminal::{Error, Global, Output, error, escape, global, json, key, output, time, view};
+use watertable_terminal::{Error, Global, Output, error, escape, global, json, key, output, time, view};

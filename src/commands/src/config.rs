@@ -4,11 +4,9 @@ use std::num::NonZero;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use watertable_engine::{
-    objects::{Location, S3Credentials},
-    runtime::KeySource,
-    tls::Invitation,
-};
+use watertable_net::tls::Invitation;
+use watertable_objects::{Location, S3Credentials};
+use watertable_runtime::KeySource;
 use watertable_wire::rpc::Secret;
 
 /// A node's configuration. Flags override the file; unknown keys of the file are refused.

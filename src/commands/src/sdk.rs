@@ -11,15 +11,14 @@ use http_body_util::Full;
 use hyper::{Request, Uri};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
+use watertable_client::Authorities;
 use watertable_core::access::Unsigned;
-use watertable_engine::{
-    http_client::{HttpAnswer, HttpClient, HttpError},
-    runtime::Environment,
-};
-use watertable_wire::{client::Authorities, rpc::SecureConnector};
+use watertable_net::http_client::{HttpAnswer, HttpClient, HttpError};
+use watertable_runtime::Environment;
+use watertable_wire::rpc::SecureConnector;
 
 pub(crate) use self::keys::{Keys, Profile};
-use crate::terminal::{Error, Global};
+use watertable_terminal::{Error, Global};
 
 pub(crate) const REGION: &str = "us-east-1";
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);

@@ -38,7 +38,6 @@ mod moves;
 mod options;
 mod placement;
 mod refusal;
-#[cfg(any(test, feature = "samples"))]
 mod samples;
 mod shard;
 mod split;

@@ -38,9 +38,8 @@ pub mod limits;
 pub mod lookup;
 pub mod name;
 pub mod number;
-#[cfg(any(test, feature = "samples"))]
-#[doc(hidden)]
-pub mod samples;
+#[cfg(test)]
+pub(crate) mod samples;
 mod transcode;
 mod unpack;
 pub mod value;

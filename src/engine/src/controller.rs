@@ -37,7 +37,9 @@ mod splits;
 mod voters;
 mod watchdog;
 
-use crate::{node::Node, raft};
+use watertable_raft as raft;
+
+use crate::node::Node;
 
 /// Starts the controller's tasks. They run until the node stops.
 pub fn start(node: &Node, timing: raft::Timing) {

@@ -53,8 +53,6 @@ mod shards;
 mod start;
 mod usage;
 
-pub use crate::archive::Keys as ArchiveKeys;
-pub use crate::raft::Role;
 pub use admission::Reservation;
 pub use archive::ArchiveSettings;
 pub use cluster::MemberState;
@@ -69,6 +67,8 @@ pub use routing::request::Vitals;
 pub use shards::{RecordsPage, ShardView};
 pub(crate) use shards::{ShardRef, StreamView};
 pub use start::{Settings, StartError, StartedNode, start};
+pub use watertable_archive::Keys as ArchiveKeys;
+pub use watertable_raft::Role;
 
 // For `feeds`, which reads logs, `controller`, `recovery` and `server`.
 pub use admission::{AdmissionControl, REQUEST_MEMORY_MAX};

@@ -20,7 +20,6 @@ use std::{
     sync::Arc,
 };
 
-use self::{replica::OfflineReplica, transactions::RecoveredCommit};
 use watertable_core::{
     catalog::{Catalog, Command, MemberCommand, Partition},
     model::{
@@ -29,14 +28,13 @@ use watertable_core::{
     },
     partition::entry::Encoder,
 };
+use watertable_log::{self as log, Log};
+use watertable_raft::{LogStore, PartitionMachine, Proposal};
+use watertable_runtime::{Environment, Identity};
+use watertable_storage::Items;
 
-use crate::{
-    log::{self, Log},
-    node::{CatalogMachine, StartError, io_error},
-    raft::{LogStore, PartitionMachine, Proposal},
-    runtime::{Environment, Identity},
-    storage::Items,
-};
+use self::{replica::OfflineReplica, transactions::RecoveredCommit};
+use crate::node::{CatalogMachine, StartError, io_error};
 pub use transactions::{PartialTransaction, TableKey, Transactions};
 
 /// A node's data directory, opened for recovery.

@@ -1,6 +1,5 @@
-//! What clients need: messages, connections, and the Rust client.
+//! What nodes and clients share: messages and connections.
 
 #![cfg_attr(not(test), warn(unreachable_pub, clippy::too_many_lines))]
 
-pub mod client;
 pub mod rpc;

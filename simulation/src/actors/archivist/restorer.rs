@@ -3,10 +3,8 @@
 use std::cell::Cell;
 
 use futures::TryStreamExt;
-use watertable::{
-    client::{BackupRestore, Client, Error, MomentRestore, Restore, RestoreStatus, Scan},
-    model::TableName,
-};
+use watertable_client::{BackupRestore, Client, Error, MomentRestore, Restore, RestoreStatus, Scan};
+use watertable_core::model::TableName;
 
 use super::{is_passing, read, source, until};
 use crate::{

@@ -2,12 +2,8 @@
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use watertable_core::model::TableName;
-use watertable_engine::{
-    guard::Guarded,
-    import::{self, Options, Source},
-    node::Error,
-    operations::files,
-};
+use watertable_engine::{guard::Guarded, node::Error, operations::files};
+use watertable_import::{self as import, Options, Source};
 
 use super::{
     items::{Response, respond},

@@ -28,8 +28,8 @@ use watertable_core::{
 use watertable_engine::{
     guard::{Guard, Guarded, Principal},
     node::Node,
-    tls::Invitation,
 };
+use watertable_net::tls::Invitation;
 use watertable_wire::rpc::{Remote, Secret};
 
 use super::{endpoint, services};

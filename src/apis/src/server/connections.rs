@@ -2,7 +2,7 @@
 //!
 //! Clients and other nodes use the same port. Every connection takes one of the files that the process may have open,
 //! which the log, the stores and calls to other nodes need, too. So connections have a limit of their own
-//! ([`Environment::connections_max`](watertable_engine::runtime::Environment)). When it is reached:
+//! ([`Environment::connections_max`](watertable_runtime::Environment)). When it is reached:
 //!
 //! - Connections that wait for no response are closed: first those without a successful request, then the longest idle. A
 //!   request waits for its response once it has arrived whole; before, it counts only for a moment ([`FRESH`]). A health

@@ -3,9 +3,9 @@
 use std::{path::PathBuf, time::Duration};
 
 use serde_json::{Value, json};
+use watertable_client::{AccessKey, AccessKeyChange, AccessKeySecret, Client, NewAccessKey, Options};
 use watertable_core::{model::TableName, stream::table_arn};
-use watertable_engine::runtime::{Identity, KeySource};
-use watertable_wire::client::{AccessKey, AccessKeyChange, AccessKeySecret, Client, NewAccessKey, Options};
+use watertable_runtime::{Identity, KeySource};
 
 use super::{
     Error, Global,

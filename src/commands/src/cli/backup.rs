@@ -9,8 +9,8 @@ use std::{
 
 use indicatif::HumanBytes;
 use serde_json::{Value, json};
+use watertable_client::{Backup, BackupStatus, Client, Kind, RecoveryWindow};
 use watertable_core::model::TableName;
-use watertable_wire::client::{Backup, BackupStatus, Client, Kind, RecoveryWindow};
 
 use super::{
     Error, Global, Output,

@@ -6,10 +6,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use serde_json::{Value, json};
 use tokio::time::Instant;
-use watertable_wire::{
-    client::{AuditEvent, Client, ClusterStatus},
-    rpc::wire::v1::{Finding, Health, Inventory, Severity},
-};
+use watertable_client::{AuditEvent, Client, ClusterStatus};
+use watertable_wire::rpc::wire::v1::{Finding, Health, Inventory, Severity};
 
 use super::{
     Error, Global,

@@ -4,10 +4,10 @@ use std::io::Write;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use watertable_core::model::TableName;
-use watertable_wire::client::{
+use watertable_client::{
     Client, Consumed, ConsumedBatch, Consumer, ConsumerPhase, ConsumerShard, ConsumerStart, OpenConsumer,
 };
+use watertable_core::model::TableName;
 
 use super::{
     Error, Global,

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use watertable_client::{self as client, Client, NewTable, TriggerFilters, TriggerSettings};
 use watertable_core::model::{AttributeName, KeyAttribute, KeySchema, KeyType, TableName};
 use watertable_engine::feeds::{FAILURES_PARTITION_KEY, FAILURES_SORT_KEY};
-use watertable_wire::client::{self, Client, NewTable, TriggerFilters, TriggerSettings};
 
 use super::{Error, time};
 

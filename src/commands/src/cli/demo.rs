@@ -14,11 +14,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use indicatif::ProgressBar;
 use tokio::time::{Instant, sleep};
-use watertable_core::model::{AttributeValue, Item, KeyAttribute, KeySchema, KeyType, TableName, id::NodeId};
-use watertable_engine::node::Node;
-use watertable_wire::client::{
+use watertable_client::{
     Client, Delivery, EventName, NewTable, Options, Record, Start, StreamViewType, Subscription, Table,
 };
+use watertable_core::model::{AttributeValue, Item, KeyAttribute, KeySchema, KeyType, TableName, id::NodeId};
+use watertable_engine::node::Node;
 
 use self::data::{attribute, fill, write};
 use super::{

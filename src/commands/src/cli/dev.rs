@@ -12,11 +12,11 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
+use watertable_client::{Client, Delivery, Record, Start, StreamViewType};
 use watertable_core::{
     delivery::{FunctionResponse, InvokeProtocol, ResponseContext, Verdict},
     stream as streams,
 };
-use watertable_wire::client::{Client, Delivery, Record, Start, StreamViewType};
 
 use super::{Error, json::Form, stream, tail::parse_start, view};
 

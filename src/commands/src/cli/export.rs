@@ -13,8 +13,8 @@ use std::{
 use flate2::{Compression, write::GzEncoder};
 use serde_json::json;
 use tokio::time::Instant;
+use watertable_client::{Client, Scan, Table};
 use watertable_core::model::TableName;
-use watertable_wire::client::{Client, Scan, Table};
 
 use super::{
     Error, Global,

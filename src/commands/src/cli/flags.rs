@@ -1,8 +1,9 @@
 //! Flags that several commands for items share.
 
-use super::json::Form;
 use serde_json::json;
-use watertable_wire::client::{ConsumedCapacity, ReturnConsumedCapacity};
+use watertable_client::{ConsumedCapacity, ReturnConsumedCapacity};
+
+use super::json::Form;
 
 /// The form of items in JSON.
 #[derive(Clone, Copy, Debug, clap::Args)]

@@ -10,8 +10,8 @@ use std::{
 
 use serde_json::json;
 use tokio::time::{Instant, sleep};
+use watertable_client::Credentials;
 use watertable_core::model::TableName;
-use watertable_wire::client::Credentials;
 
 use super::{
     Error, Global, Output,

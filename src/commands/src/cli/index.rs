@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use watertable_client::{Client, Index, IndexKind, IndexStatus, Kind, TableIndex};
 use watertable_core::model::{AttributeName, KeyAttribute, Projected, TableName};
-use watertable_wire::client::{Client, Index, IndexKind, IndexStatus, Kind, TableIndex};
 
 use super::{
     Error, key,

@@ -1,8 +1,8 @@
 //! `item`: reading and writing items.
 
 use serde_json::json;
+use watertable_client::{Client, ConsumedCapacity, ReadOptions, ReturnValues, WriteOptions, Written};
 use watertable_core::model::{Item, TableName};
-use watertable_wire::client::{Client, ConsumedCapacity, ReadOptions, ReturnValues, WriteOptions, Written};
 
 use super::flags::{CapacityFlag, FormFlag, capacity_json, tell_capacity};
 use super::{
@@ -295,11 +295,7 @@ impl WriteFlags {
         Ok(WriteOptions { condition, return_values, show_rejected, capacity })
     }
 
-    fn show(
-        &self,
-        output: Output,
-        written: Result<Written, watertable_wire::client::Error>,
-    ) -> Result<(), Error> {
+    fn show(&self, output: Output, written: Result<Written, watertable_client::Error>) -> Result<(), Error> {
         let form = self.form.form();
         match written {
             Ok(written) => show(output, form, "attributes", written.attributes, written.capacity),

@@ -10,11 +10,11 @@ use std::path::PathBuf;
 use indicatif::ProgressBar;
 use rejects::Rejects;
 use summary::Summary;
+use watertable_client::{Client, Index, IndexKind, NewTable};
 use watertable_core::model::{KeyAttribute, KeySchema, TableName};
-use watertable_engine::import::{
-    self, Column, ColumnType, Decimal, Encoding, Entry, Event, Options, Schema, Source,
+use watertable_import::{
+    self as import, Column, ColumnType, Decimal, Encoding, Entry, Event, Options, Schema, Source,
 };
-use watertable_wire::client::{Client, Index, IndexKind, NewTable};
 use writer::Writer;
 
 use super::{Error, Global, Output, global::PATIENCE, key, output::progress, table::Shape};

@@ -6,8 +6,8 @@ use std::pin::pin;
 
 use futures::{Stream, TryStreamExt};
 use serde_json::{Value, json};
+use watertable_client::{self as client, Client, ConsumedCapacity, IndexKind, Page, Query, Scan, Select};
 use watertable_core::model::{AttributeName, Item, TableName};
-use watertable_wire::client::{self, Client, ConsumedCapacity, IndexKind, Page, Query, Scan, Select};
 
 use super::{
     Error,

@@ -1,8 +1,8 @@
 //! The placeholders `#name` and `:value` of expressions, and updates that are built from clauses.
 
 use serde_json::value::RawValue;
+use watertable_client::{Client, Expression};
 use watertable_core::model::TableName;
-use watertable_wire::client::{Client, Expression};
 
 use super::{Error, json::Form};
 

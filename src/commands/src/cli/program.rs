@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use futures::future::LocalBoxFuture;
 use tokio::runtime::Builder;
+use watertable_bench as bench;
 
 use super::{
     Error, Global, access_key, apply, backup, cluster, consumer, demo, error,
@@ -13,7 +14,6 @@ use super::{
     node::{proxy, recover, serve},
     restore, sql, stream, table, trigger, verify,
 };
-use crate::bench;
 
 /// An open, self-hosted DynamoDB: tables with every change published in a stream.
 #[derive(Debug, clap::Parser)]

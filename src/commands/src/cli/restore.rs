@@ -3,10 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
+use watertable_client::{BackupRestore, Client, Kind, MomentRestore, RecoveryWindow, Restore, RestoreStatus};
 use watertable_core::model::TableName;
-use watertable_wire::client::{
-    BackupRestore, Client, Kind, MomentRestore, RecoveryWindow, Restore, RestoreStatus,
-};
 
 use super::{
     Error, Global, Output,

@@ -11,11 +11,11 @@ use rustyline::hint::Hinter;
 use rustyline::history::FileHistory;
 use rustyline::validate::{ValidationContext, ValidationResult, Validator};
 use rustyline::{Config, Context, Editor, Helper};
+use watertable_client::{Client, Statement};
 use watertable_core::{
     model::{AttributeValue, TableName},
     partiql,
 };
-use watertable_wire::client::{Client, Statement};
 
 use super::{
     Error, Global,

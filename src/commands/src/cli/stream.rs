@@ -1,8 +1,8 @@
 //! `stream`: turns streams on and off, and shows them. Following them is in `tail`.
 
 use serde_json::{Value, json};
+use watertable_client::{Client, Shard, Stream, StreamName, StreamStatus, StreamViewType};
 use watertable_core::model::TableName;
-use watertable_wire::client::{Client, Shard, Stream, StreamName, StreamStatus, StreamViewType};
 
 use super::{
     Error, Global,

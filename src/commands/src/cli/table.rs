@@ -6,8 +6,8 @@ use std::{
 };
 
 use serde_json::{Value, json};
+use watertable_client::{Client, Index, Kind, NewTable, Partition, StreamViewType, Table};
 use watertable_core::model::{AttributeName, KeyAttribute, KeySchema, TableName};
-use watertable_wire::client::{Client, Index, Kind, NewTable, Partition, StreamViewType, Table};
 
 use super::{
     Error, Global,

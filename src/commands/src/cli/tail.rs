@@ -5,7 +5,7 @@ use std::io::Write;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use watertable_wire::client::{self, Client, Delivery, EventName, Record, Start};
+use watertable_client::{self as client, Client, Delivery, EventName, Record, Start};
 
 use super::{
     Error, Global,
@@ -153,8 +153,9 @@ fn changes(form: Form, record: &Record) -> String {
 
 #[cfg(test)]
 mod tests {
+    use watertable_client::SequenceNumber;
+
     use super::*;
-    use watertable_wire::client::SequenceNumber;
 
     fn record(old: Option<&str>, new: Option<&str>) -> Record {
         let item = |text: &str| Form::Plain.parse(text).expect("a good item");

@@ -1,8 +1,8 @@
 //! `item transact`: writes or reads several items together.
 
 use serde_json::{Deserializer, Value, json, value::RawValue};
+use watertable_client::{Client, Expression, Transaction};
 use watertable_core::model::{Item, TableName};
-use watertable_wire::client::{Client, Expression, Transaction};
 
 use super::{
     Error, Global,

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use watertable_core::model::{TableName, id::TriggerId};
-use watertable_wire::client::{
+use watertable_client::{
     Client, FailedRecord, NewTrigger, Start, StartingPosition, Trigger, TriggerChange, TriggerShard,
 };
+use watertable_core::model::{TableName, id::TriggerId};
 
 use super::{
     Error, Global,

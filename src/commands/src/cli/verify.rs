@@ -11,10 +11,10 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use serde_json::json;
 use tokio::time::Instant;
-use watertable_core::model::{Item, ItemKey, KeySchema, TableName};
-use watertable_wire::client::{
+use watertable_client::{
     Client, Delivery, EventName, Record, Scan, SequenceNumber, Start, StreamViewType, Subscription,
 };
+use watertable_core::model::{Item, ItemKey, KeySchema, TableName};
 
 use super::{
     Error, Global,

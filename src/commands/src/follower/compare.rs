@@ -6,15 +6,13 @@ use futures::future::try_join_all;
 use serde_json::{Value, json, value::RawValue};
 use tokio::time::{Instant, sleep};
 use watertable_core::model::Item;
+use watertable_terminal::json::Form;
 
 use super::{
     POLL, State, Stop,
     scan::{self, Page, key_of},
 };
-use crate::{
-    sdk::{Sdk, list, parse},
-    terminal::json::Form,
-};
+use crate::sdk::{Sdk, list, parse};
 
 const KEYS_PER_CALL: usize = 100;
 /// The comparison ends early once this many items differ.

@@ -5,9 +5,8 @@
 use std::{cell::RefCell, collections::BTreeMap, process::Stdio};
 
 use serde_json::Value;
-use watertable_wire::client::Credentials;
-
-use crate::terminal::Error;
+use watertable_client::Credentials;
+use watertable_terminal::Error;
 
 /// A key, and its session token.
 type Session = (Credentials, Option<String>);

@@ -1,4 +1,4 @@
-//! Catalogs for tests, in the newest format.
+//! Catalogs for tests, in the newest format. Other packages' tests use them, too, so they are always compiled.
 
 use super::{Catalog, Command, LeaderReport, Options, Outcome};
 use crate::model::{

@@ -17,16 +17,14 @@ use watertable_core::{
         range_of, read_lock,
     },
 };
+use watertable_log::{self as log, Log};
+use watertable_raft::read_partition_state;
 
 use super::{
     OBJECT_BYTES,
     uploader::{Stop, Upload},
 };
-use crate::{
-    log::{self, Log},
-    node::Error,
-    raft::read_partition_state,
-};
+use crate::node::Error;
 
 /// The catalog hears of the progress after this many chunks at the latest.
 const CHUNKS_PER_REPORT: usize = 16;

@@ -3,12 +3,14 @@
 
 use std::collections::BTreeSet;
 
+use watertable_archive::read_manifest;
 use watertable_core::{
     catalog::archive::{ArchiveCommand, ManifestKind},
     model::format,
 };
+use watertable_objects::Error;
 
-use crate::{archive::read_manifest, node::Node, objects::Error};
+use crate::node::Node;
 
 /// The most records in one command.
 const RECORDS_MAX: usize = 50;

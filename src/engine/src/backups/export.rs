@@ -19,12 +19,11 @@ use watertable_core::{
 use xxhash_rust::xxh3::xxh3_128;
 
 pub(crate) use self::lines::Selection;
+use watertable_archive::{Increment, Reading};
+use watertable_objects::Store;
+
 use self::lines::{Line, Lines};
 use super::jobs::Run;
-use crate::{
-    archive::{Increment, Reading},
-    objects::Store,
-};
 
 /// A data file ends once it has about this many bytes, compressed.
 const FILE_BYTES: usize = 16 << 20;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use futures::{StreamExt, stream};
 use tokio::time::sleep;
+use watertable_archive::Items;
 use watertable_core::{
     catalog::archive::{Failure, Target},
     model::{
@@ -14,10 +15,7 @@ use watertable_core::{
 };
 
 use super::{RETRY_DELAY, jobs::Run};
-use crate::{
-    archive::Items,
-    node::{Error, Fill},
-};
+use crate::node::{Error, Fill};
 
 /// How many entries are under way at once.
 const REQUESTS_MAX: usize = 4;

@@ -2,12 +2,10 @@
 
 use tokio::sync::mpsc;
 use watertable_core::catalog::archive::{Failure, Import, JobProgress};
+use watertable_import::StrictReader;
+use watertable_objects::{Object, PAGE_OBJECTS, Store};
 
 use super::{OBJECT_BYTES, fill::Filler, jobs::Run};
-use crate::{
-    import::StrictReader,
-    objects::{Object, PAGE_OBJECTS, Store},
-};
 
 /// How many bad entries of an import are logged.
 const LOGGED_MAX: u64 = 20;

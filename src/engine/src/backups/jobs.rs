@@ -8,18 +8,16 @@ use std::{
 
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::sleep;
+use watertable_archive::{Items, Snapshot};
 use watertable_core::catalog::{
     Catalog,
     archive::{ArchiveCommand, Failure, Job, JobProgress, RecordId, Task},
 };
+use watertable_objects::{self as objects, Store};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{RETRY_DELAY, export, import, restore};
-use crate::{
-    archive::{Items, Snapshot},
-    node::{Error, Node},
-    objects::{self, Store},
-};
+use crate::node::{Error, Node};
 
 const RUNNING_MAX: usize = 2;
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);

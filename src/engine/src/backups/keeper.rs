@@ -22,13 +22,11 @@ use watertable_core::{
         id::{GroupId, HistoryId},
     },
 };
+use watertable_objects::{Error, PAGE_OBJECTS, Store};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{RETRY_DELAY, discover, jobs};
-use crate::{
-    node::Node,
-    objects::{Error, PAGE_OBJECTS, Store},
-};
+use crate::node::Node;
 
 /// Older manifests are kept in case the newest is damaged.
 const MANIFESTS_KEPT: usize = 3;

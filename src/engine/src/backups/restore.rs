@@ -1,12 +1,12 @@
 //! Restores a table, piece by piece. Each item is written once, so another leader can repeat a piece.
 
+use watertable_archive::Reading;
 use watertable_core::{
     archive::Share,
     catalog::archive::{Failure, Restore},
 };
 
 use super::{fill::Filler, jobs::Run};
-use crate::archive::Reading;
 
 pub(super) async fn run(run: &Run<'_>, restore: &Restore) -> Result<(), Failure> {
     let cut = restore.cut.recipe.as_ref().zip(restore.cut.time_ms);

@@ -20,12 +20,10 @@ use watertable_core::{
     model::id::{GroupId, HistoryId},
     partition::HistoryStart,
 };
+use watertable_objects::{self as objects, Store};
 
 use super::{RETRY_DELAY, bases, chunks};
-use crate::{
-    node::{Error, Node, Replica},
-    objects::{self, Store},
-};
+use crate::node::{Error, Node, Replica};
 
 /// How often to look for work: usually, and while somebody waits for it.
 const TICK: Duration = Duration::from_millis(500);

@@ -6,12 +6,10 @@ use std::{collections::BTreeMap, time::Duration};
 use bytes::Bytes;
 use tokio::time::sleep;
 use watertable_core::{archive::marker_path, catalog::archive::ArchiveCommand, model::id::HistoryId};
+use watertable_objects as objects;
 
 use super::RETRY_DELAY;
-use crate::{
-    node::{Node, Replica, log_retention_ms},
-    objects,
-};
+use crate::node::{Node, Replica, log_retention_ms};
 
 const BACKLOG_TICK: Duration = Duration::from_secs(1);
 

@@ -4,9 +4,9 @@ use std::{collections::BTreeSet, time::Duration};
 
 use tokio::time::Instant;
 use watertable_core::model::id::NodeId;
+use watertable_raft::{Role, Status};
 
 use super::voters::{self, MembershipChange};
-use crate::raft::{Role, Status};
 
 /// A group may sleep after this long without a new entry. Waking it costs as much as one heartbeat.
 const SLEEP_DELAY: Duration = Duration::from_millis(400);

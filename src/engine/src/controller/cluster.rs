@@ -7,9 +7,10 @@ use watertable_core::{
     catalog::{CATALOG_VOTERS_MAX, Catalog, Command, Partition, SplitCommand, target_group_size},
     model::{format, id::NodeId},
 };
+use watertable_raft::Status;
 
 use super::{groups::change_membership, leaving, voters::MembershipChange};
-use crate::{node::Node, raft::Status};
+use crate::node::Node;
 
 /// A learner becomes a voter of the catalog once it lags by at most this many entries.
 const LAG_MAX: u64 = 4;

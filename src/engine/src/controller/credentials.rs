@@ -6,13 +6,11 @@ use watertable_core::{
     catalog::{AccessCommand, Command, Rotation},
     model::format,
 };
+use watertable_net::tls::{Certificate, CertificateSource, Tls, new_authority};
+use watertable_runtime::write_bytes;
 use watertable_wire::rpc::host_of;
 
-use crate::{
-    node::{Error, Node},
-    runtime::write_bytes,
-    tls::{Certificate, CertificateSource, Tls, new_authority},
-};
+use crate::node::{Error, Node};
 
 /// How often the certificate's files are read, and the pause after a failure.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

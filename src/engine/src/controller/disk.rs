@@ -4,11 +4,9 @@
 
 use tokio::{sync::oneshot, time::Duration};
 use watertable_core::{catalog::Partition, model::id::NodeId};
+use watertable_storage::{Reclaimed, Trouble};
 
-use crate::{
-    node::Node,
-    storage::{Reclaimed, Trouble},
-};
+use crate::node::Node;
 
 /// Pause between two checks for garbage in the item store, and between two steps of reclaiming it.
 const ITEMS_PAUSE: Duration = Duration::from_secs(1);

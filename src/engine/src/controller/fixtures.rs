@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 
 use watertable_core::model::id::{NodeId, Position};
-
-use crate::raft::{Role, Status};
+use watertable_raft::{Role, Status};
 
 pub(crate) fn nodes(ids: &[u64]) -> BTreeSet<NodeId> {
     ids.iter().copied().map(NodeId).collect()

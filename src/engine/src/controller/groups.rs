@@ -11,16 +11,14 @@ use watertable_core::{
     catalog::{Catalog, Command, MoveCommand, Partition},
     model::id::{GroupId, NodeId},
 };
+use watertable_raft::{Group, Status};
 use watertable_wire::rpc::wire::peer::{Quiet, message::Body};
 
 use super::{
     actions::{Action, GroupTracker, GroupView, TransferReason},
     voters::MembershipChange,
 };
-use crate::{
-    node::{Node, Replica},
-    raft::{Group, Status},
-};
+use crate::node::{Node, Replica};
 
 /// While this many groups are awake without work, few more are woken. When a node dies or starts, thousands may lack a
 /// leader; all their elections at once would take longer than an election may take, and never end.

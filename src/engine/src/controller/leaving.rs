@@ -11,9 +11,10 @@ use watertable_core::{
         id::{GroupId, NodeId},
     },
 };
+use watertable_raft::Status;
 
 use super::{groups::change_membership, voters::MembershipChange};
-use crate::{node::Node, raft::Status};
+use crate::node::Node;
 
 /// A node may replace the leaving one as a voter if it lags by at most this many entries.
 const LAG_MAX: u64 = 4;

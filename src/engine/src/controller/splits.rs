@@ -15,12 +15,10 @@ use watertable_core::{
     model::id::{GroupId, NodeId},
     partition::{Control, Decision, TransactionStep, former_decisions, recount},
 };
+use watertable_raft::read_partition_state;
 
 use super::scan::scan;
-use crate::{
-    node::{Error, Node, Replica, SealRequest, lacks_first_base, leader_report},
-    raft::read_partition_state,
-};
+use crate::node::{Error, Node, Replica, SealRequest, lacks_first_base, leader_report};
 
 /// How long a partition refuses new locks, at most. Transactions that it refuses are retried for twice as long.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);

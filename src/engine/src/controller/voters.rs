@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 
 use watertable_core::model::id::NodeId;
-
-use crate::raft::Status;
+use watertable_raft::Status;
 
 /// A partition's learner becomes a voter once it lags by at most this many entries, so that it does not delay commits.
 const LAG_MAX: u64 = 16;

@@ -10,11 +10,9 @@ use std::{collections::BTreeMap, time::Duration};
 
 use tokio::time::Instant;
 use watertable_core::model::id::GroupId;
+use watertable_raft as raft;
 
-use crate::{
-    node::{Node, Replica},
-    raft,
-};
+use crate::node::{Node, Replica};
 
 /// How long a leader may go without serving or making progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);

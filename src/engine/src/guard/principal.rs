@@ -5,8 +5,7 @@ use watertable_core::{
     access::signature::{self, Fault},
     catalog::{Catalog, SecretText},
 };
-
-use crate::tls::Invitation;
+use watertable_net::tls::Invitation;
 
 /// An authenticated caller.
 #[derive(Clone, Debug, PartialEq, Eq)]

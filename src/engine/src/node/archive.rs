@@ -13,20 +13,18 @@ use std::{
 };
 
 use tokio::{sync::watch, time::Instant};
+use watertable_archive::{Keys, wrapped};
 use watertable_core::{
     catalog::{Command, Outcome, archive::ArchiveCommand},
     health::ArchiveReport,
     model::limits::RETENTION_MS,
 };
+use watertable_objects::{self as objects, Layered, Store};
+use watertable_runtime::Environment;
 
 use self::remote::Remote;
 use super::{Error, Node, routing::request::GetCondition, shards::offload::ChunkCache};
-use crate::{
-    archive::{Keys, wrapped},
-    objects::{self, Layered, Store},
-    runtime::Environment,
-    telemetry::{duration_gauge, gauge, unlabelled},
-};
+use crate::telemetry::{duration_gauge, gauge, unlabelled};
 
 /// How long a failure of the store is reported. What has failed is repeated sooner.
 const FAILURE_SHOWN: Duration = Duration::from_secs(10);

@@ -12,13 +12,13 @@ use watertable_core::{
         id::{GroupId, Position},
     },
 };
+use watertable_log::Log;
+use watertable_raft::{
+    Group, Header, LogPoint, LoggedMembers, Payload, Proposal, SnapshotSender, Spool, StateMachine,
+};
+use watertable_storage::CatalogStore;
 
 use super::Error;
-use crate::{
-    log::Log,
-    raft::{Group, Header, LogPoint, LoggedMembers, Payload, Proposal, SnapshotSender, Spool, StateMachine},
-    storage::CatalogStore,
-};
 
 /// What is stored for the catalog.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

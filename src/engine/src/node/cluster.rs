@@ -14,6 +14,9 @@ use watertable_core::{
     health::{ClusterView, Health, NodeReport, ReplicaReport, assess},
     model::id::{GroupId, NodeId, Position, TableId, TriggerId},
 };
+use watertable_log as log;
+use watertable_raft::{Group, PartitionState, Status};
+use watertable_storage::aside;
 use watertable_wire::rpc::is_one_machine;
 
 use super::{
@@ -25,11 +28,8 @@ use super::{
         request::{GetCondition, GetFunctionCalls, GetInventory, GetLoad, GetVitals, Vitals},
     },
 };
-use crate::{
-    log,
-    raft::{Group, PartitionState, Status},
-    storage::aside,
-    telemetry::{FunctionCall, LoadSample, SAMPLE_MS, duration_gauge, gauge, render_process, unlabelled},
+use crate::telemetry::{
+    FunctionCall, LoadSample, SAMPLE_MS, duration_gauge, gauge, render_process, unlabelled,
 };
 
 /// The health of more partitions than this is not assessed on the threads of Raft.

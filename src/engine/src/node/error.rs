@@ -7,8 +7,7 @@ use watertable_core::{
     partition::{self, CancelReason},
     stream,
 };
-
-use crate::raft;
+use watertable_raft as raft;
 
 /// Why a request failed. The five kinds differ in what the caller does next.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]

@@ -7,8 +7,9 @@
 
 use std::{io, path::Path, time::Duration};
 
+use watertable_runtime::{Environment, read_json, write_json};
+
 use super::Node;
-use crate::runtime::{Environment, read_json, write_json};
 
 const FILE: &str = "generation.json";
 /// How often it is incremented. A more recent copy than this may go undetected.

@@ -19,6 +19,11 @@ use watertable_core::{
         id::{GroupId, NodeId, TableId},
     },
 };
+use watertable_log::Log;
+use watertable_net::{http_client::HttpClient, peers::Peers, tls::Tls};
+use watertable_raft::{Group, Role, Throttle};
+use watertable_runtime::{Clock, Environment, Identity, Pulse, Readiness, Tasks};
+use watertable_storage::Items;
 use watertable_wire::rpc::Secrets;
 
 use super::{
@@ -29,15 +34,6 @@ use super::{
     replica::{handle::Replica, reporter::Reporter, rest::RestingReplicas},
     routing::{transactions::RecentTokens, turns::TurnGranter},
     shards::follow::{IndexFeeds, ServedReaders},
-};
-use crate::{
-    http_client::HttpClient,
-    log::Log,
-    peers::Peers,
-    raft::{Group, Role, Throttle},
-    runtime::{Clock, Environment, Identity, Pulse, Readiness, Tasks},
-    storage::Items,
-    tls::Tls,
 };
 
 /// A running node. Cheap to clone.

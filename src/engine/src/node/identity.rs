@@ -6,13 +6,11 @@ use hmac::{Hmac, Mac};
 use sha2::Sha256;
 use tokio::sync::watch;
 use watertable_core::{catalog::Catalog, model::id::NodeId};
+use watertable_net::peers::LocalNode;
+use watertable_runtime::{self as runtime, Environment, Identity, Joining};
 use watertable_wire::rpc::{Secret, Secrets, wire::peer::JoinRequest};
 
 use super::{Node, Settings, StartError, start::io_error};
-use crate::{
-    peers::LocalNode,
-    runtime::{self, Environment, Identity, Joining},
-};
 
 /// The node's identity: loaded from its data directory, received on joining, or new for a new cluster. A new one is saved.
 pub(super) async fn load_or_create(

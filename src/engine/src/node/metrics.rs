@@ -6,12 +6,10 @@ use std::{
 };
 
 use watertable_core::{delivery::Verdict, partition::ItemWriteOutput, stream::Record};
+use watertable_log::WriteBatch;
 
 use super::{Error, routing::request::Vitals};
-use crate::{
-    log::WriteBatch,
-    telemetry::{FunctionCalls, Histogram, LoadHistory, OperationCounts, counter, unlabelled},
-};
+use crate::telemetry::{FunctionCalls, Histogram, LoadHistory, OperationCounts, counter, unlabelled};
 
 /// A node's counters.
 #[derive(Default)]

@@ -24,10 +24,10 @@ use watertable_core::{
     catalog::{Catalog, Command, MoveCommand, Partition, Stream, Table},
     model::{format, id::GroupId},
 };
+use watertable_raft::Timing;
 
 use self::removal::Removal;
 use super::{Node, Replica, replica::rest};
-use crate::raft::Timing;
 
 /// Delay before retrying to start or remove a replica.
 const RETRY_DELAY: Duration = Duration::from_millis(500);

@@ -38,6 +38,10 @@ use watertable_core::{
         entry, evaluate, evaluate_step, lock_of, table_range,
     },
 };
+use watertable_log::Log;
+use watertable_raft::{Group, Leadership, PartitionState, PendingProposal, ProposeError, SharedCalls};
+use watertable_runtime::{Environment, Tasks, reached};
+use watertable_storage::Items;
 
 use self::{
     dedup::{Deduplicator, InheritedCalls, WriteResult},
@@ -47,12 +51,6 @@ use self::{
     term::{Term, has_logged_indexes},
 };
 use super::{Error, Metrics, archive::partitions::lacks_first_base, shards::follow::IndexFeeds};
-use crate::{
-    log::Log,
-    raft::{Group, Leadership, PartitionState, PendingProposal, ProposeError, SharedCalls},
-    runtime::{Environment, Tasks, reached},
-    storage::Items,
-};
 
 /// The longest that the loop evaluates writes without yielding: other tasks must run, heartbeats among them.
 const EVALUATION_MAX: Duration = Duration::from_millis(5);

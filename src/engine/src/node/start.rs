@@ -16,6 +16,18 @@ use watertable_core::{
     expression,
     model::id::{GroupId, NodeId},
 };
+use watertable_log::{self as log, Log};
+use watertable_net::{
+    http_client::{DeniedAddresses, HttpClient},
+    peers::{LocalNode, Peers},
+    tls::{CertificateSource, Invitation, SECRET_LEN_MIN, Tls},
+};
+use watertable_raft::{self as raft, Group, LogStore, Throttle};
+use watertable_runtime::{
+    Clock, DataKeyError, Environment, Identity, JoinError, Listening, MasterKeys, Milliseconds, Other, Pulse,
+    Readiness, Tasks, encryption_of,
+};
+use watertable_storage as storage;
 use watertable_wire::rpc::{Io, Secret, stands_for_all};
 
 use super::{
@@ -33,18 +45,6 @@ use super::{
         reporter::{self, Reporter},
     },
     shards::{offload, trimmer},
-};
-use crate::{
-    http_client::{DeniedAddresses, HttpClient},
-    log::{self, Log},
-    peers::{LocalNode, Peers},
-    raft::{self, Group, LogStore, Throttle},
-    runtime::{
-        Clock, DataKeyError, Environment, Identity, JoinError, Listening, MasterKeys, Milliseconds, Other,
-        Pulse, Readiness, Tasks, encryption_of,
-    },
-    storage,
-    tls::{CertificateSource, Invitation, SECRET_LEN_MIN, Tls},
 };
 
 /// The settings of a node.

@@ -5,10 +5,11 @@ use watertable_core::{
     catalog::{AccessCommand, AccessKey, AuditEvent, Command, KeyChange, Refusal, SecretText},
     model::format,
 };
+use watertable_net::tls::Invitation;
 use watertable_wire::rpc::Secret;
 
 use super::invalid;
-use crate::{guard::Guarded, node::Error, tls::Invitation};
+use crate::{guard::Guarded, node::Error};
 
 /// Marks an id as one of ours.
 const ID_PREFIX: &str = "WT";

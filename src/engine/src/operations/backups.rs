@@ -15,6 +15,7 @@ use watertable_core::{
     model::{TableName, format, id::HistoryId, limits::ARCHIVE_RETENTION_MS},
     stream::table_in_arn,
 };
+use watertable_objects as objects;
 
 use super::{
     cut_to_page, invalid, page_size,
@@ -24,7 +25,6 @@ use crate::{
     backups::discover,
     guard::Guarded,
     node::{Error, Node},
-    objects,
 };
 
 /// Most backups in a page.

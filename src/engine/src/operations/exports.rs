@@ -11,6 +11,7 @@ use watertable_core::{
     model::{KeySchema, TableName, format, id::TableId, limits::RETENTION_MS},
     stream::table_in_arn,
 };
+use watertable_objects::is_valid_path;
 
 use super::{
     backups::{current_catalog, parse_arn},
@@ -19,7 +20,7 @@ use super::{
     restores::{latest_ms, recovery_is_off, start_job, windows_of},
     tables,
 };
-use crate::{backups::Selection, guard::Guarded, node::Error, objects::is_valid_path};
+use crate::{backups::Selection, guard::Guarded, node::Error};
 
 /// The shortest period of an incremental export: 15 minutes, or this many intervals of the archive if that is less.
 const PERIOD_MS_MIN: u64 = 15 * 60 * 1000;

@@ -5,11 +5,11 @@ use std::io;
 
 use bytes::Bytes;
 use watertable_core::model::codec;
+use watertable_import::{Column, Duplicates, Entry, Event, Limits, Options, Source};
 
 use super::{invalid, tables};
 use crate::{
     guard::{Guarded, Verb},
-    import::{Column, Duplicates, Entry, Event, Limits, Options, Source},
     node::Error,
 };
 

@@ -18,13 +18,11 @@ use watertable_core::{
     },
     stream::last_before,
 };
+use watertable_log::Log;
+use watertable_raft::{are_items_ahead, read_partition_state};
+use watertable_storage::{self as storage, Items};
 
-use crate::{
-    log::Log,
-    node::time_of,
-    raft::{are_items_ahead, read_partition_state},
-    storage::{self, Items},
-};
+use crate::node::time_of;
 
 /// Bytes of log that are read at once.
 const READ_BYTES: usize = 2 * 1024 * 1024;

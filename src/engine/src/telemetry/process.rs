@@ -1,7 +1,8 @@
 //! Metrics of the process.
 
+use watertable_platform::process_usage;
+
 use super::{counter, gauge, unlabelled};
-use crate::platform::process_usage;
 
 /// Version, memory, CPU time and open files. What the system does not tell is left out. Reads files, so it may block.
 pub(crate) fn render_process() -> String {

@@ -8,7 +8,7 @@ use watertable_core::model::AttributeName;
 use super::*;
 use samples::{SAMPLE, items, nested_lists, sample, values, wire_byte};
 
-use watertable_core::model::samples;
+use watertable_testing::samples;
 
 /// The message as prost would generate it.
 #[derive(Clone, PartialEq, prost::Message)]

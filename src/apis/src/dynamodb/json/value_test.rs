@@ -7,7 +7,7 @@ use watertable_core::model::{AttributeName, AttributeValue, codec};
 use super::*;
 use crate::dynamodb::json::{Fault, List, Map, parse};
 
-use watertable_core::model::samples;
+use watertable_testing::samples;
 
 fn read(json: &str) -> Result<AttributeValue, Error> {
     let body = format!(r#"{{"a":{json}}}"#);

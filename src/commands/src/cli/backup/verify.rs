@@ -3,11 +3,9 @@
 use std::{path::PathBuf, time::Duration};
 
 use serde_json::{Value, json};
-use watertable_engine::{
-    archive::{Finding, Keys, Subject, verify, wrapped},
-    objects::Store,
-    runtime::{Environment, KeySource},
-};
+use watertable_archive::{Finding, Keys, Subject, verify, wrapped};
+use watertable_objects::Store;
+use watertable_runtime::{Environment, KeySource};
 
 use crate::{
     cli::{

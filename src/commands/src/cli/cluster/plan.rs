@@ -5,10 +5,8 @@ use std::time::Duration;
 use indicatif::HumanBytes;
 use serde_json::{Value, json};
 use tokio::time::Instant;
-use watertable_wire::{
-    client::{Client, ClusterPlan, Kind},
-    rpc::wire::v1::{PlanObstacle, PlanSplit, PlanStep},
-};
+use watertable_client::{Client, ClusterPlan, Kind};
+use watertable_wire::rpc::wire::v1::{PlanObstacle, PlanSplit, PlanStep};
 
 use crate::cli::{
     Error,

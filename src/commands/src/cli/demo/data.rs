@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 use tokio::time::sleep;
+use watertable_client::{BatchWrite, Client, Kind, Table, WriteOptions};
 use watertable_core::model::{AttributeName, AttributeValue, Item, Number, TableName};
-use watertable_wire::client::{BatchWrite, Client, Kind, Table, WriteOptions};
 
 use super::{Board, PARTITIONS};
 use crate::cli::Error;

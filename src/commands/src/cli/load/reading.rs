@@ -4,7 +4,7 @@ use std::io;
 
 use indicatif::ProgressBar;
 use tokio::sync::{mpsc, oneshot};
-use watertable_engine::import::{self, Entry, Event, Options, Source};
+use watertable_import::{self as import, Entry, Event, Options, Source};
 
 use super::writer::weight;
 use crate::cli::Error;

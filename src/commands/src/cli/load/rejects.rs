@@ -3,7 +3,7 @@
 use std::{fs::File, io::Write, path::PathBuf, sync::Arc};
 
 use indicatif::ProgressBar;
-use watertable_engine::import::Origin;
+use watertable_import::Origin;
 
 use crate::cli::Error;
 

@@ -5,7 +5,7 @@ use std::io;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use watertable_core::model::{ItemKey, TableName};
-use watertable_engine::import::{Change, Column, Duplicates};
+use watertable_import::{Change, Column, Duplicates};
 
 use crate::cli::{
     Output,

@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::task::JoinSet;
+use watertable_client::{self as client, BatchWrite, Client, Table};
 use watertable_core::model::{
     AttributeName, AttributeValue, Item, ItemKey, TableName, limits::BATCH_WRITE_ITEMS_MAX,
 };
-use watertable_engine::import::{Change, Origin};
-use watertable_wire::client::{self, BatchWrite, Client, Table};
+use watertable_import::{Change, Origin};
 
 use super::{rejects::Rejects, summary::Summary};
 use crate::cli::Error;

@@ -2,15 +2,14 @@
 
 use std::{collections::BTreeMap, num::NonZero, time::Duration};
 
+use watertable_archive::Keys;
 use watertable_core::model::limits::RETENTION_MS;
-use watertable_engine::{
-    archive::Keys,
-    node::ArchiveSettings,
-    objects::{self, Location, S3Credentials, S3Settings, Store},
-    runtime::{Environment, KeySource, KeySourceError},
-};
+use watertable_engine::node::ArchiveSettings;
+use watertable_objects::{self as objects, Location, S3Credentials, S3Settings, Store};
+use watertable_runtime::{Environment, KeySource, KeySourceError};
+use watertable_terminal::time::parse_duration;
 
-use crate::{cli::Error, config::Config, terminal::time::parse_duration};
+use crate::{cli::Error, config::Config};
 
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 const INTERVAL_MAX: Duration = Duration::from_secs(3600);

@@ -9,7 +9,7 @@ use axum::{Router, http::StatusCode};
 use bytes::Bytes;
 use futures::future::join_all;
 use tokio::net::TcpListener;
-use watertable_engine::http_client::HttpClient;
+use watertable_net::http_client::HttpClient;
 use watertable_wire::rpc::TcpConnector;
 
 use crate::{cli::Error, config::Config};

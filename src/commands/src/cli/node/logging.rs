@@ -19,8 +19,26 @@ use crate::cli::{
     escape::{Escaping, escape},
 };
 
-/// The packages of the program. Log lines name the package and the module that they are from.
+/// The packages of version 0.3; [`MOVED`] leads to the others. Log lines name the package and the module that they are from.
 const PACKAGES: [&str; 5] = ["core", "wire", "engine", "apis", "commands"];
+/// Modules that are in other packages than in version 0.3: their targets there, and their targets now.
+const MOVED: [(&str, &str); 15] = [
+    ("watertable_commands::bench", "watertable_bench"),
+    ("watertable_commands::terminal", "watertable_terminal"),
+    ("watertable_engine::archive", "watertable_archive"),
+    ("watertable_engine::encryption", "watertable_encryption"),
+    ("watertable_engine::http_client", "watertable_net::http_client"),
+    ("watertable_engine::import", "watertable_import"),
+    ("watertable_engine::log", "watertable_log"),
+    ("watertable_engine::objects", "watertable_objects"),
+    ("watertable_engine::peers", "watertable_net::peers"),
+    ("watertable_engine::platform", "watertable_platform"),
+    ("watertable_engine::raft", "watertable_raft"),
+    ("watertable_engine::runtime", "watertable_runtime"),
+    ("watertable_engine::storage", "watertable_storage"),
+    ("watertable_engine::tls", "watertable_net::tls"),
+    ("watertable_wire::client", "watertable_client"),
+];
 /// What else logs.
 const OTHER_TARGETS: [&str; 12] = [
     "audit", "axum", "fjall", "h2", "hyper", "lsm_tree", "mio", "openraft", "rustls", "sled", "tonic",
@@ -87,7 +105,13 @@ impl<'a> Filter<'a> {
         }
         // Audit events are logged at any level, unless the filter says `audit=off`.
         let mut directives = vec!["audit=info".to_owned()];
-        directives.extend(known.into_iter().flat_map(in_any_package));
+        let mut own: Vec<String> = known.into_iter().flat_map(in_any_package).collect();
+        // Of two directives for one target the last counts, and that must be the one that was more specific.
+        own.sort_by_key(|directive| split_level(directive).0.len());
+        for directive in own {
+            directives.extend(in_moved_modules(&directive));
+            directives.push(directive);
+        }
         // Silence openraft: we log what matters ourselves.
         directives.extend(["openraft=off", "sled=warn", "fjall=warn", "lsm_tree=warn"].map(str::to_owned));
         let targets = directives.join(",").parse();
@@ -104,10 +128,15 @@ fn is_known(word: &str) -> bool {
     !word.contains('[') && (is_module || word.contains('=') || word.parse::<LevelFilter>().is_ok())
 }
 
+/// The target of a directive, and the rest: `=` and a level, or nothing.
+fn split_level(directive: &str) -> (&str, &str) {
+    directive.split_at(directive.find('=').unwrap_or(directive.len()))
+}
+
 /// The directives for a word, so that nobody has to know which package a module is in.
 fn in_any_package(word: &str) -> Vec<String> {
     let Some(module) = word.strip_prefix("watertable::") else { return vec![word.to_owned()] };
-    let (path, level) = module.split_at(module.find('=').unwrap_or(module.len()));
+    let (path, level) = split_level(module);
     if path == "api" || path.starts_with("api::") {
         // The module of version 0.1 that held the protocols and the operations.
         return vec![format!("watertable_apis{level}"), format!("watertable_engine::operations{level}")];
@@ -118,6 +147,16 @@ fn in_any_package(word: &str) -> Vec<String> {
         directives.push(format!("watertable_engine::peers{level}"));
     }
     directives
+}
+
+/// The directives for the moved modules that a directive selects by their targets of version 0.3. Targets are prefixes.
+fn in_moved_modules(directive: &str) -> Vec<String> {
+    let (target, level) = split_level(directive);
+    let translate = |(old, new): (&str, &str)| match target.strip_prefix(old) {
+        Some(rest) => Some(format!("{new}{rest}{level}")),
+        None => (old.starts_with(target) && !new.starts_with(target)).then(|| format!("{new}{level}")),
+    };
+    MOVED.into_iter().filter_map(translate).collect()
 }
 
 #[cfg(test)]
@@ -134,13 +173,42 @@ mod tests {
     fn a_filter_names_modules() {
         let node = shown("info, watertable::node=debug");
         assert!(node.would_enable("watertable_engine::node::start", &Level::DEBUG));
-        assert!(!node.would_enable("watertable_engine::raft::group", &Level::DEBUG));
-        assert!(node.would_enable("watertable_engine::raft::group", &Level::INFO));
+        assert!(!node.would_enable("watertable_raft::group", &Level::DEBUG));
+        assert!(node.would_enable("watertable_raft::group", &Level::INFO));
         assert!(!node.would_enable("openraft::core", &Level::ERROR));
         let own = shown("watertable::cli=trace");
         assert!(own.would_enable(module_path!(), &Level::TRACE), "{}", module_path!());
         assert!(own.would_enable("audit", &Level::INFO));
         assert!(!shown("info,audit=off").would_enable("audit", &Level::INFO));
+    }
+
+    #[test]
+    fn a_filter_names_modules_that_are_packages() {
+        for (module, target) in [
+            ("raft", "watertable_raft::group"),
+            ("log::writer", "watertable_log::writer"),
+            ("peers", "watertable_net::peers::calls"),
+            ("rpc", "watertable_net::peers"),
+        ] {
+            let targets = shown(&format!("warn,watertable::{module}=debug"));
+            assert!(targets.would_enable(target, &Level::DEBUG), "{module}");
+            assert!(!targets.would_enable("watertable_log::keeper", &Level::INFO), "{module}");
+        }
+    }
+
+    #[test]
+    fn filters_of_version_0_3_work() {
+        for filter in [
+            "watertable_engine::raft=error,watertable_engine::log::writer=off,watertable_engine=debug,watertable=warn",
+            "watertable=warn,watertable_engine=debug,watertable_engine::log::writer=off,watertable_engine::raft=error",
+        ] {
+            let targets = shown(filter);
+            assert!(targets.would_enable("watertable_log::keeper", &Level::DEBUG), "{filter}");
+            assert!(targets.would_enable("watertable_net::tls", &Level::DEBUG), "{filter}");
+            assert!(!targets.would_enable("watertable_log::writer", &Level::ERROR), "{filter}");
+            assert!(!targets.would_enable("watertable_raft::group", &Level::WARN), "{filter}");
+            assert!(!targets.would_enable("watertable_client", &Level::INFO), "{filter}");
+        }
     }
 
     #[test]

@@ -3,10 +3,8 @@
 use std::path::PathBuf;
 
 use serde_json::json;
-use watertable_engine::{
-    recovery::{PartialTransaction, Recovery, Survey, TableKey, Transactions},
-    runtime::KeySource,
-};
+use watertable_engine::recovery::{PartialTransaction, Recovery, Survey, TableKey, Transactions};
+use watertable_runtime::KeySource;
 
 use super::serve;
 use crate::{

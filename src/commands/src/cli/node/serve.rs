@@ -11,23 +11,23 @@ use std::{
 
 use tokio::time::Instant;
 use watertable_apis::server;
+use watertable_client::Credentials;
 use watertable_core::{
-    catalog::REPLICAS_PER_NODE_MAX,
-    catalog::{AccessKey, Command, SecretText},
+    catalog::{AccessKey, Command, REPLICAS_PER_NODE_MAX, SecretText},
     model::format,
 };
-use watertable_engine::{
+use watertable_engine::node::{ArchiveSettings, Node, Settings, StartError};
+use watertable_net::{
     http_client::DeniedAddresses,
-    node::{ArchiveSettings, Node, Settings, StartError},
-    raft,
-    runtime::{Environment, Identity, JoinError, KeySource, KeySourceError, MasterKeys, encryption_of},
-    storage::{self, Engine},
     tls::{Certificate, CertificateSource, Invitation},
 };
-use watertable_wire::{
-    client::Credentials,
-    rpc::{Secret, stands_for_all},
+use watertable_raft as raft;
+use watertable_runtime::{
+    Environment, Identity, JoinError, KeySource, KeySourceError, MasterKeys, encryption_of,
 };
+use watertable_storage::{self as storage, Engine};
+use watertable_terminal::time::parse_duration;
+use watertable_wire::rpc::{Secret, stands_for_all};
 
 use super::{
     archive, founding,
@@ -42,7 +42,6 @@ use crate::{
     },
     config::Config,
     sdk::Sdk,
-    terminal::time::parse_duration,
 };
 
 /// This file in a data directory says that the node has used TLS. A forgotten flag must not send its secrets in the clear.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use watertable_archive::LastChange;
 use watertable_core::{
     archive::ion,
     catalog::archive::{Export, Failure, FileFormat},
@@ -13,8 +14,6 @@ use watertable_core::{
     },
     model::{Corrupt, KeySchema, codec, format, json, lookup},
 };
-
-use crate::archive::LastChange;
 
 /// Which items an export has, and which of their attributes.
 #[derive(Debug, Default, Serialize, Deserialize)]

@@ -25,6 +25,7 @@ use watertable_core::{
     partition::Checkpoint,
     stream::{Record, ShardId, StreamArn},
 };
+use watertable_runtime::{finished, reached};
 
 use super::{
     OpenConsumer, Registration,
@@ -33,13 +34,10 @@ use super::{
     owned::{OutgoingBatch, OwnedShard, ReadResponse},
     position::TablePosition,
 };
-use crate::{
-    feeds::{
-        Error, Feeds,
-        progress::{consumer_reader, encode_checkpoint},
-        reader::RETRY_DELAY,
-    },
-    runtime::{finished, reached},
+use crate::feeds::{
+    Error, Feeds,
+    progress::{consumer_reader, encode_checkpoint},
+    reader::RETRY_DELAY,
 };
 
 /// How long a program has to acknowledge what it was sent from a shard that is to go to another member.

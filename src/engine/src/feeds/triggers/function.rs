@@ -16,10 +16,11 @@ use watertable_core::{
     model::id::TriggerId,
     stream::{ShardId, StreamArn},
 };
+use watertable_net::http_client::HttpError;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{failures, turn::Turn};
-use crate::{http_client::HttpError, node::Node, telemetry::FunctionCall};
+use crate::{node::Node, telemetry::FunctionCall};
 
 /// The header with a call's signature: `t=<ms since 1970>,v1=<HMAC-SHA-256 of "t.body" in hex>`.
 const SIGNATURE: HeaderName = HeaderName::from_static("x-watertable-signature");

@@ -36,6 +36,7 @@ use watertable_core::{
     partition::{Control, table_and_hash},
     stream::{Cursor, RecordBuilder, StreamArn},
 };
+use watertable_runtime::{finished, reached};
 
 use super::{
     events::Events,
@@ -50,7 +51,6 @@ use crate::{
         reader::{LocalShard, LogReader, Page},
     },
     node::{LoggedChange, Node, Replica},
-    runtime::{finished, reached},
 };
 
 /// Bytes of events waiting in all lanes at which reading pauses. Our own limit.

@@ -11,17 +11,15 @@ use watertable_core::{
     model::id::{GroupId, TableId},
     partition::{Control, Write, WriteAction, entry},
 };
+use watertable_raft::PartitionState;
 
-use crate::{
-    node::{
-        Error, Node,
-        replica::{
-            ReplicaLoop,
-            handle::{ControlReply, Replica, ReplicaRequest},
-        },
-        routing::{partition::PartitionRequest, request::GetOldestLock},
+use crate::node::{
+    Error, Node,
+    replica::{
+        ReplicaLoop,
+        handle::{ControlReply, Replica, ReplicaRequest},
     },
-    raft::PartitionState,
+    routing::{partition::PartitionRequest, request::GetOldestLock},
 };
 
 /// How long a mark waits for locks, or for the catalog to list the children of a split.

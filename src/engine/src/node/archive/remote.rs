@@ -7,11 +7,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use watertable_core::model::id::{GroupId, NodeId};
+use watertable_objects::{Error, Object, Objects, PAGE_OBJECTS};
 
-use crate::{
-    node::{self, Node},
-    objects::{Error, Object, Objects, PAGE_OBJECTS},
-};
+use crate::node::{self, Node};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -2,7 +2,7 @@
 //!
 //! All replicas of a node share one store, so each hash must have one owner there. The parent stays the owner until it has
 //! applied its seal and the catalog has named the children. Their logs are then begun, and one write to the store gives them
-//! their states and makes the parent [hollow](crate::raft::PartitionState::is_hollow).
+//! their states and makes the parent [hollow](watertable_raft::PartitionState::is_hollow).
 //!
 //! | A replica of the parent that | does |
 //! |---|---|
@@ -25,19 +25,17 @@ use watertable_core::{
     model::id::GroupId,
     partition::RecentCalls,
 };
+use watertable_raft::{Children, LogStore, read_partition_state};
 
 use super::RETRY_DELAY;
-use crate::{
-    node::{
-        Error, Node, Replica,
-        replica::dedup::CallsOf,
-        routing::{
-            broadcast::NodeRequest,
-            partition::{PartitionRequest, ReadFrom},
-            request::{GetDurable, GetRecentCalls},
-        },
+use crate::node::{
+    Error, Node, Replica,
+    replica::dedup::CallsOf,
+    routing::{
+        broadcast::NodeRequest,
+        partition::{PartitionRequest, ReadFrom},
+        request::{GetDurable, GetRecentCalls},
     },
-    raft::{Children, LogStore, read_partition_state},
 };
 
 /// How often a child checks whether it still needs the calls of its ancestors.

@@ -13,14 +13,12 @@ use watertable_core::{
     catalog::{Catalog, Partition},
     model::id::GroupId,
 };
+use watertable_raft::{Group, GroupConfig, LogStore, PartitionMachine, Role, Timing};
 
 use super::{RETRY_DELAY, birth};
-use crate::{
-    node::{
-        Node,
-        replica::{Context, PartitionView, ReplicaLoop},
-    },
-    raft::{Group, GroupConfig, LogStore, PartitionMachine, Role, Timing},
+use crate::node::{
+    Node,
+    replica::{Context, PartitionView, ReplicaLoop},
 };
 
 /// How long the other replicas of a new group leave the election to the preferred leader.

@@ -12,10 +12,13 @@ use watertable_core::{
     },
     partition::all_ranges,
 };
+use watertable_encryption::Needed;
+use watertable_log::Log;
+use watertable_raft::read_partition_state;
+use watertable_runtime::prune_keys;
+use watertable_storage as storage;
 
-use crate::{
-    encryption::Needed, log::Log, node::Node, raft::read_partition_state, runtime::prune_keys, storage,
-};
+use crate::node::Node;
 
 /// A replica to be deleted.
 #[derive(Clone, Copy)]

@@ -13,11 +13,9 @@ use watertable_core::{
         id::{GroupId, NodeId},
     },
 };
+use watertable_raft::{LogStore, PartitionMachine};
 
-use crate::{
-    node::{Error, Node},
-    raft::{LogStore, PartitionMachine},
-};
+use crate::node::{Error, Node};
 
 /// Makes this node's replica the only voter, and leaves it stopped. Returns `false` if that must be tried again.
 pub(super) async fn continue_alone(node: &Node, partition: &Partition) -> io::Result<bool> {

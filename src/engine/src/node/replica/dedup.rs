@@ -15,8 +15,10 @@ use watertable_core::{
     },
     stream::CLOCK_OFFSET_MS_MAX,
 };
+use watertable_log::Log;
+use watertable_raft::SharedCalls;
 
-use crate::{log::Log, node::Error, raft::SharedCalls};
+use crate::node::Error;
 
 /// How many responses without a change are remembered.
 const RESPONSES_MAX: usize = 1024;

@@ -14,19 +14,17 @@ use watertable_core::{
     },
     partition::{Checkpoints, Control, IndexFeedBatch, StepResult, TransactionStep, Write, table_and_hash},
 };
+use watertable_raft::{Group, PartitionState, SharedCalls};
 
 use super::{
     dedup::{InheritedCalls, WriteResult},
     queue::WriteBatcher,
 };
-use crate::{
-    node::{
-        Error,
-        archive::partitions::Fill,
-        routing::{items::ForwardedWrites, partition::PartitionRequest},
-        usage::LoadMeter,
-    },
-    raft::{Group, PartitionState, SharedCalls},
+use crate::node::{
+    Error,
+    archive::partitions::Fill,
+    routing::{items::ForwardedWrites, partition::PartitionRequest},
+    usage::LoadMeter,
 };
 
 /// A request to a replica's loop.

@@ -7,8 +7,9 @@ use watertable_core::{
     catalog::{Command, LeaderReport, Lineage, ReportedSeal},
     model::id::{GroupId, NodeId},
 };
+use watertable_raft::PartitionState;
 
-use crate::{node::Node, raft::PartitionState};
+use crate::node::Node;
 
 /// Reports that may wait. Of several reports from one group, only the newest is sent.
 const QUEUE_MAX: usize = 16_384;

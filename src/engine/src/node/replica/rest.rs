@@ -20,12 +20,10 @@ use watertable_core::{
     model::id::{GroupId, NodeId, TableId},
     stream::CLOCK_OFFSET_MS_MAX,
 };
+use watertable_raft::Role;
 
 use super::handle::Replica;
-use crate::{
-    node::{MemberState, Node, archive::partitions::is_archiving, shards::trimmer},
-    raft::Role,
-};
+use crate::node::{MemberState, Node, archive::partitions::is_archiving, shards::trimmer};
 
 /// The interval between checks for unused replicas, in heartbeats: 5 s by default.
 const CHECK_HEARTBEATS: u32 = 50;

@@ -8,8 +8,7 @@ use watertable_core::{
     model::{HashRange, StreamViewType, id::GroupId},
     partition::Control,
 };
-
-use crate::raft::{PartitionState, ProposeError};
+use watertable_raft::{PartitionState, ProposeError};
 
 /// Delay before a refused schema change is proposed again. A leader refuses everything while it transfers its
 /// leadership.

@@ -5,16 +5,14 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use tokio::time::{Instant, timeout_at};
 use watertable_core::model::id::{GroupId, NodeId};
+use watertable_raft::Missed;
 
 use super::{
     attempts::{Attempts, RETRY_DELAY},
     items::ForwardedWrites,
     wire::{Request, ResultOf},
 };
-use crate::{
-    node::{Error, Node, replica::handle::Replica},
-    raft::Missed,
-};
+use crate::node::{Error, Node, replica::handle::Replica};
 
 /// How long a read waits for the leader if the local replica can serve it, too.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(250);

@@ -13,6 +13,7 @@ use watertable_core::{
         limits::RPC_BYTES_MAX,
     },
 };
+use watertable_net::peers::{MessageResponse, serve_calls, serve_messages};
 use watertable_wire::rpc::{
     Secrets, is_one_machine, stands_for_all,
     wire::peer::{
@@ -24,10 +25,7 @@ use watertable_wire::rpc::{
 };
 
 use super::wire::{AnyRequest, encode_error};
-use crate::{
-    node::{Error, Node},
-    peers::{MessageResponse, serve_calls, serve_messages},
-};
+use crate::node::{Error, Node};
 
 /// The longest timeout that another node may set: its estimate of this node's clock may be wrong.
 const CALL_MS_MAX: u64 = 60_000;

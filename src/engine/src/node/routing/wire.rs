@@ -20,6 +20,7 @@ use watertable_core::{
     planner::Plan,
     stream::Cursor,
 };
+use watertable_objects as objects;
 
 use super::{broadcast, catalog, partition, request::*};
 use crate::{
@@ -31,7 +32,6 @@ use crate::{
         },
         handle::Inventory,
     },
-    objects,
     telemetry::{FunctionCall, LoadSample},
 };
 

@@ -17,19 +17,17 @@ use watertable_core::{
     model::id::{GroupId, NodeId},
     partition::{View, stored_item, table_range},
 };
+use watertable_raft::{self as raft, Group, SnapshotReceiver, Spool, next_snapshot_chunk};
+use watertable_runtime::Environment;
 use watertable_wire::rpc::wire::peer::{OfferSnapshotRequest, PullSnapshotRequest, SnapshotChunk, VoteState};
 
-use crate::{
-    node::{
-        Error, Node,
-        replica::handle::Replica,
-        routing::{
-            partition::{PartitionRequest, ReadFrom},
-            request::{CopyPage, CopyRequest},
-        },
+use crate::node::{
+    Error, Node,
+    replica::handle::Replica,
+    routing::{
+        partition::{PartitionRequest, ReadFrom},
+        request::{CopyPage, CopyRequest},
     },
-    raft::{self, Group, SnapshotReceiver, Spool, next_snapshot_chunk},
-    runtime::Environment,
 };
 
 /// How long the log is not trimmed after a snapshot was sent, so that its receiver can catch up.

@@ -16,6 +16,7 @@ use std::{
 
 use bytes::Bytes;
 use tokio::time::{Instant, timeout};
+use watertable_archive::list_chunks;
 use watertable_core::{
     archive::{ChunkName, Place, entries_of},
     model::id::GroupId,
@@ -24,14 +25,11 @@ use watertable_core::{
         entry::{self, Body, Entry},
     },
 };
+use watertable_objects as objects;
+use watertable_raft::PartitionState;
 
 use super::trimmer::{check_interval_ms, full_cutoff_ms};
-use crate::{
-    archive::list_chunks,
-    node::{Error, Node, replica::handle::Replica},
-    objects,
-    raft::PartitionState,
-};
+use crate::node::{Error, Node, replica::handle::Replica};
 
 /// The most memory for chunks that readers are in.
 const CACHE_BYTES: usize = 64 << 20;

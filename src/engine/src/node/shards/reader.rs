@@ -14,22 +14,20 @@ use watertable_core::{
     },
     stream::{Cursor, Start, last_before},
 };
+use watertable_log as log;
+use watertable_raft::PartitionState;
 
 use super::offload::Offloaded;
-use crate::{
-    log,
-    node::{
-        Error, Node,
-        replica::handle::Replica,
-        routing::{
-            partition::{PartitionRequest, ReadFrom},
-            request::{
-                ChangePage, GetCheckpoint, GetIndexPosition, GetSealedCheckpoint, Locate, LoggedChange,
-                RecordsRequest, SaveCheckpoints,
-            },
+use crate::node::{
+    Error, Node,
+    replica::handle::Replica,
+    routing::{
+        partition::{PartitionRequest, ReadFrom},
+        request::{
+            ChangePage, GetCheckpoint, GetIndexPosition, GetSealedCheckpoint, Locate, LoggedChange,
+            RecordsRequest, SaveCheckpoints,
         },
     },
-    raft::PartitionState,
 };
 
 /// Bytes of log read at once.

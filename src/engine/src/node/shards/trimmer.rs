@@ -26,13 +26,11 @@ use watertable_core::{
     },
     stream::{CLOCK_OFFSET_MS_MAX, LogSamples, cutoff, last_before},
 };
+use watertable_log::Log;
+use watertable_raft::{PartitionState, Status};
 
 use super::{offload::offload, reader::time_of};
-use crate::{
-    log::Log,
-    node::{Node, replica::handle::Replica},
-    raft::{PartitionState, Status},
-};
+use crate::node::{Node, replica::handle::Replica};
 
 /// Pause between two rounds over all groups.
 const TICK: Duration = Duration::from_secs(1);
@@ -298,7 +296,7 @@ fn horizon(
     state: &PartitionState,
     old: Cutoff,
     pins: bool,
-) -> Result<Option<u64>, crate::log::Error> {
+) -> Result<Option<u64>, watertable_log::Error> {
     let first = first_retained(log, group, state);
     let Some(applied) = state.applied.map(|applied| applied.index) else { return Ok(None) };
     let entries_min = if pins { 0 } else { NO_STREAM_ENTRIES_MIN };
@@ -324,7 +322,12 @@ fn horizon(
 }
 
 /// The last entry with changes in `first..=last`; gives up after [`OTHER_ENTRIES_MAX`] entries without any.
-fn last_change(log: &Log, group: GroupId, first: u64, last: u64) -> Result<Option<u64>, crate::log::Error> {
+fn last_change(
+    log: &Log,
+    group: GroupId,
+    first: u64,
+    last: u64,
+) -> Result<Option<u64>, watertable_log::Error> {
     let is_change = |payload: bytes::Bytes| {
         Entry::decode(payload).is_ok_and(|entry| matches!(entry.body, Body::Changes(_)))
     };
@@ -423,7 +426,7 @@ mod tests {
 
     fn status(matched: [(u64, u64); 2]) -> Status {
         Status {
-            role: crate::raft::Role::Leader,
+            role: watertable_raft::Role::Leader,
             term: 1,
             saved_term: 1,
             leader: Some(NodeId(1)),
@@ -438,7 +441,7 @@ mod tests {
 
     #[test]
     fn a_quiet_log_is_trimmed_only_if_it_pins_segments() {
-        use crate::log::{MemoryFiles, Options, Writing};
+        use watertable_log::{MemoryFiles, Options, Writing};
         let options = Options { writing: Writing::Inline, ..Options::default() };
         let log = Log::open(std::sync::Arc::new(MemoryFiles::new()), "/log", options).expect("it opens");
         let stamped =

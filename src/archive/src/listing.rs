@@ -1,0 +1,50 @@
+//! Finds chunks and manifests in a store.
+
+use watertable_core::{
+    archive::{ChunkName, Place, chain, manifests_path},
+    catalog::archive::{Manifest, ManifestKind, Span},
+    model::format,
+};
+use watertable_objects::{Error, PAGE_OBJECTS, Store};
+
+/// The first chunks that end at an index or later, and whether these are all.
+pub async fn list_chunks(store: &Store, place: &Place, index: u64) -> Result<(Vec<ChunkName>, bool), Error> {
+    let objects = store.list(&place.log(), &place.chunks_from(index)).await?;
+    Ok((objects.iter().filter_map(|it| ChunkName::parse(&it.path)).collect(), objects.len() < PAGE_OBJECTS))
+}
+
+/// The chunks of a span, each with the index after which it counts; see [`chain`]. Errors: one is missing.
+pub(super) async fn chunks_of(
+    store: &Store,
+    place: &Place,
+    span: Span,
+    is_enough: impl Fn(&ChunkName) -> bool,
+) -> Result<Vec<(u64, ChunkName)>, Error> {
+    let (mut listed, mut is_all) = (Vec::<ChunkName>::new(), false);
+    loop {
+        match chain(&listed, span, &is_enough) {
+            Ok(chain) => return Ok(chain),
+            Err((first, last)) if is_all => return Err(Error::Missing(place.missing_chunk(first, last))),
+            Err(_) => {}
+        }
+        let after =
+            listed.last().map_or_else(|| place.chunks_from(span.after + 1), |last| place.chunk(*last));
+        let (objects, count) = (store.list(&place.log(), &after).await?, listed.len());
+        listed.extend(objects.iter().filter_map(|it| ChunkName::parse(&it.path)));
+        is_all = objects.len() < PAGE_OBJECTS || listed.len() == count;
+    }
+}
+
+/// The newest manifest of a cluster; an empty one if it has none.
+pub async fn read_manifest(store: &Store, folder: &str, kind: ManifestKind) -> Result<Manifest, Error> {
+    let mut objects = store.list_all(&manifests_path(folder, kind)).await?;
+    objects.retain(|it| it.path.rsplit('/').next().is_some_and(|name| name.parse::<u64>().is_ok()));
+    let Some(newest) = objects.pop() else { return Ok(Manifest::default()) };
+    let content = store.get(&newest.path, None).await.map_err(|error| match error {
+        Error::Damaged(path, why) if !objects.is_empty() => {
+            Error::Damaged(path, format!("{why}. If it is deleted, the manifest before it counts"))
+        }
+        error => error,
+    })?;
+    format::decode(&content).map_err(|error| Error::Damaged(newest.path, error.to_string()))
+}

@@ -1,0 +1,253 @@
+//! Consumers: taking part in one, across interruptions.
+//!
+//! When its connection breaks, a [`Consumption`] opens again at another node. Unacknowledged records are then handed
+//! out again, to this or another member. Acknowledgements of earlier deliveries are ignored.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Status, Streaming};
+use watertable_core::model::{Item, TableName};
+use watertable_wire::rpc::wire::v1::{self, consume_request, consume_response};
+
+use super::{
+    Client, Record, call::Target, error::Error, items::decode, method::Method, pool::Node,
+    reopening::Reopening, retry::Failure,
+};
+
+pub use v1::{
+    Consumer, ConsumerMember, ConsumerShard, ConsumerStart, OpenConsumer,
+    consumer_shard::Phase as ConsumerPhase,
+};
+
+/// Capacity of the queue of requests to the node.
+const REQUESTS_MAX: usize = 64;
+
+/// Membership of this program in a consumer. Dropping it ends the membership: its shards go to the other members.
+pub struct Consumption {
+    reopening: Reopening,
+    open: OpenConsumer,
+    link: Option<Link>,
+    /// How often the call was opened.
+    opened: u64,
+    /// Whether the node ended the last call without an error.
+    was_ended: bool,
+}
+
+struct Link {
+    node: Arc<Node>,
+    requests: mpsc::Sender<Bytes>,
+    told: Streaming<Bytes>,
+}
+
+/// What a member receives.
+#[derive(Clone, Debug)]
+pub enum Consumed {
+    /// The member takes part, for the first time or again after an interruption.
+    Opened {
+        /// The id of the member.
+        member_id: u64,
+        /// Whether this call created the consumer.
+        created: bool,
+    },
+    /// A shard was assigned to the member.
+    Assigned(String),
+    /// A shard was taken from the member.
+    Revoked(String),
+    /// Records, or items if the consumer started with a copy of the table.
+    Batch(ConsumedBatch),
+}
+
+/// Records of one shard, in order, or copied items. If both are empty, the shard was read to the end of its log.
+#[derive(Clone, Debug)]
+pub struct ConsumedBatch {
+    /// The shard.
+    pub shard_id: String,
+    /// The changes.
+    pub records: Vec<Record>,
+    /// Copied items, as they were when they were copied.
+    pub copied: Vec<Item>,
+    /// Whether the copy of the shard's partition ends with this batch.
+    pub copy_end: bool,
+    /// Whether the shard is closed and ends with this batch.
+    pub shard_end: bool,
+    /// Whether the consumer may have missed changes before this batch: they were trimmed before they could be sent, or
+    /// the stream of the table was off for a while.
+    pub gap: bool,
+    /// Whether these records are older than half the retention of the stream.
+    pub at_risk: bool,
+    /// The position of the consumer after this batch, if `OpenConsumer::positions` asked for it.
+    pub position: Option<String>,
+    pub(super) acknowledgement: Option<String>,
+    number: u64,
+    opened: u64,
+}
+
+impl ConsumedBatch {
+    fn from_wire(batch: v1::ConsumedBatch, opened: u64) -> Result<Self, Error> {
+        let copied = batch.copied.iter().map(decode);
+        Ok(Self {
+            shard_id: batch.shard_id,
+            records: batch.records.into_iter().map(Record::from_wire).collect::<Result<_, _>>()?,
+            copied: copied.collect::<Result<_, _>>()?,
+            copy_end: batch.copy_end,
+            shard_end: batch.shard_end,
+            gap: batch.gap,
+            at_risk: batch.at_risk,
+            position: batch.position,
+            acknowledgement: batch.acknowledgement,
+            number: batch.batch,
+            opened,
+        })
+    }
+}
+
+impl Client {
+    /// Joins a consumer. `open.credit` is how many records may be handed out without being acknowledged. Errors: those
+    /// of opening the call; later ones are returned by `next`.
+    pub async fn consume(&self, open: OpenConsumer) -> Result<Consumption, Error> {
+        let mut consumption =
+            Consumption { reopening: Reopening::new(self), open, link: None, opened: 0, was_ended: false };
+        consumption.ensure_open().await?;
+        Ok(consumption)
+    }
+
+    /// Describes a consumer, with its lag. Errors: `Rejected` if it does not exist (`Error::is_not_found`).
+    pub async fn consumer(&self, table: &TableName, name: &str) -> Result<Consumer, Error> {
+        let request = v1::GetConsumerRequest { table_name: table.to_string(), name: name.to_owned() };
+        self.call(Method::GET_CONSUMER, Target::Any, &request).await
+    }
+
+    /// The consumers of one table or of all tables, ordered by table and name.
+    pub async fn list_consumers(&self, table: Option<&TableName>) -> Result<Vec<Consumer>, Error> {
+        let table_name = table.map(ToString::to_string).unwrap_or_default();
+        let request = v1::ListConsumersRequest { table_name };
+        let answer: v1::ListConsumersResponse =
+            self.call(Method::LIST_CONSUMERS, Target::Any, &request).await?;
+        Ok(answer.consumers)
+    }
+
+    /// Deletes a consumer.
+    pub async fn delete_consumer(&self, table: &TableName, name: &str) -> Result<(), Error> {
+        let request = v1::DeleteConsumerRequest { table_name: table.to_string(), name: name.to_owned() };
+        self.call(Method::DELETE_CONSUMER, Target::Any, &request).await
+    }
+}
+
+impl Consumption {
+    /// The next event. `None`: the table is deleted and everything was read. Errors: `Rejected` if the consumer is
+    /// deleted; `Unavailable` if no node has answered within the client's deadline. Calling it again tries again.
+    pub async fn next(&mut self) -> Result<Option<Consumed>, Error> {
+        loop {
+            match self.ensure_open().await {
+                // The node had ended the call because the table is gone.
+                Err(error) if self.was_ended && error.is_not_found() => return Ok(None),
+                opened => opened?,
+            }
+            let Some(link) = &mut self.link else { continue };
+            let failure = match link.told.message().await {
+                Ok(Some(message)) => {
+                    self.reopening.heard_from(&link.node);
+                    self.was_ended = false;
+                    let told = v1::ConsumeResponse::decode(message).map_err(Error::malformed)?;
+                    if let Some(told) = self.read(told)? {
+                        return Ok(Some(told));
+                    }
+                    continue;
+                }
+                // A node that shuts down may end the call as if all were read. Opening again shows whether it was.
+                Ok(None) => {
+                    self.was_ended = true;
+                    Failure::from(Status::unavailable("the call was ended by the node"))
+                }
+                Err(status) => Failure::from(status),
+            };
+            if let Some(link) = self.link.take() {
+                self.reopening.broke(link.node, failure).await?;
+            }
+        }
+    }
+
+    /// Acknowledges a batch and all batches before it of the same shard. Gives credit for as many new records.
+    pub async fn acknowledge(&mut self, batch: &ConsumedBatch) {
+        self.processed(batch, false).await;
+    }
+
+    /// The same, for a batch that a transaction has acknowledged ([`Transaction::acknowledge`](super::Transaction)).
+    pub async fn committed(&mut self, batch: &ConsumedBatch) {
+        self.processed(batch, true).await;
+    }
+
+    async fn processed(&mut self, batch: &ConsumedBatch, committed: bool) {
+        let count = u32::try_from(batch.records.len() + batch.copied.len()).unwrap_or(u32::MAX);
+        let says_something = count > 0 || batch.gap || batch.copy_end;
+        if batch.opened != self.opened || !says_something {
+            return;
+        }
+        let (shard_id, number) = (batch.shard_id.clone(), batch.number);
+        self.say(consume_request::Request::Acknowledge(v1::Acknowledge {
+            shard_id,
+            batch: number,
+            committed,
+        }))
+        .await;
+        if count > 0 {
+            self.say(consume_request::Request::Credit(count)).await;
+        }
+    }
+
+    /// Ends the membership and waits until the acknowledgements have arrived.
+    pub async fn close(mut self) {
+        let Some(Link { requests, mut told, .. }) = self.link.take() else { return };
+        drop(requests);
+        let end = async { while let Ok(Some(_)) = told.message().await {} };
+        // Do not wait for ever for a node that does not answer.
+        let _ = tokio::time::timeout(self.reopening.client.shared.options.deadline, end).await;
+    }
+
+    async fn say(&mut self, request: consume_request::Request) {
+        let request = v1::ConsumeRequest { request: Some(request) };
+        if let Some(link) = &self.link {
+            // If the connection is broken, `next` notices.
+            let _ = link.requests.send(request.encode_to_vec().into()).await;
+        }
+    }
+
+    fn read(&mut self, told: v1::ConsumeResponse) -> Result<Option<Consumed>, Error> {
+        Ok(Some(match told.response {
+            Some(consume_response::Response::Opened(v1::ConsumerOpened { member_id, created })) => {
+                // The consumer exists now. Opening again must continue at its position, not at the requested start.
+                (self.open.start, self.open.position, self.open.timestamp_millis) = (0, None, None);
+                Consumed::Opened { member_id, created }
+            }
+            Some(consume_response::Response::Assigned(shard)) => Consumed::Assigned(shard.shard_id),
+            Some(consume_response::Response::Revoked(shard)) => Consumed::Revoked(shard.shard_id),
+            Some(consume_response::Response::Batch(batch)) => {
+                Consumed::Batch(ConsumedBatch::from_wire(batch, self.opened)?)
+            }
+            None => return Ok(None),
+        }))
+    }
+
+    /// Opens the call, unless it is open.
+    async fn ensure_open(&mut self) -> Result<(), Error> {
+        while self.link.is_none() {
+            let node = self.reopening.node();
+            let (requests, outgoing) = mpsc::channel(REQUESTS_MAX);
+            let open = consume_request::Request::Open(self.open.clone());
+            let open = v1::ConsumeRequest { request: Some(open) }.encode_to_vec().into();
+            requests.try_send(open).expect("an empty queue has room");
+            match self.reopening.client.open(&node, Method::CONSUME, ReceiverStream::new(outgoing)).await {
+                Ok(told) => {
+                    self.opened += 1;
+                    self.link = Some(Link { node, requests, told });
+                }
+                Err(failure) => self.reopening.refused(node, failure).await?,
+            }
+        }
+        Ok(())
+    }
+}

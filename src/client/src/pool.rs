@@ -1,0 +1,275 @@
+//! The known nodes and the connections to them.
+//!
+//! A node that does not answer is skipped for `DOWN_MIN`, doubling up to `DOWN_MAX` while it stays silent. So an
+//! address that is not reachable from here (a cluster behind address translation) is not tried by every call.
+
+use std::io;
+use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use hyper_util::rt::TokioIo;
+use tokio::time::Instant;
+use tonic::transport::{Channel, Endpoint, Uri};
+use tower::service_fn;
+use watertable_wire::rpc::{Authorities, Connector, FRAME_BYTES_MAX, SecureConnector};
+
+use super::Options;
+use super::error::{Error, Kind};
+
+const DOWN_MIN: Duration = Duration::from_millis(500);
+const DOWN_MAX: Duration = Duration::from_secs(30);
+/// After this time, a node may run a newer version.
+const UPGRADE: Duration = Duration::from_secs(60);
+/// How long a node counts as slow after it was.
+pub(super) const SLOW_FOR: Duration = Duration::from_secs(10);
+const STREAM_WINDOW_BYTES: u32 = 8 << 20;
+const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
+const KEEP_ALIVE: Duration = Duration::from_secs(5);
+
+/// Largest message in either direction.
+pub(super) const MESSAGE_BYTES_MAX: usize = 64 << 20;
+
+/// One node and its connections.
+pub(super) struct Node {
+    /// "host:port".
+    pub address: String,
+    dialer: Dialer,
+    channels: Vec<Channel>,
+    turn: AtomicUsize,
+    silences: AtomicU32,
+    /// Until when to skip the node, in milliseconds since the pool was created; 0: do not skip it.
+    down_until_ms: AtomicU64,
+    /// When it last refused a bundle.
+    refused_bundle: Mutex<Option<Instant>>,
+    /// When it was last slow to answer one.
+    slow: Mutex<Option<Instant>>,
+}
+
+impl Node {
+    /// Whether to send it bundles.
+    pub(super) fn knows_bundles(&self) -> bool {
+        let refused = self.refused_bundle.lock().expect("nothing panics while holding it");
+        refused.is_none_or(|at| at.elapsed() > UPGRADE)
+    }
+
+    /// Notes that it runs a version without bundles.
+    pub(super) fn lacks_bundles(&self) {
+        *self.refused_bundle.lock().expect("nothing panics while holding it") = Some(Instant::now());
+    }
+
+    /// Whether it has lately been slow to answer a bundle.
+    pub(super) fn is_slow(&self) -> bool {
+        self.slow.lock().expect("nothing panics while holding it").is_some_and(|at| at.elapsed() < SLOW_FOR)
+    }
+
+    /// Notes that it is slow to answer a bundle.
+    pub(super) fn was_slow(&self) {
+        *self.slow.lock().expect("nothing panics while holding it") = Some(Instant::now());
+    }
+
+    /// A channel to the node; round robin.
+    pub(super) fn channel(&self) -> Channel {
+        if let [only] = self.channels.as_slice() {
+            return only.clone();
+        }
+        self.channels[self.turn.fetch_add(1, Ordering::Relaxed) % self.channels.len()].clone()
+    }
+
+    /// A new channel, for a stream that may fill the window of its connection.
+    pub(super) fn own_channel(&self) -> Channel {
+        self.dialer.channel()
+    }
+}
+
+/// Makes channels to one node.
+struct Dialer {
+    endpoint: Endpoint,
+    address: String,
+    connector: Arc<dyn Connector>,
+}
+
+impl Dialer {
+    /// A channel that connects on first use, and again after a failure.
+    fn channel(&self) -> Channel {
+        let (connector, address) = (self.connector.clone(), self.address.clone());
+        self.endpoint.connect_with_connector_lazy(service_fn(move |_: Uri| {
+            let connecting = connector.connect(address.clone());
+            let address = address.clone();
+            async move {
+                let connected = connecting.await.map(TokioIo::new);
+                connected.map_err(|error| io::Error::new(error.kind(), format!("{address}: {error}")))
+            }
+        }))
+    }
+}
+
+/// All known nodes.
+pub(super) struct Pool {
+    /// First the nodes the client was given, in that order, then those it has learned of.
+    nodes: Mutex<Vec<Arc<Node>>>,
+    turn: AtomicUsize,
+    born: Instant,
+    options: Options,
+    connector: Arc<dyn Connector>,
+}
+
+impl Pool {
+    /// A pool of the nodes at these addresses. Errors: `Invalid` for an invalid address or an empty list.
+    pub(super) fn new(
+        endpoints: &[String],
+        options: &Options,
+        connector: Arc<dyn Connector>,
+    ) -> Result<Self, Error> {
+        let is_secure = endpoints.iter().any(|endpoint| endpoint.trim().starts_with("https://"));
+        let connector = match options.authorities.clone().or_else(|| is_secure.then(Authorities::of_machine))
+        {
+            Some(authorities) => Arc::new(SecureConnector::new(connector, authorities, "h2")),
+            None => connector,
+        };
+        let pool = Self {
+            nodes: Mutex::default(),
+            turn: AtomicUsize::new(0),
+            born: Instant::now(),
+            options: options.clone(),
+            connector,
+        };
+        for endpoint in endpoints {
+            pool.node(parse(endpoint)?)?;
+        }
+        if pool.addresses().is_empty() {
+            return Err(Error::local(Kind::Invalid, "no endpoint was given"));
+        }
+        Ok(pool)
+    }
+
+    /// The node at "host:port"; added if it is new. Errors: `Invalid` for an invalid address.
+    pub(super) fn node(&self, address: &str) -> Result<Arc<Node>, Error> {
+        let mut nodes = self.nodes.lock().expect("nothing panics while holding it");
+        if let Some(node) = nodes.iter().find(|node| node.address == address) {
+            return Ok(node.clone());
+        }
+        let (endpoint, connector) = (self.endpoint(address)?, self.connector.clone());
+        let dialer = Dialer { endpoint, address: address.to_owned(), connector };
+        let node = Arc::new(Node {
+            address: address.to_owned(),
+            channels: (0..self.options.channels_per_node.max(1)).map(|_| dialer.channel()).collect(),
+            dialer,
+            turn: AtomicUsize::new(0),
+            silences: AtomicU32::new(0),
+            down_until_ms: AtomicU64::new(0),
+            refused_bundle: Mutex::default(),
+            slow: Mutex::default(),
+        });
+        nodes.push(node.clone());
+        Ok(node)
+    }
+
+    /// The next node, round robin, that is neither skipped nor `avoid`. If there is none, any node.
+    pub(super) fn any(&self, avoid: Option<&Arc<Node>>) -> Arc<Node> {
+        let nodes = self.nodes.lock().expect("nothing panics while holding it");
+        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
+        let in_turn = || (0..nodes.len()).map(|step| &nodes[(turn + step) % nodes.len()]);
+        let other = |node: &&Arc<Node>| avoid.is_none_or(|avoid| !Arc::ptr_eq(node, avoid));
+        let chosen = in_turn().find(|node| other(node) && !self.is_down(node));
+        let chosen = chosen.or_else(|| in_turn().find(other)).or_else(|| in_turn().next());
+        chosen.expect("a pool has at least one node").clone()
+    }
+
+    /// Whether the node is skipped at the moment.
+    pub(super) fn is_down(&self, node: &Node) -> bool {
+        let until_ms = node.down_until_ms.load(Ordering::Relaxed);
+        until_ms != 0 && self.now_ms() < until_ms
+    }
+
+    /// Notes that the node did not answer.
+    pub(super) fn was_silent(&self, node: &Node) {
+        if self.is_down(node) {
+            return;
+        }
+        let silences = node.silences.fetch_add(1, Ordering::Relaxed);
+        let pause = DOWN_MIN.saturating_mul(1 << silences.min(10)).min(DOWN_MAX);
+        node.down_until_ms.store(self.now_ms() + pause.as_millis() as u64, Ordering::Relaxed);
+    }
+
+    /// Notes that the node answered.
+    pub(super) fn has_answered(&self, node: &Node) {
+        if node.silences.load(Ordering::Relaxed) != 0 {
+            node.silences.store(0, Ordering::Relaxed);
+            node.down_until_ms.store(0, Ordering::Relaxed);
+        }
+    }
+
+    /// The addresses of all known nodes.
+    pub(super) fn addresses(&self) -> Vec<String> {
+        let nodes = self.nodes.lock().expect("nothing panics while holding it");
+        nodes.iter().map(|node| node.address.clone()).collect()
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.born.elapsed().as_millis() as u64 + 1
+    }
+
+    fn endpoint(&self, address: &str) -> Result<Endpoint, Error> {
+        let invalid = |error: tonic::transport::Error| {
+            Error::local(Kind::Invalid, format!("{address} is not the address of a node: {error}"))
+        };
+        Ok(Endpoint::from_shared(format!("http://{address}"))
+            .map_err(invalid)?
+            .connect_timeout(self.options.connect_timeout)
+            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .max_frame_size(FRAME_BYTES_MAX)
+            .http2_keep_alive_interval(KEEP_ALIVE)
+            .keep_alive_timeout(KEEP_ALIVE))
+    }
+}
+
+/// Extracts "host:port" from an endpoint.
+fn parse(endpoint: &str) -> Result<&str, Error> {
+    let endpoint = endpoint.trim().trim_end_matches('/');
+    let address = endpoint.strip_prefix("http://").or(endpoint.strip_prefix("https://")).unwrap_or(endpoint);
+    let has_port =
+        address.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
+    if address.contains('/') || !has_port {
+        let message = format!("{endpoint} is not an endpoint; say http://host:port");
+        return Err(Error::local(Kind::Invalid, message));
+    }
+    Ok(address)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pool(endpoints: &[&str]) -> Result<Pool, Error> {
+        let endpoints: Vec<String> = endpoints.iter().map(|text| text.to_string()).collect();
+        Pool::new(&endpoints, &Options::default(), Arc::new(watertable_wire::rpc::TcpConnector))
+    }
+
+    #[tokio::test]
+    async fn endpoints_are_taken_with_and_without_scheme() {
+        let pool = pool(&["http://a:1/", "b:2", "http://a:1"]).expect("good endpoints");
+        assert_eq!(pool.addresses(), ["a:1", "b:2"]);
+    }
+
+    #[tokio::test]
+    async fn what_is_no_endpoint_is_refused() {
+        for bad in [vec![], vec!["ftp://a:1"], vec!["http://a:1/path"], vec![""], vec!["a"], vec!["a:b"]] {
+            assert_eq!(pool(&bad).err().map(|error| error.kind()), Some(Kind::Invalid), "{bad:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn silent_nodes_are_left_out_while_there_are_others() {
+        let pool = pool(&["a:1", "b:2"]).expect("good endpoints");
+        let (a, b) = (pool.node("a:1").expect("known"), pool.node("b:2").expect("known"));
+        pool.was_silent(&a);
+        assert!((0..10).all(|_| pool.any(None).address == "b:2"));
+        pool.was_silent(&b);
+        assert_eq!(pool.any(Some(&b)).address, "a:1", "when all are silent, one is tried all the same");
+        pool.has_answered(&a);
+        assert!((0..10).all(|_| pool.any(None).address == "a:1"));
+        assert_eq!(pool.any(Some(&a)).address, "b:2");
+    }
+}

@@ -1,0 +1,214 @@
+//! Following a stream: all its shards, across interruptions.
+//!
+//! A subscription remembers the last record it handed out of each shard. When its connection breaks, it resumes behind
+//! those records at another node. A shard without such a record starts again at the original start. LATEST then becomes
+//! the time when the subscription began, less `LATEST_MARGIN`, so that differing clocks lose no record. This may hand
+//! out a few records from just before the start, but never a record twice.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use prost::Message;
+use tonic::{Status, Streaming};
+use watertable_wire::rpc::wire::v1;
+
+use super::error::Error;
+use super::method::Method;
+use super::pool::Node;
+use super::reopening::Reopening;
+use super::retry::Failure;
+use super::{Client, Record, SequenceNumber, Start};
+
+/// How far the clocks of client and nodes may differ without losing a record; see above.
+const LATEST_MARGIN: Duration = Duration::from_secs(2);
+
+/// An event of a subscription.
+#[derive(Clone, Debug)]
+pub enum Delivery {
+    /// The next records of a shard, in order; at least one.
+    Records(Arc<str>, Vec<Record>),
+    /// A shard was read to the current end of its log.
+    Idle(Arc<str>),
+    /// A shard is closed and was read to its end.
+    ShardEnd(Arc<str>),
+}
+
+/// A subscription to a stream. Dropping it ends it.
+pub struct Subscription {
+    reopening: Reopening,
+    arn: String,
+    start: Start,
+    /// The last record received of each shard.
+    positions: BTreeMap<String, String>,
+    open: Option<(Arc<Node>, Streaming<Bytes>)>,
+    /// Records of one shard that `next` has received and not handed out yet.
+    waiting: VecDeque<(Arc<str>, Record)>,
+    /// The record before them.
+    before_waiting: Option<SequenceNumber>,
+    /// Shards known at the start that have not yet been read to the end of their logs.
+    behind: BTreeSet<String>,
+    /// Known shards whose end has not been handed out.
+    unended: BTreeSet<String>,
+}
+
+impl Client {
+    /// Follows a stream from `start` (TRIM_HORIZON, LATEST or a time). Shards in `resume` start behind the given
+    /// sequence number. Errors: those of opening the subscription; later ones are returned by `next_delivery`.
+    pub async fn subscribe(
+        &self,
+        stream_arn: &str,
+        start: Start,
+        resume: BTreeMap<String, SequenceNumber>,
+    ) -> Result<Subscription, Error> {
+        let stream = self.describe_stream(stream_arn).await?;
+        let shards: BTreeSet<String> = stream.shards.into_iter().map(|shard| shard.id).collect();
+        let mut subscription = Subscription {
+            reopening: Reopening::new(self),
+            arn: stream_arn.to_owned(),
+            start,
+            positions: resume.into_iter().map(|(shard, number)| (shard, number.to_string())).collect(),
+            open: None,
+            waiting: VecDeque::new(),
+            before_waiting: None,
+            behind: shards.clone(),
+            unended: shards,
+        };
+        subscription.ensure_open().await?;
+        if let Start::Latest = subscription.start {
+            subscription.start =
+                Start::AtTimestamp(wall_ms().saturating_sub(LATEST_MARGIN.as_millis() as u64));
+        }
+        Ok(subscription)
+    }
+}
+
+impl Subscription {
+    /// The next records, or the news that there are none at the moment. `None`: the stream is off and was read to its
+    /// end. Errors: `Rejected` if the position was trimmed or the stream is gone; `Unavailable` if no node has answered
+    /// for longer than the client's deadline. Calling it again tries again.
+    pub async fn next_delivery(&mut self) -> Result<Option<Delivery>, Error> {
+        let Some(response) = self.next_undecoded().await? else { return Ok(None) };
+        let shard: Arc<str> = response.shard_id.as_str().into();
+        if !response.records.is_empty() {
+            let records = response.records.into_iter().map(Record::from_wire).collect::<Result<_, _>>()?;
+            return Ok(Some(Delivery::Records(shard, records)));
+        }
+        Ok(Some(if response.shard_end { Delivery::ShardEnd(shard) } else { Delivery::Idle(shard) }))
+    }
+
+    /// The next record and its shard. `None`: the stream is off and was read to its end.
+    pub async fn next(&mut self) -> Result<Option<(Arc<str>, Record)>, Error> {
+        loop {
+            if let Some(next) = self.waiting.pop_front() {
+                self.before_waiting = Some(next.1.sequence_number.clone());
+                return Ok(Some(next));
+            }
+            match self.next_delivery().await? {
+                Some(Delivery::Records(shard, records)) => {
+                    self.waiting.extend(records.into_iter().map(|record| (shard.clone(), record)));
+                }
+                Some(Delivery::Idle(_) | Delivery::ShardEnd(_)) => {}
+                None => return Ok(None),
+            }
+        }
+    }
+
+    /// Like `next_delivery`, but leaves the items encoded, for callers that only count them.
+    pub async fn next_undecoded(&mut self) -> Result<Option<v1::SubscribeResponse>, Error> {
+        loop {
+            self.ensure_open().await?;
+            let Some((node, stream)) = &mut self.open else { continue };
+            let failure = match stream.message().await {
+                Ok(Some(message)) => {
+                    self.reopening.heard_from(node);
+                    let response = v1::SubscribeResponse::decode(message).map_err(Error::malformed)?;
+                    self.note(&response);
+                    return Ok(Some(response));
+                }
+                // A node that shuts down may end the call as if everything were read. It is true only if every shard
+                // has ended, or if a second subscription also ends without any message.
+                Ok(None) if self.unended.is_empty() || self.reopening.is_broken() => return Ok(None),
+                Ok(None) => Failure::from(Status::unavailable("the subscription was ended by the node")),
+                Err(status) => Failure::from(status),
+            };
+            if let Some((node, _)) = self.open.take() {
+                self.reopening.broke(node, failure).await?;
+            }
+        }
+    }
+
+    /// Whether every shard that existed at the start has since been read to the end of its log at least once.
+    pub fn caught_up(&self) -> bool {
+        self.behind.is_empty()
+    }
+
+    /// The last record handed out of each shard: pass it to `subscribe` as `resume`.
+    pub fn positions(&self) -> BTreeMap<String, SequenceNumber> {
+        let received = self
+            .positions
+            .iter()
+            .map(|(shard, number)| (shard.clone(), SequenceNumber::new(number.as_str())));
+        let unfinished = self.waiting.front().map(|(shard, _)| shard.to_string());
+        let mut positions: BTreeMap<_, _> = received.collect();
+        positions.extend(unfinished.zip(self.before_waiting.clone()));
+        positions
+    }
+
+    fn note(&mut self, response: &v1::SubscribeResponse) {
+        if let Some(last) = response.records.last() {
+            match self.positions.get_mut(&response.shard_id) {
+                Some(position) => position.clone_from(&last.sequence_number),
+                None => {
+                    self.positions.insert(response.shard_id.clone(), last.sequence_number.clone());
+                }
+            }
+        }
+        if response.shard_end || response.records.is_empty() {
+            self.behind.remove(&response.shard_id);
+        }
+        if response.shard_end {
+            self.unended.remove(&response.shard_id);
+        } else if !response.shard_id.is_empty() && !self.unended.contains(&response.shard_id) {
+            self.unended.insert(response.shard_id.clone());
+        }
+        if response.shard_id.is_empty() && response.records.is_empty() {
+            self.behind.clear();
+        }
+    }
+
+    /// Opens the subscription, unless it is open.
+    async fn ensure_open(&mut self) -> Result<(), Error> {
+        while self.open.is_none() {
+            let node = self.reopening.node();
+            let request = tokio_stream::once(self.request().encode_to_vec().into());
+            match self.reopening.client.open(&node, Method::SUBSCRIBE, request).await {
+                Ok(stream) => self.open = Some((node, stream)),
+                Err(failure) => self.reopening.refused(node, failure).await?,
+            }
+        }
+        Ok(())
+    }
+
+    fn request(&self) -> v1::SubscribeRequest {
+        let positions = self.positions.iter();
+        let resume = positions.map(|(shard, number)| v1::ShardPosition {
+            shard_id: shard.clone(),
+            sequence_number: number.clone(),
+        });
+        v1::SubscribeRequest {
+            stream_arn: self.arn.clone(),
+            table_name: String::new(),
+            start: self.start.wire_type().into(),
+            timestamp_ms: self.start.timestamp_ms(),
+            resume: resume.collect(),
+        }
+    }
+}
+
+/// The time by this machine's clock, ms since 1970.
+#[expect(clippy::disallowed_methods, reason = "signatures, and subscriptions to what is latest, need a time")]
+pub(super) fn wall_ms() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+}

@@ -1,0 +1,295 @@
+//! Decides the types of columns from a sample of rows, and says why.
+
+use std::{collections::BTreeMap, io};
+
+use super::{
+    header::Header,
+    numbers::{Reading, assume, code_trait, doubt},
+    row::{Cell, CellKind, Row},
+};
+use crate::{
+    Column, ColumnType, Decimal, Options,
+    entry::{excerpt, refuse},
+    json::{Converter, parse_typed_cell},
+    reader::Reader,
+};
+
+/// The reason for the type of a key column.
+pub(super) const KEY: &str = "key";
+const VERSION_WORDS: [&str; 7] = ["version", "ver", "release", "revision", "section", "chapter", "firmware"];
+const MEASURE_WORDS: [&str; 22] = [
+    "price",
+    "amount",
+    "cost",
+    "total",
+    "fee",
+    "rate",
+    "salary",
+    "balance",
+    "weight",
+    "height",
+    "width",
+    "length",
+    "distance",
+    "temperature",
+    "percent",
+    "score",
+    "usd",
+    "eur",
+    "kg",
+    "km",
+    "cm",
+    "preis",
+];
+
+/// How the cells of a column are read.
+pub(super) struct Rule {
+    pub column: Column,
+    /// Of numbers; `None` if the sample does not show it.
+    pub decimal: Option<Decimal>,
+    /// Whether dates are written with their time even at midnight, because others in the column have one.
+    pub has_times: bool,
+}
+
+impl Rule {
+    pub(crate) fn is_guessed(&self) -> bool {
+        self.column.otherwise.is_some()
+    }
+}
+
+/// A cell of the sample that is not empty.
+#[derive(Clone, Copy)]
+struct Sample<'a> {
+    line: u64,
+    text: &'a str,
+    kind: CellKind,
+    /// `None` also if the workbook stores a number: then there is no doubt.
+    reading: Option<Reading>,
+}
+
+impl<'a> Sample<'a> {
+    fn new(line: u64, cell: &'a Cell) -> Self {
+        let reading = (cell.kind != CellKind::Number).then(|| Reading::of(&cell.text)).flatten();
+        Self { line, text: &cell.text, kind: cell.kind, reading }
+    }
+
+    fn show(&self) -> String {
+        format!("\"{}\" in line {}", excerpt(self.text), self.line)
+    }
+
+    fn only(&self, decimal: Decimal) -> bool {
+        matches!(self.reading, Some(Reading::Only(only, _)) if only == decimal)
+    }
+
+    fn fraction(&self) -> Option<&str> {
+        self.text.split_once('.').map(|(_, fraction)| fraction)
+    }
+}
+
+/// The rules of the header's columns; `None` for one without a name.
+pub(super) fn rules(
+    reader: &mut Reader<'_>,
+    header: &Header,
+    rows: &[&Row],
+    delimiter: Option<u8>,
+) -> io::Result<Vec<Option<Rule>>> {
+    let given = reader.options.decimal;
+    let samples = |at: usize| -> Vec<_> {
+        let cells = rows.iter().filter_map(|row| Some((row.line, row.cells.get(at)?)));
+        let filled = cells.filter(|(_, cell)| !cell.text.is_empty());
+        filled.map(|(line, cell)| Sample::new(line, cell)).collect()
+    };
+    let mut rules = Vec::new();
+    for (at, heading) in header.headings.iter().enumerate() {
+        rules.push(heading.name.as_ref().map(|name| {
+            let (name, samples) = (name.to_string(), samples(at));
+            let declared = declared(reader, &name).or(heading.kind.map(|kind| (kind, "the file says so")));
+            let column = match (declared, reader.guessed.get(&name)) {
+                (Some((kind, reason)), _) => {
+                    Column { name, kind, reason: reason.to_owned(), otherwise: None }
+                }
+                (None, Some(kind)) => guessed(name, *kind, "as in the file before".to_owned()),
+                (None, None) => guess(name, &samples, reader.options, delimiter),
+            };
+            if column.otherwise.is_some() && !samples.is_empty() {
+                reader.guessed.insert(column.name.clone(), column.kind);
+            }
+            let is_number = column.kind == ColumnType::NUMBER;
+            let decimal = given.or(heading.decimal).or_else(|| shown_decimal(&samples)).filter(|_| is_number);
+            Rule { column, decimal, has_times: samples.iter().any(|it| it.kind == CellKind::DateTime) }
+        }));
+    }
+    let mut shown = rules.iter().flatten().filter_map(|rule| rule.decimal);
+    let of_file = shown.next().filter(|first| shown.all(|other| other == *first));
+    for (at, rule) in rules.iter_mut().enumerate() {
+        if let Some(rule) = rule.as_mut().filter(|rule| rule.column.kind == ColumnType::NUMBER) {
+            settle_decimal(rule, &samples(at), of_file, delimiter)?;
+        }
+    }
+    Ok(rules)
+}
+
+fn declared(reader: &Reader<'_>, name: &str) -> Option<(ColumnType, &'static str)> {
+    let mut keys = reader.key.iter().flat_map(|key| [&key.partition].into_iter().chain(&key.sort));
+    let of_key = keys.find(|key| key.name.as_str() == name).map(|key| (key.kind, KEY));
+    let of_key = of_key.or(reader.index_keys.get(name).map(|kind| (*kind, "key of an index")));
+    let given = reader.options.types.get(name).map(|kind| (*kind, "as given"));
+    given.or(of_key.map(|(kind, reason)| (ColumnType::Scalar(kind), reason)))
+}
+
+fn guessed(name: String, kind: ColumnType, reason: String) -> Column {
+    let other = if kind == ColumnType::TEXT { ColumnType::NUMBER } else { ColumnType::TEXT };
+    Column { otherwise: Some(other.flag(&name)), name, kind, reason }
+}
+
+fn guess(name: String, samples: &[Sample<'_>], options: &Options, delimiter: Option<u8>) -> Column {
+    let is_bool = |it: &Sample<'_>| ["true", "false"].iter().any(|word| word.eq_ignore_ascii_case(it.text));
+    let is_nested = |it: &&Sample<'_>| it.text.starts_with(['[', '{']);
+    let is_typed = |it: &&Sample<'_>| {
+        it.text.len() > 2 && parse_typed_cell(it.text, &mut Converter::new(options.limits)).is_some()
+    };
+    let Some(first) = samples.first() else {
+        return guessed(name, ColumnType::Typed, "empty in the sample".to_owned());
+    };
+    if samples.iter().all(is_bool) {
+        return guessed(name, ColumnType::Bool, "all are true or false".to_owned());
+    }
+    if let Some(typed) = samples.iter().find(is_typed) {
+        return guessed(name, ColumnType::Typed, format!("line {} has DynamoDB's typed JSON", typed.line));
+    }
+    if samples.iter().all(|it| is_nested(&it)) {
+        let otherwise = Some(ColumnType::Json.flag(&name));
+        return Column {
+            otherwise,
+            ..guessed(name, ColumnType::TEXT, format!("{} has no types", first.show()))
+        };
+    }
+    match why_text(&name, samples, options.decimal, delimiter) {
+        Some(reason) => guessed(name, ColumnType::TEXT, reason),
+        None => guessed(name, ColumnType::NUMBER, "all are numbers".to_owned()),
+    }
+}
+
+/// Why a column is not one of numbers.
+fn why_text(
+    name: &str,
+    samples: &[Sample<'_>],
+    decimal: Option<Decimal>,
+    delimiter: Option<u8>,
+) -> Option<String> {
+    let written = || samples.iter().filter(|it| it.kind != CellKind::Number);
+    for sample in written() {
+        let why = match (sample.reading, decimal) {
+            (None, _) if matches!(sample.kind, CellKind::Date | CellKind::DateTime) => "is a date",
+            (None, _) => "is not a number",
+            (Some(reading), Some(decimal)) if reading.with(decimal).is_none() => "has another decimal mark",
+            _ => match code_trait(sample.text) {
+                Some(why) => why,
+                None => continue,
+            },
+        };
+        return Some(format!("{} {why}", sample.show()));
+    }
+    if samples.iter().all(|it| it.kind == CellKind::Text) && !written().any(|it| it.text.contains(',')) {
+        return Some(format!("{} is stored as text", samples[0].show()));
+    }
+    let [point, comma] =
+        [Decimal::Point, Decimal::Comma].map(|decimal| written().find(|it| it.only(decimal)));
+    match (point, comma) {
+        (Some(point), Some(comma)) => {
+            Some(format!("{} and {} have different decimal marks", point.show(), comma.show()))
+        }
+        (_, Some(comma)) if decimal.is_none() && !shows_decimal_comma(samples, delimiter) => {
+            Some(format!("{} may be a list or a code; --decimal comma makes it a number", comma.show()))
+        }
+        _ => why_versions(name, samples),
+    }
+}
+
+/// Whether a column that fits only the decimal comma has numbers beyond doubt, and not lists (`1,2`) or addresses
+/// (`192.168.100.200`).
+fn shows_decimal_comma(samples: &[Sample<'_>], delimiter: Option<u8>) -> bool {
+    let fractions: Vec<_> = samples.iter().filter_map(|it| it.text.split_once(',')).collect();
+    if fractions.is_empty() {
+        let points = |it: &Sample<'_>| it.text.matches('.').count();
+        return samples.iter().any(|it| points(it) != points(&samples[0]));
+    }
+    let is_no_list = |(integer, fraction): &(&str, &str)| {
+        !integer.bytes().all(|byte| byte.is_ascii_digit()) || *integer == "0" || fraction.starts_with('0')
+    };
+    !matches!(delimiter, Some(b',') | None)
+        || fractions.iter().any(is_no_list)
+        || fractions.iter().all(|(_, fraction)| fraction.len() == 2)
+}
+
+/// Why a column has versions, of which 1.1 and 1.10 are two.
+fn why_versions(name: &str, samples: &[Sample<'_>]) -> Option<String> {
+    let dotted = || {
+        samples
+            .iter()
+            .filter(|it| it.reading.is_some() && it.fraction().is_some() && !it.only(Decimal::Comma))
+    };
+    let name = name.to_lowercase();
+    let is_named = |words: &[&str]| {
+        name.split(|it: char| !it.is_alphabetic())
+            .any(|part| words.iter().any(|word| part == *word || (word.len() > 4 && part.ends_with(word))))
+    };
+    if let Some(version) = dotted().find(|it| it.text.ends_with('0')).filter(|_| is_named(&VERSION_WORDS)) {
+        return Some(format!("{} looks like a version", version.show()));
+    }
+    // No version is negative, and few have a minor number such as 05 or 99.
+    let is_measure = |it: &Sample<'_>| {
+        let fraction = it.fraction().unwrap_or("0");
+        let is_minor =
+            fraction.parse().is_ok_and(|minor: u8| minor <= 40 && (fraction.len() == 1 || minor >= 10));
+        !is_minor || !it.text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.')
+    };
+    if is_named(&MEASURE_WORDS) || samples.iter().any(is_measure) {
+        return None;
+    }
+    let mut seen = BTreeMap::new();
+    dotted().find_map(|sample| {
+        let earlier = *seen.entry(sample.reading?.with(Decimal::Point)?).or_insert(sample);
+        (earlier.text != sample.text)
+            .then(|| format!("{} and {} would be one number", earlier.show(), sample.show()))
+    })
+}
+
+/// The decimal mark that the column's own numbers show. Where they contradict each other, the more frequent one.
+fn shown_decimal(samples: &[Sample<'_>]) -> Option<Decimal> {
+    let counts = [Decimal::Comma, Decimal::Point]
+        .map(|mark| (samples.iter().filter(|it| it.only(mark)).count(), mark));
+    counts.into_iter().filter(|(count, _)| *count > 0).max_by_key(|(count, _)| *count).map(|(_, mark)| mark)
+}
+
+/// Decides the decimal mark of a column of numbers that does not show it, and says how its numbers are read.
+fn settle_decimal(
+    rule: &mut Rule,
+    samples: &[Sample<'_>],
+    of_file: Option<Decimal>,
+    delimiter: Option<u8>,
+) -> io::Result<()> {
+    let ambiguous: Vec<_> =
+        samples.iter().filter(|it| matches!(it.reading, Some(Reading::Ambiguous { .. }))).collect();
+    let is_shown = rule.decimal.is_some();
+    rule.decimal = rule.decimal.or(of_file);
+    if let (None, Some(first)) = (rule.decimal, ambiguous.first()) {
+        let texts: Vec<_> = ambiguous.iter().map(|it| it.text).collect();
+        rule.decimal = assume(&texts, texts.len() < samples.len(), delimiter);
+        if rule.decimal.is_none() {
+            let (name, text) = (&rule.column.name, ColumnType::TEXT.flag(&rule.column.name));
+            return refuse(format!(
+                "column {name}: {} {}; {text} keeps the text",
+                first.show(),
+                doubt(first.text)
+            ));
+        }
+    }
+    let Some(decimal) = rule.decimal else { return Ok(()) };
+    let is_unusual = |it: &&Sample<'_>| it.only(Decimal::Comma) || it.text.contains(',');
+    let example = ambiguous.first().copied().filter(|_| !is_shown).or(samples.iter().find(is_unusual));
+    if let Some((example, number)) = example.and_then(|it| Some((it, it.reading?.with(decimal)?))) {
+        rule.column.reason += &format!("; {} is {number} (--decimal {decimal})", example.show());
+    }
+    Ok(())
+}

@@ -1,0 +1,255 @@
+//! Compacting a segment: a copy with only the frames that still count replaces its file.
+//!
+//! The copy is an ordinary sealed segment with the same sequence and checkpoint, and a smaller capacity. Frames are copied
+//! as they are: neither their checksums nor their encryption depend on their offsets. Only the scan of a lane's last segment
+//! needs frames where they were written, and that one is never compacted.
+//!
+//! The caller's thread writes and syncs the copy in `spare/`. The writer then renames it over the segment, so a crash leaves
+//! one or the other, and both hold every entry that counts. Readers finish with the file that they have begun with.
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    sync::{Arc, atomic::Ordering},
+};
+
+use watertable_core::model::id::GroupId;
+
+use super::{
+    error::Error,
+    files::File,
+    frame::{self, align, narrow},
+    group::lock,
+    handle::{Done, Log, Shared},
+    keeper::spare_dir,
+    run::{FrameAt, Frames, Run},
+    segment::{
+        FRAME_AT_BYTES, HEADER_BYTES, Header, RUN_BYTES, SealedFrames, SealedRun, Segment, TRAILER_BYTES,
+        Trailer, encode_frames, lane_dir,
+    },
+    writer::Writer,
+};
+
+/// A copy is written and synced in steps of this size, so that the writer's syncs never wait for all of it.
+const STEP_BYTES: usize = 1 << 20;
+/// A copy must be smaller by one part in this many of a usual segment.
+const SAVING_DIVISOR: u64 = 8;
+/// A copy leaves this part of `free_bytes_min`: it frees more than it takes, and is needed most on a full disk.
+const FREE_DIVISOR: u64 = 8;
+
+/// What still counts of a sealed segment.
+pub(super) struct Remains {
+    pub segment: Arc<Segment>,
+    header: Header,
+    runs: Vec<(GroupId, Run, Vec<FrameAt>)>,
+}
+
+/// A durable copy that has not replaced its segment yet.
+pub(super) struct Compacted {
+    /// Where it is now.
+    path: PathBuf,
+    segment: Segment,
+    /// Its runs, by group and number.
+    runs: BTreeMap<(GroupId, u64), SealedFrames>,
+}
+
+/// Whether a run is in a segment that may be compacted.
+pub(super) fn is_left_behind(shared: &Shared, run: &Run) -> bool {
+    run.segment.sequence < shared.counters.lasts[run.segment.lane as usize].load(Ordering::Acquire)
+}
+
+/// Whether a copy of this size is worth making.
+pub(super) fn saves_enough(shared: &Shared, capacity: u64, copy_bytes: u64) -> bool {
+    copy_bytes + shared.options.segment_bytes / SAVING_DIVISOR <= capacity
+}
+
+impl Remains {
+    /// Reads the lists of frames. `None`: the segment is gone, or is the last of its lane.
+    pub(crate) fn find(shared: &Shared, sequence: u64) -> Result<Option<Self>, Error> {
+        let mut found = Vec::new();
+        for cell in shared.all_cells() {
+            let locked = cell.lock();
+            // A group's runs are in the order of their entries, which lanes may put into any order of segments.
+            let runs = locked.index.runs().iter().filter(|run| run.segment.sequence == sequence);
+            found.extend(runs.filter(|run| is_left_behind(shared, run)).map(|run| (cell.id, run.clone())));
+        }
+        let Some(segment) = found.first().map(|(_, run)| run.segment.clone()) else { return Ok(None) };
+        let mut runs = Vec::with_capacity(found.len());
+        for (group, run) in found {
+            let Frames::Sealed(sealed) = &run.frames else { return Ok(None) };
+            if !Arc::ptr_eq(&run.segment, &segment) {
+                return Ok(None); // it is just being replaced
+            }
+            let mut frames = segment.sealed_frames(group, sealed)?;
+            frames
+                .retain(|frame| frame.first <= run.last && frame.first + u64::from(frame.count) > run.first);
+            runs.push((group, run, frames));
+        }
+        let bytes = segment.read(0, HEADER_BYTES as usize)?;
+        let header = Header::decode(bytes.first_chunk().expect("as many bytes as were read"));
+        let header = header.map_err(|(what, _)| segment.corrupt(0, None, what))?;
+        Ok(Some(Self { segment, header, runs }))
+    }
+
+    /// The size of a copy.
+    pub(crate) fn bytes(&self) -> u64 {
+        let frames = self.runs.iter().flat_map(|(_, _, frames)| frames);
+        let frames: u64 = frames.map(|frame| align(u64::from(frame.length)) + FRAME_AT_BYTES).sum();
+        self.header.frames_start() + frames + self.runs.len() as u64 * RUN_BYTES + TRAILER_BYTES
+    }
+
+    /// Writes the copy to `path`. Verifies all that it reads, so that a bad read does not become damage.
+    fn copy(mut self, shared: &Shared, path: &Path) -> Result<Compacted, Error> {
+        let (header, from) = (Header { capacity: self.bytes(), ..self.header }, &self.segment);
+        let checkpoint = from.read(HEADER_BYTES, header.checkpoint_bytes as usize)?;
+        if crc32c::crc32c_append(from.seed, &checkpoint) != header.checkpoint_crc {
+            return Err(from.corrupt(HEADER_BYTES, None, "the checksum of the checkpoint does not match"));
+        }
+        let file = shared.files.create(path).map_err(Error::io("create", path))?;
+        let mut output = Output { file: &*file, path, written: 0, buffer: header.encode().to_vec() };
+        output.add(&checkpoint)?;
+        for (group, _, frames) in &mut self.runs {
+            for at in frames {
+                let bytes = from.read(u64::from(at.offset), at.length as usize)?;
+                if frame::decode(&bytes, from.seed).is_none_or(|(_, length)| length != bytes.len()) {
+                    let what = "the checksum of a frame does not match";
+                    return Err(from.corrupt(u64::from(at.offset), Some(*group), what));
+                }
+                at.offset = narrow(output.position() as usize);
+                output.add(&bytes)?;
+            }
+        }
+        let (frames_end, mut lists, mut table) = (output.position(), Vec::new(), Vec::new());
+        let mut runs = BTreeMap::new();
+        for (group, Run { first, last, term, number, .. }, frames) in self.runs {
+            let frames = encode_frames(&mut lists, frames_end, from.seed, &frames);
+            SealedRun { group, first, last, term, number, frames }.encode(&mut table);
+            runs.insert((group, number), frames);
+        }
+        let trailer = Trailer {
+            sequence: header.sequence,
+            frames_end,
+            runs_offset: frames_end + lists.len() as u64,
+            runs: narrow(runs.len()),
+            runs_crc: crc32c::crc32c_append(from.seed, &table),
+        };
+        output.buffer.extend([lists, table, trailer.encode().to_vec()].concat());
+        assert_eq!(output.position(), header.capacity, "the trailer ends the copy of {from:?}");
+        output.flush()?;
+        let encryption = shared.options.encryption.as_ref();
+        let segment = Segment::new(file, from.path.clone(), &header, header.capacity, encryption);
+        Ok(Compacted { path: path.into(), segment: segment.expect("the original has its key"), runs })
+    }
+}
+
+/// A file that is written from its start.
+struct Output<'a> {
+    file: &'a dyn File,
+    path: &'a Path,
+    written: u64,
+    buffer: Vec<u8>,
+}
+
+impl Output<'_> {
+    fn position(&self) -> u64 {
+        self.written + self.buffer.len() as u64
+    }
+
+    /// Adds bytes, padded as frames are.
+    fn add(&mut self, bytes: &[u8]) -> Result<(), Error> {
+        self.buffer.extend_from_slice(bytes);
+        self.buffer.resize(align(self.buffer.len() as u64) as usize, 0);
+        if self.buffer.len() < STEP_BYTES { Ok(()) } else { self.flush() }
+    }
+
+    fn flush(&mut self) -> Result<(), Error> {
+        let written = self.file.write_at(self.written, &self.buffer).and_then(|()| self.file.sync_data());
+        self.written = self.position();
+        self.buffer.clear();
+        written.map_err(Error::io("write", self.path))
+    }
+}
+
+impl Log {
+    /// Replaces a segment by a smaller copy, if that saves enough; see [`sparse_segments`](Self::sparse_segments). Blocks
+    /// while it copies. An error harms nothing: the segment stays as it is.
+    pub fn compact(&self, sequence: u64, done: Done) {
+        let shared = &self.0.shared;
+        match copy(shared, sequence) {
+            Ok(Some(compacted)) => {
+                lock(&shared.compacted).push(compacted);
+                self.sync(done); // the writer looks for copies after every batch
+            }
+            other => done(other.map(drop)),
+        }
+    }
+}
+
+fn copy(shared: &Shared, sequence: u64) -> Result<Option<Compacted>, Error> {
+    let Some(remains) = Remains::find(shared, sequence)? else { return Ok(None) };
+    if !saves_enough(shared, remains.segment.capacity, remains.bytes()) {
+        return Ok(None);
+    }
+    let free = shared.files.free_bytes(&shared.dir).map_err(Error::io("measure", &shared.dir))?;
+    if free < remains.bytes() + shared.options.free_bytes_min / FREE_DIVISOR {
+        return Err(shared.full());
+    }
+    let path = shared.keeper.new_path(shared);
+    let compacted = remains.copy(shared, &path);
+    if compacted.is_err() {
+        let _ = shared.files.remove(&path); // or the next start does
+    }
+    compacted.map(Some)
+}
+
+impl Writer {
+    /// Puts the copies that wait in place of their segments. Call it between batches.
+    pub(crate) fn install_compacted(&mut self) {
+        let waiting = std::mem::take(&mut *lock(&self.shared.compacted));
+        for compacted in waiting {
+            let (files, path) = (self.shared.files.clone(), compacted.path.clone());
+            if self.can_replace(&compacted) && files.rename(&path, &compacted.segment.path).is_ok() {
+                self.replace(compacted);
+            } else {
+                let _ = files.remove(&path); // or the next start does
+            }
+        }
+    }
+
+    /// Whether the segment is still needed, and the copy has all its runs. It lacks those of a group whose removal was
+    /// submitted, but has been refused since.
+    fn can_replace(&self, Compacted { segment, runs, .. }: &Compacted) -> bool {
+        let is_live = |(group, number): &&(GroupId, u64)| {
+            let Some(durable) = self.groups.get(group) else { return false };
+            durable.cell.lock().index.runs_in(segment.sequence).any(|run| run.number == *number)
+        };
+        self.live.get(&segment.sequence).is_some_and(|live| {
+            segment.capacity < live.segment.capacity && live.runs == runs.keys().filter(is_live).count()
+        })
+    }
+
+    /// Moves the runs to a copy that has got the name of its segment.
+    fn replace(&mut self, Compacted { segment, runs, .. }: Compacted) {
+        let segment = Arc::new(segment);
+        for ((group, number), frames) in runs {
+            let Some(durable) = self.groups.get(&group) else { continue };
+            let mut locked = durable.cell.lock();
+            for run in locked.index.runs_in(segment.sequence).filter(|run| run.number == number) {
+                (run.segment, run.frames) = (segment.clone(), Frames::Sealed(frames));
+            }
+        }
+        let shared = &self.shared;
+        let dirs = [lane_dir(&shared.dir, segment.lane), spare_dir(&shared.dir)];
+        let live = self.live.get_mut(&segment.sequence).expect("the caller has looked it up");
+        let replaced = std::mem::replace(&mut live.segment, segment);
+        // While a crash may bring the old file back, it must stay whole.
+        match dirs.iter().try_for_each(|dir| shared.files.sync_dir(dir)) {
+            Ok(()) => shared.keeper.discard(shared, replaced),
+            Err(error) => {
+                tracing::warn!(%error, file = ?replaced, "could not sync the name of a compacted segment")
+            }
+        }
+        shared.counters.compacted.fetch_add(1, Ordering::Relaxed);
+        self.release_dead();
+    }
+}

@@ -1,0 +1,640 @@
+//! Connections to all other nodes.
+//!
+//! - [`Peers`] keeps one connection to every other node. All Raft messages of all groups to that node share one
+//!   long-lived stream; messages that wait are sent together as one [`Frame`]. Responses come back on the same stream,
+//!   matched by id. Pings on it show which nodes are alive and how far their clocks are apart.
+//! - `serve_messages` is the other end of such a stream.
+//! - A second stream on that connection carries small forwarded calls (`Peers::call`), which `serve_calls` executes.
+//!
+//! Every request has a timeout, chosen by the caller. The queue to a node is bounded: when it is full, a request fails at
+//! once as [`Error::Unreachable`]. Without a connection it fails when the next attempt to connect does. Raft retries by
+//! itself.
+//!
+//! Each pair of nodes has two connections, one for the requests of each node, instead of one for both. That costs one more
+//! socket per pair, but no rules are needed for who connects and who responds after a failure.
+
+mod calls;
+mod error;
+mod exchange;
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    pin::pin,
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use tokio::{
+    sync::{mpsc, oneshot, watch},
+    time::{Instant, MissedTickBehavior, timeout},
+};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, service::interceptor::InterceptedService, transport::Channel};
+use watertable_core::model::{
+    format,
+    id::{GroupId, NodeId},
+    limits::RPC_BYTES_MAX,
+};
+use watertable_wire::rpc::{
+    Connector, Presenting, Secrets, channel, is_of_tls,
+    wire::peer::{
+        CallRequest, Frame, Generation, Hello, Member, Message, Ping, message::Body, peer_client::PeerClient,
+    },
+};
+
+pub use self::{calls::Call, error::Error, exchange::MessageResponse};
+use self::{calls::Calls, exchange::NOTIFICATION_ID};
+pub use self::{calls::serve_calls, exchange::serve_messages};
+
+/// Maximum number of messages that may wait for one node; more are refused.
+const QUEUE_MESSAGES_MAX: usize = 4096;
+/// Maximum number of messages in one frame.
+const FRAME_MESSAGES_MAX: usize = 256;
+
+/// How long a node may take to accept a stream.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The interval, in pings, at which a node that was never reached is looked for at other addresses.
+const SEARCH_PINGS: u32 = 10;
+
+/// This node, as it introduces itself to the others.
+#[derive(Clone, Debug)]
+pub struct LocalNode {
+    /// Id of the cluster.
+    pub cluster_id: String,
+    /// Id of this node.
+    pub node: NodeId,
+    /// Address at which the others reach it.
+    pub address: String,
+    /// The cluster's secret, which authenticates this node.
+    pub secrets: watch::Sender<Secrets>,
+}
+
+/// A client for another node's internal API.
+pub type NodeClient = PeerClient<InterceptedService<Channel, Presenting>>;
+
+/// The connections to the other nodes. Cheap to clone.
+#[derive(Clone)]
+pub struct Peers {
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    me: LocalNode,
+    connector: Arc<dyn Connector>,
+    clock: Arc<dyn Fn() -> u64 + Send + Sync>,
+    started: Instant,
+    /// How often nodes ping each other. A lost connection is dialled again after half of this.
+    ping: Duration,
+    peers: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
+    /// Where to look for nodes that are not at their known addresses.
+    hints: Mutex<Vec<String>>,
+    generation: Mutex<Generation>,
+    ids: AtomicU64,
+    /// Counts changes of who is alive.
+    liveness: watch::Sender<u64>,
+    /// The message of another node that refused this one because it has left the cluster, or is an old copy.
+    expelled: watch::Sender<Option<String>>,
+}
+
+impl Shared {
+    fn up_ms(&self) -> u64 {
+        u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// The nodes that were not reached since this one started.
+    fn never_reached(&self) -> Vec<u64> {
+        lock(&self.peers)
+            .values()
+            .filter(|peer| lock(&peer.state).last_heard.is_none())
+            .map(|peer| peer.node.0)
+            .collect()
+    }
+
+    /// Adopts the address at which another node reaches a node that this one never has: both may have moved at once.
+    fn on_located(&self, Member { node, address }: Member) {
+        if let Some(peer) =
+            lock(&self.peers).get(&NodeId(node)).filter(|peer| lock(&peer.state).last_heard.is_none())
+        {
+            peer.move_to(&address);
+        }
+    }
+
+    /// A node silent for longer than this counts as dead (until it responds again): four pings, and half of one for
+    /// transit.
+    fn silence_max(&self) -> Duration {
+        self.ping * 9 / 2
+    }
+}
+
+struct Peer {
+    node: NodeId,
+    address: watch::Sender<String>,
+    queue: mpsc::Sender<Message>,
+    waiting: Mutex<HashMap<u64, oneshot::Sender<Body>>>,
+    state: Mutex<PeerState>,
+    stop: watch::Sender<bool>,
+}
+
+impl Peer {
+    fn move_to(&self, address: &str) {
+        self.address.send_if_modified(|known| std::mem::replace(known, address.to_owned()) != address);
+    }
+}
+
+#[derive(Default)]
+struct PeerState {
+    /// Its address in the catalog, if known.
+    listed: Option<String>,
+    last_heard: Option<Instant>,
+    /// Whether its last ping reported that it reaches this node, too.
+    reaches_us: bool,
+    /// Its clock minus this node's uptime, ms: stays right when this node's clock is set.
+    clock_ahead_ms: Option<i64>,
+    clock_jump_ms: i64,
+    is_full: bool,
+    /// The highest generation that it has reported.
+    generation: Generation,
+    channel: Option<(String, Channel)>,
+    /// The stream for calls of the current connection.
+    calls: Calls,
+    /// Why it last refused this node. Kept to log each reason once, not at every attempt.
+    refusal: Option<String>,
+}
+
+impl PeerState {
+    /// Returns whether the generation can be that of the newest data directory.
+    fn record_generation(&mut self, generation: Generation) -> bool {
+        if generation.number >= self.generation.number {
+            self.generation = generation;
+        }
+        generation.started_ms == self.generation.started_ms
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Peers {
+    /// No peers yet. `clock` gives ms since 1970; `ping`: how often nodes ping each other.
+    pub fn new(
+        me: LocalNode,
+        connector: Arc<dyn Connector>,
+        clock: Arc<dyn Fn() -> u64 + Send + Sync>,
+        ping: Duration,
+    ) -> Self {
+        let shared = Shared {
+            me,
+            connector,
+            generation: Mutex::new(Generation { number: 0, started_ms: clock() }),
+            clock,
+            started: Instant::now(),
+            ping,
+            peers: Mutex::default(),
+            hints: Mutex::default(),
+            ids: AtomicU64::new(1),
+            liveness: watch::Sender::new(0),
+            expelled: watch::Sender::new(None),
+        };
+        Self { shared: Arc::new(shared) }
+    }
+
+    /// This node.
+    pub fn local_node(&self) -> &LocalNode {
+        &self.shared.me
+    }
+
+    /// Sets addresses at which other nodes may be, if all have moved and none knows where the others are.
+    pub fn set_hints(&self, addresses: &[String]) {
+        *lock(&self.shared.hints) = addresses.to_vec();
+    }
+
+    /// The addresses of those of `nodes` that this node reaches.
+    pub fn locate_all(&self, nodes: &[u64]) -> Vec<Member> {
+        let reached = nodes.iter().map(|node| NodeId(*node)).filter(|node| self.reaches(*node));
+        let peers = reached.filter_map(|node| self.peer(node).ok());
+        peers.map(|peer| Member { node: peer.node.0, address: peer.address.borrow().clone() }).collect()
+    }
+
+    /// The generation of this node's data directory.
+    pub fn generation(&self) -> Generation {
+        *lock(&self.shared.generation)
+    }
+
+    /// Sets the generation number that this node reports. It must be durable already.
+    pub fn set_generation(&self, number: u64) {
+        lock(&self.shared.generation).number = number;
+    }
+
+    /// Records the generation with which a node introduces itself. `false`: it had a newer one before its restart.
+    pub fn admit_generation(&self, node: NodeId, generation: Generation) -> bool {
+        self.peer(node).map_or(true, |peer| lock(&peer.state).record_generation(generation))
+    }
+
+    /// Sets the address of a node in the catalog. Returns a future for a new node: it keeps the connection open and must
+    /// be run.
+    pub fn set_address(
+        &self,
+        node: NodeId,
+        address: &str,
+    ) -> Option<impl Future<Output = ()> + Send + 'static> {
+        self.update_address(node, address, true)
+    }
+
+    /// Sets the address that a node sends when it connects to this one. It applies until the address in the catalog changes:
+    /// a node that has moved is in the catalog with its old address. Returns the same as `set_address`.
+    pub fn on_hello(&self, node: NodeId, address: &str) -> Option<impl Future<Output = ()> + Send + 'static> {
+        self.update_address(node, address, false)
+    }
+
+    fn update_address(
+        &self,
+        node: NodeId,
+        address: &str,
+        is_listed: bool,
+    ) -> Option<impl Future<Output = ()> + Send + 'static + use<>> {
+        if node == self.shared.me.node {
+            return None;
+        }
+        let mut peers = lock(&self.shared.peers);
+        if let Some(peer) = peers.get(&node) {
+            if is_listed {
+                let listed = lock(&peer.state).listed.replace(address.to_owned());
+                if listed.is_none_or(|listed| listed == address) {
+                    return None; // the node may have moved since
+                }
+            }
+            peer.move_to(address);
+            return None;
+        }
+        let (queue, queued) = mpsc::channel(QUEUE_MESSAGES_MAX);
+        let peer = Arc::new(Peer {
+            node,
+            address: watch::Sender::new(address.to_owned()),
+            queue,
+            waiting: Mutex::default(),
+            state: Mutex::new(PeerState {
+                listed: is_listed.then(|| address.to_owned()),
+                ..PeerState::default()
+            }),
+            stop: watch::Sender::new(false),
+        });
+        peers.insert(node, peer.clone());
+        Some(keep_connected(self.shared.clone(), peer, queued))
+    }
+
+    /// Closes the connections to nodes that are no longer members of the cluster.
+    pub fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
+        lock(&self.shared.peers).retain(|node, peer| {
+            let keep = is_member(*node);
+            if !keep {
+                peer.stop.send_replace(true);
+            }
+            keep
+        });
+    }
+
+    /// Waits until another node reports that this one has left the cluster, and returns its message.
+    pub async fn wait_until_expelled(&self) -> String {
+        let mut expelled = self.shared.expelled.subscribe();
+        let reason = expelled.wait_for(Option::is_some).await.map(|reason| reason.clone());
+        reason.ok().flatten().unwrap_or_default()
+    }
+
+    /// Whether another node has reported that this one has left the cluster.
+    pub fn is_expelled(&self) -> bool {
+        self.shared.expelled.borrow().is_some()
+    }
+
+    /// Closes all connections.
+    pub fn close(&self) {
+        self.retain(|_| false);
+    }
+
+    fn peer(&self, node: NodeId) -> Result<Arc<Peer>, Error> {
+        lock(&self.shared.peers).get(&node).cloned().ok_or(Error::Unreachable(node.0))
+    }
+
+    /// Sends a message; the future returns the response, or fails after `timeout`. The message is queued when this
+    /// returns.
+    pub fn request(
+        &self,
+        node: NodeId,
+        group: GroupId,
+        body: Body,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<Body, Error>> + Send + 'static {
+        let id = self.shared.ids.fetch_add(1, Ordering::Relaxed);
+        let (sender, response) = oneshot::channel();
+        let queued = self.peer(node).and_then(|peer| {
+            lock(&peer.waiting).insert(id, sender);
+            if peer.queue.try_send(Message { group: group.0, id, body: Some(body) }).is_err() {
+                lock(&peer.waiting).remove(&id);
+                return Err(Error::Unreachable(node.0));
+            }
+            Ok(peer)
+        });
+        async move {
+            let peer = queued?;
+            match tokio::time::timeout(timeout, response).await {
+                Ok(Ok(Body::Refused(refused))) => {
+                    Err(Error::Refused { node: node.0, reason: refused.reason })
+                }
+                Ok(Ok(body)) => Ok(body),
+                Ok(Err(_)) => Err(Error::Unreachable(node.0)),
+                Err(_) => {
+                    lock(&peer.waiting).remove(&id);
+                    Err(Error::Timeout(node.0))
+                }
+            }
+        }
+    }
+
+    /// Sends a message that has no response, unless the queue is full.
+    pub fn notify(&self, node: NodeId, group: GroupId, body: Body) {
+        if let Ok(peer) = self.peer(node) {
+            // A notification that does not fit is lost, as it may be on the network: all notifications are only hints.
+            let _ = peer.queue.try_send(Message { group: group.0, id: NOTIFICATION_ID, body: Some(body) });
+        }
+    }
+
+    /// Sends a call on the stream for calls. `None`: nothing was sent, because that stream is not open or does not accept the
+    /// call; use [`client`](Self::client).
+    pub fn call(&self, node: NodeId, request: &CallRequest) -> Option<Call> {
+        let peer = self.peer(node).ok()?;
+        lock(&peer.state).calls.call(request)
+    }
+
+    /// A gRPC client for calls to a node outside the streams.
+    pub fn client(&self, node: NodeId) -> Result<NodeClient, Error> {
+        let peer = self.peer(node)?;
+        let address = peer.address.borrow().clone();
+        let mut state = lock(&peer.state);
+        let channel = match &state.channel {
+            Some((known, channel)) if *known == address => channel.clone(),
+            _ => {
+                let fresh = channel(self.shared.connector.clone(), &address)
+                    .map_err(|_| Error::Unreachable(node.0))?;
+                state.channel = Some((address, fresh.clone()));
+                fresh
+            }
+        };
+        Ok(client(&self.shared.me, channel))
+    }
+
+    /// Whether a node has responded recently and also reaches this one; always true for this node. A node that is
+    /// reached but reaches nobody cannot lead anything.
+    pub fn is_alive(&self, node: NodeId) -> bool {
+        node == self.shared.me.node
+            || (self.reaches(node) && self.peer(node).is_ok_and(|peer| lock(&peer.state).reaches_us))
+    }
+
+    /// Whether a node has responded recently.
+    pub fn reaches(&self, node: NodeId) -> bool {
+        let silence_max = self.shared.silence_max();
+        let heard = self.peer(node).ok().and_then(|peer| lock(&peer.state).last_heard);
+        heard.is_some_and(|heard| heard.elapsed() < silence_max)
+    }
+
+    /// Waits until a node is not alive.
+    pub async fn wait_until_dead(&self, node: NodeId) {
+        let mut liveness = self.liveness();
+        while self.is_alive(node) {
+            // When a node falls silent its connection ends, which changes `liveness`.
+            if liveness.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Clock of that node minus this node's, milliseconds; `None` if not measured yet.
+    pub fn clock_offset_ms(&self, node: NodeId) -> Option<i64> {
+        if node == self.shared.me.node {
+            return Some(0);
+        }
+        let ahead_ms = self.peer(node).ok().and_then(|peer| lock(&peer.state).clock_ahead_ms)?;
+        let own_ms = (self.shared.clock)().wrapping_sub(self.shared.up_ms()).cast_signed();
+        Some(ahead_ms.saturating_sub(own_ms))
+    }
+
+    /// How far the clock of that node's machine has jumped, if the node does not follow it, milliseconds.
+    pub fn clock_jump_ms(&self, node: NodeId) -> i64 {
+        self.peer(node).map_or(0, |peer| lock(&peer.state).clock_jump_ms)
+    }
+
+    /// Whether that node's disk is too full for more writes.
+    pub fn is_full(&self, node: NodeId) -> bool {
+        self.peer(node).is_ok_and(|peer| lock(&peer.state).is_full)
+    }
+
+    /// Changes whenever a connection is made, fails or is lost, or a node starts or stops reaching this one.
+    pub fn liveness(&self) -> watch::Receiver<u64> {
+        self.shared.liveness.subscribe()
+    }
+}
+
+fn client(me: &LocalNode, channel: Channel) -> NodeClient {
+    PeerClient::with_interceptor(channel, Presenting(Some(me.secrets.borrow().current.clone())))
+        .max_decoding_message_size(4 * RPC_BYTES_MAX)
+        .max_encoding_message_size(4 * RPC_BYTES_MAX)
+}
+
+/// Keeps a stream to a node, dialling again whenever it breaks.
+async fn keep_connected(shared: Arc<Shared>, peer: Arc<Peer>, mut queued: mpsc::Receiver<Message>) {
+    let mut stopped = peer.stop.subscribe();
+    let dial = async {
+        loop {
+            let address = peer.address.borrow().clone();
+            run_stream(&shared, &peer, &address, &mut queued).await;
+            lock(&peer.waiting).clear();
+            // Whatever broke the stream may have broken the connection for calls, too. Its keep-alive would take seconds to notification.
+            lock(&peer.state).channel = None;
+            while queued.try_recv().is_ok() {}
+            shared.liveness.send_modify(|count| *count += 1);
+            tokio::time::sleep(shared.ping / 2).await;
+        }
+    };
+    tokio::select! {
+        _ = async { tokio::join!(dial, search(&shared, &peer)) } => {}
+        _ = stopped.wait_for(|stop| *stop) => {}
+    }
+}
+
+/// Until a node has been reached once, sends it a hello at the hinted addresses. If it is at one, it connects back and
+/// reports its address. The hint itself is not used as its address: it may be the name of a load balancer.
+async fn search(shared: &Shared, peer: &Peer) {
+    loop {
+        tokio::time::sleep(shared.ping * SEARCH_PINGS).await;
+        if lock(&peer.state).last_heard.is_some() {
+            return;
+        }
+        let known = peer.address.borrow().clone();
+        let hints = lock(&shared.hints).clone();
+        for hint in hints.iter().filter(|hint| ![&known, &shared.me.address].contains(hint)) {
+            let Ok(channel) = channel(shared.connector.clone(), hint) else { continue };
+            let frames = tokio_stream::once(hello(shared, peer));
+            // Any other node refuses a hello that is not addressed to it.
+            let _ = timeout(CONNECT_TIMEOUT, client(&shared.me, channel).exchange(frames)).await;
+        }
+    }
+}
+
+/// The first frame of a stream.
+fn hello(shared: &Shared, peer: &Peer) -> Frame {
+    let hello = Hello {
+        cluster_id: shared.me.cluster_id.clone(),
+        node: shared.me.node.0,
+        address: shared.me.address.clone(),
+        to: peer.node.0,
+        format: u32::from(format::NEWEST),
+        generation: Some(*lock(&shared.generation)),
+    };
+    Frame { messages: vec![Message { group: 0, id: 0, body: Some(Body::Hello(hello)) }] }
+}
+
+/// Runs one stream until it breaks.
+async fn run_stream(shared: &Shared, peer: &Peer, address: &str, queued: &mut mpsc::Receiver<Message>) {
+    let Ok(channel) = channel(shared.connector.clone(), address) else { return };
+    let (frames, outbound) = mpsc::channel(8);
+    if frames.send(hello(shared, peer)).await.is_err() {
+        return;
+    }
+    let mut client = client(&shared.me, channel);
+    let connecting = client.exchange(ReceiverStream::new(outbound));
+    let mut inbound = match timeout(CONNECT_TIMEOUT, connecting).await {
+        Ok(Ok(response)) => response.into_inner(),
+        Ok(Err(status)) => return on_refused(shared, peer, address, &status),
+        Err(_) => return,
+    };
+    tracing::info!(node = peer.node.0, address, "connected");
+    {
+        let mut state = lock(&peer.state);
+        (state.last_heard, state.refusal) = (Some(Instant::now()), None);
+    }
+    shared.liveness.send_modify(|count| *count += 1);
+    let mut moved = peer.address.subscribe();
+    moved.mark_unchanged();
+    // At the same moments to all nodes: one wake-up is enough.
+    let mut pings = tokio::time::interval_at(shared.started, shared.ping);
+    pings.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    let mut batch = Vec::with_capacity(FRAME_MESSAGES_MAX);
+    let mut calls = pin!(run_call_stream(peer, client));
+    loop {
+        tokio::select! {
+            // Wait for capacity here, not in `send`: silence must be noticed meanwhile.
+            permit = frames.reserve(), if !batch.is_empty() => match permit {
+                Ok(permit) => permit.send(Frame { messages: std::mem::take(&mut batch) }),
+                Err(_) => return,
+            },
+            count = queued.recv_many(&mut batch, FRAME_MESSAGES_MAX), if batch.is_empty() => {
+                if count == 0 {
+                    return;
+                }
+                tokio::task::yield_now().await; // groups that are ready to run may add their messages
+                let capacity = FRAME_MESSAGES_MAX - count;
+                batch.extend(std::iter::from_fn(|| queued.try_recv().ok()).take(capacity));
+            }
+            frame = inbound.message() => match frame {
+                Ok(Some(frame)) => on_frame(shared, peer, frame),
+                Ok(None) | Err(_) => return,
+            },
+            _ = pings.tick() => {
+                let is_silent = lock(&peer.state).last_heard.is_none_or(|heard| heard.elapsed() > shared.silence_max());
+                let ping = Body::Ping(Ping { now_ms: shared.up_ms(), sought: shared.never_reached(), ..Ping::default() });
+                let ping = Frame { messages: vec![Message { group: 0, id: 0, body: Some(ping) }] };
+                if is_silent {
+                    return;
+                }
+                let _ = frames.try_send(ping); // a stream too busy for a ping shows anyway that this node is alive
+            }
+            _ = moved.changed() => return,
+            () = &mut calls => return,
+        }
+    }
+}
+
+/// Runs the stream for calls until it breaks.
+async fn run_call_stream(peer: &Peer, mut client: NodeClient) {
+    let (calls, guard) = Calls::new();
+    let mut inbound = match client.calls(calls.outbound()).await {
+        Ok(response) => response.into_inner(),
+        Err(status) if status.code() == Code::Unimplemented => return std::future::pending().await, // an older version
+        Err(_) => return,
+    };
+    lock(&peer.state).calls = calls;
+    while let Ok(Some(responses)) = inbound.message().await {
+        guard.on_responses(responses);
+    }
+}
+
+/// Handles the refusal of a connection by another node.
+fn on_refused(shared: &Shared, peer: &Peer, address: &str, status: &tonic::Status) {
+    match status.code() {
+        Code::NotFound => drop(shared.expelled.send_replace(Some(status.message().to_owned()))),
+        code if matches!(code, Code::FailedPrecondition | Code::PermissionDenied) || is_of_tls(status) => {
+            let reason = status.message();
+            let before = lock(&peer.state).refusal.replace(reason.to_owned());
+            if before.as_deref() != Some(reason) {
+                tracing::warn!(node = peer.node.0, address, reason, "connection refused");
+            }
+        }
+        _ => {}
+    }
+}
+
+fn on_frame(shared: &Shared, peer: &Peer, frame: Frame) {
+    let heard = Instant::now();
+    lock(&peer.state).last_heard = Some(heard);
+    for Message { id, body, .. } in frame.messages {
+        match body {
+            Some(Body::Ping(ping)) => {
+                // The other clock was read about half a round trip ago.
+                let up_ms = shared.up_ms();
+                let read_ms = up_ms - up_ms.saturating_sub(ping.echo_ms) / 2;
+                let mut state = lock(&peer.state);
+                state.clock_ahead_ms = Some(ping.now_ms.wrapping_sub(read_ms).cast_signed());
+                (state.clock_jump_ms, state.is_full) = (ping.jump_ms, ping.is_full);
+                state.record_generation(ping.generation.unwrap_or_default());
+                let changed = std::mem::replace(&mut state.reaches_us, ping.reaches_you) != ping.reaches_you;
+                drop(state);
+                ping.located.into_iter().for_each(|member| shared.on_located(member));
+                if changed {
+                    shared.liveness.send_modify(|count| *count += 1);
+                }
+            }
+            Some(body) => {
+                let waiting = lock(&peer.waiting).remove(&id);
+                if let Some(waiting) = waiting {
+                    let _ = waiting.send(body); // the caller may have given up
+                }
+            }
+            None => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use watertable_wire::rpc::TcpConnector;
+
+    #[tokio::test]
+    async fn a_node_that_cannot_reach_us_is_reachable_but_not_alive() {
+        let secrets = tokio::sync::watch::Sender::new(watertable_wire::rpc::Secret::of([0; 4]).into());
+        let me = LocalNode { cluster_id: String::new(), node: NodeId(1), address: String::new(), secrets };
+        let peers = Peers::new(me, Arc::new(TcpConnector), Arc::new(|| 0), Duration::from_secs(1));
+        drop(peers.set_address(NodeId(2), "127.0.0.1:1").expect("a new node"));
+        let peer = peers.peer(NodeId(2)).expect("it is known");
+        assert!(!peers.reaches(NodeId(2)));
+        for reaches_you in [false, true, false] {
+            let ping = Body::Ping(Ping { reaches_you, ..Ping::default() });
+            let frame = Frame { messages: vec![Message { group: 0, id: 0, body: Some(ping) }] };
+            on_frame(&peers.shared, &peer, frame);
+            assert!(peers.reaches(NodeId(2)));
+            assert_eq!(peers.is_alive(NodeId(2)), reaches_you);
+        }
+    }
+}

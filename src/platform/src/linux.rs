@@ -1,0 +1,79 @@
+//! Linux. Sources: `adjtimex(2)`, `cgroups(7)`, `proc_pid_stat(5)`, `proc_pid_status(5)`.
+
+use std::{
+    fs::{self, File},
+    os::unix::fs::OpenOptionsExt,
+    path::Path,
+};
+
+use super::ProcessUsage;
+
+pub(super) const SINCE_BOOT: libc::clockid_t = libc::CLOCK_BOOTTIME;
+
+/// Linux counts the time of processes in hundredths of a second (`USER_HZ`).
+const TICKS_PER_SECOND: f64 = 100.0;
+
+/// Opens a file for writes that bypass the system's cache, if its file system allows that.
+pub fn open_direct(path: &Path) -> Option<File> {
+    File::options().write(true).custom_flags(libc::O_DIRECT).open(path).ok()
+}
+
+/// The kernel's seconds since 1970, if its clock is synchronised. Whoever sets the clock by hand ends its synchronisation.
+pub fn synchronised_seconds() -> Option<u64> {
+    // SAFETY: the structure holds nothing but numbers, and zeros ask for no change.
+    let mut clock: libc::timex = unsafe { std::mem::zeroed() };
+    // SAFETY: `clock` is writable, and outlives the call.
+    let state = unsafe { libc::adjtimex(&raw mut clock) };
+    (state >= 0 && state != libc::TIME_ERROR).then(|| clock.time.tv_sec.cast_unsigned())
+}
+
+/// What this process uses. Reads files, so it may block.
+pub fn process_usage() -> ProcessUsage {
+    let open_files = fs::read_dir("/proc/self/fd").ok().map(Iterator::count);
+    ProcessUsage { resident_bytes: resident_bytes(), cpu_seconds: cpu_seconds(), open_files }
+}
+
+fn resident_bytes() -> Option<u64> {
+    let status = fs::read_to_string("/proc/self/status").ok()?;
+    let kib: u64 = status.split_once("VmRSS:")?.1.split_whitespace().next()?.parse().ok()?;
+    Some(kib * 1024)
+}
+
+fn cpu_seconds() -> Option<f64> {
+    let stat = fs::read_to_string("/proc/self/stat").ok()?;
+    // Fields 14 and 15. Field 2 is a name in parentheses, which may contain anything.
+    let ticks = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
+    ticks.map(|ticks| Some(ticks.parse::<f64>().ok()? / TICKS_PER_SECOND)).sum()
+}
+
+pub(super) fn files_max(hard_limit: u64) -> u64 {
+    hard_limit
+}
+
+pub(super) fn memory_limit() -> Option<u64> {
+    limit_of(&fs::read_to_string("/proc/self/cgroup").unwrap_or_default(), Path::new("/sys/fs/cgroup"))
+}
+
+/// The lowest limit of the control group that `membership` names, and of those above it.
+fn limit_of(membership: &str, root: &Path) -> Option<u64> {
+    let group = membership.lines().find_map(|line| line.strip_prefix("0::/")).unwrap_or_default();
+    let limit =
+        |group: &Path| fs::read_to_string(root.join(group).join("memory.max")).ok()?.trim().parse().ok();
+    Path::new(group).ancestors().filter_map(limit).min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_service_has_the_lowest_limit_above_it() {
+        let root = tempfile::tempdir().unwrap();
+        for (group, limit) in [("", "9000\n"), ("slice", "4000\n"), ("slice/service", "max\n")] {
+            fs::create_dir_all(root.path().join(group)).unwrap();
+            fs::write(root.path().join(group).join("memory.max"), limit).unwrap();
+        }
+        assert_eq!(limit_of("0::/slice/service\n", root.path()), Some(4000));
+        assert_eq!(limit_of("0::/\n", root.path()), Some(9000), "a container sees its own group as the root");
+    }
+}

@@ -1,0 +1,300 @@
+//! openraft's network over `rpc`.
+
+use std::{
+    future::{Future, ready},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use futures::{FutureExt, Stream, StreamExt, stream};
+use openraft::{
+    AnyError, EmptyNode, OptionalSend, RaftNetworkFactory, RaftNetworkV2,
+    base::{BoxFuture, BoxStream},
+    errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
+    network::RPCOption,
+    raft::{
+        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
+        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    },
+};
+use tokio::sync::watch;
+use watertable_core::model::id::{GroupId, NodeId};
+use watertable_net::peers::Peers;
+use watertable_wire::rpc::wire::peer::{OfferSnapshotRequest, message::Body};
+
+use super::{
+    backlog::Backlogs,
+    commits::CommitFilter,
+    lazy::{Batcher, Ranking},
+    leadership::Leadership,
+    lease::AckTracker,
+    protocol,
+    snapshot::{Snapshot, SnapshotData},
+    throttle::Throttle,
+    type_config::{TypeConfig, Vote, payload_bytes},
+};
+
+/// Most append requests in flight to one replica.
+const PIPELINE_DEPTH: usize = 32;
+/// How long a replica may take to pull and install a snapshot.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+/// How long an append may take: longer than a heartbeat, since it waits for the receiver's disk.
+const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
+
+type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
+
+/// Makes one group's connections.
+#[derive(Clone)]
+pub(super) struct NetworkFactory {
+    pub peers: Peers,
+    pub group: GroupId,
+    /// Records the followers' acknowledgements, for the lease.
+    pub acks: AckTracker,
+    pub backlogs: Backlogs,
+    /// Has one receiver for each replica that is receiving a snapshot from this one.
+    pub offers: watch::Sender<()>,
+    /// Whether the leader expects to propose another entry right after its last.
+    pub is_steady: Arc<AtomicBool>,
+    pub ranking: Ranking,
+    pub throttle: Arc<Throttle>,
+    /// Set once the member has started.
+    pub leadership: Arc<OnceLock<Leadership>>,
+}
+
+/// One group's connection to one replica.
+pub(super) struct Network {
+    peers: Peers,
+    group: GroupId,
+    target: NodeId,
+    acks: AckTracker,
+    backlogs: Backlogs,
+    offers: watch::Sender<()>,
+    commit_filter: CommitFilter,
+    batcher: Batcher,
+    throttle: Arc<Throttle>,
+    leadership: Arc<OnceLock<Leadership>>,
+    /// The commit index when the first entries were sent.
+    history_end: OnceLock<u64>,
+}
+
+impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
+    type Network = Network;
+
+    async fn new_client(&mut self, target: u64, _: &EmptyNode) -> Self::Network {
+        let Self { peers, group, acks, backlogs, offers, is_steady, ranking, throttle, leadership } =
+            self.clone();
+        let commit_filter = CommitFilter { is_steady, is_unread: Arc::default() };
+        let (target, history_end) = (NodeId(target), OnceLock::new());
+        let batcher = Batcher { follower: target, ranking, is_unread: commit_filter.is_unread.clone() };
+        Network {
+            peers,
+            group,
+            target,
+            acks,
+            backlogs,
+            offers,
+            commit_filter,
+            batcher,
+            throttle,
+            leadership,
+            history_end,
+        }
+    }
+}
+
+impl Network {
+    fn request(
+        &self,
+        body: Body,
+        timeout: Duration,
+    ) -> impl Future<Output = RpcResult<Body>> + Send + 'static {
+        let pending = self.peers.request(self.target, self.group, body, timeout);
+        pending.map(|result| result.map_err(|error| RPCError::Unreachable(Unreachable::new(&error))))
+    }
+
+    fn is_voter(&self) -> bool {
+        self.leadership.get().is_none_or(|it| it.is_voter(self.target.0))
+    }
+
+    /// How many bytes of a request count against the rate of moves: the old entries that a learner catches up with. Newer
+    /// ones do not, or it might never catch up with a busy partition.
+    fn history_bytes(&self, request: &AppendEntriesRequest<TypeConfig>) -> usize {
+        let Some(first) = request.entries.first() else { return 0 };
+        let end = *self.history_end.get_or_init(|| request.leader_commit.map_or(0, |at| at.index));
+        if first.log_id.index > end || self.is_voter() {
+            return 0;
+        }
+        request.entries.iter().map(payload_bytes).sum()
+    }
+
+    async fn request_vote(
+        &self,
+        request: VoteRequest<TypeConfig>,
+        pre_vote: bool,
+        option: RPCOption,
+    ) -> RpcResult<VoteResponse<TypeConfig>> {
+        let body = Body::Vote(protocol::vote_request_to_wire(request, pre_vote));
+        match self.request(body, option.hard_ttl()).await? {
+            Body::VoteAnswer(response) => Ok(protocol::vote_response_from_wire(response)),
+            _ => Err(unexpected()),
+        }
+    }
+
+    fn append(
+        &self,
+        request: AppendEntriesRequest<TypeConfig>,
+    ) -> impl Future<Output = RpcResult<AppendEntriesResponse<TypeConfig>>> + Send + 'static {
+        let (term, sent) = (request.vote.leader_id.term, self.acks.stamp());
+        let (acks, backlogs) = (self.acks.clone(), self.backlogs.clone());
+        let Batcher { follower, ranking, is_unread } = self.batcher.clone();
+        let ranked = request.entries.last().filter(|_| self.is_voter()).map(|entry| entry.log_id.index);
+        let pending = self.request(Body::Append(protocol::append_to_wire(request)), APPEND_TIMEOUT);
+        pending.map(move |response| {
+            let Body::AppendAnswer(response) = response? else { return Err(unexpected()) };
+            is_unread.store(response.is_unread, Ordering::Relaxed);
+            backlogs.record(follower, response.has_backlog);
+            let response = protocol::append_response_from_wire(response).ok_or_else(unexpected)?;
+            if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+                acks.record(term, follower.0, sent);
+            }
+            if let (AppendEntriesResponse::Success, Some(index)) = (&response, ranked) {
+                ranking.record(follower, index);
+            }
+            Ok(response)
+        })
+    }
+}
+
+fn unexpected() -> RPCError<TypeConfig> {
+    RPCError::Unreachable(Unreachable::new(&AnyError::error("unexpected kind of response")))
+}
+
+impl RaftNetworkV2<TypeConfig> for Network {
+    type SnapshotData = SnapshotData;
+
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<TypeConfig>,
+        _: RPCOption,
+    ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
+        self.append(request).await
+    }
+
+    /// Pipelines the requests. The stream ends at the first response that is not a full success.
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        _: RPCOption,
+    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<TypeConfig>>>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
+    {
+        let this = &*self;
+        let mut is_first = true;
+        let responses = (self.commit_filter.clone().apply(Box::pin(self.batcher.clone().apply(input))))
+            .filter_map(move |request| {
+                // After the first request, one without entries is only a commit notification. If it is lost, the next
+                // heartbeat replaces it.
+                if std::mem::take(&mut is_first) || !request.entries.is_empty() {
+                    return ready(Some(request));
+                }
+                this.peers.notify(this.target, this.group, Body::Append(protocol::append_to_wire(request)));
+                ready(None)
+            })
+            .then(move |request| match this.history_bytes(&request) {
+                0 => ready(request).left_future(),
+                bytes => this.throttle.admit(bytes).map(|()| request).boxed().right_future(),
+            })
+            .map(move |request| {
+                let previous = request.prev_log_id;
+                let last = request.entries.last().map(|entry| entry.log_id).or(previous);
+                // Queued here, in order; only the response is awaited later.
+                let pending = this.append(request);
+                async move {
+                    let response = pending.await?;
+                    let partial =
+                        matches!(&response, AppendEntriesResponse::PartialSuccess(at) if *at != last);
+                    Ok((response.into_stream_result(previous, last), partial))
+                }
+            })
+            .buffered(PIPELINE_DEPTH);
+        let responses: BoxStream<'s, RpcResult<_>> = Box::pin(responses);
+        let until_failure = stream::unfold(Some(responses), |state| async move {
+            let mut responses = state?;
+            match responses.next().await? {
+                Ok((result, partial)) => {
+                    let continues = result.is_ok() && !partial;
+                    Some((Ok(result), continues.then_some(responses)))
+                }
+                Err(error) => Some((Err(error), None)),
+            }
+        });
+        let until_failure: BoxStream<'s, _> = Box::pin(until_failure);
+        Box::pin(ready(Ok(until_failure)))
+    }
+
+    async fn vote(
+        &mut self,
+        request: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> RpcResult<VoteResponse<TypeConfig>> {
+        self.request_vote(request, false, option).await
+    }
+
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> RpcResult<VoteResponse<TypeConfig>> {
+        if self.backlogs.has_own() {
+            let error = AnyError::error("this member has not applied its log yet");
+            return Err(RPCError::Unreachable(Unreachable::new(&error)));
+        }
+        self.request_vote(request, true, option).await
+    }
+
+    /// Offers a snapshot, which the replica then pulls. openraft's snapshot has only metadata.
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        _: Snapshot,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        _: RPCOption,
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        let offer = OfferSnapshotRequest {
+            group: self.group.0,
+            vote: Some(protocol::vote_to_wire(&vote)),
+            from: self.peers.local_node().node.0,
+        };
+        let failed = |error: &dyn std::fmt::Display| {
+            StreamingError::Unreachable(Unreachable::new(&AnyError::error(error.to_string())))
+        };
+        let mut client = self.peers.client(self.target).map_err(|error| failed(&error))?;
+        let mut request = tonic::Request::new(offer);
+        request.set_timeout(SNAPSHOT_TIMEOUT);
+        tracing::info!(group = self.group.0, to = self.target.0, "snapshot offered");
+        let _offer = self.offers.subscribe(); // until the snapshot is installed, or the transfer has failed
+        tokio::select! {
+            response = client.offer_snapshot(request) => {
+                let response = response.map_err(|status| failed(&status))?.into_inner();
+                Ok(SnapshotResponse::new(protocol::vote_from_wire(response.vote)))
+            }
+            closed = cancel => Err(StreamingError::Closed(closed)),
+        }
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> RpcResult<TransferLeaderResponse<TypeConfig>> {
+        let body = Body::Transfer(protocol::transfer_to_wire(&request));
+        match self.request(body, option.hard_ttl()).await? {
+            Body::TransferAnswer(response) => Ok(protocol::transfer_response_from_wire(&request, response)),
+            _ => Err(unexpected()),
+        }
+    }
+}

@@ -1,0 +1,388 @@
+//! The state machine of a partition: applies entries to the item store.
+
+use std::{
+    io,
+    ops::{Bound, ControlFlow},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use watertable_core::{
+    model::{
+        HashRange,
+        format::{self, Unreadable},
+        format1,
+        id::{GroupId, Position, TableId},
+    },
+    partition::{self, Batch, Checkpoints, IndexState, RecentCalls, Space, entry},
+};
+use watertable_log::{Lane, Log};
+use watertable_storage::{Items, ItemsView, aside};
+
+use super::{
+    calls::{SharedCalls, read_recent_calls},
+    machine::{Children, LogPoint, Payload, StateMachine},
+    snapshot::{Header, SnapshotSender, Spool},
+    type_config::{LoggedMembers, Members},
+};
+
+/// Reads the state of a partition from a view of the items.
+pub fn read_partition_state(view: &dyn ItemsView, group: GroupId) -> io::Result<PartitionState> {
+    let Some(stored) = view.state(group).map_err(io::Error::other)? else {
+        return Ok(PartitionState::default());
+    };
+    Ok(Persisted::decode(&stored)?.state)
+}
+
+/// Whether a partition's items come from a snapshot that its log does not reach yet.
+pub fn are_items_ahead(group: GroupId, state: &PartitionState, log: &Log) -> io::Result<bool> {
+    let floor = log.state(group).and_then(|state| state.floor);
+    let Some(at) = state.items_at.filter(|at| floor.is_none_or(|floor| floor.index < at.index)) else {
+        return Ok(false);
+    };
+    Ok(log.term_of(group, at.index).map_err(io::Error::other)? != Some(at.term))
+}
+
+/// The state of a partition that readers see: as of the last batch applied.
+pub type PartitionState = partition::State;
+
+/// What is stored with a partition's items.
+#[derive(Clone, Debug, Default, Deserialize)]
+struct Persisted {
+    state: partition::State,
+    /// Memberships with their positions, oldest first: the newest one at or below the floor, and all above it. A
+    /// snapshot at the floor carries the membership at the floor.
+    memberships: Vec<LoggedMembers>,
+    #[serde(default)]
+    readers: Checkpoints,
+    /// Stored beside `state`, and moved into it when decoded.
+    #[serde(default)]
+    indexing: IndexState,
+    /// Like `indexing`.
+    #[serde(default)]
+    locks: u64,
+}
+
+impl Persisted {
+    fn encode(&self) -> Bytes {
+        let Self { state, memberships, readers, .. } = self;
+        let (indexing, locks) = (&state.indexing, state.locks);
+        format::encode(&PersistedRef { state, memberships, readers, indexing, locks }).into()
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, Unreadable> {
+        // A state stays in format 1 until its partition applies an entry, and may be sent to other replicas like that.
+        let mut persisted: Self = if format1::is_format_1(bytes) {
+            format1::partition_state(bytes)?
+        } else {
+            format::decode(bytes)?
+        };
+        persisted.state.indexing = std::mem::take(&mut persisted.indexing);
+        persisted.state.locks = persisted.locks;
+        Ok(persisted)
+    }
+}
+
+/// [`Persisted`] by reference, for encoding.
+#[derive(Serialize)]
+struct PersistedRef<'a> {
+    state: &'a partition::State,
+    memberships: &'a [LoggedMembers],
+    readers: &'a Checkpoints,
+    #[serde(skip_serializing_if = "IndexState::is_empty")]
+    indexing: &'a IndexState,
+    locks: u64,
+}
+
+/// The state machine of a partition.
+pub struct PartitionMachine {
+    group: GroupId,
+    table: TableId,
+    range: HashRange,
+    items: Arc<dyn Items>,
+    log: Log,
+    persisted: Persisted,
+    published: watch::Sender<PartitionState>,
+    calls: SharedCalls,
+    readers: watch::Sender<Checkpoints>,
+    /// The item writes of the entries applied since the last commit.
+    writes: Vec<(Bytes, Option<Bytes>)>,
+    /// Where the next snapshot is presented and the log is trimmed. Set by the trimmer.
+    floor: Option<Position>,
+}
+
+impl PartitionMachine {
+    /// Opens the machine on what the item store holds of the group. Errors: something stored cannot be read, or the log
+    /// has lost entries that were applied.
+    pub fn open(
+        group: GroupId,
+        table: TableId,
+        range: HashRange,
+        items: Arc<dyn Items>,
+        log: Log,
+    ) -> io::Result<Self> {
+        let stored = items.state(group).map_err(io::Error::other)?;
+        let persisted = match stored {
+            Some(bytes) => Persisted::decode(&bytes)?,
+            None => Persisted::default(),
+        };
+        check_log_length(group, &persisted.state, &log)?;
+        let published = watch::Sender::new(persisted.state.clone());
+        let calls = SharedCalls::default();
+        *calls.lock() = read_recent_calls(&log, group, &persisted.state)?;
+        let readers = watch::Sender::new(persisted.readers.clone());
+        let machine = Self {
+            group,
+            table,
+            range,
+            items,
+            log,
+            persisted,
+            published,
+            calls,
+            readers,
+            writes: Vec::new(),
+            floor: None,
+        };
+        machine.set_lane();
+        Ok(machine)
+    }
+
+    /// Watches the state of the partition.
+    pub fn published(&self) -> watch::Receiver<PartitionState> {
+        self.published.subscribe()
+    }
+
+    /// The calls whose writes were applied recently.
+    pub fn calls(&self) -> SharedCalls {
+        self.calls.clone()
+    }
+
+    /// How far readers have read the partition's shards.
+    pub fn readers(&self) -> watch::Receiver<Checkpoints> {
+        self.readers.subscribe()
+    }
+
+    /// Puts the log into the stream lane while the partition has a readable shard, because the log is then kept long.
+    fn set_lane(&self) {
+        let lane = if self.persisted.state.shards.is_empty() { Lane::Plain } else { Lane::Stream };
+        if self.log.state(self.group).is_none_or(|state| state.lane != lane) {
+            let group = self.group;
+            let on_done = move |result: Result<(), watertable_log::Error>| {
+                if let Err(error) = result {
+                    tracing::warn!(group = group.0, %error, "could not change the lane of the log");
+                }
+            };
+            self.log.set_lane(self.group, lane, Box::new(on_done));
+        }
+    }
+
+    /// Whether this replica has lost its items: they end below the log's floor, so the log cannot restore them.
+    pub fn is_lost(&self) -> bool {
+        let floor = self.log.state(self.group).and_then(|state| state.floor);
+        self.persisted.state.applied.map(|at| at.index) < floor.map(|floor| floor.index)
+    }
+
+    /// Replaces this replica's lost items by those of another replica. The log stays and is applied from its floor on.
+    /// Errors: the other replica's items are older than that floor.
+    pub fn rebuild(&mut self, spool: &Spool) -> io::Result<()> {
+        let floor = self.log.state(self.group).and_then(|state| state.floor);
+        let imported = Persisted::decode(&spool.header.state)?;
+        if imported.state.applied.map(|at| at.index) < floor.map(|floor| floor.index) {
+            return Err(io::Error::other("the other replica is behind this one's log"));
+        }
+        self.replace(spool, imported, spool.header.at.max(floor))
+    }
+
+    /// For a replica that will never receive the entries between its log and [its items](are_items_ahead): marks them
+    /// as applied and trimmed. Otherwise new entries would reuse their indexes and be skipped. Returns where the log
+    /// must continue.
+    pub fn skip_to_items(&mut self) -> io::Result<Option<Position>> {
+        let Persisted { state, readers, .. } = &mut self.persisted;
+        let is_ahead = are_items_ahead(self.group, state, &self.log)?;
+        let Some(at) = state.items_at.filter(|_| is_ahead) else { return Ok(None) };
+        state.applied = Some(at);
+        state.trim(at.index, None, readers);
+        self.commit()?;
+        aside(|| self.items.flush()).map_err(io::Error::other)?;
+        Ok(Some(at))
+    }
+
+    /// Makes this a replica that never stores items, durably: it is new, and its partition has been split. The log must know
+    /// the group.
+    pub fn make_hollow(&mut self) -> io::Result<()> {
+        self.persisted.state.is_hollow = true;
+        self.commit()?;
+        aside(|| self.items.flush()).map_err(io::Error::other)
+    }
+
+    /// The stored keys that are this replica's.
+    fn ranges(&self) -> Vec<partition::Span> {
+        if self.persisted.state.is_hollow {
+            Vec::new()
+        } else {
+            partition::all_ranges(self.table, self.range)
+        }
+    }
+
+    /// How many items in a range are locked. A partition is sealed with locks only after a recovery.
+    fn count_locks(&self, range: HashRange) -> io::Result<u64> {
+        let ((from, to), mut count) = (partition::range_of(Space::Locks, self.table, range), 0);
+        if self.persisted.state.locks > 0 {
+            let to = to.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+            let read = self.items.range(Bound::Included(&from), to, false, &mut |_, _| {
+                count += 1;
+                ControlFlow::Continue(())
+            });
+            read.map_err(io::Error::other)?;
+        }
+        Ok(count)
+    }
+
+    fn floor(&self) -> Option<Position> {
+        self.floor.max(self.log.state(self.group).and_then(|state| state.floor))
+    }
+
+    fn publish(&self) {
+        self.readers.send_if_modified(|known| {
+            let has_changed = !known.shares(&self.persisted.readers);
+            known.clone_from(&self.persisted.readers);
+            has_changed
+        });
+        self.published.send_modify(|published| published.clone_from(&self.persisted.state));
+    }
+
+    /// Replaces the items and the state with those of a snapshot. The log is applied from after `at`.
+    fn replace(&mut self, spool: &Spool, mut imported: Persisted, at: Option<Position>) -> io::Result<()> {
+        imported.state.items_at = imported.state.items_at.max(imported.state.applied);
+        imported.state.applied = at;
+        imported.memberships = vec![spool.header.membership.clone()];
+        // The snapshot of a sealed partition has no items. If this replica had some, the children must get theirs elsewhere.
+        imported.state.is_hollow = self.persisted.state.is_hollow || imported.state.sealed.is_some();
+        let bytes = imported.encode();
+        self.published.send_modify(|published| published.is_importing = true);
+        aside(|| {
+            self.items.import_begin(self.group, &self.ranges()).map_err(io::Error::other)?;
+            if !imported.state.is_hollow {
+                spool.for_each_chunk(|items| self.items.import_chunk(self.group, &items))?;
+            }
+            self.items.import_finish(self.group, bytes).map_err(io::Error::other)
+        })?;
+        self.persisted = imported;
+        *self.calls.lock() = RecentCalls::since(self.persisted.state.now_ms);
+        self.set_lane();
+        self.publish();
+        Ok(())
+    }
+}
+
+impl StateMachine for PartitionMachine {
+    fn applied(&self) -> LogPoint {
+        let membership = self.persisted.memberships.last().cloned().unwrap_or_default();
+        LogPoint { at: self.persisted.state.applied, membership }
+    }
+
+    fn apply(&mut self, at: Position, payload: Payload) -> io::Result<Bytes> {
+        let corrupt = |error| io::Error::other(format!("entry {at}: {error}"));
+        let entry = match payload {
+            Payload::Blank => None,
+            Payload::Membership(members) => {
+                self.persisted.memberships.push((Some(at), members));
+                None
+            }
+            Payload::Proposal(bytes) => Some(entry::Entry::decode(bytes).map_err(corrupt)?),
+        };
+        let Persisted { state, readers, .. } = &mut self.persisted;
+        let applied = state.apply(at, entry, &mut self.writes, &mut self.calls.lock(), readers);
+        match applied.map_err(corrupt)? {
+            partition::ApplyOutcome::Items | partition::ApplyOutcome::Progress => {}
+            partition::ApplyOutcome::Shards | partition::ApplyOutcome::Trimmed => self.set_lane(),
+        }
+        Ok(Bytes::new()) // the leader computed the responses when it evaluated the writes
+    }
+
+    fn commit(&mut self) -> io::Result<()> {
+        let (state, mut writes) = (self.persisted.encode(), std::mem::take(&mut self.writes));
+        if self.persisted.state.is_hollow {
+            writes.clear();
+        }
+        self.items.commit(Batch { group: self.group, state, writes }).map_err(io::Error::other)?;
+        self.publish();
+        Ok(())
+    }
+
+    fn set_floor(&mut self, floor: Position) {
+        self.floor = self.floor.max(Some(floor));
+        let base = self.persisted.memberships.iter().rposition(|(since, _)| *since <= self.floor);
+        self.persisted.memberships.drain(..base.unwrap_or(0));
+    }
+
+    fn snapshot_point(&self) -> LogPoint {
+        let at = self.floor();
+        let membership = self.persisted.memberships.iter().rfind(|(since, _)| *since <= at);
+        LogPoint { at, membership: membership.cloned().unwrap_or_default() }
+    }
+
+    fn export(&self) -> io::Result<SnapshotSender> {
+        let view = self.items.view().map_err(io::Error::other)?;
+        let state = view.state(self.group).map_err(io::Error::other)?;
+        let state = state.ok_or_else(|| io::Error::other("this replica has no items yet"))?;
+        let LogPoint { at, membership } = self.snapshot_point();
+        let header = Header { group: self.group, at, membership, state };
+        match &self.persisted.state {
+            PartitionState { sealed: Some(_), .. } => Ok(SnapshotSender::new(header, None, Vec::new())),
+            PartitionState { is_hollow: true, .. } => Err(io::Error::other("this replica has no items")),
+            _ => Ok(SnapshotSender::new(header, Some(view), self.ranges())),
+        }
+    }
+
+    fn import(&mut self, spool: &Spool) -> io::Result<()> {
+        let imported = Persisted::decode(&spool.header.state)?;
+        self.floor = spool.header.at;
+        self.replace(spool, imported, spool.header.at)
+    }
+
+    fn hand_over(&mut self, children: &Children) -> io::Result<()> {
+        let parent = &self.persisted.state;
+        let Some(seal) = parent.sealed.as_ref().filter(|_| !parent.is_hollow) else { return Ok(()) };
+        let mut batches = Vec::new();
+        for (group, range) in &children.ranges {
+            let (state, readers) = parent.child(seal, self.range, *range, self.count_locks(*range)?);
+            let memberships = vec![(state.applied, Members::of_voters(&children.voters))];
+            let child = Persisted { state, memberships, readers, ..Persisted::default() };
+            batches.push(Batch { group: *group, state: child.encode(), writes: Vec::new() });
+        }
+        // One write, so that every item has exactly one owner whatever a crash leaves.
+        self.persisted.state.is_hollow = true;
+        batches.push(Batch { group: self.group, state: self.persisted.encode(), writes: Vec::new() });
+        self.items.commit_many(batches).map_err(io::Error::other)?;
+        self.publish();
+        Ok(())
+    }
+}
+
+/// Refuses a log that ends before the last entry applied: entries are applied only once they are durable here, so this
+/// log has lost some. After the import of a snapshot it may end there for a moment; it is trimmed next.
+fn check_log_length(group: GroupId, state: &partition::State, log: &Log) -> io::Result<()> {
+    let last = log.state(group).and_then(|state| state.last);
+    let imported = state.items_at >= state.applied;
+    if imported || state.applied.map(|at| at.index) <= last.map(|at| at.index) {
+        return Ok(());
+    }
+    let show = |at: Option<Position>| at.map_or("nowhere".to_owned(), |at| at.to_string());
+    Err(io::Error::new(
+        io::ErrorKind::InvalidData,
+        format!(
+            "the log of group {group} ends at {}, but its items show entries up to {}: the end of the log is lost. Do \
+             not start this node on it: put the log back, or remove the data directory and let the node join anew",
+            show(last),
+            show(state.applied)
+        ),
+    ))
+}
+
+#[cfg(test)]
+#[path = "partition_machine_test.rs"]
+mod tests;

@@ -1,0 +1,48 @@
+//! Tests of a partition's state machine whose log and items do not end at the same entry.
+
+use watertable_log::{MemoryFiles, Options, Writing};
+use watertable_storage::MemoryItems;
+
+use super::*;
+
+const GROUP: GroupId = GroupId(7);
+
+fn open(applied: u64, items_at: Option<u64>, entries: u64) -> io::Result<PartitionMachine> {
+    let options = Options { segment_bytes: 1 << 20, writing: Writing::Inline, ..Options::default() };
+    let log = Log::open(Arc::new(MemoryFiles::new()), "log", options).expect("a log");
+    let written: Vec<_> =
+        (0..entries).map(|index| (Position::new(1, index), Bytes::from_static(&[0]))).collect();
+    log.append(GROUP, written, Box::new(|result| result.expect("appended")));
+    let state = partition::State {
+        applied: Some(Position::new(1, applied)),
+        items_at: items_at.map(|index| Position::new(1, index)),
+        ..partition::State::default()
+    };
+    let persisted = Persisted { state, ..Persisted::default() };
+    let state = persisted.encode();
+    let items = MemoryItems::new().items();
+    items.commit(Batch { group: GROUP, state, writes: Vec::new() }).expect("committed");
+    PartitionMachine::open(GROUP, TableId(1), HashRange::FULL, items, log)
+}
+
+#[test]
+fn a_log_that_ends_before_the_items_is_refused() {
+    let refused = open(5, None, 3).err().expect("refused");
+    assert!(refused.to_string().contains("the log of group 7 ends at 1-2"), "{refused}");
+    assert!(open(5, Some(4), 3).is_err(), "the snapshot does not explain it");
+    open(2, None, 3).expect("the log reaches as far as the items");
+    open(5, Some(9), 3).expect("a snapshot was imported and the log is not cut yet");
+}
+
+#[test]
+fn a_recovered_replica_continues_after_items_that_are_newer_than_its_log() {
+    let mut caught_up = open(1, Some(2), 3).expect("it opens");
+    assert_eq!(caught_up.skip_to_items().expect("it is read"), None, "the log reaches the items");
+
+    let mut ahead = open(1, Some(9), 3).expect("it opens");
+    let at = Position::new(1, 9);
+    assert_eq!(ahead.skip_to_items().expect("it is stored"), Some(at));
+    let stored = read_partition_state(&*ahead.items.view().expect("a view"), GROUP).expect("it decodes");
+    assert_eq!((stored.applied, stored.trimmed), (Some(at), Some(9)));
+    assert_eq!(ahead.skip_to_items().expect("it is stored"), Some(at), "until the log is cut there");
+}

@@ -1,0 +1,166 @@
+//! The keys of a node: kept as `encryption.json` in its data directory, encrypted with the operator's master key.
+
+use std::{io, path::Path};
+
+use serde::{Deserialize, Serialize};
+use watertable_encryption::{Encryption, MasterKey, Needed, Wrapped};
+
+use super::{
+    Environment,
+    identity::{read, write},
+};
+
+const FILE: &str = "encryption.json";
+const LOCK: &str = "encryption.lock";
+
+/// The master keys that an operator gives a node.
+#[derive(Clone, Debug)]
+pub struct MasterKeys {
+    /// The one that encrypts the data key from now on.
+    pub current: MasterKey,
+    /// The one that encrypted it until now, if that was another.
+    pub former: Option<MasterKey>,
+    /// The current one as a key management service has encrypted it, if it comes from one.
+    pub envelope: Option<Envelope>,
+}
+
+impl MasterKeys {
+    /// Keys that open the data directory as it is, and leave its master key unchanged.
+    pub fn without_rotation(self) -> Self {
+        Self { current: self.former.unwrap_or(self.current), former: None, envelope: None }
+    }
+}
+
+/// A master key that only a key management service can decrypt.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Envelope {
+    /// The name by which the operator last gave the service's key.
+    pub key_id: String,
+    /// The encrypted master key, in base64.
+    pub ciphertext: String,
+}
+
+/// Why a data directory cannot be decrypted, or encrypted.
+#[derive(Debug, thiserror::Error)]
+pub enum DataKeyError {
+    /// There is no master key.
+    #[error("the data directory is encrypted: give its master key (--encryption-key)")]
+    NoMasterKey,
+    /// There is another one.
+    #[error("this is not the master key of the data directory; nothing was changed")]
+    WrongMasterKey,
+    /// The directory has data from before.
+    #[error(
+        "the data directory holds data that are not encrypted: remove the node from its cluster, and start it with an \
+         empty data directory"
+    )]
+    Plain,
+    /// The disk failed.
+    #[error("{FILE} cannot be read or written")]
+    Io(#[from] io::Error),
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Stored {
+    keys: Wrapped,
+    envelope: Option<Envelope>,
+}
+
+/// The envelope of a data directory's master key, if it has one.
+pub(super) fn envelope_of(data: &Path, environment: &Environment) -> io::Result<Option<Envelope>> {
+    Ok(read::<Stored>(&*environment.files, &data.join(FILE))?.and_then(|stored| stored.envelope))
+}
+
+/// Removes the keys of all other tables and partitions from the disk. Blocks.
+pub fn prune_keys(
+    data: &Path,
+    environment: &Environment,
+    tables: &Needed,
+    groups: &Needed,
+) -> io::Result<()> {
+    let (files, Some(encryption)) = (&*environment.files, &environment.encryption) else { return Ok(()) };
+    let _lock = files.lock(&data.join(LOCK))?;
+    let mut stored: Stored = read(files, &data.join(FILE))?.ok_or(io::ErrorKind::NotFound)?;
+    encryption.prune(&mut stored.keys, tables, groups);
+    write(files, data, FILE, &stored)
+}
+
+/// The encryption of a data directory; `None` if it is not encrypted. A new directory gets a data key if there is a master
+/// key.
+pub fn encryption_of(
+    data: &Path,
+    keys: Option<&MasterKeys>,
+    environment: &Environment,
+) -> Result<Option<Encryption>, DataKeyError> {
+    let files = &*environment.files;
+    let random = environment.random.clone();
+    // Of two processes started at once, the second must find the key that the first has made.
+    let _lock = keys.map(|_| files.lock(&data.join(LOCK))).transpose()?;
+    let stored: Option<Stored> = read(files, &data.join(FILE))?;
+    match (stored, keys) {
+        (None, None) => Ok(None),
+        (Some(_), None) => Err(DataKeyError::NoMasterKey),
+        (None, Some(MasterKeys { current, envelope, .. })) => {
+            if files.list(&data.join("log")).is_ok_and(|names| !names.is_empty()) {
+                return Err(DataKeyError::Plain);
+            }
+            let (encryption, keys) = Encryption::new(current, random);
+            write(files, data, FILE, &Stored { keys, envelope: envelope.clone() })?;
+            Ok(Some(encryption))
+        }
+        (Some(Stored { mut keys, envelope: before }), Some(MasterKeys { current, former, envelope })) => {
+            if let Some(encryption) = Encryption::open(&keys, current, random.clone()) {
+                // The same key has another name now. If that is an alias, its move must be recognized.
+                if envelope.is_some() && *envelope != before {
+                    write(files, data, FILE, &Stored { keys, envelope: envelope.clone() })?;
+                }
+                return Ok(Some(encryption));
+            }
+            let opened = former.as_ref().and_then(|former| Encryption::open(&keys, former, random));
+            let encryption = opened.ok_or(DataKeyError::WrongMasterKey)?;
+            encryption.rewrap(&mut keys, current);
+            write(files, data, FILE, &Stored { keys, envelope: envelope.clone() })?;
+            tracing::info!("the data key is encrypted with the new master key");
+            Ok(Some(encryption))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use watertable_log::{Files, MemoryFiles};
+    use watertable_storage::Engine;
+
+    use super::*;
+
+    fn keys(current: &str, former: Option<&str>) -> MasterKeys {
+        let key = |digit: &str| digit.repeat(64).parse().expect("64 digits");
+        MasterKeys { current: key(current), former: former.map(key), envelope: None }
+    }
+
+    #[test]
+    fn a_directory_is_encrypted_from_its_beginning_or_never() {
+        let files = MemoryFiles::new();
+        let mut environment = Environment::production(Some(Engine::Memory), 0);
+        environment.files = Arc::new(files.clone());
+        let data = Path::new("/data");
+        files.create_dir(data).expect("created");
+        let open = |keys: Option<MasterKeys>| encryption_of(data, keys.as_ref(), &environment);
+        assert!(open(None).expect("nothing is there").is_none());
+        assert!(open(Some(keys("a", None))).expect("it is new").is_some());
+        assert!(open(Some(keys("a", None))).expect("the right key").is_some());
+        assert!(matches!(open(None), Err(DataKeyError::NoMasterKey)));
+        assert!(matches!(open(Some(keys("b", None))), Err(DataKeyError::WrongMasterKey)));
+        assert!(matches!(open(Some(keys("b", Some("c")))), Err(DataKeyError::WrongMasterKey)));
+        assert!(open(Some(keys("b", Some("a")))).expect("the former key is right").is_some());
+        assert!(open(Some(keys("b", None))).expect("it is the key now").is_some());
+
+        let old = Path::new("/old");
+        files.create_dir(&old.join("log/plain")).expect("created");
+        let opened = encryption_of(old, Some(&keys("a", None)), &environment);
+        assert!(matches!(opened, Err(DataKeyError::Plain)));
+    }
+}

@@ -1,0 +1,261 @@
+//! Items on fjall, a log-structured merge tree.
+//!
+//! fjall's journal and memtable hold no items: it takes in the tables of a whole round at once (`rounds`).
+//!
+//! One keyspace holds everything, because items and states must become visible at the same moment.
+
+pub(super) mod levels;
+pub(super) mod merger;
+pub(super) mod reaper;
+pub(super) mod writeback;
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ::fjall::config::{BlockSizePolicy, BloomConstructionPolicy, FilterPolicy, FilterPolicyEntry};
+use ::fjall::{AbstractTree, Database, Keyspace, KeyspaceCreateOptions, LsmError};
+use bytes::Bytes;
+use watertable_core::partition::Visit;
+
+use super::{
+    Error, Reclaimed, Trouble,
+    batch::{Bounds, directed},
+    directory::sync_names,
+    error::Damage,
+    recent::Runs,
+    rounds::{Tables, TablesView, Urgency},
+    space::FreeBytes,
+};
+
+use self::{
+    levels::{Levels, Published},
+    merger::{Merger, strategy},
+    reaper::Reaper,
+    writeback::Writeback,
+};
+
+/// Tables not yet merged into the tree's levels. Every read looks into all of them, so beyond this number the next
+/// round waits for merging.
+const UNMERGED_TABLES_MAX: usize = 12;
+/// Pause between checks whether tables were merged.
+const PAUSE: Duration = Duration::from_millis(20);
+/// How many table files stay open.
+const OPEN_FILES_MAX: usize = 256;
+/// Size of a block: blocks are read, checked and cached whole.
+const BLOCK_BYTES: u32 = 4 * 1024;
+
+/// An open fjall.
+pub(super) struct Fjall {
+    /// These two stop first, as they use the others.
+    merger: Merger,
+    _reaper: Reaper,
+    _database: Database,
+    keyspace: Keyspace,
+    levels: Published,
+    writeback: Writeback,
+}
+
+impl Fjall {
+    /// Opens or creates the store in `path`.
+    pub(crate) fn open(path: &Path, cache_bytes: u64, free_bytes: FreeBytes) -> Result<Self, Error> {
+        let opened = || -> Result<Self, ::fjall::Error> {
+            let levels = Published::default();
+            let writeback = Writeback::new(levels.clone(), free_bytes.clone());
+            let merges = writeback.clone();
+            let database = Database::builder(path)
+                .with_compaction_filter_factories(Arc::new(move |_| Some(Arc::new(merges.clone()))))
+                .cache_size(cache_bytes)
+                .worker_threads_unchecked(0) // see `merger`
+                .max_cached_files(Some(OPEN_FILES_MAX))
+                .open()?;
+            let keyspace = database.keyspace("items", options)?;
+            sync_names(keyspace.path())?;
+            sync_names(path)?;
+            levels.update(&keyspace);
+            writeback.begin(keyspace.path());
+            let reaper = Reaper::start(keyspace.clone(), levels.clone())?;
+            let merger = Merger::start(keyspace.clone(), levels.clone(), writeback.clone(), free_bytes)?;
+            Ok(Self { merger, _reaper: reaper, _database: database, keyspace, levels, writeback })
+        };
+        match opened() {
+            Ok(opened) => Ok(opened),
+            Err(::fjall::Error::Locked) => Err(Error::Locked { path: path.to_path_buf() }),
+            Err(::fjall::Error::InvalidVersion(Some(_))) => Err(Error::Foreign { path: path.to_path_buf() }),
+            Err(error) => Err(failed("open")(error)),
+        }
+    }
+
+    fn ingest(&self, round: &Runs, urgency: &dyn Fn() -> Urgency) -> Result<(), ::fjall::Error> {
+        let mut ingestion = self.keyspace.start_ingestion()?;
+        let mut steps = self.writeback.steps();
+        round.for_each(|key, value| {
+            steps.add(key.len() + value.map_or(0, Bytes::len), &|| urgency() == Urgency::Low)?;
+            match value {
+                Some(value) => ingestion.write(key.clone(), value.clone()),
+                None => ingestion.write_tombstone(key.clone()),
+            }
+        })?;
+        ingestion.finish()
+    }
+}
+
+impl Tables for Fjall {
+    type View = Arc<Levels>;
+
+    fn store(&self, round: &Runs, urgency: &dyn Fn() -> Urgency) -> Result<(), Error> {
+        // Not while merges fail: the round may hold the deletions that make room for them.
+        while self.levels.get().unmerged > UNMERGED_TABLES_MAX
+            && urgency() != Urgency::Stopping
+            && self.merger.trouble().is_none()
+        {
+            std::thread::sleep(PAUSE);
+        }
+        self.merger.change("write a table", || self.ingest(round, urgency))
+    }
+
+    /// Deletes the tables that have no keys outside of the range.
+    fn drop_range(&self, bounds: Bounds) -> Result<(), Error> {
+        self.merger.change("delete tables", || Ok(self.keyspace.tree.drop_range(bounds)?))
+    }
+
+    fn reclaim(&self, garbage_bytes: u64) -> Result<Reclaimed, Error> {
+        Ok(self.merger.reclaim(garbage_bytes))
+    }
+
+    fn reserve_bytes(&self, _: usize) -> u64 {
+        self.merger.reserve_bytes()
+    }
+
+    fn trouble(&self) -> Option<Trouble> {
+        self.merger.trouble()
+    }
+
+    fn view(&self) -> Arc<Levels> {
+        self.levels.get()
+    }
+
+    fn size_bytes(&self) -> u64 {
+        self.levels.get().tables().map(|table| table.metadata.file_size).sum()
+    }
+}
+
+fn options() -> KeyspaceCreateOptions {
+    KeyspaceCreateOptions::default()
+        .data_block_size_policy(BlockSizePolicy::all(BLOCK_BYTES))
+        .filter_policy(FilterPolicy::all(FilterPolicyEntry::Bloom(BloomConstructionPolicy::BitsPerKey(10.0))))
+        .compaction_strategy(strategy())
+}
+
+impl TablesView for Arc<Levels> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        let value = Levels::get(self, key).map_err(|error| failed("read an item")(error.into()))?;
+        Ok(value.map(Bytes::from)) // shares the memory of its block
+    }
+
+    fn range(&self, above: &Runs, bounds: Bounds, reverse: bool, visit: &mut Visit<'_>) -> Result<(), Error> {
+        let below = directed(Levels::range(self, &bounds), reverse);
+        above.merge(&bounds, reverse, below, visit).map_err(|error| failed("read items")(error.into()))
+    }
+}
+
+/// Sorts fjall's errors by what the caller does next. A database is poisoned after a failed write or sync. Its files
+/// are intact up to there, so that is a failure of the disk, not damage.
+pub(super) fn failed(doing: &'static str) -> impl FnOnce(::fjall::Error) -> Error {
+    move |error| match error {
+        ::fjall::Error::Io(source) | ::fjall::Error::Storage(LsmError::Io(source))
+            if !Damage::explains(&source) =>
+        {
+            Error::Io { doing, source }
+        }
+        error @ ::fjall::Error::Poisoned => Error::Io { doing, source: std::io::Error::other(error) },
+        error => Error::Corrupt { doing, source: Damage::Fjall(error) },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{ops::Bound, sync::mpsc::sync_channel};
+
+    use watertable_testing::polling::{TIMEOUT, until};
+
+    use super::*;
+    use crate::{directory::DirectoryLock, disk::Disk, recent::Recent, rounds::Rounds};
+
+    /// The size of all files below a directory.
+    fn files_bytes(directory: &Path) -> u64 {
+        let entries = std::fs::read_dir(directory).expect("it is there").flatten();
+        let sizes = entries.map(|entry| match entry.metadata() {
+            Ok(metadata) if metadata.is_dir() => files_bytes(&entry.path()),
+            Ok(metadata) => metadata.len(),
+            Err(_) => 0, // deleted since
+        });
+        sizes.sum()
+    }
+
+    #[test]
+    fn reads_do_not_wait_while_fjall_changes_its_tables() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let fjall =
+            Fjall::open(directory.path(), 1024 * 1024, FreeBytes::of(directory.path())).expect("it opens");
+        for round in [[("a", Some("old")), ("b", Some("old"))], [("a", None), ("b", Some("new"))]] {
+            let mut recent = Recent::default();
+            recent.add(round.map(|(key, value)| (key.into(), value.map(Bytes::from))).into());
+            fjall.store(&recent.leave(), &|| Urgency::High).expect("it is stored");
+        }
+        let read = || {
+            let mut all = Vec::new();
+            let everything = (Bound::Unbounded, Bound::Unbounded);
+            let visited = fjall.view().range(&Runs::default(), everything, false, &mut |key, value| {
+                all.push([key, value].concat());
+                std::ops::ControlFlow::Continue(())
+            });
+            visited.expect("they are read");
+            (
+                all,
+                [b"a", b"b"].map(|key| TablesView::get(&fjall.view(), key).expect("it is read")),
+                fjall.size_bytes() > 0,
+            )
+        };
+        let (done, result) = sync_channel(1);
+        let found = std::thread::scope(|scope| {
+            let _changing = fjall.keyspace.tree.get_version_history_lock();
+            scope.spawn(|| done.send(read()));
+            result.recv_timeout(TIMEOUT)
+        });
+        assert_eq!(found, Ok((vec![b"bnew".to_vec()], [None, Some("new".into())], true)));
+    }
+
+    #[test]
+    fn a_large_load_does_not_stop_and_is_dropped_at_once() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let lock = Arc::new(DirectoryLock::take(directory.path()).expect("it is free"));
+        let fjall =
+            Fjall::open(&directory.path().join("fjall"), 1024 * 1024, FreeBytes::of(directory.path()))
+                .expect("it opens");
+        let fjall = Rounds::new(fjall, lock).expect("it starts");
+        let path = directory.path().join("fjall/keyspaces");
+        let noise = |n: u64| n.wrapping_mul(0x9E37_79B9_7F4A_7C15).to_be_bytes();
+        let (done, loaded) = sync_channel(1);
+        let loading = move || {
+            for batch in 0..4000_u64 {
+                let writes = (0..16).map(|n| {
+                    let key = batch * 16 + n;
+                    let value: Vec<u8> = (0..128).flat_map(|part| noise(key * 1000 + part)).collect();
+                    (Bytes::copy_from_slice(&noise(key)), Some(Bytes::from(value)))
+                });
+                fjall.write(writes.collect()).expect("it is written");
+            }
+            let is_there = fjall.get(&noise(7)).expect("it is read").is_some();
+            fjall.flush().expect("it is written");
+            let full = fjall.size_bytes();
+            fjall.drop_range((Bound::Unbounded, Bound::Unbounded)).expect("they are dropped");
+            let _ = done.send(is_there && full > 60_000_000 && fjall.size_bytes() < 10_000);
+            fjall
+        };
+        let thread = std::thread::Builder::new().spawn(loading).expect("a thread");
+        assert_eq!(loaded.recv_timeout(5 * TIMEOUT), Ok(true));
+        let _still_open = thread.join().expect("it ends");
+        until("the files being deleted", || files_bytes(&path) <= 10_000_000);
+    }
+}

@@ -1,0 +1,304 @@
+//! Merges fjall's tables, on a thread of its own.
+//!
+//! fjall has workers for that. But one failed merge ends them for good, and keeps its files until the next start. And they
+//! merge only as new tables come, so a quiet store would never return the space of removed items.
+//!
+//! A failed merge changes nothing. Its files are deleted, and if it lacked room, it is tried again when there is more.
+
+use std::{
+    fs, io,
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock},
+    thread::JoinHandle,
+    time::Duration,
+};
+
+use ::fjall::{AbstractTree, Keyspace};
+use lsm_tree::{
+    SeqNo,
+    compaction::{CompactionStrategy, Leveled, PullDown},
+    file::{CURRENT_VERSION_FILE, TABLES_FOLDER},
+};
+
+use super::{
+    failed,
+    levels::Published,
+    writeback::{FREE_BYTES_MIN, Writeback},
+};
+use crate::{Error, Reclaimed, Trouble, batch::SCALE, space::FreeBytes};
+
+/// Target size of a table.
+const TABLE_BYTES: u64 = 32 * 1024 * 1024 / SCALE as u64;
+/// About how much of a level one merge rewrites at most: a level is ten times as large as the one above it.
+const LEVEL_PART_BYTES: u64 = 12 * TABLE_BYTES;
+/// fjall's number of the level at the bottom, where deleted keys end.
+const LAST_LEVEL: u8 = 6;
+/// To reclaim a byte, up to so many are rewritten in each level.
+const REWRITTEN_MAX: u64 = 32;
+/// Pause before a merge that has failed is considered again.
+const RETRY_PAUSE: Duration = Duration::from_millis(1000 / SCALE as u64);
+
+/// Every version of a key but the newest may go: views hold whole tables (`levels`), not fjall's snapshots.
+const ALL_VERSIONS: SeqNo = SeqNo::MAX;
+
+/// Chooses the ordinary merges.
+pub(crate) fn strategy() -> Arc<Leveled> {
+    Arc::new(Leveled::default().with_table_target_size(TABLE_BYTES))
+}
+
+/// The thread. Dropping it gives up the merge that is under way.
+pub(crate) struct Merger {
+    shared: Arc<Shared>,
+    thread: Option<JoinHandle<()>>,
+}
+
+struct Shared {
+    keyspace: Keyspace,
+    levels: Published,
+    writeback: Writeback,
+    free_bytes: FreeBytes,
+    /// Held shared while tables are written, and exclusively while the files of a failed change are deleted.
+    changing: RwLock<()>,
+    state: Mutex<State>,
+    /// Signals that `state` has changed.
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    /// Whether the tables have changed since the last search for a merge.
+    is_due: bool,
+    /// Bytes of garbage that are to be reclaimed, and those that have been.
+    asked: Option<u64>,
+    reclaimed: Option<u64>,
+    /// The free space that the next ordinary merge waits for, and the next one that reclaims.
+    merge_needs: u64,
+    reclaim_needs: u64,
+    /// The garbage when reclaiming last lacked room. With more, it may need less.
+    starved_garbage: u64,
+    trouble: Option<Trouble>,
+    stopping: bool,
+}
+
+/// A failed change, and the size of the files that it had written.
+type Failure = (Error, u64);
+
+impl Merger {
+    pub(crate) fn start(
+        keyspace: Keyspace,
+        levels: Published,
+        writeback: Writeback,
+        free_bytes: FreeBytes,
+    ) -> io::Result<Self> {
+        let (changing, changed) = Default::default();
+        let state = Mutex::new(State { is_due: true, ..State::default() });
+        let shared = Arc::new(Shared { keyspace, levels, writeback, free_bytes, changing, state, changed });
+        let merging = shared.clone();
+        let thread = std::thread::Builder::new().name("items-merger".to_owned()).spawn(move || {
+            if catch_unwind(AssertUnwindSafe(|| merging.run())).is_err() {
+                merging.state().trouble = Some(Trouble::Failed("item store: a merge panicked".to_owned()));
+            }
+        })?;
+        Ok(Self { shared, thread: Some(thread) })
+    }
+
+    /// Changes the tables by `work`, and publishes them. If it fails, its files are deleted.
+    pub(crate) fn change(
+        &self,
+        doing: &'static str,
+        work: impl FnOnce() -> Result<(), ::fjall::Error>,
+    ) -> Result<(), Error> {
+        self.shared.change(doing, work).map_err(|(error, _)| error)?;
+        self.shared.state().is_due = true;
+        self.shared.changed.notify_all();
+        Ok(())
+    }
+
+    /// Has the newest tables merged into the levels below, as far down as this much garbage is worth.
+    pub(crate) fn reclaim(&self, garbage_bytes: u64) -> Reclaimed {
+        let (levels, free_bytes) = (self.shared.levels.get(), self.shared.free_bytes.get());
+        let mut state = self.shared.state();
+        if let Some(bytes) = state.reclaimed.take() {
+            return Reclaimed::Done(bytes);
+        }
+        if state.trouble > Some(Trouble::Full) {
+            return Reclaimed::Later;
+        }
+        if state.asked.is_none() {
+            let is_starved = garbage_bytes == state.starved_garbage && free_bytes < state.reclaim_needs;
+            let size_bytes: u64 = levels.sizes.iter().map(|(_, bytes)| bytes).sum();
+            if is_starved || size_bytes.min(LEVEL_PART_BYTES) > garbage_bytes.saturating_mul(REWRITTEN_MAX) {
+                return Reclaimed::Later;
+            }
+            state.asked = Some(garbage_bytes);
+            self.shared.changed.notify_all();
+        }
+        Reclaimed::Partly
+    }
+
+    /// About how much the next ordinary merge may write: the unmerged tables, and a part of a level.
+    pub(crate) fn reserve_bytes(&self) -> u64 {
+        let levels = self.shared.levels.get();
+        let unmerged = levels.sizes.iter().filter(|(level, _)| *level == 0);
+        let merged = levels.sizes.iter().filter(|(level, _)| *level > 0);
+        let [unmerged, merged]: [u64; 2] =
+            [unmerged.map(|(_, bytes)| bytes).sum(), merged.map(|(_, bytes)| bytes).sum()];
+        unmerged + merged.min(LEVEL_PART_BYTES)
+    }
+
+    /// Why ordinary merges fail.
+    pub(crate) fn trouble(&self) -> Option<Trouble> {
+        self.shared.state().trouble.clone()
+    }
+}
+
+impl Drop for Merger {
+    fn drop(&mut self) {
+        self.shared.state().stopping = true;
+        self.shared.writeback.stop();
+        self.shared.changed.notify_all();
+        if let Some(thread) = self.thread.take() {
+            let _ = thread.join(); // it catches its panics
+        }
+    }
+}
+
+impl Shared {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn run(&self) {
+        loop {
+            let is_idle = |state: &mut State| !state.is_due && state.asked.is_none() && !state.stopping;
+            let mut state =
+                self.changed.wait_while(self.state(), is_idle).unwrap_or_else(PoisonError::into_inner);
+            if state.stopping || state.trouble > Some(Trouble::Full) {
+                return;
+            }
+            state.is_due = false;
+            let (asked, needs) = (state.asked, state.merge_needs);
+            drop(state);
+            let is_well = match asked {
+                Some(garbage_bytes) => self.reclaim(garbage_bytes),
+                None => (needs == 0 || self.free_bytes.get() >= needs) && self.merge(),
+            };
+            if !is_well {
+                let mut state = self.state();
+                state.is_due = true;
+                drop(self.changed.wait_timeout_while(state, RETRY_PAUSE, |state| !state.stopping));
+            }
+        }
+    }
+
+    /// Does an ordinary merge, if one is due. Returns whether nothing has failed.
+    fn merge(&self) -> bool {
+        let before = self.levels.get().version;
+        let merged = self.compact(strategy());
+        let mut state = self.state();
+        let Err((error, written_bytes)) = merged else {
+            state.is_due |= self.levels.get().version != before;
+            state.merge_needs = 0;
+            state.trouble.take_if(|trouble| *trouble == Trouble::Full);
+            return true;
+        };
+        if !state.stopping {
+            tracing::warn!(error = &error as &dyn std::error::Error, "a merge of items has failed");
+            state.merge_needs = needs(written_bytes);
+            state.trouble = state.trouble.take().max(Trouble::of(&error));
+        }
+        false
+    }
+
+    /// Merges each level into the next, from the top. Returns whether nothing has failed.
+    fn reclaim(&self, garbage_bytes: u64) -> bool {
+        let (mut upper, mut merged) = (0, Ok(()));
+        while upper < LAST_LEVEL && merged.is_ok() {
+            let mut sizes = self.levels.get().sizes.clone().into_iter().filter(|(level, _)| *level >= upper);
+            let Some((from, from_bytes)) = sizes.next().filter(|(level, _)| *level < LAST_LEVEL) else {
+                break;
+            };
+            let (to, to_bytes) = match sizes.next().unwrap_or((LAST_LEVEL, 0)) {
+                // The newest tables first lose their own garbage, which needs little room.
+                (to, bytes) if from == 0 && to > 1 && bytes > LEVEL_PART_BYTES => (to - 1, 0),
+                next => next,
+            };
+            if from_bytes + to_bytes > garbage_bytes.saturating_mul(REWRITTEN_MAX).max(LEVEL_PART_BYTES) {
+                break; // what is left down there is little: most has gone with whole tables
+            }
+            (upper, merged) = (to, self.compact(Arc::new(PullDown(from, to))));
+        }
+        let mut state = self.state();
+        (state.asked, state.is_due, state.merge_needs) = (None, true, 0);
+        let Err((error, written_bytes)) = merged else {
+            state.reclaimed = Some(garbage_bytes);
+            return true;
+        };
+        if !state.stopping {
+            tracing::warn!(
+                error = &error as &dyn std::error::Error,
+                "removed items keep their space for now"
+            );
+            (state.starved_garbage, state.reclaim_needs) = (garbage_bytes, needs(written_bytes));
+            // Writes need not wait for this merge to find room.
+            state.trouble = state.trouble.take().max(Trouble::of(&error).filter(|it| *it != Trouble::Full));
+        }
+        false
+    }
+
+    fn compact(&self, strategy: Arc<dyn CompactionStrategy>) -> Result<(), Failure> {
+        self.change("merge tables", || Ok(self.keyspace.tree.compact(strategy, ALL_VERSIONS)?))
+    }
+
+    fn change(
+        &self,
+        doing: &'static str,
+        work: impl FnOnce() -> Result<(), ::fjall::Error>,
+    ) -> Result<(), Failure> {
+        let changing = self.changing.read().unwrap_or_else(PoisonError::into_inner);
+        let done = work();
+        self.levels.update(&self.keyspace);
+        drop(changing);
+        if let Err(error) = done {
+            let swept =
+                self.sweep().inspect_err(|error| tracing::warn!(%error, "unused tables stay for now"));
+            return Err((failed(doing)(error), swept.unwrap_or(0)));
+        }
+        // fjall's older lists of tables keep the files of obsolete ones.
+        let forgotten =
+            self.keyspace.tree.get_version_history_lock().maintenance(self.keyspace.path(), ALL_VERSIONS);
+        if let Err(error) = forgotten {
+            tracing::warn!(%error, "obsolete tables stay for now");
+        }
+        Ok(())
+    }
+
+    /// Deletes the files of tables that nothing uses. Returns their size.
+    fn sweep(&self) -> io::Result<u64> {
+        let _alone = self.changing.write().unwrap_or_else(PoisonError::into_inner);
+        let (path, version) = (self.keyspace.path(), self.levels.update(&self.keyspace).version);
+        // If only its last sync has failed, the change is on the disk, and the next start needs its tables.
+        if !fs::read(path.join(CURRENT_VERSION_FILE))?.starts_with(&version.to_le_bytes()) {
+            let reason = "item store: its list of tables could not be synced";
+            self.state().trouble = Some(Trouble::Failed(reason.to_owned()));
+            return Err(io::Error::other(reason));
+        }
+        let (in_use, mut bytes) = (self.levels.in_use(), 0);
+        for entry in fs::read_dir(path.join(TABLES_FOLDER))? {
+            let entry = entry?;
+            let number = entry.file_name().to_str().and_then(|name| name.parse().ok());
+            if number.is_some_and(|number| !in_use.contains(&number))
+                && let Ok(metadata) = entry.metadata()
+            {
+                bytes += metadata.len();
+                let _ = fs::remove_file(entry.path()); // fjall may just have deleted an obsolete one
+            }
+        }
+        Ok(bytes)
+    }
+}
+
+/// The free space with which a merge is worth another try, after it has failed with so much written.
+fn needs(written_bytes: u64) -> u64 {
+    FREE_BYTES_MIN + written_bytes + written_bytes / 4 + TABLE_BYTES / 4
+}

@@ -1,0 +1,152 @@
+//! Opens the store: one process at a time, one engine in a directory. A damaged store is quarantined.
+//!
+//! | in the directory            | what it is                                             |
+//! |-----------------------------|--------------------------------------------------------|
+//! | `lock`                      | held by the process that has the store open            |
+//! | `fjall`, `redb`, `sled`     | the engine's files; only one of them                   |
+//! | `<engine>.condemned`        | the store was found damaged: quarantine it at next open |
+//! | `<engine>.quarantined-<n>`  | a store that did not open; for a human to look at      |
+
+use std::fs::File;
+use std::panic::AssertUnwindSafe;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use watertable_encryption::Encryption;
+
+use super::directory::DirectoryLock;
+use super::disk::Disk;
+use super::engine::Engine;
+use super::error::Damage;
+use super::error::io;
+use super::fjall::Fjall;
+use super::redb::Redb;
+use super::rounds::Rounds;
+use super::sled::Sled;
+use super::space::FreeBytes;
+use super::store::Store;
+use super::{Error, Items, MemoryItems};
+
+/// An open store.
+pub struct Opened {
+    /// The items.
+    pub items: Arc<dyn Items>,
+    /// Where the damaged store was moved to, if it was quarantined. `items` is then empty, every group must be imported
+    /// again, and an operator should be informed.
+    pub quarantined: Option<PathBuf>,
+}
+
+/// Opens the items in the directory `path`, which is created if missing. The read cache takes about `cache_bytes`.
+/// Without an `engine`, that is the one that suits `encryption`.
+///
+/// A damaged store is quarantined, with a warning, and an empty one opened in its place. A store that is in use by
+/// another process, or was written by another engine or version, is refused and left unchanged.
+pub fn open(
+    engine: Option<Engine>,
+    path: &Path,
+    cache_bytes: u64,
+    encryption: Option<&Encryption>,
+) -> Result<Opened, Error> {
+    let engine = engine.unwrap_or(if encryption.is_some() { Engine::Redb } else { Engine::default() });
+    match engine {
+        Engine::Memory => return Ok(Opened { items: MemoryItems::new().items(), quarantined: None }),
+        Engine::Fjall | Engine::Sled if encryption.is_some() => return Err(Error::Plain { engine }),
+        Engine::Fjall | Engine::Sled | Engine::Redb => {}
+    }
+    let lock = Arc::new(DirectoryLock::take(path)?);
+    refuse_other(engine, path)?;
+    let directory = path.join(engine.name());
+    let condemned = condemned(engine, path);
+    let attempt = if condemned.exists() && directory.exists() {
+        Err(Error::Corrupt { doing: "open", source: Damage::Condemned })
+    } else {
+        open_engine(engine, &directory, cache_bytes, encryption, &lock)
+    };
+    let (items, quarantined) = match attempt {
+        Ok(items) => (items, None),
+        Err(error @ Error::Corrupt { .. }) => {
+            let aside = put_aside(&directory).map_err(io("quarantine"))?;
+            let why = &error as &dyn std::error::Error;
+            tracing::warn!(error = why, path = %aside.display(), "item store quarantined");
+            (open_engine(engine, &directory, cache_bytes, encryption, &lock)?, Some(aside))
+        }
+        Err(error) => return Err(error),
+    };
+    if condemned.exists() {
+        std::fs::remove_file(&condemned).map_err(io("quarantine"))?;
+    }
+    Ok(Opened { items, quarantined })
+}
+
+/// Makes the next [`open`] quarantine the store. For a process that got [`Error::Corrupt`], before it stops.
+pub(crate) fn condemn(engine: Engine, path: &Path) -> Result<(), Error> {
+    let write = || {
+        File::create(condemned(engine, path))?.sync_all()?;
+        File::open(path)?.sync_all()
+    };
+    write().map_err(io("condemn"))
+}
+
+fn condemned(engine: Engine, path: &Path) -> PathBuf {
+    path.join(format!("{engine}.condemned"))
+}
+
+/// Refuses a directory with items of another engine: switching back and forth would otherwise bring back old items.
+fn refuse_other(engine: Engine, path: &Path) -> Result<(), Error> {
+    for other in [Engine::Fjall, Engine::Redb, Engine::Sled] {
+        let other_path = path.join(other.name());
+        if other != engine && other_path.exists() {
+            return Err(Error::Foreign { path: other_path });
+        }
+    }
+    Ok(())
+}
+
+/// Opens an engine. All engines panic on some kinds of damage, so a panic counts as damage.
+fn open_engine(
+    engine: Engine,
+    directory: &Path,
+    cache_bytes: u64,
+    encryption: Option<&Encryption>,
+    lock: &Arc<DirectoryLock>,
+) -> Result<Arc<dyn Items>, Error> {
+    let open = || {
+        let (free_bytes, lock) = (FreeBytes::of(directory), lock.clone());
+        let disk: Box<dyn Disk> = match engine {
+            Engine::Fjall => Box::new(Rounds::new(Fjall::open(directory, cache_bytes, free_bytes)?, lock)?),
+            Engine::Redb => {
+                let encryption = encryption.ok_or(Error::NoKey)?;
+                let redb = Redb::open(directory, cache_bytes, encryption, "items", free_bytes)?;
+                Box::new(Rounds::new(redb, lock)?)
+            }
+            Engine::Sled => Box::new(Sled::open(directory, cache_bytes, lock)?),
+            Engine::Memory => unreachable!("items in memory have no directory"),
+        };
+        let path = directory.parent().map(Path::to_path_buf).unwrap_or_default();
+        let store = Store::open(disk, Some(Box::new(move || condemn(engine, &path))))?;
+        // Check that the states of the groups are readable: without them a store is useless.
+        for group in store.groups()? {
+            store.state(group)?;
+        }
+        Ok(Arc::new(store) as Arc<dyn Items>)
+    };
+    std::panic::catch_unwind(AssertUnwindSafe(open))
+        .unwrap_or(Err(Error::Corrupt { doing: "open", source: Damage::Panicked }))
+}
+
+/// Renames the engine's directory to the first free name.
+fn put_aside(directory: &Path) -> std::io::Result<PathBuf> {
+    let mut number = 1;
+    let aside = loop {
+        let aside = directory.with_extension(format!("quarantined-{number}"));
+        if !aside.exists() {
+            break aside;
+        }
+        number += 1;
+    };
+    std::fs::rename(directory, &aside)?;
+    if let Some(parent) = directory.parent() {
+        File::open(parent)?.sync_all()?;
+    }
+    Ok(aside)
+}

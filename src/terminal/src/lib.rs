@@ -1,0 +1,25 @@
+//! What all commands share: parsing arguments, printing answers, and exit codes.
+//!
+//! Guarantees for scripts:
+//! - The answer is on standard output, everything else on standard error. `--output json` prints JSON documents: one,
+//!   or one per line where their number is not known in advance (items, records).
+//! - Exit codes: 0 done; 1 rejected, not found or different; 2 bad usage, invalid request, or a file that cannot be
+//!   read; 3 unavailable: nothing happened; 4 unknown: a write may have happened.
+//! - Numbers keep all their digits (serde_json with `arbitrary_precision`).
+//! - Control characters in names and values are printed as escapes (`escape`).
+//! - If the reader of the output goes away (`| head`), the program ends without an error.
+
+#![cfg_attr(not(test), warn(unreachable_pub, clippy::too_many_lines))]
+
+pub mod error;
+pub mod escape;
+pub mod global;
+pub mod json;
+pub mod key;
+pub mod output;
+pub mod time;
+pub mod view;
+
+pub use error::Error;
+pub use global::Global;
+pub use output::Output;

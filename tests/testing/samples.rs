@@ -1,0 +1,1 @@
+../../src/core/src/model/samples.rs
