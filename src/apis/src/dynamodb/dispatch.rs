@@ -19,7 +19,7 @@ const STREAMS: &str = "DynamoDBStreams_20120810";
 const CONSOLE: &str = "WatertableConsole";
 
 /// Parses a request and checks it against its shapes.
-fn request<'a, T: json::FromJson<'a> + Checked>(body: &'a [u8], wording: Wording) -> Result<T, Fault> {
+fn request<T: json::FromJson + Checked>(body: &[u8], wording: Wording) -> Result<T, Fault> {
     let request: T = json::parse(body)?;
     let mut violations = Violations::default();
     request.check(&At::REQUEST, &mut violations);

@@ -16,16 +16,17 @@
 //! Memory is bounded, too: attribute values are written in their stored form, and all that is kept counts against one
 //! budget (`charge`).
 //!
-//! `FromJson` is not serde's `Deserialize`, because DynamoDB's texts depend on where a value is (`Place`).
+//! `FromJson` is not serde's `Deserialize`, because DynamoDB's texts depend on where a value is (`Place`), and so that
+//! there is one parser for all types (`slot`).
 
 pub(super) mod kind;
+mod slot;
 pub(super) mod value;
 
 use std::borrow::Cow;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fmt::{self, Display};
-use std::marker::PhantomData;
 
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::error::Category;
@@ -33,7 +34,10 @@ use watertable_core::model::limits::REQUEST_ENCODED_BYTES_MAX;
 
 use self::kind::{Found, Numeral, Place, Wanted, wrong_kind};
 
-pub(super) use super::json::value::{Attributes, Value};
+pub(super) use self::{
+    slot::{FromJson, Member, Members, Slot},
+    value::{Attributes, Value},
+};
 
 /// Why a body cannot be parsed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,7 +64,13 @@ pub(super) fn charge<E: serde::de::Error>(bytes: usize) -> Result<(), E> {
 }
 
 /// Parses a whole body. Reports a fault of syntax anywhere before any fault of kind.
-pub(super) fn parse<'a, T: FromJson<'a>>(body: &'a [u8]) -> Result<T, Fault> {
+pub(super) fn parse<T: FromJson>(body: &[u8]) -> Result<T, Fault> {
+    let mut request = T::default();
+    parse_into(body, request.slot())?;
+    Ok(request)
+}
+
+fn parse_into(body: &[u8], slot: Slot<'_>) -> Result<(), Fault> {
     // Check UTF-8 once for the whole body. Then no string is checked again, and skipped strings are checked, too.
     let text = std::str::from_utf8(body).map_err(|_| Fault::Syntax)?;
     if !text.trim_ascii_start().starts_with('{') {
@@ -68,8 +78,7 @@ pub(super) fn parse<'a, T: FromJson<'a>>(body: &'a [u8]) -> Result<T, Fault> {
     }
     BUDGET.set(REQUEST_ENCODED_BYTES_MAX + body.len());
     let mut deserializer = serde_json::Deserializer::from_str(text);
-    let read =
-        T::from_json(&mut deserializer, Place::FIELD).and_then(|read| deserializer.end().map(|()| read));
+    let read = slot.read(&mut deserializer, Place::FIELD).and_then(|()| deserializer.end());
     read.map_err(|error| match error.classify() {
         Category::Data if serde_json::from_str::<IgnoredAny>(text).is_ok() => {
             let position = format!(" at line {} column {}", error.line(), error.column());
@@ -78,29 +87,6 @@ pub(super) fn parse<'a, T: FromJson<'a>>(body: &'a [u8]) -> Result<T, Fault> {
         }
         Category::Data | Category::Syntax | Category::Eof | Category::Io => Fault::Syntax,
     })
-}
-
-/// A type of the protocol.
-pub(super) trait FromJson<'de>: Sized {
-    /// The name of its Java class, for the texts of faults.
-    fn class() -> String;
-
-    /// Reads a value that is present.
-    fn from_json<D: Deserializer<'de>>(deserializer: D, place: Place) -> Result<Self, D::Error>;
-}
-
-/// A structure of the protocol. Starts with the default; members that are read replace its fields.
-pub(super) trait Members<'de>: Default {
-    /// Its name in the service's model.
-    const NAME: &'static str;
-
-    /// Reads the member `name`: with `member` if the structure has it, otherwise with `skip`.
-    fn member<A: MapAccess<'de>>(&mut self, name: &str, map: &mut A) -> Result<(), A::Error>;
-}
-
-/// Reads the value of a member of a structure; `None` if it is null.
-pub(super) fn member<'de, T: FromJson<'de>, A: MapAccess<'de>>(map: &mut A) -> Result<Option<T>, A::Error> {
-    map.next_value_seed(Maybe(Of::new(Place::FIELD)))
 }
 
 /// Skips the value of an unknown member.
@@ -233,23 +219,6 @@ impl<'de, S: DeserializeSeed<'de>> Visitor<'de> for Maybe<S> {
     }
 }
 
-/// Reads a type of the protocol at this place. It is also the form of lists, maps and structures.
-struct Of<T>(Place, PhantomData<T>);
-
-impl<T> Of<T> {
-    fn new(place: Place) -> Self {
-        Self(place, PhantomData)
-    }
-}
-
-impl<'de, T: FromJson<'de>> DeserializeSeed<'de> for Of<T> {
-    type Value = T;
-
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<T, D::Error> {
-        T::from_json(deserializer, self.0)
-    }
-}
-
 /// Reads the name of a member; copies it only if it has escapes.
 pub(super) struct Name;
 
@@ -277,53 +246,32 @@ impl<'de> Visitor<'de> for Name {
     }
 }
 
-/// Defines types of the protocol that are read by a single form.
-macro_rules! from_json {
-    ($($(#[$meta:meta])* $name:ident($inner:ty): $class:expr, $form:expr;)*) => {$(
-        $(#[$meta])*
-        #[derive(Clone, Debug, PartialEq)]
-        pub(super) struct $name(pub $inner);
+/// A string.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Text(pub String);
 
-        impl<'de> FromJson<'de> for $name {
-            fn class() -> String {
-                $class
-            }
+/// A `Long` of DynamoDB's service model; a fraction is cut off.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Long(pub i64);
 
-            fn from_json<D: Deserializer<'de>>(deserializer: D, place: Place) -> Result<Self, D::Error> {
-                Visit($form(place)).deserialize(deserializer).map(Self)
-            }
-        }
-    )*};
-}
+/// A boolean, or a string that AWS accepts as one.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Boolean(pub bool);
 
-from_json! {
-    /// A string.
-    Text(String): "java.lang.String".to_owned(), |_| Characters(str::to_owned);
-    /// A `Long` of DynamoDB's service model; a fraction is cut off.
-    Long(i64): "java.lang.Long".to_owned(), |_| Amount("Long", |value| Some(value.integer()));
-    /// A boolean, or a string that AWS accepts as one.
-    Boolean(bool): "java.lang.Boolean".to_owned(), |_| Truth;
-    /// A time in milliseconds since 1970. In JSON: seconds, with a fraction. Times before 1970 are rejected.
-    Timestamp(u64): "java.util.Date".to_owned(), |_| Amount("Date", Numeral::milliseconds);
-}
+/// A time in milliseconds since 1970. In JSON: seconds, with a fraction. Times before 1970 are rejected.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Timestamp(pub u64);
 
 /// An `Integer` of DynamoDB's service model, and whether it was written as one: a fraction is cut off, and a number
 /// outside 32 bits becomes the nearest one inside.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Integer(pub i64, pub bool);
 
-impl<'de> FromJson<'de> for Integer {
-    fn class() -> String {
-        "java.lang.Integer".to_owned()
-    }
-
-    fn from_json<D: Deserializer<'de>>(deserializer: D, _: Place) -> Result<Self, D::Error> {
-        let read = |value: Numeral| {
-            let nearest = value.integer().clamp(i32::MIN.into(), i32::MAX.into());
-            let is_exact = matches!(value, Numeral::Integer(value) if value == i128::from(nearest));
-            Some(Self(nearest, is_exact))
-        };
-        Visit(Amount("Integer", read)).deserialize(deserializer)
+impl Integer {
+    fn nearest(value: Numeral) -> Self {
+        let nearest = value.integer().clamp(i32::MIN.into(), i32::MAX.into());
+        let is_exact = matches!(value, Numeral::Integer(value) if value == i128::from(nearest));
+        Self(nearest, is_exact)
     }
 }
 
@@ -331,51 +279,17 @@ pub(super) fn java_class(name: &str) -> String {
     format!("com.amazonaws.dynamodb.v20120810.{name}")
 }
 
-pub(super) fn java_map<'de, T: FromJson<'de>>() -> String {
+pub(super) fn java_map<T: FromJson>() -> String {
     format!("java.util.Map<java.lang.String, {}>", T::class())
 }
 
-/// Maximum members of a list or map outside attribute values, because structures take more memory than their text. Far
-/// above every limit of DynamoDB, and far below what fits into a body.
-const MEMBERS_MAX: usize = 20_000;
-
 /// A list without nulls.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct List<T>(pub Vec<T>);
 
-impl<'de, T: FromJson<'de>> FromJson<'de> for List<T> {
-    fn class() -> String {
-        format!("java.util.List<{}>", T::class())
-    }
-
-    fn from_json<D: Deserializer<'de>>(deserializer: D, place: Place) -> Result<Self, D::Error> {
-        Visit(Of::<Self>::new(place)).deserialize(deserializer)
-    }
-}
-
 /// A map without nulls.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Map<T>(pub BTreeMap<String, T>);
-
-impl<'de, T: FromJson<'de>> FromJson<'de> for Map<T> {
-    fn class() -> String {
-        java_map::<T>()
-    }
-
-    fn from_json<D: Deserializer<'de>>(deserializer: D, place: Place) -> Result<Self, D::Error> {
-        Visit(Of::<Self>::new(place)).deserialize(deserializer)
-    }
-}
-
-impl<'de, T: Members<'de>> FromJson<'de> for T {
-    fn class() -> String {
-        java_class(T::NAME)
-    }
-
-    fn from_json<D: Deserializer<'de>>(deserializer: D, place: Place) -> Result<Self, D::Error> {
-        Visit(Of::<Self>::new(place)).deserialize(deserializer)
-    }
-}
 
 /// A string and the function that converts it.
 pub(super) struct Characters<F>(pub F);
@@ -429,88 +343,6 @@ impl<'de> Form<'de> for Truth {
         } else {
             Err(self.refuse(Found::Text))
         }
-    }
-}
-
-impl<'de, T: FromJson<'de>> Form<'de> for Of<List<T>> {
-    type Output = List<T>;
-
-    fn wanted(&self) -> Wanted {
-        Wanted::List
-    }
-
-    fn place(&self) -> Place {
-        self.0
-    }
-
-    fn list<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Output, A::Error> {
-        let mut elements = Vec::new();
-        while let Some(element) = list.next_element_seed(Of::<T>::new(Place::ELEMENT))? {
-            if elements.len() == MEMBERS_MAX {
-                return Err(too_many());
-            }
-            // A list begins with room for four, and doubles.
-            charge(size_of::<T>() * if elements.is_empty() { 4 } else { 2 })?;
-            elements.push(element);
-        }
-        Ok(List(elements))
-    }
-}
-
-fn too_many<E: serde::de::Error>() -> E {
-    E::custom(format_args!("A list or map of a request has at most {MEMBERS_MAX} members"))
-}
-
-impl<'de, T: FromJson<'de>> Form<'de> for Of<Map<T>> {
-    type Output = Map<T>;
-
-    fn wanted(&self) -> Wanted {
-        Wanted::Map(Map::<T>::class())
-    }
-
-    fn place(&self) -> Place {
-        self.0
-    }
-
-    fn map<A: MapAccess<'de>>(self, mut map: A) -> Result<Map<T>, A::Error> {
-        let mut pairs = BTreeMap::new();
-        while let Some(name) = map.next_key_seed(Name)? {
-            let number = name == NUMBER;
-            if number && T::class() == Text::class() {
-                return self.numeral(map.next_value_seed(Visit(Characters(Numeral::of)))?);
-            }
-            if pairs.len() == MEMBERS_MAX {
-                return Err(too_many());
-            }
-            // A map begins with room for eleven, and is half full.
-            charge(size_of::<(String, T)>() * if pairs.is_empty() { 11 } else { 2 })?;
-            let place = if number { self.0.of_map() } else { Place::ELEMENT };
-            pairs.insert(name.into_owned(), map.next_value_seed(Of::new(place))?);
-        }
-        Ok(Map(pairs))
-    }
-}
-
-impl<'de, T: Members<'de>> Form<'de> for Of<T> {
-    type Output = T;
-
-    fn wanted(&self) -> Wanted {
-        Wanted::Structure(T::class())
-    }
-
-    fn place(&self) -> Place {
-        self.0
-    }
-
-    fn map<A: MapAccess<'de>>(self, mut map: A) -> Result<T, A::Error> {
-        let mut structure = T::default();
-        while let Some(name) = map.next_key_seed(Name)? {
-            if name == NUMBER {
-                return self.numeral(map.next_value_seed(Visit(Characters(Numeral::of)))?);
-            }
-            structure.member(&name, &mut map)?;
-        }
-        Ok(structure)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Tests of parsing requests, and of the errors for invalid ones.
 
-use super::*;
+use super::{slot::MEMBERS_MAX, *};
 
 /// A structure with a member of every type.
 #[derive(Debug, Default, PartialEq)]
@@ -26,40 +26,42 @@ struct Inner {
     text: Option<Text>,
 }
 
-impl<'de> Members<'de> for Sample {
-    const NAME: &'static str = "Sample";
+impl Members for Sample {
+    fn name(&self) -> &'static str {
+        "Sample"
+    }
 
-    fn member<A: MapAccess<'de>>(&mut self, name: &str, map: &mut A) -> Result<(), A::Error> {
+    fn member(&mut self, name: &str) -> Option<&mut dyn Member> {
         match name {
-            "Text" => self.text = member(map)?,
-            "Integer" => self.integer = member(map)?,
-            "Long" => self.long = member(map)?,
-            "Boolean" => self.boolean = member(map)?,
-            "Time" => self.time = member(map)?,
-            "Texts" => self.texts = member(map)?,
-            "Names" => self.names = member(map)?,
-            "Inner" => self.inner = member(map)?,
-            "Inners" => self.inners = member(map)?,
-            "Named" => self.named = member(map)?,
-            "Lists" => self.lists = member(map)?,
-            "Value" => self.value = member(map)?,
-            "Item" => self.item = member(map)?,
-            "Items" => self.items = member(map)?,
-            _ => skip(map)?,
+            "Text" => Some(&mut self.text),
+            "Integer" => Some(&mut self.integer),
+            "Long" => Some(&mut self.long),
+            "Boolean" => Some(&mut self.boolean),
+            "Time" => Some(&mut self.time),
+            "Texts" => Some(&mut self.texts),
+            "Names" => Some(&mut self.names),
+            "Inner" => Some(&mut self.inner),
+            "Inners" => Some(&mut self.inners),
+            "Named" => Some(&mut self.named),
+            "Lists" => Some(&mut self.lists),
+            "Value" => Some(&mut self.value),
+            "Item" => Some(&mut self.item),
+            "Items" => Some(&mut self.items),
+            _ => None,
         }
-        Ok(())
     }
 }
 
-impl<'de> Members<'de> for Inner {
-    const NAME: &'static str = "Inner";
+impl Members for Inner {
+    fn name(&self) -> &'static str {
+        "Inner"
+    }
 
-    fn member<A: MapAccess<'de>>(&mut self, name: &str, map: &mut A) -> Result<(), A::Error> {
+    fn member(&mut self, name: &str) -> Option<&mut dyn Member> {
         match name {
-            "Text" => self.text = member(map)?,
-            _ => skip(map)?,
+            "Text" => Some(&mut self.text),
+            _ => None,
         }
-        Ok(())
     }
 }
 
@@ -368,15 +370,16 @@ struct Many {
     map: Option<Map<Text>>,
 }
 
-impl<'de> Members<'de> for Many {
-    const NAME: &'static str = "Many";
+impl Members for Many {
+    fn name(&self) -> &'static str {
+        "Many"
+    }
 
-    fn member<A: MapAccess<'de>>(&mut self, name: &str, map: &mut A) -> Result<(), A::Error> {
+    fn member(&mut self, name: &str) -> Option<&mut dyn Member> {
         match name {
-            "TableNames" => self.list = member(map)?,
-            "Names" => self.map = member(map)?,
-            _ => skip(map)?,
+            "TableNames" => Some(&mut self.list),
+            "Names" => Some(&mut self.map),
+            _ => None,
         }
-        Ok(())
     }
 }

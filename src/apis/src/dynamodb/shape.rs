@@ -14,13 +14,10 @@ pub(super) mod violations;
 
 use std::fmt::{self, Display};
 
-use serde::{Deserialize, Deserializer, de::IgnoredAny};
 use watertable_core::model::{Error, TableName};
 
 use self::violations::{Rule, Violations};
-use super::json::{
-    Attributes, Boolean, FromJson, Integer, List, Long, Map, Text, Timestamp, Value, kind::Place,
-};
+use super::json::{Attributes, Boolean, FromJson, Integer, List, Long, Map, Slot, Text, Timestamp, Value};
 
 /// What a shape requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,13 +48,19 @@ pub(super) trait Shape {
 /// A value of a constrained shape.
 pub(super) struct Shaped<S: Shape>(pub S::Value);
 
-impl<'de, S: Shape<Value: FromJson<'de>>> FromJson<'de> for Shaped<S> {
+impl<S: Shape<Value: Default>> Default for Shaped<S> {
+    fn default() -> Self {
+        Self(S::Value::default())
+    }
+}
+
+impl<S: Shape<Value: FromJson>> FromJson for Shaped<S> {
     fn class() -> String {
         S::Value::class()
     }
 
-    fn from_json<D: Deserializer<'de>>(deserializer: D, place: Place) -> Result<Self, D::Error> {
-        S::Value::from_json(deserializer, place).map(Self)
+    fn slot(&mut self) -> Slot<'_> {
+        self.0.slot()
     }
 }
 
@@ -205,17 +208,23 @@ pub(super) trait Checked {
 
 impl<S: Shape> Checked for Shaped<S> {
     fn check(&self, at: &At<'_>, violations: &mut Violations) {
+        S::CONSTRAINT.check(&self.0, at, violations);
+        self.0.check(at, violations);
+    }
+}
+
+impl Constraint {
+    fn check(self, value: &dyn Measured, at: &At<'_>, violations: &mut Violations) {
         let mut violated =
-            |rule, demand: &dyn Display| violations.add(rule, Some(&self.0.shown()), at, demand);
-        match S::CONSTRAINT {
-            Constraint::Table() if self.0.text().is_empty() => {
+            |rule, demand: &dyn Display| violations.add(rule, Some(&value.shown()), at, demand);
+        match self {
+            Constraint::Table() if value.text().is_empty() => {
                 violated(Rule::Bound, &"have length greater than or equal to 1");
             }
-            Constraint::Table() if TableName::faults(self.0.text(), self.0.text().len()).next().is_none() => {
-            }
+            Constraint::Table() if TableName::faults(value.text(), value.text().len()).next().is_none() => {}
             Constraint::Table() => violated(Rule::TableName, &""),
             Constraint::Length(min, max) | Constraint::Name(min, max) => {
-                let length = self.0.length();
+                let length = value.length();
                 if length < min {
                     violated(Rule::Bound, &format_args!("have length greater than or equal to {min}"));
                 }
@@ -224,25 +233,24 @@ impl<S: Shape> Checked for Shaped<S> {
                 }
             }
             Constraint::Range(min, max) => {
-                if self.0.number() < min {
+                if value.number() < min {
                     violated(Rule::Bound, &format_args!("have value greater than or equal to {min}"));
                 }
-                if self.0.number() > max {
+                if value.number() > max {
                     violated(Rule::Bound, &format_args!("have value less than or equal to {max}"));
                 }
             }
             Constraint::OneOf(words) => {
-                if !words.contains(&self.0.text()) {
+                if !words.contains(&value.text()) {
                     violated(Rule::Word, &format_args!("satisfy enum value set: [{}]", words.join(", ")));
                 }
             }
         }
-        if let Constraint::Name(..) = S::CONSTRAINT
-            && !is_name(self.0.text())
+        if let Constraint::Name(..) = self
+            && !is_name(value.text())
         {
             violated(Rule::Word, &format_args!("satisfy regular expression pattern: {NAME_PATTERN}"));
         }
-        self.0.check(at, violations);
     }
 }
 
@@ -259,15 +267,16 @@ macro_rules! unconstrained {
 }
 
 /// A member of which only the presence is known.
+#[derive(Default)]
 pub(super) struct Unread;
 
-impl<'de> FromJson<'de> for Unread {
+impl FromJson for Unread {
     fn class() -> String {
         "java.lang.Object".to_owned()
     }
 
-    fn from_json<D: Deserializer<'de>>(deserializer: D, _: Place) -> Result<Self, D::Error> {
-        IgnoredAny::deserialize(deserializer).map(|_| Self)
+    fn slot(&mut self) -> Slot<'_> {
+        Slot::Unread
     }
 }
 
@@ -370,15 +379,16 @@ macro_rules! structure {
             }
         }
 
-        impl<'de> $crate::dynamodb::json::Members<'de> for $name {
-            const NAME: &'static str = stringify!($name);
+        impl $crate::dynamodb::json::Members for $name {
+            fn name(&self) -> &'static str {
+                stringify!($name)
+            }
 
-            fn member<A: serde::de::MapAccess<'de>>(&mut self, name: &str, map: &mut A) -> Result<(), A::Error> {
+            fn member(&mut self, name: &str) -> Option<&mut dyn $crate::dynamodb::json::Member> {
                 match name {
-                    $($wire => self.$field = $crate::dynamodb::json::member(map)?,)*
-                    _ => $crate::dynamodb::json::skip(map)?,
+                    $($wire => Some(&mut self.$field),)*
+                    _ => None,
                 }
-                Ok(())
             }
         }
     };

@@ -9,7 +9,7 @@ use watertable_core::model::{
 };
 
 use super::{
-    Characters, Form, FromJson, Maybe, NUMBER, Name, Truth, Visit, charge, java_class, java_map,
+    Characters, Form, FromJson, Maybe, NUMBER, Name, Truth, Visit, charge, java_map,
     kind::{Numeral, Place, Wanted},
     skip,
 };
@@ -21,12 +21,14 @@ const OVERHEAD_BYTES: usize = 96;
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Value(pub Result<SharedValue, Error>);
 
-impl<'de> FromJson<'de> for Value {
-    fn class() -> String {
-        java_class("AttributeValue")
+impl Default for Value {
+    fn default() -> Self {
+        Self(Err(Error::ValueEmpty))
     }
+}
 
-    fn from_json<D: Deserializer<'de>>(deserializer: D, place: Place) -> Result<Self, D::Error> {
+impl Value {
+    pub(super) fn read<'de, D: Deserializer<'de>>(deserializer: D, place: Place) -> Result<Self, D::Error> {
         let mut out = Builder::default();
         Visit(AnyValue { place, levels: COMPARED_NESTING_MAX, out: &mut out }).deserialize(deserializer)?;
         let value = out.into_value();
@@ -41,19 +43,19 @@ impl<'de> FromJson<'de> for Value {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Attributes(pub Result<EncodedItem, Error>);
 
+impl Default for Attributes {
+    fn default() -> Self {
+        Self(Err(Error::ValueEmpty))
+    }
+}
+
 impl Attributes {
     /// See [`EncodedItem::key`].
     pub(crate) fn key(self) -> Result<Item, Error> {
         self.0.map(|key| key.key())
     }
-}
 
-impl<'de> FromJson<'de> for Attributes {
-    fn class() -> String {
-        java_map::<Value>()
-    }
-
-    fn from_json<D: Deserializer<'de>>(deserializer: D, place: Place) -> Result<Self, D::Error> {
+    pub(super) fn read<'de, D: Deserializer<'de>>(deserializer: D, place: Place) -> Result<Self, D::Error> {
         let mut out = Builder::default();
         Visit(Entries { place, levels: NESTING_MAX, is_item: true, out: &mut out })
             .deserialize(deserializer)?;

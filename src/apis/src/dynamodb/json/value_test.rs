@@ -219,7 +219,7 @@ fn duplicate_attributes_the_last_counts() {
 fn a_value_alone_is_read_as_one_in_an_item() {
     let alone = |json: &str| {
         let mut deserializer = serde_json::Deserializer::from_str(json);
-        Value::from_json(&mut deserializer, Place::FIELD).expect("no fault of kind").0
+        Value::read(&mut deserializer, Place::FIELD).expect("no fault of kind").0
     };
     for levels in [1, NESTING_MAX] {
         let json = nested(levels, r#"{"L":["#, "]}");
@@ -255,7 +255,8 @@ fn nesting_is_bounded_as_the_model_bounds_it() {
     assert!(serde_json::from_str::<serde_json::Value>(&far_in).is_ok(), "a transaction adds five levels");
     let keys = format!("[{{\"a\":{}}}]", nested(NESTING_MAX, forms[1].0, forms[1].1));
     let mut deserializer = serde_json::Deserializer::from_str(&keys);
-    let keys = List::<Attributes>::from_json(&mut deserializer, Place::FIELD).expect("no fault of kind");
+    let mut keys = List::<Attributes>::default();
+    keys.slot().read(&mut deserializer, Place::FIELD).expect("no fault of kind");
     assert!(keys.0[0].0.is_ok());
 }
 

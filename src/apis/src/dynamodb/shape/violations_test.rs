@@ -6,7 +6,7 @@ use crate::dynamodb::json::{self, FromJson};
 use crate::dynamodb::requests::{CreateTable, DeleteItem, PutItem, Query, Scan, UpdateItem, UpdateTable};
 use crate::dynamodb::shape::Checked;
 
-fn message<T: for<'a> FromJson<'a> + Checked>(body: &str, wording: Wording) -> String {
+fn message<T: FromJson + Checked>(body: &str, wording: Wording) -> String {
     let request: T = json::parse(body.as_bytes()).expect("it is of the right kinds");
     let mut violations = Violations::default();
     request.check(&At::REQUEST, &mut violations);
