@@ -382,7 +382,11 @@ impl Group {
 
     /// Like [`read_barrier`](Self::read_barrier), but always contacts a quorum, and also waits for the entries of
     /// earlier leaders. Returns the last entry applied.
-    pub async fn read_index(&self) -> Option<Position> {
+    pub fn read_index(&self) -> BoxFuture<'_, Option<Position>> {
+        Box::pin(self.confirm_with_quorum())
+    }
+
+    async fn confirm_with_quorum(&self) -> Option<Position> {
         self.wake();
         let (first_number, mut new_acks) = (self.acks.next(), self.acks.subscribe());
         let linearizer = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await.ok()?;
