@@ -11,6 +11,7 @@ use watertable::model::{Item, TableName};
 
 use super::consumers::{batch, open, remove, scanned, shared_out, text};
 use super::triggers::{create_table, put, put_all};
+use crate::support::clock::{Clock, RETENTION_MS};
 use crate::support::cluster::{Cluster, PATIENCE, until};
 use crate::support::history::outlive_a_record;
 use crate::support::sample;
@@ -160,11 +161,11 @@ async fn a_position_in_an_earlier_stream_is_gone_on_from() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn who_was_away_and_missed_nothing_is_told_of_no_gap() {
-    let cluster = Cluster::start(1).await;
+    let (cluster, mut clock) = Clock::start_cluster(1).await;
     let client = cluster.client();
     let new = NewTable {
         partitions: 1,
-        retention_ms: 5000, // the consumer has to read each record before it is trimmed
+        retention_ms: RETENTION_MS,
         ..sample::table("orders", Some(StreamViewType::NewImage))
     };
     client.create_table(&new).await.expect("a table is created");
@@ -177,6 +178,7 @@ async fn who_was_away_and_missed_nothing_is_told_of_no_gap() {
     assert_eq!(first.records.len(), 1);
     consumption.acknowledge(&first).await;
     consumption.close().await;
+    clock.pass_retention();
     until("the record being trimmed", async || {
         let stream = client.describe_stream(&arn).await.expect("a stream");
         let from = client.shard_iterator(&arn, &stream.shards[0].id, &Start::TrimHorizon).await;

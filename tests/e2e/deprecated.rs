@@ -63,6 +63,24 @@ fn call(node: &Node, operation: &str, request: &Value) -> Value {
     response
 }
 
+/// Whether a response has all its lags and ages. A node gives `null` for those that it cannot measure in time.
+fn is_measured(value: &Value) -> bool {
+    match value {
+        Value::Object(members) => members.iter().all(|(name, value)| match name.as_str() {
+            "LagMillis" | "OldestMillis" => !value.is_null(),
+            _ => is_measured(value),
+        }),
+        Value::Array(values) => values.iter().all(is_measured),
+        _ => true,
+    }
+}
+
+/// Repeats a call that changes nothing until its response [`is_measured`], and masks that.
+async fn measured(node: &Node, operation: &str, request: &Value) -> Value {
+    let look = async || Some(call(node, operation, request)).filter(is_measured);
+    masked(&until(&format!("{operation} having its lags"), look).await)
+}
+
 /// The name of the exception that a call gets.
 fn refusal(node: &Node, key: &str, operation: &str, request: &Value) -> String {
     let (status, response) = call_as(node, key, operation, request);
@@ -103,7 +121,14 @@ async fn triggers_are_managed_with_the_calls_of_0_1() {
         "TableName": "orders", "Target": failing.url, "StartingPosition": "TRIM_HORIZON", "Enabled": false, "Secret": "hush",
     });
     request.as_object_mut().expect("an object").extend(others.as_object().expect("an object").clone());
-    let created = call(node, "CreateTrigger", &request);
+    let created = until("a new trigger having its lag", async || {
+        let created = call(node, "CreateTrigger", &request);
+        if !is_measured(&created) {
+            call(node, "DeleteTrigger", &json!({ "TriggerId": created["Trigger"]["TriggerId"] }));
+        }
+        Some(created).filter(is_measured)
+    })
+    .await;
     let trigger = json!({
         "TriggerId": "string", "TableName": "orders", "Target": "string", "State": "Disabled", "Settings": settings,
         "CreatedMillis": "number", "UpdatedMillis": "number", "LastResult": "No records processed",
@@ -112,9 +137,9 @@ async fn triggers_are_managed_with_the_calls_of_0_1() {
     assert_eq!(masked(&created), json!({ "Trigger": trigger }));
     let id = &created["Trigger"]["TriggerId"];
     let of_trigger = json!({ "TriggerId": id });
-    assert_eq!(masked(&call(node, "DescribeTrigger", &of_trigger)), json!({ "Trigger": trigger }));
+    assert_eq!(measured(node, "DescribeTrigger", &of_trigger).await, json!({ "Trigger": trigger }));
     assert_eq!(
-        masked(&call(node, "ListTriggers", &json!({ "TableName": "orders" }))),
+        measured(node, "ListTriggers", &json!({ "TableName": "orders" })).await,
         json!({ "Triggers": [trigger] })
     );
     assert!(
@@ -178,7 +203,7 @@ async fn the_cluster_and_its_consumers_are_described_with_the_calls_of_0_1() {
         "Replicas": [1], "Shards": [{ "StreamArn": "string", "ShardId": "string", "Open": true, "OldestMillis": "number" }],
     });
     assert_eq!(
-        masked(&call(node, "DescribePartitions", &json!({ "TableName": "orders" }))),
+        measured(node, "DescribePartitions", &json!({ "TableName": "orders" })).await,
         json!({ "TableName": "orders", "RetentionMillis": 86_400_000, "Partitions": [partition] })
     );
 
@@ -197,7 +222,7 @@ async fn the_cluster_and_its_consumers_are_described_with_the_calls_of_0_1() {
         }],
     });
     assert_eq!(masked(&described), json!({ "Consumer": consumer }));
-    assert_eq!(masked(&call(node, "ListConsumers", &json!({}))), json!({ "Consumers": [consumer] }));
+    assert_eq!(measured(node, "ListConsumers", &json!({})).await, json!({ "Consumers": [consumer] }));
     assert_eq!(call(node, "DeleteConsumer", &of_consumer), json!({}));
     assert_eq!(call(node, "ListConsumers", &json!({})), json!({ "Consumers": [] }));
 }

@@ -2,10 +2,12 @@
 
 use std::fs;
 use std::net::TcpStream;
+use std::time::Duration;
 
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
-use crate::support::cluster::{Cluster, PATIENCE, until};
+use crate::support::cluster::{Cluster, Node, PATIENCE, until};
 use crate::support::sample::{self, key, table_name};
 use watertable::client::WriteOptions;
 use watertable::model::TableName;
@@ -55,24 +57,47 @@ async fn the_first_table_of_a_new_node_gets_into_use() {
     }
 }
 
+/// Makes a change at one node, and returns whether the other then describes the table as `expected`. It may fail to only
+/// if one of them has waited for as long as it does at most: for the change, or for the catalog's leader.
+fn is_through(
+    [node, other]: [&Node; 2],
+    operation: &str,
+    request: &str,
+    name: &str,
+    expected: (u16, &str),
+) -> bool {
+    const CHANGE_TIMEOUT: Duration = Duration::from_secs(4);
+    const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(300);
+    let began = Instant::now();
+    assert_eq!(node.dynamodb(operation, request).0, 200, "{operation}");
+    let answered = Instant::now();
+    let described = other.dynamodb("DescribeTable", &json!({"TableName": name}).to_string());
+    let has_timed_out = answered - began >= CHANGE_TIMEOUT || answered.elapsed() >= CATCH_UP_TIMEOUT;
+    let is_through = (described.0, status_of(&described)) == expected;
+    assert!(is_through || has_timed_out, "after {operation}: {described:?}");
+    is_through
+}
+
 /// Clients check a table right after the answer. If it is not ready, the SDKs' waiters check again only after 20
 /// seconds.
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_change_of_a_table_is_through_when_it_is_answered() {
     let cluster = Cluster::start(3).await;
+    let mut names = (0..).map(|number| format!("table-{number}"));
     for at in 0..6 {
-        let (node, other) = (&cluster.nodes[at % 3], &cluster.nodes[(at + 1) % 3]);
-        let name = format!("table-{at}");
-        let of_table = json!({"TableName": name}).to_string();
-        assert_eq!(node.dynamodb("CreateTable", &creation(&name)).0, 200);
-        assert_eq!(status_of(&other.dynamodb("DescribeTable", &of_table)), "ACTIVE", "created");
-        let stream = json!({"StreamEnabled": true, "StreamViewType": "KEYS_ONLY"});
-        let update = json!({"TableName": name, "StreamSpecification": stream}).to_string();
-        assert_eq!(node.dynamodb("UpdateTable", &update).0, 200);
-        assert_eq!(status_of(&other.dynamodb("DescribeTable", &of_table)), "ACTIVE", "updated");
-        assert_eq!(node.dynamodb("DeleteTable", &of_table).0, 200);
-        assert_eq!(other.dynamodb("DescribeTable", &of_table).0, 400, "deleted");
+        let nodes = [&cluster.nodes[at % 3], &cluster.nodes[(at + 1) % 3]];
+        until("all changes of a table being through", async || {
+            let name = names.next()?;
+            let stream = json!({"StreamEnabled": true, "StreamViewType": "KEYS_ONLY"});
+            let update = json!({"TableName": name, "StreamSpecification": stream}).to_string();
+            let deletion = json!({"TableName": name}).to_string();
+            (is_through(nodes, "CreateTable", &creation(&name), &name, (200, "ACTIVE"))
+                && is_through(nodes, "UpdateTable", &update, &name, (200, "ACTIVE"))
+                && is_through(nodes, "DeleteTable", &deletion, &name, (400, "none")))
+            .then_some(())
+        })
+        .await;
     }
 }
 

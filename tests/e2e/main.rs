@@ -4,13 +4,14 @@
 //! mostly wait, but more clusters on a machine with two cores would test its scheduler.
 //!
 //! `cargo test` runs a few for each feature. The others are marked `#[ignore = "slow"]`, and the gate runs them:
-//! `cargo test --test e2e -- --ignored`. Mark a test so if it takes long, needs Linux, or has to keep up with a timer of
-//! the product, such as a short retention.
+//! `cargo test --test e2e -- --ignored`. Mark a test so if it takes long, needs Linux, or waits for a timer of the
+//! product.
 //!
 //! - Tests wait for conditions ([`support::cluster::until`]), never for a fixed time, and assert nothing about elapsed
 //!   time. To show that something does not happen, they wait for a later event.
 //! - An election may happen at any time. The fixture's clients retry through it; what holds only under one leader is
 //!   asserted only if [`support::cluster::Cluster::terms`] have not changed.
+//! - A test that needs a record before it is trimmed advances the nodes' time itself ([`support::clock::Clock`]).
 //! - Every address is one that the test listens on or has reserved ([`support::address::reserve`]).
 //! - Tests print what they measure: `cargo test --test e2e -- --nocapture`.
 //! - `WATERTABLE_ROUNDS=20 cargo test --test e2e failover -- --ignored --nocapture` kills nodes more often than the

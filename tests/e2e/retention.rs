@@ -12,6 +12,7 @@ use watertable::client::{
 };
 
 use super::dynamodb::counted;
+use crate::support::clock::{self, Clock};
 use crate::support::cluster::{Cluster, Polling, until};
 use crate::support::history::{all_of, outlive_a_record};
 use crate::support::sample;
@@ -29,11 +30,16 @@ async fn begin(
     view: StreamViewType,
 ) -> (Cluster, Client, Table) {
     let cluster = Cluster::start(nodes).await;
+    let (client, table) = create(&cluster, name, retention_ms, view).await;
+    (cluster, client, table)
+}
+
+async fn create(cluster: &Cluster, name: &str, retention_ms: u64, view: StreamViewType) -> (Client, Table) {
     let client = cluster.client();
     let new = NewTable { partitions: 2, retention_ms, ..sample::table(name, Some(view)) };
     client.create_table(&new).await.expect("a table is created");
     let table = cluster.everywhere(&new.name).await;
-    (cluster, client, table)
+    (client, table)
 }
 
 /// Follows a stream and keeps all records.
@@ -241,40 +247,71 @@ async fn the_log_stays_level_under_a_constant_writer() {
     workload.stop().await;
 }
 
+/// The last index of each replica that a node has of the table.
+async fn last_indexes(cluster: &Cluster, at: usize, table: &Table) -> Option<BTreeMap<u64, u64>> {
+    let status = cluster.status(at).await?;
+    let of_table = status.replicas.into_iter().filter(|replica| replica.table_name == table.name.as_str());
+    Some(of_table.map(|replica| (replica.group_id, replica.last_index)).collect())
+}
+
+/// Waits until the first two nodes have trimmed more than the third, which is dead, can have. Writes must go on.
+async fn trim_past_the_dead(cluster: &mut Cluster, clock: &mut Clock, table: &Table, follower: &Follower) {
+    let mut had = BTreeMap::new();
+    for at in [0, 1] {
+        for (group, last) in last_indexes(cluster, at, table).await.expect("a status") {
+            had.entry(group).and_modify(|had: &mut u64| *had = last.max(*had)).or_insert(last);
+        }
+    }
+    assert_eq!(had.len(), 2);
+    let is_past = |group: &u64, index: u64| had.get(group).is_none_or(|last| index > *last + 10);
+    until("the logs growing", async || {
+        let lasts = last_indexes(cluster, 0, table).await?;
+        lasts.iter().all(|(group, last)| is_past(group, last.saturating_sub(10))).then_some(())
+    })
+    .await;
+    // In steps, so that only records which the follower has received become too old.
+    for _ in 0..3 {
+        let now_ms = clock.now_ms();
+        until("the follower having all records so far", async || {
+            let newer = follower.seen().into_iter().filter(|(_, record)| record.created_ms > now_ms);
+            (newer.map(|(shard, _)| shard).collect::<BTreeSet<_>>().len() == 2).then_some(())
+        })
+        .await;
+        clock.advance(clock::RETENTION_MINUTES / 2);
+    }
+    // The clock that they last saw of the dead node is now too far behind for trimming. A restart forgets it.
+    for at in [0, 1] {
+        cluster.kill(at);
+        cluster.start_node(at);
+        cluster.ready().await;
+    }
+    for at in [0, 1] {
+        until("the floor passing what it had", async || {
+            let replicas = cluster.status(at).await?.replicas;
+            replicas.iter().all(|replica| is_past(&replica.group_id, replica.floor_index)).then_some(())
+        })
+        .await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn a_replica_that_was_away_too_long_has_the_whole_stream_again() {
-    const RETENTION_MS: u64 = 6000;
-    let (mut cluster, client, table) = begin(3, "away", RETENTION_MS, StreamViewType::NewAndOldImages).await;
+    let (mut cluster, mut clock) = Clock::start_cluster(3).await;
+    let (client, table) =
+        create(&cluster, "away", clock::RETENTION_MS, StreamViewType::NewAndOldImages).await;
     let arn = table.latest_stream_arn.clone().expect("a stream");
     let follower = Follower::start(&client, &arn).await;
     let workload = Workload::paced(&client, &table, 100, Duration::from_millis(10));
     workload.goes_on(20).await;
     // One replica is away until everything it had is trimmed on the others.
-    let last = |status: watertable::client::ClusterStatus| -> BTreeMap<u64, u64> {
-        let of_table = status.replicas.into_iter().filter(|replica| replica.table_name == "away");
-        of_table.map(|replica| (replica.group_id, replica.last_index)).collect()
-    };
-    let had = last(cluster.status(2).await.expect("a status"));
-    assert_eq!(had.len(), 2);
+    assert_eq!(last_indexes(&cluster, 2, &table).await.expect("a status").len(), 2);
     cluster.kill(2);
-    until("the floor passing what it had", async || {
-        for at in [0, 1] {
-            let status = cluster.status(at).await?;
-            let passed = |replica: &watertable::rpc::wire::v1::ReplicaStatus| {
-                had.get(&replica.group_id).is_none_or(|last| replica.floor_index > *last + 10)
-            };
-            if !status.replicas.iter().all(passed) {
-                return None;
-            }
-        }
-        Some(())
-    })
-    .await;
+    trim_past_the_dead(&mut cluster, &mut clock, &table, &follower).await;
     cluster.start_node(2);
     cluster.ready().await;
     until("the replica catching up", async || {
-        let (leader, replica) = (last(cluster.status(0).await?), cluster.status(2).await?);
+        let (leader, replica) = (last_indexes(&cluster, 0, &table).await?, cluster.status(2).await?);
         let level = replica.replicas.iter().filter(|replica| replica.table_name == "away").all(|replica| {
             let newest = leader.get(&replica.group_id).copied().unwrap_or(u64::MAX);
             replica.floor_index > 0 && replica.applied_index + 50 > newest
@@ -288,11 +325,15 @@ async fn a_replica_that_was_away_too_long_has_the_whole_stream_again() {
     workload.stop().await;
     // The replica catches up; then the others are killed.
     cluster.level(2).await;
-    let counts = [0, 1, 2].map(|at| counted(&cluster.nodes[at], "away"));
-    assert!(counts[0].0 > 0 && counts.iter().all(|count| *count == counts[0]), "counts of items: {counts:?}");
+    // A node leaves out the sizes that it cannot measure in time.
+    until("all nodes counting the same items", async || {
+        let counts = [0, 1, 2].map(|at| counted(&cluster.nodes[at], "away"));
+        (counts[0].0 > 0 && counts.iter().all(|count| *count == counts[0])).then_some(())
+    })
+    .await;
     cluster.kill(0);
     cluster.kill(1);
-    let killed_ms = now_ms(); // they may trim until their last moment
+    let killed_ms = clock.now_ms(); // they may trim until their last moment
     let alone = cluster.client_of(2);
     let read = until("an answer of the one that is left", async || all_of(&alone, &arn).await).await;
     // The remaining node must have everything that the follower received, from its trim horizon on; what is missing
@@ -324,7 +365,7 @@ async fn a_replica_that_was_away_too_long_has_the_whole_stream_again() {
         assert!(records.iter().zip(&told[begin..]).all(same), "{shard}: images differ");
         if let Some(before) = begin.checked_sub(1) {
             let age_ms = killed_ms.saturating_sub(told[before].created_ms);
-            assert!(age_ms > RETENTION_MS, "{shard}: a record {age_ms} ms old was not there any more");
+            assert!(age_ms > clock::RETENTION_MS, "{shard}: a record {age_ms} ms old was not there any more");
         }
         eprintln!("{shard}: {} records read from the one that was away, {begin} trimmed", records.len());
     }
@@ -333,11 +374,11 @@ async fn a_replica_that_was_away_too_long_has_the_whole_stream_again() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn only_a_reader_that_has_missed_a_record_is_told_that_it_is_trimmed() {
-    let cluster = Cluster::start(1).await;
+    let (cluster, mut clock) = Clock::start_cluster(1).await;
     let client = cluster.client();
     let new = NewTable {
         partitions: 1,
-        retention_ms: 5000,
+        retention_ms: clock::RETENTION_MS,
         ..sample::table("quiet", Some(StreamViewType::KeysOnly))
     };
     client.create_table(&new).await.expect("a table is created");
@@ -350,6 +391,7 @@ async fn only_a_reader_that_has_missed_a_record_is_told_that_it_is_trimmed() {
     let seen =
         async || Some(follower.seen.lock().expect("nobody panics").clone()).filter(|seen| seen.len() == 2);
     let seen = until("both records", seen).await;
+    clock.pass_retention();
     until("them being trimmed", async || all_of(&client, &arn).await?.is_empty().then_some(())).await;
     client.put_item(&new.name, &sample::key("c"), WriteOptions::default()).await.expect("it is put");
 

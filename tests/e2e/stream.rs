@@ -10,6 +10,7 @@ use watertable::client::{
 };
 use watertable::model::{Item, TableName};
 
+use crate::support::clock::{Clock, RETENTION_MS};
 use crate::support::cluster::{Cluster, until};
 use crate::support::history::{self, History, all_of, assert_same};
 use crate::support::sample::{self, airport, item, key, n, name, s};
@@ -265,10 +266,12 @@ async fn a_stream_is_turned_off_and_on_again() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn the_stream_of_a_deleted_table_outlives_it_for_a_while() {
-    let cluster = Cluster::start(3).await;
+    let (cluster, mut clock) = Clock::start_cluster(3).await;
     let client = cluster.client();
-    let new =
-        NewTable { retention_ms: 10_000, ..sample::table("mortal", Some(StreamViewType::NewAndOldImages)) };
+    let new = NewTable {
+        retention_ms: RETENTION_MS,
+        ..sample::table("mortal", Some(StreamViewType::NewAndOldImages))
+    };
     client.create_table(&new).await.expect("a table is created");
     let first = cluster.everywhere(&new.name).await;
     let arn = first.latest_stream_arn.clone().expect("a stream");
@@ -291,6 +294,7 @@ async fn the_stream_of_a_deleted_table_outlives_it_for_a_while() {
     let history = History::read_until(&client, &arn, |_| false).await;
     assert_eq!(history.records.len(), 40, "the deleted table's stream can be read to its end");
     client.put_item(&new.name, &key("new"), plain()).await.expect("it is put");
+    clock.pass_retention();
     until("the old stream going away", async || {
         let names = client.list_streams(Some(&new.name)).await.ok()?;
         let left: Vec<_> = names.into_iter().map(|name| name.arn).collect();

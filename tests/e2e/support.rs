@@ -1,6 +1,7 @@
 //! Fixtures that the tests share.
 
 pub mod address;
+pub mod clock;
 pub mod cluster;
 pub mod function;
 pub mod history;

@@ -14,8 +14,9 @@ use watertable::client::{
 use watertable::model::{AttributeName, KeyAttribute, KeySchema, KeyType, TableName};
 
 use super::consumers::text;
+use crate::support::clock::{Clock, RETENTION_MS};
 use crate::support::cluster::{Cluster, until};
-use crate::support::function::{Call, Function, Reply, assert_in_order};
+use crate::support::function::{Call, Function, Reply, assert_in_order, delivered_by};
 use crate::support::sample::{self, item, n, s};
 
 pub async fn create_table(client: &Client, cluster: &Cluster, name: &str, partitions: u32) -> TableName {
@@ -248,8 +249,7 @@ async fn what_is_given_up_is_told_with_its_records() {
         let first = &event["Records"][0]["dynamodb"];
         match first["NewImage"]["n"]["N"].as_str() {
             Some("0") => Reply::Status(500, "no".to_owned()),
-            Some("1") => Reply::ok_after(std::future::pending::<()>()),
-            Some("2") => {
+            Some("1") => {
                 let number = first["SequenceNumber"].clone();
                 Reply::Status(200, json!({"batchItemFailures": [{"itemIdentifier": number}]}).to_string())
             }
@@ -272,7 +272,6 @@ async fn what_is_given_up_is_told_with_its_records() {
         batch_size: Some(1),
         maximum_retry_attempts: Some(0),
         report_batch_item_failures: Some(true),
-        timeout_millis: Some(3000), // only the call that gets no response may reach it
         on_failure: Some(destination.url.clone()),
         ..TriggerSettings::default()
     };
@@ -284,19 +283,9 @@ async fn what_is_given_up_is_told_with_its_records() {
     .await;
     let told: Vec<Value> =
         destination.calls().into_iter().filter(|call| call.succeeded).map(|call| call.event).collect();
-    assert_eq!(told.len(), 3);
-    for (at, document) in told.iter().enumerate() {
-        assert_eq!(document["requestContext"]["condition"], "RetryAttemptsExhausted");
-        assert_eq!(document["requestContext"]["approximateInvokeCount"], 1);
-        assert_eq!(document["DDBStreamBatchInfo"]["batchSize"], 1);
-        let record = &document["payload"]["Records"][0]["dynamodb"];
-        assert_eq!(record["NewImage"]["n"]["N"], at.to_string());
-        assert_eq!(record["SequenceNumber"], document["DDBStreamBatchInfo"]["startSequenceNumber"]);
-    }
+    assert_eq!(told.len(), 2);
+    assert_given_up(&told);
     assert_eq!(told[0]["responseContext"]["statusCode"], 500);
-    assert!(
-        told[1]["responseContext"]["errorMessage"].as_str().is_some_and(|error| error.contains("3000 ms"))
-    );
     // Giving records up is no success: the trigger shows the problem until a call succeeds.
     let result = async |expected: &str| {
         until(expected, async || {
@@ -309,12 +298,54 @@ async fn what_is_given_up_is_told_with_its_records() {
     put(&client, &table, "key-0", 0).await;
     until("it being given up", async || {
         let taken = destination.calls().into_iter().filter(|call| call.succeeded).count();
-        (taken == 4).then_some(())
+        (taken == 3).then_some(())
     })
     .await;
     result("PROBLEM: status 500: no").await;
     put(&client, &table, "key-0", 5).await;
     result("OK").await;
+}
+
+/// The function never responds, so no call that is meant to succeed has to beat the timeout.
+#[tokio::test]
+#[ignore = "slow"]
+async fn what_is_given_up_after_a_timeout_is_told_with_its_records() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client();
+    let table = create_table(&client, &cluster, "told", 1).await;
+    let function = Function::serve("/hook", |_| Reply::ok_after(std::future::pending::<()>())).await;
+    let destination = Function::serve("/lost", |_| Reply::ok()).await;
+    let settings = TriggerSettings {
+        batch_size: Some(1),
+        maximum_retry_attempts: Some(0),
+        timeout_millis: Some(1000),
+        on_failure: Some(destination.url.clone()),
+        ..TriggerSettings::default()
+    };
+    create(&client, &new(&table, &function.url, settings)).await;
+    put_all(&client, &table, 1, 0..2).await;
+    let told = until("both records being given up", async || {
+        let told: Vec<Value> = destination.calls().into_iter().map(|call| call.event).collect();
+        (told.len() >= 2).then_some(told)
+    })
+    .await;
+    assert_given_up(&told);
+    for document in &told {
+        let error = document["responseContext"]["errorMessage"].as_str();
+        assert!(error.is_some_and(|error| error.contains("1000 ms")), "{document}");
+    }
+}
+
+/// Checks that the documents tell of the numbers from 0 on, each given up alone after one attempt.
+fn assert_given_up(told: &[Value]) {
+    for (at, document) in told.iter().enumerate() {
+        assert_eq!(document["requestContext"]["condition"], "RetryAttemptsExhausted");
+        assert_eq!(document["requestContext"]["approximateInvokeCount"], 1);
+        assert_eq!(document["DDBStreamBatchInfo"]["batchSize"], 1);
+        let record = &document["payload"]["Records"][0]["dynamodb"];
+        assert_eq!(record["NewImage"]["n"]["N"], at.to_string());
+        assert_eq!(record["SequenceNumber"], document["DDBStreamBatchInfo"]["startSequenceNumber"]);
+    }
 }
 
 #[tokio::test]
@@ -324,6 +355,7 @@ async fn a_trigger_is_paused_changed_rewound_and_deleted() {
     let client = cluster.client();
     let table = create_table(&client, &cluster, "paused", 2).await;
     let function = Function::serve("/hook", |_| Reply::ok()).await;
+    let terms = cluster.terms().await;
     let trigger = create(&client, &new(&table, &function.url, TriggerSettings::default())).await;
     let id = trigger.trigger_id;
     put_all(&client, &table, 4, 0..5).await;
@@ -336,6 +368,10 @@ async fn a_trigger_is_paused_changed_rewound_and_deleted() {
     };
     let paused = client.update_trigger(&change(Some(false), None)).await.expect("it is paused");
     assert!(!paused.enabled);
+    // The response does not wait for a node that is slow to hear of it.
+    for at in 0..3 {
+        cluster.level(at).await;
+    }
     put_all(&client, &table, 4, 5..10).await;
     until("the lag being seen", async || {
         let trigger = client.trigger(&id).await.expect("there");
@@ -350,30 +386,36 @@ async fn a_trigger_is_paused_changed_rewound_and_deleted() {
     };
     let resumed = client.update_trigger(&change(Some(true), Some(only_even))).await.expect("it goes on");
     assert_eq!(resumed.settings.expect("settings").filters.expect("filters").patterns.len(), 1);
-    until("what passes being delivered", async || {
-        function.delivered("id", "n").values().all(|numbers| numbers.ends_with(&[6, 8])).then_some(())
-    })
-    .await;
-    for numbers in function.delivered("id", "n").values() {
+    // Only a new leader may repeat a batch, and it does so under the same name.
+    let calls_ending = async |what: &str, end: &[u64]| {
+        until(what, async || {
+            let mut calls = function.calls();
+            if cluster.terms().await != terms {
+                let mut seen = BTreeSet::new();
+                calls.retain(|call| seen.insert(batch_name(call)));
+            }
+            delivered_by(&calls, "id", "n").values().all(|numbers| numbers.ends_with(end)).then_some(calls)
+        })
+        .await
+    };
+    let first = calls_ending("what passes being delivered", &[6, 8]).await;
+    for numbers in delivered_by(&first, "id", "n").values() {
         assert_eq!(numbers, &[0, 1, 2, 3, 4, 6, 8], "nothing twice, nothing that does not pass");
     }
-    let first = names(&function);
     client.rewind_trigger(&id, StartingPosition::TrimHorizon, None).await.expect("it is rewound");
-    until("it being delivered again", async || {
-        function.delivered("id", "n").values().all(|numbers| numbers.ends_with(&[6, 8, 6, 8])).then_some(())
-    })
-    .await;
-    let (again, all) = (function.calls().len() - first.len(), names(&function));
-    assert_eq!(all.iter().collect::<BTreeSet<_>>().len(), first.len() + again, "the records count again");
+    let all = calls_ending("it being delivered again", &[6, 8, 6, 8]).await;
+    assert_eq!(
+        all.iter().map(batch_name).collect::<BTreeSet<_>>().len(),
+        all.len(),
+        "the records count again"
+    );
     client.delete_trigger(&id).await.expect("it is deleted");
     assert!(client.trigger(&id).await.expect_err("it is gone").is_not_found());
     assert!(client.delete_trigger(&id).await.expect_err("it is gone").is_not_found());
 }
 
-/// The names of the batches that a function has received.
-fn names(function: &Function) -> Vec<String> {
-    let calls = function.calls().into_iter();
-    calls.map(|call| call.headers["x-watertable-batch"].to_str().expect("text").to_owned()).collect()
+fn batch_name(call: &Call) -> String {
+    call.headers["x-watertable-batch"].to_str().expect("text").to_owned()
 }
 
 /// Each change is sent to another node than the one before, and none may be based on an outdated state of the
@@ -461,7 +503,7 @@ async fn tumbling_windows_add_up() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn what_is_trimmed_meanwhile_is_told_of() {
-    let cluster = Cluster::start(1).await;
+    let (cluster, mut clock) = Clock::start_cluster(1).await;
     let client = cluster.client();
     let name = TableName::parse("trimmed").expect("a name");
     let id = KeyAttribute { name: AttributeName::parse("id").expect("a name"), kind: KeyType::S };
@@ -471,7 +513,7 @@ async fn what_is_trimmed_meanwhile_is_told_of() {
         indexes: Vec::new(),
         stream: Some(StreamViewType::NewImage),
         partitions: 1,
-        retention_ms: 5000, // the records that are to arrive must not be trimmed first
+        retention_ms: RETENTION_MS,
     };
     client.create_table(&created).await.expect("a table is created");
     let table = cluster.everywhere(&name).await;
@@ -489,6 +531,7 @@ async fn what_is_trimmed_meanwhile_is_told_of() {
     client.update_trigger(&change(false)).await.expect("it is paused");
     put(&client, &name, "key", 1).await;
     let arn = table.latest_stream_arn.expect("a stream");
+    clock.pass_retention();
     let number = until("both records being trimmed", async || {
         put(&client, &name, "other", 0).await;
         let stream = client.describe_stream(&arn).await.expect("a stream");

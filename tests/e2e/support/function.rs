@@ -163,17 +163,7 @@ impl Function {
     /// The values of a number attribute in the new images that were delivered, by partition key, in order and with
     /// all repetitions.
     pub fn delivered(&self, key: &str, attribute: &str) -> BTreeMap<String, Vec<u64>> {
-        let mut delivered: BTreeMap<String, Vec<u64>> = BTreeMap::new();
-        for call in self.calls() {
-            for record in call.records().iter().take(call.done) {
-                let change = &record["dynamodb"];
-                let text = |value: &Value| value.as_str().expect("text").to_owned();
-                let key = text(&change["Keys"][key]["S"]);
-                let number = text(&change["NewImage"][attribute]["N"]).parse().expect("a number");
-                delivered.entry(key).or_default().push(number);
-            }
-        }
-        delivered
+        delivered_by(&self.calls(), key, attribute)
     }
 }
 
@@ -181,6 +171,21 @@ impl Drop for Function {
     fn drop(&mut self) {
         self.server.abort();
     }
+}
+
+/// [`Function::delivered`] for some of the calls.
+pub fn delivered_by(calls: &[Call], key: &str, attribute: &str) -> BTreeMap<String, Vec<u64>> {
+    let mut delivered: BTreeMap<String, Vec<u64>> = BTreeMap::new();
+    for call in calls {
+        for record in call.records().iter().take(call.done) {
+            let change = &record["dynamodb"];
+            let text = |value: &Value| value.as_str().expect("text").to_owned();
+            let key = text(&change["Keys"][key]["S"]);
+            let number = text(&change["NewImage"][attribute]["N"]).parse().expect("a number");
+            delivered.entry(key).or_default().push(number);
+        }
+    }
+    delivered
 }
 
 /// Waits until the answer is due.

@@ -17,6 +17,9 @@ use super::cluster::PATIENCE;
 /// The program that Cargo built for these tests.
 pub const PROGRAM: &str = env!("CARGO_BIN_EXE_watertable");
 
+/// A `--timeout` that outlasts elections, and ends before [`PATIENCE`].
+pub const CALL_TIMEOUT: &str = "40s";
+
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// How a process ended, and what it printed.
@@ -35,7 +38,7 @@ pub fn watertable() -> Command {
 /// The same for a client, whose calls then outlast elections. A `--timeout` after the subcommand overrides this one.
 pub fn patient() -> Command {
     let mut command = watertable();
-    command.args(["--timeout", "40s"]);
+    command.args(["--timeout", CALL_TIMEOUT]);
     command
 }
 
