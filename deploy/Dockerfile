@@ -5,7 +5,7 @@ FROM rust:1-bookworm AS build
 WORKDIR /source
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/source/target \
-    cargo build --profile production --locked --bin watertable \
+    cargo build --profile production --locked -p watertable --bin watertable \
     && strip --strip-debug -o /watertable target/production/watertable
 
 FROM debian:bookworm-slim

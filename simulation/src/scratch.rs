@@ -13,9 +13,8 @@ use serde::Deserialize;
 
 use crate::mutant::Sources;
 
-/// The simulator's own profile, but with a faster product: one build runs thousands of seeds.
+/// The simulator's own profile: one build runs thousands of seeds.
 const PROFILE: &str = "simulation";
-const OPTIMIZED: &str = "profile.simulation.package.watertable-engine.opt-level=2";
 /// Lines kept of a compiler's output.
 const LINES: usize = 12;
 
@@ -121,7 +120,7 @@ impl Scratch {
     pub fn build(&self, jobs: usize) -> anyhow::Result<PathBuf> {
         let mut cargo = Command::new("cargo");
         cargo.args(["build", "--quiet", "--locked", "--package", "simulation", "--bin", "simulation"]);
-        cargo.args(["--message-format", "short", "--profile", PROFILE, "--config", OPTIMIZED]);
+        cargo.args(["--message-format", "short", "--profile", PROFILE]);
         cargo.args(["--jobs", &jobs.to_string()]);
         cargo.env("CARGO_TARGET_DIR", &self.build).current_dir(&self.tree);
         output(&mut cargo)?;

@@ -1,4 +1,5 @@
-//! The commands on the pages run as they are written; only their addresses are replaced.
+//! The commands on the pages run as they are written; only their addresses are replaced, and clients get a
+//! timeout that outlasts elections.
 //!
 //! Every command in a `sh` block must succeed, except for those of [`OTHER_TOOLS`]. A `text` block is the output of the
 //! command before it.
@@ -58,7 +59,7 @@ impl Terminal {
     /// Returns the command's standard output, if it is one that runs to its end.
     async fn enter(&mut self, line: &str) -> Option<String> {
         let (line, _comment) = line.split_once("  # ").unwrap_or((line, ""));
-        let line = self.replace_addresses(&line.trim().replace("cargo run --release --", "watertable"));
+        let line = self.replace_addresses(&line.trim().replace("cargo run --", "watertable"));
         if let Some(assignments) = line.strip_prefix("export ") {
             let pairs = assignments.split(' ').map(|pair| pair.split_once('=').expect("NAME=VALUE"));
             self.variables.extend(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())));
@@ -67,6 +68,10 @@ impl Terminal {
         } else if line.starts_with("watertable serve") || line.starts_with("watertable proxy") {
             self.start_server(line).await;
         } else if !OTHER_TOOLS.iter().any(|tool| line.starts_with(tool)) {
+            let line = match line.strip_prefix("watertable ") {
+                Some(arguments) => format!("watertable --timeout {} {arguments}", program::CALL_TIMEOUT),
+                None => line,
+            };
             let output = program::run_within(3 * PATIENCE, &mut self.shell(&line), "");
             assert!(output.status.success(), "{line}\n{}\n{}{}", output.status, output.stdout, output.stderr);
             return Some(output.stdout);

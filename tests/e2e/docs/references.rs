@@ -67,7 +67,7 @@ async fn the_tables_of_operations_agree_with_a_node() {
     let rows = dynamodb.rows("Operation");
     let names: BTreeSet<&str> = rows.iter().map(|row| row[0]).collect();
     assert_eq!((rows.len(), names.len()), (DYNAMODB_OPERATIONS, DYNAMODB_OPERATIONS));
-    let supported = rows.iter().filter(|row| row[1] == "Yes").count();
-    let summary = format!("{supported} of DynamoDB's {DYNAMODB_OPERATIONS} operations");
+    let working = rows.iter().filter(|row| row[1] == "Yes" && !row[2].starts_with("Only reports")).count();
+    let summary = format!("{working} of DynamoDB's {DYNAMODB_OPERATIONS} operations work");
     assert!(Page::read("README.md").says(&summary), "the README does not say {summary:?}");
 }
