@@ -255,7 +255,7 @@ async fn last_indexes(cluster: &Cluster, at: usize, table: &Table) -> Option<BTr
 }
 
 /// Waits until the first two nodes have trimmed more than the third, which is dead, can have. Writes must go on.
-async fn trim_past_the_dead(cluster: &mut Cluster, clock: &mut Clock, table: &Table, follower: &Follower) {
+async fn trim_past_the_dead(cluster: &Cluster, clock: &mut Clock, table: &Table, follower: &Follower) {
     let mut had = BTreeMap::new();
     for at in [0, 1] {
         for (group, last) in last_indexes(cluster, at, table).await.expect("a status") {
@@ -279,12 +279,6 @@ async fn trim_past_the_dead(cluster: &mut Cluster, clock: &mut Clock, table: &Ta
         .await;
         clock.advance(clock::RETENTION_MINUTES / 2);
     }
-    // The clock that they last saw of the dead node is now too far behind for trimming. A restart forgets it.
-    for at in [0, 1] {
-        cluster.kill(at);
-        cluster.start_node(at);
-        cluster.ready().await;
-    }
     for at in [0, 1] {
         until("the floor passing what it had", async || {
             let replicas = cluster.status(at).await?.replicas;
@@ -307,7 +301,7 @@ async fn a_replica_that_was_away_too_long_has_the_whole_stream_again() {
     // One replica is away until everything it had is trimmed on the others.
     assert_eq!(last_indexes(&cluster, 2, &table).await.expect("a status").len(), 2);
     cluster.kill(2);
-    trim_past_the_dead(&mut cluster, &mut clock, &table, &follower).await;
+    trim_past_the_dead(&cluster, &mut clock, &table, &follower).await;
     cluster.start_node(2);
     cluster.ready().await;
     until("the replica catching up", async || {

@@ -81,11 +81,21 @@ pub struct Peers {
     shared: Arc<Shared>,
 }
 
+/// The clocks of this node, in milliseconds.
+pub struct Clocks {
+    /// The time since 1970.
+    pub wall: Arc<dyn Fn() -> u64 + Send + Sync>,
+    /// A clock that is never set, and also runs while the machine sleeps.
+    pub monotonic: Arc<dyn Fn() -> u64 + Send + Sync>,
+}
+
 struct Shared {
     me: LocalNode,
     connector: Arc<dyn Connector>,
-    clock: Arc<dyn Fn() -> u64 + Send + Sync>,
+    clocks: Clocks,
     started: Instant,
+    /// The monotonic clock at the start.
+    started_ms: u64,
     /// How often nodes ping each other. A lost connection is dialled again after half of this.
     ping: Duration,
     peers: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
@@ -100,8 +110,9 @@ struct Shared {
 }
 
 impl Shared {
+    /// Includes the time that the machine has slept: the clocks of other nodes have run meanwhile.
     fn up_ms(&self) -> u64 {
-        u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
+        (self.clocks.monotonic)().saturating_sub(self.started_ms)
     }
 
     /// The nodes that were not reached since this one started.
@@ -179,18 +190,14 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 }
 
 impl Peers {
-    /// No peers yet. `clock` gives ms since 1970; `ping`: how often nodes ping each other.
-    pub fn new(
-        me: LocalNode,
-        connector: Arc<dyn Connector>,
-        clock: Arc<dyn Fn() -> u64 + Send + Sync>,
-        ping: Duration,
-    ) -> Self {
+    /// No peers yet. `ping`: how often nodes ping each other.
+    pub fn new(me: LocalNode, connector: Arc<dyn Connector>, clocks: Clocks, ping: Duration) -> Self {
         let shared = Shared {
             me,
             connector,
-            generation: Mutex::new(Generation { number: 0, started_ms: clock() }),
-            clock,
+            generation: Mutex::new(Generation { number: 0, started_ms: (clocks.wall)() }),
+            started_ms: (clocks.monotonic)(),
+            clocks,
             started: Instant::now(),
             ping,
             peers: Mutex::default(),
@@ -416,7 +423,7 @@ impl Peers {
             return Some(0);
         }
         let ahead_ms = self.peer(node).ok().and_then(|peer| lock(&peer.state).clock_ahead_ms)?;
-        let own_ms = (self.shared.clock)().wrapping_sub(self.shared.up_ms()).cast_signed();
+        let own_ms = (self.shared.clocks.wall)().wrapping_sub(self.shared.up_ms()).cast_signed();
         Some(ahead_ms.saturating_sub(own_ms))
     }
 
@@ -625,7 +632,12 @@ mod tests {
     async fn a_node_that_cannot_reach_us_is_reachable_but_not_alive() {
         let secrets = tokio::sync::watch::Sender::new(watertable_wire::rpc::Secret::of([0; 4]).into());
         let me = LocalNode { cluster_id: String::new(), node: NodeId(1), address: String::new(), secrets };
-        let peers = Peers::new(me, Arc::new(TcpConnector), Arc::new(|| 0), Duration::from_secs(1));
+        let peers = Peers::new(
+            me,
+            Arc::new(TcpConnector),
+            Clocks { wall: Arc::new(|| 0), monotonic: Arc::new(|| 0) },
+            Duration::from_secs(1),
+        );
         drop(peers.set_address(NodeId(2), "127.0.0.1:1").expect("a new node"));
         let peer = peers.peer(NodeId(2)).expect("it is known");
         assert!(!peers.reaches(NodeId(2)));
@@ -636,5 +648,24 @@ mod tests {
             assert!(peers.reaches(NodeId(2)));
             assert_eq!(peers.is_alive(NodeId(2)), reaches_you);
         }
+    }
+
+    #[tokio::test]
+    async fn the_offset_of_a_dead_node_outlasts_a_sleep_of_this_machine() {
+        let secrets = tokio::sync::watch::Sender::new(watertable_wire::rpc::Secret::of([0; 4]).into());
+        let me = LocalNode { cluster_id: String::new(), node: NodeId(1), address: String::new(), secrets };
+        let elapsed_ms = Arc::new(AtomicU64::new(0));
+        let clock_from = |start_ms: u64| {
+            let elapsed_ms = elapsed_ms.clone();
+            Arc::new(move || start_ms + elapsed_ms.load(Ordering::Relaxed))
+        };
+        let clocks = Clocks { wall: clock_from(1_000_000), monotonic: clock_from(70) };
+        let peers = Peers::new(me, Arc::new(TcpConnector), clocks, Duration::from_secs(1));
+        drop(peers.set_address(NodeId(2), "127.0.0.1:1").expect("a new node"));
+        let ping = Body::Ping(Ping { now_ms: 1_000_025, ..Ping::default() });
+        let frame = Frame { messages: vec![Message { group: 0, id: 0, body: Some(ping) }] };
+        on_frame(&peers.shared, &peers.peer(NodeId(2)).expect("it is known"), frame);
+        elapsed_ms.store(3_600_000, Ordering::Relaxed);
+        assert_eq!(peers.clock_offset_ms(NodeId(2)), Some(25));
     }
 }

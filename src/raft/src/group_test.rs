@@ -2,7 +2,7 @@
 
 use watertable_core::model::{HashRange, id::TableId};
 use watertable_log::{self as log, Log, MemoryFiles, Writing};
-use watertable_net::peers::LocalNode;
+use watertable_net::peers::{Clocks, LocalNode};
 use watertable_storage::MemoryItems;
 use watertable_wire::rpc::{Secret, TcpConnector};
 
@@ -36,7 +36,12 @@ async fn fenced_member_of(voters: &[NodeId], disk: &MemoryFiles, fence: Option<P
     let me = LocalNode { cluster_id: String::new(), node: ME, address: String::new(), secrets };
     let config = GroupConfig {
         group,
-        peers: Peers::new(me, Arc::new(TcpConnector), Arc::new(|| 0), Duration::from_secs(1)),
+        peers: Peers::new(
+            me,
+            Arc::new(TcpConnector),
+            Clocks { wall: Arc::new(|| 0), monotonic: Arc::new(|| 0) },
+            Duration::from_secs(1),
+        ),
         log_store,
         machine: Box::new(machine),
         timing: Timing::default(),

@@ -19,7 +19,7 @@ use watertable_core::{
 use watertable_log::{self as log, Log};
 use watertable_net::{
     http_client::{DeniedAddresses, HttpClient},
-    peers::{LocalNode, Peers},
+    peers::{Clocks, LocalNode, Peers},
     tls::{CertificateSource, Invitation, SECRET_LEN_MIN, Tls},
 };
 use watertable_raft::{self as raft, Group, LogStore, Throttle};
@@ -319,7 +319,8 @@ fn connect(
     let tls =
         settings.tls.clone().map(|source| Arc::new(Tls::new(source, me.secrets.subscribe(), plain.clone())));
     let connector = tls.clone().map_or(plain, |tls| tls);
-    let peers = Peers::new(me, connector, environment.clock.clone(), settings.timing.heartbeat * 2);
+    let clocks = Clocks { wall: environment.clock.clone(), monotonic: environment.monotonic.clone() };
+    let peers = Peers::new(me, connector, clocks, settings.timing.heartbeat * 2);
     peers.set_hints(&settings.join);
     let generation = generation::load(environment, &settings.data);
     peers.set_generation(generation.map_err(io_error("the data directory cannot be read"))?);
