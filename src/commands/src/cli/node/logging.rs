@@ -105,13 +105,10 @@ impl<'a> Filter<'a> {
         }
         // Audit events are logged at any level, unless the filter says `audit=off`.
         let mut directives = vec!["audit=info".to_owned()];
-        let mut own: Vec<String> = known.into_iter().flat_map(in_any_package).collect();
-        // Of two directives for one target the last counts, and that must be the one that was more specific.
-        own.sort_by_key(|directive| split_level(directive).0.len());
-        for directive in own {
-            directives.extend(in_moved_modules(&directive));
-            directives.push(directive);
-        }
+        let given: Vec<String> = known.into_iter().flat_map(in_any_package).collect();
+        // Of two directives for one target the last counts, so those that are given come after those that are derived.
+        directives.extend(MOVED.into_iter().flat_map(|(old, new)| for_moved_module(&given, old, new)));
+        directives.extend(given);
         // Silence openraft: we log what matters ourselves.
         directives.extend(["openraft=off", "sled=warn", "fjall=warn", "lsm_tree=warn"].map(str::to_owned));
         let targets = directives.join(",").parse();
@@ -142,6 +139,7 @@ fn in_any_package(word: &str) -> Vec<String> {
         return vec![format!("watertable_apis{level}"), format!("watertable_engine::operations{level}")];
     }
     let mut directives = PACKAGES.map(|package| format!("watertable_{package}::{module}")).to_vec();
+    directives.push(format!("watertable_{module}"));
     if path == "rpc" {
         // Version 0.2 had the connections between nodes there.
         directives.push(format!("watertable_engine::peers{level}"));
@@ -149,14 +147,16 @@ fn in_any_package(word: &str) -> Vec<String> {
     directives
 }
 
-/// The directives for the moved modules that a directive selects by their targets of version 0.3. Targets are prefixes.
-fn in_moved_modules(directive: &str) -> Vec<String> {
-    let (target, level) = split_level(directive);
-    let translate = |(old, new): (&str, &str)| match target.strip_prefix(old) {
-        Some(rest) => Some(format!("{new}{rest}{level}")),
-        None => (old.starts_with(target) && !new.starts_with(target)).then(|| format!("{new}{level}")),
-    };
-    MOVED.into_iter().filter_map(translate).collect()
+/// The directives that select the module `new` as the given ones selected it by its `old` target. Targets are prefixes, and
+/// the longest one counts.
+fn for_moved_module(given: &[String], old: &str, new: &str) -> Vec<String> {
+    let given = || given.iter().map(|directive| split_level(directive));
+    let names_new = given().any(|(target, _)| new.starts_with(target) && !old.starts_with(target));
+    let around = given().filter(|(target, _)| old.starts_with(target) && !new.starts_with(target));
+    let whole = around.max_by_key(|(target, _)| target.len()).filter(|_| !names_new);
+    let within =
+        given().filter_map(|(target, level)| Some(format!("{new}{}{level}", target.strip_prefix(old)?)));
+    whole.map(|(_, level)| format!("{new}{level}")).into_iter().chain(within).collect()
 }
 
 #[cfg(test)]
@@ -188,6 +188,7 @@ mod tests {
             ("raft", "watertable_raft::group"),
             ("log::writer", "watertable_log::writer"),
             ("peers", "watertable_net::peers::calls"),
+            ("net", "watertable_net::tls"),
             ("rpc", "watertable_net::peers"),
         ] {
             let targets = shown(&format!("warn,watertable::{module}=debug"));
@@ -209,6 +210,20 @@ mod tests {
             assert!(!targets.would_enable("watertable_raft::group", &Level::WARN), "{filter}");
             assert!(!targets.would_enable("watertable_client", &Level::INFO), "{filter}");
         }
+    }
+
+    #[test]
+    fn a_new_package_is_not_overridden_by_the_one_that_it_came_from() {
+        let targets = shown("watertable_net=off,watertable_log=warn,watertable_engine=debug");
+        assert!(!targets.would_enable("watertable_net::peers", &Level::ERROR));
+        assert!(!targets.would_enable("watertable_log::writer", &Level::INFO));
+        assert!(targets.would_enable("watertable_raft::group", &Level::DEBUG));
+    }
+
+    #[test]
+    fn of_two_levels_the_last_counts() {
+        assert_eq!(shown("trace,warn").default_level(), Some(LevelFilter::WARN));
+        assert_eq!(shown("off,debug").default_level(), Some(LevelFilter::DEBUG));
     }
 
     #[test]
