@@ -46,7 +46,7 @@ export function historyOf(table, key, signal) {
         lines.forEach((line, i) => list.children[i] === line || list.insertBefore(line, list.children[i] ?? null));
         [...list.children].slice(lines.length).forEach((line) => line.open || line.remove());
         const end = streams.length === 0 ? "Turn on the table's stream to record the changes of its items."
-            : `No ${entries.length > 0 ? "earlier " : ""}changes are recorded. Streams keep them for up to 24 hours.`;
+            : `No ${entries.length > 0 ? "earlier " : ""}changes are recorded. A stream keeps them for its retention, by default 24 hours.`;
         update(foot, entries.length > wanted ? button("Earlier changes", () => { wanted += SHOWN; draw(); again(); }, "small")
             : el("span.muted", entries.length === KEPT_MAX ? "No more are shown here." : isComplete() ? end : "Searching…"));
     };

@@ -28,7 +28,7 @@ function settingsFacts({ settings, createdMillis: created, tableName: table, str
         ["Retries", none(settings.maximumRetryAttempts)],
         ["Record age", settings.maximumRecordAgeSeconds === -1 ? "no limit"
             : duration(settings.maximumRecordAgeSeconds * 1000)],
-        ["Calls at once", el("span", { title: "For each shard; each key stays in order" }, settings.parallelizationFactor)],
+        ["Calls per shard", el("span", { title: "At the same time; each key stays in order" }, settings.parallelizationFactor)],
         settings.bisectBatchOnFunctionError && ["Failed batches", "are halved"],
         settings.reportBatchItemFailures && ["Answers", "say which records failed"],
         settings.tumblingWindowSeconds > 0 && ["Tumbling window", duration(settings.tumblingWindowSeconds * 1000)],
