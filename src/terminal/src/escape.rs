@@ -41,7 +41,7 @@ fn escape_if(text: &str, is_escaped: impl Fn(char) -> bool) -> Cow<'_, str> {
     escaped.into()
 }
 
-/// A writer that applies [`escape_lines`]. Each write must consist of whole characters, as those of `write!` do.
+/// A writer that applies `escape_lines`. Each write must consist of whole characters, as those of `write!` do.
 pub struct Escaping<W>(pub W);
 
 impl<W: Write> Write for Escaping<W> {
