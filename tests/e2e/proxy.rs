@@ -44,7 +44,8 @@ async fn all_connections_of_a_client_go_to_one_node_until_that_is_lost() {
     // The proxy rightly leaves a node that fails a probe, as any node may on a busy machine.
     let before = until("six calls while the proxy sees no change", async || {
         let logged = || fs::read_to_string(&log).expect("the log");
-        let (earlier, nodes) = (logged(), answering(&listen.address).await);
+        let earlier = logged();
+        let nodes = answering(&listen.address).await;
         (logged() == earlier).then_some(nodes)
     })
     .await;

@@ -23,7 +23,8 @@ async fn assert_refusal_is_repeated(cluster: &Cluster) {
     let mut round = 0;
     until("a round without an election", async || {
         round += 1;
-        let (first, call) = (&cluster.nodes[0], format!("refused-{round}"));
+        let first = &cluster.nodes[0];
+        let call = format!("refused-{round}");
         let key = json!({"id": {"S": call}});
         let put =
             json!({"TableName": "repeats", "Item": key, "ConditionExpression": "attribute_not_exists(id)"});

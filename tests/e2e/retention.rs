@@ -305,7 +305,8 @@ async fn a_replica_that_was_away_too_long_has_the_whole_stream_again() {
     cluster.start_node(2);
     cluster.ready().await;
     until("the replica catching up", async || {
-        let (leader, replica) = (last_indexes(&cluster, 0, &table).await?, cluster.status(2).await?);
+        let leader = last_indexes(&cluster, 0, &table).await?;
+        let replica = cluster.status(2).await?;
         let level = replica.replicas.iter().filter(|replica| replica.table_name == "away").all(|replica| {
             let newest = leader.get(&replica.group_id).copied().unwrap_or(u64::MAX);
             replica.floor_index > 0 && replica.applied_index + 50 > newest

@@ -30,7 +30,8 @@ impl Clock {
     /// Starts a cluster of `count` nodes, and returns it with its clock.
     pub async fn start_cluster(count: usize) -> (Cluster, Self) {
         let mut cluster = Cluster::unstarted(count).await;
-        let (library, path) = (cluster.root().join("clock.so"), cluster.root().join("clock"));
+        let library = cluster.root().join("clock.so");
+        let path = cluster.root().join("clock");
         let built =
             run(Command::new("cc").args(["-shared", "-fPIC", SOURCE, "-ldl", "-o"]).arg(&library), "");
         assert!(built.status.success(), "{SOURCE} does not compile: {}", built.stderr);
