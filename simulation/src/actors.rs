@@ -3,6 +3,7 @@
 mod archivist;
 mod bank;
 mod bookkeeper;
+mod dynamodb;
 mod function;
 mod indexer;
 mod judge;
@@ -14,6 +15,7 @@ mod prober;
 mod reader;
 mod sdk;
 mod sessions;
+pub mod stage;
 mod subscriber;
 mod switcher;
 mod writer;
@@ -23,15 +25,14 @@ use std::time::Duration;
 use watertable_client::StreamViewType;
 
 use crate::{
+    actors::stage::{Shared, Stage},
     entropy::Random,
     plan::{Actor, Role, View},
-    stage::{Shared, Stage},
 };
 
-pub use bank::{ACCOUNTS, OPENING};
 pub use judge::judge;
 pub use operator::operate;
-pub use sdk::SDK_IDS;
+
 pub use switcher::create_tables;
 
 /// Everything an actor needs.

@@ -24,10 +24,12 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::{
-    child::{Work, scenario_name},
-    corpus,
     plan::{Plan, Scenario},
-    pool, process,
+    runner::{
+        child::{Work, scenario_name},
+        corpus, pool, process,
+    },
+    trace::UNHEARD,
 };
 
 /// Runs whole clusters in one process, with faults; one seed decides everything.
@@ -76,7 +78,7 @@ pub fn run(arguments: Arguments) -> ExitCode {
     match done {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::from(1),
-        Err(error) if error.downcast_ref().is_some_and(is_unheard) => ExitCode::from(process::UNHEARD),
+        Err(error) if error.downcast_ref().is_some_and(is_unheard) => ExitCode::from(UNHEARD),
         Err(error) => {
             eprintln!("error: {error:#}");
             ExitCode::from(2)

@@ -1,6 +1,7 @@
 //! What the clients of a run did and saw. The invariants judge only this, not how it came about.
 
 mod archive;
+pub mod show;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,6 +14,15 @@ pub use self::archive::{Archived, Content, Restored, Timed};
 pub type Micros = u64;
 /// The end of something that has not ended.
 pub const NEVER: Micros = Micros::MAX;
+
+/// When runs begin, ms since 1970: 1 January 2026.
+pub const EPOCH_MS: u64 = 1_767_225_600_000;
+/// The number of accounts of a bank.
+pub const ACCOUNTS: u64 = 5;
+/// What each of them has at first.
+pub const OPENING: i64 = 100;
+/// The first partition key reserved for clients like AWS's SDKs.
+pub const SDK_IDS: u64 = 20_000_000;
 
 /// An item's key in a run: `id` (a string, "k7") and, in tables with a sort key, `at` (a number).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -21,11 +21,13 @@ mod image_chain;
 mod linearizable;
 mod never_unseen;
 mod no_invention;
+pub mod observer;
 mod order_per_key;
+mod raft;
 mod restores;
 mod retention;
 mod sequence_rises;
-pub mod show;
+
 mod stream_equals_table;
 mod strong_reads;
 mod time_to_live;
@@ -40,8 +42,10 @@ mod model_test;
 #[cfg(test)]
 mod sample;
 
-use crate::history::History;
-use crate::verdict::{Marks, Violation};
+use crate::{
+    history::History,
+    verdict::{Marks, Violation},
+};
 
 type Check = fn(&History, &mut Marks) -> Result<(), Violation>;
 

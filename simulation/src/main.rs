@@ -1,35 +1,25 @@
 //! The deterministic simulator: one seed decides everything that happens to a cluster.
+//!
+//! | module | is |
+//! |---|---|
+//! | `plan` | what a seed decides: tables, actors and faults |
+//! | `history` | what the clients did and saw, and what really happened |
+//! | `world` | machines in a simulated network, and the faults that hit them |
+//! | `actors` | the clients |
+//! | `invariants` | what must hold |
+//! | `run` | one run, from an empty cluster to the verdict |
+//! | `runner`, `cli` | many runs, each in a process of its own |
+//!
+//! A module imports only those above it in this table, and the small ones beside them (`tests/tidy` checks that).
 
 mod actors;
-mod child;
 mod cli;
-mod corpus;
-mod coup;
-mod coverage;
-mod ddmin;
-mod difference;
 mod entropy;
-mod health;
 mod history;
 mod invariants;
-mod machine;
-mod mutant;
-mod network;
-mod observer;
 mod plan;
-mod pool;
-mod process;
-mod raft;
-mod scenario;
-mod scratch;
-mod sdk;
-mod seeds;
-mod shrink;
-mod shuffle;
-mod stage;
-mod store;
-mod storm;
-mod switches;
+mod run;
+mod runner;
 mod trace;
 mod verdict;
 mod world;

@@ -25,6 +25,9 @@ pub use indexes::{Attribute, Held, IndexPlan};
 
 use crate::entropy::Random;
 
+/// Number of hosts for clients.
+pub const CLIENT_HOSTS: usize = 2;
+
 /// The kind of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "snake_case")]

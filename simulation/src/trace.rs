@@ -14,7 +14,10 @@ use tracing_subscriber::{
 };
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::{machine::lock, verdict::Marks};
+use crate::{verdict::Marks, world::machine::lock};
+
+/// The exit code of a process whose output is no longer read: the same as after SIGPIPE.
+pub const UNHEARD: u8 = 141;
 
 /// The log filter, unless the environment variable `SIMULATION_LOG` sets another one. turmoil adds the host of each
 /// event.
@@ -106,7 +109,7 @@ impl Write for Trace {
         }
         state.lines += bytes.iter().filter(|byte| **byte == b'\n').count() as u64;
         if state.shown && io::stdout().write_all(bytes).is_err() {
-            std::process::exit(crate::process::UNHEARD.into());
+            std::process::exit(UNHEARD.into());
         }
         Ok(bytes.len())
     }

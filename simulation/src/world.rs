@@ -1,9 +1,16 @@
 //! The world of a run: machines in a simulated network (turmoil), and the faults that hit them.
 
+mod coup;
+pub mod health;
+pub mod machine;
+pub mod network;
+mod shuffle;
+mod store;
+mod storm;
 mod weather;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     path::Path,
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -11,24 +18,24 @@ use std::{
 
 use turmoil::Sim;
 use watertable_core::model::id::GroupId;
-use watertable_engine::node::{Node, Role};
+use watertable_engine::node::{MemberState, Node, Role};
 use watertable_log::{Crash, Files};
 
-use crate::{
+use self::{
     coup::Coup,
-    entropy::Random,
     health::{Health, Majorities, Place},
-    machine::{self, Machine, Order, Stall},
-    plan::{FaultKind, Plan},
-    raft::Look,
+    machine::{Machine, Order, Stall},
     shuffle::Shuffle,
     store::FaultyStore,
     storm::{Relay, Squall, Storm},
+};
+use crate::{
+    entropy::Random,
+    history::EPOCH_MS,
+    plan::{CLIENT_HOSTS, FaultKind, Plan},
     verdict::Marks,
 };
 
-/// Number of hosts for clients.
-pub const CLIENT_HOSTS: usize = 2;
 /// How long a process that stopped by itself stays down.
 const RESTART: Duration = Duration::from_millis(500);
 /// How long a broken connection may go unnoticed: until its keep-alive fails, plus a margin.
@@ -37,6 +44,9 @@ const BROKEN: Duration = Duration::from_secs(12);
 const FULL_BYTES: u64 = 16 << 10;
 /// How long the leader is down whose crash begins a storm: at least until the others elect another one.
 const LIGHTNING: Duration = Duration::from_millis(500);
+
+/// One look at the cluster: the groups of each node that is up, by the node's number.
+pub type Look = BTreeMap<usize, BTreeMap<GroupId, MemberState>>;
 
 /// The machines and their network.
 pub struct World {
@@ -89,12 +99,12 @@ fn plug_in(sim: &mut Sim<'static>, machine: &Arc<Machine>) {
 impl World {
     /// Creates all machines and starts them.
     pub fn new(plan: &Plan) -> Self {
-        crate::entropy::set_time_ns(machine::EPOCH_MS * 1_000_000);
+        crate::entropy::set_time_ns(EPOCH_MS * 1_000_000);
         let tick = Duration::from_millis(plan.tick_ms);
         let latency = Duration::from_millis(plan.latency_ms);
         let mut sim = turmoil::Builder::new()
             .rng_seed(plan.seed)
-            .epoch(std::time::UNIX_EPOCH + Duration::from_millis(machine::EPOCH_MS))
+            .epoch(std::time::UNIX_EPOCH + Duration::from_millis(EPOCH_MS))
             .simulation_duration(Duration::from_secs(48 * 3600))
             .tick_duration(tick)
             // No message arrives in the step in which it was sent. So the order in which hosts take their steps does
@@ -153,7 +163,7 @@ impl World {
             }
         }
         self.flush(marks);
-        let now = machine::EPOCH_MS * 1_000_000 + u64::try_from(self.sim.elapsed().as_nanos()).unwrap_or(0);
+        let now = EPOCH_MS * 1_000_000 + u64::try_from(self.sim.elapsed().as_nanos()).unwrap_or(0);
         crate::entropy::set_time_ns(now);
         let stepped = self.sim.step();
         self.bury(marks);

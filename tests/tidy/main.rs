@@ -75,6 +75,10 @@ const LAYERS: &[(&str, &str)] = &[
     ),
 ];
 
+/// The modules of the simulator. Each may import those before it.
+const SIMULATOR: &str =
+    "entropy verdict plan history oracle world actors invariants trace run runner cli main";
+
 /// The packages that hold several modules.
 const PACKAGES_OF_MODULES: &[&str] = &["core", "wire", "net", "engine", "apis", "commands"];
 
@@ -117,7 +121,8 @@ const BLOCKING: &[&str] = &[
 #[test]
 fn the_sources_follow_the_rules() {
     let (mut findings, mut checked) = (Vec::new(), 0);
-    let mut folders = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("src")];
+    let mut folders =
+        ["src", "simulation/src"].map(|it| Path::new(env!("CARGO_MANIFEST_DIR")).join(it)).to_vec();
     while let Some(folder) = folders.pop() {
         for path in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
             let name = path.strip_prefix(env!("CARGO_MANIFEST_DIR")).unwrap().to_string_lossy().into_owned();
@@ -136,6 +141,10 @@ fn the_sources_follow_the_rules() {
 /// What is wrong with a file, such as `src/engine/src/node/start.rs`.
 fn check(path: &str, text: &str) -> Vec<String> {
     let parts: Vec<_> = path.trim_end_matches(".rs").split('/').collect();
+    if let ["simulation", "src", module, ..] = parts[..] {
+        let findings = simulator_imports(&Source::new(text), module).into_iter();
+        return findings.map(|(line, what)| format!("{path}:{line}: {what}")).collect();
+    }
     let ["src", package, "src", top, ..] = parts[..] else { return Vec::new() };
     let module = if PACKAGES_OF_MODULES.contains(&package) { top } else { package };
     let is_test = |part: &&str| part.ends_with("_test") || ["tests", "contract", "samples"].contains(part);
@@ -156,6 +165,15 @@ fn check(path: &str, text: &str) -> Vec<String> {
         findings.extend(blocking_calls(&source));
     }
     findings.into_iter().map(|(line, what)| format!("{path}:{line}: {what}")).collect()
+}
+
+fn simulator_imports(source: &Source, module: &str) -> Vec<(usize, String)> {
+    let place = |path: &str| SIMULATOR.split(' ').position(|it| is_within(path, it));
+    let Some(own) = place(module) else {
+        return vec![(1, format!("give the module {module} its place in SIMULATOR"))];
+    };
+    let upwards = source.paths("crate").into_iter().filter(|(_, path)| place(path) > Some(own));
+    upwards.map(|(line, path)| (line, format!("{module} may not import {path}"))).collect()
 }
 
 fn is_within(path: &str, module: &str) -> bool {
@@ -244,6 +262,8 @@ fn each_rule_finds_its_fault() {
         let findings = check(&format!("src/{file}.rs"), text);
         assert!(matches!(&findings[..], [only] if only.contains(finding)), "{text}: {findings:?}");
     }
+    let findings = check("simulation/src/world/a.rs", "use crate::{actors::stage, plan::Plan};");
+    assert_eq!(findings, ["simulation/src/world/a.rs:1: world may not import actors::stage"]);
 }
 
 #[test]

@@ -14,10 +14,10 @@ use watertable_core::model::{AttributeValue, Item, KeyAttribute, KeySchema, KeyT
 use self::{clerk::Clerk, restorer::Restorer};
 use super::{Cast, indexer, judge::read_all};
 use crate::{
+    actors::stage::{Shared, Stage, now},
     entropy::Random,
     history::{Micros, Timed, name},
     plan::{Archivist, Attribute, Held, IndexPlan, TablePlan, View},
-    stage::{Shared, Stage, now},
 };
 
 const CLERKS: u64 = 2;

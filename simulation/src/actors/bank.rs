@@ -13,16 +13,14 @@ use super::{
     bookkeeper::{Bookkeeper, counted},
 };
 use crate::{
+    actors::{
+        dynamodb::{Answer, CANCELLED, Call, Sdk},
+        stage::{Shared, now},
+    },
     entropy::Random,
-    history::{Settled, Statement, Transfer, name},
-    sdk::{Answer, CANCELLED, Call, Sdk},
-    stage::{Shared, now},
+    history::{ACCOUNTS, OPENING, Settled, Statement, Transfer, name},
 };
 
-/// Number of accounts.
-pub const ACCOUNTS: u64 = 5;
-/// What each of them has at first.
-pub const OPENING: i64 = 100;
 const CLERKS: u32 = 3;
 const BOOKKEEPERS: u32 = 2;
 const DOCTORS: [&str; 2] = ["doctor-0", "doctor-1"];
@@ -184,7 +182,7 @@ impl Clerk {
     async fn work(&mut self, pace_ms: u64, [transfers, leaves, returns]: [u64; 3]) {
         const OPERATIONS: u64 = 150;
         for _ in 0..OPERATIONS {
-            if self.shared.stage() != crate::stage::Stage::Acting {
+            if self.shared.stage() != crate::actors::stage::Stage::Acting {
                 return;
             }
             let draw = if self.shared.is_lull() { 99 } else { self.random.below(100) };

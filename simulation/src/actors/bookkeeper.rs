@@ -8,7 +8,7 @@ use watertable_client::{
 };
 use watertable_core::model::{AttributeValue, Item, TableName};
 
-use crate::{entropy::Random, history::name, stage::Shared};
+use crate::{actors::stage::Shared, entropy::Random, history::name};
 
 /// The pause before it takes part again.
 const AGAIN: Duration = Duration::from_millis(100);

@@ -22,12 +22,11 @@ use watertable_client::{Client, NewTrigger, SequenceNumber, StartingPosition, Tr
 
 use super::Cast;
 use crate::{
+    actors::stage::{Shared, Stage, now, table_name},
     entropy::Random,
     history::{Key, Receipt, Received, Receiver},
-    machine::lock,
-    plan::{FunctionPlan, Habits},
-    stage::{Shared, Stage, now, table_name},
-    world::{CLIENT_HOSTS, client_host},
+    plan::{CLIENT_HOSTS, FunctionPlan, Habits},
+    world::{client_host, machine::lock},
 };
 
 /// The port of the first function; below the ephemeral ports.

@@ -11,10 +11,9 @@ use watertable_engine::node::Error;
 
 use super::{Cast, writer::Writer};
 use crate::{
-    history::name,
-    machine::EPOCH_MS,
+    actors::stage::{Shared, now, table_name},
+    history::{EPOCH_MS, name},
     plan::{Attribute, Held, IndexPlan, TablePlan, View},
-    stage::{Shared, now, table_name},
 };
 
 fn new_index(name: String, plan: IndexPlan, table: &KeySchema) -> NewIndex {

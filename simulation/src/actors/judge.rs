@@ -10,10 +10,10 @@ use watertable_core::model::{Item, TableName};
 
 use super::laggard::glance;
 use crate::{
+    actors::stage::{Shared, table_name},
     history::{Key, NEVER, Place, ShardStory},
     invariants::delivered,
-    machine::elapsed,
-    stage::{Shared, table_name},
+    world::machine::elapsed,
 };
 
 /// How long after the faults every call must be answered. Only the keep-alive detects connections that lost a segment.

@@ -6,9 +6,9 @@ use watertable_client::{Client, Error, SequenceNumber, Start};
 
 use super::Cast;
 use crate::{
+    actors::stage::{Shared, now},
     history::{Found, Glance, Place, Use},
     plan::Scenario,
-    stage::{Shared, now},
 };
 
 /// A place counts as empty after this many empty pages in a row.

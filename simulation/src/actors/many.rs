@@ -9,8 +9,8 @@ use watertable_core::model::AttributeValue;
 
 use super::writer::{Writer, number, outcome_of};
 use crate::{
+    actors::stage::now,
     history::{Call, Change, Key, WriteOutcome, name, written_by},
-    stage::now,
 };
 
 /// The first of the partition keys that are used only once.

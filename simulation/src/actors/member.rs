@@ -7,8 +7,8 @@ use watertable_core::stream::{ShardId, StreamArn};
 
 use super::Cast;
 use crate::{
+    actors::stage::{Stage, now, table_name},
     history::{Key, Receipt, Received, Receiver},
-    stage::{Stage, now, table_name},
 };
 
 /// Joins the consumer again and again until the run is over.

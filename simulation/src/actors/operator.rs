@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::stage::Shared;
+use crate::actors::stage::Shared;
 
 /// Pause between two attempts.
 const TRY: Duration = Duration::from_millis(200);

@@ -13,10 +13,10 @@ use watertable_client::Partition;
 
 use super::{Cast, sdk::put_somewhere};
 use crate::{
+    actors::stage::{LOOK, table_name},
     entropy::Random,
     history::Key,
-    machine::elapsed,
-    stage::{LOOK, table_name},
+    world::machine::elapsed,
 };
 
 /// Longest time in which a partition may take no write.
@@ -64,7 +64,7 @@ async fn look_at(mut cast: Cast, partition: &Partition, pace_ms: u64, key_of: im
         let (shared, begun) = (cast.shared.clone(), elapsed());
         let next = async |tries: u32| {
             loop {
-                if shared.stage() > crate::stage::Stage::Acting {
+                if shared.stage() > crate::actors::stage::Stage::Acting {
                     return None;
                 }
                 if let Some(majority) = shared.majority(partition.group) {

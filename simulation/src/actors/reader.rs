@@ -4,9 +4,8 @@ use watertable_client::{Client, Error, Record, SequenceNumber, Start};
 
 use super::Cast;
 use crate::{
-    history::{Age, Began, Empty, Micros, Reading},
-    machine::EPOCH_MS,
-    stage::{Asked, now},
+    actors::stage::{Asked, now},
+    history::{Age, Began, EPOCH_MS, Empty, Micros, Reading},
 };
 
 /// Reads the streams of a table, shard by shard, until the actor should stop.

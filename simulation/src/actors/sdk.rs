@@ -7,15 +7,15 @@ use serde_json::{Value, json};
 
 use super::{Cast, writer::number};
 use crate::{
+    actors::{
+        dynamodb::{Answer, CANCELLED, Sdk, item_in, item_out, value_out},
+        stage::{now, table_name},
+    },
     entropy::Random,
-    history::{Call, Change, Key, WriteOutcome, name},
+    history::{Call, Change, Key, SDK_IDS, WriteOutcome, name},
     plan::Habit,
-    sdk::{Answer, CANCELLED, Sdk, item_in, item_out, value_out},
-    stage::{now, table_name},
 };
 
-/// The first partition key reserved for these clients.
-pub const SDK_IDS: u64 = 20_000_000;
 /// Partition keys that each of them owns.
 const OWN: u64 = 3;
 

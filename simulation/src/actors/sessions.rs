@@ -7,9 +7,8 @@ use watertable_core::model::{AttributeValue, Item, KeyAttribute, KeySchema, KeyT
 
 use super::Cast;
 use crate::{
-    history::{Look, Micros, name},
-    machine::EPOCH_MS,
-    stage::now,
+    actors::stage::now,
+    history::{EPOCH_MS, Look, Micros, name},
 };
 
 const SECOND: Micros = 1_000_000;

@@ -9,8 +9,8 @@ use super::{
     reader::{began, note},
 };
 use crate::{
+    actors::stage::{Asked, now},
     history::{Age, Key, Reading},
-    stage::{Asked, now},
 };
 
 /// Subscribes to streams of a table, one after another.

@@ -7,9 +7,9 @@ use watertable_core::model::{AttributeValue, Item, KeyAttribute, KeySchema, KeyT
 
 use super::{Cast, indexer, view_type};
 use crate::{
+    actors::stage::{Shared, now, table_name},
     history::{Micros, NEVER, StreamStory, TableStory, name as attribute},
     plan::{TablePlan, View},
-    stage::{Shared, now, table_name},
 };
 
 /// Younger records are not trimmed, whatever the faults do to clocks, except for jumps.

@@ -5,9 +5,9 @@ use watertable_core::model::{AttributeValue, Item, Number, TableName};
 
 use super::Cast;
 use crate::{
+    actors::stage::{Asked, now, table_name},
     history::{Age, Call, Change, Condition, Key, WriteOutcome, name, written_by},
     plan::Habit,
-    stage::{Asked, now, table_name},
 };
 
 /// A client that writes and reads.

@@ -11,7 +11,11 @@ use anyhow::{Context, ensure};
 use clap::Args;
 
 use super::{Output, progress};
-use crate::{plan::Plan, pool, scratch::Workspace, verdict::Outcome};
+use crate::{
+    plan::Plan,
+    runner::{pool, scratch::Workspace},
+    verdict::Outcome,
+};
 
 /// The recorded costs, in the workspace.
 const FILE: &str = "simulation/costs.json";

@@ -6,11 +6,13 @@ use clap::Args;
 
 use super::{Children, progress, replay_seed};
 use crate::{
-    child::{Running, Work, scenario_name},
-    difference::{Compared, Difference, compare},
     plan::Scenario,
-    pool,
-    seeds::Seeds,
+    runner::{
+        child::{Running, Work, scenario_name},
+        difference::{Compared, Difference, compare},
+        pool,
+        seeds::Seeds,
+    },
 };
 
 /// Run each seed twice at the same time, and compare the traces and outcomes line by line. Exit code 1: two runs of
@@ -98,7 +100,7 @@ fn twice(work: Work<'_>, timeout: Duration) -> anyhow::Result<Twice> {
         (None, None) => {}
         (Some(first), Some(second)) if first.is_like(second) => {}
         _ => {
-            let end = |failure: Option<crate::child::Failure>| {
+            let end = |failure: Option<crate::runner::child::Failure>| {
                 failure.map_or_else(|| "passed".to_owned(), |failure| failure.line())
             };
             return Ok(Twice::EndDiffers([end(first), end(second)]));

@@ -12,13 +12,15 @@ use clap::{Args, ValueEnum};
 
 use super::{Children, Job, Output, mutants_report::Report, progress};
 use crate::{
-    child::{self, Failure, Program, Work, now, scenario_name},
-    mutant::{self, Catch, End, Mutant, Tried},
     plan::Scenario,
-    pool,
-    scratch::{Scratch, Workspace},
-    seeds::Seeds,
-    switches::Switches,
+    runner::{
+        child::{self, Failure, Program, Work, now, scenario_name},
+        mutant::{self, Catch, End, Mutant, Tried},
+        pool,
+        scratch::{Scratch, Workspace},
+        seeds::Seeds,
+        switches::Switches,
+    },
 };
 
 /// The folder of the mutants in the workspace.

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use anyhow::ensure;
 use comfy_table::{CellAlignment, Table, presets::NOTHING};
 
-use crate::{
+use crate::runner::{
     child::first_line,
     mutant::{Catch, End, Mutant, Tried},
 };

@@ -6,7 +6,7 @@ use clap::Args;
 
 use crate::{
     plan::{Plan, Scenario},
-    process,
+    runner::process,
 };
 
 /// Run one seed or plan here, and print its outcome as JSON; what `run` starts. Exit code 0: there is an outcome,

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use clap::Args;
 
 use super::Target;
-use crate::process;
+use crate::runner::process;
 
 /// Run one seed or plan here, and print its trace and verdict. Exit code 1: something was wrong; 101: something
 /// panicked, which is on standard error.

@@ -9,9 +9,11 @@ use comfy_table::{CellAlignment, Table, presets::NOTHING};
 use serde::Serialize;
 
 use crate::{
-    child::{Failure, first_line, scenario_name},
-    coverage::{Coverage, Hits, Judgement},
     plan::Plan,
+    runner::{
+        child::{Failure, first_line, scenario_name},
+        coverage::{Coverage, Hits, Judgement},
+    },
 };
 
 /// A seed that failed.
@@ -166,8 +168,10 @@ impl Report {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::Scenario;
-    use crate::verdict::{Marks, Violation};
+    use crate::{
+        plan::Scenario,
+        verdict::{Marks, Violation},
+    };
 
     fn report(seeds_min: u64) -> Report {
         let mut coverage = Coverage::new(&["fault: crash"]);

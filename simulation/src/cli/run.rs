@@ -11,12 +11,14 @@ use super::{
     shrink::plan_file,
 };
 use crate::{
-    child::{self, Ended, now},
-    coverage::{self, Coverage},
     plan::{Plan, Scenario},
-    pool,
-    seeds::Seeds,
-    shrink::{Limits, shrink},
+    runner::{
+        child::{self, Ended, now},
+        coverage::{self, Coverage},
+        pool,
+        seeds::Seeds,
+        shrink::{Limits, shrink},
+    },
 };
 
 /// Run many seeds, each in a process of its own. Exit code 1: a seed failed, or something that must be exercised

@@ -11,9 +11,11 @@ use clap::Args;
 
 use super::{Children, Target, minutes, progress, replay_file};
 use crate::{
-    child::{now, scenario_name},
     plan::{Plan, Scenario},
-    shrink::{Limits, shrink},
+    runner::{
+        child::{now, scenario_name},
+        shrink::{Limits, shrink},
+    },
 };
 
 /// Make a plan that fails as small as possible: leave out pieces, then simplify what is left, as long as the same

@@ -4,9 +4,11 @@
 
 use std::collections::BTreeMap;
 
-use super::{judge, show};
-use crate::history::{History, Received, Receiver};
-use crate::verdict::{Marks, Violation};
+use super::judge;
+use crate::{
+    history::{History, Received, Receiver, show},
+    verdict::{Marks, Violation},
+};
 
 /// Judges a run.
 pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {

@@ -12,10 +12,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{evidence, judge, show};
+use super::{evidence, judge};
 use crate::{
-    actors::SDK_IDS,
-    history::{Change, History, Key, Micros, Operation, written_by},
+    history::{Change, History, Key, Micros, Operation, SDK_IDS, show, written_by},
     verdict::{Marks, Violation},
 };
 

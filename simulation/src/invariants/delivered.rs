@@ -13,9 +13,9 @@ use std::collections::BTreeMap;
 
 use watertable_client::SequenceNumber;
 
-use super::{judge, show};
+use super::judge;
 use crate::{
-    history::{History, Key, Micros, Receipt, Received, Receiver},
+    history::{History, Key, Micros, Receipt, Received, Receiver, show},
     verdict::{Marks, Violation},
 };
 

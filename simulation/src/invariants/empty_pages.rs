@@ -13,10 +13,10 @@ use std::collections::BTreeMap;
 
 use watertable_client::{Record, SequenceNumber};
 
+use super::judge;
 use super::windows::{self, Windows};
-use super::{judge, show};
 use crate::{
-    history::{Began, Empty, History, Micros, Reading, ShardStory},
+    history::{Began, Empty, History, Micros, Reading, ShardStory, show},
     verdict::{Marks, Violation},
 };
 

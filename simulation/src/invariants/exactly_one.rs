@@ -14,9 +14,11 @@ use std::collections::BTreeMap;
 
 use super::chain::{self, Author, Version};
 use super::evidence::{self, Sure};
-use super::{judge, show};
-use crate::history::{Change, History, Key, Operation, StreamStory};
-use crate::verdict::{Marks, Violation};
+use super::judge;
+use crate::{
+    history::{Change, History, Key, Operation, StreamStory, show},
+    verdict::{Marks, Violation},
+};
 
 /// Judges a run.
 pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {

@@ -14,10 +14,10 @@ use std::collections::BTreeMap;
 
 use watertable_client::Record;
 
+use super::judge;
 use super::windows::{self, Windows};
-use super::{judge, show};
 use crate::{
-    history::{Began, History, Micros, Reading, ShardStory},
+    history::{Began, History, Micros, Reading, ShardStory, show},
     verdict::{Marks, Violation},
 };
 

@@ -8,10 +8,9 @@
 
 use watertable_core::model::limits::ITERATOR_LIFE_MS;
 
-use super::{judge, show};
+use super::judge;
 use crate::{
-    history::{Age, History, Reason, Refusal},
-    machine::EPOCH_MS,
+    history::{Age, EPOCH_MS, History, Reason, Refusal, show},
     verdict::{Marks, Violation},
 };
 

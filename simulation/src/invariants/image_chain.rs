@@ -8,9 +8,9 @@
 use watertable_client::{EventName, Record};
 
 use super::chain::{self, Version};
-use super::{judge, show};
+use super::judge;
 use crate::{
-    history::{History, Key, StreamStory},
+    history::{History, Key, StreamStory, show},
     verdict::{Marks, Violation},
 };
 

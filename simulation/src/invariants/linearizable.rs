@@ -19,9 +19,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use watertable_core::model::Item;
 
 use super::evidence::{self, Image};
-use super::{judge, show};
+use super::judge;
 use crate::{
-    history::{Call, Change, Condition, History, Key, Micros, NEVER, Operation, WriteOutcome, written_by},
+    history::{
+        Call, Change, Condition, History, Key, Micros, NEVER, Operation, WriteOutcome, show, written_by,
+    },
     verdict::{Marks, Violation},
 };
 

@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 
 use watertable_client::{Record, SequenceNumber};
 
-use super::{judge, show};
+use super::judge;
 use crate::{
-    history::History,
+    history::{History, show},
     verdict::{Marks, Violation},
 };
 

@@ -13,9 +13,9 @@ use watertable_core::model::Item;
 
 use super::chain::{self, Author, Version};
 use super::evidence::{self, Sure};
-use super::{judge, show};
+use super::judge;
 use crate::{
-    history::{Call, Change, History, Key, Micros, NEVER, Operation, WriteOutcome, written_by},
+    history::{Call, Change, History, Key, Micros, NEVER, Operation, WriteOutcome, show, written_by},
     verdict::{Marks, Violation},
 };
 

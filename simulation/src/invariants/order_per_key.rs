@@ -30,9 +30,9 @@ use watertable_core::model::Item;
 
 use super::chain::{self, Author, Version};
 use super::evidence::{self, Image, Sure};
-use super::{judge, show};
+use super::judge;
 use crate::{
-    history::{Call, Change, Condition, History, Key, Operation, WriteOutcome, written_by},
+    history::{Call, Change, Condition, History, Key, Operation, WriteOutcome, show, written_by},
     verdict::{Marks, Violation},
 };
 

@@ -12,10 +12,9 @@ use std::{collections::BTreeMap, ops::Bound};
 
 use watertable_client::SequenceNumber;
 
-use super::{judge, show};
+use super::judge;
 use crate::{
-    history::{Found, Glance, History, Micros, NEVER, Place, written_by},
-    machine::EPOCH_MS,
+    history::{EPOCH_MS, Found, Glance, History, Micros, NEVER, Place, show, written_by},
     verdict::{Marks, Violation},
 };
 
@@ -157,8 +156,7 @@ fn late(history: &History, glance: &Glance, records: &Records, retention: Micros
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::Began;
-    use crate::invariants::sample;
+    use crate::{history::Began, invariants::sample};
 
     const SECOND: Micros = 1_000_000;
 

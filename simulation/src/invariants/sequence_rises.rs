@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 
 use watertable_client::{Record, SequenceNumber};
 
-use super::{chain, judge, show};
+use super::{chain, judge};
 use crate::{
-    history::{History, ShardStory, StreamStory},
+    history::{History, ShardStory, StreamStory, show},
     verdict::{Marks, Violation},
 };
 

@@ -9,9 +9,9 @@
 use watertable_client::EventName;
 
 use super::chain;
-use super::{judge, show};
+use super::judge;
 use crate::{
-    history::History,
+    history::{History, show},
     verdict::{Marks, Violation},
 };
 

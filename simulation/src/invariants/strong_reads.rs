@@ -18,9 +18,9 @@ use std::collections::BTreeMap;
 use watertable_core::model::Item;
 
 use super::evidence::{self, Sure};
-use super::{judge, show};
+use super::judge;
 use crate::{
-    history::{Call, Change, History, Micros, Operation, WriteOutcome, written_by},
+    history::{Call, Change, History, Micros, Operation, WriteOutcome, show, written_by},
     verdict::{Marks, Violation},
 };
 

@@ -4,9 +4,9 @@
 //! Time is that of the clock of the node that leads the item's partition. So an item may go early by as much as clocks
 //! were apart or were set. How long an item may stay is judged only at the end, when all faults are over.
 
-use super::{judge, show};
+use super::judge;
 use crate::{
-    history::{History, Micros},
+    history::{History, Micros, show},
     verdict::{Marks, Violation},
 };
 

@@ -8,10 +8,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{judge, show};
+use super::judge;
 use crate::{
-    actors::{ACCOUNTS, OPENING},
-    history::{History, Settled, Statement, Transfer},
+    history::{ACCOUNTS, History, OPENING, Settled, Statement, Transfer, show},
     verdict::{Marks, Violation},
 };
 

@@ -14,9 +14,9 @@ use watertable_core::model::Item;
 
 use super::chain;
 use super::evidence;
-use super::{judge, show};
+use super::judge;
 use crate::{
-    history::{Call, History, Key, Operation, WriteOutcome, written_by},
+    history::{Call, History, Key, Operation, WriteOutcome, show, written_by},
     verdict::{Marks, Violation},
 };
 

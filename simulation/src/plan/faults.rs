@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{entropy::Random, world::CLIENT_HOSTS};
+use crate::{entropy::Random, plan::CLIENT_HOSTS};
 
 /// A fault.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,10 +6,12 @@ use watertable_log::Crash;
 
 use super::World;
 use crate::{
-    coup::Deed,
-    machine::{self, Order},
-    storm::{Gust, Pass},
     verdict::Marks,
+    world::{
+        coup::Deed,
+        machine::{self, Order},
+        storm::{Gust, Pass},
+    },
 };
 
 impl World {

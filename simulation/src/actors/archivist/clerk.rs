@@ -6,10 +6,12 @@ use serde_json::{Value, json};
 
 use super::source;
 use crate::{
+    actors::{
+        dynamodb::{Answer, Sdk},
+        stage::{Shared, Stage, now},
+    },
     entropy::Random,
     plan::Archivist,
-    sdk::{Answer, Sdk},
-    stage::{Shared, Stage, now},
 };
 
 /// How many of them each table has.

@@ -8,8 +8,8 @@ use watertable_core::model::TableName;
 
 use super::{is_passing, read, source, until};
 use crate::{
+    actors::stage::Shared,
     history::{Content, Micros, Restored},
-    stage::Shared,
 };
 
 pub(super) struct Restorer {

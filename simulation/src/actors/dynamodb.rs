@@ -12,7 +12,7 @@ use tokio::{
 use turmoil::net::TcpStream;
 use watertable_core::model::{AttributeValue, Item, Number};
 
-use crate::{entropy::Random, history::name, machine};
+use crate::{entropy::Random, history::name, world::machine};
 
 /// Half of the longest pause before the second attempt, ms. The pause doubles with each attempt.
 const PAUSE_MS: u64 = 50;

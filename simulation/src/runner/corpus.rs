@@ -8,7 +8,7 @@ use serde::Deserialize;
 use crate::plan::Plan;
 
 /// The corpus at the time the simulator was built.
-const TEXT: &str = include_str!("../corpus.jsonl");
+const TEXT: &str = include_str!("../../corpus.jsonl");
 
 /// One line of the corpus.
 #[derive(Clone, Debug, PartialEq, Deserialize)]

@@ -15,8 +15,7 @@ use clap::ValueEnum;
 
 use crate::{
     plan::{Plan, Scenario},
-    process::PANIC_PREFIX,
-    switches,
+    runner::{process::PANIC_PREFIX, switches},
     verdict::{Outcome, Violation},
 };
 

@@ -11,7 +11,7 @@ use std::{
 
 use syn::{Block, ImplItemFn, ItemFn, Signature, visit::Visit};
 
-use crate::mutant::{Replacement, Sources};
+use crate::runner::mutant::{Replacement, Sources};
 
 /// The variable with the number of the mutant that is on.
 pub const VARIABLE: &str = "MUTANT";

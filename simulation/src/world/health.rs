@@ -8,7 +8,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use watertable_core::model::id::{GroupId, NodeId};
 
-use crate::{machine::Machine, plan::FaultKind, raft::Look};
+use crate::{
+    plan::FaultKind,
+    world::{Look, machine::Machine},
+};
 
 /// What a fault affects. Nodes are counted from 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

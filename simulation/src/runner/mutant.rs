@@ -14,7 +14,7 @@ use anyhow::{Context, bail, ensure};
 use clap::ValueEnum;
 use serde::{Deserialize, Deserializer, Serialize, de};
 
-use crate::{child::Failure, plan::Scenario};
+use crate::{plan::Scenario, runner::child::Failure};
 
 /// One deliberate bug.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -233,7 +233,8 @@ mod tests {
                 .iter()
                 .filter(|name| !["panic", "liveness", "served"].contains(&name.as_str()))
             {
-                let files = ["invariants", "raft"].map(|of| here.join(format!("src/{of}/{name}.rs")));
+                let files =
+                    ["invariants", "invariants/raft"].map(|of| here.join(format!("src/{of}/{name}.rs")));
                 assert!(files.iter().any(|file| file.exists()), "{}: {name}", mutant.name);
             }
         }

@@ -9,9 +9,9 @@ use watertable_core::{
 use watertable_engine::node::MemberState;
 
 use crate::{
-    raft::{self, Look},
+    invariants::raft,
     verdict::{Marks, Violation},
-    world::World,
+    world::{Look, World},
 };
 
 /// Looks into the nodes regularly.

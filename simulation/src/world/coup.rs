@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use watertable_core::model::id::GroupId;
 use watertable_engine::node::Role;
 
-use crate::{entropy::Random, machine::Machine};
+use crate::{entropy::Random, world::machine::Machine};
 
 /// Shortest and longest pause between two coups, ms.
 const PAUSE_MS: (u64, u64) = (200, 1_500);

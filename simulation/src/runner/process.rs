@@ -10,12 +10,11 @@ use std::{
 
 use anyhow::Context;
 
-use crate::{entropy, plan::Plan, scenario, verdict::Outcome};
+use crate::{entropy, plan::Plan, run, trace::UNHEARD, verdict::Outcome};
 
 /// The exit code of a process in which something panicked.
 const PANICKED: i32 = 101;
-/// The exit code of a process whose output is no longer read: the same as after SIGPIPE.
-pub const UNHEARD: u8 = 141;
+
 /// Begins the line that names the place of a panic. The parent process looks for it.
 pub const PANIC_PREFIX: &str = "panicked at ";
 /// Enough for deep recursion in debug builds.
@@ -27,7 +26,7 @@ pub fn run(plan: Plan, trace: bool) -> anyhow::Result<Outcome> {
     // Only threads that start after this have hash maps with this seed.
     entropy::seed(plan.seed);
     let thread = thread::Builder::new().name("run".to_owned()).stack_size(STACK_BYTES);
-    let run = thread.spawn(move || scenario::run(&plan, trace)).context("starting the thread of the run")?;
+    let run = thread.spawn(move || run::run(&plan, trace)).context("starting the thread of the run")?;
     Ok(run.join().expect("a panic ends the process, so the thread ends well"))
 }
 

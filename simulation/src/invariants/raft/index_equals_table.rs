@@ -16,7 +16,7 @@ use watertable_core::{
 
 use super::{Look, replicas_equal::dump};
 use crate::{
-    invariants::show,
+    history::show,
     verdict::{Marks, Violation},
     world::World,
 };

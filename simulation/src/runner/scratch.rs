@@ -11,7 +11,7 @@ use std::{
 use anyhow::{Context, bail};
 use serde::Deserialize;
 
-use crate::mutant::Sources;
+use crate::runner::mutant::Sources;
 
 /// The simulator's own profile: one build runs thousands of seeds.
 const PROFILE: &str = "simulation";
@@ -173,7 +173,7 @@ fn errors(said: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mutant;
+    use crate::runner::mutant;
 
     fn files() -> BTreeMap<PathBuf, Vec<u8>> {
         [("src/a.txt", "one\ntwo\n"), ("b.txt", "b\n")]

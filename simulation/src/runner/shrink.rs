@@ -10,10 +10,12 @@ use anyhow::{Context, bail};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{
-    child::{self, Failure, Work, now},
-    ddmin::{Minimal, Tried, ddmin},
     plan::Plan,
-    pool,
+    runner::{
+        child::{self, Failure, Work, now},
+        ddmin::{Minimal, Tried, ddmin},
+        pool,
+    },
 };
 
 /// The least timeout for smaller plans, however fast the first run was.

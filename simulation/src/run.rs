@@ -5,15 +5,16 @@ use std::{collections::BTreeMap, time::Duration};
 use watertable_core::stream::ShardId;
 
 use crate::{
-    actors,
+    actors::{
+        self,
+        stage::{Shared, Stage},
+    },
     history::{Micros, NEVER},
-    invariants,
-    observer::Observer,
-    plan::{Fault, FaultKind, Plan},
-    stage::{Shared, Stage},
+    invariants::{self, observer::Observer},
+    plan::{CLIENT_HOSTS, Fault, FaultKind, Plan},
     trace::{self, Trace},
     verdict::{Marks, Outcome, Violation},
-    world::{CLIENT_HOSTS, World, client_host},
+    world::{World, client_host},
 };
 
 /// The longest simulated time of each stage. `END_MAX` is longer than the deadline of any call.
@@ -128,7 +129,7 @@ impl Run {
         self.rest()?;
         self.shared.enter(Stage::Judging);
         self.until("serve", JUDGE_MAX, |run| run.shared.stage() == Stage::Judged)?;
-        if let Some(Err(error)) = crate::machine::lock(&self.judged).take() {
+        if let Some(Err(error)) = crate::world::machine::lock(&self.judged).take() {
             return Err(Violation::new("liveness", error));
         }
         self.follow()?;
@@ -327,7 +328,7 @@ async fn clients(
         if host == 0 {
             shared.reached(Stage::Judging).await;
             let result = actors::judge(&shared).await.map_err(|error| format!("{error:#}"));
-            *crate::machine::lock(&judged) = Some(result);
+            *crate::world::machine::lock(&judged) = Some(result);
             shared.enter(Stage::Judged);
         }
         Ok(())

@@ -8,7 +8,7 @@ use watertable_core::{
 };
 use watertable_engine::node::Node;
 
-use crate::{entropy::Random, machine::Machine};
+use crate::{entropy::Random, world::machine::Machine};
 
 /// Shortest and longest pause between two moves, as parts in a thousand of the time for which faults happen.
 const PAUSE: (u64, u64) = (5, 80);

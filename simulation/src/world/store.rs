@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use watertable_objects::{self as objects, Error, Object, Objects, Store};
 
-use crate::{entropy::Random, machine::lock, plan::StoreFault};
+use crate::{entropy::Random, plan::StoreFault, world::machine::lock};
 
 /// The longest that a request or a response takes while nothing is wrong, ms.
 const LATENCY_MS: u64 = 10;

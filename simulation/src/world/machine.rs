@@ -29,12 +29,10 @@ use watertable_wire::rpc::Secret;
 
 use crate::{
     entropy::Random,
-    network::{Network, PORT, listen},
+    history::EPOCH_MS,
     plan::Plan,
+    world::network::{Network, PORT, listen},
 };
-
-/// When runs begin, ms since 1970: 1 January 2026.
-pub const EPOCH_MS: u64 = 1_767_225_600_000;
 
 /// Simulated time since the run began, as seen by the host that is running.
 pub fn elapsed() -> Duration {

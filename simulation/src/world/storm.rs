@@ -16,7 +16,7 @@ use watertable_core::{
 };
 use watertable_engine::node::{MemberState, Node, Role};
 
-use crate::{entropy::Random, machine::Machine};
+use crate::{entropy::Random, world::machine::Machine};
 
 /// Percentage of machines that lose power when they vote.
 const STRUCK_PERCENT: u64 = 25;

@@ -27,15 +27,12 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
     verdict::{Marks, Violation},
-    world::World,
+    world::{Look, World},
 };
 
 pub use catalogs_equal::check as catalogs_equal;
 pub use index_equals_table::check as index_equals_table;
 pub use replicas_equal::check as replicas_equal;
-
-/// One look at the cluster: the groups of each node that is up, by the node's number.
-pub type Look = BTreeMap<usize, BTreeMap<GroupId, MemberState>>;
 
 /// An entry's term and the hash of its bytes.
 type Hashed = (u64, u64);
@@ -118,7 +115,7 @@ impl Invariants {
 }
 
 fn name(node: usize) -> String {
-    crate::machine::name(node)
+    crate::world::machine::name(node)
 }
 
 fn index(at: Option<Position>) -> u64 {

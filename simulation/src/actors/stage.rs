@@ -17,13 +17,13 @@ use watertable_core::{
 use watertable_engine::node;
 
 use crate::{
-    health::{Majorities, Majority},
-    history::{Age, Call, History, Key, Micros, Operation, Reason, Refusal, TableStory},
-    invariants::show,
-    machine::{self, Order, elapsed, lock},
-    network::Network,
-    plan::Plan,
-    world::CLIENT_HOSTS,
+    history::{Age, Call, History, Key, Micros, Operation, Reason, Refusal, TableStory, show},
+    plan::{CLIENT_HOSTS, Plan},
+    world::{
+        health::{Majorities, Majority},
+        machine::{self, Order, elapsed, lock},
+        network::Network,
+    },
 };
 
 /// The stages of a run.
