@@ -13,6 +13,7 @@ mod member;
 mod operator;
 mod prober;
 mod reader;
+mod resumer;
 mod sdk;
 mod sessions;
 pub mod stage;
@@ -61,6 +62,12 @@ impl Cast {
         }
         tokio::time::sleep(left.min(PIECE)).await;
     }
+
+    /// Pauses as a program that was stopped: mostly for a moment, sometimes for nearly `most_ms`.
+    async fn stay_away(&mut self, most_ms: u64) {
+        let most_ms = most_ms / *self.random.pick(&[1, 4, 16, 256]);
+        self.pause(most_ms).await;
+    }
 }
 
 /// Runs an actor until the faults are over. Functions and members of consumers go on until the run is over.
@@ -80,9 +87,12 @@ pub async fn play(shared: Shared, number: usize, actor: Actor) {
         }
         Role::Reader { pace_ms } => reader::read(cast, pace_ms).await,
         Role::Subscriber { pace_ms } => subscriber::follow(cast, pace_ms).await,
+        Role::Resumer { pace_ms, absence_ms } => resumer::follow(cast, pace_ms, absence_ms).await,
         Role::Laggard { pace_ms } => laggard::lag(cast, pace_ms).await,
         Role::Function(plan) => function::serve(cast, plan).await,
-        Role::Member { consumer, credit, pace_ms } => member::consume(cast, consumer, credit, pace_ms).await,
+        Role::Member { consumer, credit, pace_ms, absence_ms } => {
+            member::consume(cast, consumer, member::Habits { credit, pace_ms, absence_ms }).await;
+        }
         Role::Sdk { pace_ms, operations, timeout_ms, attempts, habit } => {
             sdk::shop(cast, sdk::Habits { pace_ms, operations, timeout_ms, attempts, habit }).await;
         }

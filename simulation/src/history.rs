@@ -1,14 +1,19 @@
-//! What the clients of a run did and saw. The invariants judge only this, not how it came about.
+//! What the clients of a run did and saw, and what the oracle knows of its streams. The invariants judge only this, not how
+//! it came about.
 
 mod archive;
 pub mod show;
+mod streams;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use watertable_client::{Record, SequenceNumber, StreamViewType};
 use watertable_core::model::{AttributeName, AttributeValue, Item, KeySchema, Number};
 
-pub use self::archive::{Archived, Content, Restored, Timed};
+pub use self::{
+    archive::{Archived, Content, Restored, Timed},
+    streams::{LagReport, Lifetime, Listing, Session, SessionEvent},
+};
 
 /// Simulated microseconds since the run began; `NEVER`: it has not ended.
 pub type Micros = u64;
@@ -129,8 +134,6 @@ pub struct TableStory {
     pub items: BTreeMap<Key, Item>,
     /// How long its records are kept, ms; 0: longer than any run.
     pub retention_ms: u64,
-    /// Whether the table was deleted, or may have been. Then its items and the end of its streams are unknown.
-    pub deleted: bool,
 }
 
 /// A stream of a table, from when it was turned on to when it was turned off.
@@ -144,11 +147,11 @@ pub struct StreamStory {
     pub on: (Micros, Micros),
     /// When turning it off was requested, and when that was answered. `NEVER` twice: it is still on.
     pub off: (Micros, Micros),
-    /// Its shards at the end, read from the trim horizon, parents before children.
+    /// All shards that it ever had, by the oracle; parents before children.
     pub shards: Vec<ShardStory>,
 }
 
-/// A shard at the end of the run.
+/// A shard.
 #[derive(Clone, Debug)]
 pub struct ShardStory {
     /// Its id.
@@ -159,7 +162,7 @@ pub struct ShardStory {
     pub starting: SequenceNumber,
     /// Where it ends, once it is closed.
     pub ending: Option<SequenceNumber>,
-    /// Its records. Some may have been trimmed if `History::trimmed`.
+    /// Its records.
     pub records: Vec<Record>,
 }
 
@@ -195,8 +198,8 @@ pub struct Reading {
     pub records: Vec<(Micros, Record)>,
     /// The empty pages that did not end the shard.
     pub empties: Vec<Empty>,
-    /// Whether the shard reported its end: no further record will come.
-    pub ended: bool,
+    /// When the shard reported its end: no further record will come.
+    pub ended: Option<Micros>,
 }
 
 /// The place from which a page was requested.
@@ -250,8 +253,8 @@ pub struct Use {
 /// A record that was delivered to a receiver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Received {
-    /// The stream's ARN, or the shard's id.
-    pub place: String,
+    /// The stream's ARN.
+    pub arn: String,
     /// The key of its item.
     pub key: Key,
     /// Its sequence number.
@@ -274,7 +277,7 @@ pub struct Receipt {
 }
 
 /// A function or a consumer. Every record of a table is delivered to it, from the oldest on.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Receiver {
     /// Its name in messages.
     pub name: String,
@@ -284,6 +287,12 @@ pub struct Receiver {
     pub created: Option<(Micros, Micros)>,
     /// What was delivered, in the order in which the receiver answered.
     pub receipts: Vec<Receipt>,
+    /// Whether it is a function. Only a consumer's batches tell of gaps.
+    pub is_function: bool,
+    /// When batches came that told of a gap.
+    pub gaps: Vec<Micros>,
+    /// What the cluster said about its progress.
+    pub reports: Vec<LagReport>,
 }
 
 /// A page without records: there are none for now.
@@ -411,8 +420,12 @@ pub struct History {
     pub readings: Vec<Reading>,
     /// Looks at single places of shards.
     pub glances: Vec<Glance>,
-    /// The ids of those shards whose partitions have split by the end.
-    pub split_shards: BTreeSet<String>,
+    /// What the readers of whole streams were told.
+    pub sessions: Vec<Session>,
+    /// The streams as they were read at the end.
+    pub listings: Vec<Listing>,
+    /// When each record came and went, by its event id.
+    pub lifetimes: BTreeMap<String, Lifetime>,
     /// Iterators that were kept for a while.
     pub uses: Vec<Use>,
     /// Looks at items that expire.
@@ -427,7 +440,7 @@ pub struct History {
     pub uncounted: BTreeSet<u32>,
     /// What the archivist did and saw.
     pub archived: Archived,
-    /// When faults were active: from, until.
+    /// When faults were active, other than splits and moves: from, until.
     pub disturbed: Vec<(Micros, Micros)>,
     /// Those of them that lost or delayed messages of clients.
     pub clients_hindered: Vec<(Micros, Micros)>,
@@ -453,8 +466,18 @@ pub struct History {
     pub indexes_deleted: u64,
     /// How often a prober checked a partition, including those that did not have to take a write.
     pub probes: u64,
-    /// Whether records were trimmed during the run. Then the streams do not have all their records at the end.
-    pub trimmed: bool,
+    /// The interval of heartbeats.
+    pub heartbeat: Micros,
+    /// When the run ended.
+    pub ended: Micros,
+}
+
+impl Reading {
+    /// When its first page came.
+    pub fn first_page(&self) -> Option<Micros> {
+        let empty = self.empties.first().map(|empty| empty.answered);
+        self.records.first().map(|(came, _)| *came).into_iter().chain(empty).chain(self.ended).min()
+    }
 }
 
 /// Parses an attribute name.

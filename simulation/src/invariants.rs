@@ -9,6 +9,7 @@
 
 mod batch_names;
 mod chain;
+mod complete;
 mod counted_once;
 pub mod delivered;
 mod empty_pages;
@@ -18,6 +19,7 @@ mod expiry;
 mod gapless;
 mod given_out;
 mod image_chain;
+mod lag;
 mod linearizable;
 mod never_unseen;
 mod no_invention;
@@ -25,6 +27,7 @@ pub mod observer;
 mod order_per_key;
 mod raft;
 mod restores;
+mod resumed;
 mod retention;
 mod sequence_rises;
 
@@ -32,6 +35,7 @@ mod stream_equals_table;
 mod strong_reads;
 mod time_to_live;
 mod transactions;
+mod trimmed_in_order;
 mod unknown_whole;
 mod windows;
 
@@ -50,16 +54,20 @@ use crate::{
 type Check = fn(&History, &mut Marks) -> Result<(), Violation>;
 
 /// Simple checks come first: if several fail, their messages are the most useful.
-const CHECKS: [Check; 21] = [
+const CHECKS: [Check; 25] = [
     expiry::check,
     retention::check,
     sequence_rises::check,
     never_unseen::check,
+    complete::check,
     gapless::check,
+    resumed::check,
+    lag::check,
     empty_pages::check,
     given_out::check,
     delivered::check,
     batch_names::check,
+    trimmed_in_order::check,
     time_to_live::check,
     transactions::check,
     restores::check,

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `plan` | what a seed decides: tables, actors and faults |
 //! | `history` | what the clients did and saw, and what really happened |
+//! | `oracle` | every committed change |
 //! | `world` | machines in a simulated network, and the faults that hit them |
 //! | `actors` | the clients |
 //! | `invariants` | what must hold |
@@ -17,6 +18,7 @@ mod cli;
 mod entropy;
 mod history;
 mod invariants;
+mod oracle;
 mod plan;
 mod run;
 mod runner;

@@ -10,6 +10,7 @@ mod growth;
 mod indexes;
 mod leaders;
 mod races;
+mod readers;
 mod retention;
 mod service;
 mod transactions;
@@ -125,6 +126,13 @@ pub enum Role {
         /// Longest time it takes for a delivery, ms.
         pace_ms: u64,
     },
+    /// Follows whole streams, stops, and resumes from what it has saved.
+    Resumer {
+        /// Longest time it takes for a page, ms.
+        pace_ms: u64,
+        /// Longest time for which it stops, ms.
+        absence_ms: u64,
+    },
     /// Asks for records long after they were made, and uses iterators long after they were issued.
     Laggard {
         /// Longest pause between two looks, ms.
@@ -140,6 +148,9 @@ pub enum Role {
         credit: u32,
         /// Longest time it takes for a batch, ms.
         pace_ms: u64,
+        /// Longest time for which it stays away after it has left, ms.
+        #[serde(default)]
+        absence_ms: u64,
     },
     /// Writes and reads items like AWS's SDKs: it retries a call that gets no answer in time, as the same call.
     Sdk {
@@ -294,24 +305,27 @@ impl Plan {
             Scenario::Short => Self::short(seed, false).with_indexes().with_sessions().with_bank(),
             Scenario::Trimming => {
                 let plan = Self { scenario, ..Self::short(seed, true) };
-                plan.with_laggards().with_indexes().with_sessions().with_bank()
+                plan.with_laggards().with_readers().with_indexes().with_sessions().with_bank()
             }
-            Scenario::Delivery => Self::delivery(seed).with_indexes(),
+            Scenario::Delivery => Self::delivery(seed).with_resumers().with_indexes(),
             Scenario::Service => Self::service(seed).with_indexes().with_bank(),
             Scenario::Transactions => Self::transactions(seed),
             Scenario::Archive => Self::of_archive(seed),
             Scenario::Leaders => Self::leaders(seed),
             Scenario::Races => Self::races(seed),
-            Scenario::Retention => Self::retention(seed),
+            Scenario::Retention => Self::retention(seed).with_readers(),
         };
         let plan = plan.with_archive(match scenario {
             Scenario::Archive => 100,
             Scenario::Short | Scenario::Trimming | Scenario::Delivery | Scenario::Service => 15,
             Scenario::Transactions | Scenario::Leaders | Scenario::Races | Scenario::Retention => 0,
         });
-        // Most runs that aim at one window are left to do that.
-        plan.with_growth(if matches!(scenario, Scenario::Leaders | Scenario::Races) { 15 } else { 40 })
-            .with_lineage(if matches!(scenario, Scenario::Leaders | Scenario::Races) { 25 } else { 60 })
+        match scenario {
+            // Most runs that aim at one window are left to do that.
+            Scenario::Leaders | Scenario::Races => plan.with_growth(15).with_lineage(25),
+            Scenario::Retention => plan.with_growth(40).with_lineage(80).with_usual_rollovers(),
+            _ => plan.with_growth(40).with_lineage(60),
+        }
     }
 
     fn short(seed: u64, trims: bool) -> Self {

@@ -1,20 +1,25 @@
 //! A run, from an empty cluster to the verdict.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
-use watertable_core::stream::ShardId;
+use watertable_core::{partition::CommittedEntry, stream::StreamArn};
 
 use crate::{
     actors::{
         self,
-        stage::{Shared, Stage},
+        stage::{Shared, Stage, now},
     },
-    history::{Micros, NEVER},
-    invariants::{self, observer::Observer},
+    history::{Micros, NEVER, SessionEvent},
+    invariants::{self, delivered, observer::Observer},
+    oracle::{Oracle, StreamSpec},
     plan::{CLIENT_HOSTS, Fault, FaultKind, Plan},
     trace::{self, Trace},
     verdict::{Marks, Outcome, Violation},
-    world::{World, client_host},
+    world::{World, client_host, machine::lock},
 };
 
 /// The longest simulated time of each stage. `END_MAX` is longer than the deadline of any call.
@@ -24,6 +29,8 @@ const CREATE_MAX: Duration = Duration::from_secs(120);
 const END_MAX: Duration = Duration::from_secs(120);
 const CONVERGE_MAX: Duration = Duration::from_secs(60);
 const JUDGE_MAX: Duration = Duration::from_secs(180);
+/// Longer than the longest pause before a batch is retried.
+const DELIVER_MAX: Duration = Duration::from_secs(120);
 const FOLLOW_MAX: Duration = Duration::from_secs(40);
 /// The longest time until a new table is active if nothing is wrong: its partitions elect leaders at once, without
 /// waiting for the timeout that others need.
@@ -37,6 +44,9 @@ const SETTLED: Duration = Duration::from_secs(1);
 const EQUAL: Duration = Duration::from_secs(1);
 /// How often this is checked.
 const COMPARE: Duration = Duration::from_millis(200);
+
+/// How often it is checked whether all records are delivered.
+const DELIVERY_CHECK: Duration = Duration::from_secs(1);
 
 /// Runs a plan.
 pub fn run(plan: &Plan, shown: bool) -> Outcome {
@@ -73,23 +83,25 @@ struct Run {
     world: World,
     shared: Shared,
     observer: Observer,
+    oracle: Arc<Mutex<Oracle>>,
     marks: Marks,
     observed: Duration,
     /// When the current calm began.
     calm_since: Option<Duration>,
-    judged: std::sync::Arc<std::sync::Mutex<Option<Result<(), String>>>>,
+    judged: Arc<Mutex<Option<Result<(), String>>>>,
 }
 
 impl Run {
     fn new(plan: &Plan, trace: &Trace) -> Self {
         let shared = Shared::new(plan);
-        let mut world = trace.during(|| World::new(plan));
-        let judged = std::sync::Arc::default();
+        let oracle = Arc::<Mutex<Oracle>>::default();
+        let told = oracle.clone();
+        let on_commit = Arc::new(move |commit: CommittedEntry<'_>| lock(&told).on_commit(commit, now()));
+        let mut world = trace.during(|| World::new(plan, on_commit));
+        let judged = Arc::default();
         trace.during(|| {
             for host in 0..CLIENT_HOSTS {
-                world
-                    .sim
-                    .client(client_host(host), clients(shared.clone(), host, std::sync::Arc::clone(&judged)));
+                world.sim.client(client_host(host), clients(shared.clone(), host, Arc::clone(&judged)));
             }
         });
         Self {
@@ -97,6 +109,7 @@ impl Run {
             world,
             shared,
             observer: Observer::new(clocks_set(plan)),
+            oracle,
             marks: Marks::default(),
             observed: Duration::ZERO,
             calm_since: None,
@@ -126,33 +139,73 @@ impl Run {
             run.shared.is_quiet(micros(run.world.sim.elapsed()))
         })?;
         self.until("converge", CONVERGE_MAX, |run| run.observer.has_converged(&run.world))?;
-        self.rest()?;
+        self.pass(Duration::from_millis(self.plan.rest_ms))?;
         self.shared.enter(Stage::Judging);
-        self.until("serve", JUDGE_MAX, |run| run.shared.stage() == Stage::Judged)?;
-        if let Some(Err(error)) = crate::world::machine::lock(&self.judged).take() {
+        self.until("serve", JUDGE_MAX, |run| lock(&run.judged).is_some())?;
+        if let Some(Err(error)) = lock(&self.judged).take() {
             return Err(Violation::new("liveness", error));
         }
+        self.deliver()?;
+        self.shared.enter(Stage::Judged);
         self.follow()?;
         self.until("converge again", CONVERGE_MAX, |run| run.observer.has_converged(&run.world))?;
         self.observer.judge(&self.world, &mut self.marks)?;
-        let trimmed = self.plan.tables.iter().any(|table| table.retention_ms > 0);
+        self.consult_oracle();
         let clocks = self.clocks();
         let jumped = self.plan.has_jump();
-        let catalog = self.world.machines.iter().find_map(|machine| Some(machine.node()?.catalog()));
-        let catalog = catalog.expect("the cluster has converged");
-        // The catalog forgets a split partition once its log is trimmed.
-        let is_split = |id: ShardId| catalog.partitions.get(&id.group).is_none_or(|it| it.is_split());
         self.shared.history(|history| {
             self.marks.add("path: an index was added to a table in use", history.indexes_added);
             self.marks.add("path: an index was deleted", history.indexes_deleted);
-            history.trimmed = trimmed;
+            history.ended = micros(self.world.sim.elapsed());
             (history.clocks_set, history.clocks_ran) = clocks;
             history.clocks_jumped = jumped;
-            let shards = history.glances.iter().map(|glance| &glance.shard);
-            history.split_shards =
-                shards.filter(|id| ShardId::parse(id).is_some_and(is_split)).cloned().collect();
+            let events = history.sessions.iter().flat_map(|session| &session.events);
+            let refusals = events.filter(|(_, event)| matches!(event, SessionEvent::Gap)).count();
+            self.marks.add("path: a subscriber met the trim horizon", refusals as u64);
+            for receiver in &history.receivers {
+                let kind = if receiver.is_function { "trigger" } else { "consumer" };
+                let has_lost = receiver.reports.iter().any(|report| report.has_lost);
+                self.marks.add(&format!("path: a {kind} met the trim horizon"), has_lost.into());
+            }
+            history.heartbeat = self.plan.heartbeat_ms * 1_000;
             invariants::check_history(history, &mut self.marks)
         })
+    }
+
+    /// Writes the shards and records of all streams into the history.
+    fn consult_oracle(&self) {
+        let catalog = self.world.machines.iter().find_map(|machine| Some(machine.node()?.catalog()));
+        let catalog = catalog.expect("the cluster has converged");
+        let oracle = lock(&self.oracle);
+        self.shared.history(|history| {
+            for table in &mut history.tables {
+                for stream in &mut table.streams {
+                    let StreamArn { table: name, stream_ms } = StreamArn::parse(&stream.arn).expect("an ARN");
+                    let spec = StreamSpec {
+                        table: catalog.table(&name).expect("the tables of a plan are not deleted").id,
+                        stream_ms,
+                        key_schema: &table.schema,
+                        numbering: &|group| catalog.numbering(stream_ms, group),
+                    };
+                    stream.shards = oracle.shards(&spec, &mut history.lifetimes);
+                }
+            }
+        });
+    }
+
+    /// Waits until every function and consumer has received all its records, or was told that they are lost.
+    fn deliver(&mut self) -> Result<(), Violation> {
+        let deadline = self.world.sim.elapsed() + self.plan.patience(DELIVER_MAX);
+        loop {
+            self.consult_oracle();
+            let Some(missing) = self.shared.history(|history| delivered::missing(history)) else {
+                return Ok(());
+            };
+            if self.world.sim.elapsed() > deadline {
+                return Err(Violation::new("liveness", missing));
+            }
+            self.pass(self.plan.patience(DELIVERY_CHECK))?;
+        }
     }
 
     /// Steps until `holds` is true. Errors: this took too long, which violates `liveness`.
@@ -200,8 +253,8 @@ impl Run {
     }
 
     /// Lets time pass without faults.
-    fn rest(&mut self) -> Result<(), Violation> {
-        let rested = self.world.sim.elapsed() + Duration::from_millis(self.plan.rest_ms);
+    fn pass(&mut self, time: Duration) -> Result<(), Violation> {
+        let rested = self.world.sim.elapsed() + time;
         while self.world.sim.elapsed() < rested {
             self.step()?;
         }
@@ -234,7 +287,8 @@ impl Run {
                 let now = micros(self.world.sim.elapsed());
                 let disturbed = (now, now + fault.for_ms * 1_000);
                 self.shared.history(|history| {
-                    history.disturbed.push(disturbed);
+                    let is_routine = matches!(fault.kind, FaultKind::Splits { .. } | FaultKind::Moves { .. });
+                    history.disturbed.extend((!is_routine).then_some(disturbed));
                     history.clients_hindered.extend(fault.kind.hinders_clients().then_some(disturbed));
                 });
                 self.marks.hit(&format!("fault: {}", fault.kind.name()));
@@ -304,7 +358,7 @@ impl Run {
 async fn clients(
     shared: Shared,
     host: usize,
-    judged: std::sync::Arc<std::sync::Mutex<Option<Result<(), String>>>>,
+    judged: Arc<Mutex<Option<Result<(), String>>>>,
 ) -> turmoil::Result {
     let actors = shared.plan().actors.clone().into_iter().enumerate();
     let mine = actors.filter(|(number, _)| number % CLIENT_HOSTS == host);
@@ -328,8 +382,7 @@ async fn clients(
         if host == 0 {
             shared.reached(Stage::Judging).await;
             let result = actors::judge(&shared).await.map_err(|error| format!("{error:#}"));
-            *crate::world::machine::lock(&judged) = Some(result);
-            shared.enter(Stage::Judged);
+            *lock(&judged) = Some(result);
         }
         Ok(())
     };

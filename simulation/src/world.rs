@@ -17,7 +17,7 @@ use std::{
 };
 
 use turmoil::Sim;
-use watertable_core::model::id::GroupId;
+use watertable_core::{model::id::GroupId, partition::Observer};
 use watertable_engine::node::{MemberState, Node, Role};
 use watertable_log::{Crash, Files};
 
@@ -53,8 +53,9 @@ pub struct World {
     pub sim: Sim<'static>,
     pub machines: Vec<Arc<Machine>>,
     store: Arc<FaultyStore>,
-    /// For the machines that come later.
+    /// For the machines that come later, like the observer.
     plan: Plan,
+    observer: Observer,
     /// Whether a machine has been replaced. Only one may be.
     has_replaced: bool,
     /// Nodes that have just been replaced and must be removed from the cluster.
@@ -97,8 +98,8 @@ fn plug_in(sim: &mut Sim<'static>, machine: &Arc<Machine>) {
 }
 
 impl World {
-    /// Creates all machines and starts them.
-    pub fn new(plan: &Plan) -> Self {
+    /// Creates all machines and starts them. The observer sees what they commit.
+    pub fn new(plan: &Plan, observer: Observer) -> Self {
         crate::entropy::set_time_ns(EPOCH_MS * 1_000_000);
         let tick = Duration::from_millis(plan.tick_ms);
         let latency = Duration::from_millis(plan.latency_ms);
@@ -116,13 +117,15 @@ impl World {
             .enable_random_order()
             .build();
         let store = Arc::new(FaultyStore::new(plan.seed));
-        let machines: Vec<_> =
-            (0..plan.nodes).map(|number| Arc::new(Machine::new(plan, number, store.clone()))).collect();
+        let machines: Vec<_> = (0..plan.nodes)
+            .map(|number| Arc::new(Machine::new(plan, number, store.clone(), observer.clone())))
+            .collect();
         machines.iter().for_each(|machine| plug_in(&mut sim, machine));
         Self {
             sim,
             store,
             plan: plan.clone(),
+            observer,
             has_replaced: false,
             leaving: Vec::new(),
             up_at: vec![None; machines.len()],
@@ -394,7 +397,12 @@ impl World {
 
     /// Starts a new machine, whose node joins the cluster.
     fn add_machine(&mut self) {
-        let machine = Arc::new(Machine::new(&self.plan, self.machines.len(), self.store.clone()));
+        let machine = Arc::new(Machine::new(
+            &self.plan,
+            self.machines.len(),
+            self.store.clone(),
+            self.observer.clone(),
+        ));
         plug_in(&mut self.sim, &machine);
         self.machines.push(machine);
         self.up_at.push(None);

@@ -18,13 +18,15 @@ use axum::{
 };
 use serde_json::{Value, json};
 use turmoil::net::{TcpListener, TcpStream};
-use watertable_client::{Client, NewTrigger, SequenceNumber, StartingPosition, TriggerSettings};
+use watertable_client::{
+    Client, NewTrigger, SequenceNumber, StartingPosition, TriggerChange, TriggerSettings,
+};
 
 use super::Cast;
 use crate::{
     actors::stage::{Shared, Stage, now, table_name},
     entropy::Random,
-    history::{Key, Receipt, Received, Receiver},
+    history::{Key, LagReport, Receipt, Received, Receiver},
     plan::{CLIENT_HOSTS, FunctionPlan, Habits},
     world::{client_host, machine::lock},
 };
@@ -66,8 +68,8 @@ pub async fn serve(mut cast: Cast, plan: FunctionPlan) {
         history.receivers.push(Receiver {
             name: format!("the function {target}"),
             table,
-            created: None,
-            receipts: Vec::new(),
+            is_function: true,
+            ..Receiver::default()
         });
         history.receivers.len() - 1
     });
@@ -81,7 +83,10 @@ pub async fn serve(mut cast: Cast, plan: FunctionPlan) {
     let served =
         async { axum::serve(Socket(listener), router).await.expect("it serves until the run is over") };
     let created = async {
-        create(&mut cast, &client, receiver, &new_trigger(table, target, lost, &plan)).await;
+        let id = create(&mut cast, &client, receiver, &new_trigger(table, target, lost, &plan)).await;
+        if let Some(id) = id.filter(|_| plan.absence_ms > 0) {
+            Owner { client: &client, id, receiver, lost_ms: None }.operate(&mut cast, plan.absence_ms).await;
+        }
         std::future::pending::<()>().await;
     };
     futures::join!(served, created);
@@ -110,22 +115,84 @@ fn new_trigger(table: usize, target: String, lost: String, plan: &FunctionPlan) 
     }
 }
 
-/// Creates the trigger once, as soon as possible: the table's stream may be off for a while.
-async fn create(cast: &mut Cast, client: &Client, receiver: usize, new: &NewTrigger) {
+/// Creates the trigger once, as soon as possible: the table's stream may be off for a while. Returns its id.
+async fn create(cast: &mut Cast, client: &Client, receiver: usize, new: &NewTrigger) -> Option<String> {
     while cast.goes_on() {
         let begun = now();
         match client.create_trigger(new).await {
             Ok(trigger) => {
                 tracing::debug!(trigger = trigger.trigger_id, target = new.target, "a trigger is made");
-                return cast
-                    .shared
-                    .history(|history| history.receivers[receiver].created = Some((begun, now())));
+                cast.shared.history(|history| history.receivers[receiver].created = Some((begun, now())));
+                return Some(trigger.trigger_id);
             }
             // An earlier call without an answer created it, at an unknown time.
-            Err(error) if error.reason() == "ResourceInUseException" => return,
+            Err(error) if error.reason() == "ResourceInUseException" => {
+                let triggers = client.list_triggers(None).await.unwrap_or_default();
+                if let Some(trigger) = triggers.into_iter().find(|trigger| trigger.target == new.target) {
+                    cast.shared.history(|history| history.receivers[receiver].created = Some((0, now())));
+                    return Some(trigger.trigger_id);
+                }
+            }
             Err(error) => tracing::debug!(%error, target = new.target, "a trigger is not made yet"),
         }
         cast.pause(200).await;
+    }
+    None
+}
+
+/// The owner of a trigger.
+struct Owner<'a> {
+    client: &'a Client,
+    id: String,
+    /// The function's index in `History::receivers`.
+    receiver: usize,
+    /// The time of the newest loss that was reported.
+    lost_ms: Option<u64>,
+}
+
+impl Owner<'_> {
+    /// Pauses and resumes the trigger while there are faults, and watches it until the run is over.
+    async fn operate(&mut self, cast: &mut Cast, absence_ms: u64) {
+        let presence_ms = cast.shared.plan().patience(Duration::from_secs(2)).as_millis() as u64;
+        while cast.shared.stage() < Stage::Judged {
+            cast.pause(presence_ms).await;
+            if cast.goes_on() && cast.random.percent(60) {
+                self.enable(false).await;
+                cast.stay_away(absence_ms).await;
+            }
+            // A pause whose outcome was unknown may take effect late.
+            if self.watch(cast).await != Some(true) {
+                self.enable(true).await;
+            }
+        }
+    }
+
+    async fn enable(&self, is_enabled: bool) {
+        let change = TriggerChange {
+            trigger_id: self.id.clone(),
+            enabled: Some(is_enabled),
+            ..TriggerChange::default()
+        };
+        let error = self.client.update_trigger(&change).await.err();
+        tracing::debug!(trigger = self.id, is_enabled, ?error, "a trigger is switched");
+    }
+
+    /// Notes what the cluster says about the trigger. Returns whether it is enabled.
+    async fn watch(&mut self, cast: &Cast) -> Option<bool> {
+        let asked = now();
+        let trigger = self.client.trigger(&self.id).await.ok()?;
+        let lags: Option<Vec<u64>> = trigger.shards.iter().map(|shard| shard.lag_millis).collect();
+        let report = LagReport {
+            asked,
+            answered: now(),
+            lag_ms: lags.map(|lags| lags.into_iter().max().unwrap_or(0)),
+            is_at_risk: None,
+            has_lost: trigger.lost_millis > self.lost_ms || trigger.shards.iter().any(|shard| shard.gap),
+        };
+        self.lost_ms = self.lost_ms.max(trigger.lost_millis);
+        tracing::debug!(trigger = self.id, ?report, shards = ?trigger.shards, "the lag of a trigger");
+        cast.shared.history(|history| history.receivers[self.receiver].reports.push(report));
+        Some(trigger.enabled)
     }
 }
 
@@ -201,7 +268,11 @@ async fn given_up(State(function): State<Arc<Function>>, body: Bytes) -> StatusC
     if let Reply::Status(status) = function.decide(records.len()) {
         return status;
     }
-    assert!(function.plan.retries.is_some(), "a trigger that tries without end gives nothing up: {document}");
+    let expires = function.shared.plan().tables[function.table].retention_ms > 0;
+    assert!(
+        function.plan.retries.is_some() || expires,
+        "a trigger that tries without end gives up only what has expired: {document}"
+    );
     let count = records.len();
     function.note(at, records, count, None);
     StatusCode::OK
@@ -215,7 +286,7 @@ fn received(table: usize, event: &Value) -> Vec<Received> {
         let id = text(&change["Keys"]["id"]["S"])?.strip_prefix('k')?.parse().ok()?;
         let at = text(&change["Keys"]["at"]["N"]).map_or(Some(0), |at| at.parse().ok())?;
         let number = SequenceNumber::new(text(&change["SequenceNumber"])?);
-        Some(Received { place: text(&record["eventSourceARN"])?, key: Key { table, id, at }, number })
+        Some(Received { arn: text(&record["eventSourceARN"])?, key: Key { table, id, at }, number })
     });
     received.collect::<Option<_>>().expect("a record has its key, number and stream")
 }

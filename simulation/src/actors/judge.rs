@@ -5,21 +5,18 @@ use std::{collections::BTreeMap, pin::pin, time::Duration};
 
 use anyhow::{Context, Result, bail};
 use futures::TryStreamExt;
-use watertable_client::{Client, Error, Kind, Record, Scan, SequenceNumber, Shard, Start, WriteOptions};
+use watertable_client::{Client, Error, Kind, Record, Scan, Shard, Start, WriteOptions};
 use watertable_core::model::{Item, TableName};
 
 use super::laggard::glance;
 use crate::{
-    actors::stage::{Shared, table_name},
-    history::{Key, NEVER, Place, ShardStory},
-    invariants::delivered,
+    actors::stage::{Shared, now, table_name},
+    history::{Key, Listing, NEVER, Place, ShardStory},
     world::machine::elapsed,
 };
 
 /// How long after the faults every call must be answered. Only the keep-alive detects connections that lost a segment.
 const SERVES_AGAIN: Duration = Duration::from_secs(30);
-/// How much later everything must be delivered: longer than the longest pause before a batch is retried.
-const DELIVERED: Duration = Duration::from_secs(90);
 /// An open shard counts as read to its end after this many empty pages in a row.
 const EMPTY_PAGES: u32 = 2;
 
@@ -38,29 +35,16 @@ pub async fn judge(shared: &Shared) -> Result<()> {
             streams.map(|stream| (stream.arn.clone(), stream.off.0 == NEVER)).collect::<Vec<_>>()
         });
         let trims = shared.plan().tables[table].retention_ms > 0;
-        for (number, (arn, is_on)) in streams.iter().enumerate() {
+        for (arn, is_on) in &streams {
             let shards = match again(shared, async || read_all(Some(shared), &client, arn, trims).await).await
             {
                 // A stream that was turned off disappears with its last record.
                 Err(error) if trims && !is_on && is_gone(&error) => Vec::new(),
                 read => read.with_context(|| format!("{arn} is not read"))?,
             };
-            shared.history(|history| history.tables[table].streams[number].shards = shards);
+            shared
+                .history(|history| history.listings.push(Listing { arn: arn.clone(), read: now(), shards }));
         }
-    }
-    delivered(shared, &client).await
-}
-
-/// Waits until every function and consumer has received all its records.
-async fn delivered(shared: &Shared, client: &Client) -> Result<()> {
-    let deadline = elapsed() + shared.plan().patience(DELIVERED);
-    while let Some(missing) = shared.history(|history| delivered::missing(history)) {
-        if elapsed() > deadline {
-            tracing::info!(consumers = ?client.list_consumers(None).await, "what is known of the consumers");
-            tracing::info!(triggers = ?client.list_triggers(None).await, "and of the triggers");
-            bail!("{missing}");
-        }
-        tokio::time::sleep(Duration::from_millis(100)).await;
     }
     Ok(())
 }
@@ -134,35 +118,10 @@ pub(super) async fn read_all(
             glance(shared, client, arn, &shard.id, Place::Horizon).await;
         }
         let records = read_shard(client, arn, &shard, trims).await?;
-        let (id, parent, starting, ending) = (shard.id, shard.parent, shard.starting, shard.ending);
-        // Shards are trimmed one by one. What is left of the ancestors of a trimmed one has expired, and is followed by a gap.
-        let is_cut = trims && parent.is_some() && has_lost_start(client, arn, &id, &starting).await?;
-        let mut ancestor = parent.clone().filter(|_| is_cut);
-        while let Some(expired) = shards.iter_mut().find(|it| Some(&it.id) == ancestor.as_ref()) {
-            expired.records.clear();
-            ancestor = expired.parent.clone();
-        }
+        let Shard { id, parent, starting, ending } = shard;
         shards.push(ShardStory { id, parent, starting, ending, records });
     }
     Ok(shards)
-}
-
-/// Whether the beginning of a shard is trimmed.
-async fn has_lost_start(
-    client: &Client,
-    arn: &str,
-    shard: &str,
-    starting: &SequenceNumber,
-) -> Result<bool, Error> {
-    let read = async {
-        client
-            .get_records(&client.shard_iterator(arn, shard, &Start::After(starting.clone())).await?, 1)
-            .await
-    };
-    match read.await {
-        Err(error) if is_trimmed(&error) => Ok(true),
-        read => read.map(|_| false),
-    }
 }
 
 /// Reads a shard from its trim horizon to its end; an open shard until no more records come.

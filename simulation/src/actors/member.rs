@@ -8,27 +8,52 @@ use watertable_core::stream::{ShardId, StreamArn};
 use super::Cast;
 use crate::{
     actors::stage::{Stage, now, table_name},
-    history::{Key, Receipt, Received, Receiver},
+    history::{Key, LagReport, Receipt, Received, Receiver},
 };
 
-/// Joins the consumer again and again until the run is over.
-pub async fn consume(mut cast: Cast, consumer: u64, credit: u32, pace_ms: u64) {
+/// How a member behaves: see `Role::Member`.
+#[derive(Clone, Copy)]
+pub struct Habits {
+    pub credit: u32,
+    pub pace_ms: u64,
+    pub absence_ms: u64,
+}
+
+/// Joins the consumer again and again until the run is over. Before it returns, it asks how far the consumer is behind.
+pub async fn consume(mut cast: Cast, consumer: u64, habits: Habits) {
     let client = cast.shared.client(cast.seed);
     let (table, name) = (cast.table, format!("consumer-{consumer}"));
     let receiver = cast.shared.history(|history| {
         let at = history.receivers.iter().position(|known| known.table == table && known.name == name);
         at.unwrap_or_else(|| {
-            let (name, receipts) = (name.clone(), Vec::new());
-            history.receivers.push(Receiver { name, table, created: None, receipts });
+            history.receivers.push(Receiver { name: name.clone(), table, ..Receiver::default() });
             history.receivers.len() - 1
         })
     });
     while cast.shared.stage() < Stage::Judged {
-        if let Err(error) = take_part(&mut cast, &client, &name, receiver, (credit, pace_ms)).await {
+        if let Err(error) = take_part(&mut cast, &client, &name, receiver, habits).await {
             tracing::debug!(member = cast.number, %error, "a member is interrupted");
         }
-        cast.pause(pace_ms.max(100)).await;
+        cast.pause(habits.pace_ms.max(100)).await;
+        if habits.absence_ms > 0 && cast.goes_on() {
+            cast.stay_away(habits.absence_ms).await;
+            ask_for_lag(&cast, &client, &name, receiver).await;
+        }
     }
+}
+
+async fn ask_for_lag(cast: &Cast, client: &Client, name: &str, receiver: usize) {
+    let asked = now();
+    let Ok(consumer) = client.consumer(&table_name(cast.table), name).await else { return };
+    let report = LagReport {
+        asked,
+        answered: now(),
+        lag_ms: consumer.shards.iter().all(|shard| shard.lag_millis.is_some()).then_some(consumer.lag_millis),
+        is_at_risk: Some(consumer.at_risk),
+        has_lost: consumer.gap,
+    };
+    tracing::debug!(member = cast.number, ?report, shards = ?consumer.shards, "the lag of a consumer");
+    cast.shared.history(|history| history.receivers[receiver].reports.push(report));
 }
 
 /// Takes part for a while, or until the run is over.
@@ -37,7 +62,7 @@ async fn take_part(
     client: &Client,
     name: &str,
     receiver: usize,
-    (credit, pace_ms): (u32, u64),
+    Habits { credit, pace_ms, .. }: Habits,
 ) -> Result<(), Error> {
     let open = OpenConsumer {
         table_name: table_name(cast.table).to_string(),
@@ -61,6 +86,10 @@ async fn take_part(
         let Ok(told) = tokio::time::timeout(look, consumption.next()).await else {
             if cast.shared.stage() == Stage::Judged {
                 return Ok(());
+            }
+            // If its stream has disappeared, no batch tells of the loss.
+            if cast.shared.stage() == Stage::Judging {
+                ask_for_lag(cast, client, name, receiver).await;
             }
             continue;
         };
@@ -93,11 +122,15 @@ async fn leave(cast: &mut Cast, consumption: Consumption) {
 }
 
 fn note(cast: &Cast, receiver: usize, batch: &ConsumedBatch) {
+    if batch.gap {
+        tracing::debug!(member = cast.number, shard = batch.shard_id, "a gap");
+        cast.shared.history(|history| history.receivers[receiver].gaps.push(now()));
+    }
     // A consumer's id of a shard stands for all its rollovers, so only its stream is noted.
     let stream_ms = ShardId::parse(&batch.shard_id).expect("it is an id").created_ms;
     let arn = StreamArn { table: table_name(cast.table), stream_ms }.to_string();
     let received = batch.records.iter().map(|record| Received {
-        place: arn.clone(),
+        arn: arn.clone(),
         key: Key::of(cast.table, &record.keys).expect("records have the keys of their table"),
         number: record.sequence_number.clone(),
     });

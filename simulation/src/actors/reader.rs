@@ -85,7 +85,7 @@ async fn read_shard(cast: &mut Cast, client: &Client, arn: &str, shard: &str, pa
     let (reader, arn, shard) = (cast.number, arn.to_owned(), shard.to_owned());
     tracing::debug!(reader, shard, ?began, "a reading begins");
     let (records, empties) = (Vec::new(), Vec::new());
-    let reading = Reading { reader, arn: arn.clone(), shard, began, records, empties, ended: false };
+    let reading = Reading { reader, arn: arn.clone(), shard, began, records, empties, ended: None };
     let at = cast.shared.history(|history| {
         history.readings.push(reading);
         history.readings.len() - 1
@@ -113,8 +113,8 @@ async fn read_shard(cast: &mut Cast, client: &Client, arn: &str, shard: &str, pa
                 next = page.next;
                 cast.shared.history(|history| {
                     let reading = &mut history.readings[at];
-                    reading.ended = next.is_none();
-                    if is_empty && !reading.ended {
+                    reading.ended = next.is_none().then(now);
+                    if is_empty && next.is_some() {
                         let seen = reading.records.len();
                         reading.empties.push(Empty { asked, answered: now(), seen });
                     }

@@ -38,9 +38,9 @@ pub enum Stage {
     Acting,
     /// The faults are over, and actors finish what they have begun.
     Ending,
-    /// The judge reads all data.
+    /// The judge reads all data, and functions and consumers get the rest of theirs.
     Judging,
-    /// The judge is done.
+    /// That is done.
     Judged,
 }
 

@@ -62,7 +62,7 @@ async fn subscribe(cast: &mut Cast, client: &Client, arn: &str, pace_ms: u64) {
         let reading = *readings.entry(shard.to_string()).or_insert_with(|| {
             let (reader, arn, shard) = (cast.number, arn.to_owned(), shard.to_string());
             let (began, records, empties) = (began.clone(), Vec::new(), Vec::new());
-            let reading = Reading { reader, arn, shard, began, records, empties, ended: false };
+            let reading = Reading { reader, arn, shard, began, records, empties, ended: None };
             cast.shared.history(|history| {
                 history.readings.push(reading);
                 history.readings.len() - 1
@@ -78,7 +78,7 @@ async fn subscribe(cast: &mut Cast, client: &Client, arn: &str, pace_ms: u64) {
         }
         note(cast, reading, records);
         if ended {
-            cast.shared.history(|history| history.readings[reading].ended = true);
+            cast.shared.history(|history| history.readings[reading].ended = Some(now()));
         }
         cast.pause(pace_ms).await;
     }

@@ -77,7 +77,6 @@ pub async fn create_tables(shared: &Shared) {
             streams: streams.into_iter().collect(),
             items: Default::default(),
             retention_ms: plan.retention_ms,
-            deleted: false,
         });
     }
 }

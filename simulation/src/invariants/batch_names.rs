@@ -32,8 +32,8 @@ fn counts_once(receiver: &Receiver, judged: &mut u64) -> Result<(), String> {
             }
             continue;
         }
-        for Received { place, key, number } in &receipt.records {
-            if let Some(first) = counted.insert((place, key, number), name) {
+        for Received { arn, key, number } in &receipt.records {
+            if let Some(first) = counted.insert((arn, key, number), name) {
                 return Err(format!("record {number} counts twice: in batch {first}, and at {at} in {name}"));
             }
         }
@@ -50,13 +50,13 @@ mod tests {
     const NAME: &str = "batch_names";
 
     fn run(batches: &[(&str, &[u64])]) -> History {
-        let record = |number: &u64| Received { place: "s0".to_owned(), key: KEY, number: sequence(*number) };
+        let record = |number: &u64| Received { arn: "s0".to_owned(), key: KEY, number: sequence(*number) };
         let receipts = batches.iter().map(|(name, numbers)| {
             let records = numbers.iter().map(record).collect();
             Receipt { at: 1, ended: 2, records, done: 0, batch: Some((*name).to_owned()) }
         });
         let receiver =
-            Receiver { name: "f".to_owned(), table: 0, created: None, receipts: receipts.collect() };
+            Receiver { name: "f".to_owned(), table: 0, receipts: receipts.collect(), ..Receiver::default() };
         History { receivers: vec![receiver], ..History::default() }
     }
 

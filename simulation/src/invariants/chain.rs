@@ -50,16 +50,16 @@ pub fn shows_new(view_type: StreamViewType) -> bool {
 }
 
 /// Whether a stream has every change since its table was created.
-pub fn from_the_start(history: &History, stream: &StreamStory) -> bool {
-    stream.on == (0, 0) && !history.trimmed
+pub fn from_the_start(stream: &StreamStory) -> bool {
+    stream.on == (0, 0)
 }
 
 /// Whether a stream has every change up to the table's final items.
-pub fn to_the_end(history: &History, table: usize, stream: &StreamStory) -> bool {
-    stream.off == (NEVER, NEVER) && !history.tables[table].deleted
+pub fn to_the_end(stream: &StreamStory) -> bool {
+    stream.off == (NEVER, NEVER)
 }
 
-/// The ancestors of a shard that still exist, its parent first.
+/// The ancestors of a shard, its parent first.
 pub fn ancestors<'a>(stream: &'a StreamStory, shard: &'a ShardStory) -> Vec<&'a ShardStory> {
     let mut line = Vec::new();
     let mut youngest = shard;
@@ -128,12 +128,12 @@ fn complete<'a>(
     if !shows_old(stream.view_type) && !shows_new(stream.view_type) {
         return;
     }
-    let mut last = from_the_start(history, stream).then_some(None);
+    let mut last = from_the_start(stream).then_some(None);
     for version in chain.iter_mut() {
         version.before = version.before.or(last);
         last = version.after;
     }
-    let mut next = to_the_end(history, table, stream).then(|| history.tables[table].items.get(key));
+    let mut next = to_the_end(stream).then(|| history.tables[table].items.get(key));
     for version in chain.iter_mut().rev() {
         version.after = version.after.or(next);
         next = version.before;

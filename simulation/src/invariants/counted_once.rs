@@ -42,9 +42,7 @@ pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
             .collect();
         for (key, operations) in own {
             let table = &history.tables[key.table];
-            if table.deleted {
-                continue;
-            }
+
             let (mut sure, mut perhaps, mut newest) = (0, 0, None);
             for operation in &operations {
                 let Some((change, _)) = evidence::possible(operation) else { continue };

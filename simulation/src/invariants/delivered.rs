@@ -8,19 +8,22 @@
 //!
 //! A receiver is owed the streams that were on when it certainly existed, and later ones. In earlier streams only the
 //! order is judged, from the first delivered record on.
+//!
+//! A record may be left out if it was trimmed before the receiver existed, or if the receiver is told of a loss after the
+//! record was trimmed. A consumer must be told before it gets the key's next record, a function's owner at any time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use watertable_client::SequenceNumber;
+use watertable_client::{Record, SequenceNumber};
 
 use super::judge;
 use crate::{
-    history::{History, Key, Micros, Receipt, Received, Receiver, show},
+    history::{History, Key, Micros, NEVER, Receipt, Received, Receiver, StreamStory, show},
     verdict::{Marks, Violation},
 };
 
-/// The place of a record: ARN, shard, sequence number.
-type Place<'a> = (&'a str, &'a str, &'a SequenceNumber);
+/// A record, with the ARN of its stream.
+type Place<'a> = (&'a str, &'a Record);
 
 /// The records of a table by key, in order.
 type Logged<'a> = BTreeMap<Key, Vec<Place<'a>>>;
@@ -31,39 +34,46 @@ pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
         for receiver in &history.receivers {
             let logged = logged(history, receiver);
             *judged += receiver.receipts.iter().map(|receipt| receipt.records.len() as u64).sum::<u64>();
-            in_order(&logged, receiver).map_err(|why| format!("{}: {why}", receiver.name))?;
+            in_order(history, &logged, receiver).map_err(|why| format!("{}: {why}", receiver.name))?;
         }
         missing(history).map_or(Ok(()), Err)
     })
 }
 
+/// The records that a receiver is owed, with their streams and keys.
+pub fn owed<'a>(
+    history: &'a History,
+    receiver: &'a Receiver,
+) -> impl Iterator<Item = (&'a StreamStory, Key, &'a Record)> {
+    let created = receiver.created.map_or(NEVER, |(_, created)| created);
+    let streams = history.tables[receiver.table].streams.iter().filter(move |stream| stream.off.0 > created);
+    streams.flat_map(move |stream| {
+        let records = stream.shards.iter().flat_map(|shard| &shard.records);
+        let kept = records.filter(move |record| !history.is_trimmed(record, created));
+        kept.filter_map(move |record| Some((stream, Key::of(receiver.table, &record.keys)?, record)))
+    })
+}
+
+/// Whether a batch or a report has told of a loss after a record was trimmed, and not after `until`.
+pub fn is_told_of_loss(history: &History, receiver: &Receiver, record: &Record, until: Micros) -> bool {
+    let reports = receiver.reports.iter().filter(|report| report.has_lost).map(|report| report.answered);
+    receiver.gaps.iter().copied().chain(reports).any(|told| told <= until && history.is_trimmed(record, told))
+}
+
 /// Describes a record that a receiver is owed but has not got; `None`: there is no such record.
 pub fn missing(history: &History) -> Option<String> {
     history.receivers.iter().find_map(|receiver| {
-        let (_, created) = receiver.created?;
-        let done: std::collections::BTreeSet<(&Key, &str, &SequenceNumber)> = receiver
+        let done: BTreeSet<(Key, &str, &SequenceNumber)> = receiver
             .receipts
             .iter()
             .flat_map(|receipt| &receipt.records[..receipt.done])
-            .map(|record| (&record.key, record.place.as_str(), &record.number))
+            .map(|record| (record.key, record.arn.as_str(), &record.number))
             .collect();
-        let table = &history.tables[receiver.table];
-        let owed = table.streams.iter().filter(|stream| stream.off.0 > created);
-        let records = owed.flat_map(|stream| {
-            let shards = stream.shards.iter();
-            shards.flat_map(move |shard| {
-                shard.records.iter().map(move |record| (stream.arn.as_str(), shard, record))
-            })
-        });
-        let mut keyed = records.filter_map(|(arn, shard, record)| {
-            Some((arn, shard, record, Key::of(receiver.table, &record.keys)?))
-        });
-        let has = |place: &str, key: &Key, number| done.contains(&(key, place, number));
-        keyed.find_map(|(arn, shard, record, key)| {
-            let number = &record.sequence_number;
-            let got = has(arn, &key, number) || has(&shard.id, &key, number);
-            (!got).then(|| format!("{} was not given {} of {arn}", receiver.name, show::record(record)))
-        })
+        let (stream, _, record) = owed(history, receiver).find(|(stream, key, record)| {
+            !done.contains(&(*key, stream.arn.as_str(), &record.sequence_number))
+                && !is_told_of_loss(history, receiver, record, NEVER)
+        })?;
+        Some(format!("{} was not given {} of {}", receiver.name, show::record(record), stream.arn))
     })
 }
 
@@ -73,15 +83,14 @@ fn logged<'a>(history: &'a History, receiver: &Receiver) -> Logged<'a> {
         for shard in &stream.shards {
             for record in &shard.records {
                 let Some(key) = Key::of(receiver.table, &record.keys) else { continue };
-                let place = (stream.arn.as_str(), shard.id.as_str(), &record.sequence_number);
-                logged.entry(key).or_default().push(place);
+                logged.entry(key).or_default().push((stream.arn.as_str(), record));
             }
         }
     }
     logged
 }
 
-fn in_order(logged: &Logged, receiver: &Receiver) -> Result<(), String> {
+fn in_order(history: &History, logged: &Logged, receiver: &Receiver) -> Result<(), String> {
     // When each record was done with for the first time.
     let mut done: BTreeMap<(Key, usize), Micros> = BTreeMap::new();
     let mut first: BTreeMap<Key, usize> = BTreeMap::new();
@@ -103,20 +112,36 @@ fn in_order(logged: &Logged, receiver: &Receiver) -> Result<(), String> {
     }
     for (receipt, places) in &all {
         let mut before: BTreeMap<Key, usize> = BTreeMap::new();
-        for (record, place) in receipt.records.iter().zip(places) {
-            let here = before.insert(record.key, *place);
-            if here.is_some_and(|here| here + 1 != *place) {
-                return Err(format!("{} did not follow the record before it in one delivery", tell(record)));
+        let is_excused = |(_, record): &Place| match receiver.is_function {
+            true => is_told_of_loss(history, receiver, record, NEVER),
+            false => {
+                receiver.gaps.iter().any(|told| *told <= receipt.at && history.is_trimmed(record, *told))
             }
-            // Whether records are missing before the first delivered one is judged by `missing`.
-            if here.is_some() || *place == first[&record.key] {
+        };
+        for (record, place) in receipt.records.iter().zip(places) {
+            let chain = &logged[&record.key];
+            if let Some(here) = before.insert(record.key, *place) {
+                if here >= *place || !chain[here + 1..*place].iter().all(is_excused) {
+                    return Err(format!(
+                        "{} did not follow the record before it in one delivery",
+                        tell(record)
+                    ));
+                }
                 continue;
             }
-            let earlier = done.get(&(record.key, place - 1));
-            if earlier.is_none_or(|ended| *ended > receipt.at) {
-                let (_, _, number) = logged[&record.key][place - 1];
+            // Whether records are missing before the first delivered one is judged by `missing`.
+            if *place == first[&record.key] {
+                continue;
+            }
+            let is_done = done.get(&(record.key, place - 1)).is_some_and(|ended| *ended <= receipt.at);
+            if !is_done && !is_excused(&chain[place - 1]) {
+                let (_, earlier) = chain[place - 1];
                 let came = show::time(receipt.at);
-                return Err(format!("{} came at {came} before {number} was done with", tell(record)));
+                return Err(format!(
+                    "{} came at {came} before {} was done with",
+                    tell(record),
+                    earlier.sequence_number
+                ));
             }
         }
     }
@@ -125,9 +150,7 @@ fn in_order(logged: &Logged, receiver: &Receiver) -> Result<(), String> {
 
 /// The index of a record among those of its key. Errors: it was never logged.
 fn at(logged: &Logged, record: &Received) -> Result<usize, String> {
-    let is_it = |(arn, shard, number): &Place| {
-        *number == &record.number && (*arn == record.place || *shard == record.place)
-    };
+    let is_it = |(arn, logged): &Place| logged.sequence_number == record.number && *arn == record.arn;
     let places = logged.get(&record.key);
     let place = places.and_then(|places| places.iter().position(is_it));
     place.ok_or_else(|| format!("{} was never logged", tell(record)))
@@ -153,12 +176,18 @@ mod tests {
         history.versions(&[1, 2, 3].map(|number| Some(item(number))));
         let receipts = receipts.iter().map(|((at, ended), numbers, done)| {
             let place =
-                |number: &u64| Received { place: "s0".to_owned(), key: KEY, number: sequence(number * 10) };
+                |number: &u64| Received { arn: "a0".to_owned(), key: KEY, number: sequence(number * 10) };
             let records = numbers.iter().map(place).collect();
             Receipt { at: *at, ended: *ended, records, done: *done, batch: None }
         });
         let (name, created) = ("f".to_owned(), Some((0, 1)));
-        history.receivers.push(Receiver { name, table: 0, created, receipts: receipts.collect() });
+        history.receivers.push(Receiver {
+            name,
+            table: 0,
+            created,
+            receipts: receipts.collect(),
+            ..Receiver::default()
+        });
         history
     }
 
@@ -188,6 +217,20 @@ mod tests {
         fails(check, NAME, &run(&early), "before 000000000000000000010 was done with");
         let failed = [((40, 41), &[1][..], 0), ((45, 46), &[2, 3][..], 2), ((47, 48), &[1][..], 1)];
         fails(check, NAME, &run(&failed), "before 000000000000000000010 was done with");
+    }
+
+    #[test]
+    fn a_trimmed_record_is_left_out_only_with_notice() {
+        let mut history = run(&[((40, 41), &[1], 1), ((60, 61), &[3], 1)]);
+        history.trim(1, 50);
+        for told in [49, 61] {
+            history.receivers[0].gaps = vec![told];
+            fails(check, NAME, &history, "before 000000000000000000020");
+        }
+        history.receivers[0].is_function = true;
+        passes(check, NAME, &history);
+        (history.receivers[0].is_function, history.receivers[0].gaps) = (false, vec![60]);
+        passes(check, NAME, &history);
     }
 
     #[test]

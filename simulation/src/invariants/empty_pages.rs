@@ -40,7 +40,7 @@ pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
             };
             for empty in reading.empties.iter().filter(|empty| calm(empty)) {
                 *judged += 1;
-                let stands = place(reading, empty, shard, &windows);
+                let stands = place(history, reading, empty, shard, &windows);
                 if let Some((time, record)) = there.get(stands).filter(|(time, _)| *time < empty.asked) {
                     return Err(format!(
                         "reader {} of shard {} of {}, from {:?}: an empty page asked for at {} hides {}, which was \
@@ -75,7 +75,7 @@ fn shards<'a>(
         }
     }
     let mut shards = BTreeMap::new();
-    for stream in history.tables.iter().filter(|table| !table.deleted).flat_map(|table| &table.streams) {
+    for stream in history.tables.iter().flat_map(|table| &table.streams) {
         for shard in &stream.shards {
             let mut there = There::new();
             for record in shard.records.iter().rev() {
@@ -93,17 +93,25 @@ fn shards<'a>(
 }
 
 /// The index of the shard's first record at or after the position of an empty page.
-fn place(reading: &Reading, empty: &Empty, shard: &ShardStory, windows: &Windows) -> usize {
+fn place(
+    history: &History,
+    reading: &Reading,
+    empty: &Empty,
+    shard: &ShardStory,
+    windows: &Windows,
+) -> usize {
     let first =
         |is_it: &dyn Fn(&Record) -> bool| shard.records.iter().position(is_it).unwrap_or(shard.records.len());
     if let Some((_, last)) = empty.seen.checked_sub(1).and_then(|last| reading.records.get(last)) {
         return shard.records.partition_point(|record| record.sequence_number <= last.sequence_number);
     }
     match &reading.began {
-        Began::Horizon => 0,
+        Began::Horizon => first(&|record| !history.is_trimmed(record, empty.answered)),
         Began::At(number) => first(&|record| record.sequence_number >= *number),
         Began::After(number) => first(&|record| record.sequence_number > *number),
-        Began::Timestamp(ms, _) => first(&|record| record.created_ms >= *ms),
+        Began::Timestamp(ms, _) => {
+            first(&|record| record.created_ms >= *ms && !history.is_trimmed(record, empty.answered))
+        }
         Began::Latest(_, answered) => first(&|record| {
             let place = (reading.arn.as_str(), shard.id.as_str(), &record.sequence_number);
             windows.get(&place).is_some_and(|window| window.0 > *answered)
@@ -181,8 +189,6 @@ mod tests {
         assert_eq!(check(&history, &mut Marks::default()), Ok(()));
         history.calm = vec![(11, 14)];
         fails(check, NAME, &history, "hides");
-        history.tables[0].deleted = true;
-        assert_eq!(check(&history, &mut Marks::default()), Ok(()));
     }
 
     #[test]

@@ -27,13 +27,11 @@ pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
         for (number, table) in history.tables.iter().enumerate() {
             for stream in &table.streams {
                 let chains = chain::of(history, number, stream);
-                // Records that were trimmed, or not read because the table was deleted, may have existed.
-                let complete = !history.trimmed && !table.deleted;
                 let none = Vec::new();
                 for (key, operations) in operations.iter().filter(|(key, _)| key.table == number) {
                     let chain = chains.get(key).unwrap_or(&none);
-                    numbered(stream, operations, chain, complete, judged)?;
-                    counted(stream, key, operations, chain, complete, judged)?;
+                    numbered(stream, operations, chain, judged)?;
+                    counted(stream, key, operations, chain, judged)?;
                 }
             }
         }
@@ -46,7 +44,7 @@ fn numbered(
     stream: &StreamStory,
     operations: &[&Operation],
     chain: &[Version],
-    complete: bool,
+
     judged: &mut u64,
 ) -> Result<(), String> {
     let mut records = BTreeMap::<u64, Vec<&Version>>::new();
@@ -63,7 +61,7 @@ fn numbered(
         }
         let records = records.get(&operation.number).map_or(&[][..], Vec::as_slice);
         let inside = evidence::inside(operation, stream);
-        let sure = complete && inside == Sure::Yes && evidence::changed(operation) == Sure::Yes;
+        let sure = inside == Sure::Yes && evidence::changed(operation) == Sure::Yes;
         *judged += 1;
         if records.is_empty() && sure {
             if hidden == 0 {
@@ -131,7 +129,7 @@ fn counted(
     key: &Key,
     operations: &[&Operation],
     chain: &[Version],
-    complete: bool,
+
     judged: &mut u64,
 ) -> Result<(), String> {
     for kind in KINDS {
@@ -151,7 +149,7 @@ fn counted(
         let surely = chain.iter().filter(|version| (kind.surely)(version.author())).count();
         let perhaps = chain.iter().filter(|version| (kind.perhaps)(version.author())).count();
         *judged += (sure.len() + surely) as u64;
-        if surely > possible || (complete && perhaps < sure.len()) {
+        if surely > possible || (perhaps < sure.len()) {
             let numbers: Vec<_> =
                 chain.iter().map(|version| version.record.sequence_number.as_str()).collect();
             return Err(format!(
@@ -206,12 +204,6 @@ mod tests {
         let mut lost = good(BOTH);
         lost.records().remove(0);
         fails(check, NAME, &lost, "operation 1 (client 0, table 0 key k1/0, 1 us to 2 us");
-        let mut deleted = lost.clone();
-        deleted.tables[0].deleted = true;
-        assert!(
-            check(&deleted, &mut Marks::default()).is_ok(),
-            "of a deleted table's stream nothing is known"
-        );
         let mut undeleted = good(BOTH);
         undeleted.records().remove(2);
         fails(check, NAME, &undeleted, "deletes of table 0 key k1/0: 0 records");

@@ -7,8 +7,8 @@
 //! it skips no record whose write began after the answer, and shows none whose write ended before the request. If
 //! several writes may have made a record, it breaks this rule only if it does so with each of them.
 //!
-//! Not judged: the streams of deleted tables and, if the run was long enough for trimming, records older than the first
-//! one left.
+//! Only a reading from the trim horizon or from a time may leave out records, and only those that had been trimmed when its
+//! first page came.
 
 use std::collections::BTreeMap;
 
@@ -26,14 +26,16 @@ pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
     judge("gapless", marks, |judged| {
         let windows = windows(history);
         let mut shards = BTreeMap::new();
-        for stream in history.tables.iter().filter(|table| !table.deleted).flat_map(|table| &table.streams) {
+        for stream in history.tables.iter().flat_map(|table| &table.streams) {
             for shard in &stream.shards {
                 shards.insert((stream.arn.as_str(), shard.id.as_str()), shard);
             }
         }
         for reading in &history.readings {
-            let Some(shard) = shards.get(&(reading.arn.as_str(), reading.shard.as_str())) else { continue };
-            *judged += reading.records.len() as u64 + u64::from(reading.ended);
+            let shard = shards.get(&(reading.arn.as_str(), reading.shard.as_str()));
+            let shard =
+                shard.ok_or_else(|| format!("{} never had a shard {}", reading.arn, reading.shard))?;
+            *judged += reading.records.len() as u64 + u64::from(reading.ended.is_some());
             judge_reading(history, &windows, reading, shard).map_err(|why| {
                 format!(
                     "reader {} of shard {} of {}, from {:?}: {why}",
@@ -57,35 +59,36 @@ fn judge_reading(
     shard: &ShardStory,
 ) -> Result<(), String> {
     let all = shard.records.as_slice();
-    let trimmed = |record: &&Record| {
-        history.trimmed && all.first().is_none_or(|first| record.sequence_number < first.sequence_number)
-    };
-    let seen: Vec<_> = reading.records.iter().map(|(_, record)| record).skip_while(trimmed).collect();
-    let gone = reading.records.len() - seen.len();
+    let seen: Vec<_> = reading.records.iter().map(|(_, record)| record).collect();
     let window = |record: &Record| {
         let place = (reading.arn.as_str(), shard.id.as_str(), &record.sequence_number);
         windows.get(&place).copied().unwrap_or((0, Micros::MAX))
     };
+    let first_page = reading.first_page().unwrap_or(0);
+    let is_unseen =
+        |record: &Record| seen.first().is_none_or(|it| record.sequence_number < it.sequence_number);
+    let horizon = first(all, |record| !(history.is_trimmed(record, first_page) && is_unseen(record)));
     let start = match &reading.began {
-        _ if gone > 0 => 0,
-        Began::Horizon => 0,
-        Began::Timestamp(ms, asked) => timestamp(&seen, all, (*ms, *asked), window)?,
+        Began::Horizon => horizon,
+        Began::Timestamp(ms, asked) => timestamp(&seen, all, (*ms, *asked), window)?.max(horizon),
         Began::At(number) => first(all, |record| record.sequence_number >= *number),
         Began::After(number) => first(all, |record| record.sequence_number > *number),
-        Began::Latest(asked, answered) => latest(&seen, all, reading.ended, (*asked, *answered), window)?,
+        Began::Latest(asked, answered) => {
+            latest(&seen, all, reading.ended.is_some(), (*asked, *answered), window)?
+        }
     };
     for (place, record) in seen.iter().enumerate() {
         let expected = all.get(start + place);
         if expected.is_none_or(|expected| expected.sequence_number != record.sequence_number) {
             return Err(format!(
                 "its record {} should be {}, but is {}",
-                gone + place + 1,
+                place + 1,
                 expected.map_or_else(|| "none".to_owned(), show::record),
                 show::record(record)
             ));
         }
     }
-    if !reading.ended {
+    if reading.ended.is_none() {
         return Ok(());
     }
     if shard.ending.is_none() {
@@ -224,7 +227,7 @@ mod tests {
         fails(check, NAME, &counted, "it skipped");
         let mut ended = read(Began::Latest(5, 6), 5, 5);
         passes_silently(&ended);
-        ended.readings[0].ended = true;
+        ended.readings[0].ended = Some(1_000);
         ended.shard().ending = Some(sequence(60));
         fails(check, NAME, &ended, "it skipped");
     }
@@ -247,7 +250,7 @@ mod tests {
     #[test]
     fn an_end_too_early_is_reported() {
         let mut history = read(Began::Horizon, 0, 5);
-        history.readings[0].ended = true;
+        history.readings[0].ended = Some(1_000);
         fails(check, NAME, &history, "which is open");
         history.shard().ending = Some(sequence(60));
         passes(check, NAME, &history);
@@ -256,13 +259,25 @@ mod tests {
     }
 
     #[test]
-    fn what_was_trimmed_is_not_missed() {
+    fn only_what_was_trimmed_before_the_first_page_is_left_out() {
+        for began in [Began::Horizon, Began::Timestamp(0, 0)] {
+            let mut history = read(began, 1, 4);
+            history.trim(0, 1_000);
+            passes(check, NAME, &history);
+            history.trim(0, 1_001);
+            fails(check, NAME, &history, "its record 1 should be");
+        }
+        let mut resumed = read(Began::After(sequence(10)), 2, 4);
+        (0..2).for_each(|index| resumed.trim(index, 1));
+        fails(check, NAME, &resumed, "its record 1 should be");
+    }
+
+    #[test]
+    fn records_that_were_trimmed_later_are_judged_like_others() {
         let mut history = read(Began::Horizon, 0, 4);
-        history.records().drain(0..2);
-        fails(check, NAME, &history, "its record 1 should be");
-        history.trimmed = true;
+        (0..5).for_each(|index| history.trim(index, 2_000));
         passes(check, NAME, &history);
-        history.readings[0].records.remove(2);
-        fails(check, NAME, &history, "its record 3 should be");
+        history.readings[0].records.remove(1);
+        fails(check, NAME, &history, "its record 2 should be");
     }
 }

@@ -41,9 +41,7 @@ pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
 /// Why a refusal is wrong; `None`: it may be right.
 fn wrong(history: &History, refusal: &Refusal) -> Option<String> {
     let table = history.tables.get(refusal.table)?;
-    if table.deleted {
-        return None;
-    }
+
     let Some(arn) = &refusal.arn else { return Some("the table is there".to_owned()) };
     let stream = table.streams.iter().find(|stream| stream.arn == *arn)?;
     let now_ms = EPOCH_MS + refusal.answered / 1_000;
@@ -136,12 +134,5 @@ mod tests {
         passes(check, NAME, &history);
         history.refusals[0].age = Age::Oldest;
         fails(check, NAME, &history, "the oldest there is");
-    }
-
-    #[test]
-    fn deleted_tables_are_not_judged() {
-        let mut history = refused(Reason::Missing, None);
-        history.tables[0].deleted = true;
-        passes(check, NAME, &history);
     }
 }

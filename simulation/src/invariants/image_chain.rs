@@ -19,7 +19,7 @@ pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
     judge("image_chain", marks, |judged| {
         for (number, table) in history.tables.iter().enumerate() {
             for stream in &table.streams {
-                let complete = chain::from_the_start(history, stream);
+                let complete = chain::from_the_start(stream);
                 for (key, chain) in chain::of(history, number, stream) {
                     *judged += chain.len() as u64;
                     judge_chain(stream, &chain, complete).map_err(|why| told(stream, &key, &why))?;

@@ -106,10 +106,8 @@ fn events<'a>(history: &'a History, key: &Key, operations: &[&'a Operation]) -> 
     // Trying the event that ended first is nearly always right.
     events.sort_by_key(|event| (event.over, event.begun));
     let table = &history.tables[key.table];
-    if !table.deleted {
-        let effect = Effect::Found(table.items.get(key));
-        events.push(Event { begun: NEVER, over: NEVER, optional: false, operation: None, effect });
-    }
+    let effect = Effect::Found(table.items.get(key));
+    events.push(Event { begun: NEVER, over: NEVER, optional: false, operation: None, effect });
     Some(events)
 }
 

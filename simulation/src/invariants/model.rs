@@ -380,7 +380,10 @@ impl Model {
                             began,
                             records: (from..to).map(seen).collect(),
                             empties: vec![empty],
-                            ended: to == shard.records.len() && shard.ending.is_some() && self.dice.one_in(2),
+                            ended: (to == shard.records.len()
+                                && shard.ending.is_some()
+                                && self.dice.one_in(2))
+                            .then_some(asked),
                         });
                     }
                 }

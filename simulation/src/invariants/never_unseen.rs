@@ -1,16 +1,11 @@
-//! A record that a reader has seen neither disappears nor changes: later readers find the same record at the same
-//! position.
+//! What a reader sees is a committed record, exactly as the oracle has it. So a record that was seen is never taken back,
+//! and never changes.
 //!
 //! Readers never pass the applied position, and applied entries are committed, which no election undoes (Ongaro &
 //! Ousterhout 2014, "In search of an understandable consensus algorithm", leader completeness). From AWS, "DynamoDB
 //! Streams record": the event id is the same whenever a record is read.
-//!
-//! Trimmed records may be missing, and so may all records of a deleted table's streams. But two readers that saw such a
-//! record must have seen the same.
 
 use std::collections::BTreeMap;
-
-use watertable_client::{Record, SequenceNumber};
 
 use super::judge;
 use crate::{
@@ -18,57 +13,33 @@ use crate::{
     verdict::{Marks, Violation},
 };
 
-type Place<'a> = (&'a str, &'a str, &'a SequenceNumber);
-
 /// Judges a run.
 pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
     judge("never_unseen", marks, |judged| {
-        let mut known = BTreeMap::<Place, (&Record, String)>::new();
-        // The first record left in each shard: older ones may have been trimmed. `None`: no record is left.
-        let mut floors = BTreeMap::<(&str, &str), Option<&SequenceNumber>>::new();
-        let mut deleted = Vec::new();
-        for table in &history.tables {
-            for stream in &table.streams {
-                if table.deleted {
-                    deleted.push(stream.arn.as_str());
-                }
-                for shard in &stream.shards {
-                    let first = shard.records.first().map(|record| &record.sequence_number);
-                    floors.insert((&stream.arn, &shard.id), first);
-                    for record in &shard.records {
-                        known.insert(
-                            (&stream.arn, &shard.id, &record.sequence_number),
-                            (record, "in the end".to_owned()),
-                        );
-                    }
-                }
+        let mut committed = BTreeMap::new();
+        for stream in history.tables.iter().flat_map(|table| &table.streams) {
+            for shard in &stream.shards {
+                committed.extend(
+                    shard.records.iter().map(|it| ((&stream.arn, &shard.id, &it.sequence_number), it)),
+                );
             }
         }
         for reading in &history.readings {
-            let (arn, shard) = (reading.arn.as_str(), reading.shard.as_str());
-            let floor = floors.get(&(arn, shard)).copied().flatten();
             for (time, record) in &reading.records {
                 *judged += 1;
-                let place = (arn, shard, &record.sequence_number);
-                let told = || {
-                    format!(
-                        "reader {} saw in shard {shard} of {arn} at {}: {}",
-                        reading.reader,
-                        show::time(*time),
-                        show::record(record)
-                    )
+                let why = match committed.get(&(&reading.arn, &reading.shard, &record.sequence_number)) {
+                    Some(other) if *other == record => continue,
+                    Some(other) => format!("what was committed is {}", show::record(other)),
+                    None => "it was never committed".to_owned(),
                 };
-                if let Some((other, by)) = known.get(&place) {
-                    if record != *other {
-                        return Err(format!("{}; {by} it is {}", told(), show::record(other)));
-                    }
-                    continue;
-                }
-                let trimmed = history.trimmed && floor.is_none_or(|floor| record.sequence_number < *floor);
-                if !trimmed && !deleted.contains(&arn) {
-                    return Err(format!("{}; in the end it is not there", told()));
-                }
-                known.insert(place, (record, format!("to reader {}", reading.reader)));
+                return Err(format!(
+                    "reader {} saw in shard {} of {} at {}: {}; {why}",
+                    reading.reader,
+                    reading.shard,
+                    reading.arn,
+                    show::time(*time),
+                    show::record(record)
+                ));
             }
         }
         Ok(())
@@ -77,6 +48,8 @@ pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
 
 #[cfg(test)]
 mod tests {
+    use watertable_client::Record;
+
     use super::super::sample::{BOTH, fails, history, item, passes};
     use super::*;
     use crate::history::Began;
@@ -92,24 +65,15 @@ mod tests {
     }
 
     #[test]
-    fn what_stays_passes() {
+    fn what_was_committed_passes() {
         passes(check, NAME, &good());
     }
 
     #[test]
-    fn a_record_that_is_gone_is_reported() {
+    fn a_record_that_was_not_committed_is_reported() {
         let mut history = good();
-        history.records().remove(1);
-        fails(check, NAME, &history, "in the end it is not there");
-        history.trimmed = true;
-        fails(check, NAME, &history, "in the end it is not there");
         history.records().remove(0);
-        passes(check, NAME, &history);
-        let mut shards = good();
-        shards.tables[0].streams[0].shards.clear();
-        fails(check, NAME, &shards, "in the end it is not there");
-        shards.tables[0].deleted = true;
-        passes(check, NAME, &shards);
+        fails(check, NAME, &history, "it was never committed");
     }
 
     #[test]
@@ -124,12 +88,7 @@ mod tests {
         for change in changes {
             let mut history = good();
             change(&mut history.records()[1]);
-            fails(check, NAME, &history, "in the end it is");
+            fails(check, NAME, &history, "what was committed is");
         }
-        let mut readers = good();
-        readers.readings[0].records[0].1.created_ms += 1;
-        readers.tables[0].deleted = true;
-        readers.records().clear();
-        fails(check, NAME, &readers, "to reader 0 it is");
     }
 }

@@ -215,7 +215,7 @@ impl Run<'_> {
                     .map_err(|why| format!("{} showed an item: {why}", show::operation(operation)))?;
             }
         }
-        for table in self.history.tables.iter().filter(|table| !table.deleted) {
+        for table in &self.history.tables {
             for (key, item) in &table.items {
                 *judged += 1;
                 self.item(key, item, NEVER).map_err(|why| {

@@ -166,6 +166,13 @@ impl Observer {
         {
             marks.hit("path: a shard rolled over");
         }
+        if states().any(|state| state.items_at.is_some_and(|at| at.term > 0)) {
+            marks.hit("path: a replica got a snapshot");
+        }
+        let catalog = world.machines.iter().find_map(|machine| Some(machine.node()?.catalog()));
+        if catalog.is_some_and(|catalog| catalog.partitions.values().any(Partition::is_split_complete)) {
+            marks.hit("path: a split was complete");
+        }
         self.last = look;
         self.raft.look(world, &self.last, marks)
     }

@@ -43,9 +43,8 @@ pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
         for (number, table) in history.tables.iter().enumerate() {
             for stream in &table.streams {
                 let images = chain::shows_new(stream.view_type) || chain::shows_old(stream.view_type);
-                let whole = chain::from_the_start(history, stream)
-                    && chain::to_the_end(history, number, stream)
-                    && table.streams.len() == 1;
+                let whole =
+                    chain::from_the_start(stream) && chain::to_the_end(stream) && table.streams.len() == 1;
                 if !images {
                     continue;
                 }

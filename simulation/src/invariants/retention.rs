@@ -7,6 +7,8 @@
 //! offsets all the time.
 //!
 //! Records stay longer only while trimming is held up. That is judged only after a long time without faults.
+//!
+//! Both bounds are judged twice: for every record, by the oracle; and for what readers found, who may have asked any replica.
 
 use std::{collections::BTreeMap, ops::Bound};
 
@@ -14,7 +16,7 @@ use watertable_client::SequenceNumber;
 
 use super::judge;
 use crate::{
-    history::{EPOCH_MS, Found, Glance, History, Micros, NEVER, Place, show, written_by},
+    history::{EPOCH_MS, Found, Glance, History, Lifetime, Micros, NEVER, Place, show, written_by},
     verdict::{Marks, Violation},
 };
 
@@ -26,11 +28,15 @@ const LOOK_MAX: Micros = 300_000_000;
 /// reaches all replicas with the next heartbeat.
 const LATE: Micros = 60_000_000;
 
-/// A record that a reader saw: the earliest time it can have been made, and when it was first seen.
+/// How much longer a table with a trigger keeps its records: a twentieth of its retention, and at most this.
+const GRACE_MAX: Micros = 2 * 3_600_000_000;
+
+/// A record: the earliest time it can have been made, and when it was first seen by a reader.
 #[derive(Clone, Copy)]
 struct Known {
     made: Micros,
     seen: Micros,
+    lifetime: Lifetime,
 }
 
 type Records = BTreeMap<SequenceNumber, Known>;
@@ -40,19 +46,26 @@ pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
     let known = known(history);
     let (mut refused, mut overdue) = (0, 0);
     let verdict = judge("retention", marks, |judged| {
-        for glance in &history.glances {
-            let table = history
-                .tables
-                .iter()
-                .find(|table| !table.deleted && table.streams.iter().any(|stream| stream.arn == glance.arn));
-            let Some(table) = table else { continue };
-            let nothing = Records::new();
-            let records = known.get(&(glance.arn.as_str(), glance.shard.as_str())).unwrap_or(&nothing);
+        for (number, table) in history.tables.iter().enumerate() {
             let retention = if table.retention_ms == 0 { NEVER } else { table.retention_ms * 1_000 };
-            *judged += early(history, glance, records, retention)?;
-            let is_place = matches!(&glance.place, Place::At(_) | Place::After(_));
-            refused += u64::from(is_place && matches!(&glance.found, Found::Gone));
-            overdue += late(history, glance, records, retention)?;
+            let has_trigger = history.receivers.iter().any(|it| it.is_function && it.table == number);
+            let longest =
+                retention.saturating_add(if has_trigger { (retention / 20).min(GRACE_MAX) } else { 0 });
+            let is_mine = |arn: &str| table.streams.iter().any(|stream| stream.arn == arn);
+            for ((_, shard), records) in known.iter().filter(|((arn, _), _)| is_mine(arn)) {
+                for (number, known) in records {
+                    let judged_too = lived(history, known, retention, longest);
+                    *judged += judged_too.map_err(|why| format!("record {number} of shard {shard} {why}"))?;
+                }
+            }
+            for glance in history.glances.iter().filter(|glance| is_mine(&glance.arn)) {
+                let nothing = Records::new();
+                let records = known.get(&(glance.arn.as_str(), glance.shard.as_str())).unwrap_or(&nothing);
+                *judged += early(history, glance, records, retention)?;
+                let is_place = matches!(&glance.place, Place::At(_) | Place::After(_));
+                refused += u64::from(is_place && matches!(&glance.found, Found::Gone));
+                overdue += late(history, glance, records, longest)?;
+            }
         }
         Ok(())
     });
@@ -65,21 +78,64 @@ fn known(history: &History) -> BTreeMap<(&str, &str), Records> {
     let begun: BTreeMap<u64, Micros> =
         history.operations.iter().map(|operation| (operation.number, operation.begun)).collect();
     let mut known: BTreeMap<(&str, &str), Records> = BTreeMap::new();
+    for stream in history.tables.iter().flat_map(|table| &table.streams) {
+        for shard in &stream.shards {
+            let records = known.entry((&stream.arn, &shard.id)).or_default();
+            for record in &shard.records {
+                let author = record.new_image.as_ref().and_then(written_by);
+                let lifetime = history.lifetime(record);
+                // A record that does not name its write has at least a creation time, by some node's clock.
+                let made = author.and_then(|author| begun.get(&author).copied()).unwrap_or_else(|| {
+                    let created = record.created_ms.saturating_sub(EPOCH_MS) * 1_000;
+                    created.saturating_sub(history.clocks_ran).min(lifetime.committed)
+                });
+                records.insert(record.sequence_number.clone(), Known { made, seen: NEVER, lifetime });
+            }
+        }
+    }
     for reading in &history.readings {
         let records = known.entry((&reading.arn, &reading.shard)).or_default();
         for (seen, record) in &reading.records {
-            let author = record.new_image.as_ref().and_then(written_by);
-            // A record that does not name its write has at least a creation time, by some node's clock.
-            let made = author.and_then(|author| begun.get(&author).copied()).unwrap_or_else(|| {
-                let created = record.created_ms.saturating_sub(EPOCH_MS) * 1_000;
-                created.saturating_sub(history.clocks_ran)
-            });
-            let known = Known { made, seen: *seen };
-            let first = records.entry(record.sequence_number.clone()).or_insert(known);
-            first.seen = first.seen.min(*seen);
+            records.entry(record.sequence_number.clone()).and_modify(|it| it.seen = it.seen.min(*seen));
         }
     }
     known
+}
+
+/// The earliest time at which a record may be trimmed.
+fn earliest(history: &History, known: &Known, retention: Micros) -> Micros {
+    let excused = 2 * history.clocks_set + CLOCKS;
+    if retention == NEVER { NEVER } else { (known.made + retention).saturating_sub(excused) }
+}
+
+/// How long trimming may take once a record is due.
+fn delay_max(history: &History, retention: Micros) -> Micros {
+    (retention / 20).clamp(1_000_000, LOOK_MAX) + LATE + 2 * history.clocks_set + history.clocks_ran
+}
+
+/// Whether there was no fault in a period, nor so shortly before it that trimming may still be held up.
+fn is_calm(history: &History, (since, until): (Micros, Micros), delay_max: Micros) -> bool {
+    history.disturbed.iter().all(|(from, to)| *to < since.saturating_sub(3 * delay_max) || *from > until)
+}
+
+/// Checks when a record was trimmed, by the oracle. Returns the number of bounds judged.
+fn lived(history: &History, known: &Known, retention: Micros, longest: Micros) -> Result<u64, String> {
+    let Lifetime { committed, trimmed } = known.lifetime;
+    let kept = || {
+        format!("was committed at {}, and is to be kept for {}", show::time(committed), show::time(retention))
+    };
+    if trimmed < earliest(history, known, retention) {
+        return Err(format!("{}, but was trimmed at {}", kept(), show::time(trimmed)));
+    }
+    let delay_max = delay_max(history, longest);
+    // The last moment at which it was there.
+    let last = trimmed.min(history.ended);
+    let due = committed.saturating_add(longest).saturating_add(delay_max);
+    let mut moments = history.disturbed.iter().map(|(_, until)| until + 3 * delay_max + 1).chain([due]);
+    if let Some(at) = moments.find(|at| (due..last).contains(at) && is_calm(history, (*at, *at), delay_max)) {
+        return Err(format!("{}, but was still there at {}", kept(), show::time(at)));
+    }
+    Ok(u64::from(trimmed != NEVER))
 }
 
 /// Checks that records missing from a glance were old enough to be trimmed, and that none was skipped silently. Returns
@@ -113,10 +169,8 @@ fn early(history: &History, glance: &Glance, records: &Records, retention: Micro
             return Ok(1);
         }
     };
-    let excused = 2 * history.clocks_set + CLOCKS;
     for (number, known) in &missing {
-        let due = known.made.saturating_add(retention).saturating_sub(excused);
-        if retention == NEVER || glance.answered < due {
+        if glance.answered < earliest(history, known, retention) {
             return Err(format!(
                 "{glance:?} did not show record {}, made at {} and to be kept for {}",
                 number,
@@ -132,21 +186,15 @@ fn early(history: &History, glance: &Glance, records: &Records, retention: Micro
 fn late(history: &History, glance: &Glance, records: &Records, retention: Micros) -> Result<u64, String> {
     let Found::Page(Some(first)) = &glance.found else { return Ok(0) };
     let Some(known) = records.get(first).filter(|_| retention != NEVER) else { return Ok(0) };
-    let look = (retention / 20).clamp(1_000_000, LOOK_MAX);
-    let bound = look + LATE + 2 * history.clocks_set + history.clocks_ran;
-    let calm_since = glance.asked.saturating_sub(3 * bound);
-    let is_calm =
-        history.disturbed.iter().all(|(from, until)| *until < calm_since || *from > glance.answered);
-    if !is_calm {
+    let delay_max = delay_max(history, retention);
+    if !is_calm(history, (glance.asked, glance.answered), delay_max) {
         return Ok(0);
     }
-    // The replicas of a split partition rest, and are started for trimming at most 20 times.
-    let rest = if history.split_shards.contains(&glance.shard) { retention / 20 } else { 0 };
-    if glance.asked > known.seen.saturating_add(retention).saturating_add(bound + rest) {
+    if glance.asked > known.lifetime.committed + retention + delay_max {
         return Err(format!(
-            "{glance:?} shows record {}, which was seen at {} already, and is to be kept for {}",
+            "{glance:?} shows record {}, which was committed at {}, and is to be kept for {}",
             first,
-            show::time(known.seen),
+            show::time(known.lifetime.committed),
             show::time(retention)
         ));
     }
@@ -156,7 +204,10 @@ fn late(history: &History, glance: &Glance, records: &Records, retention: Micros
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{history::Began, invariants::sample};
+    use crate::{
+        history::{Began, Receiver},
+        invariants::sample,
+    };
 
     const SECOND: Micros = 1_000_000;
 
@@ -231,12 +282,25 @@ mod tests {
     }
 
     #[test]
-    fn a_split_partition_may_trim_a_twentieth_later() {
-        let shown = |second| history(vec![(Place::Horizon, Found::Page(Some(number(1))), second * SECOND)]);
-        let split = |second| History { split_shards: ["s0".to_owned()].into(), ..shown(second) };
-        check(&shown(1_150), &mut Marks::default()).expect_err("it has not split");
-        check(&split(1_150), &mut Marks::default()).expect("it rests");
-        check(&split(1_170), &mut Marks::default()).expect_err("it has rested too long");
+    fn every_record_goes_in_its_time_though_nobody_looks() {
+        let verdict = |second: Micros, change: fn(&mut History)| {
+            let mut history = History { ended: 2_000 * SECOND, ..history(Vec::new()) };
+            history.records().pop();
+            history.trim(0, second.saturating_mul(SECOND));
+            change(&mut history);
+            check(&history, &mut Marks::default()).map_err(|violation| violation.what)
+        };
+        assert_eq!(verdict(1_100, |_| {}), Ok(()));
+        assert!(verdict(990, |_| {}).expect_err("too early").contains("but was trimmed at"));
+        for second in [1_150, NEVER] {
+            assert!(verdict(second, |_| {}).expect_err("too late").contains("but was still there"));
+        }
+        let with_trigger: fn(&mut History) =
+            |history| history.receivers.push(Receiver { is_function: true, ..Receiver::default() });
+        assert_eq!(verdict(1_150, with_trigger), Ok(()));
+        let with_fault: fn(&mut History) = |history| history.disturbed.push((900 * SECOND, 1_200 * SECOND));
+        assert_eq!(verdict(1_400, with_fault), Ok(()));
+        assert!(verdict(1_600, with_fault).is_err(), "the fault is long over");
     }
 
     #[test]

@@ -7,8 +7,8 @@ use watertable_core::model::{AttributeValue, Item, KeyAttribute, KeySchema, KeyT
 
 use crate::{
     history::{
-        Began, Call, Change, Condition, History, Key, Micros, NEVER, Operation, Reading, ShardStory,
-        StreamStory, TableStory, WriteOutcome, name,
+        Began, Call, Change, Condition, History, Key, Lifetime, Micros, NEVER, Operation, Reading,
+        ShardStory, StreamStory, TableStory, WriteOutcome, name,
     },
     verdict::{Marks, Violation},
 };
@@ -51,7 +51,7 @@ pub fn stream(view_type: StreamViewType) -> StreamStory {
 }
 
 pub fn table(streams: Vec<StreamStory>) -> TableStory {
-    TableStory { schema: schema(false), streams, items: BTreeMap::new(), retention_ms: 0, deleted: false }
+    TableStory { schema: schema(false), streams, items: BTreeMap::new(), retention_ms: 0 }
 }
 
 /// A history of an empty table with a stream of this view type.
@@ -134,12 +134,19 @@ impl History {
         self.tables[0].items = before.map(|item| (KEY, item)).into_iter().collect();
     }
 
+    /// Has the shard's record at this index trimmed at a time.
+    pub fn trim(&mut self, index: usize, trimmed: Micros) {
+        let record = self.records()[index].clone();
+        let lifetime = Lifetime { trimmed, ..self.lifetime(&record) };
+        self.lifetimes.insert(record.event_id, lifetime);
+    }
+
     /// Adds a reading that saw the shard's records `from..to`.
     pub fn reading(&mut self, began: Began, from: usize, to: usize) -> &mut Reading {
         let records = self.records()[from..to].iter().map(|record| (1_000, record.clone())).collect();
         let (arn, shard) = ("a0".to_owned(), "s0".to_owned());
         let empties = Vec::new();
-        self.readings.push(Reading { reader: 0, arn, shard, began, records, empties, ended: false });
+        self.readings.push(Reading { reader: 0, arn, shard, began, records, empties, ended: None });
         self.readings.last_mut().expect("one was added")
     }
 }

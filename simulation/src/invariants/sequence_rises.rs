@@ -87,7 +87,7 @@ fn bounds(shard: &ShardStory) -> String {
     format!("[{}, {ending}]", shard.starting)
 }
 
-/// Checks a shard's range, and that it lies above its parent's. A missing parent was trimmed.
+/// Checks a shard's range, and that it lies above its parent's.
 fn range(stream: &StreamStory, shard: &ShardStory) -> Result<(), String> {
     if shard.ending.as_ref().is_some_and(|ending| *ending < shard.starting) {
         return Err(format!("it ends before it starts: {}", bounds(shard)));

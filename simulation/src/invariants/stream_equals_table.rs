@@ -19,7 +19,7 @@ use crate::{
 pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
     judge("stream_equals_table", marks, |judged| {
         for (number, table) in history.tables.iter().enumerate() {
-            let streams = table.streams.iter().filter(|stream| chain::to_the_end(history, number, stream));
+            let streams = table.streams.iter().filter(|stream| chain::to_the_end(stream));
             for stream in streams {
                 let chains = chain::of(history, number, stream);
                 for (key, chain) in &chains {
@@ -41,7 +41,7 @@ pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
                         ));
                     }
                 }
-                if !chain::from_the_start(history, stream) {
+                if !chain::from_the_start(stream) {
                     continue;
                 }
                 for (key, item) in &table.items {
@@ -108,12 +108,9 @@ mod tests {
     }
 
     #[test]
-    fn what_ended_early_or_was_deleted_is_not_judged() {
+    fn what_ended_early_is_not_judged() {
         let mut history = good(BOTH);
         history.records().pop();
-        history.tables[0].deleted = true;
-        assert!(check(&history, &mut Marks::default()).is_ok());
-        history.tables[0].deleted = false;
         history.tables[0].streams[0].off = (50, 60);
         assert!(check(&history, &mut Marks::default()).is_ok());
     }

@@ -96,10 +96,8 @@ fn gather(history: &History) -> (Sightings<'_>, BTreeMap<(Key, u64), Vec<&Record
                 }
             }
         }
-        if !table.deleted {
-            for (key, item) in &table.items {
-                see(*key, item, Seen::InTheEnd);
-            }
+        for (key, item) in &table.items {
+            see(*key, item, Seen::InTheEnd);
         }
     }
     for operation in &history.operations {

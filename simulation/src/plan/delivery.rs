@@ -35,6 +35,9 @@ pub struct FunctionPlan {
     /// How many calls may run at once over all shards; `None`: any number.
     #[serde(default)]
     pub concurrency: Option<i32>,
+    /// Longest time for which its trigger is paused, ms; 0: it never is.
+    #[serde(default)]
+    pub absence_ms: u64,
 }
 
 impl Plan {
@@ -59,7 +62,12 @@ impl Plan {
             for consumer in 0..consumers {
                 for _ in 0..random.between(1, 3) {
                     let credit = *random.pick(&[1, 10, 1_000]);
-                    let role = Role::Member { consumer, credit, pace_ms: *random.pick(&[0, 10, 200]) };
+                    let role = Role::Member {
+                        consumer,
+                        credit,
+                        pace_ms: *random.pick(&[0, 10, 200]),
+                        absence_ms: 0,
+                    };
                     actors.push(Actor { seed: random.next(), table, role });
                 }
             }
@@ -89,7 +97,7 @@ impl FunctionPlan {
         !self.bisects && self.habits == Habits::Fails
     }
 
-    fn any(random: &mut Random) -> Self {
+    pub(super) fn any(random: &mut Random) -> Self {
         let batch_size = *random.pick(&[1, 3, 10, 100]);
         Self {
             batch_size,
@@ -101,6 +109,7 @@ impl FunctionPlan {
             timeout_ms: *random.pick(&[200, 1_000, 4_000]),
             // Smaller batches would take longer than the run waits.
             concurrency: random.pick(&[None, Some(1), Some(3)]).filter(|_| batch_size == 100),
+            absence_ms: 0,
         }
     }
 }

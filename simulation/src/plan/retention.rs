@@ -2,7 +2,7 @@
 //!
 //! Heartbeats, elections, the network and the clients are slow, so that most of the time there is little to simulate.
 
-use super::{Actor, Fault, FaultKind, Habit, Plan, Role, Scenario, TablePlan, View};
+use super::{Actor, ArchivePlan, Fault, FaultKind, Habit, Plan, Role, Scenario, TablePlan, View};
 use crate::entropy::Random;
 
 const MINUTE_MS: u64 = 60_000;
@@ -35,13 +35,28 @@ impl Plan {
             shares_clients: false,
             replace_after_ms: 0,
             rollover_ms: 0,
-            archive: None,
+            archive: archive(seed),
             move_rate: 0,
             faults: faults(&mut random, nodes, faults_ms),
             tables,
             actors,
         }
     }
+
+    /// Has shards roll over as they do by default.
+    pub(super) fn with_usual_rollovers(self) -> Self {
+        Self { rollover_ms: 4 * HOUR_MS, ..self }
+    }
+}
+
+/// In some runs, the older records of streams are in the archive.
+fn archive(seed: u64) -> Option<ArchivePlan> {
+    let mut random = Random::new(seed, "long streams");
+    let plan = ArchivePlan {
+        interval_ms: 10 * MINUTE_MS,
+        local_retention_ms: Some(random.between(2, 12) * HOUR_MS),
+    };
+    random.percent(30).then_some(plan)
 }
 
 fn table(random: &mut Random, at: u64) -> TablePlan {

@@ -7,17 +7,19 @@ use serde::Serialize;
 use crate::{plan::Scenario, verdict::Marks};
 
 /// Marks that must be hit over many seeds.
-pub fn marks_required(scenario: Scenario) -> &'static [&'static str] {
+pub fn marks_required(scenario: Scenario) -> Vec<&'static str> {
     match scenario {
-        Scenario::Short | Scenario::Trimming => SHORT,
+        Scenario::Short => SHORT,
+        Scenario::Trimming => return [SHORT, TRIMMED_STREAMS].concat(),
         Scenario::Delivery => DELIVERY,
         Scenario::Service => SERVICE,
         Scenario::Transactions => TRANSACTIONS,
         Scenario::Archive => ARCHIVE,
         Scenario::Leaders => LEADERS,
         Scenario::Races => RACES,
-        Scenario::Retention => RETENTION,
+        Scenario::Retention => return [RETENTION, TRIMMED_STREAMS].concat(),
     }
+    .to_vec()
 }
 
 const SHORT: &[&str] = &[
@@ -85,6 +87,24 @@ const SHORT: &[&str] = &[
     "path: an index was deleted",
     "path: a transfer was done",
     "path: an item had expired",
+];
+
+/// What the scenarios need that trim streams while they are read.
+const TRIMMED_STREAMS: &[&str] = &[
+    "invariant: complete",
+    "invariant: delivered",
+    "invariant: lag",
+    "invariant: order_per_key",
+    "invariant: resumed",
+    "invariant: retention",
+    "invariant: trimmed_in_order",
+    "path: a consumer met the trim horizon",
+    "path: a consumer was at risk",
+    "path: a replica got a snapshot",
+    "path: a shard rolled over",
+    "path: a split was complete",
+    "path: a subscriber met the trim horizon",
+    "path: a trigger met the trim horizon",
 ];
 
 const DELIVERY: &[&str] = &[
@@ -187,7 +207,9 @@ const RETENTION: &[&str] = &[
     "invariant: monotonic",
     "invariant: replicas_equal",
     "invariant: retention",
+    "path: a replica rested",
     "path: a trimmed place was refused",
+    "path: records were read from the archive",
     "path: an iterator had expired",
     "path: what was still there was judged to be young enough",
 ];

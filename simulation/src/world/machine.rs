@@ -18,6 +18,7 @@ use watertable_core::{
         format,
         id::{GroupId, NodeId},
     },
+    partition::Observer,
 };
 use watertable_engine::node::{self, ArchiveKeys, ArchiveSettings, Node, Settings};
 use watertable_log::{Crash, MemoryFiles, Writing};
@@ -150,6 +151,7 @@ pub struct Machine {
     asked: Notify,
     random: Arc<AtomicU64>,
     settings: Settings,
+    observer: Observer,
 }
 
 /// The name of a machine. Machines are numbered from 0.
@@ -164,7 +166,7 @@ pub fn address(number: usize) -> String {
 
 impl Machine {
     /// Creates a machine with an empty disk.
-    pub fn new(plan: &Plan, number: usize, store: Store) -> Self {
+    pub fn new(plan: &Plan, number: usize, store: Store, observer: Observer) -> Self {
         let settings = Settings {
             listen: address(number),
             advertise: None,
@@ -218,6 +220,7 @@ impl Machine {
             random: Arc::new(AtomicU64::new(random.next())),
             is_old: AtomicBool::new(plan.upgrades && number < plan.nodes),
             settings,
+            observer,
         }
     }
 
@@ -283,6 +286,7 @@ impl Machine {
             is_clock_synchronised: Arc::new(|| false),
             connections_max: 1000,
             blocking: Arc::new(|work| work()),
+            observer: Some(self.observer.clone()),
         }
     }
 

@@ -66,6 +66,7 @@ mod error;
 mod evaluate;
 mod expiry;
 mod index;
+mod observer;
 mod overlay;
 mod range;
 mod read;
@@ -92,6 +93,7 @@ pub use expiry::{backfill_expiry, expired_item, stale_expiry_keys};
 pub use index::{
     HistoryStart, IndexFeedBatch, IndexSize, IndexState, are_too_large, check_put, index_entries,
 };
+pub use observer::{CommittedEntry, Observer};
 pub use overlay::Overlay;
 pub use range::{
     KeyRange, LOCAL_INDEXES_MAX, Space, StartKeyError, all_ranges, check_start, index_range, item_key,

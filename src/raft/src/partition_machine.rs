@@ -111,6 +111,7 @@ pub struct PartitionMachine {
     writes: Vec<(Bytes, Option<Bytes>)>,
     /// Where the next snapshot is presented and the log is trimmed. Set by the trimmer.
     floor: Option<Position>,
+    observer: Option<partition::Observer>,
 }
 
 impl PartitionMachine {
@@ -145,9 +146,15 @@ impl PartitionMachine {
             readers,
             writes: Vec::new(),
             floor: None,
+            observer: None,
         };
         machine.set_lane();
         Ok(machine)
+    }
+
+    /// Has an observer see the entries that are applied from now on.
+    pub fn set_observer(&mut self, observer: Option<partition::Observer>) {
+        self.observer = observer;
     }
 
     /// Watches the state of the partition.
@@ -294,6 +301,16 @@ impl StateMachine for PartitionMachine {
             }
             Payload::Proposal(bytes) => Some(entry::Entry::decode(bytes).map_err(corrupt)?),
         };
+        if let Some(observer) = &self.observer {
+            let Self { group, table, range, .. } = *self;
+            observer(partition::CommittedEntry {
+                group,
+                table,
+                range,
+                index: at.index,
+                entry: entry.as_ref(),
+            });
+        }
         let Persisted { state, readers, .. } = &mut self.persisted;
         let applied = state.apply(at, entry, &mut self.writes, &mut self.calls.lock(), readers);
         match applied.map_err(corrupt)? {

@@ -14,6 +14,7 @@ use futures::{
     stream::{self, BoxStream},
 };
 use tokio::net::TcpListener;
+use watertable_core::partition::Observer;
 use watertable_encryption::Encryption;
 use watertable_log::{Files, MemoryFiles, StdFiles, Writing};
 use watertable_platform as platform;
@@ -75,6 +76,8 @@ pub struct Environment {
     pub connections_max: usize,
     /// Runs blocking work: on a worker thread; inline in simulation.
     pub blocking: Arc<dyn Fn(Work) + Send + Sync>,
+    /// Sees every entry that a replica of a partition applies. Only the simulator has one.
+    pub observer: Option<Observer>,
 }
 
 impl Environment {
@@ -100,6 +103,7 @@ impl Environment {
                 .unwrap_or(usize::MAX)
                 .min(CONNECTIONS_MAX),
             blocking: Arc::new(spawn_blocking),
+            observer: None,
         }
     }
 

@@ -129,6 +129,7 @@ fn shard_out(shard: ConsumerShardDescription) -> v1::ConsumerShard {
         phase: phase.into(),
         sequence_number: shard.number.map(|number| number.to_string()),
         lag_millis: shard.lag_ms,
+        gap: false,
     }
 }
 
@@ -148,6 +149,7 @@ fn consumer_out(consumer: ConsumerDescription) -> v1::Consumer {
         shards: consumer.shards.into_iter().map(shard_out).collect(),
         lag_millis: consumer.lag_ms,
         at_risk: consumer.at_risk,
+        gap: false,
         position: consumer.position,
     }
 }

@@ -45,6 +45,7 @@ pub(super) async fn start_replica(
     let is_preferred_leader = is_first_leader && !log_store.has_voted() && !log_store.is_empty();
     let Partition { table, range, .. } = *partition;
     let mut machine = PartitionMachine::open(group, table, range, shared.items.clone(), shared.log.clone())?;
+    machine.set_observer(shared.environment.observer.clone());
     let view = PartitionView {
         format: partition.format,
         table,

@@ -1,0 +1,85 @@
+//! The life of records, and what readers that follow whole streams were told.
+
+use watertable_client::{Record, SequenceNumber};
+
+use super::{Began, History, Key, Micros, NEVER, ShardStory};
+
+/// When a record came and went, by the oracle.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Lifetime {
+    /// When the first replica applied it.
+    pub committed: Micros,
+    /// When the first replica trimmed it; `NEVER`: none has.
+    pub trimmed: Micros,
+}
+
+/// A stream as the cluster showed it once the faults were over.
+#[derive(Clone, Debug)]
+pub struct Listing {
+    /// Its ARN.
+    pub arn: String,
+    /// When it had been read.
+    pub read: Micros,
+    /// Its shards, each read from its trim horizon.
+    pub shards: Vec<ShardStory>,
+}
+
+/// What a program got that followed a whole stream from one start. It stopped now and then, and resumed from what it had saved.
+#[derive(Clone, Debug)]
+pub struct Session {
+    /// The reader's number in the plan.
+    pub reader: u32,
+
+    /// The stream's ARN.
+    pub arn: String,
+    /// Where it began: at the trim horizon, the newest record, or a time.
+    pub began: Began,
+    /// When it first asked.
+    pub asked: Micros,
+    /// What it was told, and when.
+    pub events: Vec<(Micros, SessionEvent)>,
+}
+
+/// What the reader of a [`Session`] was told.
+#[derive(Clone, Debug)]
+pub enum SessionEvent {
+    /// It got a record.
+    Record(Key, SequenceNumber),
+    /// Every shard has said that it has no more records.
+    CaughtUp {
+        /// When the reader subscribed this time.
+        asked: Micros,
+        /// By when the meaning of its start was fixed in every shard.
+        fixed: Micros,
+    },
+    /// A subscription was refused, because records were trimmed. Nothing follows.
+    Gap,
+}
+
+/// What the cluster said about the progress of a function or a consumer.
+#[derive(Clone, Copy, Debug)]
+pub struct LagReport {
+    /// When it was asked.
+    pub asked: Micros,
+    /// When it responded.
+    pub answered: Micros,
+    /// The age of the oldest record that is still due, ms; `None`: it said that it does not know.
+    pub lag_ms: Option<u64>,
+    /// Whether a consumer is at risk; `None` for a function.
+    pub is_at_risk: Option<bool>,
+    /// Whether it said that records are lost.
+    pub has_lost: bool,
+}
+
+impl History {
+    /// When a record came and went. One that the oracle has not dated was always there.
+    pub fn lifetime(&self, record: &Record) -> Lifetime {
+        self.lifetimes.get(&record.event_id).copied().unwrap_or(Lifetime { committed: 0, trimmed: NEVER })
+    }
+
+    /// Whether a record had been trimmed at a time.
+    pub fn is_trimmed(&self, record: &Record, at: Micros) -> bool {
+        let trimmed = self.lifetime(record).trimmed;
+        trimmed != NEVER && trimmed <= at
+    }
+}

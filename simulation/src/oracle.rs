@@ -1,0 +1,327 @@
+//! What really happened: every change that was committed while a stream was on, whatever was trimmed or deleted later.
+//!
+//! The oracle sees each entry when the first replica applies it, as TigerBeetle's state checker does. It works out the
+//! shards and their lineage by itself, and asks no node for them. The invariants hold its records against what the
+//! clients were told.
+
+use std::collections::BTreeMap;
+
+use watertable_client::{self as client, SequenceNumber};
+use watertable_core::{
+    model::{
+        HashRange, KeySchema, StreamViewType,
+        codec::decode_item,
+        id::{GroupId, TableId, TransactionInfo},
+    },
+    partition::{Change, CommittedEntry, Control, Entry, entry::Body, item_key},
+    stream::{Cursor, EventName, Numbering, RecordBuilder, ShardId},
+};
+
+use crate::history::{Lifetime, Micros, NEVER, ShardStory};
+
+/// The committed logs of all partitions.
+#[derive(Default)]
+pub struct Oracle {
+    logs: BTreeMap<GroupId, Log>,
+}
+
+/// A stream, and how its records look.
+pub struct StreamSpec<'a> {
+    pub table: TableId,
+    /// Identifies the stream.
+    pub stream_ms: u64,
+    pub key_schema: &'a KeySchema,
+    /// How the records of a partition are numbered.
+    pub numbering: &'a dyn Fn(GroupId) -> Numbering,
+}
+
+struct Log {
+    table: TableId,
+    /// The index of the newest entry.
+    last_index: u64,
+    newest_stream_ms: u64,
+    /// Oldest first.
+    shards: Vec<Shard>,
+    seal: Option<Seal>,
+    /// Each index up to which it was trimmed, and when; rising.
+    trims: Vec<(u64, Micros)>,
+}
+
+struct Seal {
+    /// The hashes of the children.
+    ranges: Vec<HashRange>,
+    now_ms: u64,
+    index: u64,
+}
+
+struct Shard {
+    id: ShardId,
+    parent: Option<ShardId>,
+    stream_ms: u64,
+    view_type: StreamViewType,
+    opened: u64,
+    closed: Option<u64>,
+    changes: Vec<Committed>,
+}
+
+struct Committed {
+    cursor: Cursor,
+    created_ms: u64,
+    change: Change,
+    transaction: Option<TransactionInfo>,
+    at: Micros,
+}
+
+impl Oracle {
+    /// Notes an entry that a replica applies, unless another one has done so before.
+    ///
+    /// # Panics
+    /// If the entry before it was never applied.
+    pub fn on_commit(&mut self, commit: CommittedEntry<'_>, now: Micros) {
+        let CommittedEntry { group, index, .. } = commit;
+        match self.logs.get(&group) {
+            Some(log) if index <= log.last_index => return,
+            Some(log) => assert_eq!(index, log.last_index + 1, "group {group} has skipped an entry"),
+            None => drop(self.logs.insert(group, self.first_log(commit))),
+        }
+        let log = self.logs.get_mut(&group).expect("it was just added");
+        log.last_index = index;
+        match commit.entry {
+            Some(entry @ Entry { body: Body::Changes(_), .. }) => log.add_changes(entry, now),
+            Some(Entry { body: Body::Control(control), now_ms, .. }) => {
+                log.control(commit, control, *now_ms, now)
+            }
+            Some(Entry { body: Body::IndexChanges(..), .. }) | None => {}
+        }
+    }
+
+    /// The log of a partition before its first entry. The child of a split continues its parent's open shard.
+    fn first_log(&self, commit: CommittedEntry<'_>) -> Log {
+        let CommittedEntry { group, table, range, index, .. } = commit;
+        let mut sealed = self.logs.values().filter_map(|log| Some((log, log.seal.as_ref()?)));
+        let parent = sealed.find(|(log, seal)| log.table == table && seal.ranges.contains(&range));
+        let first = parent.and_then(|(log, seal)| {
+            let last = log.shards.last().filter(|last| last.closed == Some(seal.index))?;
+            Some(last.child(group, seal.index + 1, seal.now_ms))
+        });
+        Log {
+            table,
+            last_index: index,
+            newest_stream_ms: parent.map_or(0, |(log, _)| log.newest_stream_ms),
+            shards: first.into_iter().collect(),
+            seal: None,
+            trims: Vec::new(),
+        }
+    }
+
+    /// All shards that a stream ever had, parents first, with all their records. Adds when each record was committed and
+    /// trimmed to `lifetimes`.
+    pub fn shards(
+        &self,
+        stream: &StreamSpec<'_>,
+        lifetimes: &mut BTreeMap<String, Lifetime>,
+    ) -> Vec<ShardStory> {
+        let mut stories = Vec::new();
+        for log in self.logs.values().filter(|log| log.table == stream.table) {
+            for shard in log.shards.iter().filter(|shard| shard.stream_ms == stream.stream_ms) {
+                let story = shard.story(stream);
+                for (record, committed) in story.records.iter().zip(&shard.changes) {
+                    let trimmed = log.trimmed_at(committed.cursor.index);
+                    lifetimes.insert(record.event_id.clone(), Lifetime { committed: committed.at, trimmed });
+                }
+                stories.push(story);
+            }
+        }
+        stories
+    }
+}
+
+impl Log {
+    fn open_shard(&mut self) -> Option<&mut Shard> {
+        self.shards.last_mut().filter(|shard| shard.closed.is_none())
+    }
+
+    fn add_changes(&mut self, entry: &Entry, at: Micros) {
+        let index = self.last_index;
+        let (Some(shard), Body::Changes(changes)) = (self.open_shard(), &entry.body) else { return };
+        for (ordinal, change) in (0..).zip(changes.clone()) {
+            shard.changes.push(Committed {
+                cursor: Cursor { index, ordinal },
+                created_ms: entry.now_ms,
+                change: change.expect("a committed change decodes"),
+                transaction: entry.side_effects.transaction_at(ordinal),
+                at,
+            });
+        }
+    }
+
+    fn control(&mut self, commit: CommittedEntry<'_>, control: &Control, now_ms: u64, now: Micros) {
+        let CommittedEntry { group, range, index, .. } = commit;
+        match *control {
+            Control::OpenShard { stream_ms, view_type }
+                if self.open_shard().is_none() && stream_ms > self.newest_stream_ms =>
+            {
+                self.newest_stream_ms = stream_ms;
+                self.shards.push(Shard {
+                    id: ShardId { created_ms: stream_ms, group },
+                    parent: None,
+                    stream_ms,
+                    view_type,
+                    opened: index,
+                    closed: None,
+                    changes: Vec::new(),
+                });
+            }
+            Control::CloseShard { stream_ms } => {
+                if let Some(shard) = self.open_shard().filter(|shard| shard.stream_ms == stream_ms) {
+                    shard.closed = Some(index);
+                }
+            }
+            Control::Rollover => {
+                if let Some(shard) = self.open_shard() {
+                    shard.closed = Some(index);
+                    let child = shard.child(group, index, now_ms);
+                    self.shards.push(child);
+                }
+            }
+            Control::Split { ref cuts } => {
+                if let Some(shard) = self.open_shard() {
+                    shard.closed = Some(index);
+                }
+                let ranges = range.cut(cuts).expect("the cuts lie in the partition");
+                self.seal = Some(Seal { ranges, now_ms, index });
+            }
+            Control::Trim { index: to, .. } if self.trims.last().is_none_or(|(last, _)| *last < to) => {
+                self.trims.push((to, now));
+            }
+            _ => {}
+        }
+    }
+
+    fn trimmed_at(&self, index: u64) -> Micros {
+        let trim = self.trims.get(self.trims.partition_point(|(to, _)| *to < index));
+        trim.map_or(NEVER, |(_, at)| *at)
+    }
+}
+
+impl Shard {
+    /// The shard that continues this one in a partition.
+    fn child(&self, group: GroupId, opened: u64, now_ms: u64) -> Self {
+        Self {
+            id: ShardId { created_ms: now_ms.max(self.id.created_ms + 1), group },
+            parent: Some(self.id),
+            opened,
+            closed: None,
+            changes: Vec::new(),
+            ..*self
+        }
+    }
+
+    fn story(&self, stream: &StreamSpec<'_>) -> ShardStory {
+        let builder = RecordBuilder {
+            group: self.id.group,
+            numbering: (stream.numbering)(self.id.group),
+            view_type: self.view_type,
+            key_schema: stream.key_schema.clone(),
+        };
+        let number =
+            |index, ordinal| SequenceNumber::new(builder.numbering.number(index, ordinal).to_string());
+        ShardStory {
+            id: self.id.to_string(),
+            parent: self.parent.map(|parent| parent.to_string()),
+            starting: number(self.opened, self.parent.is_some().into()),
+            ending: self.closed.map(|closed| number(closed, 0)),
+            records: self.changes.iter().map(|committed| committed.record(&builder)).collect(),
+        }
+    }
+}
+
+impl Committed {
+    /// The record as a client gets it.
+    fn record(&self, builder: &RecordBuilder) -> client::Record {
+        let Self { cursor, created_ms, change, .. } = self;
+        let existed = change.version_before.is_some();
+        let record = builder
+            .record(
+                *cursor,
+                *created_ms,
+                item_key(&change.key),
+                existed,
+                change.old.clone(),
+                change.new_image(),
+            )
+            .expect("a committed change decodes");
+        let item = |encoded: &[u8]| decode_item(encoded).expect("a committed item decodes");
+        client::Record {
+            event_id: record.event_id_text(),
+            event_name: match record.event_name {
+                EventName::Insert => client::EventName::Insert,
+                EventName::Modify => client::EventName::Modify,
+                EventName::Remove => client::EventName::Remove,
+            },
+            sequence_number: SequenceNumber::new(record.sequence_number.to_string()),
+            created_ms: *created_ms,
+            keys: item(&record.keys),
+            new_image: record.new_image.as_deref().map(item),
+            old_image: record.old_image.as_deref().map(item),
+            size_bytes: record.size_bytes as u64,
+            is_expiry: change.is_expiry,
+            transaction: self.transaction.map(|it| (it.transaction.to_string(), it.changes)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use watertable_core::{
+        model::{KeyAttribute, KeyType},
+        partition::entry::encode_control,
+    };
+
+    use super::*;
+    use crate::history::name;
+
+    const TABLE: TableId = TableId(1);
+    const CUT: u64 = 1 << 63;
+
+    fn commit(oracle: &mut Oracle, group: u64, range: HashRange, index: u64, control: Option<Control>) {
+        let entry = control.map(|it| Entry::decode(encode_control(1, 100 * index, &it)).expect("it decodes"));
+        oracle.on_commit(
+            CommittedEntry { group: GroupId(group), table: TABLE, range, index, entry: entry.as_ref() },
+            index,
+        );
+    }
+
+    #[test]
+    fn shards_descend_by_rollovers_and_splits_and_outlast_their_trim() {
+        let mut oracle = Oracle::default();
+        let open = Control::OpenShard { stream_ms: 7, view_type: StreamViewType::KeysOnly };
+        let trim = Control::Trim { index: 2, changes_end: None };
+        let controls = [open, Control::Rollover, Control::Split { cuts: vec![CUT] }, trim];
+        // The second replica adds nothing.
+        for _ in 0..2 {
+            for (index, control) in (0..).zip(&controls) {
+                commit(&mut oracle, 1, HashRange::FULL, index, Some(control.clone()));
+            }
+        }
+        for (group, range) in (2..).zip(HashRange::FULL.cut(&[CUT]).expect("two halves")) {
+            commit(&mut oracle, group, range, 4, None);
+        }
+        let key_schema =
+            KeySchema { partition: KeyAttribute { name: name("id"), kind: KeyType::S }, sort: None };
+        let numbering = |group| Numbering::new(group, 0);
+        let stream =
+            StreamSpec { table: TABLE, stream_ms: 7, key_schema: &key_schema, numbering: &numbering };
+        let shards = oracle.shards(&stream, &mut BTreeMap::new());
+        let id = |created_ms, group| ShardId { created_ms, group: GroupId(group) }.to_string();
+        let lineage: Vec<_> = shards.into_iter().map(|it| (it.id, it.parent, it.ending.is_some())).collect();
+        let expected = [
+            (id(7, 1), None, true),
+            (id(100, 1), Some(id(7, 1)), true),
+            (id(200, 2), Some(id(100, 1)), false),
+            (id(200, 3), Some(id(100, 1)), false),
+        ];
+        assert_eq!(lineage, expected);
+        assert_eq!([2, 3].map(|index| oracle.logs[&GroupId(1)].trimmed_at(index)), [3, NEVER]);
+    }
+}
