@@ -13,7 +13,7 @@ use crate::{
         KeySchema, StreamViewType, TableName,
         id::{GroupId, NodeId, TableId, TriggerId},
     },
-    stream::Rollover,
+    stream::{Cursor, Rollover},
 };
 
 /// A command that changes the catalog.
@@ -151,6 +151,15 @@ pub enum Command {
         /// The stream.
         stream_ms: u64,
     },
+    /// Changes how long the records of a table are kept. Since format 12.
+    SetRetention {
+        /// The table.
+        name: TableName,
+        /// The retention, ms.
+        retention_ms: u64,
+        /// Whether the older records are kept in the archive.
+        is_long: bool,
+    },
     /// Sets the newest format that a node knows.
     #[serde(rename = "Knows")]
     SetNodeFormat {
@@ -215,6 +224,9 @@ pub struct Lineage {
     pub rollovers: BTreeMap<u64, Vec<Rollover>>,
     /// Present once it is sealed.
     pub seal: Option<ReportedSeal>,
+    /// If it is sealed and all its shards are trimmed: where its changes ended, if that is known. Since format 12.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub changes_end: Option<Cursor>,
 }
 
 /// The outcome of a command.

@@ -42,6 +42,9 @@ pub struct Consumer {
     /// Whether transactions of members, present or former, acknowledge records.
     #[serde(default)]
     pub transactions: bool,
+    /// Whether a stream was removed that it had not finished, and no member has had a later shard since. Since format 12.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_missed_stream: bool,
 }
 
 /// The requested start of a consumer. Where it really starts is in [`Join::positions`].
@@ -164,6 +167,12 @@ impl Consumer {
         self.shards.get(&shard).is_some_and(|it| it.position.is_done())
     }
 
+    /// Its state in all shards of its streams, also in those that it has not begun.
+    pub fn all_shards(&self, table: &Table) -> BTreeMap<ShardKey, ConsumerShard> {
+        let state = |shard| self.shards.get(&shard).cloned().unwrap_or_else(|| self.begin(table, shard, 0));
+        self.streams.shards(table).map(|shard| (shard, state(shard))).collect()
+    }
+
     /// The state of a shard that the consumer has not begun. It continues the copy of the shard before it, if there is one.
     fn begin(&self, table: &Table, shard: ShardKey, incarnation: u64) -> ConsumerShard {
         let known = table.stream(shard.stream_ms).and_then(|stream| stream.shards.get(&shard.group));
@@ -227,6 +236,8 @@ impl Consumer {
                 state.hand_over();
             }
         }
+        // The first batch of a later stream tells of the gap.
+        self.has_missed_stream &= assignees.is_empty();
     }
 }
 
@@ -346,7 +357,15 @@ impl Catalog {
         if !exists {
             let streams = streams.ok_or_else(|| self.no_consumer(&key))?;
             let (members, shards) = (BTreeMap::new(), BTreeMap::new());
-            let new = Consumer { streams, start, created_ms: now_ms, members, shards, transactions };
+            let new = Consumer {
+                streams,
+                start,
+                created_ms: now_ms,
+                members,
+                shards,
+                transactions,
+                has_missed_stream: false,
+            };
             self.consumers.insert(key.clone(), new);
         }
         let Some(consumer) = self.consumers.get_mut(&key) else { return Err(self.no_consumer(&key)) };

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::Table;
+use super::{ShardStart, Table};
 use crate::{
     model::id::GroupId,
     stream::{Cursor, ShardId},
@@ -90,6 +90,27 @@ impl Streams {
     }
 }
 
+impl Table {
+    /// Has a reader begin every shard at its beginning if it is to read some of an ancestor. Its own trim horizon would hide a
+    /// gap between them.
+    pub fn continue_starts(&self, starts: &mut BTreeMap<ShardKey, ShardStart>) {
+        let located = starts.clone();
+        for (key, start) in starts {
+            let Some(stream) = self.stream(key.stream_ms) else { continue };
+            let is_read = |group| {
+                let cursor = located.get(&ShardKey { group, ..*key }).and_then(|start| start.cursor());
+                let closed = stream.shards.get(&group).and_then(|shard| shard.closed);
+                cursor.zip(closed).is_some_and(|(cursor, closed)| cursor.index < closed)
+            };
+            if let Some(shard) =
+                stream.shards.get(&key.group).filter(|_| self.ancestors(key.group).any(is_read))
+            {
+                *start = ShardStart::At(Cursor::after_entry(shard.opened));
+            }
+        }
+    }
+}
+
 /// How far a shard has been read. Later positions compare as greater.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ShardPosition {
@@ -118,7 +139,7 @@ impl ShardPosition {
     /// The position after a log entry. Unlike with the trim horizon, a reader that starts here notices if records were
     /// trimmed before it read them.
     pub fn after_entry(index: u64) -> Self {
-        Self::At(Some(Cursor { index: index + 1, ordinal: 0 }))
+        Self::At(Some(Cursor::after_entry(index)))
     }
 
     /// Whether nothing is left to read in the shard.

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use super::{Catalog, Outcome, Partition, Placement, Reason, Refusal, Shard, ShardKey, Table, TableStatus};
 use crate::{
     model::{
-        HashRange, TableName,
+        HashRange, TableName, format,
         id::{GroupId, NodeId, TableId},
         limits::CALL_RETENTION_MS,
     },
@@ -118,6 +118,15 @@ impl Table {
     /// The ancestors of a partition that have not retired, its parent first.
     pub fn ancestors(&self, group: GroupId) -> impl Iterator<Item = GroupId> {
         std::iter::successors(self.parents.get(&group), |parent| self.parents.get(parent)).copied()
+    }
+
+    /// Whether an ancestor of a partition still has records that come before the partition's own.
+    pub fn has_older_records(&self, group: GroupId) -> bool {
+        self.streams.iter().any(|stream| {
+            let is_kept = |ancestor| stream.shards.get(&ancestor).is_some_and(|shard| !shard.trimmed);
+            stream.shards.get(&group).is_some_and(|shard| shard.parent.is_some())
+                && self.ancestors(group).any(is_kept)
+        })
     }
 
     /// The partitions that were split and have not retired.
@@ -298,7 +307,8 @@ impl Catalog {
             None => table.parents.retain(|_, parent| *parent != group),
         }
         for stream in &mut table.streams {
-            stream.shards.remove(&group);
+            let shard = stream.shards.remove(&group).filter(|_| self.format >= format::GAPS);
+            stream.retired.extend(shard.map(|shard| (group, Shard { rollovers: Vec::new(), ..shard })));
             stream.skipped.remove(&group);
         }
         self.forget_readers(group);

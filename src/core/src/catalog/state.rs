@@ -333,6 +333,9 @@ impl Catalog {
                 self.discard_stream(&name, stream_ms);
                 Ok(Outcome::Done)
             }
+            Command::SetRetention { name, retention_ms, is_long } => {
+                self.set_retention(&name, retention_ms, is_long)
+            }
             Command::Index(command) => self.change_indexes(command, absent),
             Command::SetNodeFormat { node, format } => {
                 self.nodes.get(&node).ok_or(Refusal::NoNode(node))?;

@@ -4,10 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Catalog, LeaderReport, Outcome, Refusal, Table};
+use super::{Catalog, LeaderReport, Map, Outcome, Refusal, ShardKey, Streams, Table};
 use crate::{
-    model::{StreamViewType, TableName, format, id::GroupId},
-    stream::{Numbering, Rollover, ShardId},
+    model::{
+        StreamViewType, TableName, format,
+        id::{GroupId, TableId},
+    },
+    stream::{Cursor, Numbering, Rollover, ShardId},
 };
 
 /// A stream of a table.
@@ -24,6 +27,10 @@ pub struct Stream {
     /// The partitions that have no shard in it, because it had ended when they came from a split. Since format 10.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub skipped: BTreeSet<GroupId>,
+    /// Its shards in partitions that have retired, for readers that resume there. They are fewer than the table's partitions.
+    /// Since format 12.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub retired: BTreeMap<GroupId, Shard>,
 }
 
 /// The end time of a discarded stream. No other stream has it.
@@ -34,7 +41,14 @@ const AHEAD_MS_MAX: u64 = 60_000;
 impl Stream {
     /// A stream that no partition has opened yet.
     pub fn new(stream_ms: u64, view_type: StreamViewType) -> Self {
-        Self { stream_ms, view_type, ended_ms: None, shards: BTreeMap::new(), skipped: BTreeSet::new() }
+        Self {
+            stream_ms,
+            view_type,
+            ended_ms: None,
+            shards: BTreeMap::new(),
+            skipped: BTreeSet::new(),
+            retired: BTreeMap::new(),
+        }
     }
 
     /// The shards that clients see in a partition's log, oldest first.
@@ -121,6 +135,9 @@ pub struct Shard {
     /// The last shard of the partition's parent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<ShardId>,
+    /// If its partition is split and it is trimmed: no record was at or after this cursor. Absent: unknown. Since format 12.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub changes_end: Option<Cursor>,
 }
 
 impl Table {
@@ -189,6 +206,26 @@ impl Catalog {
         Ok(Outcome::Table(id))
     }
 
+    pub(super) fn set_retention(
+        &mut self,
+        name: &TableName,
+        retention_ms: u64,
+        is_long: bool,
+    ) -> Result<Outcome, Refusal> {
+        let id = self.idle_table(name)?;
+        let tables = self.tables.get(&id).into_iter().flat_map(|table| self.with_index_tables(table));
+        for changed in tables.map(|table| table.id).collect::<Vec<_>>() {
+            let Some(table) = self.tables.get_mut(&changed) else { continue };
+            table.retention_ms = retention_ms;
+            table.archiving.has_long_streams = is_long && changed == id;
+        }
+        // Their deliveries start again, and give up records by the new retention.
+        for trigger in self.triggers.values_mut().filter(|trigger| trigger.table == id) {
+            trigger.revision += 1;
+        }
+        Ok(Outcome::Table(id))
+    }
+
     /// Marks a stream that is off as discarded. It is removed once its last record is trimmed, which is soon. A
     /// deleted table is removed at once if all its streams are discarded.
     pub(super) fn discard_stream(&mut self, name: &TableName, stream_ms: u64) {
@@ -229,7 +266,12 @@ impl Catalog {
                         report.lineage.rollovers.get(&stream.stream_ms).cloned().unwrap_or_default();
                 }
                 // The shard's records are all trimmed, perhaps before it was ever reported.
-                None => (shard.closed, shard.trimmed) = (shard.closed.or(Some(end)), true),
+                None => {
+                    (shard.closed, shard.trimmed) = (shard.closed.or(Some(end)), true);
+                    if self.format >= format::GAPS {
+                        shard.changes_end = report.lineage.changes_end.or(shard.changes_end);
+                    }
+                }
             }
             let indexes = shard.rollovers.iter().map(|rollover| rollover.index);
             shard.listed_from = indexes.filter(|index| *index <= end).max().unwrap_or(0);
@@ -243,6 +285,7 @@ impl Catalog {
     /// need it to close its shards. Removes deleted tables with their last stream. A partition that never had a
     /// leader has no records.
     pub(super) fn reap(&mut self, now_ms: u64) {
+        let before = self.tables.clone();
         let mut removed = Vec::new();
         let known = &self.partitions;
         let is_due = |table: &&Table| {
@@ -266,6 +309,32 @@ impl Catalog {
         for id in removed {
             self.forget_table(id);
         }
+        if self.format >= format::GAPS {
+            self.note_missed_streams(&before, now_ms);
+        }
         self.reap_triggers();
+    }
+
+    /// Marks the triggers and consumers that had not finished a stream which was just removed: no log can tell them any more.
+    fn note_missed_streams(&mut self, before: &Map<TableId, Table>, now_ms: u64) {
+        let tables = &self.tables;
+        let removed = |id: TableId, streams: Streams| -> Vec<ShardKey> {
+            let is_gone =
+                |shard: &ShardKey| tables.get(&id).is_some_and(|it| it.stream(shard.stream_ms).is_none());
+            before.get(&id).into_iter().flat_map(|table| streams.shards(table)).filter(is_gone).collect()
+        };
+        for trigger in self.triggers.values_mut() {
+            if removed(trigger.table, trigger.streams).into_iter().any(|shard| !trigger.is_done(shard)) {
+                trigger.note_loss(now_ms);
+            }
+        }
+        for key @ (table, _) in &self.consumers.keys().cloned().collect::<Vec<_>>() {
+            let gone = removed(*table, self.consumers[key].streams);
+            if !gone.is_empty()
+                && let Some(consumer) = self.consumers.get_mut(key)
+            {
+                consumer.has_missed_stream |= gone.into_iter().any(|shard| !consumer.is_done(shard));
+            }
+        }
     }
 }

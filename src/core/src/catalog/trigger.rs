@@ -46,12 +46,15 @@ pub struct Trigger {
     /// How often it was changed.
     pub revision: u64,
     /// Where it was started in each shard that it has begun, and which shards are done. The progress in between is in
-    /// the log of the shard's partition (`partition::Checkpoints`). A shard that is missing here starts at its trim
-    /// horizon.
+    /// the log of the shard's partition (`partition::Checkpoints`). A shard that is missing here starts at its
+    /// beginning; before format 12, at its trim horizon.
     pub shards: BTreeMap<ShardKey, ShardProgress>,
     /// Its tags.
     #[serde(default)]
     pub tags: BTreeMap<String, String>,
+    /// When it last went past records that were gone, ms since 1970. A rewind clears it. Since format 12.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lost_ms: Option<u64>,
 }
 
 /// The requested start of a trigger.
@@ -140,7 +143,8 @@ pub enum TriggerCommand {
         /// The trigger.
         id: TriggerId,
     },
-    /// Moves a trigger to other positions in its shards. Shards that are not named start at their trim horizons.
+    /// Moves a trigger to other positions in its shards. Shards that it has begun and that are not named start at
+    /// their trim horizons.
     Rewind {
         /// The trigger.
         id: TriggerId,
@@ -160,6 +164,13 @@ pub enum TriggerCommand {
     },
     /// Stores the progress of deliveries.
     Progress(Vec<ProgressReport>),
+    /// A delivery is about to go past records that are trimmed. Since format 12.
+    Lost {
+        /// The trigger.
+        id: TriggerId,
+        /// Now, ms since 1970.
+        now_ms: u64,
+    },
     /// The function has accepted records that had been given up.
     Redriven {
         /// The trigger.
@@ -247,15 +258,36 @@ impl Trigger {
         self.shards.get(&shard).is_some_and(|progress| progress.is_done)
     }
 
+    /// Its progress in a shard, which it need not have begun.
+    pub fn progress_in(&self, table: &Table, shard: ShardKey) -> ShardProgress {
+        self.shards.get(&shard).cloned().unwrap_or_else(|| {
+            let known = table.stream(shard.stream_ms).and_then(|stream| stream.shards.get(&shard.group));
+            ShardProgress::starting(
+                known.map_or(ShardStart::Horizon, |it| ShardStart::At(Cursor::after_entry(it.opened))),
+            )
+        })
+    }
+
+    /// When a batch was last delivered, ms since 1970.
+    pub fn delivered_ms(&self) -> Option<u64> {
+        self.shards.values().filter_map(|shard| shard.delivered_ms).max()
+    }
+
+    /// Each loss has a later time than the one before.
+    pub(super) fn note_loss(&mut self, now_ms: u64) {
+        self.lost_ms = Some(now_ms.max(self.lost_ms.map_or(0, |last_ms| last_ms + 1)));
+    }
+
     /// The latest problem that still exists. Records that were given up are no problem any more once the function has
-    /// accepted others, of any shard. A shard that is done has no problem, because nothing of it will be delivered
-    /// again.
+    /// accepted others, of any shard, or once all shards are done: then nothing will be delivered again.
     pub fn trouble(&self) -> Option<&Trouble> {
-        let delivered_ms = self.shards.values().filter_map(|shard| shard.delivered_ms).max().unwrap_or(0);
-        let open = self.shards.values().filter(|shard| !shard.is_done);
-        let troubles = open.filter_map(|shard| Some((shard, shard.trouble.as_ref()?)));
+        if self.shards.values().all(|shard| shard.is_done) {
+            return None;
+        }
+        let delivered_ms = self.delivered_ms().unwrap_or(0);
+        let troubles = self.shards.values().filter_map(|shard| Some((shard, shard.trouble.as_ref()?)));
         let counts = |(shard, trouble): &(&ShardProgress, &Trouble)| {
-            let is_retried = trouble.attempts > 0 || shard.oldest_ms.is_some();
+            let is_retried = !shard.is_done && (trouble.attempts > 0 || shard.oldest_ms.is_some());
             !trouble.is_over && (is_retried || trouble.at_ms >= delivered_ms)
         };
         troubles.filter(counts).map(|(_, trouble)| trouble).max_by_key(|trouble| trouble.at_ms)
@@ -330,6 +362,7 @@ impl Catalog {
             TriggerCommand::Rewind { id, starts, now_ms } => {
                 let trigger = self.triggers.get_mut(&id).ok_or(Refusal::NoTrigger(id))?;
                 trigger.rewind(&starts, self.format >= format::ACKNOWLEDGEMENTS);
+                trigger.lost_ms = None;
                 trigger.updated_ms = now_ms;
                 trigger.revision += 1;
                 Ok(Outcome::Trigger(id))
@@ -344,6 +377,10 @@ impl Catalog {
                         known.update(progress);
                     }
                 }
+                Ok(Outcome::Done)
+            }
+            TriggerCommand::Lost { id, now_ms } => {
+                self.triggers.get_mut(&id).ok_or(Refusal::NoTrigger(id))?.note_loss(now_ms);
                 Ok(Outcome::Done)
             }
             TriggerCommand::Redriven { id, now_ms } => {
@@ -390,6 +427,7 @@ impl Catalog {
             revision: 0,
             shards: shards.collect(),
             tags: new.tags,
+            lost_ms: None,
         };
         self.triggers.insert(id, trigger);
         Ok(Outcome::Trigger(id))
@@ -399,8 +437,11 @@ impl Catalog {
         let trigger = self.triggers.get_mut(&id).ok_or(Refusal::NoTrigger(id))?;
         // A claim that arrives late, or twice, must not outrank the progress in the log.
         let is_listed = self.format >= format::TURNS && trigger.shards.contains_key(&shard);
-        let horizon = || ShardProgress::starting(ShardStart::Horizon);
-        let progress = trigger.shards.entry(shard).or_insert_with(horizon);
+        let initial = match self.tables.get(&trigger.table).filter(|_| self.format >= format::GAPS) {
+            Some(table) => trigger.progress_in(table, shard),
+            None => ShardProgress::starting(ShardStart::Horizon),
+        };
+        let progress = trigger.shards.entry(shard).or_insert(initial);
         if progress.lanes.len() != trigger.settings.parallel as usize {
             progress.join_lanes();
         }

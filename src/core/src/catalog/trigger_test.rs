@@ -276,10 +276,12 @@ fn trouble_ms(shards: &[ShardProgress]) -> Option<u64> {
 }
 
 #[test]
-fn a_shard_that_is_done_is_no_trouble() {
+fn records_that_a_finished_shard_gave_up_are_trouble_while_others_go_on() {
     assert_eq!(trouble_ms(&[given_up(300), given_up(200)]), Some(300));
     let done = ShardProgress { is_done: true, ..given_up(300) };
-    assert_eq!(trouble_ms(&[done.clone(), given_up(200)]), Some(200));
+    assert_eq!(trouble_ms(&[done.clone(), given_up(200)]), Some(300));
+    let delivered = ShardProgress { delivered_ms: Some(301), ..ShardProgress::default() };
+    assert_eq!(trouble_ms(&[done.clone(), delivered]), None);
     assert_eq!(trouble_ms(&[done]), None);
 }
 

@@ -19,7 +19,10 @@ use serde::{Deserialize, Serialize};
 use super::unpack::Decoder;
 
 /// The newest format that this version knows. It writes all values in this format.
-pub const NEWEST: u8 = ARCHIVE;
+pub const NEWEST: u8 = GAPS;
+/// The first format in which a table's retention changes, and the catalog knows what readers have lost and where the changes
+/// of retired partitions ended.
+pub const GAPS: u8 = 12;
 /// The first format with the archive: backups, restores, exports, imports, and streams that reach back.
 pub const ARCHIVE: u8 = 11;
 /// The first format in which partitions split, shards roll over, and decisions are stored by their home item.

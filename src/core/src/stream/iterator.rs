@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{SequenceNumber, ShardId, StreamArn, token};
+use super::{SequenceNumber, ShardId, StreamArn, shard::ORDINAL_MAX, token};
 use crate::model::limits::ITERATOR_LIFE_MS;
 
 /// Where a reader of a shard starts.
@@ -34,6 +34,16 @@ impl Cursor {
     /// The cursor at a sequence number.
     pub fn at(number: SequenceNumber) -> Self {
         Self { index: number.index, ordinal: number.ordinal }
+    }
+
+    /// The cursor after a sequence number.
+    pub fn after(number: SequenceNumber) -> Self {
+        if number.ordinal >= ORDINAL_MAX { Self::after_entry(number.index) } else { Self::at(number).next() }
+    }
+
+    /// The cursor after all changes of an entry.
+    pub fn after_entry(index: u64) -> Self {
+        Self { index: index.saturating_add(1), ordinal: 0 }
     }
 
     /// The position after this one.

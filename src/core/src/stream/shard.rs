@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::Cursor;
 use crate::model::{
     id::GroupId,
     limits::{ENTRY_CHANGES_MAX, TRANSACTION_ITEMS_MAX},
@@ -43,7 +44,7 @@ pub struct Numbering {
 
 const PER_ORDINAL: u128 = 10_000_000;
 const PER_INDEX: u128 = 1000 * PER_ORDINAL;
-const ORDINAL_MAX: u32 = 998;
+pub(super) const ORDINAL_MAX: u32 = 998;
 const _: () = assert!(
     ENTRY_CHANGES_MAX + TRANSACTION_ITEMS_MAX <= ORDINAL_MAX as usize,
     "three digits hold any place in an entry"
@@ -65,6 +66,14 @@ impl Numbering {
     /// The number of the change at place `ordinal` in the entry at `index`.
     pub fn number(self, index: u64, ordinal: u32) -> SequenceNumber {
         SequenceNumber { generation: self.generation, index, ordinal, partition: self.partition }
+    }
+
+    /// The largest number before a cursor. No record need have it: it names a place to [resume](Cursor::after) at.
+    pub fn before(self, cursor: Cursor) -> SequenceNumber {
+        match cursor.ordinal.checked_sub(1) {
+            Some(ordinal) => self.number(cursor.index, ordinal),
+            None => self.number(cursor.index.saturating_sub(1), ORDINAL_MAX),
+        }
     }
 }
 
@@ -157,6 +166,15 @@ mod tests {
             prop_assert_eq!(SequenceNumber::parse(&x), Some(a));
             prop_assert!((21..=40).contains(&x.len()));
             prop_assert_eq!((x.len(), &x).cmp(&(y.len(), &y)), a.cmp(&b));
+        }
+
+        #[test]
+        fn a_cursor_survives_as_the_number_before_it(index in 1..u64::MAX, ordinal in 0..=ORDINAL_MAX) {
+            let cursor = Cursor { index, ordinal };
+            for numbering in [Numbering::new(GroupId(3), 0), Numbering::of_version_0_1(0)] {
+                let number = SequenceNumber::parse(&numbering.before(cursor).to_string());
+                prop_assert_eq!(number.map(Cursor::after), Some(cursor));
+            }
         }
 
         #[test]

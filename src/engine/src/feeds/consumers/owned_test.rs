@@ -97,6 +97,7 @@ fn owned(assigned: &ConsumerShard) -> OwnedShard {
         trimmed: false,
         listed_from: Default::default(),
         parent: Default::default(),
+        changes_end: None,
         rollovers: Vec::new(),
     };
     let stream = Stream {
@@ -105,6 +106,7 @@ fn owned(assigned: &ConsumerShard) -> OwnedShard {
         ended_ms: None,
         shards: BTreeMap::from([(GROUP, shard)]),
         skipped: Default::default(),
+        retired: BTreeMap::new(),
     };
     let table = Table {
         archiving: Default::default(),

@@ -6,6 +6,8 @@ use tokio::sync::mpsc;
 use watertable_core::{
     catalog::{Command, LeaderReport, Lineage, ReportedSeal},
     model::id::{GroupId, NodeId},
+    partition::Offset,
+    stream::Cursor,
 };
 use watertable_raft::PartitionState;
 
@@ -29,8 +31,16 @@ pub(crate) fn leader_report(
         sealed_ms: seal.now_ms,
         shard: seal.shard.as_ref().and_then(|shard| Some((shard.stream_ms, *shard.rollovers.first()?))),
     });
+    let changes_end = published
+        .trimmed_end
+        .filter(|_| seal.is_some() && published.shards.is_empty() && published.newest_stream_ms > 0);
+    let changes_end = changes_end.map(|Offset { index, ordinal }| Cursor { index, ordinal });
     LeaderReport {
-        lineage: Lineage { rollovers: rolled.map(|it| (it.stream_ms, it.rollovers.clone())).collect(), seal },
+        lineage: Lineage {
+            rollovers: rolled.map(|it| (it.stream_ms, it.rollovers.clone())).collect(),
+            seal,
+            changes_end,
+        },
         group,
         node,
         term,

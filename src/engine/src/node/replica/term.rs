@@ -176,6 +176,7 @@ mod tests {
             ended_ms,
             shards: BTreeMap::new(),
             skipped: Default::default(),
+            retired: BTreeMap::new(),
         };
         let name = AttributeName::parse("id").expect("valid");
         Table {

@@ -1,0 +1,184 @@
+//! Where a reader of a whole stream continues, among rollovers, splits and trims.
+//!
+//! A reader finishes a shard before it begins the children. So its position in a shard says more than that:
+//! - it has finished the shard's ancestors;
+//! - it must read the shard's descendants from their beginnings.
+//!
+//! A child's log continues the indexes of its parent's, so a cursor keeps its meaning along a lineage. Only a partition's
+//! replicas know which of its records are trimmed. The catalog knows that for those that are split and trimmed completely.
+
+use std::collections::BTreeMap;
+
+use super::{Catalog, Shard, ShardSpan, Stream};
+use crate::{
+    model::id::GroupId,
+    stream::{Cursor, ShardId},
+};
+
+/// Where a reader is, in the shards in which it has a position.
+pub type Positions = BTreeMap<ShardId, Cursor>;
+
+/// Records after a reader's position are trimmed, or may be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Gap;
+
+/// The shards of a stream, and how they descend from each other.
+pub struct ShardTree<'a> {
+    stream: &'a Stream,
+    listed: BTreeMap<ShardId, ShardSpan>,
+}
+
+impl Catalog {
+    /// The shards of a stream.
+    pub fn shard_tree<'a>(&self, stream: &'a Stream) -> ShardTree<'a> {
+        let is_listed = |(group, shard): &(&GroupId, &Shard)| {
+            self.partitions.get(group).is_some_and(|partition| !(shard.trimmed && partition.is_split()))
+        };
+        let spans = stream.shards.iter().filter(is_listed).flat_map(|(group, _)| stream.spans(*group));
+        ShardTree {
+            stream,
+            listed: spans.filter(|span| span.is_listed).map(|span| (span.id, span)).collect(),
+        }
+    }
+}
+
+impl ShardSpan {
+    /// The cursor before its first record.
+    pub fn beginning(&self) -> Cursor {
+        Cursor::after_entry(self.opened)
+    }
+
+    /// The cursor after its last record, if it is closed.
+    pub fn end(&self) -> Option<Cursor> {
+        self.closed.map(|index| Cursor { index, ordinal: 0 })
+    }
+}
+
+impl ShardTree<'_> {
+    /// The shards that clients see, parents before children.
+    pub fn listed(&self) -> impl Iterator<Item = &ShardSpan> {
+        self.listed.values()
+    }
+
+    /// The listed shards that have no listed ancestor.
+    pub fn roots(&self) -> Vec<ShardSpan> {
+        self.listed().filter(|span| self.listed_ancestor(span).is_none()).copied().collect()
+    }
+
+    /// The listed shards that come next after a shard, which may be trimmed: its children, or theirs if those are trimmed.
+    pub fn successors(&self, shard: ShardId) -> Vec<ShardSpan> {
+        let is_next = |span: &&ShardSpan| {
+            self.is_ancestor(shard, span.id) && self.listed_ancestor(span).is_none_or(|it| it <= shard)
+        };
+        self.listed.range(shard..).map(|(_, span)| span).filter(is_next).copied().collect()
+    }
+
+    /// Whether a shard is newer than all that are known of its partition.
+    pub fn is_too_new(&self, shard: ShardId) -> bool {
+        self.stream.spans(shard.group).last().is_some_and(|newest| newest.id < shard)
+    }
+
+    /// Where a reader continues in a shard whose listed ancestors it has finished; `None`: its positions do not say. A cursor
+    /// before the shard's beginning lies in a part of the same log that is no longer listed: a replica must confirm that no
+    /// record was trimmed after it.
+    pub fn resume(&self, positions: &Positions, span: &ShardSpan) -> Result<Option<Cursor>, Gap> {
+        if let Some(cursor) = positions.get(&span.id) {
+            return Ok(Some(span.beginning().max(*cursor)));
+        }
+        if self.has_descendant(positions, span.id) {
+            return Ok(span.end());
+        }
+        let Some((nearest, cursor)) = positions.iter().rfind(|(id, _)| self.is_ancestor(**id, span.id))
+        else {
+            return Ok(None);
+        };
+        let between = self.ancestors(span.id.group).take_while(|group| *group >= nearest.group);
+        let is_finished = |group| positions.keys().any(|id| self.ancestors(id.group).any(|it| it == group));
+        for group in between.filter(|group| !is_finished(*group)) {
+            let shard = self.shard(group).ok_or(Gap)?;
+            let ends =
+                shard.closed.map(|index| Cursor { index, ordinal: 0 }).into_iter().chain(shard.changes_end);
+            if ends.min().is_none_or(|end| *cursor < end) {
+                return Err(Gap);
+            }
+        }
+        let is_first = self.shard(span.id.group).is_some_and(|shard| shard.opened == span.opened);
+        Ok(Some(if is_first || cursor.index >= span.opened {
+            span.beginning().max(*cursor)
+        } else {
+            *cursor
+        }))
+    }
+
+    /// The shards in which a reader may have to start that wants the records since a time, ms since 1970, wherever its
+    /// positions do not say otherwise.
+    pub fn unplaced(&self, positions: &Positions, since_ms: u64) -> Vec<ShardSpan> {
+        // A child is no older than the last record of its parent.
+        let too_old = self.listed().filter(|span| span.id.created_ms < since_ms);
+        let too_old: Vec<ShardId> = too_old.filter_map(|span| self.listed_ancestor(span)).collect();
+        let is_placed =
+            |span: &ShardSpan| self.has_start(positions, span.id) || self.has_descendant(positions, span.id);
+        self.listed().filter(|span| !too_old.contains(&span.id) && !is_placed(span)).copied().collect()
+    }
+
+    /// Gives a reader a position in each lineage of [unplaced](Self::unplaced) shards: in the oldest shard that has not ended
+    /// where the reader starts. `starts`: that place in each shard's partition.
+    pub fn place(
+        &self,
+        positions: &mut Positions,
+        unplaced: &[ShardSpan],
+        starts: &BTreeMap<GroupId, Cursor>,
+    ) {
+        for span in unplaced {
+            let start = span.beginning().max(starts[&span.id.group]);
+            let is_over = span.end().is_some_and(|end| end <= start) && !self.successors(span.id).is_empty();
+            if !is_over && !self.has_start(positions, span.id) {
+                positions.insert(span.id, start);
+            }
+        }
+    }
+
+    /// Whether a reader has a position in a shard or in an ancestor.
+    fn has_start(&self, positions: &Positions, shard: ShardId) -> bool {
+        positions.keys().any(|id| *id == shard || self.is_ancestor(*id, shard))
+    }
+
+    fn has_descendant(&self, positions: &Positions, shard: ShardId) -> bool {
+        positions.keys().any(|id| self.is_ancestor(shard, *id))
+    }
+
+    fn listed_ancestor(&self, span: &ShardSpan) -> Option<ShardId> {
+        let parent = span.parent?;
+        if self.listed.contains_key(&parent) {
+            return Some(parent);
+        }
+        // Before format 12, a partition could be trimmed before its parent.
+        let mut parents = std::iter::once(span.id.group).chain(self.ancestors(span.id.group));
+        parents.find_map(|group| self.shard(group)?.parent.filter(|parent| self.listed.contains_key(parent)))
+    }
+
+    fn is_ancestor(&self, older: ShardId, younger: ShardId) -> bool {
+        if older >= younger || older.group == younger.group {
+            return older < younger;
+        }
+        // Of partitions that retired before format 12, only the children's parents are known. Any may descend from any other.
+        let is_forgotten = |group| self.shard(group).is_none();
+        let may_be_forgotten = older.created_ms >= self.stream.stream_ms && is_forgotten(older.group);
+        self.ancestors(younger.group)
+            .any(|group| group == older.group || (may_be_forgotten && is_forgotten(group)))
+    }
+
+    /// The partitions from which one descends in this stream, its parent first.
+    fn ancestors(&self, group: GroupId) -> impl Iterator<Item = GroupId> {
+        let parent = |group: &GroupId| Some(self.shard(*group)?.parent?.group);
+        std::iter::successors(parent(&group), parent)
+    }
+
+    fn shard(&self, group: GroupId) -> Option<&Shard> {
+        self.stream.shards.get(&group).or_else(|| self.stream.retired.get(&group))
+    }
+}
+
+#[cfg(test)]
+#[path = "lineage_test.rs"]
+mod tests;
