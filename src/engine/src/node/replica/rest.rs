@@ -64,6 +64,10 @@ impl RestingReplica {
     fn must_resume(&self, node: &Node, catalog: &Catalog, partition: &Partition) -> bool {
         let leader = self.last_state.status.leader;
         self.due_ms <= node.now_ms()
+            || catalog
+                .tables
+                .get(&partition.table)
+                .is_some_and(|table| table.retention_ms != self.last_state.retention_ms)
             || self.holders != partition.replicas
             || partition.placement.moving.is_some()
             || !leader.is_some_and(|leader| node.shared.peers.is_alive(leader))
@@ -175,6 +179,9 @@ async fn stop_replica(node: &Node, catalog: &Catalog, replica: Arc<Replica>) {
     else {
         return;
     };
+    if due_ms <= node.now_ms() {
+        return; // the trimmer has work here
+    }
     let mut last_state = MemberState { is_resting: true, ..node.inspect_replica(catalog, &replica) };
     (last_state.status.voters, last_state.status.majorities, last_state.status.matched) = Default::default(); // half of its memory
 

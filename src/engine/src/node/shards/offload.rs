@@ -15,7 +15,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use watertable_archive::list_chunks;
 use watertable_core::{
     archive::{ChunkName, Place, entries_of},
@@ -28,7 +28,7 @@ use watertable_core::{
 use watertable_objects as objects;
 use watertable_raft::PartitionState;
 
-use super::trimmer::{check_interval_ms, full_cutoff_ms};
+use super::trimmer::{Checks, full_cutoff_ms, has_long_stream, waits_for_parent};
 use crate::node::{Error, Node, replica::handle::Replica};
 
 /// The most memory for chunks that readers are in.
@@ -196,19 +196,15 @@ pub(super) fn offload(
 pub(crate) async fn run(node: Node) {
     let mut catalog = node.watch_catalog();
     let _ = catalog.wait_for(|catalog| !catalog.archive.folder.is_empty()).await;
-    let mut due: BTreeMap<GroupId, Instant> = BTreeMap::new();
+    let mut checks = Checks::default();
     loop {
         tokio::time::sleep(TICK).await;
-        due.retain(|group, at| *at > Instant::now() && node.running_replica(*group).is_some());
-        let is_due = |it: &Replica| {
-            it.is_serving() && it.state.borrow().offloaded.is_some() && !due.contains_key(&it.group.id())
-        };
-        for replica in node.replicas_where(is_due) {
+        checks.retain(|group| node.running_replica(*group).is_some());
+        for replica in node.replicas_where(|it| it.is_serving() && it.state.borrow().offloaded.is_some()) {
             let Some((cutoff_ms, retention_ms)) = full_cutoff_ms(&node, &replica) else { continue };
-            due.insert(
-                replica.group.id(),
-                Instant::now() + Duration::from_millis(check_interval_ms(retention_ms)),
-            );
+            if waits_for_parent(&node, &replica) || !checks.begin(replica.group.id(), retention_ms) {
+                continue;
+            }
             if let Ok(Err(error)) = timeout(TRIM_TIMEOUT, trim(&node, &replica, cutoff_ms)).await {
                 tracing::debug!(group = replica.group.id().0, %error, "could not move the trim horizon");
             }
@@ -220,7 +216,8 @@ async fn trim(node: &Node, replica: &Replica, cutoff_ms: u64) -> Result<(), Erro
     let (group, state) = (replica.group.id(), replica.state.borrow().clone());
     let first = state.trimmed.map_or(0, |trimmed| trimmed + 1);
     let Some(part) = Offloaded::at(node, group, &state, first) else { return Ok(()) };
-    let last = if part.offload.before_ms <= cutoff_ms {
+    // If the retention was shortened to what the nodes keep, the archive no longer keeps this part.
+    let last = if part.offload.before_ms <= cutoff_ms || !has_long_stream(node, replica) {
         Some(part.offload.index)
     } else {
         let (names, _) = part.list(first).await?;
@@ -230,7 +227,14 @@ async fn trim(node: &Node, replica: &Replica, cutoff_ms: u64) -> Result<(), Erro
         let closed = state.shards.iter().filter_map(|shard| shard.closed.zip(shard.closed_ms));
         let ends = rollovers.chain(closed).filter(|(_, ms)| *ms < cutoff_ms).map(|(index, _)| index);
         let given_up = node.catalog().archive.kept_after(part.offload.history, group);
-        chunks.chain(ends).chain(given_up).max().map(|last| last.min(part.offload.index))
+        // A chunk may span hours.
+        let young = part.first_since(first, cutoff_ms).await?;
+        chunks
+            .chain(ends)
+            .chain(given_up)
+            .chain(young.map(|index| index - 1))
+            .max()
+            .map(|last| last.min(part.offload.index))
     };
     let Some(index) = last.filter(|last| *last >= first) else { return Ok(()) };
     let changes_end = part.changes_end(first, index).await.ok().and_then(|end| end.or(state.trimmed_end));

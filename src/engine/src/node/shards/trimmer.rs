@@ -6,7 +6,8 @@
 //! log at the horizon or at the last entry its item store has flushed, whichever is lower.
 //!
 //! Readers that must not lose records hold the horizon back ([`HOLDS`]). The log of a stream that reaches back into the
-//! archive is cut without moving the horizon (`offload`).
+//! archive is cut without moving the horizon (`offload`). The child of a split is trimmed only after its parent, so that
+//! the records of a key go oldest first.
 //!
 //! All groups without a stream share their segments, so a few entries of a quiet one can keep gigabytes of the others on
 //! the disk. Such a log is trimmed as soon as it pins old segments, and so is the catalog's, by each node for itself.
@@ -19,7 +20,10 @@ use futures::StreamExt;
 use tokio::time::Instant;
 use watertable_core::{
     catalog::Stream,
-    model::id::{GroupId, NodeId, Position},
+    model::{
+        id::{GroupId, NodeId, Position},
+        limits::{RETENTION_MS, TRIM_DELAY_MS_MAX},
+    },
     partition::{
         Control, RecentCalls,
         entry::{self, Body, Entry},
@@ -49,14 +53,16 @@ const NO_STREAM_ENTRIES_MIN: u64 = 64;
 const OTHER_ENTRIES_MAX: u64 = 16 * 1024;
 /// How many entries are read at once to find the last change.
 const ENTRIES_PER_READ: u64 = 16;
-/// How many bytes of a log are searched for its oldest timestamp: only a few of Raft's own entries come before it.
+/// How many bytes of a log are searched for its oldest record.
 const OLDEST_BYTES: usize = 65_536;
 /// How much longer a log with triggers is kept, as a part (1/20) of its retention: more than an hour for a day.
 const TRIGGER_GRACE_DIVISOR: u64 = 20;
+/// The most that it is kept longer. The other half of the time until records must be gone is for the trimming.
+const TRIGGER_GRACE_MS_MAX: u64 = TRIM_DELAY_MS_MAX / 2;
 /// The longest time between two checks of a group, milliseconds.
 const CHECK_INTERVAL_MS_MAX: u64 = 300_000;
-/// How many times at most a replica at rest is started again while its records are kept.
-const RESTS_MAX: u64 = 20;
+/// How long a replica rests at most while some of its records are in the archive, milliseconds. Only it can trim them.
+const OFFLOADED_REST_MS_MAX: u64 = TRIM_DELAY_MS_MAX / 4;
 
 /// Returns the last entry that a reader no longer needs in a partition led here; `None`: unknown, so nothing is trimmed.
 type Hold = fn(&Node, &Replica) -> Option<u64>;
@@ -73,7 +79,7 @@ fn split_hold(node: &Node, replica: &Replica) -> Option<u64> {
 
 /// Trims until the node stops.
 pub(crate) async fn run(node: Node) {
-    let mut due: BTreeMap<GroupId, Instant> = BTreeMap::new();
+    let mut checks = Checks::default();
     let mut ahead: BTreeMap<GroupId, LogSamples> = BTreeMap::new();
     let mut followers = Followers::default();
     let mut warned = false;
@@ -83,7 +89,7 @@ pub(crate) async fn run(node: Node) {
         let (replicas, in_doubt) = (node.replicas(), node.shared.clock.is_in_doubt());
         let runs = |group: &GroupId| node.running_replica(*group).is_some();
         ahead.retain(|group, _| runs(group));
-        due.retain(|group, _| runs(group));
+        checks.retain(runs);
         followers.progress.retain(|(group, _), _| runs(group));
         let mut moves = Vec::new();
         for replica in &replicas {
@@ -94,15 +100,16 @@ pub(crate) async fn run(node: Node) {
                 continue;
             }
             let discarded = discarded(&node, replica);
-            if discarded.is_none() && due.get(&group).is_some_and(|due| *due > Instant::now()) {
+            let retention_ms = log_retention_ms(&node, replica);
+            let offloads = discarded.is_none() && has_long_stream(&node, replica);
+            if (!offloads && waits_for_parent(&node, replica))
+                || !(checks.begin(group, retention_ms) || discarded.is_some())
+            {
                 continue;
             }
-            let retention_ms = log_retention_ms(&node, replica);
-            due.insert(group, Instant::now() + Duration::from_millis(check_interval_ms(retention_ms)));
             match cutoff(node.certain_ms(), retention_ms, offset_ms) {
                 Some(cutoff_ms) => {
                     warned = false;
-                    let offloads = discarded.is_none() && has_long_stream(&node, replica);
                     moves.push((
                         replica,
                         Cutoff { before_ms: cutoff_ms, up_to: seen.max(discarded), offloads },
@@ -126,6 +133,32 @@ pub(crate) async fn run(node: Node) {
         cut(&node, &mut followers).await;
         cut_catalog(&node).await;
     }
+}
+
+/// When each group was last checked, and for which retention.
+#[derive(Default)]
+pub(super) struct Checks(BTreeMap<GroupId, (Instant, u64)>);
+
+impl Checks {
+    /// Whether a group is to be checked now: its time has come, or its retention has changed. It then counts as checked.
+    pub(super) fn begin(&mut self, group: GroupId, retention_ms: u64) -> bool {
+        let interval = Duration::from_millis(check_interval_ms(retention_ms));
+        let is_due =
+            self.0.get(&group).is_none_or(|(at, for_ms)| *for_ms != retention_ms || at.elapsed() >= interval);
+        if is_due {
+            self.0.insert(group, (Instant::now(), retention_ms));
+        }
+        is_due
+    }
+
+    pub(super) fn retain(&mut self, keeps: impl Fn(&GroupId) -> bool) {
+        self.0.retain(|group, _| keeps(group));
+    }
+}
+
+/// Whether older records of a replica's keys are still kept in an ancestor of its partition.
+pub(super) fn waits_for_parent(node: &Node, replica: &Replica) -> bool {
+    node.catalog().tables.get(&replica.table).is_some_and(|table| table.has_older_records(replica.group.id()))
 }
 
 /// Cuts the catalog's log if it pins segments. A node that lacks those entries gets the whole catalog, which is small.
@@ -162,7 +195,7 @@ fn clock_offset_ms_max(node: &Node) -> u64 {
 }
 
 /// Whether the older records of this replica's log go to the archive.
-fn has_long_stream(node: &Node, replica: &Replica) -> bool {
+pub(super) fn has_long_stream(node: &Node, replica: &Replica) -> bool {
     !replica.state.borrow().shards.is_empty()
         && node.catalog().tables.get(&replica.table).is_some_and(|table| table.archiving.has_long_streams)
 }
@@ -185,40 +218,45 @@ fn full_retention_ms(node: &Node, replica: &Replica) -> u64 {
         return NO_STREAM_RETENTION_MS;
     }
     let catalog = node.catalog();
-    let retention_ms = catalog
-        .tables
-        .get(&replica.table)
-        .map_or(watertable_core::model::limits::RETENTION_MS, |table| table.retention_ms);
+    let retention_ms = catalog.tables.get(&replica.table).map_or(RETENTION_MS, |table| table.retention_ms);
     // Triggers give up records older than the retention: that takes time, and the records must still be there.
     let has_triggers = catalog.triggers.values().any(|trigger| trigger.table == replica.table);
-    if has_triggers { retention_ms + retention_ms / TRIGGER_GRACE_DIVISOR } else { retention_ms }
+    let grace_ms = (retention_ms / TRIGGER_GRACE_DIVISOR).min(TRIGGER_GRACE_MS_MAX);
+    if has_triggers { retention_ms + grace_ms } else { retention_ms }
 }
 
 /// The time between two checks of a group, milliseconds.
-pub(super) fn check_interval_ms(retention_ms: u64) -> u64 {
+fn check_interval_ms(retention_ms: u64) -> u64 {
     (retention_ms / 20).clamp(1, CHECK_INTERVAL_MS_MAX)
 }
 
-/// When a log that no longer grows must be checked again, ms since 1970: when its oldest record is too old, or all
-/// are. `None`: the log could not be read.
+/// When a log that no longer grows has something to trim next, ms since 1970: when its oldest record or the end of its
+/// oldest shard is too old. `None`: the log could not be read.
 pub(crate) async fn due_ms(node: &Node, replica: &Replica) -> Option<u64> {
-    let (group, log, retention_ms) =
-        (replica.group.id(), node.shared.log.clone(), log_retention_ms(node, replica));
     let state = replica.state.borrow().clone();
-    if state.shards.is_empty() {
-        return Some(u64::MAX); // nothing is left to trim
-    }
-    let (now_ms, newest_ms) = (node.now_ms(), state.now_ms);
-    let oldest_ms = move || {
-        let entries =
-            log.read(group, first_retained(&log, group, &state), state.applied?.index + 1, OLDEST_BYTES);
-        entries.ok()?.iter().find_map(|(_, payload)| entry::time_of(payload))
-    };
-    let oldest_ms = node.shared.environment.blocking(oldest_ms).await.ok()??;
-    let too_old_ms = |stamped_ms: u64| stamped_ms + retention_ms + check_interval_ms(retention_ms);
-    let some_ms = too_old_ms(oldest_ms).max(now_ms + retention_ms / RESTS_MAX);
-    let all_ms = too_old_ms(newest_ms);
-    Some(if all_ms > now_ms { some_ms.min(all_ms) } else { some_ms })
+    let log = node.shared.log.clone();
+    let first = first_retained(&log, replica.group.id(), &state);
+    let rollovers =
+        state.shards.iter().flat_map(|shard| &shard.rollovers).map(|it| (it.index, it.created_ms));
+    let ends = state.shards.iter().filter_map(|shard| shard.closed.zip(shard.closed_ms)).chain(rollovers);
+    let end_ms = ends.filter(|(index, _)| *index >= first).map(|(_, ms)| ms).min();
+    let rest_ms = (full_retention_ms(node, replica) / 20).min(OFFLOADED_REST_MS_MAX);
+    let archive_ms = if state.offloaded.is_some() { node.now_ms() + rest_ms } else { u64::MAX };
+    let Some(end_ms) = end_ms else { return Some(archive_ms) };
+    let (group, applied) = (replica.group.id(), state.applied?.index);
+    let entries = node.shared.environment.blocking(move || log.read(group, first, applied + 1, OLDEST_BYTES));
+    let entries = entries.await.ok()?.ok()?;
+    // If none of these has changes, the oldest record is no older than they.
+    let oldest = entries
+        .iter()
+        .position(|(_, payload)| has_changes(payload))
+        .map_or(&entries[..], |at| &entries[..=at]);
+    let oldest_ms = oldest.iter().rev().find_map(|(_, payload)| entry::time_of(payload))?;
+    Some(archive_ms.min(oldest_ms.min(end_ms) + log_retention_ms(node, replica)))
+}
+
+fn has_changes(payload: &bytes::Bytes) -> bool {
+    Entry::decode(payload.clone()).is_ok_and(|entry| matches!(entry.body, Body::Changes(_)))
 }
 
 /// Which entries are old enough to trim.
@@ -328,14 +366,11 @@ fn last_change(
     first: u64,
     last: u64,
 ) -> Result<Option<u64>, watertable_log::Error> {
-    let is_change = |payload: bytes::Bytes| {
-        Entry::decode(payload).is_ok_and(|entry| matches!(entry.body, Body::Changes(_)))
-    };
     let mut end = last + 1;
     while end > first && last + 1 - end < OTHER_ENTRIES_MAX {
         let from = end.saturating_sub(ENTRIES_PER_READ).max(first);
         let entries = log.read(group, from, end, usize::MAX)?;
-        let found = entries.into_iter().rev().find(|(_, payload)| is_change(payload.clone()));
+        let found = entries.into_iter().rev().find(|(_, payload)| has_changes(payload));
         if let Some((at, _)) = found {
             return Ok(Some(at.index));
         }
