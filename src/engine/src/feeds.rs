@@ -18,6 +18,7 @@
 
 mod consumers;
 mod indexes;
+mod lag;
 mod progress;
 mod reader;
 mod triggers;
@@ -27,16 +28,18 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+pub(crate) use consumers::Membership;
 pub use consumers::OpenConsumer;
 pub use consumers::member::{ConsumedBatch, MemberEvent, MemberRequest};
-pub(crate) use consumers::{Membership, is_at_risk};
+pub use lag::Lag;
+pub(crate) use lag::is_at_risk;
 pub(crate) use reader::StreamShard;
 pub use reader::{LogReader, Source};
-pub(crate) use triggers::RedriveResult;
 pub use triggers::TriggerDefinition;
 pub use triggers::failures::{
     FailedRecord, PARTITION_KEY as FAILURES_PARTITION_KEY, SORT_KEY as FAILURES_SORT_KEY,
 };
+pub(crate) use triggers::{LOST, RedriveResult};
 
 use watertable_core::catalog::ConsumerKey;
 
@@ -62,7 +65,7 @@ struct State {
     /// Held while items are copied into a new index.
     copying: tokio::sync::Mutex<()>,
     /// How far consumers are behind in shards led here.
-    lags: Mutex<BTreeMap<ConsumerKey, consumers::Lag>>,
+    lags: Mutex<BTreeMap<ConsumerKey, consumers::MeasuredLag>>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -64,7 +64,10 @@ pub use reconcile::survivor::PartitionRecovery;
 pub use routing::attempts::with_caller_timeout;
 pub(crate) use routing::request::ItemPageRequest;
 pub use routing::request::Vitals;
-pub use shards::{RecordsPage, ShardView};
+pub use shards::{
+    RecordsPage, ShardView,
+    subscription::{NextShard, SubscriptionStart},
+};
 pub(crate) use shards::{ShardRef, StreamView};
 pub use start::{Settings, StartError, StartedNode, start};
 pub use watertable_archive::Keys as ArchiveKeys;
@@ -84,5 +87,5 @@ pub(crate) use routing::request::{
 pub(crate) use shards::follow::IndexProgress;
 pub(crate) use shards::reader::time_of;
 pub(crate) use shards::trimmer::log_retention_ms;
-pub(crate) use shards::{PAGE_BYTES, project};
+pub(crate) use shards::{LOOKUPS_MAX, PAGE_BYTES, project};
 pub(crate) use start::io_error;

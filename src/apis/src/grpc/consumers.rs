@@ -128,8 +128,8 @@ fn shard_out(shard: ConsumerShardDescription) -> v1::ConsumerShard {
         member_id: shard.member,
         phase: phase.into(),
         sequence_number: shard.number.map(|number| number.to_string()),
-        lag_millis: shard.lag_ms,
-        gap: false,
+        lag_millis: shard.lag.age_ms,
+        gap: shard.lag.has_gap,
     }
 }
 
@@ -149,7 +149,7 @@ fn consumer_out(consumer: ConsumerDescription) -> v1::Consumer {
         shards: consumer.shards.into_iter().map(shard_out).collect(),
         lag_millis: consumer.lag_ms,
         at_risk: consumer.at_risk,
-        gap: false,
+        gap: consumer.has_gap,
         position: consumer.position,
     }
 }

@@ -11,6 +11,7 @@ use watertable_engine::{
     node::Error,
     operations::{
         indexes::measure,
+        retention,
         tables::{self, PartitionView},
     },
 };
@@ -163,15 +164,36 @@ async fn describe(
 }
 
 async fn update(caller: &Guarded, request: v1::UpdateTableRequest) -> Result<v1::UpdateTableResponse, Error> {
-    let v1::UpdateTableRequest { table_name: name, stream, time_to_live } = request;
-    let table = match (stream, time_to_live) {
-        (Some(stream), None) => tables::update_stream(caller, &name, specification_in(&stream)?).await?,
-        (None, Some(time_to_live)) => expire(caller, &name, time_to_live).await?,
-        (None, None) | (Some(_), Some(_)) => {
+    let v1::UpdateTableRequest { table_name: name, stream, time_to_live, retention } = request;
+    let (table, retention_change) = match (stream, time_to_live, retention) {
+        (Some(stream), None, None) => {
+            (tables::update_stream(caller, &name, specification_in(&stream)?).await?, None)
+        }
+        (None, Some(time_to_live), None) => (expire(caller, &name, time_to_live).await?, None),
+        (None, None, Some(new)) => {
+            let (table, change) = retention::update(caller, &name, new.retention_ms, new.dry_run).await?;
+            (table, Some(retention_change_out(change)))
+        }
+        (None, None, None) | (Some(_), Some(_), None) => {
             return Err(Error::Invalid("an update needs either stream or time_to_live".to_owned()));
         }
+        (_, _, Some(_)) => {
+            return Err(Error::Invalid("an update of the retention changes nothing else".to_owned()));
+        }
     };
-    Ok(v1::UpdateTableResponse { table: Some(table_out(caller, &table)) })
+    Ok(v1::UpdateTableResponse { table: Some(table_out(caller, &table)), retention_change })
+}
+
+fn retention_change_out(change: retention::RetentionChange) -> v1::RetentionChange {
+    let (trimmed_from_ms, trimmed_until_ms) = change.trims.unzip();
+    v1::RetentionChange {
+        previous_retention_ms: change.previous_ms,
+        trimmed_from_ms,
+        trimmed_until_ms,
+        consumers: change.consumers,
+        trigger_ids: change.triggers,
+        complete: change.is_complete,
+    }
 }
 
 async fn expire(caller: &Guarded, name: &str, change: v1::TimeToLiveSpecification) -> Result<Table, Error> {

@@ -96,8 +96,8 @@ fn shard_out(shard: TriggerShardDescription) -> v1::TriggerShard {
         node_id: shard.node.map(|node| node.0),
         sequence_number: shard.number.map(|number| number.to_string()),
         attempts: shard.trouble.map_or(0, |trouble| trouble.attempts),
-        lag_millis: shard.lag_ms,
-        gap: false,
+        lag_millis: shard.lag.age_ms,
+        gap: shard.lag.has_gap,
         last_error,
         last_error_millis,
         done: shard.is_done,
@@ -117,7 +117,7 @@ fn trigger_out(described: TriggerDescription) -> v1::Trigger {
         created_millis: trigger.created_ms,
         updated_millis: trigger.updated_ms,
         last_result: described.last_result,
-        lost_millis: None,
+        lost_millis: trigger.lost_ms,
         shards: described.shards.into_iter().map(shard_out).collect(),
     }
 }

@@ -13,6 +13,7 @@ use std::{
     time::Duration,
 };
 
+use futures::{StreamExt, stream};
 use tokio::{sync::mpsc, time::Instant};
 use watertable_core::{
     catalog::{
@@ -25,7 +26,6 @@ use watertable_core::{
         TableName,
         id::{NodeId, TableId},
     },
-    stream::{Start, StreamArn},
 };
 
 use self::{
@@ -33,11 +33,11 @@ use self::{
     position::TablePosition,
 };
 use super::{
-    Error, Feeds, StreamShard, lock,
+    Error, Feeds, Lag, is_at_risk, lock,
     progress::{checkpoint_holder, consumer_reader, decode_position},
     triggers::{check_filter, find_streams},
 };
-use crate::node::ShardRef;
+use crate::node::LOOKUPS_MAX;
 
 /// Longest name of a consumer, bytes. Our own limit.
 pub(crate) const CONSUMER_NAME_BYTES_MAX: usize = 255;
@@ -106,8 +106,8 @@ impl Drop for Registration {
 
 /// How far a consumer is behind in the shards that this node leads.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Lag {
-    /// Age of the oldest unacknowledged record, ms; 0: there is none.
+pub(super) struct MeasuredLag {
+    /// Age of the oldest unacknowledged record, ms; 0: there is none. At least the retention if some are trimmed.
     pub oldest_ms: u64,
     /// Whether a warning was logged that records are about to be trimmed.
     warned: bool,
@@ -197,7 +197,7 @@ impl Feeds {
         check_filter(&options.filter, view_type)?;
         let is_copied = options.start == ConsumerStart::Snapshot;
         let start = match options.start {
-            ConsumerStart::TrimHorizon => return Ok((streams, self.horizons(table, streams).await?)),
+            ConsumerStart::TrimHorizon => StartingPosition::TrimHorizon,
             ConsumerStart::Timestamp(ms) => StartingPosition::Timestamp(ms),
             // A snapshot needs all changes from now on: they may concern items already copied.
             ConsumerStart::Latest | ConsumerStart::Snapshot | ConsumerStart::Position => {
@@ -216,21 +216,6 @@ impl Feeds {
             false => ShardPosition::At(start.cursor()),
         };
         Ok((streams, starts.into_iter().map(|(shard, start)| (shard, position(shard, start))).collect()))
-    }
-
-    /// The current positions of the oldest records. With a fixed position, records trimmed before they are read are
-    /// noticed as a gap; with "the trim horizon" they would not be.
-    async fn horizons(&self, table: &Table, streams: Streams) -> Result<Positions, Error> {
-        let mut positions = BTreeMap::new();
-        for shard in streams.shards(table) {
-            let horizon =
-                match self.node.locate_on_leader(shard.group, shard.stream_ms, Start::TrimHorizon).await {
-                    Err(Error::Trimmed) => None, // closed and completely trimmed
-                    cursor => Some(cursor?),
-                };
-            positions.insert(shard, ShardPosition::At(horizon));
-        }
-        Ok(positions)
     }
 
     fn saved_positions(&self, table: &Table, options: &OpenConsumer) -> Result<(Streams, Positions), Error> {
@@ -319,25 +304,30 @@ fn lost_members(
 
 /// Measures how far consumers are behind in the shards led here, and logs a warning before one loses records.
 async fn measure_lags(feeds: &Feeds, catalog: &Catalog) {
-    let mut ages: BTreeMap<ConsumerKey, u64> = BTreeMap::new();
+    let mut unfinished = Vec::new();
     for (key @ (table, _), consumer) in catalog.consumers.iter() {
         let Some(table) = catalog.tables.get(table) else { continue };
-        for (shard, assigned) in &consumer.shards {
+        for (shard, assigned) in consumer.all_shards(table) {
             let holder = feeds.node.running_replica(checkpoint_holder(catalog, shard.group));
             let Some(replica) = holder.filter(|replica| replica.is_serving()) else { continue };
-            let reader = consumer_reader(catalog, key, *shard, assigned.epoch);
+            let reader = consumer_reader(catalog, key, shard, assigned.epoch);
             let stored = replica.readers.borrow().get(reader).and_then(decode_position::<ShardPosition>);
             let position =
                 stored.as_ref().map_or(&assigned.position, |stored| stored.max(&assigned.position));
-            if position.is_done() {
-                continue;
+            if !position.is_done() {
+                let cursor = position.cursor();
+                unfinished
+                    .push(async move { (key, table, Lag::measure(&feeds.node, table, shard, cursor).await) });
             }
-            let stream = &StreamArn { table: table.name.clone(), stream_ms: shard.stream_ms };
-            let source = StreamShard { node: &feeds.node, stream, shard: ShardRef::Partition(shard.group) };
-            let age_ms = source.lag_ms(position.cursor(), Duration::MAX).await;
-            let oldest = ages.entry(key.clone()).or_default();
-            *oldest = age_ms.unwrap_or(0).max(*oldest);
         }
+    }
+    let mut measured = stream::iter(unfinished).buffer_unordered(LOOKUPS_MAX);
+    let mut ages: BTreeMap<ConsumerKey, u64> = BTreeMap::new();
+    while let Some((key, table, lag)) = measured.next().await {
+        let last_ms = || lock(&feeds.state.lags).get(key).map_or(0, |last| last.oldest_ms);
+        let age_ms = lag.age_ms.unwrap_or_else(last_ms).max(if lag.has_gap { table.retention_ms } else { 0 });
+        let oldest = ages.entry(key.clone()).or_default();
+        *oldest = age_ms.max(*oldest);
     }
     let mut lags = lock(&feeds.state.lags);
     lags.retain(|key, _| ages.contains_key(key));
@@ -352,9 +342,4 @@ async fn measure_lags(feeds: &Feeds, catalog: &Catalog) {
         }
         known.warned = at_risk;
     }
-}
-
-/// Whether a consumer risks losing records: its oldest unacknowledged record is older than half the retention.
-pub(crate) fn is_at_risk(oldest_ms: u64, retention_ms: u64) -> bool {
-    oldest_ms > retention_ms / 2
 }

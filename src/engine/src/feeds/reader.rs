@@ -31,7 +31,7 @@ pub struct PageRequest {
     /// `None`: at the trim horizon.
     pub(super) cursor: Option<Cursor>,
     pub(super) records_max: usize,
-    wait_ms: u64,
+    pub(super) wait_ms: u64,
 }
 
 /// Consecutive records.
@@ -170,9 +170,9 @@ impl Source for RoutedShard {
     type Record = LoggedChange;
 
     async fn fetch(&self, request: PageRequest) -> Result<Page<LoggedChange>, Error> {
-        let ChangePage { changes, next } =
+        let (ChangePage { changes, next }, is_confirmed) =
             self.node.read_confirmed_records(request.in_shard(self.shard)).await?;
-        Ok(Page { records: changes, next })
+        confirmed(Page { records: changes, next }, is_confirmed)
     }
 }
 
@@ -192,24 +192,15 @@ impl Source for StreamShard<'_> {
     async fn fetch(&self, request: PageRequest) -> Result<Page<Record>, Error> {
         let PageRequest { cursor, records_max, wait_ms } = request;
         let page = self.node.records(self.stream, self.shard, cursor, records_max, wait_ms).await?;
-        Ok(Page { records: page.records, next: page.next })
+        confirmed(Page { records: page.records, next: page.next }, page.is_confirmed)
     }
 }
 
-impl StreamShard<'_> {
-    /// The age of the oldest record at or after a cursor, ms; 0 if there is none, `None` if it cannot be read in time.
-    pub(crate) async fn lag_ms(&self, cursor: Option<Cursor>, timeout: Duration) -> Option<u64> {
-        let mut reader = LogReader::new(ShardPosition::At(cursor));
-        for _ in 0..2 {
-            let response = tokio::time::timeout(timeout, self.fetch(reader.request(1, false)?)).await.ok()?;
-            match reader.on_response(response) {
-                Err(Error::Trimmed) => {} // try once more, at the trim horizon
-                records => {
-                    let oldest_ms = records.ok()??.first().map(|record| record.created_ms);
-                    return Some(oldest_ms.map_or(0, |ms| self.node.now_ms().saturating_sub(ms)));
-                }
-            }
-        }
-        None
+/// Readers take an empty page to mean that there are no more records, which only a leader knows.
+fn confirmed<R>(page: Page<R>, is_confirmed: bool) -> Result<Page<R>, Error> {
+    if is_confirmed {
+        Ok(page)
+    } else {
+        Err(Error::unavailable("no leader confirms that there are no more records"))
     }
 }

@@ -12,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use futures::{StreamExt, TryStreamExt, stream};
 use watertable_core::{
     catalog::{
         Catalog, Command, NewTrigger, Outcome, SettingsChange, ShardKey, ShardProgress, ShardStart,
@@ -32,8 +33,10 @@ use super::{
     Error, Feeds,
     progress::{decode_position, trigger_reader},
 };
-use crate::node::{Node, ShardRef};
+use crate::node::{LOOKUPS_MAX, Node, ShardRef};
 
+/// The problem of a trigger whose records were trimmed.
+pub(crate) const LOST: &str = "records were older than the stream's retention before they could be delivered";
 /// How often to look for deliveries that have ended and must start again, while there are triggers.
 const TICK: Duration = Duration::from_millis(250);
 /// How long a function may take in a test call, ms: less than clients wait for the response, which is 5 s by default.
@@ -258,31 +261,39 @@ impl Feeds {
         }
     }
 
-    /// Where a trigger or a consumer starts in each existing shard. Shards that are not in the map start at their
-    /// beginning.
+    /// Where a trigger or a consumer starts in each existing shard; in later ones, it starts at their beginning. Each start is a
+    /// fixed position, so that the reader notices if records are trimmed before it reads them.
     pub(super) async fn starts(
         &self,
         table: &Table,
         streams: Streams,
         start: StartingPosition,
     ) -> Result<BTreeMap<ShardKey, ShardStart>, Error> {
-        let start = match start {
-            StartingPosition::TrimHorizon => return Ok(BTreeMap::new()),
-            StartingPosition::Latest => Start::Latest,
-            StartingPosition::Timestamp(ms) if ms > self.node.now_ms() => {
-                return Err(Error::Invalid("the starting time must not lie in the future".to_owned()));
-            }
-            StartingPosition::Timestamp(ms) => Start::Timestamp(ms),
-        };
-        let mut starts = BTreeMap::new();
-        for shard in streams.shards(table) {
-            let arn = StreamArn { table: table.name.clone(), stream_ms: shard.stream_ms };
-            let cursor = match self.node.locate(&arn, ShardRef::Partition(shard.group), start).await {
-                Err(Error::Trimmed) => None, // closed and completely trimmed
-                cursor => cursor?,
-            };
-            starts.insert(shard, cursor.map_or(ShardStart::Horizon, ShardStart::At));
+        if matches!(start, StartingPosition::Timestamp(ms) if ms > self.node.now_ms()) {
+            return Err(Error::Invalid("the starting time must not lie in the future".to_owned()));
         }
+        let locate = |shard: ShardKey| async move {
+            let arn = StreamArn { table: table.name.clone(), stream_ms: shard.stream_ms };
+            let partition = ShardRef::Partition(shard.group);
+            let cursor = match start {
+                StartingPosition::TrimHorizon => self
+                    .node
+                    .locate_on_leader(shard.group, shard.stream_ms, Start::TrimHorizon)
+                    .await
+                    .map(Some),
+                StartingPosition::Latest => self.node.locate(&arn, partition, Start::Latest).await,
+                StartingPosition::Timestamp(ms) => {
+                    self.node.locate(&arn, partition, Start::Timestamp(ms)).await
+                }
+            };
+            match cursor {
+                Err(Error::Trimmed) => Ok((shard, ShardStart::Horizon)), // closed and completely trimmed
+                cursor => Ok::<_, Error>((shard, cursor?.map_or(ShardStart::Horizon, ShardStart::At))),
+            }
+        };
+        let lookups: Vec<_> = streams.shards(table).map(locate).collect();
+        let mut starts = stream::iter(lookups).buffer_unordered(LOOKUPS_MAX).try_collect().await?;
+        table.continue_starts(&mut starts);
         Ok(starts)
     }
 }

@@ -4,6 +4,7 @@ pub(super) mod copy;
 pub(super) mod follow;
 pub(super) mod offload;
 pub(super) mod reader;
+pub(super) mod subscription;
 pub(super) mod trimmer;
 
 use std::{sync::Arc, time::Duration};
@@ -26,6 +27,9 @@ use super::{
 
 /// Approximate limit for the images in a page of records, bytes (AWS: 1 MB).
 pub(crate) const PAGE_BYTES: usize = 1024 * 1024;
+
+/// In how many shards a start is looked up at once. Each may have to wake a partition, and wait for its election.
+pub(crate) const LOOKUPS_MAX: usize = 256;
 
 /// How long the end of a shard waits for this node's catalog to list the shard's children.
 const CHILDREN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -76,6 +80,8 @@ pub struct RecordsPage {
     pub view_type: StreamViewType,
     /// Where to continue; `None`: the shard is closed and has no more records.
     pub next: Option<Cursor>,
+    /// False for an empty page that no leader has confirmed: there may be records that it does not show.
+    pub is_confirmed: bool,
 }
 
 /// A stream in one version of the catalog.
@@ -169,25 +175,17 @@ impl Node {
     pub(crate) async fn stream(&self, arn: &StreamArn) -> Result<StreamView, Error> {
         let resolved = self.look_up(|catalog| StreamRef::find(catalog, arn)).await?;
         let (table, stream) = (resolved.table(), resolved.stream()?);
-        let mut shards = Vec::new();
-        for (group, shard) in &stream.shards {
-            if !resolved.catalog.partitions.contains_key(group)
-                || (shard.trimmed && resolved.is_split(*group))
-            {
-                continue;
+        let view = |span: &ShardSpan| {
+            let numbering = resolved.catalog.numbering(stream.stream_ms, span.id.group);
+            ShardView {
+                id: span.id,
+                // A rollover is the end of one shard, and the beginning of the next.
+                starting: numbering.number(span.opened, span.parent.is_some().into()),
+                ending: span.closed.map(|closed| numbering.number(closed, 0)),
+                parent: span.parent,
             }
-            let numbering = resolved.catalog.numbering(stream.stream_ms, *group);
-            shards.extend(stream.spans(*group).into_iter().filter(|span| span.is_listed).map(|span| {
-                ShardView {
-                    id: span.id,
-                    // A rollover is the end of one shard, and the beginning of the next.
-                    starting: numbering.number(span.opened, span.parent.is_some().into()),
-                    ending: span.closed.map(|closed| numbering.number(closed, 0)),
-                    parent: span.parent,
-                }
-            }));
-        }
-        shards.sort_by_key(|shard| shard.id);
+        };
+        let shards = resolved.catalog.shard_tree(stream).listed().map(view).collect();
         Ok(StreamView {
             arn: arn.clone(),
             status: table.stream_status(stream),
@@ -280,9 +278,9 @@ impl Node {
             wait_ms,
             ..shard.request(span, arn.stream_ms, cursor)
         };
-        let page = match span.closed.zip(cursor) {
+        let (page, is_confirmed) = match span.closed.zip(cursor) {
             Some((closed, cursor)) if cursor.index >= closed => {
-                ChangePage { changes: Vec::new(), next: None }
+                (ChangePage { changes: Vec::new(), next: None }, true)
             }
             _ => self.read_confirmed_records(request).await?,
         };
@@ -304,11 +302,15 @@ impl Node {
             page.changes.into_iter().map(|change| project(&projection, change)).collect();
         let records = records.map_err(|error| Error::internal("could not decode a logged change", &error))?;
         self.shared.metrics.record_stream_read(&records);
-        Ok(RecordsPage { records, view_type: projection.view_type, next: page.next })
+        Ok(RecordsPage { records, view_type: projection.view_type, next: page.next, is_confirmed })
     }
 
-    /// Reads records on any replica, and has the leader confirm an empty page.
-    pub(crate) async fn read_confirmed_records(&self, request: RecordsRequest) -> Result<ChangePage, Error> {
+    /// Reads records on any replica, and has the leader confirm an empty page. Also returns whether the page is
+    /// [confirmed](RecordsPage::is_confirmed).
+    pub(crate) async fn read_confirmed_records(
+        &self,
+        request: RecordsRequest,
+    ) -> Result<(ChangePage, bool), Error> {
         let local = self.replica(request.group);
         let page = match &local {
             // Read locally if this replica knows the shard; otherwise use another one.
@@ -324,15 +326,16 @@ impl Node {
             }
             _ => self.send_to_any(request.group, request).await?,
         };
-        if !page.changes.is_empty() || page.next.is_none() || !self.has_live_quorum(request.group) {
-            return Ok(page);
+        let is_certain = !page.changes.is_empty() || page.next.is_none();
+        if is_certain || !self.has_live_quorum(request.group) {
+            return Ok((page, is_certain));
         }
         // The leader's trim horizon may be ahead of this replica's: a request for the oldest records stays one.
         let cursor = request.cursor.and(page.next);
         let rest = RecordsRequest { cursor, wait_ms: 0, consistent: true, ..request };
         match self.send(request.group, rest).await {
-            Err(Error::Unavailable(_)) => Ok(page), // no leader for a while: return what is known locally
-            result => result,
+            Err(Error::Unavailable(_)) => Ok((page, false)), // no leader for a while: return what is known locally
+            result => Ok((result?, true)),
         }
     }
 }

@@ -3,14 +3,14 @@
 use futures::future::join_all;
 use watertable_core::{
     access::ItemAccess,
-    catalog::{Catalog, Consumer, ConsumerKey, ConsumerShard, ConsumerStart, ShardKey, ShardPosition},
+    catalog::{Catalog, Consumer, ConsumerKey, ConsumerShard, ConsumerStart, ShardKey, ShardPosition, Table},
     model::{TableName, id::NodeId},
     stream::{SequenceNumber, ShardId, StreamArn},
 };
 
-use super::{tables, triggers::lag_ms};
+use super::tables;
 use crate::{
-    feeds::{Membership, OpenConsumer, is_at_risk},
+    feeds::{Lag, Membership, OpenConsumer, is_at_risk},
     guard::{Guarded, Verb},
     node::Error,
 };
@@ -26,6 +26,8 @@ pub struct ConsumerDescription {
     /// Age of the oldest record that is not acknowledged, ms; 0: all are.
     pub lag_ms: u64,
     pub at_risk: bool,
+    /// Whether records that are not acknowledged are gone.
+    pub has_gap: bool,
     pub position: String,
 }
 
@@ -46,8 +48,7 @@ pub struct ConsumerShardDescription {
     pub phase: Phase,
     /// Everything before it is acknowledged; `None`: nothing is.
     pub number: Option<SequenceNumber>,
-    /// As for the consumer; `None`: unknown at the moment.
-    pub lag_ms: Option<u64>,
+    pub lag: Lag,
 }
 
 /// What the consumer is doing in a shard.
@@ -111,9 +112,9 @@ async fn describe(
     let (id, name) = key;
     let table = catalog.tables.get(id)?;
     let consumer = &caller.feeds().with_positions(key, consumer.clone()).await;
+    let shards = consumer.all_shards(table);
     let shards =
-        consumer.shards.iter().map(|(shard, it)| describe_shard(caller, catalog, &table.name, *shard, it));
-    let shards = join_all(shards).await;
+        join_all(shards.iter().map(|(shard, it)| describe_shard(caller, catalog, table, *shard, it))).await;
     let owned = |member: &u64| consumer.shards.values().filter(|it| it.owner == Some(*member)).count();
     let members = consumer.members.iter().map(|(id, member)| MemberDescription {
         id: *id,
@@ -121,7 +122,8 @@ async fn describe(
         since_ms: member.since_ms,
         shards: owned(id),
     });
-    let lag_ms = shards.iter().filter_map(|shard| shard.lag_ms).max().unwrap_or(0);
+    let lag_ms = shards.iter().filter_map(|shard| shard.lag.age_ms).max().unwrap_or(0);
+    let has_gap = consumer.has_missed_stream || shards.iter().any(|shard| shard.lag.has_gap);
     Some(ConsumerDescription {
         name: name.clone(),
         table_name: table.name.to_string(),
@@ -129,7 +131,8 @@ async fn describe(
         created_ms: consumer.created_ms,
         members: members.collect(),
         lag_ms,
-        at_risk: is_at_risk(lag_ms, table.retention_ms),
+        at_risk: has_gap || is_at_risk(lag_ms, table.retention_ms),
+        has_gap,
         // During a copy, it contains keys of items.
         position: caller
             .authorize_records(&table.name)
@@ -142,18 +145,19 @@ async fn describe(
 async fn describe_shard(
     caller: &Guarded,
     catalog: &Catalog,
-    table: &TableName,
+    table: &Table,
     shard: ShardKey,
     assigned: &ConsumerShard,
 ) -> ConsumerShardDescription {
     let ShardKey { stream_ms, group } = shard;
-    let (stream, id) = (StreamArn { table: table.clone(), stream_ms }, shard.id());
+    let (stream, id) = (StreamArn { table: table.name.clone(), stream_ms }, shard.id());
     let (phase, next) = match &assigned.position {
         ShardPosition::Copying { next, .. } => (Phase::Copy, *next),
         ShardPosition::At(next) => (Phase::Stream, *next),
         ShardPosition::Done | ShardPosition::DoneCopying { .. } => (Phase::Done, None),
     };
     let number = next.map(|at| catalog.numbering(stream_ms, group).number(at.index, at.ordinal));
-    let lag_ms = if phase == Phase::Done { Some(0) } else { lag_ms(caller, &stream, id, next).await };
-    ConsumerShardDescription { stream, id, member: assigned.owner, phase, number, lag_ms }
+    let lag =
+        if phase == Phase::Done { Lag::NONE } else { Lag::measure(caller.node(), table, shard, next).await };
+    ConsumerShardDescription { stream, id, member: assigned.owner, phase, number, lag }
 }

@@ -11,7 +11,6 @@ use watertable_core::{
 
 use super::{cut_to_page, invalid, page_size, tables};
 use crate::{
-    feeds::{LogReader, StreamShard},
     guard::Guarded,
     node::{Error, RecordsPage, ShardRef, ShardView, StreamView},
 };
@@ -32,6 +31,11 @@ pub enum IteratorStart<'a> {
     At(&'a str),
     After(&'a str),
     Timestamp(u64),
+}
+
+/// Parses a sequence number. Errors: `Invalid`.
+pub(super) fn sequence_number(text: &str) -> Result<SequenceNumber, Error> {
+    SequenceNumber::parse(text).ok_or_else(|| invalid(format!("Invalid SequenceNumber: {text}")))
 }
 
 /// Parses a stream ARN. Errors: `Invalid`.
@@ -155,7 +159,7 @@ fn shard_id(text: &str) -> Result<ShardId, Error> {
 
 /// Where a reader of a shard starts; `None`: at the trim horizon. Errors: `Invalid` if that is in the future or outside
 /// the shard.
-pub async fn start_cursor(
+async fn start_cursor(
     caller: &Guarded,
     stream: &StreamArn,
     shard: ShardId,
@@ -176,8 +180,7 @@ pub async fn start_cursor(
 
 /// The cursor of a sequence number, which must lie in the shard.
 async fn cursor(caller: &Guarded, stream: &StreamArn, shard: ShardId, text: &str) -> Result<Cursor, Error> {
-    let number = SequenceNumber::parse(text);
-    let number = number.ok_or_else(|| invalid(format!("Invalid SequenceNumber: {text}")))?;
+    let number = sequence_number(text)?;
     let view = caller.node().stream(stream).await?.shards.into_iter().find(|view| view.id == shard);
     let inside = view.is_none_or(|view| {
         number.generation == view.starting.generation && view.ending.is_none_or(|ending| number <= ending)
@@ -213,27 +216,6 @@ pub async fn records(
     Ok((page, next))
 }
 
-/// A stream on which the caller may do the operation, with all its shards.
-pub async fn view(caller: &Guarded, stream: &StreamArn) -> Result<StreamView, Error> {
-    let view = caller.node().stream(stream).await;
-    caller.authorize_stream(stream).and(view)
-}
-
-/// Reads the next records of a subscription; see `LogReader::next`. Authorizes after the wait, during which the caller may
-/// have lost the right.
-pub async fn poll(
-    caller: &Guarded,
-    stream: &StreamArn,
-    shard: ShardId,
-    reader: &mut LogReader,
-    limit: usize,
-) -> Result<Option<Vec<Record>>, Error> {
-    let records = reader
-        .next(&StreamShard { node: caller.node(), stream, shard: ShardRef::Listed(shard) }, limit)
-        .await;
-    caller.authorize_stream(stream).and(records)
-}
-
 /// The records of one item within a time, ms since 1970, after a sequence number. If the search is not finished, also
 /// returns how far it has come.
 pub async fn changes_of_item(
@@ -244,9 +226,7 @@ pub async fn changes_of_item(
     after: Option<&str>,
 ) -> Result<(Vec<Record>, Option<SequenceNumber>), Error> {
     let (stream, started) = (authorize(caller, stream_arn)?, Instant::now());
-    let parse =
-        |text| SequenceNumber::parse(text).ok_or_else(|| invalid(format!("Invalid SequenceNumber: {text}")));
-    let after = after.map(parse).transpose()?.map(Cursor::at);
+    let after = after.map(sequence_number).transpose()?.map(Cursor::at);
     if after.is_none() && time_ms.start > caller.now_ms() {
         return Err(invalid("Timestamp must not be in the future"));
     }

@@ -7,28 +7,29 @@ use tokio::time::timeout;
 use watertable_core::{
     catalog::{
         Billing, Catalog, Command, IndexCapacity, IndexCommand, NewIndex, Options, OptionsChange, Outcome,
-        Partition, REPLICAS_PER_NODE_MAX, SplitCommand, StreamStatus, Table, TableStatus, Throughput,
-        archive::ArchiveCommand,
+        Partition, REPLICAS_PER_NODE_MAX, ShardKey, SplitCommand, StreamStatus, Table, TableStatus,
+        Throughput, archive::ArchiveCommand,
     },
     model::{
         AttributeName, KeySchema, StreamViewType, TableName, format,
         id::{GroupId, NodeId},
-        limits::{ARCHIVE_RETENTION_MS, KEY_NAME_BYTES_MAX, RETENTION_MS},
+        limits::{KEY_NAME_BYTES_MAX, RETENTION_MS},
     },
     partition::{IndexLocation, IndexSize},
     planner::Usage,
     stream::{ShardId, StreamArn, table_in_arn},
 };
 
-use super::{backups::open_archive, cut_to_page, invalid, page_size, triggers::lag_ms};
-use crate::{guard::Guarded, node::Error};
+use super::{backups::open_archive, cut_to_page, invalid, page_size, retention};
+use crate::{feeds::Lag, guard::Guarded, node::Error};
 
-const RETENTION_MS_MIN: u64 = 1000;
 /// How long to wait for a change of a table to complete before responding. Programs check the table right after the
 /// response; if it is not ready then, the SDKs' waiters sleep for 20 seconds.
 pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long the lookup of a table waits for the catalog's leader.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(300);
+/// How long the description of a partition waits for its oldest record.
+const OLDEST_TIMEOUT: Duration = Duration::from_millis(500);
 /// Most names in a page of table names.
 const NAMES_MAX: usize = 100;
 
@@ -65,11 +66,7 @@ pub async fn create(caller: &Guarded, table: NewTable) -> Result<Table, Error> {
     }
     caller.node().catalog().check_room(partitions as usize * tables)?;
     let retention_ms = if table.retention_ms == 0 { RETENTION_MS } else { table.retention_ms };
-    if !(RETENTION_MS_MIN..=ARCHIVE_RETENTION_MS).contains(&retention_ms) {
-        return Err(invalid(format!(
-            "streams are kept for 1 s to 35 days (retention_ms from {RETENTION_MS_MIN} to {ARCHIVE_RETENTION_MS}), not {retention_ms} ms"
-        )));
-    }
+    let is_long = retention::is_long(caller, retention_ms)?;
     let mut options = table.options;
     if options.billing == Billing::OnDemand {
         options.on_demand_ms = Some(caller.now_ms());
@@ -89,7 +86,7 @@ pub async fn create(caller: &Guarded, table: NewTable) -> Result<Table, Error> {
         require_index_format(caller)?;
         Command::Index(IndexCommand::CreateTable { table: Box::new(command), indexes: table.indexes })
     };
-    let command = if u128::from(retention_ms) > caller.node().archive().settings.local_retention.as_millis() {
+    let command = if is_long {
         open_archive(caller, "streams with a long retention").await?;
         Command::Archive { command: ArchiveCommand::CreateTable(command.into()), now_ms: caller.now_ms() }
     } else {
@@ -412,7 +409,10 @@ pub async fn partitions(
             let stream = StreamArn { table: table.name.clone(), stream_ms };
             let created_ms = shard.rollovers.last().map_or(stream_ms, |rollover| rollover.created_ms);
             let id = ShardId { created_ms, group: partition.group };
-            let lag_ms = if shard.trimmed { None } else { lag_ms(caller, &stream, id, None).await };
+            let oldest =
+                Lag::measure(caller.node(), table, ShardKey { stream_ms, group: partition.group }, None);
+            let lag = if shard.trimmed { None } else { timeout(OLDEST_TIMEOUT, oldest).await.ok() };
+            let lag_ms = lag.and_then(|lag| lag.age_ms);
             let oldest_ms =
                 lag_ms.filter(|lag_ms| *lag_ms > 0).map(|lag_ms| caller.now_ms().saturating_sub(lag_ms));
             PartitionShard { stream, id, is_open: shard.closed.is_none(), oldest_ms }

@@ -1,21 +1,19 @@
 //! Operations on triggers.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use futures::future::join_all;
 use watertable_core::{
     access::ItemAccess,
-    catalog::{
-        Catalog, SettingsChange, ShardKey, ShardProgress, StartingPosition, Streams, Trigger, Trouble,
-    },
+    catalog::{Catalog, SettingsChange, ShardKey, StartingPosition, Streams, Table, Trigger, Trouble},
     delivery::{Destination, Settings},
     model::id::{NodeId, TriggerId},
-    stream::{Cursor, SequenceNumber, ShardId, StreamArn},
+    stream::{SequenceNumber, ShardId, StreamArn},
 };
 
 use super::tables;
 use crate::{
-    feeds::{FailedRecord, RedriveResult, StreamShard, TriggerDefinition},
+    feeds::{FailedRecord, LOST, Lag, RedriveResult, TriggerDefinition},
     guard::{Guarded, Verb},
     node::Error,
     telemetry::FunctionCall,
@@ -27,8 +25,6 @@ const NAME_LEN_MAX: usize = 64;
 /// Records in a page of failures: by default, and at most.
 const FAILURES_DEFAULT: u32 = 100;
 const FAILURES_MAX: u32 = 1000;
-/// How long to look for the oldest undelivered record.
-const LAG_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Finds a trigger on which the caller may do the operation. A trigger has no rights of its own, so the caller also needs
 /// those that it uses.
@@ -94,8 +90,7 @@ pub struct TriggerShardDescription {
     /// Everything before it is delivered or given up; `None`: nothing is.
     pub number: Option<SequenceNumber>,
     pub trouble: Option<Trouble>,
-    /// Age of the oldest record that is not delivered, ms; `None`: unknown at the moment.
-    pub lag_ms: Option<u64>,
+    pub lag: Lag,
     pub is_done: bool,
 }
 
@@ -104,10 +99,13 @@ pub(crate) fn last_result(catalog: &Catalog, trigger: &Trigger) -> String {
     let table = catalog.tables.get(&trigger.table);
     match trigger.trouble() {
         Some(trouble) => format!("PROBLEM: {}", trouble.error),
+        None if trigger.lost_ms.is_some() && trigger.lost_ms >= trigger.delivered_ms() => {
+            format!("PROBLEM: {LOST}")
+        }
         None if table.is_none_or(|table| table.deleted_ms.is_some()) => {
             "PROBLEM: the table is deleted, so there are no new records".to_owned()
         }
-        None if trigger.shards.values().any(|shard| shard.delivered_ms.is_some()) => "OK".to_owned(),
+        None if trigger.delivered_ms().is_some() => "OK".to_owned(),
         None => "No records processed".to_owned(),
     }
 }
@@ -123,14 +121,16 @@ async fn describe(caller: &Guarded, trigger: Trigger) -> TriggerDescription {
     let catalog = caller.node().catalog();
     let arn = source(&catalog, &trigger);
     let is_only = trigger.streams == Streams::Only(trigger.streams.first_ms());
+    let table = catalog.tables.get(&trigger.table);
     let shards =
-        catalog.tables.get(&trigger.table).into_iter().flat_map(|table| trigger.streams.shards(table));
-    let shards = shards.map(|shard| describe_shard(caller, &catalog, &trigger, shard));
-    let shards = join_all(shards).await;
+        table.into_iter().flat_map(|table| trigger.streams.shards(table).map(move |shard| (table, shard)));
+    let shards =
+        join_all(shards.map(|(table, shard)| describe_shard(caller, &catalog, table, &trigger, shard))).await;
+    let has_gap = trigger.trouble().is_none() && shards.iter().any(|shard| shard.lag.has_gap);
     TriggerDescription {
         table_name: arn.as_ref().map(|arn| arn.table.to_string()).unwrap_or_default(),
         only: arn.filter(|_| is_only),
-        last_result: last_result(&catalog, &trigger),
+        last_result: if has_gap { format!("PROBLEM: {LOST}") } else { last_result(&catalog, &trigger) },
         shards,
         trigger,
     }
@@ -139,42 +139,25 @@ async fn describe(caller: &Guarded, trigger: Trigger) -> TriggerDescription {
 async fn describe_shard(
     caller: &Guarded,
     catalog: &Catalog,
+    table: &Table,
     trigger: &Trigger,
     shard: ShardKey,
 ) -> TriggerShardDescription {
-    let initial = ShardProgress::default();
-    let progress = trigger.shards.get(&shard).unwrap_or(&initial);
-    let next = progress.cursor();
-    let id = shard.id();
-    let lag_ms = if progress.is_done {
-        Some(0)
-    } else if let Some(table) = catalog.tables.get(&trigger.table) {
-        let arn = StreamArn { table: table.name.clone(), stream_ms: shard.stream_ms };
-        lag_ms(caller, &arn, id, next).await
+    let progress = trigger.progress_in(table, shard);
+    let lag = if progress.is_done {
+        Lag::NONE
     } else {
-        None
+        Lag::measure(caller.node(), table, shard, progress.cursor()).await
     };
+    let next = progress.cursor().filter(|_| trigger.shards.contains_key(&shard));
     TriggerShardDescription {
-        id,
+        id: shard.id(),
         node: progress.node,
         number: next.map(|at| catalog.numbering(shard.stream_ms, shard.group).number(at.index, at.ordinal)),
-        trouble: progress.trouble.clone(),
-        lag_ms,
+        trouble: progress.trouble,
+        lag,
         is_done: progress.is_done,
     }
-}
-
-/// The age of the oldest record at or after a cursor in a shard, ms; 0 if there is none, `None` if it cannot be read at
-/// the moment.
-pub(crate) async fn lag_ms(
-    caller: &Guarded,
-    arn: &StreamArn,
-    shard: ShardId,
-    next: Option<Cursor>,
-) -> Option<u64> {
-    StreamShard { node: caller.node(), stream: arn, shard: crate::node::ShardRef::Partition(shard.group) }
-        .lag_ms(next, LAG_TIMEOUT)
-        .await
 }
 
 /// The tags of a new trigger with this name; empty: without one.

@@ -30,12 +30,11 @@ use watertable_runtime::{finished, reached};
 use super::{
     OpenConsumer, Registration,
     acknowledgement::Acknowledgement,
-    is_at_risk,
     owned::{OutgoingBatch, OwnedShard, ReadResponse},
     position::TablePosition,
 };
 use crate::feeds::{
-    Error, Feeds,
+    Error, Feeds, is_at_risk,
     progress::{consumer_reader, encode_checkpoint},
     reader::RETRY_DELAY,
 };

@@ -32,13 +32,14 @@ use watertable_core::{
         Batch, CallFailure, DiscardReason, DiscardReport, Lane, LaneAction, LaneProgress, LaneSettings,
         Verdict,
     },
-    model::{id::TriggerId, limits::RECORDS_PER_PAGE_MAX},
+    model::{format, id::TriggerId, limits::RECORDS_PER_PAGE_MAX},
     partition::{Control, table_and_hash},
     stream::{Cursor, RecordBuilder, StreamArn},
 };
 use watertable_runtime::{finished, reached};
 
 use super::{
+    LOST,
     events::Events,
     function::Caller,
     random_id,
@@ -48,7 +49,7 @@ use crate::{
     feeds::{
         Error, Feeds,
         progress::{decode_position, encode_checkpoint, trigger_reader},
-        reader::{LocalShard, LogReader, Page},
+        reader::{LocalShard, LogReader, Page, PageRequest},
     },
     node::{LoggedChange, Node, Replica},
 };
@@ -89,7 +90,14 @@ enum Validity {
     Revoked,
 }
 
-type Response = Result<Page<LoggedChange>, Error>;
+/// The result of a read.
+struct Read {
+    /// When it began, ms since 1970.
+    started_ms: u64,
+    /// Whether records before the page were trimmed.
+    has_gap: bool,
+    page: Result<Page<LoggedChange>, Error>,
+}
 
 /// The delivery of one shard to one trigger's function.
 pub(crate) struct Delivery {
@@ -106,9 +114,8 @@ pub(crate) struct Delivery {
     reader: LogReader,
     /// Whether delivery is blocked by data that cannot be read.
     is_blocked: bool,
-    /// The pending read, which also returns when it began, ms since 1970. It waits for at most a second, so a lost
-    /// leadership is noticed within that time.
-    reading: Option<BoxFuture<'static, (u64, Response)>>,
+    /// The pending read. It waits for at most a second, so a lost leadership is noticed within that time.
+    reading: Option<BoxFuture<'static, Read>>,
     /// Batches whose bounds are not stored yet.
     unstored: Vec<PendingBatch>,
     /// Batches that wait for a turn.
@@ -242,9 +249,9 @@ impl Delivery {
                     return;
                 },
                 Some((pending, turn)) = self.queued.next() => self.call(pending, turn),
-                (started_ms, page) = finished(&mut self.reading) => {
+                read = finished(&mut self.reading) => {
                     self.reading = None;
-                    self.on_page(started_ms, page);
+                    self.on_read(read);
                 }
                 stored = finished(&mut self.storing) => {
                     self.storing = None;
@@ -370,26 +377,31 @@ impl Delivery {
         let source =
             LocalShard { node: self.feeds.node.clone(), replica: self.replica.clone(), shard: self.shard };
         let pause = if self.is_blocked { BLOCKED_RETRY_DELAY } else { Duration::ZERO };
+        let id = self.caller.id;
         let read = async move {
             tokio::time::sleep(pause).await;
             // Taken before the read: if the page is empty, everything written before this time has been read.
-            (source.node.now_ms(), request.send(&source).await)
+            let started_ms = source.node.now_ms();
+            match request.send(&source).await {
+                Err(Error::Trimmed) => {
+                    Read { started_ms, has_gap: true, page: read_past_gap(&source, request, id).await }
+                }
+                page => Read { started_ms, has_gap: false, page },
+            }
         };
         self.reading = Some(read.boxed());
     }
 
-    fn on_page(&mut self, started_ms: u64, response: Response) {
-        let changes = match self.reader.on_response(response) {
+    fn on_read(&mut self, Read { started_ms, has_gap, page }: Read) {
+        let changes = match self.reader.on_response(page) {
             Ok(Some(changes)) => changes,
             Ok(None) => return,
-            Err(Error::Trimmed) => {
-                tracing::warn!(trigger = %self.caller.id, group = self.shard.group.0, "records were trimmed before they were delivered");
-                let error = "records were older than the stream's retention before they could be delivered";
-                self.trouble = Some(Trouble::new(error.to_owned(), self.feeds.node.now_ms()));
-                return;
-            }
             Err(_) => return self.block("the log could not be read"),
         };
+        if has_gap {
+            tracing::warn!(trigger = %self.caller.id, group = self.shard.group.0, "records were trimmed before they were delivered");
+            self.trouble = Some(Trouble::new(LOST.to_owned(), self.feeds.node.now_ms()));
+        }
         // Timestamps never decrease along the log: everything older than the last change has been read, too.
         let drained_ms = changes.last().map_or(started_ms, |change| change.now_ms);
         let now_ms = self.feeds.node.certain_ms();
@@ -521,6 +533,27 @@ impl Delivery {
             self.current = progress;
         }
     }
+}
+
+/// Reads the oldest records that are left, and has the catalog note the loss before the delivery moves on.
+async fn read_past_gap(
+    source: &LocalShard,
+    request: PageRequest,
+    id: TriggerId,
+) -> Result<Page<LoggedChange>, Error> {
+    let node = &source.node;
+    let page = match (PageRequest { cursor: None, wait_ms: 0, ..request }).send(source).await {
+        Err(Error::Trimmed) => return Err(Error::unavailable("the trim horizon has moved again")),
+        page => page?,
+    };
+    if node.catalog().format >= format::GAPS
+        && let Err(error) =
+            node.command(Command::Trigger(TriggerCommand::Lost { id, now_ms: node.now_ms() })).await
+    {
+        tokio::time::sleep(RETRY_DELAY).await;
+        return Err(Error::unavailable(format!("could not note a loss of records: {error}")));
+    }
+    Ok(page)
 }
 
 /// Creates `count` lanes that continue from the stored progress.

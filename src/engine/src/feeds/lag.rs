@@ -1,0 +1,58 @@
+//! How far a reader is behind in a shard.
+
+use std::time::Duration;
+
+use watertable_core::{
+    catalog::{ShardKey, Table},
+    stream::{Cursor, StreamArn},
+};
+
+use crate::node::{Error, Node, ShardRef};
+
+/// How long to look for the oldest record: long enough to wake a partition that rests.
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How far a reader is behind in a shard.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Lag {
+    /// The age of the oldest record that it has not read, ms, and at least 1; 0: there is none; `None`: unknown at the moment.
+    pub age_ms: Option<u64>,
+    /// Whether records that it has not read are trimmed.
+    pub has_gap: bool,
+}
+
+impl Lag {
+    /// That of a reader that has finished the shard.
+    pub(crate) const NONE: Self = Self { age_ms: Some(0), has_gap: false };
+
+    /// Measures the lag of a reader at a cursor; `None`: at the trim horizon.
+    pub(crate) async fn measure(node: &Node, table: &Table, shard: ShardKey, cursor: Option<Cursor>) -> Self {
+        let stream = StreamArn { table: table.name.clone(), stream_ms: shard.stream_ms };
+        let first =
+            async |cursor| node.records(&stream, ShardRef::Partition(shard.group), cursor, 1, 0).await;
+        let mut has_gap = false;
+        let read = async {
+            match first(cursor).await {
+                Err(Error::Trimmed) => {
+                    has_gap = true;
+                    first(None).await
+                }
+                page => page,
+            }
+        };
+        let page = tokio::time::timeout(TIMEOUT, read).await.ok().and_then(Result::ok);
+        let known = table.stream(shard.stream_ms).and_then(|stream| stream.shards.get(&shard.group));
+        let age_ms = page.and_then(|page| match page.records.first() {
+            Some(record) => Some(node.now_ms().saturating_sub(record.created_ms).max(1)),
+            // It may have children that `table` does not list.
+            None if page.next.is_none() && known.is_some_and(|shard| shard.closed.is_none()) => None,
+            None => page.is_confirmed.then_some(0),
+        });
+        Self { age_ms, has_gap }
+    }
+}
+
+/// Whether a consumer risks losing records: its oldest unacknowledged record is older than half the retention.
+pub(crate) fn is_at_risk(oldest_ms: u64, retention_ms: u64) -> bool {
+    oldest_ms > retention_ms / 2
+}

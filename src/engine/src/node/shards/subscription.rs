@@ -1,0 +1,165 @@
+//! Where a subscription begins in each shard: `catalog::ShardTree` decides, and the replicas say what only they know.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::{StreamExt, TryStreamExt, stream};
+use watertable_core::{
+    catalog::{Catalog, Gap, Positions, ShardSpan},
+    stream::{Cursor, SequenceNumber, ShardId, Start, StreamArn},
+};
+
+use super::{LOOKUPS_MAX, ShardRef, StreamRef};
+use crate::node::{Error, Node, routing::request::RecordsRequest};
+
+/// A shard that a subscription is to read.
+#[derive(Clone, Copy, Debug)]
+pub struct NextShard {
+    /// Its id.
+    pub id: ShardId,
+    /// Where to start, and the number after which a client would resume there; `None`: at the trim horizon.
+    pub start: Option<(Cursor, SequenceNumber)>,
+}
+
+/// The beginning of a subscription.
+pub struct SubscriptionStart {
+    /// The client's positions, and those that its start stands for.
+    pub positions: Positions,
+    /// The latter, as a client would resume there.
+    pub placed: Vec<(ShardId, SequenceNumber)>,
+    /// The shards to read first.
+    pub roots: Vec<NextShard>,
+}
+
+impl From<Gap> for Error {
+    fn from(_: Gap) -> Self {
+        Self::Trimmed
+    }
+}
+
+impl Node {
+    /// Finds where a subscription begins. `start` counts for the shards of which `resume` says nothing. Errors: `Trimmed` if
+    /// records after one of the positions are gone.
+    pub(crate) async fn start_subscription(
+        &self,
+        arn: &StreamArn,
+        start: Start,
+        resume: &BTreeMap<ShardId, SequenceNumber>,
+    ) -> Result<SubscriptionStart, Error> {
+        let mut resolved = self.look_up(|catalog| StreamRef::find(catalog, arn)).await?;
+        if resolved.known(resume)?.len() < resume.len() {
+            self.catch_up().await?; // another node may have shown these shards
+            resolved = StreamRef::find(&self.catalog(), arn)?;
+        }
+        let mut positions = resolved.known(resume)?;
+        let named: BTreeSet<ShardId> = positions.keys().copied().collect();
+        let tree = resolved.catalog.shard_tree(resolved.stream()?);
+        let unplaced = match start {
+            Start::Latest => tree.unplaced(&positions, u64::MAX),
+            Start::Timestamp(ms) => tree.unplaced(&positions, ms),
+            Start::TrimHorizon | Start::At(_) | Start::After(_) => Vec::new(),
+        };
+        let newest: BTreeMap<_, _> = unplaced.iter().map(|span| (span.id.group, *span)).collect();
+        let starts = stream::iter(newest.into_values()).map(|span| async move {
+            Ok::<_, Error>((span.id.group, self.locate_start(arn, span, start).await?))
+        });
+        tree.place(&mut positions, &unplaced, &starts.buffer_unordered(LOOKUPS_MAX).try_collect().await?);
+        let placed = positions.iter().filter(|(id, _)| !named.contains(id));
+        let placed =
+            placed.map(|(id, cursor)| (*id, number_before(&resolved.catalog, arn, *id, *cursor))).collect();
+        let roots = self.enter_shards(&resolved, arn, &positions, tree.roots(), true).await?;
+        Ok(SubscriptionStart { positions, placed, roots })
+    }
+
+    /// The shards that a subscription reads after one that has ended, with its last cursor there; `None` while this node's
+    /// catalog does not know of the end. Errors: `Trimmed` if records between them are gone.
+    pub(crate) async fn next_shards(
+        &self,
+        arn: &StreamArn,
+        positions: &Positions,
+        ended: ShardId,
+        cursor: Option<Cursor>,
+    ) -> Result<Option<Vec<NextShard>>, Error> {
+        let resolved = StreamRef::find(&self.catalog(), arn)?;
+        let span = resolved.span(ShardRef::Listed(ended)).ok();
+        if span.is_some_and(|span| span.closed.is_none()) {
+            return Ok(None);
+        }
+        let stream = resolved.stream()?;
+        let successors = resolved.catalog.shard_tree(stream).successors(ended);
+        if successors.is_empty() && (span.is_none() || stream.ended_ms.is_none()) {
+            return Err(Error::Trimmed); // its partition was lost
+        }
+        let mut positions = positions.clone();
+        let end = span.and_then(|span| span.end()).unwrap_or_default();
+        positions.extend(cursor.map(|cursor| (ended, cursor.max(end))));
+        self.enter_shards(&resolved, arn, &positions, successors, false).await.map(Some)
+    }
+
+    /// Where a start lies in the partition of a shard, which is the partition's newest.
+    async fn locate_start(&self, arn: &StreamArn, span: ShardSpan, start: Start) -> Result<Cursor, Error> {
+        match (start, span.end()) {
+            (Start::Latest, Some(end)) => Ok(end),
+            (_, end) => match self.locate_on_leader(span.id.group, arn.stream_ms, start).await {
+                Err(Error::Trimmed) => {
+                    end.ok_or_else(|| Error::unavailable("the catalog of this node is out of date"))
+                }
+                cursor => cursor,
+            },
+        }
+    }
+
+    /// Where to start in shards whose listed ancestors are finished. `checks_all`: a start that is trimmed is an error
+    /// now, not only when it is read.
+    async fn enter_shards(
+        &self,
+        resolved: &StreamRef,
+        arn: &StreamArn,
+        positions: &Positions,
+        spans: Vec<ShardSpan>,
+        checks_all: bool,
+    ) -> Result<Vec<NextShard>, Error> {
+        let tree = &resolved.catalog.shard_tree(resolved.stream()?);
+        let shards = stream::iter(spans).map(|span| async move {
+            let Some(cursor) = tree.resume(positions, &span)? else {
+                return Ok(NextShard { id: span.id, start: None });
+            };
+            // A replica that lags has not trimmed the part before the shard yet, and would skip the rest of it.
+            let is_before = cursor < span.beginning();
+            if is_before || (checks_all && span.end().is_none_or(|end| cursor < end)) {
+                let request = ShardRef::Listed(span.id).request(span, arn.stream_ms, Some(cursor));
+                self.send(span.id.group, RecordsRequest { consistent: is_before, ..request }).await?;
+            }
+            let cursor = cursor.max(span.beginning());
+            let number = number_before(&resolved.catalog, arn, span.id, cursor);
+            Ok::<_, Error>(NextShard { id: span.id, start: Some((cursor, number)) })
+        });
+        shards.buffered(LOOKUPS_MAX).try_collect().await
+    }
+}
+
+impl StreamRef {
+    /// The positions in those shards that this catalog may know. Errors: `Invalid` if one lies outside its shard.
+    fn known(&self, resume: &BTreeMap<ShardId, SequenceNumber>) -> Result<Positions, Error> {
+        let stream = self.stream()?;
+        let tree = self.catalog.shard_tree(stream);
+        let mut positions = Positions::new();
+        for (id, number) in
+            resume.iter().filter(|(id, _)| id.group.0 <= self.catalog.last_group && !tree.is_too_new(**id))
+        {
+            let generation =
+                self.catalog.partitions.get(&id.group).map_or(number.generation, |it| it.generation);
+            let closed = stream.shards.get(&id.group).and_then(|shard| shard.closed);
+            if number.generation != generation || closed.is_some_and(|closed| number.index > closed) {
+                return Err(Error::Invalid(format!(
+                    "Invalid SequenceNumber: {number} lies outside the shard"
+                )));
+            }
+            positions.insert(*id, Cursor::after(*number));
+        }
+        Ok(positions)
+    }
+}
+
+fn number_before(catalog: &Catalog, arn: &StreamArn, shard: ShardId, cursor: Cursor) -> SequenceNumber {
+    catalog.numbering(arn.stream_ms, shard.group).before(cursor)
+}

@@ -1,0 +1,100 @@
+//! Changes how long the records of a table are kept.
+
+use futures::future::join_all;
+use watertable_core::{
+    catalog::{Command, Streams, Table},
+    model::{format, limits::ARCHIVE_RETENTION_MS},
+};
+
+use super::{backups::open_archive, consumers, invalid, tables, triggers};
+use crate::{feeds::Lag, guard::Guarded, node::Error};
+
+const RETENTION_MS_MIN: u64 = 1000;
+
+/// What a new retention does to the records that there are.
+pub struct RetentionChange {
+    /// The retention before, ms.
+    pub previous_ms: u64,
+    /// If it trims records: when the oldest of them was made, and the time before which all are trimmed; ms since 1970.
+    pub trims: Option<(u64, u64)>,
+    /// The consumers that have not acknowledged all of these.
+    pub consumers: Vec<String>,
+    /// The ids of the triggers that have not delivered all of them.
+    pub triggers: Vec<String>,
+    /// False if some shards did not respond in time: there may be more.
+    pub is_complete: bool,
+}
+
+/// Whether a retention is longer than the nodes keep records, so that it needs the archive. Errors: `Invalid` if no table may
+/// have it.
+pub(super) fn is_long(caller: &Guarded, retention_ms: u64) -> Result<bool, Error> {
+    if !(RETENTION_MS_MIN..=ARCHIVE_RETENTION_MS).contains(&retention_ms) {
+        return Err(invalid(format!(
+            "streams are kept for 1 s to 35 days (retention_ms from {RETENTION_MS_MIN} to {ARCHIVE_RETENTION_MS}), not {retention_ms} ms"
+        )));
+    }
+    Ok(u128::from(retention_ms) > caller.node().archive().settings.local_retention.as_millis())
+}
+
+/// Sets the retention of a table, unless this `is_dry_run`. To shorten it is to discard records, and needs that right.
+pub async fn update(
+    caller: &Guarded,
+    name: &str,
+    retention_ms: u64,
+    is_dry_run: bool,
+) -> Result<(Table, RetentionChange), Error> {
+    let name = tables::authorize(caller, name)?;
+    let is_long = is_long(caller, retention_ms)?;
+    caller.node().require_format(format::GAPS, "changes of the retention")?;
+    caller.node().catch_up().await?;
+    let table = tables::look_up(caller, &name).await?;
+    let mut change = RetentionChange {
+        previous_ms: table.retention_ms,
+        trims: None,
+        consumers: Vec::new(),
+        triggers: Vec::new(),
+        is_complete: true,
+    };
+    if retention_ms < table.retention_ms {
+        caller.authorize_action("watertable:DiscardStream", &name)?;
+        change.find_losses(caller, &table, retention_ms).await?;
+    }
+    if is_dry_run {
+        return Ok((table, change));
+    }
+    if is_long {
+        open_archive(caller, "streams with a long retention").await?;
+    }
+    caller.node().command(Command::SetRetention { name: name.clone(), retention_ms, is_long }).await?;
+    Ok((tables::look_up(caller, &name).await?, change))
+}
+
+impl RetentionChange {
+    async fn find_losses(&mut self, caller: &Guarded, table: &Table, retention_ms: u64) -> Result<(), Error> {
+        let kept =
+            Streams::Since(0).shards(table).map(|shard| Lag::measure(caller.node(), table, shard, None));
+        let oldest_ms = self.oldest_ms(join_all(kept).await);
+        if oldest_ms <= retention_ms {
+            return Ok(());
+        }
+        let now_ms = caller.now_ms();
+        self.trims = Some((now_ms.saturating_sub(oldest_ms), now_ms.saturating_sub(retention_ms)));
+        for consumer in consumers::list(caller, table.name.as_str()).await? {
+            if self.oldest_ms(consumer.shards.iter().map(|shard| shard.lag)) > retention_ms {
+                self.consumers.push(consumer.name);
+            }
+        }
+        for described in triggers::list(caller, table.name.as_str()).await? {
+            if self.oldest_ms(described.shards.iter().map(|shard| shard.lag)) > retention_ms {
+                self.triggers.push(described.trigger.id.to_string());
+            }
+        }
+        Ok(())
+    }
+
+    /// The largest of some lags, ms. Notes if one is unknown.
+    fn oldest_ms(&mut self, lags: impl IntoIterator<Item = Lag>) -> u64 {
+        let ages_ms = lags.into_iter().inspect(|lag| self.is_complete &= lag.age_ms.is_some());
+        ages_ms.filter_map(|lag| lag.age_ms).max().unwrap_or(0)
+    }
+}

@@ -1,0 +1,80 @@
+//! The steps of a subscription. Each authorizes anew: the caller may have lost the right meanwhile.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use watertable_core::{
+    catalog::{Positions, StreamStatus},
+    model::format,
+    stream::{Cursor, Record, SequenceNumber, ShardId, Start, StreamArn},
+};
+
+use super::{invalid, streams::sequence_number};
+use crate::{
+    feeds::{LogReader, StreamShard},
+    guard::Guarded,
+    node::{Error, NextShard, ShardRef, SubscriptionStart},
+};
+
+/// How often to check whether a stream has been turned on, or a shard has children.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Finds where a subscription begins, once the stream is on. `resume`: sequence numbers by the ids of their shards.
+pub async fn begin(
+    caller: &Guarded,
+    stream: &StreamArn,
+    start: Start,
+    resume: BTreeMap<&str, &str>,
+) -> Result<SubscriptionStart, Error> {
+    if matches!(start, Start::Timestamp(ms) if ms > caller.now_ms()) {
+        return Err(invalid("Timestamp must not be in the future"));
+    }
+    let resume = resume.into_iter().filter_map(|(shard, number)| Some((ShardId::parse(shard)?, number)));
+    let resume =
+        resume.map(|(shard, number)| Ok((shard, sequence_number(number)?))).collect::<Result<_, Error>>()?;
+    loop {
+        let view = caller.node().stream(stream).await;
+        if caller.authorize_stream(stream).and(view)?.status != StreamStatus::Enabling {
+            return caller.node().start_subscription(stream, start, &resume).await;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Reads the next records of a shard; see `LogReader::next`.
+pub async fn poll(
+    caller: &Guarded,
+    stream: &StreamArn,
+    shard: ShardId,
+    reader: &mut LogReader,
+    limit: usize,
+) -> Result<Option<Vec<Record>>, Error> {
+    let records = reader
+        .next(&StreamShard { node: caller.node(), stream, shard: ShardRef::Listed(shard) }, limit)
+        .await;
+    caller.authorize_stream(stream).and(records)
+}
+
+/// The shards to read after one that has ended, where the subscription had this cursor; `None`: they are not known yet.
+pub async fn next_shards(
+    caller: &Guarded,
+    stream: &StreamArn,
+    positions: &Positions,
+    ended: ShardId,
+    cursor: Option<Cursor>,
+) -> Result<Option<Vec<NextShard>>, Error> {
+    let next = match caller.node().next_shards(stream, positions, ended, cursor).await {
+        Err(error) if error.is_unavailable() || matches!(error, Error::Unknown) => Ok(None),
+        next => next,
+    };
+    caller.authorize_stream(stream).and(next)
+}
+
+/// The number after which a client resumes at a cursor.
+pub fn number_before(caller: &Guarded, stream: &StreamArn, shard: ShardId, cursor: Cursor) -> SequenceNumber {
+    caller.node().catalog().numbering(stream.stream_ms, shard.group).before(cursor)
+}
+
+/// Whether every node takes a position in a shard to mean that the shard's ancestors are finished.
+pub fn infers_ancestors(caller: &Guarded) -> bool {
+    caller.supports(format::GAPS)
+}
