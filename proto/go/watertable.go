@@ -205,15 +205,26 @@ func (t Table) Changes(ctx context.Context, since time.Time) Changes {
 		})
 		seen := map[string]*v1.ShardPosition{}
 		subscribe := func(ctx context.Context, answered func()) error {
+			request.Resume = nil
+			for _, position := range seen {
+				request.Resume = append(request.Resume, position)
+			}
 			stream, err := v1.NewStreamsClient(t.cluster.Conn()).Subscribe(ctx, request)
 			for page := (*v1.SubscribeResponse)(nil); err == nil; answered() {
 				if page, err = stream.Recv(); err != nil {
 					break
 				}
+				for _, start := range page.Starts {
+					if seen[start.ShardId] == nil {
+						seen[start.ShardId] = start
+					}
+				}
+				if page.Superseded {
+					delete(seen, page.ShardId)
+				}
 				for _, record := range page.Records {
 					if seen[page.ShardId] == nil {
 						seen[page.ShardId] = &v1.ShardPosition{ShardId: page.ShardId}
-						request.Resume = append(request.Resume, seen[page.ShardId])
 					}
 					seen[page.ShardId].SequenceNumber = record.SequenceNumber
 					if !yield(record, nil) {

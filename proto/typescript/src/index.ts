@@ -124,7 +124,9 @@ export class Table {
       timestampMs: since && BigInt(since.getTime()),
       resume: [...seen].map(([shardId, sequenceNumber]) => ({ shardId, sequenceNumber })),
     });
-    for await (const { shardId, records } of cluster.follow(subscribe)) {
+    for await (const { shardId, records, starts, superseded } of cluster.follow(subscribe)) {
+      for (const start of starts) seen.set(start.shardId, seen.get(start.shardId) ?? start.sequenceNumber);
+      if (superseded) seen.delete(shardId);
       for (const record of records) {
         seen.set(shardId, record.sequenceNumber);
         yield record;

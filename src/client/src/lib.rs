@@ -98,8 +98,8 @@ pub use watertable_core::access::Credentials;
 pub use watertable_wire::rpc::Authorities;
 pub use watertable_wire::rpc::wire::v1::{
     ConsumedCapacity, EventName, GetClusterStatusResponse as ClusterStatus, GetPlanResponse as ClusterPlan,
-    IndexKind, IndexStatus, ReturnConsumedCapacity, ReturnValues, Select, StreamStatus, StreamViewType,
-    TableStatus,
+    IndexKind, IndexStatus, RetentionChange, ReturnConsumedCapacity, ReturnValues, Select, StreamStatus,
+    StreamViewType, TableStatus,
 };
 
 use pool::Pool;

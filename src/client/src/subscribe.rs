@@ -1,9 +1,11 @@
 //! Following a stream: all its shards, across interruptions.
 //!
-//! A subscription remembers the last record it handed out of each shard. When its connection breaks, it resumes behind
-//! those records at another node. A shard without such a record starts again at the original start. LATEST then becomes
-//! the time when the subscription began, less `LATEST_MARGIN`, so that differing clocks lose no record. This may hand
-//! out a few records from just before the start, but never a record twice.
+//! A subscription remembers the last record it handed out of each shard, or where the node says that it has started there.
+//! When its connection breaks, it resumes at these positions at another node. It forgets shards that are finished.
+//!
+//! If it breaks before the first response, or the node is too old to name its starts, a shard may have no position. LATEST
+//! then becomes the time when the subscription began, less `LATEST_MARGIN`, so that differing clocks lose no record. This
+//! may hand out a few records from just before the start, but never a record twice.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -40,15 +42,17 @@ pub struct Subscription {
     reopening: Reopening,
     arn: String,
     start: Start,
-    /// The last record received of each shard.
+    /// The last record received of each shard, or the start there.
     positions: BTreeMap<String, String>,
     open: Option<(Arc<Node>, Streaming<Bytes>)>,
     /// Records of one shard that `next` has received and not handed out yet.
     waiting: VecDeque<(Arc<str>, Record)>,
     /// The record before them.
     before_waiting: Option<SequenceNumber>,
-    /// Shards known at the start that have not yet been read to the end of their logs.
+    /// Shards that have not yet been read to the end of their logs.
     behind: BTreeSet<String>,
+    /// Those that have; `None` once all have.
+    drained: Option<BTreeSet<String>>,
     /// Known shards whose end has not been handed out.
     unended: BTreeSet<String>,
 }
@@ -73,6 +77,7 @@ impl Client {
             waiting: VecDeque::new(),
             before_waiting: None,
             behind: shards.clone(),
+            drained: Some(BTreeSet::new()),
             unended: shards,
         };
         subscription.ensure_open().await?;
@@ -139,12 +144,13 @@ impl Subscription {
         }
     }
 
-    /// Whether every shard that existed at the start has since been read to the end of its log at least once.
+    /// Whether every shard has said at least once that it has no more records. Then all records that existed at the start
+    /// have been received.
     pub fn caught_up(&self) -> bool {
-        self.behind.is_empty()
+        self.drained.is_none()
     }
 
-    /// The last record handed out of each shard: pass it to `subscribe` as `resume`.
+    /// The last record handed out of each unfinished shard, or the start there: pass it to `subscribe` as `resume`.
     pub fn positions(&self) -> BTreeMap<String, SequenceNumber> {
         let received = self
             .positions
@@ -157,24 +163,44 @@ impl Subscription {
     }
 
     fn note(&mut self, response: &v1::SubscribeResponse) {
+        let shard = &response.shard_id;
+        for start in &response.starts {
+            self.positions.entry(start.shard_id.clone()).or_insert_with(|| start.sequence_number.clone());
+        }
         if let Some(last) = response.records.last() {
-            match self.positions.get_mut(&response.shard_id) {
+            match self.positions.get_mut(shard) {
                 Some(position) => position.clone_from(&last.sequence_number),
-                None => {
-                    self.positions.insert(response.shard_id.clone(), last.sequence_number.clone());
-                }
+                None => drop(self.positions.insert(shard.clone(), last.sequence_number.clone())),
             }
         }
-        if response.shard_end || response.records.is_empty() {
-            self.behind.remove(&response.shard_id);
+        if response.superseded {
+            self.positions.remove(shard);
+        }
+        if !response.root_shard_ids.is_empty() {
+            self.unended = response.root_shard_ids.iter().cloned().collect();
+            self.behind.clone_from(&self.unended);
+            self.drained.iter_mut().for_each(BTreeSet::clear);
         }
         if response.shard_end {
-            self.unended.remove(&response.shard_id);
-        } else if !response.shard_id.is_empty() && !self.unended.contains(&response.shard_id) {
-            self.unended.insert(response.shard_id.clone());
+            self.unended.remove(shard);
+        } else if !shard.is_empty() && !self.unended.contains(shard) {
+            self.unended.insert(shard.clone());
         }
-        if response.shard_id.is_empty() && response.records.is_empty() {
-            self.behind.clear();
+        self.note_progress(response);
+    }
+
+    /// A child has its first response before its parent's end, so a lineage is behind until its newest shard is not.
+    fn note_progress(&mut self, response: &v1::SubscribeResponse) {
+        let Some(drained) = &mut self.drained else { return };
+        let shard = &response.shard_id;
+        if response.shard_end || response.records.is_empty() {
+            self.behind.remove(shard);
+            drained.insert(shard.clone());
+        } else if !drained.contains(shard) {
+            self.behind.insert(shard.clone());
+        }
+        if self.behind.is_empty() || (shard.is_empty() && response.records.is_empty()) {
+            self.drained = None;
         }
     }
 

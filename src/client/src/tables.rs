@@ -89,6 +89,25 @@ impl Client {
         self.update_table(table, change).await
     }
 
+    /// Changes how long the records of a table's streams are kept, and says which of them are trimmed for that. With
+    /// `dry_run`, it only says so.
+    pub async fn update_retention(
+        &self,
+        table: &TableName,
+        retention: Duration,
+        dry_run: bool,
+    ) -> Result<v1::RetentionChange, Error> {
+        let retention_ms = u64::try_from(retention.as_millis()).unwrap_or(u64::MAX);
+        let request = v1::UpdateTableRequest {
+            table_name: table.to_string(),
+            retention: Some(v1::RetentionSpecification { retention_ms, dry_run }),
+            ..Default::default()
+        };
+        let response: v1::UpdateTableResponse =
+            self.call(Method::UPDATE_TABLE, Target::Any, &request).await?;
+        response.retention_change.ok_or_else(|| Error::malformed("no change of the retention"))
+    }
+
     async fn update_table(&self, table: &TableName, change: v1::UpdateTableRequest) -> Result<Table, Error> {
         let request = v1::UpdateTableRequest { table_name: table.to_string(), ..change };
         let answer: v1::UpdateTableResponse = self.call(Method::UPDATE_TABLE, Target::Any, &request).await?;
