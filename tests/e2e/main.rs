@@ -55,6 +55,7 @@ mod released;
 mod repeats;
 mod rest;
 mod restart;
+mod resuming;
 mod retention;
 mod splits;
 mod stream;

@@ -35,6 +35,7 @@ mod pages;
 mod placeholders;
 mod program;
 mod restore;
+mod retention;
 mod sql;
 mod stream;
 mod table;

@@ -4,6 +4,7 @@ use std::io::Write;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use tokio::time::Instant;
 use watertable_client::{
     Client, Consumed, ConsumedBatch, Consumer, ConsumerPhase, ConsumerShard, ConsumerStart, OpenConsumer,
 };
@@ -17,7 +18,7 @@ use super::{
     tail, time,
 };
 
-/// With `--until-idle`: end after this time without records.
+/// With `--until-idle`: after this time without records, ask whether there are more.
 const IDLE: Duration = Duration::from_secs(1);
 
 /// The commands.
@@ -74,7 +75,7 @@ pub(super) struct Reading {
     /// Attributes to print: a projection expression; empty: all.
     #[arg(long, value_name = "EXPRESSION", default_value = "")]
     projection: String,
-    /// Exit after one second without records.
+    /// Exit when all records are acknowledged. Fails if a shard does not respond within the timeout.
     #[arg(long)]
     until_idle: bool,
     /// Exit after at least this many records.
@@ -107,7 +108,7 @@ fn parse_from(text: &str) -> Result<From, String> {
 pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> {
     let client = global.client()?;
     match command {
-        Command::Read(reading) => read(global.output, &client, reading).await,
+        Command::Read(reading) => read(global, &client, reading).await,
         Command::List { table } => list(global.output, &client.list_consumers(table.as_ref()).await?),
         Command::Describe { table, name } => show(global.output, &client.consumer(&table, &name).await?),
         Command::Delete { table, name } => {
@@ -118,11 +119,11 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
     }
 }
 
-async fn read(output: Output, client: &Client, reading: Reading) -> Result<(), Error> {
+async fn read(global: &Global, client: &Client, reading: Reading) -> Result<(), Error> {
     let From(start, timestamp_millis, position) = reading.from;
     let open = OpenConsumer {
         table_name: reading.table.to_string(),
-        name: reading.name,
+        name: reading.name.clone(),
         start: start.into(),
         timestamp_millis,
         position,
@@ -136,9 +137,13 @@ async fn read(output: Output, client: &Client, reading: Reading) -> Result<(), E
     while left > 0 {
         let next = consumption.next();
         let next = if reading.until_idle {
-            match tokio::time::timeout(IDLE, next).await {
-                Ok(next) => next?,
-                Err(_) => break,
+            tokio::select! {
+                biased;
+                next = next => next?,
+                idle = until_idle(client, &reading.table, &reading.name, global.timeout) => {
+                    idle?;
+                    break;
+                }
             }
         } else {
             let Some(next) = tail::unless_unavailable(next.await)? else { continue };
@@ -146,7 +151,7 @@ async fn read(output: Output, client: &Client, reading: Reading) -> Result<(), E
         };
         match next {
             Some(Consumed::Batch(batch)) => {
-                print(output, reading.form.form(), &batch)?;
+                print(global.output, reading.form.form(), &batch)?;
                 consumption.acknowledge(&batch).await;
                 left = left.saturating_sub((batch.records.len() + batch.copied.len()) as u64);
             }
@@ -158,6 +163,50 @@ async fn read(output: Output, client: &Client, reading: Reading) -> Result<(), E
     }
     consumption.close().await;
     Ok(())
+}
+
+/// Returns once every shard says that the consumer has acknowledged all its records.
+async fn until_idle(client: &Client, table: &TableName, name: &str, timeout: Duration) -> Result<(), Error> {
+    let mut known_at = Instant::now();
+    loop {
+        tokio::time::sleep(IDLE).await;
+        let shards = client.consumer(table, name).await?.shards;
+        let is_idle = |shard: &ConsumerShard| {
+            shard.phase() != ConsumerPhase::Copy && shard.lag_millis == Some(0) && !shard.gap
+        };
+        if shards.iter().all(is_idle) {
+            return Ok(());
+        }
+
+        if shards.iter().all(|shard| shard.lag_millis.is_some()) {
+            known_at = Instant::now();
+        } else if known_at.elapsed() > timeout {
+            return Err(tail::silent_shard(timeout));
+        }
+    }
+}
+
+/// The lag of a consumer; a lower bound if that of a shard is unknown.
+fn lag(consumer: &Consumer) -> String {
+    match time::short_duration(consumer.lag_millis) {
+        lag if is_lag_known(consumer) => lag,
+        _ if consumer.lag_millis == 0 => "?".to_owned(),
+        lag => format!("{lag} or more"),
+    }
+}
+
+fn is_lag_known(consumer: &Consumer) -> bool {
+    consumer.shards.iter().all(|shard| shard.lag_millis.is_some())
+}
+
+fn risk(consumer: &Consumer) -> String {
+    let risk = match consumer {
+        Consumer { gap: true, .. } => "yes: records are lost",
+        Consumer { at_risk: true, .. } => "yes",
+        _ if is_lag_known(consumer) => "no",
+        _ => "?",
+    };
+    risk.to_owned()
 }
 
 fn print(output: Output, form: Form, batch: &ConsumedBatch) -> Result<(), Error> {
@@ -191,8 +240,8 @@ fn list(output: Output, consumers: &[Consumer]) -> Result<(), Error> {
             consumer.name.clone(),
             consumer.members.len().to_string(),
             phase(consumer),
-            time::short_duration(consumer.lag_millis),
-            if consumer.at_risk { "yes".to_owned() } else { "no".to_owned() },
+            lag(consumer),
+            risk(consumer),
         ]
     };
     let titles = ["table", "consumer", "members", "phase", "lag", "at risk"];
@@ -213,8 +262,8 @@ fn show(output: Output, consumer: &Consumer) -> Result<(), Error> {
         ("table", consumer.table_name.clone()),
         ("started", start(consumer)),
         ("created", time::format_rfc3339(consumer.created_millis)),
-        ("lag", time::short_duration(consumer.lag_millis)),
-        ("at risk", if consumer.at_risk { "yes".to_owned() } else { "no".to_owned() }),
+        ("lag", lag(consumer)),
+        ("at risk", risk(consumer)),
         ("position", consumer.position.clone()),
     ])?;
     print_line("")?;
@@ -254,6 +303,7 @@ fn to_json(consumer: &Consumer) -> Value {
             "phase": shard.phase().as_str_name().trim_start_matches("PHASE_"),
             "sequenceNumber": shard.sequence_number,
             "lagMillis": shard.lag_millis,
+            "gap": shard.gap,
         })
     });
     json!({
@@ -263,6 +313,7 @@ fn to_json(consumer: &Consumer) -> Value {
         "createdMillis": consumer.created_millis,
         "lagMillis": consumer.lag_millis,
         "atRisk": consumer.at_risk,
+        "gap": consumer.gap,
         "position": consumer.position,
         "members": members.collect::<Vec<_>>(),
         "shards": shards.collect::<Vec<_>>(),

@@ -9,6 +9,7 @@ use super::{
     global::PATIENCE,
     key,
     output::{Output, confirm, print_json, print_line, print_lines, print_pairs, print_table},
+    retention,
     table::show,
     tail, time,
     view::{parse_view, short_name, view_name},
@@ -32,6 +33,13 @@ pub(super) enum Command {
         /// The name of the table.
         table: TableName,
     },
+    /// Change how long the records of a table are kept.
+    ///
+    /// If a shorter retention trims records, this says which, and who has not read them, and asks first.
+    #[command(after_help = "Examples:
+  watertable stream retention airports 7d
+  watertable stream retention airports 1h --dry-run")]
+    Retention(retention::Arguments),
     /// Describe the newest stream of a table and its shards.
     #[command(after_help = "Example:\n  watertable stream describe airports")]
     Describe {
@@ -76,6 +84,7 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
         Command::Describe { table } => {
             describe(global, &client.describe_stream(&arn(&client, &table).await?).await?)
         }
+        Command::Retention(arguments) => retention::run(global, &client, arguments).await,
         Command::List { table } => list(global, &client, table).await,
         Command::Discard { table, yes } => discard(global, &client, &table, yes).await,
         Command::Tail(arguments) => {

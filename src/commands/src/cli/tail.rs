@@ -1,11 +1,13 @@
 //! `stream tail`: prints the changes of a table as they happen.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use watertable_client::{self as client, Client, Delivery, EventName, Record, Start};
+use tokio::time::Instant;
+use watertable_client::{self as client, Client, Delivery, EventName, Record, Start, Subscription};
 
 use super::{
     Error, Global,
@@ -16,9 +18,6 @@ use super::{
     time, view,
 };
 
-/// With `--until-idle`: also end after this time without news.
-const IDLE: Duration = Duration::from_secs(3);
-
 /// The arguments.
 #[derive(Debug, clap::Args)]
 pub(super) struct Arguments {
@@ -27,7 +26,7 @@ pub(super) struct Arguments {
     /// Where to start: latest, trim-horizon, or a time like 2026-01-31T12:00:00Z.
     #[arg(long, value_parser = parse_start, default_value = "latest")]
     from: Start,
-    /// Exit when all existing records have been printed.
+    /// Exit when all existing records have been printed. Fails if a shard does not respond within the timeout.
     #[arg(long)]
     until_idle: bool,
     /// Exit after this many records.
@@ -55,15 +54,12 @@ pub(super) async fn run(
 ) -> Result<(), Error> {
     let mut subscription = client.subscribe(arn, arguments.from.clone(), BTreeMap::new()).await?;
     let mut left = arguments.limit.unwrap_or(u64::MAX);
+    let mut catch_up = CatchUp::new(global.timeout);
     while left > 0 {
-        let next = subscription.next_delivery();
         let delivery = if arguments.until_idle {
-            match tokio::time::timeout(IDLE, next).await {
-                Ok(delivery) => delivery?,
-                Err(_) => return Ok(()),
-            }
+            catch_up.next(&mut subscription).await?
         } else {
-            let Some(delivery) = unless_unavailable(next.await)? else { continue };
+            let Some(delivery) = unless_unavailable(subscription.next_delivery().await)? else { continue };
             delivery
         };
         match delivery {
@@ -84,6 +80,45 @@ pub(super) async fn run(
         }
     }
     Ok(())
+}
+
+/// For a reader that ends once it has caught up: it fails if it does not get closer to that for some time.
+pub(super) struct CatchUp {
+    timeout: Duration,
+    /// How long it has waited since the last progress.
+    waited: Duration,
+    /// The shards that have said that they have no more records. They repeat that, which is no progress.
+    idle: BTreeSet<Arc<str>>,
+}
+
+impl CatchUp {
+    pub(super) fn new(timeout: Duration) -> Self {
+        Self { timeout, waited: Duration::ZERO, idle: BTreeSet::new() }
+    }
+
+    /// The next delivery.
+    pub(super) async fn next(&mut self, subscription: &mut Subscription) -> Result<Option<Delivery>, Error> {
+        let started = Instant::now();
+        let next =
+            tokio::time::timeout(self.timeout.saturating_sub(self.waited), subscription.next_delivery());
+        let Ok(delivery) = next.await else { return Err(silent_shard(self.timeout)) };
+        let delivery = delivery?;
+        let is_progress = match &delivery {
+            Some(Delivery::Idle(shard)) => self.idle.insert(shard.clone()),
+            Some(Delivery::Records(shard, _)) => !self.idle.contains(shard),
+            Some(Delivery::ShardEnd(_)) | None => true,
+        };
+        self.waited = if is_progress { Duration::ZERO } else { self.waited + started.elapsed() };
+        Ok(delivery)
+    }
+}
+
+/// The error of a reader that cannot tell whether it has read everything.
+pub(super) fn silent_shard(timeout: Duration) -> Error {
+    Error::Unavailable(format!(
+        "a shard has not responded for {}, so records may be missing: see `watertable cluster status`",
+        time::format_ms(timeout.as_millis() as u64)
+    ))
 }
 
 /// For a reader that follows until it is stopped: an outage is reported and gives `None`, because reading can go on after it.

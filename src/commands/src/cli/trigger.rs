@@ -242,6 +242,16 @@ fn state(trigger: &Trigger) -> &'static str {
     if trigger.enabled { "enabled" } else { "disabled" }
 }
 
+/// The last result, and an earlier loss of records that later results would hide.
+fn last_result(trigger: &Trigger) -> String {
+    match trigger.lost_millis {
+        Some(lost_ms) => {
+            format!("{} (lost records at {})", trigger.last_result, time::format_rfc3339(lost_ms))
+        }
+        None => trigger.last_result.clone(),
+    }
+}
+
 /// The largest lag of all shards.
 fn lag(trigger: &Trigger) -> String {
     let lags: Option<Vec<u64>> = trigger.shards.iter().map(|shard| shard.lag_millis).collect();
@@ -259,7 +269,7 @@ fn list(output: Output, triggers: &[Trigger]) -> Result<(), Error> {
             trigger.table_name.clone(),
             state(trigger).to_owned(),
             lag(trigger),
-            trigger.last_result.clone(),
+            last_result(trigger),
             trigger.target.clone(),
         ]
     };
@@ -289,7 +299,7 @@ fn show(output: Output, trigger: &Trigger) -> Result<(), Error> {
         ("stream", trigger.stream_arn.clone().unwrap_or_else(|| "all of the table".to_owned())),
         ("target", trigger.target.clone()),
         ("state", state(trigger).to_owned()),
-        ("last result", trigger.last_result.clone()),
+        ("last result", last_result(trigger)),
         ("lag", lag(trigger)),
         ("batch size", number(settings.batch_size)),
         ("window", time::short_duration(settings.maximum_batching_window_millis.unwrap_or_default())),
@@ -339,6 +349,7 @@ fn to_json(trigger: &Trigger) -> Value {
             "lastError": shard.last_error,
             "lastErrorMillis": shard.last_error_millis,
             "done": shard.done,
+            "gap": shard.gap,
         })
     };
     json!({
@@ -349,6 +360,7 @@ fn to_json(trigger: &Trigger) -> Value {
         "target": trigger.target,
         "enabled": trigger.enabled,
         "lastResult": trigger.last_result,
+        "lostMillis": trigger.lost_millis,
         "settings": {
             "batchSize": settings.batch_size,
             "maximumBatchingWindowMillis": settings.maximum_batching_window_millis,

@@ -22,6 +22,7 @@ use super::{
     key,
     output::{Output, print_json, print_line, progress},
     stream,
+    tail::CatchUp,
 };
 
 /// Silence after which the stream counts as read to its end.
@@ -61,12 +62,15 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
     let arn = stream::arn(&client, table.name.as_str()).await?;
     let mut subscription = client.subscribe(&arn, Start::TrimHorizon, BTreeMap::new()).await?;
     let mut fold = Fold::new(table.key.clone(), view);
-    let mut heard = Instant::now();
-    while !subscription.caught_up() && heard.elapsed() < IDLE {
-        let Some(changed) = drain(&mut subscription, &mut fold).await? else { break };
-        if !changed.is_empty() {
-            heard = Instant::now();
-            bar.set_position(fold.records);
+    let mut catch_up = CatchUp::new(global.timeout);
+    while !subscription.caught_up() {
+        match catch_up.next(&mut subscription).await? {
+            Some(Delivery::Records(shard, records)) => {
+                records.into_iter().for_each(|record| drop(fold.add(&shard, record)));
+                bar.set_position(fold.records);
+            }
+            Some(Delivery::ShardEnd(_) | Delivery::Idle(_)) => {}
+            None => break,
         }
     }
     let items = scan(&client, &table.name, &table.key).await?;
@@ -75,7 +79,7 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
     let mut differing: BTreeMap<ItemKey, Option<Item>> =
         differing.map(|item_key| (item_key.clone(), items.get(&item_key).cloned())).collect();
     let scanned = Instant::now();
-    heard = scanned;
+    let mut heard = scanned;
     while !differing.is_empty() && heard.elapsed() < IDLE && scanned.elapsed() < PATIENCE {
         let Some(changed) = drain(&mut subscription, &mut fold).await? else { break };
         for (item_key, image) in changed {

@@ -1,0 +1,81 @@
+//! `stream retention`: changes how long the records of a table are kept.
+
+use std::time::Duration;
+
+use serde_json::json;
+use watertable_client::{Client, RetentionChange};
+use watertable_core::model::TableName;
+
+use super::{
+    Error, Global,
+    output::{Output, confirm, print_json, print_lines},
+    time,
+};
+
+/// The arguments.
+#[derive(Debug, clap::Args)]
+pub(super) struct Arguments {
+    /// The name of the table.
+    table: TableName,
+    /// How long to keep its records, 1s to 35d; more than 24h are served from the archive.
+    #[arg(value_parser = time::parse_duration, value_name = "DURATION")]
+    retention: Duration,
+    /// Only say what would be trimmed.
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask for confirmation.
+    #[arg(long)]
+    yes: bool,
+}
+
+pub(super) async fn run(global: &Global, client: &Client, arguments: Arguments) -> Result<(), Error> {
+    let Arguments { table, retention, dry_run, yes } = arguments;
+    if !yes && !dry_run {
+        let preview = client.update_retention(&table, retention, true).await?;
+        if (preview.trimmed_from_ms.is_some() || !preview.complete) && !confirm(&losses(&preview))? {
+            return Err(Error::Negative("nothing was changed; use --yes to skip the question".to_owned()));
+        }
+    }
+    let change = client.update_retention(&table, retention, dry_run).await?;
+    let retention_ms = retention.as_millis() as u64;
+    if global.output == Output::Json {
+        return Ok(print_json(&json!({
+            "tableName": table,
+            "retentionMs": retention_ms,
+            "previousRetentionMs": change.previous_retention_ms,
+            "dryRun": dry_run,
+            "trimmedFromMs": change.trimmed_from_ms,
+            "trimmedUntilMs": change.trimmed_until_ms,
+            "consumers": change.consumers,
+            "triggerIds": change.trigger_ids,
+            "complete": change.complete,
+        }))?);
+    }
+    Ok(print_lines(&format!(
+        "The records of {table} {} kept for {}, instead of {}.\n{}",
+        if dry_run { "would be" } else { "are" },
+        time::format_ms(retention_ms),
+        time::format_ms(change.previous_retention_ms),
+        losses(&change),
+    ))?)
+}
+
+/// What a change trims, for people.
+fn losses(change: &RetentionChange) -> String {
+    let mut lines = Vec::new();
+    match change.trimmed_from_ms.zip(change.trimmed_until_ms) {
+        Some((from_ms, until_ms)) => lines.push(format!(
+            "This trims the records from {} to {}.",
+            time::format_rfc3339(from_ms),
+            time::format_rfc3339(until_ms)
+        )),
+        None if change.complete => lines.push("This trims no record now.".to_owned()),
+        None => {}
+    }
+    lines.extend(change.consumers.iter().map(|name| format!("Consumer {name} has not read all of them.")));
+    lines.extend(change.trigger_ids.iter().map(|id| format!("Trigger {id} has not delivered all of them.")));
+    if !change.complete {
+        lines.push("Some shards did not respond: it is unknown what this trims in them.".to_owned());
+    }
+    lines.join("\n")
+}
