@@ -259,3 +259,26 @@ test("it can be used by keys, on a phone, in the dark", async () => {
     await stage.browser.picture(phone, "phone-table");
     assert.deepEqual(stage.browser.faults, []);
 });
+
+test("a retention is changed, and a shorter one says first what it trims", async () => {
+    await createTable("kept");
+    await put("kept", { id: { S: "old" } });
+    const page = await stage.browser.open(place("#/tables/kept"));
+    const change = async (hours) => {
+        await page.getByRole("button", { name: "Manage stream" }).click();
+        await page.getByRole("button", { name: "Retention…" }).click();
+        await page.getByLabel("Hours for which records are kept").fill(hours);
+        await page.getByRole("button", { name: "Change retention" }).click();
+    };
+    await change("2");
+    await page.getByText("The records of kept are kept for 2").first().waitFor();
+    const preview = { tableName: "kept", retention: { retentionMs: 1000, dryRun: true } };
+    await until("the record being a second old", () => page.evaluate(async (request) => {
+        const { call: callNode } = await import("./cluster.js");
+        return (await callNode("Tables.UpdateTable", request)).retentionChange.trimmedFromMs;
+    }, preview));
+    await change(`${1 / 3600}`);
+    await page.getByText("This trims the records from").waitFor();
+    await page.getByRole("button", { name: "Trim records" }).click();
+    await page.getByText("The records of kept are kept for 1").first().waitFor();
+});

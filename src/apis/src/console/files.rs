@@ -44,6 +44,7 @@ files! {
     "palette.js",
     "placement.js",
     "plot.js",
+    "retention.js",
     "search.js",
     "sign.js",
     "signin.js",

@@ -44,11 +44,12 @@ function consumerCard(consumer, refresh) {
     return el("section.card", { "data-key": `${table}/${name}` },
         el("div.card-head", el("h2", name), el("span.grow"), button("Delete", remove, "small quiet")),
         consumer.atRisk && el("div.notice.bad", { role: "alert" },
-            "It lags by more than half of the stream's retention: it may soon lose records."),
+            consumer.gap ? "It has lost records: they were trimmed before it acknowledged them."
+                : "It lags by more than half of the stream's retention: it may soon lose records."),
         facts(["Table", link(`#/tables/${table}`, table)], ["Started", consumer.start.replace("CONSUMER_START_", "")],
             ["Created", moment(consumer.createdMillis)],
             ["Members", consumer.members.length === 0 ? badge("nobody reads", "warn") : plural(consumer.members.length, "member")],
-            ["Lag", lag(consumer.lagMillis)]),
+            ["Lag", consumer.shards.every(({ lagMillis }) => lagMillis !== undefined) ? lag(consumer.lagMillis) : "unknown"]),
         dataTable(`Shards of ${name}`, heads, consumer.shards.map((shard) => shardRow(shard, consumer))));
 }
 

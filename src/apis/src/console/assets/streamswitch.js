@@ -3,6 +3,7 @@
 import { call, isFailing, settled, state } from "./cluster.js";
 import { openForm, openDialog } from "./dialog.js";
 import { badge, button, commandLine, copyable, duration, el, facts, link, moment, tell } from "./dom.js";
+import { changeRetention } from "./retention.js";
 
 /** What records show, by view type: in a word, in half a sentence, and which images. */
 export const VIEW_TYPES = {
@@ -95,6 +96,11 @@ function showOn(table, onDone) {
         leave();
         turnOff(name, readers, kept, onDone);
     }, "danger");
+    const retention = button("Retention…", async () => {
+        const { retentionMs: kept } = await call("Tables.DescribePartitions", { tableName: name });
+        leave();
+        changeRetention(name, kept, onDone);
+    });
     const dialog = openDialog(`The stream of ${name}`, el("div.body",
         facts(
             ["State", badge("on", "ok")],
@@ -107,7 +113,7 @@ function showOn(table, onDone) {
         commandLine(`trigger create ${name} http://localhost:8080/hook`),
         el("p.muted", "What records show cannot be changed while a stream is on: turn it off, then on again. "
             + "That makes a new stream with a new ARN."),
-        el("footer", off, el("span.grow"), button("Close", leave),
+        el("footer", off, retention, el("span.grow"), button("Close", leave),
             link(streamPlace(arn, true), "Watch", { class: "button primary", onclick: leave }))),
     { wide: true });
 }

@@ -20,10 +20,11 @@ function destination(text) {
     return table ? ["table ", link(`#/tables/${table}`, table)] : el("span.mono", text);
 }
 
-function settingsFacts({ settings, createdMillis: created, tableName: table, streamArn: arn }) {
+function settingsFacts({ settings, createdMillis: created, lostMillis: lost, tableName: table, streamArn: arn }) {
     return facts(
         ["Table", link(`#/tables/${table}`, table)], arn && ["Only the stream", el("span.mono", arn.split("/").at(-1))],
         ["Created", moment(created)], ["Batch size", count(settings.batchSize)],
+        lost && ["Lost records at", moment(lost)],
         ["Batching window", duration(settings.maximumBatchingWindowMillis)],
         ["Retries", none(settings.maximumRetryAttempts)],
         ["Record age", settings.maximumRecordAgeSeconds === -1 ? "no limit"
