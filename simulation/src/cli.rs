@@ -1,6 +1,7 @@
 //! The command line of the simulator.
 
 mod costs;
+mod demo;
 mod meta;
 mod mutants;
 mod mutants_report;
@@ -43,6 +44,8 @@ pub struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Run a day and a half under faults, and say what happened and what was checked.
+    Demo(demo::Demo),
     /// Run many seeds, each in a process of its own.
     Run(run::Run),
     /// Run one seed or plan here, and print its outcome as JSON; what `run` starts.
@@ -66,6 +69,7 @@ enum Command {
 /// be carried out.
 pub fn run(arguments: Arguments) -> ExitCode {
     let done = match arguments.command {
+        Command::Demo(demo) => demo.run(),
         Command::Run(run) => run.run(),
         Command::One(one) => one.run(),
         Command::Replay(replay) => replay.run(),

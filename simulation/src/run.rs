@@ -48,10 +48,21 @@ const COMPARE: Duration = Duration::from_millis(200);
 /// How often it is checked whether all records are delivered.
 const DELIVERY_CHECK: Duration = Duration::from_secs(1);
 
+/// What a run shows while it goes on.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Shown {
+    Nothing,
+    /// Its trace, on standard output.
+    Trace,
+    /// The simulated hours, on standard error.
+    Hours,
+}
+
 /// Runs a plan.
-pub fn run(plan: &Plan, shown: bool) -> Outcome {
-    let trace = Trace::new(shown);
+pub fn run(plan: &Plan, shown: Shown) -> Outcome {
+    let trace = Trace::new(shown == Shown::Trace);
     let mut run = Run::new(plan, &trace);
+    run.hours_shown = (shown == Shown::Hours).then_some(0);
     let verdict = trace.during(|| run.play());
     trace.mark(&mut run.marks);
     let (trace_hash, trace_lines) = trace.digest();
@@ -62,6 +73,7 @@ pub fn run(plan: &Plan, shown: bool) -> Outcome {
         trace_lines,
         simulated_ms: u64::try_from(run.world.sim.elapsed().as_millis()).unwrap_or(u64::MAX),
         operations: run.shared.history(|history| history.operations.len() as u64),
+        records: run.shared.history(|history| history.sum_up_records()),
     }
 }
 
@@ -86,6 +98,8 @@ struct Run {
     oracle: Arc<Mutex<Oracle>>,
     marks: Marks,
     observed: Duration,
+    /// The last hour that was shown, if hours are.
+    hours_shown: Option<u64>,
     /// When the current calm began.
     calm_since: Option<Duration>,
     judged: Arc<Mutex<Option<Result<(), String>>>>,
@@ -112,6 +126,7 @@ impl Run {
             oracle,
             marks: Marks::default(),
             observed: Duration::ZERO,
+            hours_shown: None,
             calm_since: None,
             judged,
         }
@@ -328,6 +343,11 @@ impl Run {
             return Ok(false);
         }
         self.observed = now;
+        let hours = now.as_secs() / 3600;
+        if let Some(shown) = self.hours_shown.as_mut().filter(|shown| **shown < hours) {
+            *shown = hours;
+            eprint!("\rhour {hours} of {}", (self.plan.faults_ms + self.plan.rest_ms) / 3_600_000);
+        }
         self.observer.observe(&self.world, &mut self.marks)?;
         self.shared.update_majorities(|before| self.world.majorities(self.observer.last(), before));
         if let Some(what) = self.shared.unserved() {

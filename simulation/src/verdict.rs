@@ -44,6 +44,23 @@ impl Marks {
     }
 }
 
+/// What became of the records of a run.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Records {
+    /// How many were committed.
+    pub committed: u64,
+    /// In how many shards.
+    pub shards: u64,
+    /// How often one reached a reader.
+    pub received: u64,
+    /// How many were trimmed.
+    pub trimmed: u64,
+    /// The least and the greatest age at which one was trimmed, ms.
+    pub trimmed_at_ms: Option<(u64, u64)>,
+    /// How often a reader was told that it had come too late.
+    pub gaps: u64,
+}
+
 /// The outcome of a run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Outcome {
@@ -59,4 +76,7 @@ pub struct Outcome {
     pub simulated_ms: u64,
     /// Number of operations of the clients.
     pub operations: u64,
+    /// What became of its records.
+    #[serde(default)]
+    pub records: Records,
 }

@@ -6,6 +6,7 @@ use clap::Args;
 
 use crate::{
     plan::{Plan, Scenario},
+    run::Shown,
     runner::process,
 };
 
@@ -39,7 +40,7 @@ impl One {
             (None, file) => process::plan_from_file(file.unwrap_or("-"))?,
         };
         let _tether = self.tethered.then(process::tether).transpose()?;
-        let outcome = process::run(plan, self.trace)?;
+        let outcome = process::run(plan, if self.trace { Shown::Trace } else { Shown::Nothing })?;
         let mut out = io::stdout().lock();
         writeln!(out, "{}", serde_json::to_string(&outcome)?)?;
         out.flush()?;

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use clap::Args;
 
 use super::Target;
-use crate::runner::process;
+use crate::{run::Shown, runner::process};
 
 /// Run one seed or plan here, and print its trace and verdict. Exit code 1: something was wrong; 101: something
 /// panicked, which is on standard error.
@@ -20,7 +20,7 @@ pub struct Replay {
 
 impl Replay {
     pub fn run(self) -> anyhow::Result<bool> {
-        let outcome = process::run(self.target.plan()?, true)?;
+        let outcome = process::run(self.target.plan()?, Shown::Trace)?;
         let mut out = io::stdout().lock();
         writeln!(out)?;
         match &outcome.violation {

@@ -2,7 +2,8 @@
 
 use watertable_client::{Record, SequenceNumber};
 
-use super::{Began, History, Key, Micros, NEVER, ShardStory};
+use super::{Began, Found, History, Key, Micros, NEVER, ShardStory};
+use crate::verdict::Records;
 
 /// When a record came and went, by the oracle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,6 +73,29 @@ pub struct LagReport {
 }
 
 impl History {
+    /// Sums up the records.
+    pub fn sum_up_records(&self) -> Records {
+        let streams = self.tables.iter().flat_map(|table| &table.streams);
+        let trimmed = self.lifetimes.values().filter(|it| it.trimmed != NEVER);
+        let ages_ms: Vec<u64> = trimmed.map(|it| (it.trimmed - it.committed) / 1_000).collect();
+        let events = || self.sessions.iter().flat_map(|session| &session.events).map(|(_, event)| event);
+        let receipts = self.receivers.iter().flat_map(|receiver| &receiver.receipts);
+        let received = self.readings.iter().map(|reading| reading.records.len()).sum::<usize>()
+            + events().filter(|event| matches!(event, SessionEvent::Record(..))).count()
+            + receipts.map(|receipt| receipt.records.len()).sum::<usize>();
+        let gaps = self.glances.iter().filter(|glance| matches!(glance.found, Found::Gone)).count()
+            + events().filter(|event| matches!(event, SessionEvent::Gap)).count()
+            + self.receivers.iter().map(|receiver| receiver.gaps.len()).sum::<usize>();
+        Records {
+            committed: self.lifetimes.len() as u64,
+            shards: streams.map(|stream| stream.shards.len() as u64).sum(),
+            received: received as u64,
+            trimmed: ages_ms.len() as u64,
+            trimmed_at_ms: ages_ms.iter().copied().min().zip(ages_ms.iter().copied().max()),
+            gaps: gaps as u64,
+        }
+    }
+
     /// When a record came and went. One that the oracle has not dated was always there.
     pub fn lifetime(&self, record: &Record) -> Lifetime {
         self.lifetimes.get(&record.event_id).copied().unwrap_or(Lifetime { committed: 0, trimmed: NEVER })

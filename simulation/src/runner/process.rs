@@ -10,7 +10,13 @@ use std::{
 
 use anyhow::Context;
 
-use crate::{entropy, plan::Plan, run, trace::UNHEARD, verdict::Outcome};
+use crate::{
+    entropy,
+    plan::Plan,
+    run::{self, Shown},
+    trace::UNHEARD,
+    verdict::Outcome,
+};
 
 /// The exit code of a process in which something panicked.
 const PANICKED: i32 = 101;
@@ -21,12 +27,12 @@ pub const PANIC_PREFIX: &str = "panicked at ";
 const STACK_BYTES: usize = 64 << 20;
 
 /// Runs a plan. A panic ends the process instead of returning.
-pub fn run(plan: Plan, trace: bool) -> anyhow::Result<Outcome> {
+pub fn run(plan: Plan, shown: Shown) -> anyhow::Result<Outcome> {
     panic::set_hook(Box::new(end));
     // Only threads that start after this have hash maps with this seed.
     entropy::seed(plan.seed);
     let thread = thread::Builder::new().name("run".to_owned()).stack_size(STACK_BYTES);
-    let run = thread.spawn(move || run::run(&plan, trace)).context("starting the thread of the run")?;
+    let run = thread.spawn(move || run::run(&plan, shown)).context("starting the thread of the run")?;
     Ok(run.join().expect("a panic ends the process, so the thread ends well"))
 }
 
