@@ -127,6 +127,17 @@ fn definition(ledger: &Ledger, table: &Value) -> Value {
     request
 }
 
+/// How long the source keeps a table's records now. `arn`: that of the table or its stream.
+pub(super) async fn retention_ms(source: &Source, table: &str, arn: &str) -> u64 {
+    // Only Watertable has another retention, and tells it.
+    if source.tables.is_aws() || !arn.contains(":000000000000:") {
+        return RETENTION_MS;
+    }
+    let own =
+        source.tables.call("Tables.DescribeTable", json!({ "tableName": table })).await.unwrap_or_default();
+    own["table"]["retentionMs"].as_u64().or(own["retentionMs"].as_u64()).unwrap_or(RETENTION_MS)
+}
+
 /// Notes where the stream is, before anything is scanned.
 async fn begin(source: &Source, table: &Value, mut state: State) -> Result<State, Stop> {
     let name = json!({ "TableName": state.table });
@@ -135,17 +146,7 @@ async fn begin(source: &Source, table: &Value, mut state: State) -> Result<State
         .as_str()
         .filter(|_| text(&expiry["TimeToLiveStatus"]).starts_with("ENABL"))
         .map(str::to_owned);
-    state.retention_ms = RETENTION_MS;
-    // Only Watertable has another retention, and tells it.
-    if !source.tables.is_aws() && text(&table["TableArn"]).contains(":000000000000:") {
-        let own = source
-            .tables
-            .call("Tables.DescribeTable", json!({ "tableName": state.table }))
-            .await
-            .unwrap_or_default();
-        state.retention_ms =
-            own["table"]["retentionMs"].as_u64().or(own["retentionMs"].as_u64()).unwrap_or(RETENTION_MS);
-    }
+    state.retention_ms = retention_ms(source, &state.table, text(&table["TableArn"])).await;
     state.stream_arn = text(&table["LatestStreamArn"]).to_owned();
     state.key = list(&table["KeySchema"]).iter().map(|key| text(&key["AttributeName"]).to_owned()).collect();
     state.items = table["ItemCount"].as_u64().unwrap_or(0);

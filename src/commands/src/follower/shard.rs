@@ -103,8 +103,12 @@ impl Follower<'_> {
         let parent_ms =
             progress.parent.as_ref().and_then(|id| Some(self.shards.borrow().get(id)?.progress.read_ms));
         let read_ms = progress.read_ms.max(parent_ms.unwrap_or(0));
-        if progress.after.is_none() && self.source.streams.now_ms() > read_ms + self.state.retention_ms {
-            return Err(self.gap(&format!("records of {id} may be trimmed")));
+        if progress.after.is_none() {
+            let present_ms =
+                super::setup::retention_ms(self.source, &self.state.table, &self.state.stream_arn).await;
+            if self.source.streams.now_ms() > read_ms + self.state.retention_ms.min(present_ms) {
+                return Err(self.gap(&format!("records of {id} may be trimmed")));
+            }
         }
         Ok(text(&answer["ShardIterator"]).to_owned())
     }
