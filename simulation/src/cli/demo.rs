@@ -17,7 +17,7 @@ use crate::{
 #[command(after_help = "Examples:\n  simulation demo --seed 17\n  simulation demo --output json")]
 pub struct Demo {
     /// Decides everything that happens.
-    #[arg(long, default_value = "0")]
+    #[arg(long, default_value = "3")]
     seed: u64,
     /// How the report looks.
     #[arg(long, default_value = "table")]

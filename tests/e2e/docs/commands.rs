@@ -21,7 +21,7 @@ use crate::support::program::{self, PROGRAM};
 const HOST: &str = "127.0.0.1:";
 const DEFAULT_ADDRESS: &str = "127.0.0.1:8000";
 /// Commands that build the program or need an installed client.
-const OTHER_TOOLS: [&str; 3] = ["cargo install ", "cargo test", "aws "];
+const OTHER_TOOLS: [&str; 4] = ["cargo install ", "cargo test", "cargo run --release -p simulation ", "aws "];
 
 /// A reader's terminals: one folder, the exported variables, and the servers that were left running.
 struct Terminal {
