@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 use watertable::client::{
-    Client, Delivery, Error, NewTable, SequenceNumber, Start, StreamViewType, Subscription, TriggerChange,
+    Client, ConsumerPhase, Delivery, Error, NewTable, SequenceNumber, Start, StreamViewType, Subscription,
+    TriggerChange,
 };
 use watertable::model::TableName;
 
@@ -220,4 +221,35 @@ async fn a_shorter_retention_says_what_it_trims() {
     .await;
     assert!(client.consumer(&table, "behind").await.expect("a consumer").gap);
     assert!(!client.consumer(&table, "done").await.expect("a consumer").gap);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn stopped_readers_that_have_read_a_stream_lose_nothing_when_it_is_removed() {
+    let (cluster, mut clock) = Clock::start_cluster(1).await;
+    let client = cluster.client();
+    let table = short_lived(&client, &cluster, "orders").await;
+    let function = Function::serve("/", |_| Reply::ok()).await;
+    let id =
+        triggers::create(&client, &triggers::new(&table, &function.url, Default::default())).await.trigger_id;
+    must(&cluster, &["consumer", "read", "orders", "behind", "--until-idle"]);
+    put_all(&client, &table, 10, 0..1).await;
+    must(&cluster, &["consumer", "read", "orders", "done", "--until-idle"]);
+    triggers::all_delivered(&function, 10, 1).await;
+    must(&cluster, &["trigger", "pause", &id]);
+    must(&cluster, &["stream", "disable", "orders"]);
+    until("their shards being finished", async || {
+        let is_read = client.consumer(&table, "done").await.ok()?.shards[0].phase() == ConsumerPhase::Done;
+        (is_read && client.trigger(&id).await.ok()?.shards[0].done).then_some(())
+    })
+    .await;
+    clock.pass_retention();
+    until("the stream being removed", async || {
+        client.list_streams(Some(&table)).await.ok()?.is_empty().then_some(())
+    })
+    .await;
+    assert_eq!(client.trigger(&id).await.expect("a trigger").lost_millis, None);
+    assert!(!client.consumer(&table, "done").await.expect("a consumer").gap);
+    let output = must(&cluster, &["consumer", "read", "orders", "behind", "--until-idle"]);
+    assert!(output.contains("a stream was removed before all its changes were read"), "{output}");
 }

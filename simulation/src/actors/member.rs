@@ -48,7 +48,12 @@ async fn ask_for_lag(cast: &Cast, client: &Client, name: &str, receiver: usize) 
     let report = LagReport {
         asked,
         answered: now(),
-        lag_ms: consumer.shards.iter().all(|shard| shard.lag_millis.is_some()).then_some(consumer.lag_millis),
+        lag_ms: consumer
+            .shards
+            .iter()
+            .chain(&consumer.later_shards)
+            .all(|shard| shard.lag_millis.is_some())
+            .then_some(consumer.lag_millis),
         is_at_risk: Some(consumer.at_risk),
         has_lost: consumer.gap,
     };

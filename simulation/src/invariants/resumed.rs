@@ -17,7 +17,7 @@ use super::{
     judge,
 };
 use crate::{
-    history::{Began, History, Key, Micros, NEVER, Session, SessionEvent, StreamStory, show},
+    history::{Began, History, Key, Micros, Session, SessionEvent, StreamStory, show},
     verdict::{Marks, Violation},
 };
 
@@ -92,7 +92,7 @@ impl<'a> Reader<'a> {
                     is_due && self.history.is_trimmed(it.record, at)
                 };
                 // The log of a stream that is off cannot tell its records from later changes.
-                let is_right = self.stream.off.0 != NEVER || self.lacking().any(is_lost);
+                let is_right = self.stream.off.0 <= at || self.lacking().any(is_lost);
                 is_right.then_some(()).ok_or_else(|| "it was told of a gap, but has lost nothing".to_owned())
             }
         }
@@ -153,7 +153,7 @@ fn tell(version: &Version) -> String {
 mod tests {
     use super::super::sample::{BOTH, KEY, fails, history, item, passes, sequence};
     use super::*;
-    use crate::history::{Lifetime, ShardStory};
+    use crate::history::{Lifetime, NEVER, ShardStory};
 
     const NAME: &str = "resumed";
     const LATEST: Began = Began::Latest(0, 0);

@@ -17,6 +17,7 @@
 //! Deliberately absent: when a batch is due, how often it is tried and what a response means. That is `delivery`.
 
 mod consumers;
+mod finish;
 mod indexes;
 mod lag;
 mod progress;
@@ -81,6 +82,7 @@ impl Feeds {
         feeds.node.spawn("triggers", triggers::run(feeds.clone()));
         feeds.node.spawn("turns", feeds.node.clone().grant_turns());
         feeds.node.spawn("consumers", consumers::run(feeds.clone()));
+        feeds.node.spawn("finish", finish::run(feeds.clone()));
         feeds
     }
 

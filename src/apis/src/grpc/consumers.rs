@@ -147,6 +147,7 @@ fn consumer_out(consumer: ConsumerDescription) -> v1::Consumer {
         created_millis: consumer.created_ms,
         members: members.collect(),
         shards: consumer.shards.into_iter().map(shard_out).collect(),
+        later_shards: consumer.later_shards.into_iter().map(shard_out).collect(),
         lag_millis: consumer.lag_ms,
         at_risk: consumer.at_risk,
         gap: consumer.has_gap,

@@ -103,6 +103,8 @@ struct Succession {
 struct ShardTask {
     subscription: Arc<Subscription>,
     id: ShardId,
+    /// See [`NextShard::is_passed`].
+    is_passed: bool,
     /// Where it reads next; `None`: at the trim horizon, wherever that is.
     cursor: Option<Cursor>,
     /// Its start for the client, and its parent's handshake; both until its first response.
@@ -114,7 +116,14 @@ impl Subscription {
     /// Starts the task that pushes the records of a shard.
     fn follow(self: &Arc<Self>, shard: NextShard, succession: Option<Succession>) {
         let (cursor, start) = shard.start.unzip();
-        let mut task = ShardTask { subscription: self.clone(), id: shard.id, cursor, start, succession };
+        let mut task = ShardTask {
+            subscription: self.clone(),
+            id: shard.id,
+            is_passed: shard.is_passed,
+            cursor,
+            start,
+            succession,
+        };
         let task: BoxFuture<'static, ()> = Box::pin(async move {
             // The handshake is kept until an error is sent: the parent's end must not overtake that.
             if let Err(error) = task.push().await {
@@ -139,6 +148,7 @@ impl ShardTask {
             let records = match read {
                 // The shard is trimmed and forgotten. Its successors tell whether records were missed.
                 Err(Error::NotFound(_)) => break Vec::new(),
+                Err(Error::Trimmed) if self.is_passed => break Vec::new(),
                 Ok(None) => continue,
                 read => read?.unwrap_or_default(),
             };

@@ -188,6 +188,7 @@ fn retention_change_out(change: retention::RetentionChange) -> v1::RetentionChan
     let (trimmed_from_ms, trimmed_until_ms) = change.trims.unzip();
     v1::RetentionChange {
         previous_retention_ms: change.previous_ms,
+        existing_retention_ms: change.existing_ms,
         trimmed_from_ms,
         trimmed_until_ms,
         consumers: change.consumers,

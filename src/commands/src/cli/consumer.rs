@@ -1,5 +1,6 @@
 //! `consumer`: programs that share the records of a table's stream, with a position kept by the cluster.
 
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::time::Duration;
 
@@ -134,13 +135,14 @@ async fn read(global: &Global, client: &Client, reading: Reading) -> Result<(), 
     };
     let mut consumption = client.consume(open).await?;
     let mut left = reading.limit.unwrap_or(u64::MAX);
+    let mut assigned = Assigned::default();
     while left > 0 {
         let next = consumption.next();
         let next = if reading.until_idle {
             tokio::select! {
                 biased;
                 next = next => next?,
-                idle = until_idle(client, &reading.table, &reading.name, global.timeout) => {
+                idle = until_idle(client, &reading.table, &reading.name, &assigned, global.timeout) => {
                     idle?;
                     break;
                 }
@@ -149,6 +151,7 @@ async fn read(global: &Global, client: &Client, reading: Reading) -> Result<(), 
             let Some(next) = tail::unless_unavailable(next.await)? else { continue };
             next
         };
+        next.iter().for_each(|event| assigned.note(event));
         match next {
             Some(Consumed::Batch(batch)) => {
                 print(global.output, reading.form.form(), &batch)?;
@@ -165,20 +168,62 @@ async fn read(global: &Global, client: &Client, reading: Reading) -> Result<(), 
     Ok(())
 }
 
+/// The shards of this member, and whether each has said that it has no more records.
+#[derive(Default)]
+struct Assigned(BTreeMap<String, bool>);
+
+impl Assigned {
+    fn note(&mut self, event: &Consumed) {
+        match event {
+            Consumed::Opened { .. } => self.0.clear(),
+            Consumed::Assigned(shard) => drop(self.0.insert(shard.clone(), false)),
+            Consumed::Revoked(shard) => drop(self.0.remove(shard)),
+            Consumed::Batch(batch) => {
+                let has_content =
+                    !batch.records.is_empty() || !batch.copied.is_empty() || batch.gap || batch.copy_end;
+                self.0.insert(batch.shard_id.clone(), batch.shard_end || !has_content);
+            }
+        }
+    }
+
+    /// Returns if its shards are idle. Without any, it first waits until a broken connection would have been reported.
+    async fn until_idle(&self, timeout: Duration) -> Result<(), Error> {
+        let is_idle = self.0.values().all(|is_idle| *is_idle);
+        if self.0.is_empty() || !is_idle {
+            tokio::time::sleep(2 * timeout).await;
+        }
+        if is_idle { Ok(()) } else { Err(tail::silent_shard(timeout)) }
+    }
+}
+
 /// Returns once every shard says that the consumer has acknowledged all its records.
-async fn until_idle(client: &Client, table: &TableName, name: &str, timeout: Duration) -> Result<(), Error> {
+async fn until_idle(
+    client: &Client,
+    table: &TableName,
+    name: &str,
+    assigned: &Assigned,
+    timeout: Duration,
+) -> Result<(), Error> {
     let mut known_at = Instant::now();
     loop {
         tokio::time::sleep(IDLE).await;
-        let shards = client.consumer(table, name).await?.shards;
+        let consumer = match client.consumer(table, name).await {
+            // A key that may only consume learns nothing about the shards of other members.
+            Err(error) if error.reason() == "AccessDeniedException" => {
+                return assigned.until_idle(timeout).await;
+            }
+            consumer => consumer?,
+        };
         let is_idle = |shard: &ConsumerShard| {
             shard.phase() != ConsumerPhase::Copy && shard.lag_millis == Some(0) && !shard.gap
         };
-        if shards.iter().all(is_idle) {
+        if all_shards(&consumer).all(is_idle) {
+            if consumer.gap {
+                eprintln!("a stream was removed before all its changes were read");
+            }
             return Ok(());
         }
-
-        if shards.iter().all(|shard| shard.lag_millis.is_some()) {
+        if is_lag_known(&consumer) {
             known_at = Instant::now();
         } else if known_at.elapsed() > timeout {
             return Err(tail::silent_shard(timeout));
@@ -195,8 +240,12 @@ fn lag(consumer: &Consumer) -> String {
     }
 }
 
+fn all_shards(consumer: &Consumer) -> impl Iterator<Item = &ConsumerShard> {
+    consumer.shards.iter().chain(&consumer.later_shards)
+}
+
 fn is_lag_known(consumer: &Consumer) -> bool {
-    consumer.shards.iter().all(|shard| shard.lag_millis.is_some())
+    all_shards(consumer).all(|shard| shard.lag_millis.is_some())
 }
 
 fn risk(consumer: &Consumer) -> String {
@@ -279,7 +328,7 @@ fn show(output: Output, consumer: &Consumer) -> Result<(), Error> {
         ]
     };
     let titles = ["shard", "member", "node", "phase", "lag", "acknowledged before"];
-    Ok(print_table(titles, consumer.shards.iter().map(row))?)
+    Ok(print_table(titles, all_shards(consumer).map(row))?)
 }
 
 fn start(consumer: &Consumer) -> String {
@@ -295,7 +344,7 @@ fn to_json(consumer: &Consumer) -> Value {
             "shards": member.shards,
         })
     });
-    let shards = consumer.shards.iter().map(|shard| {
+    let shard = |shard: &ConsumerShard| {
         json!({
             "streamArn": shard.stream_arn,
             "shardId": shard.shard_id,
@@ -305,7 +354,7 @@ fn to_json(consumer: &Consumer) -> Value {
             "lagMillis": shard.lag_millis,
             "gap": shard.gap,
         })
-    });
+    };
     json!({
         "name": consumer.name,
         "tableName": consumer.table_name,
@@ -316,6 +365,7 @@ fn to_json(consumer: &Consumer) -> Value {
         "gap": consumer.gap,
         "position": consumer.position,
         "members": members.collect::<Vec<_>>(),
-        "shards": shards.collect::<Vec<_>>(),
+        "shards": consumer.shards.iter().map(shard).collect::<Vec<_>>(),
+        "laterShards": consumer.later_shards.iter().map(shard).collect::<Vec<_>>(),
     })
 }

@@ -43,6 +43,7 @@ pub(super) async fn run(global: &Global, client: &Client, arguments: Arguments) 
             "tableName": table,
             "retentionMs": retention_ms,
             "previousRetentionMs": change.previous_retention_ms,
+            "existingRetentionMs": change.existing_retention_ms,
             "dryRun": dry_run,
             "trimmedFromMs": change.trimmed_from_ms,
             "trimmedUntilMs": change.trimmed_until_ms,
@@ -51,11 +52,18 @@ pub(super) async fn run(global: &Global, client: &Client, arguments: Arguments) 
             "complete": change.complete,
         }))?);
     }
+    let exception = (change.existing_retention_ms < retention_ms).then(|| {
+        format!(
+            " Those that exist now may be trimmed after {}: the archive gets only later ones.",
+            time::format_ms(change.existing_retention_ms)
+        )
+    });
     Ok(print_lines(&format!(
-        "The records of {table} {} kept for {}, instead of {}.\n{}",
+        "The records of {table} {} kept for {}, instead of {}.{}\n{}",
         if dry_run { "would be" } else { "are" },
         time::format_ms(retention_ms),
         time::format_ms(change.previous_retention_ms),
+        exception.unwrap_or_default(),
         losses(&change),
     ))?)
 }

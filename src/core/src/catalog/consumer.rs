@@ -106,6 +106,15 @@ pub enum ConsumerCommand {
     Release(ConsumerProgress),
     /// Stores the progress of members.
     Progress(Vec<ConsumerProgress>),
+    /// Finishes a closed shard that no member owns, and in which nothing is left. Since format 12.
+    Finish {
+        /// The consumer.
+        key: ConsumerKey,
+        /// The shard.
+        shard: ShardKey,
+        /// Its epoch when that was found.
+        epoch: u64,
+    },
     /// Deletes a consumer.
     Delete {
         /// The consumer.
@@ -159,7 +168,7 @@ pub struct ConsumerProgress {
 
 impl Consumer {
     /// The shards to read now.
-    fn readable_shards(&self, table: &Table) -> Vec<ShardKey> {
+    pub fn readable_shards(&self, table: &Table) -> Vec<ShardKey> {
         self.streams.readable(table, |shard| self.is_done(shard))
     }
 
@@ -312,6 +321,14 @@ impl Catalog {
                     if self.store_position(report) && is_done {
                         self.assign_consumer(&key);
                     }
+                }
+                Ok(Outcome::Done)
+            }
+            ConsumerCommand::Finish { key, shard, epoch } => {
+                let state = self.consumers.get_mut(&key).and_then(|it| it.shards.get_mut(&shard));
+                if let Some(state) = state.filter(|it| it.owner.is_none() && it.epoch == epoch) {
+                    state.position = ShardPosition::Done;
+                    self.assign_consumer(&key);
                 }
                 Ok(Outcome::Done)
             }

@@ -7,7 +7,7 @@
 //! A child's log continues the indexes of its parent's, so a cursor keeps its meaning along a lineage. Only a partition's
 //! replicas know which of its records are trimmed. The catalog knows that for those that are split and trimmed completely.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Catalog, Shard, ShardSpan, Stream};
 use crate::{
@@ -31,8 +31,22 @@ pub struct ShardTree<'a> {
 impl Catalog {
     /// The shards of a stream.
     pub fn shard_tree<'a>(&self, stream: &'a Stream) -> ShardTree<'a> {
+        self.tree_of(stream, |_| true)
+    }
+
+    /// The same, but only those of a partition and its descendants are listed. A stream may have tens of thousands.
+    pub fn shard_subtree<'a>(&self, stream: &'a Stream, root: GroupId) -> ShardTree<'a> {
+        let unlisted = ShardTree { stream, listed: BTreeMap::new() };
+        let is_forgotten = unlisted.shard(root).is_none();
+        self.tree_of(stream, |group| {
+            is_forgotten || group == root || unlisted.ancestors(group).any(|it| it == root)
+        })
+    }
+
+    fn tree_of<'a>(&self, stream: &'a Stream, includes: impl Fn(GroupId) -> bool) -> ShardTree<'a> {
         let is_listed = |(group, shard): &(&GroupId, &Shard)| {
-            self.partitions.get(group).is_some_and(|partition| !(shard.trimmed && partition.is_split()))
+            includes(**group)
+                && self.partitions.get(group).is_some_and(|it| !(shard.trimmed && it.is_split()))
         };
         let spans = stream.shards.iter().filter(is_listed).flat_map(|(group, _)| stream.spans(*group));
         ShardTree {
@@ -92,16 +106,7 @@ impl ShardTree<'_> {
         else {
             return Ok(None);
         };
-        let between = self.ancestors(span.id.group).take_while(|group| *group >= nearest.group);
-        let is_finished = |group| positions.keys().any(|id| self.ancestors(id.group).any(|it| it == group));
-        for group in between.filter(|group| !is_finished(*group)) {
-            let shard = self.shard(group).ok_or(Gap)?;
-            let ends =
-                shard.closed.map(|index| Cursor { index, ordinal: 0 }).into_iter().chain(shard.changes_end);
-            if ends.min().is_none_or(|end| *cursor < end) {
-                return Err(Gap);
-            }
-        }
+        self.check_trimmed(positions, (*nearest, *cursor), self.ancestors(span.id.group))?;
         let is_first = self.shard(span.id.group).is_some_and(|shard| shard.opened == span.opened);
         Ok(Some(if is_first || cursor.index >= span.opened {
             span.beginning().max(*cursor)
@@ -110,12 +115,50 @@ impl ShardTree<'_> {
         }))
     }
 
+    /// Checks the lineages that end in a partition which was split after the stream was turned off, and is trimmed. No listed
+    /// shard [resumes](Self::resume) them.
+    pub fn check_ends(&self, positions: &Positions) -> Result<(), Gap> {
+        let shards = || self.stream.shards.iter().chain(&self.stream.retired);
+        let parents: BTreeSet<GroupId> =
+            shards().filter_map(|(_, shard)| Some(shard.parent?.group)).collect();
+        let listed: BTreeSet<GroupId> = self.listed.keys().map(|id| id.group).collect();
+        for (group, _) in
+            shards().filter(|(group, it)| it.trimmed && !parents.contains(group) && !listed.contains(group))
+        {
+            let end = ShardId { created_ms: u64::MAX, group: *group };
+            if let Some((id, cursor)) = positions.iter().rfind(|(id, _)| self.is_ancestor(**id, end)) {
+                self.check_trimmed(positions, (*id, *cursor), std::iter::once(*group))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that a reader at a position has missed nothing in those trimmed partitions of a lineage, youngest first, that
+    /// come after it.
+    fn check_trimmed(
+        &self,
+        positions: &Positions,
+        (from, cursor): (ShardId, Cursor),
+        lineage: impl Iterator<Item = GroupId>,
+    ) -> Result<(), Gap> {
+        let is_finished = |group| positions.keys().any(|id| self.ancestors(id.group).any(|it| it == group));
+        for group in lineage.take_while(|group| *group >= from.group).filter(|group| !is_finished(*group)) {
+            let shard = self.shard(group).ok_or(Gap)?;
+            let ends =
+                shard.closed.map(|index| Cursor { index, ordinal: 0 }).into_iter().chain(shard.changes_end);
+            if ends.min().is_none_or(|end| cursor < end) {
+                return Err(Gap);
+            }
+        }
+        Ok(())
+    }
+
     /// The shards in which a reader may have to start that wants the records since a time, ms since 1970, wherever its
     /// positions do not say otherwise.
     pub fn unplaced(&self, positions: &Positions, since_ms: u64) -> Vec<ShardSpan> {
         // A child is no older than the last record of its parent.
         let too_old = self.listed().filter(|span| span.id.created_ms < since_ms);
-        let too_old: Vec<ShardId> = too_old.filter_map(|span| self.listed_ancestor(span)).collect();
+        let too_old: BTreeSet<ShardId> = too_old.filter_map(|span| self.listed_ancestor(span)).collect();
         let is_placed =
             |span: &ShardSpan| self.has_start(positions, span.id) || self.has_descendant(positions, span.id);
         self.listed().filter(|span| !too_old.contains(&span.id) && !is_placed(span)).copied().collect()
@@ -143,7 +186,8 @@ impl ShardTree<'_> {
         positions.keys().any(|id| *id == shard || self.is_ancestor(*id, shard))
     }
 
-    fn has_descendant(&self, positions: &Positions, shard: ShardId) -> bool {
+    /// Whether a reader has a position in a descendant of a shard.
+    pub fn has_descendant(&self, positions: &Positions, shard: ShardId) -> bool {
         positions.keys().any(|id| self.is_ancestor(shard, *id))
     }
 

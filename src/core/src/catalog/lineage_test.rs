@@ -129,6 +129,16 @@ fn successors_are_found_beyond_trimmed_children() {
 }
 
 #[test]
+fn a_lineage_without_a_listed_shard_is_checked_too() {
+    let mut stream = stream();
+    stream.shards.retain(|group, _| group.0 == 1);
+    stream.shards.values_mut().for_each(|shard| shard.trimmed = true);
+    retire(&mut stream, 1, Some(16));
+    assert_eq!(tree(&stream).check_ends(&positions(&[(PARENT, 15)])), Err(Gap));
+    assert_eq!(tree(&stream).check_ends(&positions(&[(PARENT, 16)])), Ok(()));
+}
+
+#[test]
 fn a_start_is_placed_once_in_each_lineage() {
     let stream = stream();
     let tree = tree(&stream);

@@ -164,6 +164,17 @@ pub enum TriggerCommand {
     },
     /// Stores the progress of deliveries.
     Progress(Vec<ProgressReport>),
+    /// Finishes a closed shard in which a paused trigger has nothing left to deliver. Since format 12.
+    Finish {
+        /// The trigger.
+        id: TriggerId,
+        /// The shard.
+        shard: ShardKey,
+        /// The trigger's revision when that was found.
+        revision: u64,
+        /// Its progress in the shard then.
+        progress: Box<ShardProgress>,
+    },
     /// A delivery is about to go past records that are trimmed. Since format 12.
     Lost {
         /// The trigger.
@@ -376,6 +387,12 @@ impl Catalog {
                     {
                         known.update(progress);
                     }
+                }
+                Ok(Outcome::Done)
+            }
+            TriggerCommand::Finish { id, shard, revision, progress } => {
+                if let Some(trigger) = self.triggers.get_mut(&id).filter(|it| it.revision == revision) {
+                    trigger.shards.insert(shard, ShardProgress { is_done: true, ..*progress });
                 }
                 Ok(Outcome::Done)
             }

@@ -23,6 +23,8 @@ pub struct ConsumerDescription {
     pub created_ms: u64,
     pub members: Vec<MemberDescription>,
     pub shards: Vec<ConsumerShardDescription>,
+    /// The shards that wait until their ancestors are finished.
+    pub later_shards: Vec<ConsumerShardDescription>,
     /// Age of the oldest record that is not acknowledged, ms; 0: all are.
     pub lag_ms: u64,
     pub at_risk: bool,
@@ -124,6 +126,8 @@ async fn describe(
     });
     let lag_ms = shards.iter().filter_map(|shard| shard.lag.age_ms).max().unwrap_or(0);
     let has_gap = consumer.has_missed_stream || shards.iter().any(|shard| shard.lag.has_gap);
+    let (shards, later_shards) =
+        shards.into_iter().partition(|it| consumer.shards.contains_key(&it.id.into()));
     Some(ConsumerDescription {
         name: name.clone(),
         table_name: table.name.to_string(),
@@ -139,6 +143,7 @@ async fn describe(
             .map(|()| caller.feeds().position(*id, consumer))
             .unwrap_or_default(),
         shards,
+        later_shards,
     })
 }
 

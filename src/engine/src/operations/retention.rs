@@ -15,6 +15,9 @@ const RETENTION_MS_MIN: u64 = 1000;
 pub struct RetentionChange {
     /// The retention before, ms.
     pub previous_ms: u64,
+    /// How long the records that exist now are kept for certain, ms. Less than the new retention if that begins to need the
+    /// archive, which gets only later records.
+    pub existing_ms: u64,
     /// If it trims records: when the oldest of them was made, and the time before which all are trimmed; ms since 1970.
     pub trims: Option<(u64, u64)>,
     /// The consumers that have not acknowledged all of these.
@@ -33,7 +36,11 @@ pub(super) fn is_long(caller: &Guarded, retention_ms: u64) -> Result<bool, Error
             "streams are kept for 1 s to 35 days (retention_ms from {RETENTION_MS_MIN} to {ARCHIVE_RETENTION_MS}), not {retention_ms} ms"
         )));
     }
-    Ok(u128::from(retention_ms) > caller.node().archive().settings.local_retention.as_millis())
+    Ok(retention_ms > local_retention_ms(caller))
+}
+
+fn local_retention_ms(caller: &Guarded) -> u64 {
+    u64::try_from(caller.node().archive().settings.local_retention.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Sets the retention of a table, unless this `is_dry_run`. To shorten it is to discard records, and needs that right.
@@ -44,47 +51,64 @@ pub async fn update(
     is_dry_run: bool,
 ) -> Result<(Table, RetentionChange), Error> {
     let name = tables::authorize(caller, name)?;
-    let is_long = is_long(caller, retention_ms)?;
+    let needs_archive = is_long(caller, retention_ms)?;
     caller.node().require_format(format::GAPS, "changes of the retention")?;
     caller.node().catch_up().await?;
     let table = tables::look_up(caller, &name).await?;
+    // Some records of a long stream are only in the archive, so it stays one.
+    let was_long = table.archiving.has_long_streams;
+    let existing_ms = if was_long { retention_ms } else { retention_ms.min(local_retention_ms(caller)) };
     let mut change = RetentionChange {
         previous_ms: table.retention_ms,
+        existing_ms,
         trims: None,
         consumers: Vec::new(),
         triggers: Vec::new(),
         is_complete: true,
     };
-    if retention_ms < table.retention_ms {
+    if existing_ms < table.retention_ms {
         caller.authorize_action("watertable:DiscardStream", &name)?;
-        change.find_losses(caller, &table, retention_ms).await?;
+        change.find_losses(caller, &table).await?;
     }
     if is_dry_run {
         return Ok((table, change));
     }
-    if is_long {
+    if needs_archive {
         open_archive(caller, "streams with a long retention").await?;
     }
-    caller.node().command(Command::SetRetention { name: name.clone(), retention_ms, is_long }).await?;
+    caller
+        .node()
+        .command(Command::SetRetention {
+            name: name.clone(),
+            retention_ms,
+            is_long: was_long || needs_archive,
+        })
+        .await?;
     Ok((tables::look_up(caller, &name).await?, change))
 }
 
 impl RetentionChange {
-    async fn find_losses(&mut self, caller: &Guarded, table: &Table, retention_ms: u64) -> Result<(), Error> {
+    async fn find_losses(&mut self, caller: &Guarded, table: &Table) -> Result<(), Error> {
+        let retention_ms = self.existing_ms;
         let kept =
             Streams::Since(0).shards(table).map(|shard| Lag::measure(caller.node(), table, shard, None));
-        let oldest_ms = self.oldest_ms(join_all(kept).await);
+        let name = table.name.as_str();
+        let (kept, consumers, triggers) =
+            futures::join!(join_all(kept), consumers::list(caller, name), triggers::list(caller, name));
+        let oldest_ms = self.oldest_ms(kept);
         if oldest_ms <= retention_ms {
             return Ok(());
         }
         let now_ms = caller.now_ms();
         self.trims = Some((now_ms.saturating_sub(oldest_ms), now_ms.saturating_sub(retention_ms)));
-        for consumer in consumers::list(caller, table.name.as_str()).await? {
-            if self.oldest_ms(consumer.shards.iter().map(|shard| shard.lag)) > retention_ms {
+        for consumer in consumers? {
+            if self.oldest_ms(consumer.shards.iter().chain(&consumer.later_shards).map(|shard| shard.lag))
+                > retention_ms
+            {
                 self.consumers.push(consumer.name);
             }
         }
-        for described in triggers::list(caller, table.name.as_str()).await? {
+        for described in triggers? {
             if self.oldest_ms(described.shards.iter().map(|shard| shard.lag)) > retention_ms {
                 self.triggers.push(described.trigger.id.to_string());
             }

@@ -149,7 +149,9 @@ async fn describe_shard(
     } else {
         Lag::measure(caller.node(), table, shard, progress.cursor()).await
     };
-    let next = progress.cursor().filter(|_| trigger.shards.contains_key(&shard));
+    let is_at_horizon =
+        trigger.start == StartingPosition::TrimHorizon && progress.epoch == 0 && progress.node.is_none();
+    let next = progress.cursor().filter(|_| trigger.shards.contains_key(&shard) && !is_at_horizon);
     TriggerShardDescription {
         id: shard.id(),
         node: progress.node,

@@ -40,6 +40,7 @@ function consumerCard(consumer, refresh) {
             tell(`Consumer ${name} is deleted`);
             refresh();
         });
+    const shards = [...consumer.shards, ...consumer.laterShards];
     const heads = ["Shard", "Phase", "Read by", "Lag", "Acknowledged before"];
     return el("section.card", { "data-key": `${table}/${name}` },
         el("div.card-head", el("h2", name), el("span.grow"), button("Delete", remove, "small quiet")),
@@ -49,8 +50,8 @@ function consumerCard(consumer, refresh) {
         facts(["Table", link(`#/tables/${table}`, table)], ["Started", consumer.start.replace("CONSUMER_START_", "")],
             ["Created", moment(consumer.createdMillis)],
             ["Members", consumer.members.length === 0 ? badge("nobody reads", "warn") : plural(consumer.members.length, "member")],
-            ["Lag", consumer.shards.every(({ lagMillis }) => lagMillis !== undefined) ? lag(consumer.lagMillis) : "unknown"]),
-        dataTable(`Shards of ${name}`, heads, consumer.shards.map((shard) => shardRow(shard, consumer))));
+            ["Lag", shards.every(({ lagMillis }) => lagMillis !== undefined) ? lag(consumer.lagMillis) : "unknown"]),
+        dataTable(`Shards of ${name}`, heads, shards.map((shard) => shardRow(shard, consumer))));
 }
 
 export function consumersPage({ root, signal }) {

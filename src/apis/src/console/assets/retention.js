@@ -11,6 +11,7 @@ import { duration, el, moment, tell } from "./dom.js";
  * @property {string[]} consumers
  * @property {string[]} triggerIds
  * @property {boolean} complete
+ * @property {number} existingRetentionMs
  */
 
 const HOUR_MS = 3600000;
@@ -46,8 +47,9 @@ export function changeRetention(tableName, presentMs, onDone) {
     hours.value = `${presentMs / HOUR_MS}`;
     /** @param {number} retentionMs */
     const apply = async (retentionMs) => {
-        await update(tableName, retentionMs, false);
-        tell(`The records of ${tableName} are kept for ${duration(retentionMs)}`, "ok");
+        const { existingRetentionMs: existingMs } = await update(tableName, retentionMs, false);
+        const exception = existingMs < retentionMs ? `; those that exist now may be trimmed after ${duration(existingMs)}` : "";
+        tell(`The records of ${tableName} are kept for ${duration(retentionMs)}${exception}`, "ok");
         onDone();
     };
     openForm(`The retention of ${tableName}`, [

@@ -28,7 +28,7 @@ use watertable_core::{
 use watertable_objects as objects;
 use watertable_raft::PartitionState;
 
-use super::trimmer::{Checks, full_cutoff_ms, has_long_stream, waits_for_parent};
+use super::trimmer::{Checks, full_cutoff_ms, waits_for_parent};
 use crate::node::{Error, Node, replica::handle::Replica};
 
 /// The most memory for chunks that readers are in.
@@ -216,8 +216,7 @@ async fn trim(node: &Node, replica: &Replica, cutoff_ms: u64) -> Result<(), Erro
     let (group, state) = (replica.group.id(), replica.state.borrow().clone());
     let first = state.trimmed.map_or(0, |trimmed| trimmed + 1);
     let Some(part) = Offloaded::at(node, group, &state, first) else { return Ok(()) };
-    // If the retention was shortened to what the nodes keep, the archive no longer keeps this part.
-    let last = if part.offload.before_ms <= cutoff_ms || !has_long_stream(node, replica) {
+    let last = if part.offload.before_ms <= cutoff_ms {
         Some(part.offload.index)
     } else {
         let (names, _) = part.list(first).await?;
@@ -228,13 +227,11 @@ async fn trim(node: &Node, replica: &Replica, cutoff_ms: u64) -> Result<(), Erro
         let ends = rollovers.chain(closed).filter(|(_, ms)| *ms < cutoff_ms).map(|(index, _)| index);
         let given_up = node.catalog().archive.kept_after(part.offload.history, group);
         // A chunk may span hours.
-        let young = part.first_since(first, cutoff_ms).await?;
-        chunks
-            .chain(ends)
-            .chain(given_up)
-            .chain(young.map(|index| index - 1))
-            .max()
-            .map(|last| last.min(part.offload.index))
+        let last_old = match part.first_since(first, cutoff_ms).await? {
+            Some(young) => part.changes_end(first, young - 1).await?.map(|end| end.index),
+            None => None,
+        };
+        chunks.chain(ends).chain(given_up).chain(last_old).max().map(|last| last.min(part.offload.index))
     };
     let Some(index) = last.filter(|last| *last >= first) else { return Ok(()) };
     let changes_end = part.changes_end(first, index).await.ok().and_then(|end| end.or(state.trimmed_end));

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use watertable_core::{
-    catalog::{Catalog, Gap, Positions, ShardSpan},
+    catalog::{Catalog, Gap, Positions, ShardSpan, ShardTree},
     stream::{Cursor, SequenceNumber, ShardId, Start, StreamArn},
 };
 
@@ -18,6 +18,8 @@ pub struct NextShard {
     pub id: ShardId,
     /// Where to start, and the number after which a client would resume there; `None`: at the trim horizon.
     pub start: Option<(Cursor, SequenceNumber)>,
+    /// Whether the client has a position in a descendant. Then it is no gap if the shard is trimmed.
+    pub is_passed: bool,
 }
 
 /// The beginning of a subscription.
@@ -53,6 +55,7 @@ impl Node {
         let mut positions = resolved.known(resume)?;
         let named: BTreeSet<ShardId> = positions.keys().copied().collect();
         let tree = resolved.catalog.shard_tree(resolved.stream()?);
+        tree.check_ends(&positions)?;
         let unplaced = match start {
             Start::Latest => tree.unplaced(&positions, u64::MAX),
             Start::Timestamp(ms) => tree.unplaced(&positions, ms),
@@ -66,7 +69,7 @@ impl Node {
         let placed = positions.iter().filter(|(id, _)| !named.contains(id));
         let placed =
             placed.map(|(id, cursor)| (*id, number_before(&resolved.catalog, arn, *id, *cursor))).collect();
-        let roots = self.enter_shards(&resolved, arn, &positions, tree.roots(), true).await?;
+        let roots = self.enter_shards(&resolved.catalog, &tree, arn, &positions, None).await?;
         Ok(SubscriptionStart { positions, placed, roots })
     }
 
@@ -85,14 +88,14 @@ impl Node {
             return Ok(None);
         }
         let stream = resolved.stream()?;
-        let successors = resolved.catalog.shard_tree(stream).successors(ended);
-        if successors.is_empty() && (span.is_none() || stream.ended_ms.is_none()) {
+        let tree = resolved.catalog.shard_subtree(stream, ended.group);
+        if tree.successors(ended).is_empty() && (span.is_none() || stream.ended_ms.is_none()) {
             return Err(Error::Trimmed); // its partition was lost
         }
         let mut positions = positions.clone();
         let end = span.and_then(|span| span.end()).unwrap_or_default();
         positions.extend(cursor.map(|cursor| (ended, cursor.max(end))));
-        self.enter_shards(&resolved, arn, &positions, successors, false).await.map(Some)
+        self.enter_shards(&resolved.catalog, &tree, arn, &positions, Some(ended)).await.map(Some)
     }
 
     /// Where a start lies in the partition of a shard, which is the partition's newest.
@@ -108,30 +111,31 @@ impl Node {
         }
     }
 
-    /// Where to start in shards whose listed ancestors are finished. `checks_all`: a start that is trimmed is an error
-    /// now, not only when it is read.
+    /// Where to start in the successors of a shard, or else in the roots. A start in a root that is trimmed is an error now,
+    /// not only when it is read.
     async fn enter_shards(
         &self,
-        resolved: &StreamRef,
+        catalog: &Catalog,
+        tree: &ShardTree<'_>,
         arn: &StreamArn,
         positions: &Positions,
-        spans: Vec<ShardSpan>,
-        checks_all: bool,
+        after: Option<ShardId>,
     ) -> Result<Vec<NextShard>, Error> {
-        let tree = &resolved.catalog.shard_tree(resolved.stream()?);
+        let spans = after.map_or_else(|| tree.roots(), |ended| tree.successors(ended));
         let shards = stream::iter(spans).map(|span| async move {
+            let is_passed = tree.has_descendant(positions, span.id);
             let Some(cursor) = tree.resume(positions, &span)? else {
-                return Ok(NextShard { id: span.id, start: None });
+                return Ok(NextShard { id: span.id, start: None, is_passed });
             };
             // A replica that lags has not trimmed the part before the shard yet, and would skip the rest of it.
             let is_before = cursor < span.beginning();
-            if is_before || (checks_all && span.end().is_none_or(|end| cursor < end)) {
+            if is_before || (after.is_none() && !is_passed && span.end().is_none_or(|end| cursor < end)) {
                 let request = ShardRef::Listed(span.id).request(span, arn.stream_ms, Some(cursor));
                 self.send(span.id.group, RecordsRequest { consistent: is_before, ..request }).await?;
             }
             let cursor = cursor.max(span.beginning());
-            let number = number_before(&resolved.catalog, arn, span.id, cursor);
-            Ok::<_, Error>(NextShard { id: span.id, start: Some((cursor, number)) })
+            let number = number_before(catalog, arn, span.id, cursor);
+            Ok::<_, Error>(NextShard { id: span.id, start: Some((cursor, number)), is_passed })
         });
         shards.buffered(LOOKUPS_MAX).try_collect().await
     }

@@ -195,7 +195,7 @@ fn clock_offset_ms_max(node: &Node) -> u64 {
 }
 
 /// Whether the older records of this replica's log go to the archive.
-pub(super) fn has_long_stream(node: &Node, replica: &Replica) -> bool {
+fn has_long_stream(node: &Node, replica: &Replica) -> bool {
     !replica.state.borrow().shards.is_empty()
         && node.catalog().tables.get(&replica.table).is_some_and(|table| table.archiving.has_long_streams)
 }
