@@ -159,6 +159,8 @@ pub enum Command {
         retention_ms: u64,
         /// Whether the older records are kept in the archive.
         is_long: bool,
+        /// Now, ms since 1970.
+        now_ms: u64,
     },
     /// Sets the newest format that a node knows.
     #[serde(rename = "Knows")]

@@ -102,3 +102,23 @@ fn impossible_splits_are_refused() {
     catalog.partitions.get_mut(&GroupId(2)).expect("a child").range.last = 0;
     assert!(matches!(pieces(&catalog, None), Err(Refusal::Invalid(why)) if why.contains("too few hashes")));
 }
+
+#[test]
+fn a_child_waits_for_its_parent_to_be_trimmed() {
+    let (mut catalog, stream_ms) = split();
+    let waits = |catalog: &Catalog| [PARENT, GroupId(2)].map(|group| table(catalog).has_older_records(group));
+    assert_eq!(waits(&catalog), [false, true]);
+    report(&mut catalog, stream_ms, Some(20), true);
+    assert_eq!(waits(&catalog), [false, false]);
+}
+
+#[test]
+fn records_from_before_a_raise_into_the_archive_keep_the_local_retention() {
+    let (mut catalog, _) = split();
+    for (retention_ms, now_ms) in [(7_000, 500), (9_000, 900)] {
+        catalog.execute(Command::SetRetention { name: name(), retention_ms, is_long: true, now_ms });
+    }
+    assert_eq!([499, 500].map(|created_ms| table(&catalog).retention_of(created_ms, 1_000)), [1_000, 9_000]);
+    catalog.execute(Command::SetRetention { name: name(), retention_ms: 800, is_long: false, now_ms: 950 });
+    assert!(table(&catalog).archiving.has_long_streams, "some records are only in the archive");
+}

@@ -333,8 +333,8 @@ impl Catalog {
                 self.discard_stream(&name, stream_ms);
                 Ok(Outcome::Done)
             }
-            Command::SetRetention { name, retention_ms, is_long } => {
-                self.set_retention(&name, retention_ms, is_long)
+            Command::SetRetention { name, retention_ms, is_long, now_ms } => {
+                self.set_retention(&name, retention_ms, is_long, now_ms)
             }
             Command::Index(command) => self.change_indexes(command, absent),
             Command::SetNodeFormat { node, format } => {

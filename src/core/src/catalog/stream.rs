@@ -146,6 +146,12 @@ impl Table {
         self.streams.last()
     }
 
+    /// How long a record that was made at a time is kept for certain, ms, if the nodes keep records for `local_ms`.
+    pub fn retention_of(&self, created_ms: u64, local_ms: u64) -> u64 {
+        let is_only_local = self.archiving.long_since_ms.is_some_and(|since_ms| created_ms < since_ms);
+        if is_only_local { self.retention_ms.min(local_ms) } else { self.retention_ms }
+    }
+
     /// A stream by its time.
     pub fn stream(&self, stream_ms: u64) -> Option<&Stream> {
         self.streams.iter().find(|stream| stream.stream_ms == stream_ms)
@@ -211,13 +217,17 @@ impl Catalog {
         name: &TableName,
         retention_ms: u64,
         is_long: bool,
+        now_ms: u64,
     ) -> Result<Outcome, Refusal> {
         let id = self.idle_table(name)?;
         let tables = self.tables.get(&id).into_iter().flat_map(|table| self.with_index_tables(table));
         for changed in tables.map(|table| table.id).collect::<Vec<_>>() {
             let Some(table) = self.tables.get_mut(&changed) else { continue };
             table.retention_ms = retention_ms;
-            table.archiving.has_long_streams = is_long && changed == id;
+            // Some records of a long stream are only in the archive, so it stays one.
+            if is_long && changed == id && !std::mem::replace(&mut table.archiving.has_long_streams, true) {
+                table.archiving.long_since_ms = Some(now_ms);
+            }
         }
         // Their deliveries start again, and give up records by the new retention.
         for trigger in self.triggers.values_mut().filter(|trigger| trigger.table == id) {

@@ -336,7 +336,7 @@ async fn measure_lags(feeds: &Feeds, catalog: &Catalog) {
         let Some(table) = catalog.tables.get(table) else { continue };
         let known = lags.entry(key.clone()).or_default();
         known.oldest_ms = oldest_ms;
-        let at_risk = is_at_risk(oldest_ms, table.retention_ms);
+        let at_risk = is_at_risk(&feeds.node, table, oldest_ms);
         if at_risk && !known.warned {
             tracing::warn!(consumer = %name, table = %table.label(feeds.node.is_encrypted()), oldest_ms, "a consumer is behind by half of the retention: it may soon lose records");
         }

@@ -53,6 +53,7 @@ impl Lag {
 }
 
 /// Whether a consumer risks losing records: its oldest unacknowledged record is older than half the retention.
-pub(crate) fn is_at_risk(oldest_ms: u64, retention_ms: u64) -> bool {
-    oldest_ms > retention_ms / 2
+pub(crate) fn is_at_risk(node: &Node, table: &Table, oldest_ms: u64) -> bool {
+    let created_ms = node.now_ms().saturating_sub(oldest_ms);
+    oldest_ms > table.retention_of(created_ms, node.local_retention_ms()) / 2
 }

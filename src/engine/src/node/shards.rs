@@ -145,6 +145,11 @@ impl ShardRef {
 }
 
 impl Node {
+    /// How long this node keeps the records of a stream that reaches back into the archive, ms.
+    pub(crate) fn local_retention_ms(&self) -> u64 {
+        u64::try_from(self.archive().settings.local_retention.as_millis()).unwrap_or(u64::MAX)
+    }
+
     /// Finds a shard and its stream.
     async fn find_shard(&self, arn: &StreamArn, shard: ShardRef) -> Result<(StreamRef, ShardSpan), Error> {
         self.look_up(|catalog| {

@@ -135,7 +135,7 @@ async fn describe(
         created_ms: consumer.created_ms,
         members: members.collect(),
         lag_ms,
-        at_risk: has_gap || is_at_risk(lag_ms, table.retention_ms),
+        at_risk: has_gap || is_at_risk(caller.node(), table, lag_ms),
         has_gap,
         // During a copy, it contains keys of items.
         position: caller

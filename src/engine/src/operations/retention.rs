@@ -36,11 +36,7 @@ pub(super) fn is_long(caller: &Guarded, retention_ms: u64) -> Result<bool, Error
             "streams are kept for 1 s to 35 days (retention_ms from {RETENTION_MS_MIN} to {ARCHIVE_RETENTION_MS}), not {retention_ms} ms"
         )));
     }
-    Ok(retention_ms > local_retention_ms(caller))
-}
-
-fn local_retention_ms(caller: &Guarded) -> u64 {
-    u64::try_from(caller.node().archive().settings.local_retention.as_millis()).unwrap_or(u64::MAX)
+    Ok(retention_ms > caller.node().local_retention_ms())
 }
 
 /// Sets the retention of a table, unless this `is_dry_run`. To shorten it is to discard records, and needs that right.
@@ -55,9 +51,14 @@ pub async fn update(
     caller.node().require_format(format::GAPS, "changes of the retention")?;
     caller.node().catch_up().await?;
     let table = tables::look_up(caller, &name).await?;
-    // Some records of a long stream are only in the archive, so it stays one.
-    let was_long = table.archiving.has_long_streams;
-    let existing_ms = if was_long { retention_ms } else { retention_ms.min(local_retention_ms(caller)) };
+    let local_ms = caller.node().local_retention_ms();
+    let is_archived = table.archiving.has_long_streams
+        && table
+            .archiving
+            .long_since_ms
+            .is_none_or(|since_ms| since_ms.saturating_add(local_ms) <= caller.now_ms());
+    let shortest_ms = table.retention_of(caller.now_ms().saturating_sub(local_ms), local_ms);
+    let existing_ms = if is_archived { retention_ms } else { retention_ms.min(local_ms) };
     let mut change = RetentionChange {
         previous_ms: table.retention_ms,
         existing_ms,
@@ -66,7 +67,7 @@ pub async fn update(
         triggers: Vec::new(),
         is_complete: true,
     };
-    if existing_ms < table.retention_ms {
+    if retention_ms < table.retention_ms || existing_ms < shortest_ms {
         caller.authorize_action("watertable:DiscardStream", &name)?;
         change.find_losses(caller, &table).await?;
     }
@@ -81,7 +82,8 @@ pub async fn update(
         .command(Command::SetRetention {
             name: name.clone(),
             retention_ms,
-            is_long: was_long || needs_archive,
+            is_long: needs_archive,
+            now_ms: caller.now_ms(),
         })
         .await?;
     Ok((tables::look_up(caller, &name).await?, change))

@@ -28,6 +28,10 @@ pub struct Archiving {
     pub recovery: Option<Recovery>,
     /// Whether the older records of its streams are only in the archive.
     pub has_long_streams: bool,
+    /// If they became so by a change of the retention: when, ms since 1970. The archive need not have older records. Since
+    /// format 12.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub long_since_ms: Option<u64>,
     /// The job that fills it. Until that ends, clients cannot use it.
     pub filled_by: Option<RecordId>,
 }

@@ -221,7 +221,7 @@ impl Member {
                     (Err(_), _) => return Ok(()),
                     (Ok(permit), Some(event)) => permit.send(Ok(event)),
                     (Ok(permit), None) => {
-                        let batch = ready.and_then(|shard| self.send(shard, consumer, table.retention_ms));
+                        let batch = ready.and_then(|shard| self.send(shard, consumer, table));
                         if let Some(batch) = batch {
                             permit.send(Ok(batch));
                         }
@@ -377,7 +377,7 @@ impl Member {
         next.or_else(|| self.owned.iter().find(|(_, owned)| ready(owned))).map(|(shard, _)| *shard)
     }
 
-    fn send(&mut self, shard: ShardKey, consumer: &Consumer, retention_ms: u64) -> Option<MemberEvent> {
+    fn send(&mut self, shard: ShardKey, consumer: &Consumer, table: &Table) -> Option<MemberEvent> {
         self.last_served = Some(shard);
         self.last_batch += 1;
         let now_ms = self.feeds.node.now_ms();
@@ -394,7 +394,7 @@ impl Member {
             copy_ends,
             shard_ends: owned.sent.is_done(),
             has_gap,
-            at_risk: !is_copy && is_at_risk(oldest_ms, retention_ms),
+            at_risk: !is_copy && is_at_risk(&self.feeds.node, table, oldest_ms),
             position: None,
             acknowledgement: None,
             records,

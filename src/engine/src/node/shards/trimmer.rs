@@ -202,7 +202,7 @@ fn has_long_stream(node: &Node, replica: &Replica) -> bool {
 
 /// How long this replica's log is kept on the disk, milliseconds.
 pub(crate) fn log_retention_ms(node: &Node, replica: &Replica) -> u64 {
-    let local_ms = node.archive().settings.local_retention.as_millis() as u64;
+    let local_ms = node.local_retention_ms();
     full_retention_ms(node, replica).min(if has_long_stream(node, replica) { local_ms } else { u64::MAX })
 }
 
