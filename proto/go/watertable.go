@@ -219,8 +219,8 @@ func (t Table) Changes(ctx context.Context, since time.Time) Changes {
 						seen[start.ShardId] = start
 					}
 				}
-				if page.Superseded {
-					delete(seen, page.ShardId)
+				for _, finished := range page.Superseded {
+					delete(seen, finished)
 				}
 				for _, record := range page.Records {
 					if seen[page.ShardId] == nil {

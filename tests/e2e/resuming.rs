@@ -61,7 +61,7 @@ async fn short_lived(client: &Client, cluster: &Cluster, name: &str) -> TableNam
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_position_continues_through_rollovers_and_splits() {
-    let cluster = start(1, &["--shard-rollover", "1s"]).await;
+    let cluster = start(1, &["--shard-rollover", "2s"]).await;
     let client = cluster.client();
     let table = create_table(&client, &cluster, "orders", 1).await;
     let arn = arn_of(&client, &table).await;
@@ -126,7 +126,10 @@ async fn a_position_in_a_retired_parent_is_refused_only_if_records_followed_it()
     let error =
         resume(&client, &arn, Start::TrimHorizon, &mut early).await.expect_err("it has missed records");
     assert_eq!(error.reason(), "TrimmedDataAccessException");
-    assert_eq!(resume(&client, &arn, Start::Latest, &mut complete).await.expect("it has missed none"), 10);
+    let mut subscription =
+        client.subscribe(&arn, Start::Latest, complete.clone()).await.expect("it has missed none");
+    assert_eq!(drain(&mut subscription, &mut complete).await.expect("it reads"), 10);
+    assert_eq!(subscription.positions().len(), 2, "it has forgotten the parent");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

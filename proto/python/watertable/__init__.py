@@ -140,8 +140,8 @@ class Table:
         for page in self._cluster._follow(subscribe):
             for position in page.starts:
                 seen.setdefault(position.shard_id, position)
-            if page.superseded:
-                seen.pop(page.shard_id, None)
+            for shard_id in page.superseded:
+                seen.pop(shard_id, None)
             for record in page.records:
                 seen[page.shard_id] = streams.ShardPosition(shard_id=page.shard_id, sequence_number=record.sequence_number)
                 yield record

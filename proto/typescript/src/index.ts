@@ -126,7 +126,7 @@ export class Table {
     });
     for await (const { shardId, records, starts, superseded } of cluster.follow(subscribe)) {
       for (const start of starts) seen.set(start.shardId, seen.get(start.shardId) ?? start.sequenceNumber);
-      if (superseded) seen.delete(shardId);
+      for (const finished of superseded) seen.delete(finished);
       for (const record of records) {
         seen.set(shardId, record.sequenceNumber);
         yield record;

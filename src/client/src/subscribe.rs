@@ -173,8 +173,8 @@ impl Subscription {
                 None => drop(self.positions.insert(shard.clone(), last.sequence_number.clone())),
             }
         }
-        if response.superseded {
-            self.positions.remove(shard);
+        for finished in &response.superseded {
+            self.positions.remove(finished);
         }
         if !response.root_shard_ids.is_empty() {
             self.unended = response.root_shard_ids.iter().cloned().collect();

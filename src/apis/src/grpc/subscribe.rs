@@ -59,10 +59,15 @@ pub(super) async fn subscribe(
     };
     let resume =
         request.resume.iter().map(|it| (it.shard_id.as_str(), it.sequence_number.as_str())).collect();
-    let SubscriptionStart { positions, placed, roots } =
+    let SubscriptionStart { positions, placed, trimmed, roots } =
         subscriptions::begin(caller, &arn, start_in(&request)?, resume).await?;
     let opening = v1::SubscribeResponse {
         starts: placed.into_iter().map(position_out).collect(),
+        superseded: trimmed
+            .iter()
+            .filter(|_| subscriptions::infers_ancestors(caller))
+            .map(ToString::to_string)
+            .collect(),
         root_shard_ids: roots.iter().map(|root| root.id.to_string()).collect(),
         ..Default::default()
     };
@@ -188,7 +193,8 @@ impl ShardTask {
         for (is_announced, _) in &mut waiting {
             let _ = is_announced.await; // nothing is ever sent
         }
-        let superseded = !waiting.is_empty() && subscriptions::infers_ancestors(caller);
+        let is_superseded = !waiting.is_empty() && subscriptions::infers_ancestors(caller);
+        let superseded = is_superseded.then(|| self.id.to_string()).into_iter().collect();
         self.send(v1::SubscribeResponse { shard_end: true, superseded, ..response }).await;
         Ok(())
     }
@@ -198,6 +204,7 @@ impl ShardTask {
         response.shard_id = self.id.to_string();
         let mut opening = self.subscription.opening.lock().await;
         response.root_shard_ids = std::mem::take(&mut opening.root_shard_ids);
+        response.superseded.append(&mut opening.superseded);
         response.starts = std::mem::take(&mut opening.starts);
         let start = self.start.take().filter(|_| response.records.is_empty());
         response.starts.extend(start.map(|number| position_out((self.id, number))));

@@ -201,7 +201,8 @@ impl ShardTree<'_> {
         parents.find_map(|group| self.shard(group)?.parent.filter(|parent| self.listed.contains_key(parent)))
     }
 
-    fn is_ancestor(&self, older: ShardId, younger: ShardId) -> bool {
+    /// Whether one shard descends from another.
+    pub fn is_ancestor(&self, older: ShardId, younger: ShardId) -> bool {
         if older >= younger || older.group == younger.group {
             return older < younger;
         }

@@ -26,8 +26,10 @@ pub struct NextShard {
 pub struct SubscriptionStart {
     /// The client's positions, and those that its start stands for.
     pub positions: Positions,
-    /// The latter, as a client would resume there.
+    /// The latter and the starts in the roots, as a client would resume there.
     pub placed: Vec<(ShardId, SequenceNumber)>,
+    /// The shards of the client's positions that are trimmed, and that the roots continue.
+    pub trimmed: Vec<ShardId>,
     /// The shards to read first.
     pub roots: Vec<NextShard>,
 }
@@ -67,10 +69,14 @@ impl Node {
         });
         tree.place(&mut positions, &unplaced, &starts.buffer_unordered(LOOKUPS_MAX).try_collect().await?);
         let placed = positions.iter().filter(|(id, _)| !named.contains(id));
-        let placed =
+        let mut placed: Vec<_> =
             placed.map(|(id, cursor)| (*id, number_before(&resolved.catalog, arn, *id, *cursor))).collect();
         let roots = self.enter_shards(&resolved.catalog, &tree, arn, &positions, None).await?;
-        Ok(SubscriptionStart { positions, placed, roots })
+        let unplaced_roots = roots.iter().filter(|root| !positions.contains_key(&root.id));
+        placed.extend(unplaced_roots.filter_map(|root| Some((root.id, root.start?.1))));
+        let is_continued = |id: &ShardId| roots.iter().any(|root| tree.is_ancestor(*id, root.id));
+        let trimmed = named.into_iter().filter(is_continued).collect();
+        Ok(SubscriptionStart { positions, placed, trimmed, roots })
     }
 
     /// The shards that a subscription reads after one that has ended, with its last cursor there; `None` while this node's
