@@ -168,28 +168,34 @@ async fn read(global: &Global, client: &Client, reading: Reading) -> Result<(), 
     Ok(())
 }
 
-/// The shards of this member, and whether each has said that it has no more records.
+/// What this member was assigned.
 #[derive(Default)]
-struct Assigned(BTreeMap<String, bool>);
+struct Assigned {
+    member_id: u64,
+    /// Its shards, and whether each has said that it has no more records.
+    shards: BTreeMap<String, bool>,
+}
 
 impl Assigned {
     fn note(&mut self, event: &Consumed) {
         match event {
-            Consumed::Opened { .. } => self.0.clear(),
-            Consumed::Assigned(shard) => drop(self.0.insert(shard.clone(), false)),
-            Consumed::Revoked(shard) => drop(self.0.remove(shard)),
+            Consumed::Opened { member_id, .. } => {
+                *self = Self { member_id: *member_id, shards: BTreeMap::new() }
+            }
+            Consumed::Assigned(shard) => drop(self.shards.insert(shard.clone(), false)),
+            Consumed::Revoked(shard) => drop(self.shards.remove(shard)),
             Consumed::Batch(batch) => {
                 let has_content =
                     !batch.records.is_empty() || !batch.copied.is_empty() || batch.gap || batch.copy_end;
-                self.0.insert(batch.shard_id.clone(), batch.shard_end || !has_content);
+                self.shards.insert(batch.shard_id.clone(), batch.shard_end || !has_content);
             }
         }
     }
 
     /// Returns if its shards are idle. Without any, it first waits until a broken connection would have been reported.
     async fn until_idle(&self, timeout: Duration) -> Result<(), Error> {
-        let is_idle = self.0.values().all(|is_idle| *is_idle);
-        if self.0.is_empty() || !is_idle {
+        let is_idle = self.shards.values().all(|is_idle| *is_idle);
+        if self.shards.is_empty() || !is_idle {
             tokio::time::sleep(2 * timeout).await;
         }
         if is_idle { Ok(()) } else { Err(tail::silent_shard(timeout)) }
@@ -204,7 +210,8 @@ async fn until_idle(
     assigned: &Assigned,
     timeout: Duration,
 ) -> Result<(), Error> {
-    let mut known_at = Instant::now();
+    let mut moved_at = Instant::now();
+    let mut position = String::new();
     loop {
         tokio::time::sleep(IDLE).await;
         let consumer = match client.consumer(table, name).await {
@@ -223,9 +230,15 @@ async fn until_idle(
             }
             return Ok(());
         }
-        if is_lag_known(&consumer) {
-            known_at = Instant::now();
-        } else if known_at.elapsed() > timeout {
+        let is_others = |shard: &ConsumerShard| {
+            !is_idle(shard) && shard.member_id.is_some_and(|id| id != assigned.member_id)
+        };
+        let waits_for_others = is_lag_known(&consumer) && consumer.shards.iter().any(is_others);
+        // A filter may move the position without a batch.
+        if waits_for_others || position != consumer.position {
+            moved_at = Instant::now();
+            position = consumer.position;
+        } else if moved_at.elapsed() > timeout {
             return Err(tail::silent_shard(timeout));
         }
     }
