@@ -6,7 +6,7 @@ use clap::Args;
 
 use super::{Output, replay_seed};
 use crate::{
-    plan::{Plan, Scenario},
+    plan::{Plan, Role, Scenario},
     run::Shown,
     runner::process,
     verdict::{Marks, Outcome, Records},
@@ -63,12 +63,14 @@ fn summary(plan: &Plan, outcome: &Outcome) -> String {
     }
     let Records { committed, shards, received, trimmed, trimmed_at_ms, gaps } = outcome.records;
     let ages = trimmed_at_ms.map(|(least, most)| format!(", at ages from {} to {}", time(least), time(most)));
+    let has_trigger = plan.actors.iter().any(|actor| matches!(actor.role, Role::Function(_)));
+    let grace = if has_trigger { ", and a twentieth more with a trigger" } else { "" };
     let count =
         |invariant: &str| outcome.marks.0.get(&format!("invariant: {invariant}")).copied().unwrap_or(0);
     format!(
         "{start}\
          Records    {committed} in {shards} shards; readers got them {received} times, and were told of a gap {gaps} times\n\
-         Trimmed    {trimmed}{}; the retention is {}\n\
+         Trimmed    {trimmed}{}; the retention is {}{grace}\n\
          Checked    one record for each write ({} facts), the order of each key ({}), no silent gap ({}), retention ({})\n\
          Verdict    all {} invariants that had something to judge held\n",
         ages.unwrap_or_default(),
