@@ -27,7 +27,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("http_client", "rpc"),
     ("tls", "catalog rpc"),
     ("raft", "model expression partition stream encryption log storage rpc peers"),
-    ("runtime", "model encryption log storage rpc access tls platform http_client"),
+    ("runtime", "model partition::Observer encryption log storage rpc access tls platform http_client"),
     ("objects", "rpc http_client"),
     ("archive", "model partition catalog encryption objects runtime"),
     ("health", "model stream catalog"),

@@ -25,18 +25,22 @@ fn what_is_right_is_accepted_and_judged() {
         let verdict = check_history(&model::run(seed, Fault::Nothing).history, &mut marks);
         assert_eq!(verdict, Ok(()), "seed {seed}");
     }
-    // The model has no trimming, old iterators, deliveries, repeated calls, items that expire, probes or transactions:
-    // these are tested elsewhere.
+    // The model has no trimming, old iterators, subscriptions, deliveries, repeated calls, items that expire, probes or
+    // transactions: these are tested elsewhere.
     let elsewhere = [
         "batch_names",
+        "complete",
         "counted_once",
         "delivered",
         "expiry",
+        "lag",
         "restores",
+        "resumed",
         "retention",
         "served",
         "time_to_live",
         "transactions",
+        "trimmed_in_order",
     ]
     .map(|name| format!("invariant: {name}"));
     let judged = |mark: &str| mark.starts_with("invariant: ") && !elsewhere.iter().any(|other| other == mark);

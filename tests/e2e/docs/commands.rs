@@ -59,7 +59,7 @@ impl Terminal {
     /// Returns the command's standard output, if it is one that runs to its end.
     async fn enter(&mut self, line: &str) -> Option<String> {
         let (line, _comment) = line.split_once("  # ").unwrap_or((line, ""));
-        let line = self.replace_addresses(&line.trim().replace("cargo run --", "watertable"));
+        let line = self.replace_addresses(&line.trim().replace("cargo run -- ", "watertable "));
         if let Some(assignments) = line.strip_prefix("export ") {
             let pairs = assignments.split(' ').map(|pair| pair.split_once('=').expect("NAME=VALUE"));
             self.variables.extend(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())));
