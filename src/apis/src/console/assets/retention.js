@@ -43,28 +43,47 @@ function losses({ trimmedFromMs: from, trimmedUntilMs: until, consumers, trigger
  * @param {() => void} onDone
  */
 export function changeRetention(tableName, presentMs, onDone) {
-    const hours = input("retention-hours", { type: "number", step: "any", min: 0, max: 35 * 24, required: true, autofocus: true });
+    const hours = input("retention-hours", {
+        type: "number",
+        step: "any",
+        min: 0,
+        max: 35 * 24,
+        required: true,
+        autofocus: true,
+    });
     hours.value = `${presentMs / HOUR_MS}`;
     /** @param {number} retentionMs */
     const apply = async (retentionMs) => {
         const { existingRetentionMs: existingMs } = await update(tableName, retentionMs, false);
-        const exception = existingMs < retentionMs ? `; those that exist now may be trimmed after ${duration(existingMs)}` : "";
+        const exception =
+            existingMs < retentionMs ? `; those that exist now may be trimmed after ${duration(existingMs)}` : "";
         tell(`The records of ${tableName} are kept for ${duration(retentionMs)}${exception}`, "ok");
         onDone();
     };
-    openForm(`The retention of ${tableName}`, [
-        field("Hours for which records are kept", hours, "Up to 35 days. What is older than a day is read from the archive."),
-    ], {
-        submit: "Change retention",
-        run: async () => {
-            const retentionMs = Math.round(Number(hours.value) * HOUR_MS);
-            const preview = await update(tableName, retentionMs, true);
-            if (preview.trimmedFromMs === undefined && preview.complete) {
-                await apply(retentionMs);
-            } else {
-                openForm(`Trim records of ${tableName}`, losses(preview),
-                    { submit: "Trim records", kind: "danger", run: () => apply(retentionMs) });
-            }
+    openForm(
+        `The retention of ${tableName}`,
+        [
+            field(
+                "Hours for which records are kept",
+                hours,
+                "Up to 35 days. What is older than a day is read from the archive.",
+            ),
+        ],
+        {
+            submit: "Change retention",
+            run: async () => {
+                const retentionMs = Math.round(Number(hours.value) * HOUR_MS);
+                const preview = await update(tableName, retentionMs, true);
+                if (preview.trimmedFromMs === undefined && preview.complete) {
+                    await apply(retentionMs);
+                } else {
+                    openForm(`Trim records of ${tableName}`, losses(preview), {
+                        submit: "Trim records",
+                        kind: "danger",
+                        run: () => apply(retentionMs),
+                    });
+                }
+            },
         },
-    });
+    );
 }
