@@ -182,6 +182,10 @@ async fn stop_replica(node: &Node, catalog: &Catalog, replica: Arc<Replica>) {
     if due_ms <= node.now_ms() {
         return; // the trimmer has work here
     }
+    // Finding that time may have taken a request to the archive.
+    if replica.is_used.load(Ordering::Relaxed) {
+        return;
+    }
     let mut last_state = MemberState { is_resting: true, ..node.inspect_replica(catalog, &replica) };
     (last_state.status.voters, last_state.status.majorities, last_state.status.matched) = Default::default(); // half of its memory
 

@@ -39,6 +39,8 @@ const LISTINGS_MAX: usize = 256;
 const TICK: Duration = Duration::from_secs(1);
 /// How long moving the trim horizon of one partition may take.
 const TRIM_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a replica that is about to rest looks for its oldest record.
+const OLDEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Entries = Arc<Vec<(u64, Bytes)>>;
 
@@ -171,6 +173,17 @@ impl<'a> Offloaded<'a> {
         }
         Ok(None)
     }
+}
+
+/// The stamp of a log's oldest record in the archive; `None`: it has none there, or the archive did not say in time.
+pub(super) async fn oldest_ms(node: &Node, group: GroupId, state: &PartitionState) -> Option<u64> {
+    let first = state.trimmed.map_or(0, |trimmed| trimmed + 1);
+    let part = Offloaded::at(node, group, state, first)?;
+    let stamp_ms = async {
+        let index = part.first_since(first, 0).await.ok()??;
+        entry::time_of(&part.read(index, index + 1).await.ok()?.first()?.1)
+    };
+    timeout(OLDEST_TIMEOUT, stamp_ms).await.ok()?
 }
 
 /// The entry that cuts a long stream's log at `index`, which is stamped before `before_ms`; `Err`: the index to trim instead.

@@ -33,7 +33,10 @@ use watertable_core::{
 use watertable_log::Log;
 use watertable_raft::{PartitionState, Status};
 
-use super::{offload::offload, reader::time_of};
+use super::{
+    offload::{self, offload},
+    reader::time_of,
+};
 use crate::node::{Node, replica::handle::Replica};
 
 /// Pause between two rounds over all groups.
@@ -242,6 +245,10 @@ pub(crate) async fn due_ms(node: &Node, replica: &Replica) -> Option<u64> {
     let end_ms = ends.filter(|(index, _)| *index >= first).map(|(_, ms)| ms).min();
     let rest_ms = (full_retention_ms(node, replica) / 20).min(OFFLOADED_REST_MS_MAX);
     let archive_ms = if state.offloaded.is_some() { node.now_ms() + rest_ms } else { u64::MAX };
+    let archive_ms = match offload::oldest_ms(node, replica.group.id(), &state).await {
+        Some(oldest_ms) => archive_ms.min(oldest_ms + full_retention_ms(node, replica)),
+        None => archive_ms,
+    };
     let Some(end_ms) = end_ms else { return Some(archive_ms) };
     let (group, applied) = (replica.group.id(), state.applied?.index);
     let entries = node.shared.environment.blocking(move || log.read(group, first, applied + 1, OLDEST_BYTES));
