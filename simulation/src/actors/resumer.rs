@@ -114,7 +114,8 @@ impl<'a> Program<'a> {
         let mut subscription =
             self.client.subscribe(&self.arn, self.start.clone(), self.saved.clone()).await?;
         let mut left = *self.cast.random.pick(&[3, 30, 300]);
-        let (mut first_response, mut has_caught_up) = (None, false);
+        let mut first_response = None;
+        let mut has_caught_up = false;
         while left > 0 && self.cast.goes_on() {
             left -= 1;
             let wait = self.cast.shared.plan().patience(WAIT);

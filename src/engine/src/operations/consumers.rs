@@ -155,7 +155,8 @@ async fn describe_shard(
     assigned: &ConsumerShard,
 ) -> ConsumerShardDescription {
     let ShardKey { stream_ms, group } = shard;
-    let (stream, id) = (StreamArn { table: table.name.clone(), stream_ms }, shard.id());
+    let stream = StreamArn { table: table.name.clone(), stream_ms };
+    let id = shard.id();
     let (phase, next) = match &assigned.position {
         ShardPosition::Copying { next, .. } => (Phase::Copy, *next),
         ShardPosition::At(next) => (Phase::Stream, *next),

@@ -250,7 +250,8 @@ pub(crate) async fn due_ms(node: &Node, replica: &Replica) -> Option<u64> {
         None => archive_ms,
     };
     let Some(end_ms) = end_ms else { return Some(archive_ms) };
-    let (group, applied) = (replica.group.id(), state.applied?.index);
+    let group = replica.group.id();
+    let applied = state.applied?.index;
     let entries = node.shared.environment.blocking(move || log.read(group, first, applied + 1, OLDEST_BYTES));
     let entries = entries.await.ok()?.ok()?;
     // If none of these has changes, the oldest record is no older than they.
