@@ -28,7 +28,7 @@ use watertable_core::{
 use watertable_objects as objects;
 use watertable_raft::PartitionState;
 
-use super::trimmer::{Checks, full_cutoff_ms, waits_for_parent};
+use super::trimmer::{CatalogCheck, Checks, full_cutoff_ms, full_retention_ms, waits_for_parent};
 use crate::node::{Error, Node, replica::handle::Replica};
 
 /// The most memory for chunks that readers are in.
@@ -218,14 +218,16 @@ pub(crate) async fn run(node: Node) {
             if waits_for_parent(&node, &replica) || !checks.begin(replica.group.id(), retention_ms) {
                 continue;
             }
-            if let Ok(Err(error)) = timeout(TRIM_TIMEOUT, trim(&node, &replica, cutoff_ms)).await {
+            if let Ok(Err(error)) =
+                timeout(TRIM_TIMEOUT, trim(&node, &replica, cutoff_ms, retention_ms)).await
+            {
                 tracing::debug!(group = replica.group.id().0, %error, "could not move the trim horizon");
             }
         }
     }
 }
 
-async fn trim(node: &Node, replica: &Replica, cutoff_ms: u64) -> Result<(), Error> {
+async fn trim(node: &Node, replica: &Replica, cutoff_ms: u64, retention_ms: u64) -> Result<(), Error> {
     let (group, state) = (replica.group.id(), replica.state.borrow().clone());
     let first = state.trimmed.map_or(0, |trimmed| trimmed + 1);
     let Some(part) = Offloaded::at(node, group, &state, first) else { return Ok(()) };
@@ -247,6 +249,9 @@ async fn trim(node: &Node, replica: &Replica, cutoff_ms: u64) -> Result<(), Erro
         chunks.chain(ends).chain(given_up).chain(last_old).max().map(|last| last.min(part.offload.index))
     };
     let Some(index) = last.filter(|last| *last >= first) else { return Ok(()) };
+    if !CatalogCheck::default().is_current(node).await || full_retention_ms(node, replica) > retention_ms {
+        return Ok(());
+    }
     let changes_end = part.changes_end(first, index).await.ok().and_then(|end| end.or(state.trimmed_end));
     replica.propose_control(Control::Trim { index, changes_end }).await.map(drop)
 }

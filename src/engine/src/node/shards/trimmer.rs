@@ -12,12 +12,16 @@
 //! All groups without a stream share their segments, so a few entries of a quiet one can keep gigabytes of the others on
 //! the disk. Such a log is trimmed as soon as it pins old segments, and so is the catalog's, by each node for itself.
 //!
-//! While the clock of this machine has jumped and may be right (`time`), horizons do not move.
+//! While the clock of this machine has jumped and may be right (`time`), horizons do not move. Nor do those of streams
+//! while this node cannot tell whether their retention was raised ([`CatalogCheck`]).
 
-use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
+use std::{collections::BTreeMap, fmt::Display, sync::atomic::Ordering, time::Duration};
 
 use futures::StreamExt;
-use tokio::time::Instant;
+use tokio::{
+    sync::OnceCell,
+    time::{Instant, timeout},
+};
 use watertable_core::{
     catalog::Stream,
     model::{
@@ -43,6 +47,8 @@ use crate::node::{Node, replica::handle::Replica};
 const TICK: Duration = Duration::from_secs(1);
 /// How long to wait for a group to log its new horizon.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long to wait for the catalog's leader to confirm this node's copy.
+const CATALOG_TIMEOUT: Duration = Duration::from_secs(3);
 /// How many horizons are moved at once.
 const MOVES_MAX: usize = 16;
 /// How long the log is kept for a follower that makes no progress; after that it will need a snapshot.
@@ -115,7 +121,7 @@ pub(crate) async fn run(node: Node) {
                     warned = false;
                     moves.push((
                         replica,
-                        Cutoff { before_ms: cutoff_ms, up_to: seen.max(discarded), offloads },
+                        Cutoff { before_ms: cutoff_ms, retention_ms, up_to: seen.max(discarded), offloads },
                     ));
                 }
                 None if !warned => {
@@ -128,13 +134,25 @@ pub(crate) async fn run(node: Node) {
                 None => {}
             }
         }
-        let moved = futures::stream::iter(moves).for_each_concurrent(MOVES_MAX, async |(replica, old)| {
-            // A group without a majority accepts no entry until it has one again: the others do not wait for it.
-            let _ = tokio::time::timeout(PROPOSAL_TIMEOUT, move_horizon(&node, replica, old)).await;
-        });
+        let check = CatalogCheck::default();
+        let moved = futures::stream::iter(moves)
+            .for_each_concurrent(MOVES_MAX, |(replica, old)| move_horizon(&node, replica, old, &check));
         moved.await;
         cut(&node, &mut followers).await;
         cut_catalog(&node).await;
+    }
+}
+
+/// Brings this node's copy of the catalog up to date, once for all trims of a round. A node that leads a partition may not have
+/// heard from the catalog for long, and would trim by a retention that was raised since.
+#[derive(Default)]
+pub(super) struct CatalogCheck(OnceCell<bool>);
+
+impl CatalogCheck {
+    /// Whether the copy has all that was acknowledged before the first call.
+    pub(super) async fn is_current(&self, node: &Node) -> bool {
+        let catch_up = async || matches!(timeout(CATALOG_TIMEOUT, node.catch_up()).await, Ok(Ok(())));
+        *self.0.get_or_init(catch_up).await
     }
 }
 
@@ -216,7 +234,7 @@ pub(super) fn full_cutoff_ms(node: &Node, replica: &Replica) -> Option<(u64, u64
 }
 
 /// How long the entries of this replica's log can be read, milliseconds.
-fn full_retention_ms(node: &Node, replica: &Replica) -> u64 {
+pub(super) fn full_retention_ms(node: &Node, replica: &Replica) -> u64 {
     if replica.state.borrow().shards.is_empty() {
         return NO_STREAM_RETENTION_MS;
     }
@@ -272,6 +290,8 @@ fn has_changes(payload: &bytes::Bytes) -> bool {
 struct Cutoff {
     /// Those stamped before this time, ms since 1970.
     before_ms: u64,
+    /// The retention that gave this time, milliseconds.
+    retention_ms: u64,
     /// And all up to this index.
     up_to: Option<u64>,
     /// Whether they stay readable in the archive.
@@ -279,20 +299,34 @@ struct Cutoff {
 }
 
 /// On the leader: proposes the new horizon if there is something to trim.
-async fn move_horizon(node: &Node, replica: &Replica, old: Cutoff) {
+async fn move_horizon(node: &Node, replica: &Replica, old: Cutoff, check: &CatalogCheck) {
+    let Ok(Some(index)) = timeout(PROPOSAL_TIMEOUT, next_horizon(node, replica, old)).await else { return };
+    let has_stream = !replica.state.borrow().shards.is_empty();
+    if has_stream && !(check.is_current(node).await && log_retention_ms(node, replica) <= old.retention_ms) {
+        return;
+    }
+    // A group without a majority accepts no entry until it has one again: the others do not wait for it.
+    let _ = timeout(PROPOSAL_TIMEOUT, propose_horizon(node, replica, old, index)).await;
+}
+
+/// The last entry that is old enough, and that no reader holds; `None`: the log is cut there already.
+async fn next_horizon(node: &Node, replica: &Replica, old: Cutoff) -> Option<u64> {
     let state = replica.state.borrow().clone();
     let (log, group) = (node.shared.log.clone(), replica.group.id());
     let cut = state.cut_index();
     let pins = pins_needlessly(&log, replica, &state);
     let find = move || horizon(&log, group, &state, old, pins);
-    let found = match node.shared.environment.blocking(find).await {
-        Ok(Ok(found)) => found,
-        Ok(Err(error)) => return tracing::warn!(group = group.0, %error, "could not find the trim horizon"),
-        Err(error) => return tracing::warn!(group = group.0, %error, "could not find the trim horizon"),
-    };
+    let warn =
+        |error: &dyn Display| tracing::warn!(group = group.0, %error, "could not find the trim horizon");
+    let found = node.shared.environment.blocking(find).await.inspect_err(|error| warn(error)).ok()?;
+    let found = found.inspect_err(|error| warn(error)).ok()?;
     let found = HOLDS.iter().map(|hold| hold(node, replica)).fold(found, Ord::min);
     // An unchanged horizon would add a useless entry at every check.
-    let Some(index) = found.filter(|index| Some(*index) > cut) else { return };
+    found.filter(|index| Some(*index) > cut)
+}
+
+async fn propose_horizon(node: &Node, replica: &Replica, old: Cutoff, index: u64) {
+    let group = replica.group.id();
     let offloaded = if old.offloads {
         let log = node.shared.log.clone();
         let stamp_ms = node.shared.environment.blocking(move || time_of(&log, group, index).ok()?).await;
@@ -495,8 +529,14 @@ mod tests {
             PartitionState { applied: Some(Position::new(1, 2)), now_ms: 200, ..PartitionState::default() };
         let horizons = |pins| {
             [100, 101, 201].map(|before_ms| {
-                horizon(&log, GROUP, &state, Cutoff { before_ms, up_to: None, offloads: false }, pins)
-                    .expect("it is read")
+                horizon(
+                    &log,
+                    GROUP,
+                    &state,
+                    Cutoff { before_ms, retention_ms: 0, up_to: None, offloads: false },
+                    pins,
+                )
+                .expect("it is read")
             })
         };
         assert_eq!((horizons(false), horizons(true)), ([None; 3], [None, Some(0), Some(2)]));
