@@ -23,12 +23,21 @@ async fn member_of(voters: &[NodeId], disk: &MemoryFiles) -> Group {
 }
 
 async fn fenced_member_of(voters: &[NodeId], disk: &MemoryFiles, fence: Option<Position>) -> Group {
-    let group = GroupId(7);
+    member_in(voters, open_log(disk), fence).await
+}
+
+fn open_log(disk: &MemoryFiles) -> Log {
     let options =
         log::Options { segment_bytes: 1 << 20, writing: Writing::Inline, ..log::Options::default() };
-    let log = Log::open(Arc::new(disk.clone()), "log", options).expect("a log");
+    Log::open(Arc::new(disk.clone()), "log", options).expect("a log")
+}
+
+async fn member_in(voters: &[NodeId], log: Log, fence: Option<Position>) -> Group {
+    let group = GroupId(7);
     let log_store = LogStore::new(log.clone(), group);
-    log_store.bootstrap(voters).await.expect("bootstrapped");
+    if !log_store.has_voted() {
+        log_store.bootstrap(voters).await.expect("bootstrapped");
+    }
 
     let items = MemoryItems::new().items();
     let machine = PartitionMachine::open(group, TableId(1), HashRange::FULL, items, log).expect("a machine");
@@ -158,6 +167,29 @@ async fn a_follower_sleeps_once_it_has_applied_all_and_only_an_entry_wakes_it() 
     append(&follower, 2, false, 1).await;
     follower.sleep_if_leader_asleep();
     assert!(!follower.is_asleep());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restarted_follower_does_not_vote_while_its_leader_may_hold_a_lease() {
+    let voters = [ME, NodeId(2), NodeId(3)];
+    let log = open_log(&MemoryFiles::new());
+    let follower = member_in(&voters, log.clone(), None).await;
+    append(&follower, 1, false, 0).await;
+    follower.stop().await;
+
+    let restarted = member_in(&voters, log, None).await;
+    let is_refused = || {
+        let request = VoteRequest {
+            vote: vote(2, 3, false),
+            last_log_id: Some(log_id(Position::new(1, 1))),
+            leadership_transfer: false,
+        };
+        let body = Body::Vote(protocol::vote_request_to_wire(request, false));
+        matches!(restarted.on_message(body, false), MessageResponse::Now(Body::Refused(_)))
+    };
+    assert!(is_refused());
+    tokio::time::advance(Timing::default().election_max).await;
+    assert!(!is_refused());
 }
 
 #[tokio::test(start_paused = true)]

@@ -157,3 +157,28 @@ async fn note(environment: &Environment, data: &Path, certain_ms: u64) {
         tracing::debug!(%error, "could not store when this node was last running"); // the disk may be full
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::AtomicU64;
+
+    use super::*;
+
+    #[test]
+    fn a_jump_of_the_machines_clock_does_not_move_the_nodes_time() {
+        const START_MS: u64 = 1_800_000_000_000;
+        let machine_ms = Arc::new(AtomicU64::new(START_MS));
+        let read = machine_ms.clone();
+        let environment = Environment {
+            clock: Arc::new(move || read.load(Ordering::Relaxed)),
+            monotonic: Arc::new(|| 0),
+            ..Environment::production(None, 0)
+        };
+        let data = tempfile::tempdir().expect("a directory");
+        let clock = Clock::new(&environment, data.path());
+        machine_ms.fetch_add(3_600_000, Ordering::Relaxed);
+        clock.look(&[]);
+        assert_eq!([clock.now_ms(), clock.certain_ms()], [START_MS; 2]);
+        assert_eq!(clock.jump_ms(), 3_600_000);
+    }
+}
