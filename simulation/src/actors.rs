@@ -14,6 +14,7 @@ mod operator;
 mod prober;
 mod reader;
 mod resumer;
+mod retainer;
 mod sdk;
 mod sessions;
 pub mod stage;
@@ -97,10 +98,15 @@ pub async fn play(shared: Shared, number: usize, actor: Actor) {
             sdk::shop(cast, sdk::Habits { pace_ms, operations, timeout_ms, attempts, habit }).await;
         }
         Role::Sessions { partitions, pace_ms } => sessions::keep(cast, partitions, pace_ms).await,
-        Role::Bank { partitions, pace_ms } => bank::keep(cast, partitions, pace_ms).await,
+        Role::Bank { partitions, pace_ms, unnamed_percent } => {
+            bank::keep(cast, partitions, pace_ms, unnamed_percent).await
+        }
         Role::Archivist(habits) => archivist::keep(cast, habits).await,
         Role::Prober { pace_ms } => prober::probe(cast, pace_ms).await,
         Role::Switcher { pace_ms } => switcher::switch(cast, pace_ms).await,
+        Role::Retainer { after_ms, retention_ms } => {
+            retainer::change_retention(cast, after_ms, retention_ms).await
+        }
         Role::Indexer { batches, pace_ms } => indexer::change_indexes(cast, batches, pace_ms).await,
         Role::Creator { pace_ms } => switcher::create_and_delete(cast, pace_ms).await,
     }

@@ -2,6 +2,7 @@
 //! it came about.
 
 mod archive;
+mod retention;
 pub mod show;
 mod streams;
 
@@ -12,6 +13,7 @@ use watertable_core::model::{AttributeName, AttributeValue, Item, KeySchema, Num
 
 pub use self::{
     archive::{Archived, Content, Restored, Timed},
+    retention::{Period, RetentionChange},
     streams::{LagReport, Lifetime, Listing, Session, SessionEvent},
 };
 
@@ -132,8 +134,10 @@ pub struct TableStory {
     pub streams: Vec<StreamStory>,
     /// What a strongly consistent scan found at the end, after all faults were over.
     pub items: BTreeMap<Key, Item>,
-    /// How long its records are kept, ms; 0: longer than any run.
+    /// How long its records are kept at first, ms; 0: longer than any run.
     pub retention_ms: u64,
+    /// The change of that, if one was asked for.
+    pub retention_change: Option<RetentionChange>,
 }
 
 /// A stream of a table, from when it was turned on to when it was turned off.

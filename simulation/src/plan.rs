@@ -23,6 +23,7 @@ pub use archive::{ArchivePlan, Archivist};
 pub use delivery::{FunctionPlan, Habits};
 pub use faults::{Fault, FaultKind, StoreFault};
 pub use indexes::{Attribute, Held, IndexPlan};
+pub use races::same_race;
 
 use crate::entropy::Random;
 
@@ -179,6 +180,9 @@ pub enum Role {
         partitions: u32,
         /// Longest pause between two operations of a clerk, ms.
         pace_ms: u64,
+        /// How many transfers have neither a token nor the id of a call, and are sent only once.
+        #[serde(default)]
+        unnamed_percent: u64,
     },
     /// Writes to two tables of its own, backs them up and restores them.
     Archivist(Archivist),
@@ -191,6 +195,13 @@ pub enum Role {
     Switcher {
         /// Longest pause between two changes, ms.
         pace_ms: u64,
+    },
+    /// Changes the retention of a table, once.
+    Retainer {
+        /// When, ms after the faults have begun.
+        after_ms: u64,
+        /// The new retention, ms.
+        retention_ms: u64,
     },
     /// Adds global indexes to a table in use, and deletes some.
     Indexer {
@@ -320,12 +331,13 @@ impl Plan {
             Scenario::Short | Scenario::Trimming | Scenario::Delivery | Scenario::Service => 15,
             Scenario::Transactions | Scenario::Leaders | Scenario::Races | Scenario::Retention => 0,
         });
-        match scenario {
+        let plan = match scenario {
             // Most runs that aim at one window are left to do that.
             Scenario::Leaders | Scenario::Races => plan.with_growth(15).with_lineage(25),
             Scenario::Retention => plan.with_growth(40).with_lineage(80).with_usual_rollovers(),
             _ => plan.with_growth(40).with_lineage(60),
-        }
+        };
+        plan.with_new_retention()
     }
 
     fn short(seed: u64, trims: bool) -> Self {
@@ -391,14 +403,14 @@ impl Plan {
         let mut random = Random::new(self.seed, "bank");
         if random.percent(40) {
             let (partitions, pace_ms) = (random.between(1, 4) as u32, *random.pick(&[2, 20, 100]));
-            let role = Role::Bank { partitions, pace_ms };
+            let role = Role::Bank { partitions, pace_ms, unnamed_percent: 0 };
             self.actors.push(Actor { seed: random.next(), table: 0, role });
         }
         self
     }
 
     /// Scales a time that is right for the default heartbeat to the heartbeat of this plan.
-    pub fn patience(&self, usual: Duration) -> Duration {
+    pub fn scaled(&self, usual: Duration) -> Duration {
         usual * (self.heartbeat_ms.div_ceil(HEARTBEAT_MS) as u32)
     }
 

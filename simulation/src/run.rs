@@ -122,7 +122,7 @@ impl Run {
             plan: plan.clone(),
             world,
             shared,
-            observer: Observer::new(clocks_set(plan)),
+            observer: Observer::new(clocks_set(plan), plan.shortest_changed_retention_ms()),
             oracle,
             marks: Marks::default(),
             observed: Duration::ZERO,
@@ -144,7 +144,7 @@ impl Run {
         self.shared.enter(Stage::Creating);
         self.until("create its tables", CREATE_MAX, |run| run.shared.stage() == Stage::Acting)?;
         let slowest = Duration::from_micros(self.shared.history(|history| history.slowest_creation));
-        if !self.plan.early && slowest > self.plan.patience(CREATION_MAX) {
+        if !self.plan.early && slowest > self.plan.scaled(CREATION_MAX) {
             return Err(Violation::new("served", format!("a new table took {slowest:?} to become active")));
         }
         self.go_wrong()?;
@@ -171,6 +171,11 @@ impl Run {
         self.shared.history(|history| {
             self.marks.add("path: an index was added to a table in use", history.indexes_added);
             self.marks.add("path: an index was deleted", history.indexes_deleted);
+            let changes = history.tables.iter().filter_map(|table| table.retention_change);
+            self.marks.add(
+                "path: a retention was changed",
+                changes.filter(|it| it.answered != NEVER).count() as u64,
+            );
             history.ended = micros(self.world.sim.elapsed());
             (history.clocks_set, history.clocks_ran) = clocks;
             history.clocks_jumped = jumped;
@@ -210,7 +215,7 @@ impl Run {
 
     /// Waits until every function and consumer has received all its records, or was told that they are lost.
     fn deliver(&mut self) -> Result<(), Violation> {
-        let deadline = self.world.sim.elapsed() + self.plan.patience(DELIVER_MAX);
+        let deadline = self.world.sim.elapsed() + self.plan.scaled(DELIVER_MAX);
         loop {
             self.consult_oracle();
             let Some(missing) = self.shared.history(|history| delivered::missing(history)) else {
@@ -219,7 +224,7 @@ impl Run {
             if self.world.sim.elapsed() > deadline {
                 return Err(Violation::new("liveness", missing));
             }
-            self.pass(self.plan.patience(DELIVERY_CHECK))?;
+            self.pass(self.plan.scaled(DELIVERY_CHECK))?;
         }
     }
 
@@ -230,7 +235,7 @@ impl Run {
         patience: Duration,
         holds: impl Fn(&Self) -> bool,
     ) -> Result<(), Violation> {
-        let patience = self.plan.patience(patience);
+        let patience = self.plan.scaled(patience);
         let deadline = self.world.sim.elapsed() + patience;
         loop {
             if self.step()? && holds(self) {
@@ -259,7 +264,7 @@ impl Run {
             compared = now;
             if let Err(difference) = self.observer.judge_indexes(&self.world, &mut Marks::default()) {
                 differed = now;
-                if now > began + self.plan.patience(FOLLOW_MAX) {
+                if now > began + self.plan.scaled(FOLLOW_MAX) {
                     return Err(difference);
                 }
             }
@@ -339,7 +344,7 @@ impl Run {
         if let Err(error) = self.world.step(&mut self.marks) {
             return Err(Violation::new("world", error.to_string()));
         }
-        if now < self.observed + self.plan.patience(OBSERVE) {
+        if now < self.observed + self.plan.scaled(OBSERVE) {
             return Ok(false);
         }
         self.observed = now;

@@ -51,7 +51,7 @@ fn is_passing(error: &Error) -> bool {
 /// Repeats `attempt` until it has a result. It is a failure if that takes long after the faults.
 async fn until<T>(shared: &Shared, what: &str, mut attempt: impl AsyncFnMut() -> Option<T>) -> Option<T> {
     let mut since = now();
-    while Duration::from_micros(now() - since) < shared.plan().patience(LATE) {
+    while Duration::from_micros(now() - since) < shared.plan().scaled(LATE) {
         if let Some(result) = attempt().await {
             return Some(result);
         }

@@ -46,7 +46,7 @@ struct Clerk {
 }
 
 /// Keeps a bank.
-pub async fn keep(mut cast: Cast, partitions: u32, pace_ms: u64) {
+pub async fn keep(mut cast: Cast, partitions: u32, pace_ms: u64, unnamed_percent: u64) {
     let table = format!("bank-{}", cast.number);
     let ledger = format!("ledger-{}", cast.number);
     create(&cast, &table, partitions, Some(StreamViewType::KeysOnly)).await;
@@ -68,19 +68,24 @@ pub async fn keep(mut cast: Cast, partitions: u32, pace_ms: u64) {
         .collect();
     let client = cast.shared.client(cast.seed);
     tokio::select! {
-        () = open_and_close(cast, &table, pace_ms, (&client, &ledger)) => {}
+        () = open_and_close(cast, &table, (pace_ms, unnamed_percent), (&client, &ledger)) => {}
         _ = futures::future::join_all(bookkeepers) => unreachable!("bookkeepers count for ever"),
     }
 }
 
 /// Lets the clerks work.
-async fn open_and_close(mut cast: Cast, table: &str, pace_ms: u64, books: (&Client, &TableName)) {
+async fn open_and_close(
+    mut cast: Cast,
+    table: &str,
+    (pace_ms, unnamed_percent): (u64, u64),
+    books: (&Client, &TableName),
+) {
     let mut clerks: Vec<Clerk> = (0..=CLERKS).map(|_| Clerk::new(&mut cast, table)).collect();
     let mut first = clerks.pop().expect("there are some");
     first.open().await;
     let (mut working, mix) = (Vec::new(), *cast.random.pick(&MIXES));
     for mut clerk in clerks {
-        working.push(async move { clerk.work(pace_ms, mix).await });
+        working.push(async move { clerk.work(pace_ms, mix, unnamed_percent).await });
     }
     futures::future::join_all(working).await;
     first.close(books).await;
@@ -179,7 +184,7 @@ impl Clerk {
         }
     }
 
-    async fn work(&mut self, pace_ms: u64, [transfers, leaves, returns]: [u64; 3]) {
+    async fn work(&mut self, pace_ms: u64, [transfers, leaves, returns]: [u64; 3], unnamed_percent: u64) {
         const OPERATIONS: u64 = 150;
         for _ in 0..OPERATIONS {
             if self.shared.stage() != crate::actors::stage::Stage::Acting {
@@ -187,7 +192,7 @@ impl Clerk {
             }
             let draw = if self.shared.is_lull() { 99 } else { self.random.below(100) };
             match draw {
-                _ if draw < transfers => self.transfer().await,
+                _ if draw < transfers => self.transfer(unnamed_percent).await,
                 _ if draw < transfers + leaves => self.leave().await,
                 _ if draw < transfers + leaves + returns => {
                     let both = DOCTORS.map(|doctor| self.put(doctor, 1)).to_vec();
@@ -205,7 +210,7 @@ impl Clerk {
     }
 
     /// Moves money.
-    async fn transfer(&mut self) {
+    async fn transfer(&mut self, unnamed_percent: u64) {
         let from = self.random.below(ACCOUNTS);
         let to = (from + self.random.between(1, ACCOUNTS - 1)) % ACCOUNTS;
         let (number, amount) = (self.shared.number(), self.random.between(1, 9).cast_signed());
@@ -224,6 +229,8 @@ impl Clerk {
         let mut call = self.begin(&actions);
         if is_held_up {
             self.held = Some(call.hold_up());
+        } else if number % 100 < unnamed_percent {
+            call = self.sdk.begin("TransactWriteItems", &json!({"TransactItems": actions})).unnamed();
         }
         let settled = self.complete(call).await;
         let transfer = Transfer { bank: self.bank, number, from, to, amount, settled };
@@ -301,7 +308,7 @@ impl Clerk {
     /// Once all faults are over: waits until no item is locked, and reads everything.
     async fn close(&mut self, (client, ledger): (&Client, &TableName)) {
         self.sdk.timeout = CLOSING_ATTEMPT;
-        let (ended, patience) = (now(), self.shared.plan().patience(LATE));
+        let (ended, patience) = (now(), self.shared.plan().scaled(LATE));
         for id in (0..ACCOUNTS).map(account).chain(DOCTORS.map(str::to_owned)) {
             let body = json!({
                 "TableName": self.table, "Key": {"id": {"S": id}}, "UpdateExpression": "SET closed = :one",
@@ -310,7 +317,7 @@ impl Clerk {
             self.insist(("UpdateItem", &body), id, (ended, patience)).await;
         }
         // Nodes may still work on a transaction that its client has given up.
-        tokio::time::sleep(self.shared.plan().patience(LINGERING)).await;
+        tokio::time::sleep(self.shared.plan().scaled(LINGERING)).await;
         self.until_finished(patience).await;
         let (mut accounts, mut on_call, mut receipts) = (vec![0; ACCOUNTS as usize], 0, BTreeSet::new());
         let mut start = Value::Null;

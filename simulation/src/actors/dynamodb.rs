@@ -54,13 +54,19 @@ pub enum Answer {
 pub struct Call {
     operation: &'static str,
     body: String,
-    id: String,
+    /// `None`: nodes cannot tell a second attempt from a new call, so none is made.
+    id: Option<String>,
     attempt: u32,
     /// Whether an attempt may have taken effect: it was sent, and was not answered with no.
     perhaps: bool,
 }
 
 impl Call {
+    /// The same without the id that SDKs give their calls.
+    pub fn unnamed(self) -> Self {
+        Self { id: None, ..self }
+    }
+
     /// Takes away the next attempt, as a proxy does that holds it up. It can be made later.
     pub fn hold_up(&mut self) -> Self {
         let held = self.clone();
@@ -82,7 +88,7 @@ impl Sdk {
             other >> 48 & 0xfff,
             other & 0xffff_ffff_ffff
         );
-        Call { operation, body: body.to_string(), id, attempt: 0, perhaps: false }
+        Call { operation, body: body.to_string(), id: Some(id), attempt: 0, perhaps: false }
     }
 
     /// Makes a call, with up to `attempts` attempts. Also returns how many it took.
@@ -100,7 +106,7 @@ impl Sdk {
             let node = self.random.below(self.nodes as u64) as usize;
             let answer = self.attempt(&mut call, node).await;
             let ended = matches!(answer, Answer::Done(_) | Answer::Refused(_));
-            if ended || call.attempt >= self.attempts {
+            if ended || call.id.is_none() || call.attempt >= self.attempts {
                 return (answer, call.attempt);
             }
             let most_ms = PAUSE_MS << call.attempt.min(10);
@@ -137,15 +143,16 @@ impl Sdk {
             Some(stream) => stream,
             None => TcpStream::connect(machine::address(node)).await?,
         };
+        let name = call.id.as_ref().map_or_else(String::new, |id| {
+            let attempt = format!("attempt={}; max={}", call.attempt, self.attempts);
+            format!("amz-sdk-invocation-id: {id}\r\namz-sdk-request: {attempt}\r\n")
+        });
         let request = format!(
             "POST / HTTP/1.1\r\nhost: dynamodb\r\ncontent-type: application/x-amz-json-1.0\r\nx-amz-target: \
              DynamoDB_20120810.{}\r\nauthorization: AWS4-HMAC-SHA256 Credential=any/20260101/us-east-1/dynamodb/\
-             aws4_request, SignedHeaders=host, Signature=00\r\nx-amz-date: 20260101T000000Z\r\namz-sdk-invocation-id: \
-             {}\r\namz-sdk-request: attempt={}; max={}\r\ncontent-length: {}\r\n\r\n{}",
+             aws4_request, SignedHeaders=host, Signature=00\r\nx-amz-date: 20260101T000000Z\r\n{name}\
+             content-length: {}\r\n\r\n{}",
             call.operation,
-            call.id,
-            call.attempt,
-            self.attempts,
             call.body.len(),
             call.body
         );

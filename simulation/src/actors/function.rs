@@ -153,7 +153,7 @@ struct Owner<'a> {
 impl Owner<'_> {
     /// Pauses and resumes the trigger while there are faults, and watches it until the run is over.
     async fn operate(&mut self, cast: &mut Cast, absence_ms: u64) {
-        let presence_ms = cast.shared.plan().patience(Duration::from_secs(2)).as_millis() as u64;
+        let presence_ms = cast.shared.plan().scaled(Duration::from_secs(2)).as_millis() as u64;
         while cast.shared.stage() < Stage::Judged {
             cast.pause(presence_ms).await;
             if cast.goes_on() && cast.random.percent(60) {

@@ -51,7 +51,7 @@ pub async fn judge(shared: &Shared) -> Result<()> {
 
 /// Repeats `ask` until it succeeds, fails for good, or the time is over.
 async fn again<T>(shared: &Shared, ask: impl AsyncFn() -> Result<T>) -> Result<T> {
-    let deadline = elapsed() + shared.plan().patience(SERVES_AGAIN);
+    let deadline = elapsed() + shared.plan().scaled(SERVES_AGAIN);
     loop {
         match ask().await {
             Err(error) if elapsed() < deadline && is_passing(&error) => {

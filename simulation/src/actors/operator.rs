@@ -18,6 +18,6 @@ pub async fn operate(shared: &Shared) {
                 Err(error) => tracing::debug!(node, %error, "it is not removed yet"),
             }
         }
-        tokio::time::sleep(shared.plan().patience(TRY)).await;
+        tokio::time::sleep(shared.plan().scaled(TRY)).await;
     }
 }

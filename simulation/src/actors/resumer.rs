@@ -118,7 +118,7 @@ impl<'a> Program<'a> {
         let mut has_caught_up = false;
         while left > 0 && self.cast.goes_on() {
             left -= 1;
-            let wait = self.cast.shared.plan().patience(WAIT);
+            let wait = self.cast.shared.plan().scaled(WAIT);
             let Ok(delivery) = tokio::time::timeout(wait, subscription.next_delivery()).await else {
                 continue;
             };

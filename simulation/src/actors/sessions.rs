@@ -37,12 +37,14 @@ pub async fn keep(cast: Cast, partitions: u32, pace_ms: u64) {
     sessions.create(partitions).await;
     // The first items are there before they can expire.
     let enabled = sessions.cast.random.below(30);
+    let mut is_enabled = false;
     for number in 0..OPERATIONS {
         if !sessions.cast.goes_on() {
             break;
         }
         if number == enabled || (number > enabled && sessions.cast.random.percent(2)) {
             sessions.enable().await;
+            is_enabled = true;
         }
         let writes = !sessions.cast.shared.is_lull();
         match sessions.cast.random.below(4) {
@@ -52,7 +54,10 @@ pub async fn keep(cast: Cast, partitions: u32, pace_ms: u64) {
         }
         sessions.cast.pause(pace_ms).await;
     }
-    sessions.enable().await;
+    // Enabling it anew would find the items that a node has lost sight of.
+    if !is_enabled {
+        sessions.enable().await;
+    }
     sessions.look_at_the_end().await;
 }
 
@@ -140,7 +145,7 @@ impl Sessions {
 
     /// Waits until the items are gone that have expired by now, but not long, and looks at all a last time.
     async fn look_at_the_end(&self) {
-        let (ended, patience) = (now(), self.cast.shared.plan().patience(LATE));
+        let (ended, patience) = (now(), self.cast.shared.plan().scaled(LATE));
         let due = self.known.iter().filter(|(_, expires)| **expires < ended).map(|(number, _)| *number);
         for number in due {
             let is_late = || Duration::from_micros(now() - ended) > patience;

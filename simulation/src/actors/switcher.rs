@@ -66,7 +66,7 @@ pub async fn create_tables(shared: &Shared) {
             asked = now();
         }
         let made = client
-            .wait_active(&table.name, shared.plan().patience(PATIENCE))
+            .wait_active(&table.name, shared.plan().scaled(PATIENCE))
             .await
             .expect("nothing is wrong yet");
         shared.history(|history| history.slowest_creation = history.slowest_creation.max(now() - asked));
@@ -77,6 +77,7 @@ pub async fn create_tables(shared: &Shared) {
             streams: streams.into_iter().collect(),
             items: Default::default(),
             retention_ms: plan.retention_ms,
+            retention_change: None,
         });
     }
 }
@@ -127,7 +128,7 @@ pub async fn switch(mut cast: Cast, pace_ms: u64) {
     let client = cast.shared.client(cast.seed);
     let table = table_name(cast.table);
     let views = [View::KeysOnly, View::NewImage, View::OldImage, View::NewAndOldImages];
-    let patience = cast.shared.plan().patience(PATIENCE);
+    let patience = cast.shared.plan().scaled(PATIENCE);
     cast.pause(pace_ms).await;
     while cast.goes_on() {
         let number = cast.table;

@@ -60,9 +60,10 @@ fn wrong(history: &History, refusal: &Refusal) -> Option<String> {
             Age::Unknown => None,
             Age::Oldest => Some("the oldest there is was asked for".to_owned()),
             Age::Of(created_ms) => {
-                let kept_ms = created_ms + table.retention_ms;
-                let apart_ms = history.clocks_ran / 1_000;
-                (history.clocks_set == 0 && now_ms + DRIFT_MS + apart_ms < kept_ms)
+                let made = created_ms.saturating_sub(EPOCH_MS) * 1_000;
+                let kept_ms =
+                    EPOCH_MS + table.kept_until(made, DRIFT_MS * 1_000 + history.clocks_ran) / 1_000;
+                (history.clocks_set == 0 && now_ms < kept_ms)
                     .then(|| format!("what lies there is kept for another {} ms", kept_ms - now_ms))
             }
         },

@@ -76,8 +76,12 @@ fn flattery(history: &History, receiver: &Receiver, report: &LagReport, record: 
     if report.lag_ms? < age_ms {
         return Some(format!("its lag was said to be less than {age_ms} ms"));
     }
-    let retention_ms = history.tables[receiver.table].retention_ms;
-    (retention_ms > 0 && age_ms > retention_ms / 2 && report.is_at_risk == Some(false))
+    // Nodes learn of a new retention with the next heartbeat.
+    let since = report.asked.saturating_sub(history.heartbeat * 5);
+    let periods = history.tables[receiver.table].possible_retentions().into_iter();
+    let longest =
+        periods.filter(|it| it.from <= report.answered && since <= it.until).map(|it| it.retention).max()?;
+    (age_ms * 1_000 > longest / 2 && report.is_at_risk == Some(false))
         .then(|| "it was not said to be at risk".to_owned())
 }
 

@@ -6,6 +6,8 @@
 //! go early only by as much as clocks were *set* in the run. Drift is no excuse, since nodes measure their clock
 //! offsets all the time.
 //!
+//! A new retention holds from the moment at which its change is acknowledged.
+//!
 //! Records stay longer only while trimming is held up. That is judged only after a long time without faults.
 //!
 //! Both bounds are judged twice: for every record, by the oracle; and for what readers found, who may have asked any replica.
@@ -16,7 +18,10 @@ use watertable_client::SequenceNumber;
 
 use super::judge;
 use crate::{
-    history::{EPOCH_MS, Found, Glance, History, Lifetime, Micros, NEVER, Place, show, written_by},
+    history::{
+        EPOCH_MS, Found, Glance, History, Lifetime, Micros, NEVER, Period, Place, TableStory, show,
+        written_by,
+    },
     verdict::{Marks, Violation},
 };
 
@@ -47,24 +52,24 @@ pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
     let (mut refused, mut overdue) = (0, 0);
     let verdict = judge("retention", marks, |judged| {
         for (number, table) in history.tables.iter().enumerate() {
-            let retention = if table.retention_ms == 0 { NEVER } else { table.retention_ms * 1_000 };
             let has_trigger = history.receivers.iter().any(|it| it.is_function && it.table == number);
-            let longest =
-                retention.saturating_add(if has_trigger { (retention / 20).min(GRACE_MAX) } else { 0 });
+            let grace = |retention: Micros| if has_trigger { (retention / 20).min(GRACE_MAX) } else { 0 };
+            let mut longest = table.certain_retentions();
+            longest.iter_mut().for_each(|period| period.retention += grace(period.retention));
             let is_mine = |arn: &str| table.streams.iter().any(|stream| stream.arn == arn);
             for ((_, shard), records) in known.iter().filter(|((arn, _), _)| is_mine(arn)) {
                 for (number, known) in records {
-                    let judged_too = lived(history, known, retention, longest);
+                    let judged_too = lived(history, known, table, &longest);
                     *judged += judged_too.map_err(|why| format!("record {number} of shard {shard} {why}"))?;
                 }
             }
             for glance in history.glances.iter().filter(|glance| is_mine(&glance.arn)) {
                 let nothing = Records::new();
                 let records = known.get(&(glance.arn.as_str(), glance.shard.as_str())).unwrap_or(&nothing);
-                *judged += early(history, glance, records, retention)?;
+                *judged += early(history, glance, records, table)?;
                 let is_place = matches!(&glance.place, Place::At(_) | Place::After(_));
                 refused += u64::from(is_place && matches!(&glance.found, Found::Gone));
-                overdue += late(history, glance, records, longest)?;
+                overdue += late(history, glance, records, &longest)?;
             }
         }
         Ok(())
@@ -103,9 +108,13 @@ fn known(history: &History) -> BTreeMap<(&str, &str), Records> {
 }
 
 /// The earliest time at which a record may be trimmed.
-fn earliest(history: &History, known: &Known, retention: Micros) -> Micros {
-    let excused = 2 * history.clocks_set + CLOCKS;
-    if retention == NEVER { NEVER } else { (known.made + retention).saturating_sub(excused) }
+fn earliest(history: &History, known: &Known, table: &TableStory) -> Micros {
+    table.kept_until(known.made, 2 * history.clocks_set + CLOCKS)
+}
+
+/// When a record must be gone by the retention of a period, if that lasts so long.
+fn latest(history: &History, known: &Known, period: &Period) -> Micros {
+    (known.lifetime.committed + period.retention).max(period.from) + delay_max(history, period.retention)
 }
 
 /// How long trimming may take once a record is due.
@@ -119,28 +128,37 @@ fn is_calm(history: &History, (since, until): (Micros, Micros), delay_max: Micro
 }
 
 /// Checks when a record was trimmed, by the oracle. Returns the number of bounds judged.
-fn lived(history: &History, known: &Known, retention: Micros, longest: Micros) -> Result<u64, String> {
+fn lived(history: &History, known: &Known, table: &TableStory, longest: &[Period]) -> Result<u64, String> {
     let Lifetime { committed, trimmed } = known.lifetime;
+    let earliest = earliest(history, known, table);
     let kept = || {
-        format!("was committed at {}, and is to be kept for {}", show::time(committed), show::time(retention))
+        format!(
+            "was committed at {}, and is to be kept until {}",
+            show::time(committed),
+            show::time(earliest)
+        )
     };
-    if trimmed < earliest(history, known, retention) {
+    if trimmed < earliest {
         return Err(format!("{}, but was trimmed at {}", kept(), show::time(trimmed)));
     }
-    let delay_max = delay_max(history, longest);
-    // The last moment at which it was there.
-    let last = trimmed.min(history.ended);
-    let due = committed.saturating_add(longest).saturating_add(delay_max);
-    let mut moments = history.disturbed.iter().map(|(_, until)| until + 3 * delay_max + 1).chain([due]);
-    if let Some(at) = moments.find(|at| (due..last).contains(at) && is_calm(history, (*at, *at), delay_max)) {
-        return Err(format!("{}, but was still there at {}", kept(), show::time(at)));
+    for period in longest {
+        let delay_max = delay_max(history, period.retention);
+        // The last moment at which it was there under this retention.
+        let last = trimmed.min(history.ended).min(period.until);
+        let due = latest(history, known, period);
+        let mut moments = history.disturbed.iter().map(|(_, until)| until + 3 * delay_max + 1).chain([due]);
+        if let Some(at) =
+            moments.find(|at| (due..last).contains(at) && is_calm(history, (*at, *at), delay_max))
+        {
+            return Err(format!("{}, but was still there at {}", kept(), show::time(at)));
+        }
     }
     Ok(u64::from(trimmed != NEVER))
 }
 
 /// Checks that records missing from a glance were old enough to be trimmed, and that none was skipped silently. Returns
 /// the number of facts judged.
-fn early(history: &History, glance: &Glance, records: &Records, retention: Micros) -> Result<u64, String> {
+fn early(history: &History, glance: &Glance, records: &Records, table: &TableStory) -> Result<u64, String> {
     let missing: Vec<_> = match (&glance.place, &glance.found) {
         (Place::Horizon, Found::Page(Some(first))) => records.range(..first).collect(),
         // Records made after the request may be missing.
@@ -170,12 +188,13 @@ fn early(history: &History, glance: &Glance, records: &Records, retention: Micro
         }
     };
     for (number, known) in &missing {
-        if glance.answered < earliest(history, known, retention) {
+        let earliest = earliest(history, known, table);
+        if glance.answered < earliest {
             return Err(format!(
-                "{glance:?} did not show record {}, made at {} and to be kept for {}",
+                "{glance:?} did not show record {}, made at {} and to be kept until {}",
                 number,
                 show::time(known.made),
-                show::time(retention)
+                show::time(earliest)
             ));
         }
     }
@@ -183,19 +202,19 @@ fn early(history: &History, glance: &Glance, records: &Records, retention: Micro
 }
 
 /// Checks that the first record of a glance was not overdue for trimming. Returns the number of records judged.
-fn late(history: &History, glance: &Glance, records: &Records, retention: Micros) -> Result<u64, String> {
+fn late(history: &History, glance: &Glance, records: &Records, longest: &[Period]) -> Result<u64, String> {
     let Found::Page(Some(first)) = &glance.found else { return Ok(0) };
-    let Some(known) = records.get(first).filter(|_| retention != NEVER) else { return Ok(0) };
-    let delay_max = delay_max(history, retention);
-    if !is_calm(history, (glance.asked, glance.answered), delay_max) {
+    let period = longest.iter().find(|it| it.from <= glance.asked && glance.answered <= it.until);
+    let Some((known, period)) = records.get(first).zip(period) else { return Ok(0) };
+    if !is_calm(history, (glance.asked, glance.answered), delay_max(history, period.retention)) {
         return Ok(0);
     }
-    if glance.asked > known.lifetime.committed + retention + delay_max {
+    if glance.asked > latest(history, known, period) {
         return Err(format!(
             "{glance:?} shows record {}, which was committed at {}, and is to be kept for {}",
             first,
             show::time(known.lifetime.committed),
-            show::time(retention)
+            show::time(period.retention)
         ));
     }
     Ok(1)
@@ -205,7 +224,7 @@ fn late(history: &History, glance: &Glance, records: &Records, retention: Micros
 mod tests {
     use super::*;
     use crate::{
-        history::{Began, Receiver},
+        history::{Began, Receiver, RetentionChange},
         invariants::sample,
     };
 
@@ -301,6 +320,28 @@ mod tests {
         let with_fault: fn(&mut History) = |history| history.disturbed.push((900 * SECOND, 1_200 * SECOND));
         assert_eq!(verdict(1_400, with_fault), Ok(()));
         assert!(verdict(1_600, with_fault).is_err(), "the fault is long over");
+    }
+
+    #[test]
+    fn a_new_retention_holds_once_it_is_acknowledged() {
+        let holds = |trimmed: Micros, (asked, answered): (Micros, Micros), retention_s: u64| {
+            let mut history = History { ended: 9_000 * SECOND, ..history(Vec::new()) };
+            history.records().pop();
+            history.trim(0, trimmed * SECOND);
+            history.tables[0].retention_change = Some(RetentionChange {
+                asked: asked * SECOND,
+                answered: answered.saturating_mul(SECOND),
+                retention_ms: retention_s * 1_000,
+            });
+            check(&history, &mut Marks::default()).is_ok()
+        };
+        let raised =
+            |asked_and_answered| [1_010, 3_010, 5_000].map(|at| holds(at, asked_and_answered, 3_000));
+        assert_eq!(raised((500, 501)), [false, true, false]);
+        assert_eq!(raised((500, 1_005)), [true, true, false]);
+        assert_eq!(raised((500, NEVER)), [true, true, true]);
+        assert_eq!(raised((2_000, 2_001)), [true, false, false]);
+        assert_eq!([499, 510, 700].map(|at| holds(at, (500, 501), 100)), [false, true, false]);
     }
 
     #[test]

@@ -51,7 +51,13 @@ pub fn stream(view_type: StreamViewType) -> StreamStory {
 }
 
 pub fn table(streams: Vec<StreamStory>) -> TableStory {
-    TableStory { schema: schema(false), streams, items: BTreeMap::new(), retention_ms: 0 }
+    TableStory {
+        schema: schema(false),
+        streams,
+        items: BTreeMap::new(),
+        retention_ms: 0,
+        retention_change: None,
+    }
 }
 
 /// A history of an empty table with a stream of this view type.

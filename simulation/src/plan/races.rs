@@ -36,7 +36,19 @@ const RACES: &[fn(Race) -> Race] = &[
     cut_catalogs,
     splits_ahead_of_indexes,
     splits_behind_commits,
+    splits_behind_calls,
+    readers_behind_splits,
+    subscribers_behind_catalogs,
+    latest_at_followers,
+    splits_ahead_of_expiry,
+    deaf_coordinators,
 ];
+
+/// The seed that aims at the same window as `seed`, for the `round`th time.
+pub fn same_race(seed: u64, round: u64) -> u64 {
+    let windows = RACES.len() as u64;
+    round.saturating_mul(windows).saturating_add(seed % windows)
+}
 
 impl Plan {
     /// The plan of a seed.
@@ -91,12 +103,17 @@ impl Race {
     /// Adds a bank, in place of the table.
     fn with_bank(mut self, pace_ms: u64) -> Self {
         self.plan.tables.clear();
-        self.with(1, &Role::Bank { partitions: 3, pace_ms })
+        self.with(1, &Role::Bank { partitions: 3, pace_ms, unnamed_percent: 0 })
+    }
+
+    /// Adds a fault that lasts all the time.
+    fn always(self, kind: impl FnOnce(&mut Random) -> FaultKind) -> Self {
+        let at_ms = self.first_ms();
+        self.since(at_ms, kind)
     }
 
     /// Adds a fault that lasts to the end.
-    fn always(mut self, kind: impl FnOnce(&mut Random) -> FaultKind) -> Self {
-        let at_ms = self.first_ms();
+    fn since(mut self, at_ms: u64, kind: impl FnOnce(&mut Random) -> FaultKind) -> Self {
         self.plan.faults.push(Fault {
             at_ms,
             for_ms: self.plan.faults_ms - at_ms,
@@ -151,8 +168,11 @@ fn blackout(random: &mut Random) -> FaultKind {
     FaultKind::PowerLossOfAll { seed: random.next() }
 }
 
-/// Power is lost while frames of several sectors are written.
-fn torn_frames(race: Race) -> Race {
+/// Power is lost while frames of several sectors are written, in both lanes of the log.
+fn torn_frames(mut race: Race) -> Race {
+    race.plan.tables.push(TablePlan { view: None, ..race.plan.tables[0].clone() });
+    let mut race = race.with(3, &writer(10, 3_000));
+    race.plan.actors.iter_mut().for_each(|actor| actor.table = 1);
     race.with(2, &writer(30, 5_000)).every(700, 100, |random| FaultKind::PowerLossAtSync {
         node: node(random),
         nth: random.below(4),
@@ -316,7 +336,7 @@ fn splits_ahead_of_indexes(mut race: Race) -> Race {
     race.with(4, &writer(20, 0)).every(600, 500, hold).always(splits).always(splits)
 }
 
-/// The answer to a commit is lost, and its partition is split before it is repeated.
+/// Partitions are split while transactions commit, and acknowledge the parents' records.
 fn splits_behind_commits(mut race: Race) -> Race {
     race.plan.faults_ms = 7_000;
     let one_way = |random: &mut Random| {
@@ -324,4 +344,64 @@ fn splits_behind_commits(mut race: Race) -> Race {
         FaultKind::OneWay { from, to: (from + 1) % NODES }
     };
     race.with_bank(2).every(900, 700, one_way).always(splits).always(splits).always(splits)
+}
+
+/// The answer to a write is held up, and its partition is split before the call is repeated.
+fn splits_behind_calls(mut race: Race) -> Race {
+    race.plan.faults_ms = 6_000;
+    let sdk =
+        Role::Sdk { pace_ms: 30, operations: 1_000, timeout_ms: 400, attempts: 4, habit: Habit::Changes };
+    race.with(8, &sdk).every(600, 500, hold).always(splits).always(splits).always(splits)
+}
+
+/// Readers return when a parent's records are trimmed, and those of its children are not.
+fn readers_behind_splits(mut race: Race) -> Race {
+    race.plan.faults_ms = 8_000;
+    race.plan.rollover_ms = *race.random.pick(&[0, 2_000]);
+    (race.plan.tables[0].ids, race.plan.tables[0].retention_ms) = (8, 1_000);
+    let burst = Role::Writer { pace_ms: 60, operations: 60, pad_bytes: 0, habit: Habit::Changes };
+    let race = race.with(1, &burst).with(1, &writer(1_000, 0));
+    race.with(16, &Role::Resumer { pace_ms: 0, absence_ms: 6_000 }).since(1_500, splits)
+}
+
+/// A subscription's node learns of a split only when records of the children are trimmed.
+fn subscribers_behind_catalogs(mut race: Race) -> Race {
+    race.plan.faults_ms = 7_000;
+    (race.plan.tables[0].ids, race.plan.tables[0].retention_ms) = (8, 1_000);
+    let kind = hold(&mut race.random);
+    race.plan.faults.push(Fault { at_ms: 1_000, for_ms: 4_500, kind });
+    race.with(1, &writer(100, 0)).with(12, &Role::Resumer { pace_ms: 0, absence_ms: 0 }).since(1_200, splits)
+}
+
+/// Many readers begin, some with LATEST, at a follower that lacks acknowledged records.
+fn latest_at_followers(mut race: Race) -> Race {
+    race.plan.faults_ms = 3_000;
+    race.with(3, &writer(40, 0)).with(40, &Role::Reader { pace_ms: 10 }).every(600, 450, hold)
+}
+
+/// A partition is split while its items are about to expire.
+fn splits_ahead_of_expiry(mut race: Race) -> Race {
+    race.plan.faults_ms = 4_000;
+    race.plan.tables.clear();
+    let race = race.with(3, &Role::Sessions { partitions: 1, pace_ms: 100 });
+    (0..4).fold(race, |race, _| race.since(3_000, splits))
+}
+
+/// The answer to a commit without a token is lost, and its partition is split before it is repeated.
+fn deaf_coordinators(mut race: Race) -> Race {
+    const NODES: usize = 5;
+    race.plan.tables.clear();
+    race.plan = Plan {
+        nodes: NODES,
+        faults_ms: 4_000,
+        ahead_ms: vec![0; NODES],
+        drift_ppm: vec![0; NODES],
+        ..race.plan
+    };
+    let kind = FaultKind::Deaf { node: race.random.below(NODES as u64) as usize };
+    race.plan.faults.push(Fault { at_ms: 2_500, for_ms: 500, kind });
+    for _ in 0..10 {
+        race.plan.faults.push(Fault { at_ms: 2_520, for_ms: 20, kind: splits(&mut race.random) });
+    }
+    race.with(3, &Role::Bank { partitions: 1, pace_ms: 2, unnamed_percent: 100 })
 }

@@ -47,6 +47,47 @@ impl Plan {
     pub(super) fn with_usual_rollovers(self) -> Self {
         Self { rollover_ms: 4 * HOUR_MS, ..self }
     }
+
+    /// In some runs that trim, changes the retention of a table: at any time, or just after a network fault has begun.
+    pub(super) fn with_new_retention(mut self) -> Self {
+        let mut random = Random::new(self.seed, "new retention");
+        let table = match self.scenario {
+            Scenario::Trimming => 0,
+            // The first table keeps its day.
+            Scenario::Retention if self.tables.len() > 1 => 1,
+            _ => return self,
+        };
+        let old_ms = self.tables[table].retention_ms;
+        if old_ms == 0 || random.percent(40) {
+            return self;
+        }
+        // Beyond the time that nodes keep records, a longer retention holds only for later records.
+        let may_raise = self.scenario == Scenario::Trimming
+            && self.archive.is_none_or(|it| it.local_retention_ms.is_none());
+        let retention_ms =
+            if may_raise && random.percent(70) { old_ms + 6_000 } else { (old_ms / 4).max(1_000) };
+        let cuts = self.faults.iter().filter(|fault| fault.kind.is_of_network());
+        let mut moments: Vec<u64> = cuts.map(|fault| fault.at_ms + self.heartbeat_ms).collect();
+        moments.push(random.below(self.faults_ms));
+        let after_ms = (*random.pick(&moments)).min(self.faults_ms);
+        self.actors.push(Actor {
+            seed: random.next(),
+            table,
+            role: Role::Retainer { after_ms, retention_ms },
+        });
+        self
+    }
+
+    /// The shortest retention, before or after, of a table whose retention is changed, ms.
+    pub fn shortest_changed_retention_ms(&self) -> Option<u64> {
+        let shortest = |actor: &Actor| match actor.role {
+            Role::Retainer { retention_ms, .. } => {
+                Some(retention_ms.min(self.tables[actor.table].retention_ms))
+            }
+            _ => None,
+        };
+        self.actors.iter().filter_map(shortest).min()
+    }
 }
 
 /// In some runs, the older records of streams are in the archive.

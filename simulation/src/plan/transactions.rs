@@ -24,7 +24,10 @@ impl Plan {
         faults.iter_mut().for_each(|fault| fault.at_ms += OPENING_MS);
         let partitions = random.between(2, 3) as u32;
         let (tables, roles) = if random.percent(70) {
-            (Vec::new(), vec![Role::Bank { partitions, pace_ms: *random.pick(&[50, 200, 400]) }])
+            (
+                Vec::new(),
+                vec![Role::Bank { partitions, pace_ms: *random.pick(&[50, 200, 400]), unnamed_percent: 20 }],
+            )
         } else {
             let table = TablePlan { partitions, ..TablePlan::any(&mut random, 0, false) };
             (vec![table], (0..3).map(|_| client(&mut random)).collect())

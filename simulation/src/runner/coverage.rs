@@ -101,6 +101,7 @@ const TRIMMED_STREAMS: &[&str] = &[
     "path: a consumer met the trim horizon",
     "path: a consumer was at risk",
     "path: a replica got a snapshot",
+    "path: a retention was changed",
     "path: a shard rolled over",
     "path: a split was complete",
     "path: a subscriber met the trim horizon",

@@ -89,9 +89,9 @@ pub struct Order {
 fn timing(plan: &Plan) -> raft::Timing {
     let usual = raft::Timing::default();
     raft::Timing {
-        heartbeat: plan.patience(usual.heartbeat),
-        election_min: plan.patience(usual.election_min),
-        election_max: plan.patience(usual.election_max),
+        heartbeat: plan.scaled(usual.heartbeat),
+        election_min: plan.scaled(usual.election_min),
+        election_max: plan.scaled(usual.election_max),
     }
 }
 
