@@ -177,6 +177,17 @@ impl Job {
         Ok(lines.map(|(at, entry)| Self::Known(at + 1, entry.plan.into())).collect())
     }
 
+    /// The job that has this [name](Self::name).
+    fn named(name: &str) -> anyhow::Result<Self> {
+        if let Some(line) = name.strip_prefix(CORPUS) {
+            let line = line.parse()?;
+            return Ok(Self::Known(line, corpus::plan(line)?.into()));
+        }
+        let (scenario, seed) =
+            name.split_once(' ').context("it is neither `SCENARIO SEED` nor `corpus:N`")?;
+        Ok(Self::Seed(seed.parse()?, Scenario::from_str(scenario, false).map_err(anyhow::Error::msg)?))
+    }
+
     fn work(&self) -> Work<'_> {
         match self {
             Self::Known(_, plan) => Work::Plan(plan),
@@ -284,6 +295,16 @@ mod tests {
                 let parsed = Arguments::try_parse_from(line.split_whitespace());
                 assert!(parsed.is_ok(), "{line}: {parsed:?}");
             }
+        }
+    }
+
+    #[test]
+    fn a_job_is_found_by_its_name() {
+        for name in ["races 17", "corpus:3"] {
+            assert_eq!(Job::named(name).expect(name).name(), name);
+        }
+        for name in ["17", "long 17", "races", "races -1", "corpus:0"] {
+            assert!(Job::named(name).is_err(), "{name}");
         }
     }
 

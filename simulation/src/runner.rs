@@ -5,6 +5,7 @@ pub mod corpus;
 pub mod coverage;
 pub mod ddmin;
 pub mod difference;
+pub mod journal;
 pub mod mutant;
 pub mod pool;
 pub mod process;

@@ -1,21 +1,22 @@
 //! `simulation mutants`: checks that the simulator notices when the product is wrong.
 
 use std::{
-    collections::BTreeSet,
+    collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
     sync::atomic::{AtomicBool, Ordering},
 };
 
 use anyhow::{Context, ensure};
-use clap::{Args, ValueEnum};
+use clap::Args;
 
 use super::{Children, Job, Output, mutants_report::Report, progress};
 use crate::{
-    plan::Scenario,
+    plan::{Scenario, same_race},
     runner::{
-        child::{self, Failure, Program, Work, now, scenario_name},
-        mutant::{self, Catch, End, Mutant, Tried},
+        child::{self, Failure, Program, now},
+        journal::Journal,
+        mutant::{self, Catch, End, Mutant, Tried, UnitTest},
         pool,
         scratch::{Scratch, Workspace},
         seeds::Seeds,
@@ -25,24 +26,33 @@ use crate::{
 
 /// The folder of the mutants in the workspace.
 const FOLDER: &str = "simulation/mutants";
-/// Seeds that must pass without a mutant. Otherwise a failure with a mutant means nothing.
-const SEEDS_WITHOUT: usize = 5;
+/// The run that catches each mutant, in the workspace.
+const KILLERS: &str = "simulation/killers.json";
 
-/// Break the product on purpose, one way at a time, in a copy of the workspace, and run seeds until one shows it. Most
-/// mutants are built together into one program; those that change more than a function's body need builds of their own.
-/// What the workspace holds now is copied, committed or not; the mutants are in `simulation/mutants`. Exit code 1:
-/// a mutant was not caught within the seeds; 2: one does not fit or does not compile, or seeds fail without any.
+/// The names of runs, by the names of mutants.
+type Killers = BTreeMap<String, String>;
+
+/// Break the product on purpose, one way at a time, in a copy of the workspace, and see that a run shows it: the one that
+/// `simulation/killers.json` names, or else a plan of the corpus or a seed. What the workspace holds now is copied,
+/// committed or not; the mutants are in `simulation/mutants`. Exit code 1: a mutant was not caught, or a run fails without
+/// any; 2: one does not fit or does not compile.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  simulation mutants --seeds 0..200\n  \
-                  simulation mutants --only raft-lease-too-long --only log-vote-not-synced\n  \
-                  simulation mutants --jobs 1 --output json")]
+#[command(after_help = "Examples:\n  simulation mutants\n  \
+                  simulation mutants --only raft-lease-too-long --seeds 0..1000 --record\n  \
+                  simulation mutants --journal mutants.jsonl --output json")]
 pub struct Mutants {
     /// Only this one; may be given several times.
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
-    /// Which seeds are run until one fails, in the scenario that it needs: `A..B`, `A..=B` or `N`.
+    /// The seeds to search, in a mutant's scenario, if its recorded run does not catch it: `A..B`, `A..=B` or `N`.
     #[arg(long, value_name = "A..B", default_value = "0..200")]
     seeds: Seeds,
+    /// Record the runs that catch the mutants.
+    #[arg(long)]
+    record: bool,
+    /// Note each result in this file, and take those that are there without trying the mutants again.
+    #[arg(long, value_name = "FILE")]
+    journal: Option<PathBuf>,
     #[command(flatten)]
     children: Children,
     /// Where the copy is made, built and kept [default: `mutants` in cargo's target directory].
@@ -51,6 +61,14 @@ pub struct Mutants {
     /// How the report looks; JSON is a line for each mutant as soon as it is done.
     #[arg(long, default_value = "table")]
     output: Output,
+}
+
+/// What trying a mutant takes.
+struct Tools {
+    scratch: Scratch,
+    /// The program with all mutants, none of them on.
+    without: Program,
+    journal: Journal<Tried>,
 }
 
 /// A run with a mutant.
@@ -64,148 +82,182 @@ struct Ran {
 impl Mutants {
     pub fn run(self) -> anyhow::Result<bool> {
         let workspace = Workspace::here()?;
-        let mutants = mutant::read_all(&workspace.root.join(FOLDER), &self.only)?;
+        let folder = workspace.root.join(FOLDER);
+        let mutants = mutant::read_all(&folder, &self.only)?;
         ensure!(!mutants.is_empty(), "there is no mutant in {FOLDER}");
+        let killers = read_killers(&workspace.root)?;
         let directory = self.scratch.clone().unwrap_or_else(|| workspace.target.join("mutants"));
         let scratch = Scratch::make(&workspace.root, &directory)?;
-        let sources = scratch.sources();
-        let unfit: Vec<_> =
-            mutants.iter().filter_map(|mutant| Some(mutant.locate(&sources).err()?.to_string())).collect();
-        ensure!(unfit.is_empty(), "not every mutant fits the product any more:\n{}", unfit.join("\n"));
+        eprintln!("building one program with all mutants, in {}", directory.display());
+        // With `--only`, too: then the last build stays valid.
+        let without = self.build(&scratch, &mutant::read_all(&folder, &[])?)?;
+        let journal = Journal::open(self.journal.as_deref(), &without)?;
+        let tools = Tools { scratch, without, journal };
 
-        let template = "{bar:30} {pos}/{len} mutants, {elapsed} {msg}";
+        let template = "{bar:30} {pos}/{len} mutants, {elapsed}";
         let bar = progress(self.output == Output::Table, mutants.len() as u64, template)?;
-        bar.set_message("building all in one");
-        let (without, together) = self.build_together(&scratch, &mutants, &directory.join("together"))?;
-        bar.set_message("running without any");
-        self.must_pass(&without, &mutants)?;
+        let at_once = self.children.jobs().min(mutants.len());
+        let mut left = mutants.iter();
+        let work = |mutant| {
+            let tried = self.try_one(mutant, &killers, &tools, self.children.jobs() / at_once)?;
+            anyhow::Ok((mutant, tried))
+        };
         let started = now();
         let mut report = Report::default();
-        for (number, mutant) in mutants.into_iter().enumerate() {
-            bar.set_message(mutant.name.clone());
-            let switched = together.contains(&number).then_some(number);
-            let tried = self.try_one(&scratch, &mutant, switched, &without)?;
-            bar.suspend(|| eprintln!("{}", tried.line()));
-            if self.output == Output::Json {
-                tried.print_json()?;
-            }
-            bar.inc(1);
-            report.add(&mutant, tried);
-        }
+        let mut shown = Ok(());
+        pool::each(
+            at_once,
+            || left.next(),
+            work,
+            |(mutant, tried): (&Mutant, Tried)| {
+                bar.suspend(|| eprintln!("{}", tried.line()));
+                bar.inc(1);
+                if shown.is_ok() {
+                    shown = self.show(&workspace.root, &tried);
+                }
+                report.add(mutant, tried, killers.get(&mutant.name).filter(|_| !self.record));
+            },
+        )?;
+        shown?;
         bar.finish_and_clear();
         report.seconds = (now() - started).as_secs_f64();
         if self.output == Output::Table {
             report.print_table()?;
         }
-        report.verdict()
+        Ok(report.is_good())
     }
 
-    /// Builds one program with all mutants that can be switched on and off, and copies it to `kept`, where no later build
-    /// replaces it. Returns it with all switched off, and the numbers of the mutants in it.
-    fn build_together(
-        &self,
-        scratch: &Scratch,
-        mutants: &[Mutant],
-        kept: &Path,
-    ) -> anyhow::Result<(Program, BTreeSet<usize>)> {
-        let (mut switches, sources) = (Switches::default(), scratch.sources());
-        for (number, mutant) in mutants.iter().enumerate() {
-            switches.add(number, &mutant.locate(&sources)?, &sources);
+    /// Records and prints a result, as far as the flags ask for it.
+    fn show(&self, root: &Path, tried: &Tried) -> anyhow::Result<()> {
+        if let (true, End::Caught(catch)) = (self.record, &tried.end) {
+            let mut killers = read_killers(root)?;
+            killers.insert(tried.mutant.clone(), catch.run.clone());
+            fs::write(root.join(KILLERS), serde_json::to_string_pretty(&killers)? + "\n").context(KILLERS)?;
         }
-        let program = loop {
-            scratch.write(&switches.merged(&sources))?;
-            match scratch.build(self.children.jobs()) {
-                Ok(program) => break program,
-                Err(error) if switches.remove_broken(&error.to_string(), &sources) => {}
-                Err(error) => return Err(error.context("without any mutant")),
-            }
-        };
-        fs::copy(&program, kept).with_context(|| format!("keeping {}", kept.display()))?;
-        scratch.restore()?;
-        Ok((Program { path: kept.to_owned(), mutant: None }, switches.numbers()))
+        if self.output == Output::Json {
+            tried.print_json()?;
+        }
+        Ok(())
     }
 
-    fn must_pass(&self, without: &Program, mutants: &[Mutant]) -> anyhow::Result<()> {
-        let needed = Scenario::value_variants().iter().copied();
-        let needed = needed.filter(|needed| mutants.iter().any(|mutant| mutant.scenario == *needed));
-        let seeds = || self.seeds.iter().take(SEEDS_WITHOUT);
-        let mut runs = needed.flat_map(|scenario| seeds().map(move |seed| (scenario, seed)));
-        let work = |(scenario, seed)| {
-            let ended = child::run_in(without, Work::Seed(seed, scenario), self.children.timeout(scenario))?;
-            let Some(failure) = ended.failure else { return Ok(()) };
-            let name = format!("{} {seed}", scenario_name(scenario));
-            anyhow::bail!("{name} fails without any mutant, so a failure means nothing: {}", failure.line())
-        };
-        pool::each(self.children.jobs(), || runs.next(), work, |()| {})
+    /// Builds one program with these mutants. Returns it with all of them off.
+    fn build(&self, scratch: &Scratch, mutants: &[Mutant]) -> anyhow::Result<Program> {
+        let sources = scratch.sources();
+        let mut switches = Switches::default();
+        let unfit = mutants.iter().filter_map(|mutant| switches.add(mutant, &sources).err());
+        let unfit: Vec<String> = unfit.map(|error| error.to_string()).collect();
+        ensure!(unfit.is_empty(), "not every mutant fits the product any more:\n{}", unfit.join("\n"));
+        scratch.write(&switches.merged(&sources))?;
+        let path = scratch.build(self.children.jobs()).map_err(|error| {
+            let blamed = Vec::from_iter(switches.blamed(&error.to_string(), &sources));
+            error.context(format!("the build failed, in these mutants: [{}]", blamed.join(", ")))
+        })?;
+        Ok(Program { path, mutant: None })
     }
 
-    /// `switched` is its number if it is in the program `without` any.
     fn try_one(
         &self,
-        scratch: &Scratch,
         mutant: &Mutant,
-        switched: Option<usize>,
-        without: &Program,
+        killers: &Killers,
+        tools: &Tools,
+        at_once: usize,
     ) -> anyhow::Result<Tried> {
-        let started = now();
-        let built = match switched {
-            Some(_) => Ok(without.path.clone()),
-            None => {
-                let sources = scratch.sources();
-                scratch.write(&sources.apply(&mutant.locate(&sources)?))?;
-                let built = scratch.build(self.children.jobs());
-                scratch.restore()?;
-                built
-            }
-        };
-        let mut tried = Tried {
-            mutant: mutant.name.clone(),
-            end: End::Missed,
-            seeds: 0,
-            fail_anyway: 0,
-            build_seconds: (now() - started).as_secs_f64(),
-            seconds: 0.0,
-        };
-        match built {
-            Ok(path) => self.search(mutant, &Program { path, mutant: switched }, without, &mut tried)?,
-            Err(error) => tried.end = End::Broken(format!("{error:#}")),
+        // A miss counts only for the seeds that were searched.
+        let key = format!("{} {}", mutant.name, self.seeds);
+        if let Some(tried) = tools.journal.earlier(&key) {
+            return Ok(tried.clone());
         }
-        tried.seconds = (now() - started).as_secs_f64();
+        let tried = match &mutant.test {
+            Some(test) => self.test(&tools.scratch, mutant, test)?,
+            None => self.search(mutant, killers.get(&mutant.name), &tools.without, at_once)?,
+        };
+        tools.journal.note(&key, &tried)?;
         Ok(tried)
     }
 
-    /// Runs the corpus, then seeds, until a run fails that passes without the mutant.
+    fn test(&self, scratch: &Scratch, mutant: &Mutant, test: &UnitTest) -> anyhow::Result<Tried> {
+        let started = now();
+        let passes = |mutant| scratch.test(test, mutant, self.children.jobs());
+        ensure!(passes(None)?, "{} fails without any mutant", test.name);
+        let end = if passes(Some(&mutant.name))? { End::Missed } else { End::Tested(test.name.clone()) };
+        let seconds = (now() - started).as_secs_f64();
+        Ok(Tried { mutant: mutant.name.clone(), end, seeds: 1, fail_anyway: 0, seconds })
+    }
+
+    /// Runs the mutant's killer, other seeds of the same race, and then the corpus and seeds, until a run fails that passes without
+    /// the mutant.
     fn search(
         &self,
         mutant: &Mutant,
-        program: &Program,
+        killer: Option<&String>,
         without: &Program,
-        tried: &mut Tried,
-    ) -> anyhow::Result<()> {
-        let scenario = mutant.scenario;
-        let known = Job::corpus()?.into_iter().filter(|known| known.scenario() == scenario);
-        let mut jobs = known.chain(self.seeds.iter().map(|seed| Job::Seed(seed, scenario)));
+        at_once: usize,
+    ) -> anyhow::Result<Tried> {
+        let started = now();
+        let with = Program { mutant: Some(mutant.name.clone()), ..without.clone() };
         let caught = AtomicBool::new(false);
-        let next = || (!caught.load(Ordering::Relaxed)).then(|| jobs.next()).flatten();
         let work = |job: Job| {
-            let timeout = self.children.timeout(scenario);
-            let failure = child::run_in(program, job.work(), timeout)?.failure;
-            let failed = failure.is_some();
-            let anyway = failed && child::run_in(without, job.work(), timeout)?.failure.is_some();
-            if failed && !anyway {
-                caught.store(true, Ordering::Relaxed);
-            }
+            let timeout = self.children.timeout(job.scenario());
+            let failure = child::run_in(&with, job.work(), timeout)?.failure;
+            let anyway = failure.is_some() && child::run_in(without, job.work(), timeout)?.failure.is_some();
+            caught.fetch_or(failure.is_some() && !anyway, Ordering::Relaxed);
             anyhow::Ok(Ran { run: job.name(), failure, anyway })
         };
-        pool::each(self.children.jobs(), next, work, |ran| {
-            if let End::Caught(_) = tried.end {
-                return;
+        let mut tried =
+            Tried { mutant: mutant.name.clone(), end: End::Missed, seeds: 0, fail_anyway: 0, seconds: 0.0 };
+        let mut count = |Ran { run, failure, anyway }| {
+            if anyway {
+                eprintln!("{run} fails without any mutant");
             }
             tried.seeds += 1;
-            tried.fail_anyway += u64::from(ran.anyway);
-            if let Some(failure) = ran.failure.filter(|_| !ran.anyway) {
-                tried.end = End::Caught(Catch::new(mutant, ran.run, failure));
+            tried.fail_anyway += u64::from(anyway);
+            if let (End::Missed, false, Some(failure)) = (&tried.end, anyway, failure) {
+                tried.end = End::Caught(Catch::new(mutant, run, failure));
             }
-        })
+        };
+        let killer = killer.map(|name| Job::named(name)).transpose()?;
+        let race = match killer {
+            Some(Job::Seed(seed, Scenario::Races)) => Some(seed),
+            _ => None,
+        };
+        if let Some(killer) = killer {
+            count(work(killer)?);
+        }
+        let same_race =
+            race.into_iter().flat_map(|seed| self.seeds.iter().map(move |round| same_race(seed, round)));
+        let mut known = Job::corpus()?.into_iter().filter(|known| known.scenario() == mutant.scenario);
+        // In turn: the corpus's plans are quick, but lack what the simulator has learnt since.
+        let others = self
+            .seeds
+            .iter()
+            .flat_map(|seed| known.next().into_iter().chain([Job::Seed(seed, mutant.scenario)]));
+        let mut jobs = same_race.map(|seed| Job::Seed(seed, Scenario::Races)).chain(others);
+        let next = || (!caught.load(Ordering::Relaxed)).then(|| jobs.next()).flatten();
+        pool::each(at_once, next, work, count)?;
+        Ok(Tried { seconds: (now() - started).as_secs_f64(), ..tried })
+    }
+}
+
+fn read_killers(root: &Path) -> anyhow::Result<Killers> {
+    let killers: Killers =
+        serde_json::from_slice(&fs::read(root.join(KILLERS)).context(KILLERS)?).context(KILLERS)?;
+    for (mutant, run) in &killers {
+        Job::named(run).with_context(|| format!("{KILLERS}: {mutant}: {run}"))?;
+    }
+    Ok(killers)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// If this fails, run `simulation mutants --only NAME --record`, or remove the line of a mutant that is gone.
+    #[test]
+    fn every_mutant_has_a_killer_or_names_a_test() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("it is a member");
+        let mutants = mutant::read_all(&root.join(FOLDER), &[]).expect("they are well formed");
+        let untested = mutants.into_iter().filter(|mutant| mutant.test.is_none()).map(|mutant| mutant.name);
+        let killers = read_killers(root).expect("they are well formed");
+        assert_eq!(Vec::from_iter(killers.into_keys()), Vec::from_iter(untested));
     }
 }

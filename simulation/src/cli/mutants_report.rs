@@ -2,7 +2,6 @@
 
 use std::io::{self, Write};
 
-use anyhow::ensure;
 use comfy_table::{CellAlignment, Table, presets::NOTHING};
 
 use crate::runner::{
@@ -24,7 +23,7 @@ impl Tried {
                 )
             }
             End::Missed => format!("missed: {mutant}: {seeds} runs, {seconds:.0} s"),
-            End::Broken(why) => format!("broken: {mutant}: {why}"),
+            End::Tested(test) => format!("caught: {mutant}: the unit test {test}"),
         }
     }
 
@@ -43,23 +42,26 @@ pub struct Report {
     tried: Vec<Tried>,
     /// Name and bug of each mutant that was not caught.
     missed: Vec<(String, String)>,
+    /// How many mutants were caught by another run than the recorded one.
+    outdated: usize,
     pub seconds: f64,
 }
 
 impl Report {
-    pub fn add(&mut self, mutant: &Mutant, tried: Tried) {
+    /// `killer`: the run that is on record for the mutant.
+    pub fn add(&mut self, mutant: &Mutant, tried: Tried, killer: Option<&String>) {
+        if let (End::Caught(catch), Some(killer)) = (&tried.end, killer) {
+            self.outdated += usize::from(catch.run != *killer);
+        }
         if tried.end == End::Missed {
             self.missed.push((mutant.name.clone(), mutant.bug.clone()));
         }
-        self.tried.push(tried);
+        self.tried.insert(self.tried.partition_point(|other| other.mutant < tried.mutant), tried);
     }
 
-    /// Whether all mutants were caught. Errors: a mutant could not be tried.
-    pub fn verdict(&self) -> anyhow::Result<bool> {
-        let broken = self.tried.iter().filter(|tried| matches!(tried.end, End::Broken(_)));
-        let broken: Vec<String> = broken.map(Tried::line).collect();
-        ensure!(broken.is_empty(), "not every mutant could be tried:\n{}", broken.join("\n"));
-        Ok(self.missed.is_empty())
+    /// Whether all mutants were caught, and no run failed without one.
+    pub fn is_good(&self) -> bool {
+        self.missed.is_empty() && self.tried.iter().all(|tried| tried.fail_anyway == 0)
     }
 
     pub fn print_table(&self) -> anyhow::Result<()> {
@@ -79,7 +81,7 @@ impl Report {
                     [invariant.clone(), expected.to_owned(), run.clone()]
                 }
                 End::Missed => ["-", "-", "-"].map(str::to_owned),
-                End::Broken(_) => ["(broken)", "-", "-"].map(str::to_owned),
+                End::Tested(_) => ["a unit test", "yes", "-"].map(str::to_owned),
             };
             let (runs, seconds) = (tried.seeds.to_string(), format!("{:.0}", tried.seconds));
             table.add_row([tried.mutant.clone(), by, expected, run, runs, seconds]);
@@ -97,7 +99,8 @@ impl Report {
         }
         let catches = self.tried.iter().filter_map(|tried| match &tried.end {
             End::Caught(catch) => Some(catch.expected),
-            End::Missed | End::Broken(_) => None,
+            End::Tested(_) => Some(true),
+            End::Missed => None,
         });
         let catches: Vec<bool> = catches.collect();
         let expected = catches.iter().filter(|expected| **expected).count();
@@ -110,7 +113,10 @@ impl Report {
             self.seconds,
         )?;
         if anyway > 0 {
-            writeln!(out, "{anyway} runs failed that fail without the mutant as well: they do not count")?;
+            writeln!(out, "{anyway} runs fail without any mutant, too")?;
+        }
+        if self.outdated > 0 {
+            writeln!(out, "{} recorded runs no longer catch their mutants: use --record", self.outdated)?;
         }
         for (name, bug) in &self.missed {
             writeln!(out, "not caught: {name}: {bug}")?;
@@ -126,7 +132,7 @@ mod tests {
 
     fn tried(name: &str, end: End) -> Tried {
         let mutant = name.to_owned();
-        Tried { mutant, end, seeds: 18, fail_anyway: 1, build_seconds: 20.0, seconds: 31.4 }
+        Tried { mutant, end, seeds: 18, fail_anyway: 0, seconds: 31.4 }
     }
 
     fn caught() -> End {
@@ -146,9 +152,10 @@ mod tests {
                 bug: "It is wrong.".to_owned(),
                 expected: Vec::new(),
                 scenario: Scenario::Short,
+                test: None,
                 edits: Vec::new(),
             };
-            report.add(&mutant, tried(name, end.clone()));
+            report.add(&mutant, tried(name, end.clone()), Some(&"short 3".to_owned()));
         }
         report
     }
@@ -161,12 +168,12 @@ mod tests {
     }
 
     #[test]
-    fn only_if_all_are_caught_it_is_good_and_one_that_is_broken_is_an_error() {
-        let broken = End::Broken("no such field".to_owned());
-        assert!(report(&[("a", caught())]).verdict().is_ok_and(|good| good));
-        assert!(report(&[("a", caught()), ("b", End::Missed)]).verdict().is_ok_and(|good| !good));
-        let error = report(&[("a", broken), ("b", caught())]).verdict().expect_err("one is broken");
-        assert!(error.to_string().ends_with("\nbroken: a: no such field"), "{error}");
+    fn it_is_good_if_all_are_caught_and_nothing_fails_without_them() {
+        assert!(report(&[("a", caught()), ("b", End::Tested("t".to_owned()))]).is_good());
+        assert!(!report(&[("a", caught()), ("b", End::Missed)]).is_good());
+        let mut failing = report(&[("a", caught())]);
+        failing.tried[0].fail_anyway = 1;
+        assert!(!failing.is_good());
     }
 
     #[test]
@@ -175,11 +182,11 @@ mod tests {
         let report = report(&[("long-name", caught()), ("b", End::Missed)]);
         report.write_table(&mut text).expect("memory does not fail");
         let expected = "MUTANT     CAUGHT BY  EXPECTED  IN        RUNS  SECONDS
-long-name  timeout    no        short 17    18       31
 b          -          -         -           18       31
+long-name  timeout    no        short 17    18       31
 
 1 of 2 caught, 0 by what was expected, in 60 s
-2 runs failed that fail without the mutant as well: they do not count
+1 recorded runs no longer catch their mutants: use --record
 not caught: b: It is wrong.
 ";
         assert_eq!(String::from_utf8_lossy(&text), expected);

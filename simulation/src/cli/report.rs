@@ -71,6 +71,8 @@ impl Failed {
 pub struct Report {
     pub passed: u64,
     pub failed: u64,
+    /// Of those that passed, the ones that the journal had already.
+    pub earlier: u64,
     /// Seeds that were not started before the time was over.
     pub not_started: u64,
     pub seconds: f64,
@@ -144,6 +146,9 @@ impl Report {
             self.simulated_hours,
             self.operations,
         )?;
+        if self.earlier > 0 {
+            writeln!(out, "{} of them had passed earlier, by the journal", self.earlier)?;
+        }
         if self.not_started > 0 {
             writeln!(out, "the time was over before {} seeds were started", self.not_started)?;
         }

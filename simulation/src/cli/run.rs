@@ -13,12 +13,14 @@ use super::{
 use crate::{
     plan::{Plan, Scenario},
     runner::{
-        child::{self, Ended, now},
+        child::{self, Ended, Program, now},
         coverage::{self, Coverage},
+        journal::Journal,
         pool,
         seeds::Seeds,
         shrink::{Limits, shrink},
     },
+    verdict::Outcome,
 };
 
 /// Run many seeds, each in a process of its own. Exit code 1: a seed failed, or something that must be exercised
@@ -42,6 +44,9 @@ pub struct Run {
     /// Start no seed after so many minutes.
     #[arg(long, value_name = "M", value_parser = minutes)]
     minutes: Option<Duration>,
+    /// Note each run that passes in this file, and count those that are there without running them again.
+    #[arg(long, value_name = "FILE")]
+    journal: Option<PathBuf>,
     /// Judge what was exercised if at least so many seeds ran.
     #[arg(long, value_name = "N", default_value = "100")]
     judge_coverage: u64,
@@ -84,6 +89,7 @@ impl Run {
         let mut coverage = Coverage::new(required);
         let mut report = Report::default();
         let mut simulated_ms = 0;
+        let journal = Journal::<Outcome>::open(self.journal.as_deref(), &Program::this()?)?;
         let started = now();
         let until = self.minutes.map(|minutes| started + minutes);
         let next = || {
@@ -91,7 +97,13 @@ impl Run {
             in_time.then(|| jobs.next()).flatten()
         };
         let work = |job: Job| {
+            if let Some(outcome) = journal.earlier(&job.name()).cloned() {
+                return Ok((job, Ended { outcome: Some(outcome), failure: None, took: Duration::ZERO }));
+            }
             let ended = child::run(job.work(), self.children.timeout(job.scenario()))?;
+            if let (Some(outcome), None) = (&ended.outcome, &ended.failure) {
+                journal.note(&job.name(), outcome)?;
+            }
             anyhow::Ok((job, ended))
         };
         pool::each(self.children.jobs(), next, work, |(job, ended)| {
@@ -100,6 +112,7 @@ impl Run {
                 simulated_ms += outcome.simulated_ms;
                 report.operations += outcome.operations;
             }
+            report.earlier += u64::from(journal.earlier(&job.name()).is_some());
             self.count(&mut report, &bar, job, ended);
             bar.inc(1);
         })?;
@@ -108,7 +121,7 @@ impl Run {
         report.failures.sort_by(|one, other| (&one.scenario, one.seed).cmp(&(&other.scenario, other.seed)));
         report.not_started = count - ran;
         report.seconds = (now() - started).as_secs_f64();
-        report.seeds_per_second = ran as f64 / report.seconds;
+        report.seeds_per_second = (ran - report.earlier) as f64 / report.seconds;
         report.simulated_hours = simulated_ms as f64 / 3_600_000.0;
         report.judge(&coverage, required, self.judge_coverage);
         Ok(report)

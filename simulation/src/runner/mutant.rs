@@ -30,8 +30,19 @@ pub struct Mutant {
     /// The scenario in which its seeds run.
     #[serde(deserialize_with = "scenario")]
     pub scenario: Scenario,
+    /// The test that catches it, if no run of the simulator is known to.
+    pub test: Option<UnitTest>,
     #[serde(rename = "edit")]
     pub edits: Vec<Edit>,
+}
+
+/// A test in the library of a package.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct UnitTest {
+    pub package: String,
+    /// With its modules.
+    pub name: String,
 }
 
 /// Replaces a text of the product.
@@ -86,7 +97,7 @@ fn scenario<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Scenario, D::E
 }
 
 impl Mutant {
-    fn parse(name: &str, text: &str) -> anyhow::Result<Self> {
+    pub(super) fn parse(name: &str, text: &str) -> anyhow::Result<Self> {
         let mutant: Self = toml::from_str(text)?;
         ensure!(!mutant.expected.is_empty(), "it expects no invariant to notice");
         ensure!(
@@ -139,7 +150,7 @@ fn read(folder: &Path, name: &str) -> anyhow::Result<Mutant> {
 }
 
 /// The result of trying one mutant.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Tried {
     pub mutant: String,
     pub end: End,
@@ -147,25 +158,23 @@ pub struct Tried {
     pub seeds: u64,
     /// How many of these also fail without the mutant, and so prove nothing.
     pub fail_anyway: u64,
-    pub build_seconds: f64,
-    /// Build and runs together.
     pub seconds: f64,
 }
 
 /// How trying a mutant ended.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum End {
     /// A run failed that passes without the mutant.
     Caught(Catch),
-    /// No run failed that passes without the mutant.
+    /// So did this unit test.
+    Tested(String),
+    /// Nothing failed that passes without the mutant.
     Missed,
-    /// The mutant does not compile, for this reason: it must be updated.
-    Broken(String),
 }
 
 /// The run that caught a mutant.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Catch {
     /// `short 17`, or `corpus:7` for a line of the corpus.
     pub run: String,

@@ -1,4 +1,4 @@
-//! A copy of the workspace that can be changed, built and restored without disturbing the original.
+//! A copy of the workspace that can be changed and built without disturbing the original.
 
 use std::{
     collections::BTreeMap,
@@ -11,11 +11,14 @@ use std::{
 use anyhow::{Context, bail};
 use serde::Deserialize;
 
-use crate::runner::mutant::Sources;
+use crate::runner::{
+    mutant::{Sources, UnitTest},
+    switches,
+};
 
 /// The simulator's own profile: one build runs thousands of seeds.
 const PROFILE: &str = "simulation";
-/// Lines kept of a compiler's output.
+/// Lines kept of a program's output if none reports an error.
 const LINES: usize = 12;
 
 /// The directories that cargo reports.
@@ -47,8 +50,7 @@ pub struct Scratch {
 }
 
 impl Scratch {
-    /// Copies all files that git does not ignore, in their current state. Files that are already equal are not written,
-    /// so that only what differs is rebuilt.
+    /// Reads all files that git does not ignore, in their current state. [`write`](Self::write) copies them.
     pub fn make(workspace: &Path, directory: &Path) -> anyhow::Result<Self> {
         Self::open(directory, read_files(workspace)?)
     }
@@ -63,18 +65,18 @@ impl Scratch {
             Err(TryLockError::Error(error)) => return Err(error).context("taking the lock"),
         }
         let (tree, build) = (directory.join("tree"), directory.join("build"));
-        let scratch = Self { tree, build, files, _lock: lock };
-        scratch.restore()?;
-        Ok(scratch)
+        Ok(Self { tree, build, files, _lock: lock })
     }
 
-    /// Restores all files to their state when the copy was made.
-    pub fn restore(&self) -> anyhow::Result<()> {
+    /// Makes the copy equal to the workspace, but for the changed files. Files that are already right are not written, so
+    /// that only what differs is rebuilt.
+    pub fn write(&self, changed: &BTreeMap<PathBuf, String>) -> anyhow::Result<()> {
         fs::create_dir_all(&self.tree)?;
         self.remove_strangers(Path::new(""))?;
         for (name, bytes) in &self.files {
+            let bytes = changed.get(name).map_or(bytes.as_slice(), String::as_bytes);
             let file = self.tree.join(name);
-            if fs::read(&file).is_ok_and(|found| found == *bytes) {
+            if fs::read(&file).is_ok_and(|found| found == bytes) {
                 continue;
             }
             if let Some(parent) = file.parent() {
@@ -107,25 +109,49 @@ impl Scratch {
         Sources::new(rust.map(|(name, bytes)| (name.clone(), String::from_utf8_lossy(bytes).into_owned())))
     }
 
-    /// Changes files of the copy, all others being as they were when it was made.
-    pub fn write(&self, files: &BTreeMap<PathBuf, String>) -> anyhow::Result<()> {
-        self.restore()?;
-        for (name, text) in files {
-            fs::write(self.tree.join(name), text).with_context(|| format!("writing {}", name.display()))?;
-        }
-        Ok(())
-    }
-
-    /// Builds the simulator of the copy. Returns the program, which the next build replaces.
+    /// Builds the simulator of the copy. Returns the program.
     pub fn build(&self, jobs: usize) -> anyhow::Result<PathBuf> {
-        let mut cargo = Command::new("cargo");
-        cargo.args(["build", "--quiet", "--locked", "--package", "simulation", "--bin", "simulation"]);
-        cargo.args(["--message-format", "short", "--profile", PROFILE]);
-        cargo.args(["--jobs", &jobs.to_string()]);
-        cargo.env("CARGO_TARGET_DIR", &self.build).current_dir(&self.tree);
+        let mut cargo = self.cargo("build", jobs);
+        cargo.args(["--package", "simulation", "--bin", "simulation", "--profile", PROFILE]);
         output(&mut cargo)?;
         Ok(self.build.join(PROFILE).join("simulation"))
     }
+
+    /// Runs a unit test of the copy, with a mutant or with none. Returns whether it passed.
+    pub fn test(&self, test: &UnitTest, mutant: Option<&str>, jobs: usize) -> anyhow::Result<bool> {
+        let mut cargo = self.cargo("test", jobs);
+        cargo.args(["--package", &test.package, "--lib", "--", "--exact", &test.name]);
+        cargo.envs(mutant.map(|name| (switches::VARIABLE, name)));
+        let ended = cargo.stdin(Stdio::null()).output().context("starting cargo")?;
+        has_passed(&String::from_utf8_lossy(&ended.stdout)).with_context(|| {
+            format!(
+                "there is no test {}, or it does not build: {}",
+                test.name,
+                errors(&String::from_utf8_lossy(&ended.stderr))
+            )
+        })
+    }
+
+    fn cargo(&self, command: &str, jobs: usize) -> Command {
+        let mut cargo = Command::new("cargo");
+        cargo.args([
+            command,
+            "--quiet",
+            "--locked",
+            "--message-format",
+            "short",
+            "--jobs",
+            &jobs.to_string(),
+        ]);
+        cargo.env("CARGO_TARGET_DIR", &self.build).current_dir(&self.tree);
+        cargo
+    }
+}
+
+/// The verdict in the output of one test; `None`: none has run.
+fn has_passed(said: &str) -> Option<bool> {
+    let passed = said.contains("test result: ok. 1 passed;");
+    (passed || said.contains("test result: FAILED. 0 passed; 1 failed;")).then_some(passed)
 }
 
 /// The files below a folder that git does not ignore. A link to a folder counts as a copy of it.
@@ -163,7 +189,7 @@ fn output(command: &mut Command) -> anyhow::Result<Vec<u8>> {
 fn errors(said: &str) -> String {
     let lines: Vec<&str> = said.lines().collect();
     let is_error = |line: &&str| line.starts_with("error") || line.contains(": error");
-    let errors: Vec<&str> = lines.iter().copied().filter(is_error).take(LINES).collect();
+    let errors: Vec<&str> = lines.iter().copied().filter(is_error).collect();
     match errors.is_empty() {
         true => lines[lines.len().saturating_sub(LINES)..].join("\n"),
         false => errors.join("\n"),
@@ -172,8 +198,10 @@ fn errors(said: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::time::UNIX_EPOCH;
+
     use super::*;
-    use crate::runner::mutant;
+    use crate::runner::{mutant, switches::Switches};
 
     fn files() -> BTreeMap<PathBuf, Vec<u8>> {
         [("src/a.txt", "one\ntwo\n"), ("b.txt", "b\n")]
@@ -193,7 +221,7 @@ mod tests {
         let workspace = here.parent().expect("it is a member");
         let sources = Scratch::make(workspace, directory.path()).expect("a copy").sources();
         for mutant in mutant::read_all(&here.join("mutants"), &[]).expect("they are well formed") {
-            mutant.locate(&sources).unwrap_or_else(|error| panic!("{error}"));
+            Switches::default().add(&mutant, &sources).unwrap_or_else(|error| panic!("{error:#}"));
         }
     }
 
@@ -201,14 +229,23 @@ mod tests {
     fn what_is_right_is_left_alone_and_what_does_not_belong_is_removed() {
         let directory = tempfile::tempdir().expect("a directory");
         let scratch = Scratch::open(directory.path(), files()).expect("a copy");
-        let written = |name| fs::metadata(scratch.tree.join(name)).and_then(|file| file.modified()).ok();
-        let before = written("b.txt");
+        let changed = [(PathBuf::from("b.txt"), "mutated".to_owned())].into();
+        scratch.write(&changed).expect("it is written");
+        let b = File::open(scratch.tree.join("b.txt")).expect("it is there");
+        b.set_modified(UNIX_EPOCH).expect("it is dated");
         fs::write(scratch.tree.join("src/a.txt"), "changed").expect("writing");
         fs::write(scratch.tree.join("src/c.txt"), "left behind").expect("writing");
-        scratch.restore().expect("all is put right");
-        assert_eq!(read(&scratch, "src/a.txt"), "one\ntwo\n");
-        assert_eq!(written("src/c.txt"), None);
-        assert!(before.is_some() && written("b.txt") == before);
+        scratch.write(&changed).expect("all is put right");
+        assert_eq!([read(&scratch, "src/a.txt"), read(&scratch, "b.txt")], ["one\ntwo\n", "mutated"]);
+        assert!(!scratch.tree.join("src/c.txt").exists());
+        assert_eq!(b.metadata().and_then(|it| it.modified()).ok(), Some(UNIX_EPOCH));
+    }
+
+    #[test]
+    fn a_test_that_has_not_run_has_no_verdict() {
+        assert_eq!(has_passed("test result: ok. 1 passed; 0 failed; 0 ignored"), Some(true));
+        assert_eq!(has_passed("test result: FAILED. 0 passed; 1 failed; 0 ignored"), Some(false));
+        assert_eq!(has_passed("test result: ok. 0 passed; 0 failed; 1 ignored"), None);
     }
 
     #[test]

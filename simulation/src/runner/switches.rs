@@ -1,7 +1,5 @@
 //! All mutants in one program: a function that mutants change gets all their bodies, and a variable of the environment
 //! decides which one runs. So one build serves all of them. (Untch, Offutt and Harrold 1993, "mutant schemata".)
-//!
-//! A mutant that changes anything but the bodies of functions is left out: it needs a build of its own.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,85 +7,53 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use anyhow::Context;
 use syn::{Block, ImplItemFn, ItemFn, Signature, visit::Visit};
 
-use crate::runner::mutant::{Replacement, Sources};
+use crate::runner::mutant::{Mutant, Replacement, Sources};
 
-/// The variable with the number of the mutant that is on.
+/// The variable with the name of the mutant that is on.
 pub const VARIABLE: &str = "MUTANT";
-/// The root of the package that all others import.
-const ROOT: &str = "src/core/src/lib.rs";
-/// What stands at its end in the program with all mutants.
-const SWITCH: &str = "
-extern crate self as watertable_core;
-/// Whether this mutant is on.
-pub fn mutant_is_on(number: usize) -> bool {
-    static ON: std::sync::LazyLock<Option<usize>> =
-        std::sync::LazyLock::new(|| std::env::var(\"MUTANT\").ok()?.parse().ok());
-    *ON == Some(number)
-}
-";
 
-/// The mutants of one program, by their numbers.
+/// The mutants of one program.
 #[derive(Default)]
 pub struct Switches {
     files: BTreeMap<PathBuf, Functions>,
 }
 
-/// The bodies that mutants give to the functions of a file, with their numbers: by where the real body begins and ends.
-type Functions = BTreeMap<(usize, usize), Vec<(usize, String)>>;
+/// The bodies that mutants give to the functions of a file, with their names: by where the real body begins and ends.
+type Functions = BTreeMap<(usize, usize), Vec<(String, String)>>;
 
 /// Lines of a merged file, and the mutants that may be to blame if they do not compile.
-type Blame = (Range<usize>, Vec<usize>);
+type Blame<'a> = (Range<usize>, Vec<&'a str>);
 
 impl Switches {
-    /// Adds a mutant, unless it changes more than bodies of functions.
-    pub fn add(&mut self, number: usize, replacements: &[Replacement], sources: &Sources) {
+    /// Adds a mutant. Errors: it does not fit, or changes more than the bodies of functions.
+    pub fn add(&mut self, mutant: &Mutant, sources: &Sources) -> anyhow::Result<()> {
         let mut by_body = BTreeMap::<_, Vec<_>>::new();
-        for replacement in replacements {
-            let Replacement { file, range, new } = replacement;
-            // An edit may begin in the function's head or end after its body, if it leaves those as they are.
-            let old = &sources.text(file)[range.clone()];
-            let same_start = old.bytes().zip(new.bytes()).take_while(|(old, new)| old == new).count();
-            let Some(body) = bodies(sources.text(file)).into_iter().find(|body| {
-                body.start < range.start + same_start.max(1)
-                    && range.start < body.end
-                    && range.end <= body.end
-            }) else {
-                return;
-            };
-            by_body.entry((file, (body.start, body.end))).or_default().push(replacement.clone());
+        for replacement in mutant.locate(sources)? {
+            let text = sources.text(&replacement.file);
+            let body = bodies(text).into_iter().find(|body| is_within(&replacement, body, text));
+            let body =
+                body.with_context(|| format!("{}: it changes more than a function's body", mutant.name))?;
+            by_body.entry((replacement.file.clone(), (body.start, body.end))).or_default().push(replacement);
         }
         for ((file, (start, end)), replacements) in by_body {
-            let mutated = &sources.apply(&replacements)[file];
-            let body = &mutated[start..mutated.len() - (sources.text(file).len() - end)];
-            self.files
-                .entry(file.clone())
-                .or_default()
-                .entry((start, end))
-                .or_default()
-                .push((number, body.to_owned()));
+            let mutated = &sources.apply(&replacements)[&file];
+            let body = &mutated[start..mutated.len() - (sources.text(&file).len() - end)];
+            let functions = self.files.entry(file).or_default();
+            functions.entry((start, end)).or_default().push((mutant.name.clone(), body.to_owned()));
         }
-    }
-
-    /// The mutants in the program.
-    pub fn numbers(&self) -> BTreeSet<usize> {
-        self.files.values().flat_map(BTreeMap::values).flatten().map(|(number, _)| *number).collect()
+        Ok(())
     }
 
     /// The files that differ from the product's.
     pub fn merged(&self, sources: &Sources) -> BTreeMap<PathBuf, String> {
-        let mut merged: BTreeMap<_, _> =
-            self.files.keys().map(|file| (file.clone(), self.merge(file, sources).0)).collect();
-        merged
-            .entry(ROOT.into())
-            .or_insert_with(|| sources.text(Path::new(ROOT)).to_owned())
-            .push_str(SWITCH);
-        merged
+        self.files.keys().map(|file| (file.clone(), self.merge(file, sources).0)).collect()
     }
 
-    /// Removes the mutants that a compiler's errors, `path:line:column: …`, are about. Returns whether there were any.
-    pub fn remove_broken(&mut self, errors: &str, sources: &Sources) -> bool {
+    /// The mutants that a compiler's errors, `path:line:column: …`, are about.
+    pub fn blamed(&self, errors: &str, sources: &Sources) -> BTreeSet<&str> {
         let mut broken = BTreeSet::new();
         for file in self.files.keys() {
             let at = format!("{}:", file.display());
@@ -99,38 +65,51 @@ impl Switches {
                 }
             }
         }
-        for bodies in self.files.values_mut().flat_map(BTreeMap::values_mut) {
-            bodies.retain(|(number, _)| !broken.contains(number));
-        }
-        !broken.is_empty()
+        broken
     }
 
-    fn merge(&self, file: &Path, sources: &Sources) -> (String, Vec<Blame>) {
-        let (before, mut merged, mut blames, mut written) =
-            (sources.text(file), String::new(), Vec::new(), 0);
+    fn merge(&self, file: &Path, sources: &Sources) -> (String, Vec<Blame<'_>>) {
+        let before = sources.text(file);
+        let mut merged = String::new();
+        let mut blames = Vec::new();
         // Lines are numbered from 1.
         let mut line = 1;
-        let mut write = |text: &str, blamed: Vec<usize>| {
+        let mut write = |text: &str, blamed| {
             let from = line;
             line += text.matches('\n').count();
             merged.push_str(text);
             blames.push((from..line, blamed));
         };
-        for ((start, end), mutated) in self.files[file].iter().filter(|(_, mutated)| !mutated.is_empty()) {
+        let mut written = 0;
+        for ((start, end), mutated) in &self.files[file] {
             write(&format!("{}{{\n", &before[written..*start]), Vec::new());
-            for (number, body) in mutated {
-                write(&format!("if watertable_core::mutant_is_on({number}) {body} else\n"), vec![*number]);
+            for (name, body) in mutated {
+                write(&format!("if {} {body} else\n", is_on(name)), vec![name.as_str()]);
             }
             // The branches may not agree in type. Then the error is here, and any of them may be the reason.
-            write(
-                &format!("{} }}\n", &before[*start..*end]),
-                mutated.iter().map(|(number, _)| *number).collect(),
-            );
+            let all = mutated.iter().map(|(name, _)| name.as_str()).collect();
+            write(&format!("{} }}\n", &before[*start..*end]), all);
             written = *end;
         }
         write(&before[written..], Vec::new());
         (merged, blames)
     }
+}
+
+/// An expression that says whether a mutant is on. It needs no import, and so fits in every package.
+fn is_on(name: &str) -> String {
+    format!(
+        "{{ static ON: ::std::sync::OnceLock<bool> = ::std::sync::OnceLock::new(); \
+         *ON.get_or_init(|| ::std::env::var({VARIABLE:?}).is_ok_and(|it| it == {name:?})) }}"
+    )
+}
+
+/// Whether a replacement changes only this body. It may begin before it or end after it, if it repeats what is there.
+fn is_within(Replacement { range, new, .. }: &Replacement, body: &Range<usize>, text: &str) -> bool {
+    range.start < body.end
+        && body.start < range.end
+        && (range.start > body.start || new.starts_with(&text[range.start..=body.start]))
+        && (range.end < body.end || new.ends_with(&text[body.end - 1..range.end]))
 }
 
 /// Where the bodies of all outermost functions are, with their braces. Constant ones cannot ask which mutant is on.
@@ -159,6 +138,7 @@ fn bodies(text: &str) -> Vec<Range<usize>> {
 mod tests {
     use super::*;
 
+    const FILE: &str = "src/a.rs";
     const BEFORE: &str = "use a::b;
 impl Even for u64 {
     fn is_even(&self) -> bool { self % 2 == 0 }
@@ -168,48 +148,53 @@ async fn half(of: u64) -> u64 {
 }
 ";
 
-    /// The numbers of the edits count from 0.
-    fn switches(edits: &[(&str, &str)]) -> (Switches, Sources) {
-        let sources = Sources::new([("src/a.rs".into(), BEFORE.to_owned()), (ROOT.into(), String::new())]);
+    fn sources() -> Sources {
+        Sources::new([(FILE.into(), BEFORE.to_owned())])
+    }
+
+    /// The mutants are named by their numbers, from 0.
+    fn switches(edits: &[(&str, &str)]) -> anyhow::Result<Switches> {
         let mut switches = Switches::default();
         for (number, (old, new)) in edits.iter().enumerate() {
-            let at = BEFORE.find(old).expect("it is there");
-            let replacement =
-                Replacement { file: "src/a.rs".into(), range: at..at + old.len(), new: (*new).to_owned() };
-            switches.add(number, &[replacement], &sources);
+            let text = format!(
+                "bug = ''\nexpected = ['panic']\nscenario = 'short'\nedit = [{{ old = {old:?}, new = {new:?} }}]"
+            );
+            switches.add(&Mutant::parse(&number.to_string(), &text)?, &sources())?;
         }
-        (switches, sources)
+        Ok(switches)
     }
 
     #[test]
     fn a_function_has_all_its_bodies_and_chooses_one() {
-        let (switches, sources) = switches(&[("% 2", "% 3"), ("bool { self % 2 == 0", "bool { true")]);
-        let merged = switches.merged(&sources);
-        let branches = "-> bool {
-if watertable_core::mutant_is_on(0) { self % 3 == 0 } else
-if watertable_core::mutant_is_on(1) { true } else
-{ self % 2 == 0 } }
-";
-        assert_eq!(merged[Path::new("src/a.rs")], BEFORE.replace("-> bool { self % 2 == 0 }", branches));
-        assert!(merged[Path::new(ROOT)].contains(&format!("\"{VARIABLE}\"")));
-    }
-
-    #[test]
-    fn what_is_outside_of_bodies_needs_a_build_of_its_own() {
-        let (switches, _) =
-            switches(&[("use a::b;", ""), ("u64) -> u64 {", "u32) -> u64 {"), ("of / 2", "of")]);
-        assert_eq!(switches.numbers(), [2].into());
-    }
-
-    #[test]
-    fn only_the_mutants_that_do_not_compile_are_removed() {
-        let (mut switches, sources) = switches(&[("% 2", "% None"), ("== 0", "== 1"), ("of / 2", "of / 3")]);
-        assert!(!switches.remove_broken("src/b.rs:4:20: error[E0308]: mismatched types", &sources));
-        assert!(
-            switches.remove_broken("cargo: 101: src/a.rs:4:20: error[E0308]: mismatched types", &sources)
+        let edits = [("% 2", "% 3"), ("bool { self % 2 == 0", "bool { true"), ("0 }\n}", "1 }\n}")];
+        let merged = switches(&edits).expect("they fit").merged(&sources());
+        let [third, always, odd] = ["0", "1", "2"].map(is_on);
+        let branches = format!(
+            "-> bool {{
+if {third} {{ self % 3 == 0 }} else
+if {always} {{ true }} else
+if {odd} {{ self % 2 == 1 }} else
+{{ self % 2 == 0 }} }}
+"
         );
-        assert_eq!(switches.numbers(), [1, 2].into());
-        assert!(switches.remove_broken("src/a.rs:5:1: error: the branches differ", &sources));
-        assert_eq!(switches.numbers(), [2].into());
+        assert_eq!(merged[Path::new(FILE)], BEFORE.replace("-> bool { self % 2 == 0 }", &branches));
+    }
+
+    #[test]
+    fn what_is_outside_of_bodies_is_refused() {
+        for edit in [("use a::b;", ""), ("u64) -> u64 {", "u32) -> u64 {"), ("0 } } async", "0 } }")] {
+            let error = switches(&[edit]).err().expect("it is refused").to_string();
+            assert_eq!(error, "0: it changes more than a function's body");
+        }
+    }
+
+    #[test]
+    fn errors_of_the_compiler_are_traced_to_their_mutants() {
+        let switches =
+            switches(&[("% 2", "% None"), ("== 0", "== 1"), ("of / 2", "of / 3")]).expect("they fit");
+        let blamed = |errors| Vec::from_iter(switches.blamed(errors, &sources()));
+        assert_eq!(blamed("src/b.rs:4:20: error[E0308]: mismatched types"), [""; 0]);
+        assert_eq!(blamed("cargo: 101: src/a.rs:4:20: error[E0308]: mismatched types"), ["0"]);
+        assert_eq!(blamed("src/a.rs:6:1: error: the branches differ"), ["0", "1"]);
     }
 }
