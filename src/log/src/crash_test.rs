@@ -420,13 +420,13 @@ fn the_workload_rolls_compacts_and_recycles_in_both_lanes() {
     assert!(2 * stats.frames > 3 * stats.batches, "batches hold several frames: {stats:?}");
 }
 
-/// The same with more seeds, which takes hours: `cargo test --release -- --ignored more_seeds`.
+/// `.ci/long crashes` runs this with fresh seeds.
 #[test]
-#[ignore = "takes long"]
-fn more_seeds() {
-    (3..60).for_each(|seed| {
-        crash_everywhere(seed, if seed % 2 == 0 { Workload::new } else { Workload::encrypted })
-    });
+#[ignore = "needs CRASH_SEED"]
+#[expect(clippy::disallowed_methods, reason = "a test has no flags")]
+fn nor_with_a_given_seed() {
+    let seed: u64 = std::env::var("CRASH_SEED").expect("CRASH_SEED is set").parse().expect("it is a number");
+    crash_everywhere(seed, if seed.is_multiple_of(2) { Workload::new } else { Workload::encrypted });
 }
 
 /// Many crashes in a row on one disk, each tearing what was written since the last one.
