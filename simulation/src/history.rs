@@ -293,6 +293,8 @@ pub struct Receiver {
     pub receipts: Vec<Receipt>,
     /// Whether it is a function. Only a consumer's batches tell of gaps.
     pub is_function: bool,
+    /// The records that its trigger gave up as too old, and when that was told.
+    pub expired: Vec<(Micros, Received)>,
     /// When batches came that told of a gap.
     pub gaps: Vec<Micros>,
     /// What the cluster said about its progress.

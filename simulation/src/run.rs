@@ -122,7 +122,7 @@ impl Run {
             plan: plan.clone(),
             world,
             shared,
-            observer: Observer::new(clocks_set(plan), plan.shortest_changed_retention_ms()),
+            observer: Observer::new(clocks_set(plan), plan.changing_retentions_ms()),
             oracle,
             marks: Marks::default(),
             observed: Duration::ZERO,

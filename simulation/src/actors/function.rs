@@ -268,11 +268,15 @@ async fn given_up(State(function): State<Arc<Function>>, body: Bytes) -> StatusC
     if let Reply::Status(status) = function.decide(records.len()) {
         return status;
     }
-    let expires = function.shared.plan().tables[function.table].retention_ms > 0;
+    let is_too_old = document["requestContext"]["condition"] == "RecordAgeExceeded";
     assert!(
-        function.plan.retries.is_some() || expires,
+        function.plan.retries.is_some() || is_too_old,
         "a trigger that tries without end gives up only what has expired: {document}"
     );
+    if is_too_old {
+        let expired = records.iter().map(|record| (at, record.clone()));
+        function.shared.history(|history| history.receivers[function.receiver].expired.extend(expired));
+    }
     let count = records.len();
     function.note(at, records, count, None);
     StatusCode::OK

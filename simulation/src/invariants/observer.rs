@@ -23,9 +23,9 @@ pub struct Observer {
 }
 
 impl Observer {
-    /// For a run in which faults set clocks by this much in total, and a retention that changes is at least `changed_ms`.
-    pub fn new(clocks_set: Duration, changed_ms: Option<u64>) -> Self {
-        Self { raft: raft::Invariants::new(clocks_set, changed_ms), last: Look::new(), is_led: false }
+    /// For a run in which faults set clocks by this much in total, and a table has these retentions one after the other.
+    pub fn new(clocks_set: Duration, changing_ms: Vec<u64>) -> Self {
+        Self { raft: raft::Invariants::new(clocks_set, changing_ms), last: Look::new(), is_led: false }
     }
 
     /// What the last look showed.

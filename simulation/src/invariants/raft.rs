@@ -94,8 +94,8 @@ pub type Committed = BTreeMap<GroupId, BTreeMap<u64, Hashed>>;
 
 impl Invariants {
     /// For a run in which faults set clocks by this much in total.
-    pub fn new(clocks_set: Duration, changed_ms: Option<u64>) -> Self {
-        Self { horizon: horizon::Horizons::new(clocks_set, changed_ms), ..Self::default() }
+    pub fn new(clocks_set: Duration, changing_ms: Vec<u64>) -> Self {
+        Self { horizon: horizon::Horizons::new(clocks_set, changing_ms), ..Self::default() }
     }
 
     /// Checks all invariants on one look.

@@ -6,7 +6,8 @@
 //! go early only by as much as clocks were *set* in the run. Drift is no excuse, since nodes measure their clock
 //! offsets all the time.
 //!
-//! A new retention holds from the moment at which its change is acknowledged.
+//! A new retention holds from the moment at which its change is acknowledged. Triggers go by it, too, when they give up
+//! records as too old.
 //!
 //! Records stay longer only while trimming is held up. That is judged only after a long time without faults.
 //!
@@ -19,7 +20,7 @@ use watertable_client::SequenceNumber;
 use super::judge;
 use crate::{
     history::{
-        EPOCH_MS, Found, Glance, History, Lifetime, Micros, NEVER, Period, Place, TableStory, show,
+        EPOCH_MS, Found, Glance, History, Lifetime, Micros, NEVER, Period, Place, Receiver, TableStory, show,
         written_by,
     },
     verdict::{Marks, Violation},
@@ -62,6 +63,10 @@ pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
                     let judged_too = lived(history, known, table, &longest);
                     *judged += judged_too.map_err(|why| format!("record {number} of shard {shard} {why}"))?;
                 }
+            }
+            for receiver in history.receivers.iter().filter(|receiver| receiver.table == number) {
+                *judged +=
+                    expired(history, receiver, table).map_err(|why| format!("{}: {why}", receiver.name))?;
             }
             for glance in history.glances.iter().filter(|glance| is_mine(&glance.arn)) {
                 let nothing = Records::new();
@@ -156,6 +161,28 @@ fn lived(history: &History, known: &Known, table: &TableStory, longest: &[Period
     Ok(u64::from(trimmed != NEVER))
 }
 
+/// Checks that the records were old which a trigger gave up for their age. Returns their number.
+fn expired(history: &History, receiver: &Receiver, table: &TableStory) -> Result<u64, String> {
+    let expired: BTreeMap<_, _> =
+        receiver.expired.iter().rev().map(|(at, it)| ((it.arn.as_str(), &it.number), *at)).collect();
+    for stream in &table.streams {
+        for record in stream.shards.iter().flat_map(|shard| &shard.records) {
+            let Some(at) = expired.get(&(stream.arn.as_str(), &record.sequence_number)) else { continue };
+            // It compares the record's time with its own node's clock.
+            let created = record.created_ms.saturating_sub(EPOCH_MS) * 1_000;
+            let earliest = table.kept_until(created, 2 * history.clocks_set + history.clocks_ran + CLOCKS);
+            if *at < earliest {
+                let (at, earliest) = (show::time(*at), show::time(earliest));
+                return Err(format!(
+                    "{} was given up at {at}, but is kept until {earliest}",
+                    show::record(record)
+                ));
+            }
+        }
+    }
+    Ok(expired.len() as u64)
+}
+
 /// Checks that records missing from a glance were old enough to be trimmed, and that none was skipped silently. Returns
 /// the number of facts judged.
 fn early(history: &History, glance: &Glance, records: &Records, table: &TableStory) -> Result<u64, String> {
@@ -224,7 +251,7 @@ fn late(history: &History, glance: &Glance, records: &Records, longest: &[Period
 mod tests {
     use super::*;
     use crate::{
-        history::{Began, Receiver, RetentionChange},
+        history::{Began, Received, RetentionChange},
         invariants::sample,
     };
 
@@ -342,6 +369,19 @@ mod tests {
         assert_eq!(raised((500, NEVER)), [true, true, true]);
         assert_eq!(raised((2_000, 2_001)), [true, false, false]);
         assert_eq!([499, 510, 700].map(|at| holds(at, (500, 501), 100)), [false, true, false]);
+    }
+
+    #[test]
+    fn a_trigger_gives_up_only_old_records_for_their_age() {
+        let holds = |second: Micros| {
+            let mut history = history(Vec::new());
+            let record = Received { arn: "a0".to_owned(), key: sample::KEY, number: number(1) };
+            history
+                .receivers
+                .push(Receiver { expired: vec![(second * SECOND, record)], ..Receiver::default() });
+            check(&history, &mut Marks::default()).is_ok()
+        };
+        assert_eq!([900, 1_005].map(holds), [false, true]);
     }
 
     #[test]

@@ -5,8 +5,8 @@
 //! that they still do.
 
 use super::{
-    Actor, Attribute, Fault, FaultKind, Habit, Held, IndexPlan, LARGE_BYTES, Plan, Role, Scenario, TablePlan,
-    View, indexes::BATCHES, transactions::OPENING_MS,
+    Actor, Attribute, Fault, FaultKind, FunctionPlan, Habit, Habits, Held, IndexPlan, LARGE_BYTES, Plan,
+    Role, Scenario, TablePlan, View, indexes::BATCHES, transactions::OPENING_MS,
 };
 use crate::entropy::Random;
 
@@ -42,6 +42,7 @@ const RACES: &[fn(Race) -> Race] = &[
     latest_at_followers,
     splits_ahead_of_expiry,
     deaf_coordinators,
+    retentions_behind_catalogs,
 ];
 
 /// The seed that aims at the same window as `seed`, for the `round`th time.
@@ -404,4 +405,26 @@ fn deaf_coordinators(mut race: Race) -> Race {
         race.plan.faults.push(Fault { at_ms: 2_520, for_ms: 20, kind: splits(&mut race.random) });
     }
     race.with(3, &Role::Bank { partitions: 1, pace_ms: 2, unnamed_percent: 100 })
+}
+
+/// A retention is raised while a partition's leader may not hear from the catalog's, and a slow trigger is behind.
+fn retentions_behind_catalogs(mut race: Race) -> Race {
+    race.plan.faults_ms = 9_000;
+    let table = &mut race.plan.tables[0];
+    (table.partitions, table.ids, table.retention_ms) = (3, 8, 1_000);
+    let kind = hold(&mut race.random);
+    race.plan.faults.push(Fault { at_ms: 500, for_ms: 8_500, kind });
+    let function = FunctionPlan {
+        batch_size: 1,
+        parallel: 1,
+        window_ms: 0,
+        retries: None,
+        bisects: false,
+        habits: Habits::Fails,
+        timeout_ms: 500,
+        concurrency: None,
+        absence_ms: 0,
+    };
+    let retainer = Role::Retainer { after_ms: 700, retention_ms: 600_000 };
+    race.with(3, &writer(300, 0)).with(1, &Role::Function(function)).with(1, &retainer)
 }

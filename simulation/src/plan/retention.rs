@@ -61,9 +61,10 @@ impl Plan {
         if old_ms == 0 || random.percent(40) {
             return self;
         }
-        // Beyond the time that nodes keep records, a longer retention holds only for later records.
+        // When it first exceeds the time that nodes keep records, a retention holds only for later records.
+        let is_long = |local_ms| old_ms > local_ms && self.tables[table].indexes.is_empty();
         let may_raise = self.scenario == Scenario::Trimming
-            && self.archive.is_none_or(|it| it.local_retention_ms.is_none());
+            && self.archive.and_then(|it| it.local_retention_ms).is_none_or(is_long);
         let retention_ms =
             if may_raise && random.percent(70) { old_ms + 6_000 } else { (old_ms / 4).max(1_000) };
         let cuts = self.faults.iter().filter(|fault| fault.kind.is_of_network());
@@ -78,15 +79,13 @@ impl Plan {
         self
     }
 
-    /// The shortest retention, before or after, of a table whose retention is changed, ms.
-    pub fn shortest_changed_retention_ms(&self) -> Option<u64> {
-        let shortest = |actor: &Actor| match actor.role {
-            Role::Retainer { retention_ms, .. } => {
-                Some(retention_ms.min(self.tables[actor.table].retention_ms))
-            }
-            _ => None,
+    /// The old and the new retention of the table whose retention is changed, ms.
+    pub fn changing_retentions_ms(&self) -> Vec<u64> {
+        let both = |actor: &Actor| match actor.role {
+            Role::Retainer { retention_ms, .. } => vec![self.tables[actor.table].retention_ms, retention_ms],
+            _ => Vec::new(),
         };
-        self.actors.iter().filter_map(shortest).min()
+        self.actors.iter().flat_map(both).collect()
     }
 }
 

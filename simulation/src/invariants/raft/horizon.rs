@@ -22,9 +22,9 @@ const CLOCKS: Duration = Duration::from_secs(2);
 pub struct Horizons {
     /// How much too early a record may go: the trimmer may learn late that a clock was set.
     excused: Duration,
-    /// The shorter retention of a change, ms. A member may see a trim before the change, or after it; `retention` judges
-    /// such a table exactly.
-    changed_ms: Option<u64>,
+    /// The retentions of a table that changes its own, ms. The shorter counts, because a member may see a trim before the
+    /// change, or after it; `retention` judges such a table exactly.
+    changing_ms: Vec<u64>,
     /// When each member's log was last looked at.
     looked: BTreeMap<(usize, GroupId), Duration>,
     /// The highest index found in any log of a group.
@@ -42,8 +42,8 @@ struct Known {
 
 impl Horizons {
     /// `clocks_set`: the sum of all changes to clocks in the run.
-    pub fn new(clocks_set: Duration, changed_ms: Option<u64>) -> Self {
-        Self { excused: 2 * clocks_set + CLOCKS, changed_ms, ..Self::default() }
+    pub fn new(clocks_set: Duration, changing_ms: Vec<u64>) -> Self {
+        Self { excused: 2 * clocks_set + CLOCKS, changing_ms, ..Self::default() }
     }
 
     /// Judges a look.
@@ -70,7 +70,9 @@ impl Horizons {
             let shards = known.shards.iter().chain(&published.shards);
             let Some((newest, made)) = shards.filter_map(newest).max() else { continue };
             marks.hit("invariant: horizon");
-            let kept = Duration::from_millis(member.retention_ms.min(self.changed_ms.unwrap_or(u64::MAX)));
+            let shorter_ms =
+                self.changing_ms.iter().min().filter(|_| self.changing_ms.contains(&member.retention_ms));
+            let kept = Duration::from_millis(*shorter_ms.unwrap_or(&member.retention_ms));
             if now - *made + self.excused < kept {
                 let what = format!(
                     "group {} gave up entry {newest} on {} after {:?}: its table keeps records for {kept:?}",

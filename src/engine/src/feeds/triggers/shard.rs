@@ -460,7 +460,11 @@ impl Delivery {
     fn discard(&mut self, lane: usize, batch: Batch, condition: DiscardReason, failure: Option<CallFailure>) {
         let (feeds, caller) = (self.feeds.clone(), self.caller.clone());
         let request_id = random_id(&feeds.node).to_string();
+        let revision = self.revision;
         let discard = async move {
+            if condition == DiscardReason::RecordAgeExceeded && !batch.records.is_empty() {
+                confirm_revision(&feeds.node, caller.id, revision).await;
+            }
             let mut pause = Duration::ZERO;
             while !batch.records.is_empty() {
                 let given_up = DiscardReport {
@@ -587,6 +591,18 @@ async fn claim(node: &Node, id: TriggerId, shard: ShardKey) -> Result<Claim, Err
     match node.command(command).await? {
         Outcome::Claimed(claim) => Ok(*claim),
         _ => Err(Error::internal("could not claim a shard", &"unexpected outcome")),
+    }
+}
+
+/// Returns once the catalog's leader has confirmed a trigger's revision: the retention or the maximum age of records may have
+/// been raised while this node did not hear from it. Then this never returns, and the delivery starts again.
+async fn confirm_revision(node: &Node, id: TriggerId, revision: u64) {
+    while let Err(error) = node.catch_up().await {
+        tracing::warn!(%error, trigger = %id, "old records are not given up until the catalog responds");
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+    if node.catalog().triggers.get(&id).is_none_or(|trigger| trigger.revision != revision) {
+        std::future::pending().await
     }
 }
 

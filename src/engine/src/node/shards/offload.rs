@@ -213,21 +213,30 @@ pub(crate) async fn run(node: Node) {
     loop {
         tokio::time::sleep(TICK).await;
         checks.retain(|group| node.running_replica(*group).is_some());
+        let mut due = Vec::new();
         for replica in node.replicas_where(|it| it.is_serving() && it.state.borrow().offloaded.is_some()) {
             let Some((cutoff_ms, retention_ms)) = full_cutoff_ms(&node, &replica) else { continue };
-            if waits_for_parent(&node, &replica) || !checks.begin(replica.group.id(), retention_ms) {
-                continue;
+            if !waits_for_parent(&node, &replica) && checks.begin(replica.group.id(), retention_ms) {
+                due.push((replica, cutoff_ms, retention_ms));
             }
-            if let Ok(Err(error)) =
-                timeout(TRIM_TIMEOUT, trim(&node, &replica, cutoff_ms, retention_ms)).await
-            {
+        }
+        let check = CatalogCheck::default();
+        for (replica, cutoff_ms, retention_ms) in due {
+            let trimmed = trim(&node, &replica, cutoff_ms, retention_ms, &check);
+            if let Ok(Err(error)) = timeout(TRIM_TIMEOUT, trimmed).await {
                 tracing::debug!(group = replica.group.id().0, %error, "could not move the trim horizon");
             }
         }
     }
 }
 
-async fn trim(node: &Node, replica: &Replica, cutoff_ms: u64, retention_ms: u64) -> Result<(), Error> {
+async fn trim(
+    node: &Node,
+    replica: &Replica,
+    cutoff_ms: u64,
+    retention_ms: u64,
+    check: &CatalogCheck,
+) -> Result<(), Error> {
     let (group, state) = (replica.group.id(), replica.state.borrow().clone());
     let first = state.trimmed.map_or(0, |trimmed| trimmed + 1);
     let Some(part) = Offloaded::at(node, group, &state, first) else { return Ok(()) };
@@ -249,7 +258,7 @@ async fn trim(node: &Node, replica: &Replica, cutoff_ms: u64, retention_ms: u64)
         chunks.chain(ends).chain(given_up).chain(last_old).max().map(|last| last.min(part.offload.index))
     };
     let Some(index) = last.filter(|last| *last >= first) else { return Ok(()) };
-    if !CatalogCheck::default().is_current(node).await || full_retention_ms(node, replica) > retention_ms {
+    if !check.is_current(node).await || full_retention_ms(node, replica) > retention_ms {
         return Ok(());
     }
     let changes_end = part.changes_end(first, index).await.ok().and_then(|end| end.or(state.trimmed_end));

@@ -151,7 +151,13 @@ pub(super) struct CatalogCheck(OnceCell<bool>);
 impl CatalogCheck {
     /// Whether the copy has all that was acknowledged before the first call.
     pub(super) async fn is_current(&self, node: &Node) -> bool {
-        let catch_up = async || matches!(timeout(CATALOG_TIMEOUT, node.catch_up()).await, Ok(Ok(())));
+        let catch_up = async || {
+            let is_current = matches!(timeout(CATALOG_TIMEOUT, node.catch_up()).await, Ok(Ok(())));
+            if !is_current {
+                tracing::warn!("streams are not trimmed until the catalog's leader responds");
+            }
+            is_current
+        };
         *self.0.get_or_init(catch_up).await
     }
 }
@@ -234,7 +240,7 @@ pub(super) fn full_cutoff_ms(node: &Node, replica: &Replica) -> Option<(u64, u64
 }
 
 /// How long the entries of this replica's log can be read, milliseconds.
-pub(super) fn full_retention_ms(node: &Node, replica: &Replica) -> u64 {
+pub(crate) fn full_retention_ms(node: &Node, replica: &Replica) -> u64 {
     if replica.state.borrow().shards.is_empty() {
         return NO_STREAM_RETENTION_MS;
     }
