@@ -1,6 +1,7 @@
 //! Changes how long the records of a table are kept.
 
 use futures::future::join_all;
+use tokio::time::timeout;
 use watertable_core::{
     catalog::{Command, Streams, Table},
     model::{format, limits::ARCHIVE_RETENTION_MS},
@@ -39,7 +40,8 @@ pub(super) fn is_long(caller: &Guarded, retention_ms: u64) -> Result<bool, Error
     Ok(retention_ms > caller.node().local_retention_ms())
 }
 
-/// Sets the retention of a table, unless this `is_dry_run`. To shorten it is to discard records, and needs that right.
+/// Sets the retention of a table, unless this `is_dry_run`. To shorten it is to discard records, and needs that right. Errors:
+/// `Unknown` if it is set, but not known to hold in all partitions yet.
 pub async fn update(
     caller: &Guarded,
     name: &str,
@@ -86,6 +88,11 @@ pub async fn update(
             now_ms: caller.now_ms(),
         })
         .await?;
+    // A partition archives only the records that follow this change in its own log.
+    if needs_archive {
+        let logged = timeout(tables::CHANGE_TIMEOUT, caller.node().mark_table(table.id, false)).await;
+        logged.ok().and_then(Result::ok).ok_or(Error::Unknown)?;
+    }
     Ok((tables::look_up(caller, &name).await?, change))
 }
 
