@@ -36,6 +36,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 pub(super) async fn run(node: Node, timing: Timing) {
     let (mut catalog, mut synced) = (node.shared.catalog.clone(), node.shared.catalog_synced.subscribe());
     let mut idle_checks = tokio::time::interval(rest::check_interval(timing.heartbeat));
+    let mut searches = FuturesUnordered::new();
     let mut reconciler = Reconciler {
         node: node.clone(),
         timing,
@@ -64,8 +65,11 @@ pub(super) async fn run(node: Node, timing: Timing) {
             groups = node.shared.resting.resumed() => pending.extend(groups),
             _ = idle_checks.tick() => {
                 pending.extend(node.shared.resting.groups());
-                rest::stop_unused(&node, &reconciler.catalog).await;
+                if searches.is_empty() {
+                    searches.push(rest::find_unused(&node));
+                }
             }
+            Some(unused) = searches.next() => rest::stop_unused(&node, &reconciler.catalog, unused).await,
             () = tokio::time::sleep(RETRY_DELAY), if !pending.is_empty() => {}
             group = next_seal(&node, awaited_seals) => drop(pending.insert(group)),
             Some(groups) = jobs.next() => {

@@ -122,17 +122,45 @@ impl RestingReplicas {
     }
 }
 
-/// How often [`stop_unused`] is called.
+/// How often [`find_unused`] is called.
 pub(crate) fn check_interval(heartbeat: Duration) -> Duration {
     heartbeat * CHECK_HEARTBEATS
 }
 
-/// Stops the replicas of split partitions and deleted tables that nothing has used since the last call.
-pub(crate) async fn stop_unused(node: &Node, catalog: &Catalog) {
+/// A replica that may rest, and until when.
+pub(crate) struct Unused {
+    replica: Arc<Replica>,
+    due_ms: u64,
+    /// The last entry applied, and the retention, that this time follows from.
+    basis: (u64, u64),
+}
+
+fn basis(node: &Node, replica: &Replica) -> (u64, u64) {
+    (replica.applied_index(), trimmer::full_retention_ms(node, replica))
+}
+
+/// Finds the replicas of split partitions and deleted tables that nothing has used since the last call. This may wait for
+/// the archive.
+pub(crate) async fn find_unused(node: &Node) -> Vec<Unused> {
+    let catalog = node.catalog();
     let unused =
         node.replicas().into_iter().filter(|replica| !replica.is_used.swap(false, Ordering::Relaxed));
-    let idle = unused.filter(|replica| may_rest(node, catalog, replica));
-    join_all(idle.map(|replica| stop_replica(node, catalog, replica))).await;
+    let found = unused.filter(|replica| may_rest(node, &catalog, replica)).map(|replica| async move {
+        let basis = basis(node, &replica);
+        Some(Unused { due_ms: trimmer::due_ms(node, &replica).await?, basis, replica })
+    });
+    join_all(found).await.into_iter().flatten().collect()
+}
+
+/// Stops them, unless something has changed since they were found.
+pub(crate) async fn stop_unused(node: &Node, catalog: &Catalog, found: Vec<Unused>) {
+    let unchanged = found.into_iter().filter(|Unused { replica, basis: then, .. }| {
+        node.running_replica(replica.group.id()).is_some_and(|running| Arc::ptr_eq(&running, replica))
+            && !replica.is_used.load(Ordering::Relaxed)
+            && basis(node, replica) == *then
+            && may_rest(node, catalog, replica)
+    });
+    join_all(unchanged.map(|unused| stop_replica(node, catalog, unused))).await;
 }
 
 fn may_rest(node: &Node, catalog: &Catalog, replica: &Replica) -> bool {
@@ -172,19 +200,11 @@ fn has_discarded_stream(catalog: &Catalog, table: TableId) -> bool {
     catalog.tables.get(&table).is_some_and(|table| table.streams.iter().any(Stream::is_discarded))
 }
 
-async fn stop_replica(node: &Node, catalog: &Catalog, replica: Arc<Replica>) {
+async fn stop_replica(node: &Node, catalog: &Catalog, Unused { replica, due_ms, .. }: Unused) {
     let group = replica.group.id();
-    let (Some(partition), Some(due_ms)) =
-        (catalog.partitions.get(&group), trimmer::due_ms(node, &replica).await)
-    else {
-        return;
-    };
+    let Some(partition) = catalog.partitions.get(&group) else { return };
     if due_ms <= node.now_ms() {
         return; // the trimmer has work here
-    }
-    // Finding that time may have taken a request to the archive.
-    if replica.is_used.load(Ordering::Relaxed) {
-        return;
     }
     let mut last_state = MemberState { is_resting: true, ..node.inspect_replica(catalog, &replica) };
     (last_state.status.voters, last_state.status.majorities, last_state.status.matched) = Default::default(); // half of its memory
