@@ -14,7 +14,7 @@ use super::{Children, Job, Output, mutants_report::Report, progress};
 use crate::{
     plan::{Scenario, same_race},
     runner::{
-        child::{self, Failure, Program, now},
+        child::{self, Ended, Failure, Program, now},
         journal::Journal,
         mutant::{self, Catch, End, Mutant, Tried, UnitTest},
         pool,
@@ -152,7 +152,7 @@ impl Mutants {
             let blamed = Vec::from_iter(switches.blamed(&error.to_string(), &sources));
             error.context(format!("the build failed, in these mutants: [{}]", blamed.join(", ")))
         })?;
-        Ok(Program { path, mutant: None })
+        Ok(Program { path, mutant: String::new() })
     }
 
     fn try_one(
@@ -162,15 +162,16 @@ impl Mutants {
         tools: &Tools,
         at_once: usize,
     ) -> anyhow::Result<Tried> {
+        // Unit tests are no part of the program, so its journal says nothing of them.
+        if let Some(test) = &mutant.test {
+            return self.test(&tools.scratch, mutant, test);
+        }
         // A miss counts only for the seeds that were searched.
         let key = format!("{} {}", mutant.name, self.seeds);
         if let Some(tried) = tools.journal.earlier(&key) {
             return Ok(tried.clone());
         }
-        let tried = match &mutant.test {
-            Some(test) => self.test(&tools.scratch, mutant, test)?,
-            None => self.search(mutant, killers.get(&mutant.name), &tools.without, at_once)?,
-        };
+        let tried = self.search(mutant, killers.get(&mutant.name), &tools.without, at_once)?;
         tools.journal.note(&key, &tried)?;
         Ok(tried)
     }
@@ -178,8 +179,8 @@ impl Mutants {
     fn test(&self, scratch: &Scratch, mutant: &Mutant, test: &UnitTest) -> anyhow::Result<Tried> {
         let started = now();
         let passes = |mutant| scratch.test(test, mutant, self.children.jobs());
-        ensure!(passes(None)?, "{} fails without any mutant", test.name);
-        let end = if passes(Some(&mutant.name))? { End::Missed } else { End::Tested(test.name.clone()) };
+        ensure!(passes("")?, "{} fails without any mutant", test.name);
+        let end = if passes(&mutant.name)? { End::Missed } else { End::Tested(test.name.clone()) };
         let seconds = (now() - started).as_secs_f64();
         Ok(Tried { mutant: mutant.name.clone(), end, seeds: 1, fail_anyway: 0, seconds })
     }
@@ -194,11 +195,19 @@ impl Mutants {
         at_once: usize,
     ) -> anyhow::Result<Tried> {
         let started = now();
-        let with = Program { mutant: Some(mutant.name.clone()), ..without.clone() };
+        let with = Program { mutant: mutant.name.clone(), ..without.clone() };
         let caught = AtomicBool::new(false);
         let work = |job: Job| {
             let timeout = self.children.timeout(job.scenario());
-            let failure = child::run_in(&with, job.work(), timeout)?.failure;
+            let Ended { outcome, mut failure, .. } = child::run_in(&with, job.work(), timeout)?;
+            // Without a verdict, the machine may have been too slow, or have killed the process.
+            if outcome.is_none() {
+                let first = failure.filter(|it| it.violation.invariant != "timeout");
+                let again = first.as_ref().map(|_| child::run_in(&with, job.work(), timeout)).transpose()?;
+                failure = again
+                    .and_then(|again| again.failure)
+                    .filter(|it| first.is_some_and(|first| first.is_like(it)));
+            }
             let anyway = failure.is_some() && child::run_in(without, job.work(), timeout)?.failure.is_some();
             caught.fetch_or(failure.is_some() && !anyway, Ordering::Relaxed);
             anyhow::Ok(Ran { run: job.name(), failure, anyway })

@@ -77,8 +77,8 @@ pub fn now() -> Instant {
 #[derive(Clone, Debug)]
 pub struct Program {
     pub path: PathBuf,
-    /// The mutant that is on, if it contains mutants.
-    pub mutant: Option<String>,
+    /// The mutant that is on, if it contains mutants; empty: none is.
+    pub mutant: String,
 }
 
 /// Runs it in a child process without a trace.
@@ -126,7 +126,7 @@ impl Running {
 
     fn start_in(program: &Program, work: Work<'_>, trace: bool, timeout: Duration) -> anyhow::Result<Self> {
         let mut command = Command::new(&program.path);
-        command.envs(program.mutant.as_ref().map(|name| (switches::VARIABLE, name)));
+        command.env(switches::VARIABLE, &program.mutant);
         command.args(["one", "--tethered"]).args(trace.then_some("--trace"));
         match work {
             Work::Seed(seed, scenario) => {
@@ -228,10 +228,11 @@ fn judge(status: ExitStatus, last_line: &[u8], stderr: &Tail) -> Result<Outcome,
 
 impl Program {
     /// The program as it was when this process started, even if it was rebuilt since: all children must run the same build.
+    #[expect(clippy::disallowed_methods, reason = "that is how a mutant is switched on")]
     pub fn this() -> io::Result<Self> {
         let running = Path::new("/proc/self/exe");
         let path = if running.exists() { running.to_owned() } else { std::env::current_exe()? };
-        Ok(Self { path, mutant: None })
+        Ok(Self { path, mutant: std::env::var(switches::VARIABLE).unwrap_or_default() })
     }
 }
 

@@ -1,6 +1,6 @@
 //! The results of a long command in a file, so that it can be stopped, and goes on where it was.
 //!
-//! Each line names the build of the simulator that it came from. Another build's results prove nothing about this one.
+//! Each line names the build of the simulator that it came from, with the mutant that was on. Another build's results prove nothing about this one.
 
 use std::{
     collections::BTreeMap,
@@ -11,7 +11,7 @@ use std::{
 
 use anyhow::Context;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::runner::child::Program;
 
@@ -34,7 +34,8 @@ impl<T: Serialize + DeserializeOwned> Journal<T> {
     /// Opens or creates the journal of a program's runs. Without a path, it keeps nothing.
     pub fn open(path: Option<&Path>, program: &Program) -> anyhow::Result<Self> {
         let Some(path) = path else { return Ok(Self { file: None, build: 0, earlier: BTreeMap::new() }) };
-        let build = xxh3_64(&fs::read(&program.path).context("reading the simulator")?);
+        let code = fs::read(&program.path).context("reading the simulator")?;
+        let build = xxh3_64_with_seed(program.mutant.as_bytes(), xxh3_64(&code));
         Self::of_build(path, build).with_context(|| path.display().to_string())
     }
 

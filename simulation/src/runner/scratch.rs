@@ -117,11 +117,11 @@ impl Scratch {
         Ok(self.build.join(PROFILE).join("simulation"))
     }
 
-    /// Runs a unit test of the copy, with a mutant or with none. Returns whether it passed.
-    pub fn test(&self, test: &UnitTest, mutant: Option<&str>, jobs: usize) -> anyhow::Result<bool> {
+    /// Runs a unit test of the copy, with a mutant, or with none if that is empty. Returns whether it passed.
+    pub fn test(&self, test: &UnitTest, mutant: &str, jobs: usize) -> anyhow::Result<bool> {
         let mut cargo = self.cargo("test", jobs);
         cargo.args(["--package", &test.package, "--lib", "--", "--exact", &test.name]);
-        cargo.envs(mutant.map(|name| (switches::VARIABLE, name)));
+        cargo.env(switches::VARIABLE, mutant);
         let ended = cargo.stdin(Stdio::null()).output().context("starting cargo")?;
         has_passed(&String::from_utf8_lossy(&ended.stdout)).with_context(|| {
             format!(
