@@ -84,7 +84,9 @@ pub async fn serve(mut cast: Cast, plan: FunctionPlan) {
         async { axum::serve(Socket(listener), router).await.expect("it serves until the run is over") };
     let created = async {
         let id = create(&mut cast, &client, receiver, &new_trigger(table, target, lost, &plan)).await;
-        if let Some(id) = id.filter(|_| plan.absence_ms > 0) {
+        // Only its owner learns of a loss.
+        let may_lose = cast.shared.plan().tables[table].retention_ms > 0;
+        if let Some(id) = id.filter(|_| plan.absence_ms > 0 || may_lose) {
             Owner { client: &client, id, receiver, lost_ms: None }.operate(&mut cast, plan.absence_ms).await;
         }
         std::future::pending::<()>().await;
@@ -156,7 +158,7 @@ impl Owner<'_> {
         let presence_ms = cast.shared.plan().scaled(Duration::from_secs(2)).as_millis() as u64;
         while cast.shared.stage() < Stage::Judged {
             cast.pause(presence_ms).await;
-            if cast.goes_on() && cast.random.percent(60) {
+            if absence_ms > 0 && cast.goes_on() && cast.random.percent(60) {
                 self.enable(false).await;
                 cast.stay_away(absence_ms).await;
             }
