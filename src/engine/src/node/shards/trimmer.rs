@@ -266,10 +266,13 @@ pub(crate) async fn due_ms(node: &Node, replica: &Replica) -> Option<u64> {
     let rollovers =
         state.shards.iter().flat_map(|shard| &shard.rollovers).map(|it| (it.index, it.created_ms));
     let ends = state.shards.iter().filter_map(|shard| shard.closed.zip(shard.closed_ms)).chain(rollovers);
-    let end_ms = ends.filter(|(index, _)| *index >= first).map(|(_, ms)| ms).min();
+    let (local_ends, archived_ends): (Vec<_>, Vec<_>) =
+        ends.filter(|(index, _)| Some(*index) > state.trimmed).partition(|(index, _)| *index >= first);
+    let end_ms = local_ends.into_iter().map(|(_, ms)| ms).min();
     let rest_ms = (full_retention_ms(node, replica) / 20).min(OFFLOADED_REST_MS_MAX);
     let archive_ms = if state.offloaded.is_some() { node.now_ms() + rest_ms } else { u64::MAX };
-    let archive_ms = match offload::oldest_ms(node, replica.group.id(), &state).await {
+    let archived_ms = offload::oldest_ms(node, replica.group.id(), &state).await;
+    let archive_ms = match archived_ends.into_iter().map(|(_, ms)| ms).chain(archived_ms).min() {
         Some(oldest_ms) => archive_ms.min(oldest_ms + full_retention_ms(node, replica)),
         None => archive_ms,
     };
