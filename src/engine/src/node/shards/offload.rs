@@ -216,7 +216,12 @@ pub(crate) async fn run(node: Node) {
         let mut due = Vec::new();
         for replica in node.replicas_where(|it| it.is_serving() && it.state.borrow().offloaded.is_some()) {
             let Some((cutoff_ms, retention_ms)) = full_cutoff_ms(&node, &replica) else { continue };
-            if !waits_for_parent(&node, &replica) && checks.begin(replica.group.id(), retention_ms) {
+            // With a retention no longer than the local one, records are due as soon as they are offloaded.
+            let is_all_due =
+                replica.state.borrow().offloaded.as_ref().is_some_and(|it| it.before_ms <= cutoff_ms);
+            if !waits_for_parent(&node, &replica)
+                && (checks.begin(replica.group.id(), retention_ms) || is_all_due)
+            {
                 due.push((replica, cutoff_ms, retention_ms));
             }
         }
