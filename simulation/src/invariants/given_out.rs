@@ -61,10 +61,11 @@ fn wrong(history: &History, refusal: &Refusal) -> Option<String> {
             Age::Oldest => Some("the oldest there is was asked for".to_owned()),
             Age::Of(created_ms) => {
                 let made = created_ms.saturating_sub(EPOCH_MS) * 1_000;
-                let kept_ms =
-                    EPOCH_MS + table.kept_until(made, DRIFT_MS * 1_000 + history.clocks_ran) / 1_000;
-                (history.clocks_set == 0 && now_ms < kept_ms)
-                    .then(|| format!("what lies there is kept for another {} ms", kept_ms - now_ms))
+                let slack_ms = DRIFT_MS + history.clocks_ran / 1_000;
+                let kept_ms = EPOCH_MS + table.kept_until(made, slack_ms * 1_000) / 1_000;
+                (history.clocks_set == 0 && now_ms < kept_ms).then(|| {
+                    format!("what lies there is kept for another {} ms", kept_ms + slack_ms - now_ms)
+                })
             }
         },
     }
