@@ -232,11 +232,11 @@ impl Run {
     fn until(
         &mut self,
         what: &str,
-        patience: Duration,
+        time_limit: Duration,
         holds: impl Fn(&Self) -> bool,
     ) -> Result<(), Violation> {
-        let patience = self.plan.scaled(patience);
-        let deadline = self.world.sim.elapsed() + patience;
+        let time_limit = self.plan.scaled(time_limit);
+        let deadline = self.world.sim.elapsed() + time_limit;
         loop {
             if self.step()? && holds(self) {
                 return Ok(());
@@ -245,7 +245,7 @@ impl Run {
                 let state = self.observer.state(&self.world);
                 return Err(Violation::new(
                     "liveness",
-                    format!("it took longer than {patience:?} to {what}: {state}"),
+                    format!("it took longer than {time_limit:?} to {what}: {state}"),
                 ));
             }
         }

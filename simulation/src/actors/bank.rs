@@ -277,7 +277,7 @@ impl Clerk {
     }
 
     /// Waits until the items of transfers with an unknown result are not locked: a scan would show them as they were before.
-    async fn until_finished(&mut self, patience: Duration) {
+    async fn until_finished(&mut self, time_limit: Duration) {
         let ids: BTreeSet<String> = self.shared.history(|history| {
             let open =
                 history.transfers.iter().filter(|it| it.bank == self.bank && it.settled == Settled::Perhaps);
@@ -286,7 +286,7 @@ impl Clerk {
         for id in ids {
             let body =
                 json!({"TransactItems": [{"Get": {"TableName": self.table, "Key": {"id": {"S": id}}}}]});
-            self.insist(("TransactGetItems", &body), id, (now(), patience)).await;
+            self.insist(("TransactGetItems", &body), id, (now(), time_limit)).await;
         }
     }
 
@@ -295,10 +295,10 @@ impl Clerk {
         &mut self,
         (operation, body): (&'static str, &Value),
         id: String,
-        (since, patience): (u64, Duration),
+        (since, time_limit): (u64, Duration),
     ) {
         while !matches!(self.sdk.call(operation, body).await.0, Answer::Done(_)) {
-            if Duration::from_micros(now() - since) > patience {
+            if Duration::from_micros(now() - since) > time_limit {
                 return self.shared.history(|history| history.stuck.push(id));
             }
             tokio::time::sleep(AGAIN).await;
@@ -308,17 +308,18 @@ impl Clerk {
     /// Once all faults are over: waits until no item is locked, and reads everything.
     async fn close(&mut self, (client, ledger): (&Client, &TableName)) {
         self.sdk.timeout = CLOSING_ATTEMPT;
-        let (ended, patience) = (now(), self.shared.plan().scaled(LATE));
+        let ended = now();
+        let time_limit = self.shared.plan().scaled(LATE);
         for id in (0..ACCOUNTS).map(account).chain(DOCTORS.map(str::to_owned)) {
             let body = json!({
                 "TableName": self.table, "Key": {"id": {"S": id}}, "UpdateExpression": "SET closed = :one",
                 "ExpressionAttributeValues": {":one": {"N": "1"}},
             });
-            self.insist(("UpdateItem", &body), id, (ended, patience)).await;
+            self.insist(("UpdateItem", &body), id, (ended, time_limit)).await;
         }
         // Nodes may still work on a transaction that its client has given up.
         tokio::time::sleep(self.shared.plan().scaled(LINGERING)).await;
-        self.until_finished(patience).await;
+        self.until_finished(time_limit).await;
         let (mut accounts, mut on_call, mut receipts) = (vec![0; ACCOUNTS as usize], 0, BTreeSet::new());
         let mut start = Value::Null;
         loop {
@@ -348,7 +349,7 @@ impl Clerk {
         // The bookkeepers need a while for the last ones.
         let ended = now();
         let mut in_books = counted(client, ledger).await;
-        while in_books != Some(receipts.len() as u64) && Duration::from_micros(now() - ended) < patience {
+        while in_books != Some(receipts.len() as u64) && Duration::from_micros(now() - ended) < time_limit {
             tokio::time::sleep(AGAIN).await;
             in_books = counted(client, ledger).await.or(in_books);
         }

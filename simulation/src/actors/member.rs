@@ -78,11 +78,11 @@ async fn take_part(
     };
     let begun = now();
     let mut consumption = client.consume(open).await?;
-    let mut patience = cast.random.between(3, 100);
+    let mut rounds_left = cast.random.between(3, 100);
     loop {
         if cast.goes_on() {
-            patience -= 1;
-            if patience == 0 {
+            rounds_left -= 1;
+            if rounds_left == 0 {
                 leave(cast, consumption).await;
                 return Ok(());
             }

@@ -145,10 +145,11 @@ impl Sessions {
 
     /// Waits until the items are gone that have expired by now, but not long, and looks at all a last time.
     async fn look_at_the_end(&self) {
-        let (ended, patience) = (now(), self.cast.shared.plan().scaled(LATE));
+        let ended = now();
+        let time_limit = self.cast.shared.plan().scaled(LATE);
         let due = self.known.iter().filter(|(_, expires)| **expires < ended).map(|(number, _)| *number);
         for number in due {
-            let is_late = || Duration::from_micros(now() - ended) > patience;
+            let is_late = || Duration::from_micros(now() - ended) > time_limit;
             while self.look(number, false).await != Some(false) && !is_late() {
                 tokio::time::sleep(AGAIN).await;
             }

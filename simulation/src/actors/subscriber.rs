@@ -43,9 +43,9 @@ async fn subscribe(cast: &mut Cast, client: &Client, arn: &str, pace_ms: u64) {
     tracing::debug!(reader = cast.number, arn, ?began, "a subscription begins");
     let mut readings: BTreeMap<String, usize> = BTreeMap::new();
     let mut newest = BTreeMap::new();
-    let mut patience = cast.random.between(5, 200);
-    while cast.goes_on() && patience > 0 {
-        patience -= 1;
+    let mut rounds_left = cast.random.between(5, 200);
+    while cast.goes_on() && rounds_left > 0 {
+        rounds_left -= 1;
         let look = Duration::from_millis(500);
         let Ok(delivery) = tokio::time::timeout(look, subscription.next_delivery()).await else { continue };
         let (shard, records, ended) = match delivery {

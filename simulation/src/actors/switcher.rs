@@ -15,7 +15,7 @@ use crate::{
 /// Younger records are not trimmed, whatever the faults do to clocks, except for jumps.
 const YOUNG: Micros = 6 * 3_600 * 1_000_000;
 /// Longer than any fault.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIME_LIMIT: Duration = Duration::from_secs(60);
 
 fn schema(sorted: bool) -> KeySchema {
     let key = |text, kind| KeyAttribute { name: attribute(text), kind };
@@ -66,7 +66,7 @@ pub async fn create_tables(shared: &Shared) {
             asked = now();
         }
         let made = client
-            .wait_active(&table.name, shared.plan().scaled(PATIENCE))
+            .wait_active(&table.name, shared.plan().scaled(TIME_LIMIT))
             .await
             .expect("nothing is wrong yet");
         shared.history(|history| history.slowest_creation = history.slowest_creation.max(now() - asked));
@@ -91,7 +91,7 @@ fn stream_of(arn: String, view: View, on: (Micros, Micros)) -> StreamStory {
 /// description says so.
 async fn settle(
     client: &Client,
-    patience: Duration,
+    time_limit: Duration,
     table: &TableName,
     wanted: Option<View>,
     before: &[String],
@@ -100,7 +100,7 @@ async fn settle(
         if let Err(error) = client.update_stream(table, wanted.map(view_type)).await {
             tracing::debug!(%error, "the stream is not switched yet");
         }
-        match (wanted, client.wait_active(table, patience).await) {
+        match (wanted, client.wait_active(table, time_limit).await) {
             (Some(_), Ok(described)) => {
                 let arn = described.latest_stream_arn.filter(|arn| !before.contains(arn));
                 if arn.is_some() && described.stream.is_some() {
@@ -128,7 +128,7 @@ pub async fn switch(mut cast: Cast, pace_ms: u64) {
     let client = cast.shared.client(cast.seed);
     let table = table_name(cast.table);
     let views = [View::KeysOnly, View::NewImage, View::OldImage, View::NewAndOldImages];
-    let patience = cast.shared.plan().scaled(PATIENCE);
+    let time_limit = cast.shared.plan().scaled(TIME_LIMIT);
     cast.pause(pace_ms).await;
     while cast.goes_on() {
         let number = cast.table;
@@ -140,12 +140,12 @@ pub async fn switch(mut cast: Cast, pace_ms: u64) {
         let begun = now();
         if is_on {
             cast.shared.history(|history| last_stream(history, number).off.0 = begun);
-            settle(&client, patience, &table, None, &before).await;
+            settle(&client, time_limit, &table, None, &before).await;
             cast.shared.history(|history| last_stream(history, number).off.1 = now());
             tracing::debug!(%table, "stream off");
         } else {
             let view = *cast.random.pick(&views);
-            let arn = settle(&client, patience, &table, Some(view), &before).await;
+            let arn = settle(&client, time_limit, &table, Some(view), &before).await;
             let arn = arn.expect("a stream that was turned on has an ARN");
             tracing::debug!(%table, arn, "stream on");
             let stream = stream_of(arn, view, (begun, now()));

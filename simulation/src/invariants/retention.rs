@@ -172,7 +172,8 @@ fn expired(history: &History, receiver: &Receiver, table: &TableStory) -> Result
             let created = record.created_ms.saturating_sub(EPOCH_MS) * 1_000;
             let earliest = table.kept_until(created, 2 * history.clocks_set + history.clocks_ran + CLOCKS);
             if *at < earliest {
-                let (at, earliest) = (show::time(*at), show::time(earliest));
+                let at = show::time(*at);
+                let earliest = show::time(earliest);
                 return Err(format!(
                     "{} was given up at {at}, but is kept until {earliest}",
                     show::record(record)
