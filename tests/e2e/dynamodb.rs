@@ -41,8 +41,7 @@ async fn both_faces_are_of_one_cluster() {
     for shard in described["StreamDescription"]["Shards"].as_array().expect("shards") {
         let ask = json!({"StreamArn": arn, "ShardId": shard["ShardId"], "ShardIteratorType": "TRIM_HORIZON"});
         let (_, iterator) = two.dynamodb("GetShardIterator", &ask.to_string());
-        let (_, page) = three.dynamodb("GetRecords", &iterator.to_string());
-        told.extend(page["Records"].as_array().expect("records").iter().map(|record| {
+        told.extend(three.dynamodb_records(&iterator["ShardIterator"]).iter().map(|record| {
             let (data, name) = (&record["dynamodb"], &record["eventName"]);
             (data["NewImage"]["id"]["S"].clone(), name.clone(), data["StreamViewType"].clone())
         }));

@@ -86,8 +86,7 @@ async fn expired_items_go_and_the_others_stay() {
         let start =
             json!({"StreamArn": stream, "ShardId": shard["ShardId"], "ShardIteratorType": "TRIM_HORIZON"});
         let iterator = ask(node, "GetShardIterator", &start);
-        let page = ask(node, "GetRecords", &json!({"ShardIterator": iterator["ShardIterator"]}));
-        for record in page["Records"].as_array().expect("records") {
+        for record in node.dynamodb_records(&iterator["ShardIterator"]) {
             let by_service =
                 record["userIdentity"] == json!({"PrincipalId": "dynamodb.amazonaws.com", "Type": "Service"});
             assert_eq!(by_service, record["eventName"] == "REMOVE", "{record}");

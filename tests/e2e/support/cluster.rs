@@ -428,6 +428,23 @@ impl Node {
         }
     }
 
+    /// The records from a shard iterator on. A page may end early at a replica that lags; only an empty one says that
+    /// there are no more.
+    pub fn dynamodb_records(&self, iterator: &serde_json::Value) -> Vec<serde_json::Value> {
+        let (mut records, mut iterator) = (Vec::new(), iterator.clone());
+        while !iterator.is_null() {
+            let request = serde_json::json!({ "ShardIterator": iterator });
+            let (_, page) = self.dynamodb("GetRecords", &request.to_string());
+            let found = page["Records"].as_array().unwrap_or_else(|| panic!("not a page: {page}"));
+            if found.is_empty() {
+                break;
+            }
+            records.extend_from_slice(found);
+            iterator = page["NextShardIterator"].clone();
+        }
+        records
+    }
+
     /// A single attempt of such a call.
     pub fn dynamodb_once(&self, more: &str, operation: &str, body: &str) -> (u16, serde_json::Value) {
         let mut answer = String::new();
