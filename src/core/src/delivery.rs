@@ -71,7 +71,7 @@ mod text;
 mod turns;
 
 pub use event::{DiscardReport, event_of};
-pub use lane::{Batch, DiscardReason, Lane, LaneAction, LaneRecord, LaneSettings};
+pub use lane::{Batch, DiscardReason, Lane, LaneAction, LaneRecord, LaneSettings, ShortLived};
 pub use pattern::Filter;
 #[cfg(test)]
 pub(crate) use progress::BatchProgress;

@@ -78,6 +78,15 @@ impl LaneSettings {
     }
 }
 
+/// The first records of a shard, if they are kept for less than the stream's retention.
+#[derive(Clone, Copy, Debug)]
+pub struct ShortLived {
+    /// The last entry with such records.
+    pub last_index: u64,
+    /// How long they are kept, ms.
+    pub retention_ms: u64,
+}
+
 /// Why records are given up; the names are Lambda's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiscardReason {
@@ -182,6 +191,7 @@ enum Cut {
 #[derive(Debug)]
 pub struct Lane {
     settings: LaneSettings,
+    short_lived: Option<ShortLived>,
     records: VecDeque<LaneRecord>,
     bytes: usize,
     pending: VecDeque<BatchState>,
@@ -210,6 +220,7 @@ impl Lane {
         }
         Self {
             settings,
+            short_lived: None,
             records: VecDeque::new(),
             bytes: 0,
             pending: progress.pending.into_iter().map(BatchState::new).collect(),
@@ -305,6 +316,18 @@ impl Lane {
         self.is_flushing = true;
     }
 
+    /// Says which records must be given up earlier than the others, because they are trimmed earlier.
+    pub fn set_short_lived(&mut self, short_lived: Option<ShortLived>) {
+        self.short_lived = short_lived;
+    }
+
+    /// The first moment at which a record is too old, ms since 1970.
+    fn too_old_ms(&self, record: &LaneRecord) -> u64 {
+        let short_lived = self.short_lived.filter(|it| record.at().index <= it.last_index);
+        let age_ms_max = short_lived.map_or(u64::MAX, |it| it.retention_ms).min(self.settings.age_ms_max);
+        record.created_ms.saturating_add(age_ms_max).saturating_add(1)
+    }
+
     /// Decides the next step.
     pub fn next_action(&mut self, now_ms: u64) -> LaneAction {
         if self.busy.is_some() {
@@ -333,8 +356,12 @@ impl Lane {
                 continue;
             }
             let horizon_ms = now_ms.saturating_sub(self.settings.age_ms_max);
-            let old =
-                self.records.iter().take(count).take_while(|record| record.created_ms < horizon_ms).count();
+            let old = self
+                .records
+                .iter()
+                .take(count)
+                .take_while(|record| self.too_old_ms(record) <= now_ms)
+                .count();
             // A window's last call has no records: it is as old as the window's end.
             let is_over =
                 closing.is_some_and(|window| window.start_ms + self.settings.tumbling_ms < horizon_ms);
@@ -344,9 +371,8 @@ impl Lane {
             } else if is_exhausted {
                 self.discard(count, DiscardReason::RetryAttemptsExhausted)
             } else if front.retry_at_ms > now_ms {
-                let created_ms = self.records.front().filter(|_| count > 0).map(|first| first.created_ms);
                 let old_at_ms =
-                    created_ms.map(|ms| ms.saturating_add(self.settings.age_ms_max).saturating_add(1));
+                    self.records.front().filter(|_| count > 0).map(|first| self.too_old_ms(first));
                 LaneAction::Wait(Some(old_at_ms.map_or(front.retry_at_ms, |ms| ms.min(front.retry_at_ms))))
             } else {
                 self.busy = Some(count);

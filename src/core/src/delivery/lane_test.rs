@@ -217,6 +217,20 @@ fn records_that_are_too_old_are_given_up_one_by_one() {
 }
 
 #[test]
+fn records_that_are_trimmed_earlier_are_given_up_earlier() {
+    let mut lane = lane(&Settings { retries_max: None, ..settings() });
+    offer(&mut lane, 0..2, 0);
+    lane.set_short_lived(Some(ShortLived { last_index: parcel(0, 0).number.index, retention_ms: 1_000 }));
+    assert_eq!(call(&mut lane, 1_000), [0, 1]);
+    lane.on_response(failed(), 1_000);
+    assert_eq!(lane.next_action(1_000), LaneAction::Wait(Some(1_001)));
+    let LaneAction::Discard(batch, ..) = lane.next_action(1_001) else { panic!("the first is too old") };
+    assert_eq!(batch.records.len(), 1);
+    lane.on_discarded(1_001);
+    assert_eq!(call(&mut lane, RETENTION_MS), [1]);
+}
+
+#[test]
 fn without_a_limit_of_age_the_stream_has_one() {
     let mut lane = lane(&Settings { retries_max: None, ..settings() });
     offer(&mut lane, 0..1, 0);

@@ -30,7 +30,7 @@ use watertable_core::{
     },
     delivery::{
         Batch, CallFailure, DiscardReason, DiscardReport, Lane, LaneAction, LaneProgress, LaneSettings,
-        Verdict,
+        ShortLived, Verdict,
     },
     model::{format, id::TriggerId, limits::RECORDS_PER_PAGE_MAX},
     partition::{Control, table_and_hash},
@@ -350,8 +350,10 @@ impl Delivery {
         let has_capacity =
             (bytes < WAITING_BYTES_MAX && count < count_max) || self.lanes.iter().any(Lane::wants_more);
         let now_ms = self.feeds.node.certain_ms();
+        let short_lived = self.short_lived();
         let mut wake_ms: Option<u64> = None;
         for index in 0..self.lanes.len() {
+            self.lanes[index].set_short_lived(short_lived);
             if !has_capacity {
                 self.lanes[index].flush();
             }
@@ -370,6 +372,12 @@ impl Delivery {
             self.read();
         }
         wake_ms
+    }
+
+    /// The records from before the retention first needed the archive.
+    fn short_lived(&self) -> Option<ShortLived> {
+        let last_index = self.feeds.node.last_local_only(&self.replica)?;
+        Some(ShortLived { last_index, retention_ms: self.feeds.node.local_retention_ms() })
     }
 
     fn read(&mut self) {

@@ -6,7 +6,7 @@
 //!
 //! Both bounds are entries in the log. Everything but the reading of entries goes by the trim horizon alone, so shards,
 //! iterators and checkpoints are as in any stream. The offloaded part is in one history: when the log is to be cut at entries
-//! that this one lacks, the trim horizon jumps there.
+//! that this one lacks, the trim horizon jumps there. A child's does so after its parent's, like any trim.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -19,6 +19,7 @@ use tokio::time::timeout;
 use watertable_archive::list_chunks;
 use watertable_core::{
     archive::{ChunkName, Place, entries_of},
+    catalog::archive::End,
     model::id::GroupId,
     partition::{
         Control, Offload, Offset,
@@ -28,7 +29,9 @@ use watertable_core::{
 use watertable_objects as objects;
 use watertable_raft::PartitionState;
 
-use super::trimmer::{CatalogCheck, Checks, full_cutoff_ms, full_retention_ms, waits_for_parent};
+use super::trimmer::{
+    CatalogCheck, Checks, full_cutoff_ms, full_retention_ms, has_long_stream, waits_for_parent,
+};
 use crate::node::{Error, Node, replica::handle::Replica};
 
 /// The most memory for chunks that readers are in.
@@ -204,6 +207,27 @@ pub(super) fn offload(
     Ok(Control::Offload(Offload { index, before_ms, chunked: log.chunked, folder, history: start.id }))
 }
 
+impl Node {
+    /// The last entry of a long stream's log that the archive does not get, so that it is kept only for the local retention.
+    /// `None`: there is no such entry, or there are older ones in the archive.
+    pub(crate) fn last_local_only(&self, replica: &Replica) -> Option<u64> {
+        let is_long = has_long_stream(self, replica);
+        let state = replica.state.borrow();
+        (is_long && state.offloaded.is_none())
+            .then(|| state.indexing.history.map_or(u64::MAX, |start| start.index))
+    }
+}
+
+/// Whether all of a log's offloaded part is to be trimmed: it is too old, or a gap in the archive follows it. A log that goes on
+/// jumps over the gap by itself; that of a split partition must make way for its children.
+fn is_all_due(node: &Node, state: &PartitionState, cutoff_ms: u64) -> bool {
+    let is_interrupted =
+        |id| node.catalog().archive.histories.get(id).is_none_or(|it| it.end == Some(End::Interrupted));
+    state.offloaded.as_ref().is_some_and(|offload| {
+        offload.before_ms <= cutoff_ms || (state.sealed.is_some() && is_interrupted(&offload.history))
+    })
+}
+
 /// Moves the trim horizons within the offloaded parts of the logs led here, until the node stops. A task of its own, because
 /// the store may be slow.
 pub(crate) async fn run(node: Node) {
@@ -217,8 +241,7 @@ pub(crate) async fn run(node: Node) {
         for replica in node.replicas_where(|it| it.is_serving() && it.state.borrow().offloaded.is_some()) {
             let Some((cutoff_ms, retention_ms)) = full_cutoff_ms(&node, &replica) else { continue };
             // With a retention no longer than the local one, records are due as soon as they are offloaded.
-            let is_all_due =
-                replica.state.borrow().offloaded.as_ref().is_some_and(|it| it.before_ms <= cutoff_ms);
+            let is_all_due = is_all_due(&node, &replica.state.borrow(), cutoff_ms);
             if !waits_for_parent(&node, &replica)
                 && (checks.begin(replica.group.id(), retention_ms) || is_all_due)
             {
@@ -245,7 +268,8 @@ async fn trim(
     let (group, state) = (replica.group.id(), replica.state.borrow().clone());
     let first = state.trimmed.map_or(0, |trimmed| trimmed + 1);
     let Some(part) = Offloaded::at(node, group, &state, first) else { return Ok(()) };
-    let last = if part.offload.before_ms <= cutoff_ms {
+    let trims_all = is_all_due(node, &state, cutoff_ms);
+    let last = if trims_all {
         Some(part.offload.index)
     } else {
         let (names, _) = part.list(first).await?;
@@ -263,7 +287,10 @@ async fn trim(
         chunks.chain(ends).chain(given_up).chain(last_old).max().map(|last| last.min(part.offload.index))
     };
     let Some(index) = last.filter(|last| *last >= first) else { return Ok(()) };
-    if !check.is_current(node).await || full_retention_ms(node, replica) > retention_ms {
+    if !check.is_current(node).await
+        || full_retention_ms(node, replica) > retention_ms
+        || (trims_all && !is_all_due(node, &state, cutoff_ms))
+    {
         return Ok(());
     }
     let changes_end = part.changes_end(first, index).await.ok().and_then(|end| end.or(state.trimmed_end));

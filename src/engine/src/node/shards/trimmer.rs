@@ -222,15 +222,15 @@ fn clock_offset_ms_max(node: &Node) -> u64 {
 }
 
 /// Whether the older records of this replica's log go to the archive.
-fn has_long_stream(node: &Node, replica: &Replica) -> bool {
+pub(super) fn has_long_stream(node: &Node, replica: &Replica) -> bool {
     !replica.state.borrow().shards.is_empty()
         && node.catalog().tables.get(&replica.table).is_some_and(|table| table.archiving.has_long_streams)
 }
 
 /// How long this replica's log is kept on the disk, milliseconds.
 pub(crate) fn log_retention_ms(node: &Node, replica: &Replica) -> u64 {
-    let local_ms = node.local_retention_ms();
-    full_retention_ms(node, replica).min(if has_long_stream(node, replica) { local_ms } else { u64::MAX })
+    let limit_ms = if has_long_stream(node, replica) { node.local_retention_ms() } else { u64::MAX };
+    limited_retention_ms(node, replica, limit_ms)
 }
 
 /// The time before which records are too old even for the archive, and the retention; `None`: the clocks are in doubt.
@@ -241,15 +241,24 @@ pub(super) fn full_cutoff_ms(node: &Node, replica: &Replica) -> Option<(u64, u64
 
 /// How long the entries of this replica's log can be read, milliseconds.
 pub(crate) fn full_retention_ms(node: &Node, replica: &Replica) -> u64 {
+    limited_retention_ms(node, replica, u64::MAX)
+}
+
+/// How long entries are kept if their records are for `limit_ms` at most, milliseconds.
+fn limited_retention_ms(node: &Node, replica: &Replica, limit_ms: u64) -> u64 {
     if replica.state.borrow().shards.is_empty() {
         return NO_STREAM_RETENTION_MS;
     }
     let catalog = node.catalog();
     let retention_ms = catalog.tables.get(&replica.table).map_or(RETENTION_MS, |table| table.retention_ms);
-    // Triggers give up records older than the retention: that takes time, and the records must still be there.
+    let retention_ms = retention_ms.min(limit_ms);
     let has_triggers = catalog.triggers.values().any(|trigger| trigger.table == replica.table);
-    let grace_ms = (retention_ms / TRIGGER_GRACE_DIVISOR).min(TRIGGER_GRACE_MS_MAX);
-    if has_triggers { retention_ms + grace_ms } else { retention_ms }
+    if has_triggers { retention_ms + trigger_grace_ms(retention_ms) } else { retention_ms }
+}
+
+/// Triggers give up records older than the retention. That takes time, and the records must still be there.
+fn trigger_grace_ms(retention_ms: u64) -> u64 {
+    (retention_ms / TRIGGER_GRACE_DIVISOR).min(TRIGGER_GRACE_MS_MAX)
 }
 
 /// The time between two checks of a group, milliseconds.
@@ -346,12 +355,18 @@ async fn propose_horizon(node: &Node, replica: &Replica, old: Cutoff, index: u64
     };
     let control = match offloaded {
         Ok(control) => control,
+        Err(index) if !is_birth(&replica.state.borrow(), index) && waits_for_parent(node, replica) => return,
         Err(index) => Control::Trim { index, changes_end: node.changes_end(replica, index).await },
     };
     match replica.propose_control(control).await {
         Ok(_) => tracing::debug!(group = group.0, index, "trimmed"),
         Err(error) => tracing::debug!(group = group.0, %error, "could not move the trim horizon"),
     }
+}
+
+/// Whether a log has nothing up to an index but the split that began it.
+fn is_birth(state: &PartitionState, index: u64) -> bool {
+    state.indexing.history.is_some_and(|start| start.is_inherited && index <= start.index)
 }
 
 /// Whether a log without a stream pins segments although every replica has all of it. While one is away, the log stays:
@@ -523,6 +538,14 @@ mod tests {
             matched: matched.map(|(node, index)| (NodeId(node), Some(index))).into(),
             backlogged: Default::default(),
         }
+    }
+
+    #[test]
+    fn the_longest_retention_is_exceeded_by_less_than_four_hours() {
+        let retention_ms = watertable_core::model::limits::ARCHIVE_RETENTION_MS;
+        let late_ms =
+            trigger_grace_ms(retention_ms) + check_interval_ms(retention_ms) + OFFLOADED_REST_MS_MAX;
+        assert!(late_ms + CLOCK_OFFSET_MS_MAX < 4 * 3_600_000, "{late_ms}");
     }
 
     #[test]
