@@ -42,7 +42,7 @@ pub use triggers::failures::{
 };
 pub(crate) use triggers::{LOST, RedriveResult};
 
-use watertable_core::catalog::ConsumerKey;
+use watertable_core::{catalog::ConsumerKey, model::id::TriggerId};
 
 use crate::{
     node::{Error, Node},
@@ -67,6 +67,8 @@ struct State {
     copying: tokio::sync::Mutex<()>,
     /// How far consumers are behind in shards led here.
     lags: Mutex<BTreeMap<ConsumerKey, consumers::MeasuredLag>>,
+    /// How far the paused triggers are behind that are measured here, ms.
+    paused_lags: Mutex<BTreeMap<TriggerId, u64>>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -80,6 +82,7 @@ impl Feeds {
         feeds.node.spawn("progress", progress::run(feeds.clone()));
         feeds.node.spawn("indexes", indexes::run(feeds.clone()));
         feeds.node.spawn("triggers", triggers::run(feeds.clone()));
+        feeds.node.spawn("paused triggers", triggers::lags::run(feeds.clone()));
         feeds.node.spawn("turns", feeds.node.clone().grant_turns());
         feeds.node.spawn("consumers", consumers::run(feeds.clone()));
         feeds.node.spawn("finish", finish::run(feeds.clone()));
@@ -97,7 +100,7 @@ impl Feeds {
         duration_gauge(
             &mut out,
             "trigger_lag",
-            "Age of the oldest record that a trigger has read and not delivered, of the shards delivered here.",
+            "Age of the oldest record that a trigger has not delivered, of the shards delivered here, or of all if it is paused.",
             &self.trigger_lags(),
         );
         duration_gauge(

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use watertable_core::{
-    catalog::{ShardKey, Table},
+    catalog::{ShardKey, ShardProgress, Table},
     stream::{Cursor, StreamArn},
 };
 
@@ -49,6 +49,21 @@ impl Lag {
             None => page.is_confirmed.then_some(0),
         });
         Self { age_ms, has_gap }
+    }
+
+    /// Measures the lag of a trigger. Its delivery may still try records that are trimmed.
+    pub(crate) async fn of_trigger(
+        node: &Node,
+        table: &Table,
+        shard: ShardKey,
+        progress: &ShardProgress,
+    ) -> Self {
+        if progress.is_done {
+            return Self::NONE;
+        }
+        let lag = Self::measure(node, table, shard, progress.cursor()).await;
+        let tried_ms = progress.oldest_ms.filter(|_| lag.has_gap).map(|ms| node.now_ms().saturating_sub(ms));
+        Self { age_ms: lag.age_ms.max(tried_ms), ..lag }
     }
 }
 

@@ -3,6 +3,7 @@
 pub(super) mod events;
 pub(super) mod failures;
 pub(super) mod function;
+pub(super) mod lags;
 pub(super) mod shard;
 pub(super) mod turn;
 
@@ -107,23 +108,6 @@ pub struct TriggerDefinition {
 }
 
 impl Feeds {
-    /// The age of each trigger's oldest record read but not delivered, in the shards delivered by this node: Prometheus
-    /// labels and milliseconds.
-    pub(super) fn trigger_lags(&self) -> Vec<(String, u64)> {
-        let (catalog, now_ms) = (self.node.catalog(), self.node.now_ms());
-        let mut lags: BTreeMap<TriggerId, u64> = BTreeMap::new();
-        for ((id, _), oldest_ms) in self.state.progress.oldest_ms() {
-            let lag = lags.entry(id).or_default();
-            *lag = oldest_ms.map_or(0, |ms| now_ms.saturating_sub(ms)).max(*lag);
-        }
-        let named = |(id, lag): (TriggerId, u64)| {
-            let table =
-                catalog.tables.get(&catalog.triggers.get(&id)?.table)?.label(self.node.is_encrypted());
-            Some((format!("{{trigger=\"{id}\",table=\"{table}\"}}"), lag))
-        };
-        lags.into_iter().filter_map(named).collect()
-    }
-
     /// Returns the trigger with its current progress, as its partitions know it.
     pub(crate) async fn with_progress(&self, mut trigger: Trigger) -> Trigger {
         let catalog = self.node.catalog();

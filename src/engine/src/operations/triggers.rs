@@ -110,6 +110,14 @@ pub(crate) fn last_result(catalog: &Catalog, trigger: &Trigger) -> String {
     }
 }
 
+/// The same for a trigger that has not got records that are trimmed.
+fn result_with_gap(trigger: &Trigger) -> String {
+    match trigger.trouble().filter(|trouble| trouble.error != LOST) {
+        Some(trouble) => format!("PROBLEM: {}; and {LOST}", trouble.error),
+        None => format!("PROBLEM: {LOST}"),
+    }
+}
+
 /// The first stream that feeds a trigger.
 pub(crate) fn source(catalog: &Catalog, trigger: &Trigger) -> Option<StreamArn> {
     let table = catalog.tables.get(&trigger.table)?;
@@ -126,11 +134,11 @@ async fn describe(caller: &Guarded, trigger: Trigger) -> TriggerDescription {
         table.into_iter().flat_map(|table| trigger.streams.shards(table).map(move |shard| (table, shard)));
     let shards =
         join_all(shards.map(|(table, shard)| describe_shard(caller, &catalog, table, &trigger, shard))).await;
-    let has_gap = trigger.trouble().is_none() && shards.iter().any(|shard| shard.lag.has_gap);
+    let has_gap = shards.iter().any(|shard| shard.lag.has_gap);
     TriggerDescription {
         table_name: arn.as_ref().map(|arn| arn.table.to_string()).unwrap_or_default(),
         only: arn.filter(|_| is_only),
-        last_result: if has_gap { format!("PROBLEM: {LOST}") } else { last_result(&catalog, &trigger) },
+        last_result: if has_gap { result_with_gap(&trigger) } else { last_result(&catalog, &trigger) },
         shards,
         trigger,
     }
@@ -144,11 +152,7 @@ async fn describe_shard(
     shard: ShardKey,
 ) -> TriggerShardDescription {
     let progress = trigger.progress_in(table, shard);
-    let lag = if progress.is_done {
-        Lag::NONE
-    } else {
-        Lag::measure(caller.node(), table, shard, progress.cursor()).await
-    };
+    let lag = Lag::of_trigger(caller.node(), table, shard, &progress).await;
     let is_at_horizon =
         trigger.start == StartingPosition::TrimHorizon && progress.epoch == 0 && progress.node.is_none();
     let next = progress.cursor().filter(|_| trigger.shards.contains_key(&shard) && !is_at_horizon);
