@@ -118,6 +118,11 @@ fn home_for(node: &Node, feature: &str) -> Result<Option<watertable_core::model:
     }
 }
 
+/// Errors: `Invalid` if the cluster cannot have an archive. Changes nothing.
+pub(super) fn require_archive(caller: &Guarded, feature: &str) -> Result<(), Error> {
+    home_for(caller.node(), feature).map(drop)
+}
+
 /// Makes sure that the cluster has a folder in an archive. `feature`: what needs it.
 pub(super) async fn open_archive(caller: &Guarded, feature: &str) -> Result<(), Error> {
     let node = caller.node();

@@ -7,10 +7,15 @@ use watertable_core::{
     model::{format, limits::ARCHIVE_RETENTION_MS},
 };
 
-use super::{backups::open_archive, consumers, invalid, tables, triggers};
+use super::{
+    backups::{open_archive, require_archive},
+    consumers, invalid, tables, triggers,
+};
 use crate::{feeds::Lag, guard::Guarded, node::Error};
 
 const RETENTION_MS_MIN: u64 = 1000;
+/// What needs the archive, for errors.
+const FEATURE: &str = "streams with a long retention";
 
 /// What a new retention does to the records that there are.
 pub struct RetentionChange {
@@ -53,6 +58,9 @@ pub async fn update(
     caller.node().require_format(format::GAPS, "changes of the retention")?;
     caller.node().catch_up().await?;
     let table = tables::look_up(caller, &name).await?;
+    if needs_archive {
+        require_archive(caller, FEATURE)?;
+    }
     let local_ms = caller.node().local_retention_ms();
     let is_archived = table.archiving.has_long_streams
         && table
@@ -77,7 +85,7 @@ pub async fn update(
         return Ok((table, change));
     }
     if needs_archive {
-        open_archive(caller, "streams with a long retention").await?;
+        open_archive(caller, FEATURE).await?;
     }
     caller
         .node()
