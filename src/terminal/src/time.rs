@@ -1,11 +1,17 @@
 //! Durations and times as people write them.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use chrono::DateTime;
 use watertable_core::stream::label_of;
 
 const MS_PER_DAY: i64 = 86_400_000;
+
+/// This machine's time, ms since 1970.
+#[expect(clippy::disallowed_methods, reason = "to compare with the stamps of records")]
+pub fn now_ms() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+}
 
 /// A duration: numbers with units ms, s, m, h, d, as in "500ms", "1.5s" or "1h30m".
 pub fn parse_duration(text: &str) -> Result<Duration, String> {

@@ -16,7 +16,7 @@ use super::{
     flags::FormFlag,
     json::Form,
     output::{Output, lines, print_json, print_line, print_pairs, print_table},
-    tail, time,
+    retention, tail, time,
 };
 
 /// With `--until-idle`: after this time without records, ask whether there are more.
@@ -122,6 +122,11 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
 
 async fn read(global: &Global, client: &Client, reading: Reading) -> Result<(), Error> {
     let From(start, timestamp_millis, position) = reading.from;
+    if let Some(start_ms) = timestamp_millis
+        && client.consumer(&reading.table, &reading.name).await.is_err_and(|error| error.is_not_found())
+    {
+        retention::warn_of_early_start(client, &reading.table, start_ms).await;
+    }
     let open = OpenConsumer {
         table_name: reading.table.to_string(),
         name: reading.name.clone(),

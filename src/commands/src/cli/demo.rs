@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use indicatif::ProgressBar;
 use tokio::time::{Instant, sleep};
@@ -468,7 +468,7 @@ impl Tail {
         let Some(Delivery::Records(shard, records)) = self.subscription.next_delivery().await? else {
             return Ok(());
         };
-        let now_ms = unix_ms();
+        let now_ms = time::now_ms();
         for record in records {
             if show && self.shown.elapsed() > SHOWN_EVERY {
                 self.shown = Instant::now();
@@ -480,11 +480,6 @@ impl Tail {
         stage.bar.set_message(format!("{writes} writes acknowledged, {records} records in the stream"));
         Ok(())
     }
-}
-
-#[expect(clippy::disallowed_methods, reason = "to compare with the stamps of records")]
-fn unix_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }
 
 /// One line for a record: time, event, station, what changed, and the delay.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use watertable_client::{self as client, Client, Delivery, EventName, Record, Start, Subscription};
+use watertable_core::stream::StreamArn;
 
 use super::{
     Error, Global,
@@ -15,7 +16,7 @@ use super::{
     flags::FormFlag,
     json::Form,
     output::{Output, lines},
-    time, view,
+    retention, time, view,
 };
 
 /// The arguments.
@@ -53,6 +54,9 @@ pub(super) async fn run(
     arguments: Arguments,
 ) -> Result<(), Error> {
     let mut subscription = client.subscribe(arn, arguments.from.clone(), BTreeMap::new()).await?;
+    if let (Start::AtTimestamp(start_ms), Some(stream)) = (&arguments.from, StreamArn::parse(arn)) {
+        retention::warn_of_early_start(client, &stream.table, *start_ms).await;
+    }
     let mut left = arguments.limit.unwrap_or(u64::MAX);
     let mut catch_up = CatchUp::new(global.timeout);
     while left > 0 {
