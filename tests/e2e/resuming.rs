@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 use watertable::client::{
     Client, ConsumerPhase, Delivery, Error, NewTable, SequenceNumber, Start, StreamViewType, Subscription,
-    TriggerChange,
+    TriggerChange, TriggerSettings,
 };
 use watertable::model::TableName;
 
@@ -153,12 +153,15 @@ async fn lag_and_loss_count_the_children_that_a_reader_has_not_begun() {
     clock.advance(1);
     let consumer = client.consumer(&table, "reader").await.expect("a consumer");
     assert!(consumer.at_risk && consumer.lag_millis >= RETENTION_MS / 2, "{consumer:?}");
-    until("its metric", async || {
-        let metrics = cluster.nodes[0].http("/metrics");
-        let line = metrics.lines().find(|line| line.starts_with("watertable_consumer_lag_milliseconds{"))?;
-        (line.rsplit(' ').next()?.parse::<u64>().ok()? >= RETENTION_MS / 2).then_some(())
-    })
-    .await;
+    for reader in ["consumer", "trigger"] {
+        until(&format!("the metric of the {reader}"), async || {
+            let metrics = cluster.nodes[0].http("/metrics");
+            let name = format!("watertable_{reader}_lag_milliseconds{{");
+            let line = metrics.lines().find(|line| line.starts_with(&name))?;
+            (line.rsplit(' ').next()?.parse::<u64>().ok()? >= RETENTION_MS / 2).then_some(())
+        })
+        .await;
+    }
 
     clock.pass_retention();
     until("the consumer's loss", async || client.consumer(&table, "reader").await.ok()?.gap.then_some(()))
@@ -224,6 +227,10 @@ async fn a_shorter_retention_says_what_it_trims() {
     .await;
     assert!(client.consumer(&table, "behind").await.expect("a consumer").gap);
     assert!(!client.consumer(&table, "done").await.expect("a consumer").gap);
+    let early = ["--from", "2020-01-01T00:00:00Z", "--until-idle"];
+    for command in [&["stream", "tail", "orders"][..], &["consumer", "read", "orders", "late"]] {
+        assert!(must(&cluster, &[command, &early].concat()).contains("may be missing"), "{command:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -255,4 +262,70 @@ async fn stopped_readers_that_have_read_a_stream_lose_nothing_when_it_is_removed
     assert!(!client.consumer(&table, "done").await.expect("a consumer").gap);
     let output = must(&cluster, &["consumer", "read", "orders", "behind", "--until-idle"]);
     assert!(output.contains("a stream was removed before all its changes were read"), "{output}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn records_from_before_a_long_retention_are_given_up_or_reported_as_lost() {
+    let flags = ["--local-retention", &format!("{RETENTION_MS}ms"), "--archive-interval", "1s"];
+    let (cluster, mut clock) = Clock::start_cluster_with(1, &flags).await;
+    let client = cluster.client();
+    let table = short_lived(&client, &cluster, "orders").await;
+    let broken = Function::serve("/", |_| Reply::Status(500, String::new())).await;
+    let destination = Function::serve("/", |_| Reply::ok()).await;
+    let create = async |name: &str, destination: &Function| {
+        let settings = TriggerSettings { on_failure: Some(destination.url.clone()), ..Default::default() };
+        let target = format!("{}?{name}", broken.url);
+        triggers::create(&client, &triggers::new(&table, &target, settings)).await.trigger_id
+    };
+    triggers::put(&client, &table, "earlier", 0).await;
+    must(&cluster, &["stream", "retention", "orders", "7d"]);
+    triggers::put(&client, &table, "later", 0).await;
+    create("reporting", &destination).await;
+    let stuck = create("stuck", &broken).await;
+    until("both triggers trying the first record", async || {
+        let triggers = client.list_triggers(Some(&table)).await.ok()?;
+        triggers.iter().all(|trigger| trigger.last_result.contains("500")).then_some(())
+    })
+    .await;
+
+    clock.pass_retention();
+    until("a record being given up", async || destination.calls().pop()).await;
+    let lost = until("the loss being shown beside the failure", async || {
+        client.trigger(&stuck).await.ok().filter(|it| it.last_result.contains("older than"))
+    })
+    .await;
+    assert!(lost.last_result.contains("500") && lost.shards[0].lag_millis > Some(RETENTION_MS), "{lost:?}");
+    let arn = arn_of(&client, &table).await;
+    assert_eq!(resume(&client, &arn, Start::TrimHorizon, &mut Positions::new()).await.expect("it reads"), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn a_gap_in_the_archive_trims_a_parent_with_its_children() {
+    let log = "info,watertable::node::shards=debug";
+    let cluster = start(1, &["--local-retention", "1s", "--archive-interval", "1s", "--log", log]).await;
+    let client = cluster.client();
+    let table = create_table(&client, &cluster, "orders", 1).await;
+    let arn = arn_of(&client, &table).await;
+    let count = async || resume(&client, &arn, Start::TrimHorizon, &mut Positions::new()).await.ok();
+    must(&cluster, &["stream", "retention", "orders", "30d", "--yes"]);
+    triggers::put(&client, &table, "key", 0).await;
+    must(&cluster, &["table", "split", "orders"]);
+    until("the parent's record being in the archive", async || {
+        assert_eq!(count().await, Some(1));
+        cluster.nodes[0].log().contains("from the archive").then_some(())
+    })
+    .await;
+
+    must(&cluster, &["backup", "reset"]);
+    until("the parent being trimmed", async || (count().await? == 0).then_some(())).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_preview_of_a_retention_is_refused_like_the_change() {
+    let cluster = start(3, &[]).await;
+    create_table(&cluster.client(), &cluster, "orders", 1).await;
+    let (code, output) = run(&cluster, 0, &["stream", "retention", "orders", "7d", "--dry-run"]);
+    assert!(code != 0 && output.contains("--archive"), "{output}");
 }

@@ -29,6 +29,11 @@ pub struct Clock {
 impl Clock {
     /// Starts a cluster of `count` nodes, and returns it with its clock.
     pub async fn start_cluster(count: usize) -> (Cluster, Self) {
+        Self::start_cluster_with(count, &[]).await
+    }
+
+    /// The same with flags for all nodes.
+    pub async fn start_cluster_with(count: usize, flags: &[&str]) -> (Cluster, Self) {
         let mut cluster = Cluster::unstarted(count).await;
         let library = cluster.root().join("clock.so");
         let path = cluster.root().join("clock");
@@ -38,6 +43,7 @@ impl Clock {
         let file = File::create(&path).expect("a file");
         file.set_len(1).expect("room for a byte");
         for node in &mut cluster.nodes {
+            node.flags.extend(flags.iter().map(ToString::to_string));
             node.env.push(("LD_PRELOAD".into(), library.display().to_string()));
             node.env.push(("CLOCK_MINUTES".into(), path.display().to_string()));
         }
