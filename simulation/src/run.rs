@@ -172,10 +172,13 @@ impl Run {
             self.marks.add("path: an index was added to a table in use", history.indexes_added);
             self.marks.add("path: an index was deleted", history.indexes_deleted);
             let changes = history.tables.iter().filter_map(|table| table.retention_change);
-            self.marks.add(
-                "path: a retention was changed",
-                changes.filter(|it| it.answered != NEVER).count() as u64,
-            );
+            for change in changes.filter(|it| it.answered != NEVER) {
+                self.marks.add("path: a retention was changed", 1);
+                self.marks.add(
+                    "path: a retention began to need the archive",
+                    change.local_only_ms.is_some().into(),
+                );
+            }
             history.ended = micros(self.world.sim.elapsed());
             (history.clocks_set, history.clocks_ran) = clocks;
             history.clocks_jumped = jumped;

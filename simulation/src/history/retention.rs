@@ -9,6 +9,8 @@ pub struct RetentionChange {
     /// `NEVER`: it may have taken effect, or not.
     pub answered: Micros,
     pub retention_ms: u64,
+    /// If the table first needs the archive with it: how long earlier records are kept for certain, ms.
+    pub local_only_ms: Option<u64>,
 }
 
 /// A retention, and when it held.
@@ -32,8 +34,11 @@ impl TableStory {
 
     /// The earliest time at which a record may be trimmed. `slack`: by how much its age may be overestimated.
     pub fn kept_until(&self, made: Micros, slack: Micros) -> Micros {
+        let earlier = self.retention_change.filter(|change| made.saturating_sub(slack) < change.answered);
+        let local_only = earlier.and_then(|change| Some((change.asked, change.local_only_ms? * 1_000)));
         let due = |period: Period| {
-            let due = (made + period.retention).saturating_sub(slack).max(period.from);
+            let limit = local_only.filter(|(from, _)| period.from == *from).map_or(NEVER, |(_, limit)| limit);
+            let due = (made + period.retention.min(limit)).saturating_sub(slack).max(period.from);
             (due <= period.until).then_some(due)
         };
         self.possible_retentions().into_iter().filter_map(due).min().unwrap_or(NEVER)

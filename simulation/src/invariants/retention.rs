@@ -7,7 +7,7 @@
 //! offsets all the time.
 //!
 //! A new retention holds from the moment at which its change is acknowledged. Triggers go by it, too, when they give up
-//! records as too old.
+//! records as too old. One that first needs the archive holds only for later records.
 //!
 //! Records stay longer only while trimming is held up. That is judged only after a long time without faults.
 //!
@@ -351,6 +351,19 @@ mod tests {
     }
 
     #[test]
+    fn a_retention_that_first_needs_the_archive_holds_for_later_records() {
+        let mut table = history(Vec::new()).tables.remove(0);
+        let (asked, answered) = (500 * SECOND, 501 * SECOND);
+        table.retention_change = Some(RetentionChange {
+            asked,
+            answered,
+            retention_ms: 3_000_000,
+            local_only_ms: Some(1_500_000),
+        });
+        assert_eq!([500, 501].map(|made| table.kept_until(made * SECOND, 0) / SECOND), [2_000, 3_501]);
+    }
+
+    #[test]
     fn a_new_retention_holds_once_it_is_acknowledged() {
         let holds = |trimmed: Micros, (asked, answered): (Micros, Micros), retention_s: u64| {
             let mut history = History { ended: 9_000 * SECOND, ..history(Vec::new()) };
@@ -360,6 +373,7 @@ mod tests {
                 asked: asked * SECOND,
                 answered: answered.saturating_mul(SECOND),
                 retention_ms: retention_s * 1_000,
+                local_only_ms: None,
             });
             check(&history, &mut Marks::default()).is_ok()
         };

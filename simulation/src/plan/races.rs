@@ -5,8 +5,8 @@
 //! that they still do.
 
 use super::{
-    Actor, Attribute, Fault, FaultKind, FunctionPlan, Habit, Habits, Held, IndexPlan, LARGE_BYTES, Plan,
-    Role, Scenario, TablePlan, View, indexes::BATCHES, transactions::OPENING_MS,
+    Actor, ArchivePlan, Attribute, Fault, FaultKind, FunctionPlan, Habit, Habits, Held, IndexPlan,
+    LARGE_BYTES, Plan, Role, Scenario, TablePlan, View, indexes::BATCHES, transactions::OPENING_MS,
 };
 use crate::entropy::Random;
 
@@ -43,6 +43,7 @@ const RACES: &[fn(Race) -> Race] = &[
     splits_ahead_of_expiry,
     deaf_coordinators,
     retentions_behind_catalogs,
+    archives_behind_splits,
 ];
 
 /// The seed that aims at the same window as `seed`, for the `round`th time.
@@ -427,4 +428,15 @@ fn retentions_behind_catalogs(mut race: Race) -> Race {
     };
     let retainer = Role::Retainer { after_ms: 700, retention_ms: 600_000 };
     race.with(3, &writer(300, 0)).with(1, &Role::Function(function)).with(1, &retainer)
+}
+
+/// A retention first needs the archive when parents and their children have records, which stay only on the nodes.
+fn archives_behind_splits(mut race: Race) -> Race {
+    let local_ms = 3_000;
+    race.plan.faults_ms = 8_000;
+    race.plan.archive = Some(ArchivePlan { interval_ms: 400, local_retention_ms: Some(local_ms) });
+    let table = &mut race.plan.tables[0];
+    (table.partitions, table.ids, table.retention_ms) = (2, 8, local_ms);
+    let retainer = Role::Retainer { after_ms: 2_800, retention_ms: 600_000 };
+    race.with(3, &writer(60, 0)).with(1, &retainer).always(splits).always(splits)
 }

@@ -61,10 +61,7 @@ impl Plan {
         if old_ms == 0 || random.percent(40) {
             return self;
         }
-        // When it first exceeds the time that nodes keep records, a retention holds only for later records.
-        let is_long = |local_ms| old_ms > local_ms && self.tables[table].indexes.is_empty();
-        let may_raise = self.scenario == Scenario::Trimming
-            && self.archive.and_then(|it| it.local_retention_ms).is_none_or(is_long);
+        let may_raise = self.scenario == Scenario::Trimming;
         let retention_ms =
             if may_raise && random.percent(70) { old_ms + 6_000 } else { (old_ms / 4).max(1_000) };
         let cuts = self.faults.iter().filter(|fault| fault.kind.is_of_network());
@@ -79,13 +76,24 @@ impl Plan {
         self
     }
 
-    /// The old and the new retention of the table whose retention is changed, ms.
+    /// If a table first needs the archive with this retention: how long nodes keep its earlier records, ms.
+    pub fn local_only_ms(&self, table: usize, retention_ms: u64) -> Option<u64> {
+        let local_ms = self.archive?.local_retention_ms?;
+        // Tables with indexes are created by a command of the catalog, which leaves the archive out.
+        let was_long = self.tables[table].retention_ms > local_ms && self.tables[table].indexes.is_empty();
+        (retention_ms > local_ms && !was_long).then_some(local_ms)
+    }
+
+    /// All retentions that hold for records of the table whose retention is changed, ms.
     pub fn changing_retentions_ms(&self) -> Vec<u64> {
-        let both = |actor: &Actor| match actor.role {
-            Role::Retainer { retention_ms, .. } => vec![self.tables[actor.table].retention_ms, retention_ms],
+        let all = |actor: &Actor| match actor.role {
+            Role::Retainer { retention_ms, .. } => {
+                let both = [self.tables[actor.table].retention_ms, retention_ms];
+                both.into_iter().chain(self.local_only_ms(actor.table, retention_ms)).collect()
+            }
             _ => Vec::new(),
         };
-        self.actors.iter().flat_map(both).collect()
+        self.actors.iter().flat_map(all).collect()
     }
 }
 

@@ -184,6 +184,7 @@ const RACES: &[&str] = &[
     "invariant: index_equals_table",
     "invariant: local_index",
     "invariant: transactions",
+    "path: a retention began to need the archive",
     "path: an index was added to a table in use",
     "path: cut off behind a proposal",
     "path: power lost at a sync",
