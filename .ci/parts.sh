@@ -42,7 +42,7 @@ part() {
     local file skipped
     file=$kept/$(git hash-object --stdin <<<"$1")
     if [[ -s $file.verdict ]]; then
-        printf '\n== %s: has run earlier\n' "$1"
+        printf '\n== %s: has run earlier; --again repeats its step\n' "$1"
         sed 's/$/ (earlier)/' "$file.verdict" >>"$results/steps"
         cat "$file.skipped" >>"$results/skipped"
         step_status=1

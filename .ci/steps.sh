@@ -14,6 +14,7 @@ start_tier() {
     mkdir -p "$results"
     touch "$results/steps" "$results/skipped"
     trap finish_tier EXIT
+    trap 'exit 129' HUP
     trap 'exit 130' INT
     trap 'exit 143' TERM
 }
