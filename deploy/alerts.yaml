@@ -88,7 +88,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "trigger {{ $labels.trigger }} of {{ $labels.table }} is a quarter of an hour behind"
-          description: "`watertable trigger logs {{ $labels.trigger }}` says what its function answers."
+          description: "`watertable trigger logs {{ $labels.trigger }}` says what its function answers, unless it is paused."
       - alert: WatertableTriggerAtRisk
         expr: max by (trigger, table) (watertable_trigger_lag_milliseconds) > 18 * 60 * 60 * 1000
         labels: { severity: critical }

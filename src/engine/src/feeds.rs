@@ -67,8 +67,8 @@ struct State {
     copying: tokio::sync::Mutex<()>,
     /// How far consumers are behind in shards led here.
     lags: Mutex<BTreeMap<ConsumerKey, consumers::MeasuredLag>>,
-    /// How far the paused triggers are behind that are measured here, ms.
-    paused_lags: Mutex<BTreeMap<TriggerId, u64>>,
+    /// How far the paused triggers are behind that are measured here.
+    paused_lags: Mutex<BTreeMap<TriggerId, triggers::lags::Measured>>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -368,7 +368,7 @@ impl Node {
     }
 
     /// The node that leads a partition, as far as this node knows.
-    pub(super) fn leader_of(&self, catalog: &Catalog, group: GroupId) -> Option<NodeId> {
+    pub(crate) fn leader_of(&self, catalog: &Catalog, group: GroupId) -> Option<NodeId> {
         let partition = catalog.partitions.get(&group);
         // A replica that has moved to another node no longer learns who leads.
         let is_assigned = partition.is_none_or(|partition| partition.replicas.contains(&self.id()));

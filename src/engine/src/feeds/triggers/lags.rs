@@ -13,48 +13,74 @@ use crate::{
     node::LOOKUPS_MAX,
 };
 
-const MEASURE_INTERVAL: Duration = Duration::from_secs(5);
+/// How often to look for paused triggers that are due, while there are any.
+const TICK: Duration = Duration::from_secs(5);
+/// How often one is measured, as a part of the retention, and at the longest. Measuring wakes partitions.
+const INTERVAL_DIVISOR: u64 = 20;
+const INTERVAL_MS_MAX: u64 = 300_000;
 
-/// Measures paused triggers until the node stops. Each is measured by the leader of its table's first partition.
+/// How far a paused trigger was behind.
+#[derive(Clone, Copy)]
+pub(crate) struct Measured {
+    /// The age of its oldest record that is due, ms; 0: there is none.
+    age_ms: u64,
+    /// When, ms since 1970.
+    at_ms: u64,
+}
+
+impl Measured {
+    fn age_ms_at(self, now_ms: u64) -> u64 {
+        if self.age_ms == 0 { 0 } else { self.age_ms + now_ms.saturating_sub(self.at_ms) }
+    }
+}
+
+/// Measures paused triggers until the node stops.
 pub(crate) async fn run(feeds: Feeds) {
-    let is_paused = |trigger: &&Trigger| !trigger.enabled;
     let mut watched = feeds.node.watch_catalog();
     loop {
         let catalog = feeds.node.catalog();
         let mut lags = BTreeMap::new();
-        for trigger in catalog.triggers.values().filter(is_paused) {
-            if let Some(table) = catalog.tables.get(&trigger.table).filter(|table| leads(&feeds, table)) {
-                lags.insert(trigger.id, measure(&feeds, table, trigger.clone()).await);
+        for trigger in catalog.triggers.values().filter(|trigger| !trigger.enabled) {
+            let table = catalog.tables.get(&trigger.table);
+            if let Some(table) = table.filter(|table| is_measured_here(&feeds, &catalog, table)) {
+                lags.insert(trigger.id, measure_if_due(&feeds, table, trigger).await);
             }
         }
+        let has_series = !lags.is_empty();
         *lock(&feeds.state.paused_lags) = lags;
-        tokio::time::sleep(MEASURE_INTERVAL).await;
-        let has_work = |catalog: &Catalog| {
-            catalog.triggers.values().any(|trigger| is_paused(&trigger))
-                || !lock(&feeds.state.paused_lags).is_empty()
-        };
-        if watched.wait_for(|catalog| has_work(catalog)).await.is_err() {
+        tokio::time::sleep(TICK).await;
+        let has_work =
+            watched.wait_for(|catalog| has_series || catalog.triggers.values().any(|it| !it.enabled));
+        if has_work.await.is_err() {
             return;
         }
     }
 }
 
-fn leads(feeds: &Feeds, table: &Table) -> bool {
-    let replica = table.partitions.first().and_then(|group| feeds.node.running_replica(*group));
-    replica.is_some_and(|replica| replica.is_serving())
+/// Whether this node leads the table's first partition, or did before that came to rest.
+fn is_measured_here(feeds: &Feeds, catalog: &Catalog, table: &Table) -> bool {
+    table
+        .partitions
+        .first()
+        .is_some_and(|group| feeds.node.leader_of(catalog, *group) == Some(feeds.node.id()))
 }
 
-/// The age of a trigger's oldest record that is due, ms; at least the retention if some are trimmed. A shard that does not
-/// respond counts with the last result.
-async fn measure(feeds: &Feeds, table: &Table, trigger: Trigger) -> u64 {
-    let trigger = &feeds.with_progress(trigger).await;
-    let last_ms = lock(&feeds.state.paused_lags).get(&trigger.id).copied().unwrap_or(0);
+/// The age is at least the retention if records are trimmed. A shard that does not respond counts with the last result.
+async fn measure_if_due(feeds: &Feeds, table: &Table, trigger: &Trigger) -> Measured {
+    let (at_ms, last) = (feeds.node.now_ms(), lock(&feeds.state.paused_lags).get(&trigger.id).copied());
+    let interval_ms = (table.retention_ms / INTERVAL_DIVISOR).min(INTERVAL_MS_MAX);
+    if let Some(last) = last.filter(|last| at_ms.abs_diff(last.at_ms) < interval_ms) {
+        return last;
+    }
+    let last_ms = last.map_or(0, |last| last.age_ms_at(at_ms));
+    let trigger = &feeds.with_progress(trigger.clone()).await;
     let shards: Vec<_> = trigger.streams.shards(table).collect();
     let ages_ms = stream::iter(shards).map(|shard| async move {
         let lag = Lag::of_trigger(&feeds.node, table, shard, &trigger.progress_in(table, shard)).await;
         lag.age_ms.unwrap_or(last_ms).max(if lag.has_gap { table.retention_ms } else { 0 })
     });
-    ages_ms.buffer_unordered(LOOKUPS_MAX).collect::<Vec<u64>>().await.into_iter().max().unwrap_or(0)
+    let ages_ms: Vec<u64> = ages_ms.buffer_unordered(LOOKUPS_MAX).collect().await;
+    Measured { age_ms: ages_ms.into_iter().max().unwrap_or(0), at_ms }
 }
 
 impl Feeds {
@@ -62,7 +88,8 @@ impl Feeds {
     /// milliseconds.
     pub(crate) fn trigger_lags(&self) -> Vec<(String, u64)> {
         let (catalog, now_ms) = (self.node.catalog(), self.node.now_ms());
-        let mut lags: BTreeMap<TriggerId, u64> = lock(&self.state.paused_lags).clone();
+        let mut lags: BTreeMap<TriggerId, u64> =
+            lock(&self.state.paused_lags).iter().map(|(id, lag)| (*id, lag.age_ms_at(now_ms))).collect();
         for ((id, _), oldest_ms) in self.state.progress.oldest_ms() {
             let lag = lags.entry(id).or_default();
             *lag = oldest_ms.map_or(0, |ms| now_ms.saturating_sub(ms)).max(*lag);
