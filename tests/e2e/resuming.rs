@@ -302,7 +302,7 @@ async fn records_from_before_a_long_retention_are_given_up_or_reported_as_lost()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn a_gap_in_the_archive_trims_a_parent_with_its_children() {
+async fn a_gap_in_the_archive_trims_a_parent_before_its_children() {
     let log = "info,watertable::node::shards=debug";
     let cluster = start(1, &["--local-retention", "1s", "--archive-interval", "1s", "--log", log]).await;
     let client = cluster.client();
@@ -310,16 +310,22 @@ async fn a_gap_in_the_archive_trims_a_parent_with_its_children() {
     let arn = arn_of(&client, &table).await;
     let count = async || resume(&client, &arn, Start::TrimHorizon, &mut Positions::new()).await.ok();
     must(&cluster, &["stream", "retention", "orders", "30d", "--yes"]);
+    must(&cluster, &["backup", "enable", "orders"]);
     triggers::put(&client, &table, "key", 0).await;
     must(&cluster, &["table", "split", "orders"]);
-    until("the parent's record being in the archive", async || {
-        assert_eq!(count().await, Some(1));
-        cluster.nodes[0].log().contains("from the archive").then_some(())
+    triggers::put(&client, &table, "key", 1).await;
+    until("both records being in the archive", async || {
+        count().await.filter(|count| *count == 2)?;
+        let log = cluster.nodes[0].log();
+        (log.matches("read a chunk of a stream from the archive").count() >= 2).then_some(())
     })
     .await;
 
     must(&cluster, &["backup", "reset"]);
-    until("the parent being trimmed", async || (count().await? == 0).then_some(())).await;
+    must(&cluster, &["stream", "retention", "orders", "31d"]); // acknowledged once the children have their new history
+    assert_eq!(until("a reading", count).await, 2, "nothing is trimmed while no log is to be cut");
+    triggers::put(&client, &table, "key", 2).await;
+    until("only the record after the gap being left", async || (count().await? == 1).then_some(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -122,11 +122,18 @@ impl Table {
 
     /// Whether an ancestor of a partition still has records that come before the partition's own.
     pub fn has_older_records(&self, group: GroupId) -> bool {
-        self.streams.iter().any(|stream| {
-            let is_kept = |ancestor| stream.shards.get(&ancestor).is_some_and(|shard| !shard.trimmed);
-            stream.shards.get(&group).is_some_and(|shard| shard.parent.is_some())
-                && self.ancestors(group).any(is_kept)
-        })
+        self.oldest_kept_ancestor(group).is_some()
+    }
+
+    /// The oldest of these ancestors.
+    pub fn oldest_kept_ancestor(&self, group: GroupId) -> Option<GroupId> {
+        let is_kept = |ancestor: &GroupId| {
+            self.streams.iter().any(|stream| {
+                stream.shards.get(&group).is_some_and(|shard| shard.parent.is_some())
+                    && stream.shards.get(ancestor).is_some_and(|shard| !shard.trimmed)
+            })
+        };
+        self.ancestors(group).filter(is_kept).last()
     }
 
     /// The partitions that were split and have not retired.

@@ -87,6 +87,10 @@ pub(crate) struct GetSealedCheckpoint(pub ReaderId);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct GetRecentCalls;
 
+/// Trims the records of a sealed partition that are only in the archive.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct TrimOffloaded;
+
 /// Asks a node which of these partitions have their items on its disk.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct GetDurable(pub Vec<GroupId>);

@@ -125,6 +125,8 @@ requests! {
         // Since format 11:
         Mark(Mark) -> Mark(u64),
         Fill(Fill) -> Filled(#[serde(skip)] ()),
+        // Older versions reject this:
+        TrimOffloaded(#[serde(skip)] TrimOffloaded) -> Trimmed(#[serde(skip)] ()),
     }
     remote {
         Object(ObjectRequest) -> Object(Result<ObjectResponse, objects::Error>),

@@ -6,7 +6,7 @@
 //!
 //! Both bounds are entries in the log. Everything but the reading of entries goes by the trim horizon alone, so shards,
 //! iterators and checkpoints are as in any stream. The offloaded part is in one history: when the log is to be cut at entries
-//! that this one lacks, the trim horizon jumps there. A child's does so after its parent's, like any trim.
+//! that this one lacks, the trim horizon jumps there. A child's does so only after its ancestors' ([`make_way`]).
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -19,7 +19,6 @@ use tokio::time::timeout;
 use watertable_archive::list_chunks;
 use watertable_core::{
     archive::{ChunkName, Place, entries_of},
-    catalog::archive::End,
     model::id::GroupId,
     partition::{
         Control, Offload, Offset,
@@ -32,7 +31,11 @@ use watertable_raft::PartitionState;
 use super::trimmer::{
     CatalogCheck, Checks, full_cutoff_ms, full_retention_ms, has_long_stream, waits_for_parent,
 };
-use crate::node::{Error, Node, replica::handle::Replica};
+use crate::node::{
+    Error, Node,
+    replica::handle::Replica,
+    routing::{partition::PartitionRequest, request::TrimOffloaded},
+};
 
 /// The most memory for chunks that readers are in.
 const CACHE_BYTES: usize = 64 << 20;
@@ -44,6 +47,8 @@ const TICK: Duration = Duration::from_secs(1);
 const TRIM_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a replica that is about to rest looks for its oldest record.
 const OLDEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a trim that must not depend on the store looks for the last record that it drops.
+const CHANGES_END_TIMEOUT: Duration = Duration::from_secs(1);
 
 type Entries = Arc<Vec<(u64, Bytes)>>;
 
@@ -218,14 +223,37 @@ impl Node {
     }
 }
 
-/// Whether all of a log's offloaded part is to be trimmed: it is too old, or a gap in the archive follows it. A log that goes on
-/// jumps over the gap by itself; that of a split partition must make way for its children.
-fn is_all_due(node: &Node, state: &PartitionState, cutoff_ms: u64) -> bool {
-    let is_interrupted =
-        |id| node.catalog().archive.histories.get(id).is_none_or(|it| it.end == Some(End::Interrupted));
-    state.offloaded.as_ref().is_some_and(|offload| {
-        offload.before_ms <= cutoff_ms || (state.sealed.is_some() && is_interrupted(&offload.history))
-    })
+/// For a log whose horizon is about to jump: has its oldest ancestor trim what that has in the archive. Records go oldest first,
+/// and the log cannot stay on the disk until those are old enough.
+pub(super) fn make_way(node: &Node, replica: &Replica) {
+    let catalog = node.catalog();
+    let table = catalog.tables.get(&replica.table);
+    let Some(ancestor) = table.and_then(|table| table.oldest_kept_ancestor(replica.group.id())) else {
+        return;
+    };
+    let sender = node.clone();
+    // A task of its own: the ancestor may rest.
+    node.spawn("making way", async move {
+        if let Err(error) = sender.send(ancestor, TrimOffloaded).await {
+            tracing::warn!(group = ancestor.0, %error, "the logs of a partition's children are kept until it is trimmed");
+        }
+    });
+}
+
+impl PartitionRequest for TrimOffloaded {
+    const IS_READ: bool = false;
+
+    async fn handle(self, node: &Node, replica: &Replica) -> Result<(), Error> {
+        node.ensure_leader(replica)?;
+        let state = replica.state.borrow().clone();
+        let first = state.trimmed.map_or(0, |trimmed| trimmed + 1);
+        let Some(part) = Offloaded::at(node, replica.group.id(), &state, first) else { return Ok(()) };
+        let index = part.offload.index;
+        let end =
+            timeout(CHANGES_END_TIMEOUT, part.changes_end(first, index)).await.ok().and_then(Result::ok);
+        let changes_end = end.and_then(|end| end.or(state.trimmed_end));
+        replica.propose_control(Control::Trim { index, changes_end }).await.map(drop)
+    }
 }
 
 /// Moves the trim horizons within the offloaded parts of the logs led here, until the node stops. A task of its own, because
@@ -241,7 +269,8 @@ pub(crate) async fn run(node: Node) {
         for replica in node.replicas_where(|it| it.is_serving() && it.state.borrow().offloaded.is_some()) {
             let Some((cutoff_ms, retention_ms)) = full_cutoff_ms(&node, &replica) else { continue };
             // With a retention no longer than the local one, records are due as soon as they are offloaded.
-            let is_all_due = is_all_due(&node, &replica.state.borrow(), cutoff_ms);
+            let is_all_due =
+                replica.state.borrow().offloaded.as_ref().is_some_and(|it| it.before_ms <= cutoff_ms);
             if !waits_for_parent(&node, &replica)
                 && (checks.begin(replica.group.id(), retention_ms) || is_all_due)
             {
@@ -268,8 +297,7 @@ async fn trim(
     let (group, state) = (replica.group.id(), replica.state.borrow().clone());
     let first = state.trimmed.map_or(0, |trimmed| trimmed + 1);
     let Some(part) = Offloaded::at(node, group, &state, first) else { return Ok(()) };
-    let trims_all = is_all_due(node, &state, cutoff_ms);
-    let last = if trims_all {
+    let last = if part.offload.before_ms <= cutoff_ms {
         Some(part.offload.index)
     } else {
         let (names, _) = part.list(first).await?;
@@ -287,10 +315,7 @@ async fn trim(
         chunks.chain(ends).chain(given_up).chain(last_old).max().map(|last| last.min(part.offload.index))
     };
     let Some(index) = last.filter(|last| *last >= first) else { return Ok(()) };
-    if !check.is_current(node).await
-        || full_retention_ms(node, replica) > retention_ms
-        || (trims_all && !is_all_due(node, &state, cutoff_ms))
-    {
+    if !check.is_current(node).await || full_retention_ms(node, replica) > retention_ms {
         return Ok(());
     }
     let changes_end = part.changes_end(first, index).await.ok().and_then(|end| end.or(state.trimmed_end));

@@ -355,7 +355,9 @@ async fn propose_horizon(node: &Node, replica: &Replica, old: Cutoff, index: u64
     };
     let control = match offloaded {
         Ok(control) => control,
-        Err(index) if !is_birth(&replica.state.borrow(), index) && waits_for_parent(node, replica) => return,
+        Err(index) if !is_birth(&replica.state.borrow(), index) && waits_for_parent(node, replica) => {
+            return offload::make_way(node, replica);
+        }
         Err(index) => Control::Trim { index, changes_end: node.changes_end(replica, index).await },
     };
     match replica.propose_control(control).await {
