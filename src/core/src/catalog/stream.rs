@@ -152,6 +152,12 @@ impl Table {
         if is_only_local { self.retention_ms.min(local_ms) } else { self.retention_ms }
     }
 
+    /// Whether it is deleted, and the archive is still to get its last state. That must have whole transactions, so those with
+    /// locks here are finished, and no others begin.
+    pub fn is_draining(&self) -> bool {
+        self.deleted_ms.is_some() && self.archiving.history.is_some()
+    }
+
     /// A stream by its time.
     pub fn stream(&self, stream_ms: u64) -> Option<&Stream> {
         self.streams.iter().find(|stream| stream.stream_ms == stream_ms)

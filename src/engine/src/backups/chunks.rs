@@ -100,6 +100,7 @@ async fn checkpoint(Upload { node, replica, .. }: &Upload<'_>, is_last: bool) ->
             let (index, stamp_ms) = (seal.index, seal.now_ms);
             return Ok(Checkpoint { index, stamp_ms, covered_ms: stamp_ms - 1, is_final: true, size });
         }
+        let is_last = is_last && state.locks == 0;
         let mut open_ms = if is_last { None } else { Some(state.now_ms) };
         if state.locks > 0 {
             let to = to.as_deref().map_or(Bound::Unbounded, Bound::Excluded);

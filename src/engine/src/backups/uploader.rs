@@ -188,14 +188,15 @@ impl<'a> Uploader<'a> {
 
     fn begin(&mut self, upload: Upload<'a>, history: &History, wanted_ms: Option<u64>, round: u64) {
         let (id, group, replica) = (upload.start.id, upload.replica.group.id(), upload.replica.clone());
-        let (is_sealed, has_open_shard) = {
+        let (is_sealed, may_change) = {
             let state = replica.state.borrow();
-            (state.sealed.is_some(), state.open_shard().is_some())
+            (state.sealed.is_some(), state.open_shard().is_some() || state.locks > 0)
         };
-        // Until its shard is closed, a deleted table may get records. And the first base needs the log up to its own end.
+        // A deleted table may change until its shard is closed and its locks are finished. And the first base needs the log up
+        // to its own end.
         let has_base =
             upload.start.is_inherited || upload.known.as_ref().is_some_and(|it| !it.bases.is_empty());
-        let is_last = history.end == Some(End::Deleting) && !has_open_shard && has_base;
+        let is_last = history.end == Some(End::Deleting) && !may_change && has_base;
         let is_log_due = upload.known.as_ref().is_none_or(|Progress { log, bases, .. }| {
             let is_awaited = wanted_ms > Some(log.covered_ms)
                 || bases.first().is_some_and(|it| it.undo_until > log.scanned);

@@ -128,8 +128,8 @@ async fn forget(node: &Node, replica: &Arc<Replica>, now_ms: u64) -> Result<bool
         }
         let others: Vec<&Bytes> = decisions.iter().flat_map(|(_, decision)| decision.others()).collect();
         for other in others {
-            // A deleted table has no locks that could need the decision.
-            let Ok(group) = node.partition_of(other) else { continue };
+            // A table that is gone has no locks that could need the decision.
+            let Ok(group) = node.partition_of_locks(other) else { continue };
             if checked.insert(group) {
                 let oldest_ms = node.oldest_lock(other).await?;
                 if oldest_ms

@@ -514,7 +514,7 @@ impl ReplicaLoop {
     ) -> Result<StepResult, Error> {
         // To let it wait could deadlock: it may hold locks in another partition that is being drained.
         if let TransactionStep::Prepare { writes, .. } = step
-            && self.is_draining.load(Ordering::Acquire)
+            && self.refuses_locks()
         {
             return Ok(StepResult::Rejected(vec![Some(CancelReason::Conflict); writes.len()]));
         }
@@ -647,6 +647,11 @@ impl ReplicaLoop {
         catalog.partitions.get(&self.group.id()).filter(|partition| !partition.is_split())?;
         let table = catalog.tables.get(&self.table)?;
         self.term.next_schema_change(table, self.group.id(), self.range, &self.state.borrow())
+    }
+
+    fn refuses_locks(&self) -> bool {
+        self.is_draining.load(Ordering::Acquire)
+            || self.context.catalog.borrow().tables.get(&self.table).is_some_and(|table| table.is_draining())
     }
 
     fn has_logged_indexes(&self) -> bool {

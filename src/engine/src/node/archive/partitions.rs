@@ -60,7 +60,7 @@ impl PartitionRequest for Mark {
         }
         replica.propose_control(Control::Stamp { at_least_ms: 0 }).await?;
         let (stamp_ms, deadline) = (replica.state.borrow().now_ms, Instant::now() + MARK_TIMEOUT);
-        // The locks of a deleted table are never finished. A backup could then not have what was written after them.
+        // Until an older lock is finished, the archive does not cover this moment.
         while GetOldestLock.handle(node, replica).await?.is_some_and(|since_ms| since_ms < stamp_ms) {
             if Instant::now() > deadline {
                 return Err(Error::unavailable("a transaction has not ended yet"));

@@ -115,7 +115,8 @@ impl Term {
                 let stream_ms = stream.stream_ms;
                 match published.shard(stream_ms) {
                     Some(shard) if shard.closed.is_none() && stream.ended_ms.is_some() => {
-                        Some(Control::CloseShard { stream_ms })
+                        (published.locks == 0 || !table.is_draining())
+                            .then_some(Control::CloseShard { stream_ms })
                     }
                     None if !stream.shards.contains_key(&group) && stream_ms > published.newest_stream_ms => {
                         Some(Control::OpenShard { stream_ms, view_type: stream.view_type })
@@ -152,7 +153,7 @@ mod tests {
         catalog::{Options, Stream},
         model::{
             AttributeName, KeyAttribute, KeySchema, KeyType, TableName,
-            id::{Position, TableId},
+            id::{HistoryId, Position, TableId},
         },
         partition::ShardState,
     };
@@ -237,6 +238,18 @@ mod tests {
         let mut term = serving();
         assert_eq!(term.stamp(900), 1000, "the leader before had a faster clock");
         assert_eq!([term.stamp(1100), term.stamp(1050)], [1100, 1100]);
+    }
+
+    #[test]
+    fn the_shard_of_a_deleted_table_with_a_history_waits_for_its_locks() {
+        let closes = |history: Option<HistoryId>, locks| {
+            let mut table = Table { deleted_ms: Some(20), ..table(&[(10, Some(20))]) };
+            table.archiving.history = history;
+            let state = PartitionState { locks, ..published(5, 9, vec![shard(10)]) };
+            serving().next_schema_change(&table, GROUP, HashRange::FULL, &state).is_some()
+        };
+        let history = Some(HistoryId(1));
+        assert_eq!([closes(history, 1), closes(history, 0), closes(None, 1)], [false, true, true]);
     }
 
     #[test]

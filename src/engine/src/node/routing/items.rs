@@ -200,9 +200,18 @@ impl PartitionRequest for GetLocalIndexSizes {
 impl Node {
     /// The partition that a stored key belongs to now.
     pub(crate) fn partition_of(&self, stored_key: &[u8]) -> Result<GroupId, Error> {
+        self.find_partition(stored_key, |table| table.deleted_ms.is_none())
+    }
+
+    /// The same for finishing transactions, which goes on for a while after a table is deleted.
+    pub(crate) fn partition_of_locks(&self, stored_key: &[u8]) -> Result<GroupId, Error> {
+        self.find_partition(stored_key, |table| table.deleted_ms.is_none() || table.is_draining())
+    }
+
+    fn find_partition(&self, stored_key: &[u8], counts: fn(&Table) -> bool) -> Result<GroupId, Error> {
         let (id, hash) = parse_key(stored_key)?;
         let catalog = self.catalog();
-        let table = catalog.tables.get(&id).filter(|table| table.deleted_ms.is_none());
+        let table = catalog.tables.get(&id).filter(|table| counts(table));
         let partition = catalog.partition_of(table.ok_or_else(Error::no_table)?, hash);
         Ok(partition.ok_or_else(|| Error::internal("no partition of a table covers a key", &id.0))?.group)
     }

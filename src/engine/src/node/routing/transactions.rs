@@ -80,7 +80,9 @@ impl Node {
         key: &[u8],
         step: TransactionStep,
     ) -> Result<StepResult, Error> {
-        self.route(attempts, ReadFrom::Leader, || self.partition_of(key), step).await
+        let finishes = matches!(step, TransactionStep::Resolve { .. } | TransactionStep::Finish { .. });
+        let find = || if finishes { self.partition_of_locks(key) } else { self.partition_of(key) };
+        self.route(attempts, ReadFrom::Leader, find, step).await
     }
 
     /// Gets an attempt's outcome from its deciding partition: its commit, if there is one. If nothing is
@@ -92,7 +94,7 @@ impl Node {
     ) -> Result<Option<Commit>, Error> {
         let request = async {
             // A copy of the catalog that is stale may lack the table. That must not be mistaken for its deletion.
-            self.look_up(|_| self.partition_of(&attempt.home)).await?;
+            self.look_up(|_| self.partition_of_locks(&attempt.home)).await?;
             self.execute_step(&attempt.home, TransactionStep::Resolve { attempt: attempt.clone(), since_ms })
                 .await
         };
@@ -115,15 +117,15 @@ impl Node {
         let (changes, committed_ms) = (commit.map(|it| it.changes), commit.and_then(|it| it.stamp_ms));
         while let Some(first) = keys.first().cloned() {
             // The items were in one partition when they were locked, or when the attempt began.
-            let group = self.partition_of(&first).ok();
-            let count = keys.iter().take_while(|key| self.partition_of(key).ok() == group).count();
+            let group = self.partition_of_locks(&first).ok();
+            let count = keys.iter().take_while(|key| self.partition_of_locks(key).ok() == group).count();
             let finish =
                 TransactionStep::Finish { attempt, keys: keys[..count].to_vec(), changes, committed_ms };
             match self.execute_step(&first, finish).await {
                 Ok(StepResult::Done { changes: finished, .. }) if finished > 0 => {
                     keys.drain(..count.min(finished as usize));
                 }
-                Err(Error::Moved) if self.partition_of(&first).ok() != group => {}
+                Err(Error::Moved) if self.partition_of_locks(&first).ok() != group => {}
                 Ok(result) => return Err(unexpected(&result)),
                 Err(Error::NotFound(_)) => return Ok(()), // the table is deleted, and its locks with it
                 Err(error) => return Err(error),
@@ -150,7 +152,9 @@ impl Node {
 
     /// When the oldest lock in the partition of a key was taken, ms since 1970.
     pub(crate) async fn oldest_lock(&self, key: &[u8]) -> Result<Option<u64>, Error> {
-        self.send_by_key(key, GetOldestLock).await
+        let mut attempts = Attempts::for_read(Instant::now());
+        self.route(&mut attempts, GetOldestLock.read_from(), || self.partition_of_locks(key), GetOldestLock)
+            .await
     }
 
     /// The locks in this replica, at most `max`, with the stored keys of their items.
