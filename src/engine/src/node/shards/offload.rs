@@ -223,10 +223,17 @@ impl Node {
     }
 }
 
-/// For a log whose horizon is about to jump: has its oldest ancestor trim what that has in the archive. Records go oldest first,
-/// and the log cannot stay on the disk until those are old enough.
+/// For a log that could not be offloaded. If the archive never gets those entries, has the oldest ancestor trim what it has
+/// there: records go oldest first, and the log cannot stay on the disk until those are old enough.
 pub(super) fn make_way(node: &Node, replica: &Replica) {
-    let catalog = node.catalog();
+    let (catalog, state) = (node.catalog(), replica.state.borrow().clone());
+    let is_only_behind = state.indexing.history.is_some_and(|start| {
+        (start.is_inherited || state.trimmed >= Some(start.index))
+            && catalog.archive.open_history(start.id).is_some()
+    });
+    if is_only_behind || !has_long_stream(node, replica) {
+        return;
+    }
     let table = catalog.tables.get(&replica.table);
     let Some(ancestor) = table.and_then(|table| table.oldest_kept_ancestor(replica.group.id())) else {
         return;
