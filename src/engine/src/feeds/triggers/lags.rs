@@ -26,6 +26,8 @@ pub(crate) struct Measured {
     age_ms: u64,
     /// When, ms since 1970.
     at_ms: u64,
+    /// Whether all shards have responded.
+    is_complete: bool,
 }
 
 impl Measured {
@@ -69,18 +71,20 @@ fn is_measured_here(feeds: &Feeds, catalog: &Catalog, table: &Table) -> bool {
 async fn measure_if_due(feeds: &Feeds, table: &Table, trigger: &Trigger) -> Measured {
     let (at_ms, last) = (feeds.node.now_ms(), lock(&feeds.state.paused_lags).get(&trigger.id).copied());
     let interval_ms = (table.retention_ms / INTERVAL_DIVISOR).min(INTERVAL_MS_MAX);
-    if let Some(last) = last.filter(|last| at_ms.abs_diff(last.at_ms) < interval_ms) {
+    if let Some(last) = last.filter(|last| last.is_complete && at_ms.abs_diff(last.at_ms) < interval_ms) {
         return last;
     }
     let last_ms = last.map_or(0, |last| last.age_ms_at(at_ms));
     let trigger = &feeds.with_progress(trigger.clone()).await;
     let shards: Vec<_> = trigger.streams.shards(table).collect();
-    let ages_ms = stream::iter(shards).map(|shard| async move {
-        let lag = Lag::of_trigger(&feeds.node, table, shard, &trigger.progress_in(table, shard)).await;
-        lag.age_ms.unwrap_or(last_ms).max(if lag.has_gap { table.retention_ms } else { 0 })
+    let lags = stream::iter(shards).map(|shard| async move {
+        Lag::of_trigger(&feeds.node, table, shard, &trigger.progress_in(table, shard)).await
     });
-    let ages_ms: Vec<u64> = ages_ms.buffer_unordered(LOOKUPS_MAX).collect().await;
-    Measured { age_ms: ages_ms.into_iter().max().unwrap_or(0), at_ms }
+    let lags: Vec<Lag> = lags.buffer_unordered(LOOKUPS_MAX).collect().await;
+    let age_ms =
+        |lag: &Lag| lag.age_ms.unwrap_or(last_ms).max(if lag.has_gap { table.retention_ms } else { 0 });
+    let is_complete = lags.iter().all(|lag| lag.age_ms.is_some());
+    Measured { age_ms: lags.iter().map(age_ms).max().unwrap_or(0), at_ms, is_complete }
 }
 
 impl Feeds {
