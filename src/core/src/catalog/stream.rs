@@ -153,7 +153,7 @@ impl Table {
     }
 
     /// Whether it is deleted, and the archive is still to get its last state. That must have whole transactions, so those with
-    /// locks here are finished, and no others begin.
+    /// locks here are finished, and it neither prepares nor commits others.
     pub fn is_draining(&self) -> bool {
         self.deleted_ms.is_some() && self.archiving.history.is_some()
     }

@@ -514,13 +514,21 @@ impl ReplicaLoop {
     ) -> Result<StepResult, Error> {
         // To let it wait could deadlock: it may hold locks in another partition that is being drained.
         if let TransactionStep::Prepare { writes, .. } = step
-            && self.refuses_locks()
+            && (self.is_draining.load(Ordering::Acquire) || self.is_table_draining())
         {
             return Ok(StepResult::Rejected(vec![Some(CancelReason::Conflict); writes.len()]));
         }
         let effect = evaluate_step(&self.overlay.over(&*self.context.items), step, step_context);
         let effect =
             effect.map_err(|error| Error::internal("could not evaluate a transaction step", &error))?;
+        // The archive may have all of this log already, but would get the parts in other partitions. A repeated commit has
+        // no effect, and gets its response.
+        if let TransactionStep::Commit { writes, .. } = step
+            && !(effect.changes.is_empty() && effect.side_effects.writes.is_empty())
+            && self.is_table_draining()
+        {
+            return Ok(StepResult::Rejected(vec![Some(CancelReason::Conflict); writes.len()]));
+        }
         for (key, value) in &effect.side_effects.writes {
             self.overlay.insert(key.clone(), value.clone());
         }
@@ -649,9 +657,8 @@ impl ReplicaLoop {
         self.term.next_schema_change(table, self.group.id(), self.range, &self.state.borrow())
     }
 
-    fn refuses_locks(&self) -> bool {
-        self.is_draining.load(Ordering::Acquire)
-            || self.context.catalog.borrow().tables.get(&self.table).is_some_and(|table| table.is_draining())
+    fn is_table_draining(&self) -> bool {
+        self.context.catalog.borrow().tables.get(&self.table).is_some_and(|table| table.is_draining())
     }
 
     fn has_logged_indexes(&self) -> bool {

@@ -64,12 +64,12 @@ impl Node {
         let abort = TransactionStep::Resolve { attempt: attempt.clone(), since_ms: self.now_ms() };
         let result = self.send_step(&mut attempts, key, step).await;
         if !(attempts.may_have_succeeded()
-            && matches!(result, Ok(StepResult::Rejected(_)) | Err(Error::Moved)))
+            && matches!(result, Ok(StepResult::Rejected(_)) | Err(Error::Moved | Error::NotFound(_))))
         {
             return result;
         }
         // A refusal is not logged. An earlier copy of the commit may still arrive, and succeed when the locks elsewhere are
-        // gone. Or it has succeeded before the partition was split.
+        // gone. Or it has succeeded before the partition was split, or the table deleted.
         let outcome = self.send_step(&mut attempts, key, abort).await?;
         if outcome == StepResult::Aborted { result } else { Ok(outcome) }
     }
