@@ -431,7 +431,8 @@ impl Node {
     /// The records from a shard iterator on. A page may end early at a replica that lags; only an empty one says that
     /// there are no more.
     pub fn dynamodb_records(&self, iterator: &serde_json::Value) -> Vec<serde_json::Value> {
-        let (mut records, mut iterator) = (Vec::new(), iterator.clone());
+        let mut records = Vec::new();
+        let mut iterator = iterator.clone();
         while !iterator.is_null() {
             let request = serde_json::json!({ "ShardIterator": iterator });
             let (_, page) = self.dynamodb("GetRecords", &request.to_string());

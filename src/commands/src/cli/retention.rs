@@ -74,7 +74,8 @@ pub(super) async fn warn_of_early_start(client: &Client, table: &TableName, star
     let Ok(table) = client.describe_table(table).await else { return };
     let horizon_ms = time::now_ms().saturating_sub(table.retention_ms);
     if start_ms.max(table.created_ms) < horizon_ms {
-        let (retention, horizon) = (time::format_ms(table.retention_ms), time::format_rfc3339(horizon_ms));
+        let retention = time::format_ms(table.retention_ms);
+        let horizon = time::format_rfc3339(horizon_ms);
         eprintln!("records are kept for {retention}: those before {horizon} may be missing");
     }
 }

@@ -69,7 +69,8 @@ fn is_measured_here(feeds: &Feeds, catalog: &Catalog, table: &Table) -> bool {
 
 /// The age is at least the retention if records are trimmed. A shard that does not respond counts with the last result.
 async fn measure_if_due(feeds: &Feeds, table: &Table, trigger: &Trigger) -> Measured {
-    let (at_ms, last) = (feeds.node.now_ms(), lock(&feeds.state.paused_lags).get(&trigger.id).copied());
+    let at_ms = feeds.node.now_ms();
+    let last = lock(&feeds.state.paused_lags).get(&trigger.id).copied();
     let interval_ms = (table.retention_ms / INTERVAL_DIVISOR).min(INTERVAL_MS_MAX);
     if let Some(last) = last.filter(|last| last.is_complete && at_ms.abs_diff(last.at_ms) < interval_ms) {
         return last;
@@ -91,7 +92,8 @@ impl Feeds {
     /// The age of each trigger's oldest record that is not delivered, as far as this node knows: Prometheus labels and
     /// milliseconds.
     pub(crate) fn trigger_lags(&self) -> Vec<(String, u64)> {
-        let (catalog, now_ms) = (self.node.catalog(), self.node.now_ms());
+        let catalog = self.node.catalog();
+        let now_ms = self.node.now_ms();
         let mut lags: BTreeMap<TriggerId, u64> =
             lock(&self.state.paused_lags).iter().map(|(id, lag)| (*id, lag.age_ms_at(now_ms))).collect();
         for ((id, _), oldest_ms) in self.state.progress.oldest_ms() {

@@ -226,7 +226,8 @@ impl Node {
 /// For a log that could not be offloaded. If the archive never gets those entries, has the oldest ancestor trim what it has
 /// there: records go oldest first, and the log cannot stay on the disk until those are old enough.
 pub(super) fn make_way(node: &Node, replica: &Replica) {
-    let (catalog, state) = (node.catalog(), replica.state.borrow().clone());
+    let catalog = node.catalog();
+    let state = replica.state.borrow().clone();
     let is_only_behind = state.indexing.history.is_some_and(|start| {
         (start.is_inherited || state.trimmed >= Some(start.index))
             && catalog.archive.open_history(start.id).is_some()
