@@ -18,6 +18,8 @@ const TICK: Duration = Duration::from_secs(5);
 /// How often one is measured, as a part of the retention, and at the longest. Measuring wakes partitions.
 const INTERVAL_DIVISOR: u64 = 20;
 const INTERVAL_MS_MAX: u64 = 300_000;
+/// The longest pause before one is measured again if a shard has not responded.
+const RETRY_MS_MAX: u64 = 30_000;
 
 /// How far a paused trigger was behind.
 #[derive(Clone, Copy)]
@@ -31,6 +33,11 @@ pub(crate) struct Measured {
 }
 
 impl Measured {
+    fn is_due(&self, now_ms: u64, retention_ms: u64) -> bool {
+        let longest_ms = if self.is_complete { INTERVAL_MS_MAX } else { RETRY_MS_MAX };
+        now_ms.abs_diff(self.at_ms) >= (retention_ms / INTERVAL_DIVISOR).min(longest_ms)
+    }
+
     fn age_ms_at(self, now_ms: u64) -> u64 {
         if self.age_ms == 0 { 0 } else { self.age_ms + now_ms.saturating_sub(self.at_ms) }
     }
@@ -71,8 +78,7 @@ fn is_measured_here(feeds: &Feeds, catalog: &Catalog, table: &Table) -> bool {
 async fn measure_if_due(feeds: &Feeds, table: &Table, trigger: &Trigger) -> Measured {
     let at_ms = feeds.node.now_ms();
     let last = lock(&feeds.state.paused_lags).get(&trigger.id).copied();
-    let interval_ms = (table.retention_ms / INTERVAL_DIVISOR).min(INTERVAL_MS_MAX);
-    if let Some(last) = last.filter(|last| last.is_complete && at_ms.abs_diff(last.at_ms) < interval_ms) {
+    if let Some(last) = last.filter(|last| !last.is_due(at_ms, table.retention_ms)) {
         return last;
     }
     let last_ms = last.map_or(0, |last| last.age_ms_at(at_ms));
@@ -106,5 +112,21 @@ impl Feeds {
             Some((format!("{{trigger=\"{id}\",table=\"{table}\"}}"), lag))
         };
         lags.into_iter().filter_map(named).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_measurement_that_lacks_a_shard_is_repeated_sooner_but_not_at_once() {
+        let day_ms = 86_400_000;
+        let due = |is_complete| {
+            let measured = Measured { age_ms: 1, at_ms: 0, is_complete };
+            [5_000, 30_000, 300_000].map(|now_ms| measured.is_due(now_ms, day_ms))
+        };
+        assert_eq!(due(true), [false, false, true]);
+        assert_eq!(due(false), [false, true, true]);
     }
 }
