@@ -514,7 +514,7 @@ impl ReplicaLoop {
     ) -> Result<StepResult, Error> {
         // To let it wait could deadlock: it may hold locks in another partition that is being drained.
         if let TransactionStep::Prepare { writes, .. } = step
-            && (self.is_draining.load(Ordering::Acquire) || self.is_table_draining())
+            && (self.is_draining.load(Ordering::Acquire) || self.is_table_deleted())
         {
             return Ok(StepResult::Rejected(vec![Some(CancelReason::Conflict); writes.len()]));
         }
@@ -525,7 +525,7 @@ impl ReplicaLoop {
         // no effect, and gets its response.
         if let TransactionStep::Commit { writes, .. } = step
             && !(effect.changes.is_empty() && effect.side_effects.writes.is_empty())
-            && self.is_table_draining()
+            && self.is_table_deleted()
         {
             return Ok(StepResult::Rejected(vec![Some(CancelReason::Conflict); writes.len()]));
         }
@@ -657,8 +657,8 @@ impl ReplicaLoop {
         self.term.next_schema_change(table, self.group.id(), self.range, &self.state.borrow())
     }
 
-    fn is_table_draining(&self) -> bool {
-        self.context.catalog.borrow().tables.get(&self.table).is_some_and(|table| table.is_draining())
+    fn is_table_deleted(&self) -> bool {
+        self.context.catalog.borrow().tables.get(&self.table).is_some_and(|table| table.deleted_ms.is_some())
     }
 
     fn has_logged_indexes(&self) -> bool {
