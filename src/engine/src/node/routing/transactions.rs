@@ -70,7 +70,8 @@ impl Node {
         }
         // A refusal is not logged. An earlier copy of the commit may still arrive, and succeed when the locks elsewhere are
         // gone. Or it has succeeded before the partition was split, or the table deleted.
-        let outcome = self.send_step(&mut attempts, key, abort).await?;
+        let outcome = self.send_step(&mut attempts, key, abort).await;
+        let outcome = outcome.map_err(|error| attempts.final_error(error))?;
         if outcome == StepResult::Aborted { result } else { Ok(outcome) }
     }
 
@@ -100,7 +101,7 @@ impl Node {
         };
         match request.await {
             Ok(StepResult::Committed { changes, stamp_ms, .. }) => Ok(Some(Commit { changes, stamp_ms })),
-            // If the deciding table is deleted, nobody can see the part of the transaction that was there.
+            // If the deciding table is deleted, so is its decision: an exception to atomicity (docs/transactions.md).
             Ok(StepResult::Aborted) | Err(Error::NotFound(_)) => Ok(None),
             Ok(result) => Err(unexpected(&result)),
             Err(error) => Err(error),
