@@ -7,7 +7,7 @@ mod restorer;
 use std::time::Duration;
 
 use watertable_client::{
-    Backup, BackupStatus, Client, Error, Kind, NewTable, Record, RecoveryWindow, StreamViewType,
+    Backup, BackupStatus, Client, Error, Kind, NewTable, Record, RecoveryWindow, StreamStatus, StreamViewType,
 };
 use watertable_core::model::{AttributeValue, Item, KeyAttribute, KeySchema, KeyType, TableName};
 
@@ -165,6 +165,14 @@ impl Keeper {
     /// Once all faults are over: restores the backups, and moments at which transactions were under way.
     async fn close(&mut self, streams: &[String]) {
         let shared = self.cast.shared.clone();
+        // It stays open while the table has locks.
+        if let Some(arn) = streams.get(1).filter(|_| self.is_deleted) {
+            until(&shared, "close the stream of a deleted table", async || {
+                let stream = self.client.describe_stream(arn).await.ok()?;
+                (stream.status == StreamStatus::Disabled).then_some(())
+            })
+            .await;
+        }
         for (arn, table, requested) in self.backups.clone() {
             let is_done = |it: &Backup| it.status() != BackupStatus::Creating;
             let done = until(&shared, "complete a backup", async || {
