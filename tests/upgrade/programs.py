@@ -63,13 +63,14 @@ def build_release(commit):
     return Program(kept)
 
 
-def build_working_tree():
-    return build(ROOT, {})
+def build_working_tree(profile="dev"):
+    return build(ROOT, {}, profile)
 
 
-def build(source, variables):
-    command = "cargo build --locked -p watertable --bin watertable --message-format json-render-diagnostics"
-    done = subprocess.run(command.split(), cwd=source, env=os.environ | variables, stdout=subprocess.PIPE, text=True)
+def build(source, variables, profile="dev"):
+    command = "cargo build --locked -p watertable --bin watertable --message-format json-render-diagnostics".split()
+    command += ["--profile", profile]
+    done = subprocess.run(command, cwd=source, env=os.environ | variables, stdout=subprocess.PIPE, text=True)
     if done.returncode != 0:
         raise UsageError(f"the program in {source} does not build")
     messages = map(json.loads, done.stdout.splitlines())
