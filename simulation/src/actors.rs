@@ -87,7 +87,7 @@ pub async fn play(shared: Shared, number: usize, actor: Actor) {
             writer::write(cast, pace_ms, operations, pad_bytes, habit).await;
         }
         Role::Reader { pace_ms } => reader::read(cast, pace_ms).await,
-        Role::Subscriber { pace_ms } => subscriber::follow(cast, pace_ms).await,
+        Role::Subscriber { pace_ms, stays } => subscriber::follow(cast, pace_ms, stays).await,
         Role::Resumer { pace_ms, absence_ms } => resumer::follow(cast, pace_ms, absence_ms).await,
         Role::Laggard { pace_ms } => laggard::lag(cast, pace_ms).await,
         Role::Function(plan) => function::serve(cast, plan).await,

@@ -126,6 +126,9 @@ pub enum Role {
     Subscriber {
         /// Longest time it takes for a delivery, ms.
         pace_ms: u64,
+        /// Whether it keeps its subscription. Otherwise it begins anew at random times.
+        #[serde(default)]
+        stays: bool,
     },
     /// Follows whole streams, stops, and resumes from what it has saved.
     Resumer {
@@ -517,7 +520,7 @@ fn actors_of(random: &mut Random, table: usize, plan: &TablePlan) -> Vec<Actor> 
         actors.push(Actor { seed: random.next(), table, role });
     }
     if plan.view.is_some() && random.percent(40) {
-        let role = Role::Subscriber { pace_ms: *random.pick(&[0, 10, 400]) };
+        let role = Role::Subscriber { pace_ms: *random.pick(&[0, 10, 400]), stays: false };
         actors.push(Actor { seed: random.next(), table, role });
     }
     if table > 0 && random.percent(40) {

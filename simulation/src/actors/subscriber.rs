@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// Subscribes to streams of a table, one after another.
-pub async fn follow(mut cast: Cast, pace_ms: u64) {
+pub async fn follow(mut cast: Cast, pace_ms: u64, stays: bool) {
     let client = cast.shared.client(cast.seed);
     while cast.goes_on() {
         let number = cast.table;
@@ -23,12 +23,12 @@ pub async fn follow(mut cast: Cast, pace_ms: u64) {
             .history(|history| history.tables[number].streams.last().map(|stream| stream.arn.clone()));
         cast.pause(pace_ms.max(20)).await;
         if let Some(arn) = arn {
-            subscribe(&mut cast, &client, &arn, pace_ms).await;
+            subscribe(&mut cast, &client, &arn, pace_ms, stays).await;
         }
     }
 }
 
-async fn subscribe(cast: &mut Cast, client: &Client, arn: &str, pace_ms: u64) {
+async fn subscribe(cast: &mut Cast, client: &Client, arn: &str, pace_ms: u64, stays: bool) {
     let asked = now();
     let (shared, client_number, table) = (cast.shared.clone(), cast.number, cast.table);
     let note_asked = |answer: Result<(), &Error>| {
@@ -43,7 +43,7 @@ async fn subscribe(cast: &mut Cast, client: &Client, arn: &str, pace_ms: u64) {
     tracing::debug!(reader = cast.number, arn, ?began, "a subscription begins");
     let mut readings: BTreeMap<String, usize> = BTreeMap::new();
     let mut newest = BTreeMap::new();
-    let mut rounds_left = cast.random.between(5, 200);
+    let mut rounds_left = if stays { u64::MAX } else { cast.random.between(5, 200) };
     while cast.goes_on() && rounds_left > 0 {
         rounds_left -= 1;
         let look = Duration::from_millis(500);

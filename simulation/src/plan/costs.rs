@@ -20,7 +20,8 @@ impl Plan {
         let (pace_ms, operations) = (2, OPERATIONS);
         let writer = Role::Writer { pace_ms, operations, pad_bytes: 1_000, habit: Habit::Changes };
         let sdk = |habit| Role::Sdk { pace_ms, operations, timeout_ms: 2_000, attempts: 1, habit };
-        let subscribers = vec![Role::Subscriber { pace_ms: 0 }; CLIENTS];
+        // One that begins anew reads all records again, so the work would depend on the timing.
+        let subscribers = vec![Role::Subscriber { pace_ms: 0, stays: true }; CLIENTS];
         [
             ("grpc", Self::used_by(vec![writer.clone(); CLIENTS])),
             ("grpc-with-subscribers", Self::used_by([vec![writer; CLIENTS], subscribers].concat())),
