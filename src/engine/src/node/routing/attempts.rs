@@ -2,7 +2,7 @@
 //!
 //! - *Unavailable* means that nothing was done: every request is retried.
 //! - *Unknown* means that a write may have been done. It is retried, too: the leader knows the ids of recent calls, and
-//!   applies none twice. If a later attempt is unavailable or finds the table deleted, the caller still gets *unknown*.
+//!   applies none twice. If a later attempt is unavailable, the caller still gets *unknown*.
 //! - *Moved* means that the keys are no longer in one partition. The caller must group them again.
 //! - *Conflict* means that a transaction has locked the item. Locks are short-lived, so a write is retried briefly.
 //!
@@ -99,18 +99,10 @@ impl Attempts {
                 self.retry_until = self.deadline.min(now + RETRY_WINDOW);
                 Ok(())
             }
-            (_, error) => Err(self.final_error(error)),
+            (_, Error::Moved) => Err(Error::Moved),
+            (Kind::Write, error) if self.may_have_succeeded && error.is_unavailable() => Err(Error::Unknown),
+            (_, error) => Err(error),
         }
-    }
-
-    /// The error for the caller, if the last attempt has this one.
-    pub(crate) fn final_error(&self, error: Error) -> Error {
-        let hides_outcome = match &error {
-            Error::Moved => false,
-            Error::NotFound(_) => true,
-            error => error.is_unavailable(),
-        };
-        if self.may_have_succeeded && hides_outcome { Error::Unknown } else { error }
     }
 }
 
@@ -169,14 +161,6 @@ mod tests {
         assert_error(write, &[(9975, Error::Unknown)], Some((9975, Error::Unknown)));
         let invalid = || Error::Invalid("rejected by a leader".to_owned());
         assert_error(write, &[(100, Error::Unknown), (200, invalid())], Some((200, invalid())));
-    }
-
-    #[test]
-    fn a_write_that_may_have_succeeded_stays_unknown_when_its_table_is_deleted() {
-        let write = Attempts::for_write(Instant::now());
-        assert_error(write, &[(200, Error::no_table())], Some((200, Error::no_table())));
-        assert_error(write, &[(100, Error::Unknown), (200, Error::no_table())], Some((200, Error::Unknown)));
-        assert_error(write, &[(100, Error::Unknown), (200, Error::Moved)], Some((200, Error::Moved)));
     }
 
     #[test]

@@ -70,8 +70,7 @@ impl Node {
         }
         // A refusal is not logged. An earlier copy of the commit may still arrive, and succeed when the locks elsewhere are
         // gone. Or it has succeeded before the partition was split, or the table deleted.
-        let outcome = self.send_step(&mut attempts, key, abort).await;
-        let outcome = outcome.map_err(|error| attempts.final_error(error))?;
+        let outcome = self.send_step(&mut attempts, key, abort).await.map_err(|_| Error::Unknown)?;
         if outcome == StepResult::Aborted { result } else { Ok(outcome) }
     }
 
