@@ -68,9 +68,9 @@ def build_working_tree(profile="dev"):
 
 
 def build(source, variables, profile="dev"):
-    command = "cargo build --locked -p watertable --bin watertable --message-format json-render-diagnostics".split()
-    command += ["--profile", profile]
-    done = subprocess.run(command, cwd=source, env=os.environ | variables, stdout=subprocess.PIPE, text=True)
+    command = "cargo build --locked -p watertable --bin watertable --message-format json-render-diagnostics"
+    arguments = [*command.split(), "--profile", profile]
+    done = subprocess.run(arguments, cwd=source, env=os.environ | variables, stdout=subprocess.PIPE, text=True)
     if done.returncode != 0:
         raise UsageError(f"the program in {source} does not build")
     messages = map(json.loads, done.stdout.splitlines())
