@@ -1,4 +1,4 @@
-//! Runs that once revealed a fault, one per line in `corpus.jsonl`. They run before any seeds.
+//! Runs that once revealed a fault or a mutant, one per line in `corpus.jsonl`. They run before any seeds.
 //!
 //! They are kept as plans, not as seeds: changes to the simulator change what a seed decides, but not a plan.
 
