@@ -3,6 +3,7 @@
 //!   moment add up to 0.
 //! - A backup has every write that was acknowledged before it was requested.
 //! - A restore or a backup that was accepted succeeds, unless a disk was full.
+//! - The stream of a deleted table closes.
 
 use std::collections::BTreeMap;
 
