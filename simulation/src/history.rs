@@ -403,8 +403,6 @@ pub struct Refusal {
     pub table: usize,
     /// The stream; `None` for the table itself.
     pub arn: Option<String>,
-    /// The shard, if the call names one.
-    pub shard: Option<String>,
     /// The age of the records at the requested place.
     pub age: Age,
     /// When the answer came.

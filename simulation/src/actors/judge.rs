@@ -117,11 +117,7 @@ pub(super) async fn read_all(
         if let Some(shared) = noted {
             glance(shared, client, arn, &shard.id, Place::Horizon).await;
         }
-        let records = match read_shard(client, arn, &shard, trims).await {
-            // It was forgotten since it was listed. `complete` judges whether its records were trimmed.
-            Err(error) if trims && shard.ending.is_some() && error.is_not_found() => continue,
-            records => records?,
-        };
+        let records = read_shard(client, arn, &shard, trims).await?;
         let Shard { id, parent, starting, ending } = shard;
         shards.push(ShardStory { id, parent, starting, ending, records });
     }

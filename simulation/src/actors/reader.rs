@@ -23,7 +23,7 @@ pub async fn read(mut cast: Cast, pace_ms: u64) {
         }
         let arn = cast.random.pick(&arns).clone();
         let described = client.describe_stream(&arn).await;
-        note_asked(&cast, "a description", &arn, None, Age::Unknown, described.as_ref().map(|_| ()));
+        note_asked(&cast, "a description", &arn, Age::Unknown, described.as_ref().map(|_| ()));
         let Ok(stream) = described else { continue };
         if stream.shards.is_empty() {
             continue;
@@ -34,9 +34,9 @@ pub async fn read(mut cast: Cast, pace_ms: u64) {
 }
 
 /// Notes the answer to a request for a stream or for a place in it.
-fn note_asked(cast: &Cast, what: &str, arn: &str, shard: Option<&str>, age: Age, answer: Result<(), &Error>) {
+fn note_asked(cast: &Cast, what: &str, arn: &str, age: Age, answer: Result<(), &Error>) {
     let (client, table) = (cast.number, cast.table);
-    cast.shared.note_asked(Asked { client, what, table, arn: Some(arn), shard, age }, answer);
+    cast.shared.note_asked(Asked { client, what, table, arn: Some(arn), age }, answer);
 }
 
 /// Chooses a start. Also returns what is known about the age of the records there.
@@ -78,15 +78,14 @@ async fn read_shard(cast: &mut Cast, client: &Client, arn: &str, shard: &str, pa
     let iterator = client.shard_iterator(arn, shard, &start).await;
     // The reader makes up timestamps, which may lie in the future, so a refusal is no fault.
     if !matches!(start, Start::AtTimestamp(_)) {
-        note_asked(cast, "an iterator", arn, Some(shard), age, iterator.as_ref().map(|_| ()));
+        note_asked(cast, "an iterator", arn, age, iterator.as_ref().map(|_| ()));
     }
     let Ok(iterator) = iterator else { return };
     let began = began(&start, asked, now());
     let (reader, arn, shard) = (cast.number, arn.to_owned(), shard.to_owned());
     tracing::debug!(reader, shard, ?began, "a reading begins");
     let (records, empties) = (Vec::new(), Vec::new());
-    let reading =
-        Reading { reader, arn: arn.clone(), shard: shard.clone(), began, records, empties, ended: None };
+    let reading = Reading { reader, arn: arn.clone(), shard, began, records, empties, ended: None };
     let at = cast.shared.history(|history| {
         history.readings.push(reading);
         history.readings.len() - 1
@@ -101,7 +100,7 @@ async fn read_shard(cast: &mut Cast, client: &Client, arn: &str, shard: &str, pa
         let limit = *cast.random.pick(&[0, 1, 3, 100]);
         let asked = now();
         let page = client.get_records(iterator, limit).await;
-        note_asked(cast, "a page", &arn, Some(&shard), age, page.as_ref().map(|_| ()));
+        note_asked(cast, "a page", &arn, age, page.as_ref().map(|_| ()));
         match page {
             Ok(page) => {
                 age = match (page.records.last(), age) {

@@ -92,8 +92,6 @@ pub struct Asked<'a> {
     pub table: usize,
     /// The stream; `None` for the table itself.
     pub arn: Option<&'a str>,
-    /// The shard, if the call names one.
-    pub shard: Option<&'a str>,
     /// The age of the records at the requested place.
     pub age: Age,
 }
@@ -276,12 +274,11 @@ impl Shared {
             _ if error.is_not_found() => Reason::Missing,
             _ => Reason::Other,
         };
-        let Asked { client, what, table, arn, shard, age } = asked;
+        let Asked { client, what, table, arn, age } = asked;
         let (arn, answered, message) = (arn.map(str::to_owned), now(), error.to_string());
         let what = what.to_owned();
-        let shard = shard.map(str::to_owned);
         tracing::debug!(client, what, ?reason, message, "refused");
-        let refusal = Refusal { client, what, table, arn, shard, age, answered, reason, message };
+        let refusal = Refusal { client, what, table, arn, age, answered, reason, message };
         self.history(|history| history.refusals.push(refusal));
     }
 

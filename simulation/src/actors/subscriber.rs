@@ -33,14 +33,7 @@ async fn subscribe(cast: &mut Cast, client: &Client, arn: &str, pace_ms: u64, st
     let (shared, client_number, table) = (cast.shared.clone(), cast.number, cast.table);
     let note_asked = |answer: Result<(), &Error>| {
         let arn = Some(arn);
-        let asked = Asked {
-            client: client_number,
-            what: "a subscription",
-            table,
-            arn,
-            shard: None,
-            age: Age::Unknown,
-        };
+        let asked = Asked { client: client_number, what: "a subscription", table, arn, age: Age::Unknown };
         shared.note_asked(asked, answer);
     };
     let subscribed = client.subscribe(arn, Start::TrimHorizon, BTreeMap::new()).await;

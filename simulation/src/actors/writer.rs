@@ -175,9 +175,7 @@ impl Writer {
 
     pub fn note_asked(&self, what: &str, answer: Result<(), &Error>) {
         let (client, table) = (self.cast.number, self.cast.table);
-        self.cast
-            .shared
-            .note_asked(Asked { client, what, table, arn: None, shard: None, age: Age::Unknown }, answer);
+        self.cast.shared.note_asked(Asked { client, what, table, arn: None, age: Age::Unknown }, answer);
     }
 
     async fn read(&mut self, key: Key, consistent: bool) {

@@ -2,10 +2,9 @@
 //!
 //! Iterators survive failover and restart, and expire after 15 minutes (`expiry`). A stream stays readable until its
 //! last record is trimmed, and no record younger than the retention is trimmed. So a refusal can be right only if the
-//! retention is shorter than the run, and only in three cases: a position may be trimmed if the record there is old
-//! enough; a shard may be gone once it is closed and the oracle has seen all its records trimmed; a stream and its shards
-//! may be gone once the stream was asked to end. A record's creation time gives its age, if no clock was set in the run.
-//! The trim horizon itself is never trimmed, even while it moves.
+//! retention is shorter than the run, and only in two cases: a position may be trimmed if the record there is old
+//! enough; a stream and its shards may be gone once the stream was asked to end. A record's creation time gives its
+//! age, if no clock was set in the run. The trim horizon itself is never trimmed, even while it moves.
 
 use watertable_core::model::limits::ITERATOR_LIFE_MS;
 
@@ -55,13 +54,7 @@ fn wrong(history: &History, refusal: &Refusal) -> Option<String> {
             Some("nothing was trimmed".to_owned())
         }
         Reason::Missing => {
-            let shard = stream.shards.iter().find(|shard| refusal.shard.as_ref() == Some(&shard.id));
-            let is_spent = shard.is_some_and(|shard| {
-                shard.ending.is_some()
-                    && shard.records.iter().all(|it| history.is_trimmed(it, refusal.answered))
-            });
-            (!is_spent && stream.off.0 > refusal.answered)
-                .then(|| "the stream was not asked to end".to_owned())
+            (stream.off.0 > refusal.answered).then(|| "the stream was not asked to end".to_owned())
         }
         Reason::Trimmed => match refusal.age {
             Age::Unknown => None,
@@ -80,7 +73,7 @@ fn wrong(history: &History, refusal: &Refusal) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::sample::{BOTH, fails, history, item, passes, sequence};
+    use super::super::sample::{BOTH, fails, history, passes};
     use super::*;
     use crate::history::NEVER;
 
@@ -93,7 +86,6 @@ mod tests {
             what: "records".to_owned(),
             table: 0,
             arn: arn.map(str::to_owned),
-            shard: None,
             age: Age::Unknown,
             answered: 5_000_000,
             reason,
@@ -129,22 +121,6 @@ mod tests {
         passes(check, NAME, &history);
         history.tables[0].streams[0].off = (6_000_000, NEVER);
         fails(check, NAME, &history, "not asked to end");
-    }
-
-    #[test]
-    fn a_shard_may_be_gone_once_it_is_closed_and_trimmed() {
-        let missing = |is_closed: bool, trimmed| {
-            let mut history = refused(Reason::Missing, Some("a0"));
-            history.tables[0].retention_ms = 1_000;
-            history.versions(&[Some(item(1))]);
-            history.trim(0, trimmed);
-            history.shard().ending = is_closed.then(|| sequence(99));
-            history.refusals[0].shard = Some(history.shard().id.clone());
-            history
-        };
-        passes(check, NAME, &missing(true, 4_000_000));
-        fails(check, NAME, &missing(true, 6_000_000), "not asked to end");
-        fails(check, NAME, &missing(false, 4_000_000), "not asked to end");
     }
 
     #[test]
