@@ -56,7 +56,7 @@ pub use consumer::{
     Consumer, ConsumerCommand, ConsumerKey, ConsumerProgress, ConsumerShard, ConsumerStart, Join, Member,
 };
 pub use index::{GLOBAL_INDEXES_MAX, IndexCapacity, IndexCommand, NewIndex, TableIndex};
-pub use lineage::{Gap, Positions, ShardTree};
+pub use lineage::{ForgottenShard, Gap, Positions, ShardTree};
 pub use map::Map;
 pub use membership::{MOVES_MAX, MemberCommand};
 pub use moves::{Assignment, Move, MoveCommand, Placement, Reason};

@@ -56,6 +56,50 @@ impl Catalog {
     }
 }
 
+/// A closed shard whose records are all trimmed, and which has no [span](Stream::spans) any more.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ForgottenShard {
+    /// Its partition has gone on in other shards, and knows where its trimmed records ended.
+    RolledOver,
+    /// Its partition has retired.
+    Retired {
+        /// No record of the partition was at or after this cursor.
+        end: Cursor,
+    },
+}
+
+impl Stream {
+    /// The shard of an id that lies in a forgotten part of this stream. The ids of that part are not kept, so one between
+    /// two that were given out counts, too.
+    pub fn forgotten(&self, id: ShardId) -> Option<ForgottenShard> {
+        let retired = self.retired.get(&id.group);
+        let shard = retired.or_else(|| self.shards.get(&id.group))?;
+        // Triggers and consumers show the stream's time in the ids of all shards.
+        let begun_ms = shard.parent.map_or(self.stream_ms, |parent| parent.created_ms);
+        if id.created_ms <= begun_ms && id.created_ms != self.stream_ms {
+            return None;
+        }
+        if retired.is_some() {
+            let mut parents = self.shards.values().chain(self.retired.values()).filter_map(|it| it.parent);
+            let is_too_new = parents.any(|last| last.group == id.group && last < id);
+            // One that is not trimmed was lost with its records.
+            let end = shard.records_end().filter(|_| shard.trimmed && !is_too_new)?;
+            return Some(ForgottenShard::Retired { end });
+        }
+        // A partition forgets its trimmed rollovers but for the last two.
+        let [oldest, next, ..] = shard.rollovers[..] else { return None };
+        let has_forgotten = shard.opened < oldest.index && next.index <= shard.listed_from;
+        (has_forgotten && id.created_ms < oldest.created_ms).then_some(ForgottenShard::RolledOver)
+    }
+}
+
+impl Shard {
+    /// A cursor that no record was at or after, if one is known.
+    fn records_end(&self) -> Option<Cursor> {
+        self.closed.map(|index| Cursor { index, ordinal: 0 }).into_iter().chain(self.changes_end).min()
+    }
+}
+
 impl ShardSpan {
     /// The cursor before its first record.
     pub fn beginning(&self) -> Cursor {
@@ -143,10 +187,7 @@ impl ShardTree<'_> {
     ) -> Result<(), Gap> {
         let is_finished = |group| positions.keys().any(|id| self.ancestors(id.group).any(|it| it == group));
         for group in lineage.take_while(|group| *group >= from.group).filter(|group| !is_finished(*group)) {
-            let shard = self.shard(group).ok_or(Gap)?;
-            let ends =
-                shard.closed.map(|index| Cursor { index, ordinal: 0 }).into_iter().chain(shard.changes_end);
-            if ends.min().is_none_or(|end| cursor < end) {
+            if self.shard(group).and_then(Shard::records_end).is_none_or(|end| cursor < end) {
                 return Err(Gap);
             }
         }

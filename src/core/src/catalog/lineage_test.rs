@@ -117,6 +117,36 @@ fn an_ancestor_that_is_forgotten_is_a_gap_unless_it_is_finished() {
 }
 
 #[test]
+fn the_shards_of_a_retired_partition_are_forgotten_if_it_was_trimmed() {
+    let mut stream = stream();
+    assert_eq!(stream.forgotten(RIGHT), None);
+    retire(&mut stream, 3, Some(35));
+    assert_eq!(stream.forgotten(RIGHT), None, "it was lost");
+    stream.retired.entry(GroupId(3)).and_modify(|shard| shard.trimmed = true);
+    for known in [RIGHT, id(stream.stream_ms, 3)] {
+        assert_eq!(stream.forgotten(known), Some(ForgottenShard::Retired { end: at(35) }));
+    }
+    assert_eq!(stream.forgotten(id(100, 3)), None, "it is no younger than its parent");
+    assert_eq!(stream.forgotten(id(201, 3)), None, "it is younger than its children's parent");
+    assert_eq!(stream.forgotten(id(200, 9)), None, "there is no such partition");
+}
+
+#[test]
+fn a_shard_before_the_known_rollovers_is_forgotten_once_they_are_trimmed() {
+    let forgotten = |rollovers: [(u64, u64); 2], listed_from, id| {
+        let mut stream = stream();
+        let rollovers = rollovers.map(|(index, created_ms)| Rollover { index, created_ms }).into();
+        let shard = Shard { rollovers, listed_from, ..stream.shards[&GroupId(2)].clone() };
+        stream.shards.insert(GroupId(2), shard);
+        stream.forgotten(id)
+    };
+    assert_eq!(forgotten([(30, 300), (50, 500)], 50, LEFT), Some(ForgottenShard::RolledOver));
+    assert_eq!(forgotten([(30, 300), (50, 500)], 30, LEFT), None);
+    assert_eq!(forgotten([(30, 300), (50, 500)], 50, id(400, 2)), None, "it would be known");
+    assert_eq!(forgotten([(21, 200), (30, 300)], 30, id(150, 2)), None, "its first is still known");
+}
+
+#[test]
 fn successors_are_found_beyond_trimmed_children() {
     let mut stream = stream();
     assert_eq!(ids(tree(&stream).successors(PARENT)), [LEFT, RIGHT]);

@@ -31,6 +31,9 @@ pub struct Cursor {
 }
 
 impl Cursor {
+    /// After every record of any shard.
+    pub const END: Self = Self { index: u64::MAX, ordinal: 0 };
+
     /// The cursor at a sequence number.
     pub fn at(number: SequenceNumber) -> Self {
         Self { index: number.index, ordinal: number.ordinal }

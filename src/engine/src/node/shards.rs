@@ -10,7 +10,7 @@ pub(super) mod trimmer;
 use std::{sync::Arc, time::Duration};
 
 use watertable_core::{
-    catalog::{Catalog, ShardSpan, Stream, StreamStatus, Table},
+    catalog::{Catalog, ForgottenShard, ShardSpan, Stream, StreamStatus, Table},
     model::{
         Corrupt, Item, KeySchema, StreamViewType, TableName,
         id::{GroupId, TableId},
@@ -158,6 +158,30 @@ impl Node {
             Ok((resolved, span))
         })
         .await
+    }
+
+    /// What an iterator gets in a shard that [`records`](Self::records) no longer finds: the shard's end. `None`: it is not a
+    /// [forgotten](ForgottenShard) one. Errors: `Trimmed` if records came after the cursor.
+    pub(crate) async fn end_of_forgotten(
+        &self,
+        arn: &StreamArn,
+        shard: ShardId,
+        cursor: Option<Cursor>,
+    ) -> Result<Option<RecordsPage>, Error> {
+        let resolved = StreamRef::find(&self.catalog(), arn)?;
+        let Stream { view_type, .. } = *resolved.stream()?;
+        let Some(forgotten) = resolved.stream()?.forgotten(shard) else { return Ok(None) };
+        match (forgotten, cursor.filter(|cursor| *cursor != Cursor::END)) {
+            (ForgottenShard::Retired { end }, Some(cursor)) if cursor < end => return Err(Error::Trimmed),
+            (ForgottenShard::RolledOver, Some(cursor)) => {
+                let partition = ShardRef::Partition(shard.group);
+                let request = partition.request(resolved.span(partition)?, arn.stream_ms, Some(cursor));
+                // A replica that lags would not know that the records are trimmed.
+                self.send(shard.group, RecordsRequest { consistent: true, ..request }).await?;
+            }
+            _ => {}
+        }
+        Ok(Some(RecordsPage { records: Vec::new(), view_type, next: None, is_confirmed: true }))
     }
 
     /// All streams, of one table or of all, sorted by ARN.

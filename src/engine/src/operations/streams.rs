@@ -175,7 +175,19 @@ async fn start_cursor(
         }
         IteratorStart::Timestamp(ms) => Start::Timestamp(ms),
     };
-    caller.node().locate(stream, ShardRef::Listed(shard), start).await
+    match caller.node().locate(stream, ShardRef::Listed(shard), start).await {
+        Err(missing @ Error::NotFound(_)) => {
+            let cursor = match start {
+                Start::TrimHorizon => None,
+                Start::Latest | Start::Timestamp(_) => Some(Cursor::END),
+                Start::At(cursor) => Some(cursor),
+                Start::After(cursor) => Some(cursor.next()),
+            };
+            caller.node().end_of_forgotten(stream, shard, cursor).await?.ok_or(missing)?;
+            Ok(cursor)
+        }
+        cursor => cursor,
+    }
 }
 
 /// The cursor of a sequence number, which must lie in the shard.
@@ -207,7 +219,13 @@ pub async fn records(
         IteratorPosition::TrimHorizon => None,
         IteratorPosition::At(cursor) => Some(cursor),
     };
-    let page = caller.node().records(&token.stream, ShardRef::Listed(token.shard), cursor, limit, 0).await?;
+    let page =
+        match caller.node().records(&token.stream, ShardRef::Listed(token.shard), cursor, limit, 0).await {
+            Err(missing @ Error::NotFound(_)) => {
+                caller.node().end_of_forgotten(&token.stream, token.shard, cursor).await?.ok_or(missing)?
+            }
+            page => page?,
+        };
     let next = page.next.map(|cursor| {
         let position = IteratorPosition::At(cursor);
         ShardIterator { position, issued_ms: caller.now_ms(), nonce: caller.node().random(), ..token }
