@@ -36,7 +36,7 @@ use super::{
     log_store::{LogReader, LogStore},
     machine::{Adapter, Children, StateMachine},
     network::NetworkFactory,
-    protocol,
+    protocol::{self, Bounds},
     sleep::Sleep,
     snapshot::{Snapshot, SnapshotData, SnapshotSender, Spool},
     status::{Role, Status},
@@ -177,7 +177,7 @@ fn raft_config(group: GroupId, options: Timing, is_asleep: bool) -> io::Result<C
         // A leader restored in its old term would serve before it has applied its own entries, and could log
         // different entries where its followers hold ones that it had not synced. So it needs a new election.
         enable_leader_restore: Some(false),
-        enable_elect: false,         // see `enable_elections`
+        enable_elect: false,         // see `run_elections`
         log_stage_capacity: Some(1), // unused statistics, which would still be allocated
         ..Config::default()
     };
@@ -233,10 +233,10 @@ impl Group {
             is_steady: is_steady.clone(),
             ranking: Default::default(),
         };
-        let now = Instant::now();
+        let (now, jitter) = (Instant::now(), election_jitter(node, config.group, options));
         let (votes_from, campaigns_from, defers_until) = if config.log_store.has_voted() {
             let lease_end = now + options.election_max;
-            (lease_end, lease_end + election_jitter(node, config.group, options), now)
+            (lease_end, lease_end + jitter, now)
         } else {
             (now, now, now + config.election_delay)
         };
@@ -248,15 +248,13 @@ impl Group {
         let lease_ms = millis(options.election_max.saturating_sub(options.heartbeat));
         Ok(Self {
             id: config.group,
-            leadership: shared_leadership
-                .get_or_init(|| Leadership { metrics: raft.server_metrics() })
-                .clone(),
+            leadership: shared_leadership.get_or_init(|| Leadership::new(raft.server_metrics())).clone(),
             raft,
             fence: config.fence,
             log,
             durable,
             peers: config.peers,
-            sleep: Arc::new(Sleep::new(is_asleep, options.election_max * 2)),
+            sleep: Arc::new(Sleep::new(is_asleep, options.election_max * 2, jitter / 4)),
             transfer_term: Arc::default(),
             acks,
             backlogs,
@@ -285,8 +283,14 @@ impl Group {
         self.active_fence().is_some_and(|fence| term < fence.term)
     }
 
-    /// Waits until this member may stand for election, then allows it.
-    pub async fn enable_elections(mut self) {
+    /// Lets this member stand for election whenever it may, until it stops.
+    pub async fn run_elections(self) {
+        self.clone().enable_elections().await;
+        self.resume_elections().await;
+    }
+
+    /// Waits until this member may stand for election for the first time, then allows it.
+    async fn enable_elections(mut self) {
         tokio::time::sleep_until(self.campaigns_from).await;
         let mut leadership = self.leadership();
         let has_leader = async { while leadership.leader().is_none() && leadership.changed().await {} };
@@ -296,7 +300,7 @@ impl Group {
                 return; // it has stopped
             }
         }
-        self.raft.runtime_config().elect(true);
+        self.allow_elections();
     }
 
     /// Stands for election at once if a quorum would vote for it. For a group's only member, or the first of a new one.
@@ -413,13 +417,13 @@ impl Group {
         let (members, voters) = (logged.membership(), || voters.iter().map(|node| node.0));
         let is_exact = members.get_joint_config().iter().all(|set| set.iter().copied().eq(voters()))
             && members.get_joint_config().len() == 1
-            && members.learner_ids().next().is_none();
+            && members.non_write_voter_ids().next().is_none();
         (is_exact && logged.log_id().as_ref().map(position) <= Some(applied)).then_some(applied)
     }
 
     /// Watches who leads.
     pub fn leadership(&self) -> Leadership {
-        Leadership { metrics: self.raft.server_metrics() }
+        Leadership::new(self.raft.server_metrics())
     }
 
     /// The state of the group, as this member knows it.
@@ -517,8 +521,11 @@ impl Group {
         let Some(term) = self.leadership().led_term() else { return };
         self.transfer_term.fetch_max(term, Ordering::AcqRel);
         let last = log_id(Position::new(term + 1, u64::MAX)); // must look at least as long as this member's log
-        let vote = vote(term + 1, NO_NODE, false);
-        let request = VoteRequest { vote, last_log_id: Some(last), leadership_transfer: true };
+        let request = VoteRequest {
+            vote: vote(term + 1, NO_NODE, false),
+            last_log_id: Some(last),
+            leadership_transfer_from: Some(vote(term, self.peers.local_node().node.0, true)),
+        };
         let _ = self.raft.vote(request).await; // fails only while stopping
     }
 
@@ -627,13 +634,15 @@ impl Group {
         let is_unread = last.is_some_and(|last| self.reads.on_append(last.log_id.index));
         let has_backlog = self.backlogs.has_own(); // before the append: a batch of new entries is none
         MessageResponse::Later(Box::pin(async move {
+            let bounds = Bounds::of(&request);
             let response = match member.raft.append_entries(request).await {
-                Ok(response) => {
-                    Body::AppendAnswer(protocol::append_response_to_wire(response, is_unread, has_backlog))
+                Ok(result) => {
+                    let result = Some(protocol::append_result_to_wire(result, bounds));
+                    Body::AppendAnswer(peer::AppendAnswer { result, is_unread, has_backlog })
                 }
                 Err(error) => refusal(&error),
             };
-            // Not before the append: after a long sleep, the first tick would find no recent leader, and start an
+            // Not before the append: after a long sleep, the member would find no recent leader, and start an
             // election against the sender of this message.
             member.on_leader_message(|asleep_at| asleep_at.filter(|_| is_heartbeat));
             response
@@ -641,13 +650,13 @@ impl Group {
     }
 
     fn on_vote(&self, vote: peer::Vote) -> MessageResponse {
-        if !vote.leadership_transfer && Instant::now() < self.votes_from {
+        let (pre_vote, own) = (vote.pre_vote, self.leadership.metrics.borrow_watched().vote);
+        let request = protocol::vote_request_from_wire(vote, own);
+        if request.leadership_transfer_from.is_none() && Instant::now() < self.votes_from {
             return MessageResponse::Now(refusal(
                 &"this member has just started: a lease that it granted before may still be valid",
             ));
         }
-        let pre_vote = vote.pre_vote;
-        let request = protocol::vote_request_from_wire(vote);
         if request.last_log_id.as_ref().map(position) < self.active_fence() {
             return MessageResponse::Now(refusal(&FENCED));
         }

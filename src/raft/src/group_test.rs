@@ -182,7 +182,7 @@ async fn a_restarted_follower_does_not_vote_while_its_leader_may_hold_a_lease() 
         let request = VoteRequest {
             vote: vote(2, 3, false),
             last_log_id: Some(log_id(Position::new(1, 1))),
-            leadership_transfer: false,
+            leadership_transfer_from: None,
         };
         let body = Body::Vote(protocol::vote_request_to_wire(request, false));
         matches!(restarted.on_message(body, false), MessageResponse::Now(Body::Refused(_)))
@@ -213,7 +213,7 @@ async fn a_fenced_member_refuses_candidates_and_leaders_from_before_the_fence() 
         let request = VoteRequest {
             vote: vote(7, 2, false),
             last_log_id: Some(log_id(last)),
-            leadership_transfer: false,
+            leadership_transfer_from: None,
         };
         Body::Vote(protocol::vote_request_to_wire(request, false))
     };
@@ -226,4 +226,47 @@ async fn a_fenced_member_refuses_candidates_and_leaders_from_before_the_fence() 
         Body::Append(protocol::append_to_wire(request))
     };
     assert!(is_refused(heartbeat(1)) && !is_refused(heartbeat(2)));
+}
+
+/// Whether a member grants its vote to node 3, which says that a leader has asked it to stand in this term.
+async fn grants_transfer(member: &Group, term: u64) -> bool {
+    let request = peer::Vote {
+        vote: Some(protocol::vote_to_wire(&vote(term, 3, false))),
+        last: Some(peer::LogPosition { term: 1, index: 1 }),
+        pre_vote: false,
+        leadership_transfer: true,
+    };
+    let MessageResponse::Later(response) = member.on_message(Body::Vote(request), false) else {
+        return false;
+    };
+    matches!(response.await, Body::VoteAnswer(answer) if answer.granted)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_transfer_overrides_only_the_lease_of_the_leader_that_began_it() {
+    let follower = member_of(&[ME, NodeId(2), NodeId(3)], &MemoryFiles::new()).await;
+    append(&follower, 1, false, 0).await;
+    until("it follows", || follower.leadership().leader() == Some(NodeId(2))).await;
+    assert!(!grants_transfer(&follower, 3).await, "the leader of term 1 still trusts its lease");
+    assert!(grants_transfer(&follower, 2).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_stands_for_election_only_while_it_is_awake() {
+    let follower = member_of(&[ME], &MemoryFiles::new()).await;
+    append(&follower, 1, false, 1).await;
+    let elections = follower.clone().run_elections();
+    let story = async {
+        until("it sleeps", || {
+            follower.on_message(Body::Quiet(peer::Quiet { term: 1, index: 1 }), false);
+            follower.is_asleep()
+        })
+        .await;
+        tokio::time::sleep(TIMEOUT).await;
+        assert_eq!(follower.status().term, 1);
+        follower.wake();
+        until("it leads", || follower.status().role == Role::Leader).await;
+        follower.stop().await;
+    };
+    tokio::join!(elections, story);
 }

@@ -6,18 +6,32 @@ use openraft::{
 };
 use watertable_core::model::id::NodeId;
 
-use super::type_config::TypeConfig;
+use super::type_config::{LogId, TypeConfig, Vote};
 
 /// Watches who leads a group.
 #[derive(Clone)]
 pub struct Leadership {
     pub(super) metrics: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
+    /// The role, vote and membership at the last change.
+    seen: Option<(ServerState, Vote, Option<LogId>)>,
 }
 
 impl Leadership {
+    pub(super) fn new(metrics: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>) -> Self {
+        Self { metrics, seen: None }
+    }
+
     /// Waits for a change of role, term, leader or membership; `false` once the member has stopped.
     pub async fn changed(&mut self) -> bool {
-        self.metrics.changed().await.is_ok()
+        // The metrics also change with each message of the leader.
+        while self.metrics.changed().await.is_ok() {
+            let metrics = self.metrics.borrow_watched();
+            let now = Some((metrics.state, metrics.vote, *metrics.membership_config.log_id()));
+            if std::mem::replace(&mut self.seen, now) != now {
+                return true;
+            }
+        }
+        false
     }
 
     /// The term this member leads in, if it leads.

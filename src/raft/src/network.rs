@@ -9,15 +9,15 @@ use std::{
     time::Duration,
 };
 
-use futures::{FutureExt, Stream, StreamExt, stream};
+use futures::{FutureExt, Stream, StreamExt, TryFutureExt, stream};
 use openraft::{
     AnyError, EmptyNode, OptionalSend, RaftNetworkFactory, RaftNetworkV2,
     base::{BoxFuture, BoxStream},
     errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::RPCOption,
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
+        TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
 use tokio::sync::watch;
@@ -31,7 +31,7 @@ use super::{
     lazy::{Batcher, Ranking},
     leadership::Leadership,
     lease::AckTracker,
-    protocol,
+    protocol::{self, Bounds},
     snapshot::{Snapshot, SnapshotData},
     throttle::Throttle,
     type_config::{TypeConfig, Vote, payload_bytes},
@@ -146,24 +146,25 @@ impl Network {
     fn append(
         &self,
         request: AppendEntriesRequest<TypeConfig>,
-    ) -> impl Future<Output = RpcResult<AppendEntriesResponse<TypeConfig>>> + Send + 'static {
+    ) -> impl Future<Output = RpcResult<AppendResult<TypeConfig>>> + Send + 'static {
         let (term, sent) = (request.vote.leader_id.term, self.acks.stamp());
         let (acks, backlogs) = (self.acks.clone(), self.backlogs.clone());
         let Batcher { follower, ranking, is_unread } = self.batcher.clone();
         let ranked = request.entries.last().filter(|_| self.is_voter()).map(|entry| entry.log_id.index);
+        let bounds = Bounds::of(&request);
         let pending = self.request(Body::Append(protocol::append_to_wire(request)), APPEND_TIMEOUT);
         pending.map(move |response| {
             let Body::AppendAnswer(response) = response? else { return Err(unexpected()) };
             is_unread.store(response.is_unread, Ordering::Relaxed);
             backlogs.record(follower, response.has_backlog);
-            let response = protocol::append_response_from_wire(response).ok_or_else(unexpected)?;
-            if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+            let result = protocol::append_result_from_wire(response.result.ok_or_else(unexpected)?, bounds);
+            if !matches!(result, Err(AppendError::HigherVote(_))) {
                 acks.record(term, follower.0, sent);
             }
-            if let (AppendEntriesResponse::Success, Some(index)) = (&response, ranked) {
+            if let Some(index) = ranked.filter(|_| result == Ok(bounds.last)) {
                 ranking.record(follower, index);
             }
-            Ok(response)
+            Ok(result)
         })
     }
 }
@@ -179,7 +180,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         _: RPCOption,
-    ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
+    ) -> RpcResult<AppendResult<TypeConfig>> {
         self.append(request).await
     }
 
@@ -188,7 +189,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         &'s mut self,
         input: S,
         _: RPCOption,
-    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<TypeConfig>>>>>
+    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<AppendResult<TypeConfig>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
@@ -209,26 +210,16 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 bytes => this.throttle.admit(bytes).map(|()| request).boxed().right_future(),
             })
             .map(move |request| {
-                let previous = request.prev_log_id;
-                let last = request.entries.last().map(|entry| entry.log_id).or(previous);
+                let last = Bounds::of(&request).last;
                 // Queued here, in order; only the response is awaited later.
-                let pending = this.append(request);
-                async move {
-                    let response = pending.await?;
-                    let partial =
-                        matches!(&response, AppendEntriesResponse::PartialSuccess(at) if *at != last);
-                    Ok((response.into_stream_result(previous, last), partial))
-                }
+                this.append(request).map_ok(move |result| (result == Ok(last), result))
             })
             .buffered(PIPELINE_DEPTH);
         let responses: BoxStream<'s, RpcResult<_>> = Box::pin(responses);
         let until_failure = stream::unfold(Some(responses), |state| async move {
             let mut responses = state?;
             match responses.next().await? {
-                Ok((result, partial)) => {
-                    let continues = result.is_ok() && !partial;
-                    Some((Ok(result), continues.then_some(responses)))
-                }
+                Ok((is_whole, result)) => Some((Ok(result), is_whole.then_some(responses))),
                 Err(error) => Some((Err(error), None)),
             }
         });

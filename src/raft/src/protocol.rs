@@ -4,7 +4,7 @@ use bytes::Bytes;
 use openraft::{
     Entry,
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest,
+        AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
         TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
@@ -58,37 +58,45 @@ pub(super) fn append_from_wire(append: peer::Append) -> std::io::Result<AppendEn
     })
 }
 
-pub(super) fn append_response_to_wire(
-    response: AppendEntriesResponse<TypeConfig>,
-    is_unread: bool,
-    has_backlog: bool,
-) -> peer::AppendAnswer {
-    let result = match response {
-        AppendEntriesResponse::Success => append_answer::Result::Success(true),
-        AppendEntriesResponse::Conflict => append_answer::Result::Conflict(true),
-        AppendEntriesResponse::HigherVote(vote) => append_answer::Result::HigherVote(vote_to_wire(&vote)),
-        AppendEntriesResponse::PartialSuccess(Some(last)) => {
-            append_answer::Result::Partial(log_id_to_wire(&last))
-        }
-        // No entry of the request is durable: the response is the same as if the follower lacked the previous entry.
-        AppendEntriesResponse::PartialSuccess(None) => append_answer::Result::Conflict(true),
-    };
-    peer::AppendAnswer { result: Some(result), is_unread, has_backlog }
+/// The entry before those of an append, and the last one. They are the same if it has no entries.
+#[derive(Clone, Copy)]
+pub(super) struct Bounds {
+    previous: Option<LogId>,
+    pub last: Option<LogId>,
 }
 
-pub(super) fn append_response_from_wire(
-    response: peer::AppendAnswer,
-) -> Option<AppendEntriesResponse<TypeConfig>> {
-    Some(match response.result? {
-        append_answer::Result::Success(_) => AppendEntriesResponse::Success,
-        append_answer::Result::Conflict(_) => AppendEntriesResponse::Conflict,
-        append_answer::Result::HigherVote(vote) => {
-            AppendEntriesResponse::HigherVote(vote_from_wire(Some(vote)))
+impl Bounds {
+    pub(super) fn of(request: &AppendEntriesRequest<TypeConfig>) -> Self {
+        let previous = request.prev_log_id;
+        Self { previous, last: request.entries.last().map(|entry| entry.log_id).or(previous) }
+    }
+}
+
+pub(super) fn append_result_to_wire(
+    result: AppendResult<TypeConfig>,
+    bounds: Bounds,
+) -> append_answer::Result {
+    match result {
+        Ok(last) if last == bounds.last => append_answer::Result::Success(true),
+        Ok(Some(last)) => append_answer::Result::Partial(log_id_to_wire(&last)),
+        // No entry of the request is durable: the response is the same as if the follower lacked the previous entry.
+        Ok(None) | Err(AppendError::Conflict { .. }) => append_answer::Result::Conflict(true),
+        Err(AppendError::HigherVote(vote)) => append_answer::Result::HigherVote(vote_to_wire(&vote)),
+    }
+}
+
+pub(super) fn append_result_from_wire(
+    result: append_answer::Result,
+    bounds: Bounds,
+) -> AppendResult<TypeConfig> {
+    match result {
+        append_answer::Result::Success(_) => Ok(bounds.last),
+        append_answer::Result::Partial(last) => Ok(Some(log_id_from_wire(last))),
+        append_answer::Result::Conflict(_) => {
+            bounds.previous.map_or(Ok(None), |log_id| Err(AppendError::Conflict { log_id, hint: None }))
         }
-        append_answer::Result::Partial(last) => {
-            AppendEntriesResponse::PartialSuccess(Some(log_id_from_wire(last)))
-        }
-    })
+        append_answer::Result::HigherVote(vote) => Err(AppendError::HigherVote(vote_from_wire(Some(vote)))),
+    }
 }
 
 pub(super) fn vote_request_to_wire(request: VoteRequest<TypeConfig>, pre_vote: bool) -> peer::Vote {
@@ -96,15 +104,19 @@ pub(super) fn vote_request_to_wire(request: VoteRequest<TypeConfig>, pre_vote: b
         vote: Some(vote_to_wire(&request.vote)),
         last: request.last_log_id.as_ref().map(log_id_to_wire),
         pre_vote,
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
     }
 }
 
-pub(super) fn vote_request_from_wire(request: peer::Vote) -> VoteRequest<TypeConfig> {
+/// `own`: the receiver's vote. A transfer ends only the lease of the leader that began it, and the wire does not name that
+/// leader. But it is the one of the term before the candidate's, and a term has only one.
+pub(super) fn vote_request_from_wire(request: peer::Vote, own: Vote) -> VoteRequest<TypeConfig> {
+    let vote = vote_from_wire(request.vote);
+    let is_successor = own.committed && own.leader_id.term + 1 == vote.leader_id.term;
     VoteRequest {
-        vote: vote_from_wire(request.vote),
+        vote,
         last_log_id: request.last.map(log_id_from_wire),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer_from: (request.leadership_transfer && is_successor).then_some(own),
     }
 }
 

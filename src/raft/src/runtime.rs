@@ -1,6 +1,6 @@
 //! The async runtime for openraft: tokio, with timers that suit a node with many groups.
 //!
-//! Each group ticks 50 times a second, at its own phase. Waking the node costs more than the tick does, so timers are
+//! Each group has timers for heartbeats and elections, at its own phase. Waking the node costs more than they do, so they are
 //! aligned to a common, coarser grid. Nodes still differ in their phases, which keeps elections apart.
 
 use std::{sync::LazyLock, time::Duration};
@@ -30,6 +30,15 @@ fn on_grid(deadline: Instant, now: Instant, origin: Instant) -> Instant {
     deadline + (GRID - Duration::from_nanos(past_line as u64))
 }
 
+/// The moment on the grid for a deadline; `None` in a simulation, whose nodes have one thread, and clocks of their own.
+fn aligned(deadline: TokioInstant) -> Option<Instant> {
+    static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
+    (Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread).then(|| {
+        let (remaining, now) = (deadline.saturating_duration_since(TokioInstant::now()), Instant::now());
+        on_grid(now + remaining, now, *ORIGIN)
+    })
+}
+
 impl AsyncRuntime for Runtime {
     type Instant = TokioInstant;
     type JoinError = tokio::task::JoinError;
@@ -44,13 +53,7 @@ impl AsyncRuntime for Runtime {
     type Watch = <TokioRuntime as AsyncRuntime>::Watch;
 
     fn sleep_until(deadline: TokioInstant) -> Self::Sleep {
-        static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
-        // The nodes of a simulation have one thread, and clocks of their own.
-        if Handle::current().runtime_flavor() != RuntimeFlavor::MultiThread {
-            return TokioRuntime::sleep_until(deadline);
-        }
-        let (remaining, now) = (deadline.saturating_duration_since(TokioInstant::now()), Instant::now());
-        tokio::time::sleep_until(on_grid(now + remaining, now, *ORIGIN))
+        aligned(deadline).map_or_else(|| TokioRuntime::sleep_until(deadline), tokio::time::sleep_until)
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
@@ -75,7 +78,11 @@ impl AsyncRuntime for Runtime {
         at: TokioInstant,
         future: F,
     ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout_at(at, future)
+        // One that ended early would be started again at once.
+        match aligned(at).filter(|at| *at > Instant::now()) {
+            Some(at) => tokio::time::timeout_at(at, future),
+            None => TokioRuntime::timeout_at(at, future),
+        }
     }
 
     fn is_panic(error: &Self::JoinError) -> bool {

@@ -10,6 +10,9 @@
 //! - While the leader's node is alive, members reject pre-votes for a while ([`Group::defends_leader`]). The
 //!   candidate's request wakes the leader, whose next heartbeat reaches the candidate.
 //!
+//! A follower that is woken without a message from its leader is long overdue for an election. It waits for a moment, which
+//! differs between the members: the death of a node wakes them all at once, and their votes would be split.
+//!
 //! None of this concerns safety: a member may always refuse a vote, or miss a tick.
 
 use std::{
@@ -20,15 +23,20 @@ use std::{
     time::Duration,
 };
 
-use tokio::time::Instant;
+use tokio::{sync::Notify, time::Instant};
 use watertable_core::model::id::{NodeId, Position};
 
 use super::Group;
 
 /// Whether a member sleeps, and what that depends on.
 pub(super) struct Sleep {
-    /// Changed only while `state` is locked, together with openraft's ticks.
+    /// Changed only while `state` is locked, together with openraft's timers.
     is_asleep: AtomicBool,
+    /// Whether it may stand for election while it is awake.
+    may_elect: AtomicBool,
+    /// Signals that it was woken as a follower. It may stand for election `delay` later.
+    woken: Notify,
+    delay: Duration,
     state: Mutex<SleepState>,
     /// How long a leader whose node is alive is defended.
     grace: Duration,
@@ -43,8 +51,15 @@ struct SleepState {
 }
 
 impl Sleep {
-    pub(crate) fn new(is_asleep: bool, grace: Duration) -> Self {
-        Self { is_asleep: is_asleep.into(), state: Mutex::default(), grace }
+    pub(crate) fn new(is_asleep: bool, grace: Duration, delay: Duration) -> Self {
+        Self {
+            is_asleep: is_asleep.into(),
+            may_elect: false.into(),
+            woken: Notify::new(),
+            delay,
+            state: Mutex::default(),
+            grace,
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, SleepState> {
@@ -70,7 +85,35 @@ impl Group {
         if self.is_asleep() {
             let mut state = self.sleep.lock();
             state.leader_asleep_at = None;
-            self.set_asleep(&mut state, false);
+            if self.leadership.led_term().is_some() {
+                self.set_asleep(&mut state, false);
+            } else if self.sleep.is_asleep.swap(false, Ordering::Relaxed) {
+                self.raft.runtime_config().tick(true);
+                self.sleep.woken.notify_one();
+            }
+        }
+    }
+
+    /// Lets the member stand for election from now on, while it is awake.
+    pub(super) fn allow_elections(&self) {
+        let mut state = self.sleep.lock();
+        self.sleep.may_elect.store(true, Ordering::Relaxed);
+        self.set_timers(&mut state);
+    }
+
+    /// Starts the election timer each time the member was woken as a follower, until it stops.
+    pub(super) async fn resume_elections(&self) {
+        // It seldom changes, and is closed when the member stops.
+        let mut snapshots = self.raft.watch_snapshot_progress();
+        loop {
+            tokio::select! {
+                biased;
+                () = self.sleep.woken.notified() => {
+                    tokio::time::sleep(self.sleep.delay).await;
+                    self.set_timers(&mut self.sleep.lock());
+                }
+                changed = snapshots.changed() => if changed.is_err() { return },
+            }
         }
     }
 
@@ -129,9 +172,15 @@ impl Group {
             && status.applied.is_some_and(|applied| applied.index == at.index)
     }
 
-    fn set_asleep(&self, _locked: &mut SleepState, is_asleep: bool) {
+    fn set_asleep(&self, locked: &mut SleepState, is_asleep: bool) {
         if self.sleep.is_asleep.swap(is_asleep, Ordering::Relaxed) != is_asleep {
-            self.raft.runtime_config().tick(!is_asleep);
+            self.set_timers(locked);
         }
+    }
+
+    fn set_timers(&self, _locked: &mut SleepState) {
+        let (config, is_awake) = (self.raft.runtime_config(), !self.is_asleep());
+        config.tick(is_awake);
+        config.elect(is_awake && self.sleep.may_elect.load(Ordering::Relaxed));
     }
 }

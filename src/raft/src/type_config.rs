@@ -7,8 +7,8 @@ use std::{collections::BTreeSet, fmt, io};
 
 use bytes::Bytes;
 use openraft::{
-    EmptyNode, EntryPayload, Membership, OptionalSend, RaftTypeConfig, impls::OneshotResponder,
-    vote::leader_id_std,
+    ChangeMembers, EmptyNode, EntryPayload, Membership, OptionalSend, RaftTypeConfig,
+    impls::OneshotResponder, vote::leader_id_std,
 };
 use serde::{Deserialize, Serialize};
 use watertable_core::model::{format, format1, id::Position};
@@ -27,9 +27,11 @@ impl RaftTypeConfig for TypeConfig {
     type Entry = openraft::Entry<leader_id_std::CommittedLeaderId<u64>, Self::Payload>;
     type ErrorSource = openraft::impls::BoxedErrorSource;
     type LeaderId = leader_id_std::LeaderId<u64, u64>;
+    type Membership = Membership<u64, EmptyNode>;
+    type MembershipEdit = ChangeMembers<u64, EmptyNode>;
     type Node = EmptyNode;
     type NodeId = u64;
-    type Payload = EntryPayload<Proposal, u64, EmptyNode>;
+    type Payload = EntryPayload<Proposal, Self::Membership>;
     type R = Bytes;
     type Responder<T>
         = OneshotResponder<Self, T>
@@ -123,7 +125,7 @@ pub(super) fn payload_bytes(entry: &Entry) -> usize {
 }
 
 /// Encodes an entry for storage.
-pub(super) fn encode_entry(payload: &EntryPayload<Proposal, u64, EmptyNode>) -> Bytes {
+pub(super) fn encode_entry(payload: &EntryPayload<Proposal, Membership<u64, EmptyNode>>) -> Bytes {
     match payload {
         EntryPayload::Blank => Bytes::from_static(&[BLANK]),
         EntryPayload::Normal(Proposal(bytes)) => bytes.clone(),

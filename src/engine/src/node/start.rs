@@ -193,7 +193,7 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
     let (timing, monotonic) = (settings.timing, environment.monotonic.clone());
     let catalog_group = start_catalog(&log, &peers, machine, is_first_node, timing, monotonic).await?;
     let tasks = Tasks::default();
-    tasks.spawn("admit", catalog_group.clone().enable_elections());
+    tasks.spawn("elections", catalog_group.clone().run_elections());
     let (reporter, reports) = Reporter::new();
     let shared = Shared {
         identity,

@@ -70,7 +70,7 @@ pub(super) async fn start_replica(
         throttle: shared.throttle.clone(),
     };
     let member = Group::start(config).await?;
-    shared.tasks.spawn("admit", member.clone().enable_elections());
+    shared.tasks.spawn("elections", member.clone().run_elections());
     if is_preferred_leader || member.status().voters.iter().eq([&node.id()]) {
         shared.tasks.spawn("stand", campaign(member.clone()));
     }
