@@ -55,6 +55,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses writes: its disk is full"
           description: "Reads go on, and nothing acknowledged is lost. See docs/recovery.md, A full disk."
+      - alert: WatertableDiskStalled
+        expr: watertable_log_stalled == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "the disk of {{ $labels.instance }} hangs or is slow"
+          description: "Other nodes take over where they can. See docs/recovery.md, A slow or hung disk."
+      - alert: WatertableLinkCut
+        expr: watertable_cluster_links_cut > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} reaches another node only through a third one"
+          description: "`watertable cluster status` names both. Check the network between them."
       - alert: WatertableWritesUnavailable
         expr: rate(watertable_node_writes_unavailable_total[5m]) > 1
         for: 5m

@@ -46,6 +46,7 @@ mod state;
 mod stored;
 mod stream;
 mod trigger;
+mod voters;
 
 pub use access::{
     AccessCommand, AccessKey, AuditEvent, AuditOutcome, Authority, KeyChange, ResourcePolicy, Rotation,
@@ -63,7 +64,7 @@ pub use moves::{Assignment, Move, MoveCommand, Placement, Reason};
 pub use options::{
     Billing, Encryption, FOLLOWER_TAG, Maximum, Options, OptionsChange, TAGS_MAX, TableClass, Throughput,
 };
-pub use placement::{CATALOG_VOTERS_MAX, REPLICAS, REPLICAS_PER_NODE_MAX, Share, target_group_size};
+pub use placement::{REPLICAS, REPLICAS_PER_NODE_MAX, Share, target_group_size};
 pub use refusal::Refusal;
 pub use shard::{ShardKey, ShardPosition, Streams};
 pub use split::{ReportedSeal, Split, SplitCommand};

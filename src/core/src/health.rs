@@ -7,8 +7,9 @@ mod archive;
 mod assess;
 mod findings;
 mod report;
+mod zones;
 
 pub use assess::assess;
 pub use report::{
-    ArchiveReport, ClusterView, Finding, GroupHealth, Health, NodeReport, ReplicaReport, Severity,
+    ArchiveReport, ClusterView, Finding, GroupHealth, Health, NodeReport, ReplicaReport, Severity, ZoneHealth,
 };

@@ -12,7 +12,7 @@
 //! - Partitions are split, and shards roll over (`splits`).
 //! - A node that leaves is forgotten once its replicas have moved (`leaving`).
 //! - Idle groups sleep. Elections and leadership transfers are rate-limited (`groups`).
-//! - A leader that does not serve steps down (`watchdog`).
+//! - A leader that does not serve steps down (`watchdog`). One with a stalled disk or a cut link hands over (`handover`).
 //! - Expired items are deleted (`expiry`).
 //! - Transactions whose coordinator is gone are finished (`locks`).
 //! - The cluster's secret is rotated, and certificates are renewed (`credentials`).
@@ -28,6 +28,7 @@ mod expiry;
 #[cfg(test)]
 mod fixtures;
 mod groups;
+mod handover;
 mod leaving;
 mod locks;
 mod moves;
@@ -44,6 +45,8 @@ use crate::node::Node;
 /// Starts the controller's tasks. They run until the node stops.
 pub fn start(node: &Node, timing: raft::Timing) {
     node.spawn("disk", disk::run(node.clone(), timing.heartbeat * 5 / 2));
+    let watched = node.clone();
+    node.spawn("impairments", async move { watched.watch_impairments(timing.heartbeat * 5 / 2).await });
     node.spawn("rotation", credentials::rotate_secret(node.clone()));
     node.spawn("certificate", credentials::renew_certificate(node.clone()));
     node.spawn("expiry", expiry::run(node.clone()));

@@ -44,12 +44,14 @@ mod error;
 mod generation;
 mod handle;
 mod identity;
+mod liveness;
 mod metrics;
 mod planning;
 mod reconcile;
 mod replica;
 mod routing;
 mod shards;
+mod stall;
 mod start;
 mod usage;
 

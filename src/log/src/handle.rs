@@ -116,6 +116,15 @@ pub struct WriteBatch {
     pub sync: Duration,
 }
 
+/// How far the writer has come since the log was opened. Submissions are finished in their order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Progress {
+    /// How many submissions were accepted.
+    pub submitted: u64,
+    /// How many of them are durable, or have failed.
+    pub written: u64,
+}
+
 /// The size of a lane.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LaneStats {
@@ -384,6 +393,11 @@ impl Log {
         self.0.shared.counters.free.load(Ordering::Relaxed)
     }
 
+    /// How far the writer has come. This never waits for the disk.
+    pub fn progress(&self) -> Progress {
+        self.0.shared.queue.progress()
+    }
+
     /// Whether a submission would have to wait for room in the queue.
     pub fn is_busy(&self) -> bool {
         self.0.shared.queue.is_busy()
@@ -511,6 +525,7 @@ impl Inner {
         let mut writer = lock(writer);
         let Some(operations) = self.shared.queue.try_take() else { return false };
         writer.run(operations);
+        self.shared.queue.finish();
         let finished = std::mem::take(&mut writer.finished);
         drop(writer);
         for (done, result) in finished {
@@ -577,6 +592,7 @@ fn start_threads(shared: &Arc<Shared>, mut writer: Writer) -> io::Result<Vec<Joi
         let stop = keeper::StopOnDrop(&writing);
         while let Some(operations) = writing.queue.take() {
             writer.run(operations);
+            writing.queue.finish();
             for (done, result) in writer.finished.drain(..) {
                 done(result);
             }

@@ -88,7 +88,7 @@ mod writer;
 
 pub use error::Error;
 pub use files::{File, Files, StdFiles};
-pub use handle::{Clock, Done, Log, Observer, Options, Work, WriteBatch, Writing};
+pub use handle::{Clock, Done, Log, Observer, Options, Progress, Work, WriteBatch, Writing};
 pub use memory::{Crash, MemoryFiles};
 pub use segment::Lane;
 

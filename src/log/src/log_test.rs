@@ -17,7 +17,7 @@ use watertable_core::model::id::{GroupId, Position};
 use watertable_encryption::Encryption;
 
 use super::{
-    Crash, Done, Error, Files, Lane, Log, MemoryFiles, Options, StdFiles, WriteBatch, Writing,
+    Crash, Done, Error, Files, Lane, Log, MemoryFiles, Options, Progress, StdFiles, WriteBatch, Writing,
     crash_test::{Random, Workload, encryption, small, told},
 };
 use watertable_testing::polling::until;
@@ -590,4 +590,20 @@ fn an_encrypted_log_shows_nothing_and_notices_changes() {
     assert!(matches!(other.read(G, 0, 9, 999), Err(Error::Corrupt { .. })), "another key");
     drop(other);
     assert_eq!(open(Some(key)).expect("the log opens").read(G, 0, 9, 999).expect("it decrypts")[0].1, secret);
+}
+
+#[test]
+fn progress_shows_what_waits_for_the_disk() {
+    let waiting = Arc::new(Mutex::new(Vec::new()));
+    let later = waiting.clone();
+    let writing = Writing::Later(Arc::new(move |work| later.lock().expect("nobody panics").push(work)));
+    let options = Options { segment_bytes: 1 << 20, writing, ..Options::default() };
+    let log = Log::open(Arc::new(MemoryFiles::new()), "log", options).expect("a log");
+    log.save_vote(GroupId(1), Bytes::from_static(b"vote"), Box::new(drop));
+    log.probe(GroupId(1), Box::new(drop));
+    assert_eq!(log.progress(), Progress { submitted: 2, written: 0 });
+    let write = waiting.lock().expect("nobody panics").pop().expect("a write is due");
+    write();
+    assert_eq!(log.progress(), Progress { submitted: 2, written: 2 });
+    assert_eq!(log.state(GroupId(1)).and_then(|state| state.vote).as_deref(), Some(&b"vote"[..]));
 }

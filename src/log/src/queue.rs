@@ -15,7 +15,7 @@ use watertable_core::model::id::Position;
 use super::{
     error::Error,
     group::{Cell, lock},
-    handle::Done,
+    handle::{Done, Progress},
     segment::Lane,
 };
 
@@ -75,6 +75,10 @@ struct State {
     mode: Mode,
     /// Whether the writer waits for work, and has not been woken.
     is_idle: bool,
+    /// How many operations have entered, and how many of them are finished.
+    progress: Progress,
+    /// How many have been taken.
+    taken: u64,
 }
 
 /// See above.
@@ -101,13 +105,21 @@ impl Entrance<'_> {
     pub(crate) fn push(mut self, operation: Operation) {
         self.state.bytes += operation.bytes();
         self.state.operations.push(operation);
+        self.state.progress.submitted += 1;
     }
 }
 
 impl Queue {
     pub(crate) fn new(bytes_max: usize) -> Self {
         Self {
-            state: Mutex::new(State { operations: Vec::new(), bytes: 0, mode: Mode::Open, is_idle: false }),
+            state: Mutex::new(State {
+                operations: Vec::new(),
+                bytes: 0,
+                mode: Mode::Open,
+                is_idle: false,
+                progress: Progress::default(),
+                taken: 0,
+            }),
             work: Condvar::new(),
             room: Condvar::new(),
             bytes_max,
@@ -163,6 +175,10 @@ impl Queue {
         lock(&self.state).bytes
     }
 
+    pub(crate) fn progress(&self) -> Progress {
+        lock(&self.state).progress
+    }
+
     /// Whether `wait_for_room` would block.
     pub(crate) fn is_busy(&self) -> bool {
         self.bytes() >= self.bytes_max
@@ -188,8 +204,15 @@ impl Queue {
         (!state.operations.is_empty()).then(|| self.drain(state))
     }
 
+    /// What was taken is finished.
+    pub(crate) fn finish(&self) {
+        let mut state = lock(&self.state);
+        state.progress.written = state.taken;
+    }
+
     fn drain(&self, mut state: MutexGuard<'_, State>) -> Vec<Operation> {
         let operations = mem::take(&mut state.operations);
+        state.taken = state.progress.submitted;
         let was_full = mem::take(&mut state.bytes) >= self.bytes_max;
         drop(state);
         if was_full {

@@ -93,6 +93,13 @@ impl Log {
         });
     }
 
+    /// Writes the group's vote once more, if it has one. That changes nothing, and shows how quick the disk is.
+    pub fn probe(&self, group: GroupId, done: Done) {
+        self.submit(group, false, done, |group| {
+            group.hard.vote.clone().map_or(Action::Nothing, Action::Vote)
+        });
+    }
+
     /// Moves the floor: drops everything up to and including `upto`. That may be beyond the last entry, when a
     /// snapshot was installed: the log is then empty and continues behind the floor. The floor never moves back.
     ///

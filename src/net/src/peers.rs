@@ -16,13 +16,14 @@
 mod calls;
 mod error;
 mod exchange;
+mod links;
 
 use std::{
     collections::{BTreeMap, HashMap},
     pin::pin,
     sync::{
         Arc, Mutex, PoisonError,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -103,7 +104,9 @@ struct Shared {
     hints: Mutex<Vec<String>>,
     generation: Mutex<Generation>,
     ids: AtomicU64,
-    /// Counts changes of who is alive.
+    /// Whether this node's disk hangs or is slow.
+    is_stalled: AtomicBool,
+    /// Counts changes of who is alive, and whose disk is stalled.
     liveness: watch::Sender<u64>,
     /// The message of another node that refused this one because it has left the cluster, or is an old copy.
     expelled: watch::Sender<Option<String>>,
@@ -142,6 +145,7 @@ impl Shared {
 
 struct Peer {
     node: NodeId,
+    known_since: Instant,
     address: watch::Sender<String>,
     queue: mpsc::Sender<Message>,
     waiting: Mutex<HashMap<u64, oneshot::Sender<Body>>>,
@@ -160,6 +164,13 @@ struct PeerState {
     /// Its address in the catalog, if known.
     listed: Option<String>,
     last_heard: Option<Instant>,
+    /// When the current connection was made, or the last one.
+    connected: Option<Instant>,
+    /// When a ping last showed that it is alive.
+    last_alive: Option<Instant>,
+    /// The nodes that it reaches, by its last ping.
+    reached: Vec<u64>,
+    is_stalled: bool,
     /// Whether its last ping reported that it reaches this node, too.
     reaches_us: bool,
     /// Its clock minus this node's uptime, ms: stays right when this node's clock is set.
@@ -203,6 +214,7 @@ impl Peers {
             peers: Mutex::default(),
             hints: Mutex::default(),
             ids: AtomicU64::new(1),
+            is_stalled: AtomicBool::new(false),
             liveness: watch::Sender::new(0),
             expelled: watch::Sender::new(None),
         };
@@ -280,6 +292,7 @@ impl Peers {
         let (queue, queued) = mpsc::channel(QUEUE_MESSAGES_MAX);
         let peer = Arc::new(Peer {
             node,
+            known_since: Instant::now(),
             address: watch::Sender::new(address.to_owned()),
             queue,
             waiting: Mutex::default(),
@@ -406,10 +419,10 @@ impl Peers {
         heard.is_some_and(|heard| heard.elapsed() < silence_max)
     }
 
-    /// Waits until a node is not alive.
-    pub async fn wait_until_dead(&self, node: NodeId) {
+    /// Waits until a node is not alive, or its disk is stalled.
+    pub async fn wait_until_unwell(&self, node: NodeId) {
         let mut liveness = self.liveness();
-        while self.is_alive(node) {
+        while self.is_alive(node) && !self.is_stalled(node) {
             // When a node falls silent its connection ends, which changes `liveness`.
             if liveness.changed().await.is_err() {
                 return;
@@ -437,7 +450,8 @@ impl Peers {
         self.peer(node).is_ok_and(|peer| lock(&peer.state).is_full)
     }
 
-    /// Changes whenever a connection is made, fails or is lost, or a node starts or stops reaching this one.
+    /// Changes whenever a connection is made, fails or is lost, a node starts or stops reaching this one, or a disk
+    /// stalls or recovers.
     pub fn liveness(&self) -> watch::Receiver<u64> {
         self.shared.liveness.subscribe()
     }
@@ -520,6 +534,7 @@ async fn run_stream(shared: &Shared, peer: &Peer, address: &str, queued: &mut mp
     {
         let mut state = lock(&peer.state);
         (state.last_heard, state.refusal) = (Some(Instant::now()), None);
+        state.connected = state.last_heard;
     }
     shared.liveness.send_modify(|count| *count += 1);
     let mut moved = peer.address.subscribe();
@@ -605,7 +620,10 @@ fn on_frame(shared: &Shared, peer: &Peer, frame: Frame) {
                 state.clock_ahead_ms = Some(ping.now_ms.wrapping_sub(read_ms).cast_signed());
                 (state.clock_jump_ms, state.is_full) = (ping.jump_ms, ping.is_full);
                 state.record_generation(ping.generation.unwrap_or_default());
-                let changed = std::mem::replace(&mut state.reaches_us, ping.reaches_you) != ping.reaches_you;
+                let changed = (state.reaches_us, state.is_stalled) != (ping.reaches_you, ping.is_stalled);
+                (state.reaches_us, state.is_stalled, state.reached) =
+                    (ping.reaches_you, ping.is_stalled, ping.reached);
+                state.last_alive = ping.reaches_you.then_some(heard).or(state.last_alive);
                 drop(state);
                 ping.located.into_iter().for_each(|member| shared.on_located(member));
                 if changed {

@@ -478,6 +478,12 @@ impl Group {
         self.change_membership(self.raft.change_membership(voters, false)).await
     }
 
+    /// Like [`set_voters`](Self::set_voters), but a removed voter stays as a learner.
+    pub async fn swap_voters(&self, voters: &BTreeSet<NodeId>) -> bool {
+        let voters: BTreeSet<u64> = voters.iter().map(|node| node.0).collect();
+        self.change_membership(self.raft.change_membership(voters, true)).await
+    }
+
     /// Removes a learner; returns like [`add_learner`](Self::add_learner).
     pub async fn remove_learner(&self, node: NodeId) -> bool {
         self.change_membership(

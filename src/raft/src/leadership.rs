@@ -47,6 +47,12 @@ impl Leadership {
         metrics.membership_config.membership().get_joint_config().iter().any(|it| it.contains(&node))
     }
 
+    /// The leader and its term, if this member knows one.
+    pub fn leader_and_term(&self) -> Option<(NodeId, u64)> {
+        let metrics = self.metrics.borrow_watched();
+        Some((NodeId(metrics.current_leader?), metrics.vote.leader_id.term))
+    }
+
     /// The leader, if this member knows one.
     pub fn leader(&self) -> Option<NodeId> {
         self.metrics.borrow_watched().current_leader.map(NodeId)

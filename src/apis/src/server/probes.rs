@@ -70,8 +70,10 @@ impl Probes {
 
     /// `false` if clients are better off at another node.
     pub(crate) async fn is_ready(&self) -> bool {
-        self.feeds.node().readiness().wants_clients()
-            && self.feeds.node().is_ready()
+        let node = self.feeds.node();
+        node.readiness().wants_clients()
+            && node.is_ready()
+            && !node.is_sidelined(node.id())
             && self.health().await.groups.iter().any(GroupHealth::is_writable)
     }
 

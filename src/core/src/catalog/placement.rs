@@ -24,9 +24,6 @@ pub const REPLICAS: usize = 3;
 /// The most replicas that the nodes may have on average. It limits new tables and splits, never repairs.
 pub const REPLICAS_PER_NODE_MAX: usize = 10_000;
 
-/// Maximum number of voters of the catalog; further nodes are learners.
-pub const CATALOG_VOTERS_MAX: usize = 5;
-
 /// The size a group of `members` should have if `candidates` more nodes could join: an odd number up to `max`, but
 /// never less than `members`.
 pub fn target_group_size(members: usize, candidates: usize, max: usize) -> usize {

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{ClusterView, GroupHealth, Health, ReplicaReport, findings};
+use super::{ClusterView, GroupHealth, Health, ReplicaReport, findings, zones};
 use crate::{
-    catalog::{CATALOG_VOTERS_MAX, Catalog, target_group_size},
+    catalog::Catalog,
     model::id::{GroupId, NodeId},
 };
 
@@ -16,9 +16,10 @@ pub fn assess(catalog: &Catalog, view: &ClusterView) -> Health {
     let all: BTreeSet<NodeId> = catalog.nodes.keys().copied().collect();
     let absent: BTreeSet<NodeId> = all.difference(&view.alive).copied().collect();
 
+    // Not whether they are spread: a leader of version 0.3 does not do that, and an upgrade must not wait for it.
     let has_grown = |voters: &BTreeSet<NodeId>| {
-        let others = view.alive.difference(voters).count();
-        voters.is_subset(&all) && target_group_size(voters.len(), others, CATALOG_VOTERS_MAX) == voters.len()
+        let wanted = catalog.wanted_voters(voters, &view.alive, None, |node| view.alive.contains(&node));
+        voters.is_subset(&all) && wanted.len() <= voters.len()
     };
     let mut groups = vec![assess_group(GroupId::CATALOG, &all, view, has_grown)];
     for partition in catalog.partitions.values() {
@@ -30,9 +31,11 @@ pub fn assess(catalog: &Catalog, view: &ClusterView) -> Health {
     }
     let is_level = catalog.leaving.is_empty()
         && all.is_subset(&view.alive)
+        && view.reports.values().all(|report| !report.is_stalled && report.cut_off.is_empty())
         && groups.iter().all(GroupHealth::is_converged);
-    let findings = findings::of(catalog, view, &groups);
-    Health { findings, groups, is_converged: is_level }
+    let zones = zones::assess(catalog, view, &groups);
+    let findings = findings::of(catalog, view, &groups, &zones);
+    Health { findings, groups, zones, is_converged: is_level }
 }
 
 /// Assesses a group that belongs on the nodes `wanted`. `fits`: whether a set of voters is the right one.
@@ -58,13 +61,26 @@ fn assess_group(
     };
     GroupHealth {
         group,
-        alive: voters.intersection(&view.alive).copied().collect(),
+        alive: linked(voters.intersection(&view.alive).copied().collect(), view),
         leader,
         lagging: wanted.intersection(&view.alive).filter(|node| !is_caught_up(node)).copied().collect(),
         has_wanted_voters: fits(&voters) && majorities.len() == 1,
         voters,
         majorities,
     }
+}
+
+/// The most of these nodes that one of them reaches. Raft's messages are not passed on by others.
+fn linked(nodes: BTreeSet<NodeId>, view: &ClusterView) -> BTreeSet<NodeId> {
+    let is_cut = |one: &NodeId, other: &NodeId| {
+        view.reports.get(one).is_some_and(|report| report.cut_off.contains(other))
+    };
+    if nodes.iter().all(|one| nodes.iter().all(|other| !is_cut(one, other))) {
+        return nodes;
+    }
+    let reached =
+        |one| nodes.iter().filter(|other| !is_cut(one, other) && !is_cut(other, one)).copied().collect();
+    nodes.iter().map(reached).max_by_key(BTreeSet::len).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -180,3 +180,54 @@ fn a_partition_that_nobody_has_yet_is_no_dead_node() {
     assert_eq!(worst.text, "Table orders cannot be used yet: it has no replicas.");
     assert_eq!(worst.advice, "They are made as soon as a node can take them.");
 }
+
+#[test]
+fn a_stalled_disk_is_named_and_critical_while_writes_need_it() {
+    let catalog = cluster(3);
+    let with_stalled = |nodes: &[u64]| {
+        let mut view = known(&catalog, &[1, 2, 3]);
+        view.reports.iter_mut().for_each(|(node, report)| report.is_stalled = nodes.contains(&node.0));
+        assess(&catalog, &view)
+    };
+    let follower = with_stalled(&[3]);
+    assert_eq!((follower.state(), follower.is_converged), ("warning", false));
+    assert_eq!(texts(&follower), ["The disk of node 3 (n3:1) hangs or is slow."]);
+    for needed in [&[1][..], &[2, 3]] {
+        let health = with_stalled(needed);
+        assert_eq!(
+            (health.state(), texts(&health)[0]),
+            ("critical", "Writes to table orders wait for a slow disk.")
+        );
+    }
+}
+
+#[test]
+fn a_cut_link_is_named_and_critical_where_it_parts_the_majority() {
+    let catalog = cluster(5);
+    let with_cut = |alive: &[u64]| {
+        let mut view = known(&catalog, alive);
+        view.reports.entry(NodeId(2)).or_default().cut_off = [NodeId(1)].into();
+        assess(&catalog, &view)
+    };
+    let bridged = with_cut(&[1, 2, 3, 4, 5]);
+    assert_eq!(texts(&bridged), ["Node 1 (n1:1) and node 2 (n2:1) do not reach each other."]);
+    assert_eq!(with_cut(&[1, 2, 4, 5]).state(), "critical");
+}
+
+#[test]
+fn the_loss_of_each_zone_is_judged_beforehand() {
+    let in_zones = |zones: &str, stalled: Option<u64>| {
+        let mut catalog = cluster(zones.len() as u64);
+        catalog.nodes.values_mut().zip(zones.chars()).for_each(|(node, zone)| node.zone = zone.into());
+        let mut view = known(&catalog, &(1..=zones.len() as u64).collect::<Vec<_>>());
+        view.reports.iter_mut().for_each(|(node, report)| report.is_stalled = Some(node.0) == stalled);
+        assess(&catalog, &view)
+    };
+    let spread = in_zones("abcab", None);
+    assert_eq!((spread.state(), texts(&spread)), ("ok", vec!["Any one of the zones a, b and c may fail."]));
+    let crowded = in_zones("aaabc", None);
+    let stops = "If zone a fails, table orders cannot be written, and no table can be created or changed.";
+    assert_eq!((crowded.state(), texts(&crowded)), ("warning", vec![stops]));
+    assert!(texts(&in_zones("abc", Some(2))).contains(&stops), "a hung disk is no help");
+    assert!(in_zones("aaa", None).findings.is_empty());
+}

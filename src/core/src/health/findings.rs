@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{ClusterView, Finding, GroupHealth, Severity};
+use super::{ClusterView, Finding, GroupHealth, Severity, ZoneHealth};
 use crate::{
     catalog::{Catalog, Encryption, REPLICAS},
     model::{
@@ -16,7 +16,12 @@ use crate::{
 const NAMES_MAX: usize = 5;
 
 /// The findings, the worst first.
-pub(crate) fn of(catalog: &Catalog, view: &ClusterView, groups: &[GroupHealth]) -> Vec<Finding> {
+pub(crate) fn of(
+    catalog: &Catalog,
+    view: &ClusterView,
+    groups: &[GroupHealth],
+    zones: &[ZoneHealth],
+) -> Vec<Finding> {
     let (of_catalog, partitions): (Vec<&GroupHealth>, Vec<_>) =
         groups.iter().partition(|it| it.group == GroupId::CATALOG);
     let describer = Describer { catalog, view, partitions };
@@ -24,6 +29,9 @@ pub(crate) fn of(catalog: &Catalog, view: &ClusterView, groups: &[GroupHealth]) 
     findings.extend(of_catalog.first().and_then(|group| describer.of_catalog(group)));
     findings.extend(describer.leader_finding());
     findings.extend(describer.node_findings());
+    findings.extend(describer.stall_findings(groups));
+    findings.extend(describer.link_findings());
+    findings.extend(describer.zone_findings(groups, zones));
     findings.extend(describer.change_findings());
     findings.extend(describer.security_findings());
     findings.extend(super::archive::findings(catalog, view));
@@ -213,6 +221,81 @@ impl Describer<'_> {
         findings
     }
 
+    /// Disks that hang or are slow, and the tables that cannot do without them.
+    fn stall_findings(&self, groups: &[GroupHealth]) -> Vec<Finding> {
+        let is_stalled = |node: NodeId| self.view.is_stalled(node);
+        let advice = "Check the disk. If it stays so, stop the node and replace it.";
+        let of_node = |node: &NodeId| {
+            finding(Severity::Warning, format!("The disk of {} hangs or is slow.", self.name(*node)), advice)
+        };
+        let mut findings: Vec<_> =
+            self.view.alive.iter().filter(|node| is_stalled(**node)).map(of_node).collect();
+        let waits = |group: &&GroupHealth| {
+            group.is_writable()
+                && (group.leader.is_some_and(is_stalled) || !group.has_majority(|it| !is_stalled(it)))
+        };
+        let groups: Vec<_> = groups.iter().filter(waits).collect();
+        let text =
+            self.some_tables(&groups).map(|tables| format!("Writes to {tables} wait for a slow disk."));
+        findings.extend(text.map(|text| finding(Severity::Critical, text, "")));
+        if groups.iter().any(|group| group.group == GroupId::CATALOG) {
+            findings.push(finding(
+                Severity::Critical,
+                "Creating and changing tables waits for a slow disk.",
+                "",
+            ));
+        }
+        findings
+    }
+
+    /// Pairs of live nodes that do not reach each other.
+    fn link_findings(&self) -> Vec<Finding> {
+        let reports = self.view.reports.iter();
+        let pairs = reports
+            .flat_map(|(one, it)| it.cut_off.iter().map(move |other| (*one.min(other), *one.max(other))));
+        let pairs: BTreeSet<_> = pairs
+            .filter(|(one, other)| self.view.alive.contains(one) && self.view.alive.contains(other))
+            .collect();
+        let describe = |(one, other)| {
+            let text = format!("{} and {} do not reach each other.", self.name(one), self.name(other));
+            finding(
+                Severity::Warning,
+                text,
+                "Another node passes their requests on. Check the network between them.",
+            )
+        };
+        pairs.into_iter().map(describe).collect()
+    }
+
+    /// What would stop with each zone, if there are several. What has stopped already has its own findings.
+    fn zone_findings(&self, groups: &[GroupHealth], zones: &[ZoneHealth]) -> Vec<Finding> {
+        let (severity, advice) = match zones.len() {
+            0 | 1 => return Vec::new(),
+            2 => (Severity::Note, "It takes three zones to survive the loss of each."),
+            _ => (
+                Severity::Warning,
+                "Start the nodes that are down. `watertable cluster plan` shows what is still to move.",
+            ),
+        };
+        if zones.iter().all(|zone| zone.stopped.is_empty()) {
+            let names = listed(zones.iter().map(|zone| zone.name.clone()).collect());
+            return vec![finding(Severity::Note, format!("Any one of the zones {names} may fail."), "")];
+        }
+        let describe = |zone: &ZoneHealth| {
+            let stops = |group: &&GroupHealth| group.is_writable() && zone.stopped.contains(&group.group);
+            let stopped: Vec<_> = groups.iter().filter(stops).collect();
+            let tables = self.some_tables(&stopped).map(|tables| format!("{tables} cannot be written"));
+            let catalog = stopped.iter().any(|group| group.group == GroupId::CATALOG);
+            let effects: Vec<_> = tables
+                .into_iter()
+                .chain(catalog.then(|| "no table can be created or changed".to_owned()))
+                .collect();
+            let text = format!("If zone {} fails, {}.", zone.name, effects.join(", and "));
+            (!effects.is_empty()).then(|| finding(severity, text, advice))
+        };
+        zones.iter().filter_map(describe).collect()
+    }
+
     /// Replicas that are catching up, being added or being moved.
     fn change_findings(&self) -> Vec<Finding> {
         let mut findings = Vec::new();
@@ -282,9 +365,14 @@ impl Describer<'_> {
                 *counts.entry(partition.table).or_default() += 1;
             }
         }
+        // Partitions that were split count, too: they keep records.
+        let mut totals: BTreeMap<TableId, usize> = BTreeMap::new();
+        for partition in self.catalog.partitions.values().filter(|it| counts.contains_key(&it.table)) {
+            *totals.entry(partition.table).or_default() += 1;
+        }
         let name = |(id, count): (TableId, usize)| {
             let table = self.catalog.tables.get(&id)?;
-            let all = table.partitions.len();
+            let all = totals.get(&id).copied().unwrap_or(count);
             let part = if count == all { String::new() } else { format!(" ({count} of {all} partitions)") };
             Some(format!("{}{part}", table.label(self.view.hides_names)))
         };

@@ -11,6 +11,12 @@ use crate::model::id::{GroupId, NodeId};
 pub struct NodeReport {
     /// Whether its disk is full.
     pub is_full: bool,
+    /// Whether its disk hangs or is slow.
+    #[serde(default)]
+    pub is_stalled: bool,
+    /// The nodes that it reaches only through another.
+    #[serde(default)]
+    pub cut_off: BTreeSet<NodeId>,
     /// Whether its data directory is encrypted.
     #[serde(default)]
     pub is_encrypted: bool,
@@ -66,6 +72,12 @@ pub struct ClusterView {
     pub archive_interval_ms: u64,
 }
 
+impl ClusterView {
+    pub(super) fn is_stalled(&self, node: NodeId) -> bool {
+        self.reports.get(&node).is_some_and(|report| report.is_stalled)
+    }
+}
+
 /// How bad a finding is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
@@ -97,7 +109,7 @@ pub struct GroupHealth {
     pub voters: BTreeSet<NodeId>,
     /// The sets of voters that each need a majority: two during a change of members, otherwise one.
     pub majorities: Vec<BTreeSet<NodeId>>,
-    /// The voters that are alive.
+    /// The voters that are alive. With cut links between them: the most that one of them reaches.
     pub alive: BTreeSet<NodeId>,
     /// Its leader.
     pub leader: Option<NodeId>,
@@ -110,7 +122,13 @@ pub struct GroupHealth {
 impl GroupHealth {
     /// Whether enough voters are alive for writes and consistent reads.
     pub fn is_writable(&self) -> bool {
-        self.majorities.iter().all(|voters| 2 * self.alive.intersection(voters).count() > voters.len())
+        self.has_majority(|_| true)
+    }
+
+    /// Whether that also holds if only some nodes count.
+    pub(super) fn has_majority(&self, counts: impl Fn(NodeId) -> bool) -> bool {
+        let counted = |voters| self.alive.intersection(voters).filter(|node| counts(**node)).count();
+        self.majorities.iter().all(|voters| 2 * counted(voters) > voters.len())
     }
 
     /// Whether a replica is alive, which is enough for eventually consistent reads.
@@ -135,6 +153,15 @@ impl GroupHealth {
     }
 }
 
+/// What would happen if all nodes of a zone failed now.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ZoneHealth {
+    /// The zone.
+    pub name: String,
+    /// The groups that would have no majority.
+    pub stopped: BTreeSet<GroupId>,
+}
+
 /// The health of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Health {
@@ -142,7 +169,9 @@ pub struct Health {
     pub findings: Vec<Finding>,
     /// All groups, the catalog's first.
     pub groups: Vec<GroupHealth>,
-    /// Whether every group has converged, and every node is alive.
+    /// All zones, by name.
+    pub zones: Vec<ZoneHealth>,
+    /// Whether every group has converged, and every node is alive, with a good disk and all its links.
     pub is_converged: bool,
 }
 

@@ -6,7 +6,10 @@ use tokio::time::Instant;
 use watertable_core::model::id::NodeId;
 use watertable_raft::{Role, Status};
 
-use super::voters::{self, MembershipChange};
+use super::{
+    handover::Impairments,
+    voters::{self, MembershipChange},
+};
 
 /// A group may sleep after this long without a new entry. Waking it costs as much as one heartbeat.
 const SLEEP_DELAY: Duration = Duration::from_millis(400);
@@ -15,6 +18,8 @@ const REBALANCE_DELAY: Duration = Duration::from_secs(5);
 /// How long a node with a full disk leads before it transfers leadership, if most members have free space. Without a
 /// majority that accepts entries nothing can be written, not even the entry that allows the logs to be trimmed.
 const DISK_FULL_DELAY: Duration = Duration::from_secs(1);
+/// How long a node with a stalled disk or a cut link leads before it transfers leadership.
+const HANDOVER_DELAY: Duration = Duration::from_millis(400);
 
 /// A group as this node sees it at one moment.
 pub(super) struct GroupView<'a> {
@@ -37,6 +42,7 @@ pub(super) struct GroupView<'a> {
     pub is_alive: &'a dyn Fn(NodeId) -> bool,
     /// Whether a node's disk is full.
     pub is_full: &'a dyn Fn(NodeId) -> bool,
+    pub impairments: &'a Impairments,
 }
 
 /// What to do for a group.
@@ -59,6 +65,10 @@ pub(super) enum Action {
 pub(super) enum TransferReason {
     /// This node's disk is full, and the other's is not.
     DiskFull,
+    /// This node's disk hangs or is slow, and most others are good.
+    DiskStalled,
+    /// This node does not reach a member that the other one reaches.
+    LinkCut,
     /// The other node is the preferred leader.
     Rebalance,
 }
@@ -125,6 +135,13 @@ impl GroupTracker {
             self.leader_since = now;
             return Some(Action::TransferLeader { to, reason: TransferReason::DiskFull });
         }
+        if leader_for > HANDOVER_DELAY
+            && !view.is_transferring
+            && let Some((to, reason)) = view.impairments.successor(me, status, has_space)
+        {
+            self.leader_since = now;
+            return Some(Action::TransferLeader { to, reason });
+        }
         if status.is_joint()
             || status.voters != wanted
             || status.matched.keys().any(|it| !wanted.contains(it))
@@ -144,6 +161,7 @@ impl GroupTracker {
             && leader_for > REBALANCE_DELAY
             && !is_out_of_space
             && has_space(to)
+            && view.impairments.can_lead(to, status)
             && matched(to) >= view.published_index
             && !status.backlogged.contains(&to)
         {
@@ -199,6 +217,7 @@ mod tests {
             may_rebalance: true,
             is_alive: &|_| true,
             is_full: &|_| false,
+            impairments: Impairments::NONE,
         }
     }
 

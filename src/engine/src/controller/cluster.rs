@@ -4,12 +4,12 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use watertable_core::{
-    catalog::{CATALOG_VOTERS_MAX, Catalog, Command, Partition, SplitCommand, target_group_size},
+    catalog::{Catalog, Command, Partition, SplitCommand},
     model::{format, id::NodeId},
 };
 use watertable_raft::Status;
 
-use super::{groups::change_membership, leaving, voters::MembershipChange};
+use super::{groups::change_membership, handover::Impairments, leaving, voters::MembershipChange};
 use crate::node::Node;
 
 /// A learner becomes a voter of the catalog once it lags by at most this many entries.
@@ -39,12 +39,17 @@ pub(super) async fn run(node: Node, heartbeat: Duration) {
 async fn maintain(node: &Node, mut lost: BTreeSet<NodeId>) {
     let group = node.catalog_group();
     let (status, catalog) = (group.status(), node.catalog());
-    let absent = &node.dead_nodes() | &catalog.leaving;
+    let is_usable = |it| node.is_alive(it) && !catalog.leaving.contains(&it);
+    if let Some((to, reason)) = Impairments::of(node).successor(node.id(), &status, is_usable) {
+        tracing::info!(group = group.id().0, to = to.0, ?reason, "transferring leadership");
+        return group.transfer_leadership(to).await;
+    }
+    let absent = &node.nodes_out_of_service() | &catalog.leaving;
     let present = catalog.nodes.keys().copied().filter(|member| !absent.contains(member)).collect();
     if catalog.is_planner_paused {
         lost.clear();
     }
-    match next_change(&status, &present, &lost, node.id()) {
+    match next_change(&catalog, &status, &present, &lost, node.id()) {
         // The rest need not wait for learners.
         Some(step @ MembershipChange::AddLearners(_)) => change_membership(group, step).await,
         Some(step) => return change_membership(group, step).await,
@@ -54,9 +59,10 @@ async fn maintain(node: &Node, mut lost: BTreeSet<NodeId>) {
     reconcile_catalog(node, &catalog, is_moving).await;
 }
 
-/// The next change to the catalog's group, led by `me`: every node is a member, and up to five are voters. A learner
-/// takes the vote of a node that is lost.
+/// The next change to the catalog's group, led by `me`: every node is a member, and some are
+/// [voters](Catalog::wanted_voters). A learner takes the vote of a node that is lost.
 fn next_change(
+    catalog: &Catalog,
     status: &Status,
     present: &BTreeSet<NodeId>,
     lost: &BTreeSet<NodeId>,
@@ -66,17 +72,14 @@ fn next_change(
         return Some(MembershipChange::FinishJoint);
     }
     let candidates = present.difference(&status.voters).copied();
-    let candidates: Vec<_> = candidates.filter(|member| status.is_caught_up(*member, LAG_MAX)).collect();
+    let candidates: BTreeSet<_> = candidates.filter(|member| status.is_caught_up(*member, LAG_MAX)).collect();
     if let (Some(old), Some(new)) = (status.voters.intersection(lost).next(), candidates.first()) {
         let others = status.voters.iter().filter(|voter| *voter != old);
         return Some(MembershipChange::SetVoters(others.chain([new]).copied().collect()));
     }
-    let promotions =
-        target_group_size(status.voters.len(), candidates.len(), CATALOG_VOTERS_MAX) - status.voters.len();
-    if promotions > 0 {
-        return Some(MembershipChange::SetVoters(
-            status.voters.iter().copied().chain(candidates.into_iter().take(promotions)).collect(),
-        ));
+    let wanted = catalog.wanted_voters(&status.voters, &candidates, Some(me), |it| present.contains(&it));
+    if wanted != status.voters {
+        return Some(MembershipChange::SwapVoters(wanted));
     }
     let is_known = |member: &NodeId| *member == me || status.matched.contains_key(member);
     let unknown: BTreeSet<NodeId> = present.iter().copied().filter(|member| !is_known(member)).collect();
@@ -114,7 +117,7 @@ mod tests {
     use crate::controller::fixtures::{at, leader, nodes};
 
     fn step(status: &Status, present: &[u64]) -> Option<MembershipChange> {
-        next_change(status, &nodes(present), &nodes(&[]), NodeId(1))
+        next_change(&Catalog::default(), status, &nodes(present), &nodes(&[]), NodeId(1))
     }
 
     #[test]
@@ -124,12 +127,12 @@ mod tests {
         let one = leader(&[1], 50, &[(2, at(50))]);
         assert_eq!(step(&one, &[1, 2]), None, "two voters would need both");
         let two = leader(&[1], 50, &[(2, at(50)), (3, at(47))]);
-        assert_eq!(step(&two, &[1, 2, 3]), Some(MembershipChange::SetVoters(nodes(&[1, 2, 3]))));
+        assert_eq!(step(&two, &[1, 2, 3]), Some(MembershipChange::SwapVoters(nodes(&[1, 2, 3]))));
         let many: Vec<_> = (2..8).map(|node| (node, at(50))).collect();
         let all = [1, 2, 3, 4, 5, 6, 7];
         assert_eq!(
             step(&leader(&[1, 2, 3], 50, &many), &all),
-            Some(MembershipChange::SetVoters(nodes(&[1, 2, 3, 4, 5])))
+            Some(MembershipChange::SwapVoters(nodes(&[1, 2, 3, 4, 5])))
         );
         assert_eq!(step(&leader(&[1, 2, 3, 4, 5], 50, &many), &all), None, "the others only learn");
     }
@@ -137,8 +140,9 @@ mod tests {
     #[test]
     fn a_learner_takes_the_vote_of_a_lost_node() {
         let status = leader(&[1, 2, 3], 50, &[(2, at(50)), (3, at(10)), (4, at(50))]);
-        let step =
-            |present: &[u64], lost: &[u64]| next_change(&status, &nodes(present), &nodes(lost), NodeId(1));
+        let step = |present: &[u64], lost: &[u64]| {
+            next_change(&Catalog::default(), &status, &nodes(present), &nodes(lost), NodeId(1))
+        };
         assert_eq!(step(&[1, 2, 4], &[3]), Some(MembershipChange::SetVoters(nodes(&[1, 2, 4]))));
         assert_eq!(step(&[1, 2, 4], &[]), None, "it is only down");
         assert_eq!(step(&[1, 2], &[3, 4]), None, "no other can");

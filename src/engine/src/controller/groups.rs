@@ -16,6 +16,7 @@ use watertable_wire::rpc::wire::peer::{Quiet, message::Body};
 
 use super::{
     actions::{Action, GroupTracker, GroupView, TransferReason},
+    handover::Impairments,
     voters::MembershipChange,
 };
 use crate::node::{Node, Replica};
@@ -33,6 +34,7 @@ struct GroupController {
     trackers: BTreeMap<GroupId, GroupTracker>,
     /// The nodes that were alive.
     alive: BTreeSet<NodeId>,
+    impairments: Impairments,
     catalog: Arc<Catalog>,
     /// Sleeping groups led here that have work: a member is behind, or the members are to change.
     to_wake: BTreeSet<GroupId>,
@@ -58,6 +60,7 @@ pub(super) async fn run(node: Node, heartbeat: Duration) {
             _ = ticks.tick() => {}
             changed = liveness.changed() => if changed.is_err() { return },
         }
+        controller.impairments = Impairments::of(&node);
         let awake = node.replicas_where(|replica| !replica.group.is_asleep());
         let asleep = controller.sleeping_groups(&node);
         let mut budget = WakeBudget::new(controller.count_idle(&awake));
@@ -75,7 +78,7 @@ pub(super) async fn run(node: Node, heartbeat: Duration) {
             controller.check(&node, replica, &mut budget).await;
         }
         for replica in &asleep {
-            if budget.is_available() && controller.is_misplaced(node.id(), replica) {
+            if budget.is_available() && controller.is_misplaced(&node, replica) {
                 controller.check(&node, replica, &mut budget).await;
             }
         }
@@ -144,37 +147,77 @@ impl GroupController {
         node.replicas_where(|replica| replica.group.is_asleep())
     }
 
-    /// How many of these groups are awake without work.
+    /// How many of these groups are awake without work. With a hung disk, a group that was handed over never falls asleep here.
     fn count_idle(&self, awake: &[Arc<Replica>]) -> usize {
         awake
             .iter()
+            .filter(|replica| {
+                self.impairments.stalled.is_empty() || !replica.group.is_transferring_leadership()
+            })
             .filter(|replica| !self.trackers.get(&replica.group.id()).is_some_and(GroupTracker::is_busy))
             .count()
     }
 
-    /// Whether a replica leads although the preferred leader is alive.
-    fn is_misplaced(&self, me: NodeId, replica: &Replica) -> bool {
+    /// Whether a replica leads although the preferred leader is alive, or this node is impaired.
+    fn is_misplaced(&self, node: &Node, replica: &Replica) -> bool {
         let preferred = || self.catalog.partitions.get(&replica.group.id())?.replicas.first().copied();
-        replica.is_serving()
-            && preferred().is_some_and(|preferred| preferred != me && self.alive.contains(&preferred))
+        let is_better = |preferred| preferred != node.id() && self.alive.contains(&preferred);
+        replica.is_serving() && (node.is_impaired() || preferred().is_some_and(is_better))
     }
 
     /// Decides and executes a group's next action.
     async fn check(&mut self, node: &Node, replica: &Replica, budget: &mut WakeBudget) {
         let (group, status) = (&replica.group, replica.group.status());
-        let tracker = self.trackers.entry(group.id()).or_insert_with(|| GroupTracker::new(Instant::now()));
-        let synced_at = *self.catalog_synced_at.borrow();
         let catalog = node.catalog();
-        match decide(node, &catalog, replica, &status, budget.is_available(), synced_at, tracker) {
+        match self.decide(node, &catalog, replica, &status, budget.is_available()) {
             Some(action) => {
-                if matches!(action, Action::TransferLeader { reason: TransferReason::Rebalance, .. }) {
+                if let Action::TransferLeader { reason, .. } = action
+                    && (reason == TransferReason::Rebalance || group.is_asleep())
+                {
                     budget.take();
                 }
                 self.execute(node, &catalog, replica, &status, action).await;
             }
-            None if group.is_asleep() => tracker.on_asleep(),
+            None if group.is_asleep() => {
+                self.trackers.get_mut(&group.id()).into_iter().for_each(GroupTracker::on_asleep)
+            }
             None => group.sleep_if_leader_asleep(),
         }
+    }
+
+    fn decide(
+        &mut self,
+        node: &Node,
+        catalog: &Catalog,
+        replica: &Replica,
+        status: &Status,
+        may_rebalance: bool,
+    ) -> Option<Action> {
+        let group = replica.group.id();
+        // Until its split is complete, a sealed partition keeps its members.
+        let is_sealed = replica.state.borrow().sealed.is_some();
+        let partition = catalog
+            .partitions
+            .get(&group)
+            .filter(|it| !is_sealed || it.is_split_complete() || it.placement.is_recovering);
+        let peers = node.peers();
+        let view = GroupView {
+            me: node.id(),
+            status,
+            replicas: partition.map(|partition| &*partition.replicas),
+            has_reported_leader: partition.is_some_and(|partition| partition.leader.is_some()),
+            is_moving: partition.is_some_and(|partition| partition.placement.moving.is_some()),
+            catalog_synced_at: *self.catalog_synced_at.borrow(),
+            impairments: &self.impairments,
+            published_index: replica.state.borrow().applied.map(|at| at.index),
+            is_transferring: replica.group.is_transferring_leadership(),
+            may_rebalance,
+            is_alive: &|other| peers.is_alive(other),
+            is_full: &|other| if other == node.id() { node.log().is_full() } else { peers.is_full(other) },
+        };
+        replica.is_quorum_disk_full.store(view.is_out_of_space(), Ordering::Release);
+        let tracker = self.trackers.entry(group).or_insert_with(|| GroupTracker::new(Instant::now()));
+        tracker.next_action(&view, Instant::now())
     }
 
     async fn execute(
@@ -248,41 +291,6 @@ async fn settle(node: Node, member: Group, partition: Partition) {
     }
 }
 
-fn decide(
-    node: &Node,
-    catalog: &Catalog,
-    replica: &Replica,
-    status: &Status,
-    may_rebalance: bool,
-    catalog_synced_at: Option<Instant>,
-    tracker: &mut GroupTracker,
-) -> Option<Action> {
-    let group = replica.group.id();
-
-    // Until its split is complete, a sealed partition keeps its members.
-    let is_sealed = replica.state.borrow().sealed.is_some();
-    let partition = catalog
-        .partitions
-        .get(&group)
-        .filter(|it| !is_sealed || it.is_split_complete() || it.placement.is_recovering);
-    let peers = node.peers();
-    let view = GroupView {
-        me: node.id(),
-        status,
-        replicas: partition.map(|partition| &*partition.replicas),
-        has_reported_leader: partition.is_some_and(|partition| partition.leader.is_some()),
-        is_moving: partition.is_some_and(|partition| partition.placement.moving.is_some()),
-        catalog_synced_at,
-        published_index: replica.state.borrow().applied.map(|at| at.index),
-        is_transferring: replica.group.is_transferring_leadership(),
-        may_rebalance,
-        is_alive: &|other| peers.is_alive(other),
-        is_full: &|other| if other == node.id() { node.log().is_full() } else { peers.is_full(other) },
-    };
-    replica.is_quorum_disk_full.store(view.is_out_of_space(), Ordering::Release);
-    tracker.next_action(&view, Instant::now())
-}
-
 pub(super) async fn change_membership(group: &Group, change: MembershipChange) {
     let id = group.id().0;
     match change {
@@ -296,6 +304,10 @@ pub(super) async fn change_membership(group: &Group, change: MembershipChange) {
         MembershipChange::SetVoters(voters) => {
             tracing::info!(group = id, ?voters, "changing the voters");
             group.set_voters(&voters).await;
+        }
+        MembershipChange::SwapVoters(voters) => {
+            tracing::info!(group = id, ?voters, "changing the voters");
+            group.swap_voters(&voters).await;
         }
         MembershipChange::RemoveLearner(member) => drop(group.remove_learner(member).await),
         MembershipChange::TransferLeader(successor) => group.transfer_leadership(successor).await,

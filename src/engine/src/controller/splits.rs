@@ -8,7 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::{StreamExt, stream::FuturesUnordered};
+use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use tokio::time::{Instant, timeout, timeout_at};
 use watertable_core::{
     catalog::{Catalog, Command, Partition, Split, SplitCommand},
@@ -245,13 +245,14 @@ async fn roll_all(node: &Node) {
             replica.is_serving()
                 && replica.state.borrow().open_shard().is_some_and(|it| it.newest_ms() <= before_ms)
         };
-        let rolled = futures::stream::iter(node.replicas_where(is_due)).for_each_concurrent(
-            ROLLOVERS_MAX,
-            async |replica| {
-                // One that fails is due again at the next tick.
-                let _ = timeout(PROPOSAL_TIMEOUT, replica.propose_control(Control::Rollover)).await;
-            },
-        );
-        rolled.await;
+        for due in node.replicas_where(is_due).chunks(ROLLOVERS_MAX) {
+            // Readers find the next shard only in the catalog.
+            if let Err(error) = node.catch_up().await {
+                tracing::debug!(%error, "rollovers wait for the catalog");
+                break;
+            }
+            // One that fails is due again at the next tick.
+            join_all(due.iter().map(|it| timeout(PROPOSAL_TIMEOUT, it.propose_control(Control::Rollover)))).await;
+        }
     }
 }

@@ -15,6 +15,8 @@ pub(super) enum MembershipChange {
     FinishJoint,
     AddLearners(BTreeSet<NodeId>),
     SetVoters(BTreeSet<NodeId>),
+    /// Like `SetVoters`, but the former voters stay as learners.
+    SwapVoters(BTreeSet<NodeId>),
     RemoveLearner(NodeId),
     /// Precedes the removal of the leader.
     TransferLeader(NodeId),

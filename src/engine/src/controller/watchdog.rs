@@ -81,6 +81,9 @@ pub(super) async fn run(node: Node, timing: raft::Timing) {
     loop {
         ticks.tick().await;
         watchdogs.retain(|group, _| node.running_replica(*group).is_some());
+        if node.peers().is_stalled(node.id()) {
+            continue; // stepping down needs the disk, and handing over does not
+        }
         for replica in &node.replicas_where(|replica| !replica.group.is_asleep()) {
             let group = replica.group.id();
             let watchdog = watchdogs.entry(group).or_insert_with(Watchdog::new);

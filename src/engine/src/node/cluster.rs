@@ -1,11 +1,7 @@
 //! The cluster as one node sees it, and the state of this node's groups: the source of the cluster's health, its status
 //! and the simulator's invariants.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::PoisonError,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::PoisonError, time::Duration};
 
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -58,7 +54,7 @@ impl Node {
 
     /// The node that leads the catalog.
     pub(crate) fn catalog_leader_id(&self) -> Option<NodeId> {
-        self.catalog_leader().filter(|leader| self.shared.peers.is_alive(*leader))
+        self.catalog_leader().filter(|leader| self.is_up(*leader))
     }
 
     /// All nodes.
@@ -76,7 +72,7 @@ impl Node {
                 node: member.id,
                 address: member.address.clone(),
                 zone: member.zone.clone(),
-                alive: self.shared.peers.is_alive(member.id),
+                alive: self.is_up(member.id),
                 leads: shares.get(&member.id).map_or(0, |share| share.leads),
                 replicas: shares.get(&member.id).map_or(0, |share| share.replicas),
                 clock_offset_ms: self.clock_offset_ms(member.id),
@@ -115,12 +111,6 @@ impl Node {
         async move {
             let _ = catalog.wait_for(|catalog| catalog.has_left(node)).await; // or this one stops
         }
-    }
-
-    /// The nodes of the cluster that are not alive, as far as this node knows.
-    pub(crate) fn dead_nodes(&self) -> BTreeSet<NodeId> {
-        let is_absent = |member: &NodeId| !self.shared.peers.is_alive(*member);
-        self.shared.catalog.borrow().nodes.keys().copied().filter(is_absent).collect()
     }
 
     /// The counters of all nodes that respond.
@@ -169,7 +159,7 @@ impl Node {
             *self.shared.conditions.lock().unwrap_or_else(PoisonError::into_inner) = conditions;
         }
         let catalog = self.catalog();
-        let alive = |node: &NodeId| self.shared.peers.is_alive(*node);
+        let alive = |node: &NodeId| self.is_up(*node);
         let offset = |node: NodeId| Some((node, self.shared.peers.clock_offset_ms(node)?));
         let mut known = ClusterView {
             hides_names,
@@ -272,6 +262,10 @@ impl Node {
         let mut plain = |name, help, value: u64| gauge(&mut out, name, help, &unlabelled(value));
         plain("log_tail_bytes", "Recent entries kept in memory.", stats.tail_bytes);
         plain("log_full", "1 while the disk is full and writes are refused.", u64::from(stats.full));
+        let is_stalled = self.shared.peers.is_stalled(self.id());
+        plain("log_stalled", "1 while the disk hangs or is slow.", u64::from(is_stalled));
+        let help = "Nodes that this one reaches only through another.";
+        plain("cluster_links_cut", help, self.shared.peers.cut_off().len() as u64);
         plain("storage_items_bytes", "Disk taken by the items.", self.shared.items.size_bytes());
         let help =
             "How far the machine's clock has jumped, ahead or back, while the node does not follow it.";
@@ -331,6 +325,8 @@ impl NodeRequest for GetCondition {
         replicas.extend(node.shared.resting.inspect(|member| (member.group, report(member.status.clone()))));
         NodeReport {
             is_full: node.shared.log.is_full(),
+            is_stalled: node.shared.peers.is_stalled(node.id()),
+            cut_off: node.shared.peers.cut_off(),
             is_encrypted: node.is_encrypted(),
             archive: node.archive_report(),
             replicas,

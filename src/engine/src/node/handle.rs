@@ -4,7 +4,10 @@ use std::{
     collections::BTreeMap,
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError, RwLock, atomic::Ordering},
+    sync::{
+        Arc, Mutex, PoisonError, RwLock,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -32,7 +35,7 @@ use super::{
     archive::ArchiveAccess,
     planning::Planning,
     replica::{handle::Replica, reporter::Reporter, rest::RestingReplicas},
-    routing::{transactions::RecentTokens, turns::TurnGranter},
+    routing::{leaders::LeaderHints, transactions::RecentTokens, turns::TurnGranter},
     shards::follow::{IndexFeeds, ServedReaders},
 };
 
@@ -83,6 +86,9 @@ pub(super) struct Shared {
     pub index_feeds: Arc<IndexFeeds>,
     pub granter: TurnGranter,
     pub tokens: RecentTokens,
+    pub leader_hints: LeaderHints,
+    /// See [`Node::is_impaired`].
+    pub is_impaired: AtomicBool,
     /// The last condition that each node reported.
     pub conditions: Mutex<BTreeMap<NodeId, NodeReport>>,
     /// The state that `/ready` reports.
@@ -166,11 +172,6 @@ impl Node {
     /// Whether it leads the catalog.
     pub(crate) fn leads_catalog(&self) -> bool {
         self.shared.catalog_group.leadership().led_term().is_some()
-    }
-
-    /// Whether another node is alive: it and this one hear from each other.
-    pub(crate) fn is_alive(&self, node: NodeId) -> bool {
-        self.shared.peers.is_alive(node)
     }
 
     /// The other nodes.
@@ -367,15 +368,6 @@ impl Node {
         self.shared.catalog_group.leadership().leader()
     }
 
-    /// The node that leads a partition, as far as this node knows.
-    pub(crate) fn leader_of(&self, catalog: &Catalog, group: GroupId) -> Option<NodeId> {
-        let partition = catalog.partitions.get(&group);
-        // A replica that has moved to another node no longer learns who leads.
-        let is_assigned = partition.is_none_or(|partition| partition.replicas.contains(&self.id()));
-        let known = self.running_replica(group).filter(|_| is_assigned).and_then(|replica| replica.leader());
-        known.or_else(|| partition.and_then(|partition| partition.leader).map(|(node, _)| node))
-    }
-
     /// Whether a replica may serve reads, at least eventually consistent ones.
     pub(super) fn is_readable(&self, replica: &Replica) -> bool {
         let is_assigned = || {
@@ -390,11 +382,5 @@ impl Node {
     /// The address of a node, "host:port".
     pub(crate) fn address_of(&self, node: NodeId) -> Option<String> {
         self.shared.catalog.borrow().nodes.get(&node).map(|node| node.address.clone())
-    }
-
-    /// The node that leads a partition, as far as this one knows.
-    pub(crate) fn leader(&self, group: GroupId) -> Option<NodeId> {
-        let catalog = self.catalog();
-        self.leader_of(&catalog, group)
     }
 }

@@ -88,7 +88,7 @@ impl Node {
         let Memory { liveness, reports, .. } = &mut *planning.lock();
         liveness.retain(|node, _| catalog.nodes.contains_key(node));
         let state = |node: &NodeId| {
-            let is_alive = self.is_alive(*node);
+            let is_alive = self.is_in_service(*node);
             let known = liveness.get(node).filter(|(was_alive, _)| *was_alive == is_alive);
             let since = known.map_or(now, |(_, since)| *since);
             liveness.insert(*node, (is_alive, since));
@@ -129,7 +129,7 @@ impl Node {
         let mut memory = planning.lock();
         memory.asked = Some(Instant::now());
         memory.reports.extend(reports);
-        memory.reports.retain(|node, _| self.is_alive(*node));
+        memory.reports.retain(|node, _| self.is_up(*node));
     }
 
     pub(super) fn render_planning_metrics(&self, out: &mut String) {

@@ -17,6 +17,7 @@ mod call;
 pub(super) mod catalog;
 mod dictionary;
 pub(super) mod items;
+pub(super) mod leaders;
 pub(super) mod partition;
 pub(super) mod request;
 mod service;

@@ -340,7 +340,7 @@ impl Node {
         &self,
         request: RecordsRequest,
     ) -> Result<(ChangePage, bool), Error> {
-        let local = self.replica(request.group);
+        let local = self.replica(request.group).filter(|_| !self.is_left_behind(request.group));
         let page = match &local {
             // Read locally if this replica knows the shard; otherwise use another one.
             Some(replica)

@@ -178,10 +178,7 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
     let log = open_log(&settings, &environment, &metrics)?;
     let (listening, address) = listen(&settings, &environment).await?;
     let identity = identity::load_or_create(&settings, &environment, &address).await?;
-    let stores = (environment.stores)(&data, environment.encryption.as_ref())?;
-    if let Some(path) = &stores.quarantined {
-        tracing::warn!(path = %path.display(), "the item store was damaged: it is rebuilt from other replicas");
-    }
+    let stores = open_stores(&settings, &environment)?;
 
     let (machine, catalog) =
         CatalogMachine::open(stores.catalog).map_err(io_error("the catalog does not open"))?;
@@ -230,6 +227,8 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
         index_feeds: Default::default(),
         granter: Default::default(),
         tokens: Default::default(),
+        leader_hints: Default::default(),
+        is_impaired: Default::default(),
         conditions: Default::default(),
         readiness: Default::default(),
     };
@@ -284,6 +283,17 @@ async fn start_catalog(
         monotonic,
     });
     member.await.map_err(io_error("could not start the catalog"))
+}
+
+fn open_stores(
+    settings: &Settings,
+    environment: &Environment,
+) -> Result<watertable_runtime::Stores, StartError> {
+    let stores = (environment.stores)(&settings.data, environment.encryption.as_ref())?;
+    if let Some(path) = &stores.quarantined {
+        tracing::warn!(path = %path.display(), "the item store was damaged: it is rebuilt from other replicas");
+    }
+    Ok(stores)
 }
 
 fn open_log(

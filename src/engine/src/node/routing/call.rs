@@ -1,6 +1,6 @@
-//! One attempt to have another node execute a request.
+//! One attempt to have another node execute a request. If the link to that node is cut, a third one passes the request on.
 
-use std::io;
+use std::{io, time::Duration};
 
 use futures::future::BoxFuture;
 use tokio::time::{Instant, timeout_at};
@@ -15,6 +15,19 @@ use crate::node::{Error, Node};
 
 /// How long a call may take to reach another node: less than clients wait before they give up.
 const TRANSIT_MS_MAX: u64 = 1000;
+/// How often a call to a node with a stalled disk checks whether another one leads.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Where a call goes.
+#[derive(Clone, Copy)]
+struct Hop {
+    /// The node that gets it.
+    next: NodeId,
+    /// The node that executes it.
+    target: NodeId,
+    /// How long it may take to get there, ms.
+    transit_ms: u64,
+}
 
 impl Node {
     /// Sends a request to another node. Errors: *unavailable* only if it was not sent; *unknown* if the connection broke.
@@ -38,18 +51,47 @@ impl Node {
         request: AnyRequest,
         deadline: Instant,
     ) -> Result<CallResponse, Error> {
-        let peers = &self.shared.peers;
-        if !peers.is_alive(node) {
-            // Only a leader is called without a check that it is alive. Broadcasts ignore errors.
-            return Err(Error::unavailable(format!("the leader, node {node}, is down or unreachable")));
-        }
+        let next = if self.is_alive(node) { Some(node) } else { self.shared.peers.relay_to(node) };
+        let hop =
+            Hop { next: next.ok_or_else(|| unreachable(node))?, target: node, transit_ms: TRANSIT_MS_MAX };
+        self.call_by(hop, group, request, deadline).await
+    }
+
+    /// Passes on the request of a node that does not reach `target`. Both durations are what is left of that node's.
+    pub(super) fn relay(
+        &self,
+        target: NodeId,
+        group: GroupId,
+        request: AnyRequest,
+        timeout: Duration,
+        transit_ms: Option<u64>,
+    ) -> BoxFuture<'_, Result<CallResponse, Error>> {
+        Box::pin(async move {
+            if !self.is_alive(target) {
+                return Err(unreachable(target));
+            }
+            tracing::debug!(group = group.0, to = target.0, "passing a request on");
+            let hop = Hop { next: target, target, transit_ms: transit_ms.unwrap_or(TRANSIT_MS_MAX) };
+            self.call_by(hop, group, request, Instant::now() + timeout).await
+        })
+    }
+
+    async fn call_by(
+        &self,
+        hop: Hop,
+        group: GroupId,
+        request: AnyRequest,
+        deadline: Instant,
+    ) -> Result<CallResponse, Error> {
+        let (peers, node) = (&self.shared.peers, hop.next);
         let offset_ms = peers.clock_offset_ms(node);
         let left_ms = millis(deadline.saturating_duration_since(Instant::now()));
         let now_ms = self.now_ms().saturating_add_signed(offset_ms.unwrap_or(0));
         let deadline_ms = now_ms.saturating_add(left_ms);
-        let begin_ms = offset_ms.map_or(0, |_| now_ms.saturating_add(TRANSIT_MS_MAX));
+        let begin_ms = offset_ms.map_or(0, |_| now_ms.saturating_add(hop.transit_ms));
         let operation = request.to_message(self.catalog().format);
-        let message = CallRequest { group: group.0, operation, deadline_ms, begin_ms, id: 0 };
+        let relay_to = if hop.target == node { 0 } else { hop.target.0 };
+        let message = CallRequest { group: group.0, operation, deadline_ms, begin_ms, id: 0, relay_to };
         let streamed = request.is_small().then(|| peers.call(node, &message)).flatten();
         let response = async {
             match streamed {
@@ -61,12 +103,24 @@ impl Node {
             biased;
             result = timeout_at(deadline, response) => result.unwrap_or(Err(Error::Unknown))?,
             // Do not wait for a node that hangs: the caller can try another one.
-            () = peers.wait_until_dead(node) => return Err(Error::Unknown),
+            () = self.wait_until_hopeless(hop, group) => return Err(Error::Unknown),
         };
         if let Some(replica) = (response.applied_index > 0).then(|| self.running_replica(group)).flatten() {
             replica.forwarded.record(&request, response.applied_index);
         }
         Ok(response)
+    }
+
+    /// Waits until the node that got a call is dead, or has a stalled disk and no longer leads the partition.
+    async fn wait_until_hopeless(&self, hop: Hop, group: GroupId) {
+        let peers = &self.shared.peers;
+        peers.wait_until_unwell(hop.next).await;
+        while peers.is_alive(hop.next) {
+            tokio::time::sleep(LEADER_CHECK_INTERVAL).await;
+            if peers.is_stalled(hop.target) && self.leader(group).is_some_and(|leader| leader != hop.target) {
+                return;
+            }
+        }
     }
 
     /// Sends a request in a gRPC call of its own.
@@ -79,6 +133,11 @@ impl Node {
         })?;
         Ok(response.into_inner())
     }
+}
+
+/// Only a leader is called without a check that it is up. Broadcasts ignore errors.
+fn unreachable(node: NodeId) -> Error {
+    Error::unavailable(format!("the leader, node {node}, is down or unreachable"))
 }
 
 /// The cause of a failed call, if it is that no connection could be made: then nothing was sent.

@@ -35,7 +35,10 @@ pub(super) fn no_catalog_leader() -> Error {
 /// Responds with the outcome, and the index of the command's entry.
 impl CatalogRequest for Command {
     async fn handle(self, node: &Node, _: u64) -> Result<(Outcome, u64), Error> {
-        let command = Command::WithLiveness { absent: node.dead_nodes(), command: Box::new(self) };
+        // A node with a slow disk gets no new replicas, but what it has is not lost.
+        let absent =
+            if matches!(self, Command::Member(_)) { node.dead_nodes() } else { node.nodes_out_of_service() };
+        let command = Command::WithLiveness { absent, command: Box::new(self) };
         match CatalogMachine::propose(&node.shared.catalog_group, &command).await? {
             // Nothing was done, and a retry may soon succeed.
             (Outcome::Refused(refusal @ Refusal::NotBootstrapped), _) => Err(refusal.into()),

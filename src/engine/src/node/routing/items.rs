@@ -290,7 +290,7 @@ impl Node {
         write: Write,
         deadline: Instant,
     ) -> Result<ItemWriteOutput, Error> {
-        let Some(replica) = self.replica(group).filter(|replica| replica.is_serving()) else {
+        let Some(replica) = self.replica(group).filter(|replica| self.serves_here(replica)) else {
             let mut results =
                 self.forward(group, ReadFrom::Leader, WriteItems(vec![write]), deadline).await?;
             return results.pop().unwrap_or(Err(Error::Unknown));

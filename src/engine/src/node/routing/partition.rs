@@ -92,10 +92,11 @@ impl Node {
             let group = find_partition()?;
             // Only the first attempt avoids a lagging follower: if the leader fails, an older item is better than none.
             let is_fresh = |replica: &Replica| {
-                self.is_readable(replica) && !(is_first && replica.lacks_own_writes(&request))
+                let lags = || replica.lacks_own_writes(&request) || self.is_left_behind(group);
+                self.is_readable(replica) && !(is_first && lags())
             };
             let local = self.replica(group).filter(|replica| {
-                replica.is_serving() || (read_from == ReadFrom::AnyReplica && is_fresh(replica))
+                self.serves_here(replica) || (read_from == ReadFrom::AnyReplica && is_fresh(replica))
             });
             if let Some(leader) = local.as_ref().and_then(|replica| self.leader_if_lagging(replica))
                 && is_first
@@ -117,6 +118,22 @@ impl Node {
             is_first = false;
             tokio::time::sleep(RETRY_DELAY).await;
         }
+    }
+
+    /// Whether requests for a partition's leader go to this replica.
+    pub(super) fn serves_here(&self, replica: &Replica) -> bool {
+        replica.is_serving() && !self.has_handed_over(replica)
+    }
+
+    /// With a stalled disk, a replica that hands over its leadership cannot store that it has lost it.
+    pub(super) fn has_handed_over(&self, replica: &Replica) -> bool {
+        self.is_impaired() && replica.group.is_transferring_leadership()
+    }
+
+    /// Whether a partition goes on without this node's replica: its disk is stalled, or its link to the leader is cut.
+    pub(in crate::node) fn is_left_behind(&self, group: GroupId) -> bool {
+        let is_cut_off = |leader| self.shared.peers.relay_to(leader).is_some();
+        self.is_impaired() && (self.is_sidelined(self.id()) || self.leader(group).is_some_and(is_cut_off))
     }
 
     /// Records a read from a replica. Returns the leader if this follower may have missed something while nobody read.
@@ -141,24 +158,33 @@ impl Node {
         let catalog = self.catalog();
         let leader = self.leader_of(&catalog, group).filter(|leader| *leader != self.id());
         let target = match read_from {
-            ReadFrom::Leader => leader.ok_or_else(Error::no_leader)?,
+            ReadFrom::Leader => leader.ok_or_else(Error::no_leader),
             ReadFrom::AnyReplica => {
                 let partition = catalog.partitions.get(&group).into_iter();
                 let replicas =
                     partition.flat_map(|it| it.replicas.iter().filter(|node| !it.is_incoming(**node)));
-                let mut candidates = leader.iter().chain(replicas).copied();
-                let live = candidates.find(|node| *node != self.id() && self.shared.peers.is_alive(*node));
-                live.ok_or_else(|| Error::unavailable("no up-to-date replica of the partition is reachable"))?
+                let others = leader.iter().chain(replicas).copied().filter(|node| *node != self.id());
+                let best =
+                    others.filter(|node| self.is_up(*node)).min_by_key(|node| self.is_sidelined(*node));
+                best.ok_or_else(|| Error::unavailable("no up-to-date replica of the partition is reachable"))
             }
         };
-        self.call(target, group, request, deadline).await
+        let result = match target {
+            Ok(target) => self.call(target, group, request, deadline).await,
+            Err(error) => Err(error),
+        };
+        if read_from == ReadFrom::Leader && matches!(result, Err(Error::Unavailable(_))) {
+            let asking: BoxFuture<'_, ()> = Box::pin(self.ask_for_leader(&catalog, group));
+            asking.await;
+        }
+        result
     }
 
     /// Whether enough of a partition's replicas are alive to elect a leader.
     pub(crate) fn has_live_quorum(&self, group: GroupId) -> bool {
         let catalog = self.catalog();
         let Some(partition) = catalog.partitions.get(&group) else { return false };
-        let alive = partition.replicas.iter().filter(|node| self.shared.peers.is_alive(**node));
+        let alive = partition.replicas.iter().filter(|node| self.is_up(**node));
         2 * alive.count() > partition.replicas.len()
     }
 

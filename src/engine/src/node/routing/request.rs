@@ -87,6 +87,10 @@ pub(crate) struct GetSealedCheckpoint(pub ReaderId);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct GetRecentCalls;
 
+/// Asks a replica who leads its partition, and in which term.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct GetLeader;
+
 /// Trims the records of a sealed partition that are only in the archive.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TrimOffloaded;

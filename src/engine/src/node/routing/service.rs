@@ -42,8 +42,16 @@ async fn execute(node: Node, call: CallRequest) -> Result<CallResponse, Status> 
     let unknown = |error| Status::invalid_argument(format!("this node does not know the operation: {error}"));
     let request = AnyRequest::from_message(&call.operation).map_err(unknown)?;
     let (group, is_write) = (GroupId(call.group), request.is_write());
-    let result = match time_left(call.deadline_ms, call.begin_ms, node.now_ms()) {
+    let now_ms = node.now_ms();
+    let result = match time_left(call.deadline_ms, call.begin_ms, now_ms) {
         None => Err(Error::unavailable("the call arrived too late")),
+        Some(left) if call.relay_to != 0 => {
+            let transit_ms = call.begin_ms.checked_sub(now_ms);
+            match node.relay(NodeId(call.relay_to), group, request, left, transit_ms).await {
+                Ok(response) => return Ok(response),
+                Err(error) => Err(error),
+            }
+        }
         Some(left) => timeout(left, request.execute(&node, group)).await.unwrap_or(Err(Error::Unknown)),
     };
     let written = is_write.then(|| node.running_replica(group)).flatten();
@@ -101,6 +109,8 @@ impl PeerService {
                     generation,
                     sought: Vec::new(),
                     located: node.shared.peers.locate_all(&ping.sought),
+                    is_stalled: node.shared.peers.is_stalled(node.id()),
+                    reached: node.shared.peers.reached(),
                 }))
             }
             _ if node.is_obsolete(GroupId(group), from) => MessageResponse::Now(Body::Refused(Refused {

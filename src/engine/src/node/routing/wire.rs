@@ -12,7 +12,10 @@ use watertable_core::{
     catalog::{Command, Outcome},
     delivery::TurnRequest,
     health::NodeReport,
-    model::{format::Unreadable, id::GroupId},
+    model::{
+        format::Unreadable,
+        id::{GroupId, NodeId},
+    },
     partition::{
         Checkpoint, IndexFeedBatch, IndexFeedPosition, IndexSize, ItemWriteOutput, Page, ProjectedItem,
         RecentCalls, StepResult, TransactionStep,
@@ -125,8 +128,9 @@ requests! {
         // Since format 11:
         Mark(Mark) -> Mark(u64),
         Fill(Fill) -> Filled(#[serde(skip)] ()),
-        // Older versions reject this:
+        // Older versions reject these:
         TrimOffloaded(#[serde(skip)] TrimOffloaded) -> Trimmed(#[serde(skip)] ()),
+        Leader(#[serde(skip)] GetLeader) -> Leader(Option<(NodeId, u64)>),
     }
     remote {
         Object(ObjectRequest) -> Object(Result<ObjectResponse, objects::Error>),
@@ -163,6 +167,7 @@ impl AnyRequest {
             Self::Write(WriteItems(writes)) => writes.len() == 1,
             Self::Step(step) => step.writes().iter().filter(|write| write.may_return_item()).count() <= 1,
             Self::Get(GetItems { keys, .. }) => keys.len() == 1,
+            Self::Leader(_) => true,
             _ => false,
         }
     }

@@ -1,0 +1,111 @@
+//! Finds out whether this node's disk is *stalled*: it hangs, or is so slow that other nodes should take over.
+//!
+//! It counts checks, not time: a process that was paused, or is short of processors, has no slow disk.
+
+use std::time::Duration;
+
+use watertable_core::model::id::GroupId;
+use watertable_log::Progress;
+
+use super::Node;
+
+/// A write is late if it is still under way after this many checks: half a second by default.
+const LATE_CHECKS: u32 = 2;
+/// The disk is stalled if all writes were late for this many checks.
+const STALLED_CHECKS: u32 = 8;
+/// It is well again if none was for this many.
+const CALM_CHECKS: u32 = 20;
+
+/// Follows one write after another.
+#[derive(Default)]
+struct StallDetector {
+    /// The number of the write, and for how many checks it has been under way.
+    awaited: Option<(u64, u32)>,
+    /// The checks since a write was quick, or none was under way.
+    slow_checks: u32,
+    /// The checks since a write was late.
+    calm_checks: u32,
+    is_stalled: bool,
+}
+
+impl StallDetector {
+    fn check(&mut self, Progress { submitted, written }: Progress) -> bool {
+        self.slow_checks = self.slow_checks.saturating_add(1);
+        self.awaited = match self.awaited {
+            Some((number, checks)) if written < number => Some((number, checks.saturating_add(1))),
+            finished => {
+                if finished.is_none_or(|(_, checks)| checks < LATE_CHECKS) {
+                    self.slow_checks = 0;
+                }
+                (written < submitted).then_some((submitted, 0))
+            }
+        };
+        let is_late = self.awaited.is_some_and(|(_, checks)| checks >= LATE_CHECKS);
+        self.calm_checks = if is_late { 0 } else { self.calm_checks.saturating_add(1) };
+        self.is_stalled |= is_late && self.slow_checks >= STALLED_CHECKS;
+        self.is_stalled &= self.calm_checks < CALM_CHECKS;
+        self.is_stalled
+    }
+}
+
+impl Node {
+    /// Watches the writes of the log, and the links to other nodes, until the node stops. Never waits for the disk.
+    pub(crate) async fn watch_impairments(&self, interval: Duration) {
+        let mut ticks = tokio::time::interval(interval);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut detector = StallDetector::default();
+        loop {
+            ticks.tick().await;
+            let Progress { submitted, written } = self.log().progress();
+            if detector.is_stalled && submitted == written {
+                // A node that has handed over its work writes little, and that is no sign of a good disk.
+                self.log().probe(GroupId::CATALOG, Box::new(drop));
+            }
+            let is_stalled = detector.check(self.log().progress());
+            match (self.peers().set_stalled(is_stalled), is_stalled) {
+                (false, true) => {
+                    tracing::warn!("the disk is slow or hangs: other nodes take over where they can")
+                }
+                (true, false) => tracing::info!("the disk is quick again"),
+                _ => {}
+            }
+            self.set_impaired(is_stalled || !self.peers().cut_off().is_empty());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The verdicts of the checks, `S` for stalled, if one write follows another and they take so many checks.
+    fn verdicts(writes: &[u32]) -> String {
+        let mut detector = StallDetector::default();
+        let checks = (0..).zip(writes).flat_map(|(written, checks)| (0..*checks).map(move |_| written));
+        checks
+            .map(
+                |written| {
+                    if detector.check(Progress { submitted: written + 1, written }) { 'S' } else { '.' }
+                },
+            )
+            .collect()
+    }
+
+    #[test]
+    fn a_disk_that_hangs_or_stays_slow_is_stalled() {
+        assert_eq!(verdicts(&[1, 12]), ".........SSSS");
+        assert_eq!(verdicts(&[4, 4, 4]), "..........SS");
+    }
+
+    #[test]
+    fn a_busy_disk_and_single_slow_writes_are_no_stall() {
+        assert!(!verdicts(&[2; 50]).contains('S'));
+        assert!(!verdicts(&[7, 1, 7, 1, 7, 1]).contains('S'));
+    }
+
+    #[test]
+    fn a_stall_ends_after_a_calm_time() {
+        let verdicts = verdicts(&[[9].as_slice(), &[1; 30]].concat());
+        assert_eq!(verdicts, format!("{}{}{}", ".".repeat(8), "S".repeat(20), ".".repeat(11)));
+    }
+}
