@@ -76,6 +76,7 @@ mod stored;
 mod traces;
 mod transaction;
 mod view;
+mod weights;
 mod write;
 
 pub use crate::model::index::{Expiry, Index, IndexLocation, Indexes};
@@ -109,6 +110,7 @@ pub use transaction::{
     CancelReason, Commit, Lock, StepResult, TransactionStep, evaluate_step, lock_of, read_lock,
 };
 pub use view::{Batch, Span, View, Visit};
+pub use weights::Weights;
 pub use write::{CallAttempt, ReturnImage, Write, WriteAction};
 
 #[cfg(test)]

@@ -67,7 +67,7 @@ pub struct Usage {
     pub log_bytes: u64,
     /// Requests a second, averaged over about a minute.
     pub load: f32,
-    /// The hash that divides its items; absent if they have only one, or it is small.
+    /// The hash that divides its items; absent if it is small, or one item collection has nearly all its bytes.
     #[serde(default)]
     pub size_cut: Option<u64>,
     /// The hash that divides its recent requests; absent if most are for one hash, or there are few.

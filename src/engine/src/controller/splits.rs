@@ -205,7 +205,7 @@ async fn complete(
     Ok(())
 }
 
-/// Counts the children led here, one at a time: each count reads a whole partition.
+/// Counts the children led here, and weighs the partitions that are large. One at a time: each reads a whole partition.
 async fn count_all(node: &Node) {
     loop {
         tokio::time::sleep(TICK).await;
@@ -214,6 +214,14 @@ async fn count_all(node: &Node) {
         {
             if let Err(error) = count(node, &replica).await {
                 tracing::debug!(group = replica.group.id().0, %error, "could not count the items; retrying");
+            }
+        }
+        if !node.catalog().splits_automatically {
+            continue;
+        }
+        for replica in node.replicas_where(|replica| node.must_weigh(replica)) {
+            if let Err(error) = node.weigh(&replica).await {
+                tracing::debug!(group = replica.group.id().0, %error, "could not weigh the items; retrying");
             }
         }
     }
@@ -252,7 +260,8 @@ async fn roll_all(node: &Node) {
                 break;
             }
             // One that fails is due again at the next tick.
-            join_all(due.iter().map(|it| timeout(PROPOSAL_TIMEOUT, it.propose_control(Control::Rollover)))).await;
+            join_all(due.iter().map(|it| timeout(PROPOSAL_TIMEOUT, it.propose_control(Control::Rollover))))
+                .await;
         }
     }
 }

@@ -3,18 +3,21 @@
 use std::{
     collections::BTreeMap,
     ops::{Bound, ControlFlow},
-    sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed},
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU32, AtomicU64, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
 use watertable_core::{
     model::id::{GroupId, TableId},
-    partition::{table_and_hash, table_range},
+    partition::{Weights, table_and_hash, table_range},
     planner::Usage,
 };
 
 use super::{
-    Node,
+    Error, Node,
     replica::handle::Replica,
     routing::{
         broadcast::NodeRequest,
@@ -32,7 +35,10 @@ const LOAD_MIN: f32 = 1.0;
 const SAMPLES: usize = 32;
 const SAMPLE_EVERY: u64 = 17;
 
-/// Measures the requests that a replica serves.
+/// A partition is weighed again once its size differs by this part from what it was.
+const REWEIGH_DIVISOR: u64 = 8;
+
+/// Measures the requests that a replica serves, and remembers where its items are best divided.
 #[derive(Default)]
 pub(crate) struct LoadMeter {
     /// Requests since the last sample.
@@ -42,11 +48,17 @@ pub(crate) struct LoadMeter {
     /// The hashes of some recent requests, and how many there were in all.
     hashes: [AtomicU64; SAMPLES],
     keys: AtomicU64,
+    /// The partition's size when it was last weighed, and the cut that was found.
+    weighed: Mutex<(u64, Option<u64>)>,
 }
 
 impl LoadMeter {
     pub(crate) fn record(&self) {
         self.requests.fetch_add(1, Relaxed);
+    }
+
+    fn weighed(&self) -> MutexGuard<'_, (u64, Option<u64>)> {
+        self.weighed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Notes the stored key of a request.
@@ -85,14 +97,11 @@ impl NodeRequest for GetUsage {
         let usage = |replica: &Replica| {
             let (state, serves) = (replica.state.borrow().clone(), replica.serves_items());
             let item_bytes = if state.is_split() { 0 } else { state.size().bytes };
-            let is_large = node.shared.planning.split_bytes.is_some_and(|limit| item_bytes >= limit);
             Usage {
                 item_bytes,
                 log_bytes: node.log().estimated_bytes(replica.group.id()),
                 load: replica.load.average(),
-                size_cut: (serves && is_large && !state.is_estimated)
-                    .then(|| size_cut(node, replica))
-                    .flatten(),
+                size_cut: node.fullness(replica).and_then(|_| replica.load.weighed().1),
                 load_cut: serves.then(|| replica.load.cut()).flatten(),
             }
         };
@@ -111,21 +120,6 @@ impl NodeRequest for GetUsage {
     }
 }
 
-/// The hash halfway between those of a partition's first and last item; `None` if they are the same.
-fn size_cut(node: &Node, replica: &Replica) -> Option<u64> {
-    let (from, to) = table_range(replica.table, replica.range);
-    let outermost = |reverse| {
-        let (to, mut hash) = (to.as_deref().map_or(Bound::Unbounded, Bound::Excluded), None);
-        let read = node.items().range(Bound::Included(&from), to, reverse, &mut |key, _| {
-            hash = table_and_hash(key).map(|(_, hash)| hash);
-            ControlFlow::Break(())
-        });
-        read.ok().and(hash)
-    };
-    let (first, last) = (outermost(false)?, outermost(true)?);
-    (first < last).then(|| first.midpoint(last) + 1)
-}
-
 /// Combines the reports of nodes. Loads are added, so a partition's load stays when another replica takes over.
 pub(super) fn combine<'a>(reports: impl Iterator<Item = &'a UsageReport>) -> BTreeMap<GroupId, Usage> {
     let mut all = BTreeMap::<GroupId, Usage>::new();
@@ -141,6 +135,43 @@ pub(super) fn combine<'a>(reports: impl Iterator<Item = &'a UsageReport>) -> BTr
 }
 
 impl Node {
+    /// How many times the split size a partition has; `None` unless it is led here, counted, and at least that large.
+    fn fullness(&self, replica: &Replica) -> Option<f64> {
+        let limit = self.shared.planning.split_bytes.filter(|_| replica.serves_items())?;
+        let state = replica.state.borrow();
+        (!state.is_estimated && state.size().bytes >= limit).then(|| state.size().bytes as f64 / limit as f64)
+    }
+
+    /// Whether a partition is large enough to be split, and it is not known where.
+    pub(crate) fn must_weigh(&self, replica: &Replica) -> bool {
+        let has_changed = || {
+            let (bytes, _) = *replica.load.weighed();
+            bytes.abs_diff(replica.state.borrow().size().bytes) > bytes / REWEIGH_DIVISOR
+        };
+        self.fullness(replica).is_some() && has_changed()
+    }
+
+    /// Reads a whole partition, to find where it is best cut.
+    pub(crate) async fn weigh(&self, replica: &Replica) -> Result<(), Error> {
+        let Some(fullness) = self.fullness(replica) else { return Ok(()) };
+        let (items, bytes) = (self.items().clone(), replica.state.borrow().size().bytes);
+        let (from, to) = table_range(replica.table, replica.range);
+        let read = self.run_blocking(move || {
+            let (mut weights, to) =
+                (Weights::new(bytes), to.as_deref().map_or(Bound::Unbounded, Bound::Excluded));
+            items.view()?.range(Bound::Included(&from), to, false, &mut |key, value| {
+                if let Some((_, hash)) = table_and_hash(key) {
+                    weights.add(hash, value.len() as u64);
+                }
+                ControlFlow::Continue(())
+            })?;
+            Ok::<_, watertable_storage::Error>(weights.cut(fullness))
+        });
+        let cut = read.await?.map_err(|error| Error::unavailable(error.to_string()))?;
+        *replica.load.weighed() = (bytes, cut);
+        Ok(())
+    }
+
     /// The size and load of a table's partitions, from the nodes that respond.
     pub(crate) async fn usage_of(&self, table: TableId) -> BTreeMap<GroupId, Usage> {
         combine(self.broadcast(GetUsage { table: Some(table) }).await.iter().map(|(_, report)| report))

@@ -103,6 +103,10 @@ impl Node {
         let source = feed.origin.source;
         let followed = || replica.state.borrow().indexing.feed_positions.get(&source).cloned();
         if followed() == feed.after {
+            for (key, _) in &feed.entries {
+                replica.load.record();
+                replica.load.record_key(key);
+            }
             let (reply, response) = oneshot::channel();
             replica.enqueue(ReplicaRequest::Feed(Box::new(feed), reply)).await?;
             response.await.map_err(|_| Error::Unknown)??;
