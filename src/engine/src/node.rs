@@ -46,6 +46,7 @@ mod handle;
 mod identity;
 mod liveness;
 mod metrics;
+mod pages;
 mod planning;
 mod reconcile;
 mod replica;

@@ -16,8 +16,9 @@ use std::{
 
 use futures::FutureExt;
 use tokio::sync::Semaphore;
+use watertable_core::model::id::TableId;
 
-use super::{Error, Node};
+use super::{Error, Node, pages::PageQueue};
 
 /// Maximum bytes of clients' requests in memory at once, both as received and unpacked.
 pub const REQUEST_MEMORY_MAX: usize = 256 * 1024 * 1024;
@@ -27,16 +28,15 @@ pub struct AdmissionControl {
     bytes: Arc<AtomicUsize>,
     /// Permits to process a large body.
     large_bodies: Semaphore,
-    /// Permits to read a page with a filter, which may read many items to return a few.
-    pub(super) filtered_reads: Semaphore,
+    pages: PageQueue,
 }
 
 impl Default for AdmissionControl {
     fn default() -> Self {
         // Raft keeps at least half of the processors.
         let threads = thread::available_parallelism().map_or(1, NonZero::get);
-        let permits = || Semaphore::new((threads / 2).max(1));
-        Self { bytes: Arc::default(), large_bodies: permits(), filtered_reads: permits() }
+        let at_once = (threads / 2).max(1);
+        Self { bytes: Arc::default(), large_bodies: Semaphore::new(at_once), pages: PageQueue::new(at_once) }
     }
 }
 
@@ -109,26 +109,34 @@ impl Node {
         work: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, Error> {
         let mut work = Box::pin(work);
-        let first_poll =
-            self.run_heavy(&self.shared.admission.large_bodies, move || match (&mut work).now_or_never() {
-                Some(output) => Ok(output),
-                None => Err(work),
-            });
-        match first_poll.await? {
+        let permit = self.shared.admission.large_bodies.acquire().await;
+        self.shared.metrics.record_heavy_work();
+        let first_poll = self.run_blocking(move || match (&mut work).now_or_never() {
+            Some(output) => Ok(output),
+            None => Err(work),
+        });
+        let first_poll = first_poll.await;
+        drop(permit);
+        match first_poll? {
             Ok(output) => Ok(output),
             Err(waiting) => Ok(waiting.await),
         }
     }
 
-    /// Runs heavy work on a thread for blocking work, once a permit is free.
-    pub(super) async fn run_heavy<T: Send + 'static>(
+    /// Reads a page of a table on a thread for blocking work, when it is its turn. Errors: `Overloaded` if that does not come.
+    pub(super) async fn read_page<T: Send + 'static>(
         &self,
-        permits: &Semaphore,
-        work: impl FnOnce() -> T + Send + 'static,
+        table: TableId,
+        read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
-        let _permit = permits.acquire().await;
+        let turn = self.shared.admission.pages.turn(table).await?;
         self.shared.metrics.record_heavy_work();
-        self.run_blocking(work).await
+        // The read goes on if its caller gives up.
+        self.run_blocking(move || {
+            let _turn = turn;
+            read()
+        })
+        .await
     }
 
     /// Runs work on a thread that may block.

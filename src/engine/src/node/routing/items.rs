@@ -8,6 +8,7 @@ use std::{
     collections::BTreeMap,
     ops::Bound,
     sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -35,6 +36,12 @@ use crate::node::{Error, Node, replica::handle::Replica};
 const READS_MAX: usize = 8;
 /// Each read has its own copy of the expressions. With larger ones, partitions are read one after another.
 const EXPRESSION_BYTES_MAX: usize = 256 * 1024;
+
+/// A page that ends within these limits costs about as much as handing it to another thread, and is read like single items.
+const SHORT_PAGE: PageLimits = PageLimits { items_max: 100, bytes_max: 128 * 1024 };
+
+/// How often a write that waits checks whether this node's disk has stalled, and another node leads.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Partition keys share this many slots of [`ForwardedWrites`]. Under load, dozens of writes to a partition are not yet applied
 /// by a follower; most reads should not share a slot with them.
@@ -143,8 +150,15 @@ impl PartitionRequest for ItemPageRequest {
         }
         let ItemPageRequest { range: (from, to), reverse, limits, select, consistent } = self;
         node.ensure_readable(replica, consistent).await?;
-        let (items, is_heavy) = (node.shared.items.clone(), select.filter.is_some());
-        let read = move || {
+        let is_query = table_and_hash(key_of(&from)) == table_and_hash(key_of(&to));
+        if is_query {
+            replica.load.record_key(key_of(&from));
+        }
+        let may_be_short = select.filter.is_none()
+            && select.fetch.is_none()
+            && (is_query || limits.items_max <= SHORT_PAGE.items_max);
+        let items = node.shared.items.clone();
+        let read = move |limits| {
             let (from, to) = (from.as_ref().map(Bytes::as_ref), to.as_ref().map(Bytes::as_ref));
             match &select.fetch {
                 None => partition::page(&*items, from, to, reverse, limits, &select),
@@ -156,12 +170,20 @@ impl PartitionRequest for ItemPageRequest {
             }
         };
         let page = async {
-            let page = if is_heavy {
-                node.run_heavy(&node.shared.admission.filtered_reads, read).await?
-            } else {
-                read()
-            };
-            page.map_err(Error::unreadable_items)
+            if may_be_short {
+                let short = read(PageLimits {
+                    items_max: limits.items_max.min(SHORT_PAGE.items_max),
+                    bytes_max: limits.bytes_max.min(SHORT_PAGE.bytes_max),
+                });
+                let short = short.map_err(Error::unreadable_items)?;
+                if short.last_key.is_none()
+                    || short.scanned >= limits.items_max
+                    || short.bytes >= limits.bytes_max
+                {
+                    return Ok(short);
+                }
+            }
+            node.read_page(replica.table, move || read(limits)).await?.map_err(Error::unreadable_items)
         };
         replica.read_items(&[], page).await
     }
@@ -296,9 +318,15 @@ impl Node {
             return results.pop().unwrap_or(Err(Error::Unknown));
         };
         // Once the write is queued, only its result says whether it happened.
-        match timeout_at(deadline, replica.write(write)?).await {
-            Ok(Ok(result)) => result,
-            Ok(Err(_)) | Err(_) => Err(Error::Unknown),
+        let mut queued = replica.write(write)?;
+        loop {
+            match timeout_at(deadline.min(Instant::now() + STALL_CHECK_INTERVAL), &mut queued).await {
+                Ok(result) => return result.unwrap_or(Err(Error::Unknown)),
+                Err(_) if Instant::now() >= deadline || self.has_handed_over(&replica) => {
+                    return Err(Error::Unknown);
+                }
+                Err(_) => {}
+            }
         }
     }
 
