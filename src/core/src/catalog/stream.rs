@@ -191,6 +191,18 @@ impl Catalog {
         }
     }
 
+    /// Adds those rollovers to an open shard that are newer than all it has. For a node's own copy: the cluster's catalog gets
+    /// them by reports.
+    pub fn add_rollovers(&mut self, table: TableId, stream_ms: u64, group: GroupId, rollovers: &[Rollover]) {
+        let mut streams = self.tables.get_mut(&table).into_iter().flat_map(|table| &mut table.streams);
+        let shard =
+            streams.find(|stream| stream.stream_ms == stream_ms).and_then(|it| it.shards.get_mut(&group));
+        if let Some(shard) = shard.filter(|shard| shard.closed.is_none()) {
+            let last = shard.rollovers.last().map_or(shard.opened, |last| last.index);
+            shard.rollovers.extend(rollovers.iter().filter(|rollover| rollover.index > last));
+        }
+    }
+
     /// Lets existing streams keep their numbers when the format in use rises to `format`. Formats 4 to 7 could not store
     /// that, so a cluster that has used one of them has shown all its records in today's form.
     pub(super) fn keep_numbering(&mut self, format: u8) {

@@ -36,7 +36,10 @@ use super::{
     planning::Planning,
     replica::{handle::Replica, reporter::Reporter, rest::RestingReplicas},
     routing::{leaders::LeaderHints, transactions::RecentTokens, turns::TurnGranter},
-    shards::follow::{IndexFeeds, ServedReaders},
+    shards::{
+        follow::{IndexFeeds, ServedReaders},
+        unlisted::UnlistedRollovers,
+    },
 };
 
 /// A running node. Cheap to clone.
@@ -87,6 +90,7 @@ pub(super) struct Shared {
     pub granter: TurnGranter,
     pub tokens: RecentTokens,
     pub leader_hints: LeaderHints,
+    pub unlisted_rollovers: UnlistedRollovers,
     /// See [`Node::is_impaired`].
     pub is_impaired: AtomicBool,
     /// The last condition that each node reported.

@@ -47,6 +47,14 @@ impl Node {
         self.catalog().nodes.keys().copied().filter(|node| !self.is_in_service(*node)).collect()
     }
 
+    /// Whether the catalog's leader is up, and most of its voters are up with good disks.
+    pub(super) fn has_catalog_majority(&self) -> bool {
+        let status = self.catalog_group().status();
+        let is_well = |node: &&NodeId| self.is_up(**node) && !self.peers().is_stalled(**node);
+        status.leader.is_some_and(|leader| self.is_up(leader))
+            && status.majorities.iter().all(|voters| 2 * voters.iter().filter(is_well).count() > voters.len())
+    }
+
     /// Whether this node's disk was stalled at the last check, or its link to a node that is up was cut. Cheap enough for each
     /// request.
     pub(crate) fn is_impaired(&self) -> bool {

@@ -6,6 +6,7 @@ pub(super) mod offload;
 pub(super) mod reader;
 pub(super) mod subscription;
 pub(super) mod trimmer;
+pub(super) mod unlisted;
 
 use std::{sync::Arc, time::Duration};
 
@@ -152,12 +153,18 @@ impl Node {
 
     /// Finds a shard and its stream.
     async fn find_shard(&self, arn: &StreamArn, shard: ShardRef) -> Result<(StreamRef, ShardSpan), Error> {
-        self.look_up(|catalog| {
-            let resolved = StreamRef::find(catalog, arn)?;
+        let find = |catalog: &Arc<Catalog>| {
+            let resolved = self.find_stream(catalog, arn)?;
             let span = resolved.span(shard)?;
             Ok((resolved, span))
-        })
-        .await
+        };
+        self.ensure_catalog_synced().await?;
+        match (find(&self.catalog()), shard) {
+            (Err(Error::NotFound(_)), ShardRef::Listed(id)) => Box::pin(self.learn_of(arn, &[id])).await?,
+            (Err(Error::NotFound(_)), ShardRef::Partition(_)) => {}
+            (found, _) => return found,
+        }
+        self.look_up(find).await
     }
 
     /// What an iterator gets in a shard that [`records`](Self::records) no longer finds: the shard's end. `None`: it is not a
@@ -168,7 +175,7 @@ impl Node {
         shard: ShardId,
         cursor: Option<Cursor>,
     ) -> Result<Option<RecordsPage>, Error> {
-        let resolved = StreamRef::find(&self.catalog(), arn)?;
+        let resolved = self.find_stream(&self.catalog(), arn)?;
         let Stream { view_type, .. } = *resolved.stream()?;
         let Some(forgotten) = resolved.stream()?.forgotten(shard) else { return Ok(None) };
         match (forgotten, cursor.filter(|cursor| *cursor != Cursor::END)) {
@@ -202,7 +209,10 @@ impl Node {
 
     /// A stream with all its shards.
     pub(crate) async fn stream(&self, arn: &StreamArn) -> Result<StreamView, Error> {
-        let resolved = self.look_up(|catalog| StreamRef::find(catalog, arn)).await?;
+        if !self.has_catalog_majority() {
+            self.learn_rollovers(arn).await;
+        }
+        let resolved = self.look_up(|catalog| self.find_stream(catalog, arn)).await?;
         let (table, stream) = (resolved.table(), resolved.stream()?);
         let view = |span: &ShardSpan| {
             let numbering = resolved.catalog.numbering(stream.stream_ms, span.id.group);
@@ -230,7 +240,7 @@ impl Node {
         arn: &StreamArn,
         key: &Item,
     ) -> Result<Vec<(GroupId, Option<u64>)>, Error> {
-        let resolved = self.look_up(|catalog| StreamRef::find(catalog, arn)).await?;
+        let resolved = self.look_up(|catalog| self.find_stream(catalog, arn)).await?;
         let (table, stream) = (resolved.table(), resolved.stream()?);
         let partition = resolved.catalog.partition_of(table, table.key_schema.key_of_key(key)?.hash());
         let group = partition.ok_or_else(Error::no_table)?.group;
@@ -315,11 +325,14 @@ impl Node {
         };
         if page.next.is_none() && span.closed.is_none() {
             // A reader that reaches the end of a shard looks for its children next.
-            let span_in = |catalog: &Arc<Catalog>| StreamRef::find(catalog, arn)?.span(shard);
-            self.wait_for_catalog(CHILDREN_TIMEOUT, |it| {
-                span_in(it).ok().is_none_or(|it| it.closed.is_some())
-            })
-            .await;
+            let is_listed_closed = |catalog: &Arc<Catalog>| {
+                let span = StreamRef::find(catalog, arn).and_then(|listed| listed.span(shard));
+                span.ok().is_none_or(|span| span.closed.is_some())
+            };
+            self.wait_for_catalog(CHILDREN_TIMEOUT, is_listed_closed).await;
+            if !is_listed_closed(&self.catalog()) {
+                self.learn_rollovers(arn).await;
+            }
         }
         let projection = RecordBuilder {
             group: span.id.group,

@@ -228,6 +228,7 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
         granter: Default::default(),
         tokens: Default::default(),
         leader_hints: Default::default(),
+        unlisted_rollovers: Default::default(),
         is_impaired: Default::default(),
         conditions: Default::default(),
         readiness: Default::default(),

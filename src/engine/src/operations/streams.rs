@@ -89,7 +89,7 @@ pub async fn describe(
     let limit = page_size(limit, LIST_MAX)?;
     let arn = authorize(caller, stream_arn)?;
     if parent.is_some() {
-        // Another node may just have shown the parent's end. Without a majority of the catalog, nothing is newer.
+        // Another node may just have shown the parent's end. Without a majority of the catalog, the replicas are asked.
         let _ = caller.node().catch_up().await;
     }
     let mut stream = caller.node().stream(&arn).await?;

@@ -87,6 +87,14 @@ pub(crate) struct GetSealedCheckpoint(pub ReaderId);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct GetRecentCalls;
 
+/// Asks a node where a stream's shards have rolled over after a time, ms since 1970, in its replicas.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct GetRollovers {
+    pub table: TableId,
+    pub stream_ms: u64,
+    pub after_ms: u64,
+}
+
 /// Asks a replica who leads its partition, and in which term.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct GetLeader;

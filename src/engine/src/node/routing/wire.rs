@@ -21,7 +21,7 @@ use watertable_core::{
         RecentCalls, StepResult, TransactionStep,
     },
     planner::Plan,
-    stream::Cursor,
+    stream::{Cursor, Rollover},
 };
 use watertable_objects as objects;
 
@@ -152,6 +152,7 @@ requests! {
         FunctionCalls(GetFunctionCalls) -> FunctionCalls(Vec<FunctionCall>),
         Usage(GetUsage) -> Usage(UsageReport),
         Durable(GetDurable) -> Durable(Vec<GroupId>),
+        Rollovers(GetRollovers) -> Rollovers(BTreeMap<GroupId, Vec<Rollover>>),
     }
 }
 

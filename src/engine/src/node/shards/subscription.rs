@@ -49,10 +49,11 @@ impl Node {
         start: Start,
         resume: &BTreeMap<ShardId, SequenceNumber>,
     ) -> Result<SubscriptionStart, Error> {
-        let mut resolved = self.look_up(|catalog| StreamRef::find(catalog, arn)).await?;
+        self.learn_of(arn, &resume.keys().copied().collect::<Vec<_>>()).await?;
+        let mut resolved = self.look_up(|catalog| self.find_stream(catalog, arn)).await?;
         if resolved.known(resume)?.len() < resume.len() {
             self.catch_up().await?; // another node may have shown these shards
-            resolved = StreamRef::find(&self.catalog(), arn)?;
+            resolved = self.find_stream(&self.catalog(), arn)?;
         }
         let mut positions = resolved.known(resume)?;
         let named: BTreeSet<ShardId> = positions.keys().copied().collect();
@@ -88,9 +89,12 @@ impl Node {
         ended: ShardId,
         cursor: Option<Cursor>,
     ) -> Result<Option<Vec<NextShard>>, Error> {
-        let resolved = StreamRef::find(&self.catalog(), arn)?;
+        let resolved = self.find_stream(&self.catalog(), arn)?;
         let span = resolved.span(ShardRef::Listed(ended)).ok();
         if span.is_some_and(|span| span.closed.is_none()) {
+            if !self.has_catalog_majority() {
+                self.learn_rollovers(arn).await;
+            }
             return Ok(None);
         }
         let stream = resolved.stream()?;
