@@ -20,6 +20,7 @@ mod sessions;
 pub mod stage;
 mod subscriber;
 mod switcher;
+mod visitor;
 mod writer;
 
 use std::time::Duration;
@@ -103,6 +104,7 @@ pub async fn play(shared: Shared, number: usize, actor: Actor) {
         }
         Role::Archivist(habits) => archivist::keep(cast, habits).await,
         Role::Prober { pace_ms } => prober::probe(cast, pace_ms).await,
+        Role::Visitor { pace_ms } => visitor::visit(cast, pace_ms).await,
         Role::Switcher { pace_ms } => switcher::switch(cast, pace_ms).await,
         Role::Retainer { after_ms, retention_ms } => {
             retainer::change_retention(cast, after_ms, retention_ms).await

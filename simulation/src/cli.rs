@@ -117,6 +117,7 @@ impl Children {
             | Scenario::Trimming
             | Scenario::Delivery
             | Scenario::Service
+            | Scenario::Outages
             | Scenario::Transactions
             | Scenario::Archive
             | Scenario::Leaders

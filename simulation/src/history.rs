@@ -472,6 +472,8 @@ pub struct History {
     pub indexes_deleted: u64,
     /// How often a prober checked a partition, including those that did not have to take a write.
     pub probes: u64,
+    /// How often a partition was written and read through one node.
+    pub visits: u64,
     /// The interval of heartbeats.
     pub heartbeat: Micros,
     /// When the run ended.

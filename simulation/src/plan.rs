@@ -9,6 +9,7 @@ mod faults;
 mod growth;
 mod indexes;
 mod leaders;
+mod outages;
 mod races;
 mod readers;
 mod retention;
@@ -43,6 +44,8 @@ pub enum Scenario {
     Delivery,
     /// A short run that is judged by whether partitions are served all the time, with clients like AWS's SDKs.
     Service,
+    /// One long outage of a disk, a link, a zone or the catalog, which the rest of the cluster must outlast.
+    Outages,
     /// A few seconds of nothing but transactions.
     Transactions,
     /// A few seconds of backups and restores, with a store that has faults, too.
@@ -194,6 +197,12 @@ pub enum Role {
         /// Longest pause between two checks, ms.
         pace_ms: u64,
     },
+    /// Writes to each partition through one node after another, and reads the record there. Its table has a stream, and is
+    /// not split.
+    Visitor {
+        /// Longest pause between two visits, ms.
+        pace_ms: u64,
+    },
     /// Turns the stream of a table off and on.
     Switcher {
         /// Longest pause between two changes, ms.
@@ -250,6 +259,9 @@ pub struct Plan {
     pub scenario: Scenario,
     /// Number of nodes.
     pub nodes: usize,
+    /// The zones of the first nodes, a letter for each; `-`: none.
+    #[serde(default)]
+    pub zones: String,
     /// How long faults happen, simulated ms.
     pub faults_ms: u64,
     /// How long the cluster rests between the faults and the judgement, simulated ms.
@@ -323,6 +335,7 @@ impl Plan {
             }
             Scenario::Delivery => Self::delivery(seed).with_resumers().with_indexes(),
             Scenario::Service => Self::service(seed).with_indexes().with_bank(),
+            Scenario::Outages => return Self::outages(seed),
             Scenario::Transactions => Self::transactions(seed),
             Scenario::Archive => Self::of_archive(seed),
             Scenario::Leaders => Self::leaders(seed),
@@ -332,7 +345,7 @@ impl Plan {
         let plan = plan.with_archive(match scenario {
             Scenario::Archive => 100,
             Scenario::Short | Scenario::Trimming | Scenario::Delivery | Scenario::Service => 15,
-            Scenario::Transactions | Scenario::Leaders | Scenario::Races | Scenario::Retention => 0,
+            _ => 0,
         });
         let plan = match scenario {
             // Most runs that aim at one window are left to do that.
@@ -357,6 +370,7 @@ impl Plan {
             seed,
             scenario: Scenario::Short,
             nodes,
+            zones: String::new(),
             faults_ms,
             rest_ms: 0,
             heartbeat_ms: HEARTBEAT_MS,

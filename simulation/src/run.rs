@@ -358,8 +358,8 @@ impl Run {
         }
         self.observer.observe(&self.world, &mut self.marks)?;
         self.shared.update_majorities(|before| self.world.majorities(self.observer.last(), before));
-        if let Some(what) = self.shared.unserved() {
-            return Err(Violation::new("served", what + &self.observer.state(&self.world)));
+        if let Some((invariant, what)) = self.shared.violation() {
+            return Err(Violation::new(invariant, what + &self.observer.state(&self.world)));
         }
         self.note_calm();
         Ok(true)

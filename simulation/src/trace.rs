@@ -24,9 +24,12 @@ pub const UNHEARD: u8 = 141;
 const SHOWN: &str = "off,simulation=debug,watertable=debug,turmoil=info";
 
 /// Lines of nodes' logs that are counted, and as which mark.
-const COUNTED: [(&str, &str); 8] = [
+const COUNTED: [(&str, &str); 11] = [
     ("refused a pre-vote: the node of the leader is alive", "path: a leader was defended"),
     ("leader does not serve: it steps down", "path: a leader that did not serve stood down"),
+    ("the disk is slow or hangs: other nodes take over where they can", "path: a disk was found stalled"),
+    ("passing a request on", "path: a request was passed on"),
+    ("rollovers wait for the catalog", "path: a rollover waited for the catalog"),
     ("commits travel with the next entry", "path: a partition was under steady load"),
     ("nobody reads from this follower", "path: a follower was not told of commits"),
     ("a commit needs the lazy follower", "path: a lazy follower was needed for a commit"),

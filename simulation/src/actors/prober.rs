@@ -4,8 +4,7 @@
 //! `health`). Healthy nodes run, clients reach them, their disks are good and fast, and messages between them arrive in
 //! both directions. The 5 seconds cover an election and the wait for a lease. They start again whenever the majority
 //! loses a node, which may have been the leader. There are no other excuses: neither faults of the minority, nor a
-//! table that was idle before. Any member of the majority may take the write. A client connected to another node may
-//! wait longer.
+//! table that was idle before. Any member of the majority may take the write. `visitor` checks the other nodes.
 
 use std::time::Duration;
 
@@ -20,9 +19,9 @@ use crate::{
 };
 
 /// Longest time in which a partition may take no write.
-const SERVED: Duration = Duration::from_secs(5);
+pub(super) const SERVED: Duration = Duration::from_secs(5);
 /// Timeout of one attempt: short enough to ask each member more than once.
-const ATTEMPT: Duration = Duration::from_millis(800);
+pub(super) const ATTEMPT: Duration = Duration::from_millis(800);
 /// The first partition key of the probes.
 const IDS: u64 = 30_000_000;
 /// Keys available for each write, so that one of them hashes into the partition.
@@ -30,6 +29,15 @@ const IDS_EACH: u64 = 1_000;
 
 /// Probes all partitions in parallel.
 pub async fn probe(cast: Cast, pace_ms: u64) {
+    for_each_partition(cast, pace_ms, look_at).await;
+}
+
+/// Acts on all partitions of the actor's table in parallel, again and again, each time with a new key of the partition.
+pub(super) async fn for_each_partition(
+    cast: Cast,
+    pace_ms: u64,
+    act: impl AsyncFn(&mut Cast, &Partition, Key),
+) {
     let client = cast.shared.client(cast.seed);
     let table = loop {
         match client.describe_table(&table_name(cast.table)).await {
@@ -38,10 +46,10 @@ pub async fn probe(cast: Cast, pace_ms: u64) {
             Err(_) => return,
         }
     };
-    let number_of_table = cast.table;
+    let (number_of_table, act) = (cast.table, &act);
     let each = table.partitions.iter().enumerate().map(|(number, partition)| {
         let random = Random::new(cast.seed.wrapping_add(number as u64), "prober");
-        let cast = Cast { shared: cast.shared.clone(), random, ..cast };
+        let mut cast = Cast { shared: cast.shared.clone(), random, ..cast };
         let schema = &table.key;
         let key_of = move |operation: u64| {
             let ids = IDS + operation * IDS_EACH..;
@@ -52,40 +60,42 @@ pub async fn probe(cast: Cast, pace_ms: u64) {
             };
             keys.find(inside).expect("some key hashes there")
         };
-        look_at(cast, partition, pace_ms, key_of)
+        async move {
+            cast.pause(pace_ms).await;
+            while cast.goes_on() {
+                let key = key_of(cast.shared.number());
+                act(&mut cast, partition, key).await;
+                cast.pause(pace_ms).await;
+            }
+        }
     });
     futures::future::join_all(each).await;
 }
 
-async fn look_at(mut cast: Cast, partition: &Partition, pace_ms: u64, key_of: impl Fn(u64) -> Key) {
-    cast.pause(pace_ms).await;
-    while cast.goes_on() {
-        let key = key_of(cast.shared.number());
-        let (shared, begun) = (cast.shared.clone(), elapsed());
-        let next = async |tries: u32| {
-            loop {
-                if shared.stage() > crate::actors::stage::Stage::Acting {
-                    return None;
-                }
-                if let Some(majority) = shared.majority(partition.group) {
-                    let since = begun.max(majority.since);
-                    if elapsed() > since + SERVED {
-                        shared.note_unserved(format!(
+async fn look_at(cast: &mut Cast, partition: &Partition, key: Key) {
+    let (shared, begun) = (cast.shared.clone(), elapsed());
+    let next = async |tries: u32| {
+        loop {
+            if shared.stage() > crate::actors::stage::Stage::Acting {
+                return None;
+            }
+            if let Some(majority) = shared.majority(partition.group) {
+                let since = begun.max(majority.since);
+                if elapsed() > since + SERVED {
+                    shared.note_violation("served", format!(
                             "group {} of {} has taken no write since {since:?}, though these nodes (from 0) are well: {:?}",
                             partition.group,
                             table_name(key.table),
                             majority.nodes.keys()
                         ));
-                        return None;
-                    }
-                    let nodes: Vec<usize> = majority.nodes.into_keys().collect();
-                    return Some(nodes[tries as usize % nodes.len()]);
+                    return None;
                 }
-                tokio::time::sleep(LOOK).await;
+                let nodes: Vec<usize> = majority.nodes.into_keys().collect();
+                return Some(nodes[tries as usize % nodes.len()]);
             }
-        };
-        put_somewhere(&mut cast, key, ATTEMPT, next).await;
-        cast.shared.history(|history| history.probes += 1);
-        cast.pause(pace_ms).await;
-    }
+            tokio::time::sleep(LOOK).await;
+        }
+    };
+    put_somewhere(cast, key, ATTEMPT, next).await;
+    cast.shared.history(|history| history.probes += 1);
 }

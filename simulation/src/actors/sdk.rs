@@ -164,13 +164,14 @@ fn found(answer: &Value) -> Option<watertable_core::model::Item> {
     answer.get("Item").map(|item| item_in(item).expect("items of a run have strings and numbers"))
 }
 
-/// Puts an item with a new key. Retries until the write succeeds or is rejected, or `next` returns no node.
+/// Puts an item with a new key. Retries until the write succeeds or is rejected, or `next` returns no node. Returns
+/// whether it has succeeded.
 pub(super) async fn put_somewhere(
     cast: &mut Cast,
     key: Key,
     timeout: Duration,
     mut next: impl AsyncFnMut(u32) -> Option<usize>,
-) {
+) -> bool {
     let operation = cast.shared.number();
     let mut item = key.item(sorted(cast));
     item.insert(name("w"), number(operation));
@@ -186,5 +187,7 @@ pub(super) async fn put_somewhere(
         sdk.connection = None;
         answer = sdk.attempt(&mut call, node).await;
     }
+    let is_done = matches!(answer, Answer::Done(_));
     note(cast, operation, key, begun, Change::Put(item), answer);
+    is_done
 }

@@ -68,8 +68,8 @@ struct Inner {
     lingers: AtomicU64,
     operations: AtomicU64,
     majorities: Mutex<Majorities>,
-    /// Describes the first partition that was not served though it had to be.
-    unserved: Mutex<Option<String>>,
+    /// The first invariant that an actor found violated, and how.
+    violation: Mutex<Option<(&'static str, String)>>,
     history: Mutex<History>,
     /// Nodes that the operator must remove.
     to_remove: Mutex<Vec<u64>>,
@@ -125,7 +125,7 @@ impl Shared {
             lingers: AtomicU64::new(0),
             operations: AtomicU64::new(1),
             majorities: Mutex::default(),
-            unserved: Mutex::default(),
+            violation: Mutex::default(),
             history: Mutex::default(),
             to_remove: Mutex::default(),
             orders: Mutex::default(),
@@ -211,14 +211,14 @@ impl Shared {
         *majorities = update(&majorities);
     }
 
-    /// Notes a partition that was not served though it had to be.
-    pub fn note_unserved(&self, what: String) {
-        lock(&self.0.unserved).get_or_insert(what);
+    /// Notes that an invariant is violated.
+    pub fn note_violation(&self, invariant: &'static str, what: String) {
+        lock(&self.0.violation).get_or_insert((invariant, what));
     }
 
-    /// Describes the first partition that was not served though it had to be.
-    pub fn unserved(&self) -> Option<String> {
-        lock(&self.0.unserved).clone()
+    /// The first invariant that an actor found violated, and how.
+    pub fn violation(&self) -> Option<(&'static str, String)> {
+        lock(&self.0.violation).clone()
     }
 
     /// Has the operator remove a node.

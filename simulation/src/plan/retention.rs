@@ -19,6 +19,7 @@ impl Plan {
             seed,
             scenario: Scenario::Retention,
             nodes,
+            zones: String::new(),
             faults_ms,
             rest_ms: HOUR_MS,
             heartbeat_ms: 5_000,

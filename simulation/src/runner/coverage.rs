@@ -13,6 +13,7 @@ pub fn marks_required(scenario: Scenario) -> Vec<&'static str> {
         Scenario::Trimming => return [SHORT, TRIMMED_STREAMS].concat(),
         Scenario::Delivery => DELIVERY,
         Scenario::Service => SERVICE,
+        Scenario::Outages => OUTAGES,
         Scenario::Transactions => TRANSACTIONS,
         Scenario::Archive => ARCHIVE,
         Scenario::Leaders => LEADERS,
@@ -141,6 +142,18 @@ const SERVICE: &[&str] = &[
     "path: a leadership was handed over",
     "path: a node started on a full disk",
     "path: tables were made while nodes joined",
+];
+
+const OUTAGES: &[&str] = &[
+    "fault: kill",
+    "fault: one_way",
+    "fault: stalls",
+    "invariant: honest",
+    "invariant: served",
+    "path: a disk was found stalled",
+    "path: a request was passed on",
+    "path: a rollover waited for the catalog",
+    "path: a shard rolled over",
 ];
 
 const TRANSACTIONS: &[&str] = &[

@@ -240,7 +240,7 @@ mod tests {
             for name in mutant
                 .expected
                 .iter()
-                .filter(|name| !["panic", "liveness", "served"].contains(&name.as_str()))
+                .filter(|name| !["panic", "liveness", "served", "honest"].contains(&name.as_str()))
             {
                 let files =
                     ["invariants", "invariants/raft"].map(|of| here.join(format!("src/{of}/{name}.rs")));

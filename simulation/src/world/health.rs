@@ -4,9 +4,16 @@
 //! arrive in both directions. After a network fault they stay disconnected for as long as a broken connection can go
 //! unnoticed, because the simulated network does not resend what it lost.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
-use watertable_core::model::id::{GroupId, NodeId};
+use watertable_core::{
+    catalog::Partition,
+    model::id::{GroupId, NodeId},
+};
 
 use crate::{
     plan::FaultKind,
@@ -33,7 +40,12 @@ struct Trouble {
 
 /// The faults that last, and those whose effects still do.
 #[derive(Default)]
-pub struct Health(Vec<Trouble>);
+pub struct Health {
+    troubles: Vec<Trouble>,
+    /// The places of the troubles, and the healthy nodes with their crashes; and since when they have been the same.
+    state: (Vec<Place>, Vec<(usize, u64)>),
+    unchanged_since: Duration,
+}
 
 /// A healthy majority of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,6 +54,11 @@ pub struct Majority {
     pub since: Duration,
     /// Its nodes, each with the number of its crashes.
     pub nodes: BTreeMap<usize, u64>,
+    /// The nodes through which it must serve: all that are healthy and ready, if at most one link between them is cut, and a third
+    /// one reaches both its ends.
+    pub entrances: BTreeSet<usize>,
+    /// When a fault last began or ended.
+    pub unchanged_since: Duration,
 }
 
 /// The healthy majorities, for each group that has one.
@@ -50,12 +67,17 @@ pub type Majorities = BTreeMap<GroupId, Majority>;
 impl Health {
     /// A fault begins at these places.
     pub fn begin(&mut self, kind: &FaultKind, places: Vec<Place>) {
-        self.0.extend(places.into_iter().map(|place| Trouble { kind: kind.clone(), place, until: None }));
+        self.troubles.extend(places.into_iter().map(|place| Trouble {
+            kind: kind.clone(),
+            place,
+            until: None,
+        }));
     }
 
     /// The fault is over, but its effects last until this time.
     pub fn end(&mut self, kind: &FaultKind, until: Duration) {
-        let ended = self.0.iter_mut().filter(|trouble| trouble.until.is_none() && trouble.kind == *kind);
+        let ended =
+            self.troubles.iter_mut().filter(|trouble| trouble.until.is_none() && trouble.kind == *kind);
         ended.for_each(|trouble| trouble.until = Some(until));
     }
 
@@ -67,7 +89,7 @@ impl Health {
             }
             (trouble, place) => trouble == place,
         };
-        !self.0.iter().any(wrong)
+        !self.troubles.iter().any(wrong)
     }
 
     /// The majorities that are healthy now. A majority keeps its `since` if it still has all nodes it had `before`, and
@@ -81,12 +103,15 @@ impl Health {
         now: Duration,
         (look, before): (&Look, &Majorities),
     ) -> Majorities {
-        self.0.retain(|trouble| trouble.until.is_none_or(|until| until > now));
+        self.troubles.retain(|trouble| trouble.until.is_none_or(|until| until > now));
         let nodes = machines.iter().enumerate().filter_map(|(number, machine)| {
             let node = machine.node().filter(|_| self.is_well(Place::Node(number)))?;
             Some((node.id(), (number, machine.life(), node)))
         });
         let nodes: BTreeMap<NodeId, _> = nodes.collect();
+        self.note_state(nodes.values().map(|(number, life, _)| (*number, *life)).collect(), now);
+        let ready: BTreeSet<usize> = nodes.values().filter(|(.., it)| it.is_ready()).map(|it| it.0).collect();
+        let entrances = self.entrances(&ready);
         let well = |members: &[NodeId]| -> Option<BTreeMap<usize, u64>> {
             let members: Vec<_> = members.iter().filter_map(|member| nodes.get(member)).collect();
             // Groups are small, so all subsets can be checked.
@@ -104,12 +129,15 @@ impl Health {
         let Some((.., node)) = nodes.values().next() else { return Majorities::new() };
         let catalog = node.catalog();
         let all: Vec<NodeId> = catalog.nodes.keys().copied().collect();
-        // A node that starts asks a majority of the catalog's voters, which are among these nodes.
-        if well(&all).is_none_or(|well| 2 * well.len() <= all.len()) {
-            return Majorities::new();
-        }
-        let majority = |(group, members): (&GroupId, &Vec<NodeId>)| {
+        let has_catalog = well(&all).is_some_and(|well| 2 * well.len() > all.len());
+        let majority = |(group, partition): (&GroupId, &Partition)| {
+            let members = &partition.replicas;
             let chosen = well(members).filter(|chosen| 2 * chosen.len() > members.len())?;
+            // A node that starts asks the catalog, and so do moves and splits.
+            let needs_catalog = chosen.keys().any(|it| !ready.contains(it)) || !is_at_rest(partition, look);
+            if needs_catalog && !has_catalog {
+                return None;
+            }
             let is_chosen =
                 |voter: &&NodeId| nodes.get(voter).is_some_and(|(number, ..)| chosen.contains_key(number));
             let knows = |number| look.get(number).and_then(|groups| groups.get(group));
@@ -120,11 +148,37 @@ impl Health {
             let earlier = before
                 .get(group)
                 .filter(|before| before.nodes.iter().all(|(number, life)| chosen.get(number) == Some(life)));
-            Some((*group, Majority { since: earlier.map_or(now, |before| before.since), nodes: chosen }))
+            let (since, unchanged_since) = (earlier.map_or(now, |before| before.since), self.unchanged_since);
+            Some((*group, Majority { since, nodes: chosen, entrances: entrances.clone(), unchanged_since }))
         };
-        let partitions = catalog.partitions.iter().map(|(group, partition)| (group, &partition.replicas));
-        partitions.filter_map(majority).collect()
+        catalog.partitions.iter().filter_map(majority).collect()
     }
+
+    fn note_state(&mut self, nodes: Vec<(usize, u64)>, now: Duration) {
+        let state = (self.troubles.iter().map(|trouble| trouble.place).collect(), nodes);
+        if self.state != state {
+            (self.state, self.unchanged_since) = (state, now);
+        }
+    }
+
+    fn entrances(&self, ready: &BTreeSet<usize>) -> BTreeSet<usize> {
+        let links =
+            ready.iter().flat_map(|one| ready.range(one + 1..).map(|other| Place::Between(*one, *other)));
+        let cuts_max = usize::from(ready.len() > 2);
+        if links.filter(|link| !self.is_well(*link)).count() <= cuts_max {
+            ready.clone()
+        } else {
+            BTreeSet::new()
+        }
+    }
+}
+
+/// Whether a partition is neither moving nor being split.
+fn is_at_rest(partition: &Partition, look: &Look) -> bool {
+    let mut members = look.values().filter_map(|groups| groups.get(&partition.group));
+    partition.placement.moving.is_none()
+        && partition.split.is_none()
+        && members.all(|member| member.published.as_ref().is_some_and(|state| !state.is_split()))
 }
 
 #[cfg(test)]

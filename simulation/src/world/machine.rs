@@ -178,7 +178,7 @@ impl Machine {
                 _ if number >= plan.nodes => (0..plan.nodes).map(address).collect(),
                 _ => vec![address(0)],
             },
-            zone: String::new(),
+            zone: plan.zones.get(number..=number).unwrap_or_default().replace('-', ""),
             partitions: 2,
             replace_after: (plan.replace_after_ms > 0).then(|| Duration::from_millis(plan.replace_after_ms)),
             split_bytes: None,
