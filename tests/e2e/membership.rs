@@ -22,6 +22,11 @@ fn run(cluster: &Cluster, at: usize, arguments: &[&str]) -> (i32, String) {
     (status.code().expect("it ended by itself"), said)
 }
 
+/// The last line that `cluster status --wait` has printed, but for what goes to standard error.
+fn verdict(said: &str) -> Option<&str> {
+    said.lines().rfind(|line| !line.starts_with("waiting: ") && !line.ends_with(" did not answer"))
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn a_cluster_that_cannot_write_says_so_everywhere() {
@@ -30,7 +35,7 @@ async fn a_cluster_that_cannot_write_says_so_everywhere() {
     cluster.client().create_table(&table).await.expect("a table is created");
     cluster.everywhere(&table.name).await;
     let (code, said) = run(&cluster, 0, &["cluster", "status", "--wait"]);
-    assert_eq!((code, said.lines().next()), (0, Some("All is well.")), "{said}");
+    assert_eq!((code, verdict(&said)), (0, Some("All is well.")), "{said}");
     assert!(cluster.nodes[0].http("/health").ends_with("\r\n\r\nok\n"));
 
     cluster.kill(1);
@@ -43,7 +48,9 @@ async fn a_cluster_that_cannot_write_says_so_everywhere() {
     .await;
     assert!(critical.starts_with("HTTP/1.1 200"), "the node itself answers: {critical}");
     let (code, said) = run(&cluster, 0, &["cluster", "status"]);
-    assert_eq!((code, said.lines().next()), (0, Some(format!("PROBLEM: {sentence}").as_str())), "{said}");
+    let first_problem = said.lines().find_map(|line| line.strip_prefix("PROBLEM: "));
+    assert_eq!((code, first_problem), (0, Some(sentence)), "{said}");
+    assert!(said.lines().any(|line| line == "The cluster has a problem."), "{said}");
     let (code, said) = run(&cluster, 0, &["cluster", "status", "--wait=1s"]);
     assert_eq!(code, 1, "{said}");
     let create = ["table", "create", "new", "--key", "id:S"];
@@ -70,7 +77,7 @@ async fn a_cluster_that_cannot_write_says_so_everywhere() {
     cluster.start_node(1);
     cluster.start_node(2);
     let (code, said) = run(&cluster, 0, &["cluster", "status", "--wait=1m"]);
-    assert_eq!((code, said.lines().next()), (0, Some("All is well.")), "{said}");
+    assert_eq!((code, verdict(&said)), (0, Some("All is well.")), "{said}");
     let put = cluster.client().put_item(&table.name, &sample::key("again"), WriteOptions::default()).await;
     put.expect("a level cluster takes writes");
 }
@@ -144,7 +151,7 @@ async fn a_lost_node_is_replaced_and_may_not_come_back() {
     let (code, said) = run(&cluster, 0, &["cluster", "remove", &lost.to_string()]);
     assert_eq!(code, 0, "{said}");
     let (code, said) = run(&cluster, 0, &["cluster", "status", "--wait=1m"]);
-    assert_eq!((code, said.lines().next()), (0, Some("All is well.")), "{said}");
+    assert_eq!((code, verdict(&said)), (0, Some("All is well.")), "{said}");
     let all: Vec<u64> = kept.into_iter().chain([new]).collect::<BTreeSet<_>>().into_iter().collect();
     assert_eq!(voters(&cluster, 0).await, [all].into(), "every partition has its third replica again");
 
@@ -178,7 +185,7 @@ async fn a_node_leaves_while_writers_write() {
     let log = cluster.nodes[leaving].log();
     assert!(log.contains(&format!("node {id} was removed from cluster")), "{log}");
     let (code, said) = run(&cluster, other, &["cluster", "status", "--wait=1m"]);
-    assert_eq!((code, said.lines().next()), (0, Some("All is well.")), "{said}");
+    assert_eq!((code, verdict(&said)), (0, Some("All is well.")), "{said}");
     let report = workload.stop().await;
     eprintln!("a node left: longest pause {:?}", report.longest_pause());
     let client = cluster.client_of(other);
@@ -198,7 +205,7 @@ async fn the_first_of_two_nodes_leaves_everything_to_the_other() {
     assert_eq!(code, 0, "{said}");
     until("the node that left ending", async || cluster.nodes[0].has_ended().then_some(())).await;
     let (code, said) = run(&cluster, 1, &["cluster", "status", "--wait=1m"]);
-    assert_eq!((code, said.lines().next()), (0, Some("All is well.")), "{said}");
+    assert_eq!((code, verdict(&said)), (0, Some("All is well.")), "{said}");
     let client = cluster.client_of(1);
     for id in &ids {
         assert!(has(&client, &table, id).await, "{id} was acknowledged");
@@ -317,7 +324,7 @@ async fn a_lone_survivor_is_brought_back() {
         id_of(&cluster, fresh).await;
     }
     let (code, said) = run(&cluster, survivor, &["cluster", "status", "--wait=1m"]);
-    assert_eq!((code, said.lines().next()), (0, Some("All is well.")), "{said}");
+    assert_eq!((code, verdict(&said)), (0, Some("All is well.")), "{said}");
     assert!(voters(&cluster, survivor).await.iter().all(|voters| voters.len() == 3), "{said}");
 }
 

@@ -153,6 +153,9 @@ async fn lag_and_loss_count_the_children_that_a_reader_has_not_begun() {
     clock.advance(1);
     let consumer = client.consumer(&table, "reader").await.expect("a consumer");
     assert!(consumer.at_risk && consumer.lag_millis >= RETENTION_MS / 2, "{consumer:?}");
+    let status = must(&cluster, &["cluster", "status", "--wait"]);
+    assert!(status.contains("WARNING: Consumer reader of table orders is at risk"), "{status}");
+    assert!(status.contains("The cluster needs attention.") && !status.contains("All is well"), "{status}");
     for reader in ["consumer", "trigger"] {
         until(&format!("the metric of the {reader}"), async || {
             let metrics = cluster.nodes[0].http("/metrics");

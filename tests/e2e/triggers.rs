@@ -228,6 +228,11 @@ async fn a_record_that_fails_is_found_kept_and_delivered_again() {
     }
     let different: BTreeSet<&String> = names.values().collect();
     assert!(different.len() == names.len() && names.len() < function.calls().len(), "{names:?}");
+    let status = || super::moves::run(&cluster, 0, &["cluster", "status"]).1;
+    until("the status naming them", async || {
+        status().contains("poisoned has given up records").then_some(())
+    })
+    .await;
     let redriven = client.redrive_trigger(&trigger.trigger_id, 2, None).await.expect("tried");
     assert_eq!((redriven.redriven, redriven.failed), (0, 2), "it fails as before");
     assert_eq!(redriven.error.as_deref(), Some("ValueError: seven"));
@@ -237,6 +242,7 @@ async fn a_record_that_fails_is_found_kept_and_delivered_again() {
     assert_eq!((redriven.redriven, redriven.failed, redriven.last_failure_id), (3, 0, None));
     assert!(client.list_failures(&trigger.trigger_id, 0, None).await.expect("failures").0.is_empty());
     assert!(function.delivered("id", "n").values().all(|numbers| numbers.last() == Some(&7)));
+    until("all being well", async || status().contains("All is well.").then_some(())).await;
 }
 
 #[tokio::test]

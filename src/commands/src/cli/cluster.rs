@@ -1,17 +1,18 @@
 //! `cluster`: nodes and their replicas.
 
+mod deliveries;
 mod plan;
+mod status;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::time::Instant;
-use watertable_client::{AuditEvent, Client, ClusterStatus};
-use watertable_wire::rpc::wire::v1::{Finding, Health, Inventory, Severity};
+use watertable_client::{AuditEvent, Client};
 
 use super::{
     Error, Global,
-    output::{Output, print_json, print_line, print_pairs, print_table},
+    output::{Output, print_json, print_line, print_table},
     time,
 };
 
@@ -21,22 +22,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The commands.
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
-    /// Show problems and what to do about them, the nodes, and their replicas.
+    /// Show the nodes, problems and what to do about them, and whether all is well.
     #[command(after_help = "Examples:
   watertable cluster status
   watertable cluster status --wait=5m      between two steps of an upgrade")]
-    Status {
-        /// Wait until all nodes are alive and all replicas have caught up.
-        ///
-        /// Every partition must also have a leader. With a duration, fail if this takes longer; without one, wait as
-        /// long as necessary.
-        #[arg(long, value_name = "DURATION", value_parser = time::parse_duration)]
-        #[arg(num_args = 0..=1, require_equals = true)]
-        wait: Option<Option<Duration>>,
-        /// With --wait: also wait until at least this many nodes have joined.
-        #[arg(long, value_name = "COUNT", requires = "wait")]
-        nodes: Option<usize>,
-    },
+    Status(status::Arguments),
     /// Show what moves or splits next and why; wait for that, or pause it.
     #[command(after_help = "Examples:
   watertable cluster plan
@@ -91,13 +81,7 @@ pub(super) enum Command {
 pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> {
     let client = global.client()?;
     match command {
-        Command::Status { wait, nodes } => {
-            let Some(timeout) = wait else { return print_status(global, client.cluster_status().await?) };
-            // What is shown is what ended the wait: a moment later, a leadership may be changing hands.
-            let (cluster, waited) = wait_until_level(&client, nodes.unwrap_or(0), timeout).await?;
-            print_status(global, cluster)?;
-            waited
-        }
+        Command::Status(arguments) => status::run(&client, global.output, arguments).await,
         Command::Plan(arguments) => plan::run(&client, global.output, arguments).await,
         Command::Splits { setting } => {
             if let Some(setting) = setting {
@@ -211,202 +195,4 @@ async fn remove(global: &Global, client: &Client, node: u64, timeout: Duration) 
         Output::Json => Ok(print_json(&json!({ "node": node, "removed": true }))?),
         Output::Table => Ok(print_line(&format!("node {node} has left the cluster"))?),
     }
-}
-
-/// Waits until all nodes are alive, every partition has a leader and all replicas have caught up. Prints what is still
-/// missing. Returns the last status, with `Negative` if `timeout` has ended the wait.
-async fn wait_until_level(
-    client: &Client,
-    nodes: usize,
-    timeout: Option<Duration>,
-) -> Result<(ClusterStatus, Result<(), Error>), Error> {
-    let started = Instant::now();
-    let mut said = String::new();
-    loop {
-        let asked = client.cluster_status().await;
-        let health = asked.as_ref().ok().and_then(|status| status.health.as_ref());
-        let joined = asked.as_ref().map_or(0, |status| status.nodes.len());
-        if joined >= nodes && health.is_some_and(|health| health.level) {
-            return Ok((asked?, Ok(())));
-        }
-        if let Some(timeout) = timeout.filter(|timeout| started.elapsed() >= *timeout) {
-            let what = if joined < nodes { "nodes have joined" } else { "replicas have caught up" };
-            return Ok((asked?, Err(Error::Negative(format!("not all {what} after {timeout:?}")))));
-        }
-        let finding = health.and_then(|health| health.findings.first());
-        let waits_for = match (finding, &asked) {
-            (_, Ok(_)) if joined < nodes => format!("{joined} of {nodes} nodes have joined"),
-            (Some(finding), _) => finding.text.clone(),
-            (None, Err(error)) => error.to_string(),
-            (None, Ok(_)) => String::new(),
-        };
-        if !waits_for.is_empty() && waits_for != said {
-            eprintln!("waiting: {waits_for}");
-            said = waits_for;
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
-/// Prints the findings, each with its advice.
-fn show_health(health: &Health) -> Result<(), Error> {
-    if health.state == "ok" {
-        print_line("All is well.")?;
-    }
-    let mut advice = "";
-    for finding in &health.findings {
-        let heading = match finding.severity() {
-            Severity::Critical => "PROBLEM: ",
-            Severity::Warning => "WARNING: ",
-            Severity::Note | Severity::Unspecified => "",
-        };
-        print_line(&format!("{heading}{}", finding.text))?;
-        // Problems with the same cause have the same advice: print it once.
-        if !finding.advice.is_empty() && finding.advice != advice {
-            advice = &finding.advice;
-            print_line(&format!("    {advice}"))?;
-        }
-    }
-    Ok(print_line("")?)
-}
-
-/// The inventory of each node; `None` if the node did not answer.
-type Inventories = BTreeMap<u64, Option<Inventory>>;
-
-fn print_status(global: &Global, mut cluster: ClusterStatus) -> Result<(), Error> {
-    let mut said: Inventories = cluster.nodes.iter().map(|node| (node.node_id, None)).collect();
-    let asked = Inventory {
-        node_id: cluster.node_id,
-        replicas: std::mem::take(&mut cluster.replicas),
-        version: std::mem::take(&mut cluster.version),
-        log_plain_bytes: cluster.log_plain_bytes,
-        log_stream_bytes: cluster.log_stream_bytes,
-    };
-    let answers = std::mem::take(&mut cluster.others).into_iter().chain([asked]);
-    said.extend(answers.map(|answer| (answer.node_id, Some(answer))));
-    match global.output {
-        Output::Json => Ok(print_json(&to_json(&cluster, &said))?),
-        Output::Table => show(&cluster, &said),
-    }
-}
-
-fn show(cluster: &ClusterStatus, said: &Inventories) -> Result<(), Error> {
-    if let Some(health) = &cluster.health {
-        show_health(health)?;
-    }
-    show_nodes(cluster, said)?;
-    show_replicas(said)
-}
-
-fn show_nodes(cluster: &ClusterStatus, said: &Inventories) -> Result<(), Error> {
-    print_pairs(&[
-        ("cluster", cluster.cluster_id.clone()),
-        (
-            "catalog leader",
-            if cluster.catalog_leader == 0 { "-".into() } else { cluster.catalog_leader.to_string() },
-        ),
-    ])?;
-    print_line("")?;
-    let rows = cluster.nodes.iter().map(|node| {
-        let mib = |bytes: Option<u64>| bytes.map_or("-".into(), |bytes| format!("{} MiB", bytes >> 20));
-        let own = said.get(&node.node_id).and_then(Option::as_ref);
-        [
-            node.node_id.to_string(),
-            node.address.clone(),
-            node.zone.clone(),
-            if node.alive { "yes" } else { "no" }.to_owned(),
-            node.leads.to_string(),
-            node.replicas.to_string(),
-            format!("{} ms", node.clock_offset_ms),
-            mib(own.map(|own| own.log_plain_bytes)),
-            mib(own.map(|own| own.log_stream_bytes)),
-            own.map_or("-".into(), |own| own.version.clone()),
-        ]
-    });
-    let heading =
-        ["node", "address", "zone", "alive", "leads", "replicas", "clock", "log", "stream log", "version"];
-    print_table(heading, rows)?;
-    Ok(print_line("")?)
-}
-
-fn show_replicas(said: &Inventories) -> Result<(), Error> {
-    let replicas = said
-        .values()
-        .flatten()
-        .flat_map(|it| it.replicas.iter().map(move |replica| (replica.group_id, it.node_id, replica)));
-    let mut rows: Vec<_> = replicas.collect();
-    rows.sort_by_key(|(group, node, _)| (*group, *node));
-    let rows = rows.into_iter().map(|(group, node, replica)| {
-        [
-            group.to_string(),
-            if replica.table_name.is_empty() { "(catalog)".into() } else { replica.table_name.clone() },
-            node.to_string(),
-            replica.role.clone(),
-            replica.term.to_string(),
-            replica.last_index.to_string(),
-            replica.applied_index.to_string(),
-            replica.floor_index.to_string(),
-            replica.trim_index.to_string(),
-        ]
-    });
-    let heading = ["group", "table", "node", "role", "term", "last", "applied", "floor", "trimmed"];
-    print_table(heading, rows)?;
-    for (node, _) in said.iter().filter(|(_, said)| said.is_none()) {
-        eprintln!("node {node} did not answer");
-    }
-    Ok(())
-}
-
-fn to_json(cluster: &ClusterStatus, said: &Inventories) -> Value {
-    let nodes = cluster.nodes.iter().map(|node| {
-        json!({
-            "node": node.node_id, "address": node.address, "zone": node.zone, "alive": node.alive,
-            "leads": node.leads, "replicas": node.replicas, "clockOffsetMs": node.clock_offset_ms,
-        })
-    });
-    let answers = said.iter().map(|(node, said)| match said {
-        Some(said) => json!({
-            "node": node, "version": said.version, "logPlainBytes": said.log_plain_bytes,
-            "logStreamBytes": said.log_stream_bytes, "replicas": replicas_json(said),
-        }),
-        None => json!({ "node": node, "error": "it did not answer" }),
-    });
-    json!({
-        "cluster": cluster.cluster_id,
-        "catalogLeader": cluster.catalog_leader,
-        "health": cluster.health.as_ref().map(health_json),
-        "nodes": nodes.collect::<Vec<_>>(),
-        "answers": answers.collect::<Vec<_>>(),
-    })
-}
-
-fn health_json(health: &Health) -> Value {
-    let finding = |finding: &Finding| {
-        json!({
-            "severity": finding.severity().as_str_name().to_lowercase(), "text": finding.text, "advice": finding.advice,
-        })
-    };
-    let groups = health.groups.iter().map(|group| {
-        json!({
-            "group": group.group_id, "voters": group.voters, "alive": group.alive, "leader": group.leader,
-            "writable": group.writable, "readable": group.readable, "spare": group.spare, "behind": group.behind,
-            "level": group.level,
-        })
-    });
-    json!({
-        "state": health.state, "level": health.level,
-        "findings": health.findings.iter().map(finding).collect::<Vec<_>>(),
-        "groups": groups.collect::<Vec<_>>(),
-    })
-}
-
-fn replicas_json(said: &Inventory) -> Vec<Value> {
-    let replica = |replica: &watertable_wire::rpc::wire::v1::ReplicaStatus| {
-        json!({
-            "group": replica.group_id, "tableName": replica.table_name, "role": replica.role, "term": replica.term,
-            "lastIndex": replica.last_index, "appliedIndex": replica.applied_index,
-            "floorIndex": replica.floor_index, "trimIndex": replica.trim_index, "leader": replica.leader,
-        })
-    };
-    said.replicas.iter().map(replica).collect()
 }

@@ -1,0 +1,119 @@
+//! What `cluster status` says of triggers and consumers. Their troubles are no fault of the nodes, so they are not part of the
+//! cluster's health.
+
+use futures::{StreamExt, stream};
+use watertable_client::{Client, Consumer, Error, Trigger};
+use watertable_wire::rpc::wire::v1::{Finding, Severity};
+
+/// How many triggers are asked for their dead letters at once.
+const AT_ONCE: usize = 16;
+
+/// Blocked triggers, dead letters and consumers at risk, and what could not be checked.
+pub(super) async fn findings(client: &Client) -> Vec<Finding> {
+    let (triggers, consumers) = tokio::join!(of_triggers(client), client.list_consumers(None));
+    let consumers = consumers.map(|consumers| consumers.iter().filter_map(of_consumer).collect());
+    let or_unchecked =
+        |what, found: Result<_, Error>| found.unwrap_or_else(|error| vec![unchecked(what, &error)]);
+    [or_unchecked("Triggers", triggers), or_unchecked("Consumers", consumers)].concat()
+}
+
+/// A key that may only watch the nodes is no reason for a warning.
+fn unchecked(what: &str, error: &Error) -> Finding {
+    let severity = if error.reason() == "AccessDeniedException" { Severity::Note } else { Severity::Warning };
+    Finding {
+        severity: severity.into(),
+        text: format!("{what} were not checked: {error}"),
+        advice: String::new(),
+    }
+}
+
+async fn of_triggers(client: &Client) -> Result<Vec<Finding>, Error> {
+    let triggers = client.list_triggers(None).await?;
+    let dead_letters = stream::iter(&triggers).map(|trigger| dead_letters(client, trigger)).buffered(AT_ONCE);
+    let dead_letters: Vec<_> = dead_letters.collect().await;
+    Ok(triggers.iter().filter_map(of_trigger).chain(dead_letters.into_iter().flatten()).collect())
+}
+
+fn of_trigger(trigger: &Trigger) -> Option<Finding> {
+    let is_waiting = trigger.shards.iter().any(|shard| !shard.done && shard.lag_millis != Some(0));
+    let has_failed = trigger.shards.iter().any(|shard| shard.last_error.is_some());
+    let problem =
+        trigger.last_result.strip_prefix("PROBLEM: ").filter(|_| trigger.enabled && has_failed && is_waiting);
+    let state = match problem {
+        _ if trigger.shards.iter().any(|shard| shard.gap) => {
+            "has lost records: they were trimmed.".to_owned()
+        }
+        problem => format!("is blocked: {}", problem?),
+    };
+    let (name, table) = (name_of(trigger), &trigger.table_name);
+    Some(warning(
+        format!("Trigger {name} of table {table} {state}"),
+        format!("See `watertable trigger logs {name}`."),
+    ))
+}
+
+async fn dead_letters(client: &Client, trigger: &Trigger) -> Option<Finding> {
+    trigger.settings.as_ref()?.on_failure.as_ref().filter(|destination| destination.starts_with("table:"))?;
+    let (name, table) = (name_of(trigger), &trigger.table_name);
+    match client.list_failures(&trigger.trigger_id, 1, None).await {
+        Ok((failures, _)) => (!failures.is_empty()).then(|| {
+            warning(
+                format!("Trigger {name} of table {table} has given up records, which wait in its table of failures."),
+                format!("`watertable trigger failures {name}` lists them, and `trigger redrive` delivers them again."),
+            )
+        }),
+        Err(error) => Some(unchecked(&format!("The failures of trigger {name}"), &error)),
+    }
+}
+
+fn name_of(trigger: &Trigger) -> &str {
+    if trigger.name.is_empty() { &trigger.trigger_id } else { &trigger.name }
+}
+
+fn of_consumer(consumer: &Consumer) -> Option<Finding> {
+    let mut shards = consumer.shards.iter().chain(&consumer.later_shards);
+    let catch_up = "Start its members, or delete it if it is no longer needed.";
+    let (state, advice) = if consumer.gap {
+        ("has lost records: they were trimmed", catch_up)
+    } else if consumer.at_risk {
+        ("is at risk: it is behind by more than half the retention", catch_up)
+    } else {
+        shards.find(|shard| shard.lag_millis.is_none())?;
+        ("may be at risk: its lag is not known at the moment", "Ask again in a moment.")
+    };
+    Some(warning(
+        format!("Consumer {} of table {} {state}.", consumer.name, consumer.table_name),
+        advice.to_owned(),
+    ))
+}
+
+fn warning(text: String, advice: String) -> Finding {
+    Finding { severity: Severity::Warning.into(), text, advice }
+}
+
+#[cfg(test)]
+mod tests {
+    use watertable_wire::rpc::wire::v1::TriggerShard;
+
+    use super::*;
+
+    #[test]
+    fn a_trigger_is_blocked_while_records_wait_behind_a_problem() {
+        let text = |enabled, last_result: &str, lag_millis| {
+            let shards = vec![TriggerShard {
+                lag_millis,
+                last_error: Some("refused".into()),
+                ..TriggerShard::default()
+            }];
+            let (name, table_name, last_result) = ("mailer".into(), "orders".into(), last_result.into());
+            of_trigger(&Trigger { name, table_name, enabled, last_result, shards, ..Trigger::default() })
+                .map(|it| it.text)
+        };
+        let blocked = Some("Trigger mailer of table orders is blocked: refused".to_owned());
+        assert_eq!(text(true, "PROBLEM: refused", Some(900)), blocked);
+        assert_eq!(text(true, "PROBLEM: refused", None), blocked);
+        assert_eq!(text(true, "PROBLEM: refused", Some(0)), None, "it has given the records up");
+        assert_eq!(text(false, "PROBLEM: refused", Some(900)), None, "it is paused");
+        assert_eq!(text(true, "OK", Some(900)), None);
+    }
+}
