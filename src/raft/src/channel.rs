@@ -1,12 +1,14 @@
 //! openraft's channels, with boxed messages. tokio allocates room for 32 messages at a time, and openraft's are large:
 //! unboxed, the empty channels of one idle group take 37 KB.
 
+use std::ops::RangeInclusive;
+
 use futures::FutureExt;
 use openraft::{
     OptionalSend,
     async_runtime::{Mpsc, MpscReceiver, MpscSender, MpscWeakSender, SendError, TryRecvError},
 };
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 
 pub(crate) struct Channel;
 pub(crate) struct Sender<T>(mpsc::Sender<Box<T>>);
@@ -17,6 +19,10 @@ impl Mpsc for Channel {
     type Receiver<T: OptionalSend> = Receiver<T>;
     type Sender<T: OptionalSend> = Sender<T>;
     type WeakSender<T: OptionalSend> = WeakSender<T>;
+
+    fn buffer_size_range() -> RangeInclusive<usize> {
+        1..=Semaphore::MAX_PERMITS
+    }
 
     fn channel<T: OptionalSend>(capacity: usize) -> (Sender<T>, Receiver<T>) {
         let (sender, receiver) = mpsc::channel(capacity);
