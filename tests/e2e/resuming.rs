@@ -134,6 +134,32 @@ async fn a_position_in_a_retired_parent_is_refused_only_if_records_followed_it()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
+async fn an_iterator_in_a_parent_is_told_of_records_that_are_gone_with_its_children() {
+    let (cluster, mut clock) = Clock::start_cluster(1).await;
+    let client = cluster.client();
+    let table = short_lived(&client, &cluster, "orders").await;
+    let arn = cluster.everywhere(&table).await.latest_stream_arn.expect("a stream");
+    put_all(&client, &table, 1, 0..1).await;
+    let shards = async || client.describe_stream(&arn).await.expect("a stream").shards;
+    let parent = shards().await.remove(0).id;
+    let oldest = client.shard_iterator(&arn, &parent, &Start::TrimHorizon).await.expect("an iterator");
+    let last = client.get_records(&oldest, 0).await.expect("a page").records.remove(0).sequence_number;
+    must(&cluster, &["table", "split", "orders"]);
+    put_all(&client, &table, 10, 1..2).await;
+    must(&cluster, &["table", "split", "orders"]);
+
+    clock.pass_retention();
+    until("only the grandchildren being listed", async || (shards().await.len() == 4).then_some(())).await;
+    let read =
+        async |start| client.get_records(&client.shard_iterator(&arn, &parent, &start).await?, 0).await;
+    let error = read(Start::After(last)).await.expect_err("it has missed records");
+    assert_eq!(error.reason(), "TrimmedDataAccessException");
+    let page = read(Start::TrimHorizon).await.expect("the horizon is never trimmed");
+    assert!(page.records.is_empty() && page.next.is_none());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn lag_and_loss_count_the_children_that_a_reader_has_not_begun() {
     let (cluster, mut clock) = Clock::start_cluster(1).await;
     let client = cluster.client();

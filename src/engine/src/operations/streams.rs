@@ -226,6 +226,9 @@ pub async fn records(
             }
             page => page?,
         };
+    if let Some(cursor) = cursor.filter(|_| page.next.is_none() && page.records.is_empty()) {
+        Box::pin(caller.node().check_descendants(&token.stream, token.shard, cursor)).await?;
+    }
     let next = page.next.map(|cursor| {
         let position = IteratorPosition::At(cursor);
         ShardIterator { position, issued_ms: caller.now_ms(), nonce: caller.node().random(), ..token }

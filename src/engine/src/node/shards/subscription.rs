@@ -108,6 +108,30 @@ impl Node {
         self.enter_shards(&resolved.catalog, &tree, arn, &positions, Some(ended)).await.map(Some)
     }
 
+    /// Checks that an iterator which is at the end of a shard has missed nothing in the children of its partition. Errors:
+    /// `Trimmed` if records are gone between the cursor and the shards that are listed.
+    pub(crate) async fn check_descendants(
+        &self,
+        arn: &StreamArn,
+        ended: ShardId,
+        cursor: Cursor,
+    ) -> Result<(), Error> {
+        let resolved = self.find_stream(&self.catalog(), arn)?;
+        let stream = resolved.stream()?;
+        // A child is never trimmed before its parent.
+        let is_trimmed_parent =
+            stream.shards.get(&ended.group).is_none_or(|it| it.trimmed && resolved.is_split(ended.group));
+        // No record leaves a reader there: it has asked for the end.
+        let end = resolved.span(ShardRef::Listed(ended)).ok().and_then(|span| span.end());
+        if !is_trimmed_parent || cursor >= end.unwrap_or(Cursor::END) {
+            return Ok(());
+        }
+        let (tree, positions) =
+            (resolved.catalog.shard_subtree(stream, ended.group), [(ended, cursor)].into());
+        tree.check_ends(&positions)?;
+        self.enter_shards(&resolved.catalog, &tree, arn, &positions, Some(ended)).await.map(drop)
+    }
+
     /// Where a start lies in the partition of a shard, which is the partition's newest.
     async fn locate_start(&self, arn: &StreamArn, span: ShardSpan, start: Start) -> Result<Cursor, Error> {
         match (start, span.end()) {
