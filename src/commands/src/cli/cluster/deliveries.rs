@@ -5,12 +5,14 @@ use futures::{StreamExt, stream};
 use watertable_client::{Client, Consumer, Error, Trigger};
 use watertable_wire::rpc::wire::v1::{Finding, Severity};
 
+/// How long a trigger's loss of records is mentioned.
+const LOSS_SHOWN_MS: u64 = 24 * 3600 * 1000;
 /// How many triggers are asked for their dead letters at once.
 const AT_ONCE: usize = 16;
 
 /// Blocked triggers, dead letters and consumers at risk, and what could not be checked.
-pub(super) async fn findings(client: &Client) -> Vec<Finding> {
-    let (triggers, consumers) = tokio::join!(of_triggers(client), client.list_consumers(None));
+pub(super) async fn findings(client: &Client, now_ms: u64) -> Vec<Finding> {
+    let (triggers, consumers) = tokio::join!(of_triggers(client, now_ms), client.list_consumers(None));
     let consumers = consumers.map(|consumers| consumers.iter().filter_map(of_consumer).collect());
     let or_unchecked =
         |what, found: Result<_, Error>| found.unwrap_or_else(|error| vec![unchecked(what, &error)]);
@@ -27,33 +29,45 @@ fn unchecked(what: &str, error: &Error) -> Finding {
     }
 }
 
-async fn of_triggers(client: &Client) -> Result<Vec<Finding>, Error> {
+async fn of_triggers(client: &Client, now_ms: u64) -> Result<Vec<Finding>, Error> {
     let triggers = client.list_triggers(None).await?;
     let dead_letters = stream::iter(&triggers).map(|trigger| dead_letters(client, trigger)).buffered(AT_ONCE);
     let dead_letters: Vec<_> = dead_letters.collect().await;
-    Ok(triggers.iter().filter_map(of_trigger).chain(dead_letters.into_iter().flatten()).collect())
+    Ok(triggers
+        .iter()
+        .filter_map(|it| of_trigger(it, now_ms))
+        .chain(dead_letters.into_iter().flatten())
+        .collect())
 }
 
-fn of_trigger(trigger: &Trigger) -> Option<Finding> {
-    let is_waiting = trigger.shards.iter().any(|shard| !shard.done && shard.lag_millis != Some(0));
-    let has_failed = trigger.shards.iter().any(|shard| shard.last_error.is_some());
-    let problem =
-        trigger.last_result.strip_prefix("PROBLEM: ").filter(|_| trigger.enabled && has_failed && is_waiting);
-    let state = match problem {
-        _ if trigger.shards.iter().any(|shard| shard.gap) => {
+fn of_trigger(trigger: &Trigger, now_ms: u64) -> Option<Finding> {
+    let (name, shards) = (name_of(trigger), || trigger.shards.iter());
+    let has_lost =
+        shards().any(|it| it.gap) || trigger.lost_millis.is_some_and(|at| now_ms < at + LOSS_SHOWN_MS);
+    let has_failed = trigger.enabled && shards().any(|shard| shard.last_error.is_some());
+    let problem = trigger.last_result.strip_prefix("PROBLEM: ").filter(|_| has_failed);
+    let state =
+        if let Some(problem) = problem.filter(|_| shards().any(|it| !it.done && it.lag_millis != Some(0))) {
+            format!("is blocked: {problem}")
+        } else if has_lost {
             "has lost records: they were trimmed.".to_owned()
-        }
-        problem => format!("is blocked: {}", problem?),
-    };
-    let (name, table) = (name_of(trigger), &trigger.table_name);
-    Some(warning(
-        format!("Trigger {name} of table {table} {state}"),
-        format!("See `watertable trigger logs {name}`."),
-    ))
+        } else {
+            format!(
+                "has given up records, and keeps them nowhere: {}",
+                problem.filter(|_| destination(trigger).is_empty())?
+            )
+        };
+    let advice = problem.map(|_| format!("See `watertable trigger logs {name}`.")).unwrap_or_default();
+    Some(warning(format!("Trigger {name} of table {} {state}", trigger.table_name), advice))
+}
+
+/// Where given-up records go; empty: nowhere.
+fn destination(trigger: &Trigger) -> &str {
+    trigger.settings.as_ref().map_or("", |settings| settings.on_failure())
 }
 
 async fn dead_letters(client: &Client, trigger: &Trigger) -> Option<Finding> {
-    trigger.settings.as_ref()?.on_failure.as_ref().filter(|destination| destination.starts_with("table:"))?;
+    destination(trigger).strip_prefix("table:")?;
     let (name, table) = (name_of(trigger), &trigger.table_name);
     match client.list_failures(&trigger.trigger_id, 1, None).await {
         Ok((failures, _)) => (!failures.is_empty()).then(|| {
@@ -106,13 +120,14 @@ mod tests {
                 ..TriggerShard::default()
             }];
             let (name, table_name, last_result) = ("mailer".into(), "orders".into(), last_result.into());
-            of_trigger(&Trigger { name, table_name, enabled, last_result, shards, ..Trigger::default() })
+            of_trigger(&Trigger { name, table_name, enabled, last_result, shards, ..Trigger::default() }, 0)
                 .map(|it| it.text)
         };
         let blocked = Some("Trigger mailer of table orders is blocked: refused".to_owned());
         assert_eq!(text(true, "PROBLEM: refused", Some(900)), blocked);
         assert_eq!(text(true, "PROBLEM: refused", None), blocked);
-        assert_eq!(text(true, "PROBLEM: refused", Some(0)), None, "it has given the records up");
+        let given_up = "Trigger mailer of table orders has given up records, and keeps them nowhere: refused";
+        assert_eq!(text(true, "PROBLEM: refused", Some(0)).as_deref(), Some(given_up));
         assert_eq!(text(false, "PROBLEM: refused", Some(900)), None, "it is paused");
         assert_eq!(text(true, "OK", Some(900)), None);
     }

@@ -40,7 +40,8 @@ pub(super) async fn run(client: &Client, output: Output, arguments: Arguments) -
     };
     // Where readers are is not known while partitions have no majority.
     let is_critical = cluster.health.as_ref().is_some_and(|health| health.state == "critical");
-    let deliveries = if is_critical { Vec::new() } else { deliveries::findings(client).await };
+    let deliveries =
+        if is_critical { Vec::new() } else { deliveries::findings(client, cluster.now_ms).await };
     let said = take_inventories(&mut cluster);
     match output {
         Output::Json => print_json(&to_json(&cluster, &said, &deliveries))?,
