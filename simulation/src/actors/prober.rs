@@ -46,7 +46,8 @@ pub(super) async fn for_each_partition(
             Err(_) => return,
         }
     };
-    let (number_of_table, act) = (cast.table, &act);
+    let number_of_table = cast.table;
+    let act = &act;
     let each = table.partitions.iter().enumerate().map(|(number, partition)| {
         let random = Random::new(cast.seed.wrapping_add(number as u64), "prober");
         let mut cast = Cast { shared: cast.shared.clone(), random, ..cast };
@@ -73,7 +74,8 @@ pub(super) async fn for_each_partition(
 }
 
 async fn look_at(cast: &mut Cast, partition: &Partition, key: Key) {
-    let (shared, begun) = (cast.shared.clone(), elapsed());
+    let shared = cast.shared.clone();
+    let begun = elapsed();
     let next = async |tries: u32| {
         loop {
             if shared.stage() > crate::actors::stage::Stage::Acting {

@@ -55,7 +55,8 @@ struct Visit<'a> {
 impl Visit<'_> {
     /// Whether to try again what was begun at a time. Reports it if it had to succeed by now.
     fn goes_on(&self, begun: Duration, what: &str) -> bool {
-        let (group, node) = (self.partition.group, self.node);
+        let group = self.partition.group;
+        let node = self.node;
         let majority = self.shared.majority(group).filter(|it| it.entrances.contains(&node));
         let since = majority.map(|it| begun.max(it.since).max(it.unchanged_since));
         if let Some(since) = since.filter(|since| elapsed() > *since + SERVED) {
@@ -75,7 +76,8 @@ impl Visit<'_> {
                 if health.is_none_or(|health| health.state != "ok") {
                     well_since = elapsed();
                 } else if elapsed() > well_since + HONEST {
-                    let (group, node) = (self.partition.group, self.node);
+                    let group = self.partition.group;
+                    let node = self.node;
                     let what =
                         format!("node {node} (from 0) says \"ok\", and has served no write to group {group}");
                     self.shared.note_violation("honest", format!("{what} since {well_since:?}"));

@@ -71,7 +71,8 @@ fn any_node(random: &mut Random, zones: &str) -> usize {
 
 fn hung_disk(random: &mut Random) -> Outage {
     let zones = *random.pick(&["---", "---", "----"]);
-    let (nodes, stall_ms) = ([any_node(random, zones)].into(), *random.pick(&[OUTAGE_MS, OUTAGE_MS, 1_000]));
+    let nodes = [any_node(random, zones)].into();
+    let stall_ms = *random.pick(&[OUTAGE_MS, OUTAGE_MS, 1_000]);
     (zones, vec![FaultKind::Stalls { nodes, percent: 100, stall_ms }])
 }
 

@@ -148,7 +148,8 @@ impl Health {
             let earlier = before
                 .get(group)
                 .filter(|before| before.nodes.iter().all(|(number, life)| chosen.get(number) == Some(life)));
-            let (since, unchanged_since) = (earlier.map_or(now, |before| before.since), self.unchanged_since);
+            let since = earlier.map_or(now, |before| before.since);
+            let unchanged_since = self.unchanged_since;
             Some((*group, Majority { since, nodes: chosen, entrances: entrances.clone(), unchanged_since }))
         };
         catalog.partitions.iter().filter_map(majority).collect()
