@@ -229,6 +229,7 @@ impl Group {
             group: config.group,
             acks: acks.clone(),
             backlogs: backlogs.clone(),
+            backoff: config.log_store.backoff.clone(),
             offers: offers.clone(),
             is_steady: is_steady.clone(),
             ranking: Default::default(),

@@ -21,6 +21,7 @@
 //! - *Commit notifications* are sent only to followers that serve reads, and only if no entry follows soon (`commits`).
 //! - *The slower follower gets its entries in batches*, while commits do not need it and nobody reads from it (`lazy`).
 //! - *A member whose log is level may be far from having applied it.* Until it has, it is not caught up (`backlog`).
+//! - *Slow disks make slow elections*, which must not be cut short by the next (`backoff`).
 //! - *Leases.* A leader serves a strong read at once if a quorum has acknowledged it within the lease; otherwise it
 //!   first confirms its leadership by a round of heartbeats. Followers refuse votes within the lease, so no other
 //!   leader can exist during it. This relies on clocks running at the same rate, not on their showing the same time.
@@ -37,6 +38,7 @@
 #![cfg_attr(not(test), warn(unreachable_pub, clippy::too_many_lines))]
 
 mod backlog;
+mod backoff;
 mod calls;
 mod channel;
 mod commits;

@@ -14,11 +14,15 @@ use openraft::{
     EntryPayload, LogState, OptionalSend, RaftLogReader,
     storage::{IOFlushed, RaftLogStorage},
 };
-use tokio::sync::{oneshot, watch};
+use tokio::{
+    sync::{oneshot, watch},
+    time::Instant,
+};
 use watertable_core::model::id::{GroupId, NodeId, Position};
 use watertable_log::{Lane, Log};
 use watertable_storage::aside;
 
+use super::backoff::Backoff;
 use super::type_config::{
     Entry, LogId, Members, Proposal, TypeConfig, Vote, decode_entry, decode_vote, encode_entry, encode_vote,
     log_id, position, vote,
@@ -32,6 +36,7 @@ pub struct LogStore {
     reader: LogReader,
     /// Index of the last durable entry.
     durable: watch::Sender<Option<u64>>,
+    pub(super) backoff: Backoff,
 }
 
 /// Reads one group's part of the log.
@@ -49,7 +54,11 @@ impl LogStore {
     pub fn new(log: Log, group: GroupId) -> Self {
         let last = log.state(group).and_then(|state| state.last).map(|last| last.index);
         let submitted_end = Arc::new(AtomicU64::new(last.map_or(0, |last| last + 1)));
-        Self { reader: LogReader { log, group, submitted_end }, durable: watch::Sender::new(last) }
+        Self {
+            reader: LogReader { log, group, submitted_end },
+            durable: watch::Sender::new(last),
+            backoff: Backoff::default(),
+        }
     }
 
     /// Watches the index of the last durable entry.
@@ -240,7 +249,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let bytes = encode_vote(vote);
         let group = self.reader.group;
-        self.submit_and_wait(|log, done| log.save_vote(group, bytes, done)).await
+        let began = Instant::now();
+        self.submit_and_wait(|log, done| log.save_vote(group, bytes, done)).await?;
+        self.backoff.record(vote.leader_id.term, began.elapsed());
+        Ok(())
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> Result<(), io::Error>

@@ -27,6 +27,7 @@ use watertable_wire::rpc::wire::peer::{OfferSnapshotRequest, message::Body};
 
 use super::{
     backlog::Backlogs,
+    backoff::Backoff,
     commits::CommitFilter,
     lazy::{Batcher, Ranking},
     leadership::Leadership,
@@ -41,7 +42,7 @@ use super::{
 const PIPELINE_DEPTH: usize = 32;
 /// How long a replica may take to pull and install a snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
-/// How long an append may take: longer than a heartbeat, since it waits for the receiver's disk.
+/// How long an append or a vote may take: longer than a heartbeat, since it waits for the receiver's disk.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
 
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
@@ -54,6 +55,7 @@ pub(super) struct NetworkFactory {
     /// Records the followers' acknowledgements, for the lease.
     pub acks: AckTracker,
     pub backlogs: Backlogs,
+    pub backoff: Backoff,
     /// Has one receiver for each replica that is receiving a snapshot from this one.
     pub offers: watch::Sender<()>,
     /// Whether the leader expects to propose another entry right after its last.
@@ -71,6 +73,7 @@ pub(super) struct Network {
     target: NodeId,
     acks: AckTracker,
     backlogs: Backlogs,
+    backoff: Backoff,
     offers: watch::Sender<()>,
     commit_filter: CommitFilter,
     batcher: Batcher,
@@ -84,7 +87,7 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
     type Network = Network;
 
     async fn new_client(&mut self, target: u64, _: &EmptyNode) -> Self::Network {
-        let Self { peers, group, acks, backlogs, offers, is_steady, ranking, throttle, leadership } =
+        let Self { peers, group, acks, backlogs, backoff, offers, is_steady, ranking, throttle, leadership } =
             self.clone();
         let commit_filter = CommitFilter { is_steady, is_unread: Arc::default() };
         let (target, history_end) = (NodeId(target), OnceLock::new());
@@ -95,6 +98,7 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
             target,
             acks,
             backlogs,
+            backoff,
             offers,
             commit_filter,
             batcher,
@@ -137,7 +141,7 @@ impl Network {
         option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
         let body = Body::Vote(protocol::vote_request_to_wire(request, pre_vote));
-        match self.request(body, option.hard_ttl()).await? {
+        match self.request(body, if pre_vote { option.hard_ttl() } else { APPEND_TIMEOUT }).await? {
             Body::VoteAnswer(response) => Ok(protocol::vote_response_from_wire(response)),
             _ => Err(unexpected()),
         }
@@ -242,6 +246,10 @@ impl RaftNetworkV2<TypeConfig> for Network {
     ) -> RpcResult<VoteResponse<TypeConfig>> {
         if self.backlogs.has_own() {
             let error = AnyError::error("this member has not applied its log yet");
+            return Err(RPCError::Unreachable(Unreachable::new(&error)));
+        }
+        if self.backoff.is_pausing(self.peers.local_node().node, self.group) {
+            let error = AnyError::error("the last election may still be under way");
             return Err(RPCError::Unreachable(Unreachable::new(&error)));
         }
         self.request_vote(request, true, option).await
