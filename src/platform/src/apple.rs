@@ -27,6 +27,11 @@ pub fn synchronised_seconds() -> Option<u64> {
     (result >= 0 && clock.time_state != libc::TIME_ERROR).then(|| clock.time.tv_sec.cast_unsigned())
 }
 
+/// How many blocks this thread has read from disks: unknown, here.
+pub fn blocks_read_by_thread() -> u64 {
+    0
+}
+
 /// What this process uses. Reads a directory, so it may block.
 pub fn process_usage() -> ProcessUsage {
     let open_files = fs::read_dir("/dev/fd").ok().map(Iterator::count);

@@ -19,7 +19,7 @@ use std::io;
 use apple as system;
 #[cfg(target_os = "linux")]
 use linux as system;
-pub use system::{open_direct, process_usage, synchronised_seconds};
+pub use system::{blocks_read_by_thread, open_direct, process_usage, synchronised_seconds};
 
 #[cfg(not(any(target_os = "linux", target_vendor = "apple")))]
 compile_error!(

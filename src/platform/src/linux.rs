@@ -1,4 +1,4 @@
-//! Linux. Sources: `adjtimex(2)`, `cgroups(7)`, `proc_pid_stat(5)`, `proc_pid_status(5)`.
+//! Linux. Sources: `adjtimex(2)`, `cgroups(7)`, `getrusage(2)`, `proc_pid_stat(5)`, `proc_pid_status(5)`.
 
 use std::{
     fs::{self, File},
@@ -25,6 +25,15 @@ pub fn synchronised_seconds() -> Option<u64> {
     // SAFETY: `clock` is writable, and outlives the call.
     let state = unsafe { libc::adjtimex(&raw mut clock) };
     (state >= 0 && state != libc::TIME_ERROR).then(|| clock.time.tv_sec.cast_unsigned())
+}
+
+/// How many blocks this thread has read from disks, not from the system's cache.
+pub fn blocks_read_by_thread() -> u64 {
+    // SAFETY: the structure holds nothing but numbers.
+    let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
+    // SAFETY: `usage` is writable, and outlives the call. A failure leaves it at zero.
+    unsafe { libc::getrusage(libc::RUSAGE_THREAD, &raw mut usage) };
+    u64::try_from(usage.ru_inblock).unwrap_or(0)
 }
 
 /// What this process uses. Reads files, so it may block.

@@ -16,6 +16,11 @@ pub(super) trait Disk: Send + Sync {
     /// Stores all of `writes` or, after a crash, none.
     fn write(&self, writes: Writes) -> Result<(), Error>;
 
+    /// Like [`write`](Self::write), for a few bytes that must not wait even if the engine [is behind](Self::is_behind).
+    fn write_at_once(&self, writes: Writes) -> Result<(), Error> {
+        self.write(writes)
+    }
+
     /// Makes every write so far survive a loss of power.
     fn flush(&self) -> Result<(), Error>;
 
@@ -48,6 +53,16 @@ pub(super) trait Disk: Send + Sync {
     /// Why the work in the background fails.
     fn trouble(&self) -> Option<Trouble> {
         None
+    }
+
+    /// Whether its work in the background is far behind the writes.
+    fn is_behind(&self) -> bool {
+        false
+    }
+
+    /// Whether reads are likely to wait for the disk.
+    fn is_cold(&self) -> bool {
+        false
     }
 
     /// Whether it has no files.

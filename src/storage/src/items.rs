@@ -83,6 +83,12 @@ pub trait Items: View<Error = Error> + Send + Sync + 'static {
     /// Why that work fails at present, if it does. Never blocks.
     fn trouble(&self) -> Option<Trouble>;
 
+    /// Whether so many commits wait to be written to disk that new writes should be refused. Never blocks.
+    fn is_behind(&self) -> bool;
+
+    /// Whether reads are likely to wait for the disk at present. Each of them then takes a thread. Never blocks.
+    fn is_cold(&self) -> bool;
+
     /// Whether any call since the store was opened has found it damaged.
     fn is_damaged(&self) -> bool;
 

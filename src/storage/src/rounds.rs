@@ -26,6 +26,8 @@ use super::{
 /// This much collects before it is written to tables. As much again may collect meanwhile. Beyond that commits are slowed
 /// down, and at twice as much they wait.
 const COLLECTED_BYTES: usize = 64 * 1024 * 1024 / SCALE;
+/// With this much collected, the store is behind: a large commit is delayed for about a second.
+const BEHIND_BYTES: usize = COLLECTED_BYTES * 3 / 2;
 /// A commit that takes all the room that is left is delayed for this long, and others in proportion.
 const DELAY_MAX: Duration = Duration::from_millis(32_000 / SCALE as u64);
 /// Shorter delays are left out.
@@ -159,6 +161,19 @@ impl<T: Tables> Disk for Rounds<T> {
             let mut progress = waited.unwrap_or_else(PoisonError::into_inner).0;
             if waiting < 2 * COLLECTED_BYTES { Ok(()) } else { progress.outcome() }
         })
+    }
+
+    fn write_at_once(&self, writes: Writes) -> Result<(), Error> {
+        self.shared.recent_mut().add(writes);
+        Ok(())
+    }
+
+    fn is_behind(&self) -> bool {
+        self.shared.recent().waiting_bytes() >= BEHIND_BYTES
+    }
+
+    fn is_cold(&self) -> bool {
+        self.shared.reads.is_cold()
     }
 
     fn drop_range(&self, bounds: Bounds) -> Result<(), Error> {
@@ -366,18 +381,5 @@ impl<T: Tables> DiskView for RoundsView<T> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_load_is_slowed_down_so_that_its_room_lasts() {
-        let (bytes, mut waiting, mut passed) = (COLLECTED_BYTES / 256, COLLECTED_BYTES, Duration::ZERO);
-        while passed < DELAY_MAX {
-            waiting += bytes;
-            assert!(delay(bytes, waiting) < DELAY_MAX / 50, "no commit stands still");
-            passed += delay(bytes, waiting);
-        }
-        assert!(delay(bytes / 256, waiting) < DELAY_MAX / 10_000, "small commits hardly wait");
-        assert_eq!(delay(1, 2 * COLLECTED_BYTES), Duration::MAX);
-    }
-}
+#[path = "rounds_test.rs"]
+mod tests;

@@ -125,6 +125,10 @@ impl Disk for Sled {
         self.0.failure.get().cloned()
     }
 
+    fn is_cold(&self) -> bool {
+        self.0.reads.is_cold()
+    }
+
     fn view(&self) -> Box<dyn DiskView> {
         let id = self.0.writing().open();
         Box::new(SledView { id, sled: self.0.clone() })

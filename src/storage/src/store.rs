@@ -62,7 +62,8 @@ pub(super) struct Store {
     /// Marks the store as damaged for the next open; absent if it is not on disk.
     condemn: Option<Condemn>,
     damage: Watch,
-    /// Held shared while reading live items, and exclusively while a range becomes hidden or visible.
+    /// Held shared while reading live items, and exclusively while a range becomes hidden or visible. That must not
+    /// wait for the engine.
     hidden: RwLock<Hidden>,
     /// How many marks were written since the store was opened, and how many of them are durable.
     marks: AtomicU64,
@@ -123,7 +124,7 @@ impl Store {
         let mut hidden = self.hide();
         hidden.insert(group, ranges);
         let writes = Writes::from([(keys::state(group), None), (keys::emptying(group), Some(mark))]);
-        let written = self.disk.write(writes);
+        let written = self.disk.write_at_once(writes);
         self.marks.fetch_add(1, Ordering::AcqRel); // also after an error: the mark may be in memory
         written
     }
@@ -131,7 +132,8 @@ impl Store {
     /// Shows the ranges of a group again, with its new state, if it has one.
     fn finish(&self, group: GroupId, state: Option<Bytes>) -> Result<(), Error> {
         let mut hidden = self.hide();
-        self.disk.write(Writes::from([(keys::state(group), state), (keys::emptying(group), None)]))?;
+        self.disk
+            .write_at_once(Writes::from([(keys::state(group), state), (keys::emptying(group), None)]))?;
         hidden.remove(group);
         Ok(())
     }
@@ -323,6 +325,14 @@ impl Items for Store {
 
     fn trouble(&self) -> Option<Trouble> {
         self.disk.trouble()
+    }
+
+    fn is_behind(&self) -> bool {
+        self.disk.is_behind()
+    }
+
+    fn is_cold(&self) -> bool {
+        self.disk.is_cold()
     }
 
     fn is_damaged(&self) -> bool {
