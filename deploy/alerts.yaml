@@ -76,6 +76,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses {{ $value | humanize }} writes a second"
           description: "No leader, overload or a full disk. Short peaks at failovers are normal."
+      - alert: WatertableThrottling
+        expr: rate(watertable_node_throttled_total[5m]) > 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} throttles {{ $value | humanize }} requests a second"
+          description: "Lower the load, add nodes, or split the busy table."
       - alert: WatertableWritesUnknown
         expr: increase(watertable_node_writes_unknown_total[15m]) > 0
         for: 15m

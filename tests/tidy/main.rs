@@ -39,7 +39,7 @@ const LAYERS: &[(&str, &str)] = &[
         "model expression partition stream delivery catalog log storage rpc raft runtime health planner access encryption tls telemetry peers http_client archive objects",
     ),
     ("controller", "model catalog planner rpc partition storage raft health node runtime tls peers"),
-    ("recovery", "model partition stream catalog log raft runtime storage node"),
+    ("recovery", "model partition stream catalog log raft rpc runtime storage node"),
     ("feeds", "model expression partition stream delivery catalog rpc runtime node telemetry http_client"),
     ("backups", "model expression partition stream catalog log raft node archive objects import"),
     ("guard", "model stream access catalog rpc tls node feeds"),

@@ -19,12 +19,14 @@
 //! | `archive/` | reaching the archive, and what partitions do for it |
 //! | `start`, `reconcile` | starting the node; starting and removing replicas as the catalog changes |
 //! | `usage`, `planning` | the size and load of partitions; what else the planner must know |
-//! | `admission`, `cluster`, `metrics` | limits on requests; status and health; counters |
+//! | `admission`, `in_flight`, `pages` | limits on requests, and their fair order |
+//! | `cluster`, `join_check`, `stall`, `metrics` | status and health; counters |
 //!
 //! Invariants:
-//! - One task owns the writes of a replica: overlay, batch, responses. Other tasks send to its bounded queue. When the
-//!   queue is full, a write is refused at once ([`Error::Overloaded`]) and has changed nothing. The partitions of a busy
-//!   table drain their queues at the same moments (`replica::queue`).
+//! - One task owns the writes of a replica: overlay, batch, responses. Other tasks send to its bounded queue. A write
+//!   is refused ([`Error::Overloaded`]), and has changed nothing, if the queue is full, if it has waited too long, or if its
+//!   partition is busy while the store is far behind. The partitions of a busy table drain their queues at the same
+//!   moments (`replica::queue`).
 //! - A write refused before it reached the log is *unavailable*. A write that reached the log but was not seen applied
 //!   is *unknown*. Unavailable requests are retried for a while, unless a queue or a disk is full. Unknown writes are
 //!   retried with the id of their call, so that none is applied twice; unknown commands to the catalog are not retried.
@@ -44,6 +46,8 @@ mod error;
 mod generation;
 mod handle;
 mod identity;
+mod in_flight;
+mod join_check;
 mod liveness;
 mod metrics;
 mod pages;
@@ -62,6 +66,7 @@ pub use cluster::MemberState;
 pub use error::{Error, cancellation_code};
 pub(crate) use handle::NodeView;
 pub use handle::{Inventory, Node};
+pub(crate) use in_flight::Access;
 pub(crate) use metrics::Metrics;
 pub use reconcile::survivor::PartitionRecovery;
 pub use routing::attempts::with_caller_timeout;

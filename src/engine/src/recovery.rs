@@ -32,6 +32,7 @@ use watertable_log::{self as log, Log};
 use watertable_raft::{LogStore, PartitionMachine, Proposal};
 use watertable_runtime::{Environment, Identity};
 use watertable_storage::Items;
+use watertable_wire::rpc::recovered_cluster_id;
 
 use self::{replica::OfflineReplica, transactions::RecoveredCommit};
 use crate::node::{CatalogMachine, StartError, io_error};
@@ -152,7 +153,7 @@ impl Recovery {
         environment: &Environment,
     ) -> Result<String, StartError> {
         let node = self.identity.node;
-        let cluster_id = format!("{:016x}", (environment.random)());
+        let cluster_id = recovered_cluster_id(&self.identity.cluster_id, (environment.random)());
         let identity = Identity { cluster_id: cluster_id.clone(), ..self.identity.clone() };
         identity.save(environment, data).map_err(io_error("the identity cannot be written"))?;
         let io = || io_error("the log cannot be written");

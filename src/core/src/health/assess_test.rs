@@ -215,6 +215,26 @@ fn a_cut_link_is_named_and_critical_where_it_parts_the_majority() {
 }
 
 #[test]
+fn a_node_that_throttles_is_a_warning() {
+    let catalog = cluster(3);
+    let mut view = known(&catalog, &[1, 2, 3]);
+    view.reports.entry(NodeId(2)).or_default().is_throttling = true;
+    let health = assess(&catalog, &view);
+    assert_eq!(texts(&health), ["Requests are throttled on node 2 (n2:1)."]);
+    assert_eq!((health.state(), health.is_converged), ("warning", true));
+}
+
+#[test]
+fn a_join_that_names_another_cluster_is_a_warning() {
+    let catalog = cluster(3);
+    let mut view = known(&catalog, &[1, 2, 3]);
+    view.reports.entry(NodeId(2)).or_default().foreign_joins = ["other:1".to_owned()].into();
+    let health = assess(&catalog, &view);
+    assert_eq!(texts(&health), ["The --join of node 2 (n2:1) names another cluster: other:1."]);
+    assert_eq!((health.state(), health.is_converged), ("warning", true));
+}
+
+#[test]
 fn the_loss_of_each_zone_is_judged_beforehand() {
     let in_zones = |zones: &str, stalled: Option<u64>| {
         let mut catalog = cluster(zones.len() as u64);

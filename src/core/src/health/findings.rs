@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{ClusterView, Finding, GroupHealth, Severity, ZoneHealth};
+use super::{ClusterView, Finding, GroupHealth, NodeReport, Severity, ZoneHealth};
 use crate::{
     catalog::{Catalog, Encryption, REPLICAS},
     model::{
@@ -31,6 +31,8 @@ pub(crate) fn of(
     findings.extend(describer.node_findings());
     findings.extend(describer.stall_findings(groups));
     findings.extend(describer.link_findings());
+    findings.extend(describer.overload_finding());
+    findings.extend(describer.join_findings());
     findings.extend(describer.zone_findings(groups, zones));
     findings.extend(describer.change_findings());
     findings.extend(describer.security_findings());
@@ -96,6 +98,28 @@ impl Describer<'_> {
             }
         }
         findings
+    }
+
+    fn overload_finding(&self) -> Option<Finding> {
+        let busy = self.view.reports.iter().filter(|(_, report)| report.is_throttling);
+        let names: Vec<String> = busy.map(|(node, _)| self.name(*node)).collect();
+        let advice = "If a partition has no leader, cure that. Otherwise lower the load, add nodes, or split the busy table.";
+        (!names.is_empty()).then(|| {
+            finding(Severity::Warning, format!("Requests are throttled on {}.", listed(names)), advice)
+        })
+    }
+
+    /// Nodes that are told to join another cluster.
+    fn join_findings(&self) -> Vec<Finding> {
+        let misled = self.view.reports.iter().filter(|(_, report)| !report.foreign_joins.is_empty());
+        let describe = |(node, report): (&NodeId, &NodeReport)| {
+            let addresses = listed(report.foreign_joins.iter().cloned().collect());
+            let text = format!("The --join of {} names another cluster: {addresses}.", self.name(*node));
+            let advice =
+                "The two share no data. A node joins another cluster only with an empty data directory.";
+            finding(Severity::Warning, text, advice)
+        };
+        misled.map(describe).collect()
     }
 
     /// Nodes that hold up a rotation, and nodes that are not encrypted although that is expected.

@@ -17,6 +17,12 @@ pub struct NodeReport {
     /// The nodes that it reaches only through another.
     #[serde(default)]
     pub cut_off: BTreeSet<NodeId>,
+    /// Whether it has lately refused requests because of overload.
+    #[serde(default)]
+    pub is_throttling: bool,
+    /// The addresses of its `--join` that lead to other clusters.
+    #[serde(default)]
+    pub foreign_joins: BTreeSet<String>,
     /// Whether its data directory is encrypted.
     #[serde(default)]
     pub is_encrypted: bool,

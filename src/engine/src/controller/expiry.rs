@@ -9,6 +9,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::join_all;
+use tokio::time::Instant;
 use watertable_core::{
     model::id::{GroupId, TableId},
     partition::{Control, Expiry, Span, Write, expired_item, get, stale_expiry_keys},
@@ -95,7 +96,7 @@ async fn delete(node: &Node, replica: &Replica, expiry: &Expiry) -> Result<(), E
             .await?;
     }
     let writes = due.iter().filter_map(|key| deletion(node, replica.table, expiry, key).transpose());
-    let queued = writes.map(|write| replica.write(write?)).collect::<Result<Vec<_>, _>>()?;
+    let queued = writes.map(|write| replica.write(write?, Instant::now())).collect::<Result<Vec<_>, _>>()?;
     for response in queued {
         match response.await {
             Ok(Ok(_) | Err(Error::ConditionFailed { .. })) => {}

@@ -297,8 +297,9 @@ pub(super) async fn change_membership(group: &Group, change: MembershipChange) {
         MembershipChange::FinishJoint => drop(group.finish_voter_change().await),
         MembershipChange::AddLearners(members) => {
             for member in members {
-                tracing::info!(group = id, node = member.0, "adding a member as a learner");
-                group.add_learner(member).await;
+                if group.add_learner(member).await {
+                    tracing::info!(group = id, node = member.0, "added a member as a learner");
+                }
             }
         }
         MembershipChange::SetVoters(voters) => {

@@ -3,7 +3,8 @@
 //! A request may have 16 MiB, and a few KiB of compressed data can unpack to as much. Unpacking and parsing that on the
 //! threads that carry Raft would delay heartbeats for every table of the node. So large bodies are processed on other
 //! threads ([`Node::offload`]), a few at a time. All requests of clients share one memory budget; when it is used up,
-//! further requests are refused before anything has happened.
+//! further requests are refused before anything has happened. So are those that wait too long for their turn (`in_flight`,
+//! `pages`).
 
 use std::{
     num::NonZero,
@@ -12,16 +13,31 @@ use std::{
         atomic::{AtomicUsize, Ordering},
     },
     thread,
+    time::Duration,
 };
 
 use futures::FutureExt;
-use tokio::sync::Semaphore;
+use tokio::{sync::Semaphore, time::Instant};
 use watertable_core::model::id::TableId;
 
-use super::{Error, Node, pages::PageQueue};
+use super::{
+    Error, Node,
+    in_flight::{Access, InFlightLimit, Lane, Permit},
+    pages::{PageQueue, Turn},
+    routing::{attempts::caller_deadline, items::parse_key},
+};
 
 /// Maximum bytes of clients' requests in memory at once, both as received and unpacked.
 pub const REQUEST_MEMORY_MAX: usize = 256 * 1024 * 1024;
+
+/// Reads and writes of items in flight on a node: enough to fill two entries of the log.
+const IN_FLIGHT_MAX: usize = 1024;
+/// How long a request may wait to be one of them.
+const QUEUE_AGE_MAX: Duration = Duration::from_secs(1);
+/// A request that had to wait begins only if its caller waits this much longer: otherwise it might end as unknown.
+const SERVICE_TIME: Duration = Duration::from_millis(500);
+/// Reads of items that may wait for the disk at once. Each takes a thread.
+const COLD_READS_MAX: usize = 32;
 
 /// The limits that all requests to a node share.
 pub struct AdmissionControl {
@@ -29,6 +45,8 @@ pub struct AdmissionControl {
     /// Permits to process a large body.
     large_bodies: Semaphore,
     pages: PageQueue,
+    cold_reads: PageQueue,
+    in_flight: InFlightLimit,
 }
 
 impl Default for AdmissionControl {
@@ -36,7 +54,13 @@ impl Default for AdmissionControl {
         // Raft keeps at least half of the processors.
         let threads = thread::available_parallelism().map_or(1, NonZero::get);
         let at_once = (threads / 2).max(1);
-        Self { bytes: Arc::default(), large_bodies: Semaphore::new(at_once), pages: PageQueue::new(at_once) }
+        Self {
+            bytes: Arc::default(),
+            large_bodies: Semaphore::new(at_once),
+            pages: PageQueue::new(at_once),
+            cold_reads: PageQueue::new(COLD_READS_MAX),
+            in_flight: InFlightLimit::new(IN_FLIGHT_MAX),
+        }
     }
 }
 
@@ -96,7 +120,31 @@ impl Drop for Usage {
     }
 }
 
+/// When a request that begins to wait now is refused.
+fn queue_deadline() -> Instant {
+    let latest = Instant::now() + QUEUE_AGE_MAX;
+    caller_deadline()
+        .and_then(|caller| caller.checked_sub(SERVICE_TIME))
+        .map_or(latest, |caller| caller.min(latest))
+}
+
 impl Node {
+    /// Waits until a client's request for a stored key may begin. Errors: `Overloaded` if that takes too long.
+    pub(crate) async fn admit(&self, key: &[u8], access: Access) -> Result<Permit<'_>, Error> {
+        let lane = Lane { table: parse_key(key)?.0, group: self.partition_of(key)?, access };
+        let admitted = self.shared.admission.in_flight.acquire(lane, queue_deadline).await;
+        admitted.inspect_err(|_| self.shared.metrics.record_throttled())
+    }
+
+    /// Waits for the turn of a short read, if reads wait for the disk at present. Errors: `Overloaded` if that does not come.
+    pub(super) async fn admit_short_read(&self, table: TableId) -> Result<Option<Turn>, Error> {
+        if !self.shared.items.is_cold() {
+            return Ok(None);
+        }
+        let turn = Box::pin(self.shared.admission.cold_reads.turn(table)).await;
+        turn.map(Some).inspect_err(|_| self.shared.metrics.record_throttled())
+    }
+
     /// Reserves memory for a new request whose head takes `head` bytes.
     pub fn reserve_memory(&self, head: usize) -> Result<Reservation, Error> {
         self.shared.admission.reserve(head)
@@ -129,7 +177,8 @@ impl Node {
         table: TableId,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
-        let turn = self.shared.admission.pages.turn(table).await?;
+        let turn = self.shared.admission.pages.turn(table).await;
+        let turn = turn.inspect_err(|_| self.shared.metrics.record_throttled())?;
         self.shared.metrics.record_heavy_work();
         // The read goes on if its caller gives up.
         self.run_blocking(move || {

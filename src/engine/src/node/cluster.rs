@@ -327,6 +327,8 @@ impl NodeRequest for GetCondition {
             is_full: node.shared.log.is_full(),
             is_stalled: node.shared.peers.is_stalled(node.id()),
             cut_off: node.shared.peers.cut_off(),
+            is_throttling: node.metrics().is_throttling(),
+            foreign_joins: node.shared.foreign_joins.addresses(),
             is_encrypted: node.is_encrypted(),
             archive: node.archive_report(),
             replicas,

@@ -33,6 +33,7 @@ use super::{
     Error, Metrics,
     admission::AdmissionControl,
     archive::ArchiveAccess,
+    join_check::ForeignJoins,
     planning::Planning,
     replica::{handle::Replica, reporter::Reporter, rest::RestingReplicas},
     routing::{leaders::LeaderHints, transactions::RecentTokens, turns::TurnGranter},
@@ -91,6 +92,7 @@ pub(super) struct Shared {
     pub tokens: RecentTokens,
     pub leader_hints: LeaderHints,
     pub unlisted_rollovers: UnlistedRollovers,
+    pub foreign_joins: ForeignJoins,
     /// See [`Node::is_impaired`].
     pub is_impaired: AtomicBool,
     /// The last condition that each node reported.

@@ -1,15 +1,22 @@
 //! A node's counters and histograms.
 
 use std::{
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        Mutex, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
+use tokio::time::Instant;
 use watertable_core::{delivery::Verdict, partition::ItemWriteOutput, stream::Record};
 use watertable_log::WriteBatch;
 
 use super::{Error, routing::request::Vitals};
 use crate::telemetry::{FunctionCalls, Histogram, LoadHistory, OperationCounts, counter, unlabelled};
+
+/// A node counts as overloaded for this long after it has throttled a request.
+const THROTTLING_FOR: Duration = Duration::from_secs(10);
 
 /// A node's counters.
 #[derive(Default)]
@@ -26,6 +33,8 @@ pub(crate) struct Metrics {
     writes_rejected: AtomicU64,
     writes_unavailable: AtomicU64,
     writes_unknown: AtomicU64,
+    throttled: AtomicU64,
+    last_throttled: Mutex<Option<Instant>>,
     heavy: AtomicU64,
     entries: AtomicU64,
     entry_changes: AtomicU64,
@@ -58,6 +67,17 @@ impl Metrics {
 
     pub(super) fn record_read(&self, elapsed: Duration) {
         self.reads.record(elapsed);
+    }
+
+    pub(super) fn record_throttled(&self) {
+        add(&self.throttled, 1);
+        *self.last_throttled.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    }
+
+    /// Whether a request has lately been refused because of overload.
+    pub(super) fn is_throttling(&self) -> bool {
+        let last = *self.last_throttled.lock().unwrap_or_else(PoisonError::into_inner);
+        last.is_some_and(|last| last.elapsed() < THROTTLING_FOR)
     }
 
     pub(super) fn record_heavy_work(&self) {
@@ -124,6 +144,7 @@ impl Metrics {
             ("node_writes_rejected_total", "Writes answered no.", &self.writes_rejected),
             ("node_writes_unavailable_total", "Writes that did not happen.", &self.writes_unavailable),
             ("node_writes_unknown_total", "Writes whose outcome is unknown.", &self.writes_unknown),
+            ("node_throttled_total", "Reads and writes refused because of overload.", &self.throttled),
             ("node_heavy_total", "Pieces of heavy work, done on threads of their own.", &self.heavy),
             ("raft_entries_total", "Entries proposed.", &self.entries),
             ("raft_entry_changes_total", "Changes in the entries proposed.", &self.entry_changes),

@@ -10,6 +10,7 @@ pub(super) mod queue;
 pub(super) mod reporter;
 pub(super) mod rest;
 pub(super) mod term;
+mod throttle;
 
 use std::{
     collections::VecDeque,
@@ -30,7 +31,7 @@ use watertable_core::{
     model::{
         HashRange, StreamViewType, format,
         id::{NodeId, Position, TableId},
-        limits::{ENTRY_BYTES_MAX, ENTRY_CHANGES_MAX},
+        limits::ENTRY_CHANGES_MAX,
     },
     partition::{
         CancelReason, Change, Checkpoints, CollectionResize, Control, DecisionKeys, Evaluation, IndexState,
@@ -49,6 +50,7 @@ use self::{
     queue::{BatchGuard, Queue, WriteBatcher, has_capacity},
     reporter::{Reporter, leader_report},
     term::{Term, has_logged_indexes},
+    throttle::Limits,
 };
 use super::{Error, Metrics, archive::partitions::lacks_first_base, shards::follow::IndexFeeds};
 
@@ -111,13 +113,15 @@ pub(super) struct ReplicaLoop {
     dedup: Deduplicator,
     readers: watch::Receiver<Checkpoints>,
     in_flight: Option<InFlight>,
-
+    /// How long the last entry took from its proposal until it was applied.
+    entry_time: Duration,
     last_report: Option<LeaderReport>,
 }
 
 /// A proposed entry, and the requests that wait for it.
 struct InFlight {
     term: u64,
+    proposed: Instant,
     proposal: PendingProposal,
     responses: Vec<PendingResponse>,
     controls: Vec<ControlReply>,
@@ -187,6 +191,7 @@ impl ReplicaLoop {
             term: Term::default(),
             overlay: Overlay::default(),
             in_flight: None,
+            entry_time: Duration::ZERO,
             last_report: None,
         };
         (this, replica)
@@ -274,7 +279,7 @@ impl ReplicaLoop {
     }
 
     fn on_proposal_result(&mut self, result: Result<Position, ProposeError>) {
-        let InFlight { term, responses, controls, is_schema_change, batch, .. } =
+        let InFlight { term, proposed, responses, controls, is_schema_change, batch, .. } =
             self.in_flight.take().expect("only an entry in flight has a result");
         let is_served = self.term.served() == Some(term);
         let at = match result {
@@ -290,6 +295,7 @@ impl ReplicaLoop {
         if is_served {
             self.overlay.on_applied();
         }
+        self.entry_time = proposed.elapsed();
         self.queue.on_applied(batch);
         self.respond(responses);
         if is_schema_change {
@@ -333,7 +339,12 @@ impl ReplicaLoop {
                 if self.are_indexes_lagging() {
                     return self.refuse(|| Error::Overloaded, |_| true);
                 }
-                self.propose_writes(term).await;
+                let was_full = !has_capacity(&self.backlog);
+                let limits = Limits::new(self.context.items.is_behind(), self.entry_time);
+                self.propose_writes(term, limits.entry_bytes).await;
+                if was_full || self.backlog.front().is_some_and(ReplicaRequest::is_write) {
+                    self.throttle_writes(limits.age);
+                }
                 if self.in_flight.is_none() {
                     return tokio::task::yield_now().await; // let other tasks run before the remaining writes
                 }
@@ -366,6 +377,25 @@ impl ReplicaLoop {
                 self.backlog.push_back(request);
             } else {
                 request.refuse(error());
+            }
+        }
+    }
+
+    /// Refuses the writes that have waited for at least this long.
+    fn throttle_writes(&mut self, age: Duration) {
+        let Some(latest) = Instant::now().checked_sub(age) else { return };
+        loop {
+            self.queue.drain(&mut self.backlog);
+            if !self.backlog.iter().any(|request| request.is_load_since(latest)) {
+                return;
+            }
+            for request in std::mem::take(&mut self.backlog) {
+                if request.is_load_since(latest) {
+                    self.context.metrics.record_throttled();
+                    request.refuse(Error::Overloaded);
+                } else {
+                    self.backlog.push_back(request);
+                }
             }
         }
     }
@@ -421,7 +451,7 @@ impl ReplicaLoop {
     }
 
     /// Evaluates the waiting writes into one entry, and proposes it.
-    async fn propose_writes(&mut self, term: u64) {
+    async fn propose_writes(&mut self, term: u64, bytes_max: usize) {
         // An entry has one stamp for all its steps.
         let carried_ms = self.backlog.iter().filter_map(ReplicaRequest::stamp_ms_min).max();
         self.term.stamp(carried_ms.unwrap_or(0));
@@ -436,10 +466,10 @@ impl ReplicaLoop {
         let mut readers = self.readers.borrow().clone();
         let start = Instant::now();
         let has_space =
-            |encoder: &entry::Encoder| encoder.len() < ENTRY_CHANGES_MAX && encoder.bytes() < ENTRY_BYTES_MAX;
+            |encoder: &entry::Encoder| encoder.len() < ENTRY_CHANGES_MAX && encoder.bytes() < bytes_max;
         while has_space(&encoder) && start.elapsed() < EVALUATION_MAX {
             match self.backlog.pop_front_if(|request| request.is_write()) {
-                Some(ReplicaRequest::Write(write, reply)) if !reply.is_closed() => {
+                Some(ReplicaRequest::Write(write, reply, _)) if !reply.is_closed() => {
                     let call = write.call.map(|call| call.id);
                     let len_before = encoder.len();
                     let result = match self.previous_response(&write, &responses) {
@@ -454,7 +484,7 @@ impl ReplicaLoop {
                         is_logged: encoder.len() > len_before,
                     });
                 }
-                Some(ReplicaRequest::Step(step, reply)) if !reply.is_closed() => {
+                Some(ReplicaRequest::Step(step, reply, _)) if !reply.is_closed() => {
                     let step_context = StepContext {
                         first_hash: self.range.first,
                         decision_keys: self.decision_keys(),
@@ -637,10 +667,11 @@ impl ReplicaLoop {
         let batch = self.queue.on_proposed(responses.len());
         self.group.set_steady(batch.is_steady);
         self.overlay.propose();
+        let proposed = Instant::now();
         match self.group.propose(term, entry).await {
             Ok(proposal) => {
                 self.in_flight =
-                    Some(InFlight { term, proposal, responses, controls, is_schema_change, batch });
+                    Some(InFlight { term, proposed, proposal, responses, controls, is_schema_change, batch });
             }
             Err(error) => {
                 self.on_proposal_failed(error, is_schema_change);

@@ -189,8 +189,6 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
     let is_first_node = identity.node == NodeId(1) && local_catalog.stored.cluster_id.is_empty();
     let (timing, monotonic) = (settings.timing, environment.monotonic.clone());
     let catalog_group = start_catalog(&log, &peers, machine, is_first_node, timing, monotonic).await?;
-    let tasks = Tasks::default();
-    tasks.spawn("elections", catalog_group.clone().run_elections());
     let (reporter, reports) = Reporter::new();
     let shared = Shared {
         identity,
@@ -203,7 +201,7 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
         data,
         environment,
         clock,
-        tasks,
+        tasks: Tasks::default(),
         pulse: Pulse::new(settings.timing.heartbeat),
         metrics,
         log,
@@ -229,6 +227,7 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
         tokens: Default::default(),
         leader_hints: Default::default(),
         unlisted_rollovers: Default::default(),
+        foreign_joins: Default::default(),
         is_impaired: Default::default(),
         conditions: Default::default(),
         readiness: Default::default(),
@@ -412,6 +411,7 @@ fn check_partition_states(items: &dyn storage::Items) -> Result<(), StartError> 
 async fn spawn_tasks(node: &Node, settings: &Settings, reports: mpsc::Receiver<LeaderReport>) {
     let tasks = &node.shared.tasks;
     let group = &node.shared.catalog_group;
+    tasks.spawn("elections", group.clone().run_elections());
     if group.status().voters.iter().eq([&node.id()]) {
         group.campaign().await;
     }
@@ -420,6 +420,7 @@ async fn spawn_tasks(node: &Node, settings: &Settings, reports: mpsc::Receiver<L
     }
     tasks.spawn("announce", announce(node.clone(), settings.zone.clone(), settings.format));
     tasks.spawn("settle", catch_up_catalog(node.clone()));
+    tasks.spawn("join", node.clone().check_joins(settings.join.clone()));
     tasks.spawn("generation", generation::run(node.clone()));
     tasks.spawn("reconcile", reconcile::run(node.clone(), settings.timing));
     tasks.spawn("tables", reconcile::notify_replicas(node.clone()));

@@ -450,7 +450,10 @@ async fn replay_units(
 ) -> Result<Vec<ConsumedCapacity>, Error> {
     let mut tally = Tally::default();
     for (name, key) in names.iter().zip(keys) {
-        let found = caller.node().get(key, None, true).await?;
+        let found = match caller.node().get(key, None, true).await {
+            Err(error) if error.is_unavailable() => None, // that would say that the transaction has not happened
+            found => found?,
+        };
         let units = read_units(found.map_or(0, |found| found.bytes), true);
         tally.add(name, units + units, BTreeMap::new());
     }

@@ -6,7 +6,10 @@ use std::sync::{
 };
 
 use bytes::Bytes;
-use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::{
+    sync::{Notify, mpsc, oneshot, watch},
+    time::Instant,
+};
 use watertable_core::{
     model::{
         HashRange,
@@ -29,10 +32,10 @@ use crate::node::{
 
 /// A request to a replica's loop.
 pub(crate) enum ReplicaRequest {
-    /// Evaluate a write, and log its change.
-    Write(Box<Write>, WriteReply),
-    /// Execute a step of a transaction.
-    Step(Box<TransactionStep>, StepReply),
+    /// Evaluate a write that arrived at this time, and log its change.
+    Write(Box<Write>, WriteReply, Instant),
+    /// Execute a step of a transaction that arrived at this time.
+    Step(Box<TransactionStep>, StepReply, Instant),
     /// Log a control entry.
     Control(Control, ControlReply),
     /// Log changes of a global index.
@@ -58,16 +61,29 @@ impl ReplicaRequest {
         matches!(self, Self::Write(..) | Self::Step(..))
     }
 
+    /// Whether it adds load, and has arrived by this time. The other steps of transactions lead to the end of locks.
+    pub(crate) fn is_load_since(&self, time: Instant) -> bool {
+        match self {
+            Self::Write(.., arrived) => *arrived <= time,
+            Self::Step(step, _, arrived) if *arrived <= time => match &**step {
+                TransactionStep::Prepare { .. } => true,
+                TransactionStep::Commit { others, .. } => others.is_empty(),
+                _ => false,
+            },
+            _ => false,
+        }
+    }
+
     /// The earliest stamp that the entry of a transaction's step may get.
     pub(crate) fn stamp_ms_min(&self) -> Option<u64> {
-        if let Self::Step(step, _) = self { step.stamp_ms_min() } else { None }
+        if let Self::Step(step, ..) = self { step.stamp_ms_min() } else { None }
     }
 
     /// Responds with an error. The caller may have given up.
     pub(crate) fn refuse(self, error: Error) {
         match self {
-            Self::Write(_, reply) => drop(reply.send(Err(error))),
-            Self::Step(_, reply) => drop(reply.send(Err(error))),
+            Self::Write(_, reply, _) => drop(reply.send(Err(error))),
+            Self::Step(_, reply, _) => drop(reply.send(Err(error))),
             Self::Control(_, reply)
             | Self::Feed(_, reply)
             | Self::Fill(_, reply)
@@ -199,11 +215,15 @@ impl Replica {
 
     /// Queues a write, or refuses it if the queue is full. Dropping the receiver cancels the write, unless it has
     /// already been evaluated.
-    pub(crate) fn write(&self, write: Write) -> Result<oneshot::Receiver<WriteResult>, Error> {
+    pub(crate) fn write(
+        &self,
+        write: Write,
+        arrived: Instant,
+    ) -> Result<oneshot::Receiver<WriteResult>, Error> {
         self.load.record();
         self.load.record_key(&write.key);
         let (reply, response) = oneshot::channel();
-        match self.queue.try_send(ReplicaRequest::Write(Box::new(write), reply)) {
+        match self.queue.try_send(ReplicaRequest::Write(Box::new(write), reply, arrived)) {
             Ok(()) => Ok(response),
             Err(mpsc::error::TrySendError::Full(_)) => Err(Error::Overloaded),
             Err(mpsc::error::TrySendError::Closed(_)) => Err(replica_stopped()),
@@ -215,7 +235,7 @@ impl Replica {
         self.load.record();
         step.keys().into_iter().take(1).for_each(|key| self.load.record_key(key));
         let (reply, response) = oneshot::channel();
-        self.enqueue(ReplicaRequest::Step(Box::new(step), reply)).await?;
+        self.enqueue(ReplicaRequest::Step(Box::new(step), reply, Instant::now())).await?;
         response.await.map_err(|_| Error::Unknown)?
     }
 

@@ -227,7 +227,8 @@ impl<Request> Queue<Request> {
         self.drain(backlog);
     }
 
-    fn drain(&mut self, backlog: &mut VecDeque<Request>) {
+    /// Moves the requests that have arrived to `backlog`, as far as that has room.
+    pub(crate) fn drain(&mut self, backlog: &mut VecDeque<Request>) {
         while has_capacity(backlog)
             && let Ok(request) = self.receiver.try_recv()
         {

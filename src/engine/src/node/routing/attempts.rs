@@ -34,6 +34,11 @@ pub async fn with_caller_timeout<T>(timeout: Duration, request: impl Future<Outp
     CALLER_DEADLINE.scope(Instant::now() + timeout, request).await
 }
 
+/// When the caller of the current request needs its response, if it has said so.
+pub(crate) fn caller_deadline() -> Option<Instant> {
+    CALLER_DEADLINE.try_with(|deadline| *deadline).ok()
+}
+
 /// What an unknown result means for a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
@@ -59,7 +64,7 @@ pub(crate) struct Attempts {
 
 impl Attempts {
     fn new(kind: Kind, started: Instant, deadline: Instant, retry_until: Instant) -> Self {
-        let retry_until = CALLER_DEADLINE.try_with(|caller| retry_until.min(*caller)).unwrap_or(retry_until);
+        let retry_until = caller_deadline().map_or(retry_until, |caller| retry_until.min(caller));
         Self { kind, started, deadline, retry_until, may_have_succeeded: false }
     }
 

@@ -30,7 +30,7 @@ use super::{
     request::{CountItems, GetItems, GetLocalIndexSizes, ItemPageRequest, WriteItems},
     wire::AnyRequest,
 };
-use crate::node::{Error, Node, replica::handle::Replica};
+use crate::node::{Access, Error, Node, replica::handle::Replica};
 
 /// Maximum number of partitions that a scan reads at once, if the previous ones held few items.
 const READS_MAX: usize = 8;
@@ -89,7 +89,7 @@ fn key_of(bound: &Bound<Bytes>) -> &[u8] {
     }
 }
 
-fn parse_key(key: &[u8]) -> Result<(TableId, u64), Error> {
+pub(crate) fn parse_key(key: &[u8]) -> Result<(TableId, u64), Error> {
     table_and_hash(key).ok_or_else(|| Error::internal("could not route a request", &"malformed stored key"))
 }
 
@@ -103,7 +103,8 @@ impl PartitionRequest for WriteItems {
     ) -> Result<Vec<Result<ItemWriteOutput, Error>>, Error> {
         node.ensure_leader(replica)?;
         let Self(writes) = self;
-        let queued: Vec<_> = writes.into_iter().map(|write| replica.write(write)).collect();
+        let arrived = Instant::now();
+        let queued: Vec<_> = writes.into_iter().map(|write| replica.write(write, arrived)).collect();
         let results = queued.into_iter().map(|queued| async { queued?.await.unwrap_or(Err(Error::Unknown)) });
         Ok(join_all(results).await)
     }
@@ -123,6 +124,7 @@ impl PartitionRequest for GetItems {
         self.keys.iter().for_each(|key| replica.load.record_key(key));
         let (store, projection) = (&*node.shared.items, self.projection.as_ref());
         let read = async {
+            let _turn = node.admit_short_read(replica.table).await?;
             let items: Result<_, _> =
                 self.keys.iter().map(|key| partition::find(store, key, projection)).collect();
             items.map_err(Error::unreadable_items)
@@ -171,6 +173,7 @@ impl PartitionRequest for ItemPageRequest {
         };
         let page = async {
             if may_be_short {
+                let _turn = node.admit_short_read(replica.table).await?;
                 let short = read(PageLimits {
                     items_max: limits.items_max.min(SHORT_PAGE.items_max),
                     bytes_max: limits.bytes_max.min(SHORT_PAGE.bytes_max),
@@ -288,13 +291,15 @@ impl Node {
     /// Retries a write that did not happen, and also one that may have happened: the next leader recognises the id of
     /// its call, and does not apply it twice.
     async fn write_with_retries(&self, mut write: Write, started: Instant) -> Result<ItemWriteOutput, Error> {
+        let _permit = self.admit(&write.key, Access::Write).await?;
         self.shared.pulse.steady().await;
         let mut attempts = Attempts::for_write(started);
         let id = write.call.map_or_else(|| CallId(self.random_id()), |call| call.id);
+        let mut arrived = started;
         loop {
             write.call = Some(CallAttempt { id, tried_ms: attempts.tried_ms(Instant::now()) });
             let result = match self.partition_of(&write.key) {
-                Ok(group) => self.write_once(group, write.clone(), attempts.deadline).await,
+                Ok(group) => self.write_once(group, write.clone(), arrived, attempts.deadline).await,
                 Err(_) if attempts.may_have_succeeded() => return Err(Error::Unknown),
                 Err(error) => return Err(error),
             };
@@ -303,6 +308,7 @@ impl Node {
                 Err(error) => attempts.on_failure(error, Instant::now())?,
             }
             tokio::time::sleep(RETRY_DELAY).await;
+            arrived = Instant::now(); // to wait for a leader is no sign of overload
         }
     }
 
@@ -310,6 +316,7 @@ impl Node {
         &self,
         group: GroupId,
         write: Write,
+        arrived: Instant,
         deadline: Instant,
     ) -> Result<ItemWriteOutput, Error> {
         let Some(replica) = self.replica(group).filter(|replica| self.serves_here(replica)) else {
@@ -318,7 +325,7 @@ impl Node {
             return results.pop().unwrap_or(Err(Error::Unknown));
         };
         // Once the write is queued, only its result says whether it happened.
-        let mut queued = replica.write(write)?;
+        let mut queued = replica.write(write, arrived)?;
         loop {
             match timeout_at(deadline.min(Instant::now() + STALL_CHECK_INTERVAL), &mut queued).await {
                 Ok(result) => return result.unwrap_or(Err(Error::Unknown)),
