@@ -1,7 +1,8 @@
 //! Assembles a running node: the node, its feeds and its APIs, on one port. `serve`, `demo` and the simulator all
 //! start it here.
 //!
-//! - Connections and requests are limited in number, size and time (`connections`, `deadline`).
+//! - Connections and requests are limited in number, size and time (`connections`, `deadline`). Other nodes go first
+//!   (`turns`).
 //! - Every request is authenticated before it is routed (`access`). `OPEN` lists what needs no key.
 //! - `/` serves the DynamoDB protocol and the JSON calls (`endpoint`).
 //! - `/ready`, `/health` and `/metrics` (`probes`) and the console are HTTP on that port. gRPC's health service says
@@ -9,12 +10,14 @@
 
 mod access;
 mod catch_up;
+mod cluster_id;
 mod connections;
 mod deadline;
 mod endpoint;
 mod grpc_health;
 mod probes;
 mod services;
+mod turns;
 
 use std::sync::Arc;
 

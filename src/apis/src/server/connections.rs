@@ -54,8 +54,10 @@ use watertable_wire::rpc::{FRAME_BYTES_MAX, Io, Remote};
 
 use super::{
     access::{self, is_grpc, is_of_health},
+    cluster_id::ClusterId,
     deadline,
     endpoint::Endpoint,
+    turns::Turns,
 };
 use crate::grpc::status;
 
@@ -83,6 +85,9 @@ const BUFFER_BYTES_MAX: usize = 64 * 1024;
 const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 32 * 1024 * 1024;
 const STREAMS_MAX: u32 = 65_536;
+/// A connection ends if so many of its requests are given up before they are looked at. Its other requests are then unknown,
+/// so a client that times out under load should not reach that.
+const RESET_STREAMS_MAX: usize = 4096;
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -93,11 +98,14 @@ pub(super) struct Port {
     /// The router has it, too, but its many calls bypass the router.
     endpoint: Endpoint,
     router: Router,
+    cluster: ClusterId,
+    turns: Arc<Turns>,
 }
 
 impl Port {
     pub(crate) fn new(endpoint: Endpoint, router: Router) -> Arc<Self> {
-        Arc::new(Self { endpoint, router: router.with_state(()) }) // once for all requests
+        let cluster = ClusterId::new(endpoint.guard.node().cluster_id());
+        Arc::new(Self { endpoint, cluster, turns: Turns::new(), router: router.with_state(()) }) // once for all requests
     }
 }
 
@@ -105,7 +113,7 @@ impl Port {
 pub(super) async fn run(mut connections: BoxStream<'static, io::Result<Io>>, port: Arc<Port>) {
     let node = port.endpoint.guard.node();
     let max = node.environment().connections_max;
-    let server = server();
+    node.spawn("turns", port.turns.clone().give());
     let guests = Arc::new(Guests { max, open: Mutex::default() });
     let mut is_refused = false;
     // Closing takes a moment, so more than `max` connections may be open meanwhile.
@@ -122,9 +130,11 @@ pub(super) async fn run(mut connections: BoxStream<'static, io::Result<Io>>, por
             Ok(io) => {
                 is_refused = false;
                 let guest = guests.enter(Instant::now());
-                let attended = serve(port.clone(), server.clone(), guests.clone(), guest, io);
+                let executor = Executor { turns: port.turns.clone(), guest: guest.clone() };
+                let attended =
+                    Box::pin(serve(port.clone(), server(executor.clone()), guests.clone(), guest, io));
                 node.spawn("connection", async move {
-                    attended.await;
+                    executor.turns.run(|| executor.guest.is_idle(), attended).await;
                     drop(place);
                 });
             }
@@ -140,8 +150,28 @@ pub(super) async fn run(mut connections: BoxStream<'static, io::Result<Io>>, por
     node.fail("the listening socket closed".to_owned());
 }
 
-fn server() -> auto::Builder<TokioExecutor> {
-    let mut server = auto::Builder::new(TokioExecutor::new());
+/// Starts the requests of an HTTP/2 connection: each with a turn, unless they are another node's.
+#[derive(Clone)]
+struct Executor {
+    turns: Arc<Turns>,
+    guest: Arc<Guest>,
+}
+
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Executor {
+    fn execute(&self, request: F) {
+        let turns = (!self.guest.is_node.load(Ordering::Relaxed)).then(|| self.turns.clone());
+        let request = Box::pin(request); // or the task would have room for it twice
+        TokioExecutor::new().execute(async move {
+            if let Some(turns) = turns {
+                turns.take().await;
+            }
+            request.await;
+        });
+    }
+}
+
+fn server(executor: Executor) -> auto::Builder<Executor> {
+    let mut server = auto::Builder::new(executor);
     server.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_MAX).max_buf_size(BUFFER_BYTES_MAX);
     server
         .http2()
@@ -150,6 +180,7 @@ fn server() -> auto::Builder<TokioExecutor> {
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_frame_size(FRAME_BYTES_MAX)
         .max_concurrent_streams(STREAMS_MAX)
+        .max_pending_accept_reset_streams(RESET_STREAMS_MAX)
         .keep_alive_interval(Duration::from_secs(20));
     server
 }
@@ -157,7 +188,7 @@ fn server() -> auto::Builder<TokioExecutor> {
 /// Serves one connection until either side closes it.
 async fn serve(
     port: Arc<Port>,
-    server: auto::Builder<TokioExecutor>,
+    server: auto::Builder<Executor>,
     guests: Arc<Guests>,
     guest: Arc<Guest>,
     io: Io,
@@ -226,7 +257,10 @@ async fn handle(
     // Probes are answered even when there is no memory for other requests.
     let is_probe = matches!(path, "/ready" | "/health" | "/metrics");
     let bytes = if is_probe { 0 } else { HEAD_BYTES + head.headers.len() * HEADER_BYTES };
-    let response = match (!is_node).then(|| node.reserve_memory(bytes)).transpose() {
+    let is_call = !is_node && is_grpc(path);
+    let names_cluster = is_call || path == "/ready";
+    let mut response = match (!is_node).then(|| node.reserve_memory(bytes)).transpose() {
+        _ if is_call && let Some(refusal) = port.cluster.refusal(&head.headers) => refusal,
         _ if guest.is_surplus && !is_node => {
             guest.leave.notify_one();
             overloaded(path, "this node has too many connections: use another one, or try again")
@@ -253,6 +287,9 @@ async fn handle(
             response
         }
     };
+    if names_cluster {
+        port.cluster.name_in(response.headers_mut());
+    }
     Ok(response.map(|body| ResponseBody { body, _busy: busy }))
 }
 
@@ -322,13 +359,8 @@ impl Guests {
             is_served: AtomicBool::new(false),
             is_multiplexed: AtomicBool::new(false),
             leave: Notify::new(),
-            state: Mutex::new(GuestState {
-                since: now,
-                waiting: 0,
-                arriving: None,
-                has_request: false,
-                is_node: false,
-            }),
+            is_node: AtomicBool::new(false),
+            state: Mutex::new(GuestState { since: now, waiting: 0, arriving: None, has_request: false }),
         });
         open.guests.insert(id, guest.clone());
         guest
@@ -381,6 +413,8 @@ struct Guest {
     is_served: AtomicBool,
     /// Whether it speaks HTTP/2.
     is_multiplexed: AtomicBool,
+    /// Whether it is another node's.
+    is_node: AtomicBool,
     /// Notified when the connection must close.
     leave: Notify,
     state: Mutex<GuestState>,
@@ -394,7 +428,6 @@ struct GuestState {
     /// When the newest request began that has not arrived whole.
     arriving: Option<Instant>,
     has_request: bool,
-    is_node: bool,
 }
 
 /// The order in which connections are closed that wait for no response: the lowest first.
@@ -411,7 +444,7 @@ impl Guest {
         let is_arriving = state.arriving.is_some_and(|begun| now.duration_since(begun) < FRESH);
         let since = state.arriving.unwrap_or(state.since);
         match self.is_served.load(Ordering::Relaxed) {
-            _ if state.is_node || state.waiting > 0 || is_arriving => None,
+            _ if self.is_node.load(Ordering::Relaxed) || state.waiting > 0 || is_arriving => None,
             true => Some(Claim::Idle(since)),
             false => Some(Claim::Silent(since)),
         }
@@ -420,6 +453,11 @@ impl Guest {
     /// Whether it is new, and none of its requests has succeeded yet.
     fn is_fresh(&self, now: Instant) -> bool {
         !self.is_served.load(Ordering::Relaxed) && now.duration_since(self.accepted_at) < FRESH
+    }
+
+    /// Whether it is a client's, and has no request that waits for its response.
+    fn is_idle(&self) -> bool {
+        !self.is_node.load(Ordering::Relaxed) && lock(&self.state).waiting == 0
     }
 
     fn has_request(&self) -> bool {
@@ -439,7 +477,7 @@ impl Guest {
         let mut state = lock(&self.state);
         state.has_request = true;
         state.arriving = Some(Instant::now());
-        state.is_node |= is_node;
+        self.is_node.fetch_or(is_node, Ordering::Relaxed);
         Arc::new(Busy { guest: self.clone(), waits: AtomicBool::new(false) })
     }
 }
