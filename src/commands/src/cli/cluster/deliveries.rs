@@ -3,11 +3,12 @@
 
 use futures::{StreamExt, stream};
 use watertable_client::{Client, Consumer, Error, Trigger};
+use watertable_core::model::TableName;
 use watertable_wire::rpc::wire::v1::{Finding, Severity};
 
 /// How long a trigger's loss of records is mentioned.
 const LOSS_SHOWN_MS: u64 = 24 * 3600 * 1000;
-/// How many triggers are asked for their dead letters at once.
+/// How many triggers are asked for their dead letters, or their tables, at once.
 const AT_ONCE: usize = 16;
 
 /// Blocked triggers, dead letters and consumers at risk, and what could not be checked.
@@ -33,11 +34,38 @@ async fn of_triggers(client: &Client, now_ms: u64) -> Result<Vec<Finding>, Error
     let triggers = client.list_triggers(None).await?;
     let dead_letters = stream::iter(&triggers).map(|trigger| dead_letters(client, trigger)).buffered(AT_ONCE);
     let dead_letters: Vec<_> = dead_letters.collect().await;
-    Ok(triggers
-        .iter()
-        .filter_map(|it| of_trigger(it, now_ms))
-        .chain(dead_letters.into_iter().flatten())
-        .collect())
+    let states = stream::iter(&triggers).map(|trigger| async move {
+        match of_trigger(trigger, now_ms) {
+            None => of_its_stream(client, trigger).await,
+            found => found,
+        }
+    });
+    let states: Vec<_> = states.buffered(AT_ONCE).collect().await;
+    Ok(states.into_iter().chain(dead_letters).flatten().collect())
+}
+
+async fn of_its_stream(client: &Client, trigger: &Trigger) -> Option<Finding> {
+    match client.describe_table(&TableName::parse(&trigger.table_name).ok()?).await {
+        Ok(table) => risk(trigger, table.retention_ms, table.stream.is_some()),
+        Err(error) if error.reason() == "ResourceNotFoundException" => None,
+        Err(error) => Some(unchecked(&format!("The records of trigger {}", name_of(trigger)), &error)),
+    }
+}
+
+/// A trigger that does not fail can still miss changes: if it is paused or slow, or if there is no stream.
+fn risk(trigger: &Trigger, retention_ms: u64, has_stream: bool) -> Option<Finding> {
+    let is_behind = trigger.shards.iter().any(|shard| shard.lag_millis > Some(retention_ms / 2));
+    let (state, advice) = match (is_behind, trigger.enabled && !has_stream) {
+        (true, _) => {
+            ("is at risk: it is behind by more than half the retention", "Resume it, or speed it up.")
+        }
+        (false, true) => ("gets no changes: the stream is off", "Turn the stream on, or delete the trigger."),
+        (false, false) => return None,
+    };
+    Some(warning(
+        format!("Trigger {} of table {} {state}.", name_of(trigger), trigger.table_name),
+        advice.to_owned(),
+    ))
 }
 
 fn of_trigger(trigger: &Trigger, now_ms: u64) -> Option<Finding> {
@@ -130,5 +158,17 @@ mod tests {
         assert_eq!(text(true, "PROBLEM: refused", Some(0)).as_deref(), Some(given_up));
         assert_eq!(text(false, "PROBLEM: refused", Some(900)), None, "it is paused");
         assert_eq!(text(true, "OK", Some(900)), None);
+    }
+
+    #[test]
+    fn a_trigger_is_at_risk_after_half_the_retention_and_useless_without_a_stream() {
+        let says = |enabled, lag_ms, has_stream, words| {
+            let shards = vec![TriggerShard { lag_millis: Some(lag_ms), ..TriggerShard::default() }];
+            risk(&Trigger { enabled, shards, ..Trigger::default() }, 1000, has_stream)
+                .map(|it| it.text.contains(words))
+        };
+        assert_eq!(says(false, 501, true, "is at risk"), Some(true));
+        assert_eq!(says(true, 0, false, "the stream is off"), Some(true));
+        assert_eq!([says(true, 500, true, ""), says(false, 0, false, "")], [None, None]);
     }
 }
