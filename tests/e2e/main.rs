@@ -65,3 +65,4 @@ mod trigger_changes;
 mod trigger_kills;
 mod trigger_targets;
 mod triggers;
+mod two_clusters;

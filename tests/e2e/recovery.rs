@@ -96,6 +96,11 @@ async fn transactions_are_completed_or_listed_with_their_keys() {
     ];
     assert_eq!(listed, expected, "{said}");
     assert_eq!(said["transactions"]["completed"], 1, "{said}");
+    let former = format!("{}.", said["cluster"].as_str().expect("an id"));
+    assert!(
+        said["newCluster"].as_str().expect("an id").starts_with(&former),
+        "clients follow such an id: {said}"
+    );
     assert_eq!(said["transactions"]["unlistedUntilMs"], Value::Null, "{said}");
     for (table, _, has_item) in tables() {
         // Unlike a single read, this does not succeed while the item is locked.

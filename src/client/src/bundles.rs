@@ -7,8 +7,8 @@
 //! A partition that has lost its quorum would hold up the calls of all others in its bundles. So while a node is slow to
 //! answer, each of its partitions has bundles of its own.
 //!
-//! Only first attempts are bundled. If the caller of a write gives up, the whole bundle is cancelled, because that write
-//! must not be done later. Its other calls are then repeated, as after a broken connection.
+//! Only first attempts are bundled, and those of throttled writes. If the caller of a write gives up, the whole bundle
+//! is cancelled, because that write must not be done later. Its other calls are then repeated, as after a broken connection.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -59,7 +59,7 @@ struct Bundles {
 
 type Open = Mutex<Option<mpsc::Sender<Call>>>;
 
-/// The first attempt of a call.
+/// An attempt of a call that has certainly not happened yet.
 struct Call {
     method: Method,
     request: Bytes,

@@ -10,9 +10,11 @@ use tokio_stream::Stream;
 use tonic::client::Grpc;
 use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder, Streaming};
 use tonic::metadata::AsciiMetadataValue;
-use tonic::{Request, Status};
+use tonic::{Request, Response, Status};
 use watertable_core::model::{Item, ItemKey, KeySchema, TableName};
-use watertable_wire::rpc::{connect_error, describe_connect_error, wire::v1};
+use watertable_wire::rpc::{
+    CLUSTER_HEADER, cluster_named_in, connect_error, describe_connect_error, wire::v1,
+};
 
 use super::{
     Client,
@@ -44,6 +46,9 @@ pub(super) enum Target<'a> {
 
 pub(super) type Map = PartitionMap<Arc<Leader>>;
 
+/// What came of a request; `None`: nothing in time.
+pub(super) type Reply<T> = Option<Result<Response<T>, Status>>;
+
 impl Client {
     /// Makes a call; encodes the request and decodes the answer.
     pub(super) async fn call<A: Message + Default>(
@@ -64,11 +69,13 @@ impl Client {
         request: Bytes,
     ) -> Result<Bytes, Error> {
         let deadline = Instant::now() + self.shared.options.deadline;
+        let half = self.shared.options.deadline / 2;
         let mut avoid = None;
         let mut attempt = 0;
         let key = (method.intent == Intent::WriteOnce).then(|| self.shared.keys.next());
         let mut may_have_happened = false;
         let mut reason = None;
+        let mut is_throttled = false;
         let tell = |failure: Failure, may_have_happened| match failure.into_error(method.intent) {
             error if may_have_happened => error.after_unknown(),
             error => error,
@@ -77,8 +84,13 @@ impl Client {
             let leader = self.leader(target);
             let node =
                 leader.as_ref().map_or_else(|| self.shared.pool.any(avoid.as_ref()), |it| it.node.clone());
-            let limit = attempt_limit(method.intent, deadline - Instant::now());
-            let bundles = attempt == 0 && self.shared.options.bundles;
+            let left = deadline - Instant::now();
+            // A busy node is alive, but slow, and a write that it answers too late is unknown.
+            let takes_all = is_throttled && method.intent != Intent::Read;
+            let limit = if takes_all { left } else { attempt_limit(method.intent, left) };
+            // A bundle has the shortest limit of its calls.
+            let is_like_first = attempt == 0 || (takes_all && !may_have_happened && limit >= half);
+            let bundles = is_like_first && self.shared.options.bundles;
             let answered = match leader.filter(|leader| bundles && leader.takes(method, &request)) {
                 Some(leader) => {
                     self.attempt_in_bundle(&leader, method, request.clone(), key.clone(), limit).await
@@ -104,7 +116,9 @@ impl Client {
             let pause = retry::pause(attempt, retry::chance(&self.shared.jitter), failure.after);
             // What has certainly not happened would become unknown if the last attempt got no answer in time.
             let is_certain = method.intent != Intent::Read && !may_have_happened;
-            let needed = if is_certain { pause + ATTEMPT_MIN } else { pause };
+            is_throttled = decision == Decision::Again;
+            let shortest = if is_throttled { half } else { ATTEMPT_MIN };
+            let needed = if is_certain { pause + shortest } else { pause };
             if Instant::now() + needed >= deadline || self.finds_nobody(attempt) {
                 return Err(tell(failure, may_have_happened));
             }
@@ -138,26 +152,14 @@ impl Client {
         key: Option<(&AsciiMetadataValue, u32)>,
         limit: Duration,
     ) -> Result<Bytes, Failure> {
-        let codec = BytesCodec { request_bytes: request.len(), answer_bytes: 512 };
-        let mut request = Request::new(request);
+        let mut request = self.request(request);
         if let Some((key, attempt)) = key {
             request.metadata_mut().insert("idempotency-key", key.clone());
             if attempt > 1 {
                 request.metadata_mut().insert("attempt", AsciiMetadataValue::from(attempt));
             }
         }
-        request.set_timeout(limit);
-        self.sign(&mut request, node, method);
-        let mut grpc = grpc(node.channel());
-        let answer = async {
-            grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
-            grpc.unary(request, method.path(), codec).await
-        };
-        let outcome = match timeout(limit, answer).await {
-            Ok(Ok(answer)) => Ok(answer.into_inner()),
-            Ok(Err(status)) => Err(failure_at(node, status)),
-            Err(_) => Err(Failure::timed_out(limit)),
-        };
+        let outcome = self.accept(node, self.send(node, method, request, limit).await, limit);
         if !matches!(&outcome, Err(failure) if failure.sent == Sent::No) {
             self.shared.has_connected.store(true, Ordering::Relaxed);
         }
@@ -166,6 +168,47 @@ impl Client {
             Ok(_) | Err(_) => self.shared.pool.has_answered(node),
         }
         outcome
+    }
+
+    /// A request that is meant for this client's cluster.
+    fn request<T>(&self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        if let Some(cluster) = self.shared.pool.cluster() {
+            request.metadata_mut().insert(CLUSTER_HEADER, cluster);
+        }
+        request
+    }
+
+    /// Signs a request and sends it.
+    pub(super) async fn send(
+        &self,
+        node: &Node,
+        method: Method,
+        mut request: Request<Bytes>,
+        limit: Duration,
+    ) -> Reply<Bytes> {
+        let codec = BytesCodec { request_bytes: request.get_ref().len(), answer_bytes: 512 };
+        request.set_timeout(limit);
+        self.sign(&mut request, node, method);
+        let mut grpc = grpc(node.channel());
+        let answer = async {
+            grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
+            grpc.unary(request, method.path(), codec).await
+        };
+        timeout(limit, answer).await.ok()
+    }
+
+    /// The result of a reply. A node of another cluster counts as one that does not answer.
+    fn accept<T>(&self, node: &Node, reply: Reply<T>, limit: Duration) -> Result<T, Failure> {
+        let named = cluster_of(&reply).map(str::to_owned);
+        let result = result_of(node, reply, limit);
+        if result.as_ref().is_err_and(Failure::is_silence) {
+            return result;
+        }
+        match self.shared.pool.admit(node, named.as_deref()) {
+            Ok(()) => result,
+            Err(why) => Err(Failure::of_other_cluster(why, result.err())),
+        }
     }
 
     /// Opens a stream of answers to a stream of requests, on its own connection.
@@ -177,18 +220,14 @@ impl Client {
     ) -> Result<Streaming<Bytes>, Failure> {
         let limit = self.shared.options.deadline;
         let codec = BytesCodec { request_bytes: 512, answer_bytes: 64 << 10 };
-        let mut request = Request::new(requests);
+        let mut request = self.request(requests);
         self.sign(&mut request, node, method);
         let mut grpc = grpc(node.own_channel());
         let answer = async {
             grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
             grpc.streaming(request, method.path(), codec).await
         };
-        match timeout(limit, answer).await {
-            Ok(Ok(answer)) => Ok(answer.into_inner()),
-            Ok(Err(status)) => Err(failure_at(node, status)),
-            Err(_) => Err(Failure::timed_out(limit)),
-        }
+        self.accept(node, timeout(limit, answer).await.ok(), limit)
     }
 
     /// Signs a call, if the client has an access key.
@@ -317,6 +356,20 @@ impl Client {
             .map(|each| (each.range.first, each.leader_address.as_ref().and_then(&mut leader)))
             .collect();
         Some(PartitionMap::new(table.key, ranges, asked))
+    }
+}
+
+/// The cluster that a reply names.
+pub(super) fn cluster_of<T>(reply: &Reply<T>) -> Option<&str> {
+    cluster_named_in(reply.as_ref()?.as_ref().map_or_else(Status::metadata, Response::metadata))
+}
+
+/// The result of a reply, whatever its cluster.
+pub(super) fn result_of<T>(node: &Node, reply: Reply<T>, limit: Duration) -> Result<T, Failure> {
+    match reply {
+        Some(Ok(answer)) => Ok(answer.into_inner()),
+        Some(Err(status)) => Err(failure_at(node, status)),
+        None => Err(Failure::timed_out(limit)),
     }
 }
 

@@ -20,6 +20,7 @@
 //!   calls. If a key cannot be computed here, the call goes to any node, and the cluster decides whether it is valid.
 //! - **Only the cluster parses expressions** (`expression`). The client sends text and placeholders. A query whose
 //!   partition key cannot be found in the text goes to any node.
+//! - **Two clusters are never taken for one** (`binding`). Endpoints of another cluster are skipped like dead ones.
 //! - **Every call ends.** One deadline covers all attempts of a call, and is sent to the node. Waiting for a table ends
 //!   after the time the caller gives. Only a subscription has no deadline; keep-alive detects that its node is gone.
 //! - **No record is missed.** Reading resumes after the last record handed out, or acknowledged in case of a consumer.
@@ -39,6 +40,7 @@
 
 mod access;
 mod backups;
+mod binding;
 mod bundles;
 mod call;
 mod consumers;

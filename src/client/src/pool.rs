@@ -5,16 +5,18 @@
 
 use std::io;
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
 use tokio::time::Instant;
+use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tower::service_fn;
 use watertable_wire::rpc::{Authorities, Connector, FRAME_BYTES_MAX, SecureConnector};
 
 use super::Options;
+use super::binding::Binding;
 use super::error::{Error, Kind};
 
 const DOWN_MIN: Duration = Duration::from_millis(500);
@@ -108,6 +110,10 @@ impl Dialer {
 pub(super) struct Pool {
     /// First the nodes the client was given, in that order, then those it has learned of.
     nodes: Mutex<Vec<Arc<Node>>>,
+    /// How many it was given.
+    given: usize,
+    /// Locked alone, or after `nodes`.
+    binding: Mutex<Binding>,
     turn: AtomicUsize,
     born: Instant,
     options: Options,
@@ -127,8 +133,10 @@ impl Pool {
             Some(authorities) => Arc::new(SecureConnector::new(connector, authorities, "h2")),
             None => connector,
         };
-        let pool = Self {
+        let mut pool = Self {
             nodes: Mutex::default(),
+            given: 0,
+            binding: Mutex::default(),
             turn: AtomicUsize::new(0),
             born: Instant::now(),
             options: options.clone(),
@@ -137,7 +145,8 @@ impl Pool {
         for endpoint in endpoints {
             pool.node(parse(endpoint)?)?;
         }
-        if pool.addresses().is_empty() {
+        pool.given = pool.addresses().len();
+        if pool.given == 0 {
             return Err(Error::local(Kind::Invalid, "no endpoint was given"));
         }
         Ok(pool)
@@ -165,10 +174,11 @@ impl Pool {
         Ok(node)
     }
 
-    /// The next node, round robin, that is neither skipped nor `avoid`. If there is none, any node.
+    /// The next node, round robin, that is neither skipped nor `avoid`. If there is none, any node. Until one has
+    /// answered, it is the first such node.
     pub(super) fn any(&self, avoid: Option<&Arc<Node>>) -> Arc<Node> {
         let nodes = self.nodes.lock().expect("nothing panics while holding it");
-        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
+        let turn = if self.binding().is_settled() { self.turn.fetch_add(1, Ordering::Relaxed) } else { 0 };
         let in_turn = || (0..nodes.len()).map(|step| &nodes[(turn + step) % nodes.len()]);
         let other = |node: &&Arc<Node>| avoid.is_none_or(|avoid| !Arc::ptr_eq(node, avoid));
         let chosen = in_turn().find(|node| other(node) && !self.is_down(node));
@@ -198,6 +208,26 @@ impl Pool {
             node.silences.store(0, Ordering::Relaxed);
             node.down_until_ms.store(0, Ordering::Relaxed);
         }
+    }
+
+    fn binding(&self) -> MutexGuard<'_, Binding> {
+        self.binding.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The cluster that calls are meant for, once it is known.
+    pub(super) fn cluster(&self) -> Option<AsciiMetadataValue> {
+        self.binding().cluster().cloned()
+    }
+
+    /// Notes the cluster that a node's answer names. Errors: it is another one; says so to people.
+    pub(super) fn admit(&self, node: &Node, named: Option<&str>) -> Result<(), String> {
+        let admitted = self.binding().admit(&node.address, named);
+        admitted.inspect_err(|_| {
+            let nodes = self.nodes.lock().expect("nothing panics while holding it");
+            let (given, learned) = nodes.split_at(self.given);
+            let learned = learned.iter().filter(|node| node.silences.load(Ordering::Relaxed) == 0);
+            self.binding().leave_if_gone(given.iter().chain(learned).map(|node| node.address.as_str()));
+        })
     }
 
     /// The addresses of all known nodes.
@@ -263,6 +293,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn silent_nodes_are_left_out_while_there_are_others() {
         let pool = pool(&["a:1", "b:2"]).expect("good endpoints");
+        assert!((0..10).all(|_| pool.any(None).address == "a:1"), "b might be of another cluster");
         let (a, b) = (pool.node("a:1").expect("known"), pool.node("b:2").expect("known"));
         pool.was_silent(&a);
         assert!((0..10).all(|_| pool.any(None).address == "b:2"));

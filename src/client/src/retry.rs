@@ -71,6 +71,16 @@ impl Failure {
         Self::unanswered(Code::Cancelled, "the call was interrupted".to_owned())
     }
 
+    /// The failure of a call that a node of another cluster has answered. That has refused it, unless the call was sent
+    /// before the client knew its cluster.
+    pub(super) fn of_other_cluster(message: String, answered: Option<Self>) -> Self {
+        let is_refused = answered.is_some_and(|failure| failure.answer.code == Code::Unavailable);
+        let sent = if is_refused { Sent::No } else { Sent::Maybe };
+        let mut failure = Self { sent, ..Self::unanswered(Code::Unavailable, message) };
+        failure.answer.reason = "OtherCluster".to_owned();
+        failure
+    }
+
     fn unanswered(code: Code, message: String) -> Self {
         Self {
             sent: Sent::Maybe,

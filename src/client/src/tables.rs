@@ -2,15 +2,18 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::time::Instant;
+use tonic::{Request, metadata::AsciiMetadataValue};
 use watertable_core::model::{AttributeName, TableName};
-use watertable_wire::rpc::wire::v1;
+use watertable_wire::rpc::{CLUSTER_HEADER, NO_CLUSTER, is_of_tls, wire::v1};
 
 use super::{
     Client, ClusterPlan, ClusterStatus, Index, NewTable, StreamViewType, Table, TableStatus,
-    call::Target,
+    call::{Reply, Target, cluster_of, result_of},
     error::{Error, Kind},
     method::Method,
+    pool::Node,
     table::key_to_wire,
 };
 
@@ -202,10 +205,35 @@ impl Client {
     /// The status of the cluster as the node at "host:port" knows it. Makes only one attempt.
     pub async fn cluster_status_of(&self, address: &str) -> Result<ClusterStatus, Error> {
         let node = self.shared.pool.node(address)?;
-        let method = Method::GET_CLUSTER_STATUS;
-        let limit = self.shared.options.deadline;
-        let answer = self.attempt(&node, method, Default::default(), None, limit).await;
-        let answer = answer.map_err(|failure| failure.into_error(method.intent))?;
+        self.status_in(&node, self.ask_status(&node, Request::new(Bytes::new())).await)
+    }
+
+    /// The id of the cluster that the node at "host:port" belongs to. Makes only one attempt. Errors: `Rejected` if
+    /// its certificate is not trusted.
+    pub async fn cluster_id_of(&self, address: &str) -> Result<String, Error> {
+        let mut request = Request::new(Bytes::new());
+        request.metadata_mut().insert(CLUSTER_HEADER, AsciiMetadataValue::from_static(NO_CLUSTER));
+        let node = self.shared.pool.node(address)?;
+        let reply = self.ask_status(&node, request).await;
+        if let Some(named) = cluster_of(&reply) {
+            return Ok(named.to_owned());
+        }
+        let is_untrusted = matches!(&reply, Some(Err(status)) if is_of_tls(status));
+        match self.status_in(&node, reply) {
+            Ok(status) => Ok(status.cluster_id), // of a node before version 0.4
+            Err(error) if is_untrusted => Err(Error::local(Kind::Rejected, error.to_string())),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Asks one node, whatever its cluster.
+    async fn ask_status(&self, node: &Node, request: Request<Bytes>) -> Reply<Bytes> {
+        self.send(node, Method::GET_CLUSTER_STATUS, request, self.shared.options.deadline).await
+    }
+
+    fn status_in(&self, node: &Node, reply: Reply<Bytes>) -> Result<ClusterStatus, Error> {
+        let answer = result_of(node, reply, self.shared.options.deadline);
+        let answer = answer.map_err(|failure| failure.into_error(Method::GET_CLUSTER_STATUS.intent))?;
         prost::Message::decode(answer).map_err(Error::malformed)
     }
 

@@ -1,6 +1,7 @@
 //! `cluster`: nodes and their replicas.
 
 mod deliveries;
+mod endpoints;
 mod plan;
 mod status;
 

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use watertable_client::{Client, ClusterStatus};
 use watertable_wire::rpc::wire::v1::{Finding, Health, Inventory, ReplicaStatus, Severity};
 
-use super::{POLL_INTERVAL, deliveries};
+use super::{POLL_INTERVAL, deliveries, endpoints::Endpoints};
 use crate::cli::{
     Error,
     output::{Output, print_json, print_line, print_pairs, print_table},
@@ -33,26 +33,49 @@ pub(in crate::cli) struct Arguments {
 }
 
 pub(super) async fn run(client: &Client, output: Output, arguments: Arguments) -> Result<(), Error> {
+    let addresses = client.addresses();
     // What is shown is what ended the wait: a moment later, a leadership may be changing hands.
-    let (mut cluster, waited) = match arguments.wait {
-        Some(timeout) => wait_until_level(client, arguments.nodes.unwrap_or(0), timeout).await?,
-        None => (client.cluster_status().await?, Ok(())),
+    let (asked, endpoints) = match arguments.wait {
+        Some(timeout) => tokio::select! {
+            waited = wait_until_level(client, arguments.nodes.unwrap_or(0), timeout) => {
+                (waited, Endpoints::ask(client, &addresses).await)
+            }
+            endpoints = Endpoints::wait_for_mismatch(client, &addresses) => (ask_once(client).await, endpoints),
+        },
+        None => tokio::join!(ask_once(client), Endpoints::ask(client, &addresses)),
     };
+    let mismatch = endpoints.mismatch();
+    let mismatch_error = || mismatch.as_ref().map(|found| Error::Negative(found.text.clone()));
+    let (mut cluster, waited) = asked.map_err(|error| mismatch_error().unwrap_or(error))?;
+    let result = mismatch_error().map_or(waited, Err);
+    let unchecked = endpoints.unchecked(|address| cluster.nodes.iter().any(|node| node.address == address));
+    if let Some(found) = mismatch {
+        let health = cluster.health.get_or_insert_default();
+        health.state = "critical".to_owned();
+        health.findings.insert(0, found);
+    }
     // Where readers are is not known while partitions have no majority.
     let is_critical = cluster.health.as_ref().is_some_and(|health| health.state == "critical");
     let deliveries =
         if is_critical { Vec::new() } else { deliveries::findings(client, cluster.now_ms).await };
     let said = take_inventories(&mut cluster);
     match output {
-        Output::Json => print_json(&to_json(&cluster, &said, &deliveries))?,
+        Output::Json => print_json(&to_json(&cluster, &said, &deliveries, &unchecked))?,
         Output::Table => {
             let health = cluster.health.take().unwrap_or_default();
             show_nodes(&cluster, &said)?;
             show_replicas(&said, &health, arguments.replicas)?;
-            show_findings([health.findings, deliveries].concat())?;
+            let is_complete =
+                unchecked.is_empty() && deliveries.iter().all(|finding| finding.severity() != Severity::Note);
+            show_findings([health.findings, deliveries, unchecked].concat(), is_complete)?;
         }
     }
-    waited
+    result
+}
+
+/// The status, in the form of [`wait_until_level`].
+async fn ask_once(client: &Client) -> Result<(ClusterStatus, Result<(), Error>), Error> {
+    Ok((client.cluster_status().await?, Ok(())))
 }
 
 /// Waits until all nodes are alive, every partition has a leader and all replicas have caught up. Prints what is still
@@ -90,8 +113,8 @@ async fn wait_until_level(
     }
 }
 
-/// Prints the findings, the worst first and each with its advice, and then the verdict.
-fn show_findings(mut findings: Vec<Finding>) -> Result<(), Error> {
+/// Prints the findings, the worst first and each with its advice, and then the verdict. `is_complete`: all was checked.
+fn show_findings(mut findings: Vec<Finding>, is_complete: bool) -> Result<(), Error> {
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity()));
     let mut advice = "";
     for finding in &findings {
@@ -110,7 +133,8 @@ fn show_findings(mut findings: Vec<Finding>) -> Result<(), Error> {
     Ok(print_line(match findings.first().map(Finding::severity) {
         Some(Severity::Critical) => "The cluster has a problem.",
         Some(Severity::Warning) => "The cluster needs attention.",
-        Some(Severity::Note | Severity::Unspecified) | None => "All is well.",
+        _ if is_complete => "All is well.",
+        _ => "All is well, as far as it was checked.",
     })?)
 }
 
@@ -197,7 +221,12 @@ fn show_replicas(said: &Inventories, health: &Health, shows_all: bool) -> Result
     Ok(print_line("")?)
 }
 
-fn to_json(cluster: &ClusterStatus, said: &Inventories, deliveries: &[Finding]) -> Value {
+fn to_json(
+    cluster: &ClusterStatus,
+    said: &Inventories,
+    deliveries: &[Finding],
+    endpoints: &[Finding],
+) -> Value {
     let nodes = cluster.nodes.iter().map(|node| {
         json!({
             "node": node.node_id, "address": node.address, "zone": node.zone, "alive": node.alive,
@@ -216,6 +245,7 @@ fn to_json(cluster: &ClusterStatus, said: &Inventories, deliveries: &[Finding]) 
         "catalogLeader": cluster.catalog_leader,
         "health": cluster.health.as_ref().map(health_json),
         "deliveries": deliveries.iter().map(finding_json).collect::<Vec<_>>(),
+        "endpoints": endpoints.iter().map(finding_json).collect::<Vec<_>>(),
         "nodes": nodes.collect::<Vec<_>>(),
         "answers": answers.collect::<Vec<_>>(),
     })

@@ -1,12 +1,13 @@
 //! `proxy`: one address for a whole cluster, for clients that know only one, as AWS's SDKs do.
 //!
 //! Each request goes to a node that says it is `/ready`, or waits for one. A client stays with one node for as long as
-//! that is ready (`affinity`).
+//! that is ready (`affinity`). Nodes of another cluster get no requests (`choice`).
 //!
 //! Requests pass unchanged, so signatures stay valid and the proxy needs no key. It never sends a request twice: if a
 //! node is lost during one, the answer is *unknown*, and the client's own retry goes to another node and counts once.
 
 mod affinity;
+mod choice;
 
 use std::{
     convert::Infallible,
@@ -40,8 +41,13 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use self::affinity::Affinity;
-use watertable_wire::rpc::{Connector, Remote, SecureConnector, TcpConnector, describe_connect_error};
+use self::{
+    affinity::Affinity,
+    choice::{Answer, Choice},
+};
+use watertable_wire::rpc::{
+    CLUSTER_HEADER, Connector, Remote, SecureConnector, TcpConnector, describe_connect_error,
+};
 
 use super::{logging, serve, signals::signalled};
 use crate::cli::{Error, Global};
@@ -71,9 +77,15 @@ pub(crate) struct Arguments {
     listen: String,
 }
 
+/// What is known of the endpoints, in their order.
+struct Nodes {
+    /// The connection to each, while that is ready.
+    ready: Vec<Option<SendRequest<Body>>>,
+    choice: Choice,
+}
+
 struct Proxy {
-    /// The connection to each node, while that is ready.
-    nodes: watch::Sender<Vec<Option<SendRequest<Body>>>>,
+    nodes: watch::Sender<Nodes>,
     affinity: Mutex<Affinity>,
     connector: Arc<dyn Connector>,
     /// How long a request waits for a node.
@@ -104,7 +116,10 @@ pub(crate) async fn run(global: &Global, Arguments { listen }: Arguments) -> Res
     };
     logging::log_to_stderr("info", "text")?;
     tracing::info!(%address, "listening");
-    let nodes = watch::Sender::new(vec![None; addresses.len()]);
+    let nodes = watch::Sender::new(Nodes {
+        ready: vec![None; addresses.len()],
+        choice: Choice::new(addresses.len()),
+    });
     let affinity = Mutex::new(Affinity::new());
     let proxy = Arc::new(Proxy { nodes, affinity, connector, node_timeout: global.timeout });
     let watched = addresses.iter().enumerate().map(|(at, address)| proxy.watch(at, address));
@@ -123,7 +138,7 @@ impl Proxy {
         loop {
             let Err(error) = self.probe(at, address).await;
             let why = describe_connect_error(address, &*error);
-            if self.offer(at, None) || why != told {
+            if self.offer(at, Answer::Silent, None) || why != told {
                 tracing::warn!("{why}");
             }
             told = why;
@@ -143,17 +158,22 @@ impl Proxy {
             .handshake(TokioIo::new(io))
             .await?;
         let probing = async {
+            let mut reported = None;
             loop {
                 let request = Request::get(format!("http://{address}/ready")).body(Body::empty())?;
                 let mut is_ready = false;
+                let mut named = Answer::Silent;
                 if let Ok(answer) = timeout(SILENCE, node.send_request(request)).await {
                     let answer = answer?;
                     is_ready = answer.status().is_success();
+                    let cluster = answer.headers().get(CLUSTER_HEADER).and_then(|id| id.to_str().ok());
+                    named = cluster.map_or(Answer::Unnamed, |id| Answer::Of(id.to_owned()));
                     answer.collect().await?; // an answer that is dropped counts as an abuse of the connection
                 }
-                if self.offer(at, is_ready.then(|| node.clone())) {
+                if self.offer(at, named, is_ready.then(|| node.clone())) {
                     tracing::info!(node = address, "{}", if is_ready { "ready" } else { "not ready" });
                 }
+                self.report_other_cluster(at, address, &mut reported);
                 sleep(PROBE).await;
             }
         };
@@ -163,10 +183,39 @@ impl Proxy {
         }
     }
 
-    /// Returns whether that is news.
-    fn offer(&self, at: usize, node: Option<SendRequest<Body>>) -> bool {
-        self.nodes
-            .send_if_modified(|nodes| node.is_some() != std::mem::replace(&mut nodes[at], node).is_some())
+    /// Records what a node has answered. Returns whether its readiness has changed.
+    fn offer(&self, at: usize, answer: Answer, node: Option<SendRequest<Body>>) -> bool {
+        let has_changed = node.is_some() != self.nodes.borrow().ready[at].is_some();
+        self.nodes.send_if_modified(|nodes| {
+            nodes.ready[at] = node;
+            let before = nodes.choice.cluster().map(str::to_owned);
+            let is_news = nodes.choice.record(at, answer);
+            if before.is_some() && before.as_deref() != nodes.choice.cluster() {
+                tracing::warn!(
+                    before,
+                    now = nodes.choice.cluster(),
+                    "requests go to a different cluster from now on"
+                );
+            }
+            is_news || has_changed
+        });
+        has_changed
+    }
+
+    /// Logs that a node belongs to another cluster, unless that is the one `reported` before.
+    fn report_other_cluster(&self, at: usize, address: &str, reported: &mut Option<String>) {
+        let choice = &self.nodes.borrow().choice;
+        let other = choice.other_cluster_at(at);
+        if other.is_some() && other != reported.as_deref() {
+            let served = choice.cluster();
+            tracing::error!(
+                node = address,
+                other,
+                served,
+                "this node is of ANOTHER CLUSTER, and gets no requests"
+            );
+        }
+        *reported = other.map(str::to_owned);
     }
 
     /// The node of a client. Waits until one is ready.
@@ -183,11 +232,12 @@ impl Proxy {
         timeout(self.node_timeout, chosen).await.ok()?
     }
 
-    fn choose(&self, client: IpAddr, nodes: &[Option<SendRequest<Body>>]) -> Option<SendRequest<Body>> {
-        let is_open = |at: &usize| nodes[*at].as_ref().is_some_and(|node| !node.is_closed());
-        let ready: Vec<usize> = (0..nodes.len()).filter(is_open).collect();
+    fn choose(&self, client: IpAddr, nodes: &Nodes) -> Option<SendRequest<Body>> {
+        let is_open = |at: &usize| nodes.ready[*at].as_ref().is_some_and(|node| !node.is_closed());
+        let ready: Vec<usize> =
+            (0..nodes.ready.len()).filter(is_open).filter(|at| nodes.choice.allows(*at)).collect();
         let mut affinity = self.affinity.lock().unwrap_or_else(PoisonError::into_inner);
-        nodes[affinity.node_for(client, &ready)?].clone()
+        nodes.ready[affinity.node_for(client, &ready)?].clone()
     }
 
     async fn accept(self: &Arc<Self>, listener: TcpListener) {
@@ -278,7 +328,7 @@ const UNAVAILABLE: Refusal = Refusal {
     status: StatusCode::SERVICE_UNAVAILABLE,
     exception: "ServiceUnavailable",
     grpc_status: "14",
-    message: "no node is ready: nothing happened",
+    message: "no node of the cluster is ready: nothing happened",
 };
 
 impl Refusal {

@@ -1,0 +1,83 @@
+//! Finds out whether the endpoints of a command belong to one cluster.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::{sleep, timeout};
+use watertable_client::{Client, Kind};
+use watertable_wire::rpc::wire::v1::{Finding, Severity};
+
+/// How long an endpoint may take to name its cluster, and the pause before it is asked again.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// What the endpoints have said of their clusters.
+#[derive(Default)]
+pub(super) struct Endpoints {
+    /// Addresses, and their clusters.
+    named: Vec<(String, String)>,
+    /// The other addresses, and why they have named none.
+    unchecked: Vec<(String, Finding)>,
+}
+
+impl Endpoints {
+    pub(super) async fn ask(client: &Client, addresses: &[String]) -> Self {
+        let mut endpoints = Self::default();
+        if addresses.len() < 2 {
+            return endpoints;
+        }
+        let answers =
+            join_all(addresses.iter().map(|address| timeout(PATIENCE, client.cluster_id_of(address))));
+        for (address, answer) in addresses.iter().cloned().zip(answers.await) {
+            let (severity, why) = match answer {
+                Ok(Ok(cluster)) => {
+                    endpoints.named.push((address, cluster));
+                    continue;
+                }
+                Ok(Err(error)) if error.kind() == Kind::Unavailable => (Severity::Note, error.to_string()),
+                Ok(Err(error)) => (Severity::Warning, error.to_string()),
+                Err(_) => (Severity::Note, "it does not answer".to_owned()),
+            };
+            let text = format!("The endpoint {address} may belong to another cluster: {why}");
+            endpoints
+                .unchecked
+                .push((address, Finding { severity: severity.into(), text, advice: String::new() }));
+        }
+        endpoints
+    }
+
+    /// Asks again and again, until there is a [`mismatch`](Self::mismatch).
+    pub(super) async fn wait_for_mismatch(client: &Client, addresses: &[String]) -> Self {
+        loop {
+            let endpoints = Self::ask(client, addresses).await;
+            if endpoints.mismatch().is_some() {
+                return endpoints;
+            }
+            sleep(PATIENCE).await;
+        }
+    }
+
+    /// A problem, if those that have answered belong to several clusters.
+    pub(super) fn mismatch(&self) -> Option<Finding> {
+        let (_, first) = self.named.first()?;
+        if self.named.iter().all(|(_, cluster)| cluster == first) {
+            return None;
+        }
+        let each: Vec<String> =
+            self.named.iter().map(|(address, cluster)| format!("{address} to {cluster}")).collect();
+        Some(Finding {
+            severity: Severity::Critical.into(),
+            text: format!("The endpoints belong to different clusters: {}.", each.join(", ")),
+            advice: "Name the nodes of one cluster. A node joins another cluster only with an empty data directory."
+                .to_owned(),
+        })
+    }
+
+    /// Those that have not named their cluster, except for the addresses of nodes: the health tells of these.
+    pub(super) fn unchecked(self, is_of_node: impl Fn(&str) -> bool) -> Vec<Finding> {
+        self.unchecked
+            .into_iter()
+            .filter(|(address, _)| !is_of_node(address))
+            .map(|(_, finding)| finding)
+            .collect()
+    }
+}
