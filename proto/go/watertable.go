@@ -96,6 +96,7 @@ func Connect(options Options, addresses ...string) (*Cluster, error) {
 	if options.TLS != nil {
 		transport = grpc.WithTransportCredentials(credentials.NewTLS(options.TLS))
 	}
+	bound := newBinding(addresses)
 	for _, address := range addresses {
 		how := []grpc.DialOption{
 			transport, grpc.WithBackoffMaxDelay(time.Second), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(32 << 20)),
@@ -104,7 +105,7 @@ func Connect(options Options, addresses ...string) (*Cluster, error) {
 		if id, secret, _ := strings.Cut(options.AccessKey, ":"); id != "" {
 			how = append(how, grpc.WithPerRPCCredentials(signer{address, id, secret}))
 		}
-		node, err := grpc.Dial(address, how...)
+		node, err := grpc.Dial(address, append(how, bound.options(address)...)...)
 		if err != nil {
 			cluster.Close()
 			return nil, err

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 
 import grpc
 
+from ._binding import Binder, Binding
 from .v1 import consumers_pb2 as consumers, items_pb2 as items, streams_pb2 as streams, tables_pb2 as tables
 from .v1.consumers_pb2_grpc import ConsumersStub
 from .v1.items_pb2_grpc import ItemsStub
@@ -56,14 +57,21 @@ class Cluster:
     """The nodes at these addresses, "host:port". `access_key` is "ID:SECRET". With `ca`, in PEM, it uses TLS."""
 
     def __init__(self, *addresses: str, access_key: str | None = None, ca: bytes | None = None):
+        addresses = addresses or ("127.0.0.1:8000",)
+        binding = Binding(set(addresses))
+        self._binders = {}
+
         def connect(address):
             if ca:
                 channel = grpc.secure_channel(address, grpc.ssl_channel_credentials(ca), _OPTIONS)
             else:
                 channel = grpc.insecure_channel(address, _OPTIONS)
-            return grpc.intercept_channel(channel, _Signer(address, access_key)) if access_key else channel
+            binder = Binder(address, binding)
+            channel = grpc.intercept_channel(channel, binder, *([_Signer(address, access_key)] if access_key else []))
+            self._binders[channel] = binder
+            return channel
 
-        self._channels, self._turn = [connect(address) for address in addresses or ["127.0.0.1:8000"]], 0
+        self._channels, self._turn = [connect(address) for address in addresses], 0
 
     @property
     def channel(self) -> grpc.Channel:
@@ -130,10 +138,11 @@ class Table:
         seen = {}
 
         def subscribe(channel):
+            binder = self._cluster._binders[channel]
             call = StreamsStub(channel).Subscribe(streams.SubscribeRequest(
-                stream_arn=table.latest_stream_arn, start=start, timestamp_ms=since_ms, resume=seen.values()))
+                stream_arn=table.latest_stream_arn, start=start, timestamp_ms=since_ms, resume=seen.values()), metadata=binder.metadata())
             try:
-                yield from call
+                yield from binder.answers(call)
             finally:
                 call.cancel()
 
@@ -151,9 +160,10 @@ class Table:
         def take_part(channel):
             requests = queue.SimpleQueue()
             requests.put(consumers.ConsumeRequest(open=consumers.OpenConsumer(table_name=self.name, name=name, credit=_CREDIT)))
-            call = ConsumersStub(channel).Consume(iter(requests.get, None))
+            binder = self._cluster._binders[channel]
+            call = ConsumersStub(channel).Consume(iter(requests.get, None), metadata=binder.metadata())
             try:
-                for batch in (answer.batch for answer in call):
+                for batch in (answer.batch for answer in binder.answers(call)):
                     if batch.copied:
                         raise ValueError(f"consumer {name} is copying the table: read it with ConsumersStub")
                     if batch.gap and not skip_gaps:

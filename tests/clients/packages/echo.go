@@ -1,7 +1,8 @@
-// See story.py.
+// See story.py and two_clusters.py.
 package main
 
 import (
+	"bufio"
 	"context"
 	"crypto/tls"
 	"fmt"
@@ -22,9 +23,19 @@ func must(err error) {
 func main() {
 	ctx, name := context.Background(), "go-"+os.Args[1]
 	must(os.Setenv("SSL_CERT_FILE", os.Args[3]))
-	cluster, err := watertable.Connect(watertable.Options{AccessKey: os.Args[2], TLS: &tls.Config{}}, os.Args[4:]...)
+	options := watertable.Options{AccessKey: os.Args[2]}
+	if os.Args[3] != "" {
+		options.TLS = &tls.Config{}
+	}
+	cluster, err := watertable.Connect(options, os.Args[4:]...)
 	must(err)
 	source, echoes := cluster.Table("source"), cluster.Table("echoes")
+	if os.Args[1] == "put" {
+		for lines := bufio.NewScanner(os.Stdin); lines.Scan(); fmt.Println(lines.Text()) {
+			must(echoes.Put(ctx, watertable.Item{"id": watertable.S(lines.Text())}))
+		}
+		return
+	}
 	loops := map[string]watertable.Changes{"changes": source.Changes(ctx, time.Time{}), "consume": source.Consume(ctx, name)}
 	loops[os.Args[1]](func(change *v1.Record, err error) bool {
 		must(err)

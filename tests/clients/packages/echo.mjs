@@ -1,12 +1,20 @@
-// See story.py.
+// See story.py and two_clusters.py.
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
+import { createInterface } from "node:readline";
 import { Cluster } from "watertable";
 
 const [mode, accessKey, ca, ...addresses] = process.argv.slice(2);
-const cluster = new Cluster(addresses, { accessKey, ca: readFileSync(ca) });
+const cluster = new Cluster(addresses, { accessKey, ca: ca ? readFileSync(ca) : undefined });
 const [source, echoes, id] = [cluster.table("source"), cluster.table("echoes"), { s: `typescript-${mode}` }];
+if (mode === "put") {
+  for await (const line of createInterface({ input: process.stdin })) {
+    await echoes.put({ id: { s: line } });
+    console.log(line);
+  }
+  process.exit();
+}
 assert.equal(await echoes.get({ id }), undefined);
 for await (const change of mode === "changes" ? source.changes() : source.consume(id.s)) {
   const { n } = change.newImage.attributes;

@@ -1,0 +1,61 @@
+// Keeps a client with one cluster: the first that answers it.
+
+import * as grpc from "nice-grpc";
+
+const HEADER = "watertable-cluster";
+
+/** A client's cluster. It follows a recovery, and is left only when all addresses have answered for other clusters. */
+export class Binding {
+    #cluster: string | undefined;
+    readonly #addresses: number;
+    readonly #strangers = new Set<string>();
+
+    constructor(addresses: string[]) {
+        this.#addresses = new Set(addresses).size;
+    }
+
+    /** Takes note of an answer. Returns whether it is of this cluster. */
+    #admits(address: string, named: string): boolean {
+        if (this.#cluster === undefined || `${named}.`.startsWith(`${this.#cluster}.`)) {
+            this.#cluster = named;
+            this.#strangers.clear();
+            return true;
+        }
+        if (this.#strangers.add(address).size === this.#addresses) this.#cluster = undefined;
+        return false;
+    }
+
+    /** Names the cluster in the calls to one address, and reads it from their answers. */
+    middleware(address: string): grpc.ClientMiddleware {
+        const known = (): string | undefined => this.#cluster;
+        const admits = (metadata: grpc.Metadata): boolean => {
+            const named = metadata.get(HEADER);
+            return named === undefined || this.#admits(address, named);
+        };
+        return async function* (call, options) {
+            const metadata = grpc.Metadata(options.metadata);
+            const cluster = known();
+            if (cluster !== undefined) metadata.set(HEADER, cluster);
+            let isOwn = true;
+            const onHeader = (header: grpc.Metadata): void => {
+                isOwn = admits(header);
+                options.onHeader?.(header);
+            };
+            const onTrailer = (trailer: grpc.Metadata): void => {
+                admits(trailer); // a refusal has only trailers
+                options.onTrailer?.(trailer);
+            };
+            const checked = <T>(answer: T): T => {
+                if (isOwn) return answer;
+                throw new grpc.ClientError(
+                    call.method.path,
+                    grpc.Status.ABORTED,
+                    "the node belongs to another cluster",
+                );
+            };
+            const bound = { ...options, metadata, onHeader, onTrailer };
+            if (!call.responseStream) return checked(yield* call.next(call.request, bound));
+            for await (const answer of call.next(call.request, bound)) yield checked(answer);
+        };
+    }
+}
