@@ -1,5 +1,6 @@
 """Nodes on the loopback address, and the two ways to talk to them: the command line, and DynamoDB's protocol."""
 
+import contextlib
 import http.client
 import itertools
 import json
@@ -53,11 +54,20 @@ class Node:
         self.number, self.name = number, f"node {number}"
         self.data, self.log = folder / f"node{number}", folder / f"node{number}.log"
         self.flags, self.process = [], None
+        self.variables = {}
 
     def start(self, program):
         command = [program.path, "serve", "--listen", self.address, "--data", self.data, *self.flags]
+        variables = ENVIRONMENT | self.variables
         with self.log.open("ab") as log:
-            self.process = subprocess.Popen(command, env=ENVIRONMENT, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            self.process = subprocess.Popen(command, env=variables, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+
+    def is_ready(self):
+        with contextlib.closing(
+            http.client.HTTPConnection(self.address, timeout=ATTEMPT_TIMEOUT_SECONDS)
+        ) as connection:
+            connection.request("GET", "/ready")
+            return connection.getresponse().status == 200
 
     def kill(self):
         process, self.process = self.process, None
@@ -107,7 +117,8 @@ class Cluster:
 
     def command(self, program, *arguments, later_nodes=()):
         endpoints = ",".join(f"http://{node.address}" for node in [*self.nodes, *later_nodes])
-        return [program.path, *arguments, "--endpoint", endpoints, "--timeout", "30s", "--output", "json"]
+        timeout = () if "--timeout" in arguments else ("--timeout", "30s")
+        return [program.path, *arguments, "--endpoint", endpoints, *timeout, "--output", "json"]
 
     def run(self, program, *arguments):
         """Runs a command of the program, and returns its JSON output. Gives up as soon as a node has crashed."""

@@ -35,6 +35,9 @@ class Story:
     def play(self):
         raise NotImplementedError
 
+    def prepare_nodes(self, folder):
+        """Runs before any node has started."""
+
     def run(self, folder):
         with contextlib.ExitStack() as stack:
             self.set_up(folder, lambda resource: stack.enter_context(contextlib.closing(resource)))
@@ -48,6 +51,7 @@ class Story:
     def set_up(self, folder, own):
         progress(f"starting {self.old.version} in {folder}")
         self.cluster = own(Cluster(folder, self.flags))
+        self.prepare_nodes(folder)
         self.add_nodes(self.old, self.first_nodes)
         create_tables(self.cluster, self.old, self.first_partitions)
         self.triggers = [own(Trigger(self.cluster, self.old, table)) for table in TABLES]
