@@ -72,7 +72,10 @@ async fn the_status_and_a_node_that_is_told_to_join_say_that_they_are_two() {
     start_with_table(&mut both, 1).await;
     let endpoints = addresses(&both).join(",");
     for flag in ["--replicas", "--wait"] {
-        let (status, said) = run_in(both.root(), &["cluster", "status", flag, "--endpoint", &endpoints]);
+        let ask = || run_in(both.root(), &["cluster", "status", flag, "--endpoint", &endpoints]);
+        let answered =
+            async || Some(ask()).filter(|(_, said)| !said.contains("may belong to another cluster"));
+        let (status, said) = until("both endpoints to answer in time", answered).await;
         assert_eq!(status.code(), Some(1), "{said}");
         assert!(said.contains("belong to different clusters") && !said.contains("All is well"), "{said}");
     }

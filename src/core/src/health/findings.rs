@@ -116,7 +116,7 @@ impl Describer<'_> {
             let addresses = listed(report.foreign_joins.iter().cloned().collect());
             let text = format!("The --join of {} names another cluster: {addresses}.", self.name(*node));
             let advice =
-                "The two share no data. A node joins another cluster only with an empty data directory.";
+                "They share no data. Find out which has your tables before you empty any data directory.";
             finding(Severity::Warning, text, advice)
         };
         misled.map(describe).collect()

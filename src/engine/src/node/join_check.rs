@@ -59,8 +59,8 @@ impl Node {
                         address,
                         other,
                         own = self.cluster_id(),
-                        "--join names a node of ANOTHER CLUSTER, and is ignored: the two share no data. To join that \
-                         cluster, start this node with an empty data directory"
+                        "--join names a node of ANOTHER CLUSTER, and is ignored: the two share no data. Find out \
+                         which of them has your tables before you empty any data directory"
                     );
                 }
                 if !is_foreign {

@@ -8,7 +8,7 @@ use watertable_client::{Client, Kind};
 use watertable_wire::rpc::wire::v1::{Finding, Severity};
 
 /// How long an endpoint may take to name its cluster, and the pause before it is asked again.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What the endpoints have said of their clusters.
 #[derive(Default)]
@@ -26,7 +26,7 @@ impl Endpoints {
             return endpoints;
         }
         let answers =
-            join_all(addresses.iter().map(|address| timeout(PATIENCE, client.cluster_id_of(address))));
+            join_all(addresses.iter().map(|address| timeout(TIMEOUT, client.cluster_id_of(address))));
         for (address, answer) in addresses.iter().cloned().zip(answers.await) {
             let (severity, why) = match answer {
                 Ok(Ok(cluster)) => {
@@ -52,7 +52,7 @@ impl Endpoints {
             if endpoints.mismatch().is_some() {
                 return endpoints;
             }
-            sleep(PATIENCE).await;
+            sleep(TIMEOUT).await;
         }
     }
 
@@ -67,8 +67,7 @@ impl Endpoints {
         Some(Finding {
             severity: Severity::Critical.into(),
             text: format!("The endpoints belong to different clusters: {}.", each.join(", ")),
-            advice: "Name the nodes of one cluster. A node joins another cluster only with an empty data directory."
-                .to_owned(),
+            advice: "They share no data. Find out which has your tables, and name only its nodes.".to_owned(),
         })
     }
 
