@@ -10,6 +10,9 @@ use watertable_wire::rpc::wire::v1::{Finding, Severity};
 const LOSS_SHOWN_MS: u64 = 24 * 3600 * 1000;
 /// How many triggers are asked for their dead letters, or their tables, at once.
 const AT_ONCE: usize = 16;
+/// A state, and its advice.
+const UNKNOWN_LAG: (&str, &str) =
+    ("may be at risk: its lag is not known at the moment", "Ask again in a moment.");
 
 /// Blocked triggers, dead letters and consumers at risk, and what could not be checked.
 pub(super) async fn findings(client: &Client, now_ms: u64) -> Vec<Finding> {
@@ -60,7 +63,8 @@ fn risk(trigger: &Trigger, retention_ms: u64, has_stream: bool) -> Option<Findin
             ("is at risk: it is behind by more than half the retention", "Resume it, or speed it up.")
         }
         (false, true) => ("gets no changes: the stream is off", "Turn the stream on, or delete the trigger."),
-        (false, false) => return None,
+        _ if trigger.shards.iter().any(|shard| !shard.done && shard.lag_millis.is_none()) => UNKNOWN_LAG,
+        _ => return None,
     };
     Some(warning(
         format!("Trigger {} of table {} {state}.", name_of(trigger), trigger.table_name),
@@ -121,7 +125,7 @@ fn of_consumer(consumer: &Consumer) -> Option<Finding> {
         ("is at risk: it is behind by more than half the retention", catch_up)
     } else {
         shards.find(|shard| shard.lag_millis.is_none())?;
-        ("may be at risk: its lag is not known at the moment", "Ask again in a moment.")
+        UNKNOWN_LAG
     };
     Some(warning(
         format!("Consumer {} of table {} {state}.", consumer.name, consumer.table_name),
@@ -170,5 +174,7 @@ mod tests {
         assert_eq!(says(false, 501, true, "is at risk"), Some(true));
         assert_eq!(says(true, 0, false, "the stream is off"), Some(true));
         assert_eq!([says(true, 500, true, ""), says(false, 0, false, "")], [None, None]);
+        let unmeasured = Trigger { shards: vec![TriggerShard::default()], ..Trigger::default() };
+        assert!(risk(&unmeasured, 1000, true).is_some_and(|it| it.text.contains("may be at risk")));
     }
 }
