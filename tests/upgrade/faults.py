@@ -38,10 +38,10 @@ def preload(nodes, folder):
         }
 
 
-def delay_syncs(node, milliseconds):
+def delay_syncs(node, milliseconds, paths_with="/"):
     file = pathlib.Path(node.variables["SYNC_DELAY_FILE"])
     fresh = file.with_suffix(".new")
-    fresh.write_text(str(milliseconds))
+    fresh.write_text(f"{milliseconds} {paths_with}")
     fresh.replace(file)
 
 

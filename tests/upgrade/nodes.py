@@ -143,7 +143,7 @@ class Cluster:
             raise Failure(f"{name} ended with exit code {process.returncode}: {''.join(output).strip()[:1000]}")
         return json.loads(output[0])
 
-    def call(self, operation, request, node=None, service="DynamoDB"):
+    def call(self, operation, request, node=None, service="DynamoDB", retry_seconds=TIMEOUT_SECONDS):
         """Calls the given node, or the nodes in turn. Retries as AWS's SDKs do, with the same invocation id."""
         headers = {
             "Authorization": AUTHORIZATION,
@@ -152,7 +152,7 @@ class Cluster:
             "X-Amz-Target": f"{service}_20120810.{operation}" if service else f"watertable.v1.{operation}",
             "amz-sdk-invocation-id": str(uuid.uuid4()),
         }
-        deadline = time.monotonic() + TIMEOUT_SECONDS
+        deadline = time.monotonic() + retry_seconds
         for attempt in itertools.count(1):
             nodes = self.nodes
             address = (node or nodes[next(self.turns) % len(nodes)]).address
@@ -173,7 +173,7 @@ class Cluster:
             finally:
                 connection.close()
             if time.monotonic() > deadline:
-                raise Failure(f"{operation} did not succeed within {TIMEOUT_SECONDS} s; its last attempt: {problem}")
+                raise Failure(f"{operation} did not succeed within {retry_seconds} s; its last attempt: {problem}")
             time.sleep(POLL_SECONDS)
 
     def scan(self, table, **options):

@@ -57,7 +57,7 @@ use super::{
     cluster_id::ClusterId,
     deadline,
     endpoint::Endpoint,
-    turns::Turns,
+    turns::{self, Turns},
 };
 use crate::grpc::status;
 
@@ -203,7 +203,8 @@ async fn serve(
             },
         };
         let remote = io.remote();
-        let service = service_fn(|request| handle(port.clone(), guest.clone(), remote, request));
+        let service =
+            service_fn(|request| handle(port.clone(), guest.clone(), remote, request, Instant::now()));
         let mut connection = pin!(server.serve_connection(TokioIo::new(io), service));
         tokio::select! {
             ended = after_others(&mut connection, &guest.is_multiplexed) => return ended,
@@ -245,6 +246,7 @@ async fn handle(
     guest: Arc<Guest>,
     remote: Remote,
     request: Request<Incoming>,
+    arrived: Instant,
 ) -> Result<Response<ResponseBody>, Infallible> {
     let (node, (head, body)) = (port.endpoint.guard.node(), request.into_parts());
     guest.is_multiplexed.store(head.version == Version::HTTP_2, Ordering::Relaxed);
@@ -259,15 +261,22 @@ async fn handle(
     let bytes = if is_probe { 0 } else { HEAD_BYTES + head.headers.len() * HEADER_BYTES };
     let is_call = !is_node && is_grpc(path);
     let names_cluster = is_call || path == "/ready";
+    let waited = arrived.elapsed();
+    let timeout = deadline::of_request(&head.headers).map(|timeout| timeout.saturating_sub(waited));
+    let is_of_health = is_of_health(path);
     let mut response = match (!is_node).then(|| node.reserve_memory(bytes)).transpose() {
         _ if is_call && let Some(refusal) = port.cluster.refusal(&head.headers) => refusal,
         _ if guest.is_surplus && !is_node => {
             guest.leave.notify_one();
+            node.record_throttled();
             overloaded(path, "this node has too many connections: use another one, or try again")
         }
         Err(_) => overloaded(path, "this node has too many requests at once: nothing happened, try again"),
+        _ if waited > turns::WAIT_MAX && !is_node && !is_probe && !is_of_health => {
+            node.record_throttled();
+            overloaded(path, "this node is too busy: nothing happened, try again")
+        }
         Ok(share) => {
-            let (timeout, is_of_health) = (deadline::of_request(&head.headers), is_of_health(path));
             let body = RequestBody {
                 body,
                 share: share.clone(),

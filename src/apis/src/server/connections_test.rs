@@ -81,8 +81,7 @@ async fn whoever_asks_for_nothing_in_time_is_overdue() {
 #[tokio::test]
 async fn the_bytes_of_a_body_are_taken_from_the_budget_as_they_come() {
     let bodies = AdmissionControl::default();
-    let others = bodies.reserve(0).expect("it fits");
-    others.grow(REQUEST_MEMORY_MAX - 100).expect("it fits");
+    let _others = bodies.reserve(REQUEST_MEMORY_MAX - 100).expect("it fits");
     let read = async |bytes: usize| {
         let share = bodies.reserve(0).expect("a head fits");
         let body =

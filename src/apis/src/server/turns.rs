@@ -4,7 +4,7 @@
 //! ping would wait for all of them, and the node would count as dead. So new work takes a *turn*. When the turns are used up,
 //! it waits here, and new ones are given only after the runtime's other tasks have run.
 
-use std::{future::poll_fn, pin::pin, sync::Arc, task::ready};
+use std::{future::poll_fn, pin::pin, sync::Arc, task::ready, time::Duration};
 
 use futures::future::BoxFuture;
 use tokio::{
@@ -13,6 +13,8 @@ use tokio::{
     task::yield_now,
 };
 
+/// A request that has waited longer for its turn is refused, while its client still listens.
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(1);
 /// Turns in one round, for each thread: a few milliseconds of work.
 const TURNS_PER_THREAD: usize = 128;
 /// How often a round waits for the tasks in the runtime's shared queue, at most: clients must not starve.

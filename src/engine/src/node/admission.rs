@@ -19,16 +19,21 @@ use std::{
 use futures::FutureExt;
 use tokio::{sync::Semaphore, time::Instant};
 use watertable_core::model::id::TableId;
+use watertable_storage::Items;
 
 use super::{
-    Error, Node,
+    Error, Metrics, Node,
     in_flight::{Access, InFlightLimit, Lane, Permit},
-    pages::{PageQueue, Turn},
+    pages::PageQueue,
     routing::{attempts::caller_deadline, items::parse_key},
 };
 
 /// Maximum bytes of clients' requests in memory at once, both as received and unpacked.
 pub const REQUEST_MEMORY_MAX: usize = 256 * 1024 * 1024;
+/// Beyond this, only heads and small bodies get memory. A request's table is not known before its body is read, so this is
+/// what keeps a client with large items from shutting out all others.
+const LARGE_BODIES_MAX: usize = REQUEST_MEMORY_MAX / 8 * 7;
+const SMALL_BODY_BYTES: usize = 8 * 1024;
 
 /// Reads and writes of items in flight on a node: enough to fill two entries of the log.
 const IN_FLIGHT_MAX: usize = 1024;
@@ -41,7 +46,7 @@ const COLD_READS_MAX: usize = 32;
 
 /// The limits that all requests to a node share.
 pub struct AdmissionControl {
-    bytes: Arc<AtomicUsize>,
+    memory: Arc<Budget>,
     /// Permits to process a large body.
     large_bodies: Semaphore,
     pages: PageQueue,
@@ -51,35 +56,51 @@ pub struct AdmissionControl {
 
 impl Default for AdmissionControl {
     fn default() -> Self {
+        Self::new(Arc::default())
+    }
+}
+
+impl AdmissionControl {
+    pub(super) fn new(metrics: Arc<Metrics>) -> Self {
         // Raft keeps at least half of the processors.
         let threads = thread::available_parallelism().map_or(1, NonZero::get);
         let at_once = (threads / 2).max(1);
         Self {
-            bytes: Arc::default(),
+            memory: Arc::new(Budget { bytes: AtomicUsize::new(0), metrics }),
             large_bodies: Semaphore::new(at_once),
             pages: PageQueue::new(at_once),
             cold_reads: PageQueue::new(COLD_READS_MAX),
             in_flight: InFlightLimit::new(IN_FLIGHT_MAX),
         }
     }
-}
 
-impl AdmissionControl {
     /// Reserves memory for a new request whose head takes `head` bytes.
     pub fn reserve(&self, head: usize) -> Result<Reservation, Error> {
-        reserve(&self.bytes, head)?;
+        self.memory.reserve(head, REQUEST_MEMORY_MAX)?;
         Ok(Reservation {
-            usage: Arc::new(Usage { total: self.bytes.clone(), head, body: Mutex::new(Some(0)) }),
+            usage: Arc::new(Usage { total: self.memory.clone(), head, body: Mutex::new(Some(0)) }),
         })
     }
 }
 
-fn reserve(total: &AtomicUsize, bytes: usize) -> Result<(), Error> {
-    if total.fetch_add(bytes, Ordering::Relaxed) + bytes > REQUEST_MEMORY_MAX {
-        total.fetch_sub(bytes, Ordering::Relaxed);
-        return Err(Error::Overloaded);
+/// The memory that all requests have reserved.
+struct Budget {
+    bytes: AtomicUsize,
+    metrics: Arc<Metrics>,
+}
+
+impl Budget {
+    fn reserve(&self, bytes: usize, limit: usize) -> Result<(), Error> {
+        if self.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > limit {
+            self.release(bytes);
+            return Err(self.metrics.throttle());
+        }
+        Ok(())
     }
-    Ok(())
+
+    fn release(&self, bytes: usize) {
+        self.bytes.fetch_sub(bytes, Ordering::Relaxed);
+    }
 }
 
 /// The memory reserved for one request. Cheap to clone.
@@ -89,7 +110,7 @@ pub struct Reservation {
 }
 
 struct Usage {
-    total: Arc<AtomicUsize>,
+    total: Arc<Budget>,
     /// Bytes of its head, reserved until the last clone is dropped.
     head: usize,
     /// Bytes of its body. `None`: they were released, and no more are counted.
@@ -101,7 +122,8 @@ impl Reservation {
     pub fn grow(&self, bytes: usize) -> Result<(), Error> {
         let mut body = self.usage.body.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(body) = body.as_mut() else { return Ok(()) };
-        reserve(&self.usage.total, bytes)?;
+        let limit = if *body + bytes > SMALL_BODY_BYTES { LARGE_BODIES_MAX } else { REQUEST_MEMORY_MAX };
+        self.usage.total.reserve(bytes, limit)?;
         *body += bytes;
         Ok(())
     }
@@ -109,14 +131,14 @@ impl Reservation {
     /// Releases the memory of the body. After that the client can only send a stream of small, short-lived messages.
     pub fn release(&self) {
         let body = self.usage.body.lock().unwrap_or_else(PoisonError::into_inner).take();
-        self.usage.total.fetch_sub(body.unwrap_or_default(), Ordering::Relaxed);
+        self.usage.total.release(body.unwrap_or_default());
     }
 }
 
 impl Drop for Usage {
     fn drop(&mut self) {
         let body = self.body.get_mut().unwrap_or_else(PoisonError::into_inner).take();
-        self.total.fetch_sub(self.head + body.unwrap_or_default(), Ordering::Relaxed);
+        self.total.release(self.head + body.unwrap_or_default());
     }
 }
 
@@ -136,13 +158,22 @@ impl Node {
         admitted.inspect_err(|_| self.shared.metrics.record_throttled())
     }
 
-    /// Waits for the turn of a short read, if reads wait for the disk at present. Errors: `Overloaded` if that does not come.
-    pub(super) async fn admit_short_read(&self, table: TableId) -> Result<Option<Turn>, Error> {
+    /// Counts a request that is refused because of overload before it has reached the node.
+    pub fn record_throttled(&self) {
+        self.shared.metrics.record_throttled();
+    }
+
+    /// Does a short read. While reads wait for the disk, it takes a turn and a thread for blocking work, so that the reads of
+    /// a batch wait side by side. Errors: `Overloaded` if its turn does not come.
+    pub(super) async fn read_short<T: Send + 'static>(
+        &self,
+        table: TableId,
+        read: impl FnOnce(&dyn Items) -> T + Send + 'static,
+    ) -> Result<T, Error> {
         if !self.shared.items.is_cold() {
-            return Ok(None);
+            return Ok(read(&*self.shared.items));
         }
-        let turn = Box::pin(self.shared.admission.cold_reads.turn(table)).await;
-        turn.map(Some).inspect_err(|_| self.shared.metrics.record_throttled())
+        Box::pin(self.read_in_turn(&self.shared.admission.cold_reads, table, read)).await
     }
 
     /// Reserves memory for a new request whose head takes `head` bytes.
@@ -175,15 +206,24 @@ impl Node {
     pub(super) async fn read_page<T: Send + 'static>(
         &self,
         table: TableId,
-        read: impl FnOnce() -> T + Send + 'static,
+        read: impl FnOnce(&dyn Items) -> T + Send + 'static,
     ) -> Result<T, Error> {
-        let turn = self.shared.admission.pages.turn(table).await;
-        let turn = turn.inspect_err(|_| self.shared.metrics.record_throttled())?;
-        self.shared.metrics.record_heavy_work();
+        let page = self.read_in_turn(&self.shared.admission.pages, table, read).await;
+        page.inspect(|_| self.shared.metrics.record_heavy_work())
+    }
+
+    async fn read_in_turn<T: Send + 'static>(
+        &self,
+        queue: &PageQueue,
+        table: TableId,
+        read: impl FnOnce(&dyn Items) -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        let turn = queue.turn(table).await.inspect_err(|_| self.record_throttled())?;
+        let items = self.shared.items.clone();
         // The read goes on if its caller gives up.
         self.run_blocking(move || {
             let _turn = turn;
-            read()
+            read(&*items)
         })
         .await
     }
@@ -207,20 +247,28 @@ mod tests {
         let admission = AdmissionControl::default();
         let share = |head| admission.reserve(head).expect("it fits");
         let (first, second) = (share(0), share(100));
-        assert_eq!(
-            first.grow(REQUEST_MEMORY_MAX),
-            Err(Error::Overloaded),
-            "another request's head counts too"
-        );
+        assert_eq!(first.grow(LARGE_BODIES_MAX), Err(Error::Overloaded), "another request's head counts too");
         drop(second);
         let second = share(0);
-        first.grow(REQUEST_MEMORY_MAX).expect("all of it");
+        first.grow(LARGE_BODIES_MAX).expect("all that a large body may have");
+        let rest = share(REQUEST_MEMORY_MAX - LARGE_BODIES_MAX);
         assert!(admission.reserve(1).is_err());
         assert_eq!(second.grow(1), Err(Error::Overloaded));
+        drop(rest);
         first.release();
         first.grow(REQUEST_MEMORY_MAX).expect("it is not counted any more");
-        second.grow(REQUEST_MEMORY_MAX).expect("all of it again");
+        second.grow(LARGE_BODIES_MAX).expect("all of it again");
         drop(second);
-        assert_eq!(admission.bytes.load(Ordering::Relaxed), 0, "dropping a reservation releases it");
+        assert_eq!(admission.memory.bytes.load(Ordering::Relaxed), 0, "dropping a reservation releases it");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn large_bodies_leave_room_for_small_ones_and_their_refusal_is_reported() {
+        let admission = AdmissionControl::default();
+        let large = admission.reserve(0).expect("it fits");
+        assert!(!admission.memory.metrics.is_throttling());
+        while large.grow(1024).is_ok() {}
+        assert!(admission.memory.metrics.is_throttling());
+        assert_eq!(admission.reserve(1024).and_then(|small| small.grow(SMALL_BODY_BYTES)), Ok(()));
     }
 }

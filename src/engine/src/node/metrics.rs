@@ -74,6 +74,12 @@ impl Metrics {
         *self.last_throttled.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
     }
 
+    /// Counts a request that is refused because of overload, and returns its error.
+    pub(super) fn throttle(&self) -> Error {
+        self.record_throttled();
+        Error::Overloaded
+    }
+
     /// Whether a request has lately been refused because of overload.
     pub(super) fn is_throttling(&self) -> bool {
         let last = *self.last_throttled.lock().unwrap_or_else(PoisonError::into_inner);

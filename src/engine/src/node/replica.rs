@@ -50,7 +50,7 @@ use self::{
     queue::{BatchGuard, Queue, WriteBatcher, has_capacity},
     reporter::{Reporter, leader_report},
     term::{Term, has_logged_indexes},
-    throttle::Limits,
+    throttle::{Limits, SLOW_ENTRY},
 };
 use super::{Error, Metrics, archive::partitions::lacks_first_base, shards::follow::IndexFeeds};
 
@@ -135,6 +135,8 @@ enum Event {
     Changed,
     /// The entry in flight was applied at this position, or has failed.
     ProposalResult(Result<Position, ProposeError>),
+    /// The entry in flight takes long.
+    SlowEntry,
     Stop,
 }
 
@@ -153,6 +155,7 @@ impl ReplicaLoop {
             state: published.clone(),
             queue,
             batcher: context.batcher.clone(),
+            metrics: context.metrics.clone(),
             load: Default::default(),
             last_index_at_start: last.into_iter().chain(fence).map(|at| at.index).max().unwrap_or(0),
             served_term: served_term.clone(),
@@ -203,7 +206,9 @@ impl ReplicaLoop {
             match self.select().await {
                 Event::Stop => break,
                 Event::ProposalResult(result) => self.on_proposal_result(result),
-                Event::Changed => {}
+                // The writes behind it would wait for the store without a limit, and end as unknown.
+                Event::SlowEntry if self.context.items.is_behind() => self.throttle_writes(Duration::ZERO),
+                Event::SlowEntry | Event::Changed => {}
             }
             self.update_term();
             self.process_backlog().await;
@@ -228,6 +233,7 @@ impl ReplicaLoop {
                 changed.map_or(Event::Stop, |()| Event::Changed)
             }
             () = self.table_changed.notified() => Event::Changed,
+            () = tokio::time::sleep(SLOW_ENTRY), if !may_propose => Event::SlowEntry,
             request = self.queue.next(), if takes_requests => match request {
                 Some(request) => {
                     self.backlog.push_back(request);
@@ -337,7 +343,8 @@ impl ReplicaLoop {
                     return self.refuse(|| Error::Unavailable(cause.to_owned()), |_| true);
                 }
                 if self.are_indexes_lagging() {
-                    return self.refuse(|| Error::Overloaded, |_| true);
+                    let metrics = self.context.metrics.clone();
+                    return self.refuse(|| metrics.throttle(), |_| true);
                 }
                 let was_full = !has_capacity(&self.backlog);
                 let limits = Limits::new(self.context.items.is_behind(), self.entry_time);
@@ -391,8 +398,7 @@ impl ReplicaLoop {
             }
             for request in std::mem::take(&mut self.backlog) {
                 if request.is_load_since(latest) {
-                    self.context.metrics.record_throttled();
-                    request.refuse(Error::Overloaded);
+                    request.refuse(self.context.metrics.throttle());
                 } else {
                     self.backlog.push_back(request);
                 }

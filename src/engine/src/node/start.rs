@@ -194,7 +194,7 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
         identity,
         insecure_grpc: settings.insecure_grpc,
         cors: settings.cors.clone(),
-        admission: AdmissionControl::default(),
+        admission: AdmissionControl::new(metrics.clone()),
         archive: ArchiveAccess::new(settings.archive.clone(), &environment),
         http: HttpClient::new(settings.function_deny.clone().around(environment.connector.clone())),
         address,

@@ -24,7 +24,7 @@ use super::{
     queue::WriteBatcher,
 };
 use crate::node::{
-    Error,
+    Error, Metrics,
     archive::partitions::Fill,
     routing::{items::ForwardedWrites, partition::PartitionRequest},
     usage::LoadMeter,
@@ -104,6 +104,7 @@ pub(crate) struct Replica {
     pub(crate) batcher: Arc<WriteBatcher>,
     /// The writes that this node has forwarded to the leader.
     pub(crate) forwarded: ForwardedWrites,
+    pub(super) metrics: Arc<Metrics>,
     /// The requests that it serves.
     pub(crate) load: LoadMeter,
     /// The last index of the log when the replica started, or that of the partition's fence if it is later.
@@ -225,7 +226,7 @@ impl Replica {
         let (reply, response) = oneshot::channel();
         match self.queue.try_send(ReplicaRequest::Write(Box::new(write), reply, arrived)) {
             Ok(()) => Ok(response),
-            Err(mpsc::error::TrySendError::Full(_)) => Err(Error::Overloaded),
+            Err(mpsc::error::TrySendError::Full(_)) => Err(self.metrics.throttle()),
             Err(mpsc::error::TrySendError::Closed(_)) => Err(replica_stopped()),
         }
     }

@@ -1,6 +1,7 @@
 //! Decides which writes a busy partition refuses as throttled, before they are evaluated.
 //!
-//! Only writes that are left over when an entry is proposed are ever refused: it was full, or evaluating it took too long.
+//! These are writes that are left over when an entry is proposed, because it was full or evaluating it took too long, and
+//! those behind an entry that waits for the store.
 
 use std::time::Duration;
 
@@ -8,6 +9,8 @@ use watertable_core::model::limits::ENTRY_BYTES_MAX;
 
 /// A write should be answered within this time after it has reached its leader's node. Clients wait some seconds.
 const ANSWER_TIME: Duration = Duration::from_millis(1500);
+/// While an entry is in flight, the store is checked at this interval.
+pub(super) const SLOW_ENTRY: Duration = Duration::from_millis(500);
 /// The size at which an entry is full while the store is behind.
 const THROTTLED_ENTRY_BYTES: usize = 64 * 1024;
 

@@ -7,7 +7,10 @@
 use std::{
     collections::BTreeMap,
     ops::Bound,
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -23,6 +26,7 @@ use watertable_core::{
         part_of, table_and_hash,
     },
 };
+use watertable_storage::Items;
 
 use super::{
     attempts::{Attempts, RETRY_DELAY, RETRY_WINDOW},
@@ -122,14 +126,11 @@ impl PartitionRequest for GetItems {
     async fn handle(self, node: &Node, replica: &Replica) -> Result<Vec<Option<ProjectedItem>>, Error> {
         node.ensure_readable(replica, self.consistent).await?;
         self.keys.iter().for_each(|key| replica.load.record_key(key));
-        let (store, projection) = (&*node.shared.items, self.projection.as_ref());
-        let read = async {
-            let _turn = node.admit_short_read(replica.table).await?;
-            let items: Result<_, _> =
-                self.keys.iter().map(|key| partition::find(store, key, projection)).collect();
-            items.map_err(Error::unreadable_items)
-        };
-        replica.read_items(&self.keys, read).await
+        replica.ensure_in_range(&self.keys)?;
+        let read = node.read_short(replica.table, move |store| -> Result<_, _> {
+            self.keys.iter().map(|key| partition::find(store, key, self.projection.as_ref())).collect()
+        });
+        replica.read_items(&[], read).await?.map_err(Error::unreadable_items)
     }
 }
 
@@ -159,25 +160,25 @@ impl PartitionRequest for ItemPageRequest {
         let may_be_short = select.filter.is_none()
             && select.fetch.is_none()
             && (is_query || limits.items_max <= SHORT_PAGE.items_max);
-        let items = node.shared.items.clone();
-        let read = move |limits| {
+        let read = Arc::new(move |items: &dyn Items, limits| {
             let (from, to) = (from.as_ref().map(Bytes::as_ref), to.as_ref().map(Bytes::as_ref));
             match &select.fetch {
-                None => partition::page(&*items, from, to, reverse, limits, &select),
+                None => partition::page(items, from, to, reverse, limits, &select),
                 // Index entries and their items must be read as of the same moment.
                 Some(_) => {
                     let view = items.view().map_err(partition::Error::View)?;
                     partition::page(&*view, from, to, reverse, limits, &select)
                 }
             }
-        };
+        });
         let page = async {
             if may_be_short {
-                let _turn = node.admit_short_read(replica.table).await?;
-                let short = read(PageLimits {
+                let short_limits = PageLimits {
                     items_max: limits.items_max.min(SHORT_PAGE.items_max),
                     bytes_max: limits.bytes_max.min(SHORT_PAGE.bytes_max),
-                });
+                };
+                let read = read.clone();
+                let short = node.read_short(replica.table, move |items| read(items, short_limits)).await?;
                 let short = short.map_err(Error::unreadable_items)?;
                 if short.last_key.is_none()
                     || short.scanned >= limits.items_max
@@ -186,7 +187,8 @@ impl PartitionRequest for ItemPageRequest {
                     return Ok(short);
                 }
             }
-            node.read_page(replica.table, move || read(limits)).await?.map_err(Error::unreadable_items)
+            let page = node.read_page(replica.table, move |items| read(items, limits)).await?;
+            page.map_err(Error::unreadable_items)
         };
         replica.read_items(&[], page).await
     }
