@@ -71,7 +71,7 @@ fn assess_group(
 }
 
 /// The most of these nodes that one of them reaches. Raft's messages are not passed on by others.
-fn linked(nodes: BTreeSet<NodeId>, view: &ClusterView) -> BTreeSet<NodeId> {
+pub(super) fn linked(nodes: BTreeSet<NodeId>, view: &ClusterView) -> BTreeSet<NodeId> {
     let is_cut = |one: &NodeId, other: &NodeId| {
         view.reports.get(one).is_some_and(|report| report.cut_off.contains(other))
     };

@@ -251,3 +251,13 @@ fn the_loss_of_each_zone_is_judged_beforehand() {
     assert!(texts(&in_zones("abc", Some(2))).contains(&stops), "a hung disk is no help");
     assert!(in_zones("aaa", None).findings.is_empty());
 }
+
+#[test]
+fn a_zone_that_bridges_a_cut_link_must_not_fail() {
+    let mut catalog = cluster(3);
+    catalog.nodes.values_mut().zip("abc".chars()).for_each(|(node, zone)| node.zone = zone.into());
+    let mut view = known(&catalog, &[1, 2, 3]);
+    view.reports.entry(NodeId(2)).or_default().cut_off = [NodeId(3)].into();
+    let may_fail: Vec<_> = assess(&catalog, &view).zones.iter().map(|zone| zone.stopped.is_empty()).collect();
+    assert_eq!(may_fail, [false, true, true]);
+}
