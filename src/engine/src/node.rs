@@ -68,6 +68,7 @@ pub(crate) use handle::NodeView;
 pub use handle::{Inventory, Node};
 pub(crate) use in_flight::Access;
 pub(crate) use metrics::Metrics;
+pub(crate) use pages::Turn as ReadTurn;
 pub use reconcile::survivor::PartitionRecovery;
 pub use routing::attempts::with_caller_timeout;
 pub(crate) use routing::request::ItemPageRequest;

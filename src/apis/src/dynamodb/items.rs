@@ -527,6 +527,9 @@ impl UnprocessedKeys {
     }
 }
 
+/// The JSON of so many bytes of items is written on another thread.
+const HEAVY_BATCH_BYTES_MIN: usize = 512 * 1024;
+
 pub(super) async fn get_batch(caller: &Guarded, request: BatchGetItem) -> Response {
     let words = Violations::words_of_batch(&request);
     let (mut requested, mut unprocessed) = (Vec::new(), Vec::new());
@@ -546,6 +549,14 @@ pub(super) async fn get_batch(caller: &Guarded, request: BatchGetItem) -> Respon
         Ok(String::from_utf8_lossy(&shown).into_owned())
     })?;
     let output = batch::get(caller, requested, return_capacity(word(&request.return_capacity))).await?;
+    let bytes: usize = output.found.iter().flat_map(|found| &found.items).map(|item| item.len()).sum();
+    if bytes < HEAVY_BATCH_BYTES_MIN {
+        return found_out(&unprocessed, &output);
+    }
+    caller.aside(async move { found_out(&unprocessed, &output) }).await?
+}
+
+fn found_out(unprocessed: &[UnprocessedKeys], output: &batch::BatchGetOutput) -> Response {
     let found: Vec<_> = unprocessed.iter().zip(&output.found).collect();
     respond(|object| {
         object.object("Responses", |object| {

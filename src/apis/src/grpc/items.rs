@@ -411,7 +411,8 @@ async fn get_batch(
             .given(),
         });
     }
-    let batch::BatchGetOutput { found, consumed } = batch::get(caller, requested, return_capacity).await?;
+    let batch::BatchGetOutput { found, consumed, .. } =
+        batch::get(caller, requested, return_capacity).await?;
     let mut response = v1::BatchGetItemResponse {
         consumed_capacity: all_consumed_out(consumed),
         ..v1::BatchGetItemResponse::default()

@@ -191,6 +191,10 @@ async fn post(endpoint: &Endpoint, request: Request) -> Response<Body> {
         Ok(received) => execute(endpoint, &parts, received).await,
         Err(Rejection { fault, body }) => Err(first_fault(&parts.headers, &body, fault)),
     };
+    if encoding.is_some() && result.as_ref().is_ok_and(|body| body.len() > HEAVY_BYTES_MIN) {
+        let compressed = Box::pin(node.offload(async move { respond(encoding, result) })).await;
+        return compressed.unwrap_or_else(|error| respond(None, Err(error.into())));
+    }
     respond(encoding, result)
 }
 

@@ -24,7 +24,7 @@ use watertable_storage::Items;
 use super::{
     Error, Metrics, Node,
     in_flight::{Access, InFlightLimit, Lane, Permit},
-    pages::PageQueue,
+    pages::{PageQueue, Turn},
     routing::{attempts::caller_deadline, items::parse_key},
 };
 
@@ -51,6 +51,7 @@ pub struct AdmissionControl {
     large_bodies: Semaphore,
     pages: PageQueue,
     cold_reads: PageQueue,
+    large_batches: PageQueue,
     in_flight: InFlightLimit,
 }
 
@@ -70,6 +71,7 @@ impl AdmissionControl {
             large_bodies: Semaphore::new(at_once),
             pages: PageQueue::new(at_once),
             cold_reads: PageQueue::new(COLD_READS_MAX),
+            large_batches: PageQueue::new(at_once + 1), // they also wait for other nodes
             in_flight: InFlightLimit::new(IN_FLIGHT_MAX),
         }
     }
@@ -156,6 +158,11 @@ impl Node {
         let lane = Lane { table: parse_key(key)?.0, group: self.partition_of(key)?, access };
         let admitted = self.shared.admission.in_flight.acquire(lane, queue_deadline).await;
         admitted.inspect_err(|_| self.shared.metrics.record_throttled())
+    }
+
+    /// Waits for the turn of a batch that reads more than a page. Errors: `Overloaded` if that does not come.
+    pub(crate) async fn admit_large_batch(&self, table: TableId) -> Result<Turn, Error> {
+        self.shared.admission.large_batches.turn(table).await.inspect_err(|_| self.record_throttled())
     }
 
     /// Counts a request that is refused because of overload before it has reached the node.

@@ -28,7 +28,7 @@ pub(super) struct PageQueue {
 }
 
 /// The right to read a page.
-pub(super) struct Turn {
+pub(crate) struct Turn {
     _permits: [OwnedSemaphorePermit; 2],
 }
 

@@ -7,7 +7,7 @@ use watertable_core::{
     expression::{Subject, ast::Projection, sharing::Leaves},
     model::{
         self, EncodedItem, Item,
-        id::CallId,
+        id::{CallId, TableId},
         limits::{BATCH_GET_ITEMS_MAX, BATCH_WRITE_ITEMS_MAX},
     },
     partition::{self, CallAttempt, ReturnImage, Units, Write, read_units, write_units},
@@ -22,13 +22,17 @@ use super::{
 };
 use crate::{
     guard::{Guarded, Verb},
-    node::Error,
+    node::{Error, ReadTurn},
 };
 
 /// Bytes of items a batch of reads returns at most (AWS: 16 MB).
 const GET_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Each read has its own copy of the projection. Those that are under way together have at most so many bytes of it.
 const PROJECTION_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// A batch that is likely to read more than this is *large*, and takes turns with others.
+const LARGE_BYTES_MIN: usize = 1024 * 1024;
+/// So many of its items are read first, to find that out. They cannot be large together.
+const SAMPLE_ITEMS: usize = 2;
 
 /// One write of a batch.
 pub enum WriteRequest {
@@ -159,10 +163,13 @@ pub struct BatchGetOutput {
     /// One for each table, in the order of the request.
     pub found: Vec<TableItems>,
     pub consumed: Vec<ConsumedCapacity>,
+    /// A large batch keeps its turn for as long as it holds its items.
+    _turn: Option<ReadTurn>,
 }
 
 /// The reads of one table, with stored keys.
 struct TableReads {
+    id: TableId,
     table: String,
     keys: Vec<Bytes>,
     projection: Option<Projection>,
@@ -191,21 +198,21 @@ pub async fn get(
         if keys.iter().collect::<BTreeSet<_>>().len() < keys.len() || !tables.insert(table.clone()) {
             return Err(invalid("Provided list of item keys contains duplicates"));
         }
-        table_reads.push(TableReads { table, keys, projection: expressions.projection, consistent });
+        table_reads.push(TableReads {
+            id: target.id(),
+            table,
+            keys,
+            projection: expressions.projection,
+            consistent,
+        });
     }
     let largest = table_reads.iter_mut().map(|table| table.projection.message_bytes()).max().unwrap_or(0);
     let reads: Vec<_> =
         table_reads.iter().flat_map(|table| table.keys.iter().map(move |key| (table, key))).collect();
-    let mut results = Vec::with_capacity(reads.len());
-    for reads in reads.chunks((PROJECTION_BYTES_MAX / largest.max(1)).max(1)) {
-        let reads = reads
-            .iter()
-            .map(|&(table, key)| caller.node().get(key.clone(), table.projection.clone(), table.consistent));
-        results.extend(futures::future::join_all(reads).await);
-    }
+    let (results, turn) = read_all(caller, &reads, (PROJECTION_BYTES_MAX / largest.max(1)).max(1)).await;
     check_available(&results)?;
     let mut results = results.into_iter();
-    let mut output = BatchGetOutput { found: Vec::new(), consumed: Vec::new() };
+    let mut output = BatchGetOutput { found: Vec::new(), consumed: Vec::new(), _turn: turn };
     let mut bytes = 0;
     for reads in &table_reads {
         let (found, units) = collect_results(reads, results.by_ref().take(reads.keys.len()), &mut bytes)?;
@@ -215,11 +222,45 @@ pub async fn get(
     Ok(output)
 }
 
+type ReadResult = Result<Option<partition::ProjectedItem>, Error>;
+
+/// Reads a sample, and then the other items, so many at once. Returns a result for each, and the turn of a large batch.
+async fn read_all(
+    caller: &Guarded,
+    reads: &[(&TableReads, &Bytes)],
+    at_once: usize,
+) -> (Vec<ReadResult>, Option<ReadTurn>) {
+    let (sample, others) = reads.split_at(SAMPLE_ITEMS.min(at_once).min(reads.len()));
+    let mut results = read_together(caller, sample).await;
+    let largest = results.iter().flatten().flatten().map(|item| item.bytes).max().unwrap_or(0);
+    let mut turn = None;
+    if let Some((table, _)) = others.first().filter(|_| largest * reads.len() > LARGE_BYTES_MIN) {
+        match caller.node().admit_large_batch(table.id).await {
+            Ok(granted) => turn = Some(granted),
+            Err(error) => {
+                results.resize_with(reads.len(), || Err(error.clone()));
+                return (results, None);
+            }
+        }
+    }
+    for reads in others.chunks(at_once) {
+        results.extend(read_together(caller, reads).await);
+    }
+    (results, turn)
+}
+
+async fn read_together(caller: &Guarded, reads: &[(&TableReads, &Bytes)]) -> Vec<ReadResult> {
+    let reads = reads
+        .iter()
+        .map(|&(table, key)| caller.node().get(key.clone(), table.projection.clone(), table.consistent));
+    futures::future::join_all(reads).await
+}
+
 /// Collects the results of the reads of one table. `bytes` is the size of the response so far; items that would exceed
 /// its limit count as not read.
 fn collect_results(
     reads: &TableReads,
-    results: impl Iterator<Item = Result<Option<partition::ProjectedItem>, Error>>,
+    results: impl Iterator<Item = ReadResult>,
     bytes: &mut usize,
 ) -> Result<(TableItems, Units), Error> {
     let (mut found, mut units) = (TableItems::default(), Units::ZERO);
