@@ -20,7 +20,9 @@ mod weight;
 pub mod wire;
 
 pub use address::{host_of, is_one_machine, stands_for_all};
-pub use cluster::{CLUSTER_HEADER, NO_CLUSTER, cluster_named_in, continues_cluster, recovered_cluster_id};
+pub use cluster::{
+    CLUSTER_HEADER, MINORITY_HEADER, NO_CLUSTER, cluster_named_in, continues_cluster, recovered_cluster_id,
+};
 pub use codec::Codec;
 pub use connect::{
     Connector, FRAME_BYTES_MAX, Io, Remote, TcpConnector, channel, connect_error, describe_connect_error,

@@ -24,6 +24,7 @@ use watertable_engine::{
     node::Node,
     telemetry::{gauge, unlabelled, with_former_names},
 };
+use watertable_wire::rpc::MINORITY_HEADER;
 
 use super::{catch_up::CatchUp, endpoint};
 use crate::aws::cors;
@@ -89,7 +90,10 @@ impl Probes {
 /// Adds `/ready`, `/health` and `/metrics` to the routes of the port.
 pub(super) fn routes(router: Router, probes: Arc<Probes>) -> Router {
     let (feeds, probed) = (probes.feeds.clone(), probes.clone());
-    let ready = move |uri: Uri| async move { ready(&probed, &uri).await };
+    let ready = move |uri: Uri| async move {
+        let (status, text) = ready(&probed, &uri).await;
+        (status, probed.feeds.node().is_in_minority().then_some([(MINORITY_HEADER, "true")]), text)
+    };
     let health = move |caller: Option<Extension<Guarded>>, headers: HeaderMap| async move {
         match caller {
             Some(_) => health(&probes, &headers).await,

@@ -42,6 +42,11 @@ impl Node {
         self.catalog().nodes.keys().copied().filter(|node| !self.is_up(*node)).collect()
     }
 
+    /// Whether half of the nodes or more are not up: they are dead, or on the other side of a split of the network.
+    pub fn is_in_minority(&self) -> bool {
+        2 * self.dead_nodes().len() >= self.catalog().nodes.len()
+    }
+
     /// The nodes of the cluster that are not in service.
     pub(crate) fn nodes_out_of_service(&self) -> BTreeSet<NodeId> {
         self.catalog().nodes.keys().copied().filter(|node| !self.is_in_service(*node)).collect()

@@ -7,6 +7,8 @@ use tonic::metadata::MetadataMap;
 
 /// The header with a cluster's id.
 pub const CLUSTER_HEADER: &str = "watertable-cluster";
+/// An answer to `/ready` has this header if the node does not reach most nodes of its cluster.
+pub const MINORITY_HEADER: &str = "watertable-minority";
 /// No cluster has this id. So a call that names it does nothing but learn the node's.
 pub const NO_CLUSTER: &str = "none";
 

@@ -1,10 +1,10 @@
-//! Finds out whether the endpoints of a command belong to one cluster.
+//! Finds out whether the endpoints of a command belong to one cluster, and see it alike.
 
 use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
-use watertable_client::{Client, Kind};
+use watertable_client::{Client, ClusterStatus, Kind};
 use watertable_wire::rpc::wire::v1::{Finding, Severity};
 
 /// How long an endpoint may take to name its cluster, and the pause before it is asked again.
@@ -79,4 +79,27 @@ impl Endpoints {
             .map(|(_, finding)| finding)
             .collect()
     }
+}
+
+/// A problem, if an endpoint reaches more nodes than the one whose status is shown. The advice of that one would mislead.
+pub(super) async fn wider_view(
+    client: &Client,
+    addresses: &[String],
+    shown: &ClusterStatus,
+) -> Option<Finding> {
+    let alive = |status: &ClusterStatus| status.nodes.iter().filter(|node| node.alive).count();
+    let views = addresses.iter().map(|address| async move {
+        let status = timeout(TIMEOUT, client.cluster_status_of(address)).await.ok()?.ok()?;
+        (status.cluster_id == shown.cluster_id).then(|| (alive(&status), address))
+    });
+    let (most, address) = join_all(views).await.into_iter().flatten().max()?;
+    (most > alive(shown)).then(|| Finding {
+        severity: Severity::Critical.into(),
+        text: format!(
+            "This is the view of a node that reaches {} of the nodes, but {address} reaches {most}.",
+            alive(shown)
+        ),
+        advice: "The network may be split. Ask that endpoint alone before you restart or remove a node."
+            .to_owned(),
+    })
 }

@@ -7,7 +7,10 @@ use tokio::time::Instant;
 use watertable_client::{Client, ClusterStatus};
 use watertable_wire::rpc::wire::v1::{Finding, Health, Inventory, ReplicaStatus, Severity};
 
-use super::{POLL_INTERVAL, deliveries, endpoints::Endpoints};
+use super::{
+    POLL_INTERVAL, deliveries,
+    endpoints::{Endpoints, wider_view},
+};
 use crate::cli::{
     Error,
     output::{Output, print_json, print_line, print_pairs, print_table},
@@ -54,8 +57,14 @@ pub(super) async fn run(client: &Client, output: Output, arguments: Arguments) -
         health.state = "critical".to_owned();
         health.findings.insert(0, found);
     }
-    // Where readers are is not known while partitions have no majority.
     let is_critical = cluster.health.as_ref().is_some_and(|health| health.state == "critical");
+    if is_critical
+        && addresses.len() > 1
+        && let Some(found) = wider_view(client, &addresses, &cluster).await
+    {
+        cluster.health.get_or_insert_default().findings.insert(0, found);
+    }
+    // Where readers are is not known while partitions have no majority.
     let deliveries =
         if is_critical { Vec::new() } else { deliveries::findings(client, cluster.now_ms).await };
     let said = take_inventories(&mut cluster);

@@ -46,7 +46,7 @@ use self::{
     choice::{Answer, Choice},
 };
 use watertable_wire::rpc::{
-    CLUSTER_HEADER, Connector, Remote, SecureConnector, TcpConnector, describe_connect_error,
+    CLUSTER_HEADER, Connector, MINORITY_HEADER, Remote, SecureConnector, TcpConnector, describe_connect_error,
 };
 
 use super::{logging, serve, signals::signalled};
@@ -79,9 +79,16 @@ pub(crate) struct Arguments {
 
 /// What is known of the endpoints, in their order.
 struct Nodes {
-    /// The connection to each, while that is ready.
-    ready: Vec<Option<SendRequest<Body>>>,
+    /// Each, while it is ready.
+    ready: Vec<Option<ReadyNode>>,
     choice: Choice,
+}
+
+#[derive(Clone)]
+struct ReadyNode {
+    connection: SendRequest<Body>,
+    /// Whether it does not reach most nodes. It then serves only some tables, so it is the last resort.
+    is_in_minority: bool,
 }
 
 struct Proxy {
@@ -162,15 +169,18 @@ impl Proxy {
             loop {
                 let request = Request::get(format!("http://{address}/ready")).body(Body::empty())?;
                 let mut is_ready = false;
+                let mut is_in_minority = false;
                 let mut named = Answer::Silent;
                 if let Ok(answer) = timeout(SILENCE, node.send_request(request)).await {
                     let answer = answer?;
                     is_ready = answer.status().is_success();
+                    is_in_minority = answer.headers().contains_key(MINORITY_HEADER);
                     let cluster = answer.headers().get(CLUSTER_HEADER).and_then(|id| id.to_str().ok());
                     named = cluster.map_or(Answer::Unnamed, |id| Answer::Of(id.to_owned()));
                     answer.collect().await?; // an answer that is dropped counts as an abuse of the connection
                 }
-                if self.offer(at, named, is_ready.then(|| node.clone())) {
+                let ready = is_ready.then(|| ReadyNode { connection: node.clone(), is_in_minority });
+                if self.offer(at, named, ready) {
                     tracing::info!(node = address, "{}", if is_ready { "ready" } else { "not ready" });
                 }
                 self.report_other_cluster(at, address, &mut reported);
@@ -184,7 +194,7 @@ impl Proxy {
     }
 
     /// Records what a node has answered. Returns whether its readiness has changed.
-    fn offer(&self, at: usize, answer: Answer, node: Option<SendRequest<Body>>) -> bool {
+    fn offer(&self, at: usize, answer: Answer, node: Option<ReadyNode>) -> bool {
         let has_changed = node.is_some() != self.nodes.borrow().ready[at].is_some();
         self.nodes.send_if_modified(|nodes| {
             nodes.ready[at] = node;
@@ -233,11 +243,15 @@ impl Proxy {
     }
 
     fn choose(&self, client: IpAddr, nodes: &Nodes) -> Option<SendRequest<Body>> {
-        let is_open = |at: &usize| nodes.ready[*at].as_ref().is_some_and(|node| !node.is_closed());
-        let ready: Vec<usize> =
+        let is_open = |at: &usize| nodes.ready[*at].as_ref().is_some_and(|node| !node.connection.is_closed());
+        let mut ready: Vec<usize> =
             (0..nodes.ready.len()).filter(is_open).filter(|at| nodes.choice.allows(*at)).collect();
+        let is_preferred = |at: &usize| nodes.ready[*at].as_ref().is_some_and(|node| !node.is_in_minority);
+        if ready.iter().any(is_preferred) {
+            ready.retain(is_preferred);
+        }
         let mut affinity = self.affinity.lock().unwrap_or_else(PoisonError::into_inner);
-        nodes.ready[affinity.node_for(client, &ready)?].clone()
+        nodes.ready[affinity.node_for(client, &ready)?].as_ref().map(|node| node.connection.clone())
     }
 
     async fn accept(self: &Arc<Self>, listener: TcpListener) {
