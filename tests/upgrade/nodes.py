@@ -117,8 +117,8 @@ class Cluster:
 
     def command(self, program, *arguments, later_nodes=()):
         endpoints = ",".join(f"http://{node.address}" for node in [*self.nodes, *later_nodes])
-        timeout = () if "--timeout" in arguments else ("--timeout", "30s")
-        return [program.path, *arguments, "--endpoint", endpoints, *timeout, "--output", "json"]
+        defaults = {"--endpoint": endpoints, "--timeout": "30s", "--output": "json"}
+        return [program.path, *arguments, *(f"{flag}={it}" for flag, it in defaults.items() if flag not in arguments)]
 
     def run(self, program, *arguments):
         """Runs a command of the program, and returns its JSON output. Gives up as soon as a node has crashed."""

@@ -20,7 +20,7 @@
 //! | `start`, `reconcile` | starting the node; starting and removing replicas as the catalog changes |
 //! | `usage`, `planning` | the size and load of partitions; what else the planner must know |
 //! | `admission`, `in_flight`, `pages` | limits on requests, and their fair order |
-//! | `cluster`, `join_check`, `stall`, `metrics` | status and health; counters |
+//! | `cluster`, `join_check`, `stall`, `frozen`, `metrics` | status and health; counters |
 //!
 //! Invariants:
 //! - One task owns the writes of a replica: overlay, batch, responses. Other tasks send to its bounded queue. A write
@@ -43,6 +43,7 @@ mod archive;
 mod catalog_machine;
 mod cluster;
 mod error;
+mod frozen;
 mod generation;
 mod handle;
 mod identity;

@@ -183,8 +183,8 @@ async fn join(caller: Guarded, mut requests: Streaming<v1::ConsumeRequest>) -> R
     let open = open_in(&caller, open).map_err(|error| status(&error))?;
     let table = open.table.clone();
     let membership = consumers::open(&caller, open).await.map_err(|error| status(&error))?;
-    let (invalid, invalid_receiver) = mpsc::channel(1);
-    caller.spawn("consumer requests", listen(requests, membership.requests, invalid));
+    let (errors, error_receiver) = mpsc::channel(1);
+    caller.spawn("consumer requests", listen(caller.clone(), requests, membership.requests, errors));
     let responses = ReceiverStream::new(membership.events);
     let responses = responses.map(move |delivered| {
         let copies = matches!(&delivered, Ok(MemberEvent::Batch(batch)) if batch.is_copy);
@@ -193,21 +193,23 @@ async fn join(caller: Guarded, mut requests: Streaming<v1::ConsumeRequest>) -> R
             .map(response_out)
             .map_err(|error| status(&error))
     });
-    Ok(Box::pin(futures::stream::select(responses, ReceiverStream::new(invalid_receiver))))
+    Ok(Box::pin(futures::stream::select(responses, ReceiverStream::new(error_receiver))))
 }
 
 type Responses = Pin<Box<dyn Stream<Item = Result<v1::ConsumeResponse, Status>> + Send>>;
 
-/// Forwards a program's messages to its member, until either is gone or a message is invalid.
+/// Forwards a program's messages to its member, until either is gone, a message is invalid, or it must use another node.
 async fn listen(
+    caller: Guarded,
     mut requests: Streaming<v1::ConsumeRequest>,
     member: mpsc::Sender<MemberRequest>,
-    invalid: mpsc::Sender<Result<v1::ConsumeResponse, Status>>,
+    errors: mpsc::Sender<Result<v1::ConsumeResponse, Status>>,
 ) {
     loop {
         let request = tokio::select! {
             request = requests.message() => request,
             () = member.closed() => return,
+            error = caller.until_sent_away() => return drop(errors.send(Err(status(&error))).await),
         };
         let Ok(Some(request)) = request else { return };
         match request_in(request) {
@@ -217,7 +219,7 @@ async fn listen(
                 }
             }
             Err(error) => {
-                let _ = invalid.send(Err(status(&error))).await; // the member may be gone
+                let _ = errors.send(Err(status(&error))).await; // the member may be gone
                 return;
             }
         }

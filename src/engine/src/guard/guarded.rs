@@ -47,9 +47,14 @@ impl Guard {
         self.feeds.node()
     }
 
-    /// Begins an operation of an authenticated caller. Errors: `Denied`.
+    /// Begins an operation of an authenticated caller. Errors: `Denied`; `Unavailable` if it must use another node.
     pub fn admit(&self, principal: Principal, remote: Remote, operation: &str) -> Result<Guarded, Error> {
         let rule = rule(operation);
+        if let Err(frozen) = self.node().ensure_not_frozen()
+            && rule.needs_current_catalog()
+        {
+            return Err(frozen);
+        }
         if let Principal::Key(id, _) = &principal {
             self.audit.record_key_use(id, &self.node().catalog(), self.node().machine_ms());
         }
@@ -137,6 +142,11 @@ impl Guarded {
         work: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, Error> {
         self.node().offload(work).await
+    }
+
+    /// Waits until this node cannot serve the caller any longer, though another can. Returns the error that says so.
+    pub async fn until_sent_away(&self) -> Error {
+        self.node().until_frozen().await
     }
 
     /// Whether every node serves this caller, wherever it is.

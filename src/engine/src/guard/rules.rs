@@ -101,6 +101,11 @@ pub enum Verb {
 }
 
 impl Rule {
+    /// All do, but for the calls of nodes, and what shows an operator the state of this one.
+    pub(super) fn needs_current_catalog(&self) -> bool {
+        !matches!(self.operation, "Unlisted" | "Join" | "GetClusterStatus" | "GetMetrics")
+    }
+
     /// The action for items. Source: Amazon DynamoDB Developer Guide, "Using IAM with DynamoDB transactions" and "IAM
     /// security policies with PartiQL".
     pub(crate) fn action_for(&self, verb: Verb) -> &'static str {

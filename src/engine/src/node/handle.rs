@@ -95,6 +95,8 @@ pub(super) struct Shared {
     pub foreign_joins: ForeignJoins,
     /// See [`Node::is_impaired`].
     pub is_impaired: AtomicBool,
+    /// See [`Node::ensure_not_frozen`].
+    pub is_frozen: watch::Sender<bool>,
     /// The last condition that each node reported.
     pub conditions: Mutex<BTreeMap<NodeId, NodeReport>>,
     /// The state that `/ready` reports.

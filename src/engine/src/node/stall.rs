@@ -15,6 +15,8 @@ const LATE_CHECKS: u32 = 2;
 const STALLED_CHECKS: u32 = 8;
 /// It is well again if none was for this many.
 const CALM_CHECKS: u32 = 20;
+/// It is also stalled once the item store has been behind for this many checks. Under mere load, each flush ends that.
+const BEHIND_CHECKS: u32 = 120;
 
 /// Follows one write after another.
 #[derive(Default)]
@@ -25,10 +27,20 @@ struct StallDetector {
     slow_checks: u32,
     /// The checks since a write was late.
     calm_checks: u32,
+    /// The checks since the item store was not behind.
+    behind_checks: u32,
     is_stalled: bool,
 }
 
 impl StallDetector {
+    fn check_store(&mut self, is_behind: bool) {
+        self.behind_checks = if is_behind { self.behind_checks.saturating_add(1) } else { 0 };
+        if self.behind_checks >= BEHIND_CHECKS {
+            self.is_stalled = true;
+            self.calm_checks = 0;
+        }
+    }
+
     fn check(&mut self, Progress { submitted, written }: Progress) -> bool {
         self.slow_checks = self.slow_checks.saturating_add(1);
         self.awaited = match self.awaited {
@@ -49,7 +61,7 @@ impl StallDetector {
 }
 
 impl Node {
-    /// Watches the writes of the log, and the links to other nodes, until the node stops. Never waits for the disk.
+    /// Watches the writes of the log and the item store, and the links to other nodes, until the node stops. Never waits for the disk.
     pub(crate) async fn watch_impairments(&self, interval: Duration) {
         let mut ticks = tokio::time::interval(interval);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -61,10 +73,12 @@ impl Node {
                 // A node that has handed over its work writes little, and that is no sign of a good disk.
                 self.log().probe(GroupId::CATALOG, Box::new(drop));
             }
+            detector.check_store(self.shared.items.is_behind() && !self.log().is_full());
             let is_stalled = detector.check(self.log().progress());
             match (self.peers().set_stalled(is_stalled), is_stalled) {
                 (false, true) => {
-                    tracing::warn!("the disk is slow or hangs: other nodes take over where they can")
+                    tracing::warn!("the disk is slow or hangs: other nodes take over where they can");
+                    self.spawn("frozen", self.clone().watch_for_frozen_catalog(interval));
                 }
                 (true, false) => tracing::info!("the disk is quick again"),
                 _ => {}
@@ -101,6 +115,25 @@ mod tests {
     fn a_busy_disk_and_single_slow_writes_are_no_stall() {
         assert!(!verdicts(&[2; 50]).contains('S'));
         assert!(!verdicts(&[7, 1, 7, 1, 7, 1]).contains('S'));
+    }
+
+    #[test]
+    fn a_store_is_stalled_only_if_it_stays_behind() {
+        let mut detector = StallDetector::default();
+        let phases = [
+            (true, BEHIND_CHECKS - 1),
+            (false, 1),
+            (true, BEHIND_CHECKS - 1),
+            (true, 1),
+            (false, CALM_CHECKS),
+        ];
+        let verdicts = phases.map(|(is_behind, checks)| {
+            (0..checks).fold(false, |_, _| {
+                detector.check_store(is_behind);
+                detector.check(Progress { submitted: 0, written: 0 })
+            })
+        });
+        assert_eq!(verdicts, [false, false, false, true, false]);
     }
 
     #[test]

@@ -229,6 +229,7 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
         unlisted_rollovers: Default::default(),
         foreign_joins: Default::default(),
         is_impaired: Default::default(),
+        is_frozen: Default::default(),
         conditions: Default::default(),
         readiness: Default::default(),
     };

@@ -51,6 +51,7 @@ pub async fn poll(
     let records = reader
         .next(&StreamShard { node: caller.node(), stream, shard: ShardRef::Listed(shard) }, limit)
         .await;
+    caller.node().ensure_not_frozen()?;
     caller.authorize_stream(stream).and(records)
 }
 
@@ -66,6 +67,7 @@ pub async fn next_shards(
         Err(error) if error.is_unavailable() || matches!(error, Error::Unknown) => Ok(None),
         next => next,
     };
+    caller.node().ensure_not_frozen()?;
     caller.authorize_stream(stream).and(next)
 }
 
