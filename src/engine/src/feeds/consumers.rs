@@ -271,7 +271,7 @@ pub(super) async fn run(feeds: Feeds) {
 }
 
 /// The members to remove: those of this node that it does not serve, and, if this node leads the catalog, those of
-/// nodes that have been silent for `SILENCE_MAX`.
+/// nodes that have been silent or sidelined for `SILENCE_MAX`.
 fn lost_members(
     feeds: &Feeds,
     catalog: &Catalog,
@@ -281,7 +281,9 @@ fn lost_members(
     let leads = feeds.node.leads_catalog();
     let nodes: BTreeSet<NodeId> =
         catalog.consumers.values().flat_map(|it| it.members.values().map(|member| member.node)).collect();
-    let is_silent = |it: &NodeId| *it != feeds.node.id() && !feeds.node.is_alive(*it);
+    // A node whose disk hangs may be unable to say that its members have left.
+    let is_silent =
+        |it: &NodeId| *it != feeds.node.id() && (!feeds.node.is_alive(*it) || feeds.node.is_sidelined(*it));
     silent.retain(|silent, _| nodes.contains(silent) && is_silent(silent));
     for node in nodes.into_iter().filter(is_silent) {
         silent.entry(node).or_insert_with(Instant::now);
