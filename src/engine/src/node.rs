@@ -67,7 +67,6 @@ pub use cluster::MemberState;
 pub use error::{Error, cancellation_code};
 pub(crate) use handle::NodeView;
 pub use handle::{Inventory, Node};
-pub(crate) use in_flight::Access;
 pub(crate) use metrics::Metrics;
 pub(crate) use pages::Turn as ReadTurn;
 pub use reconcile::survivor::PartitionRecovery;

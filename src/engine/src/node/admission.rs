@@ -18,7 +18,10 @@ use std::{
 
 use futures::FutureExt;
 use tokio::{sync::Semaphore, time::Instant};
-use watertable_core::model::id::TableId;
+use watertable_core::{
+    model::id::TableId,
+    partition::{Write, WriteAction},
+};
 use watertable_storage::Items;
 
 use super::{
@@ -153,10 +156,21 @@ fn queue_deadline() -> Instant {
 }
 
 impl Node {
-    /// Waits until a client's request for a stored key may begin. Errors: `Overloaded` if that takes too long.
-    pub(crate) async fn admit(&self, key: &[u8], access: Access) -> Result<Permit<'_>, Error> {
+    /// Waits until a client's read of a stored key may begin. Errors: `Overloaded` if that takes too long.
+    pub(super) async fn admit_read(&self, key: &[u8]) -> Result<Permit<'_>, Error> {
+        self.admit(key, Access::Read, 0).await
+    }
+
+    /// The same for a write, or for those of a transaction. They count for the partition of the first.
+    pub(crate) async fn admit_writes(&self, writes: &[Write]) -> Result<Permit<'_>, Error> {
+        let bytes =
+            |write: &Write| if let WriteAction::Put { item } = &write.action { item.len() } else { 0 };
+        self.admit(&writes[0].key, Access::Write, writes.iter().map(bytes).sum()).await
+    }
+
+    async fn admit(&self, key: &[u8], access: Access, bytes: usize) -> Result<Permit<'_>, Error> {
         let lane = Lane { table: parse_key(key)?.0, group: self.partition_of(key)?, access };
-        let admitted = self.shared.admission.in_flight.acquire(lane, queue_deadline).await;
+        let admitted = self.shared.admission.in_flight.acquire(lane, bytes, queue_deadline).await;
         admitted.inspect_err(|_| self.shared.metrics.record_throttled())
     }
 

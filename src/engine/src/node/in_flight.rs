@@ -22,10 +22,12 @@ use super::Error;
 
 /// The share of a lane, however many there are.
 const SHARE_MIN: usize = 8;
+/// A request counts once more for every so many bytes. Forwarded requests share a connection with Raft and the pings.
+const PLACE_BYTES: usize = 8 * 1024;
 
 /// What a request does. Reads have lanes of their own, so that they wait for no disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Access {
+pub(super) enum Access {
     Read,
     Write,
 }
@@ -52,13 +54,15 @@ struct State {
 #[derive(Default)]
 struct Queue {
     in_flight: usize,
-    waiting: VecDeque<oneshot::Sender<()>>,
+    /// Each with the places that it needs.
+    waiting: VecDeque<(oneshot::Sender<()>, usize)>,
 }
 
 /// A request's place in flight, or in the queue for that.
 pub(crate) struct Permit<'a> {
     limit: &'a InFlightLimit,
     lane: Lane,
+    places: usize,
     /// Present while it waits.
     grant: Option<oneshot::Receiver<()>>,
 }
@@ -73,9 +77,15 @@ impl InFlightLimit {
     }
 
     /// Waits until a request may begin. Errors: `Overloaded` if it may not by the time that `deadline` returns.
-    pub(super) async fn acquire(&self, lane: Lane, deadline: fn() -> Instant) -> Result<Permit<'_>, Error> {
-        let grant = self.state().enter(lane);
-        let mut permit = Permit { limit: self, lane, grant };
+    pub(super) async fn acquire(
+        &self,
+        lane: Lane,
+        bytes: usize,
+        deadline: fn() -> Instant,
+    ) -> Result<Permit<'_>, Error> {
+        let places = 1 + bytes / PLACE_BYTES;
+        let grant = self.state().enter(lane, places);
+        let mut permit = Permit { limit: self, lane, places, grant };
         if let Some(grant) = &mut permit.grant {
             let granted = Box::pin(timeout_at(deadline(), grant)).await;
             granted.ok().and_then(Result::ok).ok_or(Error::Overloaded)?;
@@ -93,41 +103,41 @@ impl Drop for Permit<'_> {
                 return;
             }
         }
-        self.limit.state().leave(self.lane);
+        self.limit.state().leave(self.lane, self.places);
     }
 }
 
 impl State {
     /// Returns what a request must wait for, if it must.
-    fn enter(&mut self, lane: Lane) -> Option<oneshot::Receiver<()>> {
+    fn enter(&mut self, lane: Lane, places: usize) -> Option<oneshot::Receiver<()>> {
         let share = self.share(lane.table);
         let queue = self.lanes.entry((lane.group, lane.access)).or_insert_with(|| {
             *self.tables.entry(lane.table).or_default() += 1;
             Queue::default()
         });
-        while queue.waiting.pop_front_if(|waiting| waiting.is_closed()).is_some() {}
+        while queue.waiting.pop_front_if(|(waiting, _)| waiting.is_closed()).is_some() {}
         if queue.waiting.is_empty() && (self.total < self.limit || queue.in_flight < share) {
-            queue.in_flight += 1;
-            self.total += 1;
+            queue.in_flight += places;
+            self.total += places;
             return None;
         }
         let (sender, grant) = oneshot::channel();
-        queue.waiting.push_back(sender);
+        queue.waiting.push_back((sender, places));
         Some(grant)
     }
 
     /// Ends a request, and lets those of its lane begin that may now.
-    fn leave(&mut self, lane: Lane) {
+    fn leave(&mut self, lane: Lane, places: usize) {
         let share = self.share(lane.table);
         let Some(queue) = self.lanes.get_mut(&(lane.group, lane.access)) else { return };
-        queue.in_flight -= 1;
-        self.total -= 1;
+        queue.in_flight -= places;
+        self.total -= places;
         while (self.total < self.limit || queue.in_flight < share)
-            && let Some(next) = queue.waiting.pop_front()
+            && let Some((next, places)) = queue.waiting.pop_front()
         {
             if next.send(()).is_ok() {
-                queue.in_flight += 1;
-                self.total += 1;
+                queue.in_flight += places;
+                self.total += places;
             }
         }
         if queue.in_flight == 0 {
@@ -169,7 +179,7 @@ mod tests {
     async fn run(limit: &InFlightLimit, group: u64, requests: usize) -> (Vec<usize>, usize) {
         let began = Instant::now();
         let request = async |_| {
-            let _permit = limit.acquire(lane(group), || Instant::now() + STEP * 5 / 2).await.ok()?;
+            let _permit = limit.acquire(lane(group), 0, || Instant::now() + STEP * 5 / 2).await.ok()?;
             let step = began.elapsed().as_millis() / STEP.as_millis();
             sleep(STEP).await;
             Some(step)
@@ -198,9 +208,20 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn a_large_request_takes_the_places_of_many() {
+        let limit = InFlightLimit::new(LIMIT);
+        let acquire = || limit.acquire(lane(1), LIMIT * PLACE_BYTES, || Instant::now() + STEP);
+        let first = acquire().await.expect("nothing else is in flight");
+        let (second, ()) = join(acquire(), async { drop(first) }).await;
+        assert!(second.is_ok() && acquire().await.is_err());
+        drop(second);
+        assert_eq!(limit.state().total, 0);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn a_request_that_is_given_up_as_its_turn_comes_frees_its_place() {
         let limit = InFlightLimit::new(SHARE_MIN);
-        let acquire = || Box::pin(limit.acquire(lane(1), || Instant::now() + STEP));
+        let acquire = || Box::pin(limit.acquire(lane(1), 0, || Instant::now() + STEP));
         let running = join_all((0..SHARE_MIN).map(|_| acquire())).await;
         let mut waiting = acquire();
         assert!(futures::poll!(&mut waiting).is_pending());

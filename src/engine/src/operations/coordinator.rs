@@ -22,7 +22,7 @@ use watertable_core::{
 };
 
 use super::bug;
-use crate::node::{Access, Error, Node};
+use crate::node::{Error, Node};
 
 /// How long a transaction that conflicts with locks is retried.
 pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -66,7 +66,7 @@ pub(super) async fn commit(
     node: &Node,
     transaction: Transaction,
 ) -> Result<Option<Vec<ItemWriteOutput>>, Error> {
-    let _permit = node.admit(&transaction.writes[0].key, Access::Write).await?;
+    let _permit = node.admit_writes(&transaction.writes).await?;
     let (sender, result) = oneshot::channel();
     let (_connected, client) = watch::channel(()); // ends with this future
     let coordinator = node.clone();

@@ -34,7 +34,7 @@ use super::{
     request::{CountItems, GetItems, GetLocalIndexSizes, ItemPageRequest, WriteItems},
     wire::AnyRequest,
 };
-use crate::node::{Access, Error, Node, replica::handle::Replica};
+use crate::node::{Error, Node, replica::handle::Replica};
 
 /// Maximum number of partitions that a scan reads at once, if the previous ones held few items.
 const READS_MAX: usize = 8;
@@ -293,7 +293,7 @@ impl Node {
     /// Retries a write that did not happen, and also one that may have happened: the next leader recognises the id of
     /// its call, and does not apply it twice.
     async fn write_with_retries(&self, mut write: Write, started: Instant) -> Result<ItemWriteOutput, Error> {
-        let _permit = self.admit(&write.key, Access::Write).await?;
+        let _permit = self.admit_writes(std::slice::from_ref(&write)).await?;
         self.shared.pulse.steady().await;
         let mut attempts = Attempts::for_write(started);
         let id = write.call.map_or_else(|| CallId(self.random_id()), |call| call.id);

@@ -12,7 +12,7 @@ use super::{
     items::ForwardedWrites,
     wire::{Request, ResultOf},
 };
-use crate::node::{Access, Error, Node, replica::handle::Replica};
+use crate::node::{Error, Node, replica::handle::Replica};
 
 /// How long a read waits for the leader if the local replica can serve it, too.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(250);
@@ -74,7 +74,7 @@ impl Node {
 
     /// Like [`send`](Self::send), to the partition of a stored key. It counts as a client's read.
     pub(super) async fn send_by_key<R: PartitionRequest>(&self, key: &[u8], request: R) -> ResultOf<R> {
-        let _permit = self.admit(key, Access::Read).await?;
+        let _permit = self.admit_read(key).await?;
         let mut attempts = Attempts::for_read(Instant::now());
         self.route(&mut attempts, request.read_from(), || self.partition_of(key), request).await
     }
