@@ -8,10 +8,11 @@ use std::{
 /// How long a node goes on after it has withdrawn, so that balancers that ask once a second notice.
 const NOTICE: Duration = Duration::from_millis(2500);
 
-/// A node's own part in the answer to `/ready`.
+/// A node's own part in the answer to `/ready`. It begins as "no": the port is open before whoever has started the node has
+/// prepared it.
 #[derive(Default)]
 pub struct Readiness {
-    is_withdrawn: AtomicBool,
+    is_offered: AtomicBool,
     was_asked: AtomicBool,
 }
 
@@ -19,22 +20,32 @@ impl Readiness {
     /// Answers a load balancer.
     pub fn wants_clients(&self) -> bool {
         self.was_asked.store(true, Relaxed);
-        !self.is_withdrawn.load(Relaxed)
+        self.is_offered.load(Relaxed)
     }
 
-    /// Wants no clients until `work` is done.
-    pub async fn after<T>(&self, work: impl Future<Output = T>) -> T {
-        self.is_withdrawn.store(true, Relaxed);
-        let result = work.await;
-        self.is_withdrawn.store(false, Relaxed);
-        result
+    /// Wants clients from now on.
+    pub fn offer(&self) {
+        self.is_offered.store(true, Relaxed);
     }
 
     /// Wants no more clients. If a balancer has ever asked, waits until it can have noticed.
     pub async fn withdraw(&self) {
-        self.is_withdrawn.store(true, Relaxed);
+        self.is_offered.store(false, Relaxed);
         if self.was_asked.load(Relaxed) {
             tokio::time::sleep(NOTICE).await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_wants_no_clients_until_it_is_offered() {
+        let readiness = Readiness::default();
+        assert!(!readiness.wants_clients());
+        readiness.offer();
+        assert!(readiness.wants_clients());
     }
 }

@@ -265,6 +265,7 @@ impl Cluster {
             let join = self.nodes.first().map(|first| first.address.clone()).into_iter().collect();
             let node =
                 serve::start(&config(&data, if at == 0 { first_address } else { ANY_PORT }, join)).await?;
+            node.readiness().offer();
             self.nodes.push(Member {
                 id: node.id(),
                 address: node.address().to_owned(),
@@ -305,6 +306,7 @@ impl Cluster {
     async fn revive(&mut self, id: NodeId) -> Result<(), Error> {
         let member = self.member(id);
         let node = serve::start(&config(&member.data, &member.address, Vec::new())).await?;
+        node.readiness().offer();
         member.node = Some(node);
         self.whole().await
     }

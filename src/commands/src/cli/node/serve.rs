@@ -232,7 +232,8 @@ fn with_port(address: String) -> String {
     if address.contains(':') && !address.ends_with(']') { address } else { address + ":8000" }
 }
 
-/// Starts a node with this configuration. If a new node fails, the directories made for it are removed again.
+/// Starts a node with this configuration. It is not ready until it is [offered](watertable_runtime::Readiness::offer). If a new
+/// node fails, the directories made for it are removed again.
 pub(crate) async fn start(config: &Config) -> Result<Node, Error> {
     let (environment, master_keys) = environment_of(config, KEY_SOURCE_TIMEOUT).await?;
     if config.token.is_some() && config.join.is_empty() && !Identity::exists(&environment, &config.data) {
@@ -540,27 +541,23 @@ async fn apply(node: &Node, config: &Config, mut global: Global, template: &Temp
     Ok(())
 }
 
-/// Adds the first access key, or warns if there is none, and applies the template. Returns only if that fails.
+/// Adds the first access key, or warns if there is none, applies the template, and then lets the node be ready. Returns only if
+/// that fails.
 async fn prepare(node: &Node, config: &Config, global: Global, template: Option<Template>) -> Error {
-    let prepared = async {
-        while tokio::time::timeout(WAITING_REPORT, node.ready()).await.is_err() {
-            let absent: Vec<String> = node
-                .node_views()
-                .into_iter()
-                .filter(|other| !other.alive)
-                .map(|other| other.address)
-                .collect();
-            tracing::warn!(absent = absent.join(","), "waiting for a majority of the nodes");
-        }
-        if let Some(first) = &global.access_key {
-            add_first_key(node, first).await;
-        }
-        let Some(template) = template else { return Ok(()) };
-        apply(node, config, global, &template).await
-    };
-    if let Err(error) = node.readiness().after(prepared).await {
+    while tokio::time::timeout(WAITING_REPORT, node.ready()).await.is_err() {
+        let absent: Vec<String> =
+            node.node_views().into_iter().filter(|other| !other.alive).map(|other| other.address).collect();
+        tracing::warn!(absent = absent.join(","), "waiting for a majority of the nodes");
+    }
+    if let Some(first) = &global.access_key {
+        add_first_key(node, first).await;
+    }
+    if let Some(template) = template
+        && let Err(error) = apply(node, config, global, &template).await
+    {
         return error;
     }
+    node.readiness().offer();
     if node.catalog().access_keys.is_empty() {
         tracing::warn!(
             "no access keys: the DynamoDB endpoint takes any signature, and only from this machine; see `watertable key`"
