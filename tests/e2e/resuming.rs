@@ -145,6 +145,7 @@ async fn an_iterator_in_a_parent_is_told_of_records_that_are_gone_with_its_child
     let oldest = client.shard_iterator(&arn, &parent, &Start::TrimHorizon).await.expect("an iterator");
     let last = client.get_records(&oldest, 0).await.expect("a page").records.remove(0).sequence_number;
     must(&cluster, &["table", "split", "orders"]);
+    let ending = until("the parent's end", async || shards().await.remove(0).ending).await;
     put_all(&client, &table, 10, 1..2).await;
     must(&cluster, &["table", "split", "orders"]);
 
@@ -152,10 +153,15 @@ async fn an_iterator_in_a_parent_is_told_of_records_that_are_gone_with_its_child
     until("only the grandchildren being listed", async || (shards().await.len() == 4).then_some(())).await;
     let read =
         async |start| client.get_records(&client.shard_iterator(&arn, &parent, &start).await?, 0).await;
-    let error = read(Start::After(last)).await.expect_err("it has missed records");
-    assert_eq!(error.reason(), "TrimmedDataAccessException");
-    let page = read(Start::TrimHorizon).await.expect("the horizon is never trimmed");
-    assert!(page.records.is_empty() && page.next.is_none());
+    // An iterator that has read all records is at the ending number.
+    for start in [Start::After(last), Start::At(ending)] {
+        let error = read(start).await.expect_err("it has missed records");
+        assert_eq!(error.reason(), "TrimmedDataAccessException");
+    }
+    for start in [Start::TrimHorizon, Start::Latest, Start::AtTimestamp(clock.now_ms() - 1_000)] {
+        let page = read(start).await.expect("that is no position");
+        assert!(page.records.is_empty() && page.next.is_none());
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

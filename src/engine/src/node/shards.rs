@@ -286,6 +286,21 @@ impl Node {
         }
     }
 
+    /// The same for an iterator. One that asks for a time after a split has no position, and so misses nothing in the children.
+    pub(crate) async fn locate_iterator(
+        &self,
+        arn: &StreamArn,
+        shard: ShardId,
+        start: Start,
+    ) -> Result<Option<Cursor>, Error> {
+        let cursor = self.locate(arn, ShardRef::Listed(shard), start).await?;
+        let resolved = self.find_stream(&self.catalog(), arn)?;
+        let end = resolved.span(ShardRef::Listed(shard))?.end().filter(|_| resolved.is_split(shard.group));
+        let is_past_end =
+            matches!(start, Start::Latest | Start::Timestamp(_)) && end.is_some() && cursor >= end;
+        Ok(if is_past_end { Some(Cursor::END) } else { cursor })
+    }
+
     /// Finds where a reader of a shard starts now, on the leader.
     pub(crate) async fn locate_on_leader(
         &self,

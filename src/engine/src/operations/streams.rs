@@ -175,7 +175,7 @@ async fn start_cursor(
         }
         IteratorStart::Timestamp(ms) => Start::Timestamp(ms),
     };
-    match caller.node().locate(stream, ShardRef::Listed(shard), start).await {
+    match caller.node().locate_iterator(stream, shard, start).await {
         Err(missing @ Error::NotFound(_)) => {
             let cursor = match start {
                 Start::TrimHorizon => None,

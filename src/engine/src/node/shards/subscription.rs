@@ -121,9 +121,8 @@ impl Node {
         // A child is never trimmed before its parent.
         let is_trimmed_parent =
             stream.shards.get(&ended.group).is_none_or(|it| it.trimmed && resolved.is_split(ended.group));
-        // No record leaves a reader there: it has asked for the end.
-        let end = resolved.span(ShardRef::Listed(ended)).ok().and_then(|span| span.end());
-        if !is_trimmed_parent || cursor >= end.unwrap_or(Cursor::END) {
+        // That is no position: the reader has asked for the end.
+        if !is_trimmed_parent || cursor == Cursor::END {
             return Ok(());
         }
         let (tree, positions) =

@@ -13,7 +13,7 @@ use futures::future::BoxFuture;
 use tokio::time::Instant;
 use watertable_core::{
     catalog::Catalog,
-    model::id::{GroupId, TableId},
+    model::id::{GroupId, NodeId, TableId},
     stream::{Rollover, ShardId, Start, StreamArn},
 };
 
@@ -84,8 +84,13 @@ impl Node {
         for group in self.too_new(arn, shards) {
             // Only a leader is certain to have applied the rollover.
             match self.locate_on_leader(group, arn.stream_ms, Start::Latest).await {
-                Ok(_) | Err(Error::Trimmed) => self.learn_rollovers(arn).await,
+                Ok(_) | Err(Error::Trimmed) => {}
                 Err(error) => return Err(error),
+            }
+            let answered = self.learn_rollovers(arn).await;
+            let has_leader_answered = self.leader(group).is_some_and(|leader| answered.contains(&leader));
+            if !has_leader_answered && self.too_new(arn, shards).contains(&group) {
+                return Err(Error::unavailable("the partition's leader has not named its shards"));
             }
         }
         Ok(())
@@ -99,21 +104,23 @@ impl Node {
         shards.iter().filter(is_too_new).map(|id| id.group).collect()
     }
 
-    /// Asks all nodes for the rollovers of a stream that this one does not know. Boxed: it is seldom needed.
-    pub(super) fn learn_rollovers<'a>(&'a self, arn: &'a StreamArn) -> BoxFuture<'a, ()> {
+    /// Asks all nodes for the rollovers of a stream that this one does not know. Returns those that have answered. Boxed: it is
+    /// seldom needed.
+    pub(super) fn learn_rollovers<'a>(&'a self, arn: &'a StreamArn) -> BoxFuture<'a, Vec<NodeId>> {
         Box::pin(self.ask_for_rollovers(arn))
     }
 
-    async fn ask_for_rollovers(&self, arn: &StreamArn) {
-        let Ok(listed) = StreamRef::find(&self.catalog(), arn) else { return };
-        let Ok(stream) = listed.stream() else { return };
+    async fn ask_for_rollovers(&self, arn: &StreamArn) -> Vec<NodeId> {
+        let Ok(listed) = StreamRef::find(&self.catalog(), arn) else { return Vec::new() };
+        let Ok(stream) = listed.stream() else { return Vec::new() };
         let open = stream.shards.iter().filter(|(_, shard)| shard.closed.is_none());
         let newest_ms: BTreeMap<GroupId, u64> = open
             .map(|(group, shard)| (*group, shard.rollovers.last().map_or(0, |it| it.created_ms)))
             .collect();
-        let Some(after_ms) = newest_ms.values().min().copied() else { return };
+        let Some(after_ms) = newest_ms.values().min().copied() else { return Vec::new() };
         let responses =
             self.broadcast(GetRollovers { table: listed.table, stream_ms: arn.stream_ms, after_ms }).await;
+        let answered = responses.iter().map(|(node, _)| *node).collect();
         for (group, rollovers) in responses.into_iter().flat_map(|(_, partitions)| partitions) {
             let newest = |rollovers: &[Rollover]| rollovers.last().map(|it| it.created_ms);
             if newest_ms.get(&group).is_some_and(|listed_ms| newest(&rollovers) > Some(*listed_ms)) {
@@ -127,5 +134,6 @@ impl Node {
                 }
             }
         }
+        answered
     }
 }
