@@ -14,7 +14,7 @@ use watertable_core::model::{AttributeName, AttributeValue, Item, KeySchema, Num
 pub use self::{
     archive::{Archived, Content, Restored, Timed},
     retention::{Period, RetentionChange},
-    streams::{LagReport, Lifetime, Listing, Session, SessionEvent},
+    streams::{LagReport, Lifetime, Listing, Position, Session, SessionEvent},
 };
 
 /// Simulated microseconds since the run began; `NEVER`: it has not ended.

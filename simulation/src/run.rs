@@ -182,9 +182,14 @@ impl Run {
             history.ended = micros(self.world.sim.elapsed());
             (history.clocks_set, history.clocks_ran) = clocks;
             history.clocks_jumped = jumped;
-            let events = history.sessions.iter().flat_map(|session| &session.events);
-            let refusals = events.filter(|(_, event)| matches!(event, SessionEvent::Gap)).count();
-            self.marks.add("path: a subscriber met the trim horizon", refusals as u64);
+            let events =
+                || history.sessions.iter().flat_map(|session| &session.events).map(|(_, event)| event);
+            let gaps = events().filter(|event| matches!(event, SessionEvent::Gap)).count();
+            self.marks.add("path: a subscriber met the trim horizon", gaps as u64);
+            let refusals = events().filter(|event| matches!(event, SessionEvent::Refused(_))).count();
+            self.marks.add("path: a resumed iterator met the trim horizon", refusals as u64);
+            let ends = events().filter(|event| matches!(event, SessionEvent::Ended(..))).count();
+            self.marks.add("path: an iterator ended in a shard that is not listed", ends as u64);
             for receiver in &history.receivers {
                 let kind = if receiver.is_function { "trigger" } else { "consumer" };
                 let has_lost = receiver.reports.iter().any(|report| report.has_lost);

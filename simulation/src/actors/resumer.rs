@@ -3,15 +3,17 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::Duration,
 };
 
-use watertable_client::{Client, Delivery, Error, Record, SequenceNumber, Shard, Start};
+use watertable_client::{Client, Delivery, Error, Options, Record, SequenceNumber, Shard, Start};
 
 use super::{Cast, reader::began};
 use crate::{
     actors::stage::now,
-    history::{EPOCH_MS, Key, Micros, Session, SessionEvent},
+    history::{EPOCH_MS, Key, Micros, Position, Session, SessionEvent},
+    world::{machine::address, network::Network},
 };
 
 /// How long it waits for a delivery before it checks whether to go on, at the default heartbeat.
@@ -45,6 +47,8 @@ struct Program<'a> {
     roots: Option<BTreeSet<String>>,
     /// The shards that its iterators have read to their ends.
     finished: BTreeSet<String>,
+    /// The next iterators of some other shards.
+    iterators: BTreeMap<String, String>,
 }
 
 /// Runs one program after another, each until it is told of a gap or is replaced.
@@ -91,8 +95,8 @@ impl<'a> Program<'a> {
             history.sessions.push(session);
             history.sessions.len() - 1
         });
-        let (saved, fixed, roots, finished) = Default::default();
-        Self { cast, client, pace_ms, arn, start, saves, session, saved, fixed, roots, finished }
+        let (saved, fixed, roots, finished, iterators) = Default::default();
+        Self { cast, client, pace_ms, arn, start, saves, session, saved, fixed, roots, finished, iterators }
     }
 
     /// Reads for a while. Returns whether it can be resumed.
@@ -101,11 +105,10 @@ impl<'a> Program<'a> {
             if self.saves == Saves::Checkpoints { self.iterate().await } else { self.subscribe().await };
         let Err(error) = read else { return self.cast.goes_on() };
         tracing::debug!(reader = self.cast.number, %error, "a session is interrupted");
-        let is_trimmed = error.reason() == "TrimmedDataAccessException";
-        if is_trimmed && self.saves != Saves::Checkpoints {
+        if is_trimmed(&error) && self.saves != Saves::Checkpoints {
             self.note(SessionEvent::Gap);
         }
-        !is_trimmed && !error.is_not_found() && self.cast.goes_on()
+        !is_trimmed(&error) && !error.is_not_found() && self.cast.goes_on()
     }
 
     async fn subscribe(&mut self) -> Result<(), Error> {
@@ -159,26 +162,70 @@ impl<'a> Program<'a> {
             .roots
             .get_or_insert_with(|| shards.iter().filter(is_oldest).map(|it| it.id.clone()).collect())
             .clone();
+        let is_stranded =
+            |id: &&String| !self.finished.contains(*id) && shards.iter().all(|it| it.id != **id);
+        for shard in Vec::from_iter(self.saved.keys().filter(is_stranded).cloned()) {
+            self.finish_unlisted(&shard).await?;
+        }
         for shard in shards {
-            let start = match self.saved.get(&shard.id) {
+            match self.saved.get(&shard.id) {
                 _ if self.finished.contains(&shard.id) => continue,
-                Some(last) => Start::After(last.clone()),
-                None if roots.contains(&shard.id) => Start::TrimHorizon,
+                Some(_) => {}
+                None if roots.contains(&shard.id) => {}
                 None if shard.parent.is_some_and(|it| self.finished.contains(&it)) => {
-                    Start::After(shard.starting)
+                    self.saved.insert(shard.id.clone(), shard.starting);
                 }
                 None => continue,
-            };
-            let mut iterator = self.client.shard_iterator(&self.arn, &shard.id, &start).await?;
-            for _ in 0..self.cast.random.between(1, 5) {
-                let page = self.client.get_records(&iterator, *self.cast.random.pick(&[0, 20])).await?;
-                self.process(&shard.id, &page.records).await;
-                let Some(next) = page.next else {
-                    self.finished.insert(shard.id);
-                    break;
-                };
-                iterator = next;
             }
+            for _ in 0..self.cast.random.between(1, 5) {
+                self.read_page(self.client, &shard.id).await?;
+                if self.finished.contains(&shard.id) {
+                    break;
+                }
+            }
+            if self.cast.random.percent(50) {
+                self.iterators.remove(&shard.id);
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads on in a shard that is no longer listed. It stays with one node, whose list then says what the node knew.
+    async fn finish_unlisted(&mut self, shard: &str) -> Result<(), Error> {
+        let node = self.cast.random.below(self.cast.shared.plan().nodes as u64) as usize;
+        let options = Options { seed: Some(self.cast.random.next()), ..Options::default() };
+        let client = Client::connect_over(Arc::new(Network), vec![address(node)], options);
+        let client = client.expect("the address is good");
+        let listed = client.describe_stream(&self.arn).await?.shards.into_iter().map(|it| it.id).collect();
+        let after = self.saved[shard].clone();
+        self.read_page(&client, shard).await?;
+        if self.finished.contains(shard) && self.saved[shard] == after {
+            self.note(SessionEvent::Ended(Position { shard: shard.to_owned(), after }, listed));
+        }
+        Ok(())
+    }
+
+    /// Reads a page of a shard: with the iterator that it has kept, or else from what it has saved.
+    async fn read_page(&mut self, client: &Client, shard: &str) -> Result<(), Error> {
+        let after = self.saved.get(shard).cloned();
+        let (kept, limit) = (self.iterators.remove(shard), *self.cast.random.pick(&[0, 20]));
+        let start = after.clone().map_or(Start::TrimHorizon, Start::After);
+        let page = async {
+            let iterator = match kept {
+                Some(kept) => kept,
+                None => client.shard_iterator(&self.arn, shard, &start).await?,
+            };
+            client.get_records(&iterator, limit).await
+        };
+        let page = page.await.inspect_err(|error| {
+            if let Some(after) = after.filter(|_| is_trimmed(error)) {
+                self.note(SessionEvent::Refused(Position { shard: shard.to_owned(), after }));
+            }
+        })?;
+        self.process(shard, &page.records).await;
+        match page.next {
+            Some(next) => drop(self.iterators.insert(shard.to_owned(), next)),
+            None => drop(self.finished.insert(shard.to_owned())),
         }
         Ok(())
     }
@@ -197,4 +244,8 @@ impl<'a> Program<'a> {
     fn note(&self, event: SessionEvent) {
         self.cast.shared.history(|history| history.sessions[self.session].events.push((now(), event)));
     }
+}
+
+fn is_trimmed(error: &Error) -> bool {
+    error.reason() == "TrimmedDataAccessException"
 }

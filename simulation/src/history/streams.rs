@@ -1,5 +1,7 @@
 //! The life of records, and what readers that follow whole streams were told.
 
+use std::collections::BTreeSet;
+
 use watertable_client::{Record, SequenceNumber};
 
 use super::{Began, Found, History, Key, Micros, NEVER, ShardStory};
@@ -55,6 +57,19 @@ pub enum SessionEvent {
     },
     /// A subscription was refused, because records were trimmed. Nothing follows.
     Gap,
+    /// An iterator was refused, because records were trimmed. Nothing follows.
+    Refused(Position),
+    /// An iterator got no record, and the end of its shard. Just before, the same node had listed these shards.
+    Ended(Position, BTreeSet<String>),
+}
+
+/// Where an iterator is.
+#[derive(Clone, Debug)]
+pub struct Position {
+    /// The id of its shard.
+    pub shard: String,
+    /// The last record that it has read there, or the shard's starting number.
+    pub after: SequenceNumber,
 }
 
 /// What the cluster said about the progress of a function or a consumer.
@@ -84,7 +99,7 @@ impl History {
             + events().filter(|event| matches!(event, SessionEvent::Record(..))).count()
             + receipts.map(|receipt| receipt.records.len()).sum::<usize>();
         let gaps = self.glances.iter().filter(|glance| matches!(glance.found, Found::Gone)).count()
-            + events().filter(|event| matches!(event, SessionEvent::Gap)).count()
+            + events().filter(|event| matches!(event, SessionEvent::Gap | SessionEvent::Refused(_))).count()
             + self.receivers.iter().map(|receiver| receiver.gaps.len()).sum::<usize>();
         Records {
             committed: self.lifetimes.len() as u64,

@@ -7,6 +7,9 @@
 //!   trimmed by then is not due; nor, for LATEST, one that was committed by then.
 //!
 //! When all shards say that they have no more records, the reader has all that are due and were committed before it subscribed.
+//!
+//! An iterator is refused only if a later record is trimmed, in its shard or a descendant. It does not get its shard's end if such
+//! a record is gone with a shard that is no longer listed: nothing that the reader does next could fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +20,7 @@ use super::{
     judge,
 };
 use crate::{
-    history::{Began, History, Key, Micros, Session, SessionEvent, StreamStory, show},
+    history::{Began, History, Key, Micros, Position, Session, SessionEvent, StreamStory, show},
     verdict::{Marks, Violation},
 };
 
@@ -95,7 +98,32 @@ impl<'a> Reader<'a> {
                 let is_right = self.stream.off.0 <= at || self.lacking().any(is_lost);
                 is_right.then_some(()).ok_or_else(|| "it was told of a gap, but has lost nothing".to_owned())
             }
+            SessionEvent::Refused(position) => {
+                let is_right = self.stream.off.0 <= at
+                    || self.later_than(position).any(|it| self.history.is_trimmed(it.record, at));
+                is_right
+                    .then_some(())
+                    .ok_or_else(|| format!("{position:?} was refused, but has lost nothing"))
+            }
+            SessionEvent::Ended(position, listed) => {
+                // A shard may also be missing from a list because it is too new.
+                let shards = self.stream.shards.iter().filter(|it| listed.contains(&it.id));
+                let ancestors = shards.flat_map(|it| chain::ancestors(self.stream, it)).map(|it| &it.id);
+                let gone: BTreeSet<&String> = ancestors.filter(|id| !listed.contains(*id)).collect();
+                match self.later_than(position).find(|it| gone.contains(&it.shard.id)) {
+                    Some(missed) => Err(format!("{position:?} has ended without {}", tell(missed))),
+                    None => Ok(()),
+                }
+            }
         }
+    }
+
+    /// The records after a position, in its shard and the descendants.
+    fn later_than(&self, Position { shard, after }: &Position) -> impl Iterator<Item = &Version<'a>> {
+        self.chains.values().flatten().filter(move |version| match version.shard.id == *shard {
+            true => version.record.sequence_number > *after,
+            false => chain::ancestors(self.stream, version.shard).iter().any(|it| it.id == *shard),
+        })
     }
 
     fn on_record(&mut self, key: Key, number: &SequenceNumber) -> Result<(), String> {
@@ -205,6 +233,34 @@ mod tests {
         (0..2).for_each(|index| hole.trim(index, 50));
         fails(check, NAME, &hole, "without record 000000000000000000020");
         fails(check, NAME, &session(Began::Horizon, vec![got(10), got(10)]), "after record");
+    }
+
+    fn after(number: u64) -> Position {
+        Position { shard: "s0".to_owned(), after: sequence(number) }
+    }
+
+    #[test]
+    fn an_iterator_is_refused_only_for_a_later_record() {
+        let mut history = session(Began::Horizon, vec![got(10), got(20), SessionEvent::Refused(after(20))]);
+        (0..2).for_each(|index| history.trim(index, 50));
+        fails(check, NAME, &history, "has lost nothing");
+        history.lifetimes.insert("e30".to_owned(), Lifetime { committed: 30, trimmed: 50 });
+        passes(check, NAME, &history);
+    }
+
+    #[test]
+    fn an_iterator_does_not_end_before_records_that_are_gone_with_their_shard() {
+        let ended = |number, listed: &str| {
+            let mut history =
+                session(Began::Horizon, vec![SessionEvent::Ended(after(number), [listed.to_owned()].into())]);
+            let (id, parent) = ("s2".to_owned(), Some("s1".to_owned()));
+            let grandchild = ShardStory { id, parent, records: Vec::new(), ..history.shard().clone() };
+            history.tables[0].streams[0].shards.push(grandchild);
+            history
+        };
+        passes(check, NAME, &ended(20, "s1"));
+        fails(check, NAME, &ended(10, "s1"), "ended without record 000000000000000000020");
+        fails(check, NAME, &ended(20, "s2"), "ended without record 000000000000000000030");
     }
 
     #[test]
