@@ -412,9 +412,13 @@ fn deaf_coordinators(mut race: Race) -> Race {
 fn retentions_behind_catalogs(mut race: Race) -> Race {
     race.plan.faults_ms = 9_000;
     let table = &mut race.plan.tables[0];
-    (table.partitions, table.ids, table.retention_ms) = (3, 8, 1_000);
-    let kind = hold(&mut race.random);
-    race.plan.faults.push(Fault { at_ms: 500, for_ms: 8_500, kind });
+    (table.partitions, table.ids, table.retention_ms) = (8, 16, 1_000);
+    race.plan.nodes = 4;
+    race.plan.ahead_ms.push(0);
+    race.plan.drift_ppm.push(0);
+    // Each node has a cut link, so none takes over the catalog.
+    let cuts = [0, 1].map(|one| FaultKind::Hold { one, other: one + 2 });
+    race.plan.faults.extend(cuts.map(|kind| Fault { at_ms: 500, for_ms: 8_500, kind }));
     let function = FunctionPlan {
         batch_size: 1,
         parallel: 1,
