@@ -75,6 +75,7 @@ impl Probes {
         node.readiness().wants_clients()
             && node.is_ready()
             && !node.is_sidelined(node.id())
+            && node.ensure_not_frozen().is_ok()
             && self.health().await.groups.iter().any(GroupHealth::is_writable)
     }
 

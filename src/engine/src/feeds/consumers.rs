@@ -149,6 +149,10 @@ impl Feeds {
         if options.transactions {
             self.require_acknowledgements()?;
         }
+        if self.node.is_sidelined(self.node.id()) {
+            // The member would soon be removed, after it has taken shards from the others.
+            return Err(Error::unavailable("this node's disk hangs or is slow: use another node"));
+        }
         self.node.catch_up().await?; // the consumer, or its table, may just have been deleted at another node
         let catalog = self.node.catalog();
         let table = catalog.table_read_by(&options.table, &options.name).ok_or_else(Error::no_table)?;

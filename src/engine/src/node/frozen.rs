@@ -17,8 +17,10 @@ impl Node {
         let set = |is_frozen| {
             self.shared.is_frozen.send_if_modified(|was| std::mem::replace(was, is_frozen) != is_frozen)
         };
+        let mut is_frozen = false;
         while self.peers().is_stalled(self.id()) {
-            let is_frozen = self.is_sidelined(self.id()) && self.catch_up().await.is_err();
+            // A copy that has fallen behind stays so, even if the others can no longer stand in for this node.
+            is_frozen = (is_frozen || self.is_sidelined(self.id())) && self.catch_up().await.is_err();
             if set(is_frozen) && is_frozen {
                 tracing::warn!("this node cannot follow the catalog: it refuses clients");
             }
@@ -28,7 +30,7 @@ impl Node {
     }
 
     /// Errors: `Unavailable` while the catalog is frozen. Cheap enough for each request.
-    pub(crate) fn ensure_not_frozen(&self) -> Result<(), Error> {
+    pub fn ensure_not_frozen(&self) -> Result<(), Error> {
         if self.is_impaired() && *self.shared.is_frozen.borrow() { Err(frozen()) } else { Ok(()) }
     }
 
