@@ -50,7 +50,7 @@ use self::{
     queue::{BatchGuard, Queue, WriteBatcher, has_capacity},
     reporter::{Reporter, leader_report},
     term::{Term, has_logged_indexes},
-    throttle::{Limits, SLOW_ENTRY},
+    throttle::{EntryTimes, Limits, SLOW_ENTRY},
 };
 use super::{Error, Metrics, archive::partitions::lacks_first_base, shards::follow::IndexFeeds};
 
@@ -113,8 +113,7 @@ pub(super) struct ReplicaLoop {
     dedup: Deduplicator,
     readers: watch::Receiver<Checkpoints>,
     in_flight: Option<InFlight>,
-    /// How long the last entry took from its proposal until it was applied.
-    entry_time: Duration,
+    entry_times: EntryTimes,
     last_report: Option<LeaderReport>,
 }
 
@@ -194,7 +193,7 @@ impl ReplicaLoop {
             term: Term::default(),
             overlay: Overlay::default(),
             in_flight: None,
-            entry_time: Duration::ZERO,
+            entry_times: EntryTimes::default(),
             last_report: None,
         };
         (this, replica)
@@ -301,7 +300,7 @@ impl ReplicaLoop {
         if is_served {
             self.overlay.on_applied();
         }
-        self.entry_time = proposed.elapsed();
+        self.entry_times.record(proposed.elapsed());
         self.queue.on_applied(batch);
         self.respond(responses);
         if is_schema_change {
@@ -347,7 +346,7 @@ impl ReplicaLoop {
                     return self.refuse(|| metrics.throttle(), |_| true);
                 }
                 let was_full = !has_capacity(&self.backlog);
-                let limits = Limits::new(self.context.items.is_behind(), self.entry_time);
+                let limits = Limits::new(self.context.items.is_behind(), self.entry_times.last);
                 self.propose_writes(term, limits.entry_bytes).await;
                 if was_full || self.backlog.front().is_some_and(ReplicaRequest::is_write) {
                     self.throttle_writes(limits.age);
@@ -475,6 +474,11 @@ impl ReplicaLoop {
             |encoder: &entry::Encoder| encoder.len() < ENTRY_CHANGES_MAX && encoder.bytes() < bytes_max;
         while has_space(&encoder) && start.elapsed() < EVALUATION_MAX {
             match self.backlog.pop_front_if(|request| request.is_write()) {
+                Some(ReplicaRequest::Write(_, reply, arrival))
+                    if self.entry_times.is_too_late(arrival, start) =>
+                {
+                    let _ = reply.send(Err(self.context.metrics.throttle())); // the caller may have given up
+                }
                 Some(ReplicaRequest::Write(write, reply, _)) if !reply.is_closed() => {
                     let call = write.call.map(|call| call.id);
                     let len_before = encoder.len();

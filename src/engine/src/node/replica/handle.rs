@@ -22,18 +22,19 @@ use watertable_raft::{Group, PartitionState, SharedCalls};
 use super::{
     dedup::{InheritedCalls, WriteResult},
     queue::WriteBatcher,
+    throttle::Arrival,
 };
 use crate::node::{
     Error, Metrics,
     archive::partitions::Fill,
-    routing::{items::ForwardedWrites, partition::PartitionRequest},
+    routing::{attempts::caller_deadline, items::ForwardedWrites, partition::PartitionRequest},
     usage::LoadMeter,
 };
 
 /// A request to a replica's loop.
 pub(crate) enum ReplicaRequest {
-    /// Evaluate a write that arrived at this time, and log its change.
-    Write(Box<Write>, WriteReply, Instant),
+    /// Evaluate a write, and log its change.
+    Write(Box<Write>, WriteReply, Arrival),
     /// Execute a step of a transaction that arrived at this time.
     Step(Box<TransactionStep>, StepReply, Instant),
     /// Log a control entry.
@@ -64,7 +65,7 @@ impl ReplicaRequest {
     /// Whether it adds load, and has arrived by this time. The other steps of transactions lead to the end of locks.
     pub(crate) fn is_load_since(&self, time: Instant) -> bool {
         match self {
-            Self::Write(.., arrived) => *arrived <= time,
+            Self::Write(.., arrival) => arrival.at <= time,
             Self::Step(step, _, arrived) if *arrived <= time => match &**step {
                 TransactionStep::Prepare { .. } => true,
                 TransactionStep::Commit { others, .. } => others.is_empty(),
@@ -224,7 +225,8 @@ impl Replica {
         self.load.record();
         self.load.record_key(&write.key);
         let (reply, response) = oneshot::channel();
-        match self.queue.try_send(ReplicaRequest::Write(Box::new(write), reply, arrived)) {
+        let arrival = Arrival { at: arrived, answer_by: caller_deadline() };
+        match self.queue.try_send(ReplicaRequest::Write(Box::new(write), reply, arrival)) {
             Ok(()) => Ok(response),
             Err(mpsc::error::TrySendError::Full(_)) => Err(self.metrics.throttle()),
             Err(mpsc::error::TrySendError::Closed(_)) => Err(replica_stopped()),
