@@ -1,10 +1,12 @@
 //! Writes that are sent again, as SDKs do if they get no answer: each is done once, even if the leader changes.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use crate::support::cluster::{Cluster, Node, until};
+use crate::support::history::key_in_each;
 use crate::support::sample;
 
 /// Sends a call with the header by which AWS's SDKs name it. Like them, it repeats the call while its result is unknown.
@@ -111,6 +113,50 @@ async fn each_call_counts_once_however_often_it_is_sent() {
     assert_eq!(attempt(&cluster.nodes[0], "six", "PutItem", &other).await, (200, json!({})));
     let get = json!({"TableName": "repeats", "Key": {"id": {"S": "other"}}, "ConsistentRead": true});
     assert!(cluster.nodes[0].dynamodb("GetItem", &get.to_string()).1["Item"].is_object());
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_repeated_batch_calls_no_write_undone_that_an_earlier_attempt_has_done() {
+    let mut cluster = Cluster::start(5).await;
+    let table = sample::table("repeats", None);
+    cluster.client().create_table(&table).await.expect("a table");
+    let table = cluster.everywhere(&table.name).await;
+    let keys = key_in_each(&table, "key");
+    let puts = keys.iter().map(|key| json!({"PutRequest": {"Item": {"id": {"S": key}}}}));
+    let batch = json!({"RequestItems": {"repeats": Vec::from_iter(puts)}});
+    let updates =
+        keys.iter().map(|key| json!({"Statement": format!("UPDATE repeats SET n = 1 WHERE id = '{key}'")}));
+    let statements = json!({"Statements": Vec::from_iter(updates)});
+    assert_eq!(
+        attempt(&cluster.nodes[0], "batch", "BatchWriteItem", &batch).await.1["UnprocessedItems"],
+        json!({})
+    );
+    attempt(&cluster.nodes[0], "statements", "BatchExecuteStatement", &statements).await;
+
+    // No node has a replica of every partition, so some keep their majority.
+    let mut survivor = 0;
+    for at in 0..cluster.nodes.len() {
+        let id = until("a status", async || cluster.status(at).await).await.node_id;
+        match table.partitions[0].replicas[..2].iter().any(|replica| replica.0 == id) {
+            true => cluster.kill(at),
+            false => survivor = at,
+        }
+    }
+    let send = |call: &str, number: u32, operation, body: &Value| {
+        let headers = format!("amz-sdk-invocation-id: {call}\r\namz-sdk-request: attempt={number}\r\n");
+        cluster.nodes[survivor].dynamodb_with(&headers, operation, &body.to_string())
+    };
+    let unprocessed = until("a part of a new batch passing", async || {
+        send("new", 1, "BatchWriteItem", &batch).1["UnprocessedItems"]["repeats"].as_array().map(Vec::len)
+    })
+    .await;
+    assert!(unprocessed < keys.len());
+    assert_eq!(send("batch", 2, "BatchWriteItem", &batch).0, 500);
+    let (_, response) = send("statements", 2, "BatchExecuteStatement", &statements);
+    let results = response["Responses"].as_array().expect("a result for each");
+    let codes = BTreeSet::from_iter(results.iter().filter_map(|it| it["Error"]["Code"].as_str()));
+    assert_eq!(codes, ["InternalServerError"].into());
 }
 
 #[tokio::test]

@@ -54,6 +54,7 @@ mod metrics;
 mod pages;
 mod planning;
 mod reconcile;
+mod refused;
 mod replica;
 mod routing;
 mod shards;

@@ -32,7 +32,7 @@ fn request<T: json::FromJson + Checked>(body: &[u8], wording: Wording) -> Result
 macro_rules! operations {
     (
         writes of items: $(($write_service:ident, $write:literal, $write_wording:ident) => $run_write:path,)*
-        transactions of writes: $(($whole_service:ident, $whole:literal, $whole_wording:ident) => $run_whole:path,)*
+        writes of several items: $(($whole_service:ident, $whole:literal, $whole_wording:ident) => $run_whole:path,)*
         repeated in descriptions: $(($echo_service:ident, $echo:literal, $echo_wording:ident) => $run_echo:path,)*
         all others: $(($service:ident, $operation:literal, $wording:ident) => $run:path,)*
     ) => {
@@ -97,14 +97,14 @@ impl From<json::Fault> for Fault {
 
 operations! {
     writes of items:
-    (TABLES, "BatchExecuteStatement", Model) => statements::execute_batch,
-    (TABLES, "BatchWriteItem", Batch) => items::write_batch,
     (TABLES, "DeleteItem", Write) => items::delete,
     (TABLES, "ExecuteStatement", Model) => statements::execute,
     (TABLES, "PutItem", Write) => items::put,
     (TABLES, "UpdateItem", UpdateItem) => items::update,
 
-    transactions of writes:
+    writes of several items:
+    (TABLES, "BatchExecuteStatement", Model) => statements::execute_batch,
+    (TABLES, "BatchWriteItem", Batch) => items::write_batch,
     (TABLES, "ExecuteTransaction", Transaction) => statements::execute_transaction,
     (TABLES, "TransactWriteItems", Transaction) => transactions::write,
 

@@ -414,7 +414,11 @@ fn write_shown(request: &WriteRequest) -> String {
     }
 }
 
-pub(super) async fn write_batch(caller: &Guarded, request: BatchWriteItem, call: Option<CallId>) -> Response {
+pub(super) async fn write_batch(
+    caller: &Guarded,
+    request: BatchWriteItem,
+    call: Option<(CallId, u32)>,
+) -> Response {
     let words = Violations::words_of_batch(&request);
     let tables = given(request.items).0.0;
     let shows_collections = word(&request.metrics) == "SIZE";

@@ -58,7 +58,7 @@ fn code(name: &str) -> &str {
 pub(super) async fn execute_batch(
     caller: &Guarded,
     request: BatchExecuteStatement,
-    call: Option<CallId>,
+    call: Option<(CallId, u32)>,
 ) -> Response {
     let return_capacity = return_capacity(word(&request.return_capacity));
     let requests = given(request.statements).0.0.into_iter().enumerate().map(|(at, member)| {
@@ -68,11 +68,12 @@ pub(super) async fn execute_batch(
             consistent: flag(member.consistent),
             return_capacity,
             shows_rejected: word(&member.shows_rejected) == "ALL_OLD",
-            call: call.map(|call| call.of_key(&at.to_be_bytes())),
+            call: call.map(|(call, _)| call.of_key(&at.to_be_bytes())),
             ..StatementRequest::default()
         })
     });
-    let result = statements::batch(caller, requests.collect::<Result<_, Fault>>()?).await?;
+    let is_repeat = call.is_some_and(|(_, attempt)| attempt > 1);
+    let result = statements::batch(caller, requests.collect::<Result<_, Fault>>()?, is_repeat).await?;
     let consumed = result.iter().filter_map(|(_, result)| result.as_ref().ok()?.consumed.clone());
     let consumed = items::summed(consumed.collect());
     respond(|object| {

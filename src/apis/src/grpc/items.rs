@@ -362,7 +362,7 @@ pub(super) async fn delete(
 
 async fn write_batch(
     caller: &Guarded,
-    call: Option<CallId>,
+    call: Option<(CallId, u32)>,
     request: v1::BatchWriteItemRequest,
 ) -> Result<v1::BatchWriteItemResponse, Error> {
     use v1::write_request::Request;
@@ -454,7 +454,7 @@ unary_service! {
     get_item(GetItemRequest) -> GetItemResponse = get;
     update_item(UpdateItemRequest) -> UpdateItemResponse = update, with call_id;
     delete_item(DeleteItemRequest) -> DeleteItemResponse = delete, with call_id;
-    batch_write_item(BatchWriteItemRequest) -> BatchWriteItemResponse = write_batch, with call_id;
+    batch_write_item(BatchWriteItemRequest) -> BatchWriteItemResponse = write_batch, with call_attempt;
     batch_get_item(BatchGetItemRequest) -> BatchGetItemResponse = get_batch;
     query(QueryRequest) -> QueryResponse = query_page;
     scan(ScanRequest) -> ScanResponse = scan_page;

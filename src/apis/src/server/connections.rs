@@ -49,7 +49,10 @@ use tokio::{
 };
 use tonic::Status;
 use tower::ServiceExt;
-use watertable_engine::{guard::Guarded, node::Reservation};
+use watertable_engine::{
+    guard::Guarded,
+    node::{Error, Reservation},
+};
 use watertable_wire::rpc::{FRAME_BYTES_MAX, Io, Remote};
 
 use super::{
@@ -59,7 +62,7 @@ use super::{
     endpoint::Endpoint,
     turns::{self, Turns},
 };
-use crate::grpc::status;
+use crate::{aws::response::respond, grpc::status};
 
 /// How long a connection may take to make its first request.
 const FIRST_REQUEST: Duration = Duration::from_secs(30);
@@ -262,19 +265,19 @@ async fn handle(
     let is_call = !is_node && is_grpc(path);
     let names_cluster = is_call || path == "/ready";
     let waited = arrived.elapsed();
-    let timeout = deadline::of_request(&head.headers).map(|timeout| timeout.saturating_sub(waited));
+    let timeout = deadline::of_request(&head.headers);
     let is_of_health = is_of_health(path);
     let mut response = match (!is_node).then(|| node.reserve_memory(bytes)).transpose() {
         _ if is_call && let Some(refusal) = port.cluster.refusal(&head.headers) => refusal,
         _ if guest.is_surplus && !is_node => {
             guest.leave.notify_one();
             node.record_throttled();
-            overloaded(path, "this node has too many connections: use another one, or try again")
+            unavailable(path, "this node has too many connections: use another one, or try again")
         }
-        Err(_) => overloaded(path, "this node has too many requests at once: nothing happened, try again"),
-        _ if waited > turns::WAIT_MAX && !is_node && !is_probe && !is_of_health => {
+        Err(_) => throttled(&head),
+        _ if turns::is_too_late(waited, timeout) && !is_node && !is_probe && !is_of_health => {
             node.record_throttled();
-            overloaded(path, "this node is too busy: nothing happened, try again")
+            throttled(&head)
         }
         Ok(share) => {
             let body = RequestBody {
@@ -284,8 +287,9 @@ async fn handle(
                 busy: (!is_of_health).then(|| busy.clone()),
             };
             let late = || Status::deadline_exceeded("the call took longer than its client waits").into_http();
+            let left = timeout.map(|timeout| timeout.saturating_sub(waited));
             let response =
-                deadline::within(timeout, route(&port, remote, head, body)).await.unwrap_or_else(late);
+                deadline::within(left, route(&port, remote, head, body)).await.unwrap_or_else(late);
             if let Some(share) = share {
                 share.release();
             }
@@ -331,8 +335,17 @@ async fn route(port: &Port, remote: Remote, mut head: Parts, mut body: RequestBo
     response
 }
 
-/// The response to a client of an overloaded node.
-fn overloaded(path: &str, reason: &'static str) -> Response<Body> {
+/// The response to a client of an overloaded node, which makes it back off.
+fn throttled(head: &Parts) -> Response<Body> {
+    match head.uri.path() {
+        path if is_grpc(path) => status(&Error::Overloaded).into_http(),
+        "/" if head.method == Method::POST => respond(None, Err(Error::Overloaded.into())),
+        path => unavailable(path, "this node is too busy: nothing happened, try again"),
+    }
+}
+
+/// The response to a client that is better off at another node.
+fn unavailable(path: &str, reason: &'static str) -> Response<Body> {
     if is_grpc(path) {
         return Status::unavailable(reason).into_http();
     }

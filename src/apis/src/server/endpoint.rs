@@ -192,7 +192,12 @@ async fn post(endpoint: &Endpoint, request: Request) -> Response<Body> {
         Err(Rejection { fault, body }) => Err(first_fault(&parts.headers, &body, fault)),
     };
     if encoding.is_some() && result.as_ref().is_ok_and(|body| body.len() > HEAVY_BYTES_MIN) {
-        let compressed = Box::pin(node.offload(async move { respond(encoding, result) })).await;
+        let Some(permit) = node.try_admit_compression() else { return respond(None, result) };
+        let compress = move || {
+            let _permit = permit;
+            respond(encoding, result)
+        };
+        let compressed = Box::pin(node.run_blocking(compress)).await;
         return compressed.unwrap_or_else(|error| respond(None, Err(error.into())));
     }
     respond(encoding, result)

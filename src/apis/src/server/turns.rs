@@ -13,12 +13,20 @@ use tokio::{
     task::yield_now,
 };
 
-/// A request that has waited longer for its turn is refused, while its client still listens.
-pub(super) const WAIT_MAX: Duration = Duration::from_secs(1);
+/// The longest wait for a turn.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+/// A shorter wait is no sign of overload, however short the client's timeout is.
+const WAIT_MIN: Duration = Duration::from_millis(50);
 /// Turns in one round, for each thread: a few milliseconds of work.
 const TURNS_PER_THREAD: usize = 128;
 /// How often a round waits for the tasks in the runtime's shared queue, at most: clients must not starve.
 const YIELDS_MAX: usize = 256;
+
+/// Whether to refuse a request that has waited so long for its turn. Begun now, it might be answered after its client's timeout,
+/// and so end as unknown.
+pub(super) fn is_too_late(waited: Duration, timeout: Option<Duration>) -> bool {
+    waited > timeout.map_or(WAIT_MAX, |timeout| (timeout / 2).clamp(WAIT_MIN, WAIT_MAX))
+}
 
 /// The turns of one node.
 pub(super) struct Turns {
@@ -129,6 +137,14 @@ mod tests {
         let before_node: Vec<usize> = tasks.join_all().await.into_iter().flatten().collect();
         assert!(before_node[0] <= 2 * TURNS_PER_THREAD, "{before_node:?}");
         assert_eq!(served.load(Ordering::Relaxed), CLIENTS + 1);
+    }
+
+    #[test]
+    fn a_request_is_refused_after_a_second_or_half_its_timeout() {
+        let ms = Duration::from_millis;
+        let longest_wait =
+            |timeout: Option<u64>| (0..2000).rfind(|waited| !is_too_late(ms(*waited), timeout.map(ms)));
+        assert_eq!([None, Some(9000), Some(500), Some(1)].map(longest_wait), [1000, 1000, 250, 50].map(Some));
     }
 
     #[tokio::test]

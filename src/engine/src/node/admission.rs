@@ -17,8 +17,12 @@ use std::{
 };
 
 use futures::FutureExt;
-use tokio::{sync::Semaphore, time::Instant};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::Instant,
+};
 use watertable_core::{
+    expression::sharing::Leaves,
     model::id::TableId,
     partition::{Write, WriteAction},
 };
@@ -52,6 +56,8 @@ pub struct AdmissionControl {
     memory: Arc<Budget>,
     /// Permits to process a large body.
     large_bodies: Semaphore,
+    /// Permits to compress a large response.
+    compressions: Arc<Semaphore>,
     pages: PageQueue,
     cold_reads: PageQueue,
     large_batches: PageQueue,
@@ -72,9 +78,10 @@ impl AdmissionControl {
         Self {
             memory: Arc::new(Budget { bytes: AtomicUsize::new(0), metrics }),
             large_bodies: Semaphore::new(at_once),
+            compressions: Semaphore::new(at_once).into(),
             pages: PageQueue::new(at_once),
             cold_reads: PageQueue::new(COLD_READS_MAX),
-            large_batches: PageQueue::new(at_once + 1), // they also wait for other nodes
+            large_batches: PageQueue::with_spare_turn(at_once + 1),
             in_flight: InFlightLimit::new(IN_FLIGHT_MAX),
         }
     }
@@ -155,6 +162,11 @@ fn queue_deadline() -> Instant {
         .map_or(latest, |caller| caller.min(latest))
 }
 
+/// About the bytes that a write takes on its way to the leader.
+fn bytes_of(write: &mut Write) -> usize {
+    write.message_bytes() + if let WriteAction::Put { item } = &write.action { item.len() } else { 0 }
+}
+
 impl Node {
     /// Waits until a client's read of a stored key may begin. Errors: `Overloaded` if that takes too long.
     pub(super) async fn admit_read(&self, key: &[u8]) -> Result<Permit<'_>, Error> {
@@ -162,10 +174,9 @@ impl Node {
     }
 
     /// The same for a write, or for those of a transaction. They count for the partition of the first.
-    pub(crate) async fn admit_writes(&self, writes: &[Write]) -> Result<Permit<'_>, Error> {
-        let bytes =
-            |write: &Write| if let WriteAction::Put { item } = &write.action { item.len() } else { 0 };
-        self.admit(&writes[0].key, Access::Write, writes.iter().map(bytes).sum()).await
+    pub(crate) async fn admit_writes(&self, writes: &mut [Write]) -> Result<Permit<'_>, Error> {
+        let bytes = writes.iter_mut().map(bytes_of).sum();
+        self.admit(&writes[0].key, Access::Write, bytes).await
     }
 
     async fn admit(&self, key: &[u8], access: Access, bytes: usize) -> Result<Permit<'_>, Error> {
@@ -177,6 +188,12 @@ impl Node {
     /// Waits for the turn of a batch that reads more than a page. Errors: `Overloaded` if that does not come.
     pub(crate) async fn admit_large_batch(&self, table: TableId) -> Result<Turn, Error> {
         self.shared.admission.large_batches.turn(table).await.inspect_err(|_| self.record_throttled())
+    }
+
+    /// The right to compress a large response, if that can begin at once. Responses do not wait for it: no budget counts them.
+    pub fn try_admit_compression(&self) -> Option<OwnedSemaphorePermit> {
+        let permit = self.shared.admission.compressions.clone().try_acquire_owned().ok();
+        permit.inspect(|_| self.shared.metrics.record_heavy_work())
     }
 
     /// Counts a request that is refused because of overload before it has reached the node.
@@ -250,7 +267,7 @@ impl Node {
     }
 
     /// Runs work on a thread that may block.
-    pub(super) async fn run_blocking<T: Send + 'static>(
+    pub async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {

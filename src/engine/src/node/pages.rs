@@ -22,7 +22,7 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// The queue of the pages that are to be read on a node.
 pub(super) struct PageQueue {
-    at_once: usize,
+    per_table: usize,
     running: Arc<Semaphore>,
     tables: Mutex<BTreeMap<TableId, Weak<Semaphore>>>,
 }
@@ -34,7 +34,13 @@ pub(crate) struct Turn {
 
 impl PageQueue {
     pub(super) fn new(at_once: usize) -> Self {
-        Self { at_once, running: Semaphore::new(at_once).into(), tables: Mutex::default() }
+        Self { per_table: at_once, running: Semaphore::new(at_once).into(), tables: Mutex::default() }
+    }
+
+    /// A queue for work that may wait for other nodes. It has one more turn than a table can take, so that a table without a
+    /// leader does not hold up the others.
+    pub(super) fn with_spare_turn(per_table: usize) -> Self {
+        Self { per_table, ..Self::new(per_table + 1) }
     }
 
     /// Waits until a page of a table may be read. Errors: `Overloaded` if that takes too long.
@@ -49,7 +55,7 @@ impl PageQueue {
     fn queue_of(&self, table: TableId) -> Arc<Semaphore> {
         let mut tables = self.tables.lock().unwrap_or_else(PoisonError::into_inner);
         tables.get(&table).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let queue = Arc::new(Semaphore::new(self.at_once));
+            let queue = Arc::new(Semaphore::new(self.per_table));
             tables.retain(|_, queue| queue.strong_count() > 0);
             tables.insert(table, Arc::downgrade(&queue));
             queue
@@ -75,5 +81,13 @@ mod tests {
         };
         let turns = join_all([1, 1, 1, 1, 1, 1, 2].map(read)).await;
         assert_eq!(turns, [Ok(0), Ok(2), Ok(3), Ok(4), Ok(5), Err(Error::Overloaded), Ok(1)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_table_that_keeps_its_turns_leaves_the_spare_one_to_others() {
+        let queue = PageQueue::with_spare_turn(2);
+        let kept = join_all([1, 1, 1].map(|table| queue.turn(TableId(table)))).await;
+        assert_eq!(kept.iter().flatten().count(), 2);
+        assert!(queue.turn(TableId(2)).await.is_ok());
     }
 }

@@ -10,7 +10,7 @@ use watertable_core::{
         id::{CallId, TableId},
         limits::{BATCH_GET_ITEMS_MAX, BATCH_WRITE_ITEMS_MAX},
     },
-    partition::{self, CallAttempt, ReturnImage, Units, Write, read_units, write_units},
+    partition::{self, CallAttempt, ItemWriteOutput, ReturnImage, Units, Write, read_units, write_units},
 };
 
 use super::{
@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     guard::{Guarded, Verb},
-    node::{Error, ReadTurn},
+    node::{Error, Node, ReadTurn},
 };
 
 /// Bytes of items a batch of reads returns at most (AWS: 16 MB).
@@ -52,14 +52,15 @@ pub struct BatchWriteOutput {
 /// Performs a batch of writes, each with the name of its table. Fails as a whole if all of them were unavailable. Also fails
 /// if an item collection is full; its other writes may then be done.
 ///
-/// `call` is the client's id for the call, if it sent one. With it, the batch also fails if the outcome of any write is
-/// unknown. Returned as unprocessed, such a write would be sent again as a new one, and could overwrite later writes of
-/// others. The client can retry the whole call safely, with the same id.
+/// `call` is the client's id for the call, if it sent one, and the number of the attempt. With it, the batch also fails if the
+/// outcome of any write is unknown, or if one is unavailable that an earlier attempt may have done. Returned as unprocessed,
+/// such a write would be sent again as a new one, and could overwrite later writes of others. The client can retry the whole
+/// call safely, with the same id.
 pub async fn write(
     caller: &Guarded,
     requests: Vec<(&str, WriteRequest)>,
     return_capacity: ReturnCapacity,
-    call: Option<CallId>,
+    call: Option<(CallId, u32)>,
 ) -> Result<BatchWriteOutput, Error> {
     check_writes(requests.len())?;
     for (_, request) in &requests {
@@ -90,17 +91,13 @@ pub async fn write(
     let mut writes: Vec<Write> = writes.collect::<Result<_, _>>()?;
     for write in &mut writes {
         write.reports_size = return_capacity != ReturnCapacity::None;
-        write.call = call.map(|call| CallAttempt::first(call.of_key(&write.key)));
+        write.call = call.map(|(call, _)| CallAttempt::first(call.of_key(&write.key)));
     }
     let distinct: BTreeSet<&Bytes> = writes.iter().map(|write| &write.key).collect();
     if distinct.len() < writes.len() {
         return Err(invalid("Provided list of item keys contains duplicates"));
     }
-    let results = caller.node().write_many(writes).await;
-    check_available(&results)?;
-    if call.is_some() && results.iter().any(|result| matches!(result, Err(Error::Unknown))) {
-        return Err(Error::Unknown);
-    }
+    let results = write_all(caller.node(), writes, call).await?;
     if results.contains(&Err(Error::CollectionFull)) {
         return Err(Error::CollectionFull); // as unprocessed, the write would be sent again for ever
     }
@@ -112,6 +109,30 @@ pub async fn write(
         tally.add(table, own, indexes);
     }
     Ok(BatchWriteOutput { done, consumed: tally.report(return_capacity, None, |name| targets[name].table()) })
+}
+
+/// Returns a result for each write. With a `call`, those that have failed are certainly not done.
+async fn write_all(
+    node: &Node,
+    writes: Vec<Write>,
+    call: Option<(CallId, u32)>,
+) -> Result<Vec<Result<ItemWriteOutput, Error>>, Error> {
+    let may_have_run = call.is_some_and(|(call, attempt)| node.refused_calls().may_have_run(call, attempt));
+    let results = match may_have_run {
+        true => Box::pin(node.write_many_despite_throttling(writes)).await,
+        false => node.write_many(writes).await,
+    };
+    if let Err(refusal) = check_available(&results) {
+        if let Some((call, attempt)) = call {
+            node.refused_calls().record(call, attempt);
+        }
+        return Err(refusal);
+    }
+    let may_be_done = |error: &Error| *error == Error::Unknown || (may_have_run && error.is_unavailable());
+    if call.is_some() && results.iter().any(|result| result.as_ref().is_err_and(may_be_done)) {
+        return Err(Error::Unknown);
+    }
+    Ok(results)
 }
 
 /// Checks the number of writes in a batch.
@@ -232,6 +253,10 @@ async fn read_all(
 ) -> (Vec<ReadResult>, Option<ReadTurn>) {
     let (sample, others) = reads.split_at(SAMPLE_ITEMS.min(at_once).min(reads.len()));
     let mut results = read_together(caller, sample).await;
+    if results.contains(&Err(Error::Overloaded)) {
+        results.resize_with(reads.len(), || Err(Error::Overloaded));
+        return (results, None);
+    }
     let largest = results.iter().flatten().flatten().map(|item| item.bytes).max().unwrap_or(0);
     let mut turn = None;
     if let Some((table, _)) = others.first().filter(|_| largest * reads.len() > LARGE_BYTES_MIN) {

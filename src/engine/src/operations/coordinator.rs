@@ -64,9 +64,9 @@ impl Client {
 /// Commits a transaction; returns the results of the writes, unless an earlier call with the same token had done it.
 pub(super) async fn commit(
     node: &Node,
-    transaction: Transaction,
+    mut transaction: Transaction,
 ) -> Result<Option<Vec<ItemWriteOutput>>, Error> {
-    let _permit = node.admit_writes(&transaction.writes).await?;
+    let _permit = node.admit_writes(&mut transaction.writes).await?;
     let (sender, result) = oneshot::channel();
     let (_connected, client) = watch::channel(()); // ends with this future
     let coordinator = node.clone();

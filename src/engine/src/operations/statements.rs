@@ -190,7 +190,13 @@ fn verb_of(statement: &Statement) -> Verb {
 pub type BatchResult = (Option<String>, Result<StatementOutput, Error>);
 
 /// Executes statements, each by itself. Errors: they mix reads and writes, or name an item twice.
-pub async fn batch(caller: &Guarded, mut requests: Vec<StatementRequest>) -> Result<Vec<BatchResult>, Error> {
+///
+/// `is_repeat`: an earlier attempt of the call may have done them. A write that is unavailable now is then unknown.
+pub async fn batch(
+    caller: &Guarded,
+    mut requests: Vec<StatementRequest>,
+    is_repeat: bool,
+) -> Result<Vec<BatchResult>, Error> {
     let mut statements = Vec::with_capacity(requests.len());
     for request in &mut requests {
         let parameters = std::mem::take(&mut request.parameters);
@@ -219,7 +225,10 @@ pub async fn batch(caller: &Guarded, mut requests: Vec<StatementRequest>) -> Res
     let tables = statements.iter().map(|parsed| Some(parsed.as_ref().ok()?.table().to_owned()));
     let tables: Vec<_> = tables.collect();
     let results = statements.into_iter().zip(&requests).map(|(statement, request)| async move {
-        run(caller, statement?, request, 0).await.map_err(without_expression)
+        match run(caller, statement?, request, 0).await {
+            Err(error) if is_repeat && writes > 0 && error.is_unavailable() => Err(Error::Unknown),
+            result => result.map_err(without_expression),
+        }
     });
     Ok(tables.into_iter().zip(join_all(results).await).collect())
 }

@@ -29,7 +29,7 @@ use watertable_core::{
 use watertable_storage::Items;
 
 use super::{
-    attempts::{Attempts, RETRY_DELAY, RETRY_WINDOW},
+    attempts::{Attempts, RETRY_DELAY, RETRY_WINDOW, caller_deadline},
     partition::{PartitionRequest, ReadFrom},
     request::{CountItems, GetItems, GetLocalIndexSizes, ItemPageRequest, WriteItems},
     wire::AnyRequest,
@@ -290,10 +290,31 @@ impl Node {
         results
     }
 
+    /// The same, but if only some writes are throttled, these are tried again for a while. Under lasting overload, a large batch
+    /// would otherwise never pass whole.
+    pub(crate) async fn write_many_despite_throttling(
+        &self,
+        writes: Vec<Write>,
+    ) -> Vec<Result<ItemWriteOutput, Error>> {
+        let latest = Instant::now() + 2 * RETRY_WINDOW;
+        let until = caller_deadline().map_or(latest, |caller| caller.min(latest));
+        let mut results = self.write_many(writes.clone()).await;
+        loop {
+            let is_throttled = |at: &usize| matches!(results[*at], Err(Error::Overloaded));
+            let throttled: Vec<usize> = (0..writes.len()).filter(is_throttled).collect();
+            if throttled.is_empty() || throttled.len() == writes.len() || Instant::now() >= until {
+                return results;
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+            let again = self.write_many(throttled.iter().map(|at| writes[*at].clone()).collect()).await;
+            throttled.into_iter().zip(again).for_each(|(at, result)| results[at] = result);
+        }
+    }
+
     /// Retries a write that did not happen, and also one that may have happened: the next leader recognises the id of
     /// its call, and does not apply it twice.
     async fn write_with_retries(&self, mut write: Write, started: Instant) -> Result<ItemWriteOutput, Error> {
-        let _permit = self.admit_writes(std::slice::from_ref(&write)).await?;
+        let _permit = self.admit_writes(std::slice::from_mut(&mut write)).await?;
         self.shared.pulse.steady().await;
         let mut attempts = Attempts::for_write(started);
         let id = write.call.map_or_else(|| CallId(self.random_id()), |call| call.id);
