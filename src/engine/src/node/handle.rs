@@ -35,7 +35,6 @@ use super::{
     archive::ArchiveAccess,
     join_check::ForeignJoins,
     planning::Planning,
-    refused::RefusedCalls,
     replica::{handle::Replica, reporter::Reporter, rest::RestingReplicas},
     routing::{leaders::LeaderHints, transactions::RecentTokens, turns::TurnGranter},
     shards::{
@@ -102,7 +101,6 @@ pub(super) struct Shared {
     pub conditions: Mutex<BTreeMap<NodeId, NodeReport>>,
     /// The state that `/ready` reports.
     pub readiness: Readiness,
-    pub refused_calls: RefusedCalls,
 }
 
 /// The version, disk use and replicas of a node, as the status shows them.

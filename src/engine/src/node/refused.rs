@@ -57,7 +57,7 @@ impl RefusedCalls {
 impl Node {
     /// The batches of writes that this node has refused.
     pub(crate) fn refused_calls(&self) -> &RefusedCalls {
-        &self.shared.refused_calls
+        &self.shared.admission.refused_calls
     }
 }
 

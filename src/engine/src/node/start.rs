@@ -232,7 +232,6 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
         is_frozen: Default::default(),
         conditions: Default::default(),
         readiness: Default::default(),
-        refused_calls: Default::default(),
     };
     let node = Node { shared: Arc::new(shared) };
     reconcile::connect(&node, &local_catalog.expected);
