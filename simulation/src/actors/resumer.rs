@@ -208,7 +208,8 @@ impl<'a> Program<'a> {
     /// Reads a page of a shard: with the iterator that it has kept, or else from what it has saved.
     async fn read_page(&mut self, client: &Client, shard: &str) -> Result<(), Error> {
         let after = self.saved.get(shard).cloned();
-        let (kept, limit) = (self.iterators.remove(shard), *self.cast.random.pick(&[0, 20]));
+        let kept = self.iterators.remove(shard);
+        let limit = *self.cast.random.pick(&[0, 20]);
         let start = after.clone().map_or(Start::TrimHorizon, Start::After);
         let page = async {
             let iterator = match kept {

@@ -253,8 +253,12 @@ mod tests {
         let ended = |number, listed: &str| {
             let mut history =
                 session(Began::Horizon, vec![SessionEvent::Ended(after(number), [listed.to_owned()].into())]);
-            let (id, parent) = ("s2".to_owned(), Some("s1".to_owned()));
-            let grandchild = ShardStory { id, parent, records: Vec::new(), ..history.shard().clone() };
+            let grandchild = ShardStory {
+                id: "s2".to_owned(),
+                parent: Some("s1".to_owned()),
+                records: Vec::new(),
+                ..history.shard().clone()
+            };
             history.tables[0].streams[0].shards.push(grandchild);
             history
         };

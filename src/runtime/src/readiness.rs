@@ -8,8 +8,8 @@ use std::{
 /// How long a node goes on after it has withdrawn, so that balancers that ask once a second notice.
 const NOTICE: Duration = Duration::from_millis(2500);
 
-/// A node's own part in the answer to `/ready`. It begins as "no": the port is open before whoever has started the node has
-/// prepared it.
+/// A node's own part in the response to `/ready`. A node starts as not ready, because its port opens before its first access
+/// key is added and its template is applied.
 #[derive(Default)]
 pub struct Readiness {
     is_offered: AtomicBool,

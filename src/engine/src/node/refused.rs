@@ -67,7 +67,8 @@ mod tests {
 
     #[test]
     fn a_call_has_done_nothing_only_if_all_its_attempts_were_refused_here() {
-        let (calls, call) = (RefusedCalls::default(), CallId(0));
+        let calls = RefusedCalls::default();
+        let call = CallId(0);
         let may_have_run = || [1, 2, 3, 4].map(|attempt| calls.may_have_run(call, attempt));
         assert_eq!(may_have_run(), [false, true, true, true]);
         calls.record(call, 1);
