@@ -258,6 +258,9 @@ fn a_zone_that_bridges_a_cut_link_must_not_fail() {
     catalog.nodes.values_mut().zip("abc".chars()).for_each(|(node, zone)| node.zone = zone.into());
     let mut view = known(&catalog, &[1, 2, 3]);
     view.reports.entry(NodeId(2)).or_default().cut_off = [NodeId(3)].into();
-    let may_fail: Vec<_> = assess(&catalog, &view).zones.iter().map(|zone| zone.stopped.is_empty()).collect();
+    let health = assess(&catalog, &view);
+    let may_fail: Vec<_> = health.zones.iter().map(|zone| zone.stopped.is_empty()).collect();
     assert_eq!(may_fail, [false, true, true]);
+    let forecast = health.findings.iter().find(|it| it.text.starts_with("If zone a")).expect("a forecast");
+    assert!(forecast.advice.starts_with("Check the network"), "{}", forecast.advice);
 }

@@ -296,10 +296,7 @@ impl Describer<'_> {
         let (severity, advice) = match zones.len() {
             0 | 1 => return Vec::new(),
             2 => (Severity::Note, "It takes three zones to survive the loss of each."),
-            _ => (
-                Severity::Warning,
-                "Start the nodes that are down. `watertable cluster plan` shows what is still to move.",
-            ),
+            _ => (Severity::Warning, self.zone_advice()),
         };
         if zones.iter().all(|zone| zone.stopped.is_empty()) {
             let names = listed(zones.iter().map(|zone| zone.name.clone()).collect());
@@ -318,6 +315,19 @@ impl Describer<'_> {
             (!effects.is_empty()).then(|| finding(severity, text, advice))
         };
         zones.iter().filter_map(describe).collect()
+    }
+
+    /// What would let the cluster survive the loss of a zone.
+    fn zone_advice(&self) -> &'static str {
+        if self.catalog.nodes.keys().any(|node| !self.view.alive.contains(node)) {
+            "Start the nodes that are down. `watertable cluster plan` shows what is still to move."
+        } else if self.view.alive.iter().any(|node| self.view.is_stalled(*node)) {
+            "Check the disks that hang or are slow."
+        } else if !self.link_findings().is_empty() {
+            "Check the network between the nodes that do not reach each other."
+        } else {
+            "`watertable cluster plan` shows what is still to move."
+        }
     }
 
     /// Replicas that are catching up, being added or being moved.
