@@ -60,6 +60,11 @@ pub(super) trait Disk: Send + Sync {
         false
     }
 
+    /// See [`Items::flush_step`](super::Items::flush_step).
+    fn flush_step(&self) -> Option<u64> {
+        None
+    }
+
     /// Whether reads are likely to wait for the disk.
     fn is_cold(&self) -> bool {
         false

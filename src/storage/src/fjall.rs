@@ -11,6 +11,7 @@ pub(super) mod writeback;
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use ::fjall::config::{BlockSizePolicy, BloomConstructionPolicy, FilterPolicy, FilterPolicyEntry};
@@ -54,6 +55,9 @@ pub(super) struct Fjall {
     keyspace: Keyspace,
     levels: Published,
     writeback: Writeback,
+    is_ingesting: AtomicBool,
+    /// The keys that all rounds have written so far.
+    ingested: AtomicU64,
 }
 
 impl Fjall {
@@ -76,7 +80,16 @@ impl Fjall {
             writeback.begin(keyspace.path());
             let reaper = Reaper::start(keyspace.clone(), levels.clone())?;
             let merger = Merger::start(keyspace.clone(), levels.clone(), writeback.clone(), free_bytes)?;
-            Ok(Self { merger, _reaper: reaper, _database: database, keyspace, levels, writeback })
+            Ok(Self {
+                merger,
+                _reaper: reaper,
+                _database: database,
+                keyspace,
+                levels,
+                writeback,
+                is_ingesting: AtomicBool::new(false),
+                ingested: AtomicU64::new(0),
+            })
         };
         match opened() {
             Ok(opened) => Ok(opened),
@@ -90,6 +103,7 @@ impl Fjall {
         let mut ingestion = self.keyspace.start_ingestion()?;
         let mut steps = self.writeback.steps();
         round.for_each(|key, value| {
+            self.ingested.fetch_add(1, Ordering::Relaxed);
             steps.add(key.len() + value.map_or(0, Bytes::len), &|| urgency() == Urgency::Low)?;
             match value {
                 Some(value) => ingestion.write(key.clone(), value.clone()),
@@ -111,7 +125,16 @@ impl Tables for Fjall {
         {
             std::thread::sleep(PAUSE);
         }
-        self.merger.change("write a table", || self.ingest(round, urgency))
+        self.merger.change("write a table", || {
+            self.is_ingesting.store(true, Ordering::Relaxed);
+            let ingested = self.ingest(round, urgency);
+            self.is_ingesting.store(false, Ordering::Relaxed);
+            ingested
+        })
+    }
+
+    fn step(&self) -> Option<u64> {
+        self.is_ingesting.load(Ordering::Relaxed).then(|| self.ingested.load(Ordering::Relaxed))
     }
 
     /// Deletes the tables that have no keys outside of the range.

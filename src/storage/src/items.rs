@@ -86,6 +86,10 @@ pub trait Items: View<Error = Error> + Send + Sync + 'static {
     /// Whether so many commits wait to be written to disk that new writes should be refused. Never blocks.
     fn is_behind(&self) -> bool;
 
+    /// While commits are being written to disk in small steps, the number of the step. If it stays the same, the disk hangs. Never
+    /// blocks.
+    fn flush_step(&self) -> Option<u64>;
+
     /// Whether reads are likely to wait for the disk at present. Each of them then takes a thread. Never blocks.
     fn is_cold(&self) -> bool;
 

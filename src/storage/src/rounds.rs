@@ -54,6 +54,10 @@ pub(super) trait Tables: Send + Sync + 'static {
     type View: TablesView;
     /// Stores a round, whole and durably or not at all; then it is visible. May ask for the `urgency` at any time.
     fn store(&self, round: &Runs, urgency: &dyn Fn() -> Urgency) -> Result<(), Error>;
+    /// The number of the step that a round is in, if the engine stores rounds in short steps. Never waits for the disk.
+    fn step(&self) -> Option<u64> {
+        None
+    }
     /// Deletes most of a range at once, if the engine can. Some keys may stay, also with older values.
     fn drop_range(&self, bounds: Bounds) -> Result<(), Error>;
     /// One short step towards returning the space of `garbage_bytes` of deleted items.
@@ -170,6 +174,10 @@ impl<T: Tables> Disk for Rounds<T> {
 
     fn is_behind(&self) -> bool {
         self.shared.recent().waiting_bytes() >= BEHIND_BYTES
+    }
+
+    fn flush_step(&self) -> Option<u64> {
+        self.shared.tables.step()
     }
 
     fn is_cold(&self) -> bool {

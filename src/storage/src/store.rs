@@ -331,6 +331,10 @@ impl Items for Store {
         self.disk.is_behind()
     }
 
+    fn flush_step(&self) -> Option<u64> {
+        self.disk.flush_step()
+    }
+
     fn is_cold(&self) -> bool {
         self.disk.is_cold()
     }

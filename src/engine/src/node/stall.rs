@@ -17,6 +17,8 @@ const STALLED_CHECKS: u32 = 8;
 const CALM_CHECKS: u32 = 20;
 /// It is also stalled once the item store has been behind for this many checks. Under mere load, each flush ends that.
 const BEHIND_CHECKS: u32 = 120;
+/// And once a flush of the item store has been at the same step for this many.
+const STANDSTILL_CHECKS: u32 = 20;
 
 /// Follows one write after another.
 #[derive(Default)]
@@ -29,13 +31,20 @@ struct StallDetector {
     calm_checks: u32,
     /// The checks since the item store was not behind.
     behind_checks: u32,
+    /// The step of the store's flush, and for how many checks it has been there.
+    flush_step: Option<(u64, u32)>,
     is_stalled: bool,
 }
 
 impl StallDetector {
-    fn check_store(&mut self, is_behind: bool) {
+    fn check_store(&mut self, is_behind: bool, flush_step: Option<u64>) {
         self.behind_checks = if is_behind { self.behind_checks.saturating_add(1) } else { 0 };
-        if self.behind_checks >= BEHIND_CHECKS {
+        self.flush_step = match self.flush_step {
+            Some((step, checks)) if flush_step == Some(step) => Some((step, checks.saturating_add(1))),
+            _ => flush_step.map(|step| (step, 0)),
+        };
+        let stands_still = self.flush_step.is_some_and(|(_, checks)| checks >= STANDSTILL_CHECKS);
+        if stands_still || self.behind_checks >= BEHIND_CHECKS {
             self.is_stalled = true;
             self.calm_checks = 0;
         }
@@ -73,7 +82,8 @@ impl Node {
                 // A node that has handed over its work writes little, and that is no sign of a good disk.
                 self.log().probe(GroupId::CATALOG, Box::new(drop));
             }
-            detector.check_store(self.shared.items.is_behind() && !self.log().is_full());
+            let items = &self.shared.items;
+            detector.check_store(items.is_behind() && !self.log().is_full(), items.flush_step());
             let is_stalled = detector.check(self.log().progress());
             match (self.peers().set_stalled(is_stalled), is_stalled) {
                 (false, true) => {
@@ -129,11 +139,25 @@ mod tests {
         ];
         let verdicts = phases.map(|(is_behind, checks)| {
             (0..checks).fold(false, |_, _| {
-                detector.check_store(is_behind);
+                detector.check_store(is_behind, None);
                 detector.check(Progress { submitted: 0, written: 0 })
             })
         });
         assert_eq!(verdicts, [false, false, false, true, false]);
+    }
+
+    #[test]
+    fn a_flush_is_a_stall_only_if_it_stands_still() {
+        let is_stalled = |step: fn(u64) -> Option<u64>| {
+            let mut detector = StallDetector::default();
+            (0..100).any(|check| {
+                detector.check_store(false, step(check));
+                detector.check(Progress { submitted: 0, written: 0 })
+            })
+        };
+        assert!(is_stalled(|_| Some(7)));
+        assert!(!is_stalled(|check| Some(check / u64::from(STANDSTILL_CHECKS))));
+        assert!(!is_stalled(|check| (check % 10 > 0).then_some(7)));
     }
 
     #[test]
