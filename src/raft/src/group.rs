@@ -374,6 +374,14 @@ impl Group {
         Some(self.acks.has_quorum(term, metrics.id, voters, counts))
     }
 
+    /// Whether most voters are on nodes that are alive, as this node sees them.
+    pub fn reaches_quorum(&self) -> bool {
+        let metrics = self.leadership.metrics.borrow_watched();
+        metrics.membership_config.membership().get_joint_config().iter().all(|voters| {
+            2 * voters.iter().filter(|node| self.peers.is_alive(NodeId(**node))).count() > voters.len()
+        })
+    }
+
     /// Whether this member leads but refuses every write, because it is transferring its leadership.
     pub fn is_transferring_leadership(&self) -> bool {
         self.leadership.led_term().is_some_and(|term| term <= self.transfer_term.load(Ordering::Acquire))

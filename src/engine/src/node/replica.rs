@@ -205,7 +205,8 @@ impl ReplicaLoop {
             match self.select().await {
                 Event::Stop => break,
                 Event::ProposalResult(result) => self.on_proposal_result(result),
-                // The writes behind it would wait for the store without a limit, and end as unknown.
+                // The writes behind it would wait without a limit, and end as unknown.
+                Event::SlowEntry if !self.group.reaches_quorum() => self.refuse_queued(no_quorum),
                 Event::SlowEntry if self.context.items.is_behind() => self.throttle_writes(Duration::ZERO),
                 Event::SlowEntry | Event::Changed => {}
             }
@@ -384,6 +385,15 @@ impl ReplicaLoop {
             } else {
                 request.refuse(error());
             }
+        }
+    }
+
+    /// Refuses all requests that are not evaluated yet.
+    fn refuse_queued(&mut self, error: fn() -> Error) {
+        self.queue.drain(&mut self.backlog);
+        while !self.backlog.is_empty() {
+            self.refuse(error, |_| false);
+            self.queue.drain(&mut self.backlog);
         }
     }
 

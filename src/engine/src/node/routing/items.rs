@@ -44,7 +44,7 @@ const EXPRESSION_BYTES_MAX: usize = 256 * 1024;
 /// A page that ends within these limits costs about as much as handing it to another thread, and is read like single items.
 const SHORT_PAGE: PageLimits = PageLimits { items_max: 100, bytes_max: 128 * 1024 };
 
-/// How often a write that waits checks whether this node's disk has stalled, and another node leads.
+/// How often a write that waits checks whether another node has taken over.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Partition keys share this many slots of [`ForwardedWrites`]. Under load, dozens of writes to a partition are not yet applied
@@ -352,7 +352,7 @@ impl Node {
         loop {
             match timeout_at(deadline.min(Instant::now() + STALL_CHECK_INTERVAL), &mut queued).await {
                 Ok(result) => return result.unwrap_or(Err(Error::Unknown)),
-                Err(_) if Instant::now() >= deadline || self.has_handed_over(&replica) => {
+                Err(_) if Instant::now() >= deadline || self.is_superseded(&replica) => {
                     return Err(Error::Unknown);
                 }
                 Err(_) => {}

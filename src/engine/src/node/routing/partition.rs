@@ -123,12 +123,17 @@ impl Node {
 
     /// Whether requests for a partition's leader go to this replica.
     pub(super) fn serves_here(&self, replica: &Replica) -> bool {
-        replica.is_serving() && !self.has_handed_over(replica)
+        replica.is_serving() && !self.is_superseded(replica)
     }
 
-    /// With a stalled disk, a replica that hands over its leadership cannot store that it has lost it.
-    pub(super) fn has_handed_over(&self, replica: &Replica) -> bool {
-        self.is_impaired() && replica.group.is_transferring_leadership()
+    /// Whether a replica has lost its leadership, or is about to, and may never notice: with a stalled disk it cannot store
+    /// that, and behind cut links it does not hear it.
+    pub(super) fn is_superseded(&self, replica: &Replica) -> bool {
+        let has_successor = || {
+            let listed = self.catalog().partitions.get(&replica.group.id()).and_then(|it| it.leader);
+            listed.zip(replica.served_term()).is_some_and(|((_, listed), served)| listed > served)
+        };
+        self.is_impaired() && (replica.group.is_transferring_leadership() || has_successor())
     }
 
     /// Whether a partition goes on without this node's replica: its disk is stalled, or its link to the leader is cut.
