@@ -20,7 +20,8 @@
 //! | `start`, `reconcile` | starting the node; starting and removing replicas as the catalog changes |
 //! | `usage`, `planning` | the size and load of partitions; what else the planner must know |
 //! | `admission`, `in_flight`, `pages` | limits on requests, and their fair order |
-//! | `cluster`, `join_check`, `stall`, `frozen`, `metrics` | status and health; counters |
+//! | `cluster`, `join_check`, `stall`, `metrics` | status and health; counters |
+//! | `frozen`, `cut_off` | sending clients to other nodes |
 //!
 //! Invariants:
 //! - One task owns the writes of a replica: overlay, batch, responses. Other tasks send to its bounded queue. A write
@@ -42,6 +43,7 @@ mod admission;
 mod archive;
 mod catalog_machine;
 mod cluster;
+mod cut_off;
 mod error;
 mod frozen;
 mod generation;
@@ -65,6 +67,7 @@ mod usage;
 pub use admission::Reservation;
 pub use archive::ArchiveSettings;
 pub use cluster::MemberState;
+pub use cut_off::CUT_OFF_CHECK_INTERVAL;
 pub use error::{Error, cancellation_code};
 pub(crate) use handle::NodeView;
 pub use handle::{Inventory, Node};

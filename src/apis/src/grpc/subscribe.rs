@@ -7,7 +7,10 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use tokio::sync::{Mutex, mpsc, oneshot};
+use tokio::{
+    sync::{Mutex, mpsc, oneshot},
+    time::Instant,
+};
 use tonic::Status;
 use watertable_core::{
     catalog::{Positions, ShardPosition},
@@ -16,7 +19,7 @@ use watertable_core::{
 use watertable_engine::{
     feeds::LogReader,
     guard::Guarded,
-    node::{Error, NextShard, SubscriptionStart},
+    node::{CUT_OFF_CHECK_INTERVAL, Error, NextShard, SubscriptionStart},
     operations::{streams, subscriptions},
 };
 use watertable_wire::rpc::wire::v1;
@@ -115,6 +118,8 @@ struct ShardTask {
     /// Its start for the client, and its parent's handshake; both until its first response.
     start: Option<SequenceNumber>,
     succession: Option<Succession>,
+    /// While the shard is unavailable: when to check whether to go on waiting for it.
+    check_at: Option<Instant>,
 }
 
 impl Subscription {
@@ -128,6 +133,7 @@ impl Subscription {
             cursor,
             start,
             succession,
+            check_at: None,
         };
         let task: BoxFuture<'static, ()> = Box::pin(async move {
             // The handshake is kept until an error is sent: the parent's end must not overtake that.
@@ -154,9 +160,13 @@ impl ShardTask {
                 // The shard is trimmed and forgotten. Its successors tell whether records were missed.
                 Err(Error::NotFound(_)) => break Vec::new(),
                 Err(Error::Trimmed) if self.is_passed => break Vec::new(),
-                Ok(None) => continue,
+                Ok(None) => {
+                    self.on_unavailable()?;
+                    continue;
+                }
                 read => read?.unwrap_or_default(),
             };
+            self.check_at = None;
             if self.cursor.is_none() && records.is_empty() {
                 self.start = reader
                     .position()
@@ -174,7 +184,10 @@ impl ShardTask {
         let children = loop {
             match subscriptions::next_shards(caller, arn, positions, self.id, self.cursor).await {
                 Ok(None) if pages.is_closed() => return Ok(()),
-                Ok(None) => tokio::time::sleep(subscriptions::POLL_INTERVAL).await,
+                Ok(None) => match self.on_unavailable() {
+                    Ok(()) => tokio::time::sleep(subscriptions::POLL_INTERVAL).await,
+                    Err(error) => break Err(error),
+                },
                 children => break children.map(Option::unwrap_or_default),
             }
         };
@@ -197,6 +210,17 @@ impl ShardTask {
         let superseded = is_superseded.then(|| self.id.to_string()).into_iter().collect();
         self.send(v1::SubscribeResponse { shard_end: true, superseded, ..response }).await;
         Ok(())
+    }
+
+    /// Errors: the subscription must end, so that the client tries another node. Never at once: the other shards may have records
+    /// here, and there may be no other node.
+    fn on_unavailable(&mut self) -> Result<(), Error> {
+        let now = Instant::now();
+        if now < *self.check_at.get_or_insert(now + CUT_OFF_CHECK_INTERVAL) {
+            return Ok(());
+        }
+        self.check_at = Some(now + CUT_OFF_CHECK_INTERVAL);
+        subscriptions::ensure_worth_waiting(&self.subscription.caller, &self.subscription.arn, self.id)
     }
 
     /// Sends a response. After a child's first, it waits for the parent's end.

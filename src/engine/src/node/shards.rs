@@ -167,6 +167,14 @@ impl Node {
         self.look_up(find).await
     }
 
+    /// Errors: `Unavailable` if a shard has no live quorum, and this node is [cut off](super::cut_off) from its table.
+    pub(crate) fn ensure_reaches_shard(&self, arn: &StreamArn, shard: ShardId) -> Result<(), Error> {
+        if self.has_live_quorum(shard.group) {
+            return Ok(());
+        }
+        StreamRef::find(&self.catalog(), arn).map_or(Ok(()), |stream| self.ensure_not_cut_off(stream.table))
+    }
+
     /// What an iterator gets in a shard that [`records`](Self::records) no longer finds: the shard's end. `None`: it is not a
     /// [forgotten](ForgottenShard) one. Errors: `Trimmed` if records came after the cursor.
     pub(crate) async fn end_of_forgotten(

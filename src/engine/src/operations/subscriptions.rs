@@ -71,6 +71,11 @@ pub async fn next_shards(
     caller.authorize_stream(stream).and(next)
 }
 
+/// For a shard that is unavailable. Errors: `Unavailable` if the subscriber should not wait for it at this node.
+pub fn ensure_worth_waiting(caller: &Guarded, stream: &StreamArn, shard: ShardId) -> Result<(), Error> {
+    caller.node().ensure_reaches_shard(stream, shard)
+}
+
 /// The number after which a client resumes at a cursor.
 pub fn number_before(caller: &Guarded, stream: &StreamArn, shard: ShardId, cursor: Cursor) -> SequenceNumber {
     caller.node().catalog().numbering(stream.stream_ms, shard.group).before(cursor)

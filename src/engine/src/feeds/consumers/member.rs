@@ -185,6 +185,7 @@ impl Member {
     ) -> Result<(), Error> {
         let (table_id, _) = self.key;
         let mut catalog = self.feeds.node.watch_catalog();
+        let mut cut_off = std::pin::pin!(self.feeds.node.clone().until_member_is_cut_off(table_id));
         loop {
             let now = catalog.borrow_and_update().clone();
             let Some(consumer) = now.consumers.get(&self.key) else {
@@ -231,6 +232,7 @@ impl Member {
                 changed = catalog.changed() => if changed.is_err() {
                     return Err(Error::Unavailable("the node is stopping".to_owned()));
                 },
+                error = &mut cut_off => return Err(error),
                 () = reached(wake) => {}
             }
         }

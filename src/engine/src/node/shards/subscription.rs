@@ -51,6 +51,7 @@ impl Node {
     ) -> Result<SubscriptionStart, Error> {
         self.learn_of(arn, &resume.keys().copied().collect::<Vec<_>>()).await?;
         let mut resolved = self.look_up(|catalog| self.find_stream(catalog, arn)).await?;
+        self.ensure_reaches_a_replica(resolved.table)?;
         if resolved.known(resume)?.len() < resume.len() {
             self.catch_up().await?; // another node may have shown these shards
             resolved = self.find_stream(&self.catalog(), arn)?;
