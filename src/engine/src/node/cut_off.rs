@@ -32,7 +32,8 @@ impl Node {
     pub(super) fn ensure_reaches_a_replica(&self, table: TableId) -> Result<(), Error> {
         let catalog = self.catalog();
         let groups = catalog.tables.get(&table).into_iter().flat_map(|table| &table.partitions);
-        let mut replicas = groups.filter_map(|group| catalog.partitions.get(group)).flat_map(|it| &it.replicas);
+        let mut replicas =
+            groups.filter_map(|group| catalog.partitions.get(group)).flat_map(|it| &it.replicas);
         if replicas.any(|node| self.is_up(*node)) { Ok(()) } else { self.ensure_not_cut_off(table) }
     }
 
