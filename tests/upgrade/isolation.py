@@ -11,6 +11,7 @@ from story import progress
 
 TABLE = "orders"
 TAIL = ("stream", "tail", TABLE, "--from", "trim-horizon")
+HALF_WRITES = 12
 
 
 class Reader:
@@ -101,6 +102,29 @@ def cut_off_a_leader_from_its_followers(program, folder):
         cut_links((leader, follower) for follower in followers)
         put(cluster, "at a follower", followers[0])
         put(cluster, "at the former leader", leader)
+
+
+def read_half_of_a_table(program, folder):
+    """A subscriber reaches only two of five nodes. They have the majority of one partition, and nothing of the other."""
+    progress("reading on the small side of a split")
+    with with_table(program, folder, nodes=5, partitions=2) as cluster:
+        lost, _ = cluster.run(program, "table", "describe", TABLE)["partitions"]
+        large = [node for node in cluster.nodes if node.number in lost["replicas"]]
+        small = [node for node in cluster.nodes if node not in large]
+        with contextlib.closing(Reader(program, small, TAIL, folder / "reader.json")) as reader:
+            keys = {str(number) for number in range(20)}
+            for key in keys:
+                put(cluster, key)
+            reader.wait_for(keys)
+            cut_links(itertools.product(large, small))
+            for number in range(HALF_WRITES):
+                # Keys of the lost partition are refused, which takes longer than the node needs to end a subscription.
+                with contextlib.suppress(Failure):
+                    put(cluster, f"later {number}", small[0], retry_seconds=0)
+                    keys.add(f"later {number}")
+            if not 20 < len(keys) < 20 + HALF_WRITES:
+                raise Failure(f"the small side has taken {len(keys) - 20} of {HALF_WRITES} writes")
+            reader.wait_for(keys)
 
 
 def read_from_the_last_node(program, folder):

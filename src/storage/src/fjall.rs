@@ -134,7 +134,9 @@ impl Tables for Fjall {
     }
 
     fn step(&self) -> Option<u64> {
-        self.is_ingesting.load(Ordering::Relaxed).then(|| self.ingested.load(Ordering::Relaxed))
+        // Without the small syncs, the last step syncs the whole round, which may take long on a good disk.
+        let has_short_steps = self.is_ingesting.load(Ordering::Relaxed) && self.writeback.syncs_steps();
+        has_short_steps.then(|| self.ingested.load(Ordering::Relaxed))
     }
 
     /// Deletes the tables that have no keys outside of the range.

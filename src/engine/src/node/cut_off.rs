@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use watertable_core::model::id::TableId;
+use watertable_core::model::id::{GroupId, TableId};
 
 use super::{Error, Node};
 
@@ -31,10 +31,18 @@ impl Node {
     /// Errors: `Unavailable` if no replica of a table is up, so that there is nothing to read here.
     pub(super) fn ensure_reaches_a_replica(&self, table: TableId) -> Result<(), Error> {
         let catalog = self.catalog();
-        let groups = catalog.tables.get(&table).into_iter().flat_map(|table| &table.partitions);
-        let mut replicas =
-            groups.filter_map(|group| catalog.partitions.get(group)).flat_map(|it| &it.replicas);
-        if replicas.any(|node| self.is_up(*node)) { Ok(()) } else { self.ensure_not_cut_off(table) }
+        let mut groups = catalog.tables.get(&table).into_iter().flat_map(|table| &table.partitions);
+        if groups.any(|group| self.reaches_a_replica(*group)) {
+            Ok(())
+        } else {
+            self.ensure_not_cut_off(table)
+        }
+    }
+
+    /// Whether some replica of a partition is up, or the partition is unknown.
+    pub(super) fn reaches_a_replica(&self, group: GroupId) -> bool {
+        let catalog = self.catalog();
+        catalog.partitions.get(&group).is_none_or(|it| it.replicas.iter().any(|node| self.is_up(*node)))
     }
 
     /// Waits until a member of a consumer must leave this node. Returns the error for its program.

@@ -225,12 +225,28 @@ pub async fn batch(
     let tables = statements.iter().map(|parsed| Some(parsed.as_ref().ok()?.table().to_owned()));
     let tables: Vec<_> = tables.collect();
     let results = statements.into_iter().zip(&requests).map(|(statement, request)| async move {
-        match run(caller, statement?, request, 0).await {
-            Err(error) if is_repeat && writes > 0 && error.is_unavailable() => Err(Error::Unknown),
-            result => result.map_err(without_expression),
-        }
+        run(caller, statement?, request, 0).await.map_err(without_expression)
     });
-    Ok(tables.into_iter().zip(join_all(results).await).collect())
+    let mut results = join_all(results).await;
+    if is_repeat && writes > 0 {
+        doubt_unavailable(&mut results)?;
+    }
+    Ok(tables.into_iter().zip(results).collect())
+}
+
+/// An earlier attempt may have done the writes that are unavailable now. Errors: all are, so the client repeats the call.
+fn doubt_unavailable<T>(results: &mut [Result<T, Error>]) -> Result<(), Error> {
+    let is_unavailable = |result: &Result<T, Error>| result.as_ref().is_err_and(Error::is_unavailable);
+    if let [Err(first), ..] = &*results
+        && results.iter().all(is_unavailable)
+    {
+        return Err(first.clone());
+    }
+    results
+        .iter_mut()
+        .filter(|result| is_unavailable(result))
+        .for_each(|result| *result = Err(Error::Unknown));
+    Ok(())
 }
 
 /// The key of the item that a statement is about; `None` if it does not name exactly one.

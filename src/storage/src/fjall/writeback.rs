@@ -72,6 +72,11 @@ impl Writeback {
         self.is_stopping.store(true, Ordering::Relaxed);
     }
 
+    /// Whether a table is synced after each step: unless merges are behind.
+    pub(crate) fn syncs_steps(&self) -> bool {
+        self.levels.get().depth() < BEHIND_DEPTH
+    }
+
     pub(crate) fn steps(&self) -> Steps {
         Steps { writeback: self.clone(), bytes: 0, unchecked_bytes: STEP_BYTES, table: None }
     }
@@ -87,7 +92,7 @@ impl Steps {
             return Ok(());
         }
         let Writeback { levels, is_stopping, .. } = &self.writeback;
-        let (depth, unmerged) = (levels.get().depth(), levels.get().unmerged);
+        let unmerged = levels.get().unmerged;
         let is_slow = unmerged <= UNMERGED_TABLES_FEW && !is_stopping.load(Ordering::Relaxed) && has_time();
         if is_slow {
             std::thread::sleep(PAUSE);
@@ -95,7 +100,7 @@ impl Steps {
             return Ok(());
         }
         self.bytes = 0;
-        if depth >= BEHIND_DEPTH {
+        if !self.writeback.syncs_steps() {
             return Ok(());
         }
         self.growing().map_or(Ok(()), File::sync_data)

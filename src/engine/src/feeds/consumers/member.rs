@@ -164,11 +164,17 @@ impl Member {
         inbox: mpsc::Receiver<MemberRequest>,
         outbox: mpsc::Sender<Result<MemberEvent, Error>>,
     ) {
-        if let Err(error) = self.serve(inbox, &outbox).await {
-            // The program may be gone already.
-            let _ = outbox.send_timeout(Err(error), RETRY_DELAY).await;
-        }
-        drop(outbox);
+        let served = self.serve(inbox, &outbox).await;
+        // However slowly the program reads: it would take an end without the error for that of the stream.
+        let report = async move {
+            if let Err(error) = served {
+                let _ = outbox.send(Err(error)).await; // the program may be gone
+            }
+        };
+        tokio::join!(report, self.leave());
+    }
+
+    async fn leave(self) {
         let positions =
             self.owned.iter().map(|(shard, owned)| (*shard, owned.epoch, owned.acknowledged.clone()));
         let leave =

@@ -163,7 +163,9 @@ impl Node {
             };
             // A replica that lags has not trimmed the part before the shard yet, and would skip the rest of it.
             let is_before = cursor < span.beginning();
-            if is_before || (after.is_none() && !is_passed && span.end().is_none_or(|end| cursor < end)) {
+            // A root that is out of reach must not hold up the others. Its first read tells the same.
+            let is_root = after.is_none() && self.reaches_a_replica(span.id.group);
+            if is_before || (is_root && !is_passed && span.end().is_none_or(|end| cursor < end)) {
                 let request = ShardRef::Listed(span.id).request(span, arn.stream_ms, Some(cursor));
                 self.send(span.id.group, RecordsRequest { consistent: is_before, ..request }).await?;
             }
