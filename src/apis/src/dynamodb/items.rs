@@ -450,6 +450,9 @@ pub(super) async fn write_batch(
     }
     let written =
         batch::write(caller, requested, return_capacity(word(&request.return_capacity)), call).await?;
+    if written.has_unknown {
+        return Err(Error::Unknown.into()); // unprocessed items are those that were not written
+    }
     let shown = shown.into_iter().zip(&written.done).filter(|(_, done)| **done).map(|(item, _)| item);
     let collections = collections::of_written(caller, shown.collect()).await;
     let mut undone: BTreeMap<&str, Vec<UnprocessedWrite>> = BTreeMap::new();

@@ -381,7 +381,7 @@ async fn write_batch(
         Ok((one.table_name.as_str(), requested))
     });
     let requested = requested.collect::<Result<Vec<_>, _>>()?;
-    let batch::BatchWriteOutput { done, consumed } =
+    let batch::BatchWriteOutput { done, consumed, .. } =
         batch::write(caller, requested, return_capacity, call).await?;
     let undone = request.requests.into_iter().zip(done).filter(|(_, done)| !done);
     Ok(v1::BatchWriteItemResponse {

@@ -47,13 +47,17 @@ impl Node {
 
     /// Waits until a member of a consumer must leave this node. Returns the error for its program.
     ///
-    /// A program can only join on the side with the catalog's majority, so it stays if it is there already.
+    /// A program can only join where the catalog has its majority, and that may be nowhere. So it stays if it is there already,
+    /// or if any partition of the table goes on here.
     pub(crate) async fn until_member_is_cut_off(self, table: TableId) -> Error {
         // A process that was paused takes all others for dead at first, so one check is not enough.
         let mut was_cut_off = false;
         loop {
             tokio::time::sleep(CUT_OFF_CHECK_INTERVAL).await;
-            let reach = if self.has_catalog_majority() { Ok(()) } else { self.ensure_not_cut_off(table) };
+            let catalog = self.catalog();
+            let mut groups = catalog.tables.get(&table).into_iter().flat_map(|table| &table.partitions);
+            let stays = self.has_catalog_majority() || groups.any(|group| self.has_live_quorum(*group));
+            let reach = if stays { Ok(()) } else { self.ensure_not_cut_off(table) };
             match reach {
                 Err(error) if was_cut_off => return error,
                 reach => was_cut_off = reach.is_err(),

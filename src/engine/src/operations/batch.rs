@@ -46,6 +46,8 @@ pub enum WriteRequest {
 pub struct BatchWriteOutput {
     /// Whether each write was done, in the order of the request.
     pub done: Vec<bool>,
+    /// Whether one of the others may have been done. Only a batch without the id of a call ends so.
+    pub has_unknown: bool,
     pub consumed: Vec<ConsumedCapacity>,
 }
 
@@ -102,13 +104,15 @@ pub async fn write(
         return Err(Error::CollectionFull); // as unprocessed, the write would be sent again for ever
     }
     let done = results.iter().map(Result::is_ok).collect();
+    let has_unknown = results.contains(&Err(Error::Unknown));
     let mut tally = Tally::default();
     for (table, result) in tables.iter().zip(results) {
         let cost = result.map(|result| (write_units(result.bytes), result.index_units));
         let (own, indexes) = cost.unwrap_or_default();
         tally.add(table, own, indexes);
     }
-    Ok(BatchWriteOutput { done, consumed: tally.report(return_capacity, None, |name| targets[name].table()) })
+    let consumed = tally.report(return_capacity, None, |name| targets[name].table());
+    Ok(BatchWriteOutput { done, has_unknown, consumed })
 }
 
 /// Returns a result for each write. With a `call`, those that have failed are certainly not done.
