@@ -78,13 +78,12 @@ impl<'a> Offloaded<'a> {
         Some(Self { node, place: Place::new(&offload.folder, offload.history, group), offload })
     }
 
-    async fn list(&self, index: u64) -> Result<(Vec<ChunkName>, bool), Error> {
-        let listed = async { list_chunks(&self.node.archive_store()?, &self.place, index).await };
-        listed.await.map_err(|error| unreadable(self.node, &error))
+    async fn list(&self, index: u64) -> Result<(Vec<ChunkName>, bool), objects::Error> {
+        list_chunks(&self.node.archive_store()?, &self.place, index).await
     }
 
     /// A chunk with all changes from an index on, up to its own end.
-    async fn chunk_at(&self, index: u64) -> Result<ChunkName, Error> {
+    async fn chunk_at(&self, index: u64) -> Result<ChunkName, objects::Error> {
         let find =
             |names: &[ChunkName]| names.iter().find(|it| (it.first..=it.last).contains(&index)).copied();
         let listings = || self.node.archive().chunks.listings.lock().unwrap_or_else(PoisonError::into_inner);
@@ -93,8 +92,7 @@ impl<'a> Offloaded<'a> {
         }
         let (mut names, _) = self.list(index).await?;
         let last = names.first().map_or(self.offload.chunked, |next| next.first.saturating_sub(1));
-        let missing =
-            || unreadable(self.node, &objects::Error::Missing(self.place.missing_chunk(index, last)));
+        let missing = || objects::Error::Missing(self.place.missing_chunk(index, last));
         let name = find(&names).ok_or_else(missing)?;
         names.truncate(NAMES_MAX);
         let mut listings = listings();
@@ -105,19 +103,17 @@ impl<'a> Offloaded<'a> {
         Ok(name)
     }
 
-    async fn entries(&self, name: ChunkName) -> Result<Entries, Error> {
+    async fn entries(&self, name: ChunkName) -> Result<Entries, objects::Error> {
         let path = self.place.chunk(name);
         let cache = || self.node.archive().chunks.chunks.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, entries, _)) = cache().iter().find(|(known, ..)| *known == path) {
             return Ok(entries.clone());
         }
-        let read = async {
-            let content = self.node.archive_store()?.get(&path, None).await?;
-            let entries = entries_of(content.clone())
-                .map_err(|it| objects::Error::Damaged(path.clone(), it.to_string()))?;
-            Ok((Arc::new(entries), content.len()))
-        };
-        let (entries, bytes) = read.await.map_err(|error| unreadable(self.node, &error))?;
+        let content = self.node.archive_store()?.get(&path, None).await?;
+        let bytes = content.len();
+        let entries =
+            entries_of(content).map_err(|it| objects::Error::Damaged(path.clone(), it.to_string()))?;
+        let entries = Arc::new(entries);
         tracing::debug!(path, "read a chunk of a stream from the archive");
         let mut cache = cache();
         cache.push_back((path, entries.clone(), bytes.max(CACHE_BYTES / LISTINGS_MAX)));
@@ -131,11 +127,11 @@ impl<'a> Offloaded<'a> {
     pub(super) async fn read(&self, from: u64, end: u64) -> Result<Vec<(u64, Bytes)>, Error> {
         let (mut last, mut read) = (self.offload.index.min(end - 1), Vec::new());
         if from <= self.offload.chunked {
-            let name = self.chunk_at(from).await?;
+            let unreadable = |error| unreadable(self.node, &error);
+            let name = self.chunk_at(from).await.map_err(unreadable)?;
             last = last.min(name.last);
-            read.extend(
-                self.entries(name).await?.iter().filter(|(index, _)| (from..=last).contains(index)).cloned(),
-            );
+            let entries = self.entries(name).await.map_err(unreadable)?;
+            read.extend(entries.iter().filter(|(index, _)| (from..=last).contains(index)).cloned());
         }
         if read.last().is_none_or(|(index, _)| *index < last) {
             read.push((last, Bytes::new()));
@@ -145,10 +141,11 @@ impl<'a> Offloaded<'a> {
 
     /// The first entry from `from` on that has changes and is stamped at a time or later.
     pub(super) async fn first_since(&self, from: u64, ms: u64) -> Result<Option<u64>, Error> {
+        let unreadable = |error| unreadable(self.node, &error);
         // Stamps rise with the indexes. Every chunk that ends before `low` is too early, and `found` is not.
         let (mut low, mut high, mut probe, mut found) = (from, self.offload.chunked + 1, from, None);
         while low < high && ms < self.offload.before_ms {
-            let (names, is_all) = self.list(probe).await?;
+            let (names, is_all) = self.list(probe).await.map_err(unreadable)?;
             let early = names.partition_point(|name| name.stamp_ms < ms);
             found = names.get(early).copied().or(found);
             match early.checked_sub(1).map(|at| names[at]) {
@@ -159,14 +156,14 @@ impl<'a> Offloaded<'a> {
             probe = low + high.saturating_sub(low) / 2;
         }
         let Some(name) = found else { return Ok(None) };
-        let entries = self.entries(name).await?;
+        let entries = self.entries(name).await.map_err(unreadable)?;
         let first =
             entries.iter().find(|(index, payload)| *index >= from && entry::time_of(payload) >= Some(ms));
         Ok(first.map(|(index, _)| *index).filter(|index| *index <= self.offload.index))
     }
 
     /// Where the changes in `from..=last` end; `None`: there are none.
-    async fn changes_end(&self, from: u64, last: u64) -> Result<Option<Offset>, Error> {
+    async fn changes_end(&self, from: u64, last: u64) -> Result<Option<Offset>, objects::Error> {
         let mut last = last.min(self.offload.chunked);
         while last >= from {
             let name = self.chunk_at(last).await?;
@@ -305,10 +302,11 @@ async fn trim(
     let (group, state) = (replica.group.id(), replica.state.borrow().clone());
     let first = state.trimmed.map_or(0, |trimmed| trimmed + 1);
     let Some(part) = Offloaded::at(node, group, &state, first) else { return Ok(()) };
+    let unreadable = |error| unreadable(node, &error);
     let last = if part.offload.before_ms <= cutoff_ms {
         Some(part.offload.index)
     } else {
-        let (names, _) = part.list(first).await?;
+        let (names, _) = part.list(first).await.map_err(unreadable)?;
         let chunks = names.iter().filter(|name| name.stamp_ms < cutoff_ms).map(|name| name.last);
         let rollovers =
             state.shards.iter().flat_map(|shard| &shard.rollovers).map(|it| (it.index, it.created_ms));
@@ -317,7 +315,7 @@ async fn trim(
         let given_up = node.catalog().archive.kept_after(part.offload.history, group);
         // A chunk may span hours.
         let last_old = match part.first_since(first, cutoff_ms).await? {
-            Some(young) => part.changes_end(first, young - 1).await?.map(|end| end.index),
+            Some(young) => part.changes_end(first, young - 1).await.map_err(unreadable)?.map(|end| end.index),
             None => None,
         };
         chunks.chain(ends).chain(given_up).chain(last_old).max().map(|last| last.min(part.offload.index))
@@ -326,6 +324,11 @@ async fn trim(
     if !check.is_current(node).await || full_retention_ms(node, replica) > retention_ms {
         return Ok(());
     }
-    let changes_end = part.changes_end(first, index).await.ok().and_then(|end| end.or(state.trimmed_end));
+    let changes_end = match part.changes_end(first, index).await {
+        Ok(end) => end.or(state.trimmed_end),
+        // Without the end, a reader that has all these records would be told of a gap.
+        Err(error @ objects::Error::Unavailable(_)) => return Err(unreadable(error)),
+        Err(_) => None,
+    };
     replica.propose_control(Control::Trim { index, changes_end }).await.map(drop)
 }
