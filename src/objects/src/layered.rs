@@ -15,21 +15,6 @@ pub struct Layered {
     pub new: Store,
 }
 
-impl Layered {
-    /// Moves some objects. Returns whether all have moved.
-    pub async fn move_some(&self) -> Result<bool, Error> {
-        let objects = self.old.list("", "").await?;
-        for Object { path, .. } in &objects {
-            match self.old.get(path, None).await {
-                Err(Error::Missing(_)) => continue,
-                content => self.new.put(path, content?).await?,
-            }
-            self.old.delete(vec![path.clone()]).await?;
-        }
-        Ok(objects.is_empty())
-    }
-}
-
 #[async_trait]
 impl Objects for Layered {
     async fn put(&self, path: &str, content: Bytes) -> Result<(), Error> {
@@ -38,7 +23,8 @@ impl Objects for Layered {
 
     async fn get(&self, path: &str, range: Option<Range<u64>>) -> Result<Bytes, Error> {
         match self.old.get(path, range.clone()).await {
-            Err(Error::Missing(_)) => self.new.get(path, range).await,
+            // If both stores are one, the object may have been written again with the new one's key.
+            Err(Error::Missing(_) | Error::Key(..)) => self.new.get(path, range).await,
             found => found,
         }
     }

@@ -5,7 +5,11 @@
 
 #![cfg_attr(not(test), warn(unreachable_pub, clippy::too_many_lines))]
 
+mod bucket;
+mod directory;
+mod failure;
 mod layered;
+mod read_only;
 mod s3;
 mod standard;
 
@@ -15,9 +19,11 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub use bucket::{Bucket, open_archive};
 pub use layered::Layered;
-pub use s3::{S3Credentials, S3Settings};
-pub use standard::{in_memory, is_valid_path, open};
+pub use read_only::read_only;
+pub use s3::{S3Credentials, S3Settings, ServerEncryption};
+pub use standard::{in_memory, is_valid_path};
 
 /// How many objects are listed at once, at least.
 pub const PAGE_OBJECTS: usize = 1000;
@@ -54,9 +60,14 @@ impl fmt::Debug for dyn Objects {
 impl dyn Objects {
     /// All objects below a folder.
     pub async fn list_all(&self, folder: &str) -> Result<Vec<Object>, Error> {
+        self.list_after(folder, "").await
+    }
+
+    /// All objects below a folder whose paths sort after `after`.
+    pub async fn list_after(&self, folder: &str, after: &str) -> Result<Vec<Object>, Error> {
         let mut all: Vec<Object> = Vec::new();
         loop {
-            let page = self.list(folder, all.last().map_or("", |last| &last.path)).await?;
+            let page = self.list(folder, all.last().map_or(after, |last| &last.path)).await?;
             let is_last = page.len() < PAGE_OBJECTS;
             all.extend(page);
             if is_last {
@@ -90,9 +101,12 @@ pub enum Error {
     /// There is no such bucket.
     #[error("{0}")]
     NoBucket(String),
-    /// The store refuses the credentials, or this request.
+    /// The store refuses the credentials, or they do not allow this request.
     #[error("{0}")]
     Denied(String),
+    /// The store refuses this request, and will do so again. Since format 13.
+    #[error("{0}")]
+    Refused(String),
     /// *Unknown*: a write may have happened. Trying again may help.
     #[error("{0}")]
     Unavailable(String),

@@ -7,7 +7,7 @@ use futures::TryFutureExt;
 use http_body_util::{BodyExt, Full};
 use object_store::{
     ClientOptions, CredentialProvider, RetryConfig,
-    aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, AwsCredential},
+    aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, AwsCredential, Checksum},
     client::{self, HttpConnector, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService},
 };
 use serde::{Deserialize, Serialize};
@@ -88,10 +88,49 @@ fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
+/// How a server is asked to encrypt objects.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ServerEncryption {
+    /// With a key of its own.
+    Aes256,
+    /// With this key of its key management service, or the default one.
+    Kms(Option<String>),
+}
+
+/// Which parts of the protocol a client uses.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Features {
+    /// Checksums, which a bucket with Object Lock demands, and `DeleteObjects`.
+    Preferred,
+    /// Only what every server has.
+    Plain,
+}
+
+fn with_features(
+    builder: AmazonS3Builder,
+    features: Features,
+    encryption: Option<&ServerEncryption>,
+) -> Result<AmazonS3Builder, String> {
+    let builder = match features {
+        Features::Preferred => builder.with_checksum_algorithm(Checksum::SHA256),
+        Features::Plain => builder.with_disable_bulk_delete(true),
+    };
+    let kind =
+        "aws_server_side_encryption".parse::<AmazonS3ConfigKey>().map_err(|error| error.to_string())?;
+    Ok(match encryption {
+        None => builder,
+        Some(ServerEncryption::Aes256) => builder.with_config(kind, "AES256"),
+        Some(ServerEncryption::Kms(None)) => builder.with_config(kind, "aws:kms"),
+        Some(ServerEncryption::Kms(Some(key))) => builder.with_sse_kms_encryption(key),
+    })
+}
+
 pub(super) fn open(
     bucket: &str,
     settings: &S3Settings,
     connector: &Arc<dyn Connector>,
+    features: Features,
+    encryption: Option<&ServerEncryption>,
 ) -> Result<AmazonS3, String> {
     // Callers repeat what has failed, and say so meanwhile.
     let retry =
@@ -130,7 +169,7 @@ pub(super) fn open(
             }
         }),
     };
-    builder.build().map_err(|error| error.to_string())
+    with_features(builder, features, encryption)?.build().map_err(|error| error.to_string())
 }
 
 #[derive(Debug)]

@@ -1,26 +1,33 @@
-//! The stores of the crate `object_store`.
+//! Stores in memory and in buckets, by the crate `object_store`.
+//!
+//! Servers with S3's protocol differ. Some demand checksums and others refuse them, some cannot delete many objects at once, and
+//! some list in an order of their own. A store learns each of that from the first response that shows it.
 
-use std::{fs, io, ops::Range, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    ops::Range,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt, stream};
-use object_store::{
-    GetOptions, ObjectStore, ObjectStoreExt, local::LocalFileSystem, memory::InMemory, path::Path,
-    prefix::PrefixStore,
-};
-use watertable_wire::rpc::Connector;
+use futures::{StreamExt, TryStreamExt, future, stream};
+use object_store::{GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt, memory::InMemory, path::Path};
 
-use super::{Error, Location, Object, Objects, PAGE_OBJECTS, S3Settings, Store, s3};
+use super::{Error, Object, Objects, PAGE_OBJECTS, Store, failure::run};
 
-/// How long anything may take, with its retries. A file system on the network may hang, too.
-const TIMEOUT: Duration = Duration::from_secs(120);
+pub(super) type Client = Arc<dyn ObjectStore>;
 
-enum Standard {
-    /// It may not exist before the first object does.
-    Directory(PathBuf),
-    /// A store that lists objects in the order of their paths.
-    Sorted(Arc<dyn ObjectStore>),
+pub(super) struct Standard {
+    /// Sends checksums, and deletes many objects at once.
+    preferred: Client,
+    /// Does neither.
+    plain: Client,
+    refuses_checksums: AtomicBool,
+    refuses_bulk_delete: AtomicBool,
+    is_unsorted: AtomicBool,
 }
 
 /// Whether a text is a path, or empty.
@@ -30,123 +37,107 @@ pub fn is_valid_path(text: &str) -> bool {
 
 /// An empty store in memory.
 pub fn in_memory() -> Store {
-    Arc::new(Standard::Sorted(Arc::new(InMemory::new())))
-}
-
-/// Opens a store, without touching it. Errors: the settings are wrong.
-pub fn open(location: &Location, s3: &S3Settings, connector: &Arc<dyn Connector>) -> Result<Store, String> {
-    Ok(Arc::new(match location {
-        Location::Directory(directory) => Standard::Directory(directory.clone()),
-        Location::S3(bucket, prefix) => {
-            let prefix = Path::parse(prefix).map_err(|error| error.to_string())?;
-            Standard::Sorted(Arc::new(PrefixStore::new(s3::open(bucket, s3, connector)?, prefix)))
-        }
-    }))
-}
-
-/// The store in a directory. One that does not exist is created durably if `is_needed`, and else is empty.
-fn open_directory(directory: &std::path::Path, is_needed: bool) -> io::Result<Arc<dyn ObjectStore>> {
-    if !directory.try_exists()? {
-        if !is_needed {
-            return Ok(Arc::new(InMemory::new()));
-        }
-        let directory = std::path::absolute(directory)?;
-        let missing = directory.ancestors().take_while(|path| !path.exists()).count();
-        fs::create_dir_all(&directory)?;
-        for parent in directory.ancestors().skip(1).take(missing) {
-            fs::File::open(parent)?.sync_all()?;
-        }
-    }
-    Ok(Arc::new(LocalFileSystem::new_with_prefix(directory)?.with_fsync(true)))
-}
-
-impl Standard {
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "`object_store` does the same; simulation has no directory"
-    )]
-    async fn store(&self, is_needed: bool) -> object_store::Result<Arc<dyn ObjectStore>> {
-        match self {
-            Self::Sorted(store) => Ok(store.clone()),
-            Self::Directory(directory) => {
-                let directory = directory.clone();
-                let opened =
-                    tokio::task::spawn_blocking(move || open_directory(&directory, is_needed)).await?;
-                opened.map_err(|error| object_store::Error::Generic {
-                    store: "directory",
-                    source: error.into(),
-                })
-            }
-        }
-    }
+    let client: Client = Arc::new(InMemory::new());
+    Arc::new(Standard::new(client.clone(), client))
 }
 
 fn parse(path: &str) -> Result<Path, Error> {
-    Path::parse(path).map_err(|error| Error::Denied(error.to_string()))
+    Path::parse(path).map_err(|error| Error::Refused(error.to_string()))
 }
 
-/// Runs a request for the object or folder `path`.
-async fn run<T>(path: &str, request: impl Future<Output = object_store::Result<T>>) -> Result<T, Error> {
-    let late = |_| Error::Unavailable(format!("the store has not answered within {} s", TIMEOUT.as_secs()));
-    tokio::time::timeout(TIMEOUT, request).await.map_err(late)?.map_err(|error| {
-        let text = error.to_string();
-        // S3 explains itself in XML, of which the code says all.
-        let code =
-            text.split_once("<Code>").and_then(|(_, rest)| rest.split_once("</Code>")).map(|(code, _)| code);
-        let cause = std::iter::successors(Some(&error as &dyn std::error::Error), |it| it.source()).last();
-        let cause = code.map_or_else(|| cause.map(ToString::to_string).unwrap_or_default(), str::to_owned);
-        match error {
-            _ if code == Some("NoSuchBucket") => Error::NoBucket("the bucket does not exist".to_owned()),
-            object_store::Error::NotFound { .. } => Error::Missing(path.to_owned()),
-            _ if text.contains("403 Forbidden")
-                || text.contains("401 Unauthorized")
-                || text.contains("os error 13") =>
-            {
-                Error::Denied(format!("the store denies access: {cause}"))
-            }
-            _ => Error::Unavailable(format!("the store has failed: {cause}")),
+pub(super) async fn put(client: &Client, path: &str, content: Bytes) -> Result<(), Error> {
+    run(path, client.put(&parse(path)?, content.into())).await.map(drop)
+}
+
+pub(super) async fn get(client: &Client, path: &str, range: Option<Range<u64>>) -> Result<Bytes, Error> {
+    let parsed = parse(path)?;
+    let options = GetOptions { range: range.map(Into::into), ..GetOptions::default() };
+    run(path, async { client.get_opts(&parsed, options).await?.bytes().await }).await
+}
+
+fn object_of(meta: ObjectMeta) -> Object {
+    Object { path: meta.location.to_string(), bytes: meta.size }
+}
+
+/// All objects below a folder that sort after `after`, in whatever order the store lists them.
+pub(super) async fn list_and_sort(client: &Client, folder: &str, after: &str) -> Result<Vec<Object>, Error> {
+    let listing = client.list(Some(&parse(folder)?)).map_ok(object_of);
+    let later = listing.try_filter(|object| future::ready(*object.path > *after));
+    let mut objects: Vec<Object> = run(folder, later.try_collect()).await?;
+    objects.sort_unstable();
+    Ok(objects)
+}
+
+pub(super) async fn folders(client: &Client) -> Result<Vec<String>, Error> {
+    let listing = run("", client.list_with_delimiter(None)).await?;
+    Ok(listing.common_prefixes.iter().map(ToString::to_string).collect())
+}
+
+pub(super) async fn delete(client: &Client, paths: &[String]) -> Result<(), Error> {
+    let paths = paths.iter().map(|path| parse(path).map(Ok)).collect::<Result<Vec<_>, _>>()?;
+    let deleted = client.delete_stream(stream::iter(paths).boxed()).map(|result| match result {
+        Err(object_store::Error::NotFound { .. }) => Ok(()),
+        result => result.map(drop),
+    });
+    run("", deleted.try_collect()).await
+}
+
+impl Standard {
+    pub(super) fn new(preferred: Client, plain: Client) -> Self {
+        let [refuses_checksums, refuses_bulk_delete, is_unsorted] = Default::default();
+        Self { preferred, plain, refuses_checksums, refuses_bulk_delete, is_unsorted }
+    }
+
+    /// Makes a request in one way and, if that is refused, in the other. `is_plain`: the way that has worked last.
+    async fn either_way<'a, F: Future<Output = Result<(), Error>>>(
+        &'a self,
+        is_plain: &AtomicBool,
+        request: impl Fn(&'a Client) -> F,
+    ) -> Result<(), Error> {
+        let client = |is_plain| if is_plain { &self.plain } else { &self.preferred };
+        let was_plain = is_plain.load(Ordering::Relaxed);
+        match request(client(was_plain)).await {
+            Err(refusal @ Error::Refused(_)) => match request(client(!was_plain)).await {
+                Err(Error::Refused(_)) => Err(refusal),
+                result => result.inspect(|()| is_plain.store(!was_plain, Ordering::Relaxed)),
+            },
+            result => result,
         }
-    })
+    }
 }
 
 #[async_trait]
 impl Objects for Standard {
     async fn put(&self, path: &str, content: Bytes) -> Result<(), Error> {
-        let parsed = parse(path)?;
-        run(path, async { self.store(true).await?.put(&parsed, content.into()).await }).await.map(drop)
+        self.either_way(&self.refuses_checksums, |client| put(client, path, content.clone())).await
     }
 
     async fn get(&self, path: &str, range: Option<Range<u64>>) -> Result<Bytes, Error> {
-        let (parsed, options) =
-            (parse(path)?, GetOptions { range: range.map(Into::into), ..GetOptions::default() });
-        run(path, async { self.store(false).await?.get_opts(&parsed, options).await?.bytes().await }).await
+        get(&self.plain, path, range).await
     }
 
     async fn list(&self, folder: &str, after: &str) -> Result<Vec<Object>, Error> {
-        let store = run(folder, self.store(false)).await?;
-        let listing = match (parse(folder)?, after) {
-            (folder, "") => store.list(Some(&folder)),
-            (folder, after) => store.list_with_offset(Some(&folder), &parse(after)?),
-        };
-        let objects = listing.map_ok(|it| Object { path: it.location.to_string(), bytes: it.size });
-        let objects = objects.take(if matches!(self, Self::Sorted(_)) { PAGE_OBJECTS } else { usize::MAX });
-        let mut objects: Vec<Object> = run(folder, objects.try_collect()).await?;
-        objects.sort_unstable();
-        Ok(objects)
+        if !self.is_unsorted.load(Ordering::Relaxed) {
+            let listing = match (parse(folder)?, after) {
+                (folder, "") => self.plain.list(Some(&folder)),
+                (folder, after) => self.plain.list_with_offset(Some(&folder), &parse(after)?),
+            };
+            // One more than a page, to see the order at its end.
+            let page: Vec<Object> =
+                run(folder, listing.map_ok(object_of).take(PAGE_OBJECTS + 1).try_collect()).await?;
+            if page.is_sorted() && page.first().is_none_or(|first| *first.path > *after) {
+                return Ok(page);
+            }
+            self.is_unsorted.store(true, Ordering::Relaxed);
+        }
+        list_and_sort(&self.plain, folder, after).await
     }
 
     async fn folders(&self) -> Result<Vec<String>, Error> {
-        let listing = run("", async { self.store(false).await?.list_with_delimiter(None).await }).await?;
-        Ok(listing.common_prefixes.iter().map(ToString::to_string).collect())
+        folders(&self.plain).await
     }
 
     async fn delete(&self, paths: Vec<String>) -> Result<(), Error> {
-        let paths = paths.iter().map(|path| parse(path).map(Ok)).collect::<Result<Vec<_>, _>>()?;
-        let store = run("", self.store(false)).await?;
-        let deleted = store.delete_stream(stream::iter(paths).boxed()).map(|result| match result {
-            Err(object_store::Error::NotFound { .. }) => Ok(()),
-            result => result.map(drop),
-        });
-        run("", deleted.try_collect()).await
+        self.either_way(&self.refuses_bulk_delete, |client| delete(client, &paths)).await
     }
 }

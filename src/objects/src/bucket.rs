@@ -1,0 +1,84 @@
+//! Opens stores at their locations.
+
+use std::{fmt, sync::Arc};
+
+use object_store::{path::Path, prefix::PrefixStore};
+use watertable_wire::rpc::Connector;
+
+use super::{
+    Location, S3Settings, ServerEncryption, Store,
+    directory::Directory,
+    s3::{self, Features},
+    standard::{Client, Standard},
+};
+
+/// A store that the operator has named.
+#[derive(Clone)]
+pub struct Bucket {
+    /// Its objects.
+    pub store: Store,
+    /// Where it is.
+    pub location: Location,
+    s3: S3Settings,
+    connector: Arc<dyn Connector>,
+}
+
+impl fmt::Debug for Bucket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.location.fmt(f)
+    }
+}
+
+fn open(
+    location: &Location,
+    s3: &S3Settings,
+    connector: &Arc<dyn Connector>,
+    encryption: Option<&ServerEncryption>,
+) -> Result<Store, String> {
+    match location {
+        Location::Directory(path) => Ok(Arc::new(Directory { path: path.clone(), guards_folders: false })),
+        Location::S3(bucket, prefix) => {
+            let prefix = Path::parse(prefix).map_err(|error| error.to_string())?;
+            let client = |features| -> Result<Client, String> {
+                let client = s3::open(bucket, s3, connector, features, encryption)?;
+                Ok(Arc::new(PrefixStore::new(client, prefix.clone())))
+            };
+            Ok(Arc::new(Standard::new(client(Features::Preferred)?, client(Features::Plain)?)))
+        }
+    }
+}
+
+/// Opens the store of an archive, without touching it. Errors: the settings are wrong.
+pub fn open_archive(
+    location: &Location,
+    s3: &S3Settings,
+    connector: &Arc<dyn Connector>,
+) -> Result<Store, String> {
+    match location {
+        Location::Directory(path) => Ok(Arc::new(Directory { path: path.clone(), guards_folders: true })),
+        Location::S3(..) => open(location, s3, connector, None),
+    }
+}
+
+impl Bucket {
+    /// Opens it, without touching it. Errors: the settings are wrong.
+    pub fn open(location: Location, s3: S3Settings, connector: Arc<dyn Connector>) -> Result<Self, String> {
+        Ok(Self { store: open(&location, &s3, &connector, None)?, location, s3, connector })
+    }
+
+    /// The encryption that objects get if this one is asked for. A directory has none, and AWS encrypts all.
+    pub fn encryption(&self, requested: Option<ServerEncryption>) -> Option<ServerEncryption> {
+        match self.location {
+            Location::Directory(_) => None,
+            Location::S3(..) => requested.or(self.s3.endpoint.is_none().then_some(ServerEncryption::Aes256)),
+        }
+    }
+
+    /// Its objects, with this encryption for those that are put. Errors: a header cannot hold the name of the key.
+    pub fn encrypting(&self, encryption: Option<&ServerEncryption>) -> Result<Store, String> {
+        match encryption {
+            Some(_) => open(&self.location, &self.s3, &self.connector, encryption),
+            None => Ok(self.store.clone()),
+        }
+    }
+}
