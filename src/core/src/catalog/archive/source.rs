@@ -1,0 +1,444 @@
+//! Chooses what a restore brings back: from which cluster, which history of each table, and as of which moment.
+//!
+//! Invariants:
+//! - The newest state is taken only where it is beyond doubt. Otherwise the refusal lists the candidates, each with the flag
+//!   that picks it.
+//! - All tables come from one cluster, and from one moment, so transactions are whole. A deleted table stays as it was at its end.
+//! - No table is dropped in silence: it is a source, left out (which fails the restore), or passed over with a reason.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
+};
+
+use super::{ArchiveFault, End, History};
+use crate::{
+    catalog::{Catalog, Refusal},
+    model::{TableName, id::HistoryId},
+    stream::{CLOCK_OFFSET_MS_MAX, label_of},
+};
+
+/// What is to be restored.
+#[derive(Clone, Debug, Default)]
+pub struct SourceQuery {
+    /// Empty: all that have point-in-time recovery.
+    pub tables: BTreeSet<TableName>,
+    /// Absent: the latest.
+    pub time_ms: Option<u64>,
+    /// A cluster's id, or one of its folders.
+    pub from: Option<String>,
+    /// The history of the only table. It is taken even if it has flaws.
+    pub window: Option<HistoryId>,
+    /// Whether the new tables get the same names. Tables that exist here are then no sources.
+    pub keeps_names: bool,
+    /// The folders whose manifest of tables cannot be read, and why. The empty name stands for all.
+    pub unreadable: BTreeMap<String, String>,
+    pub now_ms: u64,
+}
+
+/// What a restore brings back.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Sources {
+    pub cluster: String,
+    pub is_own: bool,
+    pub tables: Vec<Source>,
+    /// Tables that existed then, and cannot be restored; with the reasons.
+    pub left_out: Vec<(TableName, String)>,
+    /// Tables that the archive has, but not of that moment.
+    pub passed_over: Vec<(TableName, String)>,
+}
+
+/// One table of a restore.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Source {
+    pub table: TableName,
+    pub history: HistoryId,
+    /// Absent: the present, which its partitions must tell.
+    pub time_ms: Option<u64>,
+}
+
+/// Why nothing is restored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NoSource {
+    /// A manifest that cannot be read may have something newer.
+    Unreadable(Refusal),
+    Refused(Refusal),
+}
+
+/// A history with point-in-time recovery.
+struct Candidate<'a> {
+    id: HistoryId,
+    history: &'a History,
+    /// Absent if its first bases are incomplete for good.
+    window: Option<RangeInclusive<u64>>,
+    /// Whether it is that of a table in use here.
+    is_live: bool,
+}
+
+enum Verdict {
+    Restore(HistoryId, Option<u64>),
+    LeaveOut(ArchiveFault, String),
+    PassOver(ArchiveFault, String),
+}
+
+/// The cluster that has written a folder. A cluster that was recovered is still the same.
+pub fn cluster_of(folder: &str) -> &str {
+    let id = folder.rsplit_once('-').map_or(folder, |(id, _)| id);
+    id.split('.').next().unwrap_or(id)
+}
+
+/// A cluster's later folders have higher numbers.
+fn number_of(folder: &str) -> u64 {
+    folder.rsplit('-').next().and_then(|number| number.parse().ok()).unwrap_or(0)
+}
+
+fn time(ms: u64) -> String {
+    format!("{}Z", label_of(ms))
+}
+
+fn refused(fault: ArchiveFault, message: String) -> NoSource {
+    NoSource::Refused(fault.with(message))
+}
+
+impl Candidate<'_> {
+    fn name(&self) -> &TableName {
+        &self.history.definition.name
+    }
+
+    fn cluster(&self) -> &str {
+        cluster_of(&self.history.folder)
+    }
+
+    fn is_deleted(&self) -> bool {
+        matches!(self.history.end, Some(End::Deleting | End::Deleted))
+    }
+
+    fn end_ms(&self) -> Option<u64> {
+        self.window.as_ref().map(|window| *window.end())
+    }
+
+    fn has(&self, time_ms: u64) -> bool {
+        self.window.as_ref().is_some_and(|window| window.contains(&time_ms))
+    }
+
+    /// Whether it went on after a later folder had begun: a copy of the cluster ran beside it.
+    fn outlasts(&self, later: &Self) -> bool {
+        let begun_ms = later.window.as_ref().map(|window| *window.start() + CLOCK_OFFSET_MS_MAX);
+        self.history.folder != later.history.folder && begun_ms.is_some() && self.end_ms() > begun_ms
+    }
+
+    /// What it has, and the flag that picks it.
+    fn offer(&self) -> Option<String> {
+        let (first, last) = self.window.clone()?.into_inner();
+        Some(format!(
+            "--from {} has {} from {} to {}",
+            self.history.folder,
+            self.name(),
+            time(first),
+            time(last)
+        ))
+    }
+}
+
+fn offers<'a>(candidates: impl IntoIterator<Item = &'a Candidate<'a>>) -> String {
+    const OFFERS_MAX: usize = 8;
+    let mut offers: Vec<String> = candidates.into_iter().filter_map(Candidate::offer).collect();
+    offers.drain(..offers.len().saturating_sub(OFFERS_MAX));
+    offers.iter().map(|offer| format!("; {offer}")).collect()
+}
+
+impl Catalog {
+    /// Chooses the sources of a restore.
+    pub fn choose_sources(&self, query: &SourceQuery) -> Result<Sources, NoSource> {
+        let all = self.candidates(query);
+        self.check_present_tables(query, &all)?;
+        let sources = self.choose_cluster(query, &all).and_then(|cluster| {
+            let of_cluster: Vec<&Candidate> = all.iter().filter(|it| it.cluster() == cluster).collect();
+            self.choose_tables(query, cluster, &of_cluster)
+        });
+        let is_in_own_folder =
+            |it: &Source| self.archive.histories[&it.history].folder == self.archive.folder;
+        let is_certain = query.window.is_some()
+            || sources.as_ref().is_ok_and(|it| it.tables.iter().all(is_in_own_folder) && !query.keeps_names);
+        let matters = |folder: &&String| {
+            folder.is_empty()
+                || query.from.as_ref().is_none_or(|from| from == *folder || from == cluster_of(folder))
+        };
+        match query.unreadable.iter().find(|(folder, _)| matters(folder)).filter(|_| !is_certain) {
+            Some((_, why)) => Err(NoSource::Unreadable(ArchiveFault::RecoveryUnavailable.with(format!(
+                "A part of the archive cannot be read, and may have a later state: {why}{}",
+                offers(&all)
+            )))),
+            None => sources,
+        }
+    }
+
+    /// The histories that a query may mean, the oldest first.
+    fn candidates(&self, query: &SourceQuery) -> Vec<Candidate<'_>> {
+        let archive = &self.archive;
+        let meant = archive.histories.iter().filter(|(id, history)| {
+            history.recovery.is_some()
+                && (query.tables.is_empty() || query.tables.contains(&history.definition.name))
+                && query
+                    .from
+                    .as_ref()
+                    .is_none_or(|it| *it == history.folder || it == cluster_of(&history.folder))
+                && query.window.is_none_or(|window| window == **id)
+        });
+        // A plan may come from a node whose clock is ahead.
+        let present_ms = query.now_ms + query.window.map_or(0, |_| CLOCK_OFFSET_MS_MAX);
+        let mut candidates: Vec<_> = meant
+            .map(|(id, history)| {
+                let is_live = archive.open_history(*id).is_some_and(|it| it.end.is_none());
+                let mut window = archive.window(*id, query.now_ms);
+                if let Some(times) = window.as_mut().filter(|_| archive.open_history(*id).is_some()) {
+                    // A job waits for the archive.
+                    *times = *times.start()..=present_ms.max(*times.end()).max(archive.newest_stamp_ms(*id));
+                }
+                Candidate { id: *id, history, window, is_live }
+            })
+            .collect();
+        candidates.sort_by_key(|it| (number_of(&it.history.folder), it.history.began_ms));
+        candidates
+    }
+
+    /// A name means the table that has it here, if that existed at the moment.
+    fn check_present_tables(&self, query: &SourceQuery, all: &[Candidate]) -> Result<(), NoSource> {
+        if query.keeps_names || query.from.is_some() || query.window.is_some() {
+            return Ok(());
+        }
+        for name in query.tables.iter().filter(|name| self.table(name).is_some()) {
+            let table = self.archivable(name).map_err(NoSource::Refused)?;
+            let is_earlier = |ms| ms < table.created_ms && all.iter().any(|it| it.name() == name);
+            if table.archiving.recovery.is_none() && !query.time_ms.is_some_and(is_earlier) {
+                let former = offers(all.iter().filter(|it| it.name() == name));
+                let message = format!("Point in time recovery is not enabled for table '{name}'{former}");
+                return Err(refused(ArchiveFault::RecoveryUnavailable, message));
+            }
+        }
+        Ok(())
+    }
+
+    fn choose_cluster<'a>(&self, query: &SourceQuery, all: &'a [Candidate]) -> Result<&'a str, NoSource> {
+        let narrowed = |from: Vec<&'a Candidate<'a>>, keeps: &dyn Fn(&Candidate) -> bool| {
+            if from.iter().any(|it| keeps(it)) {
+                from.into_iter().filter(|it| keeps(it)).collect()
+            } else {
+                from
+            }
+        };
+        let own_cluster = self.cluster_id.split('.').next().unwrap_or_default();
+        let is_taken = |it: &Candidate| it.cluster() == own_cluster && self.table(it.name()).is_some();
+        let fitting = narrowed(all.iter().collect(), &|it| !(query.keeps_names && is_taken(it)));
+        let fitting = narrowed(fitting, &|it| query.time_ms.is_none_or(|ms| it.has(ms)));
+        let (own, others): (Vec<&Candidate>, Vec<&Candidate>) =
+            fitting.iter().partition(|it| it.cluster() == own_cluster);
+        // A rehearsal creates its tables after their originals.
+        let is_copy = |other: &&Candidate| {
+            let created_ms = other.history.definition.created_ms;
+            own.iter().any(|it| it.name() == other.name() && it.history.definition.created_ms < created_ms)
+        };
+        if let Some(first) =
+            own.first().filter(|_| own.iter().any(|it| it.is_live) || others.iter().all(is_copy))
+        {
+            return Ok(first.cluster());
+        }
+        let clusters: BTreeSet<&str> = fitting.iter().map(|it| it.cluster()).collect();
+        match (clusters.first(), clusters.len(), query.tables.first()) {
+            (Some(only), 1, _) => Ok(only),
+            (None, _, Some(table)) => Err(NoSource::Refused(ArchiveFault::no_table(table))),
+            (None, _, None) => Err(refused(
+                ArchiveFault::TableNotFound,
+                "the archive has no such table with point-in-time recovery: see `watertable backup list`"
+                    .to_owned(),
+            )),
+            (Some(_), ..) => {
+                let describe = |cluster: &&str| describe_cluster(cluster, &fitting, *cluster == own_cluster);
+                let listed: Vec<String> = clusters.iter().map(describe).collect();
+                let message = format!(
+                    "Several clusters have such tables. Pick one with `watertable restore`: {}",
+                    listed.join("; ")
+                );
+                Err(refused(ArchiveFault::RecoveryUnavailable, message))
+            }
+        }
+    }
+
+    fn choose_tables(
+        &self,
+        query: &SourceQuery,
+        cluster: &str,
+        candidates: &[&Candidate],
+    ) -> Result<Sources, NoSource> {
+        let mut by_name: BTreeMap<&TableName, Vec<&Candidate>> =
+            query.tables.iter().map(|name| (name, Vec::new())).collect();
+        candidates.iter().for_each(|it| by_name.entry(it.name()).or_default().push(it));
+        let latest = Latest::of(self, query, &by_name);
+        let is_own = self.cluster_id.split('.').next() == Some(cluster);
+        let (tables, left_out, passed_over) = Default::default();
+        let mut sources = Sources { cluster: cluster.to_owned(), is_own, tables, left_out, passed_over };
+        let mut refusal = None;
+        for (name, histories) in by_name {
+            let verdict = match (histories.last(), query.time_ms) {
+                (None, _) => {
+                    Verdict::LeaveOut(ArchiveFault::TableNotFound, format!("Table not found: {name}"))
+                }
+                (Some(_), Some(time_ms)) => self.at_time(query, &histories, time_ms),
+                (Some(newest), None) => self.at_latest(query, &histories, newest, &latest),
+            };
+            let (list, fault, why) = match verdict {
+                Verdict::Restore(history, time_ms) => {
+                    sources.tables.push(Source { table: name.clone(), history, time_ms });
+                    continue;
+                }
+                Verdict::LeaveOut(fault, why) => (&mut sources.left_out, fault, why),
+                Verdict::PassOver(fault, why) => (&mut sources.passed_over, fault, why),
+            };
+            let is_only = query.tables.len() == 1;
+            refusal.get_or_insert(refused(
+                fault,
+                if is_only { why.clone() } else { format!("table {name}: {why}") },
+            ));
+            list.push((name.clone(), why));
+        }
+        match refusal.filter(|_| !query.tables.is_empty() || sources.tables.is_empty()) {
+            Some(refusal) => Err(refusal),
+            None => Ok(sources),
+        }
+    }
+
+    fn at_time(&self, query: &SourceQuery, histories: &[&Candidate], time_ms: u64) -> Verdict {
+        let having: Vec<&Candidate> = histories.iter().copied().filter(|it| it.has(time_ms)).collect();
+        if let Some(newest) = having.last() {
+            return two_pasts(&having, newest).unwrap_or_else(|| self.if_intact(query, newest, time_ms));
+        }
+        let Some(newest) = histories.iter().rev().find_map(|it| it.window.as_ref()) else {
+            return Verdict::LeaveOut(ArchiveFault::RecoveryUnavailable, INCOMPLETE.to_owned());
+        };
+        let [asked, earliest, latest] = [time_ms, *newest.start(), *newest.end()].map(time);
+        let why = format!(
+            "RestoreDateTime '{asked}' must be within EarliestRestorableDateTime '{earliest}' and \
+             LatestRestorableDateTime '{latest}'"
+        );
+        let created = histories.iter().rfind(|it| it.history.definition.created_ms <= time_ms);
+        if created.is_some_and(|it| !(it.is_deleted() && it.end_ms().is_some_and(|ms| ms < time_ms))) {
+            Verdict::LeaveOut(ArchiveFault::InvalidRestoreTime, why)
+        } else {
+            Verdict::PassOver(
+                ArchiveFault::InvalidRestoreTime,
+                format!("{why}: the table did not exist then"),
+            )
+        }
+    }
+
+    fn at_latest(
+        &self,
+        query: &SourceQuery,
+        histories: &[&Candidate],
+        newest: &Candidate,
+        latest: &Latest,
+    ) -> Verdict {
+        let unavailable = ArchiveFault::RecoveryUnavailable;
+        let with_offers = |why: &str| format!("{why}{}", offers(histories.iter().copied()));
+        if let Some(doubt) = two_pasts(histories, newest) {
+            return doubt;
+        }
+        if newest.is_deleted() && latest.has_current && query.tables.is_empty() {
+            return match latest.time_ms.filter(|ms| newest.has(*ms)) {
+                Some(time_ms) => self.if_intact(query, newest, time_ms),
+                None => Verdict::PassOver(unavailable, "it is deleted: restore it by its name".to_owned()),
+            };
+        }
+        let is_picked = query.window.is_some();
+        if !newest.is_deleted() && !is_picked && number_of(&newest.history.folder) < latest.folder_number {
+            return Verdict::PassOver(unavailable, with_offers("its latest state is not in the archive"));
+        }
+        let is_given_up = newest.history.end == Some(End::Interrupted) && !is_picked && query.from.is_none();
+        let Some(end_ms) = newest.end_ms().filter(|_| !is_given_up) else {
+            return Verdict::LeaveOut(unavailable, with_offers(INCOMPLETE));
+        };
+        match latest.time_ms.map_or(end_ms, |ms| ms.min(end_ms)) {
+            _ if newest.is_live && self.archive.is_healing(newest.id) => {
+                self.if_intact(query, newest, end_ms)
+            }
+            _ if newest.is_live => Verdict::Restore(newest.id, None),
+            time_ms if newest.has(time_ms) => self.if_intact(query, newest, time_ms),
+            time_ms => match self.at_time(query, histories, time_ms) {
+                Verdict::PassOver(fault, why) => Verdict::LeaveOut(fault, why),
+                verdict => verdict,
+            },
+        }
+    }
+
+    fn if_intact(&self, query: &SourceQuery, candidate: &Candidate, time_ms: u64) -> Verdict {
+        let landmark = candidate.history.landmark_at(time_ms);
+        if let Some(landmark) = landmark.filter(|it| it.until_ms < time_ms) {
+            let why = format!(
+                "a clock had run ahead, so only some moments are known: --time {}",
+                time(landmark.time_ms)
+            );
+            return Verdict::LeaveOut(ArchiveFault::InvalidRestoreTime, why);
+        }
+        let stamp_ms = landmark.map_or(time_ms, |it| it.stamp_ms);
+        let loss = self.archive.loss(candidate.id).filter(|loss| loss.times_ms.contains(&stamp_ms));
+        let Some(loss) = loss.filter(|_| query.window.is_none()) else {
+            return Verdict::Restore(candidate.id, Some(time_ms));
+        };
+        let nearest = [loss.times_ms.start().checked_sub(1), loss.times_ms.end().checked_add(1)];
+        let intact = nearest.into_iter().flatten().filter(|ms| candidate.has(*ms));
+        let offers: String = intact.map(|ms| format!("; --time {} is intact", time(ms))).collect();
+        let why = format!("{} cannot be restored, as {}{offers}", time(time_ms), loss.cause);
+        Verdict::LeaveOut(ArchiveFault::InvalidRestoreTime, why)
+    }
+}
+
+const INCOMPLETE: &str = "its copy in the archive was not completed";
+
+/// The latest moment that the tables of a query share.
+struct Latest {
+    /// That of the cluster's newest folder.
+    folder_number: u64,
+    /// Whether a table there is not deleted.
+    has_current: bool,
+    /// Absent: the present, or each table's end.
+    time_ms: Option<u64>,
+}
+
+impl Latest {
+    fn of(catalog: &Catalog, query: &SourceQuery, by_name: &BTreeMap<&TableName, Vec<&Candidate>>) -> Self {
+        let newest: Vec<&Candidate> = by_name.values().filter_map(|it| it.last().copied()).collect();
+        let archive = &catalog.archive;
+        // A folder counts even if it lacks these tables.
+        let folders =
+            archive.histories.values().map(|it| &it.folder).chain([&archive.folder]).filter(|folder| {
+                newest.first().is_some_and(|it| it.cluster() == cluster_of(folder))
+                    && query.from.as_ref().is_none_or(|from| from == *folder || from == cluster_of(folder))
+            });
+        let folder_number = folders.map(|folder| number_of(folder)).max().unwrap_or(0);
+        let is_current =
+            |it: &&&Candidate| it.history.end.is_none() && number_of(&it.history.folder) == folder_number;
+        let current = || newest.iter().filter(is_current);
+        let time_ms = current().filter(|it| !it.is_live).filter_map(|it| it.end_ms()).min();
+        Self { folder_number, has_current: current().next().is_some(), time_ms }
+    }
+}
+
+fn two_pasts(histories: &[&Candidate], newest: &Candidate) -> Option<Verdict> {
+    (!newest.is_live && histories.iter().any(|older| older.outlasts(newest))).then(|| {
+        let why = format!("copies of the cluster have run side by side{}", offers(histories.iter().copied()));
+        Verdict::LeaveOut(ArchiveFault::RecoveryUnavailable, why)
+    })
+}
+
+fn describe_cluster(cluster: &str, candidates: &[&Candidate], is_own: bool) -> String {
+    let of_it = || candidates.iter().filter(|it| it.cluster() == cluster);
+    let count = of_it().map(|it| it.name()).collect::<BTreeSet<_>>().len();
+    let created = of_it().map(|it| it.history.definition.created_ms).min().map(time).unwrap_or_default();
+    let end = of_it().filter_map(|it| it.end_ms()).max().map_or("no moment".to_owned(), time);
+    let own = if is_own { " (this one)" } else { "" };
+    format!("--from {cluster}{own} has {count}, first created at {created}, up to {end}")
+}
+
+#[cfg(test)]
+#[path = "source_test.rs"]
+mod tests;
