@@ -54,7 +54,9 @@ impl Pattern {
             return Err(PolicyError(format!("`{text}` is neither an ARN nor *")));
         }
         let region = if fields.get(2) == Some(&"iam") { "" } else { crate::stream::REGION };
-        for (at, own) in [(1, "aws"), (3, region), (4, "000000000000")] {
+        let (region, account) =
+            if fields.get(2) == Some(&"s3") { ("", "") } else { (region, "000000000000") };
+        for (at, own) in [(1, "aws"), (3, region), (4, account)] {
             if at + 1 < fields.len() {
                 fields[at] = own;
             }
