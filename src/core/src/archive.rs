@@ -10,16 +10,19 @@
 //! A chunk is a series of index (8 bytes), length (4) and entry (`partition::entry`). A page is a series of length (4) and
 //! item key, length (4) and encoded item. Numbers are little-endian. The engine compresses and encrypts each object.
 //!
-//! Committed entries are the same on every replica. So chunks of a deposed leader may overlap others, and do no harm.
+//! Committed entries are the same on every replica. So chunks of a deposed leader may overlap others, and do no harm. Nor
+//! do merged ones.
 //!
 //! An item at a time is the new image of its last change up to that time. Without such a change, it is the old image of its
 //! first change during the copy; otherwise, what its page shows.
 
 pub mod ion;
+mod merge;
 mod names;
 mod objects;
 mod sieve;
 
-pub use names::{ChunkName, Place, chain, is_garbage, manifests_path, marker_path};
+pub use merge::runs;
+pub use names::{ChunkName, Place, chain, holes, is_garbage, log_part, manifests_path, marker_path};
 pub use objects::{TimedChange, changes_of, entries_of, items_of, push_entry, push_item};
 pub use sieve::{Share, Sieve};

@@ -5,11 +5,13 @@
 
 mod archive;
 mod assess;
+mod audit;
 mod findings;
 mod report;
 mod zones;
 
 pub use assess::assess;
+pub use audit::unrestorable;
 pub use report::{
     ArchiveReport, ClusterView, Finding, GroupHealth, Health, NodeReport, ReplicaReport, Severity, ZoneHealth,
 };

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use crate::{
-    catalog::archive::{Base, ManifestKind, Needed, Span},
+    catalog::archive::{Base, ManifestKind, Needed, Part, Span},
     model::id::{GroupId, HistoryId},
 };
 
@@ -53,6 +53,11 @@ impl Place {
     /// The path of a chunk of which only the entries are known.
     pub fn missing_chunk(&self, first: u64, last: u64) -> String {
         format!("{}/log/{last:016}-{first}-*", self.0)
+    }
+
+    /// The folder of the pages.
+    pub fn bases(&self) -> String {
+        format!("{}/base", self.0)
     }
 
     /// The path of a page of a base.
@@ -110,6 +115,23 @@ pub fn chain(
     Ok(chain)
 }
 
+/// The entries after one index, up to another, that no chunk has. `listed`: in the order of their names.
+pub fn holes(listed: &[ChunkName], (after, last): (u64, u64)) -> Vec<Part> {
+    let mut span = Span { group: GroupId(0), after, last };
+    let mut holes = Vec::new();
+    while let Err((first, last)) = chain(listed, span, |_| false) {
+        holes.push(log_part(listed, first, last.min(span.last)));
+        span.after = last;
+    }
+    holes
+}
+
+/// Some entries of a log whose chunks are these.
+pub fn log_part(listed: &[ChunkName], first: u64, last: u64) -> Part {
+    let before = listed[..listed.partition_point(|chunk| chunk.last < first)].last();
+    Part::Log { first, last, intact_ms: before.map_or(0, |chunk| chunk.covered_ms) }
+}
+
 /// Whether an object in a partition's folder can be deleted. One with an unknown name is left alone.
 pub fn is_garbage(path: &str, needed: &Needed) -> bool {
     let mut parts = path.rsplit('/');
@@ -149,6 +171,18 @@ mod tests {
         assert_eq!(chained(&[(3, 8), (13, 20)], 999), Err((9, 12)));
         assert_eq!(chained(&[(3, 8), (9, 12)], 999), Err((13, 20)));
         assert_eq!(chained(&[(3, 8), (13, 20)], 79), Ok(vec![(3, 8)]), "the gap is after that time");
+    }
+
+    #[test]
+    fn every_hole_is_found() {
+        let listed = [(3, 8), (13, 20), (25, 30)].map(chunk);
+        let hole = |first, last, intact_ms| Part::Log { first, last, intact_ms };
+        assert_eq!(
+            holes(&listed, (1, 33)),
+            [hole(2, 2, 0), hole(9, 12, 79), hole(21, 24, 199), hole(31, 33, 299)]
+        );
+        assert_eq!(holes(&listed, (14, 22)), [hole(21, 22, 199)]);
+        assert_eq!(holes(&listed, (12, 20)), []);
     }
 
     #[test]

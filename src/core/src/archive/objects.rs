@@ -1,5 +1,7 @@
 //! The content of chunks and pages.
 
+use std::ops::RangeInclusive;
+
 use bytes::{Buf, BufMut, Bytes};
 
 use crate::{
@@ -64,10 +66,10 @@ pub fn items_of(mut page: Bytes) -> Result<Vec<(Bytes, Bytes)>, Corrupt> {
     Ok(items)
 }
 
-/// The changes of a chunk after an index, in order.
-pub fn changes_of(chunk: Bytes, after: u64) -> Result<Vec<TimedChange>, Corrupt> {
+/// The changes of a chunk at some indexes, in order.
+pub fn changes_of(chunk: Bytes, indexes: RangeInclusive<u64>) -> Result<Vec<TimedChange>, Corrupt> {
     let mut timed = Vec::new();
-    for (index, entry) in entries_of(chunk)?.into_iter().filter(|(index, _)| *index > after) {
+    for (index, entry) in entries_of(chunk)?.into_iter().filter(|(index, _)| indexes.contains(index)) {
         let Entry { now_ms, body: Body::Changes(changes), side_effects, .. } = Entry::decode(entry)? else {
             continue;
         };

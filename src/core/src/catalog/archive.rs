@@ -11,30 +11,40 @@
 //! - A table has a history while it has point-in-time recovery, a stream that reaches back, or a backup that is not complete.
 //!   A deleted table keeps its partitions until its history has ended.
 //! - Recipes are made here, so none names an object that has been given up. They keep their objects from being deleted.
+//! - What is listed as restorable has no known flaw (`audit`), and a restore never guesses its source (`source`).
 //! - A cluster writes and deletes only in its own folder. Records from other folders are copies of their manifests.
 
 #![allow(missing_docs, reason = "members that are what their names say need no sentence")]
 
+mod audit;
 mod backup;
+mod clock;
 mod definition;
 mod history;
 mod job;
 mod manifest;
 mod recipe;
+mod settings;
+mod source;
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
 pub use self::{
+    audit::{Flaw, FlawKind, Holding, Holdings, Loss, Part, bounded},
     backup::{BACKUPS_MAX, Backup, RecordId},
+    clock::Landmark,
     definition::{Definition, Size},
     history::{Archived, Archiving, Base, End, History, Member, Progress, ProgressUpdate, Recovery},
     job::{
-        Compression, Export, Failure, FileFormat, Import, Job, JobEnd, JobProgress, Restore, Target, Task,
+        Compression, Export, Failure, FileFormat, Import, Importer, Job, JobEnd, JobProgress, Restore,
+        Target, Task,
     },
     manifest::{Manifest, ManifestKind, Record},
     recipe::{Cut, Needed, Piece, Recipe, Span},
+    settings::FormerSettings,
+    source::{NoSource, Source, SourceQuery, Sources, cluster_of},
 };
 use super::{Catalog, Command, Map, Outcome, Refusal};
 use crate::model::{
@@ -59,6 +69,9 @@ pub struct Archive {
     pub jobs: Map<RecordId, Job>,
     /// The partitions that may have objects which nothing needs, and since which version.
     pub unswept: Map<(HistoryId, GroupId), u64>,
+    /// What audits have found, also in other clusters' folders. Since format 13.
+    #[serde(default, skip_serializing_if = "Map::is_empty")]
+    pub flaws: Map<HistoryId, Vec<Flaw>>,
 }
 
 /// A command about the archive.
@@ -100,6 +113,17 @@ pub enum ArchiveCommand {
     Swept(Vec<((HistoryId, GroupId), u64)>),
     /// Stores changes of other clusters' records.
     Discover(Vec<Record>),
+    /// Like `Open`, with a folder that no copy of this cluster has. `keeps_streams`: the store has the old one, so streams go on
+    /// reading from it. Since format 13, as are all that follow.
+    Reopen { replaces: String, home: Option<NodeId>, why: String, keeps_streams: bool },
+    /// These are all flaws of a history's objects.
+    Audited { history: HistoryId, flaws: Vec<Flaw> },
+    /// These are the flaws of a backup's objects, in one of its attempts.
+    Checked { backup: RecordId, attempt: u8, flaws: Vec<Flaw> },
+    /// Adds a landmark to histories.
+    Landmark { histories: Vec<HistoryId>, landmark: Landmark },
+    /// The settings that were replaced ended now.
+    DateSettings,
 }
 
 /// The errors that DynamoDB has for backups, exports and imports.
@@ -180,6 +204,14 @@ impl Archive {
         groups.into_iter().for_each(|group| self.unswept.insert((history, group), self.version));
     }
 
+    fn note_swept(&mut self, swept: Vec<((HistoryId, GroupId), u64)>) {
+        for (key, version) in swept {
+            if self.unswept.get(&key) == Some(&version) {
+                self.unswept.remove(&key);
+            }
+        }
+    }
+
     /// Lets go of the objects of a recipe.
     fn release(&mut self, recipe: Option<&Recipe>) {
         if let Some(recipe) = recipe.filter(|recipe| recipe.folder == self.folder) {
@@ -201,11 +233,19 @@ impl Catalog {
                 self.fresh_ms(now_ms);
                 self.open_folder(home, "the archive was reset");
             }
+            ArchiveCommand::Reopen { replaces, home, why, keeps_streams }
+                if replaces == self.archive.folder =>
+            {
+                self.archive.version = self.archive.version.max(self.fresh_ms(now_ms));
+                self.replace_folder(home, &why, keeps_streams);
+            }
             ArchiveCommand::Published { folder, backups } if folder == self.archive.folder => {
                 self.archive.is_marked = true;
                 backups.into_iter().for_each(|id| self.archive.note_stored(id));
             }
-            ArchiveCommand::Open { .. } | ArchiveCommand::Published { .. } => {}
+            ArchiveCommand::Open { .. }
+            | ArchiveCommand::Reopen { .. }
+            | ArchiveCommand::Published { .. } => {}
             ArchiveCommand::LeaveHome => self.archive.home = None,
             ArchiveCommand::CreateTable(table) => {
                 let created = self.decide(*table, absent)?;
@@ -231,14 +271,14 @@ impl Catalog {
             ArchiveCommand::Filled(id) => self.note_filled(id, now_ms),
             ArchiveCommand::EndJob { id, failure } => self.end_job(id, failure, now_ms),
             ArchiveCommand::Expire => self.archive.expire(now_ms),
-            ArchiveCommand::Swept(swept) => {
-                for (key, version) in swept {
-                    if self.archive.unswept.get(&key) == Some(&version) {
-                        self.archive.unswept.remove(&key);
-                    }
-                }
-            }
+            ArchiveCommand::Swept(swept) => self.archive.note_swept(swept),
             ArchiveCommand::Discover(records) => records.into_iter().for_each(|it| self.archive.adopt(it)),
+            ArchiveCommand::Audited { history, flaws } => self.archive.set_flaws(history, flaws),
+            ArchiveCommand::Checked { backup, attempt, flaws } => self.note_checked(backup, attempt, flaws),
+            ArchiveCommand::Landmark { histories, landmark } => {
+                histories.into_iter().for_each(|id| self.archive.add_landmark(id, landmark));
+            }
+            ArchiveCommand::DateSettings => self.archive.date_settings(now_ms),
         }
         Ok(Outcome::Done)
     }
@@ -252,6 +292,11 @@ impl Catalog {
 
     /// Begins a new folder. The records of the old one are forgotten; if the store has it, they are discovered again.
     pub(super) fn open_folder(&mut self, home: Option<NodeId>, why: &str) {
+        self.replace_folder(home, why, false);
+    }
+
+    /// The same. With `keeps_streams`, the histories that have records of streams stay, and the next ones begin where they end.
+    fn replace_folder(&mut self, home: Option<NodeId>, why: &str, keeps_streams: bool) {
         let version = self.archive.version + 1;
         let folder = format!("{}-{version}", self.cluster_id);
         if self.archive.folder.is_empty() {
@@ -264,9 +309,22 @@ impl Catalog {
             self.end_job(id, Some(Failure::internal(why)), self.last_ms);
         }
         let open: Vec<TableId> = self.archive.open_histories().map(|(_, it)| it.definition.table).collect();
-        let jobs = std::mem::take(&mut self.archive.jobs);
+        let Archive { mut histories, mut progress, jobs, .. } = std::mem::take(&mut self.archive);
         self.archive = Archive { folder, home, version, jobs, ..Archive::default() };
+        if keeps_streams {
+            histories.retain(|_, history| history.retention_ms > 0);
+            progress.retain(|(id, _), _| histories.contains_key(id));
+            (self.archive.histories, self.archive.progress) = (histories, progress);
+        }
         open.into_iter().for_each(|table| self.begin_anew(table, why));
+        let begun: Vec<HistoryId> = self.archive.open_histories().map(|(id, _)| id).collect();
+        for id in begun.into_iter().filter(|_| keeps_streams) {
+            self.archive
+                .histories
+                .get_mut(&id)
+                .into_iter()
+                .for_each(|it| it.continues_stream = it.retention_ms > 0);
+        }
     }
 
     /// Brings histories in line with their tables.

@@ -100,6 +100,87 @@ fn an_interruption_keeps_the_window_fails_what_waits_and_begins_anew() {
     assert_ne!(sample.history(), sample.1);
 }
 
+fn hole(first: u64, last: u64, intact_ms: u64) -> Flaw {
+    let part = Part::Log { first, last, intact_ms };
+    Flaw { group: GROUP, part, path: "chunk".to_owned(), kind: FlawKind::Missing }
+}
+
+#[test]
+fn a_hole_parts_the_window_until_a_new_base_and_may_be_withdrawn() {
+    let mut sample = Sample::new();
+    let history = sample.1;
+    sample.log(40, 4000);
+    sample.at(0, ArchiveCommand::Audited { history, flaws: vec![hole(21, 30, 1500)] });
+    assert_eq!(sample.0.archive.intact_windows(history, 5000), [1001..=1500]);
+    assert!(sample.0.archive.needs_new_base(history, GROUP, 0));
+    sample.base(41, 4100);
+    sample.log(50, 5000);
+    assert_eq!(sample.0.archive.intact_windows(history, 5000), [4100..=5000, 1001..=1500]);
+    assert!(!sample.0.archive.needs_new_base(history, GROUP, 0));
+    sample.at(0, ArchiveCommand::Audited { history, flaws: Vec::new() });
+    assert_eq!(sample.0.archive.intact_windows(history, 5000), [1001..=5000]);
+}
+
+#[test]
+fn a_former_key_costs_no_moment_and_is_replaced_only_by_a_leader_with_another() {
+    let mut sample = Sample::new();
+    let flaw = Flaw { part: Part::Base(10), kind: FlawKind::FormerKey(7), ..hole(0, 0, 0) };
+    sample.at(0, ArchiveCommand::Audited { history: sample.1, flaws: vec![flaw] });
+    assert_eq!(sample.0.archive.loss(sample.1), None);
+    assert_eq!([7, 8].map(|key| sample.0.archive.needs_new_base(sample.1, GROUP, key)), [false, true]);
+}
+
+#[test]
+fn a_backup_with_a_hole_is_in_no_manifest_and_begins_again() {
+    let mut sample = Sample::new();
+    let listed =
+        |it: &Sample| it.0.archive.manifest(&it.0.archive.folder, ManifestKind::Backups).records.len();
+    sample.log(30, 3000);
+    sample.back_up(2000);
+    assert_eq!(listed(&sample), 0);
+    sample.at(0, ArchiveCommand::Checked { backup: BACKUP, attempt: 0, flaws: vec![hole(11, 20, 0)] });
+    assert!(sample.0.archive.is_healing(sample.1));
+    sample.base(31, 3100);
+    sample.at(0, ArchiveCommand::TimeBackup { id: BACKUP, time_ms: 3200 });
+    sample.log(40, 4000);
+    sample.at(0, ArchiveCommand::Checked { backup: BACKUP, attempt: 0, flaws: Vec::new() });
+    assert_eq!(listed(&sample), 0, "that was of the first attempt");
+    sample.at(0, ArchiveCommand::Checked { backup: BACKUP, attempt: 1, flaws: Vec::new() });
+    assert_eq!(listed(&sample), 1);
+    assert_eq!(sample.0.archive.flaws_of_backup(&sample.0.archive.backups[&BACKUP]).count(), 0);
+}
+
+#[test]
+fn many_holes_become_few_that_spoil_no_less() {
+    let flaws = bounded((0..100).map(|at| hole(10 * at, 10 * at + 1, at)).collect());
+    assert_eq!((flaws.len(), flaws[15].part), (16, hole(150, 991, 15).part));
+}
+
+#[test]
+fn a_quiet_partition_is_copied_once_in_a_period() {
+    let sample = Sample::new();
+    let is_due = |age_ms: u64, bytes| {
+        let mut progress = sample.0.archive.progress[&(sample.1, GROUP)].clone();
+        progress.log =
+            Archived { stamp_ms: 1000 + age_ms, bytes, size: Size { items: 9, bytes: 900 }, ..progress.log };
+        sample.0.archive.histories[&sample.1].is_base_due(&progress, 0)
+    };
+    assert!(!is_due(PERIOD_MS, 100) && is_due(PERIOD_MS, 500));
+    assert!(is_due(2 * PERIOD_MS, 100) && !is_due(2 * PERIOD_MS, 0));
+}
+
+#[test]
+fn a_moment_has_the_settings_of_its_time() {
+    let mut sample = Sample::new();
+    let before = sample.0.clone();
+    let attribute: crate::model::AttributeName = "created".parse().expect("a name");
+    sample.0.tables.values_mut().for_each(|table| table.expiry = Some((attribute.clone(), 1)));
+    sample.0.follow_archive(&before);
+    sample.at(3000, ArchiveCommand::DateSettings);
+    let expiry = |time_ms| sample.0.archive.histories[&sample.1].definition_at(time_ms).expiry;
+    assert_eq!([expiry(2999), expiry(3000)], [None, Some(attribute)]);
+}
+
 #[test]
 fn turning_recovery_off_lets_go_of_everything() {
     let mut sample = Sample::new();

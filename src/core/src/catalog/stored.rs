@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `cluster` | everything that is not in the maps below |
 //! | `name/`, `table/`, `partition/`, `trigger/`, `consumer/`, `used/`, `audit/`, each followed by a key of that map | the map's value for the key |
-//! | `history/`, `archived/`, `backup/`, `job/`, `unswept/`, likewise | the same for the maps of the archive |
+//! | `history/`, `archived/`, `backup/`, `job/`, `unswept/`, `flaws/`, likewise | the same for the maps of the archive |
 //!
 //! Other keys in the same store are ignored.
 
@@ -42,6 +42,7 @@ impl Catalog {
         compare("backup/", &archive.backups, &before.backups, &mut writes);
         compare("job/", &archive.jobs, &before.jobs, &mut writes);
         compare("unswept/", &archive.unswept, &before.unswept, &mut writes);
+        compare("flaws/", &archive.flaws, &before.flaws, &mut writes);
         writes
     }
 
@@ -56,6 +57,7 @@ impl Catalog {
                 backups: read("backup/", stored)?,
                 jobs: read("job/", stored)?,
                 unswept: read("unswept/", stored)?,
+                flaws: read("flaws/", stored)?,
                 ..cluster.archive.clone()
             },
             names: read("name/", stored)?,

@@ -17,7 +17,7 @@ use crate::{
 /// The archive counts as behind after this many of its intervals.
 const LAG_INTERVALS: u64 = 3;
 /// How long a gap or a failed restore is mentioned, milliseconds.
-const MENTIONED_MS: u64 = 24 * 60 * 60 * 1000;
+pub(super) const MENTIONED_MS: u64 = 24 * 60 * 60 * 1000;
 
 pub(super) fn findings(catalog: &Catalog, view: &ClusterView) -> Vec<Finding> {
     let mut findings = Vec::new();
@@ -49,7 +49,12 @@ pub(super) fn findings(catalog: &Catalog, view: &ClusterView) -> Vec<Finding> {
             "",
         ));
     }
+    if let Some(why) = view.reports.values().find_map(|report| report.archive.bucket_failure.as_ref()) {
+        let advice = "It fails if that lasts. `watertable backup cancel` ends it now.";
+        findings.push(finding(Severity::Warning, format!("An export or an import waits for {why}."), advice));
+    }
     findings.extend(of_tables(catalog, view));
+    findings.extend(super::audit::findings(catalog, view));
     findings
 }
 
@@ -66,10 +71,13 @@ fn home(catalog: &Catalog, view: &ClusterView) -> Option<Finding> {
     Some(finding(severity, text, "Start all nodes with --archive: the backups then move there."))
 }
 
+pub(super) fn table_name(view: &ClusterView, table: &Definition) -> String {
+    if view.hides_names { format!("#{}", table.table) } else { table.name.to_string() }
+}
+
 fn of_tables(catalog: &Catalog, view: &ClusterView) -> Vec<Finding> {
     let (archive, mut findings) = (&catalog.archive, Vec::new());
-    let name =
-        |it: &Definition| if view.hides_names { format!("#{}", it.table) } else { it.name.to_string() };
+    let name = |it: &Definition| table_name(view, it);
     let lag_ms_max = LAG_INTERVALS * view.archive_interval_ms + CLOCK_OFFSET_MS_MAX;
     let behind = archive.open_histories().filter(|(id, _)| archive.lag_ms(*id, view.now_ms) > lag_ms_max);
     let behind: Vec<String> = behind.map(|(_, history)| name(&history.definition)).collect();

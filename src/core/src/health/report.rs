@@ -44,6 +44,18 @@ pub struct ArchiveReport {
     pub is_another: bool,
     /// Why it cannot read the records of another cluster.
     pub unreadable: Option<String>,
+    /// The bucket that an export or an import waits for, and why.
+    #[serde(default)]
+    pub bucket_failure: Option<String>,
+    /// The id of its archive key, 0 for no encryption; absent without a shared store.
+    #[serde(default)]
+    pub key: Option<u64>,
+    /// Those of its former keys, in the order in which they were given.
+    #[serde(default)]
+    pub former_keys: Vec<u64>,
+    /// Whether it leads the catalog, and has audited all of the archive since.
+    #[serde(default)]
+    pub is_audited: bool,
 }
 
 /// What a node reports about one of its replicas.

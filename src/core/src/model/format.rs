@@ -19,7 +19,10 @@ use serde::{Deserialize, Serialize};
 use super::unpack::Decoder;
 
 /// The newest format that this version knows. It writes all values in this format.
-pub const NEWEST: u8 = GAPS;
+pub const NEWEST: u8 = AUDITS;
+/// The first format in which the archive is audited and heals, keeps tables' former settings, merges chunks, and carries streams
+/// into a new folder.
+pub const AUDITS: u8 = 13;
 /// The first format in which a table's retention changes, and the catalog knows what readers have lost and where the changes
 /// of retired partitions ended.
 pub const GAPS: u8 = 12;

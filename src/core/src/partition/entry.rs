@@ -167,6 +167,16 @@ pub struct Offload {
     pub folder: String,
     /// The history that has it.
     pub history: HistoryId,
+    /// The parts before it that other histories have, oldest first. It begins after the last of them. Since format 13.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub earlier: Vec<Offload>,
+}
+
+impl Offload {
+    /// Its parts, each in one history, oldest first.
+    pub fn parts(&self) -> impl Iterator<Item = &Self> {
+        self.earlier.iter().chain([self])
+    }
 }
 
 /// A decoded entry. Images are slices of the entry's own bytes.

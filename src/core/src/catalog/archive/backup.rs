@@ -58,9 +58,24 @@ pub struct Backup {
     pub failure: Option<String>,
     /// Present if it was made because a table with point-in-time recovery was deleted.
     pub expires_ms: Option<u64>,
+    /// Whether it has its recipe, and waits for an audit. Since format 13.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unchecked: bool,
+    /// How often it was begun again, because its objects had flaws. Since format 13.
+    #[serde(default, skip_serializing_if = "is_first")]
+    pub attempt: u8,
+}
+
+fn is_first(attempt: &u8) -> bool {
+    *attempt == 0
 }
 
 impl Backup {
+    /// Whether it belongs in the manifest.
+    pub fn is_complete(&self) -> bool {
+        self.cut.recipe.is_some() && !self.is_unchecked
+    }
+
     pub fn size(&self) -> Size {
         self.cut.recipe.as_ref().map(|recipe| recipe.size).unwrap_or_default()
     }
@@ -76,7 +91,17 @@ impl Archive {
         history.waiting.insert(id);
         let (folder, definition) = (history.folder.clone(), history.definition.clone());
         let cut = Cut { history: key, time_ms: None, since_ms: None, recipe: None };
-        let backup = Backup { name, folder, definition, cut, is_stored: false, failure: None, expires_ms };
+        let backup = Backup {
+            name,
+            folder,
+            definition,
+            cut,
+            is_stored: false,
+            failure: None,
+            expires_ms,
+            is_unchecked: false,
+            attempt: 0,
+        };
         self.backups.insert(id, backup);
     }
 

@@ -5,17 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Archive, ArchiveFault, Definition, RecordId, Size};
+use super::{Archive, ArchiveFault, Definition, FormerSettings, Landmark, RecordId, Size};
 use crate::{
     catalog::{Catalog, Refusal, Stream, Table, TableStatus},
     model::{
-        HashRange, TableName,
+        HashRange, TableName, format,
         id::{GroupId, HistoryId, NodeId, TableId},
     },
     stream::CLOCK_OFFSET_MS_MAX,
 };
 
-/// Bases are at most this far apart, ms, if the partition changes.
+/// Bases are about this far apart, ms, if the partition changes much.
 const BASE_SPACING_MS: u64 = 24 * 60 * 60 * 1000;
 /// A log that has outgrown its items gets a new base only once it has this many bytes.
 const BASE_LOG_BYTES_MIN: u64 = 64 << 20;
@@ -68,6 +68,16 @@ pub struct History {
     /// The backups and jobs that wait for more of it.
     pub waiting: BTreeSet<RecordId>,
     pub end: Option<End>,
+    /// Whether its chunks begin where the logs were cut when it began. The history before it has the earlier records of its
+    /// streams. Since format 13, as are all that follow.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub continues_stream: bool,
+    /// Oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_settings: Vec<FormerSettings>,
+    /// Oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub landmarks: Vec<Landmark>,
 }
 
 /// A partition in a history.
@@ -147,6 +157,28 @@ pub enum ProgressUpdate {
 }
 
 impl History {
+    pub(super) fn new(
+        folder: String,
+        began_ms: u64,
+        definition: Definition,
+        members: BTreeMap<GroupId, Member>,
+    ) -> Self {
+        Self {
+            folder,
+            began_ms,
+            gap: None,
+            definition,
+            recovery: None,
+            retention_ms: 0,
+            members,
+            waiting: BTreeSet::new(),
+            end: None,
+            continues_stream: false,
+            former_settings: Vec::new(),
+            landmarks: Vec::new(),
+        }
+    }
+
     /// Whether partitions still add to it, if it is this cluster's.
     pub fn is_open(&self) -> bool {
         matches!(self.end, None | Some(End::Deleting))
@@ -167,14 +199,18 @@ impl History {
         self.recovery.map_or(0, |it| it.period_ms).max(self.retention_ms + self.retention_ms / 10)
     }
 
-    /// Whether a partition should get a new base.
+    /// Whether a partition should get a new base: to shorten restores, or so that old changes can be deleted at all.
     pub fn is_base_due(&self, progress: &Progress, born_ms: u64) -> bool {
         let Progress { log, bases, .. } = progress;
         let (since_ms, bytes) = bases.last().map_or((born_ms, 0), |base| (base.from_ms, base.log_bytes));
-        let is_old = log.stamp_ms > since_ms + BASE_SPACING_MS.min(self.kept_ms() / 2);
+        let age_ms = log.stamp_ms.saturating_sub(since_ms);
+        let is_old = age_ms > BASE_SPACING_MS.min(self.kept_ms() / 2);
         let grown = log.bytes.saturating_sub(bytes);
-        let is_worthwhile =
-            grown > log.size.bytes.max(BASE_LOG_BYTES_MIN) || (is_old && (grown > 0 || bases.is_empty()));
+        // The base before it has expired by then, so a quiet partition has no more than two.
+        let is_overdue = age_ms > self.kept_ms() + self.kept_ms() / 10;
+        let is_worthwhile = grown > log.size.bytes.max(BASE_LOG_BYTES_MIN)
+            || (is_old && (2 * grown > log.size.bytes || bases.is_empty()))
+            || (is_overdue && grown > 0);
         (log.is_root && bases.is_empty()) || (is_worthwhile && !log.is_final && self.kept_ms() > 0)
     }
 
@@ -186,12 +222,13 @@ impl History {
 }
 
 impl Progress {
-    /// Adds a base. Of those in between, one for each day is enough.
-    fn add_base(&mut self, base: Base) {
+    /// Adds a base. Of those in between, one for each day is enough, unless a log may have holes.
+    fn add_base(&mut self, base: Base, has_flaws: bool) {
         if self.bases.last().is_none_or(|last| last.start < base.start) {
             self.bases.push(base);
         }
         if let [.., before, _, after, _] = self.bases[..]
+            && !has_flaws
             && after.from_ms.saturating_sub(before.from_ms) <= BASE_SPACING_MS
         {
             self.bases.remove(self.bases.len() - 3);
@@ -249,6 +286,12 @@ impl Archive {
     /// Gives up bases, ancestors and histories that are too old.
     pub(super) fn expire_histories(&mut self, now_ms: u64) {
         let (histories, folder) = (self.histories.clone(), self.folder.clone());
+        // No manifest has those that a former folder keeps only for their streams.
+        for (id, history) in histories.iter().filter(|(_, it)| it.folder != folder && it.recovery.is_none()) {
+            if self.newest_stamp_ms(*id) + history.kept_ms() + CLOCK_OFFSET_MS_MAX < now_ms {
+                self.remove_history(*id);
+            }
+        }
         for (id, history) in histories.iter().filter(|(_, it)| it.folder == folder && it.waiting.is_empty()) {
             let oldest_ms = now_ms.saturating_sub(history.kept_ms() + CLOCK_OFFSET_MS_MAX);
             let stamps = history.members.keys().filter_map(|group| self.progress.get(&(*id, *group)));
@@ -312,17 +355,8 @@ impl Catalog {
         let partitions = table.partitions.iter().filter_map(|group| self.partitions.get(group));
         let members =
             partitions.map(|it| (it.group, Member { range: it.range, parent: None, is_split: false }));
-        let history = History {
-            folder: self.archive.folder.clone(),
-            began_ms: self.last_ms,
-            gap: None,
-            definition: self.definition(table),
-            recovery: None,
-            retention_ms: 0,
-            members: members.collect(),
-            waiting: BTreeSet::new(),
-            end: None,
-        };
+        let folder = self.archive.folder.clone();
+        let history = History::new(folder, self.last_ms, self.definition(table), members.collect());
         self.archive.version += 1;
         let key = HistoryId(xxh3_64(format!("{} {}", history.folder, self.archive.version).as_bytes()));
         self.archive.histories.insert(key, history);
@@ -356,7 +390,11 @@ impl Catalog {
         }
         let was_deleted = history.end.is_some();
         if !was_deleted {
-            (history.definition, history.recovery) = (self.definition(&table), table.archiving.recovery);
+            let definition = self.definition(&table);
+            if self.format >= format::AUDITS {
+                history.keep_settings(&definition);
+            }
+            (history.definition, history.recovery) = (definition, table.archiving.recovery);
             history.end = table.deleted_ms.map(|_| End::Deleting);
         }
         history.retention_ms = if has_records { table.retention_ms } else { 0 };
@@ -412,6 +450,7 @@ impl Catalog {
                 continue;
             }
             histories.insert(id);
+            let has_flaws = self.archive.flaws.contains_key(&id);
             match (update, self.archive.progress.get_mut(&(id, group))) {
                 (ProgressUpdate::Log(log), Some(known)) => {
                     if log.scanned >= known.log.scanned && !known.log.is_final {
@@ -426,7 +465,7 @@ impl Catalog {
                 }
                 (ProgressUpdate::Base(base), Some(known)) => {
                     let count = known.bases.len();
-                    known.add_base(base);
+                    known.add_base(base, has_flaws);
                     if known.bases.len() <= count {
                         self.archive.mark_unswept(id, [group]);
                     }

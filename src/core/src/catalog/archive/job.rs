@@ -7,6 +7,7 @@
 //! A table is filled at one revision of its indexes. `Filled` raises it, and the table becomes usable only once all
 //! partitions have logged that. So a late write of a former leader's job cannot undo what a client has written.
 
+use core::net::IpAddr;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
@@ -26,6 +27,8 @@ const LISTED_MS: u64 = 90 * 24 * 60 * 60 * 1000;
 /// Most jobs that are listed, and most that may run or wait.
 const LISTED_MAX: usize = 2000;
 const RUNNING_MAX: usize = 1000;
+/// How many restores are worked on at once, and how many other jobs.
+const PLACES: usize = 2;
 
 /// A job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,6 +65,16 @@ pub struct Restore {
     pub target: Target,
     /// About how many items it writes.
     pub items: u64,
+    /// The moment that was asked for, if the cut has the stamp of its [landmark](super::Landmark). Since format 13.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requested_ms: Option<u64>,
+}
+
+impl Restore {
+    /// Its moment, as users know it.
+    pub fn time_ms(&self) -> Option<u64> {
+        self.requested_ms.or(self.cut.time_ms)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,6 +99,19 @@ pub struct Import {
     pub format: FileFormat,
     pub compression: Compression,
     pub target: Target,
+    /// Absent: it may read everything. Since format 13.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub importer: Option<Importer>,
+}
+
+/// Who has requested an import. It reads only what they may.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Importer {
+    /// The id of the access key.
+    pub key: String,
+    /// The client's address, and whether it had TLS.
+    pub source: Option<IpAddr>,
+    pub is_secure: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -137,18 +163,31 @@ impl Failure {
     /// The code of an import that has left out entries. Its table stays.
     pub const BAD_ITEMS: &str = "ItemValidationError";
 
+    /// That of a job which may not use its bucket.
+    pub const DENIED: &str = "S3AccessDenied";
+    /// That of most other failures.
+    pub const INTERNAL: &str = "InternalError";
+
     pub fn new(code: &str, message: impl Into<String>) -> Self {
         Self { code: code.to_owned(), message: message.into() }
     }
 
+    pub fn cancelled() -> Self {
+        Self::new("Cancelled", "it was cancelled")
+    }
+
     pub fn internal(message: impl Into<String>) -> Self {
-        Self::new("InternalError", message)
+        Self::new(Self::INTERNAL, message)
     }
 }
 
 impl Job {
     pub fn new(task: Task) -> Self {
         Self { task, token: None, echo: String::new(), progress: JobProgress::default(), end: None }
+    }
+
+    pub fn is_restore(&self) -> bool {
+        matches!(self.task, Task::Restore(_))
     }
 
     pub fn is_export(&self) -> bool {
@@ -195,6 +234,22 @@ impl Archive {
     /// The jobs that have not ended, oldest first.
     pub fn running_jobs(&self) -> impl Iterator<Item = (RecordId, &Job)> {
         self.jobs.iter().filter(|(_, job)| job.end.is_none()).map(|(id, job)| (*id, job))
+    }
+
+    /// The jobs that should be worked on, if these are. Exports and imports have places of their own, and begin only while no restore
+    /// waits for one.
+    pub fn jobs_due(&self, begun: &BTreeSet<RecordId>) -> Vec<RecordId> {
+        let ready =
+            self.running_jobs().filter(|(_, job)| job.task.cut().is_none_or(|cut| cut.recipe.is_some()));
+        let (mut restores, mut others): (Vec<_>, Vec<_>) = ready.partition(|(_, job)| job.is_restore());
+        others.retain(|(id, _)| restores.len() <= PLACES || begun.contains(id));
+        [&mut restores, &mut others]
+            .into_iter()
+            .flat_map(|jobs| {
+                jobs.sort_by_key(|(id, _)| !begun.contains(id));
+                jobs.iter().take(PLACES).map(|(id, _)| *id)
+            })
+            .collect()
     }
 
     /// The export, or else the import, that has a token. Errors: its request was another.
@@ -287,7 +342,7 @@ impl Catalog {
         let backup = self.archive.backups.get(&id).filter(|backup| backup.failure.is_none());
         let backup =
             backup.ok_or_else(|| ArchiveFault::BackupNotFound.with(format!("Backup not found: {arn}")))?;
-        if backup.cut.recipe.is_none() {
+        if !backup.is_complete() {
             return Err(in_use.with(format!("Backup is being created: {arn}")));
         }
         if self.archive.restore_of(id).is_some() {

@@ -8,7 +8,7 @@ use super::{Archive, Backup, History, Progress, RecordId};
 use crate::model::id::{GroupId, HistoryId};
 
 /// Histories change all the time and backups seldom, so each kind has manifests of its own.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ManifestKind {
     Tables,
     Backups,
@@ -51,8 +51,7 @@ impl Archive {
                 listed.filter_map(|(id, _)| self.history_record(*id)).collect()
             }
             ManifestKind::Backups => {
-                let listed =
-                    self.backups.iter().filter(|(_, it)| it.folder == folder && it.cut.recipe.is_some());
+                let listed = self.backups.iter().filter(|(_, it)| it.folder == folder && it.is_complete());
                 listed
                     .map(|(id, it)| Record::Backup(*id, Backup { is_stored: true, ..it.clone() }.into()))
                     .collect()

@@ -8,7 +8,7 @@ use super::{Archive, Base, Failure, Progress, RecordId, Size};
 use crate::{
     catalog::Catalog,
     model::{
-        HashRange, TableName,
+        HashRange, format,
         id::{GroupId, HistoryId},
     },
 };
@@ -104,17 +104,15 @@ impl Archive {
         Some(first..=if is_growing { last.max(first) } else { last }).filter(|window| !window.is_empty())
     }
 
-    /// The histories with point-in-time recovery of all tables that have had a name, with their windows. This cluster's come
-    /// first, and then the newest.
-    pub fn windows(&self, name: &TableName, now_ms: u64) -> Vec<(HistoryId, RangeInclusive<u64>)> {
-        let named = self.histories.iter().filter(|(_, history)| history.definition.name == *name);
-        let mut windows: Vec<_> =
-            named.filter_map(|(id, _)| Some((*id, self.window(*id, now_ms)?))).collect();
-        windows.sort_by_key(|(id, window)| {
-            let history = &self.histories[id];
-            std::cmp::Reverse((history.folder == self.folder, history.began_ms, *window.end()))
-        });
-        windows
+    /// The parts of a window that have no known flaw: up to two, the later one first.
+    pub fn intact_windows(&self, id: HistoryId, now_ms: u64) -> Vec<RangeInclusive<u64>> {
+        let Some((first, last)) = self.window(id, now_ms).map(RangeInclusive::into_inner) else {
+            return Vec::new();
+        };
+        let Some(loss) = self.loss(id) else { return vec![first..=last] };
+        let after = loss.times_ms.end().checked_add(1).map(|ms| ms.max(first)..=last);
+        let before = loss.times_ms.start().checked_sub(1).map(|ms| first..=ms.min(last));
+        after.into_iter().chain(before).filter(|times| !times.is_empty()).collect()
     }
 
     /// About how large a table is, and how many of its items the first bases still lack.
@@ -138,7 +136,7 @@ impl Archive {
                 }
             }
         });
-        covered.min().map_or(0, |covered_ms| now_ms.saturating_sub(covered_ms))
+        covered.min().map_or(0, |covered_ms| now_ms.saturating_sub(history.time_of_stamp(covered_ms, now_ms)))
     }
 
     /// The recipe for the times from `first_ms` to `last_ms`; `None`: the archive does not have them.
@@ -180,16 +178,22 @@ impl Archive {
         self.backups.get(&id).map(|backup| &backup.cut).or_else(|| self.jobs.get(&id)?.task.cut())
     }
 
-    /// The latest time that a backup or a job waits for.
+    /// The latest time that a backup, a job or a landmark waits for.
     pub fn wanted_ms(&self, id: HistoryId) -> Option<u64> {
-        self.histories.get(&id)?.waiting.iter().filter_map(|id| self.cut(*id)?.time_ms).max()
+        let history = self.histories.get(&id)?;
+        let of_cuts = history.waiting.iter().filter_map(|id| self.cut(*id)?.time_ms);
+        of_cuts.chain(history.landmarks.last().map(|landmark| landmark.stamp_ms)).max()
     }
 
     /// The index after which a history keeps the entries of a partition.
     pub fn kept_after(&self, id: HistoryId, group: GroupId) -> Option<u64> {
         let has_parent = self.histories.get(&id)?.members.get(&group)?.parent.is_some();
-        let first = self.progress.get(&(id, group)).and_then(|progress| progress.bases.first());
-        Some(first.filter(|_| !has_parent).map_or(0, |base| base.start))
+        let progress = self.progress.get(&(id, group)).filter(|_| !has_parent);
+        // A history that continues a stream has chunks from before its first base.
+        let start = |it: &Progress| {
+            it.bases.first().map(|base| if base.undo_until > 0 { it.log.start } else { base.start })
+        };
+        Some(progress.and_then(start).unwrap_or(0))
     }
 
     /// Which objects of a partition are needed, now or later.
@@ -237,6 +241,7 @@ impl Catalog {
             self.archive.histories.get_mut(&id).map(|history| history.waiting.remove(&record));
             let failure = failure.filter(|_| cut.recipe.is_none());
             if let Some(backup) = self.archive.backups.get_mut(&record) {
+                backup.is_unchecked = cut.recipe.is_some() && self.format >= format::AUDITS;
                 (backup.cut, backup.failure) = (cut, failure.map(str::to_owned));
             } else if let Some(why) = failure {
                 self.end_job(record, Some(Failure::internal(why)), self.last_ms);
