@@ -15,6 +15,7 @@ use std::{ops::Range, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::{Buf, BufMut, Bytes};
+use watertable_core::catalog::archive::FlawKind;
 use watertable_encryption::ArchiveKey;
 use watertable_objects::{Error, Object, Objects, Store};
 use watertable_runtime::Environment;
@@ -33,6 +34,43 @@ pub struct Keys {
     pub current: Option<ArchiveKey>,
     /// Objects with these are read, too.
     pub former: Vec<Option<ArchiveKey>>,
+}
+
+fn id_of(key: &Option<ArchiveKey>) -> u64 {
+    key.as_ref().map_or(0, ArchiveKey::id)
+}
+
+/// Tells from the header of an object which key it needs.
+#[derive(Clone, Debug)]
+pub struct KeyReader {
+    store: Store,
+    /// The id of the key for new objects; 0: they are not encrypted.
+    pub current: u64,
+    /// Those of the former keys.
+    pub former: Vec<u64>,
+}
+
+impl KeyReader {
+    /// A reader of a store that is not [`wrapped`].
+    pub fn new(store: Store, keys: &Keys) -> Self {
+        Self { store, current: id_of(&keys.current), former: keys.former.iter().map(id_of).collect() }
+    }
+
+    /// What is wrong with an object by its header; `None`: it has the current key.
+    pub async fn flaw_of(&self, path: &str) -> Result<Option<FlawKind>, Error> {
+        let header = match self.store.get(path, Some(0..HEADER_BYTES as u64)).await {
+            // An empty object has no such range.
+            Err(Error::Refused(_) | Error::Unavailable(_)) => self.store.get(path, None).await?,
+            header => header?,
+        };
+        let id = header.strip_prefix(MAGIC).and_then(|rest| rest.get(1..)?.first_chunk().copied());
+        Ok(match id.map(u64::from_le_bytes) {
+            None => Some(FlawKind::Damaged("it is not an object of an archive".to_owned())),
+            Some(id) if id == self.current => None,
+            Some(id) if self.former.contains(&id) => Some(FlawKind::FormerKey(id)),
+            Some(id) => Some(FlawKind::UnknownKey(id)),
+        })
+    }
 }
 
 /// A store that puts each object into an envelope.
@@ -89,7 +127,7 @@ impl Codec {
         }
         let mut keys = self.keys.former.iter().chain([&self.keys.current]);
         let opened;
-        match keys.find(|key| key.as_ref().map_or(0, ArchiveKey::id) == id) {
+        match keys.find(|key| id_of(key) == id) {
             Some(None) => {}
             Some(Some(key)) => {
                 opened = key.of_object(salt, self.random.clone()).opened(path.as_bytes(), rest);

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use futures::{StreamExt, stream};
 use watertable_core::{
     archive::{Share, changes_of},
     catalog::archive::Piece,
@@ -16,6 +17,8 @@ use super::{Reading, snapshot::is_within};
 /// The most memory for changed items, counting [`OVERHEAD_BYTES`] for each.
 const BYTES_MAX: usize = 64 << 20;
 const OVERHEAD_BYTES: usize = 192;
+/// How many chunks are read at once.
+const READS_MAX: usize = 8;
 
 /// The last change of an item.
 pub struct LastChange {
@@ -53,10 +56,16 @@ impl Increment {
         share: Share,
     ) -> Result<Self, Error> {
         let mut increment = Self { share, changes: BTreeMap::new(), later: Vec::new(), bytes: 0 };
-        for (path, after) in reading.chunks(piece, time_ms).await?.0 {
-            let (content, ranges) = (reading.store.get(&path, None).await?, piece.ranges.clone());
+        let (chunks, _) = reading.chunks(piece, time_ms).await?;
+        // No change counts later than its entry's stamp.
+        let chunks: Vec<_> = chunks.into_iter().filter(|chunk| chunk.name.stamp_ms > since_ms).collect();
+        let reads: Vec<_> = chunks.iter().map(|chunk| chunk.clone().read(reading.store)).collect();
+        let mut contents = stream::iter(reads).buffered(READS_MAX).zip(stream::iter(chunks));
+        while let Some((content, chunk)) = contents.next().await {
+            let (content, path) = (content?, chunk.path());
+            let ranges = piece.ranges.clone();
             let add = move |content| {
-                for change in changes_of(content, after)? {
+                for change in changes_of(content, chunk.indexes)? {
                     if (since_ms + 1..=time_ms).contains(&change.time_ms) && is_within(&ranges, &change.key) {
                         increment.add(&change.key, change.time_ms, change.new.as_deref());
                     }

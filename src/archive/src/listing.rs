@@ -1,5 +1,6 @@
 //! Finds chunks and manifests in a store.
 
+use bytes::Bytes;
 use watertable_core::{
     archive::{ChunkName, Place, chain, manifests_path},
     catalog::archive::{Manifest, ManifestKind, Span},
@@ -35,16 +36,38 @@ pub(super) async fn chunks_of(
     }
 }
 
+/// Reads the chunk with a name. If that has been merged since it was listed, reads the one that has replaced it.
+pub async fn read_chunk(store: &Store, place: &Place, name: ChunkName) -> Result<Bytes, Error> {
+    match store.get(&place.chunk(name), None).await {
+        Err(missing @ Error::Missing(_)) => {
+            let (later, _) = list_chunks(store, place, name.last).await?;
+            store
+                .get(&place.chunk(later.into_iter().find(|it| it.replaces(&name)).ok_or(missing)?), None)
+                .await
+        }
+        content => content,
+    }
+}
+
+/// The versions and paths of a cluster's manifests, the oldest first.
+pub async fn manifest_versions(
+    store: &Store,
+    folder: &str,
+    kind: ManifestKind,
+) -> Result<Vec<(u64, String)>, Error> {
+    let objects = store.list_all(&manifests_path(folder, kind)).await?.into_iter();
+    Ok(objects.filter_map(|it| Some((it.path.rsplit('/').next()?.parse().ok()?, it.path))).collect())
+}
+
 /// The newest manifest of a cluster; an empty one if it has none.
 pub async fn read_manifest(store: &Store, folder: &str, kind: ManifestKind) -> Result<Manifest, Error> {
-    let mut objects = store.list_all(&manifests_path(folder, kind)).await?;
-    objects.retain(|it| it.path.rsplit('/').next().is_some_and(|name| name.parse::<u64>().is_ok()));
-    let Some(newest) = objects.pop() else { return Ok(Manifest::default()) };
-    let content = store.get(&newest.path, None).await.map_err(|error| match error {
+    let mut objects = manifest_versions(store, folder, kind).await?;
+    let Some((_, newest)) = objects.pop() else { return Ok(Manifest::default()) };
+    let content = store.get(&newest, None).await.map_err(|error| match error {
         Error::Damaged(path, why) if !objects.is_empty() => {
             Error::Damaged(path, format!("{why}. If it is deleted, the manifest before it counts"))
         }
         error => error,
     })?;
-    format::decode(&content).map_err(|error| Error::Damaged(newest.path, error.to_string()))
+    format::decode(&content).map_err(|error| Error::Damaged(newest, error.to_string()))
 }

@@ -1,18 +1,29 @@
 //! Reads the items that a table had at a moment, each once, in no order.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
+use futures::{StreamExt, future::BoxFuture, stream::FuturesOrdered};
 use watertable_core::{
-    archive::{Place, Share, Sieve, TimedChange, changes_of, items_of},
+    archive::{ChunkName, Place, Share, Sieve, TimedChange, changes_of, items_of},
     catalog::archive::{Piece, Recipe},
     model::{Corrupt, HashRange},
 };
 use watertable_objects::{Error, Store};
 use watertable_runtime::Environment;
 
-use super::{envelope::interrupted, listing::chunks_of};
+use super::{
+    envelope::interrupted,
+    listing::{chunks_of, read_chunk},
+};
 
 /// How many changed keys are remembered at once. Their set takes 34 MiB.
 const KEYS_MAX: usize = 1_800_000;
+/// How many objects are read ahead, and how many large ones. None has much more than 4 MiB.
+const AHEAD_MAX: usize = 24;
+const LARGE_AHEAD_MAX: usize = 4;
+/// A chunk with fewer entries is likely to be small.
+const FEW_ENTRIES: u64 = 256;
 
 /// Item keys and encoded items.
 pub type Items = Vec<(Bytes, Bytes)>;
@@ -28,14 +39,23 @@ pub struct Reading<'a> {
     pub recipe: &'a Recipe,
 }
 
+/// A chunk, and the indexes of it that count.
+#[derive(Clone)]
+pub(super) struct Chunk {
+    pub place: Place,
+    pub name: ChunkName,
+    pub indexes: RangeInclusive<u64>,
+}
+
 /// What is taken from an object.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 enum Step {
-    /// The old images of later changes, after this index and up to that.
-    Undo(u64, u64),
-    /// The new images of changes after this index, the last first.
-    Redo(u64),
-    Page,
+    /// The old images of later changes, up to this index.
+    Undo(Chunk, u64),
+    /// The new images of changes, the last first.
+    Redo(Chunk),
+    /// The items of the page with this path.
+    Page(String),
 }
 
 /// A reader of the items of one piece.
@@ -43,9 +63,45 @@ pub struct Snapshot<'a> {
     reading: Reading<'a>,
     ranges: &'a [HashRange],
     time_ms: u64,
-    steps: Vec<(String, Step)>,
+    steps: Vec<Step>,
     next: usize,
+    /// The objects of the steps from `next` on that are being read.
+    ahead: FuturesOrdered<BoxFuture<'a, Result<Bytes, Error>>>,
     sieve: Option<Sieve>,
+}
+
+impl Chunk {
+    pub(super) fn path(&self) -> String {
+        self.place.chunk(self.name)
+    }
+
+    pub(super) async fn read(self, store: &Store) -> Result<Bytes, Error> {
+        read_chunk(store, &self.place, self.name).await
+    }
+}
+
+impl Step {
+    fn path(&self) -> String {
+        match self {
+            Self::Undo(chunk, _) | Self::Redo(chunk) => chunk.path(),
+            Self::Page(path) => path.clone(),
+        }
+    }
+
+    /// Its share of [`AHEAD_MAX`]. Pages are large, and so may be chunks with many entries.
+    fn weight(&self) -> usize {
+        match self {
+            Self::Undo(chunk, _) | Self::Redo(chunk) if chunk.name.last - chunk.name.first < FEW_ENTRIES => 1,
+            Self::Undo(..) | Self::Redo(_) | Self::Page(_) => AHEAD_MAX / LARGE_AHEAD_MAX,
+        }
+    }
+
+    async fn read(self, store: &Store) -> Result<Bytes, Error> {
+        match self {
+            Self::Undo(chunk, _) | Self::Redo(chunk) => chunk.read(store).await,
+            Self::Page(path) => store.get(&path, None).await,
+        }
+    }
 }
 
 pub(super) fn is_within(ranges: &[HashRange], key: &[u8]) -> bool {
@@ -53,14 +109,10 @@ pub(super) fn is_within(ranges: &[HashRange], key: &[u8]) -> bool {
 }
 
 impl<'a> Reading<'a> {
-    /// The chunks with the changes of a piece up to a time, oldest first, each with the index after which it counts. The
+    /// The chunks with the changes of a piece up to a time, oldest first. The
     /// number says how many of them, from the front, have changes that were made during the copy.
-    pub(super) async fn chunks(
-        &self,
-        piece: &Piece,
-        time_ms: u64,
-    ) -> Result<(Vec<(String, u64)>, usize), Error> {
-        let (mut paths, mut during_copy) = (Vec::new(), None);
+    pub(super) async fn chunks(&self, piece: &Piece, time_ms: u64) -> Result<(Vec<Chunk>, usize), Error> {
+        let (mut all, mut during_copy) = (Vec::new(), None);
         for span in &piece.spans {
             let place = Place::new(&self.recipe.folder, self.recipe.history, span.group);
             let until = piece.base.undo_until;
@@ -68,22 +120,32 @@ impl<'a> Reading<'a> {
                 chunks_of(self.store, &place, *span, |it| it.covered_ms >= time_ms && it.last >= until)
                     .await?;
             during_copy.get_or_insert(chunks.iter().filter(|(after, _)| *after < until).count());
-            paths.extend(chunks.into_iter().map(|(after, chunk)| (place.chunk(chunk), after)));
+            all.extend(chunks.into_iter().map(|(after, name)| Chunk {
+                place: place.clone(),
+                name,
+                indexes: after + 1..=name.last.min(span.last),
+            }));
         }
-        Ok((paths, during_copy.unwrap_or(0)))
+        Ok((all, during_copy.unwrap_or(0)))
     }
 
     /// Begins to read those items of a piece whose keys are in a share.
     pub async fn snapshot(self, piece: &'a Piece, time_ms: u64, share: Share) -> Result<Snapshot<'a>, Error> {
         let (chunks, during_copy) = self.chunks(piece, time_ms).await?;
-        let undo = chunks[..during_copy]
-            .iter()
-            .map(|(path, after)| (path.clone(), Step::Undo(*after, piece.base.undo_until)));
-        let redo = chunks.iter().rev().map(|(path, after)| (path.clone(), Step::Redo(*after)));
+        let undo = chunks[..during_copy].iter().map(|chunk| Step::Undo(chunk.clone(), piece.base.undo_until));
+        let redo = chunks.iter().rev().cloned().map(Step::Redo);
         let place = Place::new(&self.recipe.folder, self.recipe.history, piece.spans[0].group);
-        let pages = (0..piece.base.pages).map(|page| (place.page(&piece.base, page), Step::Page));
+        let pages = (0..piece.base.pages).map(|page| Step::Page(place.page(&piece.base, page)));
         let (steps, sieve) = (undo.chain(redo).chain(pages).collect(), Some(Sieve::new(share, KEYS_MAX)));
-        Ok(Snapshot { reading: self, ranges: &piece.ranges, time_ms, steps, next: 0, sieve })
+        Ok(Snapshot {
+            reading: self,
+            ranges: &piece.ranges,
+            time_ms,
+            steps,
+            next: 0,
+            ahead: FuturesOrdered::new(),
+            sieve,
+        })
     }
 
     /// Reads an object, and works on it where that may take a while.
@@ -104,15 +166,35 @@ impl Snapshot<'_> {
         if self.next == self.steps.len() && self.sieve.as_mut().is_some_and(Sieve::next_pass) {
             self.next = 0;
         }
-        let Some((path, step)) = self.steps.get(self.next) else { return Ok(None) };
-        let content = self.reading.store.get(path, None).await?;
+        self.read_ahead();
+        let Some(content) = self.ahead.next().await else { return Ok(None) };
+        let content = content.inspect_err(|_| self.ahead = FuturesOrdered::new())?;
+        let step = self.steps[self.next].clone();
+        let path = step.path();
         let broken = || Error::Damaged(path.clone(), "it could not be read before".to_owned());
         let mut sieve = self.sieve.take().ok_or_else(broken)?;
-        let (step, ranges, time_ms) = (*step, self.ranges.to_vec(), self.time_ms);
+        let (ranges, time_ms) = (self.ranges.to_vec(), self.time_ms);
         let sift = move |content| Ok((sift(content, step, &ranges, time_ms, &mut sieve)?, sieve));
-        let (items, sieve) = self.reading.with_object(path, content, sift).await?;
+        let (items, sieve) = self
+            .reading
+            .with_object(&path, content, sift)
+            .await
+            .inspect_err(|_| self.ahead = FuturesOrdered::new())?;
         (self.sieve, self.next) = (Some(sieve), self.next + 1);
         Ok(Some(items))
+    }
+
+    fn read_ahead(&mut self) {
+        let mut weight = 0;
+        for (at, step) in self.steps[self.next..].iter().enumerate() {
+            weight += step.weight();
+            if weight > AHEAD_MAX {
+                break;
+            }
+            if at == self.ahead.len() {
+                self.ahead.push_back(Box::pin(step.clone().read(self.reading.store)));
+            }
+        }
     }
 }
 
@@ -126,9 +208,9 @@ fn sift(
     let mut is_first =
         |change: &TimedChange| is_within(ranges, &change.key) && sieve.takes_change(&change.key);
     match step {
-        Step::Undo(after, until) => {
+        Step::Undo(chunk, until) => {
             let mut items = Items::new();
-            for change in changes_of(content, after)? {
+            for change in changes_of(content, chunk.indexes)? {
                 if change.index <= until && change.time_ms > time_ms && is_first(&change) {
                     let old =
                         change.old.ok_or(Corrupt { what: "a change without its old image", offset: 0 })?;
@@ -137,12 +219,12 @@ fn sift(
             }
             Ok(items)
         }
-        Step::Redo(after) => {
-            let changes = changes_of(content, after)?.into_iter().rev();
+        Step::Redo(chunk) => {
+            let changes = changes_of(content, chunk.indexes)?.into_iter().rev();
             let last = changes.filter(|change| change.time_ms <= time_ms && is_first(change));
             Ok(last.filter_map(|change| Some((change.key, change.new?))).collect())
         }
-        Step::Page => {
+        Step::Page(_) => {
             let mut items = items_of(content)?;
             items.retain(|(key, _)| is_within(ranges, key) && sieve.takes_item(key));
             Ok(items)
