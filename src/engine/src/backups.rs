@@ -2,30 +2,44 @@
 //!
 //! | who | does | module |
 //! |---|---|---|
-//! | every node | looks for the cluster's marker, limits its backlog, and moves its own archive to a shared one | `watch` |
+//! | every node | looks for the cluster's folder, limits its backlog, and moves its own archive to a shared one | `marker`, `backlog`, `home` |
 //! | a partition's leader | uploads chunks of its log, and bases | `uploader`, `chunks`, `bases` |
-//! | the catalog's leader | times backups, writes manifests, deletes what nothing needs | `keeper` |
+//! | the catalog's leader (`keeper`) | gives times to backups, to replaced settings, and to stamps that are ahead | `timing`, `settings`, `landmarks` |
+//! | | looks for the objects of new backups, and of all histories | `checks`, `audits` |
+//! | | writes manifests, merges chunks, and deletes what nothing needs | `manifests`, `merger`, `tidy` |
 //! | | finds the records of other clusters | `discovery` |
 //! | | restores, exports and imports | `jobs`, `restore`, `export`, `import` |
 //!
-//! No client waits for the store, except one that reads the old records of a long stream.
+//! Each loop has a file, and decides by `catalog::archive` and `core::archive`, which are pure. No client waits for the store, except one that reads the old records of a long stream.
 
+mod audits;
+mod backlog;
 mod bases;
+mod checks;
 mod chunks;
 mod discovery;
 mod export;
 mod fill;
+mod home;
 mod import;
 mod jobs;
 mod keeper;
+mod landmarks;
+mod manifests;
+mod marker;
+mod merger;
 mod restore;
+mod rights;
+mod run;
+mod settings;
+mod tidy;
+mod timing;
 mod uploader;
-mod watch;
 
 use std::time::Duration;
 
 pub(crate) use discovery::discover;
-pub(crate) use export::{Selection, manifest_key};
+pub(crate) use export::{Selection, manifest_key, root as export_folder};
 
 use crate::node::Node;
 
@@ -41,8 +55,8 @@ pub fn start(node: &Node) {
         if node.archive().settings.shared.is_none() {
             let _ = node.watch_catalog().wait_for(|catalog| catalog.archive.version > 0).await;
         }
-        node.spawn("archive watch", watch::run(node.clone()));
         node.spawn("uploader", uploader::run(node.clone()));
         node.spawn("keeper", keeper::run(node.clone()));
+        tokio::join!(marker::run(&node), backlog::run(&node), home::run(&node));
     });
 }

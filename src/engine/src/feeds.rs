@@ -34,8 +34,8 @@ pub use consumers::OpenConsumer;
 pub use consumers::member::{ConsumedBatch, MemberEvent, MemberRequest};
 pub use lag::Lag;
 pub(crate) use lag::is_at_risk;
-pub(crate) use reader::StreamShard;
 pub use reader::{LogReader, Source};
+pub(crate) use reader::{Page, PageRequest, StreamShard};
 pub use triggers::TriggerDefinition;
 pub use triggers::failures::{
     FailedRecord, PARTITION_KEY as FAILURES_PARTITION_KEY, SORT_KEY as FAILURES_SORT_KEY,

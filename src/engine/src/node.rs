@@ -66,6 +66,7 @@ mod usage;
 
 pub use admission::Reservation;
 pub use archive::ArchiveSettings;
+pub(crate) use archive::Discovery;
 pub use cluster::MemberState;
 pub use cut_off::CUT_OFF_CHECK_INTERVAL;
 pub use error::{Error, cancellation_code};

@@ -33,6 +33,7 @@ pub mod restores;
 pub mod retention;
 mod selects;
 mod source;
+pub mod sources;
 pub mod statements;
 pub mod streams;
 pub mod subscriptions;

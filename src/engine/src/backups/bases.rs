@@ -5,7 +5,7 @@ use tokio::time::{Instant, sleep, timeout};
 use watertable_core::{
     archive::push_item,
     catalog::archive::{ArchiveCommand, Base, ProgressUpdate},
-    partition::item_key,
+    partition::{Control, item_key},
 };
 
 use super::{
@@ -18,6 +18,10 @@ use crate::node::{CopyPage, CopyRequest, Error};
 pub(super) async fn copy(upload: &Upload<'_>) -> Result<Option<ProgressUpdate>, Stop> {
     let Upload { node, replica, start, known: Some(known), .. } = upload else { return Ok(None) };
     let is_first = known.log.is_root && known.bases.is_empty();
+    if !is_first {
+        // So it starts after every chunk and base so far, even in a log that stands still.
+        replica.propose_control(Control::Stamp { at_least_ms: 0 }).await?;
+    }
     let mut base = Base {
         start: if is_first { start.index } else { replica.applied_index() },
         attempt: node.random(),

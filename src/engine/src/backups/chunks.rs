@@ -1,30 +1,39 @@
 //! Uploads the applied entries of a log, and finds the time that they cover.
 
 use std::{
+    fmt::Display,
     io,
     ops::{Bound, ControlFlow},
     time::Duration,
 };
 
+use bytes::Bytes;
 use tokio::time::timeout;
 use watertable_core::{
     archive::{ChunkName, push_entry},
-    catalog::archive::{ArchiveCommand, Archived, ProgressUpdate, Size},
-    model::id::GroupId,
+    catalog::{
+        ShardPosition,
+        archive::{ArchiveCommand, Archived, ProgressUpdate, Size},
+    },
+    model::id::{GroupId, Position},
     partition::{
         Control, Space,
         entry::{self, Body, Entry},
         range_of, read_lock,
     },
+    stream::Cursor,
 };
-use watertable_log::{self as log, Log};
+use watertable_log as log;
 use watertable_raft::read_partition_state;
 
 use super::{
     OBJECT_BYTES,
     uploader::{Stop, Upload},
 };
-use crate::node::Error;
+use crate::{
+    feeds::{LogReader, Page, PageRequest, Source},
+    node::{Error, Node},
+};
 
 /// The catalog hears of the progress after this many chunks at the latest.
 const CHUNKS_PER_REPORT: usize = 16;
@@ -49,11 +58,12 @@ pub(super) async fn upload(
     is_last: bool,
 ) -> Result<Option<ProgressUpdate>, Stop> {
     let (start, known) = (upload.start, upload.known.as_ref().map(|known| known.log));
+    let after = upload.node.archive_start(&upload.replica, start);
     let mut log = known.unwrap_or(Archived {
-        start: start.index,
+        start: after,
         is_root: !start.is_inherited,
-        chunked: start.index,
-        scanned: start.index,
+        chunked: after,
+        scanned: after,
         stamp_ms: start.now_ms,
         covered_ms: if start.is_inherited { start.now_ms - 1 } else { 0 },
         ..Archived::default()
@@ -98,7 +108,7 @@ async fn checkpoint(Upload { node, replica, .. }: &Upload<'_>, is_last: bool) ->
         let size = Size { items: state.size().items, bytes: state.size().bytes };
         if let Some(seal) = state.sealed {
             let (index, stamp_ms) = (seal.index, seal.now_ms);
-            return Ok(Checkpoint { index, stamp_ms, covered_ms: stamp_ms - 1, is_final: true, size });
+            return Ok(Some(Checkpoint { index, stamp_ms, covered_ms: stamp_ms - 1, is_final: true, size }));
         }
         let is_last = is_last && state.locks == 0;
         let mut open_ms = if is_last { None } else { Some(state.now_ms) };
@@ -112,11 +122,12 @@ async fn checkpoint(Upload { node, replica, .. }: &Upload<'_>, is_last: bool) ->
             read.map_err(io::Error::other)?;
         }
         let applied = state.applied.filter(|applied| Some(*applied) >= state.items_at && !state.is_hollow);
-        let index = applied.ok_or_else(|| io::Error::other("the replica is behind"))?.index;
+        let Some(Position { index, .. }) = applied else { return Ok(None) };
         let covered_ms = open_ms.map_or(u64::MAX, |open_ms| open_ms.saturating_sub(1));
-        Ok(Checkpoint { index, stamp_ms: state.now_ms, covered_ms, is_final: is_last, size })
+        Ok(Some(Checkpoint { index, stamp_ms: state.now_ms, covered_ms, is_final: is_last, size }))
     });
-    read.await.flatten().map_err(|error| Error::unavailable(error.to_string()))
+    let checkpoint = read.await.flatten().map_err(|error| unreadable(node, group, &error))?;
+    checkpoint.ok_or_else(|| Error::unavailable("the replica is behind"))
 }
 
 /// The entries with changes in a part of the log.
@@ -128,37 +139,82 @@ struct Chunk {
     scanned: u64,
 }
 
-fn read_chunk(log: &Log, group: GroupId, after: u64, last: u64) -> Result<Chunk, log::Error> {
+/// An entry with changes.
+struct ChangeEntry {
+    index: u64,
+    stamp_ms: u64,
+    payload: Bytes,
+}
+
+/// The entries with changes in this node's log of a partition, up to an index.
+struct LocalLog<'a> {
+    node: &'a Node,
+    group: GroupId,
+    last: u64,
+}
+
+impl Source for LocalLog<'_> {
+    type Record = ChangeEntry;
+
+    async fn fetch(&self, request: PageRequest) -> Result<Page<ChangeEntry>, Error> {
+        let log = self.node.log().clone();
+        let Self { group, last, .. } = *self;
+        let from = request.cursor.map_or(0, |cursor| cursor.index);
+        let read = self.node.environment().blocking(move || {
+            let entries = log.read(group, from, last + 1, READ_BYTES)?;
+            let next = entries.last().map(|(at, _)| Cursor { index: at.index + 1, ordinal: 0 });
+            Ok(Page {
+                records: entries.into_iter().filter_map(|(at, it)| with_changes(at.index, it)).collect(),
+                next,
+            })
+        });
+        match read.await {
+            Ok(Ok(page)) => Ok(page),
+            Ok(Err(log::Error::Trimmed { .. })) => Err(Error::Trimmed),
+            Ok(Err(error)) => Err(unreadable(self.node, group, &error)),
+            Err(error) => Err(unreadable(self.node, group, &error)),
+        }
+    }
+}
+
+fn with_changes(index: u64, payload: Bytes) -> Option<ChangeEntry> {
+    let has_changes =
+        |entry: Entry| matches!(entry.body, Body::Changes(changes) if changes.clone().next().is_some());
+    // One that does not decode is kept: a restore then fails, and does not skip it.
+    let stamp_ms =
+        entry::time_of(&payload).filter(|_| Entry::decode(payload.clone()).map_or(true, has_changes))?;
+    Some(ChangeEntry { index, stamp_ms, payload })
+}
+
+/// Shows in the status and the log that this node's disk has failed the archive.
+fn unreadable(node: &Node, group: GroupId, error: &dyn Display) -> Error {
+    node.archive().note_failure(&format!("partition {group} cannot be read: {error}"));
+    Error::Internal
+}
+
+async fn read_chunk(log: LocalLog<'_>, after: u64) -> Result<Chunk, Error> {
+    let mut reader = LogReader::new(ShardPosition::At(Some(Cursor { index: after + 1, ordinal: 0 })));
     let mut chunk = Chunk { scanned: after, ..Chunk::default() };
-    while chunk.scanned < last && chunk.content.len() < OBJECT_BYTES {
-        let entries = log.read(group, chunk.scanned + 1, last + 1, READ_BYTES)?;
-        if entries.is_empty() {
-            break;
+    while chunk.scanned < log.last && chunk.content.len() < OBJECT_BYTES {
+        let entries = reader.next(&log, usize::MAX).await?.unwrap_or_default();
+        let Some(next) = reader.position().cursor() else { break };
+        for ChangeEntry { index, stamp_ms, payload } in entries {
+            assert!(index > chunk.scanned, "entries are read in order");
+            push_entry(&mut chunk.content, index, &payload);
+            chunk.last = Some((index, stamp_ms));
         }
-        for (at, payload) in entries {
-            let has_changes = |entry: Entry| matches!(entry.body, Body::Changes(changes) if changes.clone().next().is_some());
-            // One that does not decode is kept: a restore then fails, and does not skip it.
-            if let Some(stamp_ms) =
-                entry::time_of(&payload).filter(|_| Entry::decode(payload.clone()).map_or(true, has_changes))
-            {
-                push_entry(&mut chunk.content, at.index, &payload);
-                chunk.last = Some((at.index, stamp_ms));
-            }
-            chunk.scanned = at.index;
-        }
+        chunk.scanned = next.index - 1;
     }
     Ok(chunk)
 }
 
 async fn upload_chunk(upload: &Upload<'_>, archived: &mut Archived, end: &Checkpoint) -> Result<(), Stop> {
     let _permit = upload.permits.acquire().await;
-    let (log, group, after, last) =
-        (upload.node.log().clone(), upload.replica.group.id(), archived.scanned, end.index);
-    let chunk = match upload.node.environment().blocking(move || read_chunk(&log, group, after, last)).await {
-        Ok(Ok(chunk)) => chunk,
-        Ok(Err(log::Error::Trimmed { .. })) => return Err(give_up(upload, after).await.into()),
-        Ok(Err(error)) => return Err(Error::unavailable(error.to_string()).into()),
-        Err(error) => return Err(Error::unavailable(error.to_string()).into()),
+    let log = LocalLog { node: upload.node, group: upload.replica.group.id(), last: end.index };
+    let chunk = match read_chunk(log, archived.scanned).await {
+        Err(Error::Trimmed) => return Err(give_up(upload, archived.scanned).await.into()),
+        Err(Error::Internal) => return Err(Stop::DamagedLog),
+        chunk => chunk?,
     };
     if let Some((last, stamp_ms)) = chunk.last {
         let covered_ms = if chunk.scanned == end.index { end.covered_ms } else { archived.covered_ms };

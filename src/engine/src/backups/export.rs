@@ -20,19 +20,36 @@ use xxhash_rust::xxh3::xxh3_128;
 
 pub(crate) use self::lines::Selection;
 use watertable_archive::{Increment, Reading};
-use watertable_objects::Store;
+use watertable_objects::{Bucket, Location, ServerEncryption, Store};
 
 use self::lines::{Line, Lines};
-use super::jobs::Run;
+use super::run::Run;
 
 /// A data file ends once it has about this many bytes, compressed.
 const FILE_BYTES: usize = 16 << 20;
 /// How many changed items are written at once.
 const BATCH_CHANGES: usize = 1000;
 
-fn root(export: &Export) -> String {
-    let prefix = export.prefix.as_deref().unwrap_or_default().trim_matches('/');
-    format!("{prefix}{}AWSDynamoDB", if prefix.is_empty() { "" } else { "/" })
+/// The folder of all exports below a prefix.
+pub(super) const FOLDER: &str = "AWSDynamoDB";
+
+fn join(folder: &str, name: &str) -> String {
+    [folder, name].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("/")
+}
+
+/// The folder of an export's files, within its bucket.
+pub(crate) fn root(export: &Export) -> String {
+    join(export.prefix.as_deref().unwrap_or_default().trim_matches('/'), FOLDER)
+}
+
+/// The encryption that a request asks for.
+fn requested_encryption(echo: &str) -> Option<ServerEncryption> {
+    let request: Value = serde_json::from_str(echo).unwrap_or_default();
+    match (request["S3SseAlgorithm"].as_str(), request["S3SseKmsKeyId"].as_str()) {
+        (Some("KMS"), key) | (None, key @ Some(_)) => Some(ServerEncryption::Kms(key.map(str::to_owned))),
+        (Some(_), _) => Some(ServerEncryption::Aes256),
+        (None, None) => None,
+    }
 }
 
 /// The key of an export's summary.
@@ -43,7 +60,9 @@ pub(crate) fn manifest_key(id: RecordId, export: &Export) -> String {
 struct Exporter<'a> {
     run: &'a Run<'a>,
     export: &'a Export,
-    bucket: Store,
+    bucket: Bucket,
+    /// The bucket's objects, with the encryption that was requested.
+    target: Store,
     lines: Lines,
     /// The data file that is being written, and its number of items.
     file: Option<(GzEncoder<Vec<u8>>, u64)>,
@@ -55,8 +74,10 @@ pub(super) async fn run(run: &Run<'_>, export: &Export, echo: &str) -> Result<()
     let Some((recipe, time_ms)) = export.cut.recipe.as_ref().zip(export.cut.time_ms) else { return Ok(()) };
     let (bucket, store) = (run.bucket(&export.bucket)?, run.store()?);
     let reading = Reading { store: &store, environment: run.node.environment(), recipe };
+    let encryption = requested_encryption(echo);
+    let target = bucket.encrypting(encryption.as_ref()).map_err(Failure::internal)?;
     let mut exporter =
-        Exporter { run, export, bucket, lines: Lines::new(export)?, file: None, files: Vec::new() };
+        Exporter { run, export, bucket, target, lines: Lines::new(export)?, file: None, files: Vec::new() };
     run.advance(|progress| *progress = JobProgress::default());
     let folder = format!("{}/{}", root(export), run.id);
     exporter.put(&format!("{folder}/_started"), Bytes::new()).await?;
@@ -70,11 +91,14 @@ pub(super) async fn run(run: &Run<'_>, export: &Export, echo: &str) -> Result<()
     }
     let files = std::mem::take(&mut exporter.files).concat();
     for (name, content) in
-        [("manifest-files", files), ("manifest-summary", exporter.summary(&folder, echo).to_string())]
+        [("manifest-files", files), ("manifest-summary", exporter.summary(&folder, encryption).to_string())]
     {
-        exporter
-            .put(&format!("{folder}/{name}.checksum"), STANDARD.encode(Md5::digest(&content)).into())
-            .await?;
+        // AWS's guide has the first name, and its exports the second.
+        for extension in ["checksum", "md5"] {
+            exporter
+                .put(&format!("{folder}/{name}.{extension}"), STANDARD.encode(Md5::digest(&content)).into())
+                .await?;
+        }
         exporter.put(&format!("{folder}/{name}.json"), content.into()).await?;
     }
     Ok(())
@@ -82,7 +106,15 @@ pub(super) async fn run(run: &Run<'_>, export: &Export, echo: &str) -> Result<()
 
 impl Exporter<'_> {
     async fn put(&self, path: &str, content: Bytes) -> Result<(), Failure> {
-        self.run.patiently(|| self.bucket.put(path, content.clone())).await
+        self.run.in_bucket(&self.export.bucket, || self.target.put(path, content.clone())).await
+    }
+
+    /// The bucket and the key that a path has for those who read the store directly, as they read the manifests.
+    fn locate(&self, path: &str) -> (&str, String) {
+        match &self.bucket.location {
+            Location::S3(bucket, prefix) => (bucket, join(prefix, path)),
+            Location::Directory(_) => (&self.export.bucket, path.to_owned()),
+        }
     }
 
     async fn write_items(
@@ -92,7 +124,7 @@ impl Exporter<'_> {
         time_ms: u64,
     ) -> Result<(), Failure> {
         let share = Share::all(self.run.seed());
-        let mut snapshot = self.run.patiently(|| reading.snapshot(piece, time_ms, share)).await?;
+        let mut snapshot = self.run.in_archive(|| reading.snapshot(piece, time_ms, share)).await?;
         while let Some(items) = self.run.next_items(&mut snapshot).await? {
             self.write(items.into_iter().map(|(_, item)| Line::Item(item)).collect()).await?;
         }
@@ -108,11 +140,11 @@ impl Exporter<'_> {
         let mut shares = vec![Share::all(self.run.seed())];
         while let Some(share) = shares.pop() {
             let Increment { share, mut changes, later, .. } =
-                self.run.patiently(|| Increment::read(reading, piece, period, share)).await?;
+                self.run.in_archive(|| Increment::read(reading, piece, period, share)).await?;
             shares.extend(later);
             // The conditions look at old images, too: an item may have been deleted.
             if (self.export.shows_old || self.export.select.is_some()) && !changes.is_empty() {
-                let mut snapshot = self.run.patiently(|| reading.snapshot(piece, period.0, share)).await?;
+                let mut snapshot = self.run.in_archive(|| reading.snapshot(piece, period.0, share)).await?;
                 while let Some(items) = self.run.next_items(&mut snapshot).await? {
                     let changed = |(key, old): (Bytes, Bytes)| {
                         Some(Line::Change(changes.remove(&share.digest(&key)?)?, Some(old)))
@@ -167,14 +199,19 @@ impl Exporter<'_> {
         let extension = if self.export.format == FileFormat::Ion { "ion" } else { "json" };
         let key = format!("{}{own}/data/{name:032x}.{extension}.gz", root(self.export));
         self.put(&key, content.into()).await?;
-        let line = json!({"itemCount": count, "md5Checksum": STANDARD.encode(md5), "etag": format!("{md5:x}"), "dataFileS3Key": key});
+        let line = json!({"itemCount": count, "md5Checksum": STANDARD.encode(md5), "etag": format!("{md5:x}"), "dataFileS3Key": self.locate(&key).1});
         self.files.push(format!("{line}\n"));
         Ok(())
     }
 
-    fn summary(&self, folder: &str, echo: &str) -> Value {
+    fn summary(&self, folder: &str, requested: Option<ServerEncryption>) -> Value {
         let (export, progress, time) = (self.export, self.run.progress(), |ms| format!("{}Z", label_of(ms)));
-        let request: Value = serde_json::from_str(echo).unwrap_or_default();
+        let (algorithm, kms_key) = match self.bucket.encryption(requested) {
+            Some(ServerEncryption::Aes256) => (Some("AES256"), None),
+            Some(ServerEncryption::Kms(key)) => (Some("KMS"), key),
+            None => (None, None),
+        };
+        let (bucket, prefix) = self.locate(export.prefix.as_deref().unwrap_or_default());
         let mut summary = json!({
             "version": "2020-06-30",
             "exportArn": self.run.id.arn(&export.source.name, "export"),
@@ -182,11 +219,11 @@ impl Exporter<'_> {
             "endTime": time(self.run.node.now_ms()),
             "tableArn": table_arn(&export.source.name),
             "tableId": export.source.uuid,
-            "s3Bucket": export.bucket,
-            "s3Prefix": export.prefix,
-            "s3SseAlgorithm": request["S3SseAlgorithm"].as_str().unwrap_or("AES256"),
-            "s3SseKmsKeyId": request["S3SseKmsKeyId"],
-            "manifestFilesS3Key": format!("{folder}/manifest-files.json"),
+            "s3Bucket": bucket,
+            "s3Prefix": Some(prefix).filter(|prefix| !prefix.is_empty()),
+            "s3SseAlgorithm": algorithm,
+            "s3SseKmsKeyId": kms_key,
+            "manifestFilesS3Key": self.locate(&format!("{folder}/manifest-files.json")).1,
             "billedSizeBytes": progress.bytes,
             "itemCount": progress.items,
             "outputFormat": if export.format == FileFormat::Ion { "ION" } else { "DYNAMODB_JSON" },

@@ -14,7 +14,7 @@ use watertable_core::{
     partition::{Space, stored_in},
 };
 
-use super::{RETRY_DELAY, jobs::Run};
+use super::{RETRY_DELAY, run::Run};
 use crate::node::{Error, Fill};
 
 /// How many entries are under way at once.

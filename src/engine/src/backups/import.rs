@@ -5,7 +5,7 @@ use watertable_core::catalog::archive::{Failure, Import, JobProgress};
 use watertable_import::StrictReader;
 use watertable_objects::{Object, PAGE_OBJECTS, Store};
 
-use super::{OBJECT_BYTES, fill::Filler, jobs::Run};
+use super::{OBJECT_BYTES, fill::Filler, rights::Rights, run::Run};
 
 /// How many bad entries of an import are logged.
 const LOGGED_MAX: u64 = 20;
@@ -18,13 +18,15 @@ pub(super) fn bad_items() -> Failure {
 }
 
 pub(super) async fn run(run: &Run<'_>, import: &Import) -> Result<(), Failure> {
-    let (bucket, prefix) = (run.bucket(&import.bucket)?, import.prefix.as_str());
+    let (bucket, prefix) = (run.bucket(&import.bucket)?.store, import.prefix.as_str());
     let Some(filler) = Filler::new(run, &import.target) else { return Ok(()) };
     run.advance(|progress| *progress = JobProgress::default());
     let (folder, mut after) = (prefix.rsplit_once('/').map_or("", |(folder, _)| folder), String::new());
+    let mut rights = Rights::new(run, import, &bucket);
     loop {
-        let objects = run.patiently(|| bucket.list(folder, &after)).await?;
+        let objects = run.in_bucket(&import.bucket, || bucket.list(folder, &after)).await?;
         for object in objects.iter().filter(|object| object.path.starts_with(prefix) && object.bytes > 0) {
+            rights.check(&object.path).await?;
             import_object(run, import, &bucket, &filler, object).await?;
         }
         let has_more = |last: &&Object| {
@@ -46,7 +48,8 @@ async fn import_object(
     let download = async move {
         for start in (0..object.bytes).step_by(OBJECT_BYTES) {
             let range = start..object.bytes.min(start + OBJECT_BYTES as u64);
-            let piece = run.patiently(|| bucket.get(&object.path, Some(range.clone()))).await?;
+            let piece =
+                run.in_bucket(&import.bucket, || bucket.get(&object.path, Some(range.clone()))).await?;
             run.advance(|progress| progress.bytes += piece.len() as u64);
             if pieces.send(piece).await.is_err() {
                 break; // the rest of a broken file is not read

@@ -15,7 +15,7 @@ use watertable_core::{
     archive::Place,
     catalog::{
         Catalog,
-        archive::{ArchiveCommand, End, History, Progress, ProgressUpdate},
+        archive::{Archive, ArchiveCommand, End, Progress, ProgressUpdate},
     },
     model::id::{GroupId, HistoryId},
     partition::HistoryStart,
@@ -37,6 +37,8 @@ const CHUNKS_MAX: usize = 8;
 const PAGES_MAX: usize = 2;
 /// The most updates in one command.
 const UPDATES_MAX: usize = 1000;
+/// A log that has no other copy is given up once it could not be read so many times in a row.
+const DAMAGED_READS_MAX: u32 = 20;
 /// An archive in the data directory leaves this much of the disk free.
 const FREE_BYTES_MIN: u64 = 512 << 20;
 
@@ -55,6 +57,8 @@ pub(super) struct Upload<'a> {
 pub(super) enum Stop {
     Store(objects::Error),
     Node(Error),
+    /// This node cannot read its own log.
+    DamagedLog,
 }
 
 impl From<objects::Error> for Stop {
@@ -93,6 +97,7 @@ type Key = (HistoryId, GroupId, Kind);
 enum Event {
     Uploaded(Key, Option<ProgressUpdate>),
     Failed(Key),
+    LogDamaged(Key),
     Reported(Vec<Key>),
 }
 
@@ -107,6 +112,8 @@ struct Uploader<'a> {
     is_reporting: bool,
     /// The interval in which each log was last uploaded. All partitions go at the same moments, and so share a command.
     rounds: BTreeMap<(HistoryId, GroupId), u64>,
+    /// How many times in a row each log could not be read.
+    damaged_reads: BTreeMap<Key, u32>,
 }
 
 pub(super) async fn run(node: Node) {
@@ -121,6 +128,7 @@ pub(super) async fn run(node: Node) {
         unreported,
         is_reporting: false,
         rounds,
+        damaged_reads: BTreeMap::new(),
     };
     let (mut catalog, mut due, mut known) = (node.watch_catalog(), Instant::now(), node.catalog());
     loop {
@@ -159,7 +167,7 @@ impl<'a> Uploader<'a> {
             for group in history.members.keys().copied() {
                 if let Some(upload) = store.as_ref().and_then(|store| self.upload(catalog, store, id, group))
                 {
-                    self.begin(upload, history, wanted_ms, round);
+                    self.begin(upload, &catalog.archive, wanted_ms, round);
                 }
             }
         }
@@ -186,7 +194,8 @@ impl<'a> Uploader<'a> {
         })
     }
 
-    fn begin(&mut self, upload: Upload<'a>, history: &History, wanted_ms: Option<u64>, round: u64) {
+    fn begin(&mut self, upload: Upload<'a>, archive: &Archive, wanted_ms: Option<u64>, round: u64) {
+        let history = &archive.histories[&upload.start.id];
         let (id, group, replica) = (upload.start.id, upload.replica.group.id(), upload.replica.clone());
         let (is_sealed, may_change) = {
             let state = replica.state.borrow();
@@ -204,7 +213,10 @@ impl<'a> Uploader<'a> {
             !log.is_final
                 && (is_awaited || is_sealed || is_last || is_long || !self.rounds.contains_key(&(id, group)))
         });
-        if upload.known.as_ref().is_some_and(|known| history.is_base_due(known, upload.start.now_ms))
+        let key = self.node.archive().keys.as_ref().map_or(0, |keys| keys.current);
+        let is_base_due =
+            upload.known.as_ref().is_some_and(|known| history.is_base_due(known, upload.start.now_ms));
+        if (is_base_due || archive.needs_new_base(id, group, key))
             && self.busy.insert((id, group, Kind::Base))
         {
             let Upload { node, store, place, start, known, .. } = &upload;
@@ -224,20 +236,47 @@ impl<'a> Uploader<'a> {
     fn push(&mut self, key: Key, work: BoxFuture<'a, Result<Option<ProgressUpdate>, Stop>>) {
         let node = self.node;
         self.running.push(Box::pin(async move {
-            match work.await {
+            let event = match work.await {
                 Ok(update) => return Event::Uploaded(key, update),
-                Err(Stop::Store(error)) => node.archive().note_failure(&error),
-                Err(Stop::Node(error)) => {
-                    tracing::debug!(group = key.1.0, %error, "could not archive; retrying")
+                Err(Stop::DamagedLog) => Event::LogDamaged(key),
+                Err(Stop::Store(error)) => {
+                    node.archive().note_failure(&error);
+                    Event::Failed(key)
                 }
-            }
+                Err(Stop::Node(error)) => {
+                    tracing::debug!(group = key.1.0, %error, "could not archive; retrying");
+                    Event::Failed(key)
+                }
+            };
             sleep(RETRY_DELAY).await;
+            event
+        }));
+    }
+
+    /// Begins a new history if no replica has the entries. The items are in their store, and get a new base.
+    fn on_log_damaged(&mut self, key @ (history, group, _): Key) {
+        let reads = self.damaged_reads.entry(key).or_default();
+        *reads += 1;
+        let is_only_copy =
+            self.node.catalog().partitions.get(&group).is_some_and(|it| it.replicas.len() == 1);
+        if *reads < DAMAGED_READS_MAX || !is_only_copy {
+            return self.on_event(Event::Failed(key));
+        }
+        self.damaged_reads.remove(&key);
+        let node = self.node;
+        self.running.push(Box::pin(async move {
+            let why = format!("the log of partition {group} is damaged");
+            let _ = node.archive_command(ArchiveCommand::Interrupt { history, why }).await; // or after the next reads
             Event::Failed(key)
         }));
     }
 
     fn on_event(&mut self, event: Event) {
+        if let Event::Uploaded(key, _) = &event {
+            self.damaged_reads.remove(key);
+        }
         match event {
+            Event::LogDamaged(key) => self.on_log_damaged(key),
             Event::Uploaded(key, Some(update)) => self.unreported.push((key, update)),
             Event::Uploaded(key, None) => _ = self.busy.remove(&key),
             Event::Failed(key @ (id, group, _)) => {

@@ -236,7 +236,7 @@ async fn count(node: &Node, replica: &Replica) -> Result<(), Error> {
         let is_due = state.is_estimated && !state.is_split();
         is_due.then(|| recount(&*view, &state, table, range).map_err(std::io::Error::other)).transpose()
     });
-    match counted.await.flatten().map_err(|error| Error::unavailable(error.to_string()))? {
+    match counted.await.flatten().map_err(|error| Error::internal("could not count the items", &error))? {
         Some(recount) => timeout(PROPOSAL_TIMEOUT, replica.propose_control(Control::Recount(recount)))
             .await
             .map_or(Err(Error::Unknown), |logged| logged.map(drop)),

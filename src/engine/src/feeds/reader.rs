@@ -1,4 +1,4 @@
-//! The reader of a partition's log that triggers, consumers, subscriptions and index feeds share.
+//! The reader of a partition's log that triggers, consumers, subscriptions, index feeds and the archive share.
 //!
 //! A [`LogReader`] owns the position, and a [`Source`] says where pages come from. A task that only reads calls
 //! [`LogReader::next`]. A loop that has other work takes its three steps separately, so that a pending read borrows
@@ -29,16 +29,16 @@ pub struct LogReader {
 #[derive(Clone, Copy, Debug)]
 pub struct PageRequest {
     /// `None`: at the trim horizon.
-    pub(super) cursor: Option<Cursor>,
+    pub(crate) cursor: Option<Cursor>,
     pub(super) records_max: usize,
     pub(super) wait_ms: u64,
 }
 
 /// Consecutive records.
 pub struct Page<R> {
-    pub(super) records: Vec<R>,
+    pub(crate) records: Vec<R>,
     /// Where to continue; `None`: the shard is closed and has no more records.
-    pub(super) next: Option<Cursor>,
+    pub(crate) next: Option<Cursor>,
 }
 
 /// Where a reader's pages come from.

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use watertable_core::{
     access::{Detail, ItemAccess, Policy, Request, User, decide},
+    catalog::archive::Importer,
     catalog::{AuditEvent, AuditOutcome, Catalog, FOLLOWER_TAG, Table},
     model::{
         TableName,
@@ -102,7 +103,7 @@ struct AuditDraft {
     outcome: Option<AuditOutcome>,
 }
 
-fn policy_of(table: &Table, stream_ms: Option<u64>) -> Option<&Policy> {
+pub(super) fn policy_of(table: &Table, stream_ms: Option<u64>) -> Option<&Policy> {
     table.options.policies.get(&stream_ms).map(|put| &put.policy)
 }
 
@@ -172,6 +173,24 @@ impl Guarded {
     /// Authorizes an operation that names no resource: on `*`, or on all that it lists.
     pub(crate) fn authorize_cluster(&self) -> Result<(), Error> {
         self.check(&self.node().catalog(), self.0.rule.action, None, &|| self.0.rule.resource().to_owned())
+    }
+
+    /// Authorizes listing the backups of all tables, whatever the operation.
+    pub(crate) fn authorize_listing_backups(&self) -> Result<(), Error> {
+        self.check(&self.node().catalog(), rule("ListBackups").action, None, &|| "*".to_owned())
+    }
+
+    /// The caller as a job remembers it; `None`: it may do everything.
+    pub(crate) fn importer(&self) -> Option<Importer> {
+        let Admission { principal: Principal::Key(id, _), remote, .. } = &*self.0 else { return None };
+        Some(Importer { key: id.clone(), source: remote.ip, is_secure: remote.is_secure })
+    }
+
+    /// Authorizes writing below a folder of a bucket.
+    pub(crate) fn authorize_bucket(&self, bucket: &str, folder: &str) -> Result<(), Error> {
+        let Some(key) = self.importer() else { return Ok(()) };
+        super::buckets::authorize_object(self.node(), &key, "s3:PutObject", bucket, &format!("{folder}/"))
+            .map_err(|why| self.deny(why))
     }
 
     /// Authorizes the operation on a table.

@@ -50,6 +50,7 @@ rules! {
         TransactGetItems, TransactWriteItems, ExecuteStatement, BatchExecuteStatement, ExecuteTransaction,
         DescribeTable, DescribePartitions as DescribeTable, DescribeTimeToLive, DescribeContinuousBackups,
         ListTagsOfResource, GetResourcePolicy, DescribeBackup, DescribeExport, DescribeImport, DescribeRestore as DescribeTable,
+        PlanRestore as RestoreTableToPointInTime,
         DescribeKinesisStreamingDestination, DescribeContributorInsights, DescribeTableReplicaAutoScaling,
         DescribeStream, GetShardIterator, GetRecords, Subscribe as GetRecords, ListItemChanges as GetRecords;
     "dynamodb", Resources, audited: true =>
@@ -57,7 +58,7 @@ rules! {
         SplitTable as UpdateTable,
         UpdateTimeToLive, TagResource, UntagResource, PutResourcePolicy, DeleteResourcePolicy,
         CreateBackup, DeleteBackup, UpdateContinuousBackups, RestoreTableFromBackup, RestoreTableToPointInTime,
-        CancelRestore as DeleteTable, ExportTableToPointInTime, ImportTable;
+        CancelRestore as DeleteTable, ExportTableToPointInTime, CancelJobs as ExportTableToPointInTime, ImportTable;
     "dynamodb", Cluster, audited: false =>
         ListTables, ListStreams, DescribeLimits, DescribeEndpoints,
         ListBackups, ListRecoveryWindows as ListBackups, ListRestores as ListBackups, ListExports, ListImports,

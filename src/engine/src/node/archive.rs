@@ -4,25 +4,34 @@
 //! send their requests there. Once the home has a shared store, it moves all objects to that.
 
 pub(super) mod partitions;
+mod probe;
 pub(super) mod remote;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
+    fmt::Display,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
 use tokio::{sync::watch, time::Instant};
-use watertable_archive::{Keys, wrapped};
+use watertable_archive::{KeyReader, Keys, wrapped};
 use watertable_core::{
-    catalog::{Command, Outcome, archive::ArchiveCommand},
-    health::ArchiveReport,
-    model::limits::RETENTION_MS,
+    catalog::{
+        Command, Outcome,
+        archive::{ArchiveCommand, ManifestKind},
+    },
+    health::{ArchiveReport, unrestorable},
+    model::{
+        format,
+        id::{HistoryId, NodeId},
+        limits::RETENTION_MS,
+    },
 };
-use watertable_objects::{self as objects, Layered, Store};
+use watertable_objects::{self as objects, Bucket, Layered, Store};
 use watertable_runtime::Environment;
 
-use self::remote::Remote;
+use self::{probe::Probe, remote::Remote};
 use super::{Error, Node, routing::request::GetCondition, shards::offload::ChunkCache};
 use crate::telemetry::{duration_gauge, gauge, unlabelled};
 
@@ -37,9 +46,11 @@ pub struct ArchiveSettings {
     /// The store in the data directory.
     pub local: Store,
     /// The buckets that exports and imports may name.
-    pub buckets: BTreeMap<String, Store>,
+    pub buckets: BTreeMap<String, Bucket>,
     /// How often changes are archived.
     pub interval: Duration,
+    /// The age at which small chunks are merged, and how often that is done.
+    pub merge_after: Duration,
     /// The most log that is kept only because it is not archived yet, bytes.
     pub backlog_bytes: u64,
     /// How long the records of a stream stay on the disks. A longer retention is served from the archive.
@@ -53,6 +64,7 @@ impl Default for ArchiveSettings {
             local: objects::in_memory(),
             buckets: BTreeMap::new(),
             interval: Duration::from_secs(30),
+            merge_after: Duration::from_secs(3600),
             backlog_bytes: 8 << 30,
             local_retention: Duration::from_millis(RETENTION_MS),
         }
@@ -66,18 +78,40 @@ pub(crate) struct ArchiveAccess {
     local: Store,
     /// The folder whose marker was last looked for, and what came of it.
     pub marker: watch::Sender<(String, Result<(), objects::Error>)>,
-    /// The folder that was this cluster's when this node last looked for others.
-    pub discovered: tokio::sync::Mutex<Option<String>>,
+    /// The keys of the shared store.
+    pub keys: Option<KeyReader>,
+    /// Held while this node looks for other clusters' records.
+    pub discovering: tokio::sync::Mutex<()>,
     condition: Mutex<Condition>,
     pub(super) chunks: ChunkCache,
+}
+
+/// A look for other clusters' records, after which the catalog has all that can be read.
+#[derive(Clone, Debug)]
+pub(crate) struct Discovery {
+    /// The folder that was this cluster's then.
+    pub folder: String,
+    /// The manifests that cannot be read, by their folders, and why.
+    pub unreadable: BTreeMap<(String, ManifestKind), String>,
 }
 
 #[derive(Default)]
 struct Condition {
     failure: Option<(String, Instant)>,
-    /// Why the records of another cluster cannot be read.
-    unreadable: Option<String>,
+    bucket_failure: Option<(String, Instant)>,
+    discovery: Option<Discovery>,
+    /// Why the last look for other clusters' records was not completed.
+    undiscovered: Option<String>,
     backlog_bytes: u64,
+    /// The histories that jobs have failed on, with the objects that were to blame.
+    suspects: BTreeMap<HistoryId, BTreeSet<String>>,
+    is_audited: bool,
+    probe: Option<Probe>,
+}
+
+/// The text of a failure, while it is recent.
+fn recent(failure: &Option<(String, Instant)>) -> Option<String> {
+    failure.as_ref().filter(|(_, at)| at.elapsed() < FAILURE_SHOWN).map(|(text, _)| text.clone())
 }
 
 impl ArchiveAccess {
@@ -87,9 +121,10 @@ impl ArchiveAccess {
         Self {
             shared: settings.shared.clone().map(|(store, keys)| wrapped(store, keys, environment)),
             local: wrapped(settings.local.clone(), own_keys, environment),
+            keys: settings.shared.as_ref().map(|(store, keys)| KeyReader::new(store.clone(), keys)),
             settings,
             marker: watch::Sender::new((String::new(), Ok(()))),
-            discovered: Default::default(),
+            discovering: Default::default(),
             condition: Default::default(),
             chunks: Default::default(),
         }
@@ -99,14 +134,44 @@ impl ArchiveAccess {
         self.condition.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes a failure, for the status.
-    pub(crate) fn note_failure(&self, error: &objects::Error) {
-        tracing::debug!(%error, "the archive has failed; retrying");
-        self.condition().failure = Some((error.to_string(), Instant::now()));
+    /// Notes a failure for the status, and logs the first of a series.
+    pub(crate) fn note_failure(&self, error: &dyn Display) {
+        if recent(&self.condition().failure.replace((error.to_string(), Instant::now()))).is_none() {
+            tracing::warn!(%error, "the archive has failed; retrying");
+        }
     }
 
-    pub(crate) fn set_unreadable(&self, why: Option<String>) {
-        self.condition().unreadable = why;
+    pub(crate) fn note_bucket_failure(&self, bucket: &str, error: &objects::Error) {
+        self.condition().bucket_failure = Some((format!("bucket {bucket}: {error}"), Instant::now()));
+    }
+
+    /// The last look for other clusters' records that was completed.
+    pub(crate) fn discovery(&self) -> Option<Discovery> {
+        self.condition().discovery.clone()
+    }
+
+    pub(crate) fn set_discovery(&self, discovered: &Result<Discovery, Error>) {
+        let mut condition = self.condition();
+        condition.undiscovered = discovered.as_ref().err().map(ToString::to_string);
+        condition.discovery = discovered.clone().ok().or(condition.discovery.take());
+    }
+
+    /// Has a history audited soon, after a job has failed on it.
+    pub(crate) fn suspect(&self, history: HistoryId, error: &objects::Error) {
+        if let objects::Error::Missing(path)
+        | objects::Error::Damaged(path, _)
+        | objects::Error::Key(path, _) = error
+        {
+            self.condition().suspects.entry(history).or_default().insert(path.clone());
+        }
+    }
+
+    pub(crate) fn take_suspects(&self) -> BTreeMap<HistoryId, BTreeSet<String>> {
+        std::mem::take(&mut self.condition().suspects)
+    }
+
+    pub(crate) fn set_audited(&self, is_audited: bool) {
+        self.condition().is_audited = is_audited;
     }
 
     pub(crate) fn set_backlog(&self, bytes: u64) {
@@ -151,6 +216,45 @@ impl Node {
         self.command(Command::Archive { command, now_ms: self.now_ms() }).await
     }
 
+    /// Begins a new folder in place of `replaces`. `keeps_streams`: the store has that one.
+    pub(crate) async fn reopen_archive(
+        &self,
+        replaces: String,
+        home: Option<NodeId>,
+        why: &str,
+        keeps_streams: bool,
+    ) -> Result<(), Error> {
+        let command = if self.catalog().format >= format::AUDITS {
+            ArchiveCommand::Reopen { replaces, home, why: why.to_owned(), keeps_streams }
+        } else {
+            ArchiveCommand::Open { replaces, home }
+        };
+        self.archive_command(command).await.map(drop)
+    }
+
+    /// Whether the catalog has the records of other clusters that the store had.
+    pub(crate) fn has_discovered(&self) -> bool {
+        self.archive().discovery().is_some_and(|it| it.folder == self.catalog().archive.folder)
+    }
+
+    /// Why the archive fails on some node, as far as this one has heard.
+    pub(crate) fn archive_failure(&self) -> Option<String> {
+        let of_others = || {
+            let reports = self.shared.conditions.lock().unwrap_or_else(PoisonError::into_inner);
+            reports.iter().find_map(|(node, report)| Some((*node, report.archive.failure.clone()?)))
+        };
+        let (node, failure) = self.archive_report().failure.map(|it| (self.id(), it)).or_else(of_others)?;
+        Some(format!("the archive, which fails on node {node}: {failure}"))
+    }
+
+    /// Whether all nodes are alive, and encrypt a shared store with the same key.
+    pub(crate) async fn have_all_one_key(&self) -> bool {
+        let key = self.archive().keys.as_ref().map(|keys| keys.current).filter(|key| *key != 0);
+        let reports = self.broadcast(GetCondition).await;
+        let agreeing = reports.iter().filter(|(_, report)| key.is_some() && report.archive.key == key);
+        agreeing.count() == self.catalog().nodes.len()
+    }
+
     /// Whether all nodes are alive, and have a shared store.
     pub(crate) async fn have_all_shared_stores(&self) -> bool {
         let reports = self.broadcast(GetCondition).await;
@@ -161,12 +265,16 @@ impl Node {
         let (access, own) = (self.archive(), self.catalog().archive.folder.clone());
         let (condition, (folder, marker)) = (access.condition(), &*access.marker.borrow());
         let marker = marker.as_ref().err().filter(|_| *folder == own);
-        let failure = condition.failure.as_ref().filter(|(_, at)| at.elapsed() < FAILURE_SHOWN);
+        let unreadable = condition.discovery.as_ref().and_then(|it| it.unreadable.values().next().cloned());
         ArchiveReport {
             is_shared: access.shared.is_some(),
-            failure: marker.map(ToString::to_string).or_else(|| failure.map(|(text, _)| text.clone())),
+            failure: marker.map(ToString::to_string).or_else(|| recent(&condition.failure)),
             is_another: matches!(marker, Some(objects::Error::Missing(_))),
-            unreadable: condition.unreadable.clone(),
+            unreadable: condition.undiscovered.clone().or(unreadable),
+            bucket_failure: recent(&condition.bucket_failure),
+            key: access.keys.as_ref().map(|keys| keys.current),
+            former_keys: access.keys.iter().flat_map(|keys| keys.former.clone()).collect(),
+            is_audited: condition.is_audited,
         }
     }
 
@@ -190,6 +298,10 @@ impl Node {
             "1 while this node cannot use the archive.",
             &unlabelled(u64::from(is_failing)),
         );
+        let help =
+            "Windows and backups of this cluster that cannot be restored whole, from the catalog's leader.";
+        let count = if self.leads_catalog() { unrestorable(&catalog.archive, now_ms) } else { 0 };
+        gauge(out, "archive_unrestorable", help, &unlabelled(count));
         let help = "Log that this node keeps only because it is not archived yet.";
         gauge(out, "archive_backlog_bytes", help, &unlabelled(self.archive().condition().backlog_bytes));
     }

@@ -8,9 +8,10 @@ use std::{
 
 use tokio::time::timeout;
 use watertable_core::{
+    archive::marker_path,
     catalog::{
         Catalog,
-        archive::{ArchiveCommand, ArchiveFault, Backup, History, RecordId, Size},
+        archive::{ArchiveCommand, ArchiveFault, Backup, Cut, History, ManifestKind, RecordId, Size},
     },
     model::{TableName, format, id::HistoryId, limits::ARCHIVE_RETENTION_MS},
     stream::table_in_arn,
@@ -30,8 +31,10 @@ use crate::{
 /// Most backups in a page.
 const BACKUPS_MAX: usize = 100;
 const PERIOD_MS_MIN: u64 = 1000;
-/// How long a request waits for this node's first look at other clusters' records.
+/// How long a request waits for a look at the store, such as this node's first at other clusters' records.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a request waits for the store to take a probe.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A backup, with what the catalog knows of its progress.
 pub struct BackupView {
@@ -42,16 +45,24 @@ pub struct BackupView {
     pub items_left: u64,
     /// Whether this cluster has made it.
     pub is_own: bool,
+    /// What it waits for, while it is being created.
+    pub waits_for: Option<String>,
 }
 
 impl BackupView {
-    fn new(catalog: &Catalog, id: RecordId, backup: &Backup) -> Self {
+    /// A backup that has a flaw shows that as its failure.
+    fn new(node: &Node, catalog: &Catalog, id: RecordId, backup: &Backup) -> Self {
         let (size, items_left) = backup
             .cut
             .recipe
             .as_ref()
             .map_or_else(|| catalog.archive.size(backup.cut.history), |it| (it.size, 0));
-        Self { id, backup: backup.clone(), size, items_left, is_own: backup.folder == catalog.archive.folder }
+        let flaw = catalog.archive.flaws_of_backup(backup).find(|flaw| flaw.is_fatal() && backup.is_stored);
+        let failure = backup.failure.clone().or(flaw.map(ToString::to_string));
+        let waits_for =
+            (!backup.is_stored && failure.is_none()).then(|| waits_for(node, catalog, &backup.cut));
+        let is_own = backup.folder == catalog.archive.folder;
+        Self { id, backup: Backup { failure, ..backup.clone() }, size, items_left, is_own, waits_for }
     }
 
     pub fn arn(&self) -> String {
@@ -59,7 +70,21 @@ impl BackupView {
     }
 }
 
+/// What keeps a cut from being in the store.
+pub(super) fn waits_for(node: &Node, catalog: &Catalog, cut: &Cut) -> String {
+    let archive = &catalog.archive;
+    node.archive_failure().unwrap_or_else(|| match archive.loss(cut.history) {
+        _ if cut.recipe.is_some() => "the store to confirm it".to_owned(),
+        Some(loss) if archive.is_healing(cut.history) => {
+            format!("a new copy of the table, as {}", loss.cause)
+        }
+        _ if archive.restorable(cut.history).is_none() => "the first copy of the table".to_owned(),
+        _ => "all partitions of the table to archive its moment".to_owned(),
+    })
+}
+
 /// The times to which a table can be restored.
+#[derive(Clone)]
 pub struct Window {
     pub id: HistoryId,
     pub history: History,
@@ -68,20 +93,40 @@ pub struct Window {
     pub is_ready: bool,
     pub is_own: bool,
     pub size: Size,
+    /// Why the moments after it cannot be restored, if a flaw ends it.
+    pub flaw: Option<String>,
 }
 
 impl Window {
-    fn new(catalog: &Catalog, id: HistoryId, now_ms: u64) -> Option<Self> {
-        let (archive, history) = (&catalog.archive, catalog.archive.histories.get(&id)?.clone());
-        let (times_ms, is_ready) = (archive.window(id, now_ms)?, archive.restorable(id).is_some());
-        Some(Self {
+    /// The windows of a history, the latest first. While a history in use is copied anew, the first is not ready.
+    fn all_of(catalog: &Catalog, id: HistoryId, now_ms: u64) -> Vec<Self> {
+        let archive = &catalog.archive;
+        let Some((history, whole)) = archive.histories.get(&id).zip(archive.window(id, now_ms)) else {
+            return Vec::new();
+        };
+        let loss = archive.loss(id);
+        let window = |times_ms: RangeInclusive<u64>| Self {
             id,
-            times_ms,
-            is_ready,
+            history: history.clone(),
+            flaw: loss
+                .as_ref()
+                .filter(|it| times_ms.end() < it.times_ms.start())
+                .map(|it| it.cause.to_string()),
+            is_ready: archive.restorable(id).is_some(),
             is_own: history.folder == archive.folder,
             size: archive.size(id).0,
-            history,
-        })
+            times_ms,
+        };
+        let mut windows: Vec<Self> = archive.intact_windows(id, now_ms).into_iter().map(window).collect();
+        if archive.open_history(id).is_some() && windows.first().is_none_or(|latest| latest.flaw.is_some()) {
+            let begins_ms = now_ms.max(*whole.end());
+            windows.insert(0, Self { is_ready: false, flaw: None, ..window(begins_ms..=begins_ms) });
+        }
+        windows
+    }
+
+    fn latest(catalog: &Catalog, id: HistoryId, now_ms: u64) -> Option<Self> {
+        Self::all_of(catalog, id, now_ms).into_iter().next()
     }
 }
 
@@ -105,6 +150,27 @@ pub(super) async fn current_catalog(node: &Node) -> Result<Arc<Catalog>, Error> 
     node.catch_up().await?;
     let _ = timeout(DISCOVERY_TIMEOUT, discover(node, false)).await; // the status says why
     Ok(node.catalog())
+}
+
+/// Why this node's lists may lack records of a kind: the manifests that it cannot read, or has not read yet.
+pub fn unreadable(caller: &Guarded, kind: ManifestKind) -> Vec<String> {
+    let node = caller.node();
+    match node.archive().discovery().filter(|_| node.has_discovered()) {
+        Some(discovery) => {
+            discovery.unreadable.into_iter().filter(|((_, it), _)| *it == kind).map(|(_, why)| why).collect()
+        }
+        None => vec![NOT_READ.to_owned()],
+    }
+}
+
+pub(super) const NOT_READ: &str = "the folders of other clusters have not been read yet";
+
+/// Tries the store. Errors: `Invalid` if it refuses, and `Unavailable` if it may take objects later.
+async fn probe(node: &Node, patience: Duration) -> Result<(), Error> {
+    node.probe_archive(patience).await.map_err(|error| {
+        let why = format!("node {} cannot use the archive: {error}", node.id());
+        if matches!(error, objects::Error::Unavailable(_)) { Error::unavailable(why) } else { invalid(why) }
+    })
 }
 
 /// Where a new folder goes: to the shared store, or to the data directory of a single node.
@@ -148,13 +214,23 @@ pub(super) async fn open_archive(caller: &Guarded, feature: &str) -> Result<(), 
     }
 }
 
-/// Begins a new folder in the archive. What the old one has can still be restored, if the store has it.
+/// Begins a new folder in the archive. What the old one has can still be restored, if the store has it, and streams go on reading
+/// from it.
 pub async fn reset(caller: &Guarded) -> Result<(), Error> {
     let node = caller.node();
     node.catch_up().await?;
     node.require_format(format::ARCHIVE, "backups")?;
-    let (home, replaces) = (home_for(node, "backups")?, node.catalog().archive.folder.clone());
-    node.archive_command(ArchiveCommand::Open { replaces, home }).await.map(drop)
+    let home = home_for(node, "backups")?;
+    let replaces = node.catalog().archive.folder.clone();
+    let path = marker_path(&replaces);
+    let marker = async { node.archive_store()?.get(&path, None).await };
+    // In doubt, no record is given up.
+    let is_gone = replaces.is_empty()
+        || matches!(
+            timeout(DISCOVERY_TIMEOUT, marker).await,
+            Ok(Err(objects::Error::Missing(_) | objects::Error::NoBucket(_)))
+        );
+    node.reopen_archive(replaces, home, "the archive was reset", !is_gone).await
 }
 
 /// Backs up a table. A small one is in the archive when this returns.
@@ -167,6 +243,11 @@ pub async fn create(caller: &Guarded, table: &str, name: String) -> Result<Backu
     }
     node.catch_up().await?;
     node.catalog().archivable(&table)?;
+    require_archive(caller, "backups")?;
+    // A store that is down is waited for.
+    if let Err(refusal @ Error::Invalid(_)) = probe(node, PROBE_TIMEOUT).await {
+        return Err(refusal);
+    }
     open_archive(caller, "backups").await?;
     let id = new_id(node);
     node.archive_command(ArchiveCommand::CreateBackup { id, table, name }).await?;
@@ -174,7 +255,7 @@ pub async fn create(caller: &Guarded, table: &str, name: String) -> Result<Backu
     node.wait_for_catalog(CHANGE_TIMEOUT, |catalog| catalog.archive.backups.get(&id).is_some_and(is_done))
         .await;
     let catalog = node.catalog();
-    Ok(BackupView::new(&catalog, id, catalog.archive.backups.get(&id).ok_or(Error::Unknown)?))
+    Ok(BackupView::new(node, &catalog, id, catalog.archive.backups.get(&id).ok_or(Error::Unknown)?))
 }
 
 /// The table and the id in the ARN of a backup, an export or an import; the id is absent if nothing can have it.
@@ -203,9 +284,12 @@ pub async fn find(caller: &Guarded, arn: &str) -> Result<BackupView, Error> {
     let found = id
         .and_then(|id| Some((id, catalog.archive.backups.get(&id)?)))
         .filter(|(_, it)| it.definition.name == table);
+    if found.is_none() && !caller.node().has_discovered() {
+        return Err(Error::unavailable(NOT_READ));
+    }
     let (id, backup) =
         found.ok_or_else(|| ArchiveFault::BackupNotFound.with(format!("Backup not found: {arn}")))?;
-    Ok(BackupView::new(&catalog, id, backup))
+    Ok(BackupView::new(caller.node(), &catalog, id, backup))
 }
 
 /// Deletes a backup. Returns it as it was before.
@@ -232,8 +316,10 @@ pub async fn list(
             && filter.table.as_ref().is_none_or(|table| *table == backup.definition.name)
             && if backup.expires_ms.is_some() { filter.has_system } else { filter.has_user }
     });
-    let mut views: Vec<_> =
-        listed.take(limit + 1).map(|(id, backup)| BackupView::new(&catalog, *id, backup)).collect();
+    let mut views: Vec<_> = listed
+        .take(limit + 1)
+        .map(|(id, backup)| BackupView::new(caller.node(), &catalog, *id, backup))
+        .collect();
     let last = cut_to_page(&mut views, limit).map(BackupView::arn);
     Ok((views, last))
 }
@@ -252,6 +338,10 @@ pub async fn set_recovery(
     let table = node.catalog().archivable(&name)?.clone();
     let was_on = table.archiving.recovery.is_some();
     if period_ms.is_some() {
+        require_archive(caller, "backups")?;
+        if !was_on {
+            probe(node, PROBE_TIMEOUT).await?;
+        }
         open_archive(caller, "backups").await?;
     }
     if period_ms.is_some() || was_on {
@@ -264,7 +354,7 @@ pub async fn set_recovery(
     {
         let _ = node.archive_command(ArchiveCommand::Begun { history, time_ms }).await;
     }
-    Ok(history.and_then(|id| Window::new(&node.catalog(), id, node.now_ms())))
+    Ok(history.and_then(|id| Window::latest(&node.catalog(), id, node.now_ms())))
 }
 
 /// The present window of a table, if it has point-in-time recovery.
@@ -273,7 +363,7 @@ pub async fn recovery(caller: &Guarded, table: &str) -> Result<Option<Window>, E
         Err(Error::NotFound(_)) => return Err(ArchiveFault::no_table(table).into()),
         found => found?,
     };
-    Ok(table.archiving.history.and_then(|id| Window::new(&caller.node().catalog(), id, caller.now_ms())))
+    Ok(table.archiving.history.and_then(|id| Window::latest(&caller.node().catalog(), id, caller.now_ms())))
 }
 
 /// The windows of all tables in the archive, or of those that have had a name: by name, and the newest first.
@@ -285,7 +375,7 @@ pub async fn windows(caller: &Guarded, table: Option<&TableName>) -> Result<Vec<
         .iter()
         .filter(|(_, it)| table.is_none_or(|name| it.definition.name == *name));
     let mut windows: Vec<_> =
-        named.filter_map(|(id, _)| Window::new(&catalog, *id, caller.now_ms())).collect();
+        named.flat_map(|(id, _)| Window::all_of(&catalog, *id, caller.now_ms())).collect();
     windows.sort_by_cached_key(|it| {
         (it.history.definition.name.clone(), std::cmp::Reverse((it.is_own, it.history.began_ms)))
     });

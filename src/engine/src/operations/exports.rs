@@ -1,14 +1,20 @@
 //! Exports to the operator's buckets, and imports from them.
 
+use std::ops::RangeInclusive;
+
 use watertable_core::{
     catalog::{
-        NewIndex, Options,
+        Catalog, NewIndex, Options,
         archive::{
-            ArchiveFault, Compression, Cut, Definition, Export, FileFormat, Import, Job, RecordId, Target,
-            Task,
+            ArchiveCommand, ArchiveFault, Compression, Cut, Definition, Export, Failure, FileFormat, Import,
+            Job, RecordId, Target, Task,
         },
     },
-    model::{KeySchema, TableName, format, id::TableId, limits::RETENTION_MS},
+    model::{
+        KeySchema, TableName, format,
+        id::{HistoryId, TableId},
+        limits::RETENTION_MS,
+    },
     stream::table_in_arn,
 };
 use watertable_objects::is_valid_path;
@@ -17,10 +23,15 @@ use super::{
     backups::{current_catalog, parse_arn},
     cut_to_page, invalid, page_size,
     parameters::{self, Parameters},
-    restores::{latest_ms, recovery_is_off, start_job, windows_of},
+    restores::start_job,
+    sources::present_ms,
     tables,
 };
-use crate::{backups::Selection, guard::Guarded, node::Error};
+use crate::{
+    backups::{Selection, export_folder},
+    guard::Guarded,
+    node::Error,
+};
 
 /// The shortest period of an incremental export: 15 minutes, or this many intervals of the archive if that is less.
 const PERIOD_MS_MIN: u64 = 15 * 60 * 1000;
@@ -116,7 +127,30 @@ pub async fn export(caller: &Guarded, new: NewExport, echo: Echo) -> Result<(Rec
         shows_old,
         select,
     };
+    caller.authorize_bucket(&export.bucket, &export_folder(&export))?;
     start(caller, Task::Export(export), echo, 0).await
+}
+
+fn recovery_is_off(name: &TableName) -> Error {
+    ArchiveFault::RecoveryUnavailable
+        .with(format!("Point in time recovery is not enabled for table '{name}'"))
+        .into()
+}
+
+/// The windows of a table of this cluster, the newest first. One that grows reaches to the present: a job waits for the archive.
+fn windows_of(catalog: &Catalog, table: TableId, now_ms: u64) -> Vec<(HistoryId, RangeInclusive<u64>)> {
+    let archive = &catalog.archive;
+    let own = archive
+        .histories
+        .iter()
+        .filter(|(_, it)| it.folder == archive.folder && it.definition.table == table);
+    let window = |id: HistoryId| {
+        let (first_ms, last_ms) = archive.window(id, now_ms)?.into_inner();
+        Some((id, first_ms..=if archive.open_history(id).is_some() { now_ms.max(last_ms) } else { last_ms }))
+    };
+    let mut windows: Vec<_> = own.filter_map(|(id, _)| window(*id)).collect();
+    windows.sort_by_key(|(id, _)| std::cmp::Reverse(archive.histories[id].began_ms));
+    windows
 }
 
 /// The cut of an export, and the period of an incremental one.
@@ -129,21 +163,25 @@ async fn cut(
 ) -> Result<(Cut, Option<(u64, u64)>), Error> {
     let (node, catalog) = (caller.node(), caller.node().catalog());
     let wrong = |why: &str| Error::from(ArchiveFault::InvalidExportTime.with(why));
-    let mut windows = windows_of(&catalog, name, node.now_ms());
-    windows.retain(|(id, _)| {
-        catalog.archive.histories[id].folder == catalog.archive.folder
-            && catalog.archive.histories[id].definition.table == table
-    });
+    let windows = windows_of(&catalog, table, node.now_ms());
     let newest = windows.first().ok_or_else(|| recovery_is_off(name))?.0;
-    let has =
-        |ms: Option<u64>, times: &std::ops::RangeInclusive<u64>| ms.is_none_or(|ms| times.contains(&ms));
+    let has = |ms: Option<u64>, times: &RangeInclusive<u64>| ms.is_none_or(|ms| times.contains(&ms));
     let found = windows
         .iter()
         .find(|(id, times)| has(from_ms, times) && has(to_ms, times) && (to_ms.is_some() || *id == newest));
     let (history, times) = found.ok_or_else(|| wrong("Export Time is invalid"))?;
+    if [from_ms, to_ms]
+        .into_iter()
+        .flatten()
+        .any(|ms| catalog.archive.histories[history].landmark_at(ms).is_some())
+    {
+        return Err(wrong(
+            "Export Time is invalid: a clock had run ahead, so only the present can be exported",
+        ));
+    }
     let time_ms = match to_ms {
         Some(to_ms) => to_ms - u64::from(from_ms.is_some()),
-        None => latest_ms(node, newest).await.ok_or_else(|| recovery_is_off(name))?,
+        None => present_ms(node, newest).await.unwrap_or_else(|archived_ms| archived_ms),
     };
     let period_ms = from_ms.map(|from_ms| (from_ms, time_ms + 1));
     let shortest_ms =
@@ -182,8 +220,15 @@ pub async fn import(caller: &Guarded, new: NewImport, echo: Echo) -> Result<(Rec
         expiry: None,
         period_ms: None,
     };
-    let import =
-        Import { bucket, prefix, format, compression, target: Target { definition, is_filled: false } };
+    let importer = caller.importer().filter(|_| caller.supports(format::AUDITS));
+    let import = Import {
+        bucket,
+        prefix,
+        format,
+        compression,
+        target: Target { definition, is_filled: false },
+        importer,
+    };
     start(caller, Task::Import(import), echo, partitions).await
 }
 
@@ -208,6 +253,36 @@ pub async fn find(caller: &Guarded, arn: &str, kind: &str) -> Result<(RecordId, 
         _ => ArchiveFault::ImportNotFound.with(format!("The specified import was not found: {arn}")).into(),
     };
     found.filter(|(_, job)| table_of(job, kind).is_some_and(|it| it.name == table)).ok_or_else(missing)
+}
+
+/// Gives up the exports of a table and the import into it, or only the one with an id. Returns their ARNs.
+pub async fn cancel(caller: &Guarded, table: &str, only: Option<RecordId>) -> Result<Vec<String>, Error> {
+    let (node, name) = (caller.node(), tables::parse_name(table)?);
+    node.catch_up().await?;
+    let catalog = node.catalog();
+    let running = catalog.archive.running_jobs().filter(|(id, _)| only.is_none_or(|only| only == *id));
+    let kind_of = |job| {
+        ["export", "import"].into_iter().find(|kind| table_of(job, kind).is_some_and(|it| it.name == name))
+    };
+    let jobs: Vec<(RecordId, &str)> = running.filter_map(|(id, job)| Some((id, kind_of(job)?))).collect();
+    // An import takes its table with it.
+    if jobs.iter().any(|(_, kind)| *kind == "import") {
+        caller.authorize_action("dynamodb:DeleteTable", &name)?;
+    }
+    if jobs.is_empty() || jobs.iter().any(|(_, kind)| *kind == "export") {
+        caller.authorize_table(&name)?;
+    }
+    let mut cancelled = Vec::new();
+    for (id, kind) in jobs {
+        node.archive_command(ArchiveCommand::EndJob { id, failure: Some(Failure::cancelled()) }).await?;
+        let is_cancelled =
+            node.catalog().archive.jobs.get(&id).and_then(Job::failure) == Some(&Failure::cancelled());
+        cancelled.extend(is_cancelled.then(|| id.arn(&name, kind)));
+    }
+    if cancelled.is_empty() {
+        return Err(Error::NotFound(format!("no such export of {name} or import into it is under way")));
+    }
+    Ok(cancelled)
 }
 
 /// A page of the jobs of a kind that are older than `before`, newest first, and the last of them if there are more.

@@ -1,23 +1,22 @@
 //! Restores: each makes a new table, from a backup or from a moment in a table's window.
 
-use std::{ops::RangeInclusive, time::Duration};
+use std::time::Duration;
 
-use tokio::time::timeout;
 use watertable_core::{
     catalog::{
-        Billing, Catalog, FOLLOWER_TAG, Options, Table,
+        Billing, FOLLOWER_TAG, Options, Table,
         archive::{
-            ArchiveCommand, ArchiveFault, Cut, Definition, End, Failure, Job, RecordId, Restore, Target, Task,
+            ArchiveCommand, ArchiveFault, Cut, Definition, Failure, Job, RecordId, Restore, Target, Task,
         },
     },
     model::{TableName, id::HistoryId, limits::RETENTION_MS},
-    stream::label_of,
 };
 
 use super::{
-    backups::{self, current_catalog, new_id, open_archive},
+    backups::{self, new_id, open_archive},
     invalid,
-    tables::{self, CHANGE_TIMEOUT},
+    sources::{self, SourceRequest},
+    tables,
 };
 use crate::{
     guard::Guarded,
@@ -35,7 +34,7 @@ const TARGET_ACTIONS: [&str; 7] =
 pub enum RestoreSource {
     /// By its ARN.
     Backup(String),
-    /// Without a time, the latest. Without a window, any of a table of that name that has the time.
+    /// Without a time, the latest. Without a window, the one that is beyond doubt.
     Moment { table: String, time_ms: Option<u64>, window: Option<HistoryId> },
 }
 
@@ -54,6 +53,7 @@ pub async fn plan(
     with_settings: bool,
 ) -> Result<PlannedRestore, Error> {
     let target = TableName::parse(target)?;
+    let mut requested_ms = None;
     let (mut definition, backup, cut, partitions, items) = match source {
         RestoreSource::Backup(arn) => {
             let found = backups::find(caller, &arn).await?;
@@ -62,12 +62,25 @@ pub async fn plan(
             (found.backup.definition, Some(found.id), found.backup.cut, partitions, found.size.items)
         }
         RestoreSource::Moment { table, time_ms, window } => {
-            let cut = moment(caller.node(), &tables::authorize(caller, &table)?, time_ms, window).await?;
+            let keeps_names = tables::parse_name(&table)? == target;
+            let request =
+                SourceRequest { tables: vec![table.clone()], time_ms, from: None, window, keeps_names };
+            let chosen = sources::plan(caller, request)
+                .await?
+                .tables
+                .pop()
+                .ok_or_else(|| ArchiveFault::no_table(&table))?;
             let catalog = caller.node().catalog();
-            let history =
-                catalog.archive.histories.get(&cut.history).ok_or_else(|| ArchiveFault::no_table(&table))?;
-            let items = catalog.archive.size(cut.history).0.items;
-            (history.definition.clone(), None, cut, history.leaves().count(), items)
+            let history = catalog
+                .archive
+                .histories
+                .get(&chosen.window)
+                .ok_or_else(|| ArchiveFault::no_table(&table))?;
+            let stamp_ms = history.landmark_at(chosen.time_ms).map(|landmark| landmark.stamp_ms);
+            requested_ms = stamp_ms.map(|_| chosen.time_ms);
+            let time_ms = Some(stamp_ms.unwrap_or(chosen.time_ms));
+            let cut = Cut { history: chosen.window, time_ms, since_ms: None, recipe: None };
+            (history.definition_at(chosen.time_ms), None, cut, history.leaves().count(), chosen.items)
         }
     };
     let source = std::mem::replace(&mut definition.name, target);
@@ -85,72 +98,9 @@ pub async fn plan(
     actions
         .iter()
         .try_for_each(|action| caller.authorize_action(&format!("dynamodb:{action}"), &definition.name))?;
-    let restore = Restore { source, backup, cut, target: Target { definition, is_filled: false }, items };
+    let restore =
+        Restore { source, backup, cut, target: Target { definition, is_filled: false }, items, requested_ms };
     Ok(PlannedRestore { restore, partitions: partitions.max(1) })
-}
-
-/// The windows in which a name can be restored. One that grows reaches to the present: a job waits for the archive.
-pub(super) fn windows_of(
-    catalog: &Catalog,
-    name: &TableName,
-    now_ms: u64,
-) -> Vec<(HistoryId, RangeInclusive<u64>)> {
-    let to_present = |(id, window): (HistoryId, RangeInclusive<u64>)| match catalog.archive.open_history(id) {
-        Some(_) => (id, *window.start()..=now_ms.max(*window.end())),
-        None => (id, window),
-    };
-    catalog.archive.windows(name, now_ms).into_iter().map(to_present).collect()
-}
-
-pub(super) fn recovery_is_off(name: &TableName) -> Error {
-    ArchiveFault::RecoveryUnavailable
-        .with(format!("Point in time recovery is not enabled for table '{name}'"))
-        .into()
-}
-
-/// The latest moment of a window. That of a table in use has every write that was acknowledged before this call.
-pub(super) async fn latest_ms(node: &Node, id: HistoryId) -> Option<u64> {
-    let is_deleting =
-        |it: &Catalog| it.archive.open_history(id).is_some_and(|history| history.end == Some(End::Deleting));
-    node.wait_for_catalog(CHANGE_TIMEOUT, |catalog| !is_deleting(catalog)).await;
-    let catalog = node.catalog();
-    let archived_ms = *catalog.archive.window(id, node.now_ms())?.end();
-    let Some(history) = catalog.archive.open_history(id) else { return Some(archived_ms) };
-    // A partition may be lost: that is when a restore is needed.
-    let marked = timeout(CHANGE_TIMEOUT / 2, node.mark_table(history.definition.table, false)).await;
-    Some(marked.ok().and_then(Result::ok).unwrap_or(0).max(archived_ms))
-}
-
-async fn moment(
-    node: &Node,
-    name: &TableName,
-    time_ms: Option<u64>,
-    window: Option<HistoryId>,
-) -> Result<Cut, Error> {
-    let catalog = current_catalog(node).await?;
-    if window.is_none()
-        && catalog.table(name).is_some()
-        && catalog.archivable(name)?.archiving.recovery.is_none()
-    {
-        return Err(recovery_is_off(name));
-    }
-    let mut windows = windows_of(&catalog, name, node.now_ms());
-    windows.retain(|(id, _)| window.is_none_or(|window| window == *id));
-    let (newest, times) = windows.first().ok_or_else(|| ArchiveFault::no_table(name))?;
-    let (history, time_ms) = match time_ms {
-        None => (*newest, latest_ms(node, *newest).await.ok_or_else(|| recovery_is_off(name))?),
-        Some(time_ms) => {
-            let outside = || {
-                let [asked, earliest, latest] = [time_ms, *times.start(), *times.end()].map(label_of);
-                ArchiveFault::InvalidRestoreTime.with(format!(
-                    "RestoreDateTime '{asked}Z' must be within EarliestRestorableDateTime '{earliest}Z' and \
-                     LatestRestorableDateTime '{latest}Z'"
-                ))
-            };
-            (windows.iter().find(|(_, times)| times.contains(&time_ms)).ok_or_else(outside)?.0, time_ms)
-        }
-    };
-    Ok(Cut { history, time_ms: Some(time_ms), since_ms: None, recipe: None })
 }
 
 /// Begins a restore. Returns it and its table as they were at the beginning.
@@ -219,6 +169,17 @@ pub async fn find(caller: &Guarded, target: &str) -> Result<(RecordId, Job), Err
         .ok_or_else(|| Error::NotFound(format!("nothing was restored into a table {name}")))
 }
 
+/// What a restore that has not ended waits for; `None`: it is at work.
+pub fn waits_for(caller: &Guarded, id: RecordId, job: &Job) -> Option<String> {
+    let (node, catalog) = (caller.node(), caller.node().catalog());
+    let cut = job.task.cut().filter(|_| job.end.is_none())?;
+    if cut.recipe.is_none() {
+        return Some(backups::waits_for(node, &catalog, cut));
+    }
+    let is_due = job.progress.items > 0 || catalog.archive.jobs_due(&Default::default()).contains(&id);
+    node.archive_failure().or_else(|| (!is_due).then(|| "other restores to end".to_owned()))
+}
+
 /// The restores that are listed, newest first.
 pub async fn list(caller: &Guarded) -> Result<Vec<(RecordId, Job)>, Error> {
     caller.node().catch_up().await?;
@@ -234,7 +195,7 @@ pub async fn cancel(caller: &Guarded, target: &str) -> Result<(), Error> {
         .archiving
         .filled_by
         .ok_or_else(|| Error::NotFound(format!("{} is not being restored", table.name)))?;
-    let failure = Some(Failure::new("Cancelled", "it was cancelled"));
+    let failure = Some(Failure::cancelled());
     caller.node().archive_command(ArchiveCommand::EndJob { id, failure }).await?;
     let has_ended = caller.node().catalog().tables.contains_key(&table.id);
     if has_ended {

@@ -9,7 +9,7 @@ use tokio::{sync::oneshot, time::Instant};
 use watertable_core::{
     catalog::Catalog,
     model::id::{GroupId, TableId},
-    partition::{Control, Write, WriteAction, entry},
+    partition::{Control, HistoryStart, Write, WriteAction, entry},
 };
 use watertable_raft::PartitionState;
 
@@ -139,7 +139,24 @@ pub(crate) fn is_archiving(catalog: &Catalog, table: TableId, group: GroupId) ->
     })
 }
 
+/// Whether the chunks of a partition begin where its log was cut, and not with its history.
+fn continues_stream(catalog: &Catalog, start: HistoryStart) -> bool {
+    !start.is_inherited
+        && catalog.archive.open_history(start.id).is_some_and(|history| history.continues_stream)
+}
+
 impl Node {
+    /// The index after which the chunks of a partition begin.
+    pub(crate) fn archive_start(&self, replica: &Replica, start: HistoryStart) -> u64 {
+        let (catalog, group) = (self.catalog(), replica.group.id());
+        if let Some(progress) = catalog.archive.progress.get(&(start.id, group)) {
+            return progress.log.start;
+        }
+        let floor = || self.log().state(group).and_then(|state| state.floor).map(|floor| floor.index);
+        let cut = || floor().max(replica.state.borrow().cut_index()).unwrap_or(0);
+        if continues_stream(&catalog, start) { start.index.min(cut()) } else { start.index }
+    }
+
     /// The hold of the archive on trimming: the last entry that it has; `None`: unknown. A full disk ends the hold, and with
     /// it the history.
     pub(crate) fn archive_hold(&self, replica: &Replica) -> Option<u64> {
@@ -150,8 +167,11 @@ impl Node {
         if is_behind(&catalog, replica.table, &state) {
             return None;
         }
-        let scanned =
-            catalog.archive.progress.get(&(start.id, group)).map_or(start.index, |it| it.log.scanned);
+        let scanned = match catalog.archive.progress.get(&(start.id, group)) {
+            Some(progress) => progress.log.scanned,
+            None if continues_stream(&catalog, start) => 0,
+            None => start.index,
+        };
         Some(if is_archiving(&catalog, replica.table, group) { scanned } else { u64::MAX })
     }
 

@@ -5,8 +5,9 @@
 //! ```
 //!
 //! Both bounds are entries in the log. Everything but the reading of entries goes by the trim horizon alone, so shards,
-//! iterators and checkpoints are as in any stream. The offloaded part is in one history: when the log is to be cut at entries
-//! that this one lacks, the trim horizon jumps there. A child's does so only after its ancestors' ([`make_way`]).
+//! iterators and checkpoints are as in any stream. The offloaded part is in one history, or in several that continue each
+//! other: when the log is to be cut at entries that these lack, the trim horizon jumps there. A child's does so only after its
+//! ancestors' ([`make_way`]).
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -16,7 +17,7 @@ use std::{
 
 use bytes::Bytes;
 use tokio::time::timeout;
-use watertable_archive::list_chunks;
+use watertable_archive::{list_chunks, read_chunk};
 use watertable_core::{
     archive::{ChunkName, Place, entries_of},
     model::id::GroupId,
@@ -72,10 +73,15 @@ fn unreadable(node: &Node, error: &objects::Error) -> Error {
 }
 
 impl<'a> Offloaded<'a> {
-    /// The offloaded part of a log, if it has the entry at `index`.
+    /// The part of a log that one history has, if the entry at `index` is offloaded.
     pub(super) fn at(node: &'a Node, group: GroupId, state: &'a PartitionState, index: u64) -> Option<Self> {
-        let offload = state.offloaded.as_deref().filter(|offload| index <= offload.index)?;
+        let offload = state.offloaded.as_deref()?.parts().find(|part| index <= part.index)?;
         Some(Self { node, place: Place::new(&offload.folder, offload.history, group), offload })
+    }
+
+    /// The index after its end.
+    pub(super) fn end(&self) -> u64 {
+        self.offload.index + 1
     }
 
     async fn list(&self, index: u64) -> Result<(Vec<ChunkName>, bool), objects::Error> {
@@ -109,12 +115,17 @@ impl<'a> Offloaded<'a> {
         if let Some((_, entries, _)) = cache().iter().find(|(known, ..)| *known == path) {
             return Ok(entries.clone());
         }
-        let content = self.node.archive_store()?.get(&path, None).await?;
+        let content = read_chunk(&self.node.archive_store()?, &self.place, name).await?;
         let bytes = content.len();
         let entries =
             entries_of(content).map_err(|it| objects::Error::Damaged(path.clone(), it.to_string()))?;
         let entries = Arc::new(entries);
         tracing::debug!(path, "read a chunk of a stream from the archive");
+        if entries.iter().any(|(index, _)| !(name.first..=name.last).contains(index)) {
+            // It was merged, and so were its neighbours.
+            let listings = &self.node.archive().chunks.listings;
+            listings.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.place);
+        }
         let mut cache = cache();
         cache.push_back((path, entries.clone(), bytes.max(CACHE_BYTES / LISTINGS_MAX)));
         while cache.iter().map(|(.., bytes)| bytes).sum::<usize>() > CACHE_BYTES {
@@ -200,13 +211,24 @@ pub(super) fn offload(
     before_ms: u64,
 ) -> Result<Control, u64> {
     let (catalog, start) = (node.catalog(), state.indexing.history.ok_or(index)?);
-    if state.trimmed < Some(start.index) {
-        return Err(index.min(start.index));
-    }
     let log = catalog.archive.progress.get(&(start.id, group)).map(|progress| progress.log);
+    let after = log.map_or(start.index, |log| log.start);
+    if state.cut_index() < Some(after) {
+        return Err(index.min(after));
+    }
     let log = log.filter(|log| log.is_final || index <= log.scanned).ok_or(index)?;
     let folder = catalog.archive.histories.get(&start.id).ok_or(index)?.folder.clone();
-    Ok(Control::Offload(Offload { index, before_ms, chunked: log.chunked, folder, history: start.id }))
+    let parts = state.offloaded.iter().flat_map(|offloaded| offloaded.parts());
+    let earlier = parts.filter(|part| part.history != start.id && Some(part.index) > state.trimmed);
+    let earlier = earlier.map(|part| Offload { earlier: Vec::new(), ..part.clone() }).collect();
+    Ok(Control::Offload(Offload {
+        index,
+        before_ms,
+        chunked: log.chunked,
+        folder,
+        history: start.id,
+        earlier,
+    }))
 }
 
 impl Node {
@@ -214,9 +236,11 @@ impl Node {
     /// `None`: there is no such entry, or there are older ones in the archive.
     pub(crate) fn last_local_only(&self, replica: &Replica) -> Option<u64> {
         let is_long = has_long_stream(self, replica);
-        let state = replica.state.borrow();
-        (is_long && state.offloaded.is_none())
-            .then(|| state.indexing.history.map_or(u64::MAX, |start| start.index))
+        let (is_offloaded, start) = {
+            let state = replica.state.borrow();
+            (state.offloaded.is_some(), state.indexing.history)
+        };
+        (is_long && !is_offloaded).then(|| start.map_or(u64::MAX, |start| self.archive_start(replica, start)))
     }
 }
 

@@ -47,10 +47,12 @@ impl PartitionRequest for Locate {
             Start::Timestamp(_) if first > last => Ok(at(first)),
             Start::Timestamp(ms) => {
                 let (log, group) = (node.shared.log.clone(), replica.group.id());
-                if let Some(offloaded) = Offloaded::at(node, group, &published, first)
-                    && let Some(index) = offloaded.first_since(first, ms).await?
-                {
-                    return Ok(at(index.min(last + 1)));
+                let mut from = first;
+                while let Some(offloaded) = Offloaded::at(node, group, &published, from) {
+                    if let Some(index) = offloaded.first_since(from, ms).await? {
+                        return Ok(at(index.min(last + 1)));
+                    }
+                    from = offloaded.end();
                 }
                 let first = first.max(published.cut_index().map_or(0, |cut| cut + 1));
                 if first > last {

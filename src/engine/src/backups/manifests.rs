@@ -1,0 +1,95 @@
+//! Writes the cluster's records to its folder.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, timeout_at},
+};
+use watertable_archive::manifest_versions;
+use watertable_core::{
+    archive::{manifests_path, marker_path},
+    catalog::{
+        Catalog,
+        archive::{Archive, ArchiveCommand, Backup, ManifestKind},
+    },
+    model::format,
+};
+use watertable_objects::Error;
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::{RETRY_DELAY, marker::leave_if_outdated};
+use crate::node::Node;
+
+/// Older manifests are kept in case the newest is damaged.
+const MANIFESTS_KEPT: usize = 3;
+
+/// Writes the manifests: at once if backups have changed, otherwise a few times in each interval.
+pub(super) async fn run(node: &Node, published: &watch::Sender<Option<Arc<Catalog>>>) {
+    let (mut catalog, mut written) = (node.watch_catalog(), [0; 2]);
+    let mut known = Archive::default();
+    loop {
+        let due = Instant::now() + node.archive().settings.interval / 6;
+        let is_urgent = |it: &Arc<Catalog>| {
+            !it.archive.backups.is_same(&known.backups) || it.archive.folder != known.folder
+        };
+        drop(timeout_at(due, catalog.wait_for(is_urgent)).await);
+        let is_new = |it: &Arc<Catalog>| it.archive.version != known.version && !it.archive.folder.is_empty();
+        let Ok(current) = catalog.wait_for(is_new).await.map(|catalog| catalog.clone()) else { return };
+        let archive = &current.archive;
+        if archive.folder != known.folder {
+            written = [0; 2];
+        }
+        if let Err(error) = write_manifests(node, archive, &mut written).await {
+            node.archive().note_failure(&error);
+            sleep(RETRY_DELAY).await;
+            continue;
+        }
+        let is_listed = |backup: &Backup| !backup.is_stored && backup.is_complete();
+        let backups: Vec<_> =
+            archive.backups.iter().filter(|(_, it)| is_listed(it)).map(|(id, _)| *id).collect();
+        let is_news = !archive.is_marked || !backups.is_empty();
+        let command = ArchiveCommand::Published { folder: archive.folder.clone(), backups };
+        if is_news && node.archive_command(command).await.is_err() {
+            sleep(RETRY_DELAY).await;
+            continue;
+        }
+        known = archive.clone();
+        published.send_replace(Some(current));
+    }
+}
+
+/// `written`: the digests of the manifests in the store.
+async fn write_manifests(node: &Node, archive: &Archive, written: &mut [u128; 2]) -> Result<(), Error> {
+    let store = node.archive_store()?;
+    if archive.is_marked {
+        let mut marker = node.archive().marker.subscribe();
+        let checked = marker.wait_for(|(folder, _)| *folder == archive.folder);
+        let checked = tokio::time::timeout(node.archive().settings.interval, checked).await;
+        let late = || Err(Error::Unavailable("the store does not answer".to_owned()));
+        checked.ok().and_then(Result::ok).map_or_else(late, |it| it.1.clone())?;
+    } else {
+        store.put(&marker_path(&archive.folder), Bytes::new()).await?;
+    }
+    for (kind, written) in ManifestKind::ALL.into_iter().zip(written) {
+        let copy = archive.clone();
+        let encode = node.environment().blocking(move || format::encode(&copy.manifest(&copy.folder, kind)));
+        let content = encode.await.map_err(|error| Error::Unavailable(error.to_string()))?;
+        let (folder, digest) = (manifests_path(&archive.folder, kind), xxh3_128(&content));
+        if digest != *written {
+            store.put(&format!("{folder}/{:020}", archive.version), content.into()).await?;
+            let versions = manifest_versions(&store, &archive.folder, kind).await?;
+            if let Some((newest, _)) = versions.last().filter(|(newest, _)| *newest > archive.version) {
+                leave_if_outdated(node, &archive.folder, *newest, None).await?;
+            }
+            *written = digest;
+            let older = versions.into_iter().rev().skip(MANIFESTS_KEPT).map(|(_, path)| path);
+            // Backups do not wait for that.
+            if let Err(error) = store.delete(older.collect()).await {
+                node.archive().note_failure(&error);
+            }
+        }
+    }
+    Ok(())
+}
