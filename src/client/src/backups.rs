@@ -7,8 +7,10 @@ use watertable_wire::rpc::wire::v1;
 
 use super::{Client, Error, Method, call::Target};
 pub use watertable_wire::rpc::wire::v1::{
-    Backup, BackupStatus, RecoveryWindow, Restore, RestoreStatus,
+    Backup, BackupStatus, ListBackupsResponse as BackupList, ListRecoveryWindowsResponse as WindowList,
+    PlanRestoreRequest as RestoreQuery, PlannedTable, RecoveryWindow, Restore, RestorePlan, RestoreStatus,
     RestoreTableFromBackupRequest as BackupRestore, RestoreTableToPointInTimeRequest as MomentRestore,
+    UnplannedTable,
 };
 
 impl Client {
@@ -30,6 +32,11 @@ impl Client {
 
     /// All backups, or those of the tables that have had a name, oldest first.
     pub async fn list_backups(&self, table: Option<&TableName>) -> Result<Vec<Backup>, Error> {
+        Ok(self.backup_list(table).await?.backups)
+    }
+
+    /// The same, with the reasons why some may be missing.
+    pub async fn backup_list(&self, table: Option<&TableName>) -> Result<BackupList, Error> {
         let mut request =
             v1::ListBackupsRequest { table_name: table.map(ToString::to_string), ..Default::default() };
         let mut backups = Vec::new();
@@ -39,7 +46,11 @@ impl Client {
             backups.extend(page.backups);
             request.exclusive_start_backup_arn = page.last_evaluated_backup_arn;
             if request.exclusive_start_backup_arn.is_none() {
-                return Ok(backups);
+                return Ok(BackupList {
+                    backups,
+                    last_evaluated_backup_arn: None,
+                    unreadable: page.unreadable,
+                });
             }
         }
     }
@@ -70,10 +81,25 @@ impl Client {
 
     /// The times to which tables can be restored, by name and the newest first.
     pub async fn recovery_windows(&self, table: Option<&TableName>) -> Result<Vec<RecoveryWindow>, Error> {
+        Ok(self.window_list(table).await?.windows)
+    }
+
+    /// The same, with the reasons why some may be missing.
+    pub async fn window_list(&self, table: Option<&TableName>) -> Result<WindowList, Error> {
         let request = v1::ListRecoveryWindowsRequest { table_name: table.map(ToString::to_string) };
-        let answer: v1::ListRecoveryWindowsResponse =
-            self.call(Method::LIST_RECOVERY_WINDOWS, Target::Any, &request).await?;
-        Ok(answer.windows)
+        self.call(Method::LIST_RECOVERY_WINDOWS, Target::Any, &request).await
+    }
+
+    /// What a restore would bring back. Errors: `Rejected` if that is in doubt, with the candidates.
+    pub async fn plan_restore(&self, query: &RestoreQuery) -> Result<RestorePlan, Error> {
+        self.call(Method::PLAN_RESTORE, Target::Any, query).await
+    }
+
+    /// Gives up the exports of a table and the import into it, or only the one with an id. Returns their ARNs.
+    pub async fn cancel_jobs(&self, table: &TableName, id: Option<&str>) -> Result<Vec<String>, Error> {
+        let request = v1::CancelJobsRequest { table_name: table.to_string(), job_id: id.map(str::to_owned) };
+        let response: v1::CancelJobsResponse = self.call(Method::CANCEL_JOBS, Target::Any, &request).await?;
+        Ok(response.arns)
     }
 
     /// Begins to restore a backup into a new table: see [`Self::describe_restore`].

@@ -74,7 +74,8 @@ use std::sync::{
 
 pub use access::*;
 pub use backups::{
-    Backup, BackupRestore, BackupStatus, MomentRestore, RecoveryWindow, Restore, RestoreStatus,
+    Backup, BackupList, BackupRestore, BackupStatus, MomentRestore, PlannedTable, RecoveryWindow, Restore,
+    RestorePlan, RestoreQuery, RestoreStatus, UnplannedTable, WindowList,
 };
 pub use consumers::{
     Consumed, ConsumedBatch, Consumer, ConsumerMember, ConsumerPhase, ConsumerShard, ConsumerStart,

@@ -155,6 +155,10 @@ methods! {
     RESTORE_TABLE_FROM_BACKUP = "Backups/RestoreTableFromBackup", Write;
     /// Begins to restore a moment.
     RESTORE_TABLE_TO_POINT_IN_TIME = "Backups/RestoreTableToPointInTime", Write;
+    /// Plans a restore.
+    PLAN_RESTORE = "Backups/PlanRestore", Read;
+    /// Gives up exports and imports.
+    CANCEL_JOBS = "Backups/CancelJobs", Write;
     /// Describes a restore.
     DESCRIBE_RESTORE = "Backups/DescribeRestore", Read;
     /// Lists restores.

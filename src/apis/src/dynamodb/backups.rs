@@ -17,7 +17,7 @@ use super::{
     indexes::{index_out, key_schema_out},
     items::{Response, respond, small},
     json::{Boolean, Timestamp},
-    options::{encryption_out, maximum_out, units_out},
+    options::{encryption_out, maximum_out, table_maximum_out, units_out},
     requests::OfTable,
     shape::{
         Shaped,
@@ -146,7 +146,7 @@ fn described(view: &BackupView, status: &str) -> Response {
                 let is_on_demand = table.options.billing == Billing::OnDemand;
                 object.text("BillingMode", if is_on_demand { "PAY_PER_REQUEST" } else { "PROVISIONED" });
                 throughput_out(object, table.options.billing.provisioned())?;
-                maximum_out(object, table.options.on_demand_throughput)
+                table_maximum_out(object, &table.options)
             })?;
             object.object("SourceTableFeatureDetails", |object| features_out(object, table))
         })
@@ -212,8 +212,10 @@ fn continuous_out(window: Option<Window>) -> Response {
                     "RecoveryPeriodInDays",
                     history.recovery.map_or(0, |it| it.period_ms.div_ceil(DAY_MS)),
                 );
-                object.time("EarliestRestorableDateTime", *times_ms.start());
-                object.time("LatestRestorableDateTime", *times_ms.end());
+                // Some SDKs send times back in whole seconds.
+                let earliest_ms = times_ms.start().next_multiple_of(1000);
+                object.time("EarliestRestorableDateTime", earliest_ms);
+                object.time("LatestRestorableDateTime", earliest_ms.max(*times_ms.end()));
                 Ok(())
             })
         })

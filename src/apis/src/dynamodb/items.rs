@@ -424,7 +424,8 @@ pub(super) async fn write_batch(
     let shows_collections = word(&request.metrics) == "SIZE";
     let (mut requested, mut unprocessed, mut shown) = (Vec::new(), Vec::new(), Vec::new());
     let names: Vec<String> = tables.keys().cloned().collect();
-    check_tables(&names, words, || {
+    refuse(&words)?; // unlike in a batch of reads, they are told alone
+    check_tables(&names, Vec::new(), || {
         let requests =
             |requests: &Shaped<WriteRequests>| requests.0.0.iter().map(write_shown).collect::<Vec<_>>();
         let tables = tables.iter().map(|(table, all)| format!("{table}=[{}]", requests(all).join(", ")));

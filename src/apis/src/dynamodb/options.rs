@@ -99,6 +99,17 @@ pub(super) fn maximum(throughput: Option<OnDemandThroughput>) -> Option<Maximum>
     (maximum != Maximum::default()).then_some(maximum)
 }
 
+/// Errors: a table that is provisioned is given a maximum for requests on demand. The text is ours.
+pub(super) fn check_maximum_fits(maximum: Option<Maximum>, billing: Billing) -> Result<(), Error> {
+    let is_limit = |it: Maximum| [it.read, it.write].into_iter().flatten().any(|units| units > 0);
+    if billing != Billing::OnDemand && maximum.is_some_and(is_limit) {
+        return Err(invalid_parameter(
+            "OnDemandThroughput cannot be specified when BillingMode is PROVISIONED",
+        ));
+    }
+    Ok(())
+}
+
 /// Checks the maximum throughput of a new table. The text is ours.
 pub(super) fn check_maximum(maximum: Maximum) -> Result<Maximum, Error> {
     match [maximum.read, maximum.write].into_iter().flatten().find(|units| *units < 1) {
@@ -234,7 +245,19 @@ pub(super) fn options_out(object: &mut Object<'_>, options: &Options, now_ms: u6
     }
     object.boolean("DeletionProtectionEnabled", options.deletion_protected);
     encryption_out(object, options)?;
-    capacity_out(object, options.on_demand_throughput, options.warm_throughput, options.billing.provisioned())
+    table_maximum_out(object, options)?;
+    capacity_out(object, None, options.warm_throughput, options.billing.provisioned())
+}
+
+/// Unlike that of an index, the maximum of a table lacks the members that have no limit.
+pub(super) fn table_maximum_out(object: &mut Object<'_>, options: &Options) -> Result<(), Corrupt> {
+    let maximum = options.on_demand_throughput.filter(|_| options.billing == Billing::OnDemand);
+    let Some(Maximum { read, write }) = maximum else { return Ok(()) };
+    object.object("OnDemandThroughput", |object| {
+        read.inspect(|units| object.integer("MaxReadRequestUnits", *units));
+        write.inspect(|units| object.integer("MaxWriteRequestUnits", *units));
+        Ok(())
+    })
 }
 
 pub(super) fn encryption_out(object: &mut Object<'_>, options: &Options) -> Result<(), Corrupt> {

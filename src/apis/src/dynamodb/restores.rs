@@ -166,7 +166,7 @@ pub(super) fn summary_out(object: &mut Object<'_>, restore: &Restore) -> Result<
     object.object("RestoreSummary", |object| {
         restore.backup.inspect(|id| object.text("SourceBackupArn", &id.arn(&restore.source, "backup")));
         object.text("SourceTableArn", &table_arn(&restore.source));
-        object.time("RestoreDateTime", restore.backup.map(|id| id.ms).or(restore.cut.time_ms).unwrap_or(0));
+        object.time("RestoreDateTime", restore.backup.map(|id| id.ms).or(restore.time_ms()).unwrap_or(0));
         object.boolean("RestoreInProgress", true);
         Ok(())
     })

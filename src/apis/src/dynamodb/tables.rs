@@ -2,7 +2,7 @@
 //! yet: requests for them are rejected as a whole.
 
 use watertable_core::{
-    catalog::{Billing, Options, OptionsChange, Table, TableStatus, archive::Restore},
+    catalog::{Billing, Maximum, Options, OptionsChange, Table, TableStatus, archive::Restore},
     model::{AttributeName, Corrupt, json::Object},
     partition::IndexSize,
     stream::{StreamArn, label_of, table_arn},
@@ -21,8 +21,8 @@ use super::{
     items::{Response, flag, respond, small},
     json::List,
     options::{
-        Changes, billing, billing_out, check_maximum, class, encryption, maximum, new_billing, options_out,
-        provisioned_out, stream,
+        Changes, billing, billing_out, check_maximum, check_maximum_fits, class, encryption, maximum,
+        new_billing, options_out, provisioned_out, stream,
     },
     requests::{
         CreateTable, ListTables, Nothing, OfTable, TimeToLiveSpecification, UpdateTable, UpdateTimeToLive,
@@ -156,6 +156,7 @@ pub(super) async fn create(caller: &Guarded, request: CreateTable) -> Response {
             ..Options::default()
         },
     };
+    check_maximum_fits(new.options.on_demand_throughput, billing)?;
     let table = tables::create(caller, new).await?;
     // The response says CREATING even if the table is active by the time it arrives.
     described(caller, "TableDescription", &table, TableStatus::Creating, &Changing::new(), None).await
@@ -199,7 +200,7 @@ pub(super) async fn update(caller: &Guarded, request: UpdateTable) -> Response {
     let stream = request.stream.map(|requested| stream(requested, false)).transpose()?;
     let now = tables::find(caller, &table_name).await?;
     let is = now.options.billing;
-    let change = OptionsChange {
+    let mut change = OptionsChange {
         billing: new_billing(is, mode, request.throughput)?,
         class: class(optional_word(&request.class)),
         deletion_protected: request.deletion_protected.map(|flag| flag.0),
@@ -207,8 +208,10 @@ pub(super) async fn update(caller: &Guarded, request: UpdateTable) -> Response {
         warm_throughput: warm_throughput.map(|it| warm::of_table(&it, &now.options)).transpose()?,
         encryption: request.encryption.map(encryption).transpose()?,
     };
+    check_maximum_fits(on_demand_throughput, change.billing.unwrap_or(is))?;
     if is == Billing::OnDemand && matches!(change.billing, Some(Billing::Provisioned(_))) {
         indexes::check_all_booked(&index_updates, &now)?;
+        change.on_demand_throughput = Some(Maximum { read: Some(-1), write: Some(-1) });
     }
     if !index_updates.is_empty() {
         let billing = change.billing.unwrap_or(is);

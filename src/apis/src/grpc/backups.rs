@@ -1,15 +1,17 @@
 //! Backups, point-in-time recovery, and restores.
 
 use watertable_core::{
-    catalog::archive::{End, Job, RecordId, Task},
-    model::{id::HistoryId, limits::ARCHIVE_RETENTION_MS},
+    catalog::archive::{End, Job, ManifestKind, RecordId, Task},
+    model::{TableName, id::HistoryId, limits::ARCHIVE_RETENTION_MS},
 };
 use watertable_engine::{
     guard::Guarded,
     node::Error,
     operations::{
         backups::{self, BackupFilter, BackupView, Window},
+        exports,
         restores::{self, RestoreSource},
+        sources::{self, PlannedTable, RestorePlan, SourceRequest},
         tables::parse_name,
     },
 };
@@ -36,26 +38,37 @@ fn backup_out(view: BackupView) -> v1::Backup {
         items_left: view.items_left,
         folder: view.backup.folder,
         own: view.is_own,
+        waits_for: view.waits_for,
     }
 }
 
-fn window_out(Window { id, history, times_ms, is_ready, is_own, size }: Window) -> v1::RecoveryWindow {
+fn window_id_out(id: HistoryId) -> String {
+    format!("{:016x}", id.0)
+}
+
+fn window_id_in(id: Option<String>) -> Result<Option<HistoryId>, Error> {
+    let window = id.map(|id| u64::from_str_radix(&id, 16).map(HistoryId)).transpose();
+    window.map_err(|_| Error::Invalid("window_id is not that of a window".to_owned()))
+}
+
+fn window_out(Window { id, history, times_ms, is_ready, is_own, size, flaw }: Window) -> v1::RecoveryWindow {
     v1::RecoveryWindow {
-        window_id: format!("{:016x}", id.0),
+        window_id: window_id_out(id),
         table_name: history.definition.name.to_string(),
         earliest_ms: *times_ms.start(),
         latest_ms: *times_ms.end(),
         period_ms: history.recovery.map_or(0, |recovery| recovery.period_ms),
         ready: is_ready,
         deleted: matches!(history.end, Some(End::Deleting | End::Deleted)),
-        interrupted: history.end == Some(End::Interrupted),
+        interrupted: history.end == Some(End::Interrupted) || flaw.is_some(),
         items: size.items,
         folder: history.folder,
         own: is_own,
+        flaw,
     }
 }
 
-fn restore_out((id, job): (RecordId, Job)) -> v1::Restore {
+fn restore_out(caller: &Guarded, (id, job): (RecordId, Job)) -> v1::Restore {
     let Task::Restore(restore) = &job.task else { return v1::Restore::default() };
     let status = match (&job.end, job.failure()) {
         (None, _) => v1::RestoreStatus::InProgress,
@@ -66,13 +79,14 @@ fn restore_out((id, job): (RecordId, Job)) -> v1::Restore {
         target_table_name: restore.target.definition.name.to_string(),
         source_table_name: restore.source.to_string(),
         backup_arn: restore.backup.map(|backup| backup.arn(&restore.source, "backup")),
-        time_ms: restore.cut.time_ms.unwrap_or(0),
+        time_ms: restore.time_ms().unwrap_or(0),
         status: status.into(),
         failure: job.failure().map(|failure| failure.message.clone()),
         started_ms: id.ms,
         ended_ms: job.end.as_ref().map(|end| end.at_ms),
         items: job.progress.items,
         items_expected: restore.items,
+        waits_for: restores::waits_for(caller, id, &job),
     }
 }
 
@@ -97,6 +111,7 @@ async fn list(caller: &Guarded, request: v1::ListBackupsRequest) -> Result<v1::L
     Ok(v1::ListBackupsResponse {
         backups: views.into_iter().map(backup_out).collect(),
         last_evaluated_backup_arn,
+        unreadable: backups::unreadable(caller, ManifestKind::Backups),
     })
 }
 
@@ -123,7 +138,34 @@ async fn windows(
 ) -> Result<v1::ListRecoveryWindowsResponse, Error> {
     let table = request.table_name.as_deref().map(parse_name).transpose()?;
     let windows = backups::windows(caller, table.as_ref()).await?;
-    Ok(v1::ListRecoveryWindowsResponse { windows: windows.into_iter().map(window_out).collect() })
+    Ok(v1::ListRecoveryWindowsResponse {
+        windows: windows.into_iter().map(window_out).collect(),
+        unreadable: backups::unreadable(caller, ManifestKind::Tables),
+    })
+}
+
+async fn plan(caller: &Guarded, request: v1::PlanRestoreRequest) -> Result<v1::RestorePlan, Error> {
+    let v1::PlanRestoreRequest { table_names: tables, time_ms, from, window_id, keeps_names } = request;
+    let request = SourceRequest { tables, time_ms, from, window: window_id_in(window_id)?, keeps_names };
+    let RestorePlan { cluster, is_own, tables, left_out, passed_over } =
+        sources::plan(caller, request).await?;
+    let planned = |PlannedTable { name, window, folder, time_ms, items, note }| v1::PlannedTable {
+        table_name: name.to_string(),
+        window_id: window_id_out(window),
+        folder,
+        time_ms,
+        items,
+        note,
+    };
+    let unplanned =
+        |(name, reason): (TableName, String)| v1::UnplannedTable { table_name: name.to_string(), reason };
+    Ok(v1::RestorePlan {
+        cluster,
+        own: is_own,
+        tables: tables.into_iter().map(planned).collect(),
+        left_out: left_out.into_iter().map(unplanned).collect(),
+        passed_over: passed_over.into_iter().map(unplanned).collect(),
+    })
 }
 
 async fn restore(
@@ -134,7 +176,7 @@ async fn restore(
 ) -> Result<v1::Restore, Error> {
     let (id, job, _) =
         restores::start(caller, restores::plan(caller, source, target, with_settings).await?).await?;
-    Ok(restore_out((id, job)))
+    Ok(restore_out(caller, (id, job)))
 }
 
 async fn restore_backup(
@@ -154,8 +196,7 @@ async fn restore_moment(
     caller: &Guarded,
     request: v1::RestoreTableToPointInTimeRequest,
 ) -> Result<v1::Restore, Error> {
-    let window = request.window_id.map(|id| u64::from_str_radix(&id, 16).map(HistoryId)).transpose();
-    let window = window.map_err(|_| Error::Invalid("window_id is not that of a window".to_owned()))?;
+    let window = window_id_in(request.window_id)?;
     let source = RestoreSource::Moment { table: request.source_table_name, time_ms: request.time_ms, window };
     restore(caller, source, &request.target_table_name, request.with_settings).await
 }
@@ -164,7 +205,7 @@ async fn describe_restore(
     caller: &Guarded,
     request: v1::DescribeRestoreRequest,
 ) -> Result<v1::Restore, Error> {
-    restores::find(caller, &request.target_table_name).await.map(restore_out)
+    restores::find(caller, &request.target_table_name).await.map(|found| restore_out(caller, found))
 }
 
 async fn list_restores(
@@ -172,7 +213,7 @@ async fn list_restores(
     _: v1::ListRestoresRequest,
 ) -> Result<v1::ListRestoresResponse, Error> {
     Ok(v1::ListRestoresResponse {
-        restores: restores::list(caller).await?.into_iter().map(restore_out).collect(),
+        restores: restores::list(caller).await?.into_iter().map(|found| restore_out(caller, found)).collect(),
     })
 }
 
@@ -181,6 +222,17 @@ async fn cancel(
     request: v1::CancelRestoreRequest,
 ) -> Result<v1::CancelRestoreResponse, Error> {
     restores::cancel(caller, &request.target_table_name).await.map(|()| v1::CancelRestoreResponse {})
+}
+
+async fn cancel_jobs(
+    caller: &Guarded,
+    request: v1::CancelJobsRequest,
+) -> Result<v1::CancelJobsResponse, Error> {
+    let id = request.job_id.map(|id| id.parse()).transpose();
+    let id = id.map_err(|()| {
+        Error::Invalid("job_id is not the end of the ARN of an export or an import".to_owned())
+    })?;
+    Ok(v1::CancelJobsResponse { arns: exports::cancel(caller, &request.table_name, id).await? })
 }
 
 async fn reset(caller: &Guarded, _: v1::ResetArchiveRequest) -> Result<v1::ResetArchiveResponse, Error> {
@@ -199,5 +251,7 @@ unary_service! { backups_server::Backups:
     describe_restore(DescribeRestoreRequest) -> Restore = describe_restore;
     list_restores(ListRestoresRequest) -> ListRestoresResponse = list_restores;
     cancel_restore(CancelRestoreRequest) -> CancelRestoreResponse = cancel;
+    plan_restore(PlanRestoreRequest) -> RestorePlan = plan;
+    cancel_jobs(CancelJobsRequest) -> CancelJobsResponse = cancel_jobs;
     reset_archive(ResetArchiveRequest) -> ResetArchiveResponse = reset;
 }

@@ -82,7 +82,7 @@ function windowRow(window, backups, refresh) {
     const notes = [
         origin(window),
         window.deleted && badge("deleted"),
-        window.interrupted && badge("interrupted", "warn"),
+        window.interrupted && badge("interrupted", "warn", window.flaw),
         !window.ready && badge("being copied", "warn"),
     ];
     const isCurrent = window.own && !window.deleted && !window.interrupted;
@@ -96,14 +96,14 @@ function windowRow(window, backups, refresh) {
             isCurrent && button("Turn off", turnOff, "small quiet"),
         ),
     ];
-    return { key: `${window.windowId} ${isCurrent}`, cells };
+    return { key: `${window.windowId} ${isCurrent} ${Boolean(window.flaw)}`, cells };
 }
 
 /** @param {RecoveryWindow} window */
 async function current(window) {
     /** @type {{windows: RecoveryWindow[]}} */
     const { windows } = await call("Backups.ListRecoveryWindows", { tableName: window.tableName });
-    return windows.find(({ windowId }) => windowId === window.windowId) ?? window;
+    return windows.find(({ windowId, flaw }) => windowId === window.windowId && !flaw === !window.flaw) ?? window;
 }
 
 /**
@@ -191,8 +191,8 @@ async function listBackups(signal) {
 export function backupsPage({ root, signal }) {
     const area = el("div", el("p.muted", "Asking the node…"));
     const draw = async () => {
-        /** @type {[{windows: RecoveryWindow[]}, Backup[], {restores: Restore[]}]} */
-        const [{ windows }, backups, { restores }] = await Promise.all([
+        /** @type {[{windows: RecoveryWindow[], unreadable: string[]}, Backup[], {restores: Restore[]}]} */
+        const [{ windows, unreadable }, backups, { restores }] = await Promise.all([
             call("Backups.ListRecoveryWindows", {}, signal),
             listBackups(signal),
             call("Backups.ListRestores", {}, signal),
@@ -200,6 +200,7 @@ export function backupsPage({ root, signal }) {
         const none = "A backup has a table as it was then. Point-in-time recovery has every moment of up to 35 days.";
         update(
             area,
+            unreadable.length > 0 && problem(new Error(`Tables of other clusters may be missing: ${unreadable[0]}`)),
             windows.length + backups.length === 0 && empty("Nothing can be restored yet", none),
             card(
                 "Point-in-time recovery",

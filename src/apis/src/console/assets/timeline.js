@@ -6,7 +6,7 @@ import { el, moment, tell } from "./dom.js";
 
 /**
  * @typedef {{windowId: string, tableName: string, earliestMs: number, latestMs: number, items: number, ready: boolean,
- *     deleted: boolean, interrupted: boolean, own: boolean, folder: string}} RecoveryWindow
+ *     deleted: boolean, interrupted: boolean, own: boolean, folder: string, flaw?: string}} RecoveryWindow
  * @typedef {{targetTableName: string, withSettings: boolean}} Target
  */
 

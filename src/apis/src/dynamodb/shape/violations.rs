@@ -129,10 +129,13 @@ impl Violations {
         match wording {
             Wording::CreateTable if no_table.is_some() => Some(NO_TABLE.to_owned()),
             Wording::Table if let Some(missing) = no_table => envelope(&[missing.text()]),
-            Wording::CreateTable | Wording::Table if table.is_empty() && self.of(Rule::Bound).any(is_table) => {
-                envelope(&["Value at 'TableName' failed to satisfy constraint: Member must have length greater than or \
-                            equal to 1"
-                    .to_owned()])
+            Wording::CreateTable | Wording::Table
+                if table.is_empty() && self.of(Rule::Bound).any(is_table) =>
+            {
+                let place = if matches!(wording, Wording::CreateTable) { "tableName" } else { "TableName" };
+                envelope(&[format!(
+                    "Value at '{place}' failed to satisfy constraint: Member must have length greater than or equal to 1"
+                )])
             }
             Wording::CreateTable | Wording::Table => {
                 let faults = table_faults(table, table.encode_utf16().count());
@@ -140,7 +143,9 @@ impl Violations {
             }
             Wording::Model => self.all(),
             Wording::Transaction => self.of_transaction(),
-            Wording::Write | Wording::UpdateItem | Wording::Item | Wording::Batch if self.is_strange => self.all(),
+            Wording::Write | Wording::UpdateItem | Wording::Item | Wording::Batch if self.is_strange => {
+                self.all()
+            }
             Wording::Batch => self.bounds(),
             Wording::Write | Wording::UpdateItem | Wording::Item => {
                 self.bounds().or_else(|| self.words(table, wording))
