@@ -1,16 +1,21 @@
 //! `backup`: backups, and the setting of point-in-time recovery.
 
+mod drill;
+mod place;
 mod verify;
 
 use std::{
     io::{self, IsTerminal},
-    time::Duration,
+    pin::pin,
+    time::{Duration, Instant},
 };
 
-use indicatif::HumanBytes;
+use indicatif::{HumanBytes, ProgressBar};
 use serde_json::{Value, json};
-use watertable_client::{Backup, BackupStatus, Client, Kind, RecoveryWindow};
-use watertable_core::model::TableName;
+use watertable_client::{
+    Backup, BackupList, BackupStatus, Client, Kind, Options, RecoveryWindow, WindowList,
+};
+use watertable_core::{model::TableName, stream::table_in_arn};
 
 use super::{
     Error, Global, Output,
@@ -21,6 +26,10 @@ use super::{
 
 /// The pause between two looks at a backup or a restore.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// A command says what it waits for once that has lasted so long.
+const WAIT_TOLD_AFTER: Duration = Duration::from_secs(3);
+/// A store that has just started may take so long for its first object.
+const STORE_PATIENCE: Duration = Duration::from_secs(20);
 
 #[derive(Debug, clap::Subcommand)]
 #[command(after_help = "Examples:
@@ -58,6 +67,8 @@ pub(super) enum Command {
         yes: bool,
     },
     /// Turn a table's point-in-time recovery on.
+    ///
+    /// The archive's store must take a test object first. That may take 20s longer than --timeout.
     #[command(after_help = "Example:\n  watertable backup enable orders --period 7d")]
     Enable {
         /// The table.
@@ -77,9 +88,18 @@ pub(super) enum Command {
     },
     /// Read all of an archive, without a cluster, and say what can be restored.
     Verify(Box<verify::Arguments>),
+    /// Rehearse a restore into a temporary node, without a cluster, and report each table.
+    Drill(Box<drill::Arguments>),
+    /// Give up the exports of a table and the import into it, or one of them.
+    #[command(after_help = "Example:\n  watertable backup cancel orders")]
+    Cancel {
+        /// The table, or the ARN of an export or an import.
+        job: String,
+    },
     /// Begin a new folder in the archive, as when the cluster has got another store.
     ///
     /// Nothing is deleted. What the old folder has counts as another cluster's: it can be restored, and no longer expires.
+    /// Streams that reach back go on reading from it.
     #[command(after_help = "Example:\n  watertable backup reset")]
     Reset {
         /// Do not ask.
@@ -104,8 +124,8 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
         }
         Command::List { table } => list(
             output,
-            &client.recovery_windows(table.as_ref()).await?,
-            &client.list_backups(table.as_ref()).await?,
+            &client.window_list(table.as_ref()).await?,
+            &client.backup_list(table.as_ref()).await?,
         ),
         Command::Describe { backup } => show(output, &find(&client, &backup).await?),
         Command::Delete { backup, yes } => {
@@ -118,7 +138,7 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
             )
         }
         Command::Enable { table, period } => {
-            let window = client.set_recovery(&table, Some(period)).await?.unwrap_or_default();
+            let window = enable(global, &table, period).await?;
             let line = format!(
                 "table {table} can be restored to any moment from {} on",
                 format_rfc3339(window.earliest_ms)
@@ -132,11 +152,56 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
             output.print(document, &format!("table {table} has no point-in-time recovery"))
         }
         Command::Verify(arguments) => verify::run(output, *arguments).await,
+        Command::Drill(arguments) => drill::run(output, *arguments).await,
+        Command::Cancel { job } => cancel(output, &client, &job).await,
         Command::Reset { yes } => {
             ask(yes, "All tables with point-in-time recovery will be copied to the archive anew.")?;
             client.reset_archive().await?;
             output.print(json!({ "reset": true }), "the archive has begun anew")
         }
+    }
+}
+
+async fn enable(global: &Global, table: &TableName, period: Duration) -> Result<RecoveryWindow, Error> {
+    let options = Options { deadline: global.timeout + STORE_PATIENCE, ..global.options()? };
+    let client = Client::connect(global.endpoint.clone(), options)?;
+    let mut enabled = pin!(client.set_recovery(table, Some(period)));
+    let window = match tokio::time::timeout(WAIT_TOLD_AFTER, &mut enabled).await {
+        Ok(window) => window,
+        Err(_) => {
+            eprintln!("waiting for the cluster to try the archive's store");
+            enabled.await
+        }
+    };
+    Ok(window?.unwrap_or_default())
+}
+
+async fn cancel(output: Output, client: &Client, job: &str) -> Result<(), Error> {
+    let (table, id) = match job.rsplitn(3, '/').collect::<Vec<_>>()[..] {
+        [id, "export" | "import", table] => (table_in_arn(table).unwrap_or(table), Some(id)),
+        _ => (job, None),
+    };
+    let arns = client.cancel_jobs(&super::restore::table_name(table)?, id).await?;
+    output.print(json!({ "cancelled": arns }), &format!("cancelled: {}", arns.join(", ")))
+}
+
+/// Says on standard error what a command waits for, once that has lasted.
+#[derive(Default)]
+pub(super) struct Waiting {
+    cause: Option<(String, Instant)>,
+    told: Option<String>,
+}
+
+impl Waiting {
+    /// Returns for how long the cause has been the same.
+    pub(super) fn note(&mut self, bar: &ProgressBar, cause: Option<&String>) -> Duration {
+        self.cause.take_if(|(known, _)| Some(&*known) != cause);
+        let Some(cause) = cause else { return Duration::ZERO };
+        let lasted = self.cause.get_or_insert_with(|| (cause.clone(), Instant::now())).1.elapsed();
+        if lasted > WAIT_TOLD_AFTER && self.told.replace(cause.clone()).as_ref() != Some(cause) {
+            bar.suspend(|| eprintln!("waiting for {cause}"));
+        }
+        lasted
     }
 }
 
@@ -149,8 +214,14 @@ pub(super) async fn find(client: &Client, text: &str) -> Result<Backup, Error> {
     if text.starts_with("arn:") {
         return Ok(client.describe_backup(text).await?);
     }
-    let mut found = client.list_backups(None).await?;
+    let BackupList { backups: mut found, unreadable, .. } = client.backup_list(None).await?;
     found.retain(|backup| backup.backup_name == text || id_of(backup) == text);
+    if let Some(why) = unreadable.first().filter(|_| !found.iter().any(|it| it.own || id_of(it) == text)) {
+        let known: String = found.iter().map(|it| format!("; the id {} picks one", id_of(it))).collect();
+        return Err(Error::Negative(format!(
+            "a part of the archive cannot be read, and may have a backup {text}: {why}{known}"
+        )));
+    }
     match (found.pop(), found.len()) {
         (Some(backup), 0) => Ok(backup),
         (Some(newest), others) => Err(Error::Invalid(format!(
@@ -164,7 +235,9 @@ pub(super) async fn find(client: &Client, text: &str) -> Result<Backup, Error> {
 
 async fn wait(output: Output, client: &Client, mut backup: Backup) -> Result<Backup, Error> {
     let bar = progress(output, 1, "backing up {bar:30} {human_pos} of {human_len} items, {eta} left {msg}");
+    let mut waiting = Waiting::default();
     while backup.status() == BackupStatus::Creating {
+        waiting.note(&bar, backup.waits_for.as_ref());
         bar.set_length(backup.items.max(1));
         bar.set_position(backup.items - backup.items_left.min(backup.items));
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -204,14 +277,19 @@ fn show(output: Output, backup: &Backup) -> Result<(), Error> {
     ];
     pairs.extend(backup.expires_ms.map(|ms| ("expires", format_rfc3339(ms))));
     pairs.extend(backup.failure.clone().map(|why| ("failure", why)));
+    pairs.extend(backup.waits_for.clone().map(|cause| ("waits for", cause)));
     Ok(print_pairs(&pairs)?)
 }
 
-fn list(output: Output, windows: &[RecoveryWindow], backups: &[Backup]) -> Result<(), Error> {
+fn list(output: Output, windows: &WindowList, backups: &BackupList) -> Result<(), Error> {
+    let mut unreadable = [&windows.unreadable[..], &backups.unreadable].concat();
+    unreadable.dedup();
+    unreadable.iter().for_each(|why| eprintln!("warning: this list may be incomplete: {why}"));
+    let (windows, backups) = (&windows.windows, &backups.backups);
     if output == Output::Json {
         let windows: Vec<_> = windows.iter().map(window_json).collect();
         return Ok(print_json(
-            &json!({ "windows": windows, "backups": backups.iter().map(backup_json).collect::<Vec<_>>() }),
+            &json!({ "windows": windows, "backups": backups.iter().map(backup_json).collect::<Vec<_>>(), "unreadable": unreadable }),
         )?);
     }
     if windows.is_empty() {
@@ -221,6 +299,7 @@ fn list(output: Output, windows: &[RecoveryWindow], backups: &[Backup]) -> Resul
             let notes =
                 [(it.deleted, "deleted"), (it.interrupted, "interrupted"), (!it.ready, "being copied")];
             let note = notes.iter().find(|(holds, _)| *holds).map_or("", |(_, note)| note).to_owned();
+            let note = it.flaw.as_ref().map_or(note, |flaw| format!("after that, {flaw}"));
             let (earliest, latest) = (format_rfc3339(it.earliest_ms), format_rfc3339(it.latest_ms));
             [
                 it.table_name.clone(),
@@ -252,7 +331,7 @@ fn backup_json(it: &Backup) -> Value {
     json!({
         "backupArn": it.backup_arn, "backupName": it.backup_name, "tableName": it.table_name, "status": status_of(it),
         "failure": it.failure, "createdMs": it.created_ms, "expiresMs": it.expires_ms, "items": it.items, "bytes": it.bytes,
-        "folder": it.folder, "own": it.own,
+        "folder": it.folder, "own": it.own, "waitsFor": it.waits_for,
     })
 }
 
@@ -260,6 +339,6 @@ fn window_json(it: &RecoveryWindow) -> Value {
     json!({
         "tableName": it.table_name, "earliestMs": it.earliest_ms, "latestMs": it.latest_ms, "periodMs": it.period_ms,
         "ready": it.ready, "deleted": it.deleted, "interrupted": it.interrupted, "items": it.items, "folder": it.folder,
-        "own": it.own,
+        "own": it.own, "windowId": it.window_id, "flaw": it.flaw,
     })
 }

@@ -1,14 +1,17 @@
 //! `restore`: makes new tables from a backup, or from one moment.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{collections::BTreeSet, time::Duration};
 
 use serde_json::{Value, json};
-use watertable_client::{BackupRestore, Client, Kind, MomentRestore, RecoveryWindow, Restore, RestoreStatus};
-use watertable_core::model::TableName;
+use watertable_client::{
+    Backup, BackupRestore, Client, Kind, MomentRestore, PlannedTable, Restore, RestorePlan, RestoreQuery,
+    RestoreStatus, UnplannedTable,
+};
+use watertable_core::{catalog::archive::cluster_of, model::TableName};
 
 use super::{
     Error, Global, Output,
-    backup::{self, POLL_INTERVAL},
+    backup::{self, POLL_INTERVAL, Waiting},
     output::{print_json, print_line, progress},
     time::{format_rfc3339, parse_rfc3339},
     view::short_name,
@@ -20,21 +23,23 @@ use super::{
   watertable restore orders payments --suffix _old --time 2026-05-01T09:30:00Z    transactions stay whole
   watertable restore --backup before-migration --to orders2
   watertable restore --all                    into a new cluster: all tables, with their settings
+  watertable restore --all --dry-run          which cluster, which tables, and which moment
 
-A restore makes a new table, and changes no other. It goes on if this command is interrupted.")]
+A restore makes a new table, and changes no other. It goes on if this command is interrupted. If several clusters have such
+tables, it lists them and restores nothing.")]
 #[command(group = clap::ArgGroup::new("source").required(true))]
 pub(super) struct Arguments {
     /// The tables, by the names that they have or had. All are restored to the same moment.
     #[arg(group = "source")]
     tables: Vec<TableName>,
     /// Restore a backup, given by its name, its id or its ARN.
-    #[arg(long, group = "source", conflicts_with_all = ["time", "from"])]
+    #[arg(long, group = "source", conflicts_with_all = ["time", "from", "window"])]
     backup: Option<String>,
     /// Restore all tables that have point-in-time recovery, with their settings.
     #[arg(long, group = "source", conflicts_with = "to")]
     all: bool,
     /// Give up the restore or the import into this table, and remove it.
-    #[arg(long, group = "source", value_name = "TABLE", conflicts_with_all = ["time", "from", "to", "suffix"])]
+    #[arg(long, group = "source", value_name = "TABLE", conflicts_with_all = ["time", "from", "to", "suffix", "window", "dry_run"])]
     cancel: Option<TableName>,
     /// The moment, as 2026-05-01T09:30:00Z [default: the latest].
     #[arg(long, value_parser = parse_time)]
@@ -45,215 +50,270 @@ pub(super) struct Arguments {
     /// Append this to the name of each new table.
     #[arg(long, default_value = "", hide_default_value = true, allow_hyphen_values = true)]
     suffix: String,
-    /// The cluster that the tables come from, as `backup list` names it.
+    /// The id of the cluster that the tables come from, or one of its folders as `backup list` names it.
     #[arg(long, value_name = "CLUSTER")]
     from: Option<String>,
+    /// The table's window, by its id in `backup list --output json`. It is tried even if it has a flaw.
+    #[arg(long, value_name = "ID", conflicts_with = "all")]
+    window: Option<String>,
     /// Also restore the stream, time to live, tags, policies and point-in-time recovery.
     #[arg(long)]
     with_settings: bool,
+    /// Only say what would be restored.
+    #[arg(long)]
+    dry_run: bool,
 }
 
-fn parse_time(text: &str) -> Result<u64, String> {
+/// What is restored, and under which names.
+pub(super) struct Request {
+    pub selection: Selection,
+    pub to: Option<TableName>,
+    pub suffix: String,
+    pub with_settings: bool,
+}
+
+pub(super) enum Selection {
+    /// By its name, its id or its ARN.
+    Backup(String),
+    /// No tables: all.
+    Moment { tables: Vec<TableName>, time_ms: Option<u64>, from: Option<String>, window: Option<String> },
+}
+
+/// What the cluster has chosen.
+pub(super) struct Plan {
+    pub tables: RestorePlan,
+    backup_arn: Option<String>,
+}
+
+pub(super) fn parse_time(text: &str) -> Result<u64, String> {
     parse_rfc3339(text).ok_or_else(|| {
         "a time has a date and a zone: 2026-05-01T09:30:00Z, 2026-05-01T11:30:00+02:00".to_owned()
     })
 }
 
-impl Arguments {
-    fn target(&self, source: &str) -> Result<String, Error> {
-        let name = self.to.as_ref().map_or_else(|| format!("{source}{}", self.suffix), ToString::to_string);
-        TableName::parse(&name).map(|_| name).map_err(|error| Error::Invalid(error.to_string()))
+pub(super) fn table_name(name: &str) -> Result<TableName, Error> {
+    TableName::parse(name).map_err(|error| Error::Invalid(error.to_string()))
+}
+
+impl Request {
+    fn target(&self, source: &str) -> Result<TableName, Error> {
+        self.to.clone().map_or_else(|| table_name(&format!("{source}{}", self.suffix)), Ok)
     }
 }
 
 pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Error> {
     let (output, client) = (global.output, global.client()?);
-    if let Some(table) = &arguments.cancel {
+    let Arguments { tables, backup, all, cancel, time, to, suffix, from, window, with_settings, dry_run } =
+        arguments;
+    if let Some(table) = &cancel {
         client.cancel_restore(table).await?;
         return output.print(
             json!({ "tableName": table.as_str(), "cancelled": true }),
             &format!("table {table} is removed"),
         );
     }
-    if arguments.tables.len() > 1 && arguments.to.is_some() {
+    if tables.len() > 1 && to.is_some() {
         return Err(Error::Invalid("--to is for one table: give --suffix".to_owned()));
     }
-    let (mut restores, mut left_out) = (Vec::new(), Vec::new());
-    let with_settings = arguments.with_settings || arguments.all;
-    if let Some(text) = &arguments.backup {
-        let backup = backup::find(&client, text).await?;
-        let target_table_name = arguments.target(&backup.table_name)?;
-        restores.push(
-            client
-                .restore_backup(&BackupRestore {
-                    backup_arn: backup.backup_arn,
-                    target_table_name,
-                    with_settings,
-                })
-                .await?,
-        );
-    } else {
-        let requests;
-        (requests, left_out) = plan(&client, &arguments).await?;
-        restores = start(&client, requests, with_settings).await?;
+    let selection =
+        backup.map_or(Selection::Moment { tables, time_ms: time, from, window }, Selection::Backup);
+    let request = Request { selection, to, suffix, with_settings: with_settings || all };
+    let plan = plan(&client, &request).await?;
+    if dry_run {
+        return plan.show(output, &request);
     }
-    wait(output, &client, &mut restores).await?;
-    report(output, &restores, &left_out)
+    plan.announce();
+    let mut restores = start(&client, &request, &plan).await?;
+    wait(output, &client, &mut restores, None).await?;
+    report(output, &restores, &plan)
 }
 
-/// The requests for all tables, and the tables of `--all` that cannot be restored to their moment.
-async fn plan(client: &Client, arguments: &Arguments) -> Result<(Vec<MomentRestore>, Vec<String>), Error> {
-    let request = |source: &str, time_ms, window_id| {
-        let (source_table_name, target_table_name) = (source.to_owned(), arguments.target(source)?);
-        Ok::<_, Error>(MomentRestore {
-            source_table_name,
-            target_table_name,
-            time_ms,
-            window_id,
-            ..MomentRestore::default()
-        })
+/// Asks the cluster what it would restore.
+pub(super) async fn plan(client: &Client, request: &Request) -> Result<Plan, Error> {
+    let (tables, query) = match &request.selection {
+        Selection::Backup(text) => return Ok(Plan::of_backup(backup::find(client, text).await?)),
+        Selection::Moment { tables, time_ms, from, window } => {
+            let query = RestoreQuery {
+                table_names: tables.iter().map(ToString::to_string).collect(),
+                time_ms: *time_ms,
+                from: from.clone(),
+                window_id: window.clone(),
+                keeps_names: request.suffix.is_empty()
+                    && request.to.as_ref().is_none_or(|to| tables.contains(to)),
+            };
+            (tables, query)
+        }
     };
-    if let ([table], None) = (&arguments.tables[..], &arguments.from) {
-        return Ok((vec![request(table.as_str(), arguments.time, None)?], Vec::new()));
-    }
-    let mut windows = client.recovery_windows(None).await?;
-    windows
-        .retain(|it| arguments.all || arguments.tables.iter().any(|table| table.as_str() == it.table_name));
-    // Under their own names, only the tables of another cluster can be restored.
-    let preferred = windows.iter().max_by_key(|it| (it.own != arguments.suffix.is_empty(), it.latest_ms));
-    let folder = arguments.from.clone().or(preferred.map(|window| window.folder.clone()));
-    windows.retain(|window| Some(&window.folder) == folder.as_ref());
-    let (time_ms, chosen, mut left_out) = choose(&windows, arguments.time).ok_or_else(|| {
-        Error::Negative(
-            "the archive has no such table with point-in-time recovery: see `watertable backup list`"
-                .to_owned(),
-        )
-    })?;
-    if let Some(table) = arguments.tables.iter().find(|table| !chosen.contains_key(table.as_str())) {
-        return Err(Error::Negative(format!(
-            "table {table} cannot be restored to {}: see `watertable backup list`",
-            format_rfc3339(time_ms)
-        )));
-    }
-    if chosen.is_empty() {
-        return Err(Error::Negative(format!(
-            "no table can be restored to {}: see `watertable backup list`",
-            format_rfc3339(time_ms)
-        )));
-    }
-    if arguments.all {
-        let backups =
-            client.list_backups(None).await?.into_iter().filter(|it| Some(&it.folder) == folder.as_ref());
-        let has_window = |name: &String| windows.iter().any(|window| window.table_name == *name);
-        for table in
-            backups.map(|backup| backup.table_name).filter(|name| !has_window(name)).collect::<BTreeSet<_>>()
-        {
-            eprintln!("table {table} has only backups: restore one with `watertable restore --backup`");
+    let mut plan = client.plan_restore(&query).await?;
+    if tables.is_empty() {
+        let unplanned = plan.left_out.iter().chain(&plan.passed_over).map(|it| &it.table_name);
+        let mut named: BTreeSet<String> =
+            plan.tables.iter().map(|it| &it.table_name).chain(unplanned).cloned().collect();
+        for Backup { table_name, folder, .. } in client.list_backups(None).await? {
+            if cluster_of(&folder) == plan.cluster && named.insert(table_name.clone()) {
+                let reason = "it has only backups: restore one with `watertable restore --backup`".to_owned();
+                plan.passed_over.push(UnplannedTable { table_name, reason });
+            }
         }
     }
-    left_out.retain(|_| arguments.all);
-    let requests =
-        chosen.into_iter().map(|(name, it)| request(name, Some(time_ms), Some(it.window_id.clone())));
-    Ok((requests.collect::<Result<_, _>>()?, left_out))
+    Ok(Plan { tables: plan, backup_arn: None })
 }
 
-/// The moment, the window of each table that has it, and the tables that may have existed then but have none.
-fn choose(
-    windows: &[RecoveryWindow],
-    time_ms: Option<u64>,
-) -> Option<(u64, BTreeMap<&str, &RecoveryWindow>, Vec<String>)> {
-    let is_current = |window: &&RecoveryWindow| !window.deleted && !window.interrupted;
-    let ends = || windows.iter().map(|window| window.latest_ms);
-    let latest_ms = windows.iter().filter(is_current).map(|window| window.latest_ms).min().or(ends().min())?;
-    let time_ms = time_ms.unwrap_or(latest_ms);
-    // This cluster's own tables can be restored up to the present.
-    let has_it = |it: &&RecoveryWindow| {
-        it.earliest_ms <= time_ms && (time_ms <= it.latest_ms || it.own && is_current(it))
-    };
-    let chosen: BTreeMap<_, _> =
-        windows.iter().rev().filter(has_it).map(|it| (it.table_name.as_str(), it)).collect();
-    let was_gone = |name: &str| {
-        windows.iter().find(|it| it.table_name == name).is_some_and(|it| it.deleted && it.latest_ms < time_ms)
-    };
-    let names: BTreeSet<&str> = windows.iter().map(|window| window.table_name.as_str()).collect();
-    let left_out = names
-        .into_iter()
-        .filter(|name| !chosen.contains_key(name) && !was_gone(name))
-        .map(str::to_owned)
-        .collect();
-    Some((time_ms, chosen, left_out))
+impl Plan {
+    fn of_backup(backup: Backup) -> Self {
+        let Backup { backup_arn, backup_name, table_name, created_ms: time_ms, items, folder, own, .. } =
+            backup;
+        let cluster = cluster_of(&folder).to_owned();
+        let note = Some(format!("backup {backup_name}"));
+        let table = PlannedTable { table_name, window_id: String::new(), folder, time_ms, items, note };
+        Self {
+            tables: RestorePlan { cluster, own, tables: vec![table], ..RestorePlan::default() },
+            backup_arn: Some(backup_arn),
+        }
+    }
+
+    fn lines(&self) -> Vec<String> {
+        let RestorePlan { cluster, own, tables, left_out, passed_over } = &self.tables;
+        let planned = tables.iter().map(|PlannedTable { table_name, time_ms, note, .. }| {
+            let note = note.as_ref().map_or(String::new(), |note| format!(" ({note})"));
+            format!("  table {table_name} as of {}{note}", format_rfc3339(*time_ms))
+        });
+        let unplanned = left_out
+            .iter()
+            .chain(passed_over)
+            .map(|it| format!("  not table {}: {}", it.table_name, it.reason));
+        let source = format!("from cluster {cluster}{}:", if *own { " (this one)" } else { "" });
+        std::iter::once(source).chain(planned).chain(unplanned).collect()
+    }
+
+    /// Says on standard error what is about to be restored.
+    pub(super) fn announce(&self) {
+        self.lines().iter().for_each(|line| eprintln!("{line}"));
+    }
+
+    /// The output of a dry run. It fails as the restore would.
+    fn show(&self, output: Output, request: &Request) -> Result<(), Error> {
+        if output == Output::Json {
+            let planned = |it: &PlannedTable| {
+                Ok(json!({
+                    "tableName": request.target(&it.table_name)?.as_str(), "sourceTableName": it.table_name,
+                    "backupArn": self.backup_arn, "folder": it.folder, "timeMs": it.time_ms, "items": it.items, "note": it.note,
+                }))
+            };
+            let restores: Vec<Value> =
+                self.tables.tables.iter().map(planned).collect::<Result<_, Error>>()?;
+            print_json(&self.to_json(restores))?;
+        } else {
+            self.lines().iter().try_for_each(|line| print_line(line))?;
+        }
+        fail_if_any(self.faults())
+    }
+
+    fn faults(&self) -> Vec<String> {
+        self.tables
+            .left_out
+            .iter()
+            .map(|it| format!("table {} cannot be restored: {}", it.table_name, it.reason))
+            .collect()
+    }
+
+    fn to_json(&self, restores: Vec<Value>) -> Value {
+        let names =
+            |tables: &[UnplannedTable]| tables.iter().map(|it| it.table_name.clone()).collect::<Vec<_>>();
+        let RestorePlan { cluster, left_out, passed_over, .. } = &self.tables;
+        json!({ "cluster": cluster, "restores": restores, "leftOut": names(left_out), "passedOver": names(passed_over) })
+    }
 }
 
-fn target_of(name: &str) -> Result<TableName, Error> {
-    TableName::parse(name).map_err(|error| Error::Invalid(error.to_string()))
+fn fail_if_any(faults: Vec<String>) -> Result<(), Error> {
+    if faults.is_empty() { Ok(()) } else { Err(Error::Negative(faults.join("; "))) }
 }
 
 /// Begins the restores, unless a name is taken. Those that an earlier run has begun go on.
-async fn start(
-    client: &Client,
-    requests: Vec<MomentRestore>,
-    with_settings: bool,
-) -> Result<Vec<Restore>, Error> {
+pub(super) async fn start(client: &Client, request: &Request, plan: &Plan) -> Result<Vec<Restore>, Error> {
+    let with_settings = request.with_settings;
     let (mut restores, mut due) = (Vec::new(), Vec::new());
-    let is_single = requests.len() == 1;
-    for request in requests {
-        let target = target_of(&request.target_table_name)?;
+    for PlannedTable { table_name: source, window_id, time_ms, .. } in &plan.tables.tables {
+        let target = request.target(source)?;
+        let target_table_name = target.to_string();
+        if let Some(backup_arn) = plan.backup_arn.clone() {
+            return Ok(vec![
+                client
+                    .restore_backup(&BackupRestore { backup_arn, target_table_name, with_settings })
+                    .await?,
+            ]);
+        }
+        let restore = MomentRestore {
+            source_table_name: source.clone(),
+            target_table_name,
+            time_ms: Some(*time_ms),
+            window_id: Some(window_id.clone()),
+            with_settings,
+        };
         match client.describe_table(&target).await {
             Ok(_) => match client.describe_restore(&target).await {
                 Ok(it)
-                    if Some(it.time_ms) == request.time_ms
-                        && it.source_table_name == request.source_table_name
-                        && it.failure.is_none() =>
+                    if it.time_ms == *time_ms && it.source_table_name == *source && it.failure.is_none() =>
                 {
                     restores.push(it)
                 }
-                _ if is_single => due.push(request), // the cluster says what is wrong
+                _ if plan.tables.tables.len() == 1 => due.push(restore), // the cluster says what is wrong
                 _ => {
                     return Err(Error::Negative(format!(
                         "table {target} exists, so nothing was restored: give --suffix"
                     )));
                 }
             },
-            Err(error) if error.is_not_found() => due.push(request),
+            Err(error) if error.is_not_found() => due.push(restore),
             Err(error) => return Err(error.into()),
         }
     }
     for batch in due.chunks(16) {
-        let started = batch.iter().map(async |request| {
-            client.restore_moment(&MomentRestore { with_settings, ..request.clone() }).await
-        });
-        restores.extend(futures::future::try_join_all(started).await?);
+        restores
+            .extend(futures::future::try_join_all(batch.iter().map(|it| client.restore_moment(it))).await?);
     }
     Ok(restores)
 }
 
-async fn wait(output: Output, client: &Client, restores: &mut [Restore]) -> Result<(), Error> {
+/// Waits until the restores have ended. `timeout`: for how long all of them may wait for the same thing.
+pub(super) async fn wait(
+    output: Output,
+    client: &Client,
+    restores: &mut [Restore],
+    timeout: Option<Duration>,
+) -> Result<(), Error> {
     let expected = restores.iter().map(|restore| restore.items_expected).sum::<u64>().max(1);
     let bar =
         progress(output, expected, "restoring {bar:30} {human_pos} of about {human_len} items, {eta} left");
     let is_running = |restore: &Restore| restore.status() == RestoreStatus::InProgress;
+    let mut waiting = Waiting::default();
     loop {
         // The cluster runs a few at a time, the oldest first.
+        let mut causes = Vec::new();
         for restore in restores.iter_mut().filter(|restore| is_running(restore)).take(16) {
-            match client.describe_restore(&target_of(&restore.target_table_name)?).await {
+            match client.describe_restore(&table_name(&restore.target_table_name)?).await {
                 Err(error) if error.kind() == Kind::Unavailable => {}
                 described => *restore = described?,
             }
+            causes.push(restore.waits_for.clone());
         }
         bar.set_position(restores.iter().map(|restore| restore.items).sum());
         if !restores.iter().any(is_running) {
             bar.finish_and_clear();
             return Ok(());
         }
+        // `None` comes first: if one is at work, nothing is waited for.
+        let cause = causes.into_iter().min().flatten();
+        let waited = waiting.note(&bar, cause.as_ref());
+        if timeout.is_some_and(|timeout| waited > timeout) {
+            return Err(Error::Unavailable(format!("gave up waiting for {}", cause.unwrap_or_default())));
+        }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn report(output: Output, restores: &[Restore], left_out: &[String]) -> Result<(), Error> {
-    let mut faults: Vec<String> = left_out
-        .iter()
-        .map(|table| format!("the archive does not have table {table} at that moment"))
-        .collect();
+fn report(output: Output, restores: &[Restore], plan: &Plan) -> Result<(), Error> {
+    let mut faults = plan.faults();
     for restore in restores {
         let Restore { target_table_name: target, source_table_name: source, items, .. } = restore;
         match &restore.failure {
@@ -266,11 +326,9 @@ fn report(output: Output, restores: &[Restore], left_out: &[String]) -> Result<(
         }
     }
     if output == Output::Json {
-        print_json(
-            &json!({ "restores": restores.iter().map(to_json).collect::<Vec<_>>(), "leftOut": left_out }),
-        )?;
+        print_json(&plan.to_json(restores.iter().map(to_json).collect()))?;
     }
-    if faults.is_empty() { Ok(()) } else { Err(Error::Negative(faults.join("; "))) }
+    fail_if_any(faults)
 }
 
 fn to_json(it: &Restore) -> Value {
@@ -279,32 +337,4 @@ fn to_json(it: &Restore) -> Value {
         "timeMs": it.time_ms, "status": short_name("RESTORE_STATUS_", it.status().as_str_name()), "failure": it.failure,
         "items": it.items,
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_moment_is_the_latest_that_all_tables_have() {
-        let window = |name: &str, earliest_ms, latest_ms, deleted| RecoveryWindow {
-            table_name: name.to_owned(),
-            earliest_ms,
-            latest_ms,
-            deleted,
-            ..RecoveryWindow::default()
-        };
-        let windows = [
-            window("fast", 10, 99, false),
-            window("gone", 10, 50, true),
-            window("late", 70, 95, false),
-            window("slow", 10, 90, false),
-        ];
-        let chosen = |time_ms| {
-            choose(&windows, time_ms)
-                .map(|(ms, chosen, left_out)| (ms, chosen.into_keys().collect::<Vec<_>>(), left_out))
-        };
-        assert_eq!(chosen(None), Some((90, vec!["fast", "late", "slow"], vec![])));
-        assert_eq!(chosen(Some(40)), Some((40, vec!["fast", "gone", "slow"], vec!["late".to_owned()])));
-    }
 }

@@ -1,20 +1,13 @@
 //! `backup verify`: reads all of an archive.
 
-use std::{path::PathBuf, time::Duration};
-
 use serde_json::{Value, json};
-use watertable_archive::{Finding, Keys, Subject, verify, wrapped};
-use watertable_objects::Store;
-use watertable_runtime::{Environment, KeySource};
+use watertable_archive::{Finding, Subject, verify, wrapped};
 
-use crate::{
-    cli::{
-        Error, Output,
-        node::{archive, serve},
-        output::{print_json, print_line, print_table, progress},
-        time::format_rfc3339,
-    },
-    config::Config,
+use super::place::{self, ArchiveOfNode};
+use crate::cli::{
+    Error, Output,
+    output::{print_json, print_line, print_table, progress},
+    time::format_rfc3339,
 };
 
 #[derive(Debug, clap::Args)]
@@ -25,37 +18,13 @@ use crate::{
 
 It exits with 1 if something cannot be restored, or if the archive has nothing.")]
 pub(in crate::cli) struct Arguments {
-    /// Configuration file of a node.
-    #[arg(long, value_name = "FILE")]
-    config: Option<PathBuf>,
-    /// Without --archive: the data directory that has it [default: ./watertable-data].
-    #[arg(long, value_name = "DIR")]
-    data: Option<PathBuf>,
-    /// Master key of that directory, if it is encrypted.
-    #[arg(long, env = "WATERTABLE_ENCRYPTION_KEY", hide_env_values = true, value_name = "SOURCE")]
-    encryption_key: Option<KeySource>,
     #[command(flatten)]
-    place: archive::Place,
-}
-
-async fn open(arguments: Arguments) -> Result<(Store, Environment), Error> {
-    let config = arguments.config.as_deref().map(Config::read).transpose();
-    let mut config = config.map_err(|error| Error::Configuration(error.to_string()))?.unwrap_or_default();
-    config.data = arguments.data.unwrap_or(config.data);
-    config.encryption_key = arguments.encryption_key.or(config.encryption_key);
-    arguments.place.apply(&mut config);
-    let environment = Environment::production(None, 0);
-    if let Some((store, keys)) = archive::shared(&config, &environment, Duration::ZERO).await? {
-        return Ok((wrapped(store, keys, &environment), environment));
-    }
-    let environment = serve::unlock(&config).await?;
-    let keys =
-        Keys { current: environment.encryption.as_ref().map(|it| it.archive_key()), former: Vec::new() };
-    Ok((wrapped(archive::local(&config, &environment)?, keys, &environment), environment))
+    archive: ArchiveOfNode,
 }
 
 pub(super) async fn run(output: Output, arguments: Arguments) -> Result<(), Error> {
-    let (store, environment) = open(arguments).await?;
+    let (store, keys, environment) = place::open(arguments.archive).await?;
+    let store = wrapped(store, keys, &environment);
     let bar = progress(output, 0, "reading the archive: {human_pos} objects, {elapsed}");
     let findings = verify(&store, &environment, &|| bar.inc(1)).await;
     bar.finish_and_clear();
@@ -107,6 +76,6 @@ fn to_json(Finding { folder, subject, items }: &Finding) -> Value {
     };
     document["folder"] = folder.as_str().into();
     document["items"] = items.as_ref().ok().copied().into();
-    document["failure"] = items.as_ref().err().map(ToString::to_string).into();
+    document["failure"] = items.as_ref().err().cloned().into();
     document
 }

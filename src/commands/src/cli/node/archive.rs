@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, num::NonZero, time::Duration};
 use watertable_archive::Keys;
 use watertable_core::model::limits::RETENTION_MS;
 use watertable_engine::node::ArchiveSettings;
-use watertable_objects::{self as objects, Location, S3Credentials, S3Settings, Store};
+use watertable_objects::{self as objects, Bucket, Location, S3Credentials, S3Settings, Store};
 use watertable_runtime::{Environment, KeySource, KeySourceError};
 use watertable_terminal::time::parse_duration;
 
@@ -94,13 +94,18 @@ impl Arguments {
     }
 }
 
-fn open(config: &Config, location: &Location, environment: &Environment) -> Result<Store, Error> {
+/// The settings of S3. Errors: the location cannot be a store.
+fn settings_for(config: &Config, location: &Location) -> Result<S3Settings, Error> {
     if matches!(location, Location::Directory(path) if path.exists() && !path.is_dir()) {
         return Err(Error::Invalid(format!("{location} is not a directory")));
     }
     let (endpoint, region) = (config.s3_endpoint.clone(), config.s3_region.clone());
-    let s3 = S3Settings { endpoint, region, credentials: config.s3_credentials.clone() };
-    objects::open(location, &s3, &environment.connector).map_err(Error::Invalid)
+    Ok(S3Settings { endpoint, region, credentials: config.s3_credentials.clone() })
+}
+
+fn open(config: &Config, location: &Location, environment: &Environment) -> Result<Store, Error> {
+    objects::open_archive(location, &settings_for(config, location)?, &environment.connector)
+        .map_err(Error::Invalid)
 }
 
 /// The store of `--archive`, and its keys. `timeout`: how long the source of a key is retried.
@@ -175,8 +180,10 @@ pub(super) async fn settings(
         let wrong = |why: &str| Error::Invalid(format!("bucket {text}: {why}"));
         let named = text.split_once('=').filter(|(name, _)| is_name(name));
         let (name, location) = named.ok_or_else(|| wrong("say NAME=DIRECTORY or NAME=s3://BUCKET/PREFIX"))?;
-        let store = open(config, &location.parse().map_err(|why: String| wrong(&why))?, environment)?;
-        if buckets.insert(name.to_owned(), store).is_some() {
+        let location: Location = location.parse().map_err(|why: String| wrong(&why))?;
+        let s3 = settings_for(config, &location)?;
+        let bucket = Bucket::open(location, s3, environment.connector.clone()).map_err(Error::Invalid)?;
+        if buckets.insert(name.to_owned(), bucket).is_some() {
             return Err(wrong("another has that name"));
         }
     }
@@ -192,5 +199,6 @@ pub(super) async fn settings(
         local: local(config, environment)?,
         buckets,
         backlog_bytes: u64::from(config.archive_backlog_mib.get()) << 20,
+        ..ArchiveSettings::default()
     })
 }

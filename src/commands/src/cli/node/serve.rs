@@ -16,11 +16,12 @@ use watertable_core::{
     catalog::{AccessKey, Command, REPLICAS_PER_NODE_MAX, SecretText},
     model::format,
 };
-use watertable_engine::node::{ArchiveSettings, Node, Settings, StartError};
+use watertable_engine::node::{ArchiveKeys, ArchiveSettings, Node, Settings, StartError};
 use watertable_net::{
     http_client::DeniedAddresses,
     tls::{Certificate, CertificateSource, Invitation},
 };
+use watertable_objects::{Store, read_only};
 use watertable_raft as raft;
 use watertable_runtime::{
     Environment, Identity, JoinError, KeySource, KeySourceError, MasterKeys, encryption_of,
@@ -288,6 +289,19 @@ pub(crate) async fn start(config: &Config) -> Result<Node, Error> {
             }
         }
     }
+}
+
+/// Starts a node on the loopback address that only reads an archive. If that is encrypted, so is the data directory, with a key
+/// that ends with the process.
+pub(crate) async fn start_temporary(data: &Path, store: Store, keys: ArchiveKeys) -> Result<Node, Error> {
+    let config = Config { listen: "127.0.0.1:0".to_owned(), data: data.to_owned(), ..Config::default() };
+    let environment = Environment::production(None, config.cache_mib << 20);
+    let digits: String = (0..4).map(|_| format!("{:016x}", (environment.random)())).collect();
+    let master_keys = (keys.current.is_some() || keys.former.iter().any(Option::is_some))
+        .then(|| MasterKeys { current: digits.parse().expect("64 digits"), former: None, envelope: None });
+    let archive = ArchiveSettings { shared: Some((read_only(store), keys)), ..ArchiveSettings::default() };
+    let started = server::start(settings_of(&config, master_keys, archive)?, environment).await;
+    started.inspect(|node| node.readiness().offer()).map_err(|error| Error::Node(chain(&error)))
 }
 
 /// Creates a directory and its parents durably, and returns those that were not there. The start reports what fails.
