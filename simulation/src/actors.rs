@@ -103,6 +103,7 @@ pub async fn play(shared: Shared, number: usize, actor: Actor) {
             bank::keep(cast, partitions, pace_ms, unnamed_percent).await
         }
         Role::Archivist(habits) => archivist::keep(cast, habits).await,
+        Role::Curator { partitions } => archivist::curate(cast, partitions).await,
         Role::Prober { pace_ms } => prober::probe(cast, pace_ms).await,
         Role::Visitor { pace_ms } => visitor::visit(cast, pace_ms).await,
         Role::Switcher { pace_ms } => switcher::switch(cast, pace_ms).await,

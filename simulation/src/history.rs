@@ -12,7 +12,7 @@ use watertable_client::{Record, SequenceNumber, StreamViewType};
 use watertable_core::model::{AttributeName, AttributeValue, Item, KeySchema, Number};
 
 pub use self::{
-    archive::{Archived, Content, Restored, Timed},
+    archive::{Archived, Content, Recovery, Restored, Timed},
     retention::{Period, RetentionChange},
     streams::{LagReport, Lifetime, Listing, Position, Session, SessionEvent},
 };

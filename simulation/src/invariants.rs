@@ -18,6 +18,7 @@ mod exactly_one;
 mod expiry;
 mod gapless;
 mod given_out;
+mod healing;
 mod image_chain;
 mod lag;
 mod linearizable;
@@ -54,7 +55,7 @@ use crate::{
 type Check = fn(&History, &mut Marks) -> Result<(), Violation>;
 
 /// Simple checks come first: if several fail, their messages are the most useful.
-const CHECKS: [Check; 25] = [
+const CHECKS: [Check; 26] = [
     expiry::check,
     retention::check,
     sequence_rises::check,
@@ -71,6 +72,7 @@ const CHECKS: [Check; 25] = [
     time_to_live::check,
     transactions::check,
     restores::check,
+    healing::check,
     counted_once::check,
     image_chain::check,
     exactly_one::check,

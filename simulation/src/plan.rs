@@ -192,6 +192,11 @@ pub enum Role {
     },
     /// Writes to two tables of its own, backs them up and restores them.
     Archivist(Archivist),
+    /// Backs up and restores a table of its own, deletes it, and resets an archive that is damaged meanwhile.
+    Curator {
+        /// The number of the table's partitions.
+        partitions: u32,
+    },
     /// Checks now and then that each partition takes a write.
     Prober {
         /// Longest pause between two checks, ms.
@@ -337,6 +342,7 @@ impl Plan {
             Scenario::Service => Self::service(seed).with_indexes().with_bank(),
             Scenario::Outages => return Self::outages(seed),
             Scenario::Transactions => Self::transactions(seed),
+            Scenario::Archive if matches!(seed % 8, 3 | 6) => return Self::of_damage(seed).with_lineage(60),
             Scenario::Archive => Self::of_archive(seed),
             Scenario::Leaders => Self::leaders(seed),
             Scenario::Races => Self::races(seed),

@@ -318,6 +318,7 @@ impl Run {
                     let is_routine = matches!(fault.kind, FaultKind::Splits { .. } | FaultKind::Moves { .. });
                     history.disturbed.extend((!is_routine).then_some(disturbed));
                     history.clients_hindered.extend(fault.kind.hinders_clients().then_some(disturbed));
+                    history.archived.damages.extend(fault.kind.damages_archive().then_some(now));
                 });
                 self.marks.hit(&format!("fault: {}", fault.kind.name()));
                 self.world.begin(&fault.kind, fault.for_ms);

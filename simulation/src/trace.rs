@@ -24,7 +24,7 @@ pub const UNHEARD: u8 = 141;
 const SHOWN: &str = "off,simulation=debug,watertable=debug,turmoil=info";
 
 /// Lines of nodes' logs that are counted, and as which mark.
-const COUNTED: [(&str, &str); 11] = [
+const COUNTED: [(&str, &str); 12] = [
     ("refused a pre-vote: the node of the leader is alive", "path: a leader was defended"),
     ("leader does not serve: it steps down", "path: a leader that did not serve stood down"),
     ("the disk is slow or hangs: other nodes take over where they can", "path: a disk was found stalled"),
@@ -35,6 +35,7 @@ const COUNTED: [(&str, &str); 11] = [
     ("a commit needs the lazy follower", "path: a lazy follower was needed for a commit"),
     ("delivery of a shard is blocked", "path: delivery of a shard was blocked"),
     ("a message of the store is lost", "path: a message of the store was lost"),
+    ("merged chunks", "path: chunks were merged"),
     ("read a chunk of a stream from the archive", "path: records were read from the archive"),
 ];
 

@@ -217,6 +217,8 @@ impl World {
             | FaultKind::Replace { .. }
             | FaultKind::Join
             | FaultKind::Store(_)
+            | FaultKind::LostObjects { .. }
+            | FaultKind::NewArchiveKey { .. }
             | FaultKind::Splits { .. }
             | FaultKind::Moves { .. } => Vec::new(),
             FaultKind::IsolateLeader { group, .. } => {
@@ -390,6 +392,11 @@ impl World {
             FaultKind::Replace { node, is_lost } => self.replace(*node, *is_lost),
             FaultKind::Join => self.add_machine(),
             FaultKind::Store(fault) => self.store.begin(*fault),
+            FaultKind::LostObjects { percent, seed } => self.store.lose(*percent, *seed),
+            FaultKind::NewArchiveKey { keeps_former } => {
+                self.store.change_key(*keeps_former);
+                all.for_each(|node| self.crash(node, Crash::Everything, until));
+            }
             FaultKind::Splits { seed } => self.shuffles.push(Shuffle::of_splits(*seed, self.plan.faults_ms)),
             FaultKind::Moves { seed } => self.shuffles.push(Shuffle::new(*seed, self.plan.faults_ms)),
         }
@@ -525,6 +532,8 @@ impl World {
             | FaultKind::PowerLossOfAll { .. }
             | FaultKind::SyncFails { .. }
             | FaultKind::Replace { .. }
+            | FaultKind::LostObjects { .. }
+            | FaultKind::NewArchiveKey { .. }
             | FaultKind::Join => {}
         }
     }

@@ -2,6 +2,7 @@
 //! write and delete notes.
 
 mod clerk;
+mod curator;
 mod restorer;
 
 use std::time::Duration;
@@ -11,6 +12,7 @@ use watertable_client::{
 };
 use watertable_core::model::{AttributeValue, Item, KeyAttribute, KeySchema, KeyType, TableName};
 
+pub use self::curator::curate;
 use self::{clerk::Clerk, restorer::Restorer};
 use super::{Cast, indexer, judge::read_all};
 use crate::{

@@ -53,7 +53,7 @@ pub const LOOK: Duration = Duration::from_millis(20);
 /// How long a command may take.
 const COMMAND_MAX: Duration = Duration::from_secs(30);
 /// How long a node may go on with a call after its client gave up, µs.
-const LINGERS: Micros = 10_000_000;
+pub const LINGERS: Micros = 10_000_000;
 
 /// The shared state. Cheap to clone.
 #[derive(Clone)]

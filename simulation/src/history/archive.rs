@@ -1,6 +1,6 @@
 //! What an archivist did and saw. It has two tables, 0 and 1.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Micros;
 
@@ -42,7 +42,24 @@ pub struct Restored {
     pub content: Content,
 }
 
-/// The story of an archivist.
+/// A restore of a curator, or a backup that has failed.
+#[derive(Clone, Debug)]
+pub struct Recovery {
+    /// When its backup was requested; `None`: it is of the latest moment.
+    pub requested: Option<Micros>,
+    /// When it was asked for.
+    pub began: Micros,
+    /// When its outcome was known.
+    pub ended: Micros,
+    /// Whether its table had been deleted.
+    pub was_deleted: bool,
+    /// The numbers of the items that the table had.
+    pub expected: BTreeSet<u64>,
+    /// Those that it has brought, or why it has failed.
+    pub result: Result<BTreeSet<u64>, String>,
+}
+
+/// The story of an archivist or a curator.
 #[derive(Clone, Debug, Default)]
 pub struct Archived {
     /// Whether the tables have point-in-time recovery. Only then do all transactions carry their stamps.
@@ -55,6 +72,14 @@ pub struct Archived {
     pub restored: Vec<Restored>,
     /// What has failed, or has not ended, though it had to succeed.
     pub failures: Vec<String>,
+    /// What came of a curator's restores.
+    pub recoveries: Vec<Recovery>,
+    /// Its items with an attempt that was given up, and may have reached a later table of that name.
+    pub lingering: BTreeSet<u64>,
+    /// When the store lost objects, or the nodes a key.
+    pub damages: Vec<Micros>,
+    /// From when to when the archive may have been reset.
+    pub resets: Vec<(Micros, Micros)>,
 }
 
 impl Archived {

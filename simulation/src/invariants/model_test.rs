@@ -33,6 +33,7 @@ fn what_is_right_is_accepted_and_judged() {
         "counted_once",
         "delivered",
         "expiry",
+        "healing",
         "honest",
         "lag",
         "restores",

@@ -98,7 +98,7 @@ mod tests {
             records: records.into(),
             acknowledged,
             restored,
-            failures: Vec::new(),
+            ..Archived::default()
         };
         check(&History { archived, ..History::default() }, &mut Marks::default())
     }

@@ -57,6 +57,34 @@ impl Plan {
         }
     }
 
+    /// A run in which the archive loses objects and keys.
+    pub(super) fn of_damage(seed: u64) -> Self {
+        let mut random = Random::new(seed, "of damage");
+        let stormy_ms = random.between(12_000, 20_000);
+        let mut faults = faults::any(&mut random, seed, 3, stormy_ms);
+        // A full disk costs a table its window.
+        faults.retain(|fault| !matches!(fault.kind, FaultKind::DiskFull { .. }));
+        faults.truncate(3);
+        for _ in 0..random.between(1, 4) {
+            let kind = match random.below(6) {
+                0..3 => FaultKind::LostObjects { percent: *random.pick(&[15, 40, 100]), seed: random.next() },
+                3..5 => FaultKind::NewArchiveKey { keeps_former: random.percent(50) },
+                _ => FaultKind::Store(StoreFault { lost_percent: 30, delay_ms: 100 }),
+            };
+            faults.push(Fault { at_ms: random.below(stormy_ms), for_ms: random.between(100, 1_000), kind });
+        }
+        faults.iter_mut().for_each(|fault| fault.at_ms += OPENING_MS);
+        faults.sort_by_key(|fault| fault.at_ms);
+        let roles = vec![Role::Curator { partitions: random.between(1, 2) as u32 }];
+        Self {
+            scenario: Scenario::Archive,
+            tables: Vec::new(),
+            faults,
+            archive: Some(ArchivePlan { interval_ms: *random.pick(&[200, 600]), local_retention_ms: None }),
+            ..Self::coarse(seed, 3, OPENING_MS + stormy_ms, roles, &mut random)
+        }
+    }
+
     /// Adds an archive to `percent` of all runs. It has random numbers of its own, so the rest of the plan stays the same.
     pub(super) fn with_archive(mut self, percent: u64) -> Self {
         let (mut random, faults_ms) = (Random::new(self.seed, "archive"), self.faults_ms);

@@ -95,6 +95,10 @@ pub enum FaultKind {
     Splits { seed: u64 },
     /// The store of the archive is slow, or does not answer.
     Store(StoreFault),
+    /// The store loses `percent` of its chunks and pages for good.
+    LostObjects { percent: u64, seed: u64 },
+    /// All nodes are stopped, and started with a new key for the archive. Without `keeps_former`, they have no other.
+    NewArchiveKey { keeps_former: bool },
 }
 
 /// What happens to each request to the store, and to each response.
@@ -129,6 +133,11 @@ impl FaultKind {
         matches!(self, Self::CutOff { .. } | Self::Latency { .. } | Self::IsolateLeader { host: Some(_), .. })
     }
 
+    /// Whether a part of the archive cannot be read afterwards.
+    pub fn damages_archive(&self) -> bool {
+        matches!(self, Self::LostObjects { .. } | Self::NewArchiveKey { keeps_former: false })
+    }
+
     /// Its name, as in plans.
     pub fn name(&self) -> &'static str {
         match self {
@@ -160,6 +169,8 @@ impl FaultKind {
             Self::Moves { .. } => "moves",
             Self::Splits { .. } => "splits",
             Self::Store(_) => "store",
+            Self::LostObjects { .. } => "lost_objects",
+            Self::NewArchiveKey { .. } => "new_archive_key",
         }
     }
 }

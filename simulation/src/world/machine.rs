@@ -32,7 +32,10 @@ use crate::{
     entropy::Random,
     history::EPOCH_MS,
     plan::Plan,
-    world::network::{Network, PORT, listen},
+    world::{
+        network::{Network, PORT, listen},
+        store::FaultyStore,
+    },
 };
 
 /// Simulated time since the run began, as seen by the host that is running.
@@ -97,17 +100,21 @@ fn timing(plan: &Plan) -> raft::Timing {
 
 /// Half of all plans have keys, so that what fails only with encryption, or only without, shows in neighbouring seeds.
 fn keys(plan: &Plan) -> Option<MasterKeys> {
-    let current = "7".repeat(64).parse().expect("64 digits");
-    plan.seed.is_multiple_of(2).then_some(MasterKeys { current, former: None, envelope: None })
+    plan.seed.is_multiple_of(2).then(|| master_keys(&"7".repeat(64)))
 }
 
+fn master_keys(digits: &str) -> MasterKeys {
+    MasterKeys { current: digits.parse().expect("64 digits"), former: None, envelope: None }
+}
+
+/// The archive's keys are added when a node starts.
 fn archive(plan: &Plan, store: Store) -> ArchiveSettings {
     let usual = ArchiveSettings::default();
     let Some(archive) = plan.archive else { return usual };
-    let keys = ArchiveKeys { current: keys(plan).map(|keys| keys.current.into()), former: Vec::new() };
     ArchiveSettings {
-        shared: Some((store, keys)),
+        shared: Some((store, ArchiveKeys::default())),
         interval: Duration::from_millis(archive.interval_ms),
+        merge_after: Duration::from_millis(4 * archive.interval_ms),
         local_retention: archive.local_retention_ms.map_or(usual.local_retention, Duration::from_millis),
         ..usual
     }
@@ -151,6 +158,7 @@ pub struct Machine {
     asked: Notify,
     random: Arc<AtomicU64>,
     settings: Settings,
+    store: Arc<FaultyStore>,
     observer: Observer,
 }
 
@@ -166,11 +174,11 @@ pub fn address(number: usize) -> String {
 
 impl Machine {
     /// Creates a machine with an empty disk.
-    pub fn new(plan: &Plan, number: usize, store: Store, observer: Observer) -> Self {
+    pub fn new(plan: &Plan, number: usize, store: Arc<FaultyStore>, observer: Observer) -> Self {
         let settings = Settings {
             listen: address(number),
             advertise: None,
-            archive: archive(plan, store),
+            archive: archive(plan, store.clone()),
             data: "/data".into(),
             join: match number {
                 0 => Vec::new(),
@@ -220,6 +228,7 @@ impl Machine {
             random: Arc::new(AtomicU64::new(random.next())),
             is_old: AtomicBool::new(plan.upgrades && number < plan.nodes),
             settings,
+            store,
             observer,
         }
     }
@@ -252,6 +261,16 @@ impl Machine {
     /// The node may have deleted its replica of a group, with its votes.
     pub fn forget_saved_term(&self, group: GroupId) {
         lock(&self.saved_terms).remove(&group);
+    }
+
+    /// The first key is the master key, or none.
+    fn archive_keys(&self) -> ArchiveKeys {
+        let key = |number: u64| match number {
+            0 => self.settings.master_keys.clone().map(|keys| keys.current.into()),
+            _ => Some(master_keys(&format!("{number:064}")).current.into()),
+        };
+        let (first, current) = self.store.keys().into_inner();
+        ArchiveKeys { current: key(current), former: (first..current).map(key).collect() }
     }
 
     /// The clock, randomness, disk and network of this machine's node.
@@ -312,7 +331,10 @@ impl Machine {
         self.files.misread(None);
         let is_old = self.is_old.swap(false, Ordering::Relaxed);
         let format = if is_old { format::OLDEST } else { format::NEWEST };
-        let settings = Settings { format, ..self.settings.clone() };
+        let mut settings = Settings { format, ..self.settings.clone() };
+        if let Some((_, keys)) = &mut settings.archive.shared {
+            *keys = self.archive_keys();
+        }
         let node = server::start(settings, self.environment()).await?;
         tracing::info!(node = node.id().0, "started");
         *lock(&self.node) = Some(node.clone());

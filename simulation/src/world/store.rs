@@ -1,6 +1,10 @@
-//! The store of the archive, which all machines share. It can fail, be slow, and lose responses.
+//! The store of the archive, which all machines share. It can fail, be slow, and lose responses and objects.
 
-use std::{ops::Range, sync::Mutex, time::Duration};
+use std::{
+    ops::{Range, RangeInclusive},
+    sync::Mutex,
+    time::Duration,
+};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -15,12 +19,52 @@ const LATENCY_MS: u64 = 10;
 pub struct FaultyStore {
     objects: Store,
     state: Mutex<(Random, Vec<StoreFault>)>,
+    /// Losses that happen before the next request, each with its percentage.
+    losses: Mutex<Vec<(u64, Random)>>,
+    /// The numbers of the keys that nodes are started with. The last is the current one.
+    keys: Mutex<RangeInclusive<u64>>,
 }
 
 impl FaultyStore {
     /// An empty store.
     pub fn new(seed: u64) -> Self {
-        Self { objects: objects::in_memory(), state: Mutex::new((Random::new(seed, "store"), Vec::new())) }
+        Self {
+            objects: objects::in_memory(),
+            state: Mutex::new((Random::new(seed, "store"), Vec::new())),
+            losses: Mutex::default(),
+            keys: Mutex::new(0..=0),
+        }
+    }
+
+    /// Loses some chunks and pages.
+    pub fn lose(&self, percent: u64, seed: u64) {
+        lock(&self.losses).push((percent, Random::new(seed, "loss")));
+    }
+
+    /// Makes a new key the current one.
+    pub fn change_key(&self, keeps_former: bool) {
+        let mut keys = lock(&self.keys);
+        let next = keys.end() + 1;
+        *keys = if keeps_former { *keys.start() } else { next }..=next;
+    }
+
+    /// The numbers of the keys that nodes are started with. The last is the current one.
+    pub fn keys(&self) -> RangeInclusive<u64> {
+        lock(&self.keys).clone()
+    }
+
+    async fn suffer_losses(&self) -> Result<(), Error> {
+        let losses = std::mem::take(&mut *lock(&self.losses));
+        for (percent, mut random) in losses {
+            for folder in self.objects.folders().await? {
+                let paths = self.objects.list_all(&folder).await?.into_iter().map(|object| object.path);
+                let held = paths.filter(|path| path.contains("/log/") || path.contains("/base/"));
+                let lost: Vec<String> = held.filter(|_| random.percent(percent)).collect();
+                tracing::debug!(?lost, "objects are lost");
+                self.objects.delete(lost).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Begins a fault.
@@ -50,6 +94,7 @@ impl FaultyStore {
 
     async fn serve<T>(&self, request: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         self.travel().await?;
+        self.suffer_losses().await?;
         let response = request.await;
         self.travel().await?;
         response

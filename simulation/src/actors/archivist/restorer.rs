@@ -12,6 +12,12 @@ use crate::{
     history::{Content, Micros, Restored},
 };
 
+/// Why a restore has brought nothing.
+pub(super) enum Failure {
+    Refused(Error),
+    Failed(String),
+}
+
 pub(super) struct Restorer {
     shared: Shared,
     client: Client,
@@ -89,28 +95,45 @@ impl Restorer {
         table: usize,
         begin: impl AsyncFn(String) -> Result<Restore, Error>,
     ) -> Option<(TableName, Restored)> {
+        let why = match self.attempt(begin).await? {
+            Ok((target, time_ms, content)) => {
+                return Some((
+                    target,
+                    Restored { table, time_ms, requested: None, was_deleted: false, content },
+                ));
+            }
+            Err(Failure::Refused(error)) if MOVED_ON.contains(&error.reason()) => return None,
+            Err(Failure::Refused(error)) => format!("a restore was refused: {error}"),
+            Err(Failure::Failed(why)) => why,
+        };
+        self.note_failure(why);
+        None
+    }
+
+    /// Restores into a new table. Returns its name, its moment and its items; `None`: the outcome is not known.
+    pub(super) async fn attempt(
+        &self,
+        begin: impl AsyncFn(String) -> Result<Restore, Error>,
+    ) -> Option<Result<(TableName, u64, Content), Failure>> {
         let target = TableName::parse(&format!("restored-{}", self.count.replace(self.count.get() + 1)))
             .expect("a good name");
         match begin(target.to_string()).await {
             Ok(_) => {}
-            // The window may have moved on. A call that was repeated finds its own table.
-            Err(error) if is_passing(&error) || MOVED_ON.contains(&error.reason()) => return None,
-            Err(error) => {
-                self.note_failure(format!("the restore into {target} was refused: {error}"));
-                return None;
-            }
+            Err(error) if is_passing(&error) || REPEATED.contains(&error.reason()) => return None,
+            Err(error) => return Some(Err(Failure::Refused(error))),
         }
         let has_ended = |it: &Restore| it.status() != RestoreStatus::InProgress;
         let described = async || self.client.describe_restore(&target).await.ok().filter(has_ended);
         let Restore { time_ms, failure, .. } =
             until(&self.shared, &format!("restore {target}"), described).await?;
         if let Some(why) = failure {
-            self.note_failure(format!("the restore of {time_ms} into {target} has failed: {why}"));
-            return None;
+            return Some(Err(Failure::Failed(format!(
+                "the restore of {time_ms} into {target} has failed: {why}"
+            ))));
         }
         let content =
             until(&self.shared, &format!("scan {target}"), async || self.scan(&target).await.ok()).await?;
-        Some((target, Restored { table, time_ms, requested: None, was_deleted: false, content }))
+        Some(Ok((target, time_ms, content)))
     }
 
     async fn scan(&self, table: &TableName) -> Result<Content, Error> {
@@ -121,9 +144,7 @@ impl Restorer {
     }
 }
 
-const MOVED_ON: [&str; 4] = [
-    "InvalidRestoreTimeException",
-    "TableNotFoundException",
-    "TableAlreadyExistsException",
-    "TableInUseException",
-];
+/// The window may have moved on.
+const MOVED_ON: [&str; 2] = ["InvalidRestoreTimeException", "TableNotFoundException"];
+/// A call that was repeated finds its own table.
+const REPEATED: [&str; 2] = ["TableAlreadyExistsException", "TableInUseException"];
