@@ -80,6 +80,11 @@ class Served(Node):
         self.command += map(str, flags)
         self.__enter__()
 
+    def again(self, *flags):
+        """The stopped node with other flags."""
+        self.command = [PROGRAM, "serve", "--listen", self.address, "--data", str(self.data), *map(str, flags)]
+        return self
+
     def run(self, *words, code=0):
         return run(*words, "--endpoint", self.address, "--timeout", "30s", code=code)
 

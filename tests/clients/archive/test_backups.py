@@ -87,6 +87,7 @@ def test_recovery_is_turned_on_and_off(node):
     with fails(INVALID):
         node.set_recovery(name, RecoveryPeriodInDays=36)
     assert node.set_recovery(name, False) == off
+    until("the next second has begun", lambda: time.time() > on["EarliestRestorableDateTime"].timestamp() + 1)
     assert node.set_recovery(name)["EarliestRestorableDateTime"] > on["EarliestRestorableDateTime"]
     with fails("TableNotFoundException"):
         node.set_recovery("nowhere")

@@ -51,7 +51,7 @@ def lines_of(bucket, exported):
     path = bucket / exported["ExportManifest"]
     summary, lines = json.loads(path.read_text()), []
     for manifest in path, bucket / summary["manifestFilesS3Key"]:
-        assert manifest.with_suffix(".checksum").read_text() == md5(manifest)
+        assert [manifest.with_suffix(it).read_text() for it in (".checksum", ".md5")] == [md5(manifest)] * 2
     for file in map(json.loads, (bucket / summary["manifestFilesS3Key"]).read_text().splitlines()):
         data = bucket / file["dataFileS3Key"]
         found = gzip.decompress(data.read_bytes()).splitlines()
