@@ -142,3 +142,10 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot use the archive"
           description: "`watertable cluster status` shows the store's error."
+      - alert: WatertableArchiveDamaged
+        expr: max(watertable_archive_unrestorable) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} backups or windows cannot be restored whole"
+          description: "`watertable cluster status` names them, and what they lack."
