@@ -80,7 +80,7 @@ impl Plan {
             scenario: Scenario::Archive,
             tables: Vec::new(),
             faults,
-            archive: Some(ArchivePlan { interval_ms: *random.pick(&[200, 600]), local_retention_ms: None }),
+            archive: Some(ArchivePlan { interval_ms: *random.pick(&[400, 700]), local_retention_ms: None }),
             ..Self::coarse(seed, 3, OPENING_MS + stormy_ms, roles, &mut random)
         }
     }

@@ -172,8 +172,7 @@ pub(super) async fn update(caller: &Guarded, request: UpdateTable) -> Response {
     let has_index_updates = request.global_indexes.is_some();
     let index_updates = request.global_indexes.map_or(Vec::new(), |updates| updates.0);
     let mode = optional_word(&request.billing_mode);
-    let warm_throughput =
-        request.warm_throughput.filter(|requested| requested.read.is_some() || requested.write.is_some());
+    let warm_throughput = request.warm_throughput.filter(|it| it.read.is_some() || it.write.is_some());
     let on_demand_throughput = maximum(request.on_demand_throughput);
     let changes = Changes {
         encryption: request.encryption.is_some(),

@@ -7,11 +7,12 @@ mod verify;
 use std::{
     io::{self, IsTerminal},
     pin::pin,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use indicatif::{HumanBytes, ProgressBar};
 use serde_json::{Value, json};
+use tokio::time::Instant;
 use watertable_client::{
     Backup, BackupList, BackupStatus, Client, Kind, Options, RecoveryWindow, WindowList,
 };

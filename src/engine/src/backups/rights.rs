@@ -62,7 +62,7 @@ impl<'a> Rights<'a> {
             Err(Error::Missing(_)) => Ok(None),
             content => content.map(Some),
         };
-        let content = self.run.in_bucket(&self.import.bucket, || read()).await?;
+        let content = self.run.in_bucket(&self.import.bucket, read).await?;
         let summary: Value = content.and_then(|it| serde_json::from_slice(&it).ok()).unwrap_or_default();
         Ok(summary["tableArn"].as_str().and_then(table_in_arn).and_then(|name| TableName::parse(name).ok()))
     }

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use watertable_core::{
     archive::marker_path,
     catalog::{
-        Catalog,
+        Catalog, TableStatus,
         archive::{ArchiveCommand, ArchiveFault, Backup, Cut, History, ManifestKind, RecordId, Size},
     },
     model::{TableName, format, id::HistoryId, limits::ARCHIVE_RETENTION_MS},
@@ -353,6 +353,10 @@ pub async fn set_recovery(
         && let Ok(Ok(time_ms)) = timeout(CHANGE_TIMEOUT, node.mark_table(table.id, false)).await
     {
         let _ = node.archive_command(ArchiveCommand::Begun { history, time_ms }).await;
+        // A table that is deleted before the catalog has heard of its leaders is not archived to its end.
+        let is_new =
+            |it: &Catalog| it.table(&name).is_some_and(|table| it.status(table) == TableStatus::Creating);
+        node.wait_for_catalog(CHANGE_TIMEOUT / 2, |catalog| !is_new(catalog)).await;
     }
     Ok(history.and_then(|id| Window::latest(&node.catalog(), id, node.now_ms())))
 }

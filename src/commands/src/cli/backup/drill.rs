@@ -1,14 +1,10 @@
 //! `backup drill`: restores from an archive into a node that exists only for that.
 
-use std::{
-    fs::DirBuilder,
-    os::unix::fs::DirBuilderExt,
-    path::PathBuf,
-    time::{Duration, Instant},
-};
+use std::{fs::DirBuilder, os::unix::fs::DirBuilderExt, path::PathBuf, time::Duration};
 
 use futures::TryStreamExt;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 use watertable_client::{Client, NewAccessKey, Options, Restore, Scan, Select};
 use watertable_core::model::TableName;
 use watertable_engine::node::Node;

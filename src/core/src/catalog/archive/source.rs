@@ -365,7 +365,7 @@ impl Catalog {
             time_ms if newest.has(time_ms) => self.if_intact(query, newest, time_ms),
             time_ms => match self.at_time(query, histories, time_ms) {
                 Verdict::PassOver(fault, why) => Verdict::LeaveOut(fault, why),
-                verdict => verdict,
+                verdict @ (Verdict::Restore(..) | Verdict::LeaveOut(..)) => verdict,
             },
         }
     }
