@@ -73,12 +73,14 @@ pub fn decide(
     if is_allowed { Ok(()) } else { Err(Denial::Implicit) }
 }
 
-/// Evaluates a key's policy for an action of S3 on a bucket. A policy limits buckets only if it names such an action, and only to
-/// what it allows if it allows one.
+/// Evaluates a key's policy for an action of S3 on a bucket. A policy limits buckets only if it names such an action or a bucket,
+/// and only to what it allows if it allows one.
 pub fn decide_for_bucket(of_key: Option<&Policy>, request: &Request<'_>) -> Result<(), Denial> {
     let statements = of_key.into_iter().flat_map(|policy| policy.statements.iter());
-    let names_s3 =
-        |it: &&Statement| it.actions.texts.iter().any(|text| text.to_ascii_lowercase().starts_with("s3:"));
+    let names_s3 = |it: &&Statement| {
+        it.actions.texts.iter().any(|text| text.to_ascii_lowercase().starts_with("s3:"))
+            || it.resources.texts.iter().any(|text| text.split(':').nth(2) == Some("s3"))
+    };
     let effects: Vec<bool> = statements.filter(names_s3).map(|statement| statement.allows).collect();
     match decide(of_key, None, request) {
         Err(_) if effects.is_empty() => Ok(()),

@@ -200,3 +200,23 @@ proptest! {
         prop_assert_eq!(decided.is_ok(), effects.contains(&true) && !effects.contains(&false));
     }
 }
+
+#[test]
+fn only_a_policy_that_names_s3_limits_buckets() {
+    let request =
+        Request { action: "s3:GetObject", resource: "arn:aws:s3:::lake/a", ..request(Detail::Nothing) };
+    for (effect, action, resource, is_allowed) in [
+        ("Allow", "dynamodb:*", "*", true),
+        ("Allow", "s3:*", "arn:aws:s3:::lake/*", true),
+        ("Allow", "s3:*", "arn:aws:s3:::other/*", false),
+        ("Deny", "s3:*", "arn:aws:s3:::other/*", true),
+        ("Deny", "*", "arn:aws:s3:::lake/*", false),
+    ] {
+        let policy = policy(json!({ "Effect": effect, "Action": action, "Resource": resource }));
+        assert_eq!(
+            decide_for_bucket(Some(&policy), &request).is_ok(),
+            is_allowed,
+            "{effect} {action} {resource}"
+        );
+    }
+}

@@ -44,7 +44,7 @@ pub use self::{
     manifest::{Manifest, ManifestKind, Record},
     recipe::{Cut, Needed, Piece, Recipe, Span},
     settings::FormerSettings,
-    source::{NoSource, Source, SourceQuery, Sources, cluster_of},
+    source::{NoSource, Source, SourceQuery, Sources, cluster_of, is_folder},
 };
 use super::{Catalog, Command, Map, Outcome, Refusal};
 use crate::model::{

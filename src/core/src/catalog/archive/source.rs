@@ -11,10 +11,13 @@ use std::{
     ops::RangeInclusive,
 };
 
-use super::{ArchiveFault, End, History};
+use super::{Archive, ArchiveFault, End, History, RecordId};
 use crate::{
     catalog::{Catalog, Refusal},
-    model::{TableName, id::HistoryId},
+    model::{
+        TableName,
+        id::{GroupId, HistoryId},
+    },
     stream::{CLOCK_OFFSET_MS_MAX, label_of},
 };
 
@@ -73,6 +76,10 @@ struct Candidate<'a> {
     window: Option<RangeInclusive<u64>>,
     /// Whether it is that of a table in use here.
     is_live: bool,
+    /// Higher for a later folder.
+    rank: u64,
+    /// For each partition, the last index that it has archived, and the first of which it has a base.
+    indexes: BTreeMap<GroupId, (u64, Option<u64>)>,
 }
 
 enum Verdict {
@@ -87,9 +94,16 @@ pub fn cluster_of(folder: &str) -> &str {
     id.split('.').next().unwrap_or(id)
 }
 
-/// A cluster's later folders have higher numbers.
-fn number_of(folder: &str) -> u64 {
-    folder.rsplit('-').next().and_then(|number| number.parse().ok()).unwrap_or(0)
+/// Whether a name is that of a cluster's folder.
+pub fn is_folder(name: &str) -> bool {
+    let cluster = cluster_of(name);
+    cluster.len() == 16 && cluster.len() < name.len() && cluster.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// A cluster's later folders have higher numbers. The one in use here is its present, whatever a copy of it has begun.
+fn rank_of(archive: &Archive, folder: &str) -> u64 {
+    let number = folder.rsplit('-').next().and_then(|number| number.parse().ok()).unwrap_or(0);
+    if folder == archive.folder { u64::MAX } else { number }
 }
 
 fn time(ms: u64) -> String {
@@ -127,6 +141,15 @@ impl Candidate<'_> {
         self.history.folder != later.history.folder && begun_ms.is_some() && self.end_ms() > begun_ms
     }
 
+    /// Whether a later folder went on from before its end: the cluster was started from an old copy of its data.
+    fn is_undone_by(&self, later: &Self) -> bool {
+        let id_of = |it: &Self| it.history.folder.rsplit_once('-').map(|(id, _)| id.to_owned());
+        let is_behind = |(group, (_, first)): (&GroupId, &(u64, Option<u64>))| {
+            first.zip(self.indexes.get(group)).is_some_and(|(first, (last, _))| first < *last)
+        };
+        self.rank < later.rank && id_of(self) == id_of(later) && later.indexes.iter().any(is_behind)
+    }
+
     /// What it has, and the flag that picks it.
     fn offer(&self) -> Option<String> {
         let (first, last) = self.window.clone()?.into_inner();
@@ -154,7 +177,13 @@ impl Catalog {
         self.check_present_tables(query, &all)?;
         let sources = self.choose_cluster(query, &all).and_then(|cluster| {
             let of_cluster: Vec<&Candidate> = all.iter().filter(|it| it.cluster() == cluster).collect();
-            self.choose_tables(query, cluster, &of_cluster)
+            let mut sources = self.choose_tables(query, cluster, &of_cluster)?;
+            let mut named: BTreeSet<&TableName> = of_cluster.iter().map(|it| it.name()).collect();
+            for other in all.iter().rev().filter(|it| !it.is_deleted() && named.insert(it.name())) {
+                let why = format!("only another cluster has it{}", offers([other]));
+                sources.passed_over.push((other.name().clone(), why));
+            }
+            Ok(sources)
         });
         let is_in_own_folder =
             |it: &Source| self.archive.histories[&it.history].folder == self.archive.folder;
@@ -195,10 +224,15 @@ impl Catalog {
                     // A job waits for the archive.
                     *times = *times.start()..=present_ms.max(*times.end()).max(archive.newest_stamp_ms(*id));
                 }
-                Candidate { id: *id, history, window, is_live }
+                let indexes = history.members.keys().filter_map(|group| {
+                    let progress = archive.progress.get(&(*id, *group))?;
+                    Some((*group, (progress.log.chunked, progress.bases.first().map(|base| base.start))))
+                });
+                let rank = rank_of(archive, &history.folder);
+                Candidate { id: *id, history, window, is_live, rank, indexes: indexes.collect() }
             })
             .collect();
-        candidates.sort_by_key(|it| (number_of(&it.history.folder), it.history.began_ms));
+        candidates.sort_by_key(|it| (it.rank, it.history.began_ms));
         candidates
     }
 
@@ -230,7 +264,9 @@ impl Catalog {
         let own_cluster = self.cluster_id.split('.').next().unwrap_or_default();
         let is_taken = |it: &Candidate| it.cluster() == own_cluster && self.table(it.name()).is_some();
         let fitting = narrowed(all.iter().collect(), &|it| !(query.keeps_names && is_taken(it)));
-        let fitting = narrowed(fitting, &|it| query.time_ms.is_none_or(|ms| it.has(ms)));
+        // A window that ends before the moment still counts: it may be that of the lost cluster, which a rehearsal has outlived.
+        let existed = |it: &Candidate, ms| it.history.definition.created_ms <= ms || it.has(ms);
+        let fitting = narrowed(fitting, &|it| query.time_ms.is_none_or(|ms| existed(it, ms)));
         let (own, others): (Vec<&Candidate>, Vec<&Candidate>) =
             fitting.iter().partition(|it| it.cluster() == own_cluster);
         // A rehearsal creates its tables after their originals.
@@ -246,17 +282,21 @@ impl Catalog {
         let clusters: BTreeSet<&str> = fitting.iter().map(|it| it.cluster()).collect();
         match (clusters.first(), clusters.len(), query.tables.first()) {
             (Some(only), 1, _) => Ok(only),
+            (None, ..) if query.from.is_some() => Err(refused(
+                ArchiveFault::TableNotFound,
+                "--from names no cluster and no folder with such a table: see `watertable backup list`"
+                    .to_owned(),
+            )),
             (None, _, Some(table)) => Err(NoSource::Refused(ArchiveFault::no_table(table))),
             (None, _, None) => Err(refused(
                 ArchiveFault::TableNotFound,
-                "the archive has no such table with point-in-time recovery: see `watertable backup list`"
-                    .to_owned(),
+                "the archive has no table with point-in-time recovery: is it the right one?".to_owned(),
             )),
             (Some(_), ..) => {
                 let describe = |cluster: &&str| describe_cluster(cluster, &fitting, *cluster == own_cluster);
                 let listed: Vec<String> = clusters.iter().map(describe).collect();
                 let message = format!(
-                    "Several clusters have such tables. Pick one with `watertable restore`: {}",
+                    "Several clusters have such tables. Pick one on the command line: {}",
                     listed.join("; ")
                 );
                 Err(refused(ArchiveFault::RecoveryUnavailable, message))
@@ -350,8 +390,25 @@ impl Catalog {
             };
         }
         let is_picked = query.window.is_some();
-        if !newest.is_deleted() && !is_picked && number_of(&newest.history.folder) < latest.folder_number {
-            return Verdict::PassOver(unavailable, with_offers("its latest state is not in the archive"));
+        let is_chosen = is_picked || query.from.as_ref() == Some(&newest.history.folder);
+        if let Some(id) = self.backup_of_successor(newest).filter(|_| !is_chosen) {
+            let why = format!("a later table of that name has only backups; --backup {id} is the newest");
+            return Verdict::LeaveOut(unavailable, with_offers(&why));
+        }
+        if !newest.is_live && histories.iter().any(|older| older.is_undone_by(newest)) {
+            let why = "the cluster was started from an old copy of its data, and has had two pasts";
+            return Verdict::LeaveOut(unavailable, with_offers(why));
+        }
+        if !newest.is_deleted() && !is_picked && newest.rank < latest.rank {
+            let why = with_offers("its latest state is not in the archive");
+            // After its period, a later folder would have forgotten its deletion.
+            let period_ms = newest.history.recovery.map_or(0, |recovery| recovery.period_ms);
+            let is_recent = newest.end_ms().is_some_and(|ms| query.now_ms < ms + period_ms);
+            return if is_recent {
+                Verdict::LeaveOut(unavailable, why)
+            } else {
+                Verdict::PassOver(unavailable, why)
+            };
         }
         let is_given_up = newest.history.end == Some(End::Interrupted) && !is_picked && query.from.is_none();
         let Some(end_ms) = newest.end_ms().filter(|_| !is_given_up) else {
@@ -368,6 +425,17 @@ impl Catalog {
                 verdict @ (Verdict::Restore(..) | Verdict::LeaveOut(..)) => verdict,
             },
         }
+    }
+
+    /// The newest backup of a table that took a candidate's name in its cluster.
+    fn backup_of_successor(&self, candidate: &Candidate) -> Option<RecordId> {
+        let later = self.archive.backups.iter().filter(|(_, backup)| {
+            backup.failure.is_none()
+                && backup.definition.name == *candidate.name()
+                && cluster_of(&backup.folder) == candidate.cluster()
+                && backup.definition.created_ms > candidate.history.definition.created_ms
+        });
+        later.map(|(id, _)| *id).max().filter(|_| !candidate.is_live)
     }
 
     fn if_intact(&self, query: &SourceQuery, candidate: &Candidate, time_ms: u64) -> Verdict {
@@ -397,7 +465,7 @@ const INCOMPLETE: &str = "its copy in the archive was not completed";
 /// The latest moment that the tables of a query share.
 struct Latest {
     /// That of the cluster's newest folder.
-    folder_number: u64,
+    rank: u64,
     /// Whether a table there is not deleted.
     has_current: bool,
     /// Absent: the present, or each table's end.
@@ -414,12 +482,11 @@ impl Latest {
                 newest.first().is_some_and(|it| it.cluster() == cluster_of(folder))
                     && query.from.as_ref().is_none_or(|from| from == *folder || from == cluster_of(folder))
             });
-        let folder_number = folders.map(|folder| number_of(folder)).max().unwrap_or(0);
-        let is_current =
-            |it: &&&Candidate| it.history.end.is_none() && number_of(&it.history.folder) == folder_number;
+        let rank = folders.map(|folder| rank_of(archive, folder)).max().unwrap_or(0);
+        let is_current = |it: &&&Candidate| it.history.end.is_none() && it.rank == rank;
         let current = || newest.iter().filter(is_current);
         let time_ms = current().filter(|it| !it.is_live).filter_map(|it| it.end_ms()).min();
-        Self { folder_number, has_current: current().next().is_some(), time_ms }
+        Self { rank, has_current: current().next().is_some(), time_ms }
     }
 }
 

@@ -32,13 +32,20 @@ impl Scene {
             ..History::new(folder.to_owned(), first_ms, definition, [(GROUP, member)].into())
         };
         let log = Archived {
-            chunked: 90,
-            scanned: 90,
+            chunked: *times.end(),
+            scanned: *times.end(),
             stamp_ms: last_ms,
             covered_ms: last_ms,
             ..Archived::default()
         };
-        let base = Base { start: 10, attempt: 0, pages: 1, from_ms: first_ms, undo_until: 0, log_bytes: 0 };
+        let base = Base {
+            start: *times.start(),
+            attempt: 0,
+            pages: 1,
+            from_ms: first_ms,
+            undo_until: 0,
+            log_bytes: 0,
+        };
         let bases = if times.is_empty() { Vec::new() } else { vec![base] };
         let id = HistoryId(self.0.archive.histories.len() as u64);
         self.0.archive.histories.insert(id, history);
@@ -116,7 +123,7 @@ fn a_lost_cluster_comes_back_at_the_latest_moment_that_its_tables_share() {
 fn a_rehearsal_is_never_taken_for_the_real_cluster() {
     let scene =
         Scene::new("").with("live-1", "orders", 10..=500, None).with("drill-1", "orders", 100..=600, None);
-    for words in ["", "orders", "orders --suffix=", "orders --time=200"] {
+    for words in ["", "orders", "orders --suffix=", "orders --time=200", "--time=505"] {
         scene.assert_refuses(words, &["--from live has", "--from drill has"]);
     }
     assert_eq!(scene.restore("--from=live"), "orders of live-1 at 500");
@@ -179,7 +186,7 @@ fn a_table_that_was_being_copied_anew_is_named() {
         .with("live-1", "dropped", 10..=100, None)
         .with("live.5a-9", "large", 101..=0, None)
         .with("live.5a-9", "small", 101..=110, None);
-    assert_eq!(scene.restore(""), "small of live.5a-9 at 110, large FAILS, not dropped");
+    assert_eq!(scene.restore(""), "small of live.5a-9 at 110, dropped FAILS, large FAILS");
     scene.assert_refuses("large", &["not completed", "--from live-1 has large"]);
     scene.assert_refuses("dropped", &["latest state is not in the archive"]);
     assert_eq!(scene.restore("large small --from=live-1"), "large of live-1 at 100, small of live-1 at 100");
@@ -195,6 +202,38 @@ fn two_pasts_of_one_cluster_are_told_apart() {
 }
 
 #[test]
+fn a_start_from_an_old_copy_makes_two_pasts() {
+    let mut scene =
+        Scene::new("").with("live-1", "orders", 10..=500, None).with("live-9", "orders", 600..=700, None);
+    assert_eq!(scene.restore("orders"), "orders of live-9 at 700");
+    scene.0.archive.progress.get_mut(&(HistoryId(1), GROUP)).unwrap().bases[0].start = 20;
+    scene.assert_refuses("orders", &["old copy", "--from live-1 has", "--from live-9 has"]);
+    assert_eq!(scene.restore("orders --from=live-9"), "orders of live-9 at 700");
+}
+
+#[test]
+fn a_copy_that_has_run_does_not_hide_a_table_in_use() {
+    let scene =
+        Scene::new("own-1").with("own-1", "table1", 10..=990, None).with("own-9", "table1", 100..=106, None);
+    assert_eq!(scene.restore("--suffix="), "table1 of own-1 at now");
+}
+
+#[test]
+fn a_table_that_only_a_former_folder_has_is_passed_over_after_its_period() {
+    let mut scene =
+        Scene::new("").with("live-1", "dropped", 10..=100, None).with("live-9", "orders", 200..=990, None);
+    scene.0.archive.histories.get_mut(&HistoryId(0)).unwrap().recovery.as_mut().unwrap().period_ms = 500_000;
+    assert_eq!(scene.restore(""), "orders of live-9 at 990, not dropped");
+}
+
+#[test]
+fn a_table_that_only_another_cluster_has_is_named() {
+    let scene =
+        Scene::new("own-1").with("live-1", "pay", 10..=500, None).with("own-1", "table1", 600..=990, None);
+    assert_eq!(scene.restore("--suffix="), "table1 of own-1 at now, not pay");
+}
+
+#[test]
 fn a_manifest_that_cannot_be_read_fails_what_it_might_change() {
     let scene =
         Scene::new("own-1").with("live-1", "orders", 10..=100, None).with("own-1", "table1", 10..=990, None);
@@ -204,7 +243,7 @@ fn a_manifest_that_cannot_be_read_fails_what_it_might_change() {
         scene.assert_refuses(words, &["cannot be read", "damaged"]);
     }
     assert_eq!(scene.restore("orders --from=live-1 unreadable=live-9"), "orders of live-1 at 100");
-    assert_eq!(scene.restore("--suffix= unreadable="), "table1 of own-1 at now");
+    assert_eq!(scene.restore("--suffix= unreadable="), "table1 of own-1 at now, not orders");
 }
 
 #[test]
