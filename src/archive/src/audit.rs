@@ -120,9 +120,10 @@ impl Auditor<'_> {
     }
 
     async fn key_flaw(self, path: &str) -> Result<Option<FlawKind>, Error> {
-        match self.keys {
-            Some(keys) => keys.flaw_of(path).await,
-            None => Ok(None),
+        let Some(keys) = self.keys else { return Ok(None) };
+        match keys.flaw_of(path).await {
+            Err(Error::Denied(why) | Error::Refused(why)) => Ok(Some(FlawKind::Damaged(why))),
+            flaw => flaw,
         }
     }
 
@@ -158,7 +159,9 @@ impl Auditor<'_> {
     ) -> Result<Option<Flaw>, Error> {
         let kind = match self.store.get(&path, None).await {
             Ok(_) => None,
-            Err(Error::Damaged(_, why)) => Some(FlawKind::Damaged(why)),
+            Err(Error::Damaged(_, why) | Error::Denied(why) | Error::Refused(why)) => {
+                Some(FlawKind::Damaged(why))
+            }
             Err(Error::Key(_, why)) => {
                 Some(self.key_flaw(&path).await?.unwrap_or(FlawKind::Damaged(format!("it {why}"))))
             }

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use watertable_core::{
     archive::{ChunkName, Place, chain, manifests_path},
-    catalog::archive::{Manifest, ManifestKind, Span},
+    catalog::archive::{Manifest, ManifestKind, Span, is_folder},
     model::format,
 };
-use watertable_objects::{Error, PAGE_OBJECTS, Store};
+use watertable_objects::{Error, Object, PAGE_OBJECTS, Store};
 
 /// The first chunks that end at an index or later, and whether these are all.
 pub async fn list_chunks(store: &Store, place: &Place, index: u64) -> Result<(Vec<ChunkName>, bool), Error> {
@@ -59,9 +59,22 @@ pub async fn manifest_versions(
     Ok(objects.filter_map(|it| Some((it.path.rsplit('/').next()?.parse().ok()?, it.path))).collect())
 }
 
-/// The newest manifest of a cluster; an empty one if it has none.
+/// Whether a cluster has written chunks or pages to a folder. It does so only after its first manifests.
+async fn has_histories(store: &Store, folder: &str) -> Result<bool, Error> {
+    let is_of_history = |object: &Object| object.path.split('/').count() > 3;
+    Ok(is_folder(folder) && store.list(folder, "").await?.iter().any(is_of_history))
+}
+
+/// The newest manifest of a folder; an empty one if it has just been begun, or is no cluster's.
 pub async fn read_manifest(store: &Store, folder: &str, kind: ManifestKind) -> Result<Manifest, Error> {
     let mut objects = manifest_versions(store, folder, kind).await?;
+    if objects.is_empty() && has_histories(store, folder).await? {
+        objects = manifest_versions(store, folder, kind).await?;
+        if objects.is_empty() {
+            let why = "it has no manifest, though its folder has tables".to_owned();
+            return Err(Error::Damaged(manifests_path(folder, kind), why));
+        }
+    }
     let Some((_, newest)) = objects.pop() else { return Ok(Manifest::default()) };
     let content = store.get(&newest, None).await.map_err(|error| match error {
         Error::Damaged(path, why) if !objects.is_empty() => {

@@ -9,22 +9,27 @@ use bytes::Bytes;
 use watertable_core::{archive::marker_path, catalog::archive::cluster_of};
 use watertable_objects::{Error, Layered, Store};
 
-/// Moves all objects that are there now. `own`: the cluster's folder. `nonce`: a random number.
+/// Moves a cluster's objects, and copies those of others. `own`: its folder. `nonce`: a random number.
 pub async fn move_all(Layered { old, new }: &Layered, own: &str, nonce: u64) -> Result<(), Error> {
     for folder in old.folders().await? {
         let mut paths: Vec<String> = old.list_all(&folder).await?.into_iter().map(|it| it.path).collect();
         let marker = marker_path(&folder);
+        let is_own = cluster_of(&folder) == cluster_of(own);
+        if !is_own && !paths.contains(&marker) {
+            continue;
+        }
         // A directory takes the other objects of a folder only after one at its top.
         paths.sort_by_key(|path| *path != marker);
         let mut shared: BTreeMap<String, bool> = BTreeMap::new();
         for path in paths {
             let parent = path.rsplit_once('/').map_or("", |(parent, _)| parent);
             if path[parent.len()..].starts_with("/probe-") {
-                old.delete(vec![path]).await?; // of a move that was interrupted
+                // It is of a move that was interrupted.
+                old.delete(is_own.then_some(path).into_iter().collect()).await?;
                 continue;
             }
-            // Other clusters may have their folders in a store that is shared already.
-            if cluster_of(&folder) != cluster_of(own) && has(new, &path).await? {
+            if !is_own {
+                copy_one(old, new, &path).await?;
                 continue;
             }
             let is_shared = match shared.get(parent) {
@@ -58,6 +63,18 @@ async fn are_one(old: &Store, new: &Store, probe: &str) -> Result<bool, Error> {
         are_one |= found?;
     }
     Ok(are_one)
+}
+
+/// Copies an object of another cluster, which may still use it.
+async fn copy_one(old: &Store, new: &Store, path: &str) -> Result<(), Error> {
+    if has(new, path).await? {
+        return Ok(());
+    }
+    match old.get(path, None).await {
+        Ok(content) => new.put(path, content).await,
+        Err(Error::Missing(_) | Error::Key(..) | Error::Damaged(..)) => Ok(()),
+        Err(error) => Err(error),
+    }
 }
 
 async fn move_one(old: &Store, new: &Store, path: String, is_shared: bool) -> Result<(), Error> {
@@ -102,5 +119,16 @@ mod tests {
             }
             assert_eq!(raw.list_all("").await.unwrap().len(), if is_one { paths.len() } else { 0 });
         }
+    }
+
+    #[tokio::test]
+    async fn the_folders_of_others_stay() {
+        let both = Layered { old: in_memory(), new: in_memory() };
+        for path in ["d-1/1/2/log/3", "d-1/cluster", "photos/cat"] {
+            both.old.put(path, path.into()).await.unwrap();
+        }
+        move_all(&both, "c-1", 7).await.unwrap();
+        assert_eq!(both.old.list_all("").await.unwrap().len(), 3);
+        assert_eq!(both.new.folders().await.unwrap(), ["d-1"]);
     }
 }

@@ -25,7 +25,7 @@ use super::RETRY_DELAY;
 use crate::node::Node;
 
 /// The fewest intervals between two audits of a history.
-const INTERVALS_MIN: u64 = 30;
+pub(super) const INTERVALS_MIN: u64 = 30;
 /// One with more objects waits an interval for each so many: its listings then cost a tenth of what its uploads may.
 const OBJECTS_PER_INTERVAL: u64 = 100;
 /// Each object is read within so many intervals: 30 days by default.
@@ -110,13 +110,14 @@ impl Visit {
         let is_unreadable =
             |flaw: &&Flaw| matches!(flaw.kind, FlawKind::Damaged(_) | FlawKind::UnknownKey(_));
         let unreadable = known.iter().filter(is_unreadable).map(|flaw| &flaw.path);
-        let doubted: BTreeSet<&String> = unreadable.chain(suspects.into_iter().flatten()).collect();
+        let doubted: BTreeSet<&str> =
+            unreadable.chain(suspects.into_iter().flatten()).map(String::as_str).collect();
         let [objects, bytes]: [AtomicU64; 2] = Default::default();
         let slice = self.slice;
         let reads = |object: &Object| {
             objects.fetch_add(1, Ordering::Relaxed);
             bytes.fetch_add(object.bytes, Ordering::Relaxed);
-            doubted.contains(&object.path) || slice.contains(&object.path)
+            doubted.contains("") || doubted.contains(object.path.as_str()) || slice.contains(&object.path)
         };
         let holdings =
             |it: &Catalog| it.archive.holdings(|other| other == id).remove(&id).unwrap_or_default();
@@ -154,9 +155,10 @@ pub(super) async fn audit(
         let holdings = holdings(&catalog);
         let flaws = Auditor { store: &store, keys, reads }.audit(id, &holdings).await?;
         let is_new = flaws.iter().any(|flaw| flaw.is_fatal() && !catalog.archive.flaws_of(id).contains(flaw));
-        if is_new && !counts_absence {
+        if is_new {
             match store.get(&marker_path(&holdings.folder), None).await {
                 Ok(_) | Err(Error::Key(..) | Error::Damaged(..)) => {}
+                Err(Error::Missing(_)) if counts_absence => {}
                 Err(error) => return Err(error),
             }
         }

@@ -1,4 +1,4 @@
-//! Writes the cluster's records to its folder.
+//! Writes the cluster's records to its folder, and again if they are lost there.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use watertable_core::{
 use watertable_objects::Error;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::{RETRY_DELAY, marker::leave_if_outdated};
+use super::{RETRY_DELAY, audits::INTERVALS_MIN, marker::leave_if_outdated};
 use crate::node::Node;
 
 /// Older manifests are kept in case the newest is damaged.
@@ -29,14 +29,28 @@ const MANIFESTS_KEPT: usize = 3;
 pub(super) async fn run(node: &Node, published: &watch::Sender<Option<Arc<Catalog>>>) {
     let (mut catalog, mut written) = (node.watch_catalog(), [0; 2]);
     let mut known = Archive::default();
+    let audit_pause = INTERVALS_MIN as u32 * node.archive().settings.interval;
+    let mut audit_due = Instant::now() + audit_pause;
     loop {
+        if audit_due <= Instant::now() {
+            audit_due = Instant::now() + audit_pause;
+            if !known.folder.is_empty() && is_lost(node, &known.folder, written).await == Ok(true) {
+                tracing::warn!("a manifest in the archive is missing or damaged: it is written again");
+                (written, known.version) = ([0; 2], 0);
+            }
+        }
         let due = Instant::now() + node.archive().settings.interval / 6;
         let is_urgent = |it: &Arc<Catalog>| {
             !it.archive.backups.is_same(&known.backups) || it.archive.folder != known.folder
         };
         drop(timeout_at(due, catalog.wait_for(is_urgent)).await);
         let is_new = |it: &Arc<Catalog>| it.archive.version != known.version && !it.archive.folder.is_empty();
-        let Ok(current) = catalog.wait_for(is_new).await.map(|catalog| catalog.clone()) else { return };
+        let Ok(current) =
+            timeout_at(audit_due, catalog.wait_for(is_new)).await.map(|it| it.map(|it| it.clone()))
+        else {
+            continue;
+        };
+        let Ok(current) = current else { return };
         let archive = &current.archive;
         if archive.folder != known.folder {
             written = [0; 2];
@@ -58,6 +72,20 @@ pub(super) async fn run(node: &Node, published: &watch::Sender<Option<Arc<Catalo
         known = archive.clone();
         published.send_replace(Some(current));
     }
+}
+
+/// Whether the store lacks a manifest with one of these digests as its newest.
+async fn is_lost(node: &Node, folder: &str, written: [u128; 2]) -> Result<bool, Error> {
+    let store = node.archive_store()?;
+    for (kind, written) in ManifestKind::ALL.into_iter().zip(written) {
+        let Some((_, path)) = manifest_versions(&store, folder, kind).await?.pop() else { return Ok(true) };
+        match store.get(&path, None).await {
+            Ok(content) if xxh3_128(&content) == written => {}
+            Err(error @ Error::Unavailable(_)) => return Err(error),
+            Ok(_) | Err(_) => return Ok(true),
+        }
+    }
+    Ok(false)
 }
 
 /// `written`: the digests of the manifests in the store.

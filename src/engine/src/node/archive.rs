@@ -103,7 +103,7 @@ struct Condition {
     /// Why the last look for other clusters' records was not completed.
     undiscovered: Option<String>,
     backlog_bytes: u64,
-    /// The histories that jobs have failed on, with the objects that were to blame.
+    /// The histories that jobs have failed on, with the objects that were to blame. The empty path stands for all.
     suspects: BTreeMap<HistoryId, BTreeSet<String>>,
     is_audited: bool,
     probe: Option<Probe>,
@@ -158,12 +158,13 @@ impl ArchiveAccess {
 
     /// Has a history audited soon, after a job has failed on it.
     pub(crate) fn suspect(&self, history: HistoryId, error: &objects::Error) {
-        if let objects::Error::Missing(path)
-        | objects::Error::Damaged(path, _)
-        | objects::Error::Key(path, _) = error
-        {
-            self.condition().suspects.entry(history).or_default().insert(path.clone());
-        }
+        use objects::Error::{Damaged, Denied, Key, Missing, NoBucket, Refused, Unavailable};
+        let prefix = match error {
+            Missing(path) | Damaged(path, _) | Key(path, _) => path,
+            Denied(_) | Refused(_) => "",
+            NoBucket(_) | Unavailable(_) => return,
+        };
+        self.condition().suspects.entry(history).or_default().insert(prefix.to_owned());
     }
 
     pub(crate) fn take_suspects(&self) -> BTreeMap<HistoryId, BTreeSet<String>> {
