@@ -94,6 +94,7 @@ pub use statements::{Executed, Statement};
 pub use streams::{RecordsPage, Shard, Start, Stream, StreamName};
 pub use subscribe::{Delivery, Subscription};
 pub use table::{NewTable, Partition, Table};
+pub use tonic::Code;
 pub use transactions::Transaction;
 pub use triggers::*;
 

@@ -87,6 +87,7 @@ fn restore_out(caller: &Guarded, (id, job): (RecordId, Job)) -> v1::Restore {
         items: job.progress.items,
         items_expected: restore.items,
         waits_for: restores::waits_for(caller, id, &job),
+        window_id: window_id_out(restore.cut.history),
     }
 }
 

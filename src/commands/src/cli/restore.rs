@@ -4,8 +4,8 @@ use std::{collections::BTreeSet, time::Duration};
 
 use serde_json::{Value, json};
 use watertable_client::{
-    Backup, BackupRestore, Client, Kind, MomentRestore, PlannedTable, Restore, RestorePlan, RestoreQuery,
-    RestoreStatus, UnplannedTable,
+    Backup, BackupRestore, Client, Code, Kind, MomentRestore, PlannedTable, Restore, RestorePlan,
+    RestoreQuery, RestoreStatus, UnplannedTable,
 };
 use watertable_core::{catalog::archive::cluster_of, model::TableName};
 
@@ -123,9 +123,14 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
         return plan.show(output, &request);
     }
     plan.announce();
-    let mut restores = start(&client, &request, &plan).await?;
+    let (mut restores, earlier) = start(&client, &request, &plan).await?;
+    if let Some(table) = earlier.first().filter(|_| !all && earlier.len() == restores.len()) {
+        return Err(Error::Negative(format!(
+            "table {table} exists: it was restored earlier. Give --suffix or --to"
+        )));
+    }
     wait(output, &client, &mut restores, None).await?;
-    report(output, &restores, &plan)
+    report(output, &restores, &earlier, &plan)
 }
 
 /// Asks the cluster what it would restore.
@@ -144,7 +149,14 @@ pub(super) async fn plan(client: &Client, request: &Request) -> Result<Plan, Err
             (tables, query)
         }
     };
-    let mut plan = client.plan_restore(&query).await?;
+    let mut plan = match client.plan_restore(&query).await {
+        Err(error) if error.code() == Code::Unimplemented => {
+            let why =
+                "this node runs an earlier version: ask an upgraded one, or use that version's `watertable`";
+            return Err(Error::Invalid(why.to_owned()));
+        }
+        plan => plan?,
+    };
     if tables.is_empty() {
         let unplanned = plan.left_out.iter().chain(&plan.passed_over).map(|it| &it.table_name);
         let mut named: BTreeSet<String> =
@@ -229,19 +241,21 @@ fn fail_if_any(faults: Vec<String>) -> Result<(), Error> {
     if faults.is_empty() { Ok(()) } else { Err(Error::Negative(faults.join("; "))) }
 }
 
-/// Begins the restores, unless a name is taken. Those that an earlier run has begun go on.
-pub(super) async fn start(client: &Client, request: &Request, plan: &Plan) -> Result<Vec<Restore>, Error> {
+/// Begins the restores, unless a name is taken. Those that an earlier run has begun go on. Also returns the tables that it has
+/// completed.
+pub(super) async fn start(
+    client: &Client,
+    request: &Request,
+    plan: &Plan,
+) -> Result<(Vec<Restore>, BTreeSet<String>), Error> {
     let with_settings = request.with_settings;
     let (mut restores, mut due) = (Vec::new(), Vec::new());
     for PlannedTable { table_name: source, window_id, time_ms, .. } in &plan.tables.tables {
         let target = request.target(source)?;
         let target_table_name = target.to_string();
         if let Some(backup_arn) = plan.backup_arn.clone() {
-            return Ok(vec![
-                client
-                    .restore_backup(&BackupRestore { backup_arn, target_table_name, with_settings })
-                    .await?,
-            ]);
+            let restore = BackupRestore { backup_arn, target_table_name, with_settings };
+            return Ok((vec![client.restore_backup(&restore).await?], BTreeSet::new()));
         }
         let restore = MomentRestore {
             source_table_name: source.clone(),
@@ -251,9 +265,12 @@ pub(super) async fn start(client: &Client, request: &Request, plan: &Plan) -> Re
             with_settings,
         };
         match client.describe_table(&target).await {
-            Ok(_) => match client.describe_restore(&target).await {
+            Ok(table) => match client.describe_restore(&target).await {
                 Ok(it)
-                    if it.time_ms == *time_ms && it.source_table_name == *source && it.failure.is_none() =>
+                    if it.time_ms == *time_ms
+                        && it.window_id == *window_id
+                        && it.failure.is_none()
+                        && it.ended_ms.is_none_or(|ms| table.created_ms <= ms) =>
                 {
                     restores.push(it)
                 }
@@ -268,11 +285,13 @@ pub(super) async fn start(client: &Client, request: &Request, plan: &Plan) -> Re
             Err(error) => return Err(error.into()),
         }
     }
+    let earlier =
+        restores.iter().filter(|it| it.ended_ms.is_some()).map(|it| it.target_table_name.clone()).collect();
     for batch in due.chunks(16) {
         restores
             .extend(futures::future::try_join_all(batch.iter().map(|it| client.restore_moment(it))).await?);
     }
-    Ok(restores)
+    Ok((restores, earlier))
 }
 
 /// Waits until the restores have ended. `timeout`: for how long all of them may wait for the same thing.
@@ -312,13 +331,22 @@ pub(super) async fn wait(
     }
 }
 
-fn report(output: Output, restores: &[Restore], plan: &Plan) -> Result<(), Error> {
+/// `earlier`: the tables that an earlier run had completed.
+fn report(
+    output: Output,
+    restores: &[Restore],
+    earlier: &BTreeSet<String>,
+    plan: &Plan,
+) -> Result<(), Error> {
     let mut faults = plan.faults();
     for restore in restores {
         let Restore { target_table_name: target, source_table_name: source, items, .. } = restore;
         match &restore.failure {
             Some(why) => faults.push(format!("table {target} was not restored: {why}")),
             None if output == Output::Json => {}
+            None if earlier.contains(target) => {
+                print_line(&format!("table {target} was restored earlier, and is left as it is"))?;
+            }
             None => print_line(&format!(
                 "table {target} has the {items} items of {source} at {}",
                 format_rfc3339(restore.time_ms)
@@ -326,15 +354,17 @@ fn report(output: Output, restores: &[Restore], plan: &Plan) -> Result<(), Error
         }
     }
     if output == Output::Json {
-        print_json(&plan.to_json(restores.iter().map(to_json).collect()))?;
+        print_json(&plan.to_json(
+            restores.iter().map(|it| to_json(it, earlier.contains(&it.target_table_name))).collect(),
+        ))?;
     }
     fail_if_any(faults)
 }
 
-fn to_json(it: &Restore) -> Value {
+fn to_json(it: &Restore, is_earlier: bool) -> Value {
     json!({
         "tableName": it.target_table_name, "sourceTableName": it.source_table_name, "backupArn": it.backup_arn,
         "timeMs": it.time_ms, "status": short_name("RESTORE_STATUS_", it.status().as_str_name()), "failure": it.failure,
-        "items": it.items,
+        "items": it.items, "earlier": is_earlier,
     })
 }

@@ -1,11 +1,11 @@
 //! `backup drill`: restores from an archive into a node that exists only for that.
 
-use std::{fs::DirBuilder, os::unix::fs::DirBuilderExt, path::PathBuf, time::Duration};
+use std::{fs::DirBuilder, os::unix::fs::DirBuilderExt, path::PathBuf, pin::pin, time::Duration};
 
-use futures::TryStreamExt;
+use futures::{FutureExt, TryStreamExt};
 use serde_json::{Value, json};
 use tokio::time::Instant;
-use watertable_client::{Client, NewAccessKey, Options, Restore, Scan, Select};
+use watertable_client::{Client, NewAccessKey, Options, Restore, RestorePlan, Scan, Select};
 use watertable_core::model::TableName;
 use watertable_engine::node::Node;
 
@@ -75,6 +75,9 @@ struct Outcome {
 pub(super) async fn run(output: Output, arguments: Arguments) -> Result<(), Error> {
     let Arguments { tables, backup, time, from, max_age, scratch, archive } = arguments;
     let (store, keys, environment) = place::open(archive).await?;
+    let mut stop = pin!(signalled());
+    // From here on, a signal leaves nothing behind.
+    let _ = stop.as_mut().now_or_never();
     let path = scratch
         .unwrap_or_else(std::env::temp_dir)
         .join(format!("watertable-drill-{:016x}", (environment.random)()));
@@ -87,12 +90,12 @@ pub(super) async fn run(output: Output, arguments: Arguments) -> Result<(), Erro
     let request = Request { selection, to: None, suffix: String::new(), with_settings: false };
     let outcomes = tokio::select! {
         outcomes = restore_and_count(output, &node, &request) => outcomes,
-        () = signalled() => Err(Error::Negative("interrupted".to_owned())),
+        () = stop => Err(Error::Negative("interrupted".to_owned())),
     };
     node.halt().await;
     let oldest_ms = max_age.map_or(0, |age| started_ms.saturating_sub(age.as_millis() as u64));
-    let (cluster, outcomes) = outcomes?;
-    report(output, &cluster, &outcomes, oldest_ms, started.elapsed())
+    let (plan, outcomes) = outcomes?;
+    report(output, &plan, &outcomes, oldest_ms, started.elapsed())
 }
 
 /// A client with the node's only access key, so that no other user of this machine reads the tables.
@@ -109,11 +112,11 @@ async fn restore_and_count(
     output: Output,
     node: &Node,
     request: &Request,
-) -> Result<(String, Vec<Outcome>), Error> {
+) -> Result<(RestorePlan, Vec<Outcome>), Error> {
     let client = connect(node).await?;
     let plan = restore::plan(&client, request).await?;
     plan.announce();
-    let mut restores = restore::start(&client, request, &plan).await?;
+    let (mut restores, _) = restore::start(&client, request, &plan).await?;
     restore::wait(output, &client, &mut restores, Some(STORE_TIMEOUT)).await?;
     let mut outcomes = Vec::new();
     for Restore { target_table_name: table, time_ms, started_ms, ended_ms, items, failure, .. } in restores {
@@ -126,14 +129,14 @@ async fn restore_and_count(
         let took_ms = ended_ms.unwrap_or(started_ms).saturating_sub(started_ms);
         outcomes.push(Outcome { table, time_ms: Some(time_ms), took_ms, items });
     }
-    let left_out = plan.tables.left_out.into_iter();
+    let left_out = plan.tables.left_out.iter().cloned();
     outcomes.extend(left_out.map(|it| Outcome {
         table: it.table_name,
         time_ms: None,
         took_ms: 0,
         items: Err(it.reason),
     }));
-    Ok((plan.tables.cluster, outcomes))
+    Ok((plan.tables, outcomes))
 }
 
 async fn count(client: &Client, table: &str) -> Result<u64, Error> {
@@ -146,7 +149,7 @@ async fn count(client: &Client, table: &str) -> Result<u64, Error> {
 
 fn report(
     output: Output,
-    cluster: &str,
+    plan: &RestorePlan,
     outcomes: &[Outcome],
     oldest_ms: u64,
     took: Duration,
@@ -165,7 +168,10 @@ fn report(
             })
         };
         let tables: Vec<Value> = outcomes.iter().map(table).collect();
-        print_json(&json!({ "ok": failed == 0, "cluster": cluster, "tookMs": took_ms, "tables": tables }))?;
+        let passed_over: Vec<&String> = plan.passed_over.iter().map(|it| &it.table_name).collect();
+        print_json(&json!({
+            "ok": failed == 0, "cluster": plan.cluster, "tookMs": took_ms, "tables": tables, "passedOver": passed_over,
+        }))?;
     } else {
         let row = |it: &Outcome| {
             [
