@@ -95,7 +95,7 @@ class Served(Node):
         return self.get("/health")[1]
 
     def create(self, items=(), recovery=False, **members):
-        name = new_name()
+        name = members.get("TableName") or new_name()
         self.db.create_table(**{"TableName": name, "BillingMode": "PAY_PER_REQUEST"} | KEY | members)
         self.active(name)
         if recovery:

@@ -105,7 +105,7 @@ def cut_off_a_leader_from_its_followers(program, folder):
 
 
 def read_half_of_a_table(program, folder):
-    """A subscriber reaches only two of five nodes. They have the majority of one partition, and nothing of the other."""
+    """A subscriber reaches only two of five nodes. They have a majority of one partition, and none of the other."""
     progress("reading on the small side of a split")
     with with_table(program, folder, nodes=5, partitions=2) as cluster:
         lost, _ = cluster.run(program, "table", "describe", TABLE)["partitions"]

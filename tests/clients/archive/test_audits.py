@@ -98,7 +98,31 @@ def test_a_restore_leaves_off_a_later_time_to_live(node):
     assert (described["TimeToLiveStatus"], len(node.scan(f"{name}_old"))) == ("DISABLED", 1)
 
 
-def test_a_manifest_that_cannot_be_read_fails_a_restore(tmp_path):
+def test_a_repeated_restore_does_not_pass_off_another_state(node):
+    name = node.create(items("a"), recovery=True)
+    node.db.delete_table(TableName=name)
+    node.run("restore", name)
+    put(node, name, "b")
+    assert "restored earlier" in node.run("restore", name, code=1)
+    arn = node.back_up(name)
+    node.db.delete_table(TableName=name)
+    assert f"--backup {arn.rsplit('/', 1)[1]}" in node.run("restore", name, code=1)
+    node.create(TableName=name)
+    [window] = node.json("backup", "list", name)["windows"]
+    assert "already exists" in node.run("restore", name, "--window", window["windowId"], code=1)
+
+
+def test_a_manifest_that_is_lost_is_written_again(tmp_path):
+    with Served(tmp_path, *QUICK) as node:
+        arn = node.back_up(node.create(items("a")))
+        [manifests] = node.data.glob("archive/*/backups")
+        shutil.rmtree(manifests)
+        until("it is back", lambda: list(manifests.glob("[0-9]" * 20)))
+    assert json.loads(run("backup", "drill", "--data", node.data, "--backup", arn, "--output", "json"))["ok"]
+
+
+@pytest.mark.parametrize("harm", ["missing", "damaged"])
+def test_a_manifest_that_cannot_be_read_fails_a_restore(tmp_path, harm):
     flags = ["--archive", tmp_path / "archive", *QUICK]
     with Served(tmp_path / "old", *flags) as node:
         name = node.create(items("a"), recovery=True)
@@ -108,9 +132,12 @@ def test_a_manifest_that_cannot_be_read_fails_a_restore(tmp_path):
         node.back_up(name)
     manifest = max(tmp_path.glob("archive/*/tables/*[0-9]"))
     manifest.write_bytes(manifest.read_bytes()[:-1])
-    assert manifest.name in run("backup", "drill", *flags[:2], code=1)
+    if harm == "missing":
+        shutil.rmtree(manifest.parent)
+    named = str(manifest.parent.relative_to(tmp_path / "archive"))
+    assert named in run("backup", "drill", *flags[:2], code=1)
     with Served(tmp_path / "new", *flags) as node:
-        assert manifest.name in node.run("restore", "--all", code=1)
+        assert named in node.run("restore", "--all", code=1)
         assert not node.exists(name)
 
 
@@ -155,7 +182,7 @@ def test_a_key_imports_only_what_it_may_read(tmp_path):
 
         prefixes = files_of(secret), files_of(public), "mine/"
         denied, done = ("S3AccessDenied", None), (None, 1)
-        act_as("team", {"Effect": "Deny", "Action": "dynamodb:Scan", "Resource": f"arn:aws:dynamodb:*:*:table/{secret}"})
+        act_as("team", {"Effect": "Deny", "Action": "dynamodb:Scan", "Resource": f"arn:*:*:*:*:table/{secret}"})
         assert list(map(outcome, prefixes)) == [denied, done, done]
         act_as("limited", {"Effect": "Allow", "Action": "s3:*", "Resource": "arn:aws:s3:::files/mine/*"})
         assert list(map(outcome, prefixes)) == [denied, denied, done]

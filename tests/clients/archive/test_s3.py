@@ -7,6 +7,7 @@ import os
 import re
 import subprocess
 import threading
+import time
 
 import botocore.exceptions
 import pytest
@@ -214,7 +215,7 @@ def test_rehearsals_do_not_change_what_a_restore_brings(store, tmp_path):
     assert "older than --max-age" in run(*drill, "--max-age", "1ms", code=1)
     assert (store.keys("rehearsed/"), list(tmp_path.glob("watertable-*"))) == (before, [])
     with Served(tmp_path / "new", *where) as node:
-        for words in ["--all"], [name]:
+        for words in ["--all"], [name], [name, "--time", time.strftime("%FT%TZ", time.gmtime(time.time() + 1))]:
             assert f"--from {source} has 1" in node.run("restore", *words, code=1)
         with fails("PointInTimeRecoveryUnavailableException", "Several clusters"):
             node.restore(SourceTableName=name, UseLatestRestorableTime=True)
