@@ -21,7 +21,6 @@ mod finish;
 mod indexes;
 mod lag;
 mod progress;
-mod reader;
 mod triggers;
 
 use std::{
@@ -29,13 +28,13 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+pub(crate) use crate::node::log_reader::StreamShard;
+pub use crate::node::log_reader::{LogReader, Source};
 pub(crate) use consumers::Membership;
 pub use consumers::OpenConsumer;
 pub use consumers::member::{ConsumedBatch, MemberEvent, MemberRequest};
 pub use lag::Lag;
 pub(crate) use lag::is_at_risk;
-pub use reader::{LogReader, Source};
-pub(crate) use reader::{Page, PageRequest, StreamShard};
 pub use triggers::TriggerDefinition;
 pub use triggers::failures::{
     FailedRecord, PARTITION_KEY as FAILURES_PARTITION_KEY, SORT_KEY as FAILURES_SORT_KEY,

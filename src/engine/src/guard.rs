@@ -16,12 +16,10 @@
 //! A node uses its own copy of the catalog. One that is cut off accepts a deleted key until it learns of the deletion.
 
 mod audit;
-mod buckets;
 mod guarded;
 mod principal;
 mod rules;
 
-pub(crate) use buckets::{authorize_import_of_export, authorize_import_of_object};
 pub use guarded::{Guard, Guarded};
 pub use principal::Principal;
 pub use rules::Verb;

@@ -41,6 +41,7 @@
 
 mod admission;
 mod archive;
+pub(crate) mod buckets;
 mod catalog_machine;
 mod cluster;
 mod cut_off;
@@ -52,6 +53,7 @@ mod identity;
 mod in_flight;
 mod join_check;
 mod liveness;
+pub(crate) mod log_reader;
 mod metrics;
 mod pages;
 mod planning;

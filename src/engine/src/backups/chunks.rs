@@ -30,9 +30,9 @@ use super::{
     OBJECT_BYTES,
     uploader::{Stop, Upload},
 };
-use crate::{
-    feeds::{LogReader, Page, PageRequest, Source},
-    node::{Error, Node},
+use crate::node::{
+    Error, Node,
+    log_reader::{LogReader, Page, PageRequest, Source},
 };
 
 /// The catalog hears of the progress after this many chunks at the latest.

@@ -11,7 +11,7 @@ use watertable_core::{
 use watertable_objects::{Error, Store};
 
 use super::{export::FOLDER, run::Run};
-use crate::guard::{authorize_import_of_export, authorize_import_of_object};
+use crate::node::buckets::{authorize_import_of_export, authorize_import_of_object};
 
 /// The checks of one import.
 pub(super) struct Rights<'a> {

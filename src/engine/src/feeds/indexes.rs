@@ -37,10 +37,8 @@ use watertable_core::{
     stream::Cursor,
 };
 
-use super::{
-    Error, Feeds,
-    reader::{LogReader, Page, PageRequest, Source},
-};
+use super::{Error, Feeds};
+use crate::node::log_reader::{LogReader, Page, PageRequest, Source};
 use crate::node::{CopyRequest, IndexProgress, Node, Replica};
 
 /// How often to look for indexes that nobody feeds, while there are any.

@@ -103,7 +103,7 @@ struct AuditDraft {
     outcome: Option<AuditOutcome>,
 }
 
-pub(super) fn policy_of(table: &Table, stream_ms: Option<u64>) -> Option<&Policy> {
+fn policy_of(table: &Table, stream_ms: Option<u64>) -> Option<&Policy> {
     table.options.policies.get(&stream_ms).map(|put| &put.policy)
 }
 
@@ -189,8 +189,14 @@ impl Guarded {
     /// Authorizes writing below a folder of a bucket.
     pub(crate) fn authorize_bucket(&self, bucket: &str, folder: &str) -> Result<(), Error> {
         let Some(key) = self.importer() else { return Ok(()) };
-        super::buckets::authorize_object(self.node(), &key, "s3:PutObject", bucket, &format!("{folder}/"))
-            .map_err(|why| self.deny(why))
+        crate::node::buckets::authorize_object(
+            self.node(),
+            &key,
+            "s3:PutObject",
+            bucket,
+            &format!("{folder}/"),
+        )
+        .map_err(|why| self.deny(why))
     }
 
     /// Authorizes the operation on a table.

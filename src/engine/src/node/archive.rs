@@ -17,6 +17,7 @@ use std::{
 use tokio::{sync::watch, time::Instant};
 use watertable_archive::{KeyReader, Keys, wrapped};
 use watertable_core::{
+    archive::marker_path,
     catalog::{
         Command, Outcome,
         archive::{ArchiveCommand, ManifestKind},
@@ -210,6 +211,11 @@ impl Node {
         self.archive_store()
             .ok()
             .filter(|_| found.is_ok() && !folder.is_empty() && *folder == self.catalog().archive.folder)
+    }
+
+    /// Errors: the store does not have a folder, or does not say.
+    pub(crate) async fn read_marker(&self, folder: &str) -> Result<(), objects::Error> {
+        self.archive_store()?.get(&marker_path(folder), None).await.map(drop)
     }
 
     /// Executes a command about the archive.

@@ -8,7 +8,6 @@ use std::{
 
 use tokio::time::timeout;
 use watertable_core::{
-    archive::marker_path,
     catalog::{
         Catalog, TableStatus,
         archive::{ArchiveCommand, ArchiveFault, Backup, Cut, History, ManifestKind, RecordId, Size},
@@ -222,12 +221,10 @@ pub async fn reset(caller: &Guarded) -> Result<(), Error> {
     node.require_format(format::ARCHIVE, "backups")?;
     let home = home_for(node, "backups")?;
     let replaces = node.catalog().archive.folder.clone();
-    let path = marker_path(&replaces);
-    let marker = async { node.archive_store()?.get(&path, None).await };
     // In doubt, no record is given up.
     let is_gone = replaces.is_empty()
         || matches!(
-            timeout(DISCOVERY_TIMEOUT, marker).await,
+            timeout(DISCOVERY_TIMEOUT, node.read_marker(&replaces)).await,
             Ok(Err(objects::Error::Missing(_) | objects::Error::NoBucket(_)))
         );
     node.reopen_archive(replaces, home, "the archive was reset", !is_gone).await

@@ -36,8 +36,8 @@ use super::{
 use crate::feeds::{
     Error, Feeds, is_at_risk,
     progress::{consumer_reader, encode_checkpoint},
-    reader::RETRY_DELAY,
 };
+use crate::node::log_reader::RETRY_DELAY;
 
 /// How long a program has to acknowledge what it was sent from a shard that is to go to another member.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -27,11 +27,9 @@ use watertable_core::{
 };
 
 use super::{OpenConsumer, position::AFTER_GAP};
+use crate::node::log_reader::{LogReader, Page, PageRequest, RETRY_DELAY, RoutedShard};
 use crate::{
-    feeds::{
-        Error,
-        reader::{LogReader, Page, PageRequest, RETRY_DELAY, RoutedShard},
-    },
+    feeds::Error,
     node::{CopyPage, CopyRequest, LoggedChange, Node, project},
 };
 

@@ -45,11 +45,11 @@ use super::{
     random_id,
     turn::{self, Turn},
 };
+use crate::node::log_reader::{LocalShard, LogReader, Page, PageRequest};
 use crate::{
     feeds::{
         Error, Feeds,
         progress::{decode_position, encode_checkpoint, trigger_reader},
-        reader::{LocalShard, LogReader, Page, PageRequest},
     },
     node::{LoggedChange, Node, Replica},
 };

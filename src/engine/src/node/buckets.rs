@@ -7,8 +7,7 @@ use watertable_core::{
     stream::table_arn,
 };
 
-use super::guarded::policy_of;
-use crate::node::Node;
+use super::Node;
 
 /// The ARN of an object, in a bucket by the name that the nodes have for it.
 fn object_arn(bucket: &str, path: &str) -> String {
@@ -31,7 +30,7 @@ fn request<'a>(
 }
 
 /// Errors: why a key may not do an action of S3.
-pub(super) fn authorize_object(
+pub(crate) fn authorize_object(
     node: &Node,
     key: &Importer,
     action: &str,
@@ -64,7 +63,8 @@ pub(crate) fn authorize_import_of_export(
     let may_scan = |arn: &str, table: Option<&TableName>| {
         let (request, policy) = request(&catalog, importer, "dynamodb:Scan", arn)?;
         let request = Request { detail: Detail::Items(&access), ..request };
-        let of_table = table.and_then(|name| policy_of(catalog.table(name)?, None));
+        let of_table =
+            table.and_then(|name| catalog.table(name)?.options.policies.get(&None)).map(|put| &put.policy);
         decide(policy, of_table, &request).map_err(|denial| denial.message(&request))
     };
     match table {

@@ -16,7 +16,7 @@ use crate::node::{ChangePage, Error, LoggedChange, Node, PAGE_BYTES, RecordsRequ
 /// How long a request that waits does so for the first record, ms.
 const WAIT_MS: u64 = 1000;
 /// How long to pause after a read that was unavailable.
-pub(super) const RETRY_DELAY: Duration = Duration::from_millis(50);
+pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A reader's position in one shard or log, and the rules by which it moves.
 pub struct LogReader {
@@ -30,8 +30,8 @@ pub struct LogReader {
 pub struct PageRequest {
     /// `None`: at the trim horizon.
     pub(crate) cursor: Option<Cursor>,
-    pub(super) records_max: usize,
-    pub(super) wait_ms: u64,
+    pub(crate) records_max: usize,
+    pub(crate) wait_ms: u64,
 }
 
 /// Consecutive records.
@@ -63,7 +63,7 @@ impl LogReader {
         &self.position
     }
 
-    pub(super) fn seek(&mut self, position: ShardPosition) {
+    pub(crate) fn seek(&mut self, position: ShardPosition) {
         self.position = position;
     }
 
@@ -79,13 +79,13 @@ impl LogReader {
     }
 
     /// The request for the next page; `None` at the end of the shard.
-    pub(super) fn request(&self, records_max: usize, waits: bool) -> Option<PageRequest> {
+    pub(crate) fn request(&self, records_max: usize, waits: bool) -> Option<PageRequest> {
         let (cursor, wait_ms) = (self.position.cursor(), if waits { WAIT_MS } else { 0 });
         (!self.position.is_done()).then_some(PageRequest { cursor, records_max, wait_ms })
     }
 
     /// Moves past a page. Returns the same as [`Self::next`].
-    pub(super) fn on_response<R>(
+    pub(crate) fn on_response<R>(
         &mut self,
         response: Result<Page<R>, Error>,
     ) -> Result<Option<Vec<R>>, Error> {
@@ -115,7 +115,7 @@ impl LogReader {
 
 impl PageRequest {
     /// Reads the page. Pauses if the source is unavailable, so that the caller can simply send the next request.
-    pub(super) async fn send<S: Source>(self, source: &S) -> Result<Page<S::Record>, Error> {
+    pub(crate) async fn send<S: Source>(self, source: &S) -> Result<Page<S::Record>, Error> {
         match source.fetch(self).await {
             Err(error) if error.is_unavailable() => {
                 tracing::debug!(%error, "could not read a shard; retrying");
@@ -143,7 +143,7 @@ impl PageRequest {
 }
 
 /// The changes of a shard, from this node's replica.
-pub(super) struct LocalShard {
+pub(crate) struct LocalShard {
     pub node: Node,
     pub replica: Arc<Replica>,
     pub shard: ShardKey,
@@ -161,7 +161,7 @@ impl Source for LocalShard {
 }
 
 /// The changes of a shard, from any replica. The leader confirms an empty page.
-pub(super) struct RoutedShard {
+pub(crate) struct RoutedShard {
     pub node: Node,
     pub shard: ShardKey,
 }
