@@ -356,6 +356,9 @@ async fn a_gap_in_the_archive_trims_a_parent_before_its_children() {
     })
     .await;
 
+    // A reset leaves a gap only if the store has lost the folder.
+    let folders = std::fs::read_dir(cluster.nodes[0].data.join("archive")).expect("it has an archive");
+    folders.for_each(|it| std::fs::remove_file(it.unwrap().path().join("cluster")).expect("it is marked"));
     must(&cluster, &["backup", "reset"]);
     must(&cluster, &["stream", "retention", "orders", "31d"]); // acknowledged once the children have their new history
     assert_eq!(until("a reading", count).await, 2, "nothing is trimmed while no log is to be cut");

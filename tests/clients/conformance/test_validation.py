@@ -289,6 +289,9 @@ def test_d21_a_batch_reports_names_of_tables_with_unknown_words(operation, asked
 
     word = "Value 'no' at 'returnConsumedCapacity' failed to satisfy constraint: Member must satisfy enum value set: [INDEXES, TOTAL, NONE]"
     assert message("some-table") == f"1 validation error detected: {word}"
+    if operation == "BatchWriteItem":  # DynamoDB tells only the word
+        assert message("no table") == f"1 validation error detected: {word}"
+        return
     assert message("no table").startswith("2 validation errors detected: Value '{")
     assert message("no table").endswith(f"[a-zA-Z0-9_.-]+]; {word}")
 
