@@ -284,8 +284,11 @@ pub async fn find(caller: &Guarded, arn: &str) -> Result<BackupView, Error> {
     if found.is_none() && !caller.node().has_discovered() {
         return Err(Error::unavailable(NOT_READ));
     }
-    let (id, backup) =
-        found.ok_or_else(|| ArchiveFault::BackupNotFound.with(format!("Backup not found: {arn}")))?;
+    let (id, backup) = found.ok_or_else(|| {
+        let unreadable = unreadable(caller, ManifestKind::Backups).pop();
+        let doubt = unreadable.map(|why| format!(". It may be in a manifest that cannot be read: {why}"));
+        ArchiveFault::BackupNotFound.with(format!("Backup not found: {arn}{}", doubt.unwrap_or_default()))
+    })?;
     Ok(BackupView::new(caller.node(), &catalog, id, backup))
 }
 

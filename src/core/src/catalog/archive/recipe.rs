@@ -99,7 +99,13 @@ impl Archive {
         let (recovery, is_own) = (history.recovery?, history.folder == self.folder);
         let oldest_ms = if is_own { now_ms.saturating_sub(recovery.period_ms) } else { 0 };
         let (first, last) = self.restorable(id).map_or((history.began_ms, 0), RangeInclusive::into_inner);
-        let first = first.max(recovery.since_ms).max(oldest_ms);
+        // The clock that has set `since_ms` may have been ahead of a deleted table's last stamp.
+        let since_ms = if history.end == Some(super::End::Deleted) {
+            recovery.since_ms.min(last)
+        } else {
+            recovery.since_ms
+        };
+        let first = first.max(since_ms).max(oldest_ms);
         let is_growing = is_own && history.is_open();
         Some(first..=if is_growing { last.max(first) } else { last }).filter(|window| !window.is_empty())
     }

@@ -232,6 +232,10 @@ impl Catalog {
                 Candidate { id: *id, history, window, is_live, rank, indexes: indexes.collect() }
             })
             .collect();
+        // A deleted table whose period has passed is about to be forgotten.
+        candidates.retain(|it| {
+            it.window.is_some() || it.history.end != Some(End::Deleted) || archive.restorable(it.id).is_none()
+        });
         candidates.sort_by_key(|it| (it.rank, it.history.began_ms));
         candidates
     }

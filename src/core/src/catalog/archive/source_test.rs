@@ -234,6 +234,19 @@ fn a_table_that_only_another_cluster_has_is_named() {
 }
 
 #[test]
+fn a_deleted_table_is_there_for_its_period_whatever_clock_began_it() {
+    let mut scene = Scene::new("own-1").with("own-1", "orders", 10..=11, DELETED);
+    let set = |scene: &mut Scene, since_ms, period_ms| {
+        scene.0.archive.histories.get_mut(&HistoryId(0)).unwrap().recovery =
+            Some(Recovery { since_ms, period_ms });
+    };
+    set(&mut scene, 12_000, NOW * 1000);
+    assert_eq!(scene.restore("orders"), "orders of own-1 at 11");
+    set(&mut scene, 10_000, 5000);
+    scene.assert_refuses("orders", &["Table not found"]);
+}
+
+#[test]
 fn a_manifest_that_cannot_be_read_fails_what_it_might_change() {
     let scene =
         Scene::new("own-1").with("live-1", "orders", 10..=100, None).with("own-1", "table1", 10..=990, None);
