@@ -62,7 +62,8 @@ impl Increment {
         let reads: Vec<_> = chunks.iter().map(|chunk| chunk.clone().read(reading.store)).collect();
         let mut contents = stream::iter(reads).buffered(READS_MAX).zip(stream::iter(chunks));
         while let Some((content, chunk)) = contents.next().await {
-            let (content, path) = (content?, chunk.path());
+            let content = content?;
+            let path = chunk.path();
             let ranges = piece.ranges.clone();
             let add = move |content| {
                 for change in changes_of(content, chunk.indexes)? {

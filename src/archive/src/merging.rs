@@ -19,7 +19,8 @@ pub async fn merge(
     let paths: Vec<String> = run.iter().map(|name| place.chunk(*name)).collect();
     let reads: Vec<_> = paths.iter().map(|path| store.get(path, None)).collect();
     let mut contents = stream::iter(reads).buffered(READS_MAX);
-    let (mut merged, mut count) = (Vec::new(), 0_usize);
+    let mut merged = Vec::new();
+    let mut count = 0_usize;
     while let Some(content) = contents.next().await.transpose()? {
         if merged.len() + content.len() > bytes_max {
             break;
@@ -36,7 +37,8 @@ pub async fn merge(
         return Ok(None);
     }
     let name = ChunkName { first: run[0].first, ..run[count - 1] };
-    let (path, merged) = (place.chunk(name), Bytes::from(merged));
+    let path = place.chunk(name);
+    let merged = Bytes::from(merged);
     store.put(&path, merged.clone()).await?;
     if store.get(&path, None).await? != merged {
         return Err(Error::Damaged(path, "it is not what was written".to_owned()));
@@ -52,7 +54,8 @@ mod tests {
 
     #[tokio::test]
     async fn chunks_that_overlap_give_each_entry_once() {
-        let (store, place) = (watertable_objects::in_memory(), Place::new("f", HistoryId(1), GroupId(1)));
+        let store = watertable_objects::in_memory();
+        let place = Place::new("f", HistoryId(1), GroupId(1));
         let run = [(1, 2), (2, 4), (5, 5), (6, 9)].map(|(first, last)| ChunkName {
             first,
             last,

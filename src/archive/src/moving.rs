@@ -106,7 +106,8 @@ mod tests {
     async fn objects_are_deleted_only_from_another_store() {
         let paths = ["c-1/1/2/log/3", "c-1/cluster"];
         for (is_one, key) in [(false, None), (true, None), (true, Some(MasterKey([1; 32]).into()))] {
-            let (raw, environment) = (in_memory(), Environment::in_memory());
+            let raw = in_memory();
+            let environment = Environment::in_memory();
             let target = if is_one { raw.clone() } else { in_memory() };
             let new = wrapped(target, Keys { current: key, former: Vec::new() }, &environment);
             let both = Layered { old: wrapped(raw.clone(), Keys::default(), &environment), new };

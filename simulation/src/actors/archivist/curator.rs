@@ -28,7 +28,7 @@ const PERIOD: Duration = Duration::from_secs(3_600);
 
 /// A backup that was available, and what it must have.
 #[derive(Clone)]
-struct Kept {
+struct AvailableBackup {
     arn: String,
     requested: Micros,
     items: BTreeSet<u64>,
@@ -43,7 +43,7 @@ struct Curator {
     partitions: u32,
     /// The numbers of the table's items.
     items: BTreeSet<u64>,
-    backups: Vec<Kept>,
+    backups: Vec<AvailableBackup>,
 }
 
 /// Runs a curator.
@@ -78,7 +78,8 @@ pub async fn curate(cast: Cast, partitions: u32) {
 impl Curator {
     async fn create(&mut self) {
         let key = KeySchema { partition: KeyAttribute { name: name("id"), kind: KeyType::S }, sort: None };
-        let (name, partitions) = (self.table.clone(), self.partitions);
+        let name = self.table.clone();
+        let partitions = self.partitions;
         let new = NewTable { name, key, indexes: Vec::new(), stream: None, partitions, retention_ms: 0 };
         until(&self.shared, "create a table with point-in-time recovery", async || {
             let _ = self.client.create_table(&new).await; // it may exist by now
@@ -117,10 +118,10 @@ impl Curator {
             Ok(backup) => is_done(&backup).then_some(backup.failure),
             Err(error) => (!is_passing(&error)).then(|| Some(error.to_string())),
         };
-        let kept = Kept { arn: arn.clone(), requested, items: self.items.clone() };
+        let backup = AvailableBackup { arn: arn.clone(), requested, items: self.items.clone() };
         match until(&self.shared, "complete a backup", described).await {
-            Some(None) => self.backups.push(kept),
-            Some(Some(why)) => self.note(Some(requested), requested, kept.items, Err(why), false),
+            Some(None) => self.backups.push(backup),
+            Some(Some(why)) => self.note(Some(requested), requested, backup.items, Err(why), false),
             None => {}
         }
     }
@@ -132,7 +133,7 @@ impl Curator {
         }
     }
 
-    async fn restore_backup(&self, backup: &Kept) {
+    async fn restore_backup(&self, backup: &AvailableBackup) {
         let began = now();
         let begin = async |target_table_name| {
             let backup_arn = backup.arn.clone();

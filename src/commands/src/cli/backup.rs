@@ -30,7 +30,7 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A command says what it waits for once that has lasted so long.
 const WAIT_TOLD_AFTER: Duration = Duration::from_secs(3);
 /// A store that has just started may take so long for its first object.
-const STORE_PATIENCE: Duration = Duration::from_secs(20);
+const STORE_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, clap::Subcommand)]
 #[command(after_help = "Examples:
@@ -164,7 +164,7 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
 }
 
 async fn enable(global: &Global, table: &TableName, period: Duration) -> Result<RecoveryWindow, Error> {
-    let options = Options { deadline: global.timeout + STORE_PATIENCE, ..global.options()? };
+    let options = Options { deadline: global.timeout + STORE_TIMEOUT, ..global.options()? };
     let client = Client::connect(global.endpoint.clone(), options)?;
     let mut enabled = pin!(client.set_recovery(table, Some(period)));
     let window = match tokio::time::timeout(WAIT_TOLD_AFTER, &mut enabled).await {

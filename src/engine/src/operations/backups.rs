@@ -165,8 +165,8 @@ pub fn unreadable(caller: &Guarded, kind: ManifestKind) -> Vec<String> {
 pub(super) const NOT_READ: &str = "the folders of other clusters have not been read yet";
 
 /// Tries the store. Errors: `Invalid` if it refuses, and `Unavailable` if it may take objects later.
-async fn probe(node: &Node, patience: Duration) -> Result<(), Error> {
-    node.probe_archive(patience).await.map_err(|error| {
+async fn probe(node: &Node, limit: Duration) -> Result<(), Error> {
+    node.probe_archive(limit).await.map_err(|error| {
         let why = format!("node {} cannot use the archive: {error}", node.id());
         if matches!(error, objects::Error::Unavailable(_)) { Error::unavailable(why) } else { invalid(why) }
     })

@@ -51,14 +51,14 @@ async fn write_and_read(node: &Node) -> Result<(), Error> {
 }
 
 impl Node {
-    /// The result of a recent probe. Errors: also if it has none yet, `patience` after it began.
-    pub(crate) async fn probe_archive(&self, patience: Duration) -> Result<(), Error> {
+    /// The result of a recent probe. Errors: also if it has none yet, `timeout` after it began.
+    pub(crate) async fn probe_archive(&self, timeout: Duration) -> Result<(), Error> {
         let Probe { began, mut result } = {
             let mut condition = self.archive().condition();
             condition.probe.take_if(|probe| !probe.counts());
             condition.probe.get_or_insert_with(|| Probe::begin(self)).clone()
         };
-        let ended = timeout_at(began + patience, result.wait_for(Option::is_some)).await;
+        let ended = timeout_at(began + timeout, result.wait_for(Option::is_some)).await;
         let ended = ended.ok().and_then(Result::ok).and_then(|it| it.clone());
         ended.map_or_else(
             || Err(Error::Unavailable("the store does not answer".to_owned())),
