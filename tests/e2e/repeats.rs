@@ -48,6 +48,10 @@ async fn assert_refusal_is_repeated(cluster: &Cluster) {
     .await;
 }
 
+fn is_throttled(response: &Value) -> bool {
+    response["__type"].as_str().is_some_and(|name| name.ends_with("#ThrottlingException"))
+}
+
 fn read(node: &Node, id: &str) -> Value {
     let get = json!({"TableName": "repeats", "Key": {"id": {"S": id}}, "ConsistentRead": true});
     let (status, mut response) = node.dynamodb("GetItem", &get.to_string());
@@ -143,9 +147,11 @@ async fn a_repeated_batch_calls_no_write_undone_that_an_earlier_attempt_has_done
             false => survivor = at,
         }
     }
+    let headers = |call: &str, number: u32| {
+        format!("amz-sdk-invocation-id: {call}\r\namz-sdk-request: attempt={number}\r\n")
+    };
     let send = |call: &str, number: u32, operation, body: &Value| {
-        let headers = format!("amz-sdk-invocation-id: {call}\r\namz-sdk-request: attempt={number}\r\n");
-        cluster.nodes[survivor].dynamodb_with(&headers, operation, &body.to_string())
+        cluster.nodes[survivor].dynamodb_with(&headers(call, number), operation, &body.to_string())
     };
     let unprocessed = until("a part of a new batch passing", async || {
         send("new", 1, "BatchWriteItem", &batch).1["UnprocessedItems"]["repeats"].as_array().map(Vec::len)
@@ -157,6 +163,30 @@ async fn a_repeated_batch_calls_no_write_undone_that_an_earlier_attempt_has_done
     let results = response["Responses"].as_array().expect("a result for each");
     let codes = BTreeSet::from_iter(results.iter().filter_map(|it| it["Error"]["Code"].as_str()));
     assert_eq!(codes, ["InternalServerError"].into());
+
+    // A batch that the node has no memory to read has done nothing, so its repeat is like a first attempt.
+    let padding = json!({"S": "x".repeat(20_000)});
+    let puts = keys.iter().map(|key| json!({"PutRequest": {"Item": {"id": {"S": key}, "padding": padding}}}));
+    let large = json!({"RequestItems": {"repeats": Vec::from_iter(puts)}});
+    let node = &cluster.nodes[survivor];
+    let mut others = Vec::from_iter((0..16).map(|_| node.hold_memory((14 << 20) - (64 << 10))));
+    until("the memory for large requests running out", async || {
+        others.push(node.hold_memory(32 << 10));
+        let (_, response) = node.dynamodb_once("", "ListTables", &format!("{{{}}}", " ".repeat(64 << 10)));
+        is_throttled(&response).then_some(())
+    })
+    .await;
+    let mut number = 0;
+    let mut unless_throttled = || {
+        number += 1;
+        let (_, response) =
+            node.dynamodb_once(&headers("large", number), "BatchWriteItem", &large.to_string());
+        (!is_throttled(&response)).then_some(response)
+    };
+    assert_eq!(unless_throttled(), None);
+    drop(others);
+    let response = until("memory for the batch", async || unless_throttled()).await;
+    assert!(response["UnprocessedItems"]["repeats"].is_array(), "{}", response["__type"]);
 }
 
 #[tokio::test]

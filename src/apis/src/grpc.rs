@@ -27,6 +27,7 @@ mod transactions;
 mod triggers;
 
 pub(crate) use error::status;
+pub(crate) use items::named_attempt;
 pub(crate) use json::Json;
 pub(crate) use json::operation;
 pub(crate) use services::SERVICES;

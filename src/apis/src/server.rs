@@ -16,6 +16,7 @@ mod deadline;
 mod endpoint;
 mod grpc_health;
 mod probes;
+mod refused;
 mod services;
 mod turns;
 

@@ -58,7 +58,6 @@ mod metrics;
 mod pages;
 mod planning;
 mod reconcile;
-mod refused;
 mod replica;
 mod routing;
 mod shards;

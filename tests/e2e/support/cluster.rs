@@ -450,7 +450,7 @@ impl Node {
     pub fn dynamodb_once(&self, more: &str, operation: &str, body: &str) -> (u16, serde_json::Value) {
         let mut answer = String::new();
         let mut stream = self.begin_dynamodb(more, operation, body);
-        stream.read_to_string(&mut answer).expect("an answer");
+        let _ = stream.read_to_string(&mut answer); // a node that has not read all of a request resets the connection
         let (head, body) = answer.split_once("\r\n\r\n").expect("an answer of HTTP");
         let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("a status");
         (status, serde_json::from_str(body).unwrap_or_default())
@@ -459,6 +459,16 @@ impl Node {
     /// Sends a call of the DynamoDB protocol without waiting for its answer. A client that drops the connection has given
     /// up.
     pub fn begin_dynamodb(&self, more: &str, operation: &str, body: &str) -> TcpStream {
+        self.send("POST / HTTP/1.1", &Self::dynamodb_headers(more, operation), body)
+    }
+
+    /// Sends a request but for its last byte. It takes `bytes` of the node's memory until the connection is dropped.
+    pub fn hold_memory(&self, bytes: usize) -> TcpStream {
+        let headers = Self::dynamodb_headers("", "PutItem");
+        self.send_part("POST / HTTP/1.1", &headers, &" ".repeat(bytes), bytes + 1)
+    }
+
+    fn dynamodb_headers(more: &str, operation: &str) -> String {
         let service = match operation {
             "DescribeStream" | "GetRecords" | "GetShardIterator" | "ListStreams" => {
                 "DynamoDBStreams_20120810"
@@ -467,12 +477,11 @@ impl Node {
             _ if operation.contains('.') => "watertable.v1",
             _ => "DynamoDB_20120810",
         };
-        let headers = format!(
+        format!(
             "Content-Type: application/x-amz-json-1.0\r\nX-Amz-Target: {service}.{operation}\r\n\
              X-Amz-Date: 20260101T000000Z\r\nAuthorization: AWS4-HMAC-SHA256 \
              Credential=a/20260101/us-east-1/dynamodb/aws4_request, SignedHeaders=host, Signature=00\r\n{more}"
-        );
-        self.send("POST / HTTP/1.1", &headers, body)
+        )
     }
 
     /// Sends any request; returns the whole answer.
@@ -485,12 +494,15 @@ impl Node {
 
     /// Sends any request; returns the connection. A client that drops it has given up.
     fn send(&self, line: &str, headers: &str, body: &str) -> TcpStream {
+        self.send_part(line, headers, body, body.len())
+    }
+
+    fn send_part(&self, line: &str, headers: &str, body: &str, length: usize) -> TcpStream {
         let mut stream = TcpStream::connect(&self.address).expect("the node listens");
         stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
         let request = format!(
-            "{line}\r\nHost: {}\r\nConnection: close\r\nContent-Length: {}\r\n{headers}\r\n{body}",
+            "{line}\r\nHost: {}\r\nConnection: close\r\nContent-Length: {length}\r\n{headers}\r\n{body}",
             self.address,
-            body.len()
         );
         stream.write_all(request.as_bytes()).expect("a request");
         stream

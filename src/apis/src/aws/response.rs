@@ -12,6 +12,10 @@ use super::{compression::Encoding, error::Fault, request::CONTENT_TYPE};
 const COMPRESSED_BYTES_MIN: usize = 4 * 1024;
 static CHECKSUM: HeaderName = HeaderName::from_static("x-amz-crc32");
 
+/// Marks the response to a request that was unavailable or throttled.
+#[derive(Clone, Copy)]
+pub(crate) struct Unavailable;
+
 /// `encoding`: the compression that the client accepts.
 pub(crate) fn respond(encoding: Option<Encoding>, result: Result<Vec<u8>, Fault>) -> Response<Body> {
     if let Err(Fault::TooLarge) = result {
@@ -20,6 +24,7 @@ pub(crate) fn respond(encoding: Option<Encoding>, result: Result<Vec<u8>, Fault>
             Response::builder().status(StatusCode::PAYLOAD_TOO_LARGE).header(header::CONNECTION, "close");
         return response.body(Body::empty()).expect("the head is valid");
     }
+    let is_unavailable = matches!(&result, Err(Fault::Node(error)) if error.is_unavailable());
     let (status, body) = match result {
         Ok(body) => (StatusCode::OK, body),
         Err(fault) => {
@@ -45,6 +50,9 @@ pub(crate) fn respond(encoding: Option<Encoding>, result: Result<Vec<u8>, Fault>
     };
     let mut response = Response::new(Body::empty());
     *response.status_mut() = status;
+    if is_unavailable {
+        response.extensions_mut().insert(Unavailable);
+    }
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(CONTENT_TYPE));
     let body = match encoding.filter(|_| body.len() > COMPRESSED_BYTES_MIN) {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use axum::http::{HeaderMap, HeaderValue};
 use bytes::Bytes;
 use tonic::Request;
 use watertable_core::{
@@ -295,8 +296,15 @@ pub(super) fn call_id<T>(request: &Request<T>) -> Option<CallId> {
 
 /// The client's id for a call, and the number of this attempt, from 1.
 pub(super) fn call_attempt<T>(request: &Request<T>) -> Option<(CallId, u32)> {
-    let number = request.metadata().get(ATTEMPT).and_then(|number| number.to_str().ok()?.parse().ok());
-    Some((call_id(request)?, number.unwrap_or(1)))
+    let (_, number) = named_attempt(request.metadata().as_ref())?;
+    let is_first = request.extensions().get::<batch::FirstAttempt>().is_some();
+    Some((call_id(request)?, if is_first { 1 } else { number }))
+}
+
+/// The client's name for a call, and its number of this attempt.
+pub(crate) fn named_attempt(headers: &HeaderMap) -> Option<(&HeaderValue, u32)> {
+    let number = headers.get(ATTEMPT).and_then(|number| number.to_str().ok()?.parse().ok());
+    Some((headers.get(IDEMPOTENCY_KEY)?, number.unwrap_or(1)))
 }
 
 pub(super) async fn put(

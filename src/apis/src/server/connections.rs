@@ -52,6 +52,7 @@ use tower::ServiceExt;
 use watertable_engine::{
     guard::Guarded,
     node::{Error, Reservation},
+    operations::batch::FirstAttempt,
 };
 use watertable_wire::rpc::{FRAME_BYTES_MAX, Io, Remote};
 
@@ -60,6 +61,7 @@ use super::{
     cluster_id::ClusterId,
     deadline,
     endpoint::Endpoint,
+    refused::{BatchAttempt, RefusedBatches, is_refusal},
     turns::{self, Turns},
 };
 use crate::{aws::response::respond, grpc::status};
@@ -103,12 +105,14 @@ pub(super) struct Port {
     router: Router,
     cluster: ClusterId,
     turns: Arc<Turns>,
+    refused: RefusedBatches,
 }
 
 impl Port {
     pub(crate) fn new(endpoint: Endpoint, router: Router) -> Arc<Self> {
         let cluster = ClusterId::new(endpoint.guard.node().cluster_id());
-        Arc::new(Self { endpoint, cluster, turns: Turns::new(), router: router.with_state(()) }) // once for all requests
+        let router = router.with_state(()); // once for all requests
+        Arc::new(Self { endpoint, cluster, router, turns: Turns::new(), refused: RefusedBatches::default() })
     }
 }
 
@@ -251,7 +255,12 @@ async fn handle(
     request: Request<Incoming>,
     arrived: Instant,
 ) -> Result<Response<ResponseBody>, Infallible> {
-    let (node, (head, body)) = (port.endpoint.guard.node(), request.into_parts());
+    let (mut head, body) = request.into_parts();
+    let first_attempt = BatchAttempt::of(&head).filter(|attempt| port.refused.begin(*attempt));
+    if first_attempt.is_some() {
+        head.extensions.insert(FirstAttempt);
+    }
+    let node = port.endpoint.guard.node();
     guest.is_multiplexed.store(head.version == Version::HTTP_2, Ordering::Relaxed);
     // A proxy on this machine says so of clients that are not.
     let remote =
@@ -300,6 +309,9 @@ async fn handle(
             response
         }
     };
+    if let Some(attempt) = first_attempt.filter(|_| is_refusal(&response)) {
+        port.refused.record(attempt);
+    }
     if names_cluster {
         port.cluster.name_in(response.headers_mut());
     }

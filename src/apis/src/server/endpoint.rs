@@ -18,6 +18,7 @@ use watertable_core::{access::signature::DYNAMODB, model::id::CallId};
 use watertable_engine::{
     guard::{Guard, Guarded},
     node::Node,
+    operations::batch::FirstAttempt,
 };
 
 use super::services;
@@ -218,7 +219,7 @@ fn check_target(target: &str) -> Result<(), Fault> {
 async fn execute(endpoint: &Endpoint, parts: &Parts, received: Bytes) -> Result<Vec<u8>, Fault> {
     let principal = verify(endpoint.guard.node(), DYNAMODB, parts, &received)
         .map_err(|fault| first_fault(&parts.headers, &received, fault))?;
-    let call = call_of(&parts.headers, &received);
+    let call = call_of(parts, &received);
     let body = decompress(parts, received)?;
     let target = target(&parts.headers);
     let operation =
@@ -242,15 +243,22 @@ async fn execute_own(json: &Json, caller: &Guarded, target: &str, body: &[u8]) -
     }
 }
 
-fn target(headers: &HeaderMap) -> &str {
+pub(super) fn target(headers: &HeaderMap) -> &str {
     headers.get(&TARGET).and_then(|target| target.to_str().ok()).unwrap_or_default()
 }
 
 /// The id of the call that a request is an attempt of, and the number of the attempt, from 1. AWS's SDKs send the same
 /// invocation id and body with every attempt. The body is part of our id, because a recorded request may be replayed with
 /// another body.
-fn call_of(headers: &HeaderMap, body: &[u8]) -> Option<(CallId, u32)> {
-    let id = headers.get(&INVOCATION_ID).map(|name| CallId::of(name.as_bytes(), body))?;
+fn call_of(parts: &Parts, body: &[u8]) -> Option<(CallId, u32)> {
+    let (name, number) = named_attempt(&parts.headers)?;
+    let is_first = parts.extensions.get::<FirstAttempt>().is_some();
+    Some((CallId::of(name.as_bytes(), body), if is_first { 1 } else { number }))
+}
+
+/// An SDK's invocation id, and its number of this attempt.
+pub(super) fn named_attempt(headers: &HeaderMap) -> Option<(&HeaderValue, u32)> {
+    let id = headers.get(&INVOCATION_ID)?;
     let attempt = headers.get(&ATTEMPT).and_then(|request| request.to_str().ok());
     let mut parts = attempt.unwrap_or_default().split(';').map(str::trim);
     let number = parts.find_map(|part| part.strip_prefix("attempt=")?.parse().ok());

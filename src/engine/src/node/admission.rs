@@ -32,7 +32,6 @@ use super::{
     Error, Metrics, Node,
     in_flight::{Access, InFlightLimit, Lane, Permit},
     pages::{PageQueue, Turn},
-    refused::RefusedCalls,
     routing::{attempts::caller_deadline, items::parse_key},
 };
 
@@ -63,7 +62,6 @@ pub struct AdmissionControl {
     cold_reads: PageQueue,
     large_batches: PageQueue,
     in_flight: InFlightLimit,
-    pub(super) refused_calls: RefusedCalls,
 }
 
 impl Default for AdmissionControl {
@@ -85,7 +83,6 @@ impl AdmissionControl {
             cold_reads: PageQueue::new(COLD_READS_MAX),
             large_batches: PageQueue::with_spare_turn(at_once + 1),
             in_flight: InFlightLimit::new(IN_FLIGHT_MAX),
-            refused_calls: RefusedCalls::default(),
         }
     }
 

@@ -107,7 +107,7 @@ pub fn cancellation_code(reason: Option<&CancelReason>) -> &'static str {
 
 impl Error {
     /// Whether the request certainly did not happen, and trying again may help.
-    pub(crate) fn is_unavailable(&self) -> bool {
+    pub fn is_unavailable(&self) -> bool {
         matches!(self, Self::Unavailable(_) | Self::DiskFull | Self::Overloaded | Self::Moved)
     }
 

@@ -115,23 +115,22 @@ pub async fn write(
     Ok(BatchWriteOutput { done, has_unknown, consumed })
 }
 
+/// Marks a request whose earlier attempts are known to have done nothing. It counts as the first.
+#[derive(Clone, Copy)]
+pub struct FirstAttempt;
+
 /// Returns a result for each write. With a `call`, those that have failed are certainly not done.
 async fn write_all(
     node: &Node,
     writes: Vec<Write>,
     call: Option<(CallId, u32)>,
 ) -> Result<Vec<Result<ItemWriteOutput, Error>>, Error> {
-    let may_have_run = call.is_some_and(|(call, attempt)| node.refused_calls().may_have_run(call, attempt));
+    let may_have_run = call.is_some_and(|(_, attempt)| attempt > 1);
     let results = match may_have_run {
         true => Box::pin(node.write_many_despite_throttling(writes)).await,
         false => node.write_many(writes).await,
     };
-    if let Err(refusal) = check_available(&results) {
-        if let Some((call, attempt)) = call {
-            node.refused_calls().record(call, attempt);
-        }
-        return Err(refusal);
-    }
+    check_available(&results)?;
     let may_be_done = |error: &Error| *error == Error::Unknown || (may_have_run && error.is_unavailable());
     if call.is_some() && results.iter().any(|result| result.as_ref().is_err_and(may_be_done)) {
         return Err(Error::Unknown);
