@@ -38,6 +38,20 @@ var (
 	ErrNoAnswer = errors.New("no node answers; a write may have happened")
 )
 
+// unanswered is the ErrNoAnswer of a call that writes nothing.
+type unanswered struct{ cause string }
+
+func (u unanswered) Error() string { return "no node answers" + u.cause }
+func (unanswered) Unwrap() error   { return ErrNoAnswer }
+
+// ofRead returns the error of a call that writes nothing.
+func ofRead(err error) error {
+	if !errors.Is(err, ErrNoAnswer) {
+		return err
+	}
+	return unanswered{strings.TrimPrefix(err.Error(), ErrNoAnswer.Error())}
+}
+
 // Item is an item or a key.
 type Item = map[string]*v1.AttributeValue
 
@@ -187,7 +201,7 @@ func (t Table) Get(ctx context.Context, key Item) (item Item, err error) {
 		item = answer.GetItem().GetAttributes()
 		return err
 	})
-	return item, err
+	return item, ofRead(err)
 }
 
 // Changes yields each change once, in order per key, until the stream is turned off. The zero time means the oldest kept.
@@ -239,7 +253,7 @@ func (t Table) Changes(ctx context.Context, since time.Time) Changes {
 			err = t.cluster.follow(ctx, subscribe)
 		}
 		if err != nil && err != io.EOF {
-			yield(nil, err)
+			yield(nil, ofRead(err))
 		}
 	}
 }
@@ -277,7 +291,7 @@ func (t Table) Consume(ctx context.Context, name string) Changes {
 			}
 		})
 		if err != nil && err != io.EOF {
-			yield(nil, err)
+			yield(nil, ofRead(err))
 		}
 	}
 }

@@ -85,7 +85,7 @@ class Cluster:
         for channel in self._channels:
             channel.close()
 
-    def _follow(self, answers):
+    def _follow(self, answers, may_write: bool = False):
         """Yields `answers(channel)`. After a passing error it starts them again at the next node."""
         deadline = None
         while True:
@@ -100,7 +100,8 @@ class Cluster:
                     raise
                 deadline = deadline or time.monotonic() + _PATIENCE_SECONDS
                 if time.monotonic() > deadline:
-                    raise TimeoutError(f"no node answers; a write may have happened: {error.details()}") from error
+                    outcome = "; a write may have happened" if may_write else ""
+                    raise TimeoutError(f"no node answers{outcome}: {error.details()}") from error
             self._turn = turn + 1
             time.sleep(_PAUSE_SECONDS)
 
@@ -111,7 +112,7 @@ class Cluster:
             metadata = [("idempotency-key", key), ("attempt", str(next(attempts)))]
             yield getattr(stub(channel), method)(request, timeout=_ATTEMPT_SECONDS, metadata=metadata)
 
-        return next(self._follow(attempt))
+        return next(self._follow(attempt, may_write=method not in ("GetItem", "DescribeTable")))
 
 
 class Table:

@@ -17,6 +17,7 @@ export type Attributes = Item["attributes"];
 
 const [ATTEMPT_MILLIS, PATIENCE_MILLIS, PAUSE_MILLIS] = [5000, 30_000, 200];
 const CREDIT = 1000;
+const READ = { mayWrite: false };
 const { UNAVAILABLE, ABORTED, CANCELLED, DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED } = grpc.Status;
 const OPTIONS = {
   "grpc.keepalive_time_ms": 10_000, "grpc.keepalive_timeout_ms": 5000, "grpc.max_reconnect_backoff_ms": 1000,
@@ -73,7 +74,7 @@ export class Cluster {
   }
 
   /** Yields `answers()`. After a passing error it starts them again at the next node. */
-  async *follow<T>(answers: () => AsyncIterable<T> | Iterable<Promise<T>>): AsyncGenerator<T> {
+  async *follow<T>(answers: () => AsyncIterable<T> | Iterable<Promise<T>>, { mayWrite = true } = {}): AsyncGenerator<T> {
     for (let deadline; ; await sleep(PAUSE_MILLIS)) {
       const turn = this.#turn;
       try {
@@ -85,17 +86,17 @@ export class Cluster {
       } catch (cause) {
         if (!isPassing(cause)) throw cause;
         deadline ??= performance.now() + PATIENCE_MILLIS;
-        if (performance.now() > deadline) throw new Error("no node answers; a write may have happened", { cause });
+        if (performance.now() > deadline) throw new Error(`no node answers${mayWrite ? "; a write may have happened" : ""}`, { cause });
         this.#turn = turn + 1;
       }
     }
   }
 
   /** Makes a call, at one node after another. A write of items counts once. */
-  async call<T>(attempt: (options: grpc.CallOptions) => Promise<T>): Promise<T> {
+  async call<T>(attempt: (options: grpc.CallOptions) => Promise<T>, { mayWrite = true } = {}): Promise<T> {
     let [key, attempts] = [randomUUID(), 0];
     const metadata = () => grpc.Metadata({ "idempotency-key": key, attempt: String(++attempts) });
-    return (await this.follow(() => [attempt({ metadata: metadata(), signal: AbortSignal.timeout(ATTEMPT_MILLIS) })]).next()).value;
+    return (await this.follow(() => [attempt({ metadata: metadata(), signal: AbortSignal.timeout(ATTEMPT_MILLIS) })], { mayWrite }).next()).value;
   }
 }
 
@@ -111,13 +112,13 @@ export class Table {
   /** A strongly consistent read. */
   async get(attributes: Attributes): Promise<Attributes | undefined> {
     const request = { tableName: this.name, key: { attributes }, consistentRead: true };
-    return (await this.cluster.call((options) => this.cluster.client(ItemsDefinition).getItem(request, options))).item?.attributes;
+    return (await this.cluster.call((options) => this.cluster.client(ItemsDefinition).getItem(request, options), READ)).item?.attributes;
   }
 
   /** Each change once, in order per key, from the oldest kept or from a time, until the stream is turned off. */
   async *changes(since?: Date): AsyncGenerator<Change> {
     const { cluster, name: tableName } = this;
-    const { table } = await cluster.call((options) => cluster.client(TablesDefinition).describeTable({ tableName }, options));
+    const { table } = await cluster.call((options) => cluster.client(TablesDefinition).describeTable({ tableName }, options), READ);
     if (!table?.latestStreamArn) throw new Error(`table ${tableName} has no stream`);
     const seen = new Map<string, string>();
     const subscribe = () => cluster.client(StreamsDefinition).subscribe({
@@ -126,7 +127,7 @@ export class Table {
       timestampMs: since && BigInt(since.getTime()),
       resume: [...seen].map(([shardId, sequenceNumber]) => ({ shardId, sequenceNumber })),
     });
-    for await (const { shardId, records, starts, superseded } of cluster.follow(subscribe)) {
+    for await (const { shardId, records, starts, superseded } of cluster.follow(subscribe, READ)) {
       for (const start of starts) seen.set(start.shardId, seen.get(start.shardId) ?? start.sequenceNumber);
       for (const finished of superseded) seen.delete(finished);
       for (const record of records) {
@@ -156,6 +157,6 @@ export class Table {
         requests.end();
       }
     }
-    for await (const records of cluster.follow(takePart)) yield* records;
+    for await (const records of cluster.follow(takePart, READ)) yield* records;
   }
 }

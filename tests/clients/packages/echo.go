@@ -1,10 +1,11 @@
-// See story.py and two_clusters.py.
+// See story.py, two_clusters.py and unanswered.py.
 package main
 
 import (
 	"bufio"
 	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"os"
 	"strings"
@@ -37,6 +38,25 @@ func main() {
 		return
 	}
 	loops := map[string]watertable.Changes{"changes": source.Changes(ctx, time.Time{}), "consume": source.Consume(ctx, name)}
+	if os.Args[1] == "unanswered" {
+		key, lines := watertable.Item{"id": watertable.S(name)}, make(chan string)
+		report := func(call string, err error) {
+			if !errors.Is(err, watertable.ErrNoAnswer) {
+				panic(err)
+			}
+			lines <- call + " " + strings.Split(err.Error(), ":")[0]
+		}
+		go func() { report("put", echoes.Put(ctx, key)) }()
+		go func() { _, err := echoes.Get(ctx, key); report("get", err) }()
+		for _, call := range []string{"changes", "consume"} {
+			call := call
+			go loops[call](func(_ *v1.Record, err error) bool { report(call, err); return false })
+		}
+		for i := 0; i < 4; i++ {
+			fmt.Println(<-lines)
+		}
+		return
+	}
 	loops[os.Args[1]](func(change *v1.Record, err error) bool {
 		must(err)
 		n := change.NewImage.Attributes["n"].GetN()

@@ -1,4 +1,4 @@
-// See story.py and two_clusters.py.
+// See story.py, two_clusters.py and unanswered.py.
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
@@ -13,6 +13,12 @@ if (mode === "put") {
     await echoes.put({ id: { s: line } });
     console.log(line);
   }
+  process.exit();
+}
+if (mode === "unanswered") {
+  const calls = { put: echoes.put({ id }), get: echoes.get({ id }), changes: source.changes().next(), consume: source.consume(id.s).next() };
+  const results = await Promise.allSettled(Object.values(calls));
+  Object.keys(calls).forEach((call, at) => console.log(call, results[at].reason.message));
   process.exit();
 }
 assert.equal(await echoes.get({ id }), undefined);

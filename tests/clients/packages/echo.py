@@ -1,7 +1,8 @@
-"""See story.py and two_clusters.py."""
+"""See story.py, two_clusters.py and unanswered.py."""
 
 import pathlib
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from decimal import Decimal
 
 from watertable import Cluster, decode
@@ -14,6 +15,14 @@ if mode == "put":
     for line in sys.stdin:
         echoes.put({"id": line.strip()})
         print(line.strip(), flush=True)
+    sys.exit()
+if mode == "unanswered":
+    calls = {"put": lambda: echoes.put({"id": name}), "get": lambda: echoes.get({"id": name})}
+    calls |= {"changes": lambda: next(source.changes()), "consume": lambda: next(source.consume(name))}
+    with ThreadPoolExecutor(len(calls)) as threads:
+        for call, result in zip(calls, [threads.submit(call) for call in calls.values()], strict=True):
+            assert isinstance(result.exception(), TimeoutError)
+            print(call, str(result.exception()).split(":")[0])
     sys.exit()
 assert echoes.get({"id": name}) is None
 for change in source.changes() if mode == "changes" else source.consume(name):
