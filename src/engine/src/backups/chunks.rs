@@ -8,7 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use watertable_core::{
     archive::{ChunkName, push_entry},
     catalog::{
@@ -27,7 +27,7 @@ use watertable_log as log;
 use watertable_raft::read_partition_state;
 
 use super::{
-    OBJECT_BYTES,
+    OBJECT_BYTES, RETRY_DELAY,
     uploader::{Stop, Upload},
 };
 use crate::node::{
@@ -69,7 +69,8 @@ pub(super) async fn upload(
         ..Archived::default()
     });
     let is_stamped = stamp(upload, wanted_ms, is_last).await;
-    let end = checkpoint(upload, is_last && is_stamped).await?;
+    let is_last = is_last && is_stamped && are_commits_finished(upload).await;
+    let end = checkpoint(upload, is_last).await?;
     for _ in 0..CHUNKS_PER_REPORT {
         if log.scanned < end.index {
             upload_chunk(upload, &mut log, &end).await?;
@@ -96,6 +97,21 @@ async fn stamp(Upload { node, replica, .. }: &Upload<'_>, wanted_ms: Option<u64>
         && timeout(STAMP_TIMEOUT, replica.propose_control(Control::Stamp { at_least_ms }))
             .await
             .is_ok_and(|it| it.is_ok())
+}
+
+/// Whether the other partitions have finished all transactions that were committed in this one. Until then they may ask for a
+/// decision, which they can only as long as the history of a deleted table has not ended.
+async fn are_commits_finished(Upload { node, replica, .. }: &Upload<'_>) -> bool {
+    let finished = node.are_commits_finished(replica).await;
+    if finished != Ok(true) {
+        tracing::debug!(
+            group = replica.group.id().0,
+            ?finished,
+            "waiting for transactions of a deleted table"
+        );
+        sleep(RETRY_DELAY).await;
+    }
+    finished == Ok(true)
 }
 
 /// Reads the state and the locks from one view. A transaction that has a lock here may have been committed as early as that.

@@ -2,7 +2,7 @@
 //! read as of one moment. `operations::transactions` coordinates them.
 
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     ops::{Bound, ControlFlow},
     sync::{Mutex, PoisonError},
     time::Duration,
@@ -11,10 +11,10 @@ use std::{
 use bytes::Bytes;
 use tokio::time::Instant;
 use watertable_core::{
-    model::id::TransactionId,
+    model::id::{GroupId, TransactionId},
     partition::{
-        Commit, DECISION_RETENTION_MS, Lock, Space, StepResult, TransactionAttempt, TransactionStep, lock_of,
-        range_of, read_lock, stored_item,
+        Commit, DECISION_RETENTION_MS, Decision, Lock, Space, Span, StepResult, TransactionAttempt,
+        TransactionStep, lock_of, range_of, read_lock, stored_item,
     },
 };
 
@@ -155,6 +155,42 @@ impl Node {
         let mut attempts = Attempts::for_read(Instant::now());
         self.route(&mut attempts, GetOldestLock.read_from(), || self.partition_of_locks(key), GetOldestLock)
             .await
+    }
+
+    /// Whether no other partition can still have a lock of a transaction that this replica has committed with a stamp.
+    pub(crate) async fn are_commits_finished(&self, replica: &Replica) -> Result<bool, Error> {
+        let (node, span) = (self.clone(), range_of(Space::Decisions, replica.table, replica.range));
+        for (key, stamp_ms) in self.run_blocking(move || node.last_commits(&span)).await??.into_values() {
+            match self.oldest_lock(&key).await {
+                // A commit is stamped no earlier than its locks.
+                Ok(Some(since_ms)) if since_ms <= stamp_ms => return Ok(false),
+                Ok(_) | Err(Error::NotFound(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(true)
+    }
+
+    /// For each other partition that these decisions concern: one of its stored keys, and the stamp of the last commit.
+    fn last_commits(&self, (first, end): &Span) -> Result<BTreeMap<GroupId, (Bytes, u64)>, Error> {
+        let (mut commits, mut corrupt) = (BTreeMap::new(), None);
+        let to = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+        let read = self.shared.items.range(Bound::Included(&first[..]), to, false, &mut |_, stored| {
+            match Decision::read(stored) {
+                Ok(Decision::Committed { others, stamp_ms: Some(stamp_ms), .. }) => {
+                    for key in others {
+                        let Ok(group) = self.partition_of_locks(&key) else { continue }; // its locks are gone with it
+                        let (_, last_ms) = commits.entry(group).or_insert((key, stamp_ms));
+                        *last_ms = stamp_ms.max(*last_ms);
+                    }
+                }
+                Ok(_) => {}
+                Err(error) => corrupt = Some(error),
+            }
+            ControlFlow::Continue(())
+        });
+        read.map_err(|error| Error::internal("could not read decisions", &error))?;
+        corrupt.map_or(Ok(commits), |error| Err(Error::internal("could not decode a decision", &error)))
     }
 
     /// The locks in this replica, at most `max`, with the stored keys of their items.
