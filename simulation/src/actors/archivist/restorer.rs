@@ -22,11 +22,13 @@ pub(super) struct Restorer {
     shared: Shared,
     client: Client,
     count: Cell<u64>,
+    /// Whether a restore may be under way whose beginning was not confirmed.
+    has_unconfirmed: Cell<bool>,
 }
 
 impl Restorer {
     pub(super) fn new(shared: Shared, client: Client) -> Self {
-        Self { shared, client, count: Cell::new(0) }
+        Self { shared, client, count: Cell::new(0), has_unconfirmed: Cell::new(false) }
     }
 
     /// Notes a failure that only a full disk excuses.
@@ -117,9 +119,17 @@ impl Restorer {
     ) -> Option<Result<(TableName, u64, Content), Failure>> {
         let target = TableName::parse(&format!("restored-{}", self.count.replace(self.count.get() + 1)))
             .expect("a good name");
-        match begin(target.to_string()).await {
+        // A backup is restored into one table at a time.
+        let is_in_use =
+            |error: &Error| error.reason() == "BackupInUseException" && self.has_unconfirmed.get();
+        let begun =
+            async || Some(begin(target.to_string()).await).filter(|it| !it.as_ref().is_err_and(is_in_use));
+        match until(&self.shared, "end an earlier restore of a backup", begun).await? {
             Ok(_) => {}
-            Err(error) if is_passing(&error) || REPEATED.contains(&error.reason()) => return None,
+            Err(error) if is_passing(&error) || REPEATED.contains(&error.reason()) => {
+                self.has_unconfirmed.set(true);
+                return None;
+            }
             Err(error) => return Some(Err(Failure::Refused(error))),
         }
         let has_ended = |it: &Restore| it.status() != RestoreStatus::InProgress;
