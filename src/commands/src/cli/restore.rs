@@ -4,8 +4,8 @@ use std::{collections::BTreeSet, time::Duration};
 
 use serde_json::{Value, json};
 use watertable_client::{
-    Backup, BackupRestore, Client, Code, Kind, MomentRestore, PlannedTable, Restore, RestorePlan,
-    RestoreQuery, RestoreStatus, UnplannedTable,
+    Backup, BackupRestore, Client, Code, Kind, MomentRestore, PlannedTable, RecoveryWindow, Restore,
+    RestorePlan, RestoreQuery, RestoreStatus, UnplannedTable,
 };
 use watertable_core::{catalog::archive::cluster_of, model::TableName};
 
@@ -16,6 +16,9 @@ use super::{
     time::{format_rfc3339, parse_rfc3339},
     view::short_name,
 };
+
+/// The time of a planned table whose moment the node chooses as the restore begins.
+const LATEST: u64 = u64::MAX;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
@@ -150,11 +153,7 @@ pub(super) async fn plan(client: &Client, request: &Request) -> Result<Plan, Err
         }
     };
     let mut plan = match client.plan_restore(&query).await {
-        Err(error) if error.code() == Code::Unimplemented => {
-            let why =
-                "this node runs an earlier version: ask an upgraded one, or use that version's `watertable`";
-            return Err(Error::Invalid(why.to_owned()));
-        }
+        Err(error) if error.code() == Code::Unimplemented => plan_for_earlier_node(client, &query).await?,
         plan => plan?,
     };
     if tables.is_empty() {
@@ -169,6 +168,44 @@ pub(super) async fn plan(client: &Client, request: &Request) -> Result<Plan, Err
         }
     }
     Ok(Plan { tables: plan, backup_arn: None })
+}
+
+/// A node of 0.3 makes no plan. None is needed where there is nothing to choose: for tables that have one window each, in one
+/// folder.
+async fn plan_for_earlier_node(client: &Client, query: &RestoreQuery) -> Result<RestorePlan, Error> {
+    let mut windows = client.recovery_windows(None).await?;
+    windows.retain(|it| {
+        (query.table_names.is_empty() || query.table_names.contains(&it.table_name))
+            && query.from.as_ref().is_none_or(|from| it.folder == *from || cluster_of(&it.folder) == from)
+            && query.window_id.as_ref().is_none_or(|id| it.window_id == *id)
+    });
+    let names = BTreeSet::from_iter(windows.iter().map(|it| &it.table_name));
+    if let Some(table) = query.table_names.iter().find(|table| !names.contains(table)) {
+        return Err(Error::Negative(format!(
+            "the archive has no such table {table}: see `watertable backup list`"
+        )));
+    }
+    let is_plain = |first: &&RecoveryWindow| {
+        names.len() == windows.len()
+            && windows.iter().all(|it| it.folder == first.folder && (windows.len() == 1 || !it.deleted))
+    };
+    let Some(RecoveryWindow { folder, own, .. }) = windows.first().filter(is_plain).cloned() else {
+        let why = "the source is in doubt, and this node runs an earlier version: ask an upgraded one, or give --window";
+        return Err(Error::Invalid(why.to_owned()));
+    };
+    let latest_ms = windows.iter().map(|it| it.latest_ms).min().filter(|_| windows.len() > 1);
+    let time_ms = query.time_ms.or(latest_ms).unwrap_or(LATEST);
+    let planned =
+        windows.into_iter().map(|RecoveryWindow { table_name, window_id, folder, items, .. }| PlannedTable {
+            table_name,
+            window_id,
+            folder,
+            time_ms,
+            items,
+            note: None,
+        });
+    let cluster = cluster_of(&folder).to_owned();
+    Ok(RestorePlan { cluster, own, tables: planned.collect(), ..RestorePlan::default() })
 }
 
 impl Plan {
@@ -188,7 +225,9 @@ impl Plan {
         let RestorePlan { cluster, own, tables, left_out, passed_over } = &self.tables;
         let planned = tables.iter().map(|PlannedTable { table_name, time_ms, note, .. }| {
             let note = note.as_ref().map_or(String::new(), |note| format!(" ({note})"));
-            format!("  table {table_name} as of {}{note}", format_rfc3339(*time_ms))
+            let moment =
+                if *time_ms == LATEST { "its latest moment".to_owned() } else { format_rfc3339(*time_ms) };
+            format!("  table {table_name} as of {moment}{note}")
         });
         let unplanned = left_out
             .iter()
@@ -209,7 +248,8 @@ impl Plan {
             let planned = |it: &PlannedTable| {
                 Ok(json!({
                     "tableName": request.target(&it.table_name)?.as_str(), "sourceTableName": it.table_name,
-                    "backupArn": self.backup_arn, "folder": it.folder, "timeMs": it.time_ms, "items": it.items, "note": it.note,
+                    "backupArn": self.backup_arn, "folder": it.folder, "timeMs": (it.time_ms != LATEST).then_some(it.time_ms),
+                    "items": it.items, "note": it.note,
                 }))
             };
             let restores: Vec<Value> =
@@ -260,7 +300,7 @@ pub(super) async fn start(
         let restore = MomentRestore {
             source_table_name: source.clone(),
             target_table_name,
-            time_ms: Some(*time_ms),
+            time_ms: Some(*time_ms).filter(|ms| *ms != LATEST),
             window_id: Some(window_id.clone()),
             with_settings,
         };
