@@ -179,6 +179,17 @@ fn a_moment_has_the_settings_of_its_time() {
     sample.at(3000, ArchiveCommand::DateSettings);
     let expiry = |time_ms| sample.0.archive.histories[&sample.1].definition_at(time_ms).expiry;
     assert_eq!([expiry(2999), expiry(3000)], [None, Some(attribute)]);
+
+    for change in 1..=32 {
+        assert!(!sample.0.archive.histories[&sample.1].has_forgotten_settings(2999));
+        let before = sample.0.clone();
+        sample.0.tables.values_mut().for_each(|table| table.options.deletion_protected ^= true);
+        sample.0.follow_archive(&before);
+        sample.at(3000 + change, ArchiveCommand::DateSettings);
+    }
+    let history = &sample.0.archive.histories[&sample.1];
+    assert_eq!([2999, 3000].map(|time_ms| history.has_forgotten_settings(time_ms)), [true, false]);
+    assert_eq!(history.definition_at(2999).expiry, None, "in doubt, nothing expires");
 }
 
 #[test]

@@ -152,6 +152,9 @@ async fn with_moments(node: &Node, sources: Vec<Source>) -> Result<Vec<PlannedTa
                 Some("it does not respond, so this is the latest moment in the archive".to_owned())
             }
             (_, Some(it)) => Some(format!("a clock had run ahead, so it is as of {}Z", label_of(it.time_ms))),
+            _ if history.has_forgotten_settings(time_ms) => {
+                Some("its settings have changed too often since: only later ones can be restored".to_owned())
+            }
             _ => matches!(history.end, Some(End::Deleted)).then(|| "it was deleted".to_owned()),
         };
         let items = catalog.archive.size(window).0.items;

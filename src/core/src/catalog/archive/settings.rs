@@ -27,6 +27,9 @@ pub struct FormerSettings {
     settings: Settings,
     /// When; absent until the catalog's leader has noticed it, as not every command has a time.
     until_ms: Option<u64>,
+    /// Those of the moments before this one were others, and are forgotten.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    since_ms: Option<u64>,
 }
 
 impl Settings {
@@ -45,12 +48,18 @@ impl History {
         if self.recovery.is_none() || settings == Settings::of(next) {
             return;
         }
-        self.former_settings.push(FormerSettings { settings, until_ms: None });
+        self.former_settings.push(FormerSettings { settings, until_ms: None, since_ms: None });
         if self.former_settings.len() > FORMER_MAX {
-            let oldest = self.former_settings.remove(0).settings;
+            let FormerSettings { settings: oldest, until_ms, .. } = self.former_settings.remove(0);
+            self.former_settings[0].since_ms = until_ms;
             // In doubt, nothing expires.
             self.former_settings[0].settings.expiry.take_if(|expiry| oldest.expiry.as_ref() != Some(expiry));
         }
+    }
+
+    /// Whether the settings of a moment are forgotten, so that [`Self::definition_at`] gives later ones.
+    pub fn has_forgotten_settings(&self, time_ms: u64) -> bool {
+        self.former_settings.first().and_then(|it| it.since_ms).is_some_and(|since_ms| time_ms < since_ms)
     }
 
     /// The latest definition, with the settings of a moment.
