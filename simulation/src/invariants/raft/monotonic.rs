@@ -26,6 +26,8 @@ struct Seen {
     trimmed: u64,
     /// The newest applied index that the node may have shown to readers, across crashes.
     shown: u64,
+    /// Whether the catalog of the node has moved the replica here since it was last seen.
+    is_moved_back: bool,
 }
 
 /// The newest state seen of each member.
@@ -35,6 +37,13 @@ pub struct Newest(BTreeMap<(usize, GroupId), Seen>);
 impl Newest {
     /// Judges a look.
     pub fn look(&mut self, sight: &Sight<'_>, marks: &mut Marks) -> Result<(), Violation> {
+        // A replica may be moved here, started, and moved away again before it is seen.
+        for (node, machine) in sight.world.machines.iter().enumerate() {
+            let Some((id, catalog)) = machine.node().map(|it| (it.id(), it.catalog())) else { continue };
+            for ((_, group), seen) in self.0.range_mut((node, GroupId(0))..(node + 1, GroupId(0))) {
+                seen.is_moved_back |= catalog.partitions.get(group).is_some_and(|it| it.is_incoming(id));
+            }
+        }
         for (node, member) in sight.members() {
             let applied = member.published.as_ref().map_or(0, |published| index(published.applied));
             let before = self.0.get(&(node, member.group)).copied().unwrap_or_default();
@@ -42,7 +51,8 @@ impl Newest {
             let partition = catalog.as_ref().and_then(|catalog| catalog.partitions.get(&member.group));
             let leader = partition.and_then(|partition| partition.leader);
             let id = sight.world.machines[node].node().map(|node| node.id());
-            let is_incoming = partition.zip(id).is_some_and(|(partition, id)| partition.is_incoming(id));
+            let is_incoming = before.is_moved_back
+                || partition.zip(id).is_some_and(|(partition, id)| partition.is_incoming(id));
             if is_incoming {
                 sight.world.machines[node].forget_saved_term(member.group);
             }
@@ -55,6 +65,7 @@ impl Newest {
                 floor: index(member.floor),
                 trimmed: member.published.as_ref().and_then(|published| published.trimmed).unwrap_or(0),
                 shown: if member.is_readable { applied } else { before.shown },
+                is_moved_back: false,
             };
             self.0.insert((node, member.group), now);
             marks.hit("invariant: monotonic");

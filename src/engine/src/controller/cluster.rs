@@ -49,7 +49,11 @@ async fn maintain(node: &Node, mut lost: BTreeSet<NodeId>) {
     if catalog.is_planner_paused {
         lost.clear();
     }
-    match next_change(&catalog, &status, &present, &lost, node.id()) {
+    // A leaving node that has lost its vote while it was down must still learn where its replicas go: it may lead some.
+    let is_needed = |it: &NodeId| node.is_alive(*it) && catalog.replicas_on(*it) > 0;
+    let emptying = catalog.leaving.iter().copied().filter(is_needed).collect();
+    let change = next_change(&catalog, &status, &present, &lost, node.id());
+    match change.or_else(|| add_learners(&status, &emptying, node.id())) {
         // The rest need not wait for learners.
         Some(step @ MembershipChange::AddLearners(_)) => change_membership(group, step).await,
         Some(step) => return change_membership(group, step).await,
@@ -81,8 +85,13 @@ fn next_change(
     if wanted != status.voters {
         return Some(MembershipChange::SwapVoters(wanted));
     }
+    add_learners(status, present, me)
+}
+
+/// Adds those of the nodes that are no members.
+fn add_learners(status: &Status, nodes: &BTreeSet<NodeId>, me: NodeId) -> Option<MembershipChange> {
     let is_known = |member: &NodeId| *member == me || status.matched.contains_key(member);
-    let unknown: BTreeSet<NodeId> = present.iter().copied().filter(|member| !is_known(member)).collect();
+    let unknown: BTreeSet<NodeId> = nodes.iter().copied().filter(|member| !is_known(member)).collect();
     (!unknown.is_empty()).then_some(MembershipChange::AddLearners(unknown))
 }
 
