@@ -179,7 +179,11 @@ impl Parser {
         if self.word("insert") {
             self.expect_word("into", "Expected INTO")?;
             let table = self.table()?;
-            self.expect_word("value", "Unexpected term")?;
+            let has_alias = matches!(self.tokens.front(), Some(Placed { token: Token::Word(word), .. }) if !is_keyword(word));
+            self.expect_word(
+                "value",
+                if has_alias { "Unexpected token after expression" } else { "Unexpected term" },
+            )?;
             return Ok(Statement::Insert { table, item: self.literal()? });
         }
         if self.word("update") {

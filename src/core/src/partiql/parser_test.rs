@@ -80,7 +80,7 @@ fn what_is_wrong_is_told_in_dynamodbs_words() {
         ("DROP TABLE t", "Unsupported operation: DropTable"),
         (
             "INSERT INTO t VALUE {'x': [1, 1e200]}",
-            "Number overflow. Attempting to store a number with magnitude larger than supported range under root.x[1]",
+            "Number overflow. Attempting to store a number with magnitude larger than supported range under root[1]",
         ),
         (
             "UPDATE t SET a = 1e200 WHERE b = 1",

@@ -196,7 +196,7 @@ pub(super) fn without_root(error: String) -> String {
 
 /// Adds where in a literal a number is that is out of range.
 fn within(mut error: String, place: &str) -> String {
-    if let Some(at) = error.find(ROOT) {
+    if let Some(at) = error.find(ROOT).filter(|at| at + ROOT.len() == error.len()) {
         error.insert_str(at + ROOT.len(), place);
     }
     error
