@@ -125,6 +125,16 @@ fn is_binary(head: &[u8]) -> bool {
     head.iter().filter(|byte| **byte < b'\t').count() * 50 > head.len().max(100)
 }
 
+/// Whether a capital that is not ASCII stands among small letters. The small letters of Mac OS Roman decode so.
+fn has_inner_capital(word: &str) -> bool {
+    let letters: Vec<char> = word.chars().collect();
+    (1..letters.len()).any(|at| {
+        let before_small = letters.get(at + 1).is_some_and(|next| next.is_ascii_lowercase());
+        let is_inner = letters[at - 1].is_lowercase() || (letters[at - 1].is_alphabetic() && before_small);
+        !letters[at].is_ascii() && letters[at].is_uppercase() && is_inner
+    })
+}
+
 /// Whether a word is plausible in a Western European language. Other scripts decode to runs of accented letters, and
 /// other Latin code pages to symbols inside words.
 fn is_western(word: &str) -> bool {
@@ -139,5 +149,5 @@ fn is_western(word: &str) -> bool {
     let is_letter = |character: char| character.is_alphabetic() || "’´–—·\u{a0}\u{ad}".contains(character);
     let longest_run = word.split(|character: char| character.is_ascii()).map(|run| run.chars().count()).max();
     let run_max = if word.contains(|character: char| character.is_ascii()) { 3 } else { 1 };
-    word.chars().all(is_letter) && longest_run.unwrap_or(0) <= run_max
+    word.chars().all(is_letter) && !has_inner_capital(word) && longest_run.unwrap_or(0) <= run_max
 }

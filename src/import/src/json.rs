@@ -11,7 +11,7 @@ pub(super) use convert::Converter;
 use convert::{Dialect, tag};
 use shapes::{Shapes, Wrapper, is_partial};
 use tape::{Kind, Stop, Syntax, Token, Value, blank_length};
-use watertable_core::model::{AttributeValue, Item};
+use watertable_core::model::{AttributeValue, Item, KeyType};
 
 use super::{
     Limits, Origin, Place,
@@ -44,6 +44,19 @@ pub fn parse_value(text: &str, is_typed: bool) -> Result<AttributeValue, String>
 /// The value of a cell that has plain JSON.
 pub(super) fn parse_plain_cell(text: &str, converter: &mut Converter) -> Result<AttributeValue, String> {
     parse_whole(text, converter.limits, |value| converter.with(Dialect::Plain).value(value))
+}
+
+/// The value of a cell that has a set: `{ "a", "b" }`, as AWS's older console writes it, or a list in JSON.
+pub(super) fn parse_set_cell(
+    text: &str,
+    kind: KeyType,
+    converter: &mut Converter,
+) -> Result<AttributeValue, String> {
+    let members = text
+        .strip_prefix(['{', '['])
+        .and_then(|rest| rest.strip_suffix(['}', ']']))
+        .ok_or("it has no brackets")?;
+    parse_whole(&format!("[{members}]"), converter.limits, |array| converter.set_of(kind, array))
 }
 
 /// The value of a cell that has typed JSON: a list or map of typed values, or one typed value. `None` if it has not.
@@ -148,7 +161,17 @@ pub(super) fn detect(buffer: &mut Buffer<'_>) -> io::Result<Option<Syntax>> {
 }
 
 pub(super) fn read(reader: &mut Reader<'_>, buffer: &mut Buffer<'_>, syntax: Syntax) -> io::Result<()> {
-    Stream { reader, buffer, syntax, tape: Vec::new(), has_extended: false, is_partial: false }.run()
+    Stream {
+        reader,
+        buffer,
+        syntax,
+        tape: Vec::new(),
+        has_extended: false,
+        is_model: false,
+        has_loose: false,
+        is_partial: false,
+    }
+    .run()
 }
 
 struct Stream<'a, 'r, 'b> {
@@ -158,6 +181,9 @@ struct Stream<'a, 'r, 'b> {
     /// Of the value at the start of the buffer.
     tape: Vec<Token>,
     has_extended: bool,
+    /// Whether the items are those of a model from NoSQL Workbench.
+    is_model: bool,
+    has_loose: bool,
     /// Whether the last response said that more items follow.
     is_partial: bool,
 }
@@ -256,6 +282,7 @@ impl Stream<'_, '_, '_> {
         let starts: Vec<_> = arrays.iter().map(|array| array.span().start).collect();
         let ends = arrays.iter().map(|array| array.span().end).collect::<Vec<_>>();
         self.is_partial = self.root().is_some_and(is_partial);
+        self.is_model = schema.is_some();
         schema.map_or(Ok(()), |schema| self.reader.schema(schema))?;
         path.map_or(Ok(()), |path| self.reader.notice(&format!("the items are those in \"{path}\"")))?;
         let mut consumed = 0;
@@ -329,6 +356,11 @@ impl Stream<'_, '_, '_> {
         let mut converter = Converter::new(self.reader.options.limits);
         converter.with(match self.syntax {
             Syntax::Ion => Dialect::Plain,
+            Syntax::Json
+                if self.is_model && !self.reader.options.is_typed && shapes.is_typed(envelope.item) =>
+            {
+                Dialect::Model
+            }
             Syntax::Json if self.reader.options.is_typed || shapes.is_typed(envelope.item) => Dialect::Typed,
             Syntax::Json => Dialect::Extended,
         });
@@ -344,6 +376,12 @@ impl Stream<'_, '_, '_> {
             self.reader.notice(
                 "MongoDB's $oid and $date become strings, $number… numbers, and $binary binary data",
             )?;
+        }
+        if converter.has_loose && !std::mem::replace(&mut self.has_loose, true) {
+            let line = self.buffer.place.line;
+            self.reader.notice(&format!(
+                "line {line} has a value without a type, or an M directly within an M; such values are read as plain JSON, or as one map"
+            ))?;
         }
         self.entry(length, self.buffer.place, request)
     }

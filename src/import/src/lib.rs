@@ -37,7 +37,8 @@ pub use duplicates::Duplicates;
 pub use entry::{Change, Column, Entry, Error, Event, Origin, Place};
 pub use json::{parse_item, parse_value};
 pub use options::{
-    ColumnType, Decimal, Encoding, Limits, Options, parse_column, parse_delimiter, parse_encoding,
+    ColumnType, Decimal, Encoding, Limits, Options, parse_column, parse_column_name, parse_delimiter,
+    parse_encoding,
 };
 pub use schema::{IndexDefinition, Schema};
 pub use source::Source;

@@ -7,6 +7,8 @@ pub use encoding_rs::Encoding;
 use watertable_core::model::{KeySchema, KeyType, TableName};
 
 const MIB: usize = 1024 * 1024;
+/// Most cells in a row. Excel has 16,384 columns.
+pub(crate) const CELLS_MAX: usize = 20_000;
 
 /// How to read files.
 #[derive(Clone, Debug)]
@@ -21,6 +23,8 @@ pub struct Options {
     pub is_typed: bool,
     /// Types of columns, by name.
     pub types: BTreeMap<String, ColumnType>,
+    /// Names of columns, by their numbers from 0. An empty name leaves the column out.
+    pub names: BTreeMap<usize, String>,
     /// What separates fields; `None`: detect it.
     pub delimiter: Option<u8>,
     /// The decimal mark; `None`: detect it.
@@ -48,6 +52,7 @@ impl Options {
             index_keys: BTreeMap::new(),
             is_typed: false,
             types: BTreeMap::new(),
+            names: BTreeMap::new(),
             delimiter: None,
             decimal: None,
             encoding: None,
@@ -97,13 +102,27 @@ pub enum ColumnType {
     Json,
     /// A list or map where a cell has DynamoDB's typed JSON, as AWS's console writes it; text elsewhere.
     Typed,
+    /// A set of these: `{ "a", "b" }`, or a list in JSON.
+    Set(KeyType),
+    /// `true` or `null`, for the value NULL.
+    Null,
 }
 
 impl ColumnType {
     pub(super) const TEXT: Self = Self::Scalar(KeyType::S);
     pub(super) const NUMBER: Self = Self::Scalar(KeyType::N);
-    const ALL: [Self; 6] =
-        [Self::TEXT, Self::NUMBER, Self::Scalar(KeyType::B), Self::Bool, Self::Json, Self::Typed];
+    const ALL: [Self; 10] = [
+        Self::TEXT,
+        Self::NUMBER,
+        Self::Scalar(KeyType::B),
+        Self::Bool,
+        Self::Json,
+        Self::Typed,
+        Self::Set(KeyType::S),
+        Self::Set(KeyType::N),
+        Self::Set(KeyType::B),
+        Self::Null,
+    ];
 
     /// Its name in `--type`.
     pub fn name(self) -> &'static str {
@@ -112,6 +131,10 @@ impl ColumnType {
             Self::Bool => "BOOL",
             Self::Json => "JSON",
             Self::Typed => "TYPED",
+            Self::Set(KeyType::S) => "SS",
+            Self::Set(KeyType::N) => "NS",
+            Self::Set(KeyType::B) => "BS",
+            Self::Null => "NULL",
         }
     }
 
@@ -156,9 +179,18 @@ impl fmt::Display for Decimal {
 /// Parses "zip:S".
 pub fn parse_column(text: &str) -> Result<(String, ColumnType), String> {
     let (name, kind) = text.rsplit_once(':').unwrap_or_default();
-    let kind =
-        ColumnType::named(kind).ok_or("say NAME:S, NAME:N, NAME:B, NAME:BOOL, NAME:JSON or NAME:TYPED")?;
+    let kind = ColumnType::named(kind)
+        .ok_or("say NAME:S, NAME:N, NAME:B, NAME:BOOL, NAME:JSON or NAME:TYPED; or SS, NS, BS or NULL")?;
     Ok((name.to_owned(), kind))
+}
+
+/// Parses "3=city". Returns the number from 0.
+pub fn parse_column_name(text: &str) -> Result<(usize, String), String> {
+    let parsed = text.split_once('=').and_then(|(number, name)| Some((number.parse::<usize>().ok()?, name)));
+    let (number, name) = parsed
+        .filter(|(number, _)| (1..=CELLS_MAX).contains(number))
+        .ok_or("say NUMBER=NAME, such as 3=city; 3= leaves the column out")?;
+    Ok((number - 1, name.to_owned()))
 }
 
 /// Parses a delimiter: the character, or its name.

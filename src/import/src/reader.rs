@@ -10,13 +10,13 @@ use std::{
 use watertable_core::model::{Item, KeySchema, KeyType};
 
 use super::{
-    Change, Column, ColumnType, Entry, Event, Options, Origin, Schema,
+    Change, Column, Decimal, Entry, Event, Options, Origin, Schema,
     buffer::Buffer,
     compression::{self, reporting},
     encoding::Decoder,
     entry::{list, refuse},
     json,
-    sheet::{csv, xlsx},
+    sheet::{Guess, csv, xlsx},
 };
 
 const ZIP: &[u8] = b"PK\x03\x04";
@@ -47,7 +47,10 @@ pub(super) struct Reader<'a> {
     pub key: Option<KeySchema>,
     pub index_keys: BTreeMap<String, KeyType>,
     /// What is guessed for a column of one file holds for the next.
-    pub guessed: BTreeMap<String, ColumnType>,
+    pub guessed: BTreeMap<String, Guess>,
+    /// So does its decimal mark.
+    pub decimals: BTreeMap<String, Decimal>,
+    has_schema: bool,
     /// The file being read.
     pub file: Arc<Path>,
     /// Entries of this file that have the key, and those that lack it.
@@ -74,6 +77,8 @@ impl<'a> Reader<'a> {
             key: options.key.clone(),
             index_keys: options.index_keys.clone(),
             guessed: BTreeMap::new(),
+            decimals: BTreeMap::new(),
+            has_schema: false,
             file: Path::new("").into(),
             with_key: 0,
             without_key: 0,
@@ -148,14 +153,20 @@ impl<'a> Reader<'a> {
         (self.sink)(Event::Notice(format!("{}: {text}", self.file.display())))
     }
 
-    /// Takes the file's definition of the table, unless the key is known.
+    /// Takes the file's definition of the table, unless the table has another key.
     pub(crate) fn schema(&mut self, schema: Schema) -> io::Result<()> {
-        if self.key.is_some() {
+        if std::mem::replace(&mut self.has_schema, true) {
             return Ok(());
+        }
+        if self.key.as_ref().is_some_and(|key| *key != schema.key) {
+            let indexes =
+                schema.indexes.iter().map(|index| format!("; its index {} is left out", index.name));
+            let notice = format!("the file defines a table with another key{}", indexes.collect::<String>());
+            return (self.sink)(Event::Notice(notice));
         }
         self.key = Some(schema.key.clone());
         let keys = schema.indexes.iter().flat_map(|index| index.partition.iter().chain(&index.sort));
-        self.index_keys.extend(keys.map(|key| (key.name.to_string(), key.kind)));
+        keys.for_each(|key| _ = self.index_keys.entry(key.name.to_string()).or_insert(key.kind));
         (self.sink)(Event::Schema(schema))
     }
 

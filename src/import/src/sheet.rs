@@ -1,9 +1,12 @@
 //! Tables from CSV and workbooks: a header, then one item a row. An empty cell is no attribute, as in DynamoDB's
 //! ImportTable.
 
+mod aligned;
 pub(super) mod csv;
+mod footer;
 mod guess;
 mod header;
+mod merges;
 mod numbers;
 mod row;
 pub(super) mod xlsx;
@@ -11,16 +14,19 @@ pub(super) mod xlsx;
 use std::{collections::BTreeSet, io, sync::Arc};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
+use footer::Footer;
+pub(super) use guess::Guess;
 use guess::Rule;
 use header::{Header, TYPE_PREFIX};
+use merges::Merges;
 use numbers::{Reading, assume, code_trait, doubt};
 use row::{Cell, CellKind, Row};
 use watertable_core::model::{AttributeName, AttributeValue, Item, KeyType, Number};
 
 use super::{
-    ColumnType, Decimal, Limits, Origin, Place,
+    ColumnType, Decimal, Options, Origin, Place,
     entry::{excerpt, refuse},
-    json::{Converter, parse_plain_cell, parse_typed_cell},
+    json::{Converter, parse_plain_cell, parse_set_cell, parse_typed_cell},
     reader::{Reader, Request},
 };
 
@@ -33,14 +39,20 @@ fn read(
     reader: &mut Reader<'_>,
     rows: &mut dyn Iterator<Item = io::Result<Row>>,
     delimiter: Option<u8>,
+    mut merges: Merges,
 ) -> io::Result<()> {
-    let sample = row::sample(rows, reader.options)?;
-    let header = match (header::find(&sample, reader.key.as_ref()), &reader.key) {
+    let mut sample = row::sample(rows, reader.options)?;
+    let header = match (header::find(&sample, reader.key.as_ref(), reader.options), &reader.key) {
         (Some(at), _) => Header::read(reader, &sample, at)?,
-        (None, Some(key)) if !sample.is_empty() => return refuse(header::missing(&sample, key)),
+        (None, Some(key)) if !sample.is_empty() => {
+            return refuse(header::missing(&sample, key, reader.options));
+        }
         (None, _) => return Ok(()),
     };
+    sample[header.data_at..].iter_mut().for_each(|row| merges.fill(row));
+    let mut footer = Footer::new(&sample[header.data_at - 1], header.headings.len(), delimiter.is_some());
     let mut sheet = Sheet {
+        header_text: sample[header.at].text.clone(),
         sums: vec![Some(Number::from(0u64)); header.headings.len()],
         header,
         rules: Vec::new(),
@@ -50,14 +62,22 @@ fn read(
     };
     let data = sample[sheet.header.data_at..].iter().filter(|row| sheet.is_typical(reader, row));
     sheet.rules = guess::rules(reader, &sheet.header, &data.collect::<Vec<_>>(), delimiter)?;
-    sheet.above = [sheet.type_line().as_bytes(), &sample[sheet.header.at].text].concat().into();
+    sheet.renew_above();
     reader.columns(sheet.rules.iter().flatten().map(|rule| rule.column.clone()).collect())?;
-    let mut rows = sample.into_iter().skip(sheet.header.data_at).map(Ok).chain(rows);
-    rows.try_for_each(|row| sheet.row(reader, row?))
+    let later = rows.map(|row| {
+        let mut row = row?;
+        merges.fill(&mut row);
+        Ok::<_, io::Error>(row)
+    });
+    for row in sample.into_iter().skip(sheet.header.data_at).map(Ok).chain(later) {
+        footer.pass(row?, |row| sheet.row(reader, row))?;
+    }
+    footer.notice().into_iter().chain(merges.notice()).try_for_each(|notice| reader.notice(&notice))
 }
 
 struct Sheet {
     header: Header,
+    header_text: Vec<u8>,
     /// One for each heading.
     rules: Vec<Option<Rule>>,
     delimiter: Option<u8>,
@@ -76,6 +96,7 @@ impl Sheet {
         self.empty_key(reader, row).is_none()
             && !is_repeated
             && !looks_like_totals(row)
+            && !footer::is_note(row, self.header.headings.len())
             && self.fault(row, reader).is_none()
     }
 
@@ -91,6 +112,41 @@ impl Sheet {
         names
             .filter(|(_, name)| key.is_key(name.as_str()))
             .find(|(at, _)| row.cells.get(*at).is_none_or(|cell| cell.text.is_empty()))
+    }
+
+    fn renew_above(&mut self) {
+        self.above = [self.type_line().as_bytes(), &self.header_text].concat().into();
+    }
+
+    /// Decides what the sample has left open and a row shows: the type of a column, or its decimal mark.
+    fn decide_by(&mut self, reader: &mut Reader<'_>, row: &Row) -> io::Result<()> {
+        let mut notices = Vec::new();
+        for (rule, cell) in self.rules.iter_mut().zip(&row.cells).filter(|(_, cell)| !cell.text.is_empty()) {
+            let Some(rule) = rule else { continue };
+            notices.extend(rule.decide_by_first(reader, row.line, cell, self.delimiter));
+            if rule.column.kind == ColumnType::NUMBER
+                && rule.decimal.is_none()
+                && cell.text.contains(['.', ','])
+                && let Ok((number, Some(decimal))) = number(rule, cell, self.delimiter, reader.options)
+            {
+                let (name, text) = (&rule.column.name, excerpt(&cell.text));
+                notices.push(format!(
+                    "column {name}: \"{text}\" in line {} is {number} (--decimal {decimal})",
+                    row.line
+                ));
+                reader.decimals.insert(name.clone(), *rule.decimal.insert(decimal));
+            }
+        }
+        if !notices.is_empty() {
+            self.renew_above();
+        }
+        notices.iter().try_for_each(|notice| reader.notice(notice))
+    }
+
+    /// The number of cells up to the last that the header names or leaves out.
+    fn width(&self) -> usize {
+        let headings = &self.header.headings;
+        headings.iter().rposition(|it| it.name.is_some() || it.is_left_out).map_or(0, |last| last + 1)
     }
 
     /// The types of the columns as a line of CSV; empty if the key and numbers that the user has declared are all there is.
@@ -124,7 +180,7 @@ impl Sheet {
         if self.header.is_repeated_in(&row)? {
             return self.notice_once(reader, line, "repeats the header; such lines are left out");
         }
-        if self.has_totals(&row) {
+        if self.has_totals(&row, reader.options) {
             return reader.notice(&format!("line {line} has the totals of the rows above, and is left out"));
         }
         if row.is_trimmed {
@@ -139,9 +195,20 @@ impl Sheet {
             self.empty_key(reader, &row).map(|(at, name)| (at, format!("the key {name} is missing")));
         let item = match self.fault(&row, reader) {
             Some(fault) => Err(fault),
-            None => self
-                .item(std::mem::take(&mut row.cells), reader.options.limits)
-                .map_err(|fault| missing.unwrap_or(fault)),
+            None => {
+                if self.delimiter.is_some() && row.cells.len() < self.width() {
+                    self.notice_once(
+                        reader,
+                        line,
+                        "has fewer fields than the header; the last ones count as empty",
+                    )?;
+                }
+                if missing.is_none() {
+                    self.decide_by(reader, &row)?;
+                }
+                self.item(std::mem::take(&mut row.cells), reader.options)
+                    .map_err(|fault| missing.unwrap_or(fault))
+            }
         };
         let column = item.as_ref().map_or_else(|(at, _)| *at as u64 + 1, |_| 1);
         let (file, header) = (reader.file.clone(), Some(self.above.clone()));
@@ -159,11 +226,17 @@ impl Sheet {
             return row.fault.clone();
         }
         let headings = &self.header.headings;
-        let width = headings.iter().rposition(|heading| heading.name.is_some()).map_or(0, |last| last + 1);
+        let width = self.width();
         let is_wide = row.cells.iter().skip(width).any(|cell| !cell.text.trim().is_empty());
-        let is_short = row.cells.len() < width && self.delimiter.is_some();
-        if is_wide || is_short {
-            let why = format!("the header has {width} fields, and this row {}", row.cells.len());
+        // A line without any delimiter is more likely a heading, or has another delimiter, than a key alone.
+        let is_lone = row.cells.len() == 1 && width > 1 && self.delimiter.is_some();
+        if is_wide || is_lone {
+            let advice = if is_wide {
+                header::naming_flags(width)
+            } else {
+                "--skip-bad FILE goes on without it".to_owned()
+            };
+            let why = format!("the header has {width} fields, and this row {}; {advice}", row.cells.len());
             return Some((row.cells.len().min(width), why));
         }
         let delimiter = self.delimiter.filter(|_| !reader.options.no_quotes)?;
@@ -178,10 +251,11 @@ impl Sheet {
     }
 
     /// Whether a row has the sums of the rows above it, and nothing else.
-    fn has_totals(&self, row: &Row) -> bool {
+    fn has_totals(&self, row: &Row, options: &Options) -> bool {
         let float = |number: Number| number.to_string().parse::<f64>().ok();
         let is_sum = |((rule, cell), sum): ((&Option<Rule>, &Cell), &Option<Number>)| {
-            let (total, sum) = (float(self.number(rule.as_ref()?, cell).ok()?)?, float((*sum)?)?);
+            let (total, _) = number(rule.as_ref()?, cell, self.delimiter, options).ok()?;
+            let (total, sum) = (float(total)?, float((*sum)?)?);
             // A spreadsheet adds before it rounds.
             Some(sum != 0.0 && (total - sum).abs() <= sum.abs() * 1e-3)
         };
@@ -189,19 +263,23 @@ impl Sheet {
             && self.rules.iter().zip(&row.cells).zip(&self.sums).any(|it| is_sum(it) == Some(true))
     }
 
-    fn item(&mut self, cells: Vec<Cell>, limits: Limits) -> Result<Item, (usize, String)> {
-        let (mut item, mut converter) = (Item::new(), Converter::new(limits));
+    fn item(&mut self, cells: Vec<Cell>, options: &Options) -> Result<Item, (usize, String)> {
+        let mut item = Item::new();
+        let mut converter = Converter::new(options.limits);
         for (at, cell) in
             cells.into_iter().enumerate().take(self.rules.len()).filter(|(_, cell)| !cell.text.is_empty())
         {
             let (heading, rule) = (&self.header.headings[at], &self.rules[at]);
             let Some((name, rule)) = heading.name.clone().zip(rule.as_ref()) else {
-                if heading.is_index || cell.text.trim().is_empty() {
+                if heading.is_left_out || cell.text.trim().is_empty() {
                     continue;
                 }
-                return Err((at, "this column has no name in the header".to_owned()));
+                return Err((
+                    at,
+                    format!("this column has no name in the header: {}", header::naming_flags(at)),
+                ));
             };
-            let value = self.value(rule, cell, &mut converter).map_err(|why| (at, why))?;
+            let value = self.value(rule, cell, options, &mut converter).map_err(|why| (at, why))?;
             if let AttributeValue::N(number) = &value {
                 self.sums[at] = self.sums[at].and_then(|sum| sum.checked_add(number).ok());
             }
@@ -214,6 +292,7 @@ impl Sheet {
         &self,
         rule: &Rule,
         mut cell: Cell,
+        options: &Options,
         converter: &mut Converter,
     ) -> Result<AttributeValue, String> {
         if rule.has_times && cell.kind == CellKind::Date {
@@ -222,7 +301,10 @@ impl Sheet {
         let of_column = |why| format!("{}: {why}", rule.column.name);
         let value = match rule.column.kind {
             ColumnType::Scalar(KeyType::S) => return Ok(AttributeValue::S(cell.text)),
-            ColumnType::Scalar(KeyType::N) => return self.number(rule, &cell).map(AttributeValue::N),
+            ColumnType::Scalar(KeyType::N) => {
+                return number(rule, &cell, self.delimiter, options)
+                    .map(|(number, _)| AttributeValue::N(number));
+            }
             ColumnType::Typed => {
                 let typed = parse_typed_cell(&cell.text, converter);
                 return typed.unwrap_or(Ok(AttributeValue::S(cell.text))).map_err(of_column);
@@ -233,28 +315,55 @@ impl Sheet {
             ColumnType::Bool => {
                 cell.text.to_ascii_lowercase().parse().map(AttributeValue::Bool).map_err(|_| "true or false")
             }
+            ColumnType::Null => {
+                let is_null = ["true", "null"].iter().any(|word| word.eq_ignore_ascii_case(&cell.text));
+                is_null.then_some(AttributeValue::Null).ok_or("true or null")
+            }
+            ColumnType::Set(kind) => {
+                let (name, flag) = (&rule.column.name, ColumnType::TEXT.flag(&rule.column.name));
+                return parse_set_cell(&cell.text, kind, converter).map_err(|why| {
+                    format!("{name} is no set such as {{ \"a\", \"b\" }} ({why}); {flag} takes any text")
+                });
+            }
             ColumnType::Json => return parse_plain_cell(&cell.text, converter).map_err(of_column),
         };
         value.map_err(|expected| misfit(rule, &cell, expected))
     }
+}
 
-    fn number(&self, rule: &Rule, cell: &Cell) -> Result<Number, String> {
-        let text = cell.text.trim();
-        if cell.kind == CellKind::Number {
-            return Number::parse(text).map_err(|error| format!("{}: {error}", rule.column.name));
-        }
-        let reading = Reading::of(text).filter(|_| !rule.is_guessed() || code_trait(text).is_none());
-        let reading = reading.ok_or_else(|| misfit(rule, cell, "a number"))?;
-        let decimal = rule.decimal.or(match reading {
-            Reading::Only(Decimal::Comma, _) if self.delimiter != Some(b',') && text.contains(',') => {
-                Some(Decimal::Comma)
-            }
-            Reading::Ambiguous { .. } => assume(&[text], true, self.delimiter),
-            Reading::Either(_) | Reading::Only(..) => Some(Decimal::Point),
-        });
-        let decimal = decimal.ok_or_else(|| format!("{}: \"{text}\" {}", rule.column.name, doubt(text)))?;
-        reading.with(decimal).ok_or_else(|| misfit(rule, cell, &format!("a number with --decimal {decimal}")))
+/// The number in a cell, and the decimal mark that it is read with, if that matters.
+fn number(
+    rule: &Rule,
+    cell: &Cell,
+    delimiter: Option<u8>,
+    options: &Options,
+) -> Result<(Number, Option<Decimal>), String> {
+    let (name, text) = (&rule.column.name, cell.text.trim());
+    if cell.kind == CellKind::Number {
+        return Number::parse(text).map(|number| (number, None)).map_err(|error| format!("{name}: {error}"));
     }
+    let reading = Reading::of(text).filter(|_| !rule.is_guessed() || code_trait(text).is_none());
+    let reading = reading.ok_or_else(|| misfit(rule, cell, "a number"))?;
+    let objection = rule.guess.and_then(|guess| guess.objection(text, reading, options));
+    if let Some(why) = objection.filter(|_| rule.decimal != Some(Decimal::Comma)) {
+        let [as_text, as_number] = [ColumnType::TEXT, ColumnType::NUMBER].map(|kind| kind.flag(name));
+        return Err(format!(
+            "{name}: \"{text}\" {why}; {as_text} keeps the column as text, and {as_number} reads numbers"
+        ));
+    }
+    let decimal = rule.decimal.or(match reading {
+        Reading::Either(number) => return Ok((number, None)),
+        Reading::Only(Decimal::Comma, _) if delimiter != Some(b',') && text.contains(',') => {
+            Some(Decimal::Comma)
+        }
+        Reading::Ambiguous { .. } => assume(&[text], true, delimiter),
+        Reading::Only(..) => Some(Decimal::Point),
+    });
+    let decimal = decimal.ok_or_else(|| format!("{name}: \"{text}\" {}", doubt(text)))?;
+    let number = reading
+        .with(decimal)
+        .ok_or_else(|| misfit(rule, cell, &format!("a number with --decimal {decimal}")))?;
+    Ok((number, Some(decimal)))
 }
 
 /// Says that a cell does not have its column's type.
@@ -267,11 +376,12 @@ fn misfit(rule: &Rule, cell: &Cell, expected: &str) -> String {
     format!("{name} is not {expected}{advice} (\"{text}\"; --missing makes it an empty cell)")
 }
 
-/// Whether a row is the word "Total" and numbers.
+/// Whether a row is the word "Total" and figures, which may have units.
 fn looks_like_totals(row: &Row) -> bool {
     let mut filled = row.filled().peekable();
     let label = filled.next().unwrap_or_default().trim_end_matches(':');
     TOTAL_WORDS.iter().any(|word| word.eq_ignore_ascii_case(label))
         && filled.peek().is_some()
-        && filled.all(|text| Reading::of(text).is_some())
+        && filled
+            .all(|text| text.contains(|it: char| it.is_ascii_digit()) || !text.contains(char::is_alphabetic))
 }

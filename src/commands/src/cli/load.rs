@@ -68,10 +68,13 @@ pub(super) struct Arguments {
 /// How CSV and workbooks are read.
 #[derive(Debug, clap::Args)]
 struct Spreadsheet {
-    /// Type of a column: S, N, B, BOOL, JSON or TYPED (DynamoDB's JSON); repeatable [default: that of the key, or guessed
+    /// Type of a column: S, N, B, BOOL, NULL, SS, NS, BS, JSON or TYPED (DynamoDB's JSON); repeatable [default: that of the key, or guessed
     /// from 1000 rows].
     #[arg(long = "type", value_parser = import::parse_column, value_name = "NAME:TYPE", help_heading = HEADING)]
     types: Vec<(String, ColumnType)>,
+    /// Name of a column, by its number from 1; repeatable. Without a name, as in 3=, the column is left out.
+    #[arg(long = "column", value_parser = import::parse_column_name, value_name = "NUMBER=NAME", help_heading = HEADING)]
+    names: Vec<(usize, String)>,
     /// What separates the fields: one character, or tab [default: comma, semicolon, tab or pipe, as detected].
     #[arg(long, value_parser = import::parse_delimiter, value_name = "CHARACTER", help_heading = HEADING)]
     delimiter: Option<u8>,
@@ -135,13 +138,14 @@ impl Arguments {
     fn options(&self, table: Option<&NewTable>) -> Options {
         let indexes = table.iter().flat_map(|table| &table.indexes);
         let index_keys = indexes.flat_map(|index| index.partition.iter().chain(&index.sort));
-        let Spreadsheet { types, delimiter, decimal, sheet, missing, no_quotes, keep_spaces } =
+        let Spreadsheet { types, names, delimiter, decimal, sheet, missing, no_quotes, keep_spaces } =
             &self.spreadsheet;
         Options {
             index_keys: index_keys.map(|key| (key.name.to_string(), key.kind)).collect(),
             is_typed: self.dynamodb_json,
             encoding: self.encoding,
             types: types.iter().cloned().collect(),
+            names: names.iter().cloned().collect(),
             delimiter: *delimiter,
             decimal: *decimal,
             sheet: sheet.clone(),
@@ -227,15 +231,20 @@ impl Load {
         self.bar.suspend(|| self.summary.notice(notice, self.output));
     }
 
-    /// Takes the key from the file, and its indexes unless the user has given some.
+    /// Takes the key from the file, and its indexes unless the table exists or the user has given some.
     fn on_schema(&mut self, schema: Schema) {
-        let mut table = self.arguments.shape.table(self.arguments.table.clone(), schema.key);
+        let new = || self.arguments.shape.table(self.arguments.table.clone(), schema.key);
+        let mut table = self.table.take().unwrap_or_else(new);
         let mut notice = format!("the file gives the key {}", key::format(&table.key));
-        for index in schema.indexes.into_iter().take(if table.indexes.is_empty() { usize::MAX } else { 0 }) {
-            notice += &format!(", the index {}", index.name);
-            let import::IndexDefinition { name, is_local, partition, sort, projected } = index;
-            let kind = if is_local { IndexKind::Local } else { IndexKind::Global };
-            table.indexes.push(Index { name, kind, partition, sort, projected });
+        let takes_indexes = !self.exists && table.indexes.is_empty();
+        for import::IndexDefinition { name, is_local, partition, sort, projected } in schema.indexes {
+            if takes_indexes {
+                notice += &format!(", the index {name}");
+                let kind = if is_local { IndexKind::Local } else { IndexKind::Global };
+                table.indexes.push(Index { name, kind, partition, sort, projected });
+            } else if table.indexes.iter().all(|index| index.name != name) {
+                notice += &format!("; its index {name} is left out");
+            }
         }
         self.table = Some(table);
         self.notice(notice);

@@ -3,7 +3,9 @@
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use chrono::{DateTime, SecondsFormat};
-use watertable_core::model::{self, AttributeName, AttributeValue, Item, Number, limits::ITEM_BYTES_MAX};
+use watertable_core::model::{
+    self, AttributeName, AttributeValue, Item, KeyType, Number, limits::ITEM_BYTES_MAX,
+};
 
 use super::tape::{Kind, Value};
 use crate::{Limits, entry::excerpt};
@@ -20,6 +22,8 @@ pub(super) enum Dialect {
     Extended,
     /// With DynamoDB's types: `{"S": "…"}`. Data Pipeline writes their names in other letter cases.
     Typed,
+    /// Typed, as NoSQL Workbench accepts it: values in maps and lists may be plain, and a map may be wrapped twice.
+    Model,
 }
 
 /// Converts one item, or its values one by one. An item of tiny maps takes 150 times its size in memory, so converting
@@ -32,11 +36,13 @@ pub(crate) struct Converter {
     maps: usize,
     /// Whether a type of MongoDB was converted.
     pub(super) has_extended: bool,
+    /// Whether a value of a model was not typed as DynamoDB demands.
+    pub(super) has_loose: bool,
 }
 
 impl Converter {
     pub(crate) fn new(limits: Limits) -> Self {
-        Self { dialect: Dialect::Plain, limits, size: 0, maps: 0, has_extended: false }
+        Self { dialect: Dialect::Plain, limits, size: 0, maps: 0, has_extended: false, has_loose: false }
     }
 
     pub(super) fn with(&mut self, dialect: Dialect) -> &mut Self {
@@ -61,6 +67,12 @@ impl Converter {
     pub(super) fn value(&mut self, value: Value<'_>) -> Result<AttributeValue, String> {
         if self.dialect == Dialect::Typed {
             return self.typed(value);
+        }
+        if self.dialect == Dialect::Model {
+            if has_type(value) {
+                return self.typed(value);
+            }
+            self.has_loose = true;
         }
         if let Some(converted) = (self.dialect == Dialect::Extended).then(|| extended(value)).flatten() {
             self.has_extended = true;
@@ -87,6 +99,10 @@ impl Converter {
             ("B", Kind::String) => AttributeValue::B(binary(inner)?),
             ("BOOL", Kind::True | Kind::False) => AttributeValue::Bool(inner.kind() == Kind::True),
             ("NULL" | "NULLVALUE", Kind::True) => AttributeValue::Null,
+            ("M", Kind::Object) if self.dialect == Dialect::Model && is_wrapped_map(inner) => {
+                self.has_loose = true;
+                self.typed(inner)?
+            }
             ("M", Kind::Object) => self.map(inner)?,
             ("L", Kind::Array) => self.list(inner)?,
             ("SS", Kind::Array) => self.set(Kind::StringSet, inner)?,
@@ -124,6 +140,16 @@ impl Converter {
         object.members().map(member).collect::<Result<_, _>>().map(AttributeValue::M)
     }
 
+    /// A set with the members in an array.
+    pub(super) fn set_of(&mut self, kind: KeyType, array: Value<'_>) -> Result<AttributeValue, String> {
+        let kind = match kind {
+            KeyType::S => Kind::StringSet,
+            KeyType::N => Kind::NumberSet,
+            KeyType::B => Kind::BinarySet,
+        };
+        self.set(kind, array)
+    }
+
     fn set(&mut self, kind: Kind, array: Value<'_>) -> Result<AttributeValue, String> {
         self.count(array.children().count().saturating_sub(1))?;
         let members = array.children();
@@ -145,6 +171,17 @@ pub(super) fn tag(value: Value<'_>) -> Option<(&'static str, Value<'_>)> {
     let ((name, inner), None) = (members.next()?, members.next()) else { return None };
     let name = name.name();
     Some((TAGS.into_iter().find(|tag| tag.eq_ignore_ascii_case(&name))?, inner))
+}
+
+/// Whether a value of a model is typed, and not a plain map with one member such as `n`.
+fn has_type(value: Value<'_>) -> bool {
+    tag(value).is_some_and(|(name, inner)| value.get(name).is_some() || inner.kind() == Kind::String)
+}
+
+/// Whether the content of an `M` is a typed map again, and cannot be a map with a member that is named `M`.
+fn is_wrapped_map(content: Value<'_>) -> bool {
+    content.members().count() == 1
+        && content.get("M").is_some_and(|inner| inner.kind() == Kind::Object && !has_type(inner))
 }
 
 fn number(value: Value<'_>) -> Result<Number, String> {

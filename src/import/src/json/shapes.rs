@@ -39,6 +39,21 @@ const OF_RESPONSE: [&str; 11] = [
     "ResponseMetadata",
 ];
 const OF_INCREMENT: [&str; 4] = ["Metadata", "Keys", "NewImage", "OldImage"];
+/// What programs call an array of items.
+const OF_ITEMS: [&str; 12] = [
+    "data",
+    "items",
+    "results",
+    "result",
+    "records",
+    "rows",
+    "value",
+    "entries",
+    "content",
+    "hits",
+    "docs",
+    "documents",
+];
 /// How many objects may be around an array of items.
 const WRAPPERS_MAX: usize = 3;
 
@@ -141,6 +156,9 @@ impl Shapes<'_> {
         let mut found = Vec::new();
         if is_alone && self.envelope(value).item.span() == value.span() && !self.is_typed(value) {
             self.search(value, &mut Vec::new(), &mut found);
+            if found.is_empty() {
+                found.extend(self.empty_array(value, WRAPPERS_MAX));
+            }
         }
         // Without a key, an item with a list of maps looks the same.
         let may_be_item = self.partition_key.is_none() && value.members().count() > 4;
@@ -170,6 +188,24 @@ impl Shapes<'_> {
             }
             path.pop();
         }
+    }
+
+    /// An empty array whose name says that it is for items. Any other may be an attribute of an item that lacks its key.
+    fn empty_array(self, object: Value<'_>, depth: usize) -> Option<(Vec<String>, Value<'_>)> {
+        object.members().take_while(|_| depth > 0).find_map(|(name, member)| {
+            let name = name.name().into_owned();
+            let is_for_items =
+                OF_ITEMS.iter().chain([&self.table.as_str()]).any(|it| it.eq_ignore_ascii_case(&name));
+            if is_for_items
+                && member.kind() == Kind::Array
+                && member.is_complete()
+                && member.children().next().is_none()
+            {
+                return Some((vec![name], member));
+            }
+            let (below, array) = self.empty_array(member, depth - 1)?;
+            Some(([vec![name], below].concat(), array))
+        })
     }
 
     fn is_item(self, value: Value<'_>) -> bool {

@@ -175,7 +175,13 @@ impl Parser<'_> {
             let rest = self.text.get(at..).ok_or(Stop::Incomplete)?;
             at += memchr::memchr3(quote, b'\\', b'\n', rest).ok_or(Stop::Incomplete)?;
             match self.text[at] {
-                b'\\' => at += 2,
+                b'\\' => {
+                    let escape = self.text.get(at + 1).ok_or(Stop::Incomplete)?;
+                    if self.syntax == Syntax::Json && !br#""'\/bfnrtu"#.contains(escape) {
+                        return Err(Stop::Broken(at, "invalid escape; a backslash is written twice"));
+                    }
+                    at += 2;
+                }
                 b'\n' => return self.broken("the string does not end in its line"),
                 _ => return self.push(Kind::String, at + 1 - self.at),
             }

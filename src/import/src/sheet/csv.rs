@@ -7,6 +7,7 @@ use watertable_core::model::KeySchema;
 
 use super::{
     header,
+    merges::Merges,
     row::{CELLS_MAX, Cell, CellKind, Row},
 };
 use crate::{Options, buffer::Buffer, entry::refuse, reader::Reader};
@@ -25,7 +26,12 @@ pub(crate) fn read(reader: &mut Reader<'_>, buffer: &mut Buffer<'_>) -> io::Resu
         None => sniff(buffer, options, reader.key.as_ref())?,
     };
     let mut parser = Parser::new(delimiter, options);
-    super::read(reader, &mut std::iter::from_fn(|| parser.next_row(buffer).transpose()), Some(delimiter))
+    super::read(
+        reader,
+        &mut std::iter::from_fn(|| parser.next_row(buffer).transpose()),
+        Some(delimiter),
+        Merges::default(),
+    )
 }
 
 /// Reads `sep=;`, which tells Excel the delimiter.
@@ -61,8 +67,8 @@ fn sniff(buffer: &mut Buffer<'_>, options: &Options, key: Option<&KeySchema>) ->
             text = &text[length..];
             rows.extend(Some(row).filter(|row| !row.is_empty()));
         }
-        let with_key = key.and_then(|key| header::find(&rows, Some(key)));
-        let at = with_key.or(header::find(&rows, None))?;
+        let with_key = key.and_then(|key| header::find(&rows, Some(key), options));
+        let at = with_key.or(header::find(&rows, None, options))?;
         let width = rows[at].cells.len();
         let fitting = rows[at..].iter().filter(|row| row.fault.is_none() && row.cells.len() == width).count();
         let tenths = if width > 1 { 10 * fitting / (rows.len() - at) } else { 0 };

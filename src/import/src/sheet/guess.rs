@@ -16,7 +16,24 @@ use crate::{
 
 /// The reason for the type of a key column.
 pub(super) const KEY: &str = "key";
-const VERSION_WORDS: [&str; 7] = ["version", "ver", "release", "revision", "section", "chapter", "firmware"];
+const VERSION_WORDS: [&str; 16] = [
+    "version",
+    "ver",
+    "release",
+    "revision",
+    "section",
+    "chapter",
+    "firmware",
+    "kernel",
+    "os",
+    "sdk",
+    "python",
+    "java",
+    "ruby",
+    "php",
+    "ubuntu",
+    "kubernetes",
+];
 const MEASURE_WORDS: [&str; 22] = [
     "price",
     "amount",
@@ -42,9 +59,44 @@ const MEASURE_WORDS: [&str; 22] = [
     "preis",
 ];
 
+/// What the first values of a column have shown. It holds to the end of the load.
+#[derive(Clone, Copy)]
+pub(crate) struct Guess {
+    kind: ColumnType,
+    /// Whether its numbers may be versions, which a later `1.10` would show.
+    may_be_versions: bool,
+    /// Whether one of its numbers had a comma. If not, a later `101,102` may be a list.
+    has_commas: bool,
+}
+
+impl Guess {
+    fn of(column: &Column, samples: &[Sample<'_>]) -> Self {
+        let has_short_minor = samples.iter().any(|it| it.fraction().is_some_and(|minor| minor.len() == 1));
+        let may_be_versions = is_named(&column.name, &VERSION_WORDS)
+            || (has_short_minor && !are_measures(&column.name, samples));
+        Self {
+            kind: column.kind,
+            may_be_versions,
+            has_commas: samples.iter().any(|it| it.text.contains(',')),
+        }
+    }
+
+    /// Why a text that can be read as a number contradicts the first values all the same.
+    pub(super) fn objection(self, text: &str, reading: Reading, options: &Options) -> Option<&'static str> {
+        if self.may_be_versions && is_round_minor(text) {
+            return Some("looks like a version, and would lose its zero");
+        }
+        let is_grouped = text.contains(',') && !text.contains('.') && reading.with(Decimal::Point).is_some();
+        (is_grouped && !self.has_commas && options.decimal.is_none())
+            .then_some("may be a list, or a number with either decimal mark")
+    }
+}
+
 /// How the cells of a column are read.
 pub(super) struct Rule {
     pub column: Column,
+    /// `None`: its type is declared, or it has had no value yet.
+    pub guess: Option<Guess>,
     /// Of numbers; `None` if the sample does not show it.
     pub decimal: Option<Decimal>,
     /// Whether dates are written with their time even at midnight, because others in the column have one.
@@ -54,6 +106,37 @@ pub(super) struct Rule {
 impl Rule {
     pub(crate) fn is_guessed(&self) -> bool {
         self.column.otherwise.is_some()
+    }
+
+    /// Guesses the type of a column that has been empty so far by its first value. Returns what to tell the user.
+    pub(super) fn decide_by_first(
+        &mut self,
+        reader: &mut Reader<'_>,
+        line: u64,
+        cell: &Cell,
+        delimiter: Option<u8>,
+    ) -> Option<String> {
+        if !self.is_guessed() || self.guess.is_some() {
+            return None;
+        }
+        let samples = [Sample::new(line, cell)];
+        let column = guess(self.column.name.clone(), &samples, reader.options, delimiter);
+        // The type that the column has takes text, too.
+        let is_changed = [ColumnType::NUMBER, ColumnType::Bool].contains(&column.kind);
+        if is_changed {
+            self.decimal = reader.options.decimal.filter(|_| column.kind == ColumnType::NUMBER);
+            self.column = column;
+        }
+        let Column { name, kind, otherwise, .. } = &self.column;
+        reader.guessed.insert(name.clone(), *self.guess.insert(Guess::of(&self.column, &samples)));
+        let otherwise = otherwise.as_deref().unwrap_or_default();
+        is_changed.then(|| {
+            format!(
+                "column {name} is {}, as its first value is {}; otherwise {otherwise}",
+                kind.name(),
+                samples[0].show()
+            )
+        })
     }
 }
 
@@ -108,22 +191,30 @@ pub(super) fn rules(
                 (Some((kind, reason)), _) => {
                     Column { name, kind, reason: reason.to_owned(), otherwise: None }
                 }
-                (None, Some(kind)) => guessed(name, *kind, "as in the file before".to_owned()),
+                (None, Some(earlier)) => guessed(name, earlier.kind, "as in the file before".to_owned()),
                 (None, None) => guess(name, &samples, reader.options, delimiter),
             };
             if column.otherwise.is_some() && !samples.is_empty() {
-                reader.guessed.insert(column.name.clone(), column.kind);
+                reader.guessed.entry(column.name.clone()).or_insert_with(|| Guess::of(&column, &samples));
             }
+            let guess = reader.guessed.get(&column.name).copied().filter(|_| column.otherwise.is_some());
+            let earlier = reader.decimals.get(&column.name).copied();
             let is_number = column.kind == ColumnType::NUMBER;
-            let decimal = given.or(heading.decimal).or_else(|| shown_decimal(&samples)).filter(|_| is_number);
-            Rule { column, decimal, has_times: samples.iter().any(|it| it.kind == CellKind::DateTime) }
+            let decimal = given
+                .or(heading.decimal)
+                .or(earlier)
+                .or_else(|| shown_decimal(&samples))
+                .filter(|_| is_number);
+            Rule { column, guess, decimal, has_times: samples.iter().any(|it| it.kind == CellKind::DateTime) }
         }));
     }
-    let mut shown = rules.iter().flatten().filter_map(|rule| rule.decimal);
+    let mut shown =
+        rules.iter().flatten().filter_map(|rule| rule.decimal).chain(reader.decimals.values().copied());
     let of_file = shown.next().filter(|first| shown.all(|other| other == *first));
     for (at, rule) in rules.iter_mut().enumerate() {
         if let Some(rule) = rule.as_mut().filter(|rule| rule.column.kind == ColumnType::NUMBER) {
             settle_decimal(rule, &samples(at), of_file, delimiter)?;
+            reader.decimals.extend(rule.decimal.map(|decimal| (rule.column.name.clone(), decimal)));
         }
     }
     Ok(rules)
@@ -166,7 +257,12 @@ fn guess(name: String, samples: &[Sample<'_>], options: &Options, delimiter: Opt
     }
     match why_text(&name, samples, options.decimal, delimiter) {
         Some(reason) => guessed(name, ColumnType::TEXT, reason),
-        None => guessed(name, ColumnType::NUMBER, "all are numbers".to_owned()),
+        None => {
+            let may_be_version = |it: &&Sample<'_>| is_round_minor(it.text) && !are_measures(&name, samples);
+            let shortened = samples.iter().find(|it| is_round_minor(it.text)).filter(may_be_version);
+            let note = shortened.map(|it| format!("; {} is {}", it.show(), it.text.trim_end_matches('0')));
+            guessed(name, ColumnType::NUMBER, format!("all are numbers{}", note.unwrap_or_default()))
+        }
     }
 }
 
@@ -222,6 +318,33 @@ fn shows_decimal_comma(samples: &[Sample<'_>], delimiter: Option<u8>) -> bool {
         || fractions.iter().all(|(_, fraction)| fraction.len() == 2)
 }
 
+/// Whether a column's name has one of these words.
+fn is_named(name: &str, words: &[&str]) -> bool {
+    name.to_lowercase()
+        .split(|it: char| !it.is_alphabetic())
+        .any(|part| words.iter().any(|word| part == *word || (word.len() > 4 && part.ends_with(word))))
+}
+
+/// Whether a text is a version such as 3.10, which as a number would be another one.
+fn is_round_minor(text: &str) -> bool {
+    text.split_once('.').is_some_and(|(major, minor)| {
+        major.bytes().all(|byte| byte.is_ascii_digit()) && ["10", "20", "30", "40"].contains(&minor)
+    })
+}
+
+/// Whether a column's name or values show prices or measures. No version is negative, and few have a minor number such as 05
+/// or 99.
+fn are_measures(name: &str, samples: &[Sample<'_>]) -> bool {
+    let is_measure = |it: &Sample<'_>| {
+        let fraction = it.fraction().unwrap_or("0");
+        let is_minor = fraction
+            .parse()
+            .is_ok_and(|minor: u8| minor <= 40 && (fraction.len() == 1 || minor >= 10 || minor == 0));
+        !is_minor || !it.text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.')
+    };
+    is_named(name, &MEASURE_WORDS) || samples.iter().any(is_measure)
+}
+
 /// Why a column has versions, of which 1.1 and 1.10 are two.
 fn why_versions(name: &str, samples: &[Sample<'_>]) -> Option<String> {
     let dotted = || {
@@ -229,29 +352,25 @@ fn why_versions(name: &str, samples: &[Sample<'_>]) -> Option<String> {
             .iter()
             .filter(|it| it.reading.is_some() && it.fraction().is_some() && !it.only(Decimal::Comma))
     };
-    let name = name.to_lowercase();
-    let is_named = |words: &[&str]| {
-        name.split(|it: char| !it.is_alphabetic())
-            .any(|part| words.iter().any(|word| part == *word || (word.len() > 4 && part.ends_with(word))))
-    };
-    if let Some(version) = dotted().find(|it| it.text.ends_with('0')).filter(|_| is_named(&VERSION_WORDS)) {
+    if let Some(version) =
+        dotted().find(|it| it.text.ends_with('0')).filter(|_| is_named(name, &VERSION_WORDS))
+    {
         return Some(format!("{} looks like a version", version.show()));
     }
-    // No version is negative, and few have a minor number such as 05 or 99.
-    let is_measure = |it: &Sample<'_>| {
-        let fraction = it.fraction().unwrap_or("0");
-        let is_minor =
-            fraction.parse().is_ok_and(|minor: u8| minor <= 40 && (fraction.len() == 1 || minor >= 10));
-        !is_minor || !it.text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.')
-    };
-    if is_named(&MEASURE_WORDS) || samples.iter().any(is_measure) {
+    if are_measures(name, samples) {
         return None;
     }
     let mut seen = BTreeMap::new();
-    dotted().find_map(|sample| {
+    let collision = dotted().find_map(|sample| {
         let earlier = *seen.entry(sample.reading?.with(Decimal::Point)?).or_insert(sample);
-        (earlier.text != sample.text)
+        (earlier.text != sample.text && !sample.text.ends_with(".00") && !earlier.text.ends_with(".00"))
             .then(|| format!("{} and {} would be one number", earlier.show(), sample.show()))
+    });
+    // Who writes numbers as 3.9 does not write them as 3.10.
+    collision.or_else(|| {
+        let short = dotted().find(|it| it.fraction().is_some_and(|minor| minor.len() == 1))?;
+        let round = dotted().find(|it| is_round_minor(it.text))?;
+        Some(format!("{} beside {} looks like a version", round.show(), short.show()))
     })
 }
 

@@ -6,7 +6,7 @@ use watertable_core::model::{AttributeName, KeySchema};
 
 use super::row::Row;
 use crate::{
-    ColumnType, Decimal,
+    ColumnType, Decimal, Options,
     entry::{excerpt, list, refuse},
     reader::Reader,
 };
@@ -31,14 +31,13 @@ pub(super) struct Header {
 }
 
 /// What the header says about a column.
-#[derive(Default)]
 pub(super) struct Heading {
     /// As it is written.
     pub text: String,
     /// `None`: the column has no name, and is left out.
     pub name: Option<AttributeName>,
-    /// Whether it numbers the rows, as pandas and R do.
-    pub is_index: bool,
+    /// Whether its values are not wanted: the user says so, or it numbers the rows, as pandas and R do.
+    pub is_left_out: bool,
     pub kind: Option<ColumnType>,
     pub decimal: Option<Decimal>,
 }
@@ -53,17 +52,26 @@ fn split_type(text: &str) -> Option<(&str, ColumnType)> {
     let (name, kind) = text.strip_suffix(')')?.rsplit_once(" (")?;
     let kind = match kind {
         "L" | "M" => ColumnType::Typed,
-        "SS" | "NS" | "BS" | "NULL" => ColumnType::TEXT,
         _ => ColumnType::named(kind)?,
     };
     Some((name, kind))
 }
 
-/// The names in a row, without their types if all have one.
-fn names(row: &Row) -> Vec<&str> {
+/// The names in a row, without their types if all have one. The user's names replace them.
+fn names<'a>(row: &'a Row, options: &'a Options) -> Vec<&'a str> {
     let has_types = row.filled().all(|text| split_type(text).is_some());
     let name = |text| split_type(text).filter(|_| has_types).map_or(text, |(name, _)| name);
-    row.cells.iter().map(|cell| name(cell.text.trim())).collect()
+    let mut names: Vec<_> = row.cells.iter().map(|cell| name(cell.text.trim())).collect();
+    for (at, name) in &options.names {
+        names.resize(names.len().max(at + 1), "");
+        names[*at] = name;
+    }
+    names
+}
+
+/// The flags that name a column, or leave it out. `at`: its number from 0.
+pub(super) fn naming_flags(at: usize) -> String {
+    format!("--column {0}=NAME names it, and --column {0}= leaves it out", at + 1)
 }
 
 /// The column of a key: that with its very name, or else the only one with a similar name.
@@ -75,16 +83,16 @@ fn key_column(names: &[&str], key: &str) -> Option<usize> {
 
 /// The row of the sample that is the header: the first that names the key. Without a key, the first that is about as full
 /// as the fullest.
-pub(super) fn find(sample: &[Row], key: Option<&KeySchema>) -> Option<usize> {
+pub(super) fn find(sample: &[Row], key: Option<&KeySchema>, options: &Options) -> Option<usize> {
     let rows = &sample[..sample.len().min(TITLE_ROWS_MAX + 1)];
-    let filled = |at: usize| rows[at].filled().count();
+    let filled = |at: usize| names(&rows[at], options).iter().filter(|name| !name.is_empty()).count();
     let fullest = (0..rows.len()).map(filled).max()?;
     let is_type_line = |row: &Row| row.filled().all(|text| text.starts_with(TYPE_PREFIX));
     let Some(key) = key else {
         return (0..rows.len()).find(|at| 3 * filled(*at) >= 2 * fullest && !is_type_line(&rows[*at]));
     };
     let is_header = |at: &usize| {
-        let names = names(&rows[*at]);
+        let names = names(&rows[*at], options);
         let is_exact = key.names().all(|key| names.contains(&key.as_str()));
         // A row of data may have the state ID, but then the real header above it is as full.
         let is_fuller = (0..*at).all(|above| filled(above) < filled(*at) || is_type_line(&rows[above]));
@@ -97,14 +105,14 @@ pub(super) fn find(sample: &[Row], key: Option<&KeySchema>) -> Option<usize> {
 }
 
 /// Says why a sample has no header.
-pub(super) fn missing(sample: &[Row], key: &KeySchema) -> String {
-    let names = find(sample, None).map(|at| names(&sample[at])).unwrap_or_default();
+pub(super) fn missing(sample: &[Row], key: &KeySchema, options: &Options) -> String {
+    let names = find(sample, None, options).map(|at| names(&sample[at], options)).unwrap_or_default();
     let key =
         key.names().find(|key| key_column(&names, key.as_str()).is_none()).unwrap_or(&key.partition.name);
     let hint = if names.len() == 1 {
         "; if that is several names, --delimiter says what separates them"
     } else {
-        ""
+        "; --key names another, and --column NUMBER=NAME renames a column"
     };
     format!(
         "the key {key} is missing; the header has {}{hint}",
@@ -135,14 +143,17 @@ impl Header {
         if let Some((cell, why)) = &row.fault {
             return refuse(format!("line {}, column {}: {why}", row.line, cell + 1));
         }
-        let written = names(row);
+        let options = reader.options;
+        let written = names(row, options);
+        let has_types = row.filled().all(|text| split_type(text).is_some());
         let names = attribute_names(reader, &written)?;
         let (mut headings, mut seen) = (Vec::new(), BTreeSet::new());
-        for (column, (name, cell)) in names.iter().zip(&row.cells).enumerate() {
-            let text = cell.text.trim().to_owned();
-            let kind = split_type(&text).filter(|_| text != written[column]).map(|(_, kind)| kind);
+        for (column, name) in names.iter().enumerate() {
+            let text = row.cells.get(column).map_or("", |cell| cell.text.trim()).to_owned();
+            let kind = split_type(&text).filter(|_| has_types).map(|(_, kind)| kind);
+            let is_left_out = options.names.get(&column).is_some_and(String::is_empty);
             let mut heading =
-                Heading { text, name: AttributeName::parse(name).ok(), kind, ..Heading::default() };
+                Heading { text, name: AttributeName::parse(name).ok(), kind, is_left_out, decimal: None };
             let values = sample[at + 1..]
                 .iter()
                 .filter(|other| other.cells.len() <= row.cells.len() && other.text != row.text);
@@ -150,14 +161,15 @@ impl Header {
                 .filter_map(|other| other.cells.get(column))
                 .filter(|it| !it.text.trim().is_empty())
                 .peekable();
-            if heading.name.is_none() && values.peek().is_some() {
-                let is_first = headings.iter().all(|left: &Heading| left.name.is_none() && !left.is_index);
-                heading.is_index = is_first && values.all(|cell| cell.text.parse::<u64>().is_ok());
-                if !heading.is_index {
+            if heading.name.is_none() && !is_left_out && values.peek().is_some() {
+                let is_first = headings.iter().all(|left: &Heading| left.name.is_none() && !left.is_left_out);
+                heading.is_left_out = is_first && values.all(|cell| cell.text.parse::<u64>().is_ok());
+                if !heading.is_left_out {
                     return refuse(format!(
-                        "column {} has values, but no name in the header (line {})",
+                        "column {} has values, but no name in the header (line {}): {}",
                         column + 1,
-                        row.line
+                        row.line,
+                        naming_flags(column)
                     ));
                 }
                 reader.notice(&format!(
@@ -167,9 +179,10 @@ impl Header {
             }
             if heading.name.is_some() && !seen.insert(name) {
                 return refuse(format!(
-                    "two columns of the header (line {}) are named {}",
+                    "two columns of the header (line {}) are named {}: {}",
                     row.line,
-                    excerpt(name)
+                    excerpt(name),
+                    naming_flags(column)
                 ));
             }
             headings.push(heading);

@@ -3,9 +3,8 @@
 use std::io;
 
 use crate::Options;
+pub(super) use crate::options::CELLS_MAX;
 
-/// Most cells in a row. Excel has 16,384 columns.
-pub(super) const CELLS_MAX: usize = 20_000;
 /// The header is searched, and types are guessed, in this many rows, or in as many as fit a quarter of the longest entry.
 pub(super) const SAMPLE_ROWS: usize = 1000;
 

@@ -6,7 +6,9 @@ use calamine::{DataRef, ExcelDateTime, Reader as _, SheetType, SheetVisible, Sty
 use zip::ZipArchive;
 
 use super::{
+    aligned::Aligned,
     csv, header,
+    merges::{Merge, Merges},
     row::{self, CELLS_MAX, Cell, CellKind, Row},
 };
 use crate::{
@@ -19,14 +21,18 @@ use crate::{
 /// About the memory that calamine takes for a shared string besides its text, and for a tag of the styles.
 const STRING_BYTES: usize = 56;
 const TAG_BYTES: usize = 256;
+/// The same for a range of merged cells, and what its tag `mergeCell` is recognized by.
+const MERGE_BYTES: usize = 64;
+const MERGE_TAG: u32 = u32::from_be_bytes(*b"geCe");
 
 pub(crate) fn read(
     reader: &mut Reader<'_>,
-    mut file: impl Read + Seek,
+    file: impl Read + Seek,
     progress: &dyn Fn(u64),
 ) -> io::Result<()> {
     let options = reader.options;
-    let has_formulas = inspect(&mut file, options.limits)?;
+    let mut file = Aligned::new(file).map_err(damaged)?;
+    let Features { has_formulas, has_merges } = inspect(&mut file, options.limits)?;
     file.rewind()?;
     let file = reporting(file, progress);
     let mut workbook = Xlsx::new(BufReader::new(file)).map_err(damaged)?;
@@ -39,15 +45,28 @@ pub(crate) fn read(
              in a spreadsheet program and save it"
         ))?;
     }
-    super::read(reader, &mut Rows::new(&mut workbook, &name, options)?, None)
+    let ranges =
+        if has_merges { workbook.merge_cells_by_sheet_name(&name).map_err(damaged)? } else { Vec::new() };
+    let merges = Merges::new(ranges.iter().map(|it| Merge {
+        first_line: u64::from(it.start.0) + 1,
+        last_line: u64::from(it.end.0) + 1,
+        column: it.start.1 as usize,
+    }));
+    super::read(reader, &mut Rows::new(&mut workbook, &name, options)?, None, merges)
 }
 
 fn damaged(error: impl std::fmt::Display) -> io::Error {
     io::Error::other(format!("this workbook is damaged: {error}"))
 }
 
-/// Unpacks a workbook once to check the limits, because calamine has none. Returns whether it may have formulas.
-fn inspect(file: &mut (impl Read + Seek), limits: Limits) -> io::Result<bool> {
+/// What a workbook may have that takes another pass to read.
+struct Features {
+    has_formulas: bool,
+    has_merges: bool,
+}
+
+/// Unpacks a workbook once to check the limits, because calamine has none.
+fn inspect(file: &mut (impl Read + Seek), limits: Limits) -> io::Result<Features> {
     let packed = file.seek(SeekFrom::End(0))?;
     let mut archive = ZipArchive::new(BufReader::new(file)).map_err(damaged)?;
     if !archive
@@ -57,6 +76,7 @@ fn inspect(file: &mut (impl Read + Seek), limits: Limits) -> io::Result<bool> {
         return refuse("this zip file is no .xlsx workbook: unpack it, or save it as .xlsx");
     }
     let (mut unpacked, mut resident, mut has_formulas) = (0, 0, false);
+    let mut merges = 0;
     for index in 0..archive.len() {
         let part = archive.by_index(index).map_err(damaged)?;
         let name = part.name().map_err(damaged)?.to_ascii_lowercase();
@@ -69,6 +89,7 @@ fn inspect(file: &mut (impl Read + Seek), limits: Limits) -> io::Result<bool> {
             let (mut tags, mut ends) = (0, 0);
             for byte in piece {
                 last = last << 8 | u32::from(*byte);
+                merges += usize::from(is_sheet && last == MERGE_TAG);
                 if *byte == b'>' {
                     tags += 1;
                     ends +=
@@ -86,7 +107,7 @@ fn inspect(file: &mut (impl Read + Seek), limits: Limits) -> io::Result<bool> {
                 usize::from(is_resident) * (length + tags * TAG_BYTES)
             };
             in_element = if ends > 0 { 0 } else { in_element + length };
-            if resident > limits.resident_bytes {
+            if resident + merges * MERGE_BYTES > limits.resident_bytes {
                 let limit = limits.resident_bytes >> 20;
                 return refuse(format!(
                     "its texts and styles take more than the limit of {limit} MiB: save it as CSV"
@@ -100,7 +121,7 @@ fn inspect(file: &mut (impl Read + Seek), limits: Limits) -> io::Result<bool> {
             }
         }
     }
-    Ok(has_formulas)
+    Ok(Features { has_formulas, has_merges: merges > 0 })
 }
 
 /// The sheet to read: the one that was asked for, or the only one that has the key, or that with the table's name.
@@ -121,7 +142,7 @@ fn select<R: Read + Seek>(reader: &mut Reader<'_>, workbook: &mut Xlsx<R>) -> io
     for (name, _) in names.iter().zip(visible).filter(|(_, is_visible)| *is_visible) {
         let sample = row::sample(&mut Rows::new(workbook, name, options)?, options)?;
         filled.extend((!sample.is_empty()).then_some(name));
-        fitting.extend(header::find(&sample, reader.key.as_ref()).map(|_| name));
+        fitting.extend(header::find(&sample, reader.key.as_ref(), options).map(|_| name));
     }
     let named = fitting.iter().find(|name| name.eq_ignore_ascii_case(options.table.as_str()));
     let name = match (&fitting[..], &filled[..], named) {

@@ -152,3 +152,36 @@ fn wrappers_may_be_larger_than_the_buffer() {
         read(r#"{"Items":"#, after).fails_with("line 10000: the items are followed by more");
     }
 }
+
+#[test]
+fn the_escapes_of_ion_are_none_in_json() {
+    read(r#"{"id":"a","t":"D:\video"}"#).is_refused("column 18: not JSON: invalid escape");
+    read(r#"{"id":"a","t":"D:\\video\n"}"#).has(r#"{"id":"a","t":"D:\\video\u000a"}"#);
+}
+
+#[test]
+fn a_wrapper_may_have_no_items() {
+    read(r#"{"page":1,"results":[]}"#).has("").says("\"results\"");
+    read(r#"{"response":{"docs":[]}}"#).has("");
+    read(r#"{"name":"Ada","tags":[]}"#).is_refused("the key id is missing");
+}
+
+#[test]
+fn a_model_may_be_loosely_typed_and_keeps_its_indexes() {
+    let key = |name| format!(r#"{{"PartitionKey":{{"AttributeName":"{name}","AttributeType":"S"}}}}"#);
+    let model = |key: &str, value: &str| {
+        let index = format!(
+            r#"{{"IndexName":"by_t","KeyAttributes":{key},"Projection":{{"ProjectionType":"ALL"}}}}"#
+        );
+        read(format!(
+            r#"{{"ModelName":"m","DataModel":[{{"TableName":"shop","KeyAttributes":{key},"GlobalSecondaryIndexes":[{index}],
+                "TableData":[{{"id":{{"S":"a"}},"v":{value}}}]}}]}}"#
+        ))
+    };
+    let outcome = model(&key("id"), r#"{"M":{"n":7,"t":{"S":"x"}}}"#);
+    outcome.has(r#"{"id":"a","v":{"n":7,"t":"x"}}"#).says("without a type");
+    assert_eq!(outcome.schema.map(|schema| schema.indexes.len()), Some(1));
+    model(&key("id"), r#"{"M":{"M":{"n":{"N":"7"}}}}"#).has(r#"{"id":"a","v":{"n":7}}"#);
+    model(&key("id"), r#"{"M":{"M":{"N":"7"}}}"#).has(r#"{"id":"a","v":{"M":7}}"#);
+    model(&key("other"), r#"{"N":"7"}"#).says("its index by_t is left out");
+}

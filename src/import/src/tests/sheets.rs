@@ -146,7 +146,7 @@ fn assert_values(outcome: &Outcome, name: &str, expected: &str) {
 
 #[test]
 fn types_are_guessed_and_explained() {
-    let cases: [(char, &[&str], &str, &str); 27] = [
+    let cases: [(char, &[&str], &str, &str); 30] = [
         (',', &["1", "-2.5", "1E+03", "−4"], "[1,-2.5,1000,-4]", "--type x:S"),
         (',', &["TRUE", "false"], "[true,false]", "true or false"),
         (
@@ -175,7 +175,10 @@ fn types_are_guessed_and_explained() {
         (',', &["1.1", "1.10", "2"], r#"["1.1","1.10","2"]"#, "would be one number"),
         (',', &["1.1", "1.10", "19.99"], "[1.1,1.1,19.99]", "numbers"),
         (',', &["1.1", "1.10", "-0.5"], "[1.1,1.1,-0.5]", "numbers"),
-        (',', &["1.10", "2.5"], "[1.1,2.5]", "numbers"),
+        (',', &["1.10", "2.5"], r#"["1.10","2.5"]"#, "looks like a version"),
+        (',', &["3.9", "3.10", "4.00"], r#"["3.9","3.10","4.00"]"#, "\"3.10\" in line 3 beside"),
+        (',', &["1.10", "2.25"], "[1.1,2.25]", "\"1.10\" in line 2 is 1.1"),
+        (',', &["2", "2.00", "2.0"], "[2,2,2]", "numbers"),
         (
             ',',
             &[r#"[{"S":"x"},{"N":"2"}]"#, r#"{"S":{"BOOL":true}}"#, "[]", "text"],
@@ -249,4 +252,92 @@ fn a_bad_row_is_read_again_with_the_types_of_its_file() {
 fn without_a_key_the_fullest_early_row_is_the_header() {
     read_with("Report;;\nid;name;n\na;Ada, Countess;1\nb;Bo;2\n", &Options { key: None, ..options() })
         .has(TWO);
+}
+
+fn read_folder(files: &[&str]) -> Outcome {
+    let folder = tempfile::tempdir().unwrap();
+    for (number, content) in files.iter().enumerate() {
+        std::fs::write(folder.path().join(format!("{number}.csv")), content).unwrap();
+    }
+    read_source(&Source::find(folder.path(), &options().table).unwrap(), &options())
+}
+
+#[test]
+fn a_guess_holds_for_all_files_of_a_folder() {
+    read_folder(&["id,kg\na,\"0,75\"", "id,kg\nb,\"2,125\""])
+        .has("{\"id\":\"a\",\"kg\":0.75}\n{\"id\":\"b\",\"kg\":2.125}");
+    read_folder(&["id;kg\na;0,75", "id;km\nb;2,125"])
+        .has("{\"id\":\"a\",\"kg\":0.75}\n{\"id\":\"b\",\"km\":2.125}");
+    read_folder(&["id,kg\na,\"2,125\"", "id,kg\nb,\"0,75\""])
+        .fails_with("1.csv: line 2")
+        .fails_with("--decimal point");
+    read_folder(&["id,release\na,2.4", "id,release\nb,2.40"]).fails_with("\"2.40\" looks like a version");
+    read_folder(&["id,n\na,", "id,n\nb,4"]).has("{\"id\":\"a\"}\n{\"id\":\"b\",\"n\":4}");
+}
+
+#[test]
+fn what_the_sample_leaves_open_is_decided_once() {
+    let late = |delimiter, first, last: &[&str]| {
+        column("x", delimiter, &[&[first; 1001][..], last].concat(), &options())
+    };
+    let last = |outcome: &Outcome, value: &str| {
+        assert_eq!(
+            (outcome.fault(), outcome.items.last()),
+            (None, items(&format!(r#"{{"id":"a","x":{value}}}"#)).last())
+        );
+    };
+    last(late(',', "", &["2.5"]).says("column x is N, as its first value is \"2.5\" in line 1003"), "2.5");
+    last(&late(',', "", &["TRUE"]), "true");
+    last(&late(',', "", &["007", "8"]), "\"8\"");
+    late(',', "", &["2.5", "none"]).fails_with("--type x:S takes any text");
+    last(late(';', "1", &["7,25", "1,500"]).says("(--decimal comma)"), "1.5");
+    late(';', "1", &["7,25", "7.25"]).fails_with("--decimal comma");
+    late(',', "3.9", &["3.10"]).fails_with("\"3.10\" looks like a version");
+    last(&late(',', "3.95", &["3.10"]), "3.1");
+    late(',', "7", &["204,205"]).fails_with("may be a list");
+}
+
+#[test]
+fn notes_and_totals_below_a_table_are_left_out() {
+    let one = r#"{"id":"a","n":2}"#;
+    read("id,n\na,2\n\nSource: the census,\nprovisional,")
+        .has(one)
+        .says("line 4 begins notes")
+        .says("the census");
+    read("id,n\na,2\n* without the islands").has(one).says("line 3 begins notes");
+    read("id,n,share\na,2,\nTotal,2,100 %").has(one).says("line 3 has the totals");
+    read("id,n\na,2\n\nb,").has(&format!("{one}\n{{\"id\":\"b\"}}"));
+    read("id,n\n\nRio de Janeiro,\na,2").has(&format!("{{\"id\":\"Rio de Janeiro\"}}\n{one}"));
+    read("id,n\nThe northern region:\na,2").fails_with("line 2").fails_with("--skip-bad");
+}
+
+#[test]
+fn a_row_may_end_early() {
+    read("id,n,t\na,1").has(r#"{"id":"a","n":1}"#).says("line 2 has fewer fields");
+}
+
+#[test]
+fn a_flag_names_a_column_or_leaves_it_out() {
+    let with = |flag: &str| Options { names: [parse_column_name(flag).unwrap()].into(), ..options() };
+    read("id,t,t\na,x,y").is_refused("--column 3=NAME");
+    read_with("id,t,t\na,x,y", &with("3=u")).has(r#"{"id":"a","t":"x","u":"y"}"#);
+    read_with("id,t,t\na,x,y", &with("3=")).has(r#"{"id":"a","t":"x"}"#);
+    read(",n\nUlm,1").is_refused("--column NUMBER=NAME");
+    read_with(",n\nUlm,1", &with("1=id")).has(r#"{"id":"Ulm","n":1}"#);
+    read("id\na,more").is_refused("--column 2=");
+    read_with("id,n\na,1,more", &with("3=t")).has(r#"{"id":"a","n":1,"t":"more"}"#);
+    assert!(parse_column_name("0=a").is_err());
+}
+
+#[test]
+fn a_header_may_declare_sets_and_null() {
+    read("id (S);a (SS);b (NS);c (NULL)\nk;\"{ \"\"p\"\", \"\"q\"\" }\";{ 1, 2 };true")
+        .has(r#"{"id":{"S":"k"},"a":{"SS":["p","q"]},"b":{"NS":["1","2"]},"c":{"NULL":true}}"#);
+    read("id (S);a (SS)\nk;p").is_refused("--type a:S");
+}
+
+#[test]
+fn mac_os_roman_is_not_taken_for_windows() {
+    read(b"id,t\na,Z\x9frich").is_refused("--encoding");
+    read(b"id,t\na,\xc9mile M\xdcLLER").has(r#"{"id":"a","t":"Émile MÜLLER"}"#);
 }

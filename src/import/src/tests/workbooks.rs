@@ -128,3 +128,26 @@ fn workbooks_are_held_to_the_limits() {
     read(one_sheet(&[&["id"][..]; 10_000])).is_refused("unpacks to more than");
     read(one_sheet(&[&["id"]])[..200].to_vec()).is_refused("damaged");
 }
+
+#[test]
+fn merged_cells_give_each_row_their_value() {
+    let rows: &[&[&str]] = &[&["Teams"], &["id", "team"], &["a", "blue"], &["b"], &["c"]];
+    let ranges = r#"<mergeCells><mergeCell ref="A1:B1"/><mergeCell ref="B3:B4"/></mergeCells></worksheet>"#;
+    read(workbook(&[("Data", sheet(rows).replace("</worksheet>", ranges))], ""))
+        .has("{\"id\":\"a\",\"team\":\"blue\"}\n{\"id\":\"b\",\"team\":\"blue\"}\n{\"id\":\"c\"}")
+        .says("line 3, column 2 is a merged cell");
+}
+
+#[test]
+fn a_note_below_an_empty_row_is_left_out() {
+    read(one_sheet(&[&["id", "n"], &["a", "#1"], &[], &["As of: last May"]]))
+        .has(r#"{"id":"a","n":1}"#)
+        .says("line 4");
+}
+
+#[test]
+fn the_two_headers_of_a_part_may_have_different_times() {
+    let mut file = one_sheet(&[&["id"], &["a"]]);
+    file[10] ^= 1;
+    read(file).has(r#"{"id":"a"}"#);
+}
