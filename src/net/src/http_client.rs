@@ -65,9 +65,21 @@ pub enum HttpError {
 impl HttpClient {
     /// A client that connects with `connector`.
     pub fn new(connector: Arc<dyn Connector>) -> Self {
+        let below = connector.clone();
+        Self::with_tls(
+            connector,
+            Arc::new(move || SecureConnector::new(below.clone(), Authorities::of_machine(), "http/1.1")),
+        )
+    }
+
+    /// The same, but for `https` it connects with what `secure` returns.
+    pub fn with_tls(
+        connector: Arc<dyn Connector>,
+        secure: Arc<dyn Fn() -> SecureConnector + Send + Sync>,
+    ) -> Self {
         let mut builder = Client::builder(TokioExecutor::new());
         builder.pool_max_idle_per_host(IDLE_MAX);
-        Self(builder.build(Outward { connector, tls: Arc::default() }))
+        Self(builder.build(Outward { connector, secure, tls: Arc::default() }))
     }
 
     /// Posts JSON and waits for the answer, at most for `timeout`.
@@ -119,6 +131,7 @@ fn innermost(error: &hyper_util::client::legacy::Error) -> String {
 #[derive(Clone)]
 struct Outward {
     connector: Arc<dyn Connector>,
+    secure: Arc<dyn Fn() -> SecureConnector + Send + Sync>,
     /// Made on first use: reading the machine's certificates takes a while.
     tls: Arc<OnceLock<SecureConnector>>,
 }
@@ -144,8 +157,8 @@ impl Outward {
         let is_tls = uri.scheme_str() == Some("https");
         let host = uri.host().unwrap_or_default().to_owned();
         let port = uri.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
-        let secure = || SecureConnector::new(self.connector.clone(), Authorities::of_machine(), "http/1.1");
-        let connector: &dyn Connector = if is_tls { self.tls.get_or_init(secure) } else { &*self.connector };
+        let connector: &dyn Connector =
+            if is_tls { self.tls.get_or_init(&*self.secure) } else { &*self.connector };
         connector.connect(format!("{host}:{port}")).await.map(TokioIo::new)
     }
 }

@@ -33,6 +33,11 @@ impl Authorities {
         Some(Self::of(found)).filter(|found| !found.0.is_empty())
     }
 
+    /// These and some more.
+    pub fn with(self, more: &Self) -> Self {
+        Self(Arc::new(self.0.roots.iter().chain(&more.0.roots).cloned().collect()))
+    }
+
     fn of(certificates: Vec<CertificateDer<'static>>) -> Self {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(certificates);
