@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use watertable_net::tls::Invitation;
-use watertable_objects::{Location, S3Credentials};
+use watertable_objects::Location;
 use watertable_runtime::KeySource;
+use watertable_sdk::CredentialSource;
 use watertable_wire::rpc::Secret;
 
 /// A node's configuration. Flags override the file; unknown keys of the file are refused.
@@ -64,7 +65,7 @@ pub struct Config {
     /// Its region.
     pub s3_region: String,
     /// Where its credentials come from: `env`, `file:PATH` or `role`.
-    pub s3_credentials: S3Credentials,
+    pub s3_credentials: CredentialSource,
     /// Endpoint for functions that are given by an AWS name or ARN: "http://host:port".
     pub function_endpoint: Option<String>,
     /// Addresses that triggers must not call: ranges, `private`, `loopback`, `metadata`.
@@ -82,6 +83,8 @@ pub struct Config {
     pub encryption_key: Option<KeySource>,
     /// The same for the master key used until now, to replace it.
     pub former_encryption_key: Option<KeySource>,
+    /// Where the credentials for a key management service come from.
+    pub kms_credentials: CredentialSource,
     /// Whether everyone may use gRPC without an access key.
     pub insecure_grpc: bool,
     /// Origins of web pages that may use this node while it has no access keys (`https://app.example`); `*`: any.
@@ -119,7 +122,7 @@ impl Default for Config {
             buckets: Vec::new(),
             s3_endpoint: None,
             s3_region: "us-east-1".to_owned(),
-            s3_credentials: S3Credentials::default(),
+            s3_credentials: CredentialSource::default(),
             function_endpoint: None,
             function_deny: Vec::new(),
             tls: None,
@@ -128,6 +131,7 @@ impl Default for Config {
             cluster_secret: None,
             encryption_key: None,
             former_encryption_key: None,
+            kms_credentials: CredentialSource::default(),
             insecure_grpc: false,
             cors: Vec::new(),
             log: "info".to_owned(),

@@ -8,7 +8,7 @@ use watertable_wire::rpc::Connector;
 use super::{
     Location, S3Settings, ServerEncryption, Store,
     directory::Directory,
-    s3::{self, Features},
+    s3::{self, Access, Features},
     standard::{Client, Standard},
 };
 
@@ -39,8 +39,9 @@ fn open(
         Location::Directory(path) => Ok(Arc::new(Directory { path: path.clone(), guards_folders: false })),
         Location::S3(bucket, prefix) => {
             let prefix = Path::parse(prefix).map_err(|error| error.to_string())?;
+            let access = Access::new(s3, connector)?;
             let client = |features| -> Result<Client, String> {
-                let client = s3::open(bucket, s3, connector, features, encryption)?;
+                let client = s3::open(bucket, s3, &access, features, encryption)?;
                 Ok(Arc::new(PrefixStore::new(client, prefix.clone())))
             };
             Ok(Arc::new(Standard::new(client(Features::Preferred)?, client(Features::Plain)?)))

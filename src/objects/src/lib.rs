@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 pub use bucket::{Bucket, open_archive};
 pub use layered::Layered;
 pub use read_only::read_only;
-pub use s3::{S3Credentials, S3Settings, ServerEncryption};
+pub use s3::{S3Settings, ServerEncryption};
 pub use standard::{in_memory, is_valid_path};
 
 /// How many objects are listed at once, at least.

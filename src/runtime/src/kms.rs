@@ -7,35 +7,84 @@
 use std::{io, time::Duration};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use hyper::{
-    Uri,
-    header::{HeaderName, HeaderValue},
-};
-use serde_json::{Value, json};
-use watertable_core::access::{Credentials, Unsigned};
+use serde::{Deserialize, Serialize};
 use watertable_encryption::MasterKey;
-use watertable_net::http_client::HttpClient;
-
-use super::{
-    Envelope, Environment, MasterKeys,
-    master_key::{Failure, variable},
+use watertable_sdk::{
+    Client, CredentialSource, Fault, Network, Operation, Protocol, Provider, Settings, endpoints,
 };
 
-/// How long one call may take.
-const TIMEOUT: Duration = Duration::from_secs(15);
-/// The errors that pass, whatever status they come with.
-const TRANSIENT: [&str; 4] =
-    ["ThrottlingException", "KMSInternalException", "DependencyTimeoutException", "KeyUnavailableException"];
+use super::{Envelope, Environment, MasterKeys, master_key::Failure};
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct GenerateDataKey<'a> {
+    key_id: &'a str,
+    key_spec: &'a str,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Generated {
+    ciphertext_blob: String,
+}
+
+impl Operation for GenerateDataKey<'_> {
+    const PROTOCOL: Protocol = Protocol::KMS;
+    const NAME: &'static str = "GenerateDataKey";
+    type Response = Generated;
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Decrypt<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_id: Option<&'a str>,
+    ciphertext_blob: &'a str,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Decrypted {
+    key_id: Option<String>,
+    plaintext: String,
+}
+
+impl Operation for Decrypt<'_> {
+    const PROTOCOL: Protocol = Protocol::KMS;
+    const NAME: &'static str = "Decrypt";
+    type Response = Decrypted;
+}
 
 /// A key of a service.
 pub(super) struct Kms<'a> {
-    pub url: &'a str,
+    client: Client,
     /// Its id, its ARN, or an alias.
-    pub key_id: &'a str,
-    pub environment: &'a Environment,
+    key_id: &'a str,
 }
 
-impl Kms<'_> {
+impl<'a> Kms<'a> {
+    pub(super) fn new(
+        url: &str,
+        key_id: &'a str,
+        source: &CredentialSource,
+        environment: &Environment,
+    ) -> io::Result<Self> {
+        if !url.starts_with("https://") && !url.starts_with("http://") {
+            return Err(io::Error::other("the URL must begin with https:// or http://"));
+        }
+        let settings = Settings::of_process();
+        let profile = if let CredentialSource::Profile(name) = source { Some(name.as_str()) } else { None };
+        let region = endpoints::region_in(url).map(str::to_owned).or_else(|| settings.region(profile));
+        let region = region.ok_or_else(|| io::Error::other("the variable AWS_REGION is not set"))?;
+        let network = Network::new(environment.connector.clone(), &settings).map_err(io::Error::other)?;
+        let credentials =
+            Provider::of_source(source, &settings, &network, &region).map_err(io::Error::other)?;
+        // The caller repeats what fails, and says so meanwhile.
+        let client = Client::new(network, &[url.to_owned()], Some(credentials), region, Duration::ZERO)
+            .map_err(io::Error::other)?;
+        Ok(Self { client, key_id })
+    }
+
     /// The master key in the `stored` envelope if that is of this key; otherwise a new one. `has_former`: the operator has
     /// named another source for the key of the data directory.
     pub(crate) async fn keys(
@@ -91,91 +140,46 @@ impl Kms<'_> {
     }
 
     async fn generate(&self) -> Result<MasterKeys, Failure> {
-        let answer =
-            self.call("GenerateDataKey", &json!({ "KeyId": self.key_id, "KeySpec": "AES_256" })).await?;
-        let ciphertext = answer["CiphertextBlob"].as_str();
         let ciphertext =
-            ciphertext.ok_or_else(|| io::Error::other("the answer has no CiphertextBlob"))?.to_owned();
+            self.call(&GenerateDataKey { key_id: self.key_id, key_spec: "AES_256" }).await?.ciphertext_blob;
         let envelope = Envelope { key_id: self.key_id.to_owned(), ciphertext };
         // A node that may make keys but not decrypt them would find out at its next start, when it is too late.
         Ok(MasterKeys { current: self.decrypt(&envelope).await?, former: None, envelope: Some(envelope) })
     }
 
     async fn decrypt(&self, envelope: &Envelope) -> Result<MasterKey, Failure> {
-        let request = json!({ "KeyId": self.key_id, "CiphertextBlob": envelope.ciphertext });
-        let answer = self.call("Decrypt", &request).await?;
+        let response =
+            self.call(&Decrypt { key_id: Some(self.key_id), ciphertext_blob: &envelope.ciphertext }).await?;
         // A service that does not say which key it has used may have ignored the name.
-        if envelope.key_id != self.key_id && !answer["KeyId"].is_string() {
+        if envelope.key_id != self.key_id && response.key_id.is_none() {
             return Err(io::Error::other(format!(
                 "the data directory is encrypted with {}",
                 envelope.key_id
             ))
             .into());
         }
-        Ok(key_in(&answer)?)
+        Ok(response.key()?)
     }
 
     async fn decrypt_by_any_key(&self, envelope: &Envelope) -> Result<MasterKey, Failure> {
-        Ok(key_in(&self.call("Decrypt", &json!({ "CiphertextBlob": envelope.ciphertext })).await?)?)
+        Ok(self.call(&Decrypt { key_id: None, ciphertext_blob: &envelope.ciphertext }).await?.key()?)
     }
 
-    async fn call(&self, operation: &str, request: &Value) -> Result<Value, Failure> {
-        let body = request.to_string();
-        let headers = self.signed_headers(operation, &body)?;
-        let http = HttpClient::new(self.environment.connector.clone());
-        let answer = http.post(self.url, &headers, body.into(), TIMEOUT).await;
-        let answer =
-            answer.map_err(|error| Failure::Transient(io::Error::other(format!("the service {error}"))))?;
-        let parsed = serde_json::from_slice::<Value>(&answer.body);
-        if answer.status == 200 {
-            return Ok(parsed.map_err(io::Error::from)?);
-        }
-        let said = String::from_utf8_lossy(&answer.body);
-        let error = io::Error::other(format!("{operation} was answered with {}: {said:.300}", answer.status));
-        let parsed = parsed.unwrap_or_default();
-        let kind = parsed["__type"].as_str().and_then(|kind| kind.rsplit('#').next()).unwrap_or_default();
-        let is_transient = matches!(answer.status, 408 | 429 | 500..) || TRANSIENT.contains(&kind);
-        Err(if is_transient { Failure::Transient(error) } else { Failure::Permanent(error) })
-    }
-
-    /// The headers of a call, signed with the credentials and the region in AWS's usual variables.
-    fn signed_headers(&self, operation: &str, body: &str) -> io::Result<Vec<(HeaderName, HeaderValue)>> {
-        let uri: Uri = self.url.parse().map_err(io::Error::other)?;
-        if !matches!(uri.scheme_str(), Some("http" | "https")) {
-            return Err(io::Error::other("the URL must begin with https:// or http://"));
-        }
-        let credentials =
-            format!("{}:{}", variable("AWS_ACCESS_KEY_ID")?, variable("AWS_SECRET_ACCESS_KEY")?);
-        let credentials: Credentials = credentials.parse().map_err(io::Error::other)?;
-        let (region, token) = (variable("AWS_REGION")?, variable("AWS_SESSION_TOKEN").ok());
-        let target = format!("TrentService.{operation}");
-        let mut headers: Vec<_> =
-            token.iter().map(|token| ("x-amz-security-token", token.as_str())).collect();
-        headers.push(("x-amz-target", &target));
-        let host = uri.authority().map_or("", |authority| authority.as_str());
-        let unsigned = Unsigned {
-            region: &region,
-            service: "kms",
-            method: "POST",
-            path: uri.path(),
-            host,
-            headers: &headers,
-            body: Some(body.as_bytes()),
-        };
-        let (date, authorization) = credentials.sign_request(&unsigned, self.environment.now_ms());
-        headers.extend([
-            ("host", host),
-            ("x-amz-date", &date),
-            ("authorization", &authorization),
-            ("content-type", "application/x-amz-json-1.1"),
-        ]);
-        let typed =
-            |(name, value)| HeaderValue::from_str(value).map(|value| (HeaderName::from_static(name), value));
-        headers.into_iter().map(typed).collect::<Result<_, _>>().map_err(io::Error::other)
+    async fn call<O: Operation>(&self, request: &O) -> Result<O::Response, Failure> {
+        self.client.call(request).await.map_err(|fault| {
+            let error = io::Error::other(format!("{} has failed: {fault}", O::NAME));
+            if let Fault::Refused { .. } = fault {
+                Failure::Permanent(error)
+            } else {
+                Failure::Transient(error)
+            }
+        })
     }
 }
 
-fn key_in(answer: &Value) -> io::Result<MasterKey> {
-    let key = answer["Plaintext"].as_str().and_then(|key| STANDARD.decode(key).ok()?.try_into().ok());
-    key.map(MasterKey).ok_or_else(|| io::Error::other("the answer to Decrypt has no key of 32 bytes"))
+impl Decrypted {
+    fn key(&self) -> io::Result<MasterKey> {
+        let key = STANDARD.decode(&self.plaintext).ok().and_then(|key| key.try_into().ok());
+        key.map(MasterKey).ok_or_else(|| io::Error::other("the response to Decrypt has no key of 32 bytes"))
+    }
 }

@@ -10,6 +10,8 @@ use tokio::{
 };
 use watertable_encryption::{ArchiveKey, MasterKey};
 
+use watertable_sdk::CredentialSource;
+
 use super::{
     Environment, MasterKeys,
     data_key::{Envelope, envelope_of},
@@ -107,10 +109,11 @@ impl fmt::Debug for KeySource {
 
 impl KeySource {
     /// Gets the master key of a data directory, and the one that it replaces: that of `former`, or that from before an alias
-    /// was moved. Retries transient failures for `timeout`.
+    /// was moved. Retries transient failures for `timeout`. `credentials`: those for a key management service.
     pub async fn keys(
         &self,
         former: Option<&Self>,
+        credentials: &CredentialSource,
         data: &Path,
         environment: &Environment,
         timeout: Duration,
@@ -118,9 +121,10 @@ impl KeySource {
         let stored =
             envelope_of(data, environment).map_err(|error| KeySourceError::Failed(self.clone(), error))?;
         let (stored, deadline) = (stored.as_ref(), Instant::now() + timeout);
-        let mut keys = self.retry(deadline, || self.current(stored, former.is_some(), environment)).await?;
+        let mut keys =
+            self.retry(deadline, || self.current(stored, former.is_some(), credentials, environment)).await?;
         if let Some(former) = former.filter(|_| keys.former.is_none()) {
-            keys.former = former.retry(deadline, || former.former(stored, environment)).await?;
+            keys.former = former.retry(deadline, || former.former(stored, credentials, environment)).await?;
         }
         Ok(keys)
     }
@@ -136,7 +140,10 @@ impl KeySource {
                 io::Error::other("the key of an archive comes from file:PATH, env:NAME or command:PROGRAM");
             return Err(KeySourceError::Failed(self.clone(), why));
         }
-        let keys = self.retry(Instant::now() + timeout, || self.current(None, false, environment)).await?;
+        let credentials = &CredentialSource::default();
+        let keys = self
+            .retry(Instant::now() + timeout, || self.current(None, false, credentials, environment))
+            .await?;
         Ok(keys.current.into())
     }
 
@@ -166,6 +173,7 @@ impl KeySource {
         &self,
         stored: Option<&Envelope>,
         has_former: bool,
+        credentials: &CredentialSource,
         environment: &Environment,
     ) -> Result<MasterKeys, Failure> {
         let text = match self {
@@ -173,7 +181,7 @@ impl KeySource {
             Self::Variable(name) => variable(name)?,
             Self::Command(command) => printed_by(command).await?,
             Self::Kms(url, key_id) => {
-                return Kms { url, key_id, environment }.keys(stored, has_former).await;
+                return Kms::new(url, key_id, credentials, environment)?.keys(stored, has_former).await;
             }
         };
         Ok(MasterKeys { current: text.parse().map_err(io::Error::other)?, former: None, envelope: None })
@@ -183,12 +191,15 @@ impl KeySource {
     async fn former(
         &self,
         stored: Option<&Envelope>,
+        credentials: &CredentialSource,
         environment: &Environment,
     ) -> Result<Option<MasterKey>, Failure> {
         match (self, stored) {
-            (Self::Kms(url, key_id), Some(stored)) => Kms { url, key_id, environment }.former(stored).await,
+            (Self::Kms(url, key_id), Some(stored)) => {
+                Kms::new(url, key_id, credentials, environment)?.former(stored).await
+            }
             (Self::Kms(..), None) => Ok(None),
-            _ => Ok(Some(self.current(None, false, environment).await?.current)),
+            _ => Ok(Some(self.current(None, false, credentials, environment).await?.current)),
         }
     }
 }
@@ -226,7 +237,7 @@ async fn run(program: &str, arguments: &[String]) -> io::Result<Output> {
 }
 
 #[expect(clippy::disallowed_methods, reason = "here the world comes in")]
-pub(super) fn variable(name: &str) -> io::Result<String> {
+fn variable(name: &str) -> io::Result<String> {
     std::env::var(name).map_err(|_| io::Error::other(format!("the variable {name} is not set")))
 }
 
@@ -241,7 +252,9 @@ mod tests {
         std::fs::write(file.path(), format!("{digits}\n")).unwrap();
         let environment = Environment::production(None, 0);
         let read = async |text: &str| {
-            text.parse::<KeySource>()?.keys(None, Path::new(""), &environment, Duration::ZERO).await
+            text.parse::<KeySource>()?
+                .keys(None, &CredentialSource::Role, Path::new(""), &environment, Duration::ZERO)
+                .await
         };
         for source in [format!("file:{}", file.path().display()), format!("command:echo {digits}")] {
             assert_eq!(read(&source).await.unwrap().current, MasterKey([0x55; 32]));

@@ -5,8 +5,9 @@ use std::{collections::BTreeMap, num::NonZero, time::Duration};
 use watertable_archive::Keys;
 use watertable_core::model::limits::RETENTION_MS;
 use watertable_engine::node::ArchiveSettings;
-use watertable_objects::{self as objects, Bucket, Location, S3Credentials, S3Settings, Store};
+use watertable_objects::{self as objects, Bucket, Location, S3Settings, Store};
 use watertable_runtime::{Environment, KeySource, KeySourceError};
+use watertable_sdk::CredentialSource;
 use watertable_terminal::time::parse_duration;
 
 use crate::{cli::Error, config::Config};
@@ -38,12 +39,12 @@ pub(crate) struct Place {
     /// Region of the S3 server [default: us-east-1].
     #[arg(long, value_name = "REGION")]
     s3_region: Option<String>,
-    /// Where credentials for S3 come from: env, file:PATH or role [default: env].
+    /// Where credentials for S3 come from: env, file:PATH, role or profile:NAME [default: env].
     ///
     /// `env`: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. The file has ID:SECRET. `role`: that of the container or the
     /// machine at AWS. Nowhere else is looked.
     #[arg(long, value_name = "SOURCE")]
-    s3_credentials: Option<S3Credentials>,
+    s3_credentials: Option<CredentialSource>,
 }
 
 /// What a node does with the archive.

@@ -38,11 +38,10 @@ use super::{
 use crate::{
     cli::{
         Error, Global,
-        apply::{Template, Values},
+        apply::{Event, Template, Values},
         global::PATIENCE,
     },
     config::Config,
-    sdk::Sdk,
 };
 
 /// This file in a data directory says that the node has used TLS. A forgotten flag must not send its secrets in the clear.
@@ -151,6 +150,9 @@ pub(crate) struct Arguments {
     /// Master key used until now, to replace it by the one in --encryption-key.
     #[arg(long, value_name = "SOURCE")]
     former_encryption_key: Option<KeySource>,
+    /// Where credentials for a key management service come from: env, file:PATH, role or profile:NAME [default: env].
+    #[arg(long, value_name = "SOURCE")]
+    kms_credentials: Option<watertable_sdk::CredentialSource>,
     /// Let everyone use gRPC without an access key.
     ///
     /// Whoever can reach the port can then read and write everything.
@@ -206,6 +208,7 @@ impl Arguments {
         config.cluster_secret = self.cluster_secret.or(config.cluster_secret);
         config.encryption_key = self.encryption_key.or(config.encryption_key);
         config.former_encryption_key = self.former_encryption_key.or(config.former_encryption_key);
+        config.kms_credentials = self.kms_credentials.unwrap_or(config.kms_credentials);
         self.archive.apply(&mut config);
         config.memory |= self.memory;
         config.insecure_grpc |= self.insecure_grpc;
@@ -383,12 +386,14 @@ async fn environment_of(
         (Some(_), Some(engine @ (Engine::Fjall | Engine::Sled))) => {
             return Err(invalid(storage::Error::Plain { engine }));
         }
-        (Some(source), _) => match source.keys(former, &config.data, &environment, timeout).await {
-            Ok(keys) => Some(keys),
-            // Unlike exit code 2, this lets a service start the node again.
-            Err(error @ KeySourceError::Unavailable(..)) => return Err(Error::Node(error.to_string())),
-            Err(error) => return Err(invalid(error)),
-        },
+        (Some(source), _) => {
+            match source.keys(former, &config.kms_credentials, &config.data, &environment, timeout).await {
+                Ok(keys) => Some(keys),
+                // Unlike exit code 2, this lets a service start the node again.
+                Err(error @ KeySourceError::Unavailable(..)) => return Err(Error::Node(error.to_string())),
+                Err(error) => return Err(invalid(error)),
+            }
+        }
         (None, _) if former.is_some() => {
             return Err(invalid("--former-encryption-key needs --encryption-key"));
         }
@@ -543,12 +548,12 @@ async fn apply(node: &Node, config: &Config, mut global: Global, template: &Temp
     global.timeout = PATIENCE;
     template.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
     // An encrypted node logs no names of tables.
-    let tell = |step: &str| {
-        if config.encryption_key.is_none() {
-            tracing::info!(step, "applying the template");
-        }
+    let tell = |event: Event<'_>| match event {
+        _ if config.encryption_key.is_some() => {}
+        Event::Step(step) => tracing::info!(step, "applying the template"),
+        Event::Warning(warning) => tracing::warn!("{warning}"),
     };
-    template.apply(&Sdk::of_cluster(&global)?, false, tell).await?;
+    template.apply(&global, false, tell).await?;
     for (id, table) in template.tables().filter(|_| config.encryption_key.is_none()) {
         tracing::info!(id, table, "a table of the template");
     }
