@@ -477,5 +477,6 @@ structure! { GetShardIterator {
 
 structure! { GetRecords {
     iterator: "ShardIterator" required Shaped<ShardIterator>,
+    wants_end: "WatertableConfirmEnd" optional Boolean,
     limit: "Limit" optional Shaped<PositiveIntegerObject>,
 }}

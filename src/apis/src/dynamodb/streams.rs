@@ -146,6 +146,11 @@ pub(super) async fn iterator(caller: &Guarded, request: GetShardIterator) -> Res
 pub(super) async fn records(caller: &Guarded, request: GetRecords) -> Response {
     let limit = limit(request.limit, 1000)?;
     let (page, next) = streams::records(caller, &given(request.iterator).0.0, limit).await?;
+    let is_at_end = match (request.wants_end.is_some_and(|wants| wants.0), &next) {
+        (true, Some(next)) => Some(page.is_confirmed && streams::is_at_end(caller, next).await),
+        (wants, None) => wants.then_some(true),
+        (false, Some(_)) => None,
+    };
     respond(|object| {
         let (records, view_type) = (&page.records, page.view_type);
         object.objects("Records", records, |object, record| {
@@ -154,6 +159,9 @@ pub(super) async fn records(caller: &Guarded, request: GetRecords) -> Response {
         })?;
         if let Some(next) = &next {
             object.text("NextShardIterator", next);
+        }
+        if let Some(is_at_end) = is_at_end {
+            object.boolean("WatertableIsAtEnd", is_at_end);
         }
         Ok(())
     })

@@ -204,6 +204,18 @@ async fn cursor(caller: &Guarded, stream: &StreamArn, shard: ShardId, text: &str
     }
 }
 
+/// Whether the leader confirms that no change which was acknowledged before this call follows an iterator.
+pub async fn is_at_end(caller: &Guarded, iterator: &str) -> bool {
+    let secret = caller.node().catalog().secret;
+    let Ok(token) = ShardIterator::open(iterator, &secret, caller.now_ms()) else { return false };
+    // A transaction that has a lock here may be committed already.
+    if caller.node().has_locks(token.shard.group).await != Ok(false) {
+        return false;
+    }
+    let page = records(caller, iterator, 1).await;
+    page.is_ok_and(|(page, next)| page.is_confirmed && page.records.is_empty() && next.is_some())
+}
+
 /// A page of records, and the iterator for the next page; `None` at the end of the shard.
 pub async fn records(
     caller: &Guarded,

@@ -6,7 +6,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use watertable_core::{
     access::ItemAccess,
-    catalog::{Catalog, Table, TableIndex},
+    catalog::{Catalog, FOLLOWER_TAG, Table, TableIndex},
     expression::{
         Subject,
         ast::{Condition, Path, Update},
@@ -80,7 +80,10 @@ impl Target {
         let indexes = &self.table().indexes;
         if !indexes.is_empty() {
             let named = indexes.iter().map(|(name, index)| (name, &index.schema));
-            check_put(named, &keys, false).map_err(model::Error::Index)?;
+            // The source of a copy keeps items that are older than an index and do not fit it. They are not indexed.
+            if !self.table().options.tags.contains_key(FOLLOWER_TAG) {
+                check_put(named, &keys, false).map_err(model::Error::Index)?;
+            }
             let is_local = |index: &&TableIndex| matches!(index.location, IndexLocation::Local(_));
             let locals = indexes.values().filter(is_local).map(|index| &index.schema);
             if are_too_large(locals, item_key(&key), item.bytes()).unwrap_or(true) {

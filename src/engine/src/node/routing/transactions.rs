@@ -157,6 +157,11 @@ impl Node {
             .await
     }
 
+    /// Whether a partition has locks, as its leader says.
+    pub(crate) async fn has_locks(&self, group: GroupId) -> Result<bool, Error> {
+        Ok(self.send(group, GetOldestLock).await?.is_some())
+    }
+
     /// Whether no other partition can still have a lock of a transaction that this replica has committed with a stamp.
     pub(crate) async fn are_commits_finished(&self, replica: &Replica) -> Result<bool, Error> {
         let (node, span) = (self.clone(), range_of(Space::Decisions, replica.table, replica.range));
