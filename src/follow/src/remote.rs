@@ -1,0 +1,136 @@
+//! Runs a machine against real services: the loop that makes its requests.
+
+mod api;
+mod destination;
+mod setup;
+mod source;
+mod table;
+
+use std::time::Duration;
+
+use futures::{StreamExt, stream::FuturesUnordered};
+use tokio::time::{Instant, MissedTickBehavior, interval};
+use watertable_sdk::Fault;
+
+use self::table::Table;
+pub use self::{
+    destination::Destination,
+    setup::{Begun, EXPIRY_TAG, SOURCE_TAG},
+    source::{Outlook, Source},
+};
+use crate::{
+    Compared, Comparison, Error, Follower, Origin, Promotion, Proof, Side,
+    machine::{Failure, Machine, Now, Poll, Request, Response},
+};
+
+/// How often a machine is polled while no response comes.
+const TICK: Duration = Duration::from_millis(50);
+
+impl From<Fault> for Failure {
+    fn from(fault: Fault) -> Self {
+        Error::from(fault).into()
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        if let Error::Unavailable(why) = error { Self::Transient(why) } else { Self::Fatal(error) }
+    }
+}
+
+/// A copy and its source.
+pub struct Remote {
+    /// The source.
+    pub source: Source,
+    /// Where the copy is.
+    pub destination: Destination,
+    /// What it follows.
+    pub origin: Origin,
+}
+
+impl Remote {
+    /// The table that a comparison should scan only once.
+    pub fn billed(&self) -> Side {
+        if self.destination.client.is_aws() && !self.source.tables.is_aws() {
+            Side::Copy
+        } else {
+            Side::Source
+        }
+    }
+
+    /// Follows until that cannot go on. `watch` sees the follower several times a second.
+    pub async fn follow(&self, follower: Follower, watch: impl FnMut(&Follower)) -> Error {
+        let Err(error) = self.run(follower, watch).await;
+        error
+    }
+
+    /// Compares the tables.
+    pub async fn compare(
+        &self,
+        comparison: Comparison,
+        watch: impl FnMut(&Comparison),
+    ) -> Result<Compared, Error> {
+        self.run(comparison, watch).await
+    }
+
+    /// Proves that the copy is complete, and ends its followers. [`Destination::release`] then makes it writable.
+    pub async fn prove(&self, promotion: Promotion, watch: impl FnMut(&Promotion)) -> Result<Proof, Error> {
+        self.run(promotion, watch).await
+    }
+
+    async fn run<M: Machine>(&self, mut machine: M, mut watch: impl FnMut(&M)) -> Result<M::Output, Error> {
+        let began = Instant::now();
+        let now = || Now {
+            monotonic_ms: began.elapsed().as_millis() as u64,
+            source_ms: self.source.streams.now_ms(),
+            destination_ms: self.destination.client.now_ms(),
+        };
+        let mut running = FuturesUnordered::new();
+        let mut ticks = interval(TICK);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            match machine.poll(now()) {
+                Poll::Done(result) => return result,
+                Poll::Send(requests) => running.extend(
+                    requests.into_iter().map(async |(ticket, request)| (ticket, self.execute(request).await)),
+                ),
+            }
+            tokio::select! {
+                Some((ticket, response)) = running.next() => machine.on_response(ticket, response, now()),
+                _ = ticks.tick() => watch(&machine),
+            }
+        }
+    }
+
+    fn table(&self, side: Side) -> Table<'_> {
+        match side {
+            Side::Source => Table { client: &self.source.tables, name: &self.origin.table },
+            Side::Copy => self.destination.copy(),
+        }
+    }
+
+    async fn execute(&self, request: Request) -> Result<Response, Failure> {
+        let Self { source, destination, origin } = self;
+        Ok(match request {
+            Request::DescribeSource => Response::Source(source.state(origin).await?),
+            Request::ListShards { after } => source.list(&origin.stream_arn, after.as_deref()).await?,
+            Request::GetIterator { shard, after } => {
+                Response::Iterator(source.iterator(origin, &shard, after.as_deref()).await?)
+            }
+            Request::GetRecords { iterator } => Response::Records(source.records(origin, &iterator).await?),
+            Request::Scan { side, segment, segments, after, limit } => {
+                let (rows, last) =
+                    self.table(side).scan(&origin.key, segment, segments, after.as_ref(), limit).await?;
+                Response::Rows { rows, last }
+            }
+            Request::GetItems { side, keys } => {
+                Response::Rows { rows: self.table(side).get(&origin.key, keys).await?, last: None }
+            }
+            Request::GetLease => Response::Entries(Vec::from_iter(destination.lease().await?)),
+            Request::GetProgress => Response::Entries(destination.progress().await?),
+            Request::GetSpooled { shard, batch } => destination.spooled(&shard, batch, &origin.key).await?,
+            Request::Commit(commit) => destination.commit(commit).await.map(|()| Response::Done)?,
+            Request::Forget { shard } => destination.forget(&shard).await.map(|()| Response::Done)?,
+        })
+    }
+}

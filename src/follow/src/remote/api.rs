@@ -1,0 +1,244 @@
+//! The requests and responses of DynamoDB and its streams, with the members that are used here. Source: Amazon DynamoDB API
+//! Reference.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize, de::IgnoredAny};
+use serde_json::value::RawValue;
+use watertable_sdk::{Operation, Protocol};
+
+use crate::Key;
+
+/// Defines structs whose members have their names in Pascal case. Absent ones are not written.
+macro_rules! messages {
+    ($($(#[$attribute:meta])* $name:ident $(<$life:lifetime>)? { $($(#[$own:meta])* $member:ident: $kind:ty),* $(,)? })*) => {$(
+        $(#[$attribute])*
+        #[serde(rename_all = "PascalCase")]
+        pub(super) struct $name $(<$life>)? { $($(#[$own])* pub $member: $kind),* }
+    )*};
+}
+
+macro_rules! operations {
+    ($($protocol:ident $name:ident -> $response:ty;)*) => {$(
+        impl Operation for $name<'_> {
+            const PROTOCOL: Protocol = Protocol::$protocol;
+            const NAME: &'static str = stringify!($name);
+            type Response = $response;
+        }
+    )*};
+}
+
+operations! {
+    DYNAMODB DescribeTable -> Described;
+    DYNAMODB CreateTable -> IgnoredAny;
+    DYNAMODB DeleteTable -> IgnoredAny;
+    DYNAMODB DescribeTimeToLive -> DescribedExpiry;
+    DYNAMODB UpdateTimeToLive -> IgnoredAny;
+    DYNAMODB ListTagsOfResource -> Tags;
+    DYNAMODB TagResource -> IgnoredAny;
+    DYNAMODB UntagResource -> IgnoredAny;
+    DYNAMODB Scan -> Items;
+    DYNAMODB Query -> Items;
+    DYNAMODB BatchGetItem -> Batch;
+    DYNAMODB DeleteItem -> IgnoredAny;
+    DYNAMODB TransactWriteItems -> IgnoredAny;
+    STREAMS DescribeStream -> DescribedStream;
+    STREAMS GetShardIterator -> Iterator;
+    STREAMS GetRecords -> Records;
+}
+
+// Tables.
+messages! {
+    #[derive(Serialize)]
+    DescribeTable<'a> { table_name: &'a str }
+    #[derive(Deserialize)]
+    Described { table: Description }
+    #[derive(Deserialize)]
+    Description {
+        table_arn: String,
+        table_id: Option<String>,
+        table_status: String,
+        #[serde(default)] item_count: u64,
+        #[serde(default)] table_size_bytes: u64,
+        key_schema: Vec<KeyElement>,
+        attribute_definitions: Vec<AttributeDefinition>,
+        stream_specification: Option<StreamSpecification>,
+        latest_stream_arn: Option<String>,
+        #[serde(default)] global_secondary_indexes: Vec<Index>,
+        #[serde(default)] local_secondary_indexes: Vec<Index>,
+    }
+    #[derive(Serialize, Deserialize, PartialEq)]
+    KeyElement { attribute_name: String, key_type: String }
+    #[derive(Serialize, Deserialize, PartialEq)]
+    AttributeDefinition { attribute_name: String, attribute_type: String }
+    #[derive(Serialize, Deserialize)]
+    StreamSpecification { #[serde(default)] stream_enabled: bool, stream_view_type: Option<String> }
+    #[derive(Serialize, Deserialize)]
+    Index { index_name: String, key_schema: Vec<KeyElement>, projection: Box<RawValue> }
+    #[derive(Default, Serialize)]
+    CreateTable<'a> {
+        table_name: &'a str,
+        billing_mode: &'a str,
+        key_schema: &'a [KeyElement],
+        attribute_definitions: &'a [AttributeDefinition],
+        #[serde(skip_serializing_if = "Option::is_none")] stream_specification: Option<&'a StreamSpecification>,
+        #[serde(skip_serializing_if = "<[_]>::is_empty")] global_secondary_indexes: &'a [Index],
+        #[serde(skip_serializing_if = "<[_]>::is_empty")] local_secondary_indexes: &'a [Index],
+        #[serde(skip_serializing_if = "<[_]>::is_empty")] tags: &'a [Tag],
+    }
+    #[derive(Serialize)]
+    DeleteTable<'a> { table_name: &'a str }
+    #[derive(Serialize)]
+    DescribeTimeToLive<'a> { table_name: &'a str }
+    #[derive(Deserialize)]
+    DescribedExpiry { time_to_live_description: ExpiryDescription }
+    #[derive(Deserialize)]
+    ExpiryDescription { time_to_live_status: String, attribute_name: Option<String> }
+    #[derive(Serialize)]
+    UpdateTimeToLive<'a> { table_name: &'a str, time_to_live_specification: ExpirySpecification<'a> }
+    #[derive(Serialize)]
+    ExpirySpecification<'a> { enabled: bool, attribute_name: &'a str }
+    #[derive(Serialize)]
+    ListTagsOfResource<'a> { resource_arn: &'a str, #[serde(skip_serializing_if = "Option::is_none")] next_token: Option<String> }
+    #[derive(Deserialize)]
+    Tags { #[serde(default)] tags: Vec<Tag>, next_token: Option<String> }
+    #[derive(Serialize, Deserialize)]
+    Tag { key: String, value: String }
+    #[derive(Serialize)]
+    TagResource<'a> { resource_arn: &'a str, tags: &'a [Tag] }
+    #[derive(Serialize)]
+    UntagResource<'a> { resource_arn: &'a str, tag_keys: &'a [&'a str] }
+}
+
+// Items.
+messages! {
+    #[derive(Serialize)]
+    Scan<'a> {
+        table_name: &'a str,
+        consistent_read: bool,
+        segment: u32,
+        total_segments: u32,
+        #[serde(skip_serializing_if = "Option::is_none")] exclusive_start_key: Option<&'a Key>,
+        #[serde(skip_serializing_if = "Option::is_none")] limit: Option<u32>,
+    }
+    #[derive(Serialize)]
+    Query<'a> {
+        table_name: &'a str,
+        consistent_read: bool,
+        key_condition_expression: &'a str,
+        expression_attribute_values: BTreeMap<&'a str, Scalar>,
+        #[serde(skip_serializing_if = "Option::is_none")] exclusive_start_key: Option<Key>,
+    }
+    #[derive(Deserialize)]
+    Items { items: Vec<Box<RawValue>>, last_evaluated_key: Option<Key> }
+    #[derive(Serialize)]
+    BatchGetItem<'a> { request_items: BTreeMap<&'a str, Keys> }
+    #[derive(Serialize, Deserialize)]
+    Keys { keys: Vec<Key>, #[serde(default)] consistent_read: bool }
+    #[derive(Deserialize)]
+    Batch { responses: BTreeMap<String, Vec<Box<RawValue>>>, #[serde(default)] unprocessed_keys: BTreeMap<String, Keys> }
+    #[derive(Serialize)]
+    DeleteItem<'a> { table_name: &'a str, key: Box<RawValue> }
+    #[derive(Serialize)]
+    TransactWriteItems<'a> { client_request_token: String, transact_items: &'a [Action] }
+    #[derive(Serialize, Deserialize)]
+    Put {
+        table_name: String,
+        item: Box<RawValue>,
+        #[serde(skip_serializing_if = "Option::is_none")] condition_expression: Option<String>,
+        #[serde(skip_serializing_if = "Option::is_none")] expression_attribute_values: Option<BTreeMap<String, Scalar>>,
+    }
+    #[derive(Serialize, Deserialize)]
+    Delete { table_name: String, key: Box<RawValue> }
+    #[derive(Deserialize)]
+    Cancellation { cancellation_reasons: Vec<Reason> }
+    #[derive(Deserialize)]
+    Reason { code: Option<String>, message: Option<String> }
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Action {
+    Put(Put),
+    Delete(Delete),
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Scalar {
+    S(String),
+    N(String),
+    B(String),
+}
+
+impl Scalar {
+    pub(super) fn text(&self) -> &str {
+        let (Self::S(text) | Self::N(text) | Self::B(text)) = self;
+        text
+    }
+}
+
+// Streams.
+messages! {
+    #[derive(Serialize)]
+    DescribeStream<'a> { stream_arn: &'a str, #[serde(skip_serializing_if = "Option::is_none")] exclusive_start_shard_id: Option<&'a str> }
+    #[derive(Deserialize)]
+    DescribedStream { stream_description: StreamDescription }
+    #[derive(Deserialize)]
+    StreamDescription { stream_status: String, shards: Vec<Shard>, last_evaluated_shard_id: Option<String> }
+    #[derive(Deserialize)]
+    Shard { shard_id: String, parent_shard_id: Option<String>, sequence_number_range: Option<Range> }
+    #[derive(Deserialize)]
+    Range { ending_sequence_number: Option<String> }
+    #[derive(Serialize)]
+    GetShardIterator<'a> {
+        stream_arn: &'a str,
+        shard_id: &'a str,
+        shard_iterator_type: &'a str,
+        #[serde(skip_serializing_if = "Option::is_none")] sequence_number: Option<&'a str>,
+    }
+    #[derive(Deserialize)]
+    Iterator { shard_iterator: String }
+    #[derive(Serialize)]
+    GetRecords<'a> { shard_iterator: &'a str, #[serde(skip_serializing_if = "std::ops::Not::not")] watertable_confirm_end: bool }
+    // `Records` is required: without it, a response that is no page would end its shard.
+    #[derive(Deserialize)]
+    Records { records: Vec<Record>, next_shard_iterator: Option<String>, watertable_is_at_end: Option<bool> }
+    #[derive(Deserialize)]
+    Change {
+        keys: Key,
+        new_image: Option<Box<RawValue>>,
+        sequence_number: String,
+        /// Seconds since 1970. Some imitations send a text.
+        approximate_creation_date_time: Option<serde_json::Value>,
+    }
+    #[derive(Deserialize)]
+    Identity { #[serde(alias = "principalId")] principal_id: Option<String> }
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Record {
+    pub event_name: String,
+    pub dynamodb: Change,
+    pub user_identity: Option<Identity>,
+}
+
+/// Watertable's own description of a table.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct DescribeOwnTable<'a> {
+    pub table_name: &'a str,
+}
+
+impl Operation for DescribeOwnTable<'_> {
+    const PROTOCOL: Protocol = Protocol::WATERTABLE;
+    const NAME: &'static str = "Tables.DescribeTable";
+    type Response = OwnTable;
+}
+
+/// Version 0.2 has no wrapper around it.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct OwnTable {
+    pub table: Option<Box<OwnTable>>,
+    pub retention_ms: Option<u64>,
+}

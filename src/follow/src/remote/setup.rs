@@ -1,0 +1,287 @@
+//! Begins and ends a copy. Both can be interrupted, and run again.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tokio::time::sleep;
+use watertable_core::catalog::FOLLOWER_TAG;
+
+use super::{
+    Destination, Source,
+    api::{self, Description},
+    table::{POLL, Table},
+};
+use crate::{Error, Origin, machine::ListedShard};
+
+/// On a copy: the attribute of the time to live that it gets when it is promoted, instead of the source's. Empty: none.
+pub const EXPIRY_TAG: &str = "watertable:expiry";
+/// On a table that was promoted: the name of its source's table, and as many of the source's addresses as fit.
+pub const SOURCE_TAG: &str = "watertable:source";
+const TAG_CHARACTERS_MAX: usize = 256;
+/// How often the shards are listed at the beginning, while a closed one has no child.
+const LISTINGS_MAX: u32 = 60;
+
+/// A copy that can be followed.
+pub struct Begun {
+    /// What it follows.
+    pub origin: Origin,
+    /// If this process has begun it: an iterator for each shard, from before the scan.
+    pub iterators: BTreeMap<String, String>,
+    /// Whether an empty table was taken for it just now.
+    pub is_adopted: bool,
+}
+
+/// Whether a tag can have this text. Source: Amazon DynamoDB Developer Guide, "Tagging restrictions".
+fn fits_tag(text: &str) -> bool {
+    text.chars().count() <= TAG_CHARACTERS_MAX
+        && text.chars().all(|it| it.is_alphanumeric() || " +-=._:/@".contains(it))
+}
+
+impl Origin {
+    /// One of a copy that is yet to begin. `segments`: how many parts of the table are scanned at once.
+    pub fn wanted(
+        endpoints: Vec<String>,
+        streams_endpoint: Option<String>,
+        table: String,
+        segments: u32,
+    ) -> Self {
+        Self { endpoints, streams_endpoint, table, segments, ..Self::default() }
+    }
+}
+
+impl Destination {
+    fn refusal(&self, why: &str) -> Error {
+        Error::Refused(format!("table {} {why}", self.name))
+    }
+
+    async fn described_copy(&self) -> Result<Option<(Description, BTreeMap<String, String>)>, Error> {
+        let Some(table) = self.copy().describe().await? else { return Ok(None) };
+        let tags = self.copy().tags(&table.table_arn).await?;
+        Ok(Some((table, tags)))
+    }
+
+    /// Finds the copy, or begins one.
+    pub async fn open(&self, source: &Source, wanted: Origin) -> Result<Begun, Error> {
+        let name = &wanted.table;
+        let table = source
+            .describe(name)
+            .await?
+            .ok_or_else(|| Error::Refused(format!("the source has no table {name}")))?;
+        let (found, origin) = (self.described_copy().await?, self.origin().await?);
+        let is_adopted = found.as_ref().is_some_and(|(_, tags)| !tags.contains_key(FOLLOWER_TAG));
+        match (&found, origin) {
+            (Some((copy, tags)), origin) if is_adopted => {
+                self.check_adoption(copy, tags, &table).await?;
+                if origin.is_some() {
+                    self.progress_table().delete().await?;
+                }
+            }
+            (Some(_), Some(origin)) if origin.table != *name => {
+                return Err(self.refusal(&format!("is a copy of {}", origin.table)));
+            }
+            (Some(_), Some(origin)) => return Ok(Begun { origin, iterators: BTreeMap::new(), is_adopted }),
+            (Some(_), None) if self.progress_table().describe().await?.is_none() => {
+                return Err(
+                    self.refusal(&format!("is half promoted: run `watertable follow promote {}`", self.name))
+                );
+            }
+            (None, Some(_)) => self.progress_table().delete().await?, // it is that of a copy which was deleted
+            (Some(_) | None, None) => {}
+        }
+        let view = table
+            .stream_specification
+            .as_ref()
+            .filter(|stream| stream.stream_enabled)
+            .and_then(|it| it.stream_view_type.as_deref());
+        let Some(stream_arn) = table
+            .latest_stream_arn
+            .clone()
+            .filter(|_| matches!(view, Some("NEW_IMAGE" | "NEW_AND_OLD_IMAGES")))
+        else {
+            return Err(Error::Refused(format!(
+                "table {name} needs a stream with NEW_IMAGE or NEW_AND_OLD_IMAGES: turn one on"
+            )));
+        };
+        self.create_tables(&table).await?;
+        let (origin, iterators) = begin(source, &table, Origin { stream_arn, ..wanted }).await?;
+        if self.store_origin(&origin).await? {
+            return Ok(Begun { origin, iterators, is_adopted });
+        }
+        let origin = self.origin().await?.ok_or(Error::Promoted)?;
+        Ok(Begun { origin, iterators: BTreeMap::new(), is_adopted })
+    }
+
+    async fn check_adoption(
+        &self,
+        copy: &Description,
+        tags: &BTreeMap<String, String>,
+        source: &Description,
+    ) -> Result<(), Error> {
+        let why = if copy.table_id.is_some() && copy.table_id == source.table_id {
+            "it is the source itself"
+        } else if tags.contains_key(SOURCE_TAG) {
+            "it has been promoted"
+        } else if !copy.has_key_of(source) {
+            "it has another key"
+        } else if !self.copy().is_empty(&copy.key_names()).await? {
+            "it has items"
+        } else {
+            return Ok(());
+        };
+        Err(self.refusal(&format!(
+            "exists, and is no copy, nor can it become one: {why}. Delete it, or give --as NAME"
+        )))
+    }
+
+    /// Makes the table of progress and a copy that is empty, read-only, and without a time to live.
+    async fn create_tables(&self, source: &Description) -> Result<(), Error> {
+        let keys = [("kind", "HASH"), ("id", "RANGE")];
+        let key_schema = &keys.map(|(name, role)| api::KeyElement {
+            attribute_name: name.to_owned(),
+            key_type: role.to_owned(),
+        });
+        let attribute_definitions = &keys.map(|(name, _)| api::AttributeDefinition {
+            attribute_name: name.to_owned(),
+            attribute_type: "S".to_owned(),
+        });
+        let progress = self.progress_table();
+        progress.create(api::CreateTable { key_schema, attribute_definitions, ..Default::default() }).await?;
+        let request = api::CreateTable {
+            key_schema: &source.key_schema,
+            attribute_definitions: &source.attribute_definitions,
+            stream_specification: source.stream_specification.as_ref(),
+            global_secondary_indexes: &source.global_secondary_indexes,
+            local_secondary_indexes: &source.local_secondary_indexes,
+            tags: &[api::Tag { key: FOLLOWER_TAG.to_owned(), value: progress.name.to_owned() }],
+            ..Default::default()
+        };
+        let copy = self.copy();
+        let arn = copy.create(request).await?.table_arn;
+        copy.tag(&arn, FOLLOWER_TAG, progress.name).await?;
+        // Somebody may have written to it until now. So may a follower that has begun meanwhile.
+        if !copy.is_empty(&source.key_names()).await? && self.origin().await?.is_none() {
+            copy.untag(&arn, &[FOLLOWER_TAG]).await?;
+            progress.delete().await?;
+            return Err(self.refusal("exists, and is no copy: it has items. Delete it, or give --as NAME"));
+        }
+        if let Some(attribute) = copy.expiry().await? {
+            copy.tag(&arn, EXPIRY_TAG, &attribute).await?;
+            copy.set_expiry(&attribute, false).await?;
+        }
+        Ok(())
+    }
+
+    /// Whether it is a read-only copy. Errors: there is no such table.
+    pub async fn is_copy(&self) -> Result<bool, Error> {
+        let (_, tags) = self
+            .described_copy()
+            .await?
+            .ok_or_else(|| Error::Refused(format!("there is no table {}", self.name)))?;
+        Ok(tags.contains_key(FOLLOWER_TAG))
+    }
+
+    /// Whether it has a table of progress that is not being deleted.
+    pub async fn has_progress_table(&self) -> Result<bool, Error> {
+        Ok(self.progress_table().describe().await?.is_some_and(|table| table.table_status != "DELETING"))
+    }
+
+    /// What a table that is no copy is compared with: the source that it was promoted from, or else a table of its name. The
+    /// addresses are absent if they are not known.
+    pub async fn former_origin(&self) -> Result<Origin, Error> {
+        let (table, tags) = self
+            .described_copy()
+            .await?
+            .ok_or_else(|| Error::Refused(format!("there is no table {}", self.name)))?;
+        let mut words =
+            tags.get(SOURCE_TAG).into_iter().flat_map(|tag| tag.split_whitespace()).map(str::to_owned);
+        let name = words.next().unwrap_or_else(|| self.name.clone());
+        Ok(Origin {
+            table: name,
+            endpoints: words.collect(),
+            key: table.key_names(),
+            items: table.item_count,
+            ..Origin::default()
+        })
+    }
+
+    /// Makes a copy an ordinary table. `origin`: absent if an earlier attempt has deleted the progress.
+    pub async fn release(&self, origin: Option<&Origin>) -> Result<(), Error> {
+        let copy = self.copy();
+        let (table, tags) = self.described_copy().await?.ok_or_else(|| self.refusal("is deleted"))?;
+        let arn = &table.table_arn;
+        if let Some(origin) = origin {
+            let with_address = |text: String, address: &String| {
+                Some(format!("{text} {address}")).filter(|it| fits_tag(it)).unwrap_or(text)
+            };
+            match copy
+                .tag(arn, SOURCE_TAG, &origin.endpoints.iter().fold(origin.table.clone(), with_address))
+                .await
+                .map_err(Error::from)
+            {
+                Ok(()) | Err(Error::Refused(_)) => {} // without the tag, a comparison needs the source's address again
+                Err(error) => return Err(error),
+            }
+        }
+        let expiry = tags.get(EXPIRY_TAG).or(origin.and_then(|origin| origin.expiry.as_ref()));
+        if let Some(attribute) = expiry.filter(|attribute| !attribute.is_empty())
+            && copy.expiry().await?.is_none()
+        {
+            copy.set_expiry(attribute, true).await?;
+        }
+        // Without its progress, no follower can write any more. Only then may others.
+        self.progress_table().delete().await?;
+        Ok(copy.untag(arn, &[FOLLOWER_TAG, EXPIRY_TAG]).await?)
+    }
+}
+
+/// Notes where the stream is, before anything is scanned. Also returns an iterator for each shard.
+async fn begin(
+    source: &Source,
+    table: &Description,
+    mut origin: Origin,
+) -> Result<(Origin, BTreeMap<String, String>), Error> {
+    origin.expiry = Table { client: &source.tables, name: &origin.table }.expiry().await?;
+    origin.retention_ms = source.retention_ms(&origin.table, &table.table_arn).await?;
+    origin.key = table.key_names();
+    origin.items = table.item_count;
+    let leaves = find_leaves(source, &origin.stream_arn).await?;
+    origin.began_ms = source.streams.now_ms();
+    let mut iterators = BTreeMap::new();
+    for ListedShard { id, .. } in leaves {
+        let request = api::GetShardIterator {
+            stream_arn: &origin.stream_arn,
+            shard_id: &id,
+            shard_iterator_type: "LATEST",
+            sequence_number: None,
+        };
+        iterators.insert(id.clone(), source.streams.call(&request).await?.shard_iterator);
+        origin.leaves.push(id);
+    }
+    Ok((origin, iterators))
+}
+
+/// The shards without children. While one of them is closed, a child is missing from the list, and might be taken for a
+/// descendant of nothing.
+async fn find_leaves(source: &Source, stream_arn: &str) -> Result<Vec<ListedShard>, Error> {
+    let mut listings = 0;
+    loop {
+        let mut shards = Vec::new();
+        let mut after = None;
+        let status = loop {
+            let request = api::DescribeStream { stream_arn, exclusive_start_shard_id: after.as_deref() };
+            let page = source.streams.call(&request).await?.stream_description;
+            shards.extend(page.shards.into_iter().map(api::Shard::listed));
+            after = page.last_evaluated_shard_id;
+            if after.is_none() {
+                break page.stream_status;
+            }
+            sleep(POLL).await;
+        };
+        let parents: BTreeSet<String> = shards.iter().filter_map(|shard| shard.parent.clone()).collect();
+        shards.retain(|shard| !parents.contains(&shard.id));
+        listings += 1;
+        if status != "ENABLING" && (listings >= LISTINGS_MAX || shards.iter().all(|shard| !shard.is_closed)) {
+            return Ok(shards);
+        }
+        sleep(POLL).await;
+    }
+}

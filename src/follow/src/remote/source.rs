@@ -1,0 +1,168 @@
+//! The calls to the source's stream.
+
+use watertable_core::model::limits::RETENTION_MS;
+use watertable_sdk::{Client, Fault};
+
+use super::{
+    api::{self, Description},
+    table::Table,
+};
+use crate::{
+    Error, Origin,
+    item::{Row, Write},
+    machine::{Failure, ListedShard, Page, Record, Response, SourceState},
+};
+
+/// Who deletes items that have expired. Source: Amazon DynamoDB Developer Guide, "DynamoDB Streams and Time to Live".
+const EXPIRY_PRINCIPAL: &str = "dynamodb.amazonaws.com";
+/// A consistent read takes a unit for each so many bytes.
+const READ_UNIT_BYTES: u64 = 4096;
+
+/// The two services of a source.
+pub struct Source {
+    /// DynamoDB.
+    pub tables: Client,
+    /// DynamoDB Streams.
+    pub streams: Client,
+}
+
+/// What a promotion can expect of the source.
+#[derive(Clone, Copy, Debug)]
+pub struct Outlook {
+    /// Whether the stream that is followed is off, and no other has replaced it.
+    pub is_off: bool,
+    /// Whether another has.
+    pub is_replaced: bool,
+    /// About how many items its table has.
+    pub items: u64,
+    /// About how many read units a scan of it takes.
+    pub read_units: u64,
+}
+
+fn of_stream(fault: Fault) -> Failure {
+    match fault {
+        _ if fault.is("ExpiredIteratorException") => Failure::IteratorExpired,
+        _ if fault.is("TrimmedDataAccessException") => Failure::Trimmed,
+        _ if fault.is_not_found() => Failure::Gone,
+        _ => fault.into(),
+    }
+}
+
+impl api::Shard {
+    pub(super) fn listed(self) -> ListedShard {
+        let is_closed =
+            self.sequence_number_range.is_some_and(|range| range.ending_sequence_number.is_some());
+        ListedShard { id: self.shard_id, parent: self.parent_shard_id, is_closed }
+    }
+}
+
+impl Source {
+    pub(super) async fn describe(&self, name: &str) -> Result<Option<Description>, Fault> {
+        Table { client: &self.tables, name }.describe().await
+    }
+
+    /// Only such a source is sent what DynamoDB does not know. `arn`: that of its table or its stream.
+    fn may_be_watertable(&self, arn: &str) -> bool {
+        !self.tables.is_aws() && arn.contains(":000000000000:")
+    }
+
+    /// How long it keeps a table's records now. Only Watertable has another retention, and tells it.
+    pub(super) async fn retention_ms(&self, table_name: &str, arn: &str) -> Result<u64, Fault> {
+        if !self.may_be_watertable(arn) {
+            return Ok(RETENTION_MS);
+        }
+        match self.tables.call(&api::DescribeOwnTable { table_name }).await {
+            Ok(own) => Ok(own
+                .table
+                .and_then(|table| table.retention_ms)
+                .or(own.retention_ms)
+                .unwrap_or(RETENTION_MS)),
+            Err(fault @ Fault::Unavailable(_)) => Err(fault),
+            Err(Fault::Refused { .. } | Fault::Unknown(_)) => Ok(RETENTION_MS),
+        }
+    }
+
+    pub(super) async fn state(&self, origin: &Origin) -> Result<SourceState, Fault> {
+        let table = self.describe(&origin.table).await?;
+        Ok(SourceState {
+            is_replaced: table
+                .is_some_and(|table| table.latest_stream_arn.as_ref() != Some(&origin.stream_arn)),
+            retention_ms: self.retention_ms(&origin.table, &origin.stream_arn).await?,
+        })
+    }
+
+    /// Asks the source what a promotion can expect.
+    pub async fn outlook(&self, origin: &Origin) -> Result<Outlook, Error> {
+        let Some(table) = self.describe(&origin.table).await? else {
+            return Ok(Outlook { is_off: true, is_replaced: false, items: 0, read_units: 0 });
+        };
+        let is_on = table.stream_specification.is_some_and(|stream| stream.stream_enabled);
+        let is_replaced = table.latest_stream_arn.as_ref() != Some(&origin.stream_arn);
+        Ok(Outlook {
+            is_off: !is_on && !is_replaced,
+            is_replaced,
+            items: table.item_count,
+            read_units: table.table_size_bytes.div_ceil(READ_UNIT_BYTES),
+        })
+    }
+
+    pub(super) async fn list(
+        &self,
+        stream_arn: &str,
+        exclusive_start_shard_id: Option<&str>,
+    ) -> Result<Response, Failure> {
+        let request = api::DescribeStream { stream_arn, exclusive_start_shard_id };
+        let page = self.streams.call(&request).await.map_err(of_stream)?.stream_description;
+        let shards = page.shards.into_iter().map(api::Shard::listed).collect();
+        Ok(Response::Shards {
+            shards,
+            is_disabled: page.stream_status == "DISABLED",
+            last: page.last_evaluated_shard_id,
+        })
+    }
+
+    pub(super) async fn iterator(
+        &self,
+        origin: &Origin,
+        shard_id: &str,
+        sequence_number: Option<&str>,
+    ) -> Result<String, Failure> {
+        let shard_iterator_type =
+            if sequence_number.is_some() { "AFTER_SEQUENCE_NUMBER" } else { "TRIM_HORIZON" };
+        let request = api::GetShardIterator {
+            stream_arn: &origin.stream_arn,
+            shard_id,
+            shard_iterator_type,
+            sequence_number,
+        };
+        Ok(self.streams.call(&request).await.map_err(of_stream)?.shard_iterator)
+    }
+
+    pub(super) async fn records(&self, origin: &Origin, shard_iterator: &str) -> Result<Page, Failure> {
+        let request = api::GetRecords {
+            shard_iterator,
+            watertable_confirm_end: self.may_be_watertable(&origin.stream_arn),
+        };
+        let page = self.streams.call(&request).await.map_err(of_stream)?;
+        let records = page.records.into_iter().map(record_of).collect::<Result<_, _>>()?;
+        Ok(Page { records, next: page.next_shard_iterator, is_at_end: page.watertable_is_at_end })
+    }
+}
+
+fn record_of(
+    api::Record { event_name, dynamodb: change, user_identity }: api::Record,
+) -> Result<Record, Error> {
+    let write = match change.new_image {
+        _ if event_name == "REMOVE" => Write::Delete(change.keys),
+        Some(item) => Write::Put(Row { key: change.keys, item }),
+        None => return Err(Error::Ended("a record has no new image".to_owned())),
+    };
+    let seconds = change.approximate_creation_date_time.and_then(|time| time.as_f64());
+    Ok(Record {
+        sequence_number: change.sequence_number,
+        created_ms: seconds.map(|seconds| (seconds * 1000.0) as u64),
+        is_expiry: user_identity.and_then(|identity| identity.principal_id).as_deref()
+            == Some(EXPIRY_PRINCIPAL),
+        write,
+    })
+}
