@@ -1,35 +1,28 @@
 //! `follow`: keeps a copy of a table of another endpoint, compares it, and promotes it.
 
-use std::{
-    cell::Cell,
-    io::{self, IsTerminal},
-    num::NonZero,
-    path::PathBuf,
-    time::Duration,
-};
+mod display;
+mod ends;
+mod promote;
+
+use std::{num::NonZero, time::Duration};
 
 use serde_json::json;
 use tokio::time::{Instant, sleep};
-use watertable_client::Credentials;
 use watertable_core::model::TableName;
+use watertable_follow::{self as follow, Begun, Comparison, Follower, Origin, Remote, Report, Status};
 
+use self::{
+    display::Ticker,
+    ends::{Ends, RETRY_TIMEOUT},
+};
 use super::{
     Error, Global, Output,
-    escape::escape,
     output::{print_json, print_line, print_table, progress},
 };
-use crate::{
-    follower::{self, Follower, Ledger, Phase, Report, Source, State, Stop},
-    sdk::{Keys, Profile, REGION, Sdk, is_of_aws},
-};
 
-/// How long a call is repeated before its error is shown. The follower then goes on trying.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often a line is printed where there is no terminal.
-const LINE_INTERVAL: Duration = Duration::from_secs(10);
-/// A follower whose last report is older does not run.
-const SILENCE_MS: u64 = 10_000;
-const DIFFERENCES_SHOWN: usize = 20;
+/// How often a follower prints a line of JSON.
+const JSON_INTERVAL: Duration = Duration::from_secs(1);
+const STATUS_POLL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
@@ -66,22 +59,24 @@ enum Command {
     Status {
         #[command(flatten)]
         copy: Copy,
-        /// Wait until it has.
+        /// Wait until it has, and has the changes from before this command.
         #[arg(long)]
         wait: bool,
     },
-    /// Compare all items of a copy with those of its source. Exits with 1 if they differ.
-    #[command(after_help = "Example:\n  watertable follow verify orders")]
-    Verify(Copy),
-    /// Apply the source's last changes, end all followers, and make the copy writable. Stop the source's writers first.
-    #[command(after_help = "Example:\n  watertable follow promote orders")]
-    Promote {
+    /// Compare all items of a copy with those of its source, also after its promotion. Exits with 1 if they differ.
+    #[command(after_help = "Example:\n  watertable follow verify orders --rate 5000")]
+    Verify {
         #[command(flatten)]
         copy: Copy,
-        /// Do not ask the source, as when it is lost. What was not read is missing from the copy.
+        /// The most items a second that it reads from the source [default: as many as that allows].
         #[arg(long)]
-        now: bool,
+        rate: Option<NonZero<u32>>,
     },
+    /// Prove that the copy has all changes, end all followers, and make it writable. Stop the source's writers first.
+    #[command(
+        after_help = "Examples:\n  watertable follow promote orders --dry-run\n  watertable follow promote orders"
+    )]
+    Promote(promote::Arguments),
 }
 
 #[derive(Debug, clap::Args)]
@@ -92,148 +87,11 @@ struct Copy {
     ends: Ends,
 }
 
-/// The source and the destination.
-#[derive(Debug, clap::Args)]
-struct Ends {
-    /// The source: `aws`, or its addresses, separated by commas. A copy remembers them.
-    #[arg(long, value_name = "aws|URL", value_delimiter = ',')]
-    from: Vec<String>,
-    /// The source's access key [default: AWS's usual variables, or the profile].
-    #[arg(long, env = "WATERTABLE_FROM_ACCESS_KEY", hide_env_values = true, value_name = "ID:SECRET")]
-    from_access_key: Option<Credentials>,
-    /// Use TLS with the source, and trust the certificate authorities in this PEM file.
-    #[arg(long, value_name = "FILE")]
-    from_ca: Option<PathBuf>,
-    /// Keep the copy in DynamoDB, or at another address that takes AWS's usual credentials, instead of at --endpoint.
-    #[arg(long, value_name = "aws|URL")]
-    to: Option<String>,
-    /// The profile in ~/.aws [default: AWS_PROFILE, or `default`].
-    #[arg(long)]
-    profile: Option<String>,
-    /// AWS's region [default: AWS_REGION, or that of the profile].
-    #[arg(long)]
-    region: Option<String>,
-}
-
-impl From<Stop> for Error {
-    fn from(stop: Stop) -> Self {
-        if let Stop::Passing(why) = stop { Self::Unavailable(why) } else { Self::Negative(stop.to_string()) }
-    }
-}
-
-impl Ends {
-    fn region(&self) -> Option<String> {
-        self.region.clone().or_else(|| Profile(self.profile.clone()).region())
-    }
-
-    fn url(&self, given: &str) -> Result<String, Error> {
-        let missing = || Error::Invalid("AWS needs a region: give --region".to_owned());
-        Ok(match given {
-            "aws" => format!("https://dynamodb.{}.amazonaws.com", self.region().ok_or_else(missing)?),
-            _ if is_of_aws(given) && !given.contains("://") => format!("https://{given}"),
-            _ => given.to_owned(),
-        })
-    }
-
-    async fn sdk(&self, global: Global) -> Result<Sdk, Error> {
-        let aws = global.endpoint.iter().find(|url| is_of_aws(url));
-        let keys = match global.access_key.clone() {
-            Some(key) => Keys::given(Some(key)),
-            None => Keys::usual(Profile(self.profile.clone()), aws.is_some()).await?,
-        };
-        let authorities =
-            global.ca.as_ref().map(|_| global.options()).transpose()?.and_then(|options| options.authorities);
-        let named = aws.and_then(|url| url.split('.').skip_while(|part| !part.contains("dynamodb")).nth(1));
-        let region = named.map(str::to_owned).or_else(|| self.region()).unwrap_or_else(|| REGION.to_owned());
-        Sdk::new(&global.endpoint, authorities, keys, region, RETRY_TIMEOUT.max(global.timeout))
-    }
-
-    fn endpoints(&self, known: &[String]) -> Result<Vec<String>, Error> {
-        if self.from.is_empty() {
-            Ok(known.to_vec())
-        } else {
-            self.from.iter().map(|given| self.url(given)).collect()
-        }
-    }
-
-    async fn source(&self, global: &Global, endpoint: Vec<String>) -> Result<Source, Error> {
-        let of_streams = |url: &String| {
-            if is_of_aws(url) { url.replace("://dynamodb", "://streams.dynamodb") } else { url.clone() }
-        };
-        let (access_key, ca, streams) =
-            (self.from_access_key.clone(), self.from_ca.clone(), endpoint.iter().map(of_streams).collect());
-        let global = Global { endpoint, access_key, ca, ..global.clone() };
-        Ok(Source {
-            streams: self.sdk(Global { endpoint: streams, ..global.clone() }).await?,
-            tables: self.sdk(global).await?,
-        })
-    }
-
-    async fn ledger(&self, global: &Global, copy: &TableName) -> Result<Ledger, Error> {
-        let sdk = match &self.to {
-            Some(to) => {
-                self.sdk(Global {
-                    endpoint: vec![self.url(to)?],
-                    access_key: None,
-                    ca: None,
-                    ..global.clone()
-                })
-                .await?
-            }
-            None => {
-                Sdk::of_cluster(&Global { timeout: RETRY_TIMEOUT.max(global.timeout), ..global.clone() })?
-            }
-        };
-        Ok(Ledger::new(sdk, copy.as_str()))
-    }
-}
-
-/// The state of a copy; `None`: it has none.
-async fn state_of(ledger: &Ledger) -> Result<Option<State>, Error> {
-    if ledger.sdk.table(&ledger.table).await?.is_none_or(|table| table["TableStatus"] != "ACTIVE") {
-        return Ok(None);
-    }
-    let stored = ledger.get::<State>("state", "state").await?;
-    Ok((stored.version > 0).then_some(stored.value))
-}
-
-fn no_copy(ledger: &Ledger) -> Error {
-    Error::Negative(format!("table {} is no copy: see `watertable follow --help`", ledger.copy))
-}
-
-fn line(report: &Report) -> String {
-    let Report { items, items_expected, records, .. } = report;
-    let behind = format!("{:.1} s behind", report.lag_ms as f64 / 1000.0);
-    let error = report
-        .errors
-        .iter()
-        .next()
-        .map(|(what, why)| format!("; retrying {what}: {why}"))
-        .unwrap_or_default();
-    match report.phase {
-        Phase::Copying => format!("copying: {items} of about {} items{error}", items_expected.max(items)),
-        Phase::CatchingUp => format!("catching up: {behind}{error}"),
-        Phase::Following => format!("following: {behind}, {records} records{error}"),
-    }
-}
-
-/// Shows reports: as lines of JSON, in place at a terminal, or now and then.
-fn display(output: Output) -> impl Fn(Option<&Report>) {
-    let (bar, last) = (progress(output, 0, "{msg}"), Cell::new(None));
-    move |report| {
-        let text = report.map_or_else(|| "standing by: another follower is active".to_owned(), line);
-        let phase = report.map(|report| report.phase);
-        if output == Output::Json {
-            let _ = print_line(&report.map_or(json!({ "phase": "STANDING_BY" }), |it| json!(it)).to_string()); // it follows all the same
-        } else if io::stderr().is_terminal() {
-            bar.set_message(escape(&text).into_owned());
-        } else if last
-            .get()
-            .is_none_or(|(was, at): (_, Instant)| was != phase || at.elapsed() >= LINE_INTERVAL)
-        {
-            last.set(Some((phase, Instant::now())));
-            eprintln!("{text}");
-        }
+fn error_of(error: follow::Error) -> Error {
+    if let follow::Error::Unavailable(why) = error {
+        Error::Unavailable(why)
+    } else {
+        Error::Negative(error.to_string())
     }
 }
 
@@ -241,105 +99,142 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
     let Arguments { command, table, name, segments, rate, ends } = arguments;
     let table = match (command, table) {
         (Some(Command::Status { copy, wait }), _) => return status(global, &copy, wait).await,
-        (Some(Command::Verify(copy)), _) => return verify(global, &copy).await,
-        (Some(Command::Promote { copy, now }), _) => return promote(global, &copy, now).await,
+        (Some(Command::Verify { copy, rate }), _) => return verify(global, &copy, rate).await,
+        (Some(Command::Promote(arguments)), _) => return promote::run(global, arguments).await,
         (None, table) => table.ok_or_else(|| Error::Invalid("give a table".to_owned()))?,
     };
-    let (endpoints, ledger) =
-        (ends.endpoints(&[])?, ends.ledger(global, name.as_ref().unwrap_or(&table)).await?);
-    let source = ends.source(global, endpoints.clone()).await?;
-    let wanted = State { endpoints, table: table.to_string(), segments, ..State::default() };
-    let state = follower::open(&source, &ledger, wanted).await?;
-    match Follower::new(&source, &ledger, state, rate).run(display(global.output)).await {
-        Stop::Promoted => Ok(print_line(&match global.output {
+    let copy = name.as_ref().unwrap_or(&table);
+    let wanted = Origin::wanted(ends.endpoints()?, ends.from_streams.clone(), table.to_string(), segments);
+    let (source, destination) = (ends.source(global, &wanted)?, ends.destination(global, copy)?);
+    let Begun { origin, iterators, is_adopted } =
+        destination.open(&source, wanted).await.map_err(error_of)?;
+    if is_adopted {
+        eprintln!(
+            "warning: the empty table {copy} becomes the copy. If it has triggers, they get each item of {table} as an INSERT"
+        );
+    }
+    let follower = Follower::new(origin.clone(), iterators, rate);
+    match (Remote { source, destination, origin }).follow(follower, watcher(global.output)).await {
+        follow::Error::Promoted => Ok(print_line(&match global.output {
             Output::Json => json!({ "phase": "PROMOTED" }).to_string(),
-            _ => format!("table {} has been promoted", ledger.copy),
+            _ => format!("table {copy} has been promoted"),
         })?),
-        stop => Err(stop.into()),
+        follow::Error::Ended(why) => Err(Error::Negative(format!(
+            "changes of {table} can no longer be followed: {why}. `watertable follow promote {copy}` checks whether the copy is \
+             complete; for a new one, delete the table {copy} first"
+        ))),
+        error => Err(error_of(error)),
     }
 }
 
-async fn status(global: &Global, copy: &Copy, waits: bool) -> Result<(), Error> {
-    let (ledger, began) = (copy.ends.ledger(global, &copy.table).await?, Instant::now());
-    let tell = (global.output != Output::Json).then(|| display(global.output));
+/// Shows what a follower does.
+fn watcher(output: Output) -> impl FnMut(&Follower) {
+    let mut ticker = Ticker::new(output);
+    let mut printed: Option<Instant> = None;
+    move |follower| {
+        let report = follower.report();
+        if report.is_none() && !follower.is_standing_by() {
+            return;
+        }
+        if output != Output::Json {
+            ticker.show(
+                &report
+                    .as_ref()
+                    .map_or_else(|| "standing by: another follower is active".to_owned(), display::line),
+            );
+        } else if printed.is_none_or(|at| at.elapsed() >= JSON_INTERVAL) {
+            printed = Some(Instant::now());
+            let _ = print_line(&report.map_or(json!({ "phase": "STANDING_BY" }), |it| json!(it)).to_string()); // it follows all the same
+        }
+    }
+}
+
+async fn status(global: &Global, Copy { table, ends }: &Copy, waits: bool) -> Result<(), Error> {
+    let destination = ends.destination(global, table)?;
+    let began = Instant::now();
+    let mut ticker = Ticker::new(global.output);
     loop {
-        let has_state = state_of(&ledger).await?.is_some();
-        let report =
-            if has_state { ledger.get::<Report>("lease", "lease").await?.value } else { Report::default() };
-        let is_running = ledger.sdk.now_ms() < report.at_ms + SILENCE_MS;
-        let is_level = is_running && report.phase == Phase::Following;
-        // A follower that was just started gets a moment to appear.
-        if waits && !is_level && (is_running || began.elapsed() < RETRY_TIMEOUT) {
-            tell.iter().for_each(|tell| tell(Some(&report)));
-            sleep(Duration::from_millis(200)).await;
+        let is_copy = destination.origin().await.map_err(error_of)?.is_some();
+        let report = if is_copy { destination.report().await.map_err(error_of)? } else { Report::default() };
+        let now_ms = destination.now_ms();
+        let status = report.status(now_ms);
+        let is_awaited = match status {
+            // A follower that was just started gets a moment to appear.
+            Status::Stopped => began.elapsed() < RETRY_TIMEOUT,
+            Status::Behind => true,
+            Status::CaughtUp => report.complete_ms() + (began.elapsed().as_millis() as u64) < now_ms,
+        };
+        if waits && is_awaited {
+            if global.output != Output::Json {
+                ticker.show(&display::line(&report));
+            }
+            sleep(STATUS_POLL).await;
             continue;
         }
-        has_state.then_some(()).ok_or_else(|| no_copy(&ledger))?;
+        drop(ticker);
+        if !is_copy {
+            return Err(Error::Negative(format!("table {table} is no copy: see `watertable follow --help`")));
+        }
         let mut document = json!(report);
-        document["running"] = is_running.into();
-        global.output.print(document, &line(&report))?;
-        let why = if is_running { "the copy has not caught up" } else { "no follower runs" };
-        return if is_level { Ok(()) } else { Err(Error::Negative(why.to_owned())) };
-    }
-}
-
-async fn verify(global: &Global, Copy { table, ends }: &Copy) -> Result<(), Error> {
-    let ledger = ends.ledger(global, table).await?;
-    let state = state_of(&ledger).await?.ok_or_else(|| no_copy(&ledger))?;
-    let source = ends.source(global, ends.endpoints(&state.endpoints)?).await?;
-    let bar =
-        progress(global.output, (2 * state.items).max(1), "comparing {bar:30} {human_pos} items, {eta} left");
-    let sides = [(&source.tables, &*state.table), (&ledger.sdk, &*ledger.copy)];
-    let compared = follower::compare(sides, &state, |count| bar.set_position(count)).await?;
-    bar.finish_and_clear();
-    let (differences, [of_source, of_copy]) = (&compared.differences, compared.items);
-    let is_equal = differences.is_empty() && !compared.is_cut_short;
-    if global.output == Output::Json {
-        let listed: Vec<_> =
-            differences.iter().map(|(key, how)| json!({ "key": key, "difference": how })).collect();
-        print_json(
-            &json!({ "equal": is_equal, "sourceItems": of_source, "copyItems": of_copy, "differences": listed }),
+        document["running"] = (status != Status::Stopped).into();
+        let line = display::line(&report);
+        let age = display::seconds(now_ms.saturating_sub(report.at_ms));
+        global.output.print(
+            document,
+            &if status == Status::Stopped && report.at_ms > 0 { format!("{age} ago, {line}") } else { line },
         )?;
-    } else if is_equal {
-        print_line(&format!(
-            "The tables are equal: {of_source} items in the source, {of_copy} in the copy."
-        ))?;
-    } else {
-        let rows =
-            differences.iter().take(DIFFERENCES_SHOWN).map(|(key, how)| [(*how).to_owned(), key.clone()]);
-        print_table(["in the copy", "key"], rows)?;
-    }
-    let count = if compared.is_cut_short { "too many".to_owned() } else { differences.len().to_string() };
-    if is_equal { Ok(()) } else { Err(Error::Negative(format!("{count} items differ"))) }
-}
-
-async fn promote(global: &Global, Copy { table, ends }: &Copy, is_now: bool) -> Result<(), Error> {
-    let ledger = ends.ledger(global, table).await?;
-    let state = state_of(&ledger).await?;
-    if let Some(state) = state.as_ref().filter(|_| !is_now) {
-        let source = ends.source(global, ends.endpoints(&state.endpoints)?).await?;
-        let hint = |fault| Error::Negative(format!("{fault}. If the source is lost, give --now"));
-        source.tables.table(&state.table).await.map_err(hint)?;
-        eprintln!("waiting until the source has no more changes");
-        let (follower, tell) =
-            (Follower::new(&source, &ledger, state.clone(), None), display(Output::default()));
-        let telling = async {
-            loop {
-                sleep(Duration::from_secs(5)).await;
-                tell(Some(&follower.report()));
+        return match (status, report.stopped) {
+            (Status::CaughtUp, _) => Ok(()),
+            (Status::Behind, _) => Err(Error::Negative("the copy has not caught up".to_owned())),
+            (Status::Stopped, None) => Err(Error::Negative("no follower runs".to_owned())),
+            (Status::Stopped, Some(why)) => {
+                Err(Error::Negative(format!("no follower runs; the last one has stopped: {why}")))
             }
         };
-        tokio::select! {
-            worked = follower.work(true) => worked?,
-            () = telling => {}
-        }
-    } else if state.is_some() && ledger.get::<Report>("lease", "lease").await?.value.phase != Phase::Following
-    {
-        eprintln!("warning: the copy had not caught up: it may lack items, or have outdated ones");
     }
-    follower::promote(&ledger, state.as_ref()).await?;
-    global.output.print(
-        json!({ "tableName": table.as_str(), "promoted": true }),
-        &format!("table {table} is promoted, and takes writes"),
-    )
+}
+
+async fn verify(
+    global: &Global,
+    Copy { table, ends }: &Copy,
+    rate: Option<NonZero<u32>>,
+) -> Result<(), Error> {
+    let destination = ends.destination(global, table)?;
+    let origin = match destination.origin().await.map_err(error_of)? {
+        Some(origin) => origin,
+        None => destination.former_origin().await.map_err(error_of)?,
+    };
+    if origin.endpoints.is_empty() && ends.endpoints()?.is_empty() {
+        return Err(Error::Negative(format!(
+            "table {table} is no copy: give --from, or see `watertable follow --help`"
+        )));
+    }
+    let bar = progress(
+        global.output,
+        (2 * origin.items).max(1),
+        "comparing {bar:30} {human_pos} items, {eta} left",
+    );
+    let remote = ends.remote(global, destination, origin)?;
+    let compared = remote
+        .compare(Comparison::new(remote.billed(), rate), |comparison| bar.set_position(comparison.items()))
+        .await;
+    bar.finish_and_clear();
+    let compared = compared.map_err(error_of)?;
+    let follow::Compared { source_items, copy_items, changing, .. } = compared;
+    let is_equal = compared.differences.is_empty();
+    if global.output == Output::Json {
+        print_json(&display::comparison_json(&compared))?;
+    } else if is_equal {
+        let but = if changing > 0 {
+            format!(", but for {changing} items that keep changing in both")
+        } else {
+            String::new()
+        };
+        print_line(&format!(
+            "The tables are equal{but}: {source_items} items in the source, {copy_items} in the copy."
+        ))?;
+    } else {
+        print_table(display::DIFFERENCE_HEADING, display::difference_rows(&compared))?;
+    }
+    if is_equal { Ok(()) } else { Err(Error::Negative(display::count_of_differences(&compared))) }
 }

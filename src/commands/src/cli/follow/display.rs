@@ -1,0 +1,102 @@
+//! What `follow` and its subcommands show.
+
+use std::{
+    io::{self, IsTerminal},
+    time::Duration,
+};
+
+use indicatif::ProgressBar;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+use watertable_follow::{Compared, Difference, Phase, Report};
+
+use crate::cli::{Output, escape::escape, output::progress};
+
+/// How often a line is printed where there is no terminal.
+const LINE_INTERVAL: Duration = Duration::from_secs(10);
+const DIFFERENCES_SHOWN: usize = 20;
+
+/// Shows what goes on: in place at a terminal, and otherwise now and then.
+pub(super) struct Ticker {
+    bar: ProgressBar,
+    /// What the last line began with, and when it was printed.
+    last: Option<(String, Instant)>,
+}
+
+impl Ticker {
+    pub(super) fn new(output: Output) -> Self {
+        Self { bar: progress(output, 0, "{msg}"), last: None }
+    }
+
+    /// A line that differs from the last before its colon is shown at once.
+    pub(super) fn show(&mut self, line: &str) {
+        let topic = line.split(':').next().unwrap_or_default();
+        if io::stderr().is_terminal() {
+            self.bar.set_message(escape(line).into_owned());
+        } else if self.last.as_ref().is_none_or(|(last, at)| last != topic || at.elapsed() >= LINE_INTERVAL) {
+            self.last = Some((topic.to_owned(), Instant::now()));
+            eprintln!("{line}");
+        }
+    }
+}
+
+impl Drop for Ticker {
+    fn drop(&mut self) {
+        self.bar.finish_and_clear();
+    }
+}
+
+pub(super) fn seconds(ms: u64) -> String {
+    format!("{:.1} s", ms as f64 / 1000.0)
+}
+
+pub(super) fn line(report: &Report) -> String {
+    let Report { items, items_expected, records, .. } = report;
+    let behind =
+        format!("{} behind{}", seconds(report.lag_ms), if report.confirmed { "" } else { " (estimated)" });
+    let progress = match report.phase {
+        Phase::Copying => format!("copying: {items} of about {} items", items_expected.max(items)),
+        Phase::CatchingUp => format!("catching up: {behind}"),
+        Phase::Following => format!("following: {behind}, {records} records"),
+    };
+    let gap = if report.may_have_gap { "; only `follow verify` shows that no record was missed" } else { "" };
+    let error = report.errors.iter().next().map(|(what, why)| format!("; retrying {what}: {why}"));
+    format!("{progress}{gap}{}", error.unwrap_or_default())
+}
+
+fn word(difference: Difference) -> &'static str {
+    match difference {
+        Difference::Missing => "missing",
+        Difference::Extra => "extra",
+        Difference::Different => "different",
+    }
+}
+
+pub(super) fn comparison_json(compared: &Compared) -> Value {
+    let differences = compared
+        .differences
+        .iter()
+        .map(|(key, how)| json!({ "key": key.to_string(), "difference": word(*how) }));
+    json!({
+        "equal": compared.differences.is_empty(), "sourceItems": compared.source_items, "copyItems": compared.copy_items,
+        "changingItems": compared.changing, "differences": differences.collect::<Vec<_>>(),
+    })
+}
+
+/// The first differences, as rows below [`DIFFERENCE_HEADING`].
+pub(super) fn difference_rows(compared: &Compared) -> impl Iterator<Item = [String; 2]> {
+    compared
+        .differences
+        .iter()
+        .take(DIFFERENCES_SHOWN)
+        .map(|(key, how)| [word(*how).to_owned(), key.to_string()])
+}
+
+pub(super) const DIFFERENCE_HEADING: [&str; 2] = ["in the copy", "key"];
+
+pub(super) fn count_of_differences(compared: &Compared) -> String {
+    match compared.is_cut_short {
+        true => "too many items differ".to_owned(),
+        false => format!("{} items differ", compared.differences.len()),
+    }
+}

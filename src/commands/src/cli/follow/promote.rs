@@ -1,0 +1,179 @@
+//! `follow promote`: the cutover.
+
+use std::num::NonZero;
+
+use serde_json::json;
+use watertable_follow::{
+    self as follow, Destination, Origin, Outlook, Phase, Promotion, Proof, Remote, Report, Stage,
+};
+
+use super::{
+    Copy,
+    display::{self, Ticker, seconds},
+    error_of,
+};
+use crate::cli::{
+    Error, Global, Output,
+    output::{print_json, print_table},
+};
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Arguments {
+    #[command(flatten)]
+    copy: Copy,
+    /// Do not ask the source, as when it is lost. What was not read is missing from the copy.
+    #[arg(long)]
+    now: bool,
+    /// Only say how the copy would be proved complete, and what a comparison would cost.
+    #[arg(long, conflicts_with = "now")]
+    dry_run: bool,
+    /// The most items a second that a comparison reads from the source [default: as many as it allows].
+    #[arg(long)]
+    rate: Option<NonZero<u32>>,
+}
+
+pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Error> {
+    let Arguments { copy: Copy { table, ends }, now, dry_run, rate } = arguments;
+    let destination = ends.destination(global, &table)?;
+    if !destination.is_copy().await.map_err(error_of)? {
+        return Err(Error::Negative(format!("table {table} is no copy, or is promoted already")));
+    }
+    let Some(origin) = destination.origin().await.map_err(error_of)? else {
+        let why =
+            "it has no progress: either it never began, or an earlier promotion was interrupted at its end";
+        if dry_run {
+            return Err(Error::Negative(format!("table {table} cannot be proved complete: {why}")));
+        }
+        if !now && destination.has_progress_table().await.map_err(error_of)? {
+            return Err(Error::Negative(format!(
+                "table {table} has copied nothing yet: run `watertable follow` first, or give --now"
+            )));
+        }
+        eprintln!("warning: nothing is checked, since {why}");
+        return release(global, &destination, None, None).await;
+    };
+    let report = destination.report().await.map_err(error_of)?;
+    if !dry_run && (now || report.proof.is_some()) {
+        if report.proof.is_none() {
+            eprintln!("warning: {}", what_may_be_missing(&report, destination.now_ms()));
+        }
+        return release(global, &destination, Some(&origin), report.proof).await;
+    }
+    let remote = ends.remote(global, destination, origin)?;
+    let outlook = remote.source.outlook(&remote.origin).await;
+    let outlook =
+        outlook.map_err(|error| Error::Negative(format!("{error}. If the source is lost, give --now")))?;
+    let expected = expected_proof(outlook, &report);
+    if dry_run {
+        let document = json!({ "tableName": table.as_str(), "promoted": false, "proof": expected, "items": outlook.items, "readUnits": outlook.read_units });
+        return global.output.print(document, &announcement(expected, outlook));
+    }
+    eprintln!("{}", announcement(expected, outlook));
+    let proof = prove(global.output, &remote, rate, (expected != Proof::Compared).then_some(outlook)).await?;
+    release(global, &remote.destination, Some(&remote.origin), Some(proof)).await
+}
+
+fn expected_proof(outlook: Outlook, report: &Report) -> Proof {
+    match (report.may_have_gap || outlook.is_replaced, outlook.is_off, report.confirmed) {
+        (false, true, _) => Proof::StreamEnded,
+        (false, false, true) => Proof::Confirmed,
+        _ => Proof::Compared,
+    }
+}
+
+fn announcement(proof: Proof, Outlook { items, read_units, is_off, is_replaced }: Outlook) -> String {
+    let cost = format!(
+        "That scans the source once: about {items} items and {read_units} read units, as it last counted them"
+    );
+    match proof {
+        Proof::StreamEnded => "the source's stream is off, so it is read to its end".to_owned(),
+        Proof::Confirmed => "the source will confirm where its shards end".to_owned(),
+        Proof::Compared if is_replaced => {
+            format!("the source's stream has been replaced, so both tables are compared. {cost}")
+        }
+        Proof::Compared if is_off => {
+            format!("records may have been missed, so both tables are compared. {cost}")
+        }
+        Proof::Compared => format!(
+            "the source has not confirmed that all changes are read, so both tables are compared. {cost}"
+        ),
+    }
+}
+
+fn what_may_be_missing(report: &Report, now_ms: u64) -> String {
+    let age = seconds(now_ms.saturating_sub(report.complete_ms()));
+    match report.phase {
+        Phase::Copying => format!(
+            "the first copy is not complete: it has {} of about {} items",
+            report.items, report.items_expected
+        ),
+        Phase::CatchingUp => format!(
+            "the copy had not caught up: it may lack changes of the last {age} or more, and have outdated items"
+        ),
+        Phase::Following if report.confirmed => {
+            format!("the source was not asked: changes of the last {age} may be missing")
+        }
+        Phase::Following => {
+            format!("the source was not asked: changes of the last {age} may be missing, by an estimate")
+        }
+    }
+}
+
+/// `unannounced`: present if the user does not expect a comparison.
+async fn prove(
+    output: Output,
+    remote: &Remote,
+    rate: Option<NonZero<u32>>,
+    mut unannounced: Option<Outlook>,
+) -> Result<Proof, Error> {
+    let mut ticker = Ticker::new(Output::default());
+    let watch = |promotion: &Promotion| {
+        let following = || promotion.report().as_ref().map(display::line).unwrap_or_default();
+        if let Some(outlook) = unannounced.take_if(|_| matches!(promotion.stage(), Stage::Comparing(_))) {
+            eprintln!("{}", announcement(Proof::Compared, outlook));
+        }
+        ticker.show(&match promotion.stage() {
+            Stage::TakingOver => "taking over from the follower".to_owned(),
+            Stage::Reading => format!("applying the last changes: {}", following()),
+            Stage::AwaitingWriters => {
+                format!("waiting until the source's writers have stopped: {}", following())
+            }
+            Stage::Comparing(items) => format!("comparing: {items} items of both tables"),
+            Stage::AwaitingRecords => {
+                format!("items differ, and their records may still come: {}", following())
+            }
+        });
+    };
+    let proved = remote.prove(Promotion::new(remote.origin.clone(), remote.billed(), rate), watch).await;
+    drop(ticker);
+    let Err(follow::Error::Differs(compared)) = proved else { return proved.map_err(error_of) };
+    match output {
+        Output::Json => print_json(&display::comparison_json(&compared))?,
+        _ => print_table(display::DIFFERENCE_HEADING, display::difference_rows(&compared))?,
+    }
+    Err(Error::Negative(format!(
+        "{}, so table {} is not promoted. --now promotes it as it is; for a new copy, delete it first",
+        display::count_of_differences(&compared),
+        remote.destination.name
+    )))
+}
+
+async fn release(
+    global: &Global,
+    destination: &Destination,
+    origin: Option<&Origin>,
+    proof: Option<Proof>,
+) -> Result<(), Error> {
+    destination.release(origin).await.map_err(error_of)?;
+    let why = match proof {
+        Some(Proof::StreamEnded) => ". It has all changes until the source's stream was turned off",
+        Some(Proof::Confirmed) => ". The source has confirmed that it has all changes",
+        Some(Proof::Compared) => ". A comparison has found both tables equal",
+        None => "",
+    };
+    let table = &destination.name;
+    global.output.print(
+        json!({ "tableName": table, "promoted": true, "proof": proof }),
+        &format!("table {table} is promoted, and takes writes{why}"),
+    )
+}
