@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{Fault, Wanted, document::Node, evaluate::Scope, typed};
+use crate::{Fault, Wanted, document::Node, evaluate::Scope, typed};
 
 /// Properties that `CreateTable` takes as they are.
 const SAME: [&str; 9] = [
@@ -35,11 +35,18 @@ const OF_REPLICAS: [&str; 6] = [
     "GlobalTableWitnesses",
 ];
 
+/// What the first replica of a global table gives to the table.
+const OF_REPLICA: [&str; 4] =
+    ["Tags", "TableClass", "DeletionProtectionEnabled", "PointInTimeRecoverySpecification"];
+
 /// A table that a template asks for.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Table {
+pub struct Table {
+    /// Its id in the template.
     pub id: String,
+    /// Where it begins.
     pub line: usize,
+    /// Its name.
     pub name: String,
     /// The request of `CreateTable`.
     pub create: Value,
@@ -53,7 +60,7 @@ pub(crate) struct Table {
 
 impl Table {
     /// A table with keys of these names and types.
-    pub(crate) fn with_keys(name: &str, line: usize, keys: &[(&str, &str)]) -> Self {
+    pub fn with_keys(name: &str, line: usize, keys: &[(&str, &str)]) -> Self {
         let schema = keys
             .iter()
             .zip(["HASH", "RANGE"])
@@ -67,13 +74,32 @@ impl Table {
     }
 
     /// The line of the property that a message names first, or else of the table.
-    pub(crate) fn line_of(&self, message: &str) -> usize {
+    pub fn line_of(&self, message: &str) -> usize {
         let message = message.to_ascii_lowercase();
         let named = self
             .lines
             .iter()
             .filter_map(|(name, line)| Some((message.find(&name.to_ascii_lowercase())?, *line)));
         named.min().map_or(self.line, |(_, line)| line)
+    }
+
+    /// CloudFormation takes a throughput of 0 for none, if the table is billed by request.
+    fn drop_zero_throughput(&mut self) {
+        let drop_from = |value: &mut Value| {
+            let is_zero = ["ReadCapacityUnits", "WriteCapacityUnits"]
+                .iter()
+                .all(|name| value["ProvisionedThroughput"][name] == 0);
+            value.as_object_mut().filter(|_| is_zero).map(|members| members.remove("ProvisionedThroughput"));
+        };
+        if self.create["BillingMode"] == "PAY_PER_REQUEST" {
+            drop_from(&mut self.create);
+            self.create
+                .get_mut("GlobalSecondaryIndexes")
+                .and_then(Value::as_array_mut)
+                .into_iter()
+                .flatten()
+                .for_each(drop_from);
+        }
     }
 
     /// Takes a property. Returns whether it is known.
@@ -110,7 +136,7 @@ impl Table {
     }
 }
 
-pub(super) fn read(
+pub(crate) fn read(
     scope: &Scope<'_>,
     id: &str,
     kind: &str,
@@ -125,6 +151,9 @@ pub(super) fn read(
     if kind == "AWS::Serverless::SimpleTable" {
         let key = properties.extract_if(.., |(name, _)| name == "PrimaryKey").next();
         let key = key.map(|(_, key)| scope.value(key)).transpose()?.unwrap_or_default();
+        if !key.is_null() && (key["Name"].is_null() || key["Type"].is_null()) {
+            return Err(resource.fault(format!("{id}: its PrimaryKey needs a Name and a Type")));
+        }
         let kind = key["Type"].as_str().unwrap_or("String");
         let letter = if ["String", "Number", "Binary"].contains(&kind) { &kind[..1] } else { kind };
         table = Table::with_keys(&name, line, &[(key["Name"].as_str().unwrap_or("id"), letter)]);
@@ -143,7 +172,7 @@ pub(super) fn read(
         if is_global && OF_REPLICAS.contains(&&**property) {
             continue;
         }
-        let value = typed(property, scope.value(node)?);
+        let value = typed(property, evaluate(scope, property, node, wanted)?);
         table.lines.push((property.clone(), node.line));
         if is_global && property == "Replicas" {
             if value.get(1).is_some() {
@@ -151,8 +180,7 @@ pub(super) fn read(
                     node.fault(format!("{id} gets no replicas in other regions: see `watertable follow`")),
                 );
             }
-            for own in ["Tags", "TableClass", "DeletionProtectionEnabled", "PointInTimeRecoverySpecification"]
-            {
+            for own in OF_REPLICA {
                 value[0].get(own).map(|value| table.set(own, value.clone()));
             }
         } else if !value.is_null() && value != json!([]) && !table.set(property, value) {
@@ -162,6 +190,47 @@ pub(super) fn read(
     if is_global {
         table.create["BillingMode"] = "PAY_PER_REQUEST".into(); // otherwise it would scale automatically
     }
+    table.drop_zero_throughput();
     wanted.tables.push(Table { id: id.to_owned(), ..table });
     Ok(())
+}
+
+/// As much of a property as has an effect here.
+fn evaluate(scope: &Scope<'_>, property: &str, node: &Node, wanted: &mut Wanted) -> Result<Value, Fault> {
+    let list = scope.branch(node)?.elements();
+    let mut unless_unknown = |value: Result<Value, Fault>, what: &str| {
+        value.unwrap_or_else(|fault| {
+            wanted
+                .warnings
+                .push(Fault { message: format!("{what} is left out: {}", fault.message), ..fault });
+            Value::Null
+        })
+    };
+    let is_there = |value: &Result<Value, Fault>| !matches!(value, Ok(Value::Null));
+    match property {
+        "StreamSpecification" => scope.part(node, &["StreamViewType"]),
+        "SSESpecification" => {
+            let mut value = scope.part(node, &["SSEEnabled", "SSEType"])?;
+            if value.is_object() {
+                value["KMSMasterKeyId"] = unless_unknown(
+                    scope.part(node, &["KMSMasterKeyId"]),
+                    "the name of the key",
+                )["KMSMasterKeyId"]
+                    .clone();
+            }
+            Ok(value)
+        }
+        "Tags" if !list.is_empty() => {
+            list.iter().map(|tag| Ok(unless_unknown(scope.value(tag), "a tag"))).filter(is_there).collect()
+        }
+        "Tags" => Ok(unless_unknown(scope.value(node), "Tags")),
+        "GlobalSecondaryIndexes" if !list.is_empty() => {
+            list.iter().map(|index| scope.part(index, &OF_INDEX)).filter(is_there).collect()
+        }
+        "Replicas" if !list.is_empty() => {
+            let part = |(at, replica)| scope.part(replica, if at == 0 { &OF_REPLICA } else { &[] });
+            list.iter().enumerate().map(part).filter(is_there).collect()
+        }
+        _ => scope.value(node),
+    }
 }

@@ -1,19 +1,22 @@
 //! Parameters, conditions and intrinsic functions. Source: AWS CloudFormation Template Reference, "Intrinsic function
 //! reference".
 
-use std::cell::Cell;
+use std::{
+    cell::{Cell, RefCell},
+    collections::{BTreeMap, BTreeSet},
+};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use serde_json::Value;
 
-use super::{
+use crate::{
     Fault, Inputs,
-    document::{Kind, Node},
+    document::{Kind, Node, boolean},
 };
 
-pub(super) const TABLES: [&str; 3] =
+pub(crate) const TABLES: [&str; 3] =
     ["AWS::DynamoDB::Table", "AWS::DynamoDB::GlobalTable", "AWS::Serverless::SimpleTable"];
-pub(super) const FUNCTIONS: [&str; 2] = ["AWS::Serverless::Function", "AWS::Lambda::Function"];
+pub(crate) const FUNCTIONS: [&str; 2] = ["AWS::Serverless::Function", "AWS::Lambda::Function"];
 const QUALIFIERS: [&str; 2] = ["AWS::Lambda::Alias", "AWS::Lambda::Version"];
 /// A function has one address, so all its aliases and versions are this one.
 const VERSION: &str = "1";
@@ -23,13 +26,19 @@ const ACCOUNT: &str = "000000000000";
 const DEPTH_MAX: usize = 150;
 /// The most that all evaluations produce together, in about its bytes: references can multiply it.
 const WORK_MAX: usize = 64 << 20;
+/// About the memory that a small map takes.
+const MAP_BYTES: usize = 640;
 
 /// What references refer to.
-pub(super) struct Scope<'a> {
+pub(crate) struct Scope<'a> {
     pub root: &'a Node,
     inputs: &'a Inputs,
     depth: Cell<usize>,
     work: Cell<usize>,
+    /// The members of the sections that are looked up by name, which may be many.
+    named: BTreeMap<(&'a str, &'a str), &'a Node>,
+    /// The names of the given values that were used.
+    used: RefCell<BTreeSet<String>>,
 }
 
 fn arguments<'a, const N: usize>(name: &str, node: &'a Node) -> Result<&'a [Node; N], Fault> {
@@ -43,17 +52,56 @@ fn qualified_arn(function: &str) -> String {
 }
 
 impl<'a> Scope<'a> {
-    pub(super) fn new(root: &'a Node, inputs: &'a Inputs) -> Self {
-        Self { root, inputs, depth: Cell::new(0), work: Cell::new(0) }
+    pub(crate) fn new(root: &'a Node, inputs: &'a Inputs) -> Self {
+        let members = |(section, node): &'a (String, Node)| {
+            node.members().iter().map(move |(name, value)| ((&**section, &**name), value))
+        };
+        let named = root.members().iter().flat_map(members).collect();
+        Self { root, inputs, depth: Cell::new(0), work: Cell::new(0), named, used: RefCell::default() }
     }
 
-    fn spend(&self, at: &Node, bytes: usize) -> Result<(), Fault> {
+    fn find(&self, section: &str, name: &str) -> Option<&'a Node> {
+        self.named.get(&(section, name)).copied()
+    }
+
+    /// The given values that are no parameters of the template, and that nothing has asked for.
+    pub(crate) fn unused(&self) -> Vec<&'a String> {
+        let is_unused = |name: &&String| {
+            self.find("Parameters", name).is_none()
+                && !name.starts_with("AWS::")
+                && !self.used.borrow().contains(*name)
+        };
+        self.inputs.parameters.keys().filter(is_unused).collect()
+    }
+
+    /// The node that counts of those in `Fn::If`, so that its members can be evaluated one by one. Any other is itself.
+    pub(crate) fn branch<'n>(&self, mut node: &'n Node) -> Result<&'n Node, Fault> {
+        while let Some(list) = node.get("Fn::If") {
+            let [condition, then, otherwise] = arguments("Fn::If", list)?;
+            node = if self.condition(condition)? { then } else { otherwise };
+        }
+        Ok(node)
+    }
+
+    /// The value of a map, with only some of its members.
+    pub(crate) fn part(&self, node: &Node, names: &[&str]) -> Result<Value, Fault> {
+        let node = self.branch(node)?;
+        if node.members().iter().all(|(name, _)| name == "Ref" || name.starts_with("Fn::")) {
+            return self.value(node);
+        }
+        let members = node.members().iter().filter(|(name, _)| names.contains(&&**name));
+        let values = members.map(|(name, value)| Ok((name.clone(), self.value(value)?)));
+        values.filter(|it| !matches!(it, Ok((_, Value::Null)))).collect()
+    }
+
+    /// Counts memory that is about to be taken.
+    pub(crate) fn spend(&self, at: &Node, bytes: usize) -> Result<(), Fault> {
         self.work.set(self.work.get().saturating_add(bytes));
         if self.work.get() > WORK_MAX { Err(at.fault("the template evaluates to too much")) } else { Ok(()) }
     }
 
     /// The value of a node. `AWS::NoValue` is null, and is left out of lists and maps.
-    pub(super) fn value(&self, node: &Node) -> Result<Value, Fault> {
+    pub(crate) fn value(&self, node: &Node) -> Result<Value, Fault> {
         if self.depth.get() > DEPTH_MAX {
             return Err(node.fault("this refers to itself"));
         }
@@ -67,10 +115,8 @@ impl<'a> Scope<'a> {
     fn evaluate(&self, node: &Node) -> Result<Value, Fault> {
         match &node.kind {
             Kind::Null => Ok(Value::Null),
-            Kind::Text(text) if text.contains("{{resolve:") => {
-                Err(node.fault("dynamic references are not supported"))
-            }
-            Kind::Text(text) => Ok(text.as_str().into()),
+            Kind::Text(text) => self.resolve(text, node).map(Value::from),
+            Kind::Literal(text) => Ok(text.as_str().into()),
             Kind::List(elements) => {
                 elements.iter().map(|it| self.value(it)).filter(|it| !matches!(it, Ok(Value::Null))).collect()
             }
@@ -83,6 +129,10 @@ impl<'a> Scope<'a> {
                     self.function(name, argument)
                 }
                 _ => {
+                    self.spend(
+                        node,
+                        members.iter().map(|(name, _)| name.len() + MAP_BYTES / members.len()).sum(),
+                    )?;
                     let values = members.iter().map(|(name, value)| Ok((name.clone(), self.value(value)?)));
                     values.filter(|it| !matches!(it, Ok((_, Value::Null)))).collect()
                 }
@@ -90,7 +140,47 @@ impl<'a> Scope<'a> {
         }
     }
 
-    pub(super) fn text(&self, node: &Node) -> Result<String, Fault> {
+    /// Replaces dynamic references. The user gives the value of `{{resolve:ssm:/key}}` by the name `ssm:/key`.
+    fn resolve(&self, text: &str, at: &Node) -> Result<String, Fault> {
+        let mut rest = text;
+        let mut result = String::new();
+        while let Some((before, (name, after))) =
+            rest.split_once("{{resolve:").and_then(|(before, after)| Some((before, after.split_once("}}")?)))
+        {
+            result.extend([before, &self.given(name, at)?]);
+            rest = after;
+        }
+        Ok(result + rest)
+    }
+
+    /// The value of a node in which Booleans and numbers keep their types.
+    fn json(&self, node: &Node) -> Result<Value, Fault> {
+        self.spend(node, 64)?;
+        let node = self.branch(node)?;
+        match &node.kind {
+            Kind::Literal(text) => Ok(text.parse().unwrap_or_else(|_| text.as_str().into())),
+            Kind::List(elements) => {
+                let is_left_out = |it: &Node, value: &Result<Value, _>| {
+                    matches!(value, Ok(Value::Null)) && !matches!(it.kind, Kind::Null)
+                };
+                elements
+                    .iter()
+                    .map(|it| (it, self.json(it)))
+                    .filter(|(it, value)| !is_left_out(it, value))
+                    .map(|(_, value)| value)
+                    .collect()
+            }
+            Kind::Map(members) if !matches!(&members[..], [(name, _)] if name == "Ref" || name.starts_with("Fn::")) =>
+            {
+                self.spend(node, members.iter().map(|(name, _)| name.len()).sum::<usize>() + MAP_BYTES)?;
+                let values = members.iter().map(|(name, value)| Ok((name.clone(), self.json(value)?)));
+                values.filter(|it| !matches!(it, Ok((_, Value::Null)))).collect()
+            }
+            _ => self.value(node),
+        }
+    }
+
+    pub(crate) fn text(&self, node: &Node) -> Result<String, Fault> {
         if let Value::String(text) = self.value(node)? {
             Ok(text)
         } else {
@@ -98,7 +188,7 @@ impl<'a> Scope<'a> {
         }
     }
 
-    fn list(&self, node: &Node) -> Result<Vec<Value>, Fault> {
+    pub(crate) fn list(&self, node: &Node) -> Result<Vec<Value>, Fault> {
         if let Value::Array(list) = self.value(node)? {
             Ok(list)
         } else {
@@ -113,14 +203,13 @@ impl<'a> Scope<'a> {
     fn condition(&self, name: &Node) -> Result<bool, Fault> {
         let text = self.text(name)?;
         self.holds(
-            self.root
-                .at(&["Conditions", &text])
+            self.find("Conditions", &text)
                 .ok_or_else(|| name.fault(format!("there is no condition {text}")))?,
         )
     }
 
     /// Whether the condition of a resource holds.
-    pub(super) fn exists(&self, resource: &Node) -> Result<bool, Fault> {
+    pub(crate) fn exists(&self, resource: &Node) -> Result<bool, Fault> {
         resource.get("Condition").map_or(Ok(true), |name| self.condition(name))
     }
 
@@ -170,7 +259,7 @@ impl<'a> Scope<'a> {
             "Condition" => self.condition(node)?.to_string().into(),
             "Fn::Base64" => STANDARD.encode(self.text(node)?).into(),
             "Fn::Length" => self.list(node)?.len().to_string().into(),
-            "Fn::ToJsonString" => self.value(node)?.to_string().into(),
+            "Fn::ToJsonString" => self.json(node)?.to_string().into(),
             "Fn::ImportValue" => self.given(&self.text(node)?, node)?.into(),
             _ => return Err(node.fault(format!("{name} is not supported"))),
         })
@@ -181,15 +270,23 @@ impl<'a> Scope<'a> {
             return Err(node.fault("Fn::FindInMap takes a list of 3"));
         };
         let (map, first, second) = (self.text(map)?, self.text(first)?, self.text(second)?);
-        let found =
-            self.root.at(&["Mappings", &map, &first, &second]).or_else(|| more.first()?.get("DefaultValue"));
+        let member = |node: &'a Node, key: &str| {
+            let as_boolean =
+                || node.members().iter().find(|(name, _)| boolean(name) == Some(key)).map(|(_, value)| value);
+            node.get(key).or_else(as_boolean)
+        };
+        let found = self.find("Mappings", &map).and_then(|map| member(member(map, &first)?, &second));
+        let found = found.or_else(|| more.first()?.get("DefaultValue"));
         self.value(found.ok_or_else(|| node.fault(format!("the mapping {map} has no {first}.{second}")))?)
     }
 
     fn substitute(&self, node: &Node) -> Result<String, Fault> {
         let (text, variables) =
             if let [text, variables] = node.elements() { (text, Some(variables)) } else { (node, None) };
-        let text = self.text(text)?;
+        // A dynamic reference may have variables in its name.
+        let text = text
+            .text()
+            .map_or_else(|| self.text(text), |text| self.spend(node, text.len()).map(|()| text.to_owned()))?;
         let (mut rest, mut result) = (text.as_str(), String::new());
         while let Some((before, after)) = rest.split_once("${") {
             let (name, after) = after.split_once('}').ok_or_else(|| node.fault("a ${ has no }"))?;
@@ -204,15 +301,15 @@ impl<'a> Scope<'a> {
             result.extend([before, value]);
             rest = after;
         }
-        Ok(result + rest)
+        self.resolve(&(result + rest), node)
     }
 
     fn given(&self, name: &str, at: &Node) -> Result<String, Fault> {
-        self.inputs
-            .parameters
-            .get(name)
-            .cloned()
-            .ok_or_else(|| at.fault(format!("{name} has no value: give --parameter {name}=VALUE")))
+        let missing = || at.fault(format!("{name} has no value: give --parameter {name}=VALUE"));
+        let value = self.inputs.parameters.get(name).ok_or_else(missing)?;
+        self.spend(at, value.len())?;
+        self.used.borrow_mut().insert(name.to_owned());
+        Ok(value.clone())
     }
 
     fn parameter(&self, name: &str, parameter: &Node) -> Result<Value, Fault> {
@@ -224,20 +321,24 @@ impl<'a> Scope<'a> {
             .filter(|_| !kind.starts_with("AWS::SSM::Parameter::Value"));
         let value = self.given(name, parameter).or_else(|fault| default.map(str::to_owned).ok_or(fault))?;
         let is_list = kind.contains("List");
-        let values: Vec<&str> =
+        let mut values: Vec<&str> =
             if is_list { value.split(',').map(str::trim).collect() } else { vec![&value] };
-        if let Some(allowed) = parameter.get("AllowedValues")
-            && let Some(wrong) =
-                values.iter().find(|value| !allowed.elements().iter().any(|it| it.text() == Some(value)))
-        {
-            return Err(allowed.fault(format!("{name} cannot be {wrong}")));
+        self.spend(parameter, value.len() + 64 * values.len())?;
+        if let Some(list) = parameter.get("AllowedValues") {
+            self.spend(list, list.elements().len())?;
+            let allowed: BTreeSet<&str> = list.elements().iter().filter_map(Node::text).collect();
+            for value in values.iter_mut().filter(|value| !allowed.contains(**value)) {
+                // In the template, `yes` has become `true`.
+                let as_boolean = boolean(value).filter(|boolean| allowed.contains(boolean));
+                *value = as_boolean.ok_or_else(|| list.fault(format!("{name} cannot be {value}")))?;
+            }
         }
-        Ok(if is_list { values.into() } else { value.into() })
+        Ok(if is_list { values.into() } else { values[0].into() })
     }
 
     fn reference(&self, name: &str, at: &Node) -> Result<Value, Fault> {
         let stack = self.inputs.stack.as_deref().unwrap_or("local");
-        if let Some(parameter) = self.root.at(&["Parameters", name]) {
+        if let Some(parameter) = self.find("Parameters", name) {
             return self.parameter(name, parameter);
         }
         let usual = match name {
@@ -264,8 +365,7 @@ impl<'a> Scope<'a> {
     /// The name and the type of a resource.
     fn named(&self, id: &str, at: &Node) -> Result<(String, &'a str), Fault> {
         let resource = self
-            .root
-            .at(&["Resources", id])
+            .find("Resources", id)
             .ok_or_else(|| at.fault(format!("there is no parameter or resource {id}")))?;
         if !self.exists(resource)? {
             return Err(at.fault(format!("{id} does not exist, because of its condition")));
@@ -274,7 +374,7 @@ impl<'a> Scope<'a> {
     }
 
     /// A resource without a name has its id, as in `sam local`. An alias or a version stands for its function.
-    pub(super) fn name_of(&self, id: &str, resource: &Node) -> Result<String, Fault> {
+    pub(crate) fn name_of(&self, id: &str, resource: &Node) -> Result<String, Fault> {
         let given =
             ["TableName", "FunctionName"].iter().find_map(|member| resource.at(&["Properties", member]));
         if let Some(Value::String(name)) = given.map(|name| self.value(name)).transpose()? {
@@ -292,6 +392,13 @@ impl<'a> Scope<'a> {
         let (id, attribute) =
             path.split_once('.').ok_or_else(|| at.fault("Fn::GetAtt takes a resource and an attribute"))?;
         let (name, kind) = self.named(id, at)?;
+        // What another stack or a program returns cannot be made up.
+        let is_foreign = attribute.starts_with("Outputs.")
+            || kind.starts_with("Custom::")
+            || kind == "AWS::CloudFormation::CustomResource";
+        if is_foreign || self.inputs.parameters.contains_key(path) {
+            return self.given(path, at).map(Value::from);
+        }
         let service = kind.split("::").nth(1).unwrap_or_default().to_ascii_lowercase();
         let arn = |service: &str, rest: String| format!("arn:aws:{service}:{REGION}:{ACCOUNT}:{rest}").into();
         Ok(match attribute {

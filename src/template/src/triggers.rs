@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{Fault, Table, Wanted, document::Node, evaluate::Scope, typed};
+use crate::{Fault, Table, Wanted, document::Node, evaluate::Scope, typed};
 
 /// Properties that have no effect here.
 const IGNORED: [&str; 5] =
@@ -10,12 +10,16 @@ const IGNORED: [&str; 5] =
 
 /// A trigger that a template asks for.
 #[derive(Clone, Debug)]
-pub(crate) struct Trigger {
+pub struct Trigger {
+    /// Its id in the template.
     pub id: String,
+    /// Where it begins.
     pub line: usize,
+    /// The name of its table.
     pub table: String,
     /// The name of its function.
     pub function: String,
+    /// Its `StartingPosition`.
     pub start: Value,
     /// The request of `UpdateEventSourceMapping`, without the function. It has all parameters, so one that is removed is reset.
     pub settings: Value,
@@ -23,16 +27,25 @@ pub(crate) struct Trigger {
     pub failures: Option<String>,
 }
 
-pub(super) fn of_function(
+/// The events of a function that come from tables.
+pub(crate) fn events_of(function: &Node) -> impl Iterator<Item = &(String, Node)> {
+    let events = function.at(&["Properties", "Events"]).into_iter().flat_map(Node::members);
+    events.filter(|(_, event)| event.get("Type").and_then(Node::text) == Some("DynamoDB"))
+}
+
+/// Whether a mapping may be that of a table, by what needs no evaluation. Queues have no position, and Kafka has topics.
+pub(crate) fn may_read_table(mapping: &Node) -> bool {
+    let has = |name| mapping.at(&["Properties", name]).is_some();
+    has("StartingPosition") && !has("Topics") && !has("DocumentDBEventSourceConfig")
+}
+
+pub(crate) fn of_function(
     scope: &Scope<'_>,
     id: &str,
     function: &Node,
     wanted: &mut Wanted,
 ) -> Result<(), Fault> {
-    let events = function.at(&["Properties", "Events"]).into_iter().flat_map(Node::members);
-    for (name, event) in
-        events.filter(|(_, event)| event.get("Type").and_then(Node::text) == Some("DynamoDB"))
-    {
+    for (name, event) in events_of(function) {
         let source = event
             .at(&["Properties", "Stream"])
             .ok_or_else(|| event.fault(format!("{name} has no Stream")))?;
@@ -43,13 +56,14 @@ pub(super) fn of_function(
     Ok(())
 }
 
-pub(super) fn of_mapping(
+pub(crate) fn of_mapping(
     scope: &Scope<'_>,
     id: &str,
     mapping: &Node,
     wanted: &mut Wanted,
 ) -> Result<(), Fault> {
-    let source = mapping.at(&["Properties", "EventSourceArn"]).map(|arn| scope.text(arn)).transpose()?;
+    let source = mapping.at(&["Properties", "EventSourceArn"]).map(|arn| scope.text(arn)).transpose();
+    let source = if may_read_table(mapping) { source? } else { source.unwrap_or_default() };
     let Some(table) = source.as_deref().and_then(table_of) else { return Ok(()) };
     let function = mapping
         .at(&["Properties", "FunctionName"])
@@ -85,7 +99,14 @@ fn read(
         if IGNORED.contains(&&**name) || ["Stream", "EventSourceArn", "FunctionName"].contains(&&**name) {
             continue;
         }
-        match (name.as_str(), typed(name, scope.value(node)?)) {
+        let value = match scope.value(node) {
+            // The name of a queue only names the table that stands in for it.
+            Err(_) if name == "DestinationConfig" && scope.branch(node)?.get("OnFailure").is_some() => {
+                json!({ "OnFailure": {} })
+            }
+            value => typed(name, value?),
+        };
+        match (name.as_str(), value) {
             (_, Value::Null) => {}
             ("StartingPosition", value) => trigger.start = value,
             ("DestinationConfig", value) if value["OnFailure"].is_object() => {
@@ -119,7 +140,7 @@ fn read(
     Ok(())
 }
 
-pub(super) fn add_failure_tables(Wanted { tables, triggers, .. }: &mut Wanted) {
+pub(crate) fn add_failure_tables(Wanted { tables, triggers, .. }: &mut Wanted) {
     for trigger in triggers {
         if let Some(name) =
             trigger.failures.as_ref().filter(|name| tables.iter().all(|table| table.name != **name))
