@@ -36,6 +36,7 @@ mod placeholders;
 mod program;
 mod restore;
 mod retention;
+mod sdk;
 mod sql;
 mod stream;
 mod table;

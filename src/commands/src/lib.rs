@@ -4,6 +4,3 @@
 
 pub mod cli;
 pub mod config;
-mod follower;
-mod sdk;
-mod template;

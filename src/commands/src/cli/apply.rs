@@ -1,5 +1,7 @@
 //! `apply`: makes the tables and triggers of a template.
 
+mod cluster;
+mod owner;
 mod plan;
 mod rehearsal;
 
@@ -11,14 +13,17 @@ use std::{
 
 use serde_json::json;
 
-use self::plan::{Step, Stop};
+use watertable_template::{self as template, Fault, Inputs, Wanted};
+
+use self::{
+    cluster::Cluster,
+    owner::Owner,
+    plan::{Options, Plan, Stop},
+};
 use super::{
     Error, Global, Output,
     output::{print_json, print_line, print_table},
-};
-use crate::{
-    sdk::Sdk,
-    template::{self, Fault, Inputs, Wanted},
+    sdk,
 };
 
 /// CloudFormation takes a quarter of this.
@@ -57,14 +62,44 @@ pub(super) struct Values {
     /// A parameter of the template, or a value that it imports. May be given several times.
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse_pair)]
     parameter: Vec<(String, String)>,
-    /// The name of the stack. Tables without a name are then named STACK-ID, and otherwise by their id.
+    /// The name of the stack, by which the template is known wherever its file is. Tables without a name are then named
+    /// STACK-ID, and otherwise by their id.
     #[arg(long, value_name = "NAME")]
     stack: Option<String>,
+    /// Make the tables and triggers that the template names its own, whoever has made them.
+    ///
+    /// It then deletes the global indexes of these tables that it lacks, and the triggers that it may have made earlier.
+    #[arg(long)]
+    adopt: bool,
+    /// Which triggers are made, and where they start.
+    #[arg(long, value_enum, default_value_t)]
+    triggers: Triggers,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+enum Triggers {
+    /// As the template says.
+    #[default]
+    All,
+    /// New ones get only the changes from now on.
+    Latest,
+    /// Triggers are left as they are.
+    None,
+}
+
+/// What the user is told while a template is applied.
+pub(super) enum Event<'a> {
+    Step(&'a str),
+    Warning(&'a str),
 }
 
 impl Values {
     pub(super) fn is_empty(&self) -> bool {
-        self.function.is_empty() && self.parameter.is_empty() && self.stack.is_none()
+        self.function.is_empty()
+            && self.parameter.is_empty()
+            && self.stack.is_none()
+            && !self.adopt
+            && self.triggers == Triggers::All
     }
 }
 
@@ -77,7 +112,7 @@ fn parse_pair(text: &str) -> Result<(String, String), String> {
 /// A template without faults of its own.
 pub(super) struct Template {
     path: PathBuf,
-    stack: String,
+    options: Options,
     wanted: Wanted,
 }
 
@@ -95,10 +130,16 @@ impl Template {
         }
         let inputs = Inputs { parameters: values.parameter.into_iter().collect(), stack: values.stack };
         let wanted = template::read(&text, &inputs).map_err(|fault| Error::Invalid(located(path, &fault)))?;
-        let mut template =
-            Self { path: path.to_owned(), stack: inputs.stack.unwrap_or_else(|| "local".to_owned()), wanted };
+        // A pipe has no place.
+        let owner =
+            Owner::new(inputs.stack.as_deref(), &path.canonicalize().unwrap_or_else(|_| path.to_owned()));
+        let stack = inputs.stack.unwrap_or_else(|| "local".to_owned());
+        let options = Options { owner, stack, adopts: values.adopt, triggers: values.triggers };
+        let mut template = Self { path: path.to_owned(), options, wanted };
         template.find_functions(values.function.into_iter().collect(), function_endpoint)?;
-        rehearsal::run(&template.wanted).await.map_err(|stop| template.error(stop))?;
+        rehearsal::run(&template.wanted, template.options.clone())
+            .await
+            .map_err(|stop| template.error(stop))?;
         Ok(template)
     }
 
@@ -137,7 +178,7 @@ impl Template {
     fn error(&self, stop: Stop) -> Error {
         match stop {
             Stop::Template(fault) => Error::Invalid(located(&self.path, &fault)),
-            Stop::Call(fault) => fault.into(),
+            Stop::Call(fault) => sdk::error_of(fault),
             Stop::Other(error) => error,
         }
     }
@@ -154,35 +195,45 @@ impl Template {
     /// Does what is needed, and returns that. `tell` hears of each step before it is done.
     pub(super) async fn apply(
         &self,
-        sdk: &Sdk,
+        global: &Global,
         is_dry: bool,
-        tell: impl Fn(&str),
+        mut tell: impl FnMut(Event<'_>),
     ) -> Result<Vec<String>, Error> {
+        let cluster = Cluster(sdk::of_cluster(global, global.timeout)?);
         let mut done = Vec::new();
-        for attempt in 1.. {
-            let steps: Vec<Step> =
-                plan::make(sdk, &self.wanted, &self.stack).await.map_err(|stop| self.error(stop))?;
-            let executed = async {
-                for step in &steps {
-                    tell(&step.text);
-                    if !is_dry {
-                        step.execute(sdk).await.map_err(|fault| (step, fault))?;
-                    }
-                    done.push(step.text.clone());
+        'attempts: for attempt in 1.. {
+            let Plan { steps, warnings } =
+                plan::make(&cluster, &self.wanted, &self.options).await.map_err(|stop| self.error(stop))?;
+            warnings
+                .iter()
+                .filter(|_| attempt == 1)
+                .for_each(|warning| tell(Event::Warning(&located(&self.path, warning))));
+            for step in &steps {
+                if !step.is_record() {
+                    tell(Event::Step(&step.text));
                 }
-                Ok(())
-            };
-            let is_race = |fault: &crate::sdk::Fault| {
-                fault.is("ResourceInUseException") || fault.is("ResourceConflictException")
-            };
-            match executed.await {
-                Ok(()) => break,
-                Err((_, fault)) if is_race(&fault) && attempt < ATTEMPTS_MAX => {}
-                Err((step, fault)) => return Err(self.error(step.stop(fault))),
+                let result = if is_dry { Ok(()) } else { step.execute(&cluster).await };
+                match result {
+                    Ok(()) => done.extend((!step.is_record()).then(|| step.text.clone())),
+                    Err(fault) if is_race(&fault) && attempt < ATTEMPTS_MAX => continue 'attempts,
+                    Err(fault @ watertable_sdk::Fault::Refused { .. }) if step.is_record() => {
+                        tell(Event::Warning(&format!(
+                            "could not {}, so it will delete nothing there: {fault}",
+                            step.text
+                        )));
+                    }
+                    Err(fault) => return Err(self.error(step.stop(fault))),
+                }
             }
+            break;
         }
         Ok(done)
     }
+}
+
+/// Whether somebody else applies the same.
+fn is_race(fault: &watertable_sdk::Fault) -> bool {
+    fault.is("ResourceInUseException") || fault.is("ResourceConflictException")
 }
 
 fn located(path: &Path, fault: &Fault) -> String {
@@ -193,17 +244,23 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
     let Arguments { file, dry_run, function_endpoint, values } = arguments;
     let template = Template::read(&file, values, function_endpoint.as_deref()).await?;
     let Wanted { functions, left_alone, .. } = &template.wanted;
-    template.warnings().iter().for_each(|warning| eprintln!("warning: {warning}"));
+    let mut warnings = template.warnings();
+    warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
     let is_json = global.output == Output::Json;
-    let tell = |step: &str| {
-        drop((!is_json).then(|| print_line(&format!("{}{step}", if dry_run { "would " } else { "" }))))
+    let tell = |event: Event<'_>| match event {
+        Event::Step(_) if is_json => {}
+        Event::Step(step) => drop(print_line(&format!("{}{step}", if dry_run { "would " } else { "" }))),
+        Event::Warning(warning) => {
+            eprintln!("warning: {warning}");
+            warnings.push(warning.to_owned());
+        }
     };
-    let steps = template.apply(&Sdk::of_cluster(global)?, dry_run, tell).await?;
+    let steps = template.apply(global, dry_run, tell).await?;
     if is_json {
         let functions =
             functions.iter().map(|it| json!({ "id": it.id, "name": it.name, "environment": it.environment }));
         return Ok(print_json(&json!({
-            "dryRun": dry_run, "steps": steps, "warnings": template.warnings(), "functions": functions.collect::<Vec<_>>(),
+            "dryRun": dry_run, "steps": steps, "warnings": warnings, "functions": functions.collect::<Vec<_>>(),
             "tables": template.tables().map(|(id, name)| json!({ "id": id, "tableName": name })).collect::<Vec<_>>(),
             "leftAlone": left_alone.iter().map(|(id, kind)| json!({ "id": id, "type": kind })).collect::<Vec<_>>(),
         }))?);
@@ -214,6 +271,7 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
         .wanted
         .triggers
         .iter()
+        .filter(|_| template.options.triggers != Triggers::None)
         .map(|it| [it.id.clone(), format!("trigger from {} to {}", it.table, it.function)]);
     let others = left_alone.iter().map(|(id, kind)| [id.clone(), format!("left alone: {kind}")]);
     Ok(print_table(["resource", "is"], tables.chain(triggers).chain(others))?)

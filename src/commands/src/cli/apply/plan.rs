@@ -1,20 +1,40 @@
 //! The steps from what a cluster has to what a template asks for.
 //!
-//! A setting that the template does not mention stays as it is. Triggers have two tags: whose they are, and a digest of what
-//! they were last given. So one that somebody has paused stays paused until the template changes it.
+//! A setting that the template does not mention stays as it is. A template deletes only what it is recorded to have made, and
+//! changes nothing that another one has (`owner`).
+
+mod triggers;
 
 use serde_json::{Value, json};
-use xxhash_rust::xxh3::xxh3_64;
+use watertable_core::catalog::FOLLOWER_TAG;
+use watertable_follow::EXPIRY_TAG;
+use watertable_sdk as sdk;
+use watertable_template::{Fault, Table, Trigger, Wanted};
 
-use crate::{
-    cli::Error,
-    sdk::{self, Sdk, encode, list, text},
-    template::{Fault, Table, Trigger, Wanted},
+use self::triggers::{MAPPINGS, Mapping};
+use super::{
+    Triggers,
+    cluster::{Cluster, list, text},
+    owner::{self, INDEXES_TAG, Owner, Ownership, TEMPLATE_TAG},
 };
+use crate::cli::Error;
 
-const MAPPINGS: &str = "/2015-03-31/event-source-mappings";
-const OWNER_TAG: &str = "watertable:resource";
-const DIGEST_TAG: &str = "watertable:digest";
+/// How a template is applied.
+#[derive(Clone)]
+pub(super) struct Options {
+    pub owner: Owner,
+    /// `AWS::StackName`.
+    pub stack: String,
+    /// Whether what it names becomes its own.
+    pub adopts: bool,
+    pub triggers: Triggers,
+}
+
+#[derive(Default)]
+pub(super) struct Plan<'a> {
+    pub steps: Vec<Step<'a>>,
+    pub warnings: Vec<Fault>,
+}
 
 pub(super) enum Stop {
     Template(Fault),
@@ -36,23 +56,23 @@ pub(super) struct Step<'a> {
 
 enum Action<'a> {
     Table(&'a Table, &'static str, Value),
-    /// With its tags.
-    Create(&'a Trigger, Value),
+    TagTable(&'a Table, Value),
+    /// Sets the tags that say whose a table is.
+    RecordTable(&'a Table, Value),
+    /// With its tags, and where it starts.
+    Create(&'a Trigger, Value, Value),
     Update(&'a Trigger, Value, Mapping),
+    RecordTrigger(Value, Mapping),
     Delete(Mapping),
 }
 
-/// A trigger that a template has made.
-#[derive(Clone)]
-struct Mapping {
-    path: String,
-    tags_path: String,
-    stream: Value,
-    tags: Value,
-}
-
 impl Step<'_> {
-    pub(super) async fn execute(&self, sdk: &Sdk) -> Result<(), sdk::Fault> {
+    /// Whether it only records whose something is. Such a step is not shown, and may be refused.
+    pub(super) fn is_record(&self) -> bool {
+        matches!(self.action, Action::RecordTable(..) | Action::RecordTrigger(..))
+    }
+
+    pub(super) async fn execute(&self, cluster: &Cluster) -> Result<(), sdk::Fault> {
         let request = |trigger: &Trigger| {
             let mut request = trigger.settings.clone();
             request["FunctionName"] = trigger.function.as_str().into();
@@ -60,21 +80,28 @@ impl Step<'_> {
         };
         match &self.action {
             Action::Table(table, operation, request) => {
-                sdk.call(operation, request.clone()).await?;
-                sdk.active(&table.name, true).await?;
+                cluster.call(operation, request.clone()).await?;
+                cluster.active(&table.name, true).await?;
             }
-            Action::Create(trigger, tags) => {
+            Action::TagTable(table, tags) | Action::RecordTable(table, tags) => {
+                let arn = cluster.active(&table.name, false).await?["TableArn"].take();
+                cluster.call("TagResource", json!({ "ResourceArn": arn, "Tags": tags })).await?;
+            }
+            Action::RecordTrigger(tags, mapping) => {
+                drop(cluster.lambda("POST", &mapping.tags_path, Some(&json!({ "Tags": tags }))).await?)
+            }
+            Action::Create(trigger, tags, start) => {
                 let mut request = request(trigger);
                 request["EventSourceArn"] =
-                    sdk.active(&trigger.table, false).await?["LatestStreamArn"].take();
-                (request["StartingPosition"], request["Tags"]) = (trigger.start.clone(), tags.clone());
-                sdk.lambda("POST", MAPPINGS, Some(&request)).await?;
+                    cluster.active(&trigger.table, false).await?["LatestStreamArn"].take();
+                (request["StartingPosition"], request["Tags"]) = (start.clone(), tags.clone());
+                cluster.lambda("POST", MAPPINGS, Some(&request)).await?;
             }
             Action::Update(trigger, tags, mapping) => {
-                sdk.lambda("PUT", &mapping.path, Some(&request(trigger))).await?;
-                sdk.lambda("POST", &mapping.tags_path, Some(&json!({ "Tags": tags }))).await?;
+                cluster.lambda("PUT", &mapping.path, Some(&request(trigger))).await?;
+                cluster.lambda("POST", &mapping.tags_path, Some(&json!({ "Tags": tags }))).await?;
             }
-            Action::Delete(mapping) => drop(sdk.lambda("DELETE", &mapping.path, None).await?),
+            Action::Delete(mapping) => drop(cluster.lambda("DELETE", &mapping.path, None).await?),
         }
         Ok(())
     }
@@ -90,40 +117,72 @@ impl Step<'_> {
                     operation.replace("TimeToLive", "TimeToLiveSpecification")
                 )),
             ),
-            Action::Create(trigger, _) | Action::Update(trigger, ..) => (&trigger.id, trigger.line),
-            Action::Delete(_) => return Stop::Call(fault),
+            Action::Create(trigger, ..) | Action::Update(trigger, ..) => (&trigger.id, trigger.line),
+            Action::Delete(_)
+            | Action::TagTable(..)
+            | Action::RecordTable(..)
+            | Action::RecordTrigger(..) => return Stop::Call(fault),
         };
         Stop::Template(Fault { line, message: format!("{id}: {message}") })
     }
 }
 
 /// Makes the plan. It only reads.
-pub(super) async fn make<'a>(sdk: &Sdk, wanted: &'a Wanted, stack: &str) -> Result<Vec<Step<'a>>, Stop> {
-    let (mut steps, mut last, mut renewed) = (Vec::new(), Vec::new(), Vec::new());
+pub(super) async fn make<'a>(
+    cluster: &Cluster,
+    wanted: &'a Wanted,
+    options: &Options,
+) -> Result<Plan<'a>, Stop> {
+    let mut plan = Plan::default();
+    // A cluster without an archive refuses point-in-time recovery, which should not hold up the rest.
+    let mut last = Vec::new();
+    let mut renewed = Vec::new();
     for table in &wanted.tables {
-        let (mut changes, found) = (Changes { table, steps: &mut steps }, sdk.table(&table.name).await?);
+        let found = match cluster.table(&table.name).await? {
+            Some(_) => Some(cluster.active(&table.name, false).await?),
+            None => None,
+        };
+        let tags = match &found {
+            Some(found) => cluster.tags(found).await?,
+            None => json!({}),
+        };
+        let is_own = found.is_none() || options.adopts;
+        let ownership =
+            if is_own { Ownership::Own } else { options.owner.ownership(tags[TEMPLATE_TAG].as_str()) };
+        let mut changes = Changes { table, tags, ownership, options, plan: Plan::default() };
         match &found {
             None => changes.push("create table", "CreateTable", table.create.clone()),
-            Some(_) => {
-                let found = sdk.active(&table.name, false).await?;
-                changes.check(&found)?;
-                changes.of_settings(&found, &sdk.tags(&found).await?);
-                changes.of_indexes(&found);
-                renewed.extend(changes.of_stream(&found).then_some(&*table.name));
+            Some(found) => {
+                changes.check(found)?;
+                changes.of_settings(found);
+                changes.of_indexes(found)?;
+                renewed.extend(changes.of_stream(found)?.then_some(&*table.name));
             }
         }
-        changes.of_expiry(sdk, found.is_some()).await?;
-        // A cluster without an archive refuses this, which should not hold up the rest.
-        Changes { table, steps: &mut last }.of_recovery(sdk, found.is_some()).await?;
+        changes.of_expiry(cluster, found.is_some()).await?;
+        let count = changes.plan.steps.len();
+        changes.of_recovery(cluster, found.is_some()).await?;
+        changes.check_owner()?;
+        last.extend(changes.plan.steps.split_off(count));
+        changes.record();
+        plan.steps.extend(changes.plan.steps);
+        plan.warnings.extend(changes.plan.warnings);
     }
-    steps.extend(of_triggers(sdk, wanted, stack, &renewed).await?);
-    steps.extend(last);
-    Ok(steps)
+    if options.triggers != Triggers::None {
+        triggers::add_steps(cluster, wanted, options, &renewed, &mut plan).await?;
+    }
+    plan.steps.extend(last);
+    Ok(plan)
 }
 
+/// Plans the changes of one table.
 struct Changes<'a, 'b> {
     table: &'a Table,
-    steps: &'b mut Vec<Step<'a>>,
+    /// Those that it has.
+    tags: Value,
+    ownership: Ownership,
+    options: &'b Options,
+    plan: Plan<'a>,
 }
 
 /// The keys of a table or an index, with their types, and what the index projects.
@@ -140,6 +199,10 @@ fn shape(table: &Value, keyed: &Value) -> Value {
     json!([keyed["IndexName"], keys, keyed["Projection"]["ProjectionType"], projected])
 }
 
+fn index_hash(index: &Value) -> String {
+    owner::short_hash(text(&index["IndexName"]).as_bytes())
+}
+
 /// Whether a description has all that is wanted.
 fn has(found: &Value, wanted: &Value) -> bool {
     wanted.as_object().map_or(wanted.is_null() || found == wanted, |members| {
@@ -150,10 +213,61 @@ fn has(found: &Value, wanted: &Value) -> bool {
 impl Changes<'_, '_> {
     fn push(&mut self, what: &str, operation: &'static str, mut request: Value) {
         request["TableName"] = self.table.name.as_str().into();
-        self.steps.push(Step {
+        self.plan.steps.push(Step {
             text: format!("{what} {}", self.table.name),
             action: Action::Table(self.table, operation, request),
         });
+    }
+
+    fn fault(&self, property: &str, message: String) -> Fault {
+        Fault { line: self.table.line_of(property), message: format!("{}: {message}", self.table.id) }
+    }
+
+    /// A sentence that says whose the table is.
+    fn whose(&self) -> String {
+        format!(
+            "table {} {}",
+            self.table.name,
+            owner::describe(self.ownership, self.tags[TEMPLATE_TAG].as_str())
+        )
+    }
+
+    /// Errors: the table may not be its own, so the template may not do what loses data.
+    fn check_loss(&self, property: &str, what: &str) -> Result<(), Stop> {
+        if self.ownership == Ownership::Own {
+            return Ok(());
+        }
+        let message =
+            format!("{}, so this one does not {what}. If the table is its own, give --adopt", self.whose());
+        Err(Stop::Template(self.fault(property, message)))
+    }
+
+    fn check_owner(&mut self) -> Result<(), Stop> {
+        let advice = "If it is this template's own, give --adopt; for a table of its own, give --stack or another TableName";
+        match (self.ownership, self.plan.steps.first()) {
+            (Ownership::Foreign, Some(step)) => Err(Stop::Template(
+                self.fault("", format!("{}, so this one does not {}. {advice}", self.whose(), step.text)),
+            )),
+            (Ownership::Foreign | Ownership::Namesake, _) => {
+                self.plan
+                    .warnings
+                    .push(self.fault("", format!("{}, and is shared with it. {advice}", self.whose())));
+                Ok(())
+            }
+            (Ownership::Own | Ownership::Unrecorded, _) => Ok(()),
+        }
+    }
+
+    fn record(&mut self) {
+        let indexes: Vec<String> =
+            list(&self.table.create["GlobalSecondaryIndexes"]).iter().map(index_hash).collect();
+        let tags = [(TEMPLATE_TAG, self.options.owner.0.clone()), (INDEXES_TAG, indexes.join(" "))];
+        let changed = tags.iter().filter(|(key, value)| text(&self.tags[key]) != value);
+        let changed: Vec<Value> = changed.map(|(key, value)| json!({ "Key": key, "Value": value })).collect();
+        if [Ownership::Own, Ownership::Unrecorded].contains(&self.ownership) && !changed.is_empty() {
+            let text = format!("record the template of {}", self.table.name);
+            self.plan.steps.push(Step { text, action: Action::RecordTable(self.table, changed.into()) });
+        }
     }
 
     fn check(&self, found: &Value) -> Result<(), Stop> {
@@ -175,7 +289,7 @@ impl Changes<'_, '_> {
         Err(Stop::Template(Fault { line: self.table.line_of(property), message }))
     }
 
-    fn of_settings(&mut self, found: &Value, tags: &[Value]) {
+    fn of_settings(&mut self, found: &Value) {
         let wanted = &self.table.create;
         let mode = |mode: &Value| mode.as_str().unwrap_or("PROVISIONED").to_owned();
         let (throughput, indexes) = ("ProvisionedThroughput", "GlobalSecondaryIndexes");
@@ -210,7 +324,7 @@ impl Changes<'_, '_> {
                 json!({ "SSESpecification": wanted["SSESpecification"] }),
             );
         }
-        if !list(&wanted["Tags"]).iter().all(|tag| tags.contains(tag)) {
+        if !list(&wanted["Tags"]).iter().all(|tag| self.tags[text(&tag["Key"])] == tag["Value"]) {
             self.push(
                 "tag",
                 "TagResource",
@@ -219,12 +333,30 @@ impl Changes<'_, '_> {
         }
     }
 
-    fn of_indexes(&mut self, found: &Value) {
+    fn of_indexes(&mut self, found: &Value) -> Result<(), Stop> {
         let (wanted, indexes) = (&self.table.create, "GlobalSecondaryIndexes");
         let lacks = |table: &Value, other: Value| {
             list(&table[indexes]).iter().all(|index| shape(table, index) != other)
         };
         for index in list(&found[indexes]).iter().filter(|index| lacks(wanted, shape(found, index))) {
+            let name = text(&index["IndexName"]);
+            let is_replaced = list(&wanted[indexes]).iter().any(|it| it["IndexName"] == name);
+            let is_recorded = text(&self.tags[INDEXES_TAG]).split(' ').any(|hash| hash == index_hash(index));
+            let may_delete = self.options.adopts || (self.ownership == Ownership::Own && is_recorded);
+            if !may_delete {
+                let whose = if self.ownership == Ownership::Own {
+                    "this template has not made it".to_owned()
+                } else {
+                    self.whose()
+                };
+                let fault =
+                    self.fault(indexes, format!("index {name} is not deleted: {whose}. --adopt deletes it"));
+                if is_replaced {
+                    return Err(Stop::Template(fault));
+                }
+                self.plan.warnings.push(fault);
+                continue;
+            }
             let request =
                 json!({ "GlobalSecondaryIndexUpdates": [{ "Delete": { "IndexName": index["IndexName"] } }] });
             self.push(&format!("delete index {} of", text(&index["IndexName"])), "UpdateTable", request);
@@ -237,15 +369,17 @@ impl Changes<'_, '_> {
             let request = json!({ "AttributeDefinitions": types, "GlobalSecondaryIndexUpdates": [{ "Create": index }] });
             self.push(&format!("create index {} of", text(&index["IndexName"])), "UpdateTable", request);
         }
+        Ok(())
     }
 
     /// Returns whether the table gets a new stream.
-    fn of_stream(&mut self, found: &Value) -> bool {
+    fn of_stream(&mut self, found: &Value) -> Result<bool, Stop> {
         let (wanted, found) = (&self.table.create["StreamSpecification"], &found["StreamSpecification"]);
         if has(found, wanted) {
-            return false;
+            return Ok(false);
         }
         if found["StreamEnabled"] == true {
+            self.check_loss("StreamSpecification", "replace its stream")?;
             self.push(
                 "turn off the stream of",
                 "UpdateTable",
@@ -253,28 +387,41 @@ impl Changes<'_, '_> {
             );
         }
         self.push("turn on the stream of", "UpdateTable", json!({ "StreamSpecification": wanted }));
-        true
+        Ok(true)
     }
 
-    async fn describe(&self, sdk: &Sdk, operation: &str, exists: bool) -> Result<Value, sdk::Fault> {
+    async fn describe(&self, cluster: &Cluster, operation: &str, exists: bool) -> Result<Value, sdk::Fault> {
         if exists {
-            sdk.call(operation, json!({ "TableName": self.table.name })).await
+            cluster.call(operation, json!({ "TableName": self.table.name })).await
         } else {
             Ok(Value::Null)
         }
     }
 
-    async fn of_expiry(&mut self, sdk: &Sdk, exists: bool) -> Result<(), sdk::Fault> {
+    async fn of_expiry(&mut self, cluster: &Cluster, exists: bool) -> Result<(), Stop> {
         let Some(wanted) = &self.table.expiry else { return Ok(()) };
         let found =
-            self.describe(sdk, "DescribeTimeToLive", exists).await?["TimeToLiveDescription"]["AttributeName"]
+            self.describe(cluster, "DescribeTimeToLive", exists).await?["TimeToLiveDescription"]["AttributeName"]
                 .take();
-        let is_same = wanted["Enabled"] == true && !found.is_null() && found == wanted["AttributeName"];
+        // The source of a copy deletes its items when they expire, and may still renew them.
+        let is_copy = self.tags[FOLLOWER_TAG].is_string();
+        let is_same =
+            wanted["Enabled"] == true && !found.is_null() && found == wanted["AttributeName"] && !is_copy;
         if !is_same && !found.is_null() {
             let request = json!({ "TimeToLiveSpecification": { "Enabled": false, "AttributeName": found } });
             self.push("turn off time to live of", "UpdateTimeToLive", request);
         }
-        if !is_same && wanted["Enabled"] != false {
+        if is_copy {
+            let attribute = if wanted["Enabled"] == false { "" } else { text(&wanted["AttributeName"]) };
+            if self.tags[EXPIRY_TAG] != attribute {
+                let tags = json!([{ "Key": EXPIRY_TAG, "Value": attribute }]);
+                let text = format!("set time to live for after the promotion of {}", self.table.name);
+                self.plan.steps.push(Step { text, action: Action::TagTable(self.table, tags) });
+            }
+        } else if !is_same && wanted["Enabled"] != false {
+            if self.ownership == Ownership::Namesake {
+                self.check_loss("TimeToLiveSpecification", "let its items expire")?;
+            }
             self.push(
                 "turn on time to live of",
                 "UpdateTimeToLive",
@@ -284,13 +431,16 @@ impl Changes<'_, '_> {
         Ok(())
     }
 
-    async fn of_recovery(&mut self, sdk: &Sdk, exists: bool) -> Result<(), sdk::Fault> {
+    async fn of_recovery(&mut self, cluster: &Cluster, exists: bool) -> Result<(), Stop> {
         let Some(wanted) = &self.table.recovery else { return Ok(()) };
-        let described = self.describe(sdk, "DescribeContinuousBackups", exists).await?;
+        let described = self.describe(cluster, "DescribeContinuousBackups", exists).await?;
         let found = &described["ContinuousBackupsDescription"]["PointInTimeRecoveryDescription"];
         let (was_on, is_on) =
             (found["PointInTimeRecoveryStatus"] == "ENABLED", wanted["PointInTimeRecoveryEnabled"] == true);
         if was_on != is_on || is_on && !has(&found["RecoveryPeriodInDays"], &wanted["RecoveryPeriodInDays"]) {
+            if !is_on {
+                self.check_loss("PointInTimeRecoverySpecification", "turn off its point-in-time recovery")?;
+            }
             let what = if is_on {
                 "turn on point-in-time recovery of"
             } else {
@@ -300,87 +450,4 @@ impl Changes<'_, '_> {
         }
         Ok(())
     }
-}
-
-/// The triggers of these tables that templates have made.
-async fn mappings(sdk: &Sdk, is_of_interest: impl Fn(&str) -> bool) -> Result<Vec<Mapping>, sdk::Fault> {
-    let (mut all, mut path) = (Vec::new(), MAPPINGS.to_owned());
-    loop {
-        let page = sdk.lambda("GET", &path, None).await?;
-        for mapping in list(&page["EventSourceMappings"]) {
-            if text(&mapping["EventSourceArn"]).split('/').nth(1).is_some_and(&is_of_interest) {
-                let (id, stream) = (text(&mapping["UUID"]), mapping["EventSourceArn"].clone());
-                let tags_path =
-                    format!("/2017-03-31/tags/{}", encode(text(&mapping["EventSourceMappingArn"]), ""));
-                let tags = sdk.lambda("GET", &tags_path, None).await?["Tags"].take();
-                all.push(Mapping { path: format!("{MAPPINGS}/{id}"), tags_path, stream, tags });
-            }
-        }
-        let Some(marker) = page["NextMarker"].as_str() else { return Ok(all) };
-        path = format!("{MAPPINGS}?Marker={}", encode(marker, ""));
-    }
-}
-
-/// The stream that a trigger reads; null: it is yet to be made.
-async fn stream_of(sdk: &Sdk, wanted: &Wanted, trigger: &Trigger, renewed: &[&str]) -> Result<Value, Stop> {
-    let Trigger { id, table, function, line, .. } = trigger;
-    let fault = |message: String| Stop::Template(Fault { line: *line, message: format!("{id}: {message}") });
-    if !function.contains("://") {
-        match sdk.lambda("GET", &format!("{MAPPINGS}?FunctionName={}", encode(function, "")), None).await {
-            Err(refusal) if refusal.is("InvalidParameterValueException") => {
-                return Err(fault(format!(
-                    "function {function} has no address: give --function {function}=URL, or --function-endpoint"
-                )));
-            }
-            listed => drop(listed?),
-        }
-    }
-    let mut found = sdk.table(table).await?.unwrap_or_default();
-    let is_wanted =
-        wanted.tables.iter().any(|it| it.name == *table && it.create.get("StreamSpecification").is_some());
-    if !is_wanted && found["StreamSpecification"]["StreamEnabled"] != true {
-        return Err(fault(format!("table {table} does not exist, or has no stream")));
-    }
-    Ok(found
-        .get_mut("LatestStreamArn")
-        .filter(|_| !renewed.contains(&&**table))
-        .map(Value::take)
-        .unwrap_or_default())
-}
-
-async fn of_triggers<'a>(
-    sdk: &Sdk,
-    wanted: &'a Wanted,
-    stack: &str,
-    renewed: &[&str],
-) -> Result<Vec<Step<'a>>, Stop> {
-    let is_own = |table: &str| wanted.tables.iter().any(|it| it.name == table);
-    let mut found =
-        mappings(sdk, |table| is_own(table) || wanted.triggers.iter().any(|it| it.table == table)).await?;
-    let (mut steps, mut deletions) = (Vec::new(), Vec::new());
-    for trigger in &wanted.triggers {
-        let (stream, owner) =
-            (stream_of(sdk, wanted, trigger, renewed).await?, format!("{stack}/{}", trigger.id));
-        let digest = xxh3_64(json!([trigger.function, trigger.settings]).to_string().as_bytes());
-        let tags = json!({ OWNER_TAG: owner, DIGEST_TAG: format!("{digest:016x}") });
-        let (current, former): (Vec<_>, _) =
-            found.extract_if(.., |it| it.tags[OWNER_TAG] == owner).partition(|it| it.stream == stream);
-        deletions.extend(former);
-        let (verb, action) = match current.into_iter().next() {
-            Some(mapping) if has(&mapping.tags, &tags) => continue,
-            Some(mapping) => ("change", Action::Update(trigger, tags, mapping)),
-            None => ("create", Action::Create(trigger, tags)),
-        };
-        steps.push(Step { text: format!("{verb} trigger {} of {}", trigger.id, trigger.table), action });
-    }
-    let is_removed = |it: &Mapping| {
-        text(&it.tags[OWNER_TAG]).starts_with(&format!("{stack}/"))
-            && text(&it.stream).split('/').nth(1).is_some_and(is_own)
-    };
-    deletions.extend(found.into_iter().filter(is_removed));
-    let deletions = deletions.into_iter().map(|mapping| {
-        let id = text(&mapping.tags[OWNER_TAG]).rsplit('/').next().unwrap_or_default();
-        Step { text: format!("delete the former trigger {id}"), action: Action::Delete(mapping) }
-    });
-    Ok(deletions.chain(steps).collect())
 }

@@ -4,15 +4,19 @@
 use tokio::runtime::Builder;
 use tracing::subscriber::{NoSubscriber, set_default};
 
-use super::plan::{self, Stop};
+use watertable_sdk::{Client, Network, Provider};
+use watertable_template::{Table, Wanted};
+
+use super::{
+    cluster::Cluster,
+    plan::{self, Options, Stop},
+};
 use crate::{
-    cli::{Error, global::PATIENCE, node::serve},
+    cli::{Error, global::PATIENCE, node::serve, sdk::REGION},
     config::Config,
-    sdk::{Keys, REGION, Sdk},
-    template::{Table, Wanted},
 };
 
-pub(super) async fn run(wanted: &Wanted) -> Result<(), Stop> {
+pub(super) async fn run(wanted: &Wanted, options: Options) -> Result<(), Stop> {
     let mut copy =
         Wanted { tables: wanted.tables.clone(), triggers: wanted.triggers.clone(), ..Wanted::default() };
     for trigger in &copy.triggers {
@@ -47,7 +51,7 @@ pub(super) async fn run(wanted: &Wanted) -> Result<(), Stop> {
             .enable_all()
             .on_thread_start(|| std::mem::forget(set_default(NoSubscriber::new())));
         let runtime = builder.build().map_err(|error| Stop::Other(Error::Node(error.to_string())));
-        drop(done.send(runtime.and_then(|runtime| runtime.block_on(rehearse(&copy)))));
+        drop(done.send(runtime.and_then(|runtime| runtime.block_on(rehearse(&copy, &options)))));
     };
     let failed = |why: String| Stop::Other(Error::Node(format!("the template could not be checked: {why}")));
     std::thread::Builder::new()
@@ -57,19 +61,25 @@ pub(super) async fn run(wanted: &Wanted) -> Result<(), Stop> {
     result.await.map_err(|error| failed(error.to_string()))?
 }
 
-async fn rehearse(wanted: &Wanted) -> Result<(), Stop> {
+async fn rehearse(wanted: &Wanted, options: &Options) -> Result<(), Stop> {
     // Its tables stay empty, so it calls no function.
     let function_endpoint = Some("http://functions.invalid".to_owned());
     let config =
         Config { memory: true, listen: "127.0.0.1:0".to_owned(), function_endpoint, ..Config::default() };
     let node = serve::start(&config).await.map_err(Stop::Other)?;
     node.ready().await;
-    let (urls, retry_timeout) = ([node.address().to_owned()], PATIENCE);
-    let sdk =
-        Sdk::new(&urls, None, Keys::given(None), REGION.to_owned(), retry_timeout).map_err(Stop::Other)?;
+    let client = Client::new(
+        Network::direct(None),
+        &[node.address().to_owned()],
+        Some(Provider::fixed(None)),
+        REGION.to_owned(),
+        PATIENCE,
+    );
+    let cluster = Cluster(client.map_err(|why| Stop::Other(Error::Node(why)))?);
     let applied = async {
-        for step in plan::make(&sdk, wanted, "rehearsal").await? {
-            step.execute(&sdk).await.map_err(|fault| step.stop(fault))?;
+        for step in plan::make(&cluster, wanted, options).await?.steps.iter().filter(|step| !step.is_record())
+        {
+            step.execute(&cluster).await.map_err(|fault| step.stop(fault))?;
         }
         Ok(())
     };

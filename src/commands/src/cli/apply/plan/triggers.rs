@@ -1,0 +1,245 @@
+//! The steps for triggers.
+//!
+//! Besides its template, a trigger has two tags: its stack and id there, and a digest of what it was last given. So one that
+//! somebody has paused stays paused until the template changes it.
+
+use serde_json::{Value, json};
+use watertable_core::catalog::FOLLOWER_TAG;
+use watertable_follow::SOURCE_TAG;
+use watertable_sdk::{self as sdk, encode};
+use watertable_template::{Fault, Trigger, Wanted};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{Action, Options, Plan, Step, Stop, has};
+use crate::cli::apply::{
+    Triggers,
+    cluster::{Cluster, list, text},
+    owner::{self, Ownership, TEMPLATE_TAG},
+};
+
+pub(super) const MAPPINGS: &str = "/2015-03-31/event-source-mappings";
+const RESOURCE_TAG: &str = "watertable:resource";
+const DIGEST_TAG: &str = "watertable:digest";
+
+/// A trigger that a template has made.
+#[derive(Clone)]
+pub(super) struct Mapping {
+    pub path: String,
+    pub tags_path: String,
+    stream: Value,
+    tags: Value,
+}
+
+impl Mapping {
+    fn table(&self) -> &str {
+        text(&self.stream).split('/').nth(1).unwrap_or_default()
+    }
+
+    fn id(&self) -> &str {
+        text(&self.tags[RESOURCE_TAG]).rsplit('/').next().unwrap_or_default()
+    }
+
+    fn ownership(&self, options: &Options) -> Ownership {
+        options.owner.ownership(self.tags[TEMPLATE_TAG].as_str())
+    }
+
+    fn whose(&self, options: &Options) -> String {
+        let whose = owner::describe(self.ownership(options), self.tags[TEMPLATE_TAG].as_str());
+        format!("trigger {} of {} {whose}", self.id(), self.table())
+    }
+
+    /// Whether it may be the template's own, though that is not recorded.
+    fn is_in_doubt(&self, options: &Options) -> bool {
+        [Ownership::Unrecorded, Ownership::Namesake].contains(&self.ownership(options))
+            && text(&self.tags[RESOURCE_TAG])
+                .strip_prefix(&options.stack)
+                .is_some_and(|rest| rest.starts_with('/'))
+    }
+}
+
+/// The triggers that templates have made, as far as the caller may see them.
+async fn mappings(cluster: &Cluster) -> Result<Vec<Mapping>, sdk::Fault> {
+    let mut all = Vec::new();
+    let mut path = MAPPINGS.to_owned();
+    loop {
+        let page = cluster.lambda("GET", &path, None).await?;
+        for mapping in list(&page["EventSourceMappings"]) {
+            let tags_path =
+                format!("/2017-03-31/tags/{}", encode(text(&mapping["EventSourceMappingArn"]), ""));
+            let tags = match cluster.lambda("GET", &tags_path, None).await {
+                Err(fault) if fault.is_not_found() || fault.is("AccessDeniedException") => continue,
+                tags => tags?["Tags"].take(),
+            };
+            if tags[RESOURCE_TAG].is_string() {
+                let path = format!("{MAPPINGS}/{}", text(&mapping["UUID"]));
+                all.push(Mapping { path, tags_path, stream: mapping["EventSourceArn"].clone(), tags });
+            }
+        }
+        let Some(marker) = page["NextMarker"].as_str() else { return Ok(all) };
+        path = format!("{MAPPINGS}?Marker={}", encode(marker, ""));
+    }
+}
+
+/// The stream that a trigger reads; null: it is yet to be made.
+async fn stream_of(
+    cluster: &Cluster,
+    wanted: &Wanted,
+    trigger: &Trigger,
+    renewed: &[&str],
+) -> Result<Value, Stop> {
+    let Trigger { id, table, function, line, .. } = trigger;
+    let fault = |message: String| Stop::Template(Fault { line: *line, message: format!("{id}: {message}") });
+    if !function.contains("://") {
+        match cluster.lambda("GET", &format!("{MAPPINGS}?FunctionName={}", encode(function, "")), None).await
+        {
+            Err(refusal) if refusal.is("InvalidParameterValueException") => {
+                return Err(fault(format!(
+                    "function {function} has no address: give --function {function}=URL, or --function-endpoint"
+                )));
+            }
+            listed => drop(listed?),
+        }
+    }
+    let mut found = cluster.table(table).await?.unwrap_or_default();
+    let is_wanted =
+        wanted.tables.iter().any(|it| it.name == *table && it.create.get("StreamSpecification").is_some());
+    if !is_wanted && found["StreamSpecification"]["StreamEnabled"] != true {
+        return Err(fault(format!("table {table} does not exist, or has no stream")));
+    }
+    Ok(found
+        .get_mut("LatestStreamArn")
+        .filter(|_| !renewed.contains(&&**table))
+        .map(Value::take)
+        .unwrap_or_default())
+}
+
+/// Where a new trigger starts. The stream of a table that was copied here has all its items as new.
+async fn start_of(
+    cluster: &Cluster,
+    trigger: &Trigger,
+    options: &Options,
+    warnings: &mut Vec<Fault>,
+) -> Result<Value, Stop> {
+    let start = if options.triggers == Triggers::Latest { "LATEST".into() } else { trigger.start.clone() };
+    let Some(table) = cluster.table(&trigger.table).await? else { return Ok(start) };
+    let tags = match cluster.tags(&table).await {
+        Err(sdk::Fault::Refused { .. }) => return Ok(start), // they only decide a warning
+        tags => tags?,
+    };
+    let Trigger { id, table, line, .. } = trigger;
+    let items = if start == "LATEST" { "" } else { ", and each copied item as an INSERT" };
+    let message = if tags[FOLLOWER_TAG].is_string() {
+        format!(
+            "{id}: {table} is a copy, so its function gets the changes of the source{items}. --triggers none leaves it out"
+        )
+    } else if tags[SOURCE_TAG].is_string() && start != "LATEST" {
+        format!(
+            "{id}: {table} was a copy, so its function may get old items as INSERT. --triggers latest skips them"
+        )
+    } else {
+        return Ok(start);
+    };
+    warnings.push(Fault { line: *line, message });
+    Ok(start)
+}
+
+/// Takes the trigger that stands for a wanted one out of those that were found. `tags`: those that it should have.
+fn take_match(
+    found: &mut Vec<Mapping>,
+    trigger: &Trigger,
+    stream: &Value,
+    tags: &Value,
+    options: &Options,
+) -> Option<Mapping> {
+    let rank = |mapping: &Mapping| {
+        let is_same = mapping.tags[DIGEST_TAG] == tags[DIGEST_TAG];
+        match mapping.ownership(options) {
+            _ if mapping.stream != *stream || mapping.id() != trigger.id => None,
+            Ownership::Own => Some(0),
+            _ if is_same => Some(1),
+            _ if options.adopts
+                || (mapping.is_in_doubt(options) && mapping.ownership(options) == Ownership::Unrecorded) =>
+            {
+                Some(2)
+            }
+            _ => None,
+        }
+    };
+    let (_, at) = found.iter().enumerate().filter_map(|(at, mapping)| Some((rank(mapping)?, at))).min()?;
+    Some(found.remove(at))
+}
+
+pub(super) async fn add_steps<'a>(
+    cluster: &Cluster,
+    wanted: &'a Wanted,
+    options: &Options,
+    renewed: &[&str],
+    plan: &mut Plan<'a>,
+) -> Result<(), Stop> {
+    let mut found = mappings(cluster).await?;
+    let mut steps = Vec::new();
+    for trigger in &wanted.triggers {
+        let stream = stream_of(cluster, wanted, trigger, renewed).await?;
+        let digest = xxh3_64(json!([trigger.function, trigger.settings]).to_string().as_bytes());
+        let resource = format!("{}/{}", options.stack, trigger.id);
+        let tags = json!({ RESOURCE_TAG: resource, DIGEST_TAG: format!("{digest:016x}"), TEMPLATE_TAG: options.owner.0 });
+        let (verb, action) = match take_match(&mut found, trigger, &stream, &tags, options) {
+            Some(mapping) if has(&mapping.tags, &tags) => continue,
+            Some(mapping) if mapping.tags[DIGEST_TAG] != tags[DIGEST_TAG] => {
+                ("change", Action::Update(trigger, tags, mapping))
+            }
+            Some(mapping) if options.adopts || mapping.ownership(options) == Ownership::Unrecorded => {
+                ("record the template of", Action::RecordTrigger(tags, mapping))
+            }
+            Some(mapping) => {
+                let message = format!(
+                    "{}, and is shared with it. If it is this template's own, give --adopt",
+                    mapping.whose(options)
+                );
+                plan.warnings.push(Fault { line: trigger.line, message });
+                continue;
+            }
+            None => {
+                // Beside a trigger that is this one in truth, a second would deliver each record twice.
+                if let Some(other) = found
+                    .iter()
+                    .find(|it| it.stream == stream && it.id() == trigger.id && it.is_in_doubt(options))
+                {
+                    let advice =
+                        "If it is this template's own, give --adopt; for a trigger of its own, give --stack";
+                    let message =
+                        format!("{}, so this one does not change it. {advice}", other.whose(options));
+                    return Err(Stop::Template(Fault { line: trigger.line, message }));
+                }
+                (
+                    "create",
+                    Action::Create(
+                        trigger,
+                        tags,
+                        start_of(cluster, trigger, options, &mut plan.warnings).await?,
+                    ),
+                )
+            }
+        };
+        steps.push(Step { text: format!("{verb} trigger {} of {}", trigger.id, trigger.table), action });
+    }
+    let is_named = |table: &str| {
+        wanted.tables.iter().any(|it| it.name == table) || wanted.triggers.iter().any(|it| it.table == table)
+    };
+    for mapping in found {
+        let is_in_doubt = mapping.is_in_doubt(options) && is_named(mapping.table());
+        if mapping.ownership(options) == Ownership::Own || (is_in_doubt && options.adopts) {
+            plan.steps.push(Step {
+                text: format!("delete the former trigger {}", mapping.id()),
+                action: Action::Delete(mapping),
+            });
+        } else if is_in_doubt {
+            plan.warnings.push(Fault {
+                line: 1,
+                message: format!("{}, so it is not deleted. --adopt deletes it", mapping.whose(options)),
+            });
+        }
+    }
+    plan.steps.extend(steps);
+    Ok(())
+}
