@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 mod checks;
+mod files;
 
 fn corpus(target: &str) -> Vec<Vec<u8>> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz/corpus").join(target);
@@ -31,4 +32,19 @@ fn numbers() {
 #[test]
 fn entries() {
     corpus("entry").iter().for_each(|bytes| checks::entry(bytes));
+}
+
+#[test]
+fn json() {
+    corpus("json").iter().for_each(|bytes| files::json(bytes));
+}
+
+#[test]
+fn ion() {
+    corpus("ion").iter().for_each(|bytes| files::ion(bytes));
+}
+
+#[test]
+fn templates() {
+    texts("template").iter().for_each(|text| files::template(text));
 }
