@@ -130,7 +130,7 @@ def test_a_copy_stays_whole_while_its_source_splits_and_everything_is_killed(tmp
                 writer.go_on()
                 second.restart()
                 writer.go_on()
-            copy.run("follow", "promote", name)
+            assert copy.json("follow", "promote", name)["proof"] == "CONFIRMED"
             assert all("PROMOTED" in it.ends(0) for it in (first, second))
         expected = scan(source.db, name)
         assert scan(copy.db, name) == expected
@@ -168,6 +168,7 @@ def test_a_copy_is_read_only_until_it_is_promoted(source, node, tmp_path):
     assert node.db.describe_time_to_live(TableName=name)["TimeToLiveDescription"]["TimeToLiveStatus"] == "DISABLED"
     node.run("follow", "promote", name)
     assert node.scan(name) == source.scan(name)
+    assert node.json("follow", "verify", name, "--rate", "1000")["equal"]
     node.db.put_item(**put)
     assert node.db.describe_time_to_live(TableName=name)["TimeToLiveDescription"]["AttributeName"] == "ttl"
     assert not node.exists(f"{name}.follow")
@@ -188,6 +189,12 @@ def test_a_follower_stops_at_what_it_cannot_follow(source, node, tmp_path):
         source.run("stream", "disable", name)
         assert "its stream is off" in follower.ends(1)
     assert node.scan(name) == items("a", "last")
+    assert node.json("follow", "promote", name, "--dry-run")["proof"] == "STREAM_ENDED"
+    source.db.put_item(TableName=name, Item=items("unrecorded")[0])
+    source.db.update_table(TableName=name, StreamSpecification=STREAM)
+    assert "unrecorded" in node.run("follow", "promote", name, code=1)
+    with fails("AccessDeniedException", "read-only copy"):
+        node.db.put_item(TableName=name, Item=items("x")[0])
 
     source.run("table", "create", "brief", "--key", "id:S", "--stream", "NEW_IMAGE", "--retention", "3s")
     with Follower(tmp_path, "brief", *ends) as follower:
@@ -197,6 +204,18 @@ def test_a_follower_stops_at_what_it_cannot_follow(source, node, tmp_path):
     until("the record is trimmed", lambda: "lost" not in source.run(*tail))
     with Follower(tmp_path, "brief", *ends) as follower:
         assert "trimmed" in follower.ends(1)
+
+
+def test_an_item_that_does_not_fit_an_index_is_left_out_of_it(source, node, tmp_path):
+    odd = [items("number")[0] | {"v": {"N": "1"}}, *items("empty", v=""), *items("long", v="x" * 3000)]
+    name = source.create([*odd, *items("fit", v="x")], StreamSpecification=STREAM)
+    [index] = INDEXED["GlobalSecondaryIndexes"]
+    types = INDEXED["AttributeDefinitions"]
+    source.db.update_table(TableName=name, AttributeDefinitions=types, GlobalSecondaryIndexUpdates=[{"Create": index}])
+    with Follower(tmp_path, name, "--from", source.address, "--endpoint", node.address):
+        node.run("follow", "status", name, "--wait")
+    assert node.scan(name) == source.scan(name)
+    assert until("the index has followed", lambda: node.scan(name, IndexName="by_v")) == items("fit", v="x")
 
 
 class Moody(http.server.BaseHTTPRequestHandler):
@@ -272,7 +291,7 @@ def test_moto_is_followed_and_follows(moto, node, tmp_path):
             writer.go_on()
             follower.restart()
             writer.go_on()
-        node.run("follow", "promote", name)
+        assert node.json("follow", "promote", name)["proof"] == "COMPARED"
     assert node.scan(name) == scan(db, name)
     back = [name, "--from", node.address, "--to", moto, "--as", f"{name}_back", "--segments", "1"]
     with Follower(tmp_path, *back) as follower:

@@ -26,12 +26,15 @@ def test_jest(tmp_path):
     )
 
 
-def test_moving_a_live_table(moto, node, tmp_path):
+def test_moving_an_application(moto, node, tmp_path):
     db = boto3.client("dynamodb", endpoint_url=moto)
     db.create_table(TableName="orders", BillingMode="PAY_PER_REQUEST", **KEY)
     db.put_item(TableName="orders", Item=items("a")[0])
     variables = {"AWS_ENDPOINT_URL": moto, "WATERTABLE_ENDPOINT": node.address}
-    follow_guide("follow.md", "Move a live table from AWS", tmp_path, {"--from aws": f"--from {moto}"}, **variables)
+    replaced = {"--from aws": f"--from {moto}"}
+    output = follow_guide("follow.md", "Move an application from AWS", tmp_path, replaced, **variables)
+    assert all(words in output for words in ("A comparison has found both tables equal", "create trigger Mails"))
+    assert node.db.describe_time_to_live(TableName="orders")["TimeToLiveDescription"]["AttributeName"] == "expires"
     node.db.put_item(TableName="orders", Item=items("b")[0])
     assert node.scan("orders") == items("a", "b")
 
