@@ -17,6 +17,8 @@ use crate::verdict::{Marks, Violation};
 
 #[derive(Clone, Copy, Default)]
 struct Seen {
+    /// The number of the look.
+    look: u64,
     life: u64,
     term: u64,
     /// The term of the leader in the catalog of the node.
@@ -26,38 +28,37 @@ struct Seen {
     trimmed: u64,
     /// The newest applied index that the node may have shown to readers, across crashes.
     shown: u64,
-    /// Whether the catalog of the node has moved the replica here since it was last seen.
-    is_moved_back: bool,
 }
 
 /// The newest state seen of each member.
 #[derive(Default)]
-pub struct Newest(BTreeMap<(usize, GroupId), Seen>);
+pub struct Newest {
+    seen: BTreeMap<(usize, GroupId), Seen>,
+    looks: u64,
+}
 
 impl Newest {
     /// Judges a look.
     pub fn look(&mut self, sight: &Sight<'_>, marks: &mut Marks) -> Result<(), Violation> {
-        // A replica may be moved here, started, and moved away again before it is seen.
-        for (node, machine) in sight.world.machines.iter().enumerate() {
-            let Some((id, catalog)) = machine.node().map(|it| (it.id(), it.catalog())) else { continue };
-            for ((_, group), seen) in self.0.range_mut((node, GroupId(0))..(node + 1, GroupId(0))) {
-                seen.is_moved_back |= catalog.partitions.get(group).is_some_and(|it| it.is_incoming(id));
-            }
-        }
+        self.looks += 1;
         for (node, member) in sight.members() {
             let applied = member.published.as_ref().map_or(0, |published| index(published.applied));
-            let before = self.0.get(&(node, member.group)).copied().unwrap_or_default();
+            let before = self.seen.get(&(node, member.group)).copied().unwrap_or_default();
             let catalog = sight.world.machines[node].node().map(|node| node.catalog());
             let partition = catalog.as_ref().and_then(|catalog| catalog.partitions.get(&member.group));
             let leader = partition.and_then(|partition| partition.leader);
             let id = sight.world.machines[node].node().map(|node| node.id());
-            let is_incoming = before.is_moved_back
-                || partition.zip(id).is_some_and(|(partition, id)| partition.is_incoming(id));
+            // A move to this node may be called off between two looks, after its replica has started.
+            let was_absent = before.look + 1 < self.looks;
+            let is_incoming = partition.zip(id).is_some_and(|(it, id)| {
+                it.is_incoming(id) || (was_absent && it.is_outgoing(id) && !it.holders().contains(&id))
+            });
             if is_incoming {
                 sight.world.machines[node].forget_saved_term(member.group);
             }
 
             let now = Seen {
+                look: self.looks,
                 life: sight.world.machines[node].life(),
                 term: member.status.term,
                 reported: leader.map_or(0, |(_, term)| term),
@@ -65,9 +66,8 @@ impl Newest {
                 floor: index(member.floor),
                 trimmed: member.published.as_ref().and_then(|published| published.trimmed).unwrap_or(0),
                 shown: if member.is_readable { applied } else { before.shown },
-                is_moved_back: false,
             };
-            self.0.insert((node, member.group), now);
+            self.seen.insert((node, member.group), now);
             marks.hit("invariant: monotonic");
             let same_life = before.life == now.life && !is_incoming;
             let saved = sight.world.machines[node].saved_term(member.group);
