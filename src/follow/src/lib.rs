@@ -30,12 +30,15 @@ pub use progress::Origin;
 pub use remote::{Begun, Destination, EXPIRY_TAG, Outlook, Remote, SOURCE_TAG, Source};
 pub use report::{Phase, Proof, Report, Status};
 
+/// How long a promotion may take from its proof to the deletion of the copy's progress.
+const RELEASE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(20);
+
 /// Why work has ended.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
-    /// The copy is an ordinary table now.
-    #[error("the copy has been promoted")]
-    Promoted,
+    /// The table of progress is deleted, as a promotion does at its end.
+    #[error("the copy's progress has been deleted, by a promotion or by hand")]
+    ProgressDeleted,
     /// The stream has no more changes, or lacks some. The text says why.
     #[error("{0}")]
     Ended(String),

@@ -1,5 +1,7 @@
 //! What is stored of a copy, as JSON. Version 0.3 reads and writes the same, without the members that have defaults.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{Key, Report};
@@ -18,7 +20,7 @@ pub struct Origin {
     /// The names of the key attributes.
     pub(crate) key: Vec<String>,
     /// The attribute of the source's time to live. That of the copy is off until it is promoted.
-    pub(crate) expiry: Option<String>,
+    pub expiry: Option<String>,
     pub(crate) retention_ms: u64,
     /// About how many items the source had.
     pub items: u64,
@@ -27,6 +29,16 @@ pub struct Origin {
     pub(crate) began_ms: u64,
     /// The shards that had no children then. Their ancestors are older than the scan.
     pub(crate) leaves: Vec<String>,
+    /// The sequence number after which each of them is read, if the source names one.
+    #[serde(default)]
+    pub(crate) starts: BTreeMap<String, String>,
+}
+
+impl Origin {
+    /// Whether every shard is read from a sequence number, at a source that refuses this just if later records are trimmed.
+    pub(crate) fn is_exact(&self) -> bool {
+        !self.starts.is_empty()
+    }
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -20,7 +20,8 @@ pub use self::{
 };
 use crate::{
     Compared, Comparison, Error, Follower, Origin, Promotion, Proof, Side,
-    machine::{Failure, Machine, Now, Poll, Request, Response},
+    machine::{Commit, Failure, Machine, Now, Poll, Request, Response},
+    progress::Entry,
 };
 
 /// How often a machine is polled while no response comes.
@@ -73,7 +74,7 @@ impl Remote {
         self.run(comparison, watch).await
     }
 
-    /// Proves that the copy is complete, and ends its followers. [`Destination::release`] then makes it writable.
+    /// Proves that the copy is complete, and stops its followers. [`Destination::release`] must follow at once.
     pub async fn prove(&self, promotion: Promotion, watch: impl FnMut(&Promotion)) -> Result<Proof, Error> {
         self.run(promotion, watch).await
     }
@@ -111,6 +112,9 @@ impl Remote {
 
     async fn execute(&self, request: Request) -> Result<Response, Failure> {
         let Self { source, destination, origin } = self;
+        if matches!(request, Request::GetLease | Request::Commit(Commit { entry: Entry::Lease(_), .. })) {
+            destination.check_copy().await?;
+        }
         Ok(match request {
             Request::DescribeSource => Response::Source(source.state(origin).await?),
             Request::ListShards { after } => source.list(&origin.stream_arn, after.as_deref()).await?,

@@ -63,7 +63,7 @@ pub struct Report {
     /// Why it has stopped.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stopped: Option<String>,
-    /// Present once the promotion is decided. No follower goes on after that.
+    /// Present while a promotion that has found it makes the copy writable.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub proof: Option<Proof>,
 }
@@ -107,5 +107,19 @@ impl Report {
             may_have_gap: self.may_have_gap,
             ..Self::default()
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_follower_of_0_3_that_says_it_follows_may_be_far_behind() {
+        let status = |lag_ms: u64| {
+            let stored = format!(r#"{{"atMs":1000,"phase":"FOLLOWING","lagMs":{lag_ms}}}"#);
+            serde_json::from_str::<Report>(&stored).unwrap().status(1000)
+        };
+        assert_eq!([status(900), status(108_000_000)], [Status::CaughtUp, Status::Behind]);
     }
 }

@@ -92,6 +92,18 @@ fn a_promotion_waits_for_writers_but_not_for_expiries() {
 }
 
 #[test]
+fn the_proof_of_a_promotion_that_was_interrupted_is_void() {
+    let mut story = Story::new(true);
+    story.assert_promoted(Proof::Confirmed);
+    story.world.model.write(1, Some(1), false, 0);
+    story.world.run(crate::RELEASE_TIMEOUT.as_millis() as u64);
+    assert_eq!(story.world.model.copy[&1], 0, "no follower goes on while the promotion may");
+    story.assert_promoted(Proof::Confirmed);
+    story.world.run(60_000);
+    assert_eq!(story.status(), Status::CaughtUp);
+}
+
+#[test]
 fn a_copy_whose_stream_was_replaced_is_promoted_only_if_it_is_equal() {
     let mut story = Story::new(true);
     story.world.model.turn_off();
@@ -193,6 +205,10 @@ fn a_comparison_tells_what_changes_from_what_differs_and_scans_the_source_once()
     let busy = |world: &mut World| world.model.write(9, Some(world.model.now_ms), false, 0);
     let compared = compare(&mut story, busy);
     assert_eq!((compared.differences.len(), compared.changing), (0, 1));
+    let promoted =
+        story.world.start(Program::Comparison(Comparison::without_follower(Side::Source, None).into()));
+    let outcome = story.world.finish(promoted, 60_000, busy);
+    assert!(matches!(outcome, Some(Outcome::Compared(compared)) if compared.differences.len() == 1));
 
     story.world.model.copy.remove(&1);
     story.world.model.copy.insert(2, 7);

@@ -151,6 +151,7 @@ pub(super) async fn records(caller: &Guarded, request: GetRecords) -> Response {
         (wants, None) => wants.then_some(true),
         (false, Some(_)) => None,
     };
+    let position = is_at_end.and(next.as_ref()).and_then(|next| streams::position_of(caller, next));
     respond(|object| {
         let (records, view_type) = (&page.records, page.view_type);
         object.objects("Records", records, |object, record| {
@@ -162,6 +163,9 @@ pub(super) async fn records(caller: &Guarded, request: GetRecords) -> Response {
         }
         if let Some(is_at_end) = is_at_end {
             object.boolean("WatertableIsAtEnd", is_at_end);
+        }
+        if let Some(position) = position {
+            object.text("WatertablePosition", &position.to_string());
         }
         Ok(())
     })

@@ -114,11 +114,16 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
         );
     }
     let follower = Follower::new(origin.clone(), iterators, rate);
-    match (Remote { source, destination, origin }).follow(follower, watcher(global.output)).await {
-        follow::Error::Promoted => Ok(print_line(&match global.output {
-            Output::Json => json!({ "phase": "PROMOTED" }).to_string(),
-            _ => format!("table {copy} has been promoted"),
-        })?),
+    let remote = Remote { source, destination, origin };
+    match remote.follow(follower, watcher(global.output)).await {
+        follow::Error::ProgressDeleted
+            if remote.destination.becomes_promoted().await.map_err(error_of)? =>
+        {
+            Ok(print_line(&match global.output {
+                Output::Json => json!({ "phase": "PROMOTED" }).to_string(),
+                _ => format!("table {copy} has been promoted"),
+            })?)
+        }
         follow::Error::Ended(why) => Err(Error::Negative(format!(
             "changes of {table} can no longer be followed: {why}. `watertable follow promote {copy}` checks whether the copy is \
              complete; for a new one, delete the table {copy} first"
@@ -154,7 +159,7 @@ async fn status(global: &Global, Copy { table, ends }: &Copy, waits: bool) -> Re
     let began = Instant::now();
     let mut ticker = Ticker::new(global.output);
     loop {
-        let is_copy = destination.origin().await.map_err(error_of)?.is_some();
+        let is_copy = destination.followed_origin().await.map_err(error_of)?.is_some();
         let report = if is_copy { destination.report().await.map_err(error_of)? } else { Report::default() };
         let now_ms = destination.now_ms();
         let status = report.status(now_ms);
@@ -194,32 +199,34 @@ async fn status(global: &Global, Copy { table, ends }: &Copy, waits: bool) -> Re
     }
 }
 
+async fn compare(output: Output, remote: &Remote, comparison: Comparison) -> Result<follow::Compared, Error> {
+    let bar = progress(
+        output,
+        (2 * remote.origin.items).max(1),
+        "comparing {bar:30} {human_pos} items, {eta} left",
+    );
+    let compared = remote.compare(comparison, |comparison| bar.set_position(comparison.items())).await;
+    bar.finish_and_clear();
+    compared.map_err(error_of)
+}
+
 async fn verify(
     global: &Global,
     Copy { table, ends }: &Copy,
     rate: Option<NonZero<u32>>,
 ) -> Result<(), Error> {
     let destination = ends.destination(global, table)?;
-    let origin = match destination.origin().await.map_err(error_of)? {
-        Some(origin) => origin,
-        None => destination.former_origin().await.map_err(error_of)?,
+    let (origin, new): (_, fn(_, _) -> _) = match destination.followed_origin().await.map_err(error_of)? {
+        Some(origin) => (origin, Comparison::new),
+        None => (destination.former_origin().await.map_err(error_of)?, Comparison::without_follower),
     };
     if origin.endpoints.is_empty() && ends.endpoints()?.is_empty() {
         return Err(Error::Negative(format!(
             "table {table} is no copy: give --from, or see `watertable follow --help`"
         )));
     }
-    let bar = progress(
-        global.output,
-        (2 * origin.items).max(1),
-        "comparing {bar:30} {human_pos} items, {eta} left",
-    );
     let remote = ends.remote(global, destination, origin)?;
-    let compared = remote
-        .compare(Comparison::new(remote.billed(), rate), |comparison| bar.set_position(comparison.items()))
-        .await;
-    bar.finish_and_clear();
-    let compared = compared.map_err(error_of)?;
+    let compared = compare(global.output, &remote, new(remote.billed(), rate)).await?;
     let follow::Compared { source_items, copy_items, changing, .. } = compared;
     let is_equal = compared.differences.is_empty();
     if global.output == Output::Json {

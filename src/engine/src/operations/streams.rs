@@ -9,7 +9,7 @@ use watertable_core::{
     stream::{Cursor, IteratorPosition, Record, SequenceNumber, ShardId, ShardIterator, Start, StreamArn},
 };
 
-use super::{cut_to_page, invalid, page_size, tables};
+use super::{cut_to_page, invalid, page_size, subscriptions, tables};
 use crate::{
     guard::Guarded,
     node::{Error, RecordsPage, ShardRef, ShardView, StreamView},
@@ -214,6 +214,13 @@ pub async fn is_at_end(caller: &Guarded, iterator: &str) -> bool {
     }
     let page = records(caller, iterator, 1).await;
     page.is_ok_and(|(page, next)| page.is_confirmed && page.records.is_empty() && next.is_some())
+}
+
+/// The number after which a reader resumes at an iterator.
+pub fn position_of(caller: &Guarded, iterator: &str) -> Option<SequenceNumber> {
+    let token = ShardIterator::open(iterator, &caller.node().catalog().secret, caller.now_ms()).ok()?;
+    let IteratorPosition::At(cursor) = token.position else { return None };
+    Some(subscriptions::number_before(caller, &token.stream, token.shard, cursor))
 }
 
 /// A page of records, and the iterator for the next page; `None` at the end of the shard.

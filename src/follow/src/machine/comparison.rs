@@ -89,6 +89,8 @@ pub struct Comparison {
     billed: Side,
     /// 0 if the caller tells of each write to the copy. An item then stays different until it is written.
     settling_ms: u64,
+    /// Whether a follower may explain an item that keeps changing in both tables.
+    is_followed: bool,
     pace: Pace,
     pass: Pass,
     cursors: Vec<Cursor>,
@@ -125,6 +127,7 @@ impl Comparison {
         Self {
             billed,
             settling_ms: SETTLING_MS,
+            is_followed: true,
             pace: Pace::new(rate),
             pass: Pass::LookUp,
             cursors: (0..SEGMENTS).map(|_| Cursor::default()).collect(),
@@ -139,6 +142,11 @@ impl Comparison {
             failing_since_ms: None,
             error: None,
         }
+    }
+
+    /// One of a table that no follower writes to.
+    pub fn without_follower(billed: Side, rate: Option<NonZero<u32>>) -> Self {
+        Self { is_followed: false, ..Self::new(billed, rate) }
     }
 
     /// One whose caller makes all writes to the copy, and tells of them with [`Self::on_written`].
@@ -238,9 +246,11 @@ impl Comparison {
             let both = [of_source.get(&key).copied(), found.get(&key).copied()];
             let earlier = self.mismatches.remove(&key).filter(|_| self.settling_ms > 0);
             let (first, since_ms) = earlier.map_or((both, now.monotonic_ms), |it| (it.first, it.since_ms));
+            let is_settling = now.monotonic_ms < since_ms + self.settling_ms;
+            let may_be_busy = self.is_followed && !is_settling;
             let difference = match both {
                 [source, copy] if source == copy => continue,
-                [source, copy] if source != first[0] && copy != first[1] => {
+                [source, copy] if may_be_busy && source != first[0] && copy != first[1] => {
                     self.result.changing += 1;
                     continue;
                 }
@@ -248,8 +258,7 @@ impl Comparison {
                 [None, _] => Difference::Extra,
                 [Some(_), Some(_)] => Difference::Different,
             };
-            let due_ms =
-                (now.monotonic_ms < since_ms + self.settling_ms).then_some(now.monotonic_ms + RECHECK_MS);
+            let due_ms = is_settling.then_some(now.monotonic_ms + RECHECK_MS);
             self.mismatches.insert(key, Mismatch { first, since_ms, due_ms, difference });
         }
     }

@@ -4,10 +4,12 @@
 //! after that. Commits are safe without this. It saves work, and lets a promotion know that nobody else begins a write.
 
 use super::{Commit, Failure, Now, Request, Response, Slot, Target, unexpected};
-use crate::{Error, Report, progress::Entry};
+use crate::{Error, RELEASE_TIMEOUT, Report, progress::Entry};
 
 const RENEWAL_MS: u64 = 1000;
 const LEASE_MS: u64 = 5000;
+/// A lease with a proof lasts this long. If the promotion has not deleted the progress by then, it has failed, and the proof is void.
+const PROOF_MS: u64 = LEASE_MS + RELEASE_TIMEOUT.as_millis() as u64 + 5000;
 
 #[derive(Clone, Copy, Debug)]
 enum State {
@@ -120,8 +122,11 @@ impl Lease {
             State::Watched { version: seen, since_ms } if seen == version => since_ms,
             _ => now.monotonic_ms,
         };
-        let is_free = self.stored.stopped.is_some() || now.monotonic_ms >= since_ms + LEASE_MS;
-        if self.stored.proof.is_none() && (is_free || (self.is_promoting && !self.stored.promoting)) {
+        let is_free = match self.stored.proof {
+            Some(_) => now.monotonic_ms >= since_ms + PROOF_MS,
+            None => self.stored.stopped.is_some() || now.monotonic_ms >= since_ms + LEASE_MS,
+        };
+        if is_free || (self.is_promoting && !self.stored.promoting) {
             State::Claimed { version, is_early: !is_free }
         } else {
             State::Watched { version, since_ms }

@@ -1,4 +1,4 @@
-//! Finds a [`Proof`] that a copy is complete, and stores that in the lease, which ends all followers.
+//! Finds a [`Proof`] that a copy is complete, and stores that in the lease, which stops all followers.
 //!
 //! It takes the lease first, and so makes all further writes to the copy itself. A comparison therefore holds to its end: each
 //! item that is written meanwhile is compared again, and the last ones while nothing is written.
@@ -137,7 +137,9 @@ impl Machine for Promotion {
     type Output = Proof;
 
     fn poll(&mut self, now: Now) -> Poll<Proof> {
-        if let Some(proof) = self.follower.lease.stored.proof {
+        // The proof of another process may be of any age.
+        let Follower { lease, proof, .. } = &self.follower;
+        if let Some(proof) = proof.filter(|_| lease.stored.proof.is_some() && lease.allows_work(now)) {
             return Poll::Done(Ok(proof));
         }
         if self.follower.proof.is_none() {

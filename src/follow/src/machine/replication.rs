@@ -284,6 +284,7 @@ impl Replication {
         let context = Context {
             may_apply: self.may_apply(shard),
             is_urgent,
+            is_exact: self.origin.is_exact(),
             began_ms: self.origin.began_ms,
             retention_ms: self.retention_ms,
         };

@@ -34,6 +34,8 @@ pub(super) struct Context {
     pub may_apply: bool,
     /// Whether somebody waits for it.
     pub is_urgent: bool,
+    /// See [`Origin::is_exact`](crate::Origin::is_exact).
+    pub is_exact: bool,
     pub began_ms: u64,
     pub retention_ms: u64,
 }
@@ -202,10 +204,11 @@ impl Shard {
         self.position = Position::Stored;
     }
 
-    /// The last record that was read may be all that is trimmed.
+    /// At DynamoDB, the last record that was read may be all that is trimmed. Nothing proves that.
     pub(super) fn on_trimmed(&mut self, context: Context, now: Now) -> Result<(), Gap> {
         self.position = Position::Horizon;
-        self.check_horizon(context, now)
+        self.progress.is_whole = false;
+        if context.is_exact { Err(Gap) } else { self.check_horizon(context, now) }
     }
 
     /// A source does not say whether its trim horizon has passed records that were never read. The times do.
@@ -218,7 +221,7 @@ impl Shard {
 
     pub(super) fn on_page(&mut self, page: Page, context: Context, sent: Now, now: Now) -> Result<(), Gap> {
         assert!(self.steps.is_empty(), "a page is read only after the one before is stored");
-        if let Position::Iterator { is_at_horizon: true, .. } = self.position {
+        if matches!(self.position, Position::Iterator { is_at_horizon: true, .. }) && !context.is_exact {
             self.check_horizon(context, now)?;
         }
         let Page { records, next, is_at_end } = page;

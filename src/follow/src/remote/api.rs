@@ -42,6 +42,7 @@ operations! {
     DYNAMODB BatchGetItem -> Batch;
     DYNAMODB DeleteItem -> IgnoredAny;
     DYNAMODB TransactWriteItems -> IgnoredAny;
+    STREAMS ListStreams -> Streams;
     STREAMS DescribeStream -> DescribedStream;
     STREAMS GetShardIterator -> Iterator;
     STREAMS GetRecords -> Records;
@@ -179,6 +180,12 @@ impl Scalar {
 // Streams.
 messages! {
     #[derive(Serialize)]
+    ListStreams<'a> { table_name: &'a str, #[serde(skip_serializing_if = "Option::is_none")] exclusive_start_stream_arn: Option<String> }
+    #[derive(Deserialize)]
+    Streams { streams: Vec<Stream>, last_evaluated_stream_arn: Option<String> }
+    #[derive(Deserialize)]
+    Stream { stream_arn: String }
+    #[derive(Serialize)]
     DescribeStream<'a> { stream_arn: &'a str, #[serde(skip_serializing_if = "Option::is_none")] exclusive_start_shard_id: Option<&'a str> }
     #[derive(Deserialize)]
     DescribedStream { stream_description: StreamDescription }
@@ -187,7 +194,7 @@ messages! {
     #[derive(Deserialize)]
     Shard { shard_id: String, parent_shard_id: Option<String>, sequence_number_range: Option<Range> }
     #[derive(Deserialize)]
-    Range { ending_sequence_number: Option<String> }
+    Range { starting_sequence_number: Option<String>, ending_sequence_number: Option<String> }
     #[derive(Serialize)]
     GetShardIterator<'a> {
         stream_arn: &'a str,
@@ -201,7 +208,7 @@ messages! {
     GetRecords<'a> { shard_iterator: &'a str, #[serde(skip_serializing_if = "std::ops::Not::not")] watertable_confirm_end: bool }
     // `Records` is required: without it, a response that is no page would end its shard.
     #[derive(Deserialize)]
-    Records { records: Vec<Record>, next_shard_iterator: Option<String>, watertable_is_at_end: Option<bool> }
+    Records { records: Vec<Record>, next_shard_iterator: Option<String>, watertable_is_at_end: Option<bool>, watertable_position: Option<String> }
     #[derive(Deserialize)]
     Change {
         keys: Key,

@@ -16,6 +16,8 @@ use flate2::{
     Compression,
     read::{DeflateDecoder, DeflateEncoder},
 };
+use std::sync::OnceLock;
+
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::value::{RawValue, to_raw_value};
 use watertable_sdk::{Client, Fault, parse};
@@ -39,6 +41,8 @@ pub struct Destination {
     /// The name of the copy.
     pub name: String,
     progress_name: String,
+    /// That of the copy, when it was first checked.
+    table_id: OnceLock<Option<String>>,
 }
 
 /// An item of the table of progress, or its key.
@@ -82,7 +86,12 @@ fn put(table_name: &str, item: Box<RawValue>) -> api::Put {
 impl Destination {
     /// `name`: that of the copy.
     pub fn new(client: Client, name: &str) -> Self {
-        Self { client, name: name.to_owned(), progress_name: format!("{name}.follow") }
+        Self {
+            client,
+            name: name.to_owned(),
+            progress_name: format!("{name}.follow"),
+            table_id: OnceLock::new(),
+        }
     }
 
     /// The time by its clock, ms since 1970.
@@ -103,11 +112,24 @@ impl Destination {
         if !fault.is_not_found() {
             return fault.into();
         }
-        match self.copy().describe().await {
-            Ok(Some(_)) => Error::Promoted,
-            Ok(None) => Error::Refused(format!("table {} is deleted", self.name)),
-            Err(fault) => fault.into(),
-        }
+        self.check_copy().await.err().unwrap_or(Error::ProgressDeleted)
+    }
+
+    /// Errors: the copy is deleted, even if another table has its name now.
+    pub(super) async fn check_copy(&self) -> Result<(), Error> {
+        let is_same =
+            |table: api::Description| *self.table_id.get_or_init(|| table.table_id.clone()) == table.table_id;
+        let is_there = self.copy().describe().await?.is_some_and(is_same);
+        if is_there { Ok(()) } else { Err(Error::Refused(format!("table {} is deleted", self.name))) }
+    }
+
+    /// Whether the progress fails to show that no record was missed, as that of version 0.3 does.
+    pub async fn may_have_gap(&self) -> Result<bool, Error> {
+        Ok(self
+            .progress()
+            .await?
+            .iter()
+            .any(|(entry, _)| matches!(entry, Entry::Shard(_, it) if !it.is_whole)))
     }
 
     fn damaged(&self) -> Error {

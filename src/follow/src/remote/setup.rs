@@ -1,16 +1,20 @@
 //! Begins and ends a copy. Both can be interrupted, and run again.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, timeout};
 use watertable_core::catalog::FOLLOWER_TAG;
+use watertable_sdk::Fault;
 
 use super::{
     Destination, Source,
     api::{self, Description},
     table::{POLL, Table},
 };
-use crate::{Error, Origin, machine::ListedShard};
+use crate::{Error, Origin, RELEASE_TIMEOUT, machine::ListedShard};
 
 /// On a copy: the attribute of the time to live that it gets when it is promoted, instead of the source's. Empty: none.
 pub const EXPIRY_TAG: &str = "watertable:expiry";
@@ -19,6 +23,8 @@ pub const SOURCE_TAG: &str = "watertable:source";
 const TAG_CHARACTERS_MAX: usize = 256;
 /// How often the shards are listed at the beginning, while a closed one has no child.
 const LISTINGS_MAX: u32 = 60;
+/// How long a promotion is given to end once it has deleted the progress.
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A copy that can be followed.
 pub struct Begun {
@@ -80,9 +86,10 @@ impl Destination {
             }
             (Some(_), Some(origin)) => return Ok(Begun { origin, iterators: BTreeMap::new(), is_adopted }),
             (Some(_), None) if self.progress_table().describe().await?.is_none() => {
-                return Err(
-                    self.refusal(&format!("is half promoted: run `watertable follow promote {}`", self.name))
-                );
+                return Err(self.refusal(&format!(
+                    "has lost its progress. If its promotion was interrupted, run `watertable follow promote {}`; for a new copy, delete it",
+                    self.name
+                )));
             }
             (None, Some(_)) => self.progress_table().delete().await?, // it is that of a copy which was deleted
             (Some(_) | None, None) => {}
@@ -106,7 +113,7 @@ impl Destination {
         if self.store_origin(&origin).await? {
             return Ok(Begun { origin, iterators, is_adopted });
         }
-        let origin = self.origin().await?.ok_or(Error::Promoted)?;
+        let origin = self.origin().await?.ok_or(Error::ProgressDeleted)?;
         Ok(Begun { origin, iterators: BTreeMap::new(), is_adopted })
     }
 
@@ -184,6 +191,12 @@ impl Destination {
         Ok(self.progress_table().describe().await?.is_some_and(|table| table.table_status != "DELETING"))
     }
 
+    /// What it follows; `None`: there is no such copy, whatever progress an earlier one has left.
+    pub async fn followed_origin(&self) -> Result<Option<Origin>, Error> {
+        let is_copy = self.described_copy().await?.is_some_and(|(_, tags)| tags.contains_key(FOLLOWER_TAG));
+        if is_copy { self.origin().await } else { Ok(None) }
+    }
+
     /// What a table that is no copy is compared with: the source that it was promoted from, or else a table of its name. The
     /// addresses are absent if they are not known.
     pub async fn former_origin(&self) -> Result<Origin, Error> {
@@ -203,33 +216,60 @@ impl Destination {
         })
     }
 
-    /// Makes a copy an ordinary table. `origin`: absent if an earlier attempt has deleted the progress.
-    pub async fn release(&self, origin: Option<&Origin>) -> Result<(), Error> {
-        let copy = self.copy();
-        let (table, tags) = self.described_copy().await?.ok_or_else(|| self.refusal("is deleted"))?;
-        let arn = &table.table_arn;
-        if let Some(origin) = origin {
-            let with_address = |text: String, address: &String| {
-                Some(format!("{text} {address}")).filter(|it| fits_tag(it)).unwrap_or(text)
-            };
-            match copy
-                .tag(arn, SOURCE_TAG, &origin.endpoints.iter().fold(origin.table.clone(), with_address))
-                .await
-                .map_err(Error::from)
-            {
-                Ok(()) | Err(Error::Refused(_)) => {} // without the tag, a comparison needs the source's address again
-                Err(error) => return Err(error),
+    /// Waits a while until a copy whose progress is deleted takes writes. Returns whether it does.
+    pub async fn becomes_promoted(&self) -> Result<bool, Error> {
+        let deadline = Instant::now() + PROMOTION_TIMEOUT;
+        while self.is_copy().await? {
+            if Instant::now() > deadline {
+                return Ok(false);
             }
+            sleep(POLL).await;
         }
-        let expiry = tags.get(EXPIRY_TAG).or(origin.and_then(|origin| origin.expiry.as_ref()));
-        if let Some(attribute) = expiry.filter(|attribute| !attribute.is_empty())
-            && copy.expiry().await?.is_none()
-        {
+        self.check_copy().await.map(|()| true)
+    }
+
+    /// Makes a copy an ordinary table. `origin`: absent if its progress is deleted. `of_source`: the attribute of the source's
+    /// time to live. Returns that of the table.
+    pub async fn release(
+        &self,
+        origin: Option<&Origin>,
+        of_source: Option<String>,
+    ) -> Result<Option<String>, Error> {
+        let late =
+            || Error::Unavailable(format!("table {} may not be promoted yet: run this again", self.name));
+        let ended = timeout(RELEASE_TIMEOUT, self.end_following(origin, of_source)).await;
+        let (arn, expiry) = ended.map_err(|_| late())??;
+        let copy = self.copy();
+        let present = copy.expiry().await?;
+        if let Some(attribute) = expiry.as_ref().filter(|_| present.is_none()) {
             copy.set_expiry(attribute, true).await?;
         }
-        // Without its progress, no follower can write any more. Only then may others.
+        copy.untag(&arn, &[FOLLOWER_TAG, EXPIRY_TAG]).await?;
+        Ok(present.or(expiry))
+    }
+
+    /// Deletes the progress, without which no follower can write. Returns the copy's ARN, and the time to live that it is to get.
+    async fn end_following(
+        &self,
+        origin: Option<&Origin>,
+        of_source: Option<String>,
+    ) -> Result<(String, Option<String>), Error> {
+        let (table, mut tags) = self.described_copy().await?.ok_or_else(|| self.refusal("is deleted"))?;
+        let expiry = tags.remove(EXPIRY_TAG).or(of_source).filter(|attribute| !attribute.is_empty());
+        let with_address = |text: String, address: &String| {
+            Some(format!("{text} {address}")).filter(|it| fits_tag(it)).unwrap_or(text)
+        };
+        let source = origin.map(|origin| origin.endpoints.iter().fold(origin.table.clone(), with_address));
+        // These tags keep what a promotion that is interrupted needs to know when it is run again.
+        for (key, value) in [(SOURCE_TAG, &source), (EXPIRY_TAG, &expiry)] {
+            let Some(value) = value else { continue };
+            match self.copy().tag(&table.table_arn, key, value).await {
+                Ok(()) | Err(Fault::Refused { .. }) => {}
+                Err(fault) => return Err(fault.into()),
+            }
+        }
         self.progress_table().delete().await?;
-        Ok(copy.untag(arn, &[FOLLOWER_TAG, EXPIRY_TAG]).await?)
+        Ok((table.table_arn, expiry))
     }
 }
 
@@ -253,8 +293,14 @@ async fn begin(
             shard_iterator_type: "LATEST",
             sequence_number: None,
         };
-        iterators.insert(id.clone(), source.streams.call(&request).await?.shard_iterator);
+        let iterator = source.streams.call(&request).await?.shard_iterator;
+        let start = source.position(&origin, &iterator).await?;
+        origin.starts.extend(start.map(|start| (id.clone(), start)));
+        iterators.insert(id.clone(), iterator);
         origin.leaves.push(id);
+    }
+    if origin.starts.len() < origin.leaves.len() {
+        origin.starts.clear();
     }
     Ok((origin, iterators))
 }

@@ -82,22 +82,53 @@ impl Source {
         }
     }
 
+    /// Whether the table has had a later stream, or may have. `table`: absent if it is deleted.
+    async fn is_replaced(&self, origin: &Origin, table: Option<&Description>) -> Result<bool, Fault> {
+        if let Some(table) = table {
+            return Ok(table.latest_stream_arn.as_ref() != Some(&origin.stream_arn));
+        }
+        let mut request = api::ListStreams { table_name: &origin.table, exclusive_start_stream_arn: None };
+        // An ARN ends with the time at which its stream began.
+        let mut latest = None;
+        loop {
+            let page = match self.streams.call(&request).await {
+                Err(Fault::Refused { .. }) => return Ok(true),
+                page => page?,
+            };
+            latest = page.streams.into_iter().map(|it| it.stream_arn).chain(latest).max();
+            request.exclusive_start_stream_arn = page.last_evaluated_stream_arn;
+            if request.exclusive_start_stream_arn.is_none() {
+                return Ok(latest.as_ref() != Some(&origin.stream_arn));
+            }
+        }
+    }
+
+    /// The attribute of its table's time to live. That of a deleted table is the one that it had at first.
+    pub async fn expiry(&self, origin: &Origin) -> Result<Option<String>, Error> {
+        match (Table { client: &self.tables, name: &origin.table }).expiry().await {
+            Err(fault) if fault.is_not_found() => Ok(origin.expiry.clone()),
+            expiry => Ok(expiry?),
+        }
+    }
+
     pub(super) async fn state(&self, origin: &Origin) -> Result<SourceState, Fault> {
         let table = self.describe(&origin.table).await?;
         Ok(SourceState {
-            is_replaced: table
-                .is_some_and(|table| table.latest_stream_arn.as_ref() != Some(&origin.stream_arn)),
+            is_replaced: self.is_replaced(origin, table.as_ref()).await?,
             retention_ms: self.retention_ms(&origin.table, &origin.stream_arn).await?,
         })
     }
 
     /// Asks the source what a promotion can expect.
     pub async fn outlook(&self, origin: &Origin) -> Result<Outlook, Error> {
-        let Some(table) = self.describe(&origin.table).await? else {
-            return Ok(Outlook { is_off: true, is_replaced: false, items: 0, read_units: 0 });
+        let table = self.describe(&origin.table).await?;
+        let is_replaced = self.is_replaced(origin, table.as_ref()).await?;
+        let Some(table) = table else {
+            let why = "the source's table is deleted, and may have had changes in a later stream";
+            let ended = Outlook { is_off: true, is_replaced, items: 0, read_units: 0 };
+            return if is_replaced { Err(Error::Refused(why.to_owned())) } else { Ok(ended) };
         };
         let is_on = table.stream_specification.is_some_and(|stream| stream.stream_enabled);
-        let is_replaced = table.latest_stream_arn.as_ref() != Some(&origin.stream_arn);
         Ok(Outlook {
             is_off: !is_on && !is_replaced,
             is_replaced,
@@ -127,15 +158,52 @@ impl Source {
         shard_id: &str,
         sequence_number: Option<&str>,
     ) -> Result<String, Failure> {
-        let shard_iterator_type =
-            if sequence_number.is_some() { "AFTER_SEQUENCE_NUMBER" } else { "TRIM_HORIZON" };
+        let (shard_iterator_type, number) = match sequence_number
+            .or(origin.starts.get(shard_id).map(|it| &**it))
+        {
+            Some(number) => ("AFTER_SEQUENCE_NUMBER", Some(number.to_owned())),
+            None if origin.is_exact() => ("AT_SEQUENCE_NUMBER", Some(self.start_of(origin, shard_id).await?)),
+            None => ("TRIM_HORIZON", None),
+        };
         let request = api::GetShardIterator {
             stream_arn: &origin.stream_arn,
             shard_id,
             shard_iterator_type,
-            sequence_number,
+            sequence_number: number.as_deref(),
         };
         Ok(self.streams.call(&request).await.map_err(of_stream)?.shard_iterator)
+    }
+
+    /// The sequence number at which a shard begins.
+    async fn start_of(&self, origin: &Origin, shard_id: &str) -> Result<String, Failure> {
+        let mut after = None;
+        loop {
+            let request = api::DescribeStream {
+                stream_arn: &origin.stream_arn,
+                exclusive_start_shard_id: after.as_deref(),
+            };
+            let page = self.streams.call(&request).await.map_err(of_stream)?.stream_description;
+            if let Some(shard) = page.shards.into_iter().find(|it| it.shard_id == shard_id) {
+                return shard
+                    .sequence_number_range
+                    .and_then(|it| it.starting_sequence_number)
+                    .ok_or(Failure::Gone);
+            }
+            after = Some(page.last_evaluated_shard_id.ok_or(Failure::Gone)?);
+        }
+    }
+
+    /// A sequence number near an iterator that is at a shard's end, if the source names one.
+    pub(super) async fn position(
+        &self,
+        origin: &Origin,
+        shard_iterator: &str,
+    ) -> Result<Option<String>, Fault> {
+        if !self.may_be_watertable(&origin.stream_arn) {
+            return Ok(None);
+        }
+        let request = api::GetRecords { shard_iterator, watertable_confirm_end: true };
+        Ok(self.streams.call(&request).await?.watertable_position)
     }
 
     pub(super) async fn records(&self, origin: &Origin, shard_iterator: &str) -> Result<Page, Failure> {

@@ -4,11 +4,12 @@ use std::num::NonZero;
 
 use serde_json::json;
 use watertable_follow::{
-    self as follow, Destination, Origin, Outlook, Phase, Promotion, Proof, Remote, Report, Stage,
+    self as follow, Compared, Comparison, Destination, Origin, Outlook, Phase, Promotion, Proof, Remote,
+    Report, Stage,
 };
 
 use super::{
-    Copy,
+    Copy, compare,
     display::{self, Ticker, seconds},
     error_of,
 };
@@ -33,52 +34,80 @@ pub(super) struct Arguments {
 }
 
 pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Error> {
-    let Arguments { copy: Copy { table, ends }, now, dry_run, rate } = arguments;
-    let destination = ends.destination(global, &table)?;
+    let Arguments { copy: Copy { table, ends }, now, dry_run, rate } = &arguments;
+    let destination = ends.destination(global, table)?;
     if !destination.is_copy().await.map_err(error_of)? {
         return Err(Error::Negative(format!("table {table} is no copy, or is promoted already")));
     }
     let Some(origin) = destination.origin().await.map_err(error_of)? else {
-        let why =
-            "it has no progress: either it never began, or an earlier promotion was interrupted at its end";
-        if dry_run {
-            return Err(Error::Negative(format!("table {table} cannot be proved complete: {why}")));
-        }
-        if !now && destination.has_progress_table().await.map_err(error_of)? {
-            return Err(Error::Negative(format!(
-                "table {table} has copied nothing yet: run `watertable follow` first, or give --now"
-            )));
-        }
-        eprintln!("warning: nothing is checked, since {why}");
-        return release(global, &destination, None, None).await;
+        return without_progress(global, &arguments, destination).await;
     };
     let report = destination.report().await.map_err(error_of)?;
-    if !dry_run && (now || report.proof.is_some()) {
-        if report.proof.is_none() {
-            eprintln!("warning: {}", what_may_be_missing(&report, destination.now_ms()));
-        }
-        return release(global, &destination, Some(&origin), report.proof).await;
+    if *now {
+        eprintln!("warning: {}", what_may_be_missing(&report, destination.now_ms()));
+        return release(global, &destination, Some(&origin), origin.expiry.clone(), None).await;
     }
+    let may_have_gap = report.may_have_gap || destination.may_have_gap().await.map_err(error_of)?;
     let remote = ends.remote(global, destination, origin)?;
-    let outlook = remote.source.outlook(&remote.origin).await;
-    let outlook =
-        outlook.map_err(|error| Error::Negative(format!("{error}. If the source is lost, give --now")))?;
-    let expected = expected_proof(outlook, &report);
-    if dry_run {
+    let outlook = remote.source.outlook(&remote.origin).await.map_err(of_source)?;
+    let expected = match (may_have_gap || outlook.is_replaced, outlook.is_off, report.confirmed) {
+        (false, true, _) => Proof::StreamEnded,
+        (false, false, true) => Proof::Confirmed,
+        _ => Proof::Compared,
+    };
+    if *dry_run {
         let document = json!({ "tableName": table.as_str(), "promoted": false, "proof": expected, "items": outlook.items, "readUnits": outlook.read_units });
         return global.output.print(document, &announcement(expected, outlook));
     }
     eprintln!("{}", announcement(expected, outlook));
-    let proof = prove(global.output, &remote, rate, (expected != Proof::Compared).then_some(outlook)).await?;
-    release(global, &remote.destination, Some(&remote.origin), Some(proof)).await
+    let expiry = remote.source.expiry(&remote.origin).await.map_err(of_source)?;
+    let proof =
+        prove(global.output, &remote, *rate, (expected != Proof::Compared).then_some(outlook)).await?;
+    release(global, &remote.destination, Some(&remote.origin), expiry, Some(proof)).await
 }
 
-fn expected_proof(outlook: Outlook, report: &Report) -> Proof {
-    match (report.may_have_gap || outlook.is_replaced, outlook.is_off, report.confirmed) {
-        (false, true, _) => Proof::StreamEnded,
-        (false, false, true) => Proof::Confirmed,
-        _ => Proof::Compared,
+fn of_source(error: follow::Error) -> Error {
+    Error::Negative(format!("{error}. If the source is lost, give --now"))
+}
+
+/// A promotion was interrupted at its end, or the progress was deleted by hand, or the copy never began.
+async fn without_progress(
+    global: &Global,
+    arguments: &Arguments,
+    destination: Destination,
+) -> Result<(), Error> {
+    let Arguments { copy: Copy { table, ends }, now, dry_run, rate } = arguments;
+    if *now {
+        eprintln!("warning: the copy has no progress, so any of the source's items may be missing");
+        return release(global, &destination, None, None, None).await;
     }
+    if destination.has_progress_table().await.map_err(error_of)? {
+        return Err(Error::Negative(format!(
+            "table {table} has copied nothing yet: run `watertable follow` first, or give --now"
+        )));
+    }
+    let origin = destination.former_origin().await.map_err(error_of)?;
+    if origin.endpoints.is_empty() && ends.endpoints()?.is_empty() {
+        return Err(Error::Negative(format!(
+            "table {table} has lost its progress: give --from to compare it with its source, or --now"
+        )));
+    }
+    let text = "the copy has no progress, so both tables are compared. That scans the source once";
+    if *dry_run {
+        return global.output.print(
+            json!({ "tableName": table.as_str(), "promoted": false, "proof": Proof::Compared }),
+            text,
+        );
+    }
+    eprintln!("{text}");
+    let remote = ends.remote(global, destination, origin)?;
+    let expiry = remote.source.expiry(&remote.origin).await.map_err(of_source)?;
+    let compared =
+        compare(global.output, &remote, Comparison::without_follower(remote.billed(), *rate)).await?;
+    if !compared.differences.is_empty() {
+        return refuse(global.output, &remote, &compared);
+    }
+    release(global, &remote.destination, None, expiry, Some(Proof::Compared)).await
 }
 
 fn announcement(proof: Proof, Outlook { items, read_units, is_off, is_replaced }: Outlook) -> String {
@@ -147,24 +176,30 @@ async fn prove(
     let proved = remote.prove(Promotion::new(remote.origin.clone(), remote.billed(), rate), watch).await;
     drop(ticker);
     let Err(follow::Error::Differs(compared)) = proved else { return proved.map_err(error_of) };
+    refuse(output, remote, &compared)
+}
+
+fn refuse<T>(output: Output, remote: &Remote, compared: &Compared) -> Result<T, Error> {
     match output {
-        Output::Json => print_json(&display::comparison_json(&compared))?,
-        _ => print_table(display::DIFFERENCE_HEADING, display::difference_rows(&compared))?,
+        Output::Json => print_json(&display::comparison_json(compared))?,
+        _ => print_table(display::DIFFERENCE_HEADING, display::difference_rows(compared))?,
     }
     Err(Error::Negative(format!(
         "{}, so table {} is not promoted. --now promotes it as it is; for a new copy, delete it first",
-        display::count_of_differences(&compared),
+        display::count_of_differences(compared),
         remote.destination.name
     )))
 }
 
+/// `expiry`: the attribute of the source's time to live.
 async fn release(
     global: &Global,
     destination: &Destination,
     origin: Option<&Origin>,
+    expiry: Option<String>,
     proof: Option<Proof>,
 ) -> Result<(), Error> {
-    destination.release(origin).await.map_err(error_of)?;
+    let expiry = destination.release(origin, expiry).await.map_err(error_of)?;
     let why = match proof {
         Some(Proof::StreamEnded) => ". It has all changes until the source's stream was turned off",
         Some(Proof::Confirmed) => ". The source has confirmed that it has all changes",
@@ -172,8 +207,10 @@ async fn release(
         None => "",
     };
     let table = &destination.name;
+    let expires =
+        expiry.as_ref().map(|attribute| format!(". Its items expire by {attribute}")).unwrap_or_default();
     global.output.print(
-        json!({ "tableName": table, "promoted": true, "proof": proof }),
-        &format!("table {table} is promoted, and takes writes{why}"),
+        json!({ "tableName": table, "promoted": true, "proof": proof, "timeToLiveAttribute": expiry }),
+        &format!("table {table} is promoted, and takes writes{why}{expires}"),
     )
 }
