@@ -168,7 +168,7 @@ impl Provider {
     }
 
     /// One that looks where AWS's tools do. The machine's metadata service is asked only for a service that `is_aws`, or if a
-    /// variable gives its address. Another service gets any key if there is none.
+    /// variable gives its address. Another service gets any key if none is configured in a way that can be used.
     pub fn usual(
         settings: &Settings,
         network: &Network,
@@ -182,7 +182,7 @@ impl Provider {
             region: region.to_owned(),
         };
         let is_configured = plan::is_configured(settings, &settings.profiles());
-        if !is_configured && !is_aws {
+        if !is_aws && (!is_configured || finder.plan().is_err()) {
             return Ok(Self::fixed(None));
         }
         finder.plan().map_err(|error| error.to_string())?;

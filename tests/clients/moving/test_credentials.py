@@ -32,6 +32,8 @@ role_arn = arn:aws:iam::123456789012:role/second
 source_profile = role
 [profile process]
 credential_process = echo '{{"Version": 1, "AccessKeyId": "PROCESS", "SecretAccessKey": "{SECRET}"}}'
+[profile sso]
+sso_session = company
 [profile failing]
 credential_process = no-such-program
 """
@@ -158,6 +160,7 @@ VARIABLES = {"AWS_ACCESS_KEY_ID": "VARIABLE", "AWS_SECRET_ACCESS_KEY": SECRET}
         (VARIABLES | CONTAINER, "VARIABLE", False),
         ({"AWS_PROFILE": "keys"}, "STATIC", False),
         ({"AWS_PROFILE": "process"}, "PROCESS", False),
+        ({"AWS_PROFILE": "sso"}, "local", False),
         ({"AWS_PROFILE": "role"}, "reader-by-STATICagreed", True),
         ({"AWS_PROFILE": "chain"}, "second-by-reader-by-STATICagreed", True),
         (WEB_IDENTITY, "web-by-pod", True),
@@ -173,7 +176,6 @@ def test_a_follower_finds_its_credentials(aws, variables, key, is_temporary):
 @pytest.mark.parametrize(
     ("variables", "words"),
     [
-        ({"AWS_PROFILE": "absent"}, "there is no profile absent"),
         ({"AWS_PROFILE": "failing"}, "the credential_process has failed"),
         (CONTAINER | {"AWS_CONTAINER_AUTHORIZATION_TOKEN": "wrong"}, "status 403"),
         (VARIABLES | {"AWS_CA_BUNDLE": "token"}, "has no certificate"),
