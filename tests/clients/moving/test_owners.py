@@ -69,7 +69,8 @@ def test_a_template_deletes_only_what_it_has_made(node, projects, path):
     mail.apply(T=table(letters), Changes=trigger("send"))
     assert [len(triggers(node, name)) for name in (orders, letters)] == [1, 1]
     assert "index city is not deleted" in mail.apply(T=table(orders))["warnings"][0]
-    assert (indexes(node, orders), len(triggers(node, orders)), triggers(node, letters)) == (["city"], 1, [])
+    assert (indexes(node, orders), len(triggers(node, orders))) == (["city"], 1)
+    assert len(triggers(node, letters)) == 1, "that may be another stage of the same file"
     shop.apply(T=table(orders))
     assert (indexes(node, orders), triggers(node, orders)) == ([], [])
 
@@ -87,10 +88,30 @@ def test_a_table_of_another_stack_is_changed_only_when_it_is_adopted(node, proje
 def test_an_index_without_a_recorded_owner_stays(node, projects):
     project, name = projects("template.json"), new_name()
     node.create(**table(name, "city")["Properties"] | {"StreamSpecification": STREAM})
-    for _ in range(2):
-        assert "index city is not deleted" in project.apply(T=table(name, "zip"))["warnings"][0]
-    project.apply(T=table(name))
+    project.apply(T=table(name, "city"))
+    assert "index city is not deleted" in project.apply(T=table(name))["warnings"][0]
     assert indexes(node, name) == ["city"]
+
+
+def test_a_namesake_does_not_weaken_a_table(node, projects):
+    shop, mail, name = projects("shop/template.json"), projects("mail/template.json"), new_name()
+    shop.apply(T=table(name, DeletionProtectionEnabled=True))
+    assert "turn off its protection" in mail.apply(T=table(name, DeletionProtectionEnabled=False), code=2)
+    assert node.describe(name)["DeletionProtectionEnabled"]
+
+
+def test_a_stream_is_not_replaced_under_the_trigger_of_another(node, projects):
+    project, name = projects("template.json"), new_name()
+    project.apply(T=table(name))
+    arn = node.describe(name)["LatestStreamArn"]
+    other = trigger("send")
+    other["Properties"]["EventSourceArn"] = arn
+    projects("other.json").apply(Mails=other)
+    changed = table(name)
+    changed["Properties"]["StreamSpecification"] = {"StreamViewType": "KEYS_ONLY"}
+    assert "trigger Mails" in project.apply(T=changed, code=2)
+    assert node.describe(name)["LatestStreamArn"] == arn
+    assert "gets no more records" in project.apply("--adopt", T=changed)["warnings"][0]
 
 
 @pytest.fixture(scope="module")

@@ -130,9 +130,8 @@ impl Template {
         }
         let inputs = Inputs { parameters: values.parameter.into_iter().collect(), stack: values.stack };
         let wanted = template::read(&text, &inputs).map_err(|fault| Error::Invalid(located(path, &fault)))?;
-        // A pipe has no place.
-        let owner =
-            Owner::new(inputs.stack.as_deref(), &path.canonicalize().unwrap_or_else(|_| path.to_owned()));
+        let file = path.canonicalize().ok().filter(|path| path.is_file());
+        let owner = Owner::new(inputs.stack.as_deref(), file.as_deref());
         let stack = inputs.stack.unwrap_or_else(|| "local".to_owned());
         let options = Options { owner, stack, adopts: values.adopt, triggers: values.triggers };
         let mut template = Self { path: path.to_owned(), options, wanted };

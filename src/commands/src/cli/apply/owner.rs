@@ -37,14 +37,21 @@ fn for_tag(name: &str) -> String {
 }
 
 impl Owner {
-    /// `path`: absolute, and without links.
-    pub(super) fn new(stack: Option<&str>, path: &Path) -> Self {
+    /// `path`: absolute, and without links; `None` for a pipe. Without a stack, that owns nothing.
+    pub(super) fn new(stack: Option<&str>, path: Option<&Path>) -> Self {
+        let path = match (stack, path) {
+            (Some(stack), _) => return Self(format!("stack:{}", for_tag(stack))),
+            (None, None) => return Self(String::new()),
+            (None, Some(path)) => path,
+        };
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let folder = short_hash(path.parent().unwrap_or(path).as_os_str().as_encoded_bytes());
-        Self(stack.map_or_else(
-            || format!("file:{}:{folder}", for_tag(&name)),
-            |stack| format!("stack:{}", for_tag(stack)),
-        ))
+        Self(format!("file:{}:{folder}", for_tag(&name)))
+    }
+
+    /// Whether it stands for one deployment. A file may be applied once for each stage, with other parameters.
+    pub(super) fn is_stack(&self) -> bool {
+        self.0.starts_with("stack:")
     }
 
     /// `tag`: that of the resource.
@@ -53,7 +60,7 @@ impl Owner {
             Some(tag.strip_prefix("file:")?.split_once(':')?.0)
         }
         match tag {
-            None => Ownership::Unrecorded,
+            None | Some("") => Ownership::Unrecorded,
             Some(tag) if tag == self.0 => Ownership::Own,
             Some(tag) if file_name(tag).is_some() && file_name(tag) == file_name(&self.0) => {
                 Ownership::Namesake
@@ -81,7 +88,7 @@ mod tests {
 
     #[test]
     fn a_template_is_known_by_its_stack_or_else_by_its_path() {
-        let owner = |stack, path: &str| Owner::new(stack, Path::new(path));
+        let owner = |stack, path: &str| Owner::new(stack, Some(Path::new(path)));
         let of = |stack, path| owner(None, "/shop/a:b.yaml").ownership(Some(&owner(stack, path).0));
         assert_eq!(of(None, "/shop/a:b.yaml"), Ownership::Own);
         assert_eq!(of(None, "/mail/a:b.yaml"), Ownership::Namesake);
@@ -89,5 +96,7 @@ mod tests {
         assert_eq!(of(Some("shop"), "/shop/a:b.yaml"), Ownership::Foreign);
         assert_eq!(owner(Some("shop"), "/a").ownership(Some(&owner(Some("shop"), "/b").0)), Ownership::Own);
         assert_eq!(owner(Some("shop"), "/a").ownership(Some("stack:mail")), Ownership::Foreign);
+        let pipe = Owner::new(None, None);
+        assert_eq!(pipe.ownership(Some(&pipe.0)), Ownership::Unrecorded);
     }
 }

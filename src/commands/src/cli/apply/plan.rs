@@ -154,9 +154,13 @@ pub(super) async fn make<'a>(
             None => changes.push("create table", "CreateTable", table.create.clone()),
             Some(found) => {
                 changes.check(found)?;
-                changes.of_settings(found);
+                changes.of_settings(found)?;
                 changes.of_indexes(found)?;
-                renewed.extend(changes.of_stream(found)?.then_some(&*table.name));
+                if changes.of_stream(found)? {
+                    renewed.push(&*table.name);
+                    triggers::check_readers(cluster, table, found, options, &mut changes.plan.warnings)
+                        .await?;
+                }
             }
         }
         changes.of_expiry(cluster, found.is_some()).await?;
@@ -164,7 +168,7 @@ pub(super) async fn make<'a>(
         changes.of_recovery(cluster, found.is_some()).await?;
         changes.check_owner()?;
         last.extend(changes.plan.steps.split_off(count));
-        changes.record();
+        changes.record(found.as_ref());
         plan.steps.extend(changes.plan.steps);
         plan.warnings.extend(changes.plan.warnings);
     }
@@ -258,13 +262,31 @@ impl Changes<'_, '_> {
         }
     }
 
-    fn record(&mut self) {
-        let indexes: Vec<String> =
-            list(&self.table.create["GlobalSecondaryIndexes"]).iter().map(index_hash).collect();
+    /// Errors: the table may be that of another template of this name, which this one must not weaken.
+    fn check_namesake(&self, property: &str, what: &str) -> Result<(), Stop> {
+        if self.ownership == Ownership::Namesake { self.check_loss(property, what) } else { Ok(()) }
+    }
+
+    fn has_made(&self, index: &Value) -> bool {
+        let is_recorded = text(&self.tags[INDEXES_TAG]).split(' ').any(|hash| hash == index_hash(index));
+        self.options.adopts || (self.ownership == Ownership::Own && is_recorded)
+    }
+
+    /// Claims only what it makes or adopts.
+    fn record(&mut self, found: Option<&Value>) {
+        let present = found.map_or(&[][..], |found| list(&found["GlobalSecondaryIndexes"]));
+        let is_own = |index: &&Value| {
+            self.has_made(index) || present.iter().all(|it| it["IndexName"] != index["IndexName"])
+        };
+        let indexes: Vec<String> = list(&self.table.create["GlobalSecondaryIndexes"])
+            .iter()
+            .filter(is_own)
+            .map(index_hash)
+            .collect();
         let tags = [(TEMPLATE_TAG, self.options.owner.0.clone()), (INDEXES_TAG, indexes.join(" "))];
         let changed = tags.iter().filter(|(key, value)| text(&self.tags[key]) != value);
         let changed: Vec<Value> = changed.map(|(key, value)| json!({ "Key": key, "Value": value })).collect();
-        if [Ownership::Own, Ownership::Unrecorded].contains(&self.ownership) && !changed.is_empty() {
+        if self.ownership == Ownership::Own && !changed.is_empty() {
             let text = format!("record the template of {}", self.table.name);
             self.plan.steps.push(Step { text, action: Action::RecordTable(self.table, changed.into()) });
         }
@@ -289,8 +311,11 @@ impl Changes<'_, '_> {
         Err(Stop::Template(Fault { line: self.table.line_of(property), message }))
     }
 
-    fn of_settings(&mut self, found: &Value) {
+    fn of_settings(&mut self, found: &Value) -> Result<(), Stop> {
         let wanted = &self.table.create;
+        if found["DeletionProtectionEnabled"] == true && wanted["DeletionProtectionEnabled"] == false {
+            self.check_namesake("DeletionProtectionEnabled", "turn off its protection")?;
+        }
         let mode = |mode: &Value| mode.as_str().unwrap_or("PROVISIONED").to_owned();
         let (throughput, indexes) = ("ProvisionedThroughput", "GlobalSecondaryIndexes");
         let is_switch = mode(&wanted["BillingMode"]) != mode(&found["BillingModeSummary"]["BillingMode"]);
@@ -331,6 +356,7 @@ impl Changes<'_, '_> {
                 json!({ "ResourceArn": found["TableArn"], "Tags": wanted["Tags"] }),
             );
         }
+        Ok(())
     }
 
     fn of_indexes(&mut self, found: &Value) -> Result<(), Stop> {
@@ -341,9 +367,7 @@ impl Changes<'_, '_> {
         for index in list(&found[indexes]).iter().filter(|index| lacks(wanted, shape(found, index))) {
             let name = text(&index["IndexName"]);
             let is_replaced = list(&wanted[indexes]).iter().any(|it| it["IndexName"] == name);
-            let is_recorded = text(&self.tags[INDEXES_TAG]).split(' ').any(|hash| hash == index_hash(index));
-            let may_delete = self.options.adopts || (self.ownership == Ownership::Own && is_recorded);
-            if !may_delete {
+            if !self.has_made(index) {
                 let whose = if self.ownership == Ownership::Own {
                     "this template has not made it".to_owned()
                 } else {
@@ -408,6 +432,7 @@ impl Changes<'_, '_> {
         let is_same =
             wanted["Enabled"] == true && !found.is_null() && found == wanted["AttributeName"] && !is_copy;
         if !is_same && !found.is_null() {
+            self.check_namesake("TimeToLiveSpecification", "turn off its time to live")?;
             let request = json!({ "TimeToLiveSpecification": { "Enabled": false, "AttributeName": found } });
             self.push("turn off time to live of", "UpdateTimeToLive", request);
         }
@@ -419,9 +444,7 @@ impl Changes<'_, '_> {
                 self.plan.steps.push(Step { text, action: Action::TagTable(self.table, tags) });
             }
         } else if !is_same && wanted["Enabled"] != false {
-            if self.ownership == Ownership::Namesake {
-                self.check_loss("TimeToLiveSpecification", "let its items expire")?;
-            }
+            self.check_namesake("TimeToLiveSpecification", "let its items expire")?;
             self.push(
                 "turn on time to live of",
                 "UpdateTimeToLive",
@@ -440,6 +463,8 @@ impl Changes<'_, '_> {
         if was_on != is_on || is_on && !has(&found["RecoveryPeriodInDays"], &wanted["RecoveryPeriodInDays"]) {
             if !is_on {
                 self.check_loss("PointInTimeRecoverySpecification", "turn off its point-in-time recovery")?;
+            } else if was_on {
+                self.check_namesake("PointInTimeRecoverySpecification", "change its recovery period")?;
             }
             let what = if is_on {
                 "turn on point-in-time recovery of"

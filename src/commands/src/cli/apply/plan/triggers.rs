@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use watertable_core::catalog::FOLLOWER_TAG;
 use watertable_follow::SOURCE_TAG;
 use watertable_sdk::{self as sdk, encode};
-use watertable_template::{Fault, Trigger, Wanted};
+use watertable_template::{Fault, Table, Trigger, Wanted};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Action, Options, Plan, Step, Stop, has};
@@ -21,7 +21,7 @@ pub(super) const MAPPINGS: &str = "/2015-03-31/event-source-mappings";
 const RESOURCE_TAG: &str = "watertable:resource";
 const DIGEST_TAG: &str = "watertable:digest";
 
-/// A trigger that a template has made.
+/// A trigger that exists.
 #[derive(Clone)]
 pub(super) struct Mapping {
     pub path: String,
@@ -35,8 +35,9 @@ impl Mapping {
         text(&self.stream).split('/').nth(1).unwrap_or_default()
     }
 
+    /// Its id in its template, or else its own.
     fn id(&self) -> &str {
-        text(&self.tags[RESOURCE_TAG]).rsplit('/').next().unwrap_or_default()
+        self.tags[RESOURCE_TAG].as_str().unwrap_or(&self.path).rsplit('/').next().unwrap_or_default()
     }
 
     fn ownership(&self, options: &Options) -> Ownership {
@@ -57,7 +58,7 @@ impl Mapping {
     }
 }
 
-/// The triggers that templates have made, as far as the caller may see them.
+/// All triggers, as far as the caller may see them.
 async fn mappings(cluster: &Cluster) -> Result<Vec<Mapping>, sdk::Fault> {
     let mut all = Vec::new();
     let mut path = MAPPINGS.to_owned();
@@ -70,14 +71,46 @@ async fn mappings(cluster: &Cluster) -> Result<Vec<Mapping>, sdk::Fault> {
                 Err(fault) if fault.is_not_found() || fault.is("AccessDeniedException") => continue,
                 tags => tags?["Tags"].take(),
             };
-            if tags[RESOURCE_TAG].is_string() {
-                let path = format!("{MAPPINGS}/{}", text(&mapping["UUID"]));
-                all.push(Mapping { path, tags_path, stream: mapping["EventSourceArn"].clone(), tags });
-            }
+            let path = format!("{MAPPINGS}/{}", text(&mapping["UUID"]));
+            all.push(Mapping { path, tags_path, stream: mapping["EventSourceArn"].clone(), tags });
         }
         let Some(marker) = page["NextMarker"].as_str() else { return Ok(all) };
         path = format!("{MAPPINGS}?Marker={}", encode(marker, ""));
     }
+}
+
+/// Errors: a table's stream is to be replaced under a trigger that the template will not make anew. `found`: the table as it is.
+pub(super) async fn check_readers(
+    cluster: &Cluster,
+    table: &Table,
+    found: &Value,
+    options: &Options,
+    warnings: &mut Vec<Fault>,
+) -> Result<(), Stop> {
+    if found["StreamSpecification"]["StreamEnabled"] != true {
+        return Ok(());
+    }
+    let is_renewed = |it: &Mapping| {
+        let is_own = it.ownership(options) == Ownership::Own || (options.adopts && it.is_in_doubt(options));
+        is_own && options.triggers != Triggers::None
+    };
+    for mapping in
+        mappings(cluster).await?.iter().filter(|it| it.stream == found["LatestStreamArn"] && !is_renewed(it))
+    {
+        let advice = if options.adopts { "" } else { ". Delete it first, or give --adopt" };
+        let message = format!(
+            "{}: with a new stream, trigger {} of {} gets no more records{advice}",
+            table.id,
+            mapping.id(),
+            table.name
+        );
+        let fault = Fault { line: table.line_of("StreamSpecification"), message };
+        if !options.adopts {
+            return Err(Stop::Template(fault));
+        }
+        warnings.push(fault);
+    }
+    Ok(())
 }
 
 /// The stream that a trigger reads; null: it is yet to be made.
@@ -182,13 +215,24 @@ pub(super) async fn add_steps<'a>(
         let stream = stream_of(cluster, wanted, trigger, renewed).await?;
         let digest = xxh3_64(json!([trigger.function, trigger.settings]).to_string().as_bytes());
         let resource = format!("{}/{}", options.stack, trigger.id);
-        let tags = json!({ RESOURCE_TAG: resource, DIGEST_TAG: format!("{digest:016x}"), TEMPLATE_TAG: options.owner.0 });
+        let mut tags = json!({ RESOURCE_TAG: resource, DIGEST_TAG: format!("{digest:016x}"), TEMPLATE_TAG: options.owner.0 });
         let (verb, action) = match take_match(&mut found, trigger, &stream, &tags, options) {
             Some(mapping) if has(&mapping.tags, &tags) => continue,
             Some(mapping) if mapping.tags[DIGEST_TAG] != tags[DIGEST_TAG] => {
+                if !options.adopts && mapping.ownership(options) == Ownership::Unrecorded {
+                    let message = format!(
+                        "{}, and is changed. --adopt makes it this template's own",
+                        mapping.whose(options)
+                    );
+                    plan.warnings.push(Fault { line: trigger.line, message });
+                    tags[TEMPLATE_TAG] = "".into();
+                }
                 ("change", Action::Update(trigger, tags, mapping))
             }
-            Some(mapping) if options.adopts || mapping.ownership(options) == Ownership::Unrecorded => {
+            Some(mapping) if !options.adopts && mapping.ownership(options) == Ownership::Unrecorded => {
+                continue;
+            }
+            Some(mapping) if options.adopts || mapping.ownership(options) == Ownership::Own => {
                 ("record the template of", Action::RecordTrigger(tags, mapping))
             }
             Some(mapping) => {
@@ -223,23 +267,33 @@ pub(super) async fn add_steps<'a>(
         };
         steps.push(Step { text: format!("{verb} trigger {} of {}", trigger.id, trigger.table), action });
     }
+    add_deletions(found, wanted, options, plan);
+    plan.steps.extend(steps);
+    Ok(())
+}
+
+/// `found`: the triggers that the template does not have.
+fn add_deletions(found: Vec<Mapping>, wanted: &Wanted, options: &Options, plan: &mut Plan<'_>) {
     let is_named = |table: &str| {
         wanted.tables.iter().any(|it| it.name == table) || wanted.triggers.iter().any(|it| it.table == table)
     };
     for mapping in found {
+        let is_own = mapping.ownership(options) == Ownership::Own;
         let is_in_doubt = mapping.is_in_doubt(options) && is_named(mapping.table());
-        if mapping.ownership(options) == Ownership::Own || (is_in_doubt && options.adopts) {
-            plan.steps.push(Step {
-                text: format!("delete the former trigger {}", mapping.id()),
-                action: Action::Delete(mapping),
-            });
+        let message = if is_own && !options.owner.is_stack() && !is_named(mapping.table()) {
+            let (id, table) = (mapping.id(), mapping.table());
+            format!(
+                "trigger {id} of {table} is not deleted: this file has made it, but maybe for another stage. Give each stage a --stack"
+            )
+        } else if is_own || (is_in_doubt && options.adopts) {
+            let text = format!("delete the former trigger {}", mapping.id());
+            plan.steps.push(Step { text, action: Action::Delete(mapping) });
+            continue;
         } else if is_in_doubt {
-            plan.warnings.push(Fault {
-                line: 1,
-                message: format!("{}, so it is not deleted. --adopt deletes it", mapping.whose(options)),
-            });
-        }
+            format!("{}, so it is not deleted. --adopt deletes it", mapping.whose(options))
+        } else {
+            continue;
+        };
+        plan.warnings.push(Fault { line: 1, message });
     }
-    plan.steps.extend(steps);
-    Ok(())
 }
