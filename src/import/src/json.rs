@@ -169,6 +169,7 @@ pub(super) fn read(reader: &mut Reader<'_>, buffer: &mut Buffer<'_>, syntax: Syn
         has_extended: false,
         is_model: false,
         has_loose: false,
+        has_repeated: false,
         is_partial: false,
     }
     .run()
@@ -184,6 +185,7 @@ struct Stream<'a, 'r, 'b> {
     /// Whether the items are those of a model from NoSQL Workbench.
     is_model: bool,
     has_loose: bool,
+    has_repeated: bool,
     /// Whether the last response said that more items follow.
     is_partial: bool,
 }
@@ -376,6 +378,12 @@ impl Stream<'_, '_, '_> {
             self.reader.notice(
                 "MongoDB's $oid and $date become strings, $number… numbers, and $binary binary data",
             )?;
+        }
+        if converter.has_repeated && !std::mem::replace(&mut self.has_repeated, true) {
+            let line = self.buffer.place.line;
+            self.reader.notice(&format!(
+                "line {line} has a name twice in one object; of such members the last one counts"
+            ))?;
         }
         if converter.has_loose && !std::mem::replace(&mut self.has_loose, true) {
             let line = self.buffer.place.line;

@@ -39,6 +39,8 @@ pub struct Options {
     pub no_quotes: bool,
     /// Whether spaces around a value belong to it.
     pub keep_spaces: bool,
+    /// Whether a row with only one cell is an item, and no note or heading.
+    pub lone_keys: bool,
     /// How much memory and work reading may take.
     pub limits: Limits,
 }
@@ -60,6 +62,7 @@ impl Options {
             missing: Vec::new(),
             no_quotes: false,
             keep_spaces: false,
+            lone_keys: false,
             limits: Limits::COMMAND,
         }
     }

@@ -70,9 +70,13 @@ fn read(
         Ok::<_, io::Error>(row)
     });
     for row in sample.into_iter().skip(sheet.header.data_at).map(Ok).chain(later) {
-        footer.pass(row?, |row| sheet.row(reader, row))?;
+        match reader.options.lone_keys {
+            true => sheet.row(reader, row?)?,
+            false => footer.pass(row?, |row| sheet.row(reader, row))?,
+        }
     }
-    footer.notice().into_iter().chain(merges.notice()).try_for_each(|notice| reader.notice(&notice))
+    let notice = footer.end(|row| sheet.row(reader, row))?;
+    notice.into_iter().chain(merges.notice()).try_for_each(|notice| reader.notice(&notice))
 }
 
 struct Sheet {
@@ -124,11 +128,17 @@ impl Sheet {
         for (rule, cell) in self.rules.iter_mut().zip(&row.cells).filter(|(_, cell)| !cell.text.is_empty()) {
             let Some(rule) = rule else { continue };
             notices.extend(rule.decide_by_first(reader, row.line, cell, self.delimiter));
-            if rule.column.kind == ColumnType::NUMBER
-                && rule.decimal.is_none()
-                && cell.text.contains(['.', ','])
-                && let Ok((number, Some(decimal))) = number(rule, cell, self.delimiter, reader.options)
-            {
+            if rule.column.kind != ColumnType::NUMBER {
+                continue;
+            }
+            rule.observe(reader, &cell.text);
+            if rule.decimal.is_some() || !cell.text.contains(['.', ',']) {
+                continue;
+            }
+            if let Some(Reading::Ambiguous { .. }) = Reading::of(cell.text.trim()) {
+                rule.decimal = guess::common(reader.decimals.values().copied());
+            }
+            if let Ok((number, Some(decimal))) = number(rule, cell, self.delimiter, reader.options) {
                 let (name, text) = (&rule.column.name, excerpt(&cell.text));
                 notices.push(format!(
                     "column {name}: \"{text}\" in line {} is {number} (--decimal {decimal})",
@@ -229,12 +239,13 @@ impl Sheet {
         let width = self.width();
         let is_wide = row.cells.iter().skip(width).any(|cell| !cell.text.trim().is_empty());
         // A line without any delimiter is more likely a heading, or has another delimiter, than a key alone.
-        let is_lone = row.cells.len() == 1 && width > 1 && self.delimiter.is_some();
+        let is_lone =
+            row.cells.len() == 1 && width > 1 && self.delimiter.is_some() && !reader.options.lone_keys;
         if is_wide || is_lone {
             let advice = if is_wide {
                 header::naming_flags(width)
             } else {
-                "--skip-bad FILE goes on without it".to_owned()
+                "--lone-keys reads it as an item, and --skip-bad FILE goes on without it".to_owned()
             };
             let why = format!("the header has {width} fields, and this row {}; {advice}", row.cells.len());
             return Some((row.cells.len().min(width), why));
@@ -349,6 +360,11 @@ fn number(
         let [as_text, as_number] = [ColumnType::TEXT, ColumnType::NUMBER].map(|kind| kind.flag(name));
         return Err(format!(
             "{name}: \"{text}\" {why}; {as_text} keeps the column as text, and {as_number} reads numbers"
+        ));
+    }
+    if rule.is_decimal_in_doubt && matches!(reading, Reading::Ambiguous { .. }) && text.contains('.') {
+        return Err(format!(
+            "{name}: \"{text}\" seems to have a decimal point, and an earlier file has a decimal comma; --decimal comma reads it as thousands"
         ));
     }
     let decimal = rule.decimal.or(match reading {

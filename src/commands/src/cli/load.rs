@@ -93,6 +93,9 @@ struct Spreadsheet {
     /// Keep the spaces around values that are not in quotation marks.
     #[arg(long, help_heading = HEADING)]
     keep_spaces: bool,
+    /// Take a row that has only its key for an item, and not for a note or a heading.
+    #[arg(long, help_heading = HEADING)]
+    lone_keys: bool,
 }
 
 const HEADING: &str = "Spreadsheets";
@@ -138,8 +141,17 @@ impl Arguments {
     fn options(&self, table: Option<&NewTable>) -> Options {
         let indexes = table.iter().flat_map(|table| &table.indexes);
         let index_keys = indexes.flat_map(|index| index.partition.iter().chain(&index.sort));
-        let Spreadsheet { types, names, delimiter, decimal, sheet, missing, no_quotes, keep_spaces } =
-            &self.spreadsheet;
+        let Spreadsheet {
+            types,
+            names,
+            delimiter,
+            decimal,
+            sheet,
+            missing,
+            no_quotes,
+            keep_spaces,
+            lone_keys,
+        } = &self.spreadsheet;
         Options {
             index_keys: index_keys.map(|key| (key.name.to_string(), key.kind)).collect(),
             is_typed: self.dynamodb_json,
@@ -152,6 +164,7 @@ impl Arguments {
             missing: missing.clone(),
             no_quotes: *no_quotes,
             keep_spaces: *keep_spaces,
+            lone_keys: *lone_keys,
             ..Options::new(self.table.clone(), table.map(|table| table.key.clone()))
         }
     }

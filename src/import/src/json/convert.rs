@@ -1,5 +1,7 @@
 //! Converts parsed values to attribute values.
 
+use std::collections::BTreeMap;
+
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use chrono::{DateTime, SecondsFormat};
@@ -38,11 +40,21 @@ pub(crate) struct Converter {
     pub(super) has_extended: bool,
     /// Whether a value of a model was not typed as DynamoDB demands.
     pub(super) has_loose: bool,
+    /// Whether an object had a member twice.
+    pub(super) has_repeated: bool,
 }
 
 impl Converter {
     pub(crate) fn new(limits: Limits) -> Self {
-        Self { dialect: Dialect::Plain, limits, size: 0, maps: 0, has_extended: false, has_loose: false }
+        Self {
+            dialect: Dialect::Plain,
+            limits,
+            size: 0,
+            maps: 0,
+            has_extended: false,
+            has_loose: false,
+            has_repeated: false,
+        }
     }
 
     pub(super) fn with(&mut self, dialect: Dialect) -> &mut Self {
@@ -61,7 +73,9 @@ impl Converter {
                 self.value(value).map_err(|why| format!("attribute {}: {why}", excerpt(name.as_str())))?;
             Ok((name, value))
         };
-        object.members().map(attribute).collect()
+        let item: Item = object.members().map(attribute).collect::<Result<_, String>>()?;
+        self.has_repeated |= item.len() < object.members().count();
+        Ok(item)
     }
 
     pub(super) fn value(&mut self, value: Value<'_>) -> Result<AttributeValue, String> {
@@ -137,7 +151,9 @@ impl Converter {
             self.count(1 + name.as_str().len())?;
             Ok((name, self.value(value)?))
         };
-        object.members().map(member).collect::<Result<_, _>>().map(AttributeValue::M)
+        let map: BTreeMap<_, _> = object.members().map(member).collect::<Result<_, String>>()?;
+        self.has_repeated |= map.len() < object.members().count();
+        Ok(AttributeValue::M(map))
     }
 
     /// A set with the members in an array.

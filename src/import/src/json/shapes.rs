@@ -83,6 +83,14 @@ pub(super) struct Wrapper<'v> {
     pub path: Option<String>,
 }
 
+/// Whether an object has an array of objects, which may be items that lack their key.
+fn has_objects(object: Value<'_>, depth: usize) -> bool {
+    object.members().take_while(|_| depth > 0).any(|(_, member)| match member.kind() {
+        Kind::Array => member.children().any(|element| element.kind() == Kind::Object),
+        _ => has_objects(member, depth - 1),
+    })
+}
+
 impl Shapes<'_> {
     fn key<'v>(self, object: Value<'v>) -> Option<Value<'v>> {
         object.get(self.partition_key?)
@@ -156,7 +164,7 @@ impl Shapes<'_> {
         let mut found = Vec::new();
         if is_alone && self.envelope(value).item.span() == value.span() && !self.is_typed(value) {
             self.search(value, &mut Vec::new(), &mut found);
-            if found.is_empty() {
+            if found.is_empty() && !has_objects(value, WRAPPERS_MAX) {
                 found.extend(self.empty_array(value, WRAPPERS_MAX));
             }
         }

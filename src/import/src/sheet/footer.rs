@@ -62,10 +62,21 @@ impl Footer {
         self.held.drain(..).chain([row]).try_for_each(&mut next)
     }
 
-    /// What to tell the user at the end of the file.
-    pub(super) fn notice(&self) -> Option<String> {
-        let first = self.held.first()?;
+    /// Ends the file. Rows that are mostly no notes are passed on after all. Returns what to tell the user.
+    pub(super) fn end(self, next: impl FnMut(Row) -> io::Result<()>) -> io::Result<Option<String>> {
+        let notes = self.held.iter().filter(|row| is_note(row, self.width)).count();
+        let Some(first) = self.held.first().filter(|_| 2 * notes >= self.held.len()) else {
+            return self.held.into_iter().try_for_each(next).map(|()| None);
+        };
         let text = excerpt(first.filled().next().unwrap_or_default());
-        Some(format!("line {} begins notes below the table, which are left out (\"{text}\")", first.line))
+        let rows = if self.held.len() == 1 {
+            "this row is".to_owned()
+        } else {
+            format!("these {} rows are", self.held.len())
+        };
+        let line = first.line;
+        Ok(Some(format!(
+            "line {line} begins notes below the table (\"{text}\"); {rows} left out, unless --lone-keys is given"
+        )))
     }
 }

@@ -63,28 +63,36 @@ const MEASURE_WORDS: [&str; 22] = [
 #[derive(Clone, Copy)]
 pub(crate) struct Guess {
     kind: ColumnType,
-    /// Whether its numbers may be versions, which a later `1.10` would show.
-    may_be_versions: bool,
+    /// Whether its name says that it has versions.
+    is_named_version: bool,
+    /// Whether its name or its first values show that it has none.
+    is_measure: bool,
+    /// Whether it has had a number such as `3.9`, and one such as `3.10`. Both together are versions.
+    has_short_minor: bool,
+    has_round_minor: bool,
     /// Whether one of its numbers had a comma. If not, a later `101,102` may be a list.
     has_commas: bool,
 }
 
 impl Guess {
     fn of(column: &Column, samples: &[Sample<'_>]) -> Self {
-        let has_short_minor = samples.iter().any(|it| it.fraction().is_some_and(|minor| minor.len() == 1));
-        let may_be_versions = is_named(&column.name, &VERSION_WORDS)
-            || (has_short_minor && !are_measures(&column.name, samples));
         Self {
             kind: column.kind,
-            may_be_versions,
+            is_named_version: is_named(&column.name, &VERSION_WORDS),
+            is_measure: are_measures(&column.name, samples),
+            has_short_minor: samples.iter().any(|it| is_short_minor(it.text)),
+            has_round_minor: false,
             has_commas: samples.iter().any(|it| it.text.contains(',')),
         }
     }
 
     /// Why a text that can be read as a number contradicts the first values all the same.
     pub(super) fn objection(self, text: &str, reading: Reading, options: &Options) -> Option<&'static str> {
-        if self.may_be_versions && is_round_minor(text) {
+        if is_round_minor(text) && (self.is_named_version || (self.has_short_minor && !self.is_measure)) {
             return Some("looks like a version, and would lose its zero");
+        }
+        if is_short_minor(text) && self.has_round_minor && !self.is_measure {
+            return Some("looks like a version, beside an earlier one that has lost its zero");
         }
         let is_grouped = text.contains(',') && !text.contains('.') && reading.with(Decimal::Point).is_some();
         (is_grouped && !self.has_commas && options.decimal.is_none())
@@ -99,6 +107,8 @@ pub(super) struct Rule {
     pub guess: Option<Guess>,
     /// Of numbers; `None` if the sample does not show it.
     pub decimal: Option<Decimal>,
+    /// Whether that is a comma only by an earlier file, and this one has commas between its fields.
+    pub is_decimal_in_doubt: bool,
     /// Whether dates are written with their time even at midnight, because others in the column have one.
     pub has_times: bool,
 }
@@ -106,6 +116,17 @@ pub(super) struct Rule {
 impl Rule {
     pub(crate) fn is_guessed(&self) -> bool {
         self.column.otherwise.is_some()
+    }
+
+    /// Notes what a number shows of its column, unless it contradicts what is known.
+    pub(super) fn observe(&mut self, reader: &mut Reader<'_>, text: &str) {
+        let Some(guess) = &mut self.guess else { return };
+        let is_first = !guess.has_short_minor && !guess.has_round_minor;
+        if is_first && !guess.is_measure && (is_short_minor(text) || is_round_minor(text)) {
+            guess.has_short_minor = is_short_minor(text);
+            guess.has_round_minor = is_round_minor(text) && !guess.is_named_version;
+            reader.guessed.insert(self.column.name.clone(), *guess);
+        }
     }
 
     /// Guesses the type of a column that has been empty so far by its first value. Returns what to tell the user.
@@ -205,19 +226,37 @@ pub(super) fn rules(
                 .or(earlier)
                 .or_else(|| shown_decimal(&samples))
                 .filter(|_| is_number);
-            Rule { column, guess, decimal, has_times: samples.iter().any(|it| it.kind == CellKind::DateTime) }
+            Rule {
+                column,
+                guess,
+                decimal,
+                is_decimal_in_doubt: false,
+                has_times: samples.iter().any(|it| it.kind == CellKind::DateTime),
+            }
         }));
     }
-    let mut shown =
-        rules.iter().flatten().filter_map(|rule| rule.decimal).chain(reader.decimals.values().copied());
-    let of_file = shown.next().filter(|first| shown.all(|other| other == *first));
+    let of_file = common(
+        rules.iter().flatten().filter_map(|rule| rule.decimal).chain(reader.decimals.values().copied()),
+    );
+    let has_comma = |at: usize| {
+        let is_number = rules[at].as_ref().is_some_and(|rule| rule.column.kind == ColumnType::NUMBER);
+        header.headings[at].decimal.is_some()
+            || (is_number && samples(at).iter().any(|it| it.text.contains(',')))
+    };
+    let suggests_point = delimiter == Some(b',') && given.is_none() && !(0..rules.len()).any(has_comma);
     for (at, rule) in rules.iter_mut().enumerate() {
         if let Some(rule) = rule.as_mut().filter(|rule| rule.column.kind == ColumnType::NUMBER) {
             settle_decimal(rule, &samples(at), of_file, delimiter)?;
+            rule.is_decimal_in_doubt = suggests_point && rule.decimal == Some(Decimal::Comma);
             reader.decimals.extend(rule.decimal.map(|decimal| (rule.column.name.clone(), decimal)));
         }
     }
     Ok(rules)
+}
+
+/// The decimal mark that all of these have.
+pub(super) fn common(mut marks: impl Iterator<Item = Decimal>) -> Option<Decimal> {
+    marks.next().filter(|first| marks.all(|other| other == *first))
 }
 
 fn declared(reader: &Reader<'_>, name: &str) -> Option<(ColumnType, &'static str)> {
@@ -323,6 +362,10 @@ fn is_named(name: &str, words: &[&str]) -> bool {
     name.to_lowercase()
         .split(|it: char| !it.is_alphabetic())
         .any(|part| words.iter().any(|word| part == *word || (word.len() > 4 && part.ends_with(word))))
+}
+
+fn is_short_minor(text: &str) -> bool {
+    text.split_once('.').is_some_and(|(_, minor)| minor.len() == 1)
 }
 
 /// Whether a text is a version such as 3.10, which as a number would be another one.

@@ -164,6 +164,13 @@ fn a_wrapper_may_have_no_items() {
     read(r#"{"page":1,"results":[]}"#).has("").says("\"results\"");
     read(r#"{"response":{"docs":[]}}"#).has("");
     read(r#"{"name":"Ada","tags":[]}"#).is_refused("the key id is missing");
+    read(r#"{"data":[],"rows":[{"ID":"a"}]}"#).is_refused("the key id is missing");
+}
+
+#[test]
+fn of_a_repeated_member_the_last_counts() {
+    read(r#"{"id":"a","x":1,"x":2}"#).has(r#"{"id":"a","x":2}"#).says("line 1 has a name twice");
+    read(r#"{"id":"a","m":{"x":1,"x":2}}"#).says("line 1 has a name twice");
 }
 
 #[test]

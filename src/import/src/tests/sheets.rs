@@ -272,6 +272,7 @@ fn a_guess_holds_for_all_files_of_a_folder() {
         .fails_with("1.csv: line 2")
         .fails_with("--decimal point");
     read_folder(&["id,release\na,2.4", "id,release\nb,2.40"]).fails_with("\"2.40\" looks like a version");
+    read_folder(&["id;kg\na;0,75", "id,kg\nb,2.125"]).fails_with("seems to have a decimal point");
     read_folder(&["id,n\na,", "id,n\nb,4"]).has("{\"id\":\"a\"}\n{\"id\":\"b\",\"n\":4}");
 }
 
@@ -294,6 +295,10 @@ fn what_the_sample_leaves_open_is_decided_once() {
     late(';', "1", &["7,25", "7.25"]).fails_with("--decimal comma");
     late(',', "3.9", &["3.10"]).fails_with("\"3.10\" looks like a version");
     last(&late(',', "3.95", &["3.10"]), "3.1");
+    late(',', "3", &["3.9", "3.10"]).fails_with("\"3.10\" looks like a version");
+    late(',', "", &["3.10", "3.1"]).fails_with("\"3.1\" looks like a version");
+    let weights = format!("id,kg,tare\n{}a,1,\"1,250\"", "a,\"0,5\",\n".repeat(1001));
+    assert_eq!(read(weights).items.last(), items(r#"{"id":"a","kg":1,"tare":1.25}"#).last());
     late(',', "7", &["204,205"]).fails_with("may be a list");
 }
 
@@ -308,6 +313,10 @@ fn notes_and_totals_below_a_table_are_left_out() {
     read("id,n,share\na,2,\nTotal,2,100 %").has(one).says("line 3 has the totals");
     read("id,n\na,2\n\nb,").has(&format!("{one}\n{{\"id\":\"b\"}}"));
     read("id,n\n\nRio de Janeiro,\na,2").has(&format!("{{\"id\":\"Rio de Janeiro\"}}\n{one}"));
+    assert_eq!(read("id,n\na,2\n\nRio de Janeiro,\nLima,\nQuito,").items.len(), 4);
+    let lone = "id,n\na,2\nRio de Janeiro\nLima";
+    read(lone).says("these 2 rows are left out, unless --lone-keys");
+    assert_eq!(read_with(lone, &Options { lone_keys: true, ..options() }).items.len(), 3);
     read("id,n\nThe northern region:\na,2").fails_with("line 2").fails_with("--skip-bad");
 }
 
