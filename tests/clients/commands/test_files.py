@@ -101,7 +101,8 @@ def test_types_of_columns_are_told(table):
 @pytest.mark.parametrize("content, said", [
     (b'\n {"id" 1}', "file: line 2, column 8: not JSON: expected `:`"),
     (pretty({"Items": [{"Id": {"S": "a"}}]}), "file: line 3, column 9: the key id is missing; the item has Id"),
-    (b"id,a\r\n\r\n1,2,3\r\n", "file: line 3, column 3: the header has 2 fields, and this row 3"),
+    (b"id,a\r\n\r\n1,2,3\r\n", "file: line 3, column 3: the header has 2 fields, and this row 3; "
+                                 "--column 3=NAME names it, and --column 3= leaves it out"),
     (b'id,a\n1,"x\n2,"y\n', "file: line 2, column 2: the quotation mark at its start has none at its end"),
     (pretty({"one": REQUESTS, "two": REQUESTS}), "file: it has items of several tables: --table must be one of one, two"),
 ], ids=range(5))
