@@ -205,10 +205,18 @@ messages! {
     #[derive(Deserialize)]
     Iterator { shard_iterator: String }
     #[derive(Serialize)]
-    GetRecords<'a> { shard_iterator: &'a str, #[serde(skip_serializing_if = "std::ops::Not::not")] watertable_confirm_end: bool }
+    GetRecords<'a> {
+        shard_iterator: &'a str,
+        #[serde(rename = "WatertableConfirmEnd", skip_serializing_if = "std::ops::Not::not")] wants_end: bool,
+    }
     // `Records` is required: without it, a response that is no page would end its shard.
     #[derive(Deserialize)]
-    Records { records: Vec<Record>, next_shard_iterator: Option<String>, watertable_is_at_end: Option<bool>, watertable_position: Option<String> }
+    Records {
+        records: Vec<Record>,
+        next_shard_iterator: Option<String>,
+        #[serde(rename = "WatertableIsAtEnd")] is_at_end: Option<bool>,
+        #[serde(rename = "WatertablePosition")] position: Option<String>,
+    }
     #[derive(Deserialize)]
     Change {
         keys: Key,

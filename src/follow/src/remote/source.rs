@@ -202,18 +202,16 @@ impl Source {
         if !self.may_be_watertable(&origin.stream_arn) {
             return Ok(None);
         }
-        let request = api::GetRecords { shard_iterator, watertable_confirm_end: true };
-        Ok(self.streams.call(&request).await?.watertable_position)
+        let request = api::GetRecords { shard_iterator, wants_end: true };
+        Ok(self.streams.call(&request).await?.position)
     }
 
     pub(super) async fn records(&self, origin: &Origin, shard_iterator: &str) -> Result<Page, Failure> {
-        let request = api::GetRecords {
-            shard_iterator,
-            watertable_confirm_end: self.may_be_watertable(&origin.stream_arn),
-        };
+        let request =
+            api::GetRecords { shard_iterator, wants_end: self.may_be_watertable(&origin.stream_arn) };
         let page = self.streams.call(&request).await.map_err(of_stream)?;
         let records = page.records.into_iter().map(record_of).collect::<Result<_, _>>()?;
-        Ok(Page { records, next: page.next_shard_iterator, is_at_end: page.watertable_is_at_end })
+        Ok(Page { records, next: page.next_shard_iterator, is_at_end: page.is_at_end })
     }
 }
 
