@@ -1,0 +1,158 @@
+"""Chooses a node for each call, signs it, and repeats it."""
+
+import functools
+import hashlib
+import hmac
+import itertools
+import time
+import uuid
+from collections.abc import Mapping, Sequence
+from typing import Any, TypeVar
+
+from google.protobuf.message import Message
+
+from .._binding import Binding
+from ..v1 import tables_pb2 as tables
+from . import errors
+from ._retry import Failure, Intent, pause_seconds
+from ._routing import Routes
+from ._transport import Reply, Stream, Transport
+
+R = TypeVar("R", bound=Message)
+
+_CLUSTER = "watertable-cluster"
+_ATTEMPT_SECONDS = 5
+# A node remembers an idempotency key for three minutes.
+_TIMEOUT_SECONDS_MAX = 150
+_ROUTES_SECONDS = 10
+# How long a leader has to show that it can be reached from here, and how long it is avoided otherwise.
+_PROBE_SECONDS, _AVOIDED_SECONDS = 1, 30
+
+
+@functools.lru_cache(256)
+def _signature(access_key: str, address: str, path: str, second: int) -> tuple[tuple[str, str], ...]:
+    """AWS's Signature Version 4."""
+    id, secret = access_key.split(":", 1)
+    date = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(second))
+    scope = f"{date[:8]}/any/watertable/aws4_request"
+    canonical = f"POST\n{path}\n\nhost:{address}\nx-amz-date:{date}\n\nhost;x-amz-date\nUNSIGNED-PAYLOAD"
+    last = f"AWS4-HMAC-SHA256\n{date}\n{scope}\n{hashlib.sha256(canonical.encode()).hexdigest()}"
+    digest = f"AWS4{secret}".encode()
+    for text in [*scope.split("/"), last]:
+        digest = hmac.digest(digest, text.encode(), "sha256")
+    signed = f"AWS4-HMAC-SHA256 Credential={id}/{scope}, SignedHeaders=host;x-amz-date, Signature={digest.hex()}"
+    return ("x-amz-date", date), ("authorization", signed)
+
+
+class Nodes:
+    def __init__(self, addresses: Sequence[str], access_key: str | None, timeout: float, transport: Transport) -> None:
+        if not addresses or not 0 < timeout <= _TIMEOUT_SECONDS_MAX:
+            raise ValueError(f"give an address, and a timeout of up to {_TIMEOUT_SECONDS_MAX} seconds")
+        if access_key and ":" not in access_key:
+            raise ValueError("an access key is ID:SECRET")
+        self.timeout, self.transport = timeout, transport
+        self._addresses, self._access_key, self._turn = addresses, access_key, 0
+        self._binding = Binding(set(addresses))
+        self._routes: dict[str, Routes] = {}
+        self._reached: set[str] = set()
+        self._avoided_until: dict[str, float] = {}
+        self._has_connected = False
+
+    @property
+    def address(self) -> str:
+        """That of the node in use."""
+        return self._addresses[self._turn % len(self._addresses)]
+
+    def _metadata(self, address: str, path: str) -> list[tuple[str, str]]:
+        signed = _signature(self._access_key, address, path, int(time.time())) if self._access_key else ()
+        return [*signed, *([(_CLUSTER, self._binding.cluster)] if self._binding.cluster else [])]
+
+    def open(self, address: str, method: str) -> Stream:
+        path = f"/watertable.v1.{method}"
+        return self.transport.open(address, path, self._metadata(address, path))
+
+    def judge(self, address: str, reply: Reply) -> Failure | None:
+        """Takes note of a reply. Returns what is wrong with it."""
+        failure = None if reply.code == "OK" else Failure.of(reply)
+        if (cluster := reply.metadata.get(_CLUSTER)) and not self._binding.admits(address, cluster):
+            code = "UNAVAILABLE" if failure and failure.code == "UNAVAILABLE" else "ABORTED"
+            failure = Failure(code, f"{address} belongs to another cluster", "OtherCluster")
+        self._has_connected |= not (failure and failure.is_unsent)
+        if failure is None:
+            self._reached.add(address)
+        elif not failure.is_rejection and not failure.is_busy:
+            self._reached.discard(address)
+            self._turn += address == self.address
+        return failure
+
+    async def pause(self, attempt: int, deadline: float) -> bool:
+        """Waits before the next attempt. Returns False if there is to be none."""
+        seconds = pause_seconds(attempt)
+        finds_nobody = not self._has_connected and attempt >= len(self._addresses) + 5
+        if finds_nobody or time.monotonic() + seconds >= deadline:
+            return False
+        await self.transport.sleep(seconds)
+        return True
+
+    async def _attempt(
+        self, address: str, method: str, request: bytes, seconds: float, more: Sequence[tuple[str, str]] = ()
+    ) -> bytes | Failure:
+        path = f"/watertable.v1.{method}"
+        reply = await self.transport.call(address, path, request, [*self._metadata(address, path), *more], seconds)
+        return self.judge(address, reply) or reply.message or b""
+
+    async def _leader(self, table: str, item: Mapping[str, Any]) -> str:
+        """The leader of an item if that is known and answers, and otherwise the node in use."""
+        routes = self._routes.setdefault(table, Routes())
+        request = tables.DescribeTableRequest(table_name=table).SerializeToString
+        if routes.expires < time.monotonic():
+            routes.expires = time.monotonic() + _ROUTES_SECONDS
+            answer = await self._attempt(self.address, "Tables/DescribeTable", request(), _PROBE_SECONDS)
+            if isinstance(answer, bytes):
+                described = tables.DescribeTableResponse.FromString(answer).table
+                partitions = sorted(described.partitions, key=lambda it: it.last_hash)
+                hashes, addresses = [it.last_hash for it in partitions], [it.leader_address for it in partitions]
+                routes = Routes(routes.expires, described.key_schema.partition_key.name, hashes, addresses)
+                self._routes[table] = routes
+        leader = routes.leader_of(item)
+        if leader and leader not in self._reached and self._avoided_until.get(leader, 0) < time.monotonic():
+            self._avoided_until[leader] = time.monotonic() + _AVOIDED_SECONDS
+            if isinstance(await self._attempt(leader, "Tables/DescribeTable", request(), _PROBE_SECONDS), bytes):
+                self._avoided_until.pop(leader, None)
+        return leader if leader and leader in self._reached else self.address
+
+    async def call(
+        self,
+        method: str,
+        request: Message,
+        response: type[R],
+        intent: Intent,
+        item: tuple[str, Mapping[str, Any]] | None = None,
+    ) -> R:
+        """`item`: the table and the key whose leader should get the call."""
+        data, key = request.SerializeToString(), uuid.uuid4().hex
+        deadline, is_in_doubt = time.monotonic() + self.timeout, False
+        for attempt in itertools.count(1):
+            address = await self._leader(*item) if item and attempt == 1 else self.address
+            once = [("idempotency-key", key), ("attempt", str(attempt))] if intent is Intent.WRITE_ONCE else []
+            # A write that is cut short would become unknown.
+            seconds = self.timeout if intent is Intent.WRITE else min(_ATTEMPT_SECONDS, self.timeout)
+            answer = await self._attempt(address, method, data, seconds, once)
+            if isinstance(answer, bytes):
+                return response.FromString(answer)
+            is_in_doubt |= intent is not Intent.READ and answer.may_have_happened
+            if item and not answer.is_rejection and not answer.is_busy:
+                self._routes.pop(item[0], None)
+            if answer.is_busy and answer.is_rejection and not is_in_doubt:
+                key = uuid.uuid4().hex  # the leader remembers a conflict as the response to this key
+            elif not answer.is_repeated(intent):
+                break
+            if not await self.pause(attempt, deadline):
+                break
+        assert isinstance(answer, Failure)
+        raise answer.error(is_in_doubt)
+
+    async def repeat(self, attempt: int, deadline: float, error: errors.Error) -> None:
+        """Waits before what a node has left undone is asked for again. Raises the error if the time is over."""
+        if not await self.pause(attempt, deadline):
+            raise error
