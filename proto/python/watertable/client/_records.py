@@ -1,0 +1,119 @@
+"""What the client takes and returns, and its conversion to messages."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from typing import Any, Literal
+
+from ..v1 import streams_pb2 as streams
+from ..v1 import tables_pb2 as tables
+from ..values import decode, encode
+
+Item = dict[str, Any]
+Attributes = Mapping[str, Any]
+Names = Mapping[str, str] | None
+View = Literal["KEYS_ONLY", "NEW_IMAGE", "OLD_IMAGE", "NEW_AND_OLD_IMAGES"]
+
+
+def optional_item(message: Any, field: str) -> Item | None:
+    return decode(getattr(message, field)) if message.HasField(field) else None
+
+
+def placeholders(values: Attributes | None, names: Names) -> dict[str, Any]:
+    encoded = encode(dict(values)).attributes if values else None
+    return {"expression_attribute_values": encoded, "expression_attribute_names": names}
+
+
+def key_attribute(text: str) -> tables.KeyAttribute:
+    name, _, kind = text.rpartition(":")
+    if not name or kind not in ("S", "N", "B"):
+        raise ValueError(f"a key is NAME:S, NAME:N or NAME:B, not {text!r}")
+    return tables.KeyAttribute(name=name, type=tables.ScalarType.Value(f"SCALAR_TYPE_{kind}"))
+
+
+def stream_specification(view: View | None) -> tables.StreamSpecification:
+    kind = tables.StreamViewType.Value(f"STREAM_VIEW_TYPE_{view or 'UNSPECIFIED'}")
+    return tables.StreamSpecification(enabled=view is not None, view_type=kind)
+
+
+@dataclass(frozen=True)
+class Index:
+    """Its keys are written as "city:S". `include`: what it has besides keys; None: all."""
+
+    name: str
+    key: str
+    sort: str | None = None
+    include: Sequence[str] | None = None
+    local: bool = False
+
+    def message(self) -> tables.Index:
+        some = tables.PROJECTION_TYPE_INCLUDE if self.include else tables.PROJECTION_TYPE_KEYS_ONLY
+        return tables.Index(
+            index_name=self.name,
+            kind=tables.INDEX_KIND_LOCAL if self.local else tables.INDEX_KIND_GLOBAL,
+            partition_key=[key_attribute(self.key)],
+            sort_key=[key_attribute(self.sort)] if self.sort else [],
+            projection_type=tables.PROJECTION_TYPE_ALL if self.include is None else some,
+            non_key_attributes=self.include,
+        )
+
+
+@dataclass(frozen=True)
+class TableInfo:
+    name: str
+    status: str
+    key: str
+    sort: str | None
+    # The view type, while the stream is on.
+    stream: str | None
+    stream_arn: str | None
+    time_to_live: str | None
+    indexes: list[str]
+    partitions: int
+
+    @classmethod
+    def of(cls, table: tables.TableDescription) -> "TableInfo":
+        def text(key: tables.KeyAttribute) -> str:
+            return f"{key.name}:{tables.ScalarType.Name(key.type)[-1]}"
+
+        view = tables.StreamViewType.Name(table.stream.view_type).removeprefix("STREAM_VIEW_TYPE_")
+        return cls(
+            name=table.table_name,
+            status=tables.TableStatus.Name(table.status).removeprefix("TABLE_STATUS_"),
+            key=text(table.key_schema.partition_key),
+            sort=text(table.key_schema.sort_key) if table.key_schema.HasField("sort_key") else None,
+            stream=view if table.stream.enabled else None,
+            stream_arn=table.latest_stream_arn or None,
+            time_to_live=table.time_to_live.attribute_name if table.time_to_live.enabled else None,
+            indexes=[it.index.index_name for it in table.indexes],
+            partitions=len(table.partitions),
+        )
+
+
+@dataclass(frozen=True)
+class Change:
+    # "INSERT", "MODIFY" or "REMOVE".
+    event: str
+    key: Item
+    new: Item | None
+    old: Item | None
+    # The same each time that the change is read.
+    id: str
+    sequence_number: str
+    time: datetime
+    is_expiry: bool
+    transaction_id: str | None
+
+    @classmethod
+    def of(cls, record: streams.Record) -> "Change":
+        return cls(
+            event=streams.EventName.Name(record.event_name).removeprefix("EVENT_NAME_"),
+            key=decode(record.keys),
+            new=optional_item(record, "new_image"),
+            old=optional_item(record, "old_image"),
+            id=record.event_id,
+            sequence_number=record.sequence_number,
+            time=datetime.fromtimestamp(record.created_ms / 1000, UTC),  # noqa: UP017: Python 3.10
+            is_expiry=record.is_expiry,
+            transaction_id=record.transaction.id or None,
+        )

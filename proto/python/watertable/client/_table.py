@@ -1,0 +1,278 @@
+"""The calls to one table."""
+
+import itertools
+import time
+from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from datetime import datetime
+from typing import Any, Literal, TypeVar
+
+from ..v1 import consumers_pb2 as consumers
+from ..v1 import items_pb2 as items
+from ..v1 import tables_pb2 as tables
+from ..values import decode, encode
+from . import errors
+from ._nodes import Nodes
+from ._readers import Changes, Consumer, Start, opening
+from ._records import Attributes, Index, Item, Names, TableInfo, View, optional_item, placeholders, stream_specification
+from ._retry import Intent
+
+T = TypeVar("T")
+
+_WRITES_MAX, _READS_MAX = 25, 100
+
+
+def _chunks(values: Iterable[T], size: int) -> Iterator[list[T]]:
+    rest = iter(values)
+    while chunk := list(itertools.islice(rest, size)):
+        yield chunk
+
+
+class Table:
+    """Expressions are DynamoDB's, with `values` for ":name" and `names` for "#name".
+
+    Reads are consistent by default."""
+
+    def __init__(self, nodes: Nodes, name: str) -> None:
+        self._nodes, self.name = nodes, name
+
+    async def describe(self) -> TableInfo:
+        request = tables.DescribeTableRequest(table_name=self.name)
+        answer = await self._nodes.call("Tables/DescribeTable", request, tables.DescribeTableResponse, Intent.READ)
+        return TableInfo.of(answer.table)
+
+    async def _await_active(self) -> None:
+        deadline = time.monotonic() + self._nodes.timeout
+        for attempt in itertools.count(1):
+            if (status := (await self.describe()).status) == "ACTIVE":
+                return
+            await self._nodes.repeat(attempt, deadline, errors.Unknown(f"table {self.name} is still {status}"))
+
+    async def _change(self, **change: Any) -> None:
+        request = tables.UpdateTableRequest(table_name=self.name, **change)
+        await self._nodes.call("Tables/UpdateTable", request, tables.UpdateTableResponse, Intent.WRITE)
+        await self._await_active()
+
+    async def set_stream(self, view: View | None) -> None:
+        """Turns the stream on, or off with None."""
+        await self._change(stream=stream_specification(view))
+
+    async def set_time_to_live(self, attribute: str | None) -> None:
+        """Lets items expire at the time in this attribute, in seconds since 1970. None turns that off."""
+        await self._change(time_to_live={"enabled": attribute is not None, "attribute_name": attribute})
+
+    async def create_index(self, index: Index) -> None:
+        """The index can be read once the table's items are copied."""
+        request = tables.CreateIndexRequest(table_name=self.name, index=index.message())
+        await self._nodes.call("Tables/CreateIndex", request, tables.CreateIndexResponse, Intent.WRITE)
+
+    async def delete_index(self, name: str) -> None:
+        request = tables.DeleteIndexRequest(table_name=self.name, index_name=name)
+        await self._nodes.call("Tables/DeleteIndex", request, tables.DeleteIndexResponse, Intent.WRITE)
+
+    async def _write(self, method: str, request: Any, response: Any, key: Attributes) -> Item | None:
+        answer = await self._nodes.call(f"Items/{method}", request, response, Intent.WRITE_ONCE, (self.name, key))
+        return optional_item(answer, "attributes")
+
+    async def put(
+        self, item: Attributes, *, condition: str | None = None, values: Attributes | None = None, names: Names = None
+    ) -> None:
+        request = items.PutItemRequest(
+            table_name=self.name, item=encode(dict(item)), condition_expression=condition, **placeholders(values, names)
+        )
+        await self._write("PutItem", request, items.PutItemResponse, item)
+
+    async def update(
+        self,
+        key: Attributes,
+        expression: str,
+        *,
+        condition: str | None = None,
+        values: Attributes | None = None,
+        names: Names = None,
+    ) -> Item:
+        """Returns the item as it is then."""
+        request = items.UpdateItemRequest(
+            table_name=self.name,
+            key=encode(dict(key)),
+            update_expression=expression,
+            condition_expression=condition,
+            return_values=items.RETURN_VALUES_ALL_NEW,
+            **placeholders(values, names),
+        )
+        return await self._write("UpdateItem", request, items.UpdateItemResponse, key) or {}
+
+    async def delete(
+        self, key: Attributes, *, condition: str | None = None, values: Attributes | None = None, names: Names = None
+    ) -> Item | None:
+        """Returns the item that was there."""
+        request = items.DeleteItemRequest(
+            table_name=self.name,
+            key=encode(dict(key)),
+            condition_expression=condition,
+            return_values=items.RETURN_VALUES_ALL_OLD,
+            **placeholders(values, names),
+        )
+        return await self._write("DeleteItem", request, items.DeleteItemResponse, key)
+
+    async def get(
+        self, key: Attributes, *, projection: str | None = None, names: Names = None, consistent: bool = True
+    ) -> Item | None:
+        request = items.GetItemRequest(
+            table_name=self.name,
+            key=encode(dict(key)),
+            consistent_read=consistent,
+            projection_expression=projection,
+            expression_attribute_names=names,
+        )
+        answer = await self._nodes.call("Items/GetItem", request, items.GetItemResponse, Intent.READ, (self.name, key))
+        return optional_item(answer, "item")
+
+    async def _pages(self, method: str, request: Any, response: Any) -> AsyncIterator[Item]:
+        while True:
+            page = await self._nodes.call(method, request, response, Intent.READ)
+            for item in page.items:
+                yield decode(item)
+            if not page.HasField("last_evaluated_key"):
+                return
+            request.exclusive_start_key.CopyFrom(page.last_evaluated_key)
+
+    def query(
+        self,
+        key_condition: str,
+        *,
+        values: Attributes,
+        names: Names = None,
+        filter: str | None = None,
+        projection: str | None = None,
+        index: str | None = None,
+        descending: bool = False,
+        consistent: bool | None = None,
+        after: Attributes | None = None,
+        page_size: int | None = None,
+    ) -> AsyncIterator[Item]:
+        """All items that match, read page by page. An index is not read consistently by default."""
+        request = items.QueryRequest(
+            table_name=self.name,
+            key_condition_expression=key_condition,
+            filter_expression=filter,
+            projection_expression=projection,
+            index_name=index,
+            scan_index_forward=not descending,
+            consistent_read=index is None if consistent is None else consistent,
+            exclusive_start_key=encode(dict(after)) if after else None,
+            limit=page_size,
+            **placeholders(values, names),
+        )
+        return self._pages("Items/Query", request, items.QueryResponse)
+
+    def scan(
+        self,
+        *,
+        filter: str | None = None,
+        values: Attributes | None = None,
+        names: Names = None,
+        projection: str | None = None,
+        index: str | None = None,
+        segment: tuple[int, int] | None = None,
+        consistent: bool | None = None,
+        after: Attributes | None = None,
+        page_size: int | None = None,
+    ) -> AsyncIterator[Item]:
+        """Like `query`. `segment`: its number from 0, and how many there are."""
+        number, count = segment or (None, None)
+        request = items.ScanRequest(
+            table_name=self.name,
+            filter_expression=filter,
+            projection_expression=projection,
+            index_name=index,
+            segment=number,
+            total_segments=count,
+            consistent_read=index is None if consistent is None else consistent,
+            exclusive_start_key=encode(dict(after)) if after else None,
+            limit=page_size,
+            **placeholders(values, names),
+        )
+        return self._pages("Items/Scan", request, items.ScanResponse)
+
+    async def batch_write(self, *, put: Iterable[Attributes] = (), delete: Iterable[Attributes] = ()) -> None:
+        """Writes any number of different items. It is no transaction: after an error, some may be written."""
+        puts = (items.WriteRequest(table_name=self.name, put=encode(dict(item))) for item in put)
+        deletes = (items.WriteRequest(table_name=self.name, delete=encode(dict(key))) for key in delete)
+        has_written = False
+        try:
+            for writes in _chunks(itertools.chain(puts, deletes), _WRITES_MAX):
+                deadline = time.monotonic() + self._nodes.timeout
+                for attempt in itertools.count(1):
+                    request, response = items.BatchWriteItemRequest(requests=writes), items.BatchWriteItemResponse
+                    answer = await self._nodes.call("Items/BatchWriteItem", request, response, Intent.WRITE_ONCE)
+                    has_written |= len(answer.unprocessed) < len(writes)
+                    if not (writes := list(answer.unprocessed)):
+                        break
+                    await self._nodes.repeat(attempt, deadline, errors.Unavailable("writes stay unprocessed"))
+        except errors.Unavailable as error:
+            if has_written:
+                raise errors.Unknown(f"only a part of the batch is written: {error}", error.reason) from error
+            raise
+
+    async def batch_get(
+        self, keys: Iterable[Attributes], *, projection: str | None = None, names: Names = None, consistent: bool = True
+    ) -> list[Item]:
+        """The items that exist, of any number of different keys, in no order."""
+        found: list[Item] = []
+        for chunk in _chunks((encode(dict(key)) for key in keys), _READS_MAX):
+            wanted = [
+                items.KeysOfTable(
+                    table_name=self.name,
+                    keys=chunk,
+                    consistent_read=consistent,
+                    projection_expression=projection,
+                    expression_attribute_names=names,
+                )
+            ]
+            deadline = time.monotonic() + self._nodes.timeout
+            for attempt in itertools.count(1):
+                request = items.BatchGetItemRequest(requests=wanted)
+                answer = await self._nodes.call("Items/BatchGetItem", request, items.BatchGetItemResponse, Intent.READ)
+                found += [decode(item) for table in answer.responses for item in table.items]
+                if not (wanted := list(answer.unprocessed)):
+                    break
+                await self._nodes.repeat(attempt, deadline, errors.Unavailable("keys stay unprocessed"))
+        return found
+
+    async def changes(
+        self, start: Literal["oldest", "latest"] | datetime = "oldest", *, position: str | None = None
+    ) -> Changes:
+        """Follows the stream from `start`, or else from a `Changes.position` that was saved."""
+        if position:
+            return await Changes._resume(self._nodes, position)
+        if not (arn := (await self.describe()).stream_arn):
+            raise errors.Rejected(f"table {self.name} has no stream")
+        return await Changes._begin(self._nodes, arn, start)
+
+    async def consume(
+        self,
+        name: str,
+        start: Start = "oldest",
+        *,
+        position: str | None = None,
+        filters: Sequence[str | Item] = (),
+        projection: str = "",
+        names: Names = None,
+        credit: int = 1000,
+        transactions: bool = False,
+        positions: bool = False,
+        skip_gaps: bool = False,
+    ) -> Consumer:
+        """Joins a consumer. `start` counts only for a new one; a `position` also moves one that has no members.
+
+        `credit`: the most changes that are handed out and not acknowledged, and so the most in a batch."""
+        request = opening(start, position, filters, projection, names)
+        request.table_name, request.name, request.credit = self.name, name, credit
+        request.transactions, request.positions = transactions, positions
+        consumer = Consumer(self._nodes, request, skip_gaps)
+        await consumer._read()
+        return consumer
+
+    async def delete_consumer(self, name: str) -> None:
+        request = consumers.DeleteConsumerRequest(table_name=self.name, name=name)
+        await self._nodes.call("Consumers/DeleteConsumer", request, consumers.DeleteConsumerResponse, Intent.WRITE)
