@@ -2,7 +2,7 @@
 
 import * as grpc from "nice-grpc";
 
-const HEADER = "watertable-cluster";
+export const HEADER = "watertable-cluster";
 
 /** A client's cluster. It follows a recovery, and is left only when all addresses have answered for other clusters. */
 export class Binding {
@@ -14,8 +14,12 @@ export class Binding {
         this.#addresses = new Set(addresses).size;
     }
 
+    get cluster(): string | undefined {
+        return this.#cluster;
+    }
+
     /** Takes note of an answer. Returns whether it is of this cluster. */
-    #admits(address: string, named: string): boolean {
+    admits(address: string, named: string): boolean {
         if (this.#cluster === undefined || `${named}.`.startsWith(`${this.#cluster}.`)) {
             this.#cluster = named;
             this.#strangers.clear();
@@ -30,7 +34,7 @@ export class Binding {
         const known = (): string | undefined => this.#cluster;
         const admits = (metadata: grpc.Metadata): boolean => {
             const named = metadata.get(HEADER);
-            return named === undefined || this.#admits(address, named);
+            return named === undefined || this.admits(address, named);
         };
         return async function* (call, options) {
             const metadata = grpc.Metadata(options.metadata);

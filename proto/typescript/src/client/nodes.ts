@@ -1,0 +1,263 @@
+// Chooses a node for each call, signs it, and repeats it.
+
+import { createHash, createHmac, randomUUID } from "node:crypto";
+import { setTimeout as sleep } from "node:timers/promises";
+import * as grpc from "@grpc/grpc-js";
+
+import { Binding, HEADER } from "../binding.js";
+import type { Item } from "../watertable/v1/items.js";
+import { DescribeTableRequest, DescribeTableResponse } from "../watertable/v1/tables.js";
+import { Failure, type Intent, pauseMillis } from "./retry.js";
+import { Routes } from "./routing.js";
+
+export interface ClientOptions {
+    /** "ID:SECRET". */
+    accessKey?: string;
+    /** Use TLS, and trust these authorities, in PEM. An address with "https://" uses those of the machine. */
+    ca?: Buffer | string;
+    /** How long a call is repeated: up to 150,000, by default 30,000. */
+    timeoutMillis?: number;
+}
+
+/** A generated message. */
+interface Codec<Message, Partial> {
+    encode(message: Message): { finish(): Uint8Array };
+    decode(bytes: Uint8Array): Message;
+    fromPartial(partial: Partial): Message;
+}
+
+export interface Method<Request, Partial, Response> {
+    name: string;
+    requestType: Codec<Request, Partial>;
+    responseType: { decode(bytes: Uint8Array): Response };
+}
+
+const ATTEMPT_MILLIS = 5000;
+/** A node remembers an idempotency key for three minutes. */
+const TIMEOUT_MILLIS_MAX = 150_000;
+const ROUTES_MILLIS = 10_000;
+/** How long a leader has to show that it can be reached from here, and how long it is avoided otherwise. */
+const [PROBE_MILLIS, AVOIDED_MILLIS] = [1000, 30_000];
+const OPTIONS = {
+    "grpc.keepalive_time_ms": 10_000,
+    "grpc.keepalive_timeout_ms": 5000,
+    "grpc.initial_reconnect_backoff_ms": 100,
+    "grpc.max_reconnect_backoff_ms": 1000,
+    "grpc.max_receive_message_length": 32 << 20,
+    "grpc.enable_retries": 0,
+    "grpc.enable_channelz": 0,
+};
+
+const same = (bytes: Buffer): Buffer => bytes;
+
+export function serialize<Message, Partial>(codec: Codec<Message, Partial>, message: Partial): Buffer {
+    const bytes = codec.encode(codec.fromPartial(message)).finish();
+    return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength);
+}
+
+/** AWS's Signature Version 4. */
+function signature(accessKey: string, address: string, path: string, date: string): string {
+    const [id, secret] = accessKey.split(/:(.*)/);
+    const scope = `${date.slice(0, 8)}/any/watertable/aws4_request`;
+    const canonical = `POST\n${path}\n\nhost:${address}\nx-amz-date:${date}\n\nhost;x-amz-date\nUNSIGNED-PAYLOAD`;
+    const last = `AWS4-HMAC-SHA256\n${date}\n${scope}\n${createHash("sha256").update(canonical).digest("hex")}`;
+    let digest: Buffer = Buffer.from(`AWS4${secret}`);
+    for (const text of [...scope.split("/"), last]) digest = createHmac("sha256", digest).update(text).digest();
+    return `AWS4-HMAC-SHA256 Credential=${id}/${scope}, SignedHeaders=host;x-amz-date, Signature=${digest.toString("hex")}`;
+}
+
+export class Nodes {
+    readonly timeoutMillis: number;
+    readonly #addresses: string[];
+    readonly #accessKey: string | undefined;
+    readonly #credentials: grpc.ChannelCredentials;
+    readonly #binding: Binding;
+    readonly #clients = new Map<string, grpc.Client>();
+    readonly #routes = new Map<string, { expires: number; routes?: Routes }>();
+    readonly #reached = new Set<string>();
+    readonly #avoidedUntil = new Map<string, number>();
+    /** The signatures of one second, by address and path. */
+    #signed = { second: 0, date: "", signatures: new Map<string, string>() };
+    #turn = 0;
+    #hasConnected = false;
+    #isClosed = false;
+
+    constructor(urls: string[], { accessKey, ca, timeoutMillis = 30_000 }: ClientOptions) {
+        if (urls.length === 0 || !(timeoutMillis > 0 && timeoutMillis <= TIMEOUT_MILLIS_MAX)) {
+            throw new RangeError(`give an address, and a timeout of up to ${TIMEOUT_MILLIS_MAX} ms`);
+        }
+        if (accessKey && !accessKey.includes(":")) throw new TypeError("an access key is ID:SECRET");
+        const isSecure = ca || urls.some((url) => url.startsWith("https://"));
+        this.#credentials = isSecure
+            ? grpc.credentials.createSsl(ca ? Buffer.from(ca) : null)
+            : grpc.credentials.createInsecure();
+        this.#addresses = urls.map((url) => url.trim().replace(/^\w+:\/\/|\/$/g, ""));
+        this.#accessKey = accessKey;
+        this.#binding = new Binding(this.#addresses);
+        this.timeoutMillis = timeoutMillis;
+    }
+
+    /** That of the node in use. */
+    get address(): string {
+        return this.#addresses[this.#turn % this.#addresses.length];
+    }
+
+    close(): void {
+        this.#isClosed = true;
+        for (const client of this.#clients.values()) client.close();
+    }
+
+    #client(address: string): grpc.Client {
+        if (this.#isClosed) throw new Error("the client is closed");
+        const client = this.#clients.get(address) ?? new grpc.Client(address, this.#credentials, OPTIONS);
+        this.#clients.set(address, client);
+        return client;
+    }
+
+    #metadata(address: string, path: string): grpc.Metadata {
+        const metadata = new grpc.Metadata();
+        if (this.#binding.cluster) metadata.set(HEADER, this.#binding.cluster);
+        if (!this.#accessKey) return metadata;
+        const second = Math.floor(Date.now() / 1000);
+        if (second !== this.#signed.second) {
+            const date = new Date(second * 1000).toISOString().replace(/[-:]|\.\d+/g, "");
+            this.#signed = { second, date, signatures: new Map() };
+        }
+        const { date, signatures } = this.#signed;
+        const signed = signatures.get(address + path) ?? signature(this.#accessKey, address, path, date);
+        signatures.set(address + path, signed);
+        metadata.set("x-amz-date", date);
+        metadata.set("authorization", signed);
+        return metadata;
+    }
+
+    open(address: string, method: string): grpc.ClientDuplexStream<Buffer, Buffer> {
+        const path = `/watertable.v1.${method}`;
+        return this.#client(address).makeBidiStreamRequest(path, same, same, this.#metadata(address, path));
+    }
+
+    /** Takes note of an answer, or of a call's end. Returns what is wrong with it. */
+    judge(address: string, header: grpc.Metadata | undefined, end?: grpc.StatusObject): Failure | undefined {
+        let failure = end && end.code !== grpc.status.OK ? Failure.of(end) : undefined;
+        const cluster = header?.get(HEADER)[0] ?? end?.metadata.get(HEADER)[0];
+        if (cluster && !this.#binding.admits(address, String(cluster))) {
+            const code = failure?.code === grpc.status.UNAVAILABLE ? failure.code : grpc.status.ABORTED;
+            failure = new Failure(code, `${address} belongs to another cluster`, "OtherCluster");
+        }
+        this.#hasConnected ||= !failure?.isUnsent;
+        if (!failure) {
+            this.#reached.add(address);
+        } else if (!failure.isRejection && !failure.isBusy) {
+            this.#reached.delete(address);
+            if (address === this.address) this.#turn++;
+        }
+        return failure;
+    }
+
+    /** Waits before the next attempt. Returns false if there is to be none. */
+    async pause(attempt: number, deadline: number): Promise<boolean> {
+        const millis = pauseMillis(attempt);
+        const findsNobody = !this.#hasConnected && attempt >= this.#addresses.length + 5;
+        if (findsNobody || performance.now() + millis >= deadline) return false;
+        await sleep(millis);
+        return true;
+    }
+
+    /** Runs a step until it returns no error. That is thrown if the time is over. */
+    async repeat(step: () => Promise<Error | undefined>): Promise<void> {
+        const deadline = performance.now() + this.timeoutMillis;
+        for (let attempt = 1; ; attempt++) {
+            const error = await step();
+            if (!error) return;
+            if (!(await this.pause(attempt, deadline))) throw error;
+        }
+    }
+
+    #attempt(
+        address: string,
+        method: string,
+        request: Buffer,
+        millis: number,
+        more: [string, string][] = [],
+    ): Promise<Buffer | Failure> {
+        const path = `/watertable.v1.${method}`;
+        const metadata = this.#metadata(address, path);
+        for (const [name, value] of more) metadata.set(name, value);
+        return new Promise((resolve) => {
+            let header: grpc.Metadata | undefined;
+            const onEnd = (error: grpc.ServiceError | null, answer?: Buffer): void =>
+                resolve(this.judge(address, header, error ?? undefined) ?? answer ?? Buffer.alloc(0));
+            const call = this.#client(address).makeUnaryRequest(
+                path,
+                same,
+                same,
+                request,
+                metadata,
+                { deadline: Date.now() + millis },
+                onEnd,
+            );
+            call.on("metadata", (received: grpc.Metadata) => {
+                header = received;
+            });
+        });
+    }
+
+    /** The leader of an item if that is known and answers, and otherwise the node in use. */
+    async #leader(tableName: string, item: Item): Promise<string> {
+        const describe = (address: string): Promise<Buffer | Failure> =>
+            this.#attempt(
+                address,
+                "Tables/DescribeTable",
+                serialize(DescribeTableRequest, { tableName }),
+                PROBE_MILLIS,
+            );
+        const known = this.#routes.get(tableName) ?? { expires: 0 };
+        if (known.expires < performance.now()) {
+            known.expires = performance.now() + ROUTES_MILLIS;
+            this.#routes.set(tableName, known);
+            const answer = await describe(this.address);
+            const table = answer instanceof Failure ? undefined : DescribeTableResponse.decode(answer).table;
+            if (table) known.routes = await Routes.of(table);
+        }
+        const leader = known.routes?.leaderOf(item);
+        if (leader && !this.#reached.has(leader) && (this.#avoidedUntil.get(leader) ?? 0) < performance.now()) {
+            this.#avoidedUntil.set(leader, performance.now() + AVOIDED_MILLIS);
+            if (!((await describe(leader)) instanceof Failure)) this.#avoidedUntil.delete(leader);
+        }
+        return leader && this.#reached.has(leader) ? leader : this.address;
+    }
+
+    /** `item`: the table and the key whose leader should get the call. */
+    async call<Request, Partial, Response>(
+        service: string,
+        method: Method<Request, Partial, Response>,
+        request: NoInfer<Partial>,
+        intent: Intent,
+        item?: [string, Item],
+    ): Promise<Response> {
+        const bytes = serialize(method.requestType, request);
+        const deadline = performance.now() + this.timeoutMillis;
+        // A write that is cut short would become unknown.
+        const millis = intent === "write" ? this.timeoutMillis : Math.min(ATTEMPT_MILLIS, this.timeoutMillis);
+        let key = intent === "once" ? randomUUID() : "";
+        let isInDoubt = false;
+        for (let attempt = 1; ; attempt++) {
+            const address = item && attempt === 1 ? await this.#leader(...item) : this.address;
+            const once: [string, string][] = key
+                ? [
+                      ["idempotency-key", key],
+                      ["attempt", String(attempt)],
+                  ]
+                : [];
+            const answer = await this.#attempt(address, `${service}/${method.name}`, bytes, millis, once);
+            if (!(answer instanceof Failure)) return method.responseType.decode(answer);
+            isInDoubt ||= intent !== "read" && answer.mayHaveHappened;
+            if (item && !answer.isRejection && !answer.isBusy) this.#routes.delete(item[0]);
+            const isConflict = answer.isBusy && answer.isRejection && !isInDoubt;
+            // The leader remembers a conflict as the response to this key.
+            if (isConflict && key) key = randomUUID();
+            if (!(isConflict || answer.isRepeated(intent)) || !(await this.pause(attempt, deadline)))
+                throw answer.error(isInDoubt);
+        }
+    }
+}
