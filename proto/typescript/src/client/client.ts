@@ -1,0 +1,88 @@
+// The calls that concern no single table.
+
+import { type ListTablesResponse, TablesDefinition } from "../watertable/v1/tables.js";
+import { type ClientOptions, Nodes } from "./nodes.js";
+import { type Index, indexMessage, keyAttribute, streamSpecification, type View } from "./records.js";
+import { Table } from "./table.js";
+import { commit, read, type Transaction } from "./transaction.js";
+import type { Item } from "./values.js";
+
+const tables = TablesDefinition.methods;
+
+export interface NewTable {
+    /** Such as "id:S". */
+    key: string;
+    sort?: string;
+    stream?: View;
+    indexes?: Index[];
+    partitions?: number;
+    retentionMillis?: number;
+}
+
+/** A cluster. A call is repeated until its timeout, and a write counts once. */
+export class Client {
+    readonly #nodes: Nodes;
+
+    /** `addresses`: those of some nodes, as "host:port" or URLs. */
+    constructor(addresses: string | string[] = "127.0.0.1:8000", options: ClientOptions = {}) {
+        this.#nodes = new Nodes(typeof addresses === "string" ? addresses.split(",") : addresses, options);
+    }
+
+    /** Makes no call. */
+    table(name: string): Table {
+        return new Table(this.#nodes, name);
+    }
+
+    /** Returns when it can be used. */
+    async createTable(
+        tableName: string,
+        { key, sort, stream, indexes, partitions, retentionMillis = 0 }: NewTable,
+    ): Promise<Table> {
+        const request = {
+            tableName,
+            keySchema: { partitionKey: keyAttribute(key), sortKey: sort ? keyAttribute(sort) : undefined },
+            stream: stream && streamSpecification(stream),
+            indexes: indexes?.map(indexMessage),
+            partitions,
+            retentionMs: BigInt(retentionMillis),
+        };
+        await this.#nodes.call("Tables", tables.createTable, request, "write");
+        const table = this.table(tableName);
+        await table.awaitActive();
+        return table;
+    }
+
+    async deleteTable(tableName: string): Promise<void> {
+        await this.#nodes.call("Tables", tables.deleteTable, { tableName }, "write");
+    }
+
+    async listTables(): Promise<string[]> {
+        const names: string[] = [];
+        let exclusiveStartTableName: string | undefined;
+        do {
+            const page: ListTablesResponse = await this.#nodes.call(
+                "Tables",
+                tables.listTables,
+                { exclusiveStartTableName },
+                "read",
+            );
+            names.push(...page.tableNames);
+            exclusiveStartTableName = page.lastEvaluatedTableName;
+        } while (exclusiveStartTableName);
+        return names;
+    }
+
+    /** Throws Cancelled if a condition fails, or an acknowledgement is refused. */
+    commit(transaction: Transaction): Promise<void> {
+        return commit(this.#nodes, transaction);
+    }
+
+    /** Reads up to 100 items as of one moment, each by its table and its key. */
+    transactGet(keys: [string, Item][]): Promise<(Item | undefined)[]> {
+        return read(this.#nodes, keys);
+    }
+
+    close(): void {
+        this.#nodes.close();
+    }
+}

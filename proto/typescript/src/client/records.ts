@@ -1,0 +1,119 @@
+// What the client takes and returns, and its conversion to messages.
+
+import type { AttributeValue } from "../watertable/v1/items.js";
+import { type Record as ChangeMessage, EventName } from "../watertable/v1/streams.js";
+import * as tables from "../watertable/v1/tables.js";
+import { decode, encode, type Item } from "./values.js";
+
+export type View = "KEYS_ONLY" | "NEW_IMAGE" | "OLD_IMAGE" | "NEW_AND_OLD_IMAGES";
+
+/** Expressions are DynamoDB's, with `values` for ":name" and `names` for "#name". */
+export interface Expressions {
+    condition?: string;
+    values?: Item;
+    names?: Record<string, string>;
+}
+
+export interface Index {
+    name: string;
+    /** Such as "city:S". */
+    key: string;
+    sort?: string;
+    /** What it has besides keys; by default all. */
+    include?: string[];
+    local?: boolean;
+}
+
+export interface TableInfo {
+    name: string;
+    status: string;
+    key: string;
+    sort?: string;
+    /** The view type, while the stream is on. */
+    stream?: string;
+    streamArn?: string;
+    timeToLive?: string;
+    indexes: string[];
+    partitions: number;
+}
+
+export interface Change {
+    event: "INSERT" | "MODIFY" | "REMOVE";
+    key: Item;
+    new?: Item;
+    old?: Item;
+    /** The same each time that the change is read. */
+    id: string;
+    sequenceNumber: string;
+    time: Date;
+    isExpiry: boolean;
+    transactionId?: string;
+}
+
+interface ExpressionMembers {
+    conditionExpression?: string;
+    expressionAttributeValues?: Record<string, AttributeValue>;
+    expressionAttributeNames?: Record<string, string>;
+}
+
+export function expressions({ condition, values, names }: Expressions): ExpressionMembers {
+    return {
+        conditionExpression: condition,
+        expressionAttributeValues: values && encode(values).attributes,
+        expressionAttributeNames: names,
+    };
+}
+
+export function keyAttribute(text: string): tables.KeyAttribute {
+    const [, name, type] = /^(.+):([SNB])$/s.exec(text) ?? [];
+    if (!name) throw new TypeError(`a key is NAME:S, NAME:N or NAME:B, not ${text}`);
+    return { name, type: tables.ScalarType[`SCALAR_TYPE_${type as "S" | "N" | "B"}`] };
+}
+
+export function streamSpecification(view: View | null): tables.StreamSpecification {
+    return { enabled: view !== null, viewType: tables.StreamViewType[`STREAM_VIEW_TYPE_${view ?? "UNSPECIFIED"}`] };
+}
+
+export function indexMessage({ name, key, sort, include, local }: Index): tables.Index {
+    const some = include?.length ? "INCLUDE" : "KEYS_ONLY";
+    return {
+        indexName: name,
+        kind: local ? tables.IndexKind.INDEX_KIND_LOCAL : tables.IndexKind.INDEX_KIND_GLOBAL,
+        partitionKey: [keyAttribute(key)],
+        sortKey: sort ? [keyAttribute(sort)] : [],
+        projectionType: tables.ProjectionType[`PROJECTION_TYPE_${include ? some : "ALL"}`],
+        nonKeyAttributes: include ?? [],
+    };
+}
+
+export function tableInfo(table: tables.TableDescription = tables.TableDescription.create()): TableInfo {
+    const text = (key?: tables.KeyAttribute): string | undefined =>
+        key && `${key.name}:${tables.ScalarType[key.type].at(-1)}`;
+    return {
+        name: table.tableName,
+        status: tables.TableStatus[table.status].replace("TABLE_STATUS_", ""),
+        key: text(table.keySchema?.partitionKey) ?? "",
+        sort: text(table.keySchema?.sortKey),
+        stream: table.stream?.enabled
+            ? tables.StreamViewType[table.stream.viewType].replace("STREAM_VIEW_TYPE_", "")
+            : undefined,
+        streamArn: table.latestStreamArn,
+        timeToLive: table.timeToLive?.enabled ? table.timeToLive.attributeName : undefined,
+        indexes: table.indexes.map((it) => it.index?.indexName ?? ""),
+        partitions: table.partitions.length,
+    };
+}
+
+export function changeOf(record: ChangeMessage): Change {
+    return {
+        event: EventName[record.eventName].replace("EVENT_NAME_", "") as Change["event"],
+        key: record.keys ? decode(record.keys) : {},
+        new: record.newImage && decode(record.newImage),
+        old: record.oldImage && decode(record.oldImage),
+        id: record.eventId,
+        sequenceNumber: record.sequenceNumber,
+        time: new Date(Number(record.createdMs)),
+        isExpiry: record.isExpiry,
+        transactionId: record.transaction?.id,
+    };
+}

@@ -1,0 +1,85 @@
+// Transactions.
+
+import { type CancellationReason, TransactionsDefinition, TransactWrite } from "../watertable/v1/transactions.js";
+import { Cancelled, Unavailable } from "./errors.js";
+import type { Nodes } from "./nodes.js";
+import type { Batch } from "./readers.js";
+import { type Expressions, expressions } from "./records.js";
+import { decode, encode, type Item } from "./values.js";
+
+const { transactWriteItems, transactGetItems } = TransactionsDefinition.methods;
+
+/** Up to 100 writes and acknowledgements, of which `Client.commit` does all or none. */
+export class Transaction {
+    /** @internal */
+    readonly writes: TransactWrite[] = [];
+    /** @internal */
+    readonly batches: Batch[] = [];
+
+    #add(tableName: string, options: Expressions, action: Partial<TransactWrite>): this {
+        this.writes.push(TransactWrite.create({ tableName, ...expressions(options), ...action }));
+        return this;
+    }
+
+    put(table: string, item: Item, options: Expressions = {}): this {
+        return this.#add(table, options, { put: encode(item) });
+    }
+
+    update(table: string, key: Item, expression: string, options: Expressions = {}): this {
+        return this.#add(table, options, { update: encode(key), updateExpression: expression });
+    }
+
+    delete(table: string, key: Item, options: Expressions = {}): this {
+        return this.#add(table, options, { delete: encode(key) });
+    }
+
+    check(table: string, key: Item, condition: string, options: Omit<Expressions, "condition"> = {}): this {
+        return this.#add(table, { ...options, condition }, { check: encode(key) });
+    }
+
+    /** With this, the batch's changes count exactly once. Its consumer needs `transactions: true`. */
+    acknowledge(batch: Batch): this {
+        if (batch.changes.length + batch.copied.length > 0 && !batch.token) {
+            throw new TypeError("a transaction acknowledges only changes, of a consumer with `transactions: true`");
+        }
+        this.batches.push(batch);
+        return this;
+    }
+}
+
+/** Throws, unless the transaction has succeeded or has only met others. Then it returns the error. */
+function conflictOf(reasons: CancellationReason[]): Unavailable | undefined {
+    const causes = reasons.filter((it) => it.code !== "None");
+    const message = `the transaction is cancelled: ${causes.map((it) => it.message || it.code).join("; ")}`;
+    if (causes.some((it) => it.code !== "TransactionConflict"))
+        throw new Cancelled(
+            message,
+            reasons.map((it) => it.code),
+        );
+    return reasons.length > 0 ? new Unavailable(message, "TransactionConflictException") : undefined;
+}
+
+export async function commit(nodes: Nodes, { writes, batches }: Transaction): Promise<void> {
+    const request = { writes, acknowledgements: batches.flatMap((batch) => batch.token ?? []) };
+    if (writes.length + request.acknowledgements.length > 0) {
+        await nodes.repeat(async () => {
+            const { cancellationReasons } = await nodes.call("Transactions", transactWriteItems, request, "once");
+            for (const [at, batch] of batches.filter((it) => it.token).entries()) {
+                if (cancellationReasons[writes.length + at]?.code === "AcknowledgementRefused") batch.settle(true);
+            }
+            return conflictOf(cancellationReasons);
+        });
+    }
+    for (const batch of batches) batch.settle(batch.token !== undefined);
+}
+
+export async function read(nodes: Nodes, keys: [string, Item][]): Promise<(Item | undefined)[]> {
+    const gets = keys.map(([tableName, key]) => ({ tableName, key: encode(key) }));
+    let items: (Item | undefined)[] = [];
+    await nodes.repeat(async () => {
+        const { results, cancellationReasons } = await nodes.call("Transactions", transactGetItems, { gets }, "read");
+        items = results.map(({ item }) => item && decode(item));
+        return conflictOf(cancellationReasons);
+    });
+    return items;
+}
