@@ -3,9 +3,7 @@ package watertable
 
 import (
 	"context"
-	"crypto/hmac"
 	"crypto/rand"
-	"crypto/sha256"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -16,11 +14,10 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
+	"watertable/internal/link"
 	v1 "watertable/v1"
 )
 
@@ -68,27 +65,6 @@ func N(number interface{}) *v1.AttributeValue {
 	return &v1.AttributeValue{Value: &v1.AttributeValue_N{N: fmt.Sprint(number)}}
 }
 
-// signer signs calls with AWS's Signature Version 4.
-type signer struct{ address, id, secret string }
-
-func (signer) RequireTransportSecurity() bool { return false }
-
-func (s signer) GetRequestMetadata(ctx context.Context, _ ...string) (map[string]string, error) {
-	call, _ := credentials.RequestInfoFromContext(ctx)
-	date := time.Now().UTC().Format("20060102T150405Z")
-	scope := date[:8] + "/any/watertable/aws4_request"
-	canonical := fmt.Sprintf("POST\n%s\n\nhost:%s\nx-amz-date:%s\n\nhost;x-amz-date\nUNSIGNED-PAYLOAD", call.Method, s.address, date)
-	last := fmt.Sprintf("AWS4-HMAC-SHA256\n%s\n%s\n%x", date, scope, sha256.Sum256([]byte(canonical)))
-	digest := []byte("AWS4" + s.secret)
-	for _, text := range append(strings.Split(scope, "/"), last) {
-		mac := hmac.New(sha256.New, digest)
-		mac.Write([]byte(text))
-		digest = mac.Sum(nil)
-	}
-	signed := fmt.Sprintf("AWS4-HMAC-SHA256 Credential=%s/%s, SignedHeaders=host;x-amz-date, Signature=%x", s.id, scope, digest)
-	return map[string]string{"x-amz-date": date, "authorization": signed}, nil
-}
-
 // Options say how to connect.
 type Options struct {
 	AccessKey string      // "ID:SECRET"; empty: calls are not signed
@@ -106,20 +82,9 @@ func Connect(options Options, addresses ...string) (*Cluster, error) {
 	if len(addresses) == 0 {
 		addresses = []string{"127.0.0.1:8000"}
 	}
-	cluster, transport := &Cluster{}, grpc.WithInsecure()
-	if options.TLS != nil {
-		transport = grpc.WithTransportCredentials(credentials.NewTLS(options.TLS))
-	}
-	bound := newBinding(addresses)
+	cluster, bound := &Cluster{}, link.NewBinding(addresses)
 	for _, address := range addresses {
-		how := []grpc.DialOption{
-			transport, grpc.WithBackoffMaxDelay(time.Second), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(32 << 20)),
-			grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 2 * attemptMax, Timeout: attemptMax}),
-		}
-		if id, secret, _ := strings.Cut(options.AccessKey, ":"); id != "" {
-			how = append(how, grpc.WithPerRPCCredentials(signer{address, id, secret}))
-		}
-		node, err := grpc.Dial(address, append(how, bound.options(address)...)...)
+		node, err := link.Dial(address, options.AccessKey, options.TLS, bound)
 		if err != nil {
 			cluster.Close()
 			return nil, err
@@ -167,13 +132,20 @@ func (c *Cluster) Call(ctx context.Context, attempt func(context.Context, *grpc.
 	if _, err := rand.Read(key); err != nil {
 		return err
 	}
-	return c.follow(ctx, func(ctx context.Context, _ func()) error {
+	isSent := false
+	err := c.follow(ctx, func(ctx context.Context, _ func()) error {
 		attempts++
 		ctx = metadata.AppendToOutgoingContext(ctx, "idempotency-key", fmt.Sprintf("%x", key), "attempt", fmt.Sprint(attempts))
 		ctx, cancel := context.WithTimeout(ctx, attemptMax)
 		defer cancel()
-		return attempt(ctx, c.Conn())
+		err := attempt(ctx, c.Conn())
+		isSent = isSent || !strings.Contains(strings.ToLower(status.Convert(err).Message()), "error while dialing")
+		return err
 	})
+	if !isSent {
+		return ofRead(err)
+	}
+	return err
 }
 
 // Table is a table. Its calls go on at another node when one is lost.

@@ -1,4 +1,4 @@
-package watertable
+package link
 
 import (
 	"context"
@@ -15,17 +15,18 @@ const clusterHeader = "watertable-cluster"
 
 var errOtherCluster = status.Error(codes.Aborted, "the node belongs to another cluster")
 
-// binding keeps a client with one cluster: the first that answers it. It follows a recovery, and leaves the cluster only when
+// Binding keeps a client with one cluster: the first that answers it. It follows a recovery, and leaves the cluster only when
 // all addresses have answered for other clusters.
-type binding struct {
+type Binding struct {
 	mutex     sync.Mutex
 	cluster   string
 	addresses map[string]bool
 	strangers map[string]bool
 }
 
-func newBinding(addresses []string) *binding {
-	bound := &binding{addresses: map[string]bool{}, strangers: map[string]bool{}}
+// NewBinding returns that of a client with these addresses.
+func NewBinding(addresses []string) *Binding {
+	bound := &Binding{addresses: map[string]bool{}, strangers: map[string]bool{}}
 	for _, address := range addresses {
 		bound.addresses[address] = true
 	}
@@ -33,7 +34,7 @@ func newBinding(addresses []string) *binding {
 }
 
 // name adds the cluster to a call, once it is known.
-func (b *binding) name(ctx context.Context) context.Context {
+func (b *Binding) name(ctx context.Context) context.Context {
 	b.mutex.Lock()
 	defer b.mutex.Unlock()
 	if b.cluster == "" {
@@ -43,7 +44,7 @@ func (b *binding) name(ctx context.Context) context.Context {
 }
 
 // check takes note of an answer. It returns err, or an error of its own if a node of another cluster has taken the call.
-func (b *binding) check(address string, header, trailer metadata.MD, err error) error {
+func (b *Binding) check(address string, header, trailer metadata.MD, err error) error {
 	if !b.admits(address, header) {
 		return errOtherCluster
 	}
@@ -51,7 +52,7 @@ func (b *binding) check(address string, header, trailer metadata.MD, err error) 
 	return err
 }
 
-func (b *binding) admits(address string, answer metadata.MD) bool {
+func (b *Binding) admits(address string, answer metadata.MD) bool {
 	named := answer.Get(clusterHeader)
 	if len(named) == 0 {
 		return true
@@ -72,7 +73,7 @@ func (b *binding) admits(address string, answer metadata.MD) bool {
 }
 
 // options make the calls to one address name the cluster, and read it from their answers.
-func (b *binding) options(address string) []grpc.DialOption {
+func (b *Binding) options(address string) []grpc.DialOption {
 	unary := func(
 		ctx context.Context, method string, request, answer any, node *grpc.ClientConn, invoke grpc.UnaryInvoker,
 		how ...grpc.CallOption,
@@ -97,7 +98,7 @@ func (b *binding) options(address string) []grpc.DialOption {
 // boundStream checks the cluster of its first answer.
 type boundStream struct {
 	grpc.ClientStream
-	binding   *binding
+	binding   *Binding
 	address   string
 	isChecked bool
 }
