@@ -57,7 +57,7 @@ class Cluster:
     """The nodes at these addresses, "host:port". `access_key` is "ID:SECRET". With `ca`, in PEM, it uses TLS."""
 
     def __init__(self, *addresses: str, access_key: str | None = None, ca: bytes | None = None):
-        addresses = addresses or ("127.0.0.1:8000",)
+        addresses = [one for given in addresses for one in ([given] if isinstance(given, str) else given)] or ("127.0.0.1:8000",)
         binding = Binding(set(addresses))
         self._binders = {}
 
@@ -87,7 +87,7 @@ class Cluster:
 
     def _follow(self, answers, may_write: bool = False):
         """Yields `answers(channel)`. After a passing error it starts them again at the next node."""
-        deadline = None
+        deadline, is_sent = None, False
         while True:
             turn = self._turn
             try:
@@ -98,9 +98,10 @@ class Cluster:
             except grpc.RpcError as error:
                 if error.code().name not in _PASSING:
                     raise
+                is_sent |= not error.details().startswith("failed to connect to all addresses")
                 deadline = deadline or time.monotonic() + _PATIENCE_SECONDS
                 if time.monotonic() > deadline:
-                    outcome = "; a write may have happened" if may_write else ""
+                    outcome = "; a write may have happened" if may_write and is_sent else ""
                     raise TimeoutError(f"no node answers{outcome}: {error.details()}") from error
             self._turn = turn + 1
             time.sleep(_PAUSE_SECONDS)

@@ -6,6 +6,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import * as grpc from "nice-grpc";
 
 import { Binding } from "./binding.js";
+import { UNSENT } from "./client/retry.js";
 import { ConsumersDefinition } from "./watertable/v1/consumers.js";
 import { type Item, ItemsDefinition } from "./watertable/v1/items.js";
 import { type Record as Change, ShardIteratorType, StreamsDefinition } from "./watertable/v1/streams.js";
@@ -75,7 +76,7 @@ export class Cluster {
 
   /** Yields `answers()`. After a passing error it starts them again at the next node. */
   async *follow<T>(answers: () => AsyncIterable<T> | Iterable<Promise<T>>, { mayWrite = true } = {}): AsyncGenerator<T> {
-    for (let deadline; ; await sleep(PAUSE_MILLIS)) {
+    for (let deadline, isSent = false; ; await sleep(PAUSE_MILLIS)) {
       const turn = this.#turn;
       try {
         for await (const answer of answers()) {
@@ -85,8 +86,9 @@ export class Cluster {
         return;
       } catch (cause) {
         if (!isPassing(cause)) throw cause;
+        isSent ||= !(cause instanceof grpc.ClientError && UNSENT.test(cause.details));
         deadline ??= performance.now() + PATIENCE_MILLIS;
-        if (performance.now() > deadline) throw new Error(`no node answers${mayWrite ? "; a write may have happened" : ""}`, { cause });
+        if (performance.now() > deadline) throw new Error(`no node answers${mayWrite && isSent ? "; a write may have happened" : ""}`, { cause });
         this.#turn = turn + 1;
       }
     }
