@@ -1,0 +1,117 @@
+//! Orders, and a consumer that keeps each customer's total exactly once.
+//!
+//! ```sh
+//! cargo run --example orders 127.0.0.1:8000 place
+//! cargo run --example orders 127.0.0.1:8000 count
+//! ```
+
+#![expect(clippy::disallowed_methods, reason = "it is no node, and may read the clock")]
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, SystemTime},
+};
+
+use watertable::{
+    client::{Client, Consumed, Expression, NewTable, OpenConsumer, Options, StreamViewType, WriteOptions},
+    model::{AttributeName, AttributeValue, Item, KeyAttribute, KeySchema, KeyType, TableName},
+};
+
+type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
+
+fn item<const N: usize>(attributes: [(&str, AttributeValue); N]) -> Result<Item> {
+    attributes.into_iter().map(|(name, value)| Ok((AttributeName::parse(name)?, value))).collect()
+}
+
+async fn create(client: &Client, name: &TableName, key: &str, stream: Option<StreamViewType>) -> Result<()> {
+    let key = KeySchema {
+        partition: KeyAttribute { name: AttributeName::parse(key)?, kind: KeyType::S },
+        sort: None,
+    };
+    client
+        .create_table(&NewTable {
+            name: name.clone(),
+            key,
+            indexes: vec![],
+            stream,
+            partitions: 0,
+            retention_ms: 0,
+        })
+        .await?;
+    client.wait_active(name, Duration::from_secs(30)).await?;
+    Ok(())
+}
+
+async fn place(client: &Client, orders: &TableName, totals: &TableName) -> Result<()> {
+    if !client.list_tables().await?.contains(orders) {
+        create(client, totals, "customer", None).await?;
+        create(client, orders, "id", Some(StreamViewType::NewImage)).await?;
+    }
+    let began = SystemTime::UNIX_EPOCH.elapsed()?.as_nanos();
+    for placed in 0..100u64 {
+        let order = item([
+            ("id", AttributeValue::S(format!("{began}-{placed}"))),
+            ("customer", AttributeValue::S(if placed % 3 == 0 { "ada" } else { "bo" }.to_owned())),
+            ("cents", AttributeValue::N((100 + placed).into())),
+        ])?;
+        client.put_item(orders, &order, WriteOptions::default()).await?;
+    }
+    Ok(())
+}
+
+async fn count(client: &Client, orders: &TableName, totals: &TableName) -> Result<()> {
+    let open = OpenConsumer {
+        table_name: orders.to_string(),
+        name: "totals".to_owned(),
+        transactions: true,
+        // A transaction has at most 100 actions, so a batch must be smaller.
+        credit: 50,
+        filters: vec![r#"{"eventName": ["INSERT"]}"#.to_owned()],
+        ..Default::default()
+    };
+    let mut consumption = client.consume(open).await?;
+    while let Some(consumed) = consumption.next().await? {
+        let Consumed::Batch(batch) = consumed else { continue };
+        if batch.gap {
+            return Err("orders were missed".into());
+        }
+        let mut spent = BTreeMap::<String, i64>::new();
+        for order in batch.records.iter().filter_map(|record| record.new_image.as_ref()) {
+            if let (Some(AttributeValue::S(customer)), Some(AttributeValue::N(cents))) =
+                (order.get("customer"), order.get("cents"))
+            {
+                *spent.entry(customer.clone()).or_default() += cents.to_i64().ok_or("cents are whole")?;
+            }
+        }
+        if spent.is_empty() {
+            continue;
+        }
+        let mut transaction = client.transaction().acknowledge(&batch);
+        for (customer, cents) in spent {
+            let add = Expression::new("ADD spent :cents").value(":cents", AttributeValue::N(cents.into()));
+            transaction =
+                transaction.update(totals, &item([("customer", AttributeValue::S(customer))])?, add, None);
+        }
+        match transaction.commit().await {
+            Ok(()) => println!("counted {} orders", batch.records.len()),
+            Err(error) if error.is_acknowledgement_refused() => {}
+            Err(error) => return Err(error.into()),
+        }
+        consumption.committed(&batch).await;
+    }
+    Ok(())
+}
+
+#[tokio::main]
+async fn main() -> Result<()> {
+    let [_, address, command] = &Vec::from_iter(std::env::args())[..] else {
+        return Err("give an address, and place or count".into());
+    };
+    let client = Client::connect(vec![address.clone()], Options::default())?;
+    let (orders, totals) = (TableName::parse("orders")?, TableName::parse("totals")?);
+    if command == "place" {
+        place(&client, &orders, &totals).await
+    } else {
+        count(&client, &orders, &totals).await
+    }
+}
