@@ -1,0 +1,268 @@
+// The agent of Go's client; see conftest.py.
+package main
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"errors"
+	"io"
+	"log"
+	"os"
+	"strings"
+	"time"
+
+	"watertable/client"
+)
+
+type value struct {
+	S    *string           `json:",omitempty"`
+	N    client.Number     `json:",omitempty"`
+	B    []byte            `json:",omitempty"`
+	BOOL *bool             `json:",omitempty"`
+	NULL bool              `json:",omitempty"`
+	M    *map[string]value `json:",omitempty"`
+	L    *[]value          `json:",omitempty"`
+	SS   client.StringSet  `json:",omitempty"`
+	NS   client.NumberSet  `json:",omitempty"`
+	BS   client.BinarySet  `json:",omitempty"`
+}
+
+type item = map[string]value
+
+type call struct {
+	Call, Table, Sort, Condition, Expression, Name, Position, Filter string
+	Key                                                              json.RawMessage
+	Item, Values                                                     item
+	Put, Delete, Keys                                                []item
+	Start                                                            any
+	Partitions, Count                                                int
+	PageSize                                                         int `json:"page_size"`
+	Stream, Acknowledge                                              bool
+}
+
+func each[T, U any](values []T, convert func(T) U) []U {
+	converted := []U{}
+	for _, it := range values {
+		converted = append(converted, convert(it))
+	}
+	return converted
+}
+
+func native(v value) any {
+	switch {
+	case v.S != nil:
+		return v.S
+	case v.N != "":
+		return v.N
+	case v.B != nil:
+		return v.B
+	case v.M != nil:
+		return natives(*v.M)
+	case v.L != nil:
+		return each(*v.L, native)
+	case v.SS != nil:
+		return v.SS
+	case v.NS != nil:
+		return v.NS
+	case v.BS != nil:
+		return v.BS
+	}
+	return v.BOOL
+}
+
+func natives(typed item) any {
+	converted := client.Item{}
+	for name, it := range typed {
+		converted[name] = native(it)
+	}
+	return converted
+}
+
+func typed(v any) value {
+	switch own := v.(type) {
+	case string:
+		return value{S: &own}
+	case client.Number:
+		return value{N: own}
+	case []byte:
+		return value{B: own}
+	case bool:
+		return value{BOOL: &own}
+	case client.Item:
+		members := shown(own)
+		return value{M: &members}
+	case []any:
+		elements := each(own, typed)
+		return value{L: &elements}
+	case client.StringSet:
+		return value{SS: own}
+	case client.NumberSet:
+		return value{NS: own}
+	case client.BinarySet:
+		return value{BS: own}
+	}
+	return value{NULL: true}
+}
+
+func shown(found client.Item) item {
+	if found == nil {
+		return nil
+	}
+	converted := item{}
+	for name, it := range found {
+		converted[name] = typed(it)
+	}
+	return converted
+}
+
+func one(found client.Item, err error) (any, error)    { return shown(found), err }
+func many(found []client.Item, err error) (any, error) { return each(found, shown), err }
+
+func all(items client.Items) (any, error) {
+	var found []client.Item
+	var failure error
+	items(func(it client.Item, err error) bool {
+		found, failure = append(found, it), err
+		return true
+	})
+	return many(found, failure)
+}
+
+func read(ctx context.Context, table *client.Table, c call) (any, error) {
+	start := map[any]client.Start{"latest": client.Latest, "snapshot": client.Snapshot}[c.Start]
+	if millis, isTime := c.Start.(float64); isTime {
+		start = client.At(time.UnixMilli(int64(millis)))
+	} else if c.Position != "" {
+		start = client.After(c.Position)
+	}
+	var items []client.Item
+	var position string
+	var err error
+	if c.Call == "changes" {
+		items, position, err = follow(ctx, table, start, c.Count)
+	} else {
+		items, position, err = consume(ctx, table, start, c)
+	}
+	if err == io.EOF {
+		err = nil
+	}
+	return map[string]any{"items": each(items, shown), "position": position}, err
+}
+
+func follow(ctx context.Context, table *client.Table, start client.Start, count int) (items []client.Item, _ string, _ error) {
+	changes, err := table.Changes(ctx, start)
+	if err != nil {
+		return nil, "", err
+	}
+	defer changes.Close()
+	for change := (client.Change{}); len(items) < count; items = append(items, change.New) {
+		if change, err = changes.Next(); err != nil {
+			break
+		}
+	}
+	return items, changes.Position(), err
+}
+
+func consume(ctx context.Context, table *client.Table, start client.Start, c call) (items []client.Item, position string, _ error) {
+	how := client.Consume{Start: start, Filters: strings.Fields(c.Filter), Credit: c.Count % 1000, Positions: true}
+	consumer, err := table.Consume(ctx, c.Name, how)
+	if err != nil {
+		return nil, "", err
+	}
+	defer consumer.Close()
+	for len(items) < c.Count {
+		batch, err := consumer.Next()
+		if err != nil {
+			return items, position, err
+		}
+		items = append(append(items, batch.Copied...), each(batch.Changes, func(it client.Change) client.Item { return it.New })...)
+		if position = batch.Position; c.Acknowledge {
+			batch.Acknowledge()
+		}
+	}
+	return items, position, nil
+}
+
+func answer(ctx context.Context, db *client.Client, c call) (any, error) {
+	var key item
+	var keyText string
+	_, _ = json.Unmarshal(c.Key, &key), json.Unmarshal(c.Key, &keyText) // it is one of them
+	table, with := db.Table(c.Table), client.With{Condition: c.Condition, Values: natives(c.Values).(client.Item)}
+	switch c.Call {
+	case "create":
+		stream := map[bool]client.View{true: client.NewImage}[c.Stream]
+		_, err := db.CreateTable(ctx, c.Table, client.NewTable{Key: keyText, Sort: c.Sort, Stream: stream, Partitions: c.Partitions})
+		return nil, err
+	case "list":
+		return db.ListTables(ctx)
+	case "describe":
+		info, err := table.Describe(ctx)
+		return map[string]any{"partitions": info.Partitions, "stream": info.Stream != ""}, err
+	case "drop":
+		return nil, db.DeleteTable(ctx, c.Table)
+	case "stream_off":
+		return nil, table.SetStream(ctx, "")
+	case "put":
+		return nil, table.Put(ctx, natives(c.Item), with)
+	case "get":
+		return one(table.Get(ctx, natives(key)))
+	case "update":
+		return one(table.Update(ctx, natives(key), c.Expression, with))
+	case "delete":
+		return one(table.Delete(ctx, natives(key), with))
+	case "query":
+		return all(table.Query(ctx, c.Expression, client.Read{Values: with.Values, Descending: true, PageSize: c.PageSize}))
+	case "scan":
+		return all(table.Scan(ctx, client.Read{PageSize: c.PageSize}))
+	case "batch_write":
+		return nil, table.BatchWrite(ctx, each(c.Put, natives), each(c.Delete, natives))
+	case "batch_get":
+		return many(table.BatchGet(ctx, each(c.Keys, natives)))
+	case "commit":
+		transaction := &client.Transaction{}
+		for _, it := range c.Put {
+			transaction.Put(c.Table, natives(it), with)
+		}
+		return nil, db.Commit(ctx, transaction)
+	case "transact_get":
+		return many(db.TransactGet(ctx, each(c.Keys, func(it item) client.Key { return client.Key{Table: c.Table, Key: natives(it)} })...))
+	}
+	return read(ctx, table, c)
+}
+
+func kindOf(err error) string {
+	names := []string{"ConditionFailed", "NotFound", "Cancelled", "Gap", "Rejected", "Unavailable", "Unknown"}
+	kinds := []error{client.ErrConditionFailed, client.ErrNotFound, client.ErrCancelled, client.ErrGap, client.ErrRejected, client.ErrUnavailable, client.ErrUnknown}
+	for at, kind := range kinds {
+		if errors.Is(err, kind) {
+			return names[at]
+		}
+	}
+	return "of no kind"
+}
+
+func must[T any](result T, err error) T {
+	if err != nil {
+		log.Fatal(err)
+	}
+	return result
+}
+
+func main() {
+	authorities := x509.NewCertPool()
+	authorities.AppendCertsFromPEM(must(os.ReadFile(os.Args[2])))
+	options := client.Options{AccessKey: os.Args[1], TLS: &tls.Config{RootCAs: authorities}, Timeout: must(time.ParseDuration(os.Args[4] + "s"))}
+	db := must(client.New(options, strings.Split(os.Args[3], ",")...))
+	for calls := json.NewDecoder(os.Stdin); calls.More(); {
+		var c call
+		must(0, calls.Decode(&c))
+		result, err := answer(context.Background(), db, c)
+		line := map[string]any{"ok": result}
+		if err != nil {
+			line = map[string]any{"error": kindOf(err), "message": err.Error()}
+		}
+		must(0, json.NewEncoder(os.Stdout).Encode(line))
+	}
+}

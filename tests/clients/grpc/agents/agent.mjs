@@ -1,0 +1,98 @@
+// The agent of TypeScript's client; see conftest.py.
+
+import { readFileSync } from "node:fs";
+import { createInterface } from "node:readline";
+import { Client, Decimal, Transaction, WatertableError } from "watertable/client";
+
+const mapValues = (object, convert) =>
+    object && Object.fromEntries(Object.entries(object).map(([name, value]) => [name, convert(value)]));
+const natives = (item) => mapValues(item, native);
+const shown = (item) => mapValues(item, typed) ?? null;
+
+function native(value) {
+    const [[kind, content]] = Object.entries(value);
+    if (kind === "N")
+        return /^-?\d+$/.test(content)
+            ? BigInt(content)
+            : String(Number(content)) === content
+              ? Number(content)
+              : new Decimal(content);
+    if (kind === "B") return Buffer.from(content, "base64");
+    if (kind === "M") return natives(content);
+    if (kind === "L") return content.map(native);
+    if (kind.length === 2) return new Set(content.map((member) => native({ [kind[0]]: member })));
+    return kind === "NULL" ? null : content;
+}
+
+function typed(value) {
+    if (value === null) return { NULL: true };
+    if (typeof value === "string") return { S: value };
+    if (typeof value === "boolean") return { BOOL: value };
+    if (typeof value === "number")
+        return { N: value.toLocaleString("en", { useGrouping: false, maximumSignificantDigits: 21 }) };
+    if (typeof value === "bigint" || value instanceof Decimal) return { N: String(value) };
+    if (value instanceof Uint8Array) return { B: Buffer.from(value).toString("base64") };
+    if (Array.isArray(value)) return { L: value.map(typed) };
+    if (!(value instanceof Set)) return { M: shown(value) };
+    const [[kind, member]] = Object.entries(typed(...value));
+    return { [`${kind}S`]: [member] };
+}
+
+async function all(items) {
+    const found = [];
+    for await (const item of items) found.push(shown(item));
+    return found;
+}
+
+async function read(table, { call, name, start, position, filter, count, acknowledge }) {
+    const options = { start: typeof start === "number" ? new Date(start) : start, position };
+    const own = { filters: filter && [filter], credit: Math.max(1, Math.min(count, 100)), positions: true };
+    const reader = await (call === "changes" ? table.changes(options) : table.consume(name, { ...options, ...own }));
+    const items = [];
+    let last;
+    for await (const event of count > 0 ? reader : []) {
+        items.push(...(event.changes ? [...event.copied, ...event.changes.map((it) => it.new)] : [event.new]));
+        last = event.position;
+        if (acknowledge) event.acknowledge();
+        if (items.length >= count) break;
+    }
+    await reader.close();
+    return { items: items.map(shown), position: reader.position ?? last };
+}
+
+const [accessKey, ca, addresses, seconds] = process.argv.slice(2);
+const client = new Client(addresses, { accessKey, ca: readFileSync(ca), timeoutMillis: seconds * 1000 });
+
+async function answer(call) {
+    const { table: name, key, expression, page_size: pageSize } = call;
+    const table = client.table(name);
+    const options = { condition: call.condition, values: natives(call.values) };
+    const calls = {
+        create: async () => void (await client.createTable(name, { ...call, stream: call.stream && "NEW_IMAGE" })),
+        list: () => client.listTables(),
+        describe: () => table.describe().then(({ partitions, stream }) => ({ partitions, stream: Boolean(stream) })),
+        drop: () => client.deleteTable(name),
+        stream_off: () => table.setStream(null),
+        put: () => table.put(natives(call.item), options),
+        get: () => table.get(natives(key)).then(shown),
+        update: () => table.update(natives(key), expression, options).then(shown),
+        delete: () => table.delete(natives(key), options).then(shown),
+        query: () => all(table.query(expression, { values: options.values, descending: true, pageSize })),
+        scan: () => all(table.scan({ pageSize })),
+        batch_write: () => table.batchWrite({ put: call.put.map(natives), delete: call.delete.map(natives) }),
+        batch_get: () => table.batchGet(call.keys.map(natives)).then(all),
+        commit: () =>
+            client.commit(call.put.reduce((it, item) => it.put(name, natives(item), options), new Transaction())),
+        transact_get: () => client.transactGet(call.keys.map((it) => [name, natives(it)])).then(all),
+    };
+    return calls[call.call]?.() ?? read(table, call);
+}
+
+for await (const line of createInterface({ input: process.stdin })) {
+    try {
+        console.log(JSON.stringify({ ok: await answer(JSON.parse(line)) }));
+    } catch (error) {
+        if (!(error instanceof WatertableError)) throw error;
+        console.log(JSON.stringify({ error: error.name, message: error.message }));
+    }
+}

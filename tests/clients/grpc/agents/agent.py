@@ -1,0 +1,154 @@
+"""The agent of Python's clients; see conftest.py. Its first argument is `blocking` or `asyncio`."""
+
+import asyncio
+import base64
+import datetime
+import inspect
+import json
+import pathlib
+import sys
+from decimal import Decimal
+
+import watertable.client.aio
+from watertable import client as api
+
+SCALARS = {"S": str, "N": Decimal, "B": base64.b64decode}
+
+
+def native(typed):
+    [(kind, value)] = typed.items()
+    if kind in ("SS", "NS", "BS"):
+        return set(map(SCALARS[kind[0]], value))
+    others = {"M": natives, "L": lambda it: list(map(native, it)), "BOOL": bool, "NULL": lambda _: None}
+    return (SCALARS | others)[kind](value)
+
+
+def natives(item):
+    return item and {name: native(value) for name, value in item.items()}
+
+
+def typed(value):
+    match value:
+        case None:
+            return {"NULL": True}
+        case bool():
+            return {"BOOL": value}
+        case Decimal():
+            return {"N": f"{value:f}"}
+        case bytes():
+            return {"B": base64.b64encode(value).decode()}
+        case dict():
+            return {"M": {name: typed(it) for name, it in value.items()}}
+        case list():
+            return {"L": list(map(typed, value))}
+        case set():
+            [(kind, member)] = typed(*value).items()
+            return {f"{kind}S": [member]}
+    return {"S": value}
+
+
+def shown(item):
+    return item and typed(item)["M"]
+
+
+async def done(result):
+    return await result if inspect.isawaitable(result) else result
+
+
+async def each(values):
+    if hasattr(values, "__aiter__"):
+        async for value in values:
+            yield value
+    else:
+        for value in values:
+            yield value
+
+
+async def read(table, call):
+    start, items, position = call.get("start", "oldest"), [], None
+    if isinstance(start, int):
+        start = datetime.datetime.fromtimestamp(start / 1000)
+    if call["call"] == "changes":
+        reader = await done(table.changes(start, position=call.get("position")))
+    else:
+        options = {"position": call.get("position"), "filters": [call["filter"]] if "filter" in call else []}
+        credit = max(1, min(call["count"], 100))
+        reader = await done(table.consume(call["name"], start, credit=credit, positions=True, **options))
+    events = each(reader)
+    while len(items) < call["count"] and (event := await anext(events, None)):
+        if isinstance(event, api.Change):
+            items.append(event.new)
+            continue
+        items, position = items + event.copied + [change.new for change in event.changes], event.position
+        if call["acknowledge"]:
+            event.acknowledge()
+    await done(reader.close())
+    return {"items": list(map(shown, items)), "position": getattr(reader, "position", position)}
+
+
+async def answer(client, call):
+    name, key, keys = (
+        call.get("table"),
+        natives(call.get("key")) if call["call"] != "create" else None,
+        call.get("keys", []),
+    )
+    table, options = client.table(name), {"condition": call.get("condition"), "values": natives(call.get("values"))}
+    match call["call"]:
+        case "create":
+            stream = "NEW_IMAGE" if call.get("stream") else None
+            await done(
+                client.create_table(
+                    name, call["key"], sort=call.get("sort"), stream=stream, partitions=call["partitions"]
+                )
+            )
+        case "list":
+            return await done(client.list_tables())
+        case "describe":
+            info = await done(table.describe())
+            return {"partitions": info.partitions, "stream": bool(info.stream)}
+        case "drop":
+            await done(client.delete_table(name))
+        case "stream_off":
+            await done(table.set_stream(None))
+        case "put":
+            await done(table.put(natives(call["item"]), **options))
+        case "get":
+            return shown(await done(table.get(key)))
+        case "update":
+            return shown(await done(table.update(key, call["expression"], **options)))
+        case "delete":
+            return shown(await done(table.delete(key, **options)))
+        case "query":
+            found = table.query(
+                call["expression"], values=options["values"], descending=True, page_size=call["page_size"]
+            )
+            return [shown(item) async for item in each(found)]
+        case "scan":
+            return [shown(item) async for item in each(table.scan(page_size=call["page_size"]))]
+        case "batch_write":
+            await done(table.batch_write(put=map(natives, call["put"]), delete=map(natives, call["delete"])))
+        case "batch_get":
+            return list(map(shown, await done(table.batch_get(map(natives, keys)))))
+        case "commit":
+            transaction = api.Transaction()
+            for item in call["put"]:
+                transaction.put(name, natives(item), **options)
+            await done(client.commit(transaction))
+        case "transact_get":
+            return list(map(shown, await done(client.transact_get([(name, natives(key)) for key in keys]))))
+        case _:
+            return await read(table, call)
+
+
+async def main(kind, access_key, ca, addresses, timeout):
+    connect = api.Client if kind == "blocking" else watertable.client.aio.Client
+    client = connect(addresses, access_key=access_key, ca=pathlib.Path(ca).read_bytes(), timeout=float(timeout))
+    while line := await asyncio.to_thread(sys.stdin.readline):
+        try:
+            result = {"ok": await answer(client, json.loads(line))}
+        except api.Error as error:
+            result = {"error": type(error).__name__, "message": str(error)}
+        print(json.dumps(result), flush=True)
+
+
+asyncio.run(main(*sys.argv[1:]))

@@ -1,0 +1,82 @@
+"""Three nodes with TLS and keys, and an agent for each client.
+
+An agent reads calls from its standard input, one line of JSON each, makes them with its language's client and
+values, and prints `{"ok": result}` or `{"error": kind}`. Items have DynamoDB's JSON. WATERTABLE_AGENTS has the agents'
+commands, by language."""
+
+import contextlib
+import json
+import os
+import pathlib
+import subprocess
+import sys
+
+import pytest
+
+sys.path += [str(pathlib.Path(__file__).parent.parent / folder) for folder in ("", "security")]
+from closed import Cluster
+
+AGENTS = json.loads(os.environ["WATERTABLE_AGENTS"])
+
+
+class Agent:
+    def __init__(self, language, access_key, ca, addresses, timeout):
+        self.language = language
+        command = [*AGENTS[language], access_key, ca, ",".join(addresses), timeout]
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+        self.process = subprocess.Popen(list(map(str, command)), **pipes)
+
+    def send(self, call, **members):
+        print(json.dumps({"call": call} | members), file=self.process.stdin, flush=True)
+
+    def receive(self):
+        return json.loads(self.process.stdout.readline())
+
+    def result(self):
+        answer = self.receive()
+        assert "error" not in answer, (self.language, answer)
+        return answer.get("ok")
+
+    def __call__(self, call, **members):
+        self.send(call, **members)
+        return self.result()
+
+    def error(self, call, **members):
+        self.send(call, **members)
+        return self.receive().get("error")
+
+    def close(self):
+        self.process.kill()
+        self.process.communicate()
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    cluster = Cluster(tmp_path_factory.mktemp("cluster"))
+    try:
+        yield cluster.start(3, {"--shard-rollover": "3s"})
+    finally:
+        cluster.end()
+
+
+@pytest.fixture
+def start(cluster):
+    """Starts agents, by default for all nodes."""
+    with contextlib.ExitStack() as stack:
+
+        def start(language, addresses=None, access_key=cluster.admin, timeout=30):
+            addresses = addresses or [node.address for node in cluster.nodes]
+            agent = Agent(language, access_key, cluster.ca, addresses, timeout)
+            return stack.enter_context(contextlib.closing(agent))
+
+        yield start
+
+
+@pytest.fixture(params=AGENTS)
+def language(request):
+    return request.param
+
+
+@pytest.fixture
+def agent(start, language):
+    return start(language)

@@ -1,0 +1,73 @@
+"""All clients at once, while their tables split, their shards roll over, and their node is frozen or dies."""
+
+import signal
+import threading
+
+from closed import until
+from conftest import AGENTS
+from test_scenarios import create, item, numbers
+
+ADD = {"expression": "ADD n :one", "values": {":one": {"N": "1"}}}
+KEYS = 7
+
+
+def test_a_write_without_an_answer_is_unknown_and_a_read_is_not(cluster, start):
+    node = cluster.nodes[1]
+    table = create(start("rust"))
+    writers, readers = ([start(language, [node.address], timeout=2) for language in AGENTS] for _ in range(2))
+    for agent in writers + readers:
+        agent("describe", **table)
+    for node in cluster.nodes:
+        node.process.send_signal(signal.SIGSTOP)
+    try:
+        for writer, reader in zip(writers, readers, strict=True):
+            writer.send("put", **table, item=item("a"))
+            reader.send("get", **table, key=item("a"))
+        errors = [agent.receive().get("error") for agent in writers + readers]
+    finally:
+        for node in cluster.nodes:
+            node.process.send_signal(signal.SIGCONT)
+    assert errors == ["Unknown"] * len(AGENTS) + ["Unavailable"] * len(AGENTS)
+    cluster.level()
+
+
+def test_each_write_counts_once_and_each_change_comes_in_order(cluster, start):
+    addresses = [node.address for node in reversed(cluster.nodes)]
+    table = create(start("rust"), stream=True)
+    followers, members, writers = ([start(language, addresses) for language in AGENTS] for _ in range(3))
+    for follower, member in zip(followers, members, strict=True):
+        follower.send("changes", **table, start="oldest", count=10**6)
+        member.send("consume", **table, name=member.language, count=10**6, acknowledge=True)
+    counts, ending = dict.fromkeys(AGENTS, 0), threading.Event()
+
+    def write(agent):
+        while not ending.wait(0.01):
+            agent("update", **table, key=item(f"{agent.language}{counts[agent.language] % KEYS}"), **ADD)
+            counts[agent.language] += 1
+
+    def go_on():
+        before = dict(counts)
+        until("all writers go on", lambda: all(counts[it] > before[it] + 30 for it in AGENTS))
+
+    def shards():
+        return len(cluster.json("stream", "describe", table["table"])["shards"])
+
+    threads = [threading.Thread(target=write, args=[agent], daemon=True) for agent in writers]
+    for thread in threads:
+        thread.start()
+    until("a shard has rolled over", lambda: shards() > 1)
+    cluster.run("table", "split", table["table"], "--partitions", "3", "--timeout", "30s")
+    go_on()
+    cluster.nodes[2].kill()
+    go_on()
+    ending.set()
+    for thread in threads:
+        thread.join()
+    final = {it["id"]["S"]: int(it["n"]["N"]) for it in writers[0]("scan", **table, page_size=100)}
+    assert sum(final.values()) == sum(counts.values())
+    writers[0]("drop", **table)
+    for agent in followers + members:
+        seen = agent.result()["items"]
+        for id, last in final.items():
+            own = numbers(it for it in seen if it["id"]["S"] == id)
+            assert (own if agent in followers else list(dict.fromkeys(own))) == list(range(1, last + 1)), agent.language
