@@ -1,26 +1,30 @@
 //! `trigger dev`: calls a local program with the changes of a table, like a function.
 //!
 //! The program reads one event per line from its standard input, as Lambda's event JSON. It answers each with one line:
-//! what a function would return (an empty line, `null`, `{"batchItemFailures": [...]}`). Its standard error is shown.
+//! what a function would return (an empty line, `null`, `{"batchItemFailures": [...]}`). Its other lines are shown.
 //! If the program ends, the event has failed, and the program is started again.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::process::Stdio;
 use std::time::Duration;
 
 use bytes::Bytes;
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use watertable_client::{Client, Delivery, Record, Start, StreamViewType};
 use watertable_core::{
-    delivery::{FunctionResponse, InvokeProtocol, ResponseContext, Verdict},
+    delivery::{FunctionResponse, InvokeProtocol, ResponseContext, Verdict, event_of},
+    model::{self, Item, codec::encode_item},
     stream as streams,
 };
 
-use super::{Error, json::Form, stream, tail::parse_start, view};
+use super::{Error, stream, tail::parse_start, view};
 
 const RETRY: Duration = Duration::from_millis(500);
+const HINT_DELAY: Duration = Duration::from_secs(3);
+const END_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The arguments.
 #[derive(Debug, clap::Args)]
@@ -28,7 +32,7 @@ pub(super) struct Arguments {
     /// The name of the table, or the ARN of a stream.
     #[arg(long)]
     table: String,
-    /// Where to start: latest, trim-horizon, or a time like 2026-01-31T12:00:00Z.
+    /// Where to start: latest, trim-horizon, a time like 2026-01-31T12:00:00Z, or an age like 5m.
     #[arg(long, value_parser = parse_start, default_value = "latest")]
     from: Start,
     /// Maximum number of records per event, 1 to 10000.
@@ -65,21 +69,52 @@ impl Program {
     }
 
     /// Sends an event and returns the answer. Errors: the program has ended.
-    async fn call(&mut self, event: &str) -> Result<String, String> {
-        let asked = async {
-            self.input.write_all(event.as_bytes()).await?;
-            self.input.write_all(b"\n").await?;
-            self.input.flush().await?;
-            self.output.next_line().await
+    async fn call(&mut self, event: &[u8]) -> Result<String, String> {
+        let Self { input, output, .. } = self;
+        // At once: a program may answer while it reads, and neither pipe holds a large event.
+        let written = async {
+            input.write_all(event).await?;
+            input.flush().await
         };
-        match asked.await {
-            Ok(Some(answer)) => Ok(answer),
-            Ok(None) | Err(_) => {
-                let status = self.child.wait().await.map(|status| status.to_string());
-                Err(format!("the program ended: {}", status.unwrap_or_else(|error| error.to_string())))
+        let answered = async {
+            while let Some(line) = output.next_line().await? {
+                if is_answer(&line) {
+                    return Ok(line);
+                }
+                eprintln!("{line}");
             }
+            Err(io::ErrorKind::UnexpectedEof.into())
+        };
+        let hint = async {
+            tokio::time::sleep(HINT_DELAY).await;
+            eprintln!(
+                "the program has not answered yet. It must print a line for each event, such as null, and flush its output"
+            );
+            std::future::pending().await
+        };
+        let result = tokio::select! {
+            result = async { tokio::try_join!(written, answered) } => result,
+            result = hint => result,
+        };
+        if let Ok(((), answer)) = result {
+            return Ok(answer);
         }
+        let status = self.child.wait().await.map(|status| status.to_string());
+        Err(format!("the program ended: {}", status.unwrap_or_else(|error| error.to_string())))
     }
+
+    /// Closes its input, and gives it a moment to finish.
+    async fn end(self) {
+        let Self { mut child, input, output: _open } = self;
+        drop(input);
+        let _ = tokio::time::timeout(END_TIMEOUT, child.wait()).await; // otherwise it is killed
+    }
+}
+
+/// Any other line is something that the program prints for people.
+fn is_answer(line: &str) -> bool {
+    matches!(verdict(line, &[]), Verdict::Delivered { .. })
+        || serde_json::from_str::<Value>(line).is_ok_and(|it| it.is_object())
 }
 
 pub(super) async fn run(client: &Client, arguments: Arguments) -> Result<(), Error> {
@@ -96,12 +131,16 @@ pub(super) async fn run(client: &Client, arguments: Arguments) -> Result<(), Err
                 }
             }
             Some(Delivery::Idle(_) | Delivery::ShardEnd(_)) => {}
-            None => return Ok(()),
+            None => break,
         }
         if arguments.until_idle && subscription.caught_up() {
-            return Ok(());
+            break;
         }
     }
+    if let Some(program) = program {
+        program.end().await;
+    }
+    Ok(())
 }
 
 /// Delivers a batch; repeats it after a failure, up to `retries` times.
@@ -113,8 +152,8 @@ async fn deliver(
     arn: &str,
 ) -> Result<(), Error> {
     for attempt in 0..=arguments.retries {
-        let records: Vec<Value> = batch.iter().map(|record| event(record, view, arn)).collect();
-        let event = json!({ "Records": records }).to_string();
+        let event =
+            event(batch, view, arn).ok_or_else(|| Error::Node("a record cannot be read".to_owned()))?;
         let running = match program {
             Some(running) => running,
             None => program.insert(Program::start(&arguments.program)?),
@@ -164,27 +203,35 @@ fn verdict(answer: &str, batch: &[Record]) -> Verdict {
     })
 }
 
-/// A record as an element of a function's event.
-fn event(record: &Record, view: StreamViewType, arn: &str) -> Value {
-    let mut change = json!({
-        "ApproximateCreationDateTime": record.created_ms / 1000,
-        "Keys": Form::Typed.write(&record.keys),
-        "SequenceNumber": record.sequence_number.as_str(),
-        "SizeBytes": record.size_bytes,
-        "StreamViewType": view::view_name(view),
-    });
-    for (name, image) in [("NewImage", &record.new_image), ("OldImage", &record.old_image)] {
-        if let Some(image) = image {
-            change[name] = Form::Typed.write(image);
-        }
-    }
-    json!({
-        "eventID": record.event_id,
-        "eventName": view::short_name("EVENT_NAME_", record.event_name.as_str_name()),
-        "eventVersion": streams::EVENT_VERSION,
-        "eventSource": streams::EVENT_SOURCE,
-        "awsRegion": streams::REGION,
-        "dynamodb": change,
-        "eventSourceARN": arn,
+/// A record as the node has it.
+fn as_stored(record: &Record) -> Option<streams::Record> {
+    let encoded = |item: &Item| {
+        let mut bytes = Vec::new();
+        encode_item(item, &mut bytes);
+        Bytes::from(bytes)
+    };
+    let names = [streams::EventName::Insert, streams::EventName::Modify, streams::EventName::Remove];
+    Some(streams::Record {
+        sequence_number: streams::SequenceNumber::parse(record.sequence_number.as_str())?,
+        event_id: u128::from_str_radix(&record.event_id, 16).ok()?,
+        event_name: names.into_iter().find(|it| record.event_name.as_str_name().ends_with(it.name()))?,
+        created_ms: record.created_ms,
+        keys: encoded(&record.keys),
+        new_image: record.new_image.as_ref().map(encoded),
+        old_image: record.old_image.as_ref().map(encoded),
+        size_bytes: record.size_bytes.try_into().ok()?,
+        is_expiry: record.is_expiry,
+        transaction: None, // no event has it
     })
+}
+
+/// The line for a batch, written as triggers write their events.
+fn event(batch: &[Record], view: StreamViewType, arn: &str) -> Option<Vec<u8>> {
+    use model::StreamViewType::{KeysOnly, NewAndOldImages, NewImage, OldImage};
+    let view = [KeysOnly, NewImage, OldImage, NewAndOldImages]
+        .into_iter()
+        .find(|it| it.name() == view::view_name(view))?;
+    let records: Vec<Bytes> =
+        batch.iter().map(|it| event_of(&as_stored(it)?, view, arn).ok()).collect::<Option<_>>()?;
+    Some([b"{\"Records\":[", &records.join(&b',')[..], b"]}\n"].concat())
 }
