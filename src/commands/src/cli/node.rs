@@ -7,3 +7,4 @@ pub(super) mod proxy;
 pub(super) mod recover;
 pub(super) mod serve;
 pub(super) mod signals;
+mod testing;

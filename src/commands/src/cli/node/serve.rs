@@ -2,7 +2,7 @@
 
 use std::{
     fs::Permissions,
-    io::ErrorKind,
+    io::{ErrorKind, Read},
     num::NonZero,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
@@ -34,12 +34,14 @@ use super::{
     archive, founding,
     logging::log_to_stderr,
     signals::{Signals, unless_signalled},
+    testing,
 };
 use crate::{
     cli::{
         Error, Global,
         apply::{Event, Template, Values},
         global::PATIENCE,
+        output::print_line,
     },
     config::Config,
 };
@@ -63,6 +65,7 @@ const WAITING_REPORT: Duration = Duration::from_secs(5);
   watertable serve --join 10.0.0.1:8000 --listen 10.0.0.2:8000   another one
 
 A node that has founded or joined a cluster once goes on in it, whatever --bootstrap and --join say.
+DynamoDB Local's -port, -inMemory, -dbPath, -cors and -sharedDb are taken, too.
 With --access-key ID:SECRET, a cluster that has no access keys gets this one.")]
 pub(crate) struct Arguments {
     /// Configuration file (TOML; see deploy/watertable.toml); options override it.
@@ -71,6 +74,9 @@ pub(crate) struct Arguments {
     /// Address to listen on [default: 127.0.0.1:8000].
     #[arg(long, value_name = "HOST:PORT")]
     listen: Option<String>,
+    /// Port to listen on, instead of that of --listen. With 0, any free one is taken, and its URL is printed.
+    #[arg(long)]
+    port: Option<u16>,
     /// Address at which other nodes and clients reach this node [default: the --listen address].
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
@@ -80,6 +86,9 @@ pub(crate) struct Arguments {
     /// Keep everything in memory, for tests: no file is written, and all data is gone when the node stops.
     #[arg(long, conflicts_with_all = ["data", "engine"])]
     memory: bool,
+    /// Run for a test, in memory and on a free port: take commands from standard input, and end when that is closed.
+    #[arg(long, conflicts_with_all = ["data", "engine"])]
+    testing: bool,
     /// Start a new cluster with this node; the default if there is no cluster to join.
     #[arg(long, conflicts_with = "join")]
     bootstrap: bool,
@@ -190,7 +199,11 @@ impl Arguments {
             Some(path) => Config::read(path).map_err(|error| Error::Configuration(error.to_string()))?,
             None => Config::default(),
         };
+        let usual = (self.testing && self.listen.is_none()).then_some(0);
         config.listen = with_port(self.listen.unwrap_or(config.listen));
+        if let Some((port, (host, _))) = self.port.or(usual).zip(config.listen.rsplit_once(':')) {
+            config.listen = format!("{host}:{port}");
+        }
         config.data = self.data.unwrap_or(config.data);
         config.zone = self.zone.unwrap_or(config.zone);
         config.partitions = self.partitions.unwrap_or(config.partitions);
@@ -210,7 +223,7 @@ impl Arguments {
         config.former_encryption_key = self.former_encryption_key.or(config.former_encryption_key);
         config.kms_credentials = self.kms_credentials.unwrap_or(config.kms_credentials);
         self.archive.apply(&mut config);
-        config.memory |= self.memory;
+        config.memory |= self.memory || self.testing;
         config.insecure_grpc |= self.insecure_grpc;
         if !self.join.is_empty() || self.bootstrap {
             config.join = self.join;
@@ -231,9 +244,15 @@ pub(crate) fn address_in(url: &str) -> &str {
     url.trim_start_matches("http://").trim_start_matches("https://").trim_end_matches('/')
 }
 
-/// Adds the usual port to an address without one.
+/// Adds the usual port to an address without one, and the usual host to a port.
 fn with_port(address: String) -> String {
-    if address.contains(':') && !address.ends_with(']') { address } else { address + ":8000" }
+    if address.parse::<u16>().is_ok_and(|port| port > 0) {
+        format!("127.0.0.1:{address}")
+    } else if address.contains(':') && !address.ends_with(']') {
+        address
+    } else {
+        address + ":8000"
+    }
 }
 
 /// Starts a node with this configuration. It is not ready until it is [offered](watertable_runtime::Readiness::offer). If a new
@@ -251,6 +270,7 @@ pub(crate) async fn start(config: &Config) -> Result<Node, Error> {
         )));
     }
     if !config.memory {
+        refuse_dynamodb_local(&config.data)?;
         close_to_others(&config.data);
     }
     let archive = archive::settings(config, &environment, KEY_SOURCE_TIMEOUT).await?;
@@ -259,11 +279,13 @@ pub(crate) async fn start(config: &Config) -> Result<Node, Error> {
     let new_log = Some(config.data.join("log")).filter(|log| {
         !config.memory && log.symlink_metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound)
     });
-    let since = Instant::now();
+    let (since, mut has_waited) = (Instant::now(), false);
     loop {
         match server::start(settings.clone(), environment.clone()).await {
             Err(error) if error.is_locked() && since.elapsed() < PREDECESSOR_PATIENCE => {
-                tracing::info!("another process still has the data directory");
+                if !std::mem::replace(&mut has_waited, true) {
+                    tracing::info!("another process still has the data directory");
+                }
                 tokio::time::sleep(PREDECESSOR_PATIENCE / 30).await;
             }
             Ok(node) if config.tls.is_some() => {
@@ -429,6 +451,25 @@ fn certificate_of(config: &Config) -> Result<Option<CertificateSource>, Error> {
     }
 }
 
+/// Errors: a folder has no node's data, but that of DynamoDB Local. A node would begin empty beside it.
+fn refuse_dynamodb_local(data: &Path) -> Result<(), Error> {
+    let is_sqlite = |path: &PathBuf| {
+        let mut head = [0; 15];
+        path.extension().is_some_and(|it| it == "db")
+            && std::fs::File::open(path).and_then(|mut file| file.read_exact(&mut head)).is_ok()
+            && &head == b"SQLite format 3"
+    };
+    let mut files = std::fs::read_dir(data).into_iter().flatten().flatten().map(|entry| entry.path());
+    match files.find(is_sqlite).filter(|_| !data.join("node.json").exists()) {
+        None => Ok(()),
+        Some(file) => Err(invalid(format!(
+            "{} seems to have the data of DynamoDB Local, which a node cannot open. Give the node another folder, start both, \
+             and copy each table with `watertable follow TABLE --from URL`",
+            file.display()
+        ))),
+    }
+}
+
 /// Removes other users' access to a data directory that an older version has created. Leaves other directories alone,
 /// as they may be shared.
 fn close_to_others(data: &Path) {
@@ -465,6 +506,7 @@ pub(crate) async fn run(mut arguments: Arguments, global: Global) -> Result<(), 
         (None, values) if values.is_empty() => None,
         (None, _) => return Err(invalid("--function, --parameter and --stack need --apply")),
     };
+    let (commands, names_port) = (arguments.testing.then(testing::commands), arguments.port == Some(0));
     let mut config = arguments.config()?;
     log_to_stderr(&config.log, &config.log_format)?;
     tracing::info!(version = env!("CARGO_PKG_VERSION"), "starting");
@@ -491,9 +533,18 @@ pub(crate) async fn run(mut arguments: Arguments, global: Global) -> Result<(), 
     let failure = tokio::select! {
         reason = node.failed() => Some(reason),
         () = signals.next() => None,
-        error = prepare(&node, &config, global, template) => {
+        result = async {
+            prepare(&node, &config, &global, template.as_ref()).await?;
+            let own = as_client(&node, &config, global.clone());
+            match commands {
+                Some(commands) => return testing::obey(commands, &own, template.as_ref()).await,
+                None if names_port => print_line(&own.endpoint[0])?,
+                None => {}
+            }
+            std::future::pending().await
+        } => {
             node.shutdown().await;
-            return Err(error);
+            return result;
         }
     };
     match failure {
@@ -535,8 +586,8 @@ async fn add_first_key(node: &Node, first: &Credentials) {
     }
 }
 
-/// Applies a template as a client of this node.
-async fn apply(node: &Node, config: &Config, mut global: Global, template: &Template) -> Result<(), Error> {
+/// The options of a client of this node.
+fn as_client(node: &Node, config: &Config, mut global: Global) -> Global {
     let port = node.address().rsplit(':').next().unwrap_or_default();
     // Without access keys, only clients on the loopback address are served. A certificate names the advertised one.
     let is_local = stands_for_all(&config.listen) && (node.tls().is_none() || stands_for_all(node.address()));
@@ -546,6 +597,11 @@ async fn apply(node: &Node, config: &Config, mut global: Global, template: &Temp
         .ca
         .or_else(|| (config.tls.as_deref() == Some(Path::new("self"))).then(|| config.data.join("ca.pem")));
     global.timeout = PATIENCE;
+    global
+}
+
+/// `global`: leads to this node.
+async fn apply(config: &Config, global: Global, template: &Template) -> Result<(), Error> {
     template.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
     // An encrypted node logs no names of tables.
     let tell = |event: Event<'_>| match event {
@@ -560,9 +616,13 @@ async fn apply(node: &Node, config: &Config, mut global: Global, template: &Temp
     Ok(())
 }
 
-/// Adds the first access key, or warns if there is none, applies the template, and then lets the node be ready. Returns only if
-/// that fails.
-async fn prepare(node: &Node, config: &Config, global: Global, template: Option<Template>) -> Error {
+/// Adds the first access key, or warns if there is none, applies the template, and then lets the node be ready.
+async fn prepare(
+    node: &Node,
+    config: &Config,
+    global: &Global,
+    template: Option<&Template>,
+) -> Result<(), Error> {
     while tokio::time::timeout(WAITING_REPORT, node.ready()).await.is_err() {
         let absent: Vec<String> =
             node.node_views().into_iter().filter(|other| !other.alive).map(|other| other.address).collect();
@@ -571,10 +631,8 @@ async fn prepare(node: &Node, config: &Config, global: Global, template: Option<
     if let Some(first) = &global.access_key {
         add_first_key(node, first).await;
     }
-    if let Some(template) = template
-        && let Err(error) = apply(node, config, global, &template).await
-    {
-        return error;
+    if let Some(template) = template {
+        apply(config, as_client(node, config, global.clone()), template).await?;
     }
     node.readiness().offer();
     if node.catalog().access_keys.is_empty() {
@@ -582,5 +640,5 @@ async fn prepare(node: &Node, config: &Config, global: Global, template: Option<
             "no access keys: the DynamoDB endpoint takes any signature, and only from this machine; see `watertable key`"
         );
     }
-    std::future::pending().await
+    Ok(())
 }

@@ -1,0 +1,96 @@
+//! `serve --testing`: a node that its parent steers through its standard input, and that ends when that is closed.
+//!
+//! It prints a line of JSON when it is ready, and one for each line that it reads. No request can reach these commands.
+
+use std::{io::BufRead, time::Duration};
+
+use serde_json::{Value, json};
+use tokio::{
+    sync::mpsc,
+    time::{Instant, sleep},
+};
+use watertable_client::{Client, NewTrigger, StartingPosition, Trigger};
+use watertable_terminal::time::parse_duration;
+
+use crate::cli::{Error, Global, apply::Template, output::print_line};
+
+const POLL: Duration = Duration::from_millis(2);
+
+/// The lines of the standard input. A thread reads them, which no runtime waits for at the end.
+#[expect(clippy::disallowed_methods, reason = "a simulated node has no parent")]
+pub(super) fn commands() -> mpsc::Receiver<String> {
+    let (sender, receiver) = mpsc::channel(1);
+    let mut lines = std::io::BufReader::new(std::io::stdin()).lines().map_while(Result::ok);
+    std::thread::spawn(move || lines.try_for_each(|line| sender.blocking_send(line)));
+    receiver
+}
+
+/// Returns when the parent has gone. `global`: leads to the node.
+pub(super) async fn obey(
+    mut commands: mpsc::Receiver<String>,
+    global: &Global,
+    template: Option<&Template>,
+) -> Result<(), Error> {
+    let client = global.client()?;
+    print_line(&json!({ "endpoint": global.endpoint[0] }).to_string())?;
+    while let Some(line) = commands.recv().await {
+        let result = match line.split_whitespace().collect::<Vec<_>>()[..] {
+            ["reset"] => reset(&client, global, template).await,
+            ["idle", timeout] => idle(&client, timeout).await,
+            ["trigger", table, target] => add_trigger(&client, table, target).await,
+            _ => Err(Error::Invalid("say reset, idle DURATION or trigger TABLE URL".to_owned())),
+        };
+        let answer: Value = result.map_or_else(|error| json!({ "error": error.to_string() }), |()| json!({}));
+        print_line(&answer.to_string())?;
+    }
+    Ok(())
+}
+
+/// Deletes all triggers, tables and records, and applies the template again.
+async fn reset(client: &Client, global: &Global, template: Option<&Template>) -> Result<(), Error> {
+    for trigger in client.list_triggers(None).await? {
+        client.delete_trigger(&trigger.trigger_id).await?;
+    }
+    for table in client.list_tables().await? {
+        client.delete_table(&table).await?;
+    }
+    for stream in client.list_streams(None).await? {
+        client.discard_stream(&stream.arn).await?;
+    }
+    if let Some(template) = template {
+        template.apply(global, false, |_| {}).await?;
+    }
+    Ok(())
+}
+
+async fn add_trigger(client: &Client, table: &str, target: &str) -> Result<(), Error> {
+    let new = NewTrigger {
+        table_name: table.to_owned(),
+        target: target.to_owned(),
+        starting_position: StartingPosition::Latest.into(),
+        ..NewTrigger::default()
+    };
+    Ok(client.create_trigger(&new).await.map(drop)?)
+}
+
+/// Waits until all triggers have delivered all records. A function may write to a table whose trigger was looked at before,
+/// so they must be the same twice.
+async fn idle(client: &Client, timeout: &str) -> Result<(), Error> {
+    let deadline = Instant::now() + parse_duration(timeout).map_err(Error::Invalid)?;
+    let is_busy = |it: &&Trigger| it.enabled && it.shards.iter().any(|shard| shard.lag_millis != Some(0));
+    let mut idle_before = None;
+    loop {
+        let triggers = client.list_triggers(None).await?;
+        match triggers.iter().find(is_busy) {
+            Some(Trigger { table_name, last_result, .. }) if Instant::now() > deadline => {
+                return Err(Error::Unavailable(format!(
+                    "a trigger of {table_name} is not idle after {timeout}: {last_result}"
+                )));
+            }
+            Some(_) => idle_before = None,
+            None if idle_before.as_ref() == Some(&triggers) => return Ok(()),
+            None => idle_before = Some(triggers),
+        }
+        sleep(POLL).await;
+    }
+}
