@@ -44,6 +44,12 @@ pub fn parse_rfc3339(text: &str) -> Option<u64> {
     u64::try_from(DateTime::parse_from_rfc3339(text).ok()?.timestamp_millis()).ok()
 }
 
+/// The same, or a duration that has passed since then: "5m", "5m ago".
+pub fn parse_time(text: &str) -> Option<u64> {
+    let ago = || parse_duration(text.strip_suffix("ago").unwrap_or(text)).ok();
+    parse_rfc3339(text).or_else(|| now_ms().checked_sub(ago()?.as_millis().try_into().ok()?))
+}
+
 /// Milliseconds since 1970 as RFC 3339, in UTC.
 pub fn format_rfc3339(at_ms: u64) -> String {
     format!("{}Z", label_of(at_ms))

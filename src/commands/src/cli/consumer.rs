@@ -12,7 +12,7 @@ use watertable_client::{
 use watertable_core::model::TableName;
 
 use super::{
-    Error, Global,
+    Error, Global, filters,
     flags::FormFlag,
     json::Form,
     output::{Output, lines, print_json, print_line, print_pairs, print_table},
@@ -21,6 +21,8 @@ use super::{
 
 /// With `--until-idle`: after this time without records, ask whether there are more.
 const IDLE: Duration = Duration::from_secs(1);
+/// The most records that are under way.
+const CREDIT: u64 = 1000;
 
 /// The commands.
 #[derive(Debug, clap::Subcommand)]
@@ -46,6 +48,17 @@ pub(super) enum Command {
         /// The name of the consumer.
         name: String,
     },
+    /// Move a consumer that has no members, back or forward.
+    #[command(after_help = "Example:\n  watertable consumer rewind airports search-index --to 5m")]
+    Rewind {
+        /// The table of the consumer.
+        table: TableName,
+        /// The name of the consumer.
+        name: String,
+        /// Where to: trim-horizon, latest, snapshot, a time, an age like 5m, or a position.
+        #[arg(long, value_parser = parse_from)]
+        to: From,
+    },
     /// Delete a consumer and its position.
     #[command(after_help = "Example:\n  watertable consumer delete airports search-index")]
     Delete {
@@ -63,23 +76,26 @@ pub(super) struct Reading {
     table: TableName,
     /// The name of the consumer.
     name: String,
-    /// Where a new consumer starts: trim-horizon, latest, snapshot, a time, or a position.
+    /// Where a new consumer starts: trim-horizon, latest, snapshot, a time, an age like 5m, or a position [default: trim-horizon].
     ///
     /// `snapshot` is a copy of the table, followed by the changes after it. A time is written like
     /// 2026-01-31T12:00:00Z. A position, as `consumer describe` shows it, also moves an existing consumer that has no
     /// members.
-    #[arg(long, value_parser = parse_from, default_value = "trim-horizon")]
-    from: From,
-    /// Print only records that match this EventBridge pattern; repeat it to allow several.
+    #[arg(long, value_parser = parse_from)]
+    from: Option<From>,
+    /// Print only records that match this EventBridge pattern, and acknowledge the others unseen; repeat it to allow several.
     #[arg(long, value_name = "PATTERN")]
     filter: Vec<String>,
     /// Attributes to print: a projection expression; empty: all.
     #[arg(long, value_name = "EXPRESSION", default_value = "")]
     projection: String,
+    /// Define a placeholder '#NAME' for an attribute name in the projection; repeatable.
+    #[arg(long = "name", value_name = "#NAME=ATTRIBUTE", value_parser = parse_name)]
+    names: Vec<(String, String)>,
     /// Exit when all records are acknowledged. Fails if a shard does not respond within the timeout.
     #[arg(long)]
     until_idle: bool,
-    /// Exit after at least this many records.
+    /// Exit after this many records.
     #[arg(long)]
     limit: Option<u64>,
     #[command(flatten)]
@@ -97,13 +113,61 @@ fn parse_from(text: &str) -> Result<From, String> {
         "trim-horizon" => named(ConsumerStart::TrimHorizon),
         "snapshot" => named(ConsumerStart::Snapshot),
         _ if text.starts_with("1|") => Ok(From(ConsumerStart::Position, None, Some(text.to_owned()))),
-        _ => match time::parse_rfc3339(text) {
+        _ => match time::parse_time(text) {
             Some(ms) => Ok(From(ConsumerStart::AtTimestamp, Some(ms), None)),
             None => Err(format!(
-                "{text} is not trim-horizon, latest, snapshot, a position or a time like 2026-01-31T12:00:00Z"
+                "{text} is not trim-horizon, latest, snapshot, a position, a time like 2026-01-31T12:00:00Z or an age like 5m"
             )),
         },
     }
+}
+
+fn parse_name(text: &str) -> Result<(String, String), String> {
+    let (placeholder, name) = text.split_once('=').ok_or("it has no =")?;
+    Ok((format!("#{}", placeholder.trim_start_matches('#')), name.to_owned()))
+}
+
+impl From {
+    fn request(self, table: &TableName, name: &str) -> OpenConsumer {
+        let Self(start, timestamp_millis, position) = self;
+        let (table_name, name) = (table.to_string(), name.to_owned());
+        OpenConsumer {
+            table_name,
+            name,
+            start: start.into(),
+            timestamp_millis,
+            position,
+            ..OpenConsumer::default()
+        }
+    }
+}
+
+/// Joins a consumer without credit, and leaves it again.
+async fn visit(client: &Client, request: OpenConsumer) -> Result<(), Error> {
+    let mut consumption = client.consume(request).await?;
+    consumption.next().await?;
+    consumption.close().await;
+    Ok(())
+}
+
+/// Only a position moves a consumer. A new one, which lives for a moment, gives that of any other start.
+async fn rewind(client: &Client, table: &TableName, name: &str, to: From) -> Result<Consumer, Error> {
+    client.consumer(table, name).await?;
+    if let Some(start_ms) = to.1 {
+        retention::warn_of_early_start(client, table, start_ms).await;
+    }
+    let position = match to.2.clone() {
+        Some(position) => position,
+        None => {
+            let temporary = format!("rewind-{}-{}", std::process::id(), time::now_ms());
+            visit(client, to.request(table, &temporary)).await?;
+            let made = client.consumer(table, &temporary).await;
+            client.delete_consumer(table, &temporary).await?;
+            made?.position
+        }
+    };
+    visit(client, From(ConsumerStart::Position, None, Some(position)).request(table, name)).await?;
+    Ok(client.consumer(table, name).await?)
 }
 
 pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> {
@@ -112,6 +176,9 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
         Command::Read(reading) => read(global, &client, reading).await,
         Command::List { table } => list(global.output, &client.list_consumers(table.as_ref()).await?),
         Command::Describe { table, name } => show(global.output, &client.consumer(&table, &name).await?),
+        Command::Rewind { table, name, to } => {
+            show(global.output, &rewind(&client, &table, &name, to).await?)
+        }
         Command::Delete { table, name } => {
             client.delete_consumer(&table, &name).await?;
             let document = json!({ "tableName": table, "name": name, "deleted": true });
@@ -121,25 +188,23 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
 }
 
 async fn read(global: &Global, client: &Client, reading: Reading) -> Result<(), Error> {
-    let From(start, timestamp_millis, position) = reading.from;
-    if let Some(start_ms) = timestamp_millis
+    filters::check(&reading.filter)?;
+    let mut expects_new = reading.from.as_ref().is_some_and(|from| from.2.is_none());
+    let from = reading.from.unwrap_or(From(ConsumerStart::TrimHorizon, None, None));
+    if let Some(start_ms) = from.1
         && client.consumer(&reading.table, &reading.name).await.is_err_and(|error| error.is_not_found())
     {
         retention::warn_of_early_start(client, &reading.table, start_ms).await;
     }
-    let open = OpenConsumer {
-        table_name: reading.table.to_string(),
-        name: reading.name.clone(),
-        start: start.into(),
-        timestamp_millis,
-        position,
-        credit: 1000,
-        filters: reading.filter,
-        projection_expression: reading.projection,
-        ..OpenConsumer::default()
+    let open = |from: From, left: u64| OpenConsumer {
+        credit: left.min(CREDIT) as u32,
+        filters: reading.filter.clone(),
+        projection_expression: reading.projection.clone(),
+        expression_attribute_names: reading.names.iter().cloned().collect(),
+        ..from.request(&reading.table, &reading.name)
     };
-    let mut consumption = client.consume(open).await?;
     let mut left = reading.limit.unwrap_or(u64::MAX);
+    let mut consumption = client.consume(open(from, left)).await?;
     let mut assigned = Assigned::default();
     while left > 0 {
         let next = consumption.next();
@@ -158,12 +223,24 @@ async fn read(global: &Global, client: &Client, reading: Reading) -> Result<(), 
         };
         next.iter().for_each(|event| assigned.note(event));
         match next {
+            // Acknowledging returns credit, and a batch can only be acknowledged whole.
+            Some(Consumed::Batch(batch)) if (batch.records.len() + batch.copied.len()) as u64 > left => {
+                consumption.close().await;
+                consumption =
+                    client.consume(open(From(ConsumerStart::Unspecified, None, None), left)).await?;
+            }
             Some(Consumed::Batch(batch)) => {
                 print(global.output, reading.form.form(), &batch)?;
                 consumption.acknowledge(&batch).await;
                 left = left.saturating_sub((batch.records.len() + batch.copied.len()) as u64);
             }
-            Some(Consumed::Opened { .. }) => {}
+            Some(Consumed::Opened { created, .. }) => {
+                if std::mem::take(&mut expects_new) && !created {
+                    eprintln!(
+                        "warning: --from is ignored, because the consumer exists: `watertable consumer rewind` moves it"
+                    );
+                }
+            }
             Some(Consumed::Assigned(shard)) => eprintln!("{shard} is read here"),
             Some(Consumed::Revoked(shard)) => eprintln!("{shard} is read by another member"),
             None => return Ok(()),

@@ -6,7 +6,7 @@ use watertable_client::{self as client, Client, NewTable, TriggerFilters, Trigge
 use watertable_core::model::{AttributeName, KeyAttribute, KeySchema, KeyType, TableName};
 use watertable_engine::feeds::{FAILURES_PARTITION_KEY, FAILURES_SORT_KEY};
 
-use super::{Error, time};
+use super::{Error, filters, time};
 
 /// The settings of a trigger.
 #[derive(Debug, Default, clap::Args)]
@@ -65,6 +65,11 @@ fn parse_age(text: &str) -> Result<i32, String> {
 }
 
 impl Settings {
+    /// Warns of filters that can never match. Errors: one is invalid.
+    pub(crate) fn check(&self) -> Result<(), Error> {
+        filters::check(&self.wire().filters.unwrap_or_default().patterns)
+    }
+
     pub(crate) fn wire(&self) -> TriggerSettings {
         let ms = |duration: Duration| duration.as_millis() as u64;
         let filters = self.filter.as_ref().map(|patterns| {

@@ -26,7 +26,7 @@ use super::{
 /// The arguments.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
-  watertable export airports.json.gz --table airports
+  watertable export airports airports.json.gz
   watertable export --table airports --plain | jq .name")]
 pub(super) struct Arguments {
     /// The file, or - for standard output. If its name ends in .gz, it is packed with gzip. An existing one is replaced.

@@ -1,8 +1,8 @@
 //! The list of commands, and how each is started.
 
-use std::process::ExitCode;
+use std::{io::Write, process::ExitCode};
 
-use clap::Parser;
+use clap::{CommandFactory, FromArgMatches};
 use futures::future::LocalBoxFuture;
 use tokio::runtime::Builder;
 use watertable_bench as bench;
@@ -10,9 +10,9 @@ use watertable_bench as bench;
 use super::{
     Error, Global, access_key, apply, backup, cluster, consumer, demo, error,
     escape::escape,
-    export, follow, item, load,
+    export, follow, hints, item, load,
     node::{proxy, recover, serve},
-    restore, sql, stream, table, trigger, verify,
+    restore, spelling, sql, stream, table, trigger, verify,
 };
 
 /// An open, self-hosted DynamoDB: tables with every change published in a stream.
@@ -83,6 +83,12 @@ enum Command {
     /// Measure the performance of a running cluster.
     #[command(subcommand)]
     Bench(bench::Command),
+    /// Print a script that completes commands and options in a shell.
+    #[command(after_help = "Example:\n  source <(watertable completions bash)")]
+    Completions {
+        /// The shell.
+        shell: clap_complete::Shell,
+    },
 }
 
 impl Arguments {
@@ -103,15 +109,23 @@ impl Arguments {
 
 /// Parses the arguments of the program and runs the command.
 pub fn main() -> ExitCode {
-    let arguments = match Arguments::try_parse() {
-        Ok(arguments) => arguments,
+    let (mut command, mut words) = (Arguments::command(), Vec::from_iter(std::env::args_os()));
+    command.build();
+    spelling::rewrite(&command, &mut words).iter().for_each(|note| eprintln!("{note}"));
+    let parsed =
+        command.try_get_matches_from(words).and_then(|it| Ok((Arguments::from_arg_matches(&it)?, it)));
+    let (arguments, matches) = match parsed {
+        Ok(parsed) => parsed,
         Err(error) => return refuse(&error),
     };
     let outcome = match arguments.runtime().enable_all().build() {
         Ok(runtime) => runtime.block_on(run(arguments)),
         Err(error) => Err(Error::Node(format!("no threads to run on: {error}"))),
     };
-    error::exit_code(outcome)
+    let hint = outcome.as_ref().err().and_then(|error| hints::of(error, &matches));
+    let code = error::exit_code(outcome);
+    hint.inspect(|hint| eprintln!("{hint}"));
+    code
 }
 
 /// Prints the help that was asked for, or what is wrong with the arguments.
@@ -148,5 +162,10 @@ fn run(arguments: Arguments) -> LocalBoxFuture<'static, Result<(), Error>> {
         Command::Cluster(command) => Box::pin(async move { cluster::run(&global, command).await }),
         Command::Recover(arguments) => Box::pin(async move { recover::run(&global, arguments).await }),
         Command::Bench(command) => Box::pin(async move { bench::run(&global, command).await }),
+        Command::Completions { shell } => Box::pin(async move {
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut Arguments::command(), "watertable", &mut script);
+            Ok(std::io::stdout().write_all(&script)?)
+        }),
     }
 }

@@ -13,7 +13,7 @@ use super::{
     Error, Global, Output,
     backup::{self, POLL_INTERVAL, Waiting},
     output::{print_json, print_line, progress},
-    time::{format_rfc3339, parse_rfc3339},
+    time::{self, format_rfc3339},
     view::short_name,
 };
 
@@ -89,8 +89,8 @@ pub(super) struct Plan {
 }
 
 pub(super) fn parse_time(text: &str) -> Result<u64, String> {
-    parse_rfc3339(text).ok_or_else(|| {
-        "a time has a date and a zone: 2026-05-01T09:30:00Z, 2026-05-01T11:30:00+02:00".to_owned()
+    time::parse_time(text).ok_or_else(|| {
+        "a time has a date and a zone: 2026-05-01T09:30:00Z, 2026-05-01T11:30:00+02:00; or it is an age: 5m".to_owned()
     })
 }
 

@@ -24,7 +24,7 @@ use super::{
 pub(super) struct Arguments {
     /// The name of the table, or the ARN of a stream.
     pub table: String,
-    /// Where to start: latest, trim-horizon, or a time like 2026-01-31T12:00:00Z.
+    /// Where to start: latest, trim-horizon, a time like 2026-01-31T12:00:00Z, or an age like 5m.
     #[arg(long, value_parser = parse_start, default_value = "latest")]
     from: Start,
     /// Exit when all existing records have been printed. Fails if a shard does not respond within the timeout.
@@ -41,9 +41,9 @@ pub(super) fn parse_start(text: &str) -> Result<Start, String> {
     match text.to_ascii_lowercase().replace('_', "-").as_str() {
         "latest" => Ok(Start::Latest),
         "trim-horizon" => Ok(Start::TrimHorizon),
-        _ => time::parse_rfc3339(text)
-            .map(Start::AtTimestamp)
-            .ok_or_else(|| format!("{text} is not latest, trim-horizon or a time like 2026-01-31T12:00:00Z")),
+        _ => time::parse_time(text).map(Start::AtTimestamp).ok_or_else(|| {
+            format!("{text} is not latest, trim-horizon, a time like 2026-01-31T12:00:00Z or an age like 5m")
+        }),
     }
 }
 
@@ -56,6 +56,9 @@ pub(super) async fn run(
     let mut subscription = client.subscribe(arn, arguments.from.clone(), BTreeMap::new()).await?;
     if let (Start::AtTimestamp(start_ms), Some(stream)) = (&arguments.from, StreamArn::parse(arn)) {
         retention::warn_of_early_start(client, &stream.table, *start_ms).await;
+    }
+    if arguments.until_idle && matches!(arguments.from, Start::Latest) {
+        eprintln!("only later changes are printed; --from trim-horizon or --from 5m prints earlier ones");
     }
     let mut left = arguments.limit.unwrap_or(u64::MAX);
     let mut catch_up = CatchUp::new(global.timeout);

@@ -45,7 +45,7 @@ pub(super) enum Command {
         /// Do not call the function to check that it answers.
         #[arg(long)]
         no_test: bool,
-        /// Where to start: latest, trim-horizon, or a time like 2026-01-31T12:00:00Z.
+        /// Where to start: latest, trim-horizon, a time like 2026-01-31T12:00:00Z, or an age like 5m.
         #[arg(long, value_parser = parse_start, default_value = "latest")]
         from: Start,
         /// Deliver nothing until `trigger resume`.
@@ -85,7 +85,7 @@ pub(super) enum Command {
     Rewind {
         #[command(flatten)]
         chosen: Chosen,
-        /// New position: latest, trim-horizon, or a time like 2026-01-31T12:00:00Z.
+        /// New position: latest, trim-horizon, a time like 2026-01-31T12:00:00Z, or an age like 5m.
         #[arg(long, value_parser = parse_start)]
         to: Start,
     },
@@ -192,6 +192,7 @@ pub(super) async fn run(global: &Global, mut command: Command) -> Result<(), Err
     };
     match command {
         Command::Create { table, target, name, no_test, from, paused, settings } => {
+            settings.check()?;
             let (position, timestamp) = position(&from);
             let new = NewTrigger {
                 table_name: table.to_string(),
@@ -212,6 +213,7 @@ pub(super) async fn run(global: &Global, mut command: Command) -> Result<(), Err
         Command::List { table } => list(global.output, &client.list_triggers(table.as_ref()).await?),
         Command::Describe(Chosen { id }) => show(global.output, &client.trigger(&id).await?),
         Command::Update { chosen: Chosen { id }, target, settings } => {
+            settings.check()?;
             let change =
                 TriggerChange { trigger_id: id, target, settings: Some(settings.wire()), enabled: None };
             show(global.output, &settings.with_failures_table(&client, client.update_trigger(&change)).await?)

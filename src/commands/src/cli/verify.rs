@@ -39,7 +39,7 @@ const SHOWN_LETTERS: usize = 200;
 
 /// The arguments.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  watertable verify --table airports")]
+#[command(after_help = "Example:\n  watertable verify airports")]
 pub(super) struct Arguments {
     /// The name of the table.
     ///

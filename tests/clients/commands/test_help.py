@@ -1,0 +1,89 @@
+"""Commands that are spelt another way, and mistakes that they name."""
+
+import json
+import sqlite3
+import subprocess
+import sys
+import urllib.request
+
+import pytest
+from served import PROGRAM, STREAM, Served, items, run
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    with Served(tmp_path_factory.mktemp("node"), "--memory") as served:
+        served.create(items(*"abcde", text="x" * 50_000), TableName="cities", StreamSpecification=STREAM)
+        yield served
+
+
+def errors(node, *words):
+    command = [PROGRAM, "--endpoint", node.address, *words]
+    return subprocess.run(command, capture_output=True, text=True, timeout=60).stderr
+
+
+@pytest.mark.parametrize(
+    ("words", "hint"),
+    [
+        (["item", "get", "citeis", '{"id":"a"}'], "citeis"),
+        (["item", "update", "cities", '{"id":"a"}', "--set", "city=Berlin"], 'city="Berlin"'),
+        (["item", "scan", "cities", "--filter", "runways > 2"], "--value"),
+        (["item", "put", "cities", '{"id":{"S":"a"}}'], "--dynamodb-json"),
+        (["sql", "SELECT * FROM cities LIMIT 1"], "--limit"),
+        (["sql", "SELECT count(*) FROM cities"], "--select count"),
+        (["stream", "tail", "cities", "--until-idle"], "--from"),
+        (["consumer", "read", "cities", "c", "--until-idle", "--projection", "name"], "--name"),
+        (["consumer", "read", "cities", "c", "--filter", '{"eventName":"INSERT"}'], "eventName"),
+        (["trigger", "create", "cities", "http://127.0.0.1:1", "--paused", "--filter", '{"id":["a"]}'], "never match"),
+    ],
+)
+def test_a_mistake_gets_a_hint(node, words, hint):
+    assert hint in errors(node, *words)
+
+
+def test_a_table_is_a_flag_or_the_first_argument(node, tmp_path):
+    node.run("verify", "cities")
+    node.run("export", "cities", tmp_path / "all.json")
+    node.run("load", "copy", tmp_path / "all.json", "--key", "id:S")
+    assert node.scan("copy") == node.scan("cities")
+    assert len(node.run("stream", "tail", "--until-idle", "--table", "cities", "--from", "1h").splitlines()) == 5
+
+
+def test_a_consumer_stops_at_its_limit_and_is_rewound(node):
+    def read(*words):
+        output = node.run("consumer", "read", "cities", "few", "--output", "json", *words)
+        return len(output.splitlines())
+
+    assert [read("--from", "snapshot", "--limit", "2"), read("--until-idle")] == [2, 3]
+    assert "--from is ignored" in errors(node, "consumer", "read", "cities", "few", "--from", "1h", "--until-idle")
+    node.run("consumer", "rewind", "cities", "few", "--to", "1h ago")
+    assert read("--limit", "5") == 5
+    assert not [it for it in node.json("consumer", "list") if it["name"].startswith("rewind")]
+
+
+def test_a_function_in_development_may_print_and_takes_large_events(node):
+    dev = ["trigger", "dev", "cities", "--from", "trim-horizon", "--until-idle", "--"]
+    assert len(json.loads(errors(node, *dev, "tee", "/dev/stderr").splitlines()[1])["Records"]) == 5
+    chatty = "import sys\nfor event in sys.stdin: print('got one'); print('null', flush=True)"
+    said = errors(node, *dev, sys.executable, "-c", chatty)
+    assert (said.count("\ngot one"), "attempt" in said) == (1, False), said
+
+
+def test_completions():
+    assert "rewind" in run("completions", "bash")
+
+
+def test_the_flags_of_dynamodb_local_and_a_free_port():
+    command = [PROGRAM, "serve", "-inMemory", "-sharedDb", "-port", "0"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as node:
+        try:
+            assert "-sharedDb has no effect" in node.stderr.readline()
+            assert urllib.request.urlopen(node.stdout.readline().strip() + "/ready").status == 200
+        finally:
+            node.kill()
+
+
+def test_the_data_of_dynamodb_local_is_not_passed_over(tmp_path):
+    sqlite3.connect(tmp_path / "shared-local-instance.db").execute("CREATE TABLE dm (x)")
+    assert "watertable follow" in run("serve", "-dbPath", tmp_path, "-port", "0", code=2)
+    assert len(list(tmp_path.iterdir())) == 1
