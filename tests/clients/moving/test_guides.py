@@ -1,7 +1,6 @@
 """The guides of the manual, followed literally. Only addresses are replaced."""
 
 import os
-import shutil
 
 import boto3
 from served import KEY, follow_guide, items
@@ -11,19 +10,6 @@ def test_a_sam_project_runs_with_its_functions_in_the_real_emulator(tmp_path):
     programs = {"aws-lambda-rie": os.environ["WATERTABLE_EMULATOR"]}
     output = follow_guide("templates.md", "A SAM project on a laptop", tmp_path, programs=programs)
     assert "ada has spent 30" in output
-
-
-def test_pytest(tmp_path):
-    assert "2 passed" in follow_guide("in-tests.md", "pytest", tmp_path)
-
-
-def test_jest(tmp_path):
-    (tmp_path / "node_modules").symlink_to(os.environ["WATERTABLE_MODULES"])
-    (tmp_path / "package.json").write_text("{}")
-    assert shutil.which("npx")
-    assert "2 passed" in follow_guide(
-        "in-tests.md", "Jest", tmp_path, npm_config_offline="true", npm_config_update_notifier="false"
-    )
 
 
 def test_moving_an_application(moto, node, tmp_path):

@@ -1,0 +1,148 @@
+// A node of Watertable for tests. index.d.cts documents it.
+
+const { spawn } = require("node:child_process");
+const { once } = require("node:events");
+const { createServer } = require("node:http");
+const { join } = require("node:path");
+const { createInterface } = require("node:readline");
+const { json } = require("node:stream/consumers");
+
+/** @typedef {import("./index.d.cts").Handler} Handler */
+/** @typedef {import("./index.d.cts").Options} Options */
+
+const program = join(__dirname, "watertable");
+
+class Node {
+    #options;
+    /** @type {Map<string, Handler>} */
+    #handlers = new Map();
+    /** @type {unknown[]} */
+    #errors = [];
+    /** @type {{ child: import("node:child_process").ChildProcess, lines: AsyncIterator<string>, url: string } | undefined} */
+    #running;
+    /** @type {string | undefined} */
+    #endpoint;
+
+    /** Answers Lambda's Invoke API. An error is kept for the test, and its records count as delivered. */
+    #functions = createServer(async (request, response) => {
+        const handler = this.#handlers.get(decodeURIComponent(request.url?.split("/").at(-2) ?? ""));
+        try {
+            const event = await json(request);
+            response.end(JSON.stringify((await handler?.(event, {})) ?? null));
+        } catch (error) {
+            this.#errors.push(error);
+            response.end("null");
+        }
+    });
+
+    /** @param {Options} options */
+    constructor(options = {}) {
+        this.#options = options;
+    }
+
+    async start() {
+        await once(this.#functions.listen(0, "127.0.0.1"), "listening");
+        const { port } = /** @type {import("node:net").AddressInfo} */ (this.#functions.address());
+        const url = `http://127.0.0.1:${port}`;
+        const { template, parameters = {} } = this.#options;
+        const words = ["serve", "--testing", "--log", "error", "--function-endpoint", url];
+        if (template) words.push("--apply", template);
+        words.push(...Object.entries(parameters).map(([name, value]) => `--parameter=${name}=${value}`));
+        const env = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith("WATERTABLE_")));
+        const child = spawn(program, words, { env, stdio: ["pipe", "pipe", "inherit"] });
+        child.stdin.on("error", () => {}); // the answer says that it has ended
+        this.#running = { child, lines: createInterface({ input: child.stdout })[Symbol.asyncIterator](), url };
+        try {
+            await once(child, "spawn");
+            this.#endpoint = (await this.#answer()).endpoint;
+        } catch (error) {
+            await this.stop();
+            throw error;
+        }
+        return this;
+    }
+
+    /** @returns {Promise<Record<string, string>>} */
+    async #answer() {
+        const line = await this.#running?.lines.next();
+        if (!line || line.done) throw new Error("the node does not run; if it has ended, its standard error says why");
+        const answer = JSON.parse(line.value);
+        if (answer.error) throw new Error(answer.error);
+        return answer;
+    }
+
+    /** @param {string[]} words */
+    async #ask(...words) {
+        if (words.some((word) => !/^\S+$/.test(word))) throw new TypeError(`no name has spaces: ${words}`);
+        this.#running?.child.stdin?.write(`${words.join(" ")}\n`);
+        await this.#answer();
+    }
+
+    get endpoint() {
+        if (!this.#endpoint) throw new Error("the node has not started yet: make its clients in a test or in a hook");
+        return this.#endpoint;
+    }
+
+    get config() {
+        return {
+            endpoint: this.endpoint,
+            region: "us-east-1",
+            credentials: { accessKeyId: "test", secretAccessKey: "test" },
+        };
+    }
+
+    /**
+     * @param {string} name
+     * @param {Handler} handler
+     */
+    function(name, handler) {
+        this.#handlers.set(name, handler);
+    }
+
+    /**
+     * @param {string} table
+     * @param {Handler} handler
+     */
+    async trigger(table, handler) {
+        const name = `trigger-${this.#handlers.size}`;
+        this.function(name, handler);
+        await this.#ask("trigger", table, `${this.#running?.url}/2015-03-31/functions/${name}/invocations`);
+    }
+
+    async waitIdle(timeoutMillis = 30_000) {
+        await this.#ask("idle", `${timeoutMillis}ms`);
+        const errors = this.#errors.splice(0);
+        if (errors.length > 0) throw errors[0];
+    }
+
+    async reset() {
+        this.#handlers.clear();
+        await this.#ask("reset");
+        this.#errors = [];
+    }
+
+    async stop() {
+        const child = this.#running?.child;
+        this.#running = undefined;
+        this.#functions.close();
+        this.#functions.closeAllConnections();
+        if (child?.pid && child.kill("SIGKILL")) await once(child, "exit");
+    }
+}
+
+/**
+ * @param {Options} options
+ * @param {Partial<import("./index.d.cts").Hooks>} hooks
+ */
+function useNode(options = {}, hooks = /** @type {object} */ (globalThis)) {
+    const [before, after] = [hooks.beforeAll ?? hooks.before, hooks.afterAll ?? hooks.after];
+    if (!before || !after || !hooks.afterEach)
+        throw new TypeError("there are no global hooks: give those of vitest or node:test");
+    const node = new Node(options);
+    before(async () => void (await node.start()));
+    hooks.afterEach(() => node.waitIdle().finally(() => node.reset()));
+    after(() => node.stop());
+    return node;
+}
+
+module.exports = { Node, program, useNode };
