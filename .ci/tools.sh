@@ -7,6 +7,7 @@ tools=$(realpath --canonicalize-missing target/tools)
 
 # Exact versions, so that a new release of a tool cannot change a verdict.
 declare -A conda_packages=(
+    [actionlint]=actionlint=1.7.12
     [cargo-deny]=cargo-deny=0.19.0
     [helm]=kubernetes-helm=4.2.0
     [llvm-profdata]=llvm-tools=22.1.2 # It must be of the LLVM that `rustc -vV` names.
