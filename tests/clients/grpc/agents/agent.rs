@@ -188,16 +188,24 @@ async fn answer(client: &Client, call: &Value) -> Result<Value, Error> {
             let puts = natives(&call["put"]).into_iter().map(|item| BatchWrite::Put(table.clone(), item));
             let deletes =
                 natives(&call["delete"]).into_iter().map(|key| BatchWrite::Delete(table.clone(), key));
-            json!(client.batch_write(&Vec::from_iter(puts.chain(deletes))).await?)
+            // This client's batches have DynamoDB's limits.
+            for writes in Vec::from_iter(puts.chain(deletes)).chunks(25) {
+                client.batch_write(writes).await?;
+            }
+            Value::Null
         }
         "batch_get" => {
-            let get = BatchGet {
-                table: table.clone(),
-                keys: natives(&call["keys"]),
-                consistent: true,
-                projection: None,
-            };
-            client.batch_get(&[get]).await?.into_iter().map(|(_, item)| shown(Some(item))).collect()
+            let mut found = Vec::new();
+            for keys in natives(&call["keys"]).chunks(100) {
+                let get = BatchGet {
+                    table: table.clone(),
+                    keys: keys.to_vec(),
+                    consistent: true,
+                    projection: None,
+                };
+                found.extend(client.batch_get(&[get]).await?.into_iter().map(|(_, item)| shown(Some(item))));
+            }
+            found.into()
         }
         "commit" => {
             let items = natives(&call["put"]);
