@@ -5,8 +5,6 @@
 //! cargo run --example orders 127.0.0.1:8000 count
 //! ```
 
-#![expect(clippy::disallowed_methods, reason = "it is no node, and may read the clock")]
-
 use std::{
     collections::BTreeMap,
     time::{Duration, SystemTime},

@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"io"
 	"strings"
 	"time"
@@ -65,6 +66,7 @@ type position struct {
 
 // Changes has each change once, in order for each key. It is for one goroutine; cancel its context to stop it from another.
 type Changes struct {
+	table                   *Table
 	stream                  stream
 	position                position
 	page                    *v1.SubscribeResponse
@@ -74,12 +76,14 @@ type Changes struct {
 
 // Changes follows the table's stream.
 func (t *Table) Changes(ctx context.Context, start Start) (*Changes, error) {
-	changes := &Changes{stream: stream{ctx: ctx, nodes: t.nodes, method: "Streams/Subscribe"}, page: &v1.SubscribeResponse{}, unended: map[string]bool{}}
+	changes := &Changes{table: t, stream: stream{ctx: ctx, nodes: t.nodes, method: "Streams/Subscribe"}, page: &v1.SubscribeResponse{}, unended: map[string]bool{}}
 	if start == Snapshot {
 		return nil, rejected("only a consumer can begin with a snapshot")
 	} else if start.position != nil {
 		if json.Unmarshal([]byte(*start.position), &changes.position) != nil || changes.position.Shards == nil {
 			return nil, rejected("this is no position of changes")
+		} else if !strings.Contains(changes.position.Stream, ":table/"+t.name+"/stream/") {
+			return nil, rejected("this is no position of table %s", t.name)
 		}
 		return changes, changes.read()
 	}
@@ -125,13 +129,25 @@ func (c *Changes) read() error {
 			return nil
 		}
 		// A node that stops may end the call as if all were read.
-		if c.isOver = failed == ended && (c.isNew || len(c.unended) == 0); c.isOver {
-			return nil
+		if failed == ended && (c.isNew || len(c.unended) == 0) {
+			return c.end()
 		}
 		if err := c.stream.recover(failed); err != nil {
 			return err
 		}
 	}
+}
+
+func (c *Changes) end() error {
+	info, err := c.table.Describe(c.stream.ctx)
+	// It is rejected if the table is deleted, or this key may only read its stream.
+	if err != nil && !errors.Is(err, ErrRejected) {
+		return err
+	} else if info.StreamArn != "" && info.StreamArn != c.position.Stream {
+		return &Error{Kind: ErrGap, Message: "this stream has ended, and table " + info.Name + " has another one by now"}
+	}
+	c.isOver = true
+	return nil
 }
 
 func (c *Changes) note(page *v1.SubscribeResponse) {

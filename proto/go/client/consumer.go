@@ -51,9 +51,9 @@ func (b *Batch) settle(isCommitted bool) {
 
 // Consumer is this program's share of a consumer. It is for one goroutine; cancel its context to stop it from another.
 type Consumer struct {
-	stream                      stream
-	open                        *v1.OpenConsumer
-	skipsGaps, wasEnded, isOver bool
+	stream                                     stream
+	open                                       *v1.OpenConsumer
+	skipsGaps, wasEnded, isOver, isInterrupted bool
 }
 
 // Consume joins a consumer.
@@ -107,6 +107,10 @@ func (c *Consumer) Next() (*Batch, error) {
 		answer, err := c.read()
 		if err != nil {
 			return nil, err
+		}
+		if c.isInterrupted = c.isInterrupted || c.open.Positions && answer.GetOpened() != nil; c.isInterrupted {
+			c.stream.cancel()
+			return nil, &Error{Kind: ErrUnavailable, Message: "the consumer was interrupted: join it again at the position that is saved"}
 		}
 		batch := answer.GetBatch()
 		if batch.GetGap() && !c.skipsGaps {

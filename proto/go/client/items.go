@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"errors"
 
 	v1 "watertable/v1"
 )
@@ -197,7 +196,7 @@ func inChunks[T any](values []T, size int, use func([]T) error) (err error) {
 	return err
 }
 
-// BatchWrite writes any number of different items. It is no transaction: after an error, some may be written.
+// BatchWrite writes any number of different items. It is no transaction: ErrUnknown says that some may be written.
 func (t *Table) BatchWrite(ctx context.Context, put, delete []any) error {
 	var e encoder
 	var all []*v1.WriteRequest
@@ -224,7 +223,7 @@ func (t *Table) BatchWrite(ctx context.Context, put, delete []any) error {
 			return true, &Error{Kind: ErrUnavailable, Message: "writes stay unprocessed"}
 		})
 	})
-	if hasWritten && errors.Is(err, ErrUnavailable) {
+	if hasWritten && err != nil {
 		return &Error{Kind: ErrUnknown, Message: "only a part of the batch is written: " + err.Error()}
 	}
 	return err

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"encoding/json"
 	"fmt"
 	"reflect"
 	"strconv"
@@ -31,25 +32,32 @@ func (n Number) Int64() (int64, error) { return strconv.ParseInt(string(n), 10, 
 // Float64 rounds.
 func (n Number) Float64() (float64, error) { return strconv.ParseFloat(string(n), 64) }
 
-// fieldsOf visits the fields of a struct that are attributes.
-func fieldsOf(of reflect.Value, visit func(name string, omitsEmpty bool, field reflect.Value) error) error {
-	for _, field := range reflect.VisibleFields(of.Type()) {
+// fieldsOf visits the fields of a struct that are attributes. Those of an embedded struct without a name count as its own; one
+// that is nil is left out, or made if it can be.
+func fieldsOf(of reflect.Value, fills bool, visit func(name string, omitsEmpty bool, field reflect.Value) error) (err error) {
+	for at := 0; at < of.NumField() && err == nil; at++ {
+		field, value := of.Type().Field(at), of.Field(at)
 		name, option, _ := strings.Cut(field.Tag.Get("watertable"), ",")
-		if !field.IsExported() || name == "-" || field.Anonymous && reflect.Indirect(reflect.New(field.Type).Elem()).Kind() == reflect.Struct {
-			continue
-		}
-		if name == "" {
-			name = field.Name
-		}
-		value, err := of.FieldByIndexErr(field.Index)
-		if err == nil {
-			err = visit(name, option == "omitempty", value)
-		}
-		if err != nil {
-			return fmt.Errorf("%s: %w", name, err)
+		isPointer := field.Type.Kind() == reflect.Pointer
+		isStruct := field.Type.Kind() == reflect.Struct || isPointer && field.Type.Elem().Kind() == reflect.Struct
+		switch {
+		case field.Anonymous && isStruct && name == "":
+			if fills && isPointer && value.IsNil() && value.CanSet() {
+				value.Set(reflect.New(field.Type.Elem()))
+			}
+			if inner := reflect.Indirect(value); inner.IsValid() {
+				err = fieldsOf(inner, fills, visit)
+			}
+		case field.IsExported() && name != "-":
+			if name == "" {
+				name = field.Name
+			}
+			if err = visit(name, option == "omitempty", value); err != nil {
+				err = fmt.Errorf("%s: %w", name, err)
+			}
 		}
 	}
-	return nil
+	return err
 }
 
 func number(text string) *v1.AttributeValue {
@@ -65,6 +73,8 @@ func encodeValue(value reflect.Value) (*v1.AttributeValue, error) {
 	}
 	switch own := value.Interface().(type) {
 	case Number:
+		return number(string(own)), nil
+	case json.Number:
 		return number(string(own)), nil
 	case StringSet:
 		return &v1.AttributeValue{Value: &v1.AttributeValue_Ss{Ss: &v1.AttributeValue_StringSet{Members: own}}}, nil
@@ -111,7 +121,7 @@ func encodeMembers(value reflect.Value) (entries map[string]*v1.AttributeValue, 
 	}
 	hasFields := false
 	if value.Kind() == reflect.Struct {
-		err = fieldsOf(value, func(name string, omitsEmpty bool, field reflect.Value) (err error) {
+		err = fieldsOf(value, false, func(name string, omitsEmpty bool, field reflect.Value) (err error) {
 			if hasFields = true; !omitsEmpty || !field.IsZero() {
 				entries[name], err = encodeValue(field)
 			}
@@ -223,7 +233,7 @@ func assign(to reflect.Value, value any) error {
 			to.SetMapIndex(reflect.ValueOf(name).Convert(to.Type().Key()), element)
 		}
 	case kind == reflect.Struct && isItem:
-		return fieldsOf(to, func(name string, _ bool, field reflect.Value) error { return assign(field, item[name]) })
+		return fieldsOf(to, true, func(name string, _ bool, field reflect.Value) error { return assign(field, item[name]) })
 	default:
 		return fmt.Errorf("a %T does not fit a %s", value, to.Type())
 	}

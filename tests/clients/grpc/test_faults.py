@@ -5,7 +5,7 @@ import threading
 
 from closed import until
 from conftest import AGENTS
-from test_scenarios import create, item, numbers
+from test_scenarios import NEW_CLIENTS, create, item, numbers
 
 ADD = {"expression": "ADD n :one", "values": {":one": {"N": "1"}}}
 KEYS = 7
@@ -38,6 +38,9 @@ def test_each_write_counts_once_and_each_change_comes_in_order(cluster, start):
     for follower, member in zip(followers, members, strict=True):
         follower.send("changes", **table, start="oldest", count=10**6)
         member.send("consume", **table, name=member.language, count=10**6, acknowledge=True)
+    savers = [start(language, addresses) for language in NEW_CLIENTS]
+    for saver in savers:
+        saver.send("consume", **table, name=f"{saver.language}-saver", count=10**6, acknowledge=True, positions=True)
     counts, ending = dict.fromkeys(AGENTS, 0), threading.Event()
 
     def write(agent):
@@ -63,6 +66,7 @@ def test_each_write_counts_once_and_each_change_comes_in_order(cluster, start):
     ending.set()
     for thread in threads:
         thread.join()
+    assert all("interrupted" in saver.receive()["message"] for saver in savers)
     final = {it["id"]["S"]: int(it["n"]["N"]) for it in writers[0]("scan", **table, page_size=100)}
     assert sum(final.values()) == sum(counts.values())
     writers[0]("drop", **table)

@@ -6,8 +6,12 @@ import socket
 import time
 import uuid
 
+import pytest
 from closed import allow, until
 from conftest import AGENTS
+
+# Rust's names its stream by its ARN, and tells its program of each interruption.
+NEW_CLIENTS = [language for language in AGENTS if language != "rust"]
 
 
 def item(id, n=None, **texts):
@@ -87,6 +91,16 @@ def test_changes_resume_at_a_position_in_another_process(agent, start):
     assert sorted(numbers(first["items"] + rest["items"])) == list(range(1, 10))
 
 
+@pytest.mark.parametrize("language", NEW_CLIENTS)
+def test_a_position_is_of_one_stream(cluster, agent):
+    table, other = create(agent, stream=True), create(agent, stream=True)
+    position = agent("changes", **table, start="latest", count=0)["position"]
+    assert agent.error("changes", **other, position=position, count=0) == "Rejected"
+    for change in ("disable", "enable"):
+        cluster.run("stream", change, table["table"])
+    assert agent.error("changes", **table, position=position, count=1) == "Gap"
+
+
 def test_a_consumer_has_every_start_and_repeats_only_what_is_not_acknowledged(agent):
     table = create(agent, stream=True)
 
@@ -104,7 +118,7 @@ def test_a_consumer_has_every_start_and_repeats_only_what_is_not_acknowledged(ag
     assert sorted(numbers(read("copy", 2, start="snapshot")["items"])) == [2, 3]
     assert numbers(read("some", 1, filter='{"eventName":["MODIFY"]}')["items"]) == [2]
     assert numbers(read("own", 1, acknowledge=False)["items"]) == [1]
-    first = read("own", 1)
+    first = read("own", 1, positions=True)
     assert (numbers(first["items"]), numbers(read("own", 2)["items"])) == ([1], [2, 3])
     assert numbers(read("other", 2, position=first["position"])["items"]) == [2, 3]
 

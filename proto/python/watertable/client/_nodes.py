@@ -150,6 +150,8 @@ class Nodes:
             if not await self.pause(attempt, deadline):
                 break
         assert isinstance(answer, Failure)
+        if answer.code == "NOT_FOUND" and (table := getattr(request, "table_name", "")) not in answer.message:
+            answer.message += f": {table}"
         raise answer.error(is_in_doubt)
 
     async def repeat(self, attempt: int, deadline: float, error: errors.Error) -> None:

@@ -9,11 +9,12 @@ from typing import Literal
 
 from ..v1 import consumers_pb2 as consumers
 from ..v1 import streams_pb2 as streams
+from ..v1 import tables_pb2 as tables
 from ..values import decode
 from . import errors
 from ._nodes import Nodes
 from ._records import Change, Item, Names
-from ._retry import Failure
+from ._retry import Failure, Intent
 from ._transport import Stream
 
 # How far the clocks may differ if "latest" must be resumed by its time.
@@ -65,6 +66,7 @@ class Changes:
 
     def __init__(self, nodes: Nodes, arn: str, since_ms: int | None, shards: dict[str, str]) -> None:
         self._link = _Link(nodes, "Streams/Subscribe")
+        self._nodes, self._table = nodes, "".join(arn.split("/")[1:2])
         self._arn, self._since_ms, self._shards = arn, since_ms, shards
         self._is_latest = self._is_over = self._is_new = False
         self._page = streams.SubscribeResponse()
@@ -83,12 +85,14 @@ class Changes:
         return changes
 
     @classmethod
-    async def _resume(cls, nodes: Nodes, position: str) -> "Changes":
+    async def _resume(cls, nodes: Nodes, table: str, position: str) -> "Changes":
         try:
             saved = json.loads(position)
             changes = cls(nodes, saved["stream"], saved.get("sinceMs"), dict(saved["shards"]))
         except (ValueError, KeyError, TypeError) as error:
             raise ValueError("this is no position of changes") from error
+        if changes._table != table:
+            raise errors.Rejected(f"this is a position of table {changes._table}, not of {table}")
         await changes._read()
         return changes
 
@@ -118,9 +122,19 @@ class Changes:
                 return self._note(streams.SubscribeResponse.FromString(answer))
             # A node that stops may end the call as if all were read.
             if answer is _ENDED and (self._is_new or not self._unended):
+                await self._check_end()
                 self._is_over = True
             elif not self._is_over:
                 await self._link.recover(answer)
+
+    async def _check_end(self) -> None:
+        request = tables.DescribeTableRequest(table_name=self._table)
+        try:
+            answer = await self._nodes.call("Tables/DescribeTable", request, tables.DescribeTableResponse, Intent.READ)
+        except errors.Rejected:
+            return  # the table is deleted, or this key may only read its stream
+        if answer.table.latest_stream_arn not in ("", self._arn):
+            raise errors.Gap(f"this stream has ended, and table {self._table} has another one by now")
 
     def _note(self, page: streams.SubscribeResponse) -> None:
         self._is_latest = self._is_new = False
@@ -198,6 +212,8 @@ def opening(
     request = consumers.OpenConsumer(
         filters=patterns, projection_expression=projection, expression_attribute_names=names
     )
+    if position and position.startswith("{"):
+        raise ValueError("this is a position of changes; a consumer takes that of a batch")
     if position:
         request.start, request.position = consumers.CONSUMER_START_POSITION, position
     elif isinstance(start, datetime):
@@ -215,7 +231,7 @@ class Consumer:
     def __init__(self, nodes: Nodes, request: consumers.OpenConsumer, skips_gaps: bool) -> None:
         self._nodes, self._request, self._skips_gaps = nodes, request, skips_gaps
         self._link = _Link(nodes, "Consumers/Consume")
-        self._was_ended = self._is_over = False
+        self._was_ended = self._is_over = self._is_interrupted = False
 
     async def _read(self) -> consumers.ConsumeResponse | None:
         while not self._is_over:
@@ -240,6 +256,10 @@ class Consumer:
 
     async def __anext__(self) -> Batch:
         while (response := await self._read()) is not None and self._link.stream:
+            self._is_interrupted |= self._request.positions and response.HasField("opened")
+            if self._is_interrupted:
+                self._link.cancel()
+                raise errors.Unavailable("the consumer was interrupted: join it again at the position that is saved")
             message = response.batch
             if message.gap and not self._skips_gaps:
                 self._link.cancel()

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import datetime, timezone
 from typing import Any, Literal
 
 from ..v1 import streams_pb2 as streams
@@ -113,7 +113,7 @@ class Change:
             old=optional_item(record, "old_image"),
             id=record.event_id,
             sequence_number=record.sequence_number,
-            time=datetime.fromtimestamp(record.created_ms / 1000, UTC),  # noqa: UP017: Python 3.10
+            time=datetime.fromtimestamp(record.created_ms / 1000, timezone.utc),
             is_expiry=record.is_expiry,
             transaction_id=record.transaction.id or None,
         )

@@ -43,7 +43,11 @@ class Table:
     async def _await_active(self) -> None:
         deadline = time.monotonic() + self._nodes.timeout
         for attempt in itertools.count(1):
-            if (status := (await self.describe()).status) == "ACTIVE":
+            try:
+                status = (await self.describe()).status
+            except errors.Error as error:
+                raise errors.Unknown(f"table {self.name} is changed, but may not be active: {error}") from error
+            if status == "ACTIVE":
                 return
             await self._nodes.repeat(attempt, deadline, errors.Unknown(f"table {self.name} is still {status}"))
 
@@ -195,7 +199,7 @@ class Table:
         return self._pages("Items/Scan", request, items.ScanResponse)
 
     async def batch_write(self, *, put: Iterable[Attributes] = (), delete: Iterable[Attributes] = ()) -> None:
-        """Writes any number of different items. It is no transaction: after an error, some may be written."""
+        """Writes any number of different items. It is no transaction: Unknown says that some may be written."""
         puts = (items.WriteRequest(table_name=self.name, put=encode(dict(item))) for item in put)
         deletes = (items.WriteRequest(table_name=self.name, delete=encode(dict(key))) for key in delete)
         has_written = False
@@ -209,7 +213,7 @@ class Table:
                     if not (writes := list(answer.unprocessed)):
                         break
                     await self._nodes.repeat(attempt, deadline, errors.Unavailable("writes stay unprocessed"))
-        except errors.Unavailable as error:
+        except errors.Error as error:
             if has_written:
                 raise errors.Unknown(f"only a part of the batch is written: {error}", error.reason) from error
             raise
@@ -244,7 +248,7 @@ class Table:
     ) -> Changes:
         """Follows the stream from `start`, or else from a `Changes.position` that was saved."""
         if position:
-            return await Changes._resume(self._nodes, position)
+            return await Changes._resume(self._nodes, self.name, position)
         if not (arn := (await self.describe()).stream_arn):
             raise errors.Rejected(f"table {self.name} has no stream")
         return await Changes._begin(self._nodes, arn, start)

@@ -10,7 +10,8 @@ import {
     OpenConsumer,
 } from "../watertable/v1/consumers.js";
 import { ShardIteratorType, SubscribeRequest, SubscribeResponse } from "../watertable/v1/streams.js";
-import { Gap } from "./errors.js";
+import { TablesDefinition } from "../watertable/v1/tables.js";
+import { Gap, Rejected, Unavailable } from "./errors.js";
 import { type Nodes, serialize } from "./nodes.js";
 import { type Change, changeOf } from "./records.js";
 import { Failure } from "./retry.js";
@@ -96,7 +97,7 @@ export class Changes implements AsyncIterableIterator<Change> {
     #isOver = false;
 
     private constructor(
-        nodes: Nodes,
+        private readonly nodes: Nodes,
         private readonly arn: string,
         private readonly sinceMillis: number | null,
         shards: Record<string, string>,
@@ -117,9 +118,10 @@ export class Changes implements AsyncIterableIterator<Change> {
     }
 
     /** @internal */
-    static async resume(nodes: Nodes, position: string): Promise<Changes> {
+    static async resume(nodes: Nodes, table: string, position: string): Promise<Changes> {
         const saved = position.startsWith("{") ? JSON.parse(position) : {};
         if (typeof saved.stream !== "string" || !saved.shards) throw new TypeError("this is no position of changes");
+        if (saved.stream.split("/")[1] !== table) throw new Rejected(`this is no position of table ${table}`);
         const changes = new Changes(nodes, saved.stream, saved.sinceMs ?? null, saved.shards);
         await changes.#read();
         return changes;
@@ -154,9 +156,22 @@ export class Changes implements AsyncIterableIterator<Change> {
             const answer = await this.#link.receive();
             if (!(answer instanceof Failure)) return this.#note(SubscribeResponse.decode(answer));
             // A node that stops may end the call as if all were read.
-            this.#isOver ||= answer === ENDED && (this.#isNew || this.#unended.size === 0);
+            if (!this.#isOver && answer === ENDED && (this.#isNew || this.#unended.size === 0)) await this.#end();
             if (!this.#isOver) await this.#link.recover(answer);
         }
+    }
+
+    async #end(): Promise<void> {
+        const [, tableName] = this.arn.split("/");
+        const answer = await this.nodes
+            .call("Tables", TablesDefinition.methods.describeTable, { tableName }, "read")
+            .catch((error) => {
+                // The table is deleted, or this key may only read its stream.
+                if (!(error instanceof Rejected)) throw error;
+            });
+        if ((answer?.table?.latestStreamArn ?? this.arn) !== this.arn)
+            throw new Gap(`this stream has ended, and table ${tableName} has another one by now`);
+        this.#isOver = true;
     }
 
     #note(page: SubscribeResponse): void {
@@ -253,6 +268,8 @@ export interface ConsumerOptions {
 }
 
 function startOf({ start = "oldest", position }: ConsumerOptions): Partial<OpenConsumer> {
+    if (position?.startsWith("{"))
+        throw new TypeError("this is a position of changes; a consumer takes that of a batch");
     if (position) return { start: ConsumerStart.CONSUMER_START_POSITION, position };
     if (typeof start === "object")
         return { start: ConsumerStart.CONSUMER_START_AT_TIMESTAMP, timestampMillis: BigInt(start.getTime()) };
@@ -265,6 +282,7 @@ function startOf({ start = "oldest", position }: ConsumerOptions): Partial<OpenC
 export class Consumer implements AsyncIterableIterator<Batch> {
     readonly #link: Link;
     #wasEnded = false;
+    #isInterrupted = false;
     #isOver = false;
 
     private constructor(
@@ -315,7 +333,12 @@ export class Consumer implements AsyncIterableIterator<Batch> {
 
     async next(): Promise<IteratorResult<Batch, undefined>> {
         for (let response = await this.#read(); response && !this.#isOver; response = await this.#read()) {
-            const { batch } = response;
+            const { batch, opened } = response;
+            this.#isInterrupted ||= this.open.positions && opened !== undefined;
+            if (this.#isInterrupted) {
+                this.#link.cancel();
+                throw new Unavailable("the consumer was interrupted: join it again at the position that is saved");
+            }
             if (batch?.gap && !this.skipsGaps) {
                 this.#link.cancel();
                 throw new Gap(`consumer ${this.open.name} has missed changes; skipGaps goes on`);

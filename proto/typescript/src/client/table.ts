@@ -11,7 +11,7 @@ import {
     type WriteRequest,
 } from "../watertable/v1/items.js";
 import { TablesDefinition, type UpdateTableRequest } from "../watertable/v1/tables.js";
-import { Rejected, Unavailable, Unknown } from "./errors.js";
+import { Rejected, Unavailable, Unknown, WatertableError } from "./errors.js";
 import type { Nodes } from "./nodes.js";
 import { Changes, Consumer, type ConsumerOptions } from "./readers.js";
 import {
@@ -95,7 +95,9 @@ export class Table {
     /** @internal */
     async awaitActive(): Promise<void> {
         await this.#nodes.repeat(async () => {
-            const { status } = await this.describe();
+            const { status } = await this.describe().catch((error: Error) => {
+                throw new Unknown(`table ${this.name} is changed, but may not be active: ${error.message}`);
+            });
             return status === "ACTIVE" ? undefined : new Unknown(`table ${this.name} is still ${status}`);
         });
     }
@@ -208,7 +210,7 @@ export class Table {
         );
     }
 
-    /** Writes any number of different items. It is no transaction: after an error, some may be written. */
+    /** Writes any number of different items. It is no transaction: Unknown says that some may be written. */
     async batchWrite(batch: { put?: Iterable<Item>; delete?: Iterable<Item> }): Promise<void> {
         function* all(tableName: string): Generator<WriteRequest> {
             for (const item of batch.put ?? []) yield { tableName, put: encode(item) };
@@ -225,7 +227,7 @@ export class Table {
                 });
             }
         } catch (error) {
-            if (!hasWritten || !(error instanceof Unavailable)) throw error;
+            if (!hasWritten || !(error instanceof WatertableError)) throw error;
             throw new Unknown(`only a part of the batch is written: ${error.message}`, error.reason);
         }
     }
@@ -251,14 +253,11 @@ export class Table {
     }
 
     /** Follows the stream from `start`, by default "oldest", or else from a `Changes.position` that was saved. */
-    async changes({
-        start = "oldest",
-        position,
-    }: {
-        start?: "oldest" | "latest" | Date;
-        position?: string;
-    } = {}): Promise<Changes> {
-        if (position) return Changes.resume(this.#nodes, position);
+    async changes(options: { start?: "oldest" | "latest" | Date; position?: string } = {}): Promise<Changes> {
+        if (typeof options !== "object" || options instanceof Date)
+            throw new TypeError("give { start } or { position }");
+        const { start = "oldest", position } = options;
+        if (position) return Changes.resume(this.#nodes, this.name, position);
         const { streamArn } = await this.describe();
         if (!streamArn) throw new Rejected(`table ${this.name} has no stream`);
         return Changes.begin(this.#nodes, streamArn, start);

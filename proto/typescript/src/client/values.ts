@@ -56,7 +56,13 @@ function decodeNumber(text: string): number | bigint | Decimal {
 }
 
 export function encodeValue(value: Value): AttributeValue {
-    if (typeof value === "string") return { s: value };
+    if (typeof value === "string") {
+        if (/\p{Surrogate}/u.test(value)) throw new TypeError("a string has half of a surrogate pair");
+        return { s: value };
+    }
+    if (typeof value === "number" && Math.abs(value) > Number.MAX_SAFE_INTEGER) {
+        throw new RangeError(`${value} may have lost digits: give a bigint or a Decimal`);
+    }
     if (typeof value === "number" || typeof value === "bigint" || value instanceof Decimal) return { n: String(value) };
     if (typeof value === "boolean") return { bool: value };
     if (value === null) return { null: true };

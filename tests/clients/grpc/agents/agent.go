@@ -39,7 +39,7 @@ type call struct {
 	Start                                                            any
 	Partitions, Count                                                int
 	PageSize                                                         int `json:"page_size"`
-	Stream, Acknowledge                                              bool
+	Stream, Acknowledge, Positions                                   bool
 }
 
 func each[T, U any](values []T, convert func(T) U) []U {
@@ -166,7 +166,7 @@ func follow(ctx context.Context, table *client.Table, start client.Start, count 
 }
 
 func consume(ctx context.Context, table *client.Table, start client.Start, c call) (items []client.Item, position string, _ error) {
-	how := client.Consume{Start: start, Filters: strings.Fields(c.Filter), Credit: c.Count % 1000, Positions: true}
+	how := client.Consume{Start: start, Filters: strings.Fields(c.Filter), Credit: c.Count % 1000, Positions: c.Positions}
 	consumer, err := table.Consume(ctx, c.Name, how)
 	if err != nil {
 		return nil, "", err

@@ -44,9 +44,9 @@ async function all(items) {
     return found;
 }
 
-async function read(table, { call, name, start, position, filter, count, acknowledge }) {
+async function read(table, { call, name, start, position, filter, count, acknowledge, positions }) {
     const options = { start: typeof start === "number" ? new Date(start) : start, position };
-    const own = { filters: filter && [filter], credit: Math.max(1, Math.min(count, 100)), positions: true };
+    const own = { filters: filter && [filter], credit: Math.max(1, Math.min(count, 100)), positions };
     const reader = await (call === "changes" ? table.changes(options) : table.consume(name, { ...options, ...own }));
     const items = [];
     let last;

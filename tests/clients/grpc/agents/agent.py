@@ -73,7 +73,9 @@ async def read(table, call):
     else:
         options = {"position": call.get("position"), "filters": [call["filter"]] if "filter" in call else []}
         credit = max(1, min(call["count"], 100))
-        reader = await done(table.consume(call["name"], start, credit=credit, positions=True, **options))
+        reader = await done(
+            table.consume(call["name"], start, credit=credit, positions=call.get("positions", False), **options)
+        )
     events = each(reader)
     while len(items) < call["count"] and (event := await anext(events, None)):
         if isinstance(event, api.Change):

@@ -1,6 +1,6 @@
 //! The agent of Rust's client; see `conftest.py`.
 
-#![expect(clippy::disallowed_methods, clippy::unwrap_used, reason = "it is a test, and no node")]
+#![expect(clippy::unwrap_used, reason = "it is a test")]
 
 use std::{collections::BTreeMap, time::Duration};
 
