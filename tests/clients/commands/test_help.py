@@ -69,6 +69,28 @@ def test_a_function_in_development_may_print_and_takes_large_events(node):
     assert (said.count("\ngot one"), "attempt" in said) == (1, False), said
 
 
+@pytest.mark.parametrize(
+    "answer",
+    [
+        "print('{\"a\": 1}'); print(); print('{\"batchItemFailures\": [{}]}', flush=True)",
+        "print(event.strip()[:12] + ']}', flush=True); sys.exit(1)",
+        "sys.stdout.buffer.write(b'\\xe9\\n'); print(200, flush=True)",
+    ],
+)
+def test_what_a_function_prints_does_not_hide_its_failure(node, answer):
+    dev = ["trigger", "dev", "cities", "--from", "trim-horizon", "--until-idle", "--retries", "0", "--endpoint"]
+    program = [sys.executable, "-c", f"import sys\nfor event in sys.stdin: {answer}"]
+    assert "5 records were not delivered" in run(*dev, node.address, "--", *program, code=1)
+
+
+def test_a_rewind_skips_no_earlier_stream(node):
+    name = node.create(items("a", "b"), StreamSpecification=STREAM)
+    node.run("consumer", "read", name, "c", "--limit", "1")
+    for change in ("disable", "enable"):
+        node.run("stream", change, name)
+    assert "earlier stream" in node.run("consumer", "rewind", name, "c", "--to", "1h", code=1)
+
+
 def test_completions():
     assert "rewind" in run("completions", "bash")
 

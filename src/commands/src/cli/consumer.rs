@@ -152,7 +152,19 @@ async fn visit(client: &Client, request: OpenConsumer) -> Result<(), Error> {
 
 /// Only a position moves a consumer. A new one, which lives for a moment, gives that of any other start.
 async fn rewind(client: &Client, table: &TableName, name: &str, to: From) -> Result<Consumer, Error> {
-    client.consumer(table, name).await?;
+    let consumer = client.consumer(table, name).await?;
+    if matches!(to.0, ConsumerStart::TrimHorizon | ConsumerStart::AtTimestamp) {
+        let newest = client.describe_table(table).await?.latest_stream_arn.unwrap_or_default();
+        if all_shards(&consumer)
+            .any(|shard| shard.stream_arn != newest && shard.phase() != ConsumerPhase::Done)
+        {
+            let why = "has not finished an earlier stream of its table, and would skip the rest of that: read it first";
+            return Err(Error::Negative(format!("{name} {why}")));
+        }
+        if client.list_streams(Some(table)).await?.len() > 1 {
+            eprintln!("warning: the records of the table's earlier streams are not read again");
+        }
+    }
     if let Some(start_ms) = to.1 {
         retention::warn_of_early_start(client, table, start_ms).await;
     }
@@ -176,9 +188,9 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
         Command::Read(reading) => read(global, &client, reading).await,
         Command::List { table } => list(global.output, &client.list_consumers(table.as_ref()).await?),
         Command::Describe { table, name } => show(global.output, &client.consumer(&table, &name).await?),
-        Command::Rewind { table, name, to } => {
-            show(global.output, &rewind(&client, &table, &name, to).await?)
-        }
+        Command::Rewind { table, name, to } => global
+            .output
+            .print(to_json(&rewind(&client, &table, &name, to).await?), &format!("{name} is moved")),
         Command::Delete { table, name } => {
             client.delete_consumer(&table, &name).await?;
             let document = json!({ "tableName": table, "name": name, "deleted": true });

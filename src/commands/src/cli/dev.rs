@@ -5,14 +5,14 @@
 //! If the program ends, the event has failed, and the program is started again.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::process::Stdio;
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde_json::Value;
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Split};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
+use tokio::time::timeout;
 use watertable_client::{Client, Delivery, Record, Start, StreamViewType};
 use watertable_core::{
     delivery::{FunctionResponse, InvokeProtocol, ResponseContext, Verdict, event_of},
@@ -23,6 +23,9 @@ use watertable_core::{
 use super::{Error, stream, tail::parse_start, view};
 
 const RETRY: Duration = Duration::from_millis(500);
+/// A line that may be an answer, or something printed for people, is taken for the answer after this silence.
+const SILENCE_AFTER_JSON: Duration = Duration::from_secs(1);
+const SILENCE_AFTER_TEXT: Duration = Duration::from_secs(10);
 const HINT_DELAY: Duration = Duration::from_secs(3);
 const END_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -53,7 +56,56 @@ pub(super) struct Arguments {
 struct Program {
     child: Child,
     input: ChildStdin,
-    output: Lines<BufReader<ChildStdout>>,
+    output: Split<BufReader<ChildStdout>>,
+    habit: Habit,
+}
+
+/// How a program has answered so far.
+#[derive(Default)]
+struct Habit {
+    /// Whether with a line that can only be an answer. Then no other is taken for one.
+    is_clear: bool,
+    /// The last other line that was taken for one.
+    usual: Option<String>,
+}
+
+impl Habit {
+    /// How long no further line must come for this one to be the answer; `None`: it is not the answer.
+    fn silence_after(&mut self, line: &str) -> Option<Duration> {
+        let value = serde_json::from_str::<Value>(line);
+        if value.as_ref().is_ok_and(|it| it.is_null() || it.get("batchItemFailures").is_some()) {
+            self.is_clear = true;
+            return Some(Duration::ZERO);
+        }
+        match value {
+            _ if line.trim() == "{}" || self.usual.as_deref() == Some(line) => Some(Duration::ZERO),
+            _ if self.is_clear => None,
+            Err(_) if !line.trim().is_empty() => Some(SILENCE_AFTER_TEXT),
+            _ => Some(SILENCE_AFTER_JSON),
+        }
+    }
+}
+
+/// Reads lines until one is the answer, and shows the others. `Err`: the output has ended, after this line, if any.
+async fn answer(
+    output: &mut Split<BufReader<ChildStdout>>,
+    habit: &mut Habit,
+) -> Result<String, Option<String>> {
+    let (mut candidate, mut silence) = (None, None);
+    loop {
+        let Ok(read) = timeout(silence.unwrap_or(Duration::MAX), output.next_segment()).await else {
+            habit.usual.clone_from(&candidate);
+            return candidate.ok_or(None);
+        };
+        let Ok(Some(bytes)) = read else { return Err(candidate) };
+        let line = String::from_utf8_lossy(&bytes).trim_end_matches('\r').to_owned();
+        silence = habit.silence_after(&line);
+        if silence == Some(Duration::ZERO) {
+            return Ok(line);
+        }
+        eprintln!("{line}");
+        candidate = silence.and(Some(line));
+    }
 }
 
 impl Program {
@@ -65,26 +117,12 @@ impl Program {
         let mut child = command.spawn().map_err(|source| Error::File { path: name.into(), source })?;
         let (input, output) = (child.stdin.take(), child.stdout.take());
         let (input, output) = input.zip(output).expect("both are pipes");
-        Ok(Self { child, input, output: BufReader::new(output).lines() })
+        Ok(Self { child, input, output: BufReader::new(output).split(b'\n'), habit: Habit::default() })
     }
 
     /// Sends an event and returns the answer. Errors: the program has ended.
     async fn call(&mut self, event: &[u8]) -> Result<String, String> {
-        let Self { input, output, .. } = self;
-        // At once: a program may answer while it reads, and neither pipe holds a large event.
-        let written = async {
-            input.write_all(event).await?;
-            input.flush().await
-        };
-        let answered = async {
-            while let Some(line) = output.next_line().await? {
-                if is_answer(&line) {
-                    return Ok(line);
-                }
-                eprintln!("{line}");
-            }
-            Err(io::ErrorKind::UnexpectedEof.into())
-        };
+        let Self { child, input, output, habit } = self;
         let hint = async {
             tokio::time::sleep(HINT_DELAY).await;
             eprintln!(
@@ -92,29 +130,28 @@ impl Program {
             );
             std::future::pending().await
         };
-        let result = tokio::select! {
-            result = async { tokio::try_join!(written, answered) } => result,
-            result = hint => result,
+        // At once: a program may answer while it reads, and neither pipe holds a large event. Its output shows if it has ended.
+        let (_, answered) = tokio::select! {
+            both = async { tokio::join!(input.write_all(event), answer(output, habit)) } => both,
+            never = hint => never,
         };
-        if let Ok(((), answer)) = result {
-            return Ok(answer);
+        let last = match answered {
+            Ok(answer) => return Ok(answer),
+            Err(last) => last,
+        };
+        match (timeout(END_TIMEOUT, child.wait()).await, last) {
+            (Ok(Ok(status)), Some(last)) if status.success() => Ok(last),
+            (Ok(Ok(status)), _) => Err(format!("the program ended: {status}")),
+            _ => Err("the program has closed its output".to_owned()),
         }
-        let status = self.child.wait().await.map(|status| status.to_string());
-        Err(format!("the program ended: {}", status.unwrap_or_else(|error| error.to_string())))
     }
 
     /// Closes its input, and gives it a moment to finish.
     async fn end(self) {
-        let Self { mut child, input, output: _open } = self;
+        let Self { mut child, input, output: _open, .. } = self;
         drop(input);
-        let _ = tokio::time::timeout(END_TIMEOUT, child.wait()).await; // otherwise it is killed
+        let _ = timeout(END_TIMEOUT, child.wait()).await; // otherwise it is killed
     }
-}
-
-/// Any other line is something that the program prints for people.
-fn is_answer(line: &str) -> bool {
-    matches!(verdict(line, &[]), Verdict::Delivered { .. })
-        || serde_json::from_str::<Value>(line).is_ok_and(|it| it.is_object())
 }
 
 pub(super) async fn run(client: &Client, arguments: Arguments) -> Result<(), Error> {
@@ -123,11 +160,12 @@ pub(super) async fn run(client: &Client, arguments: Arguments) -> Result<(), Err
     let mut subscription = client.subscribe(&arn, arguments.from.clone(), BTreeMap::new()).await?;
     let mut program = Some(Program::start(&arguments.program)?);
     eprintln!("the changes of {} go to {}", arguments.table, arguments.program.join(" "));
+    let mut passed_over = 0;
     loop {
         match subscription.next_delivery().await? {
             Some(Delivery::Records(_, records)) => {
                 for batch in records.chunks(arguments.batch_size as usize) {
-                    deliver(&mut program, &arguments, batch, view, &arn).await?;
+                    passed_over += deliver(&mut program, &arguments, batch, view, &arn).await?;
                 }
             }
             Some(Delivery::Idle(_) | Delivery::ShardEnd(_)) => {}
@@ -140,17 +178,21 @@ pub(super) async fn run(client: &Client, arguments: Arguments) -> Result<(), Err
     if let Some(program) = program {
         program.end().await;
     }
-    Ok(())
+    if passed_over == 0 {
+        Ok(())
+    } else {
+        Err(Error::Negative(format!("{passed_over} records were not delivered")))
+    }
 }
 
-/// Delivers a batch; repeats it after a failure, up to `retries` times.
+/// Delivers a batch; repeats it after a failure, up to `retries` times. Returns how many records are passed over.
 async fn deliver(
     program: &mut Option<Program>,
     arguments: &Arguments,
     mut batch: &[Record],
     view: StreamViewType,
     arn: &str,
-) -> Result<(), Error> {
+) -> Result<usize, Error> {
     for attempt in 0..=arguments.retries {
         let event =
             event(batch, view, arn).ok_or_else(|| Error::Node("a record cannot be read".to_owned()))?;
@@ -160,7 +202,7 @@ async fn deliver(
         };
         let error = match running.call(&event).await {
             Ok(answer) => match verdict(&answer, batch) {
-                Verdict::Delivered { .. } => return Ok(()),
+                Verdict::Delivered { .. } => return Ok(0),
                 Verdict::FailedFrom { number, .. } => {
                     let number = number.to_string();
                     let done =
@@ -184,7 +226,7 @@ async fn deliver(
         tokio::time::sleep(RETRY).await;
     }
     eprintln!("{} records are passed over", batch.len());
-    Ok(())
+    Ok(batch.len())
 }
 
 /// Interprets an answer by the rules for functions.

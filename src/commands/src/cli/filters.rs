@@ -65,7 +65,7 @@ fn why_no_value(path: &[&str], values: &[Value]) -> Option<String> {
         ["dynamodb", image, .., last]
             if IMAGES.contains(image) && (path.len() == 3 || !TYPES.contains(last)) =>
         {
-            Some(format!("an attribute needs its type, as in {name}.S"))
+            Some(format!("{name} does not end in the type of a value, such as S or N"))
         }
         ["dynamodb", _, .., "N"] if values.iter().all(is_numeric) => {
             Some(format!("{name} is text; compare numbers with {{\"decimal\": [\">\", \"1\"]}}"))
@@ -87,7 +87,7 @@ mod tests {
         for (pattern, words) in [
             (r#"{"eventName":["insert","DELETE"]}"#, "INSERT, MODIFY or REMOVE"),
             (r#"{"city":["Ulm"]}"#, "dynamodb.NewImage.city.S"),
-            (r#"{"dynamodb":{"NewImage.city":["Ulm"]}}"#, "needs its type"),
+            (r#"{"dynamodb":{"NewImage.city":["Ulm"]}}"#, "type of a value"),
             (r#"{"dynamodb.NewImage.n.N":[{"numeric":[">",1]}]}"#, "decimal"),
             (r#"{"dynamodb.newImage.n.N":["1"]}"#, "has no newImage"),
             (r#"{"$or":[{"a":["1"]},{"b":["1"]}]}"#, "a record has no b"),
