@@ -1,6 +1,7 @@
 // A node of Watertable for tests. index.d.cts documents it.
 
 const { spawn } = require("node:child_process");
+const { randomUUID } = require("node:crypto");
 const { once } = require("node:events");
 const { createServer } = require("node:http");
 const { join } = require("node:path");
@@ -22,13 +23,17 @@ class Node {
     #running;
     /** @type {string | undefined} */
     #endpoint;
+    /** @type {Record<string, string>} Those of the template's functions, by their ids too. */
+    #names = {};
 
     /** Answers Lambda's Invoke API. An error is kept for the test, and its records count as delivered. */
     #functions = createServer(async (request, response) => {
-        const handler = this.#handlers.get(decodeURIComponent(request.url?.split("/").at(-2) ?? ""));
+        const functionName = decodeURIComponent(request.url?.split("/").at(-2) ?? "");
+        const handler = this.#handlers.get(functionName);
+        const context = { functionName, awsRequestId: randomUUID(), getRemainingTimeInMillis: () => 30_000 };
         try {
             const event = await json(request);
-            response.end(JSON.stringify((await handler?.(event, {})) ?? null));
+            response.end(JSON.stringify((await handler?.(event, context)) ?? null));
         } catch (error) {
             this.#errors.push(error);
             response.end("null");
@@ -45,7 +50,7 @@ class Node {
         const { port } = /** @type {import("node:net").AddressInfo} */ (this.#functions.address());
         const url = `http://127.0.0.1:${port}`;
         const { template, parameters = {} } = this.#options;
-        const words = ["serve", "--testing", "--log", "error", "--function-endpoint", url];
+        const words = ["serve", "--testing", "--log", "error,audit=off", "--function-endpoint", url];
         if (template) words.push("--apply", template);
         words.push(...Object.entries(parameters).map(([name, value]) => `--parameter=${name}=${value}`));
         const env = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith("WATERTABLE_")));
@@ -54,7 +59,7 @@ class Node {
         this.#running = { child, lines: createInterface({ input: child.stdout })[Symbol.asyncIterator](), url };
         try {
             await once(child, "spawn");
-            this.#endpoint = (await this.#answer()).endpoint;
+            ({ endpoint: this.#endpoint, functions: this.#names } = await this.#answer());
         } catch (error) {
             await this.stop();
             throw error;
@@ -62,7 +67,7 @@ class Node {
         return this;
     }
 
-    /** @returns {Promise<Record<string, string>>} */
+    /** @returns {Promise<{ endpoint: string, functions: Record<string, string> }>} */
     async #answer() {
         const line = await this.#running?.lines.next();
         if (!line || line.done) throw new Error("the node does not run; if it has ended, its standard error says why");
@@ -96,7 +101,12 @@ class Node {
      * @param {Handler} handler
      */
     function(name, handler) {
-        this.#handlers.set(name, handler);
+        if (!Object.hasOwn(this.#names, name)) {
+            throw new Error(
+                `no trigger of the template calls ${name}, but: ${Object.keys(this.#names).join(", ") || "none"}`,
+            );
+        }
+        this.#handlers.set(this.#names[name], handler);
     }
 
     /**
@@ -105,7 +115,7 @@ class Node {
      */
     async trigger(table, handler) {
         const name = `trigger-${this.#handlers.size}`;
-        this.function(name, handler);
+        this.#handlers.set(name, handler);
         await this.#ask("trigger", table, `${this.#running?.url}/2015-03-31/functions/${name}/invocations`);
     }
 
@@ -140,7 +150,8 @@ function useNode(options = {}, hooks = /** @type {object} */ (globalThis)) {
         throw new TypeError("there are no global hooks: give those of vitest or node:test");
     const node = new Node(options);
     before(async () => void (await node.start()));
-    hooks.afterEach(() => node.waitIdle().finally(() => node.reset()));
+    // Jest gives a hook five seconds, and a later reset would hit the next test.
+    hooks.afterEach(() => node.waitIdle(4000).finally(() => node.reset()));
     after(() => node.stop());
     return node;
 }

@@ -1,18 +1,22 @@
 """A node of Watertable for tests: in memory, on a free port, and gone when its parent is."""
 
+import asyncio
 import http.server
 import importlib.metadata
+import inspect
 import json
 import os
 import subprocess
 import threading
+import types
 import urllib.parse
+import uuid
 from collections.abc import Callable, Mapping
 from typing import Any
 
 __all__ = ["Function", "Node", "NodeError", "program"]
 
-# As a function of Lambda: it takes an event, and a context, which is None.
+# As a function of Lambda: it takes an event, and a context with the members that `_context` has. It may be async.
 Function = Callable[[dict[str, Any], Any], Any]
 
 
@@ -24,6 +28,17 @@ def program() -> str:
     """The path of the program that this package has brought."""
     files = importlib.metadata.files("watertable-server") or []
     return next(str(file.locate()) for file in files if file.name == "watertable")
+
+
+def _context(name: str) -> types.SimpleNamespace:
+    return types.SimpleNamespace(
+        function_name=name,
+        function_version="$LATEST",
+        invoked_function_arn=f"arn:aws:lambda:us-east-1:000000000000:function:{name}",
+        memory_limit_in_mb=128,
+        aws_request_id=str(uuid.uuid4()),
+        get_remaining_time_in_millis=lambda: 30_000,
+    )
 
 
 class _Functions(http.server.ThreadingHTTPServer):
@@ -44,9 +59,10 @@ class _Invocation(http.server.BaseHTTPRequestHandler):
 
     def do_POST(self) -> None:
         event = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-        function = self.server.functions.get(urllib.parse.unquote(self.path.split("/")[-2]))
+        name = urllib.parse.unquote(self.path.split("/")[-2])
         try:
-            body = json.dumps(function(event, None) if function else None, default=str).encode()
+            result = self.server.functions.get(name, lambda *_: None)(event, _context(name))
+            body = json.dumps(asyncio.run(result) if inspect.iscoroutine(result) else result, default=str).encode()
         except BaseException as error:  # pytest's failures are no Exception
             self.server.errors.append(error)
             body = b"null"
@@ -66,7 +82,15 @@ class Node:
         self, template: str | os.PathLike[str] | None = None, parameters: Mapping[str, str] | None = None
     ) -> None:
         self._functions, self._lock = _Functions(), threading.Lock()
-        command = [program(), "serve", "--testing", "--log", "error", "--function-endpoint", self._functions.url]
+        command = [
+            program(),
+            "serve",
+            "--testing",
+            "--log",
+            "error,audit=off",
+            "--function-endpoint",
+            self._functions.url,
+        ]
         command += ["--apply", os.fspath(template)] if template else []
         command += [f"--parameter={name}={value}" for name, value in (parameters or {}).items()]
         variables = {name: value for name, value in os.environ.items() if not name.startswith("WATERTABLE_")}
@@ -74,19 +98,21 @@ class Node:
             command, env=variables, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
         )
         try:
-            # Its URL, for AWS's SDKs and for Watertable's clients.
-            self.endpoint: str = self._answer()["endpoint"]
+            ready = self._answer()
         except NodeError:
             self.stop()
             raise
+        # Its URL, for AWS's SDKs and for Watertable's clients.
+        self.endpoint: str = ready["endpoint"]
+        self._names: dict[str, str] = ready["functions"]
+        # Answers that are still to come, because the wait for them was interrupted.
+        self._owed = 0
 
-    def _answer(self) -> dict[str, str]:
+    def _answer(self) -> dict[str, Any]:
         assert self._process.stdout
         if not (line := self._process.stdout.readline()):
             raise NodeError(f"the node has ended with code {self._process.wait()}; its standard error says why")
-        answer: dict[str, str] = json.loads(line)
-        if "error" in answer:
-            raise NodeError(answer["error"])
+        answer: dict[str, Any] = json.loads(line)
         return answer
 
     def _ask(self, *words: str) -> None:
@@ -94,7 +120,12 @@ class Node:
             raise ValueError(f"no name has spaces: {words}")
         with self._lock:
             print(*words, file=self._process.stdin, flush=True)
-            self._answer()
+            self._owed += 1
+            while self._owed:
+                answer = self._answer()
+                self._owed -= 1
+        if "error" in answer:
+            raise NodeError(answer["error"])
 
     @property
     def environment(self) -> dict[str, str]:
@@ -105,12 +136,14 @@ class Node:
 
     def function(self, name: str, function: Function) -> None:
         """Stands in for a function of the template. Until then, its triggers do nothing."""
-        self._functions.functions[name] = function
+        if name not in self._names:
+            raise NodeError(f"no trigger of the template calls {name}, but: {', '.join(self._names) or 'none'}")
+        self._functions.functions[self._names[name]] = function
 
     def trigger(self, table: str, function: Function) -> None:
         """Has the function called with the table's changes from now on. The table needs a stream."""
         name = f"trigger-{len(self._functions.functions)}"
-        self.function(name, function)
+        self._functions.functions[name] = function
         self._ask("trigger", table, f"{self._functions.url}/2015-03-31/functions/{name}/invocations")
 
     def wait_idle(self, timeout: float = 30) -> None:

@@ -18,7 +18,8 @@ import boto3, pytest, watertable_server
 
 def test_functions_that_write_are_awaited_and_their_errors_are_raised(watertable):
     db = boto3.client("dynamodb")
-    def again(event, context):
+    async def again(event, context):
+        assert context.aws_request_id
         for record in event["Records"]:
             if len(id := record["dynamodb"]["Keys"]["id"]["S"]) < 20:
                 db.put_item(TableName="Orders", Item={"id": {"S": id + "x"}})
@@ -32,6 +33,11 @@ def test_functions_that_write_are_awaited_and_their_errors_are_raised(watertable
         watertable.wait_idle()
     with pytest.raises(watertable_server.NodeError):
         watertable.trigger("Missing", again)
+    with pytest.raises(watertable_server.NodeError):
+        watertable.function("Misspelt", again)
+    db.update_table(TableName="Orders", DeletionProtectionEnabled=True)
+    watertable.reset()
+    assert db.scan(TableName="Orders")["Count"] == 0
 """
 
 

@@ -191,6 +191,17 @@ impl Template {
         self.wanted.tables.iter().map(|table| (&*table.id, &*table.name))
     }
 
+    /// The names of the functions of its triggers, by these names and by their ids.
+    pub(super) fn functions(&self) -> BTreeMap<&str, &str> {
+        let names = self.wanted.triggers.iter().map(|it| (&*it.function, &*it.function));
+        let is_called = |name: &str| self.wanted.triggers.iter().any(|it| it.function == name);
+        names
+            .chain(
+                self.wanted.functions.iter().filter(|it| is_called(&it.name)).map(|it| (&*it.id, &*it.name)),
+            )
+            .collect()
+    }
+
     /// Does what is needed, and returns that. `tell` hears of each step before it is done.
     pub(super) async fn apply(
         &self,

@@ -10,9 +10,10 @@ use tokio::{
     time::{Instant, sleep},
 };
 use watertable_client::{Client, NewTrigger, StartingPosition, Trigger};
+use watertable_sdk::Protocol;
 use watertable_terminal::time::parse_duration;
 
-use crate::cli::{Error, Global, apply::Template, output::print_line};
+use crate::cli::{Error, Global, apply::Template, output::print_line, sdk};
 
 const POLL: Duration = Duration::from_millis(2);
 
@@ -32,7 +33,8 @@ pub(super) async fn obey(
     template: Option<&Template>,
 ) -> Result<(), Error> {
     let client = global.client()?;
-    print_line(&json!({ "endpoint": global.endpoint[0] }).to_string())?;
+    let functions = template.map(Template::functions).unwrap_or_default();
+    print_line(&json!({ "endpoint": global.endpoint[0], "functions": functions }).to_string())?;
     while let Some(line) = commands.recv().await {
         let result = match line.split_whitespace().collect::<Vec<_>>()[..] {
             ["reset"] => reset(&client, global, template).await,
@@ -52,7 +54,13 @@ async fn reset(client: &Client, global: &Global, template: Option<&Template>) ->
         client.delete_trigger(&trigger.trigger_id).await?;
     }
     for table in client.list_tables().await? {
-        client.delete_table(&table).await?;
+        if client.delete_table(&table).await.is_err() {
+            let request = json!({ "TableName": table, "DeletionProtectionEnabled": false });
+            let node = sdk::of_cluster(global, global.timeout)?;
+            let _: Value =
+                node.call_named(Protocol::DYNAMODB, "UpdateTable", &request).await.map_err(sdk::error_of)?;
+            client.delete_table(&table).await?;
+        }
     }
     for stream in client.list_streams(None).await? {
         client.discard_stream(&stream.arn).await?;
