@@ -43,7 +43,7 @@ func (unanswered) Unwrap() error   { return ErrNoAnswer }
 
 // ofRead returns the error of a call that writes nothing.
 func ofRead(err error) error {
-	if !errors.Is(err, ErrNoAnswer) {
+	if !errors.Is(err, ErrNoAnswer) || errors.As(err, &unanswered{}) {
 		return err
 	}
 	return unanswered{strings.TrimPrefix(err.Error(), ErrNoAnswer.Error())}
