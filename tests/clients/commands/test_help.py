@@ -32,6 +32,7 @@ def errors(node, *words):
         (["sql", "SELECT * FROM cities LIMIT 1"], "--limit"),
         (["sql", "SELECT count(*) FROM cities"], "--select count"),
         (["stream", "tail", "cities", "--until-idle"], "--from"),
+        (["consumer", "read", "cities", "whole", "--limit", "1"], "--exactly"),
         (["consumer", "read", "cities", "c", "--until-idle", "--projection", "name"], "--name"),
         (["consumer", "read", "cities", "c", "--filter", '{"eventName":"INSERT"}'], "eventName"),
         (["trigger", "create", "cities", "http://127.0.0.1:1", "--paused", "--filter", '{"id":["a"]}'], "never match"),
@@ -54,7 +55,7 @@ def test_a_consumer_stops_at_its_limit_and_is_rewound(node):
         output = node.run("consumer", "read", "cities", "few", "--output", "json", *words)
         return len(output.splitlines())
 
-    assert [read("--from", "snapshot", "--limit", "2"), read("--until-idle")] == [2, 3]
+    assert [read("--from", "snapshot", "--exactly", "2"), read("--until-idle")] == [2, 3]
     assert "--from is ignored" in errors(node, "consumer", "read", "cities", "few", "--from", "1h", "--until-idle")
     node.run("consumer", "rewind", "cities", "few", "--to", "1h ago")
     assert read("--limit", "5") == 5
@@ -85,7 +86,7 @@ def test_what_a_function_prints_does_not_hide_its_failure(node, answer):
 
 def test_a_rewind_skips_no_earlier_stream(node):
     name = node.create(items("a", "b"), StreamSpecification=STREAM)
-    node.run("consumer", "read", name, "c", "--limit", "1")
+    node.run("consumer", "read", name, "c", "--exactly", "1")
     for change in ("disable", "enable"):
         node.run("stream", change, name)
     assert "earlier stream" in node.run("consumer", "rewind", name, "c", "--to", "1h", code=1)

@@ -95,9 +95,12 @@ pub(super) struct Reading {
     /// Exit when all records are acknowledged. Fails if a shard does not respond within the timeout.
     #[arg(long)]
     until_idle: bool,
-    /// Exit after this many records.
+    /// Exit after at least this many records: the last batch is printed and acknowledged whole.
     #[arg(long)]
     limit: Option<u64>,
+    /// Exit after exactly this many records.
+    #[arg(long, value_name = "COUNT", conflicts_with = "limit")]
+    exactly: Option<u64>,
     #[command(flatten)]
     form: FormFlag,
 }
@@ -209,13 +212,13 @@ async fn read(global: &Global, client: &Client, reading: Reading) -> Result<(), 
         retention::warn_of_early_start(client, &reading.table, start_ms).await;
     }
     let open = |from: From, left: u64| OpenConsumer {
-        credit: left.min(CREDIT) as u32,
+        credit: reading.exactly.map_or(CREDIT, |_| left.min(CREDIT)) as u32,
         filters: reading.filter.clone(),
         projection_expression: reading.projection.clone(),
         expression_attribute_names: reading.names.iter().cloned().collect(),
         ..from.request(&reading.table, &reading.name)
     };
-    let mut left = reading.limit.unwrap_or(u64::MAX);
+    let mut left = reading.limit.or(reading.exactly).unwrap_or(u64::MAX);
     let mut consumption = client.consume(open(from, left)).await?;
     let mut assigned = Assigned::default();
     while left > 0 {
@@ -236,7 +239,7 @@ async fn read(global: &Global, client: &Client, reading: Reading) -> Result<(), 
         next.iter().for_each(|event| assigned.note(event));
         match next {
             // Acknowledging returns credit, and a batch can only be acknowledged whole.
-            Some(Consumed::Batch(batch)) if (batch.records.len() + batch.copied.len()) as u64 > left => {
+            Some(Consumed::Batch(batch)) if reading.exactly.is_some() && count(&batch) > left => {
                 consumption.close().await;
                 consumption =
                     client.consume(open(From(ConsumerStart::Unspecified, None, None), left)).await?;
@@ -244,7 +247,12 @@ async fn read(global: &Global, client: &Client, reading: Reading) -> Result<(), 
             Some(Consumed::Batch(batch)) => {
                 print(global.output, reading.form.form(), &batch)?;
                 consumption.acknowledge(&batch).await;
-                left = left.saturating_sub((batch.records.len() + batch.copied.len()) as u64);
+                left = left.checked_sub(count(&batch)).unwrap_or_else(|| {
+                    eprintln!(
+                        "--limit has taken its last batch whole; --exactly takes no more than its number"
+                    );
+                    0
+                });
             }
             Some(Consumed::Opened { created, .. }) => {
                 if std::mem::take(&mut expects_new) && !created {
@@ -260,6 +268,10 @@ async fn read(global: &Global, client: &Client, reading: Reading) -> Result<(), 
     }
     consumption.close().await;
     Ok(())
+}
+
+fn count(batch: &ConsumedBatch) -> u64 {
+    (batch.records.len() + batch.copied.len()) as u64
 }
 
 /// What this member was assigned.
