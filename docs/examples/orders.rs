@@ -106,7 +106,8 @@ async fn main() -> Result<()> {
         return Err("give an address, and place or count".into());
     };
     let client = Client::connect(vec![address.clone()], Options::default())?;
-    let (orders, totals) = (TableName::parse("orders")?, TableName::parse("totals")?);
+    let orders = TableName::parse("orders")?;
+    let totals = TableName::parse("totals")?;
     if command == "place" {
         place(&client, &orders, &totals).await
     } else {

@@ -66,7 +66,7 @@ pub(super) struct Values {
     /// STACK-ID, and otherwise by their id.
     #[arg(long, value_name = "NAME")]
     stack: Option<String>,
-    /// Make the tables and triggers that the template names its own, whoever has made them.
+    /// Let this template own the tables and triggers in it, even if something else created them.
     ///
     /// It then deletes the global indexes of these tables that it lacks, and the triggers that it may have made earlier.
     #[arg(long)]

@@ -133,7 +133,8 @@ fn parse_name(text: &str) -> Result<(String, String), String> {
 impl From {
     fn request(self, table: &TableName, name: &str) -> OpenConsumer {
         let Self(start, timestamp_millis, position) = self;
-        let (table_name, name) = (table.to_string(), name.to_owned());
+        let table_name = table.to_string();
+        let name = name.to_owned();
         OpenConsumer {
             table_name,
             name,

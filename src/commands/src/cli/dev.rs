@@ -91,7 +91,8 @@ async fn answer(
     output: &mut Split<BufReader<ChildStdout>>,
     habit: &mut Habit,
 ) -> Result<String, Option<String>> {
-    let (mut candidate, mut silence) = (None, None);
+    let mut candidate = None;
+    let mut silence = None;
     loop {
         let Ok(read) = timeout(silence.unwrap_or(Duration::MAX), output.next_segment()).await else {
             habit.usual.clone_from(&candidate);

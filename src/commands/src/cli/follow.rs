@@ -105,7 +105,8 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
     };
     let copy = name.as_ref().unwrap_or(&table);
     let wanted = Origin::wanted(ends.endpoints()?, ends.from_streams.clone(), table.to_string(), segments);
-    let (source, destination) = (ends.source(global, &wanted)?, ends.destination(global, copy)?);
+    let source = ends.source(global, &wanted)?;
+    let destination = ends.destination(global, copy)?;
     let Begun { origin, iterators, is_adopted } =
         destination.open(&source, wanted).await.map_err(error_of)?;
     if is_adopted {

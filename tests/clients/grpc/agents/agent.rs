@@ -125,7 +125,7 @@ async fn consume(client: &Client, table: &TableName, call: &Value) -> Result<Val
 }
 
 async fn of_table(client: &Client, table: &TableName, call: &Value) -> Result<Value, Error> {
-    let patience = Duration::from_secs(30);
+    let timeout = Duration::from_secs(30);
     match call["call"].as_str().unwrap() {
         "create" => {
             let key = KeySchema {
@@ -144,7 +144,7 @@ async fn of_table(client: &Client, table: &TableName, call: &Value) -> Result<Va
                     retention_ms: 0,
                 })
                 .await?;
-            client.wait_active(table, patience).await?;
+            client.wait_active(table, timeout).await?;
         }
         "list" => return Ok(client.list_tables().await?.iter().map(ToString::to_string).collect()),
         "describe" => {

@@ -281,7 +281,8 @@ fn add_deletions(found: Vec<Mapping>, wanted: &Wanted, options: &Options, plan: 
         let is_own = mapping.ownership(options) == Ownership::Own;
         let is_in_doubt = mapping.is_in_doubt(options) && is_named(mapping.table());
         let message = if is_own && !options.owner.is_stack() && !is_named(mapping.table()) {
-            let (id, table) = (mapping.id(), mapping.table());
+            let id = mapping.id();
+            let table = mapping.table();
             format!(
                 "trigger {id} of {table} is not deleted: this file has made it, but maybe for another stage. Give each stage a --stack"
             )
