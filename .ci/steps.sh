@@ -12,7 +12,7 @@ start_tier() {
     results=$PWD/target/$tier
     rm -rf "$results"
     mkdir -p "$results"
-    touch "$results/steps" "$results/skipped"
+    touch "$results/steps" "$results/skipped" "$results/failures"
     trap finish_tier EXIT
     trap 'exit 129' HUP
     trap 'exit 130' INT
@@ -61,6 +61,7 @@ noting_skips() {
     "$@" | tee "$log" || status=$?
     sed -nE -e "s|^NOT TESTED: |$1: |p" -e "s|^([^ ]+) +skipped: |$1: \1, because |p" \
         -e 's|^NOT INSTALLED: |installing |p' "$log" >>"$results/skipped"
+    ((status == 0)) || grep -E '^[^ ]+ +failed |^ +(FAILED |ERROR |E  |it had not ended)' "$log" >>"$results/failures" || true
     return "$status"
 }
 
@@ -100,6 +101,7 @@ finish_tier() {
 
     printf '\n== summary, after %d min %d s\n' $((SECONDS / 60)) $((SECONDS % 60))
     cat "$results/steps"
+    head -n 12 "$results/failures" | cut -c -300
     printf '\n%s: %d passed, %d failed, %d skipped\n' "$tier" "$passed" "$failed" "$skipped"
     if ((skipped)); then
         sed 's/^/Skipped: /' "$results/skipped"
