@@ -99,6 +99,7 @@ pub(crate) use replica::{
 pub(crate) use routing::request::{
     ChangePage, CopyPage, CopyRequest, LoggedChange, RecordsRequest, decode, encode,
 };
+pub(crate) use shards::coverage::GetCoverage;
 pub(crate) use shards::follow::IndexProgress;
 pub(crate) use shards::reader::time_of;
 pub(crate) use shards::trimmer::log_retention_ms;

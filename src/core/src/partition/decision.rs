@@ -45,7 +45,7 @@ pub enum Decision {
         changes: u32,
         /// The stored key of one item in each other partition.
         others: Vec<Bytes>,
-        /// The stamp of the commit, if a partition of the transaction was being archived. Since format 11.
+        /// The stamp of the commit. Since format 11; before 14, only if a partition of the transaction was being archived.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         stamp_ms: Option<u64>,
     },

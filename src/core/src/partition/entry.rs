@@ -228,7 +228,7 @@ pub struct TransactionPart {
     pub count: u32,
     /// How many there are in all partitions.
     pub total: u32,
-    /// The stamp of the commit, if a partition of the transaction was being archived. Since format 11.
+    /// The stamp of the commit. Since format 11; before 14, only if a partition of the transaction was being archived.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub committed_ms: Option<u64>,
 }
@@ -247,6 +247,11 @@ impl SideEffects {
     pub fn transaction_at(&self, ordinal: u32) -> Option<TransactionInfo> {
         self.part_at(ordinal)
             .map(|part| TransactionInfo { transaction: part.transaction, changes: part.total })
+    }
+
+    /// The stamp of the commit of the transaction that the change with this ordinal belongs to.
+    pub fn committed_ms_at(&self, ordinal: u32) -> Option<u64> {
+        self.part_at(ordinal)?.committed_ms
     }
 
     /// The time at which a change of an entry stamped `now_ms` counts. That of a transaction counts at its commit. Without

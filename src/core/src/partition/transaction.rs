@@ -28,10 +28,9 @@
 //! `Prepare` would lock the items again, and a committed transaction would be done twice. And if a repeated `Commit`
 //! is rejected, its sender aborts the attempt.
 //!
-//! A restore must have a transaction whole or not at all, whatever the clocks say. So a partition that is being archived
-//! answers `Prepare` with its stamp, the commit is stamped at least as late as all of these, and each `Finish` at least as
-//! late as the commit. All changes then count at the commit's stamp. Other transactions carry no stamps, so a clock that is
-//! ahead does not spread through them.
+//! Restores and readers with resolved times must have a transaction whole or not at all, whatever the clocks say. So a
+//! partition answers `Prepare` with its stamp, the commit is stamped at least as late as all of these, and each `Finish` at
+//! least as late as the commit. All changes then count at the commit's stamp.
 //!
 //! A transaction may also acknowledge records: it moves a reader of the partition's shards as it changes an item
 //! ([`Readers`](super::Readers)).
@@ -330,13 +329,10 @@ pub fn evaluate_step<V: View + ?Sized>(
                 Err(reasons) => StepResult::Rejected(reasons),
             }))
         }
-        TransactionStep::Commit { attempt, writes, digest, prepared, others, prepared_ms } => {
+        TransactionStep::Commit { attempt, writes, digest, prepared, others, .. } => {
             match find_decision(view, attempt, context, true, context.now_ms)? {
                 Some(decision) => Ok(StepEffect::unlogged(previous_result(&decision, *digest))),
-                None => {
-                    let prepared = Commit { changes: *prepared, stamp_ms: *prepared_ms };
-                    commit(view, attempt, writes, *digest, prepared, others, context)
-                }
+                None => commit(view, attempt, writes, *digest, *prepared, others, context),
             }
         }
         TransactionStep::Forbid { attempt, digest } => {
@@ -513,7 +509,7 @@ fn prepare<V: View + ?Sized>(
             side_effects.locks += 1;
         }
     }
-    let stamp_ms = context.indexes.history.map(|_| context.now_ms);
+    let stamp_ms = Some(context.now_ms);
     let result = StepResult::Done { changes: count(&accepted), outputs: outputs(accepted), stamp_ms };
     Ok(StepEffect { changes: Vec::new(), side_effects, result })
 }
@@ -523,7 +519,7 @@ fn commit<V: View + ?Sized>(
     attempt: &TransactionAttempt,
     writes: &[Write],
     digest: u128,
-    prepared: Commit,
+    prepared: u32,
     others: &[Bytes],
     context: StepContext<'_>,
 ) -> Result<StepEffect, Error<V::Error>> {
@@ -532,9 +528,8 @@ fn commit<V: View + ?Sized>(
         Err(reasons) => return Ok(StepEffect::unlogged(StepResult::Rejected(reasons))),
     };
     let own = count(&accepted);
-    let changes = own + prepared.changes;
-    let stamp_ms =
-        (prepared.stamp_ms.is_some() || context.indexes.history.is_some()).then_some(context.now_ms);
+    let changes = own + prepared;
+    let stamp_ms = Some(context.now_ms);
     let decision = Decision::Committed { by: attempt.id, digest, changes, others: others.to_vec(), stamp_ms };
     let part = TransactionPart {
         transaction: attempt.id,

@@ -163,7 +163,7 @@ fn steps_can_be_repeated() {
         store.take(finish(1, &["a"], Some(1)));
     }
     assert!(store.has("a") && !store.has_locks());
-    let again = StepResult::Committed { by: TransactionId(1), changes: 2, stamp_ms: None };
+    let again = StepResult::Committed { by: TransactionId(1), changes: 2, stamp_ms: Some(NOW_MS) };
     assert!(matches!(store.take(commit(attempt(1), vec![put("c")])), StepResult::Done { changes: 2, .. }));
     assert_eq!(store.take(commit(attempt(1), vec![if_absent(put("c"))])), again);
     assert_eq!(store.take(commit(attempt(2), vec![if_absent(put("c"))])), again, "they have the same token");
@@ -188,7 +188,7 @@ fn a_partition_that_was_away_for_a_day_is_told_what_was_decided() {
     store.take(commit(attempt(1), vec![put("a")]));
     assert_eq!(
         store.take_at(&asked(1), NOW_MS + day_ms),
-        StepResult::Committed { by: TransactionId(1), changes: 2, stamp_ms: None }
+        StepResult::Committed { by: TransactionId(1), changes: 2, stamp_ms: Some(NOW_MS) }
     );
     assert_eq!(store.take_at(&asked(2), NOW_MS + day_ms), StepResult::Aborted);
 }

@@ -42,6 +42,8 @@ pub struct Record {
     pub event_name: EventName,
     /// When it happened, ms since 1970.
     pub created_ms: u64,
+    /// When it counts, ms since 1970: the same for all changes of a transaction, and never later than `created_ms`.
+    pub committed_ms: u64,
     /// The key attributes.
     pub keys: Bytes,
     /// The item after the change, if the view type shows it and it exists.
@@ -113,6 +115,7 @@ impl RecordBuilder {
             event_id: xxh3_128(&place),
             event_name,
             created_ms,
+            committed_ms: created_ms,
             keys,
             new_image,
             old_image,

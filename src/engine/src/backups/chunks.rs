@@ -1,11 +1,6 @@
 //! Uploads the applied entries of a log, and finds the time that they cover.
 
-use std::{
-    fmt::Display,
-    io,
-    ops::{Bound, ControlFlow},
-    time::Duration,
-};
+use std::{fmt::Display, time::Duration};
 
 use bytes::Bytes;
 use tokio::time::{sleep, timeout};
@@ -15,16 +10,14 @@ use watertable_core::{
         ShardPosition,
         archive::{ArchiveCommand, Archived, ProgressUpdate, Size},
     },
-    model::id::{GroupId, Position},
+    model::id::GroupId,
     partition::{
-        Control, Space,
+        Control,
         entry::{self, Body, Entry},
-        range_of, read_lock,
     },
-    stream::Cursor,
+    stream::{Coverage, Cursor},
 };
 use watertable_log as log;
-use watertable_raft::read_partition_state;
 
 use super::{
     OBJECT_BYTES, RETRY_DELAY,
@@ -114,36 +107,16 @@ async fn are_commits_finished(Upload { node, replica, .. }: &Upload<'_>) -> bool
     finished == Ok(true)
 }
 
-/// Reads the state and the locks from one view. A transaction that has a lock here may have been committed as early as that.
 async fn checkpoint(Upload { node, replica, .. }: &Upload<'_>, is_last: bool) -> Result<Checkpoint, Error> {
-    let (items, group, (from, to)) =
-        (node.items().clone(), replica.group.id(), range_of(Space::Locks, replica.table, replica.range));
-    let read = node.environment().blocking(move || {
-        let view = items.view().map_err(io::Error::other)?;
-        let state = read_partition_state(&*view, group)?;
-        let size = Size { items: state.size().items, bytes: state.size().bytes };
-        if let Some(seal) = state.sealed {
-            let (index, stamp_ms) = (seal.index, seal.now_ms);
-            return Ok(Some(Checkpoint { index, stamp_ms, covered_ms: stamp_ms - 1, is_final: true, size }));
-        }
-        let is_last = is_last && state.locks == 0;
-        let mut open_ms = if is_last { None } else { Some(state.now_ms) };
-        if state.locks > 0 {
-            let to = to.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-            let read = view.range(Bound::Included(&from), to, false, &mut |key, stored| {
-                let since_ms = read_lock(key, stored).map_or(1, |(_, lock)| lock.since_ms);
-                open_ms = Some(open_ms.map_or(since_ms, |open_ms| open_ms.min(since_ms)));
-                ControlFlow::Continue(())
-            });
-            read.map_err(io::Error::other)?;
-        }
-        let applied = state.applied.filter(|applied| Some(*applied) >= state.items_at && !state.is_hollow);
-        let Some(Position { index, .. }) = applied else { return Ok(None) };
-        let covered_ms = open_ms.map_or(u64::MAX, |open_ms| open_ms.saturating_sub(1));
-        Ok(Some(Checkpoint { index, stamp_ms: state.now_ms, covered_ms, is_final: is_last, size }))
-    });
-    let checkpoint = read.await.flatten().map_err(|error| unreadable(node, group, &error))?;
-    checkpoint.ok_or_else(|| Error::unavailable("the replica is behind"))
+    let read =
+        node.read_coverage(replica).await.map_err(|error| unreadable(node, replica.group.id(), &error))?;
+    let (Coverage { index, stamp_ms, covered_ms }, state) =
+        read.ok_or_else(|| Error::unavailable("the replica is behind"))?;
+    let size = Size { items: state.size().items, bytes: state.size().bytes };
+    let is_sealed = state.sealed.is_some();
+    let is_last = is_last && state.locks == 0 && !is_sealed;
+    let covered_ms = if is_last { u64::MAX } else { covered_ms };
+    Ok(Checkpoint { index, stamp_ms, covered_ms, is_final: is_last || is_sealed, size })
 }
 
 /// The entries with changes in a part of the log.

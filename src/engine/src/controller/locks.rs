@@ -43,15 +43,20 @@ pub(super) async fn run(node: Node) {
     futures::future::join(finish_all(&node), forget_all(&node)).await;
 }
 
+/// For how long each attempt has been seen with locks, ms. Their stamps may be far ahead of this node's clock.
+type SeenFor = BTreeMap<TransactionId, u64>;
+
 async fn finish_all(node: &Node) {
+    let mut seen = SeenFor::new();
     loop {
         tokio::time::sleep(TICK).await;
         let serving = node.replicas_where(Replica::serves_items);
         let locked = serving.iter().filter(|replica| replica.state.borrow().locks > 0);
-        let checks = join_all(locked.map(|replica| finish_old(node, replica))).await;
-        for error in checks.into_iter().filter_map(Result::err) {
-            tracing::debug!(%error, "could not finish transactions; retrying");
-        }
+        seen = join_all(locked.map(|replica| finish_old(node, replica, &seen)))
+            .await
+            .into_iter()
+            .flatten()
+            .collect();
     }
 }
 
@@ -89,11 +94,15 @@ struct OldLocks {
 }
 
 /// Finishes the transactions that have old locks in a partition.
-async fn finish_old(node: &Node, replica: &Arc<Replica>) -> Result<(), Error> {
+async fn finish_old(node: &Node, replica: &Arc<Replica>, before: &SeenFor) -> SeenFor {
+    let log = |error: &Error| tracing::debug!(%error, "could not finish transactions; retrying");
     let now_ms = node.now_ms();
+    let mut seen = SeenFor::new();
     let mut by_attempt: BTreeMap<TransactionId, OldLocks> = BTreeMap::new();
-    for (key, lock) in node.locks(replica, LOCKS_MAX).await? {
-        if lock.since_ms.saturating_add(LOCK_TIMEOUT_MS) <= now_ms {
+    for (key, lock) in node.locks(replica, LOCKS_MAX).await.inspect_err(log).unwrap_or_default() {
+        let seen_ms = before.get(&lock.attempt.id).map_or(0, |ms| ms + TICK.as_millis() as u64);
+        seen.insert(lock.attempt.id, seen_ms);
+        if seen_ms.max(now_ms.saturating_sub(lock.since_ms)) >= LOCK_TIMEOUT_MS {
             let locks = OldLocks { attempt: lock.attempt, since_ms: lock.since_ms, keys: Vec::new() };
             by_attempt.entry(locks.attempt.id).or_insert(locks).keys.push(key);
         }
@@ -103,7 +112,8 @@ async fn finish_old(node: &Node, replica: &Arc<Replica>) -> Result<(), Error> {
         tracing::info!(transaction = %attempt.id, is_committed = commit.is_some(), "finishing a transaction");
         node.finish_transaction(attempt.id, keys, commit).await
     });
-    join_all(finished).await.into_iter().collect()
+    join_all(finished).await.iter().filter_map(|result| result.as_ref().err()).for_each(log);
+    seen
 }
 
 /// Forgets old decisions, unless a partition may still have to ask about them. Returns whether none is left.

@@ -16,7 +16,7 @@ use watertable_core::{
 };
 
 use super::{Feeds, consumers::position::AFTER_GAP};
-use crate::node::ShardRef;
+use crate::node::{ShardRef, log_reader::PageRequest};
 
 /// How often to look for such shards, as a part of a table's retention, and at most.
 const INTERVAL_DIVISOR: u64 = 10;
@@ -95,7 +95,10 @@ impl Feeds {
 
     async fn finish_if_read(&self, table: &Table, shard: ShardKey, cursor: Option<Cursor>, finish: Command) {
         let stream = StreamArn { table: table.name.clone(), stream_ms: shard.stream_ms };
-        let page = self.node.records(&stream, ShardRef::Partition(shard.group), cursor, 1, 0).await;
+        let page = self
+            .node
+            .records(&stream, ShardRef::Partition(shard.group), PageRequest::at_once(cursor, 1))
+            .await;
         if page.is_ok_and(|page| page.records.is_empty() && page.next.is_none())
             && let Err(error) = self.node.command(finish).await
         {

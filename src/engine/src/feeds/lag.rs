@@ -7,7 +7,7 @@ use watertable_core::{
     stream::{Cursor, StreamArn},
 };
 
-use crate::node::{Error, Node, ShardRef};
+use crate::node::{Error, Node, ShardRef, log_reader::PageRequest};
 
 /// How long to look for the oldest record: long enough to wake a partition that rests.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -28,8 +28,9 @@ impl Lag {
     /// Measures the lag of a reader at a cursor; `None`: at the trim horizon.
     pub(crate) async fn measure(node: &Node, table: &Table, shard: ShardKey, cursor: Option<Cursor>) -> Self {
         let stream = StreamArn { table: table.name.clone(), stream_ms: shard.stream_ms };
-        let first =
-            async |cursor| node.records(&stream, ShardRef::Partition(shard.group), cursor, 1, 0).await;
+        let first = async |cursor| {
+            node.records(&stream, ShardRef::Partition(shard.group), PageRequest::at_once(cursor, 1)).await
+        };
         let mut has_gap = false;
         let read = async {
             match first(cursor).await {

@@ -23,6 +23,7 @@ pub struct LogReader {
     position: ShardPosition,
     /// Whether the last page was empty.
     is_idle: bool,
+    wakes_at_any_entry: bool,
 }
 
 /// A request for the next page.
@@ -32,6 +33,7 @@ pub struct PageRequest {
     pub(crate) cursor: Option<Cursor>,
     pub(crate) records_max: usize,
     pub(crate) wait_ms: u64,
+    pub(crate) wakes_at_any_entry: bool,
 }
 
 /// Consecutive records.
@@ -55,7 +57,12 @@ pub trait Source {
 impl LogReader {
     /// Creates a reader that continues from a position.
     pub fn new(position: ShardPosition) -> Self {
-        Self { position, is_idle: false }
+        Self { position, is_idle: false, wakes_at_any_entry: false }
+    }
+
+    /// Has the position move past entries without records at once: a resolved time waits for that.
+    pub fn wake_at_any_entry(&mut self) {
+        self.wakes_at_any_entry = true;
     }
 
     /// How far it has read.
@@ -81,7 +88,12 @@ impl LogReader {
     /// The request for the next page; `None` at the end of the shard.
     pub(crate) fn request(&self, records_max: usize, waits: bool) -> Option<PageRequest> {
         let (cursor, wait_ms) = (self.position.cursor(), if waits { WAIT_MS } else { 0 });
-        (!self.position.is_done()).then_some(PageRequest { cursor, records_max, wait_ms })
+        (!self.position.is_done()).then_some(PageRequest {
+            cursor,
+            records_max,
+            wait_ms,
+            wakes_at_any_entry: self.wakes_at_any_entry,
+        })
     }
 
     /// Moves past a page. Returns the same as [`Self::next`].
@@ -114,6 +126,11 @@ impl LogReader {
 }
 
 impl PageRequest {
+    /// A request that does not wait for records.
+    pub(crate) fn at_once(cursor: Option<Cursor>, records_max: usize) -> Self {
+        Self { cursor, records_max, wait_ms: 0, wakes_at_any_entry: false }
+    }
+
     /// Reads the page. Pauses if the source is unavailable, so that the caller can simply send the next request.
     pub(crate) async fn send<S: Source>(self, source: &S) -> Result<Page<S::Record>, Error> {
         match source.fetch(self).await {
@@ -127,7 +144,7 @@ impl PageRequest {
     }
 
     fn in_shard(self, ShardKey { stream_ms, group }: ShardKey) -> RecordsRequest {
-        let Self { cursor, records_max, wait_ms } = self;
+        let Self { cursor, records_max, wait_ms, wakes_at_any_entry } = self;
         let bytes_max = PAGE_BYTES;
         RecordsRequest {
             group,
@@ -137,6 +154,7 @@ impl PageRequest {
             records_max,
             bytes_max,
             wait_ms,
+            wakes_at_any_entry,
             consistent: false,
         }
     }
@@ -190,8 +208,7 @@ impl Source for StreamShard<'_> {
     type Record = Record;
 
     async fn fetch(&self, request: PageRequest) -> Result<Page<Record>, Error> {
-        let PageRequest { cursor, records_max, wait_ms } = request;
-        let page = self.node.records(self.stream, self.shard, cursor, records_max, wait_ms).await?;
+        let page = self.node.records(self.stream, self.shard, request).await?;
         confirmed(Page { records: page.records, next: page.next }, page.is_confirmed)
     }
 }

@@ -1,6 +1,7 @@
 //! Streams as clients see them: listed, described, read.
 
 pub(super) mod copy;
+pub(super) mod coverage;
 pub(super) mod follow;
 pub(super) mod offload;
 pub(super) mod reader;
@@ -23,6 +24,7 @@ use watertable_core::{
 
 use super::{
     Error, Node,
+    log_reader::PageRequest,
     routing::request::{ChangePage, Locate, LoggedChange, RecordsRequest},
 };
 
@@ -140,6 +142,7 @@ impl ShardRef {
             records_max: 1,
             bytes_max: 1,
             wait_ms: 0,
+            wakes_at_any_entry: false,
             consistent: false,
         }
     }
@@ -149,6 +152,11 @@ impl Node {
     /// How long this node keeps the records of a stream that reaches back into the archive, ms.
     pub(crate) fn local_retention_ms(&self) -> u64 {
         u64::try_from(self.archive().settings.local_retention.as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// The table that has a stream.
+    pub(crate) fn table_of_stream(&self, arn: &StreamArn) -> Result<TableId, Error> {
+        Ok(StreamRef::find(&self.catalog(), arn)?.table)
     }
 
     /// Finds a shard and its stream.
@@ -319,8 +327,7 @@ impl Node {
         self.send(group, Locate { stream_ms, start }).await
     }
 
-    /// Returns the records of a shard from a cursor on (`None`: from the trim horizon); waits up to `wait_ms` for the
-    /// first.
+    /// Returns a page of the records of a shard.
     ///
     /// An empty page is confirmed by the leader, if there is one: it misses no record of a write acknowledged before
     /// the call, and none that another node has returned. Records are the same on every replica, so any replica may return
@@ -329,15 +336,15 @@ impl Node {
         &self,
         arn: &StreamArn,
         shard: ShardRef,
-        cursor: Option<Cursor>,
-        records_max: usize,
-        wait_ms: u64,
+        request: PageRequest,
     ) -> Result<RecordsPage, Error> {
+        let PageRequest { cursor, records_max, wait_ms, wakes_at_any_entry } = request;
         let (resolved, span) = self.find_shard(arn, shard).await?;
         let request = RecordsRequest {
             records_max: records_max.min(RECORDS_PER_PAGE_MAX),
             bytes_max: PAGE_BYTES,
             wait_ms,
+            wakes_at_any_entry,
             ..shard.request(span, arn.stream_ms, cursor)
         };
         let (page, is_confirmed) = match span.closed.zip(cursor) {
@@ -406,8 +413,8 @@ impl Node {
 }
 
 pub(crate) fn project(projection: &RecordBuilder, change: LoggedChange) -> Result<Record, Corrupt> {
-    let LoggedChange { index, ordinal, now_ms, key, existed, old, new, is_expiry, transaction: together } =
+    let LoggedChange { index, ordinal, now_ms, key, existed, old, new, is_expiry, transaction, committed_ms } =
         change;
     let record = projection.record(Cursor { index, ordinal }, now_ms, item_key(&key), existed, old, new)?;
-    Ok(Record { is_expiry, transaction: together, ..record })
+    Ok(Record { is_expiry, transaction, committed_ms: committed_ms.unwrap_or(now_ms), ..record })
 }

@@ -12,7 +12,7 @@ use watertable_core::{
 use super::{cut_to_page, invalid, page_size, subscriptions, tables};
 use crate::{
     guard::Guarded,
-    node::{Error, RecordsPage, ShardRef, ShardView, StreamView},
+    node::{Error, RecordsPage, ShardRef, ShardView, StreamView, log_reader::PageRequest},
 };
 
 /// Most entries in a page of streams or shards.
@@ -238,13 +238,16 @@ pub async fn records(
         IteratorPosition::TrimHorizon => None,
         IteratorPosition::At(cursor) => Some(cursor),
     };
-    let page =
-        match caller.node().records(&token.stream, ShardRef::Listed(token.shard), cursor, limit, 0).await {
-            Err(missing @ Error::NotFound(_)) => {
-                caller.node().end_of_forgotten(&token.stream, token.shard, cursor).await?.ok_or(missing)?
-            }
-            page => page?,
-        };
+    let page = match caller
+        .node()
+        .records(&token.stream, ShardRef::Listed(token.shard), PageRequest::at_once(cursor, limit))
+        .await
+    {
+        Err(missing @ Error::NotFound(_)) => {
+            caller.node().end_of_forgotten(&token.stream, token.shard, cursor).await?.ok_or(missing)?
+        }
+        page => page?,
+    };
     if let Some(cursor) = cursor.filter(|_| page.next.is_none() && page.records.is_empty()) {
         Box::pin(caller.node().check_descendants(&token.stream, token.shard, cursor)).await?;
     }
@@ -279,7 +282,8 @@ pub async fn changes_of_item(
             (ShardRef::Partition(group), after.map_or(Start::Timestamp(time_ms.start), Start::After));
         let mut cursor = caller.node().locate(&stream, shard, start).await?;
         loop {
-            let page = caller.node().records(&stream, shard, cursor, RECORDS_MAX, 0).await?;
+            let page =
+                caller.node().records(&stream, shard, PageRequest::at_once(cursor, RECORDS_MAX)).await?;
             let last = page.records.last().map(|record| record.sequence_number);
             for record in page.records {
                 if record.created_ms >= time_ms.end {

@@ -196,6 +196,7 @@ mod tests {
             index_of: None,
             parents: Default::default(),
             archiving: Default::default(),
+            recoveries: 0,
         }
     }
 

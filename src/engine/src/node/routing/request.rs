@@ -195,6 +195,9 @@ pub(crate) struct RecordsRequest {
     pub bytes_max: usize,
     /// How long to wait for the first record, milliseconds.
     pub wait_ms: u64,
+    /// Whether an entry without records ends the wait, too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub wakes_at_any_entry: bool,
     /// Whether to see every change acknowledged before; only the leader can do that.
     pub consistent: bool,
 }
@@ -224,6 +227,9 @@ pub(crate) struct LoggedChange {
     /// The transaction that it belongs to.
     #[serde(default, rename = "together")]
     pub transaction: Option<TransactionInfo>,
+    /// The stamp of that transaction's commit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub committed_ms: Option<u64>,
 }
 
 /// The counters of a node since it started, and its sizes.

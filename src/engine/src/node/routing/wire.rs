@@ -21,14 +21,14 @@ use watertable_core::{
         RecentCalls, StepResult, TransactionStep,
     },
     planner::Plan,
-    stream::{Cursor, Rollover},
+    stream::{Coverage, Cursor, Rollover},
 };
 use watertable_objects as objects;
 
 use super::{broadcast, catalog, partition, request::*};
 use crate::{
     node::{
-        Error, Node,
+        Error, GetCoverage, Node,
         archive::{
             partitions::{Fill, Mark},
             remote::{self, ObjectRequest, ObjectResponse},
@@ -131,6 +131,8 @@ requests! {
         // Older versions reject these:
         TrimOffloaded(#[serde(skip)] TrimOffloaded) -> Trimmed(#[serde(skip)] ()),
         Leader(#[serde(skip)] GetLeader) -> Leader(Option<(NodeId, u64)>),
+        // Since format 14:
+        Coverage(GetCoverage) -> Coverage(Option<Coverage>),
     }
     remote {
         Object(ObjectRequest) -> Object(Result<ObjectResponse, objects::Error>),

@@ -148,7 +148,8 @@ impl Node {
                 Err(Error::Trimmed) if published.borrow().offloaded != state.offloaded => continue,
                 page => page?,
             };
-            if !page.changes.is_empty() || page.next.is_none() || request.wait_ms == 0 {
+            let is_woken = request.wakes_at_any_entry && page.next != cursor;
+            if !page.changes.is_empty() || page.next.is_none() || request.wait_ms == 0 || is_woken {
                 return Ok(page);
             }
             cursor = page.next;
@@ -353,6 +354,7 @@ fn append_changes(
             old: change.old,
             is_expiry: change.is_expiry,
             transaction: hidden.transaction_at(position),
+            committed_ms: hidden.committed_ms_at(position),
         });
     }
     Ok((bytes, after))
