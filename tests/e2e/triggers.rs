@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 use watertable::client::{
     Client, Kind, NewTable, NewTrigger, Record, Start, StartingPosition, StreamViewType, Trigger,
-    TriggerChange, TriggerFilters, TriggerSettings, WriteOptions,
+    TriggerChange, TriggerFilters, TriggerHeaders, TriggerSettings, WriteOptions,
 };
 use watertable::model::{AttributeName, KeyAttribute, KeySchema, KeyType, TableName};
 
@@ -156,6 +156,33 @@ async fn what_is_written_is_delivered_once_and_in_order() {
         triggers.iter().all(|trigger| level(trigger) && trigger.last_result == "OK").then_some(())
     })
     .await;
+}
+
+#[tokio::test]
+async fn headers_reach_only_their_host_and_records_may_be_plain() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client();
+    let table = create_table(&client, &cluster, "orders", 1).await;
+    put_all(&client, &table, 1, 7..8).await;
+    let first = Function::serve("/hook", |_| Reply::ok()).await;
+    let second = Function::serve("/hook", |_| Reply::ok()).await;
+    let headers = Some(TriggerHeaders { lines: vec!["Authorization: Bearer hunter".to_owned()] });
+    let settings = TriggerSettings { headers, plain_records: Some(true), ..TriggerSettings::default() };
+    let trigger = client.create_trigger(&new(&table, &first.url, settings.clone())).await.expect("a trigger");
+    assert_eq!(trigger.header_names, ["authorization"]);
+    assert!(!format!("{trigger:?}").contains("hunter"));
+    let call = until("a call", async || first.calls().pop()).await;
+    assert_eq!(call.headers["authorization"], "Bearer hunter");
+    assert_eq!(call.records()[0]["table"], "orders");
+    assert_eq!(call.records()[0]["newImage"]["n"], 7);
+    let target = Some(second.url.clone());
+    let change = TriggerChange { trigger_id: trigger.trigger_id, target, ..TriggerChange::default() };
+    let refused = client.update_trigger(&change).await.expect_err("the token is for another host");
+    assert!(refused.message().contains("headers"), "{refused}");
+    client
+        .update_trigger(&TriggerChange { settings: Some(settings), ..change })
+        .await
+        .expect("they are given");
 }
 
 #[tokio::test]

@@ -512,7 +512,7 @@ async fn update(caller: &Guarded, id: &str, request: MappingRequest) -> Result<V
         Some(false) if trigger.enabled => "Disabling",
         _ => "Updating",
     };
-    let updated = triggers::change(caller, trigger, target, to, request.enabled).await?;
+    let updated = triggers::change(caller, trigger, target, to, false, request.enabled).await?;
     Ok(mapping_out(mappings::describe(caller, updated), Some(state)))
 }
 

@@ -8,7 +8,7 @@ use super::{Client, call::Target, error::Error, method::Method};
 pub use v1::{
     CreateTriggerRequest as NewTrigger, Failure as FailedRecord, RedriveTriggerResponse as Redriven,
     StartingPosition, Trigger, TriggerSettings, TriggerShard, UpdateTriggerRequest as TriggerChange,
-    trigger_settings::Filters as TriggerFilters,
+    trigger_settings::{Filters as TriggerFilters, Headers as TriggerHeaders},
 };
 
 impl Client {

@@ -59,6 +59,7 @@
 #[cfg(test)]
 mod agreement_test;
 mod event;
+mod headers;
 mod lane;
 mod matching;
 mod operator;
@@ -70,7 +71,8 @@ mod subject;
 mod text;
 mod turns;
 
-pub use event::{DiscardReport, event_of};
+pub use event::{DiscardReport, RecordFormat, event_of};
+pub use headers::{Headers, parse_headers};
 pub use lane::{Batch, DiscardReason, Lane, LaneAction, LaneRecord, LaneSettings, ShortLived};
 pub use pattern::Filter;
 #[cfg(test)]

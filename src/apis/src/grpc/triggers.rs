@@ -2,7 +2,7 @@
 
 use watertable_core::{
     catalog::StartingPosition,
-    delivery::{Concurrency, Destination, Secret, Settings},
+    delivery::{Concurrency, Destination, RecordFormat, Secret, Settings, parse_headers},
 };
 use watertable_engine::{
     feeds::{FailedRecord, TriggerDefinition},
@@ -51,6 +51,9 @@ fn settings_in(requested: Option<v1::TriggerSettings>, mut settings: Settings) -
     if let Some(secret) = requested.secret {
         settings.secret = Some(secret).filter(|secret| !secret.is_empty()).map(Secret);
     }
+    set(&mut settings.headers, requested.headers.map(|headers| parse_headers(&headers.lines)).transpose()?);
+    let format = |is_plain| if is_plain { RecordFormat::Plain } else { RecordFormat::Lambda };
+    set(&mut settings.format, requested.plain_records.map(format));
     settings.check()?;
     Ok(settings)
 }
@@ -84,6 +87,8 @@ fn settings_out(settings: &Settings, target: &str) -> v1::TriggerSettings {
         on_failure: Some(settings.on_failure.as_ref().map(ToString::to_string).unwrap_or_default()),
         timeout_millis: Some(settings.timeout_ms),
         secret: None,
+        headers: None,
+        plain_records: Some(settings.format == RecordFormat::Plain),
         maximum_concurrency: Some(limit(settings.calls_max(target).map(u64::from))),
     }
 }
@@ -113,6 +118,7 @@ fn trigger_out(described: TriggerDescription) -> v1::Trigger {
         stream_arn: described.only.map(|arn| arn.to_string()),
         enabled: trigger.enabled,
         settings: Some(settings_out(&trigger.settings, &trigger.target)),
+        header_names: trigger.settings.headers.into_keys().collect(),
         target: trigger.target,
         created_millis: trigger.created_ms,
         updated_millis: trigger.updated_ms,
@@ -196,8 +202,9 @@ async fn list(caller: &Guarded, request: v1::ListTriggersRequest) -> Result<v1::
 
 async fn update(caller: &Guarded, request: v1::UpdateTriggerRequest) -> Result<v1::Trigger, Error> {
     let v1::UpdateTriggerRequest { trigger_id, target, settings, enabled } = request;
+    let are_headers_given = settings.as_ref().is_some_and(|settings| settings.headers.is_some());
     let settings = |present| settings_in(settings, present);
-    triggers::update(caller, &trigger_id, target, enabled, settings).await.map(trigger_out)
+    triggers::update(caller, &trigger_id, target, enabled, are_headers_given, settings).await.map(trigger_out)
 }
 
 async fn delete(

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use watertable_client::{self as client, Client, NewTable, TriggerFilters, TriggerSettings};
+use watertable_client::{self as client, Client, NewTable, TriggerFilters, TriggerHeaders, TriggerSettings};
 use watertable_core::model::{AttributeName, KeyAttribute, KeySchema, KeyType, TableName};
 use watertable_engine::feeds::{FAILURES_PARTITION_KEY, FAILURES_SORT_KEY};
 
@@ -55,6 +55,30 @@ pub(super) struct Settings {
     /// Secret that signs calls, in the header X-Watertable-Signature; empty: no signature.
     #[arg(long)]
     secret: Option<String>,
+    /// A header for the function's calls, or @FILE with one a line; empty: none. Values are never shown again.
+    ///
+    /// Repeat the option for several. They replace those given before.
+    #[arg(long, value_name = "NAME: VALUE", value_parser = read_headers)]
+    header: Option<Vec<String>>,
+    /// The form of the records [default: lambda].
+    #[arg(long, value_enum)]
+    format: Option<Format>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum Format {
+    /// As AWS Lambda has them.
+    Lambda,
+    /// Flat, with items in plain JSON.
+    Plain,
+}
+
+/// Returns a header a line.
+fn read_headers(text: &str) -> Result<String, String> {
+    let Some(path) = text.strip_prefix('@') else { return Ok(text.replace('\n', "\r")) }; // the node refuses that
+    let lines = std::fs::read_to_string(path).map_err(|error| error.to_string())?;
+    let lines = lines.trim_start_matches('\u{feff}').trim();
+    if lines.is_empty() { Err("the file is empty".to_owned()) } else { Ok(lines.to_owned()) }
 }
 
 fn parse_age(text: &str) -> Result<i32, String> {
@@ -76,7 +100,13 @@ impl Settings {
             let patterns = patterns.iter().filter(|pattern| !pattern.is_empty());
             TriggerFilters { patterns: patterns.cloned().collect() }
         });
+        let headers = self.header.as_ref().map(|texts| {
+            let lines = texts.iter().flat_map(|text| text.lines()).filter(|line| !line.trim().is_empty());
+            TriggerHeaders { lines: lines.map(str::to_owned).collect() }
+        });
         TriggerSettings {
+            headers,
+            plain_records: self.format.map(|format| format == Format::Plain),
             batch_size: self.batch_size,
             maximum_batching_window_millis: self.window.map(ms),
             parallelization_factor: self.parallel,

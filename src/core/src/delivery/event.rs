@@ -5,11 +5,56 @@
 //! destinations); the documents have the form recorded from AWS.
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use super::lane::{Batch, DiscardReason, LaneRecord};
 use super::response::CallFailure;
 use crate::model::{Corrupt, StreamViewType, json::Object};
 use crate::stream::{Record, ShardId, StreamArn, label_of, write_identity};
+
+/// The JSON of a record, for a function or in a message.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RecordFormat {
+    /// As AWS Lambda has it.
+    #[default]
+    Lambda,
+    /// Flat, with items in plain JSON.
+    Plain,
+}
+
+impl RecordFormat {
+    /// Writes a record. Errors: `Corrupt` if an image does not decode.
+    pub fn event(
+        self,
+        record: &Record,
+        view_type: StreamViewType,
+        stream_arn: &str,
+    ) -> Result<Bytes, Corrupt> {
+        if self == Self::Lambda {
+            return event_of(record, view_type, stream_arn);
+        }
+        let mut out = Vec::with_capacity(512 + record.size_bytes);
+        let mut object = Object::begin(&mut out);
+        object.text("eventId", &record.event_id_text());
+        object.text("eventName", record.event_name.name());
+        object.text("table", stream_arn.split('/').nth(1).unwrap_or_default());
+        object.text("sequenceNumber", &record.sequence_number.to_string());
+        object.unsigned("committedMs", record.committed_ms);
+        object.plain_item("keys", Some(&record.keys))?;
+        object.plain_item("newImage", record.new_image.as_deref())?;
+        object.plain_item("oldImage", record.old_image.as_deref())?;
+        object.boolean("isExpiry", record.is_expiry);
+        if let Some(info) = record.transaction {
+            object.object("transaction", |object| {
+                object.text("id", &info.transaction.to_string());
+                object.unsigned("changes", info.changes.into());
+                Ok(())
+            })?;
+        }
+        object.end();
+        Ok(out.into())
+    }
+}
 
 /// The record as an element of a function's event. Errors: `Corrupt` if an image does not decode.
 pub fn event_of(record: &Record, view_type: StreamViewType, stream_arn: &str) -> Result<Bytes, Corrupt> {

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Filter, pattern::PatternError};
+use super::{Filter, Headers, RecordFormat, pattern::PatternError};
 use crate::model::TableName;
 
 /// Most records of a batch. Source: AWS Lambda API Reference, "CreateEventSourceMapping", also for the limits below.
@@ -60,6 +60,12 @@ pub struct Settings {
     /// What Lambda's API shows again. Since format 8.
     #[serde(default)]
     pub echoed: InertSettings,
+    /// What the calls of the function have besides their usual headers. Since format 14.
+    #[serde(default)]
+    pub headers: Headers,
+    /// The form of the records. Since format 14.
+    #[serde(default)]
+    pub format: RecordFormat,
 }
 
 /// How many calls of a trigger may run at once.
@@ -86,7 +92,7 @@ pub struct InertSettings {
     pub kms_key_arn: Option<String>,
 }
 
-/// The secret that calls are signed with. Never shown to clients.
+/// The secret that calls are signed with, or the value of a header. Never shown to clients.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Secret(pub String);
 
@@ -113,6 +119,8 @@ impl Default for Settings {
             secret: None,
             concurrency: Concurrency::ByTarget,
             echoed: InertSettings::default(),
+            headers: Headers::new(),
+            format: RecordFormat::Lambda,
         }
     }
 }

@@ -63,6 +63,7 @@ pub(in super::super) fn record(keys: &Value, old: &Value, new: &Value) -> Record
         old_image,
         size_bytes: 80,
         is_expiry: false,
+        committed_ms: 0,
         transaction: None,
     }
 }

@@ -87,6 +87,16 @@ impl<'a> Object<'a> {
         write_item(stored, self.name(name))
     }
 
+    /// A stored item in plain JSON, or null. Errors: `Corrupt`.
+    pub fn plain_item(&mut self, name: &str, stored: Option<&[u8]>) -> Result<(), Corrupt> {
+        let out = self.name(name);
+        match stored {
+            Some(stored) => write_plain_item(stored, out)?,
+            None => out.extend_from_slice(b"null"),
+        }
+        Ok(())
+    }
+
     /// A list of stored items. Errors: `Corrupt`.
     pub fn items<T: AsRef<[u8]>>(
         &mut self,
@@ -134,10 +144,22 @@ impl<'a> Object<'a> {
 
 /// Appends a stored item. Errors: `Corrupt`.
 pub fn write_item(stored: &[u8], out: &mut Vec<u8>) -> Result<(), Corrupt> {
-    entries(Entries::of_item(stored), NESTING_MAX, out)
+    entries::<true>(Entries::of_item(stored), NESTING_MAX, out)
 }
 
-fn entries(entries: Entries<'_>, levels: usize, out: &mut Vec<u8>) -> Result<(), Corrupt> {
+/// The same in plain JSON: without types, with binary data in base64, and sets as arrays.
+pub fn write_plain_item(stored: &[u8], out: &mut Vec<u8>) -> Result<(), Corrupt> {
+    entries::<false>(Entries::of_item(stored), NESTING_MAX, out)
+}
+
+/// Appends what only DynamoDB's JSON has.
+fn typed<const TYPED: bool>(text: &[u8], out: &mut Vec<u8>) {
+    if TYPED {
+        out.extend_from_slice(text);
+    }
+}
+
+fn entries<const TYPED: bool>(entries: Entries<'_>, levels: usize, out: &mut Vec<u8>) -> Result<(), Corrupt> {
     let mut opening = b'{';
     for entry in entries {
         let entry = entry?;
@@ -145,7 +167,7 @@ fn entries(entries: Entries<'_>, levels: usize, out: &mut Vec<u8>) -> Result<(),
         opening = b',';
         string(utf8(entry.name)?, out);
         out.push(b':');
-        nested(entry.value, levels, out)?;
+        nested::<TYPED>(entry.value, levels, out)?;
     }
     if opening == b'{' {
         out.push(opening);
@@ -155,54 +177,56 @@ fn entries(entries: Entries<'_>, levels: usize, out: &mut Vec<u8>) -> Result<(),
 }
 
 /// Writes a value that may nest `levels` deep, the value itself being the first level.
-fn nested(stored: &[u8], levels: usize, out: &mut Vec<u8>) -> Result<(), Corrupt> {
+fn nested<const TYPED: bool>(stored: &[u8], levels: usize, out: &mut Vec<u8>) -> Result<(), Corrupt> {
     let Some(inner) = levels.checked_sub(1) else {
         return Err(Corrupt { what: "values nested too deep", offset: 0 });
     };
     if let Some(text) = lookup::number_text(stored)? {
-        out.extend_from_slice(b"{\"N\":");
-        number(text, out)?;
-        out.push(b'}');
+        typed::<TYPED>(b"{\"N\":", out);
+        number::<TYPED>(text, out)?;
+        typed::<TYPED>(b"}", out);
         return Ok(());
     }
     match Stored::read(stored)? {
         Stored::S(text) => {
-            out.extend_from_slice(b"{\"S\":");
+            typed::<TYPED>(b"{\"S\":", out);
             string(text, out);
         }
         Stored::N(_) => unreachable!("every number is written above"),
         Stored::B(bytes) => {
-            out.extend_from_slice(b"{\"B\":");
+            typed::<TYPED>(b"{\"B\":", out);
             base64(bytes, out);
         }
-        Stored::Bool(true) => out.extend_from_slice(b"{\"BOOL\":true"),
-        Stored::Bool(false) => out.extend_from_slice(b"{\"BOOL\":false"),
-        Stored::Null => out.extend_from_slice(b"{\"NULL\":true"),
+        Stored::Bool(value) => {
+            typed::<TYPED>(b"{\"BOOL\":", out);
+            out.extend_from_slice(if value { b"true" } else { b"false" });
+        }
+        Stored::Null => out.extend_from_slice(if TYPED { b"{\"NULL\":true" } else { b"null" }),
         Stored::M(map) => {
-            out.extend_from_slice(b"{\"M\":");
-            entries(map, inner, out)?;
+            typed::<TYPED>(b"{\"M\":", out);
+            entries::<TYPED>(map, inner, out)?;
         }
         Stored::L(elements) => {
-            out.extend_from_slice(b"{\"L\":");
-            parts(elements, out, |element, out| nested(element, inner, out))?;
+            typed::<TYPED>(b"{\"L\":", out);
+            parts(elements, out, |element, out| nested::<TYPED>(element, inner, out))?;
         }
         Stored::Ss(members) => {
-            out.extend_from_slice(b"{\"SS\":");
+            typed::<TYPED>(b"{\"SS\":", out);
             parts(members, out, |member, out| utf8(member).map(|text| string(text, out)))?;
         }
         Stored::Ns(members) => {
-            out.extend_from_slice(b"{\"NS\":");
-            parts(members, out, number)?;
+            typed::<TYPED>(b"{\"NS\":", out);
+            parts(members, out, number::<TYPED>)?;
         }
         Stored::Bs(members) => {
-            out.extend_from_slice(b"{\"BS\":");
+            typed::<TYPED>(b"{\"BS\":", out);
             parts(members, out, |member, out| {
                 base64(member, out);
                 Ok(())
             })?;
         }
     }
-    out.push(b'}');
+    typed::<TYPED>(b"}", out);
     Ok(())
 }
 
@@ -244,15 +268,15 @@ fn plain(text: std::fmt::Arguments<'_>, out: &mut Vec<u8>) {
     out.write_fmt(text).expect("writing to memory does not fail");
 }
 
-/// Writes the canonical text of a number, in quotes.
-fn number(text: &[u8], out: &mut Vec<u8>) -> Result<(), Corrupt> {
+/// Writes the canonical text of a number.
+fn number<const TYPED: bool>(text: &[u8], out: &mut Vec<u8>) -> Result<(), Corrupt> {
     // `lookup` does not check the text, and other characters could end the string.
     if !text.iter().all(|byte| byte.is_ascii_digit() || matches!(byte, b'-' | b'.')) {
         return Err(Corrupt { what: "a malformed number", offset: 0 });
     }
-    out.push(b'"');
+    typed::<TYPED>(b"\"", out);
     out.extend_from_slice(text);
-    out.push(b'"');
+    typed::<TYPED>(b"\"", out);
     Ok(())
 }
 

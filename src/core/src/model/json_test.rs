@@ -22,8 +22,8 @@ fn an_item_of_every_type() {
     );
     assert_eq!(written(|out| write_item(samples::SAMPLE, out)), expected);
     assert_eq!(written(|out| write_item(&[], out)), "{}");
-    assert_eq!(written(|out| nested(&[0x32, 0], NESTING_MAX, out)), r#"{"M":{}}"#);
-    assert_eq!(written(|out| nested(&[0x28, 1], NESTING_MAX, out)), r#"{"NULL":true}"#);
+    assert_eq!(written(|out| nested::<true>(&[0x32, 0], NESTING_MAX, out)), r#"{"M":{}}"#);
+    assert_eq!(written(|out| nested::<true>(&[0x28, 1], NESTING_MAX, out)), r#"{"NULL":true}"#);
 }
 
 #[test]
@@ -131,7 +131,10 @@ fn numbers_are_plain_however_large() {
         let number = Number::parse(text).expect("good");
         let mut stored = Vec::new();
         codec::encode_value(&AttributeValue::N(number), &mut stored);
-        assert_eq!(written(|out| nested(&stored, NESTING_MAX, out)), format!(r#"{{"N":"{number}"}}"#));
+        assert_eq!(
+            written(|out| nested::<true>(&stored, NESTING_MAX, out)),
+            format!(r#"{{"N":"{number}"}}"#)
+        );
     }
 }
 
@@ -151,7 +154,7 @@ fn what_is_no_json_is_corrupt() {
         &[0x28, 1, 0],
     ];
     for stored in values {
-        assert!(nested(stored, NESTING_MAX, &mut out).is_err(), "{stored:?}");
+        assert!(nested::<true>(stored, NESTING_MAX, &mut out).is_err(), "{stored:?}");
     }
     assert!(write_item(&samples::SAMPLE[..samples::SAMPLE.len() - 1], &mut out).is_err());
     let mut object = Object::begin(&mut out);
@@ -175,7 +178,7 @@ proptest! {
     #[test]
     fn hostile_bytes_give_json_or_corrupt(bytes in prop::collection::vec(samples::wire_byte(), 0..60)) {
         let mut out = Vec::new();
-        if nested(&bytes, NESTING_MAX, &mut out).is_ok() {
+        if nested::<true>(&bytes, NESTING_MAX, &mut out).is_ok() {
             prop_assert!(serde_json::from_slice::<serde_json::Value>(&out).is_ok(), "{:?}", out);
         }
     }

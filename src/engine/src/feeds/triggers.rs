@@ -20,7 +20,8 @@ use watertable_core::{
         StartingPosition, Streams, Table, Trigger, TriggerCommand,
     },
     delivery::{
-        Batch, CallFailure, Concurrency, Destination, Filter, LaneRecord, Settings, Verdict, check_target,
+        Batch, CallFailure, Concurrency, Destination, Filter, LaneRecord, RecordFormat, Settings, Verdict,
+        check_target,
     },
     model::{
         StreamViewType, TableName, format,
@@ -234,6 +235,9 @@ impl Feeds {
         let filter = settings.check()?;
         if settings.concurrency != Concurrency::ByTarget {
             self.node.require_format(format::TURNS, "limits of calls at once")?;
+        }
+        if !settings.headers.is_empty() || settings.format != RecordFormat::Lambda {
+            self.node.require_format(format::RESOLVED, "headers and plain records")?;
         }
         view_type.map_or(Ok(()), |view_type| check_filter(&filter, view_type))?;
         match &settings.on_failure {

@@ -66,9 +66,18 @@ pub async fn change(
     trigger: Trigger,
     target: Option<(String, Option<String>)>,
     to: Settings,
+    are_headers_given: bool,
     enabled: Option<bool>,
 ) -> Result<Trigger, Error> {
     authorize_destination(caller, &to)?;
+    let is_moved =
+        target.as_ref().is_some_and(|(url, _)| !url.split('/').take(3).eq(trigger.target.split('/').take(3)));
+    // Who may change a trigger could otherwise have its secrets sent to a server of their own.
+    if is_moved && !to.headers.is_empty() && !are_headers_given {
+        return Err(Error::Invalid(
+            "the trigger has headers: for another host, give them again, or remove them".to_owned(),
+        ));
+    }
     let change = (to != trigger.settings).then_some(SettingsChange { from: trigger.settings, to });
     caller.feeds().update_trigger(trigger.id, target, change, enabled).await
 }
@@ -200,11 +209,13 @@ pub async fn update(
     text: &str,
     target: Option<String>,
     enabled: Option<bool>,
+    are_headers_given: bool,
     settings: impl FnOnce(Settings) -> Result<Settings, Error> + Send,
 ) -> Result<TriggerDescription, Error> {
     let trigger = find(caller, text).await?;
     let to = settings(trigger.settings.clone())?;
-    let trigger = change(caller, trigger, target.map(|target| (target, None)), to, enabled).await?;
+    let trigger =
+        change(caller, trigger, target.map(|target| (target, None)), to, are_headers_given, enabled).await?;
     Ok(describe(caller, trigger).await)
 }
 

@@ -20,7 +20,7 @@ function destination(text) {
     return table ? ["table ", link(`#/tables/${table}`, table)] : el("span.mono", text);
 }
 
-function settingsFacts({ settings, createdMillis: created, lostMillis: lost, tableName: table, streamArn: arn }) {
+function settingsFacts({ settings, headerNames, createdMillis: created, lostMillis: lost, tableName: table, streamArn: arn }) {
     return facts(
         ["Table", link(`#/tables/${table}`, table)], arn && ["Only the stream", el("span.mono", arn.split("/").at(-1))],
         ["Created", moment(created)], ["Batch size", count(settings.batchSize)],
@@ -33,6 +33,8 @@ function settingsFacts({ settings, createdMillis: created, lostMillis: lost, tab
         settings.bisectBatchOnFunctionError && ["Failed batches", "are halved"],
         settings.reportBatchItemFailures && ["Answers", "say which records failed"],
         settings.tumblingWindowSeconds > 0 && ["Tumbling window", duration(settings.tumblingWindowSeconds * 1000)],
+        settings.plainRecords && ["Records", "in plain JSON"],
+        headerNames.length > 0 && ["Headers", headerNames.join(", ")],
         settings.onFailure && ["Records given up go to", destination(settings.onFailure)],
         settings.filters.patterns.length > 0 && ["Filters", el("pre", settings.filters.patterns.join("\n"))]);
 }

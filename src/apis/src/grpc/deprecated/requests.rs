@@ -101,7 +101,7 @@ fn settings(members: Map<String, Value>) -> Result<v1::TriggerSettings, Error> {
         on_failure: settings.on_failure,
         timeout_millis: settings.timeout_millis,
         secret: settings.secret,
-        maximum_concurrency: None,
+        ..Default::default()
     })
 }
 

@@ -1,7 +1,7 @@
 //! Turns changes into the events that a trigger's function receives.
 
 use watertable_core::{
-    delivery::{Filter, Identity, LaneRecord, Subject, event_of},
+    delivery::{Filter, Identity, LaneRecord, RecordFormat, Subject},
     model::Corrupt,
     stream::{Cursor, RecordBuilder},
 };
@@ -16,6 +16,7 @@ pub(crate) struct Events {
     pub projection: RecordBuilder,
     /// The stream that events name as their source.
     pub stream_arn: String,
+    pub format: RecordFormat,
 }
 
 impl Events {
@@ -43,7 +44,7 @@ impl Events {
         if !self.filter.matches(&Subject { record: &record, view_type, stream_arn, identity })? {
             return Ok(None);
         }
-        let event = event_of(&record, view_type, stream_arn)?;
+        let event = self.format.event(&record, view_type, stream_arn)?;
         Ok(Some(LaneRecord { number: record.sequence_number, created_ms: record.created_ms, event }))
     }
 }
@@ -76,6 +77,7 @@ mod tests {
             new: Some(Bytes::copy_from_slice(new)),
             is_expiry: false,
             transaction: None,
+            committed_ms: None,
         };
         let view_type = StreamViewType::NewImage;
         let events = Events {
@@ -87,6 +89,7 @@ mod tests {
                 key_schema,
             },
             stream_arn: "arn".to_owned(),
+            format: RecordFormat::Lambda,
         };
         let mut offered = Vec::new();
         let changes =

@@ -90,6 +90,9 @@ impl Caller {
         let timeout = Duration::from_millis(self.settings.timeout_ms);
         let mut headers = self.headers(node, &body);
         headers.extend(self.batch_headers(batch));
+        let own =
+            self.settings.headers.iter().map(|(name, value)| name.parse().ok().zip(value.0.parse().ok()));
+        headers.extend(own.map(|header| header.expect("a trigger's headers are checked")));
         let payload = FunctionCall::excerpt(&body, FunctionCall::PAYLOAD_BYTES_MAX);
         let (started, records) = (Instant::now(), batch.records.len() as u32);
         let mut call = FunctionCall { at_ms: node.now_ms(), records, payload, ..FunctionCall::default() };

@@ -197,7 +197,12 @@ impl Delivery {
             replica,
             term,
             shard,
-            events: Events { filter, projection, stream_arn: caller.stream_arn.clone() },
+            events: Events {
+                filter,
+                projection,
+                stream_arn: caller.stream_arn.clone(),
+                format: caller.settings.format,
+            },
             caller: Arc::new(caller),
             revision,
             reader: LogReader::new(ShardPosition::At(progress.cursor())),
