@@ -21,6 +21,7 @@ mod finish;
 mod indexes;
 mod lag;
 mod progress;
+mod resolver;
 mod triggers;
 
 use std::{
@@ -33,8 +34,10 @@ pub use crate::node::log_reader::{LogReader, Source};
 pub(crate) use consumers::Membership;
 pub use consumers::OpenConsumer;
 pub use consumers::member::{ConsumedBatch, MemberEvent, MemberRequest};
+pub use consumers::resolved::ResolvedTime;
 pub use lag::Lag;
 pub(crate) use lag::is_at_risk;
+pub(crate) use resolver::{Resolver, check_interval};
 pub use triggers::TriggerDefinition;
 pub use triggers::failures::{
     FailedRecord, PARTITION_KEY as FAILURES_PARTITION_KEY, SORT_KEY as FAILURES_SORT_KEY,

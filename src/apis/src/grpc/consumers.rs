@@ -12,7 +12,7 @@ use watertable_core::{
     stream::{ShardId, StreamArn},
 };
 use watertable_engine::{
-    feeds::{ConsumedBatch, MemberEvent, MemberRequest, OpenConsumer},
+    feeds::{ConsumedBatch, MemberEvent, MemberRequest, OpenConsumer, ResolvedTime},
     guard::Guarded,
     node::Error,
     operations::{
@@ -71,6 +71,7 @@ fn request_in(request: v1::ConsumeRequest) -> Result<MemberRequest, Error> {
                 MemberRequest::Acknowledge(shard, batch)
             })
         }
+        Some(consume_request::Request::Advance(token)) => Ok(MemberRequest::Advance(token)),
         Some(consume_request::Request::Open(_)) => {
             Err(Error::Invalid("only the first message may be an open request".to_owned()))
         }
@@ -84,17 +85,29 @@ fn response_out(delivered: MemberEvent) -> v1::ConsumeResponse {
         shard_id: shard.to_string(),
     };
     let response = match delivered {
-        MemberEvent::Opened { member, created } => {
-            consume_response::Response::Opened(v1::ConsumerOpened { member_id: member, created })
+        MemberEvent::Opened { member, created, start } => {
+            let (position, timeline) = start.map(|start| (start.position, start.timeline)).unzip();
+            consume_response::Response::Opened(v1::ConsumerOpened {
+                member_id: member,
+                created,
+                position,
+                timeline,
+            })
         }
         MemberEvent::Assigned(stream, id) => consume_response::Response::Assigned(shard(&stream, id)),
         MemberEvent::Revoked(stream, id) => consume_response::Response::Revoked(shard(&stream, id)),
         MemberEvent::Batch(batch) => consume_response::Response::Batch(batch_out(*batch)),
+        MemberEvent::Resolved(ResolvedTime { time_ms, token }, position) => {
+            let resolved = Some(v1::ResolvedTime { time_millis: time_ms, token });
+            consume_response::Response::Batch(v1::ConsumedBatch { resolved, position, ..Default::default() })
+        }
     };
     v1::ConsumeResponse { response: Some(response) }
 }
 
 fn batch_out(batch: ConsumedBatch) -> v1::ConsumedBatch {
+    let copied_after =
+        batch.records.first().filter(|_| batch.is_copy).map(|it| it.sequence_number.to_string());
     let (records, copied) = if batch.is_copy {
         let items = batch.records.into_iter().filter_map(|record| record.new_image);
         (Vec::new(), items.map(Item::from_encoded).collect())
@@ -113,6 +126,8 @@ fn batch_out(batch: ConsumedBatch) -> v1::ConsumedBatch {
         at_risk: batch.at_risk,
         position: batch.position,
         acknowledgement: batch.acknowledgement,
+        resolved: None,
+        copied_after,
     }
 }
 
@@ -172,6 +187,8 @@ fn open_in(caller: &Guarded, open: v1::OpenConsumer) -> Result<OpenConsumer, Err
         credit: open.credit,
         positions: open.positions,
         transactions: open.transactions,
+        resolved_interval_ms: open.resolved_interval_millis,
+        is_exclusive: open.exclusive,
     })
 }
 

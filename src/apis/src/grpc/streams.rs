@@ -36,6 +36,7 @@ pub(super) fn record_out(record: Record) -> v1::Record {
         event_name: event_name.into(),
         sequence_number: record.sequence_number.to_string(),
         created_ms: record.created_ms,
+        committed_ms: record.committed_ms,
         keys: Some(Item::from_encoded(record.keys)),
         new_image: record.new_image.map(Item::from_encoded),
         old_image: record.old_image.map(Item::from_encoded),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use tokio::{
-    sync::{Mutex, mpsc, oneshot},
+    sync::{Mutex, mpsc, oneshot, watch},
     time::Instant,
 };
 use tonic::Status;
@@ -64,6 +64,7 @@ pub(super) async fn subscribe(
         request.resume.iter().map(|it| (it.shard_id.as_str(), it.sequence_number.as_str())).collect();
     let SubscriptionStart { positions, placed, trimmed, roots } =
         subscriptions::begin(caller, &arn, start_in(&request)?, resume).await?;
+    let times = subscriptions::ResolvedTimes::new(caller, &arn, request.resolved_interval_ms)?;
     let opening = v1::SubscribeResponse {
         starts: placed.into_iter().map(position_out).collect(),
         superseded: trimmed
@@ -75,17 +76,34 @@ pub(super) async fn subscribe(
         ..Default::default()
     };
     let (pages, receiver) = mpsc::channel(PAGES_MAX);
+    let sent = times.map(|times| {
+        let (sent, watched) = watch::channel(subscriptions::Sent::new());
+        caller.spawn("resolved times", push_times(times, watched, pages.clone()));
+        sent
+    });
     let subscription = Arc::new(Subscription {
         caller: caller.clone(),
         arn,
         positions,
         opening: Mutex::new(opening),
         pages,
+        sent,
     });
     for root in roots {
         subscription.follow(root, None);
     }
     Ok(receiver)
+}
+
+/// Pushes resolved times, until the tasks of all shards have ended.
+async fn push_times(
+    mut times: subscriptions::ResolvedTimes,
+    mut sent: watch::Receiver<subscriptions::Sent>,
+    pages: mpsc::Sender<Pushed>,
+) {
+    while let resolved_ms @ Some(_) = times.next(&mut sent).await {
+        let _ = pages.send(Ok(v1::SubscribeResponse { resolved_ms, ..Default::default() })).await; // the subscriber may be gone
+    }
 }
 
 /// What the tasks of a subscription's shards share.
@@ -97,6 +115,8 @@ struct Subscription {
     /// What only the first response says. Locked until that is queued.
     opening: Mutex<v1::SubscribeResponse>,
     pages: mpsc::Sender<Pushed>,
+    /// Present if the subscriber wants resolved times.
+    sent: Option<watch::Sender<subscriptions::Sent>>,
 }
 
 /// The handshake between a child and its parent: the child is announced, then the parent ends.
@@ -149,8 +169,11 @@ impl ShardTask {
     /// Pushes the records of the shard, and has its children followed. Returns early if the subscriber is gone.
     async fn push(&mut self) -> Result<(), Error> {
         let subscription = self.subscription.clone();
-        let Subscription { caller, arn, positions, pages, .. } = &*subscription;
+        let Subscription { caller, arn, positions, pages, sent, .. } = &*subscription;
         let mut reader = LogReader::new(ShardPosition::At(self.cursor));
+        if sent.is_some() {
+            reader.wake_at_any_entry();
+        }
         let last = loop {
             let read = tokio::select! {
                 read = subscriptions::poll(caller, arn, self.id, &mut reader, PAGE_RECORDS_MAX) => read,
@@ -180,6 +203,9 @@ impl ShardTask {
                 break records;
             }
             self.send(v1::SubscribeResponse { records, ..Default::default() }).await;
+            if let Some((sent, cursor)) = sent.as_ref().zip(self.cursor) {
+                sent.send_modify(|sent| _ = sent.insert(self.id.group, cursor));
+            }
         };
         let children = loop {
             match subscriptions::next_shards(caller, arn, positions, self.id, self.cursor).await {

@@ -22,6 +22,8 @@ use crate::model::{
 pub(crate) const CONSUMERS_PER_TABLE_MAX: usize = 50;
 /// Most members of one consumer. Our limit.
 pub(crate) const MEMBERS_MAX: usize = 256;
+/// The lower half of the epoch of a shard that its first owner has finished.
+const ENDED_BY_FIRST_OWNER: u32 = 2;
 
 /// The key of a consumer: its table and its name.
 pub type ConsumerKey = (TableId, String);
@@ -69,6 +71,9 @@ pub struct Member {
     pub node: NodeId,
     /// When it joined, ms since 1970.
     pub since_ms: u64,
+    /// See [`Join::is_exclusive`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_exclusive: bool,
 }
 
 /// The state of a shard in a consumer.
@@ -145,6 +150,9 @@ pub struct Join {
     /// Whether the member's transactions acknowledge records.
     #[serde(default)]
     pub transactions: bool,
+    /// Whether the member replaces all others, moves the consumer to its start, and stays alone. Since format 14.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_exclusive: bool,
 }
 
 /// A member's progress in a shard.
@@ -196,7 +204,7 @@ impl Consumer {
                 ConsumerShard {
                     // That shard's epoch rose once more when it ended. If it had several owners, an earlier one may have been
                     // sent items beyond `after`.
-                    epoch: incarnation + u64::from(*epoch as u32 > 2),
+                    epoch: incarnation + u64::from(*epoch as u32 > ENDED_BY_FIRST_OWNER),
                     position: ShardPosition::Copying {
                         after: after.clone(),
                         next: initial.position.cursor(),
@@ -363,7 +371,8 @@ impl Catalog {
     }
 
     fn join_consumer(&mut self, join: Join) -> Result<Outcome, Refusal> {
-        let Join { table, name, member, node, streams, start, positions, now_ms, transactions } = join;
+        let Join { table, name, member, node, streams, start, positions, now_ms, transactions, is_exclusive } =
+            join;
         let id = self.table_read_by(&table, &name).ok_or(Refusal::NoTable(table))?.id;
         let key = (id, name);
         let exists = self.consumers.contains_key(&key);
@@ -386,6 +395,13 @@ impl Catalog {
             self.consumers.insert(key.clone(), new);
         }
         let Some(consumer) = self.consumers.get_mut(&key) else { return Err(self.no_consumer(&key)) };
+        if is_exclusive && consumer.members.contains_key(&member) {
+            return Ok(Outcome::Joined { table: id, created: false }); // a repeated command
+        } else if is_exclusive {
+            consumer.members.clear();
+        } else if consumer.members.values().any(|member| member.is_exclusive) {
+            return Err(Refusal::Invalid("the consumer has an exclusive member, such as a sink".to_owned()));
+        }
         if consumer.members.len() >= MEMBERS_MAX {
             return Err(Refusal::Invalid(format!("a consumer has at most {MEMBERS_MAX} members")));
         }
@@ -393,16 +409,18 @@ impl Catalog {
             let why = "the consumer has other members: its position can only be changed while it has none";
             return Err(Refusal::Invalid(why.to_owned()));
         }
-        if !exists || start == ConsumerStart::Position {
+        if !exists || is_exclusive || start == ConsumerStart::Position {
             let incarnation = if self.format >= format::PROGRESS { member << 32 } else { 0 };
-            let initial =
-                |position| ConsumerShard { epoch: incarnation, owner: None, assignee: None, position };
+            // The program may have used items that were copied after its position, as if the shards had had other owners.
+            let resumes = is_exclusive && start == ConsumerStart::Position;
+            let epoch = incarnation + if resumes { u64::from(ENDED_BY_FIRST_OWNER) + 1 } else { 0 };
+            let initial = |position| ConsumerShard { epoch, owner: None, assignee: None, position };
             consumer.shards =
                 positions.into_iter().map(|(shard, position)| (shard, initial(position))).collect();
             consumer.streams = streams.unwrap_or(consumer.streams);
         }
         consumer.transactions |= transactions;
-        consumer.members.insert(member, Member { node, since_ms: now_ms });
+        consumer.members.insert(member, Member { node, since_ms: now_ms, is_exclusive });
         self.assign_consumer(&key);
         Ok(Outcome::Joined { table: id, created: !exists })
     }

@@ -61,6 +61,7 @@ fn key() -> ConsumerKey {
 
 fn joining(member: u64, start: ConsumerStart) -> Join {
     Join {
+        is_exclusive: false,
         table: name(),
         name: key().1,
         member,
@@ -260,4 +261,19 @@ fn a_later_stream_joins_the_current_incarnation() {
         leave(&mut catalog, member);
     }
     assert_ne!(incarnations[0], incarnations[1], "older checkpoints belong to another reader");
+}
+
+#[test]
+fn an_exclusive_member_replaces_the_others_and_stays_alone() {
+    let (mut catalog, stream_ms) = with_stream(1);
+    let shard = shard_key(stream_ms, 1);
+    join(&mut catalog, 7);
+    let positions = BTreeMap::from([(shard, at(5))]);
+    let exclusive = Join { positions, is_exclusive: true, ..joining(8, ConsumerStart::Position) };
+    change(&mut catalog, ConsumerCommand::Join(Box::new(exclusive)));
+    let state = consumer(&catalog).shards[&shard].clone();
+    assert_eq!((state.owner, state.had_previous_owner(), state.position), (Some(8), true, at(5)));
+    assert!(matches!(join(&mut catalog, 9), Outcome::Refused(_)));
+    leave(&mut catalog, 8);
+    assert!(matches!(join(&mut catalog, 9), Outcome::Joined { .. }));
 }

@@ -322,6 +322,7 @@ impl Catalog {
             index_of: Some(of),
             parents: BTreeMap::new(),
             archiving: Default::default(),
+            recoveries: 0,
         };
         self.tables.insert(id, index_table);
         id

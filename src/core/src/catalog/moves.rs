@@ -16,7 +16,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{Catalog, Outcome, Partition, Refusal};
-use crate::model::id::{GroupId, NodeId, Position};
+use crate::model::{
+    format,
+    id::{GroupId, NodeId, Position},
+};
 
 /// What the catalog knows about the moves of a partition's replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -251,6 +254,7 @@ impl Catalog {
         absent: Option<&BTreeSet<NodeId>>,
     ) {
         let table = self.tables.get(&lost.table).and_then(|table| table.index_of).unwrap_or(lost.table);
+        let is_counted = table == lost.table && self.format >= format::RESOLVED;
         match (survivor, self.partitions.get_mut(&lost.group)) {
             (Some(survivor), Some(partition)) => {
                 let others = self.nodes.keys().filter(|node| **node != survivor && lost.lists(**node));
@@ -279,6 +283,9 @@ impl Catalog {
         }
         if self.tables.get(&table).is_some_and(|table| table.deleted_ms.is_none()) {
             self.rebuild_indexes(table, absent); // they may lack entries, or have some of lost items
+        }
+        if let Some(table) = self.tables.get_mut(&table).filter(|_| is_counted) {
+            table.recoveries += 1;
         }
         self.restart_archiving(table, "a partition was recovered", now_ms);
     }

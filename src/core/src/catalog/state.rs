@@ -137,6 +137,9 @@ pub struct Table {
     /// What the archive does for it. Since format 11.
     #[serde(default, skip_serializing_if = "Archiving::is_initial")]
     pub archiving: Archiving,
+    /// How often one of its partitions was recovered, which may lose changes. Since format 14.
+    #[serde(default)]
+    pub recoveries: u32,
 }
 
 impl Table {
@@ -423,6 +426,7 @@ impl Catalog {
             index_of: None,
             parents: BTreeMap::new(),
             archiving: Archiving::default(),
+            recoveries: 0,
         };
         self.tables.insert(id, table);
         self.names.insert(name, id);

@@ -7,6 +7,7 @@ pub(super) mod acknowledgement;
 pub(super) mod member;
 pub(super) mod owned;
 pub(super) mod position;
+pub(super) mod resolved;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,17 +24,17 @@ use watertable_core::{
     delivery::Filter,
     expression::ast::Projection,
     model::{
-        TableName,
+        TableName, format,
         id::{NodeId, TableId},
     },
 };
 
 use self::{
-    member::{Member, MemberEvent, MemberRequest},
+    member::{ExclusiveStart, Member, MemberEvent, MemberRequest},
     position::TablePosition,
 };
 use super::{
-    Error, Feeds, Lag, is_at_risk, lock,
+    Error, Feeds, Lag, check_interval, is_at_risk, lock,
     progress::{checkpoint_holder, consumer_reader, decode_position},
     triggers::{check_filter, find_streams},
 };
@@ -73,6 +74,10 @@ pub struct OpenConsumer {
     pub positions: bool,
     /// Whether its transactions acknowledge batches.
     pub transactions: bool,
+    /// How often it wants a resolved time, ms; 0: never.
+    pub resolved_interval_ms: u32,
+    /// See [`Join::is_exclusive`].
+    pub is_exclusive: bool,
 }
 
 /// A program's connection to its member. Dropping either half ends the membership.
@@ -149,6 +154,10 @@ impl Feeds {
         if options.transactions {
             self.require_acknowledgements()?;
         }
+        if options.is_exclusive {
+            self.node.require_format(format::RESOLVED, "exclusive members of consumers")?;
+        }
+        let interval = check_interval(&self.node, options.resolved_interval_ms)?;
         if self.node.is_sidelined(self.node.id()) {
             // The member would soon be removed, after it has taken shards from the others.
             return Err(Error::unavailable("this node's disk hangs or is slow: use another node"));
@@ -157,12 +166,18 @@ impl Feeds {
         let catalog = self.node.catalog();
         let table = catalog.table_read_by(&options.table, &options.name).ok_or_else(Error::no_table)?;
         let exists = catalog.consumers.contains_key(&(table.id, options.name.clone()));
-        let (streams, positions) = if exists && options.start != ConsumerStart::Position {
-            (None, BTreeMap::new())
-        } else {
-            let (streams, positions) = self.initial_positions(table, &options).await?;
-            (Some(streams), positions)
-        };
+        let (streams, positions) =
+            if exists && !options.is_exclusive && options.start != ConsumerStart::Position {
+                (None, BTreeMap::new())
+            } else {
+                let (streams, positions) = self.initial_positions(table, &options).await?;
+                (Some(streams), positions)
+            };
+        let start = options.is_exclusive.then(|| ExclusiveStart {
+            position: TablePosition { table: table.id, positions: positions.clone() }.seal(&catalog.secret),
+            timeline: format!("{}/{}/{}", catalog.cluster_id, table.id.0, table.recoveries),
+            recoveries: table.recoveries,
+        });
         let member = self.node.random();
         // Listed here before the catalog knows the member, so that `lost_members` never reports it.
         let registration = Registration::new(self, member);
@@ -176,6 +191,7 @@ impl Feeds {
             positions,
             now_ms: self.node.now_ms(),
             transactions: options.transactions,
+            is_exclusive: options.is_exclusive,
         };
         let outcome = self.node.command(Command::Consumer(ConsumerCommand::Join(Box::new(join)))).await?;
         let Outcome::Joined { table, created } = outcome else {
@@ -183,7 +199,10 @@ impl Feeds {
         };
         let (requests, inbox) = mpsc::channel(MESSAGES_MAX);
         let (outbox, events) = mpsc::channel(MESSAGES_MAX);
-        self.node.spawn("consumer", Member::new(registration, table, created, options).run(inbox, outbox));
+        self.node.spawn(
+            "consumer",
+            Member::new(registration, table, created, start, interval, options).run(inbox, outbox),
+        );
         Ok(Membership { requests, events })
     }
 

@@ -2,15 +2,19 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use tokio::sync::watch;
 use watertable_core::{
     catalog::{Positions, StreamStatus},
-    model::format,
+    model::{
+        format,
+        id::{GroupId, TableId},
+    },
     stream::{Cursor, Record, SequenceNumber, ShardId, Start, StreamArn},
 };
 
 use super::{invalid, streams::sequence_number};
 use crate::{
-    feeds::{LogReader, StreamShard},
+    feeds::{LogReader, Resolver, StreamShard, check_interval},
     guard::Guarded,
     node::{Error, NextShard, ShardRef, SubscriptionStart},
 };
@@ -84,4 +88,43 @@ pub fn number_before(caller: &Guarded, stream: &StreamArn, shard: ShardId, curso
 /// Whether every node takes a position in a shard to mean that the shard's ancestors are finished.
 pub fn infers_ancestors(caller: &Guarded) -> bool {
     caller.supports(format::GAPS)
+}
+
+/// In each partition, the cursor before which a subscriber has been sent all records.
+pub type Sent = BTreeMap<GroupId, Cursor>;
+
+/// The resolved times of a subscription.
+pub struct ResolvedTimes {
+    caller: Guarded,
+    table: TableId,
+    stream_ms: u64,
+    resolver: Resolver,
+}
+
+impl ResolvedTimes {
+    /// For a subscription that has [begun](begin). `None` if the interval is 0.
+    pub fn new(caller: &Guarded, stream: &StreamArn, interval_ms: u32) -> Result<Option<Self>, Error> {
+        let Some(interval) = check_interval(caller.node(), interval_ms)? else { return Ok(None) };
+        let table = caller.node().table_of_stream(stream)?;
+        let resolver = Resolver::new(caller.node().clone(), interval);
+        Ok(Some(Self { caller: caller.clone(), table, stream_ms: stream.stream_ms, resolver }))
+    }
+
+    /// Waits for the next time, ms since 1970. `None`: the subscription has ended.
+    pub async fn next(&mut self, sent: &mut watch::Receiver<Sent>) -> Option<u64> {
+        loop {
+            let catalog = self.caller.node().catalog();
+            let table = catalog.tables.get(&self.table)?;
+            table.latest_stream().filter(|stream| stream.stream_ms == self.stream_ms)?;
+            if let Some(time_ms) = self.resolver.poll(table, |shard| sent.borrow().get(&shard.group).copied())
+            {
+                return Some(time_ms);
+            }
+            tokio::select! {
+                biased;
+                () = self.resolver.changed() => {}
+                changed = sent.changed() => changed.ok()?,
+            }
+        }
+    }
 }

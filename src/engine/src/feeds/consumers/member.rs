@@ -32,6 +32,7 @@ use super::{
     acknowledgement::Acknowledgement,
     owned::{OutgoingBatch, OwnedShard, ReadResponse},
     position::TablePosition,
+    resolved::{ResolvedTime, ResolvedTimes},
 };
 use crate::feeds::{
     Error, Feeds, is_at_risk,
@@ -53,6 +54,8 @@ pub enum MemberRequest {
     Committed(ShardId, u64),
     /// The program accepts this many more records.
     Credit(u32),
+    /// The resolved times are to reach the one of this [token](ResolvedTime::token).
+    Advance(String),
 }
 
 /// A message to the program.
@@ -64,6 +67,8 @@ pub enum MemberEvent {
         member: u64,
         /// Whether the consumer was created.
         created: bool,
+        /// Present if the member is exclusive.
+        start: Option<ExclusiveStart>,
     },
     /// The member owns this shard from now on.
     Assigned(StreamArn, ShardId),
@@ -71,6 +76,18 @@ pub enum MemberEvent {
     Revoked(StreamArn, ShardId),
     /// Records.
     Batch(Box<ConsumedBatch>),
+    /// A resolved time, and the consumer's position if the program wants positions.
+    Resolved(ResolvedTime, Option<String>),
+}
+
+/// Where an exclusive member starts.
+#[derive(Clone, Debug)]
+pub struct ExclusiveStart {
+    /// The position.
+    pub position: String,
+    /// Changes when a recovery may have lost changes of the table, and so has given their positions to others.
+    pub timeline: String,
+    pub(super) recoveries: u32,
 }
 
 /// Changes from a shard, or copied items of its partition.
@@ -130,6 +147,9 @@ pub(super) struct Member {
     lookup: Option<BoxFuture<'static, Vec<InEpoch<ShardPosition>>>>,
     /// When to look up the positions in the others again.
     refresh_at: Instant,
+    resolved: Option<ResolvedTimes>,
+    /// If the member is exclusive: how often the table was recovered before it joined.
+    recoveries: Option<u32>,
 }
 
 impl Member {
@@ -137,13 +157,19 @@ impl Member {
         registration: Registration,
         table: TableId,
         created: bool,
+        start: Option<ExclusiveStart>,
+        resolved_interval: Option<Duration>,
         options: OpenConsumer,
     ) -> Self {
+        let key = (table, options.name.clone());
         Self {
+            resolved: resolved_interval
+                .map(|it| ResolvedTimes::new(registration.feeds.clone(), key.clone(), it)),
+            recoveries: start.as_ref().map(|start| start.recoveries),
             feeds: registration.feeds.clone(),
-            key: (table, options.name.clone()),
+            key,
             id: registration.member,
-            events: VecDeque::from([MemberEvent::Opened { member: registration.member, created }]),
+            events: VecDeque::from([MemberEvent::Opened { member: registration.member, created, start }]),
             _registration: registration,
             credit: u64::from(options.credit),
             options,
@@ -203,12 +229,16 @@ impl Member {
                     "the member was removed from the consumer: it has to join again".to_owned(),
                 ));
             }
+            if self.recoveries.is_some_and(|recoveries| recoveries != table.recoveries) {
+                return Err(Error::unavailable("a partition of the table was recovered"));
+            }
             self.look_up_positions(consumer);
             self.sync_ownership(consumer, table);
             if consumer.has_ended(table) && self.events.is_empty() {
                 return Ok(());
             }
             self.start_reads();
+            self.resolve(consumer, table);
             let wake = self.release_shards();
             let ready = self.ready();
             let has_output = ready.is_some() || !self.events.is_empty();
@@ -224,6 +254,7 @@ impl Member {
                     self.lookup = None;
                     self.looked_up.extend(positions.into_iter().map(|it| (it.shard, it)));
                 }
+                () = ResolvedTimes::changed(&mut self.resolved) => {}
                 permit = outbox.reserve(), if has_output => match (permit, self.events.pop_front()) {
                     (Err(_), _) => return Ok(()),
                     (Ok(permit), Some(event)) => permit.send(Ok(event)),
@@ -306,7 +337,11 @@ impl Member {
                 let Some(start) = self.looked_up.get(shard) else { continue };
                 let assigned = ConsumerShard { position: start.value.clone(), ..assigned.clone() };
                 let numbering = catalog.numbering(stream.stream_ms, partition.group);
-                let owned = OwnedShard::new(consumer.streams, table, stream, partition, numbering, &assigned);
+                let mut owned =
+                    OwnedShard::new(consumer.streams, table, stream, partition, numbering, &assigned);
+                if self.resolved.is_some() {
+                    owned.reader.wake_at_any_entry();
+                }
                 self.events.push_back(MemberEvent::Assigned(owned.stream.clone(), owned.id));
                 self.owned.insert(*shard, owned);
                 new.push(*shard);
@@ -316,6 +351,16 @@ impl Member {
             }
         }
         new.into_iter().for_each(|shard| self.report(shard, false));
+    }
+
+    /// Queues the next resolved time. It replaces one that the program has not taken.
+    fn resolve(&mut self, consumer: &Consumer, table: &Table) {
+        if let Some(time) = self.resolved.as_mut().and_then(|times| times.poll(table, consumer, &self.owned))
+        {
+            let position = self.options.positions.then(|| self.table_position(consumer));
+            self.events.retain(|event| !matches!(event, MemberEvent::Resolved(..)));
+            self.events.push_back(MemberEvent::Resolved(time, position));
+        }
     }
 
     /// Starts reads of the owned shards, if the program has credit left.
@@ -435,6 +480,10 @@ impl Member {
     fn on_request(&mut self, request: MemberRequest) -> Result<(), Error> {
         match request {
             MemberRequest::Credit(more) => self.credit = self.credit.saturating_add(u64::from(more)),
+            MemberRequest::Advance(token) => {
+                let unasked = || Error::Invalid("the member has not asked for resolved times".to_owned());
+                self.resolved.as_mut().ok_or_else(unasked)?.advance(&token)?;
+            }
             MemberRequest::Acknowledge(_, number) | MemberRequest::Committed(_, number)
                 if number > self.last_batch =>
             {

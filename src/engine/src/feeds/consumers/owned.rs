@@ -101,7 +101,7 @@ pub(crate) struct OwnedShard {
     had_previous_owner: bool,
     /// The log index at which the shard was opened.
     opened: u64,
-    reader: LogReader,
+    pub reader: LogReader,
     /// How far records were sent.
     pub sent: ShardPosition,
     /// How far records are acknowledged.
@@ -193,6 +193,14 @@ impl OwnedShard {
 
     pub(crate) fn release_deadline(&self) -> Option<Instant> {
         self.release_by.filter(|_| !self.is_releasing)
+    }
+
+    /// The cursor before which the program has been sent everything, or has been told of the gap.
+    pub(crate) fn sent_before(&self) -> Option<Cursor> {
+        match self.sent {
+            ShardPosition::At(cursor) if !self.has_gap => cursor,
+            _ => None,
+        }
     }
 
     pub(crate) fn is_acknowledged(&self) -> bool {
@@ -308,9 +316,11 @@ impl OwnedShard {
         };
         let projection = RecordBuilder { view_type: StreamViewType::NewImage, ..self.projection.clone() };
         let cursor = Cursor { index: copied.index, ordinal: 0 };
+        let sequence_number = projection.numbering.before(Cursor::after_entry(copied.index));
         let mut records = VecDeque::new();
         for (key, item) in copied.items {
             let record = projection.record(cursor, now_ms, item_key(&key), false, None, Some(item))?;
+            let record = Record { sequence_number, ..record };
             let record = self.filtered(record, StreamViewType::NewImage, options)?;
             records.extend(record.map(|record| (RecordEnd::Item(key), record)));
         }

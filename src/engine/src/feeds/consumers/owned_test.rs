@@ -61,6 +61,7 @@ impl FakePartition {
                 old,
                 new,
                 is_expiry: false,
+                committed_ms: None,
                 transaction: None,
             });
         }
@@ -110,6 +111,7 @@ fn owned(assigned: &ConsumerShard) -> OwnedShard {
     };
     let table = Table {
         archiving: Default::default(),
+        recoveries: 0,
         id: TABLE,
         name: TableName::parse("orders").expect("valid"),
         key_schema: schema(),
@@ -226,7 +228,7 @@ proptest! {
             projection: None,
             credit: 1,
             positions: false,
-            transactions: false,
+            transactions: false, resolved_interval_ms: 0, is_exclusive: false,
         };
         let mut program = Program { owned: owned(&first), options, copy: BTreeMap::new(), last: 0, reading: None };
         let mut epoch = 1;

@@ -42,14 +42,19 @@ impl TablePosition {
         };
         let (retired, mut positions): (BTreeMap<_, _>, BTreeMap<_, _>) =
             self.positions.into_iter().partition(|(shard, _)| has_retired(shard));
-        let missed = retired.into_values().filter(|position| *position != ShardPosition::Done);
+        let missed = retired.values().filter(|position| **position != ShardPosition::Done);
         let restart = missed.map(|position| match position {
             ShardPosition::At(_) => ShardPosition::At(Some(AFTER_GAP)),
             _ => ShardPosition::Copying { after: None, next: Some(AFTER_GAP) },
         });
-        if let Some(restart) = restart.min() {
-            for shard in streams.shards(table).filter(|shard| !table.parents.contains_key(&shard.group)) {
-                positions.entry(shard).or_insert_with(|| restart.clone());
+        let restart = restart.min();
+        for shard in streams.shards(table).filter(|shard| !table.parents.contains_key(&shard.group)) {
+            // A position at the end of a shard does not name its children, which may have retired, too.
+            let parent = table.stream(shard.stream_ms).and_then(|it| it.shards.get(&shard.group)?.parent);
+            let skipped =
+                parent.filter(|parent| !retired.contains_key(&ShardKey { group: parent.group, ..shard }));
+            if let Some(restart) = restart.clone().or(skipped.map(|_| ShardPosition::At(Some(AFTER_GAP)))) {
+                positions.entry(shard).or_insert(restart);
             }
         }
         positions
