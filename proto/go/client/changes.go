@@ -21,16 +21,27 @@ type Change struct {
 	ID             string // the same each time that the change is read
 	SequenceNumber string
 	Time           time.Time
+	Committed      time.Time // when it counts: the same for all changes of a transaction. Resolved times refer to this
 	IsExpiry       bool
 	TransactionID  string
 }
 
 func changeOf(record *v1.Record) Change {
+	committed := record.CommittedMs
+	if committed == 0 {
+		committed = record.CreatedMs // the node is of an older version
+	}
 	return Change{
-		Event: strings.TrimPrefix(record.EventName.String(), "EVENT_NAME_"), ID: record.EventId, SequenceNumber: record.SequenceNumber,
+		Committed: time.UnixMilli(int64(committed)),
+		Event:     strings.TrimPrefix(record.EventName.String(), "EVENT_NAME_"), ID: record.EventId, SequenceNumber: record.SequenceNumber,
 		Key: decode(record.Keys), New: decode(record.NewImage), Old: decode(record.OldImage),
 		Time: time.UnixMilli(int64(record.CreatedMs)), IsExpiry: record.IsExpiry, TransactionID: record.Transaction.GetId(),
 	}
+}
+
+// millisOf rounds up, because 0 means never.
+func millisOf(interval time.Duration) uint32 {
+	return uint32((interval + time.Millisecond - 1).Milliseconds())
 }
 
 // Start says where a reader begins. The zero value is Oldest.
@@ -71,12 +82,18 @@ type Changes struct {
 	position                position
 	page                    *v1.SubscribeResponse
 	unended                 map[string]bool
+	interval                time.Duration
 	isLatest, isNew, isOver bool
 }
 
 // Changes follows the table's stream.
 func (t *Table) Changes(ctx context.Context, start Start) (*Changes, error) {
-	changes := &Changes{table: t, stream: stream{ctx: ctx, nodes: t.nodes, method: "Streams/Subscribe"}, page: &v1.SubscribeResponse{}, unended: map[string]bool{}}
+	return t.ResolvedChanges(ctx, start, 0)
+}
+
+// ResolvedChanges does the same, and NextEvent has a resolved time at this interval.
+func (t *Table) ResolvedChanges(ctx context.Context, start Start, interval time.Duration) (*Changes, error) {
+	changes := &Changes{table: t, interval: interval, stream: stream{ctx: ctx, nodes: t.nodes, method: "Streams/Subscribe"}, page: &v1.SubscribeResponse{}, unended: map[string]bool{}}
 	if start == Snapshot {
 		return nil, rejected("only a consumer can begin with a snapshot")
 	} else if start.position != nil {
@@ -108,6 +125,7 @@ func (c *Changes) Position() string {
 
 func (c *Changes) requests() []any {
 	request := &v1.SubscribeRequest{StreamArn: c.position.Stream, Start: v1.ShardIteratorType_SHARD_ITERATOR_TYPE_TRIM_HORIZON}
+	request.ResolvedIntervalMs = millisOf(c.interval)
 	if c.isLatest {
 		request.Start = v1.ShardIteratorType_SHARD_ITERATOR_TYPE_LATEST
 	} else if c.position.SinceMs != nil {
@@ -163,27 +181,44 @@ func (c *Changes) note(page *v1.SubscribeResponse) {
 	for _, id := range append(page.RootShardIds, page.ShardId) {
 		c.unended[id] = true
 	}
-	if page.ShardEnd {
+	if page.ShardEnd || page.ShardId == "" {
 		delete(c.unended, page.ShardId)
 	}
 }
 
 // Next waits for the next change. It returns io.EOF once the stream is off and read. After ErrUnavailable, it can go on.
 func (c *Changes) Next() (Change, error) {
+	for {
+		if event, err := c.NextEvent(); err != nil || event.Resolved.IsZero() {
+			return event.Change, err
+		}
+	}
+}
+
+// Event is a resolved time, or else a change.
+type Event struct {
+	Resolved time.Time // no later change is Committed at or before it
+	Change   Change
+}
+
+// NextEvent is like Next, but returns resolved times, too.
+func (c *Changes) NextEvent() (Event, error) {
 	for len(c.page.Records) == 0 {
 		for _, finished := range c.page.Superseded {
 			delete(c.position.Shards, finished)
 		}
 		if c.isOver {
-			return Change{}, io.EOF
+			return Event{}, io.EOF
 		}
 		if err := c.read(); err != nil {
-			return Change{}, err
+			return Event{}, err
+		} else if c.page.ResolvedMs != nil && !c.isOver {
+			return Event{Resolved: time.UnixMilli(int64(*c.page.ResolvedMs))}, nil
 		}
 	}
 	record := c.page.Records[0]
 	c.page.Records, c.position.Shards[c.page.ShardId] = c.page.Records[1:], record.SequenceNumber
-	return changeOf(record), nil
+	return Event{Change: changeOf(record)}, nil
 }
 
 // Close ends the subscription.

@@ -21,14 +21,16 @@ type Consume struct {
 	Transactions bool // whether transactions acknowledge the batches
 	Positions    bool // whether batches have a Position
 	SkipGaps     bool
+	Resolved     time.Duration // how often a batch has a Resolved time, and no changes
 }
 
 // Batch has changes of one shard, or items of a snapshot. It is delivered again unless it is acknowledged.
 type Batch struct {
 	Changes  []Change
 	Copied   []Item
-	HasGap   bool   // whether changes before it were missed
-	Position string // where the consumer is after it
+	HasGap   bool      // whether changes before it were missed
+	Position string    // where the consumer is after it
+	Resolved time.Time // each change that is Committed up to it has been handed out here, or is acknowledged
 
 	token, shardID string
 	number         uint64
@@ -40,6 +42,9 @@ type Batch struct {
 func (b *Batch) Acknowledge() { b.settle(false) }
 
 func (b *Batch) settle(isCommitted bool) {
+	if !b.Resolved.IsZero() {
+		return
+	}
 	b.settled.Do(func() {
 		done := &v1.Acknowledge{ShardId: b.shardID, Batch: b.number, Committed: isCommitted}
 		b.call.send(&v1.ConsumeRequest{Request: &v1.ConsumeRequest_Acknowledge{Acknowledge: done}})
@@ -64,7 +69,7 @@ func (t *Table) Consume(ctx context.Context, name string, how Consume) (*Consume
 	open := &v1.OpenConsumer{
 		TableName: t.name, Name: name, Start: how.Start.kind, TimestampMillis: how.Start.millis, Position: how.Start.position,
 		Filters: how.Filters, ProjectionExpression: how.Projection, ExpressionAttributeNames: how.Names,
-		Credit: uint32(how.Credit), Transactions: how.Transactions, Positions: how.Positions,
+		Credit: uint32(how.Credit), Transactions: how.Transactions, Positions: how.Positions, ResolvedIntervalMillis: millisOf(how.Resolved),
 	}
 	consumer := &Consumer{stream: stream{ctx: ctx, nodes: t.nodes, method: "Consumers/Consume"}, open: open, skipsGaps: how.SkipGaps}
 	_, err := consumer.read()
@@ -116,6 +121,9 @@ func (c *Consumer) Next() (*Batch, error) {
 		if batch.GetGap() && !c.skipsGaps {
 			c.stream.cancel()
 			return nil, &Error{Kind: ErrGap, Message: "by consumer " + c.open.Name + "; SkipGaps goes on"}
+		}
+		if resolved := batch.GetResolved(); resolved != nil {
+			return &Batch{Resolved: time.UnixMilli(int64(resolved.TimeMillis)), Position: batch.GetPosition()}, nil
 		}
 		if len(batch.GetRecords())+len(batch.GetCopied()) > 0 || batch.GetGap() || batch.GetCopyEnd() {
 			return &Batch{

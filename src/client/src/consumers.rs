@@ -1,7 +1,8 @@
 //! Consumers: taking part in one, across interruptions.
 //!
 //! When its connection breaks, a [`Consumption`] opens again at another node. Unacknowledged records are then handed
-//! out again, to this or another member. Acknowledgements of earlier deliveries are ignored.
+//! out again, to this or another member. Acknowledgements of earlier deliveries are ignored. An exclusive member does
+//! not open again: only its program knows where to start.
 
 use std::sync::Arc;
 
@@ -14,8 +15,14 @@ use watertable_core::model::{Item, TableName};
 use watertable_wire::rpc::wire::v1::{self, consume_request, consume_response};
 
 use super::{
-    Client, Record, call::Target, error::Error, items::decode, method::Method, pool::Node,
-    reopening::Reopening, retry::Failure,
+    Client, Record,
+    call::Target,
+    error::{Error, Kind},
+    items::decode,
+    method::{Intent, Method},
+    pool::Node,
+    reopening::Reopening,
+    retry::Failure,
 };
 
 pub use v1::{
@@ -81,6 +88,9 @@ pub struct ConsumedBatch {
     pub at_risk: bool,
     /// The position of the consumer after this batch, if `OpenConsumer::positions` asked for it.
     pub position: Option<String>,
+    /// A resolved time, ms since 1970, if `OpenConsumer::resolved_interval_millis` asked for them: every change with a
+    /// [`Record::committed_ms`] up to it has been handed out here, or is acknowledged. Such a batch has no shard and no records.
+    pub resolved_ms: Option<u64>,
     pub(super) acknowledgement: Option<String>,
     number: u64,
     opened: u64,
@@ -98,6 +108,7 @@ impl ConsumedBatch {
             gap: batch.gap,
             at_risk: batch.at_risk,
             position: batch.position,
+            resolved_ms: batch.resolved.map(|resolved| resolved.time_millis),
             acknowledgement: batch.acknowledgement,
             number: batch.batch,
             opened,
@@ -141,6 +152,21 @@ impl Consumption {
     /// The next event. `None`: the table is deleted and everything was read. Errors: `Rejected` if the consumer is
     /// deleted; `Unavailable` if no node has answered within the client's deadline. Calling it again tries again.
     pub async fn next(&mut self) -> Result<Option<Consumed>, Error> {
+        let Some(response) = self.next_undecoded().await? else { return Ok(None) };
+        Ok(Some(match response {
+            consume_response::Response::Opened(v1::ConsumerOpened { member_id, created, .. }) => {
+                Consumed::Opened { member_id, created }
+            }
+            consume_response::Response::Assigned(shard) => Consumed::Assigned(shard.shard_id),
+            consume_response::Response::Revoked(shard) => Consumed::Revoked(shard.shard_id),
+            consume_response::Response::Batch(batch) => {
+                Consumed::Batch(ConsumedBatch::from_wire(batch, self.opened)?)
+            }
+        }))
+    }
+
+    /// Like `next`, but returns the node's message. Answer it with [`send`](Self::send).
+    pub async fn next_undecoded(&mut self) -> Result<Option<consume_response::Response>, Error> {
         loop {
             match self.ensure_open().await {
                 // The node had ended the call because the table is gone.
@@ -153,10 +179,10 @@ impl Consumption {
                     self.reopening.heard_from(&link.node);
                     self.was_ended = false;
                     let told = v1::ConsumeResponse::decode(message).map_err(Error::malformed)?;
-                    if let Some(told) = self.read(told)? {
-                        return Ok(Some(told));
-                    }
-                    continue;
+                    // The consumer exists now. Opening again must continue at its position, not at the requested start.
+                    (self.open.start, self.open.position, self.open.timestamp_millis) = (0, None, None);
+                    let Some(response) = told.response else { continue };
+                    return Ok(Some(response));
                 }
                 // A node that shuts down may end the call as if all were read. Opening again shows whether it was.
                 Ok(None) => {
@@ -166,6 +192,9 @@ impl Consumption {
                 Err(status) => Failure::from(status),
             };
             if let Some(link) = self.link.take() {
+                if self.open.exclusive {
+                    return Err(failure.into_error(Intent::Read));
+                }
                 self.reopening.broke(link.node, failure).await?;
             }
         }
@@ -188,14 +217,14 @@ impl Consumption {
             return;
         }
         let (shard_id, number) = (batch.shard_id.clone(), batch.number);
-        self.say(consume_request::Request::Acknowledge(v1::Acknowledge {
+        self.send(consume_request::Request::Acknowledge(v1::Acknowledge {
             shard_id,
             batch: number,
             committed,
         }))
         .await;
         if count > 0 {
-            self.say(consume_request::Request::Credit(count)).await;
+            self.send(consume_request::Request::Credit(count)).await;
         }
     }
 
@@ -208,7 +237,8 @@ impl Consumption {
         let _ = tokio::time::timeout(self.reopening.client.shared.options.deadline, end).await;
     }
 
-    async fn say(&mut self, request: consume_request::Request) {
+    /// Sends a message to the node, unless the call is broken.
+    pub async fn send(&mut self, request: consume_request::Request) {
         let request = v1::ConsumeRequest { request: Some(request) };
         if let Some(link) = &self.link {
             // If the connection is broken, `next` notices.
@@ -216,25 +246,15 @@ impl Consumption {
         }
     }
 
-    fn read(&mut self, told: v1::ConsumeResponse) -> Result<Option<Consumed>, Error> {
-        Ok(Some(match told.response {
-            Some(consume_response::Response::Opened(v1::ConsumerOpened { member_id, created })) => {
-                // The consumer exists now. Opening again must continue at its position, not at the requested start.
-                (self.open.start, self.open.position, self.open.timestamp_millis) = (0, None, None);
-                Consumed::Opened { member_id, created }
-            }
-            Some(consume_response::Response::Assigned(shard)) => Consumed::Assigned(shard.shard_id),
-            Some(consume_response::Response::Revoked(shard)) => Consumed::Revoked(shard.shard_id),
-            Some(consume_response::Response::Batch(batch)) => {
-                Consumed::Batch(ConsumedBatch::from_wire(batch, self.opened)?)
-            }
-            None => return Ok(None),
-        }))
-    }
-
     /// Opens the call, unless it is open.
     async fn ensure_open(&mut self) -> Result<(), Error> {
         while self.link.is_none() {
+            if self.open.exclusive && self.opened > 0 {
+                return Err(Error::local(
+                    Kind::Unavailable,
+                    "the exclusive member was interrupted: join again",
+                ));
+            }
             let node = self.reopening.node();
             let (requests, outgoing) = mpsc::channel(REQUESTS_MAX);
             let open = consume_request::Request::Open(self.open.clone());

@@ -19,6 +19,8 @@ pub struct Record {
     pub sequence_number: SequenceNumber,
     /// When the change was made, milliseconds since 1970.
     pub created_ms: u64,
+    /// When the change counts, likewise: the same for all changes of a transaction. Resolved times refer to this.
+    pub committed_ms: u64,
     /// The key of the item.
     pub keys: Item,
     /// The item after the change, if it exists and the stream's view type includes it.
@@ -40,6 +42,7 @@ impl Record {
             event_id: record.event_id,
             sequence_number: SequenceNumber(record.sequence_number),
             created_ms: record.created_ms,
+            committed_ms: if record.committed_ms == 0 { record.created_ms } else { record.committed_ms },
             keys: decode(record.keys.as_ref().ok_or_else(|| Error::malformed("a record without keys"))?)?,
             new_image: record.new_image.as_ref().map(decode).transpose()?,
             old_image: record.old_image.as_ref().map(decode).transpose()?,

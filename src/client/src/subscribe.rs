@@ -31,7 +31,7 @@ const LATEST_MARGIN: Duration = Duration::from_secs(2);
 pub enum Delivery {
     /// The next records of a shard, in order; at least one.
     Records(Arc<str>, Vec<Record>),
-    /// A shard was read to the current end of its log.
+    /// A shard was read to the current end of its log. Without a shard: there is a new [resolved time](Subscription::resolved_ms).
     Idle(Arc<str>),
     /// A shard is closed and was read to its end.
     ShardEnd(Arc<str>),
@@ -55,6 +55,8 @@ pub struct Subscription {
     drained: Option<BTreeSet<String>>,
     /// Known shards whose end has not been handed out.
     unended: BTreeSet<String>,
+    resolved_interval_ms: u32,
+    resolved_ms: Option<u64>,
 }
 
 impl Client {
@@ -65,6 +67,17 @@ impl Client {
         stream_arn: &str,
         start: Start,
         resume: BTreeMap<String, SequenceNumber>,
+    ) -> Result<Subscription, Error> {
+        self.subscribe_resolved(stream_arn, start, resume, Duration::ZERO).await
+    }
+
+    /// The same, with a [resolved time](Subscription::resolved_ms) at this interval: from 50 ms to an hour.
+    pub async fn subscribe_resolved(
+        &self,
+        stream_arn: &str,
+        start: Start,
+        resume: BTreeMap<String, SequenceNumber>,
+        interval: Duration,
     ) -> Result<Subscription, Error> {
         let stream = self.describe_stream(stream_arn).await?;
         let shards: BTreeSet<String> = stream.shards.into_iter().map(|shard| shard.id).collect();
@@ -79,6 +92,8 @@ impl Client {
             behind: shards.clone(),
             drained: Some(BTreeSet::new()),
             unended: shards,
+            resolved_interval_ms: u32::try_from(interval.as_micros().div_ceil(1000)).unwrap_or(u32::MAX),
+            resolved_ms: None,
         };
         subscription.ensure_open().await?;
         if let Start::Latest = subscription.start {
@@ -150,6 +165,11 @@ impl Subscription {
         self.drained.is_none()
     }
 
+    /// The newest resolved time, ms since 1970: all records with a [`Record::committed_ms`] up to it have been handed out.
+    pub fn resolved_ms(&self) -> Option<u64> {
+        self.resolved_ms
+    }
+
     /// The last record handed out of each unfinished shard, or the start there: pass it to `subscribe` as `resume`.
     pub fn positions(&self) -> BTreeMap<String, SequenceNumber> {
         let received = self
@@ -164,6 +184,7 @@ impl Subscription {
 
     fn note(&mut self, response: &v1::SubscribeResponse) {
         let shard = &response.shard_id;
+        self.resolved_ms = response.resolved_ms.or(self.resolved_ms);
         for start in &response.starts {
             self.positions.entry(start.shard_id.clone()).or_insert_with(|| start.sequence_number.clone());
         }
@@ -229,6 +250,7 @@ impl Subscription {
             start: self.start.wire_type().into(),
             timestamp_ms: self.start.timestamp_ms(),
             resume: resume.collect(),
+            resolved_interval_ms: self.resolved_interval_ms,
         }
     }
 }

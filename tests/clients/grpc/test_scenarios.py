@@ -123,6 +123,15 @@ def test_a_consumer_has_every_start_and_repeats_only_what_is_not_acknowledged(ag
     assert numbers(read("other", 2, position=first["position"])["items"]) == [2, 3]
 
 
+def test_the_first_resolved_time_follows_all_of_an_earlier_transaction(agent):
+    table = create(agent, stream=True, partitions=3)
+    agent("commit", **table, put=[item(str(n)) for n in range(12)], condition="attribute_not_exists(id)")
+    followed, consumed = agent("resolved", **table)
+    for *committed, resolved in (followed, consumed):
+        assert committed == [followed[0]] * 12
+        assert 0 < followed[0] <= resolved
+
+
 def test_errors_say_whether_a_write_may_have_happened(cluster, start, language):
     put = {"table": "any", "item": item("a")}
     with socket.socket() as closed:

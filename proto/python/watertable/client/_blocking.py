@@ -74,6 +74,8 @@ class Changes:
     def __next__(self) -> Change:
         return _next(self._inner)
 
+    events = _iterating(aio.Changes.events)
+
     def close(self) -> None:
         self._inner.close()
 

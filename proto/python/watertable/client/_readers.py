@@ -3,7 +3,7 @@
 import collections
 import json
 import time
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from datetime import datetime
 from typing import Literal
 
@@ -13,7 +13,7 @@ from ..v1 import tables_pb2 as tables
 from ..values import decode
 from . import errors
 from ._nodes import Nodes
-from ._records import Change, Item, Names
+from ._records import Change, Item, Names, time_of
 from ._retry import Failure, Intent
 from ._transport import Stream
 
@@ -64,7 +64,8 @@ class _Link:
 class Changes:
     """Each change once, in order for each key, until the stream is turned off. After Unavailable, it can go on."""
 
-    def __init__(self, nodes: Nodes, arn: str, since_ms: int | None, shards: dict[str, str]) -> None:
+    def __init__(self, nodes: Nodes, arn: str, since_ms: int | None, shards: dict[str, str], interval_ms: int) -> None:
+        self._interval_ms = interval_ms
         self._link = _Link(nodes, "Streams/Subscribe")
         self._nodes, self._table = nodes, "".join(arn.split("/")[1:2])
         self._arn, self._since_ms, self._shards = arn, since_ms, shards
@@ -74,21 +75,23 @@ class Changes:
         self._unended: set[str] = set()
 
     @classmethod
-    async def _begin(cls, nodes: Nodes, arn: str, start: Literal["oldest", "latest"] | datetime) -> "Changes":
+    async def _begin(
+        cls, nodes: Nodes, arn: str, start: Literal["oldest", "latest"] | datetime, interval_ms: int
+    ) -> "Changes":
         if not isinstance(start, datetime) and start not in ("oldest", "latest"):
             raise ValueError(f'changes start at "oldest", "latest" or a datetime, not at {start!r}')
         now_ms = int(time.time() * 1000)
         since_ms = int(start.timestamp() * 1000) if isinstance(start, datetime) else None
-        changes = cls(nodes, arn, now_ms - _MARGIN_MS if start == "latest" else since_ms, {})
+        changes = cls(nodes, arn, now_ms - _MARGIN_MS if start == "latest" else since_ms, {}, interval_ms)
         changes._is_latest = start == "latest"
         await changes._read()
         return changes
 
     @classmethod
-    async def _resume(cls, nodes: Nodes, table: str, position: str) -> "Changes":
+    async def _resume(cls, nodes: Nodes, table: str, position: str, interval_ms: int) -> "Changes":
         try:
             saved = json.loads(position)
-            changes = cls(nodes, saved["stream"], saved.get("sinceMs"), dict(saved["shards"]))
+            changes = cls(nodes, saved["stream"], saved.get("sinceMs"), dict(saved["shards"]), interval_ms)
         except (ValueError, KeyError, TypeError) as error:
             raise ValueError("this is no position of changes") from error
         if changes._table != table:
@@ -103,7 +106,7 @@ class Changes:
 
     def _request(self) -> bytes:
         resume = [streams.ShardPosition(shard_id=id, sequence_number=it) for id, it in self._shards.items()]
-        request = streams.SubscribeRequest(stream_arn=self._arn, resume=resume)
+        request = streams.SubscribeRequest(stream_arn=self._arn, resume=resume, resolved_interval_ms=self._interval_ms)
         if self._is_latest:
             request.start = streams.SHARD_ITERATOR_TYPE_LATEST
         elif self._since_ms is None:
@@ -143,18 +146,33 @@ class Changes:
             self._shards.setdefault(start.shard_id, start.sequence_number)
         if page.root_shard_ids:
             self._unended = set(page.root_shard_ids)
-        (self._unended.discard if page.shard_end else self._unended.add)(page.shard_id)
+        if page.shard_id:
+            (self._unended.discard if page.shard_end else self._unended.add)(page.shard_id)
 
     def __aiter__(self) -> "Changes":
         return self
 
     async def __anext__(self) -> Change:
+        while isinstance(event := await self._next(), datetime):
+            pass
+        if event is None:
+            raise StopAsyncIteration
+        return event
+
+    async def events(self) -> AsyncIterator[Change | datetime]:
+        """The changes, and between them the `resolved` times: no later change is `committed` at or before one."""
+        while event := await self._next():
+            yield event
+
+    async def _next(self) -> Change | datetime | None:
         while not self._records:
             for finished in self._page.superseded:
                 self._shards.pop(finished, None)
             if self._is_over:
-                raise StopAsyncIteration
+                return None
             await self._read()
+            if self._page.resolved_ms and not self._is_over:
+                return time_of(self._page.resolved_ms)
         record = self._records.popleft()
         self._shards[self._page.shard_id] = record.sequence_number
         return Change.of(record)
@@ -180,9 +198,12 @@ class Batch:
         self.has_gap: bool = message.gap
         # Where the consumer is after it. Only with `positions`.
         self.position: str | None = message.position or None
+        # Only with `resolved`, and in a batch of its own: each change that is `committed` up to this time has been
+        # handed out here, or is acknowledged.
+        self.resolved: datetime | None = time_of(message.resolved.time_millis) if message.HasField("resolved") else None
         self._token: str = message.acknowledgement
         self._shard_id, self._number = message.shard_id, message.batch
-        self._stream: Stream | None = stream
+        self._stream: Stream | None = None if self.resolved else stream
 
     def acknowledge(self) -> None:
         """Acknowledges it, and all earlier batches of its shard."""
@@ -264,7 +285,7 @@ class Consumer:
             if message.gap and not self._skips_gaps:
                 self._link.cancel()
                 raise errors.Gap(f"consumer {self._request.name} has missed changes; skip_gaps=True goes on")
-            if message.records or message.copied or message.gap or message.copy_end:
+            if message.records or message.copied or message.gap or message.copy_end or message.HasField("resolved"):
                 return Batch(message, self._link.stream)
         raise StopAsyncIteration
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from datetime import datetime, timezone
+from datetime import datetime, timedelta, timezone
 from typing import Any, Literal
 
 from ..v1 import streams_pb2 as streams
@@ -13,6 +13,14 @@ Item = dict[str, Any]
 Attributes = Mapping[str, Any]
 Names = Mapping[str, str] | None
 View = Literal["KEYS_ONLY", "NEW_IMAGE", "OLD_IMAGE", "NEW_AND_OLD_IMAGES"]
+
+
+def time_of(millis: int) -> datetime:
+    return datetime.fromtimestamp(millis / 1000, timezone.utc)
+
+
+def millis_of(interval: timedelta | None) -> int:
+    return 0 if interval is None else max(1, interval // timedelta(milliseconds=1))
 
 
 def optional_item(message: Any, field: str) -> Item | None:
@@ -103,6 +111,8 @@ class Change:
     time: datetime
     is_expiry: bool
     transaction_id: str | None
+    # When it counts: the same for all changes of a transaction. Resolved times refer to this.
+    committed: datetime
 
     @classmethod
     def of(cls, record: streams.Record) -> "Change":
@@ -113,7 +123,8 @@ class Change:
             old=optional_item(record, "old_image"),
             id=record.event_id,
             sequence_number=record.sequence_number,
-            time=datetime.fromtimestamp(record.created_ms / 1000, timezone.utc),
+            time=time_of(record.created_ms),
+            committed=time_of(record.committed_ms or record.created_ms),
             is_expiry=record.is_expiry,
             transaction_id=record.transaction.id or None,
         )

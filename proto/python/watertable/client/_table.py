@@ -3,7 +3,7 @@
 import itertools
 import time
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any, Literal, TypeVar
 
 from ..v1 import consumers_pb2 as consumers
@@ -13,7 +13,18 @@ from ..values import decode, encode
 from . import errors
 from ._nodes import Nodes
 from ._readers import Changes, Consumer, Start, opening
-from ._records import Attributes, Index, Item, Names, TableInfo, View, optional_item, placeholders, stream_specification
+from ._records import (
+    Attributes,
+    Index,
+    Item,
+    Names,
+    TableInfo,
+    View,
+    millis_of,
+    optional_item,
+    placeholders,
+    stream_specification,
+)
 from ._retry import Intent
 
 T = TypeVar("T")
@@ -244,14 +255,20 @@ class Table:
         return found
 
     async def changes(
-        self, start: Literal["oldest", "latest"] | datetime = "oldest", *, position: str | None = None
+        self,
+        start: Literal["oldest", "latest"] | datetime = "oldest",
+        *,
+        position: str | None = None,
+        resolved: timedelta | None = None,
     ) -> Changes:
-        """Follows the stream from `start`, or else from a `Changes.position` that was saved."""
+        """Follows the stream from `start`, or else from a `Changes.position` that was saved.
+
+        `resolved`: how often `Changes.events` has a resolved time."""
         if position:
-            return await Changes._resume(self._nodes, self.name, position)
+            return await Changes._resume(self._nodes, self.name, position, millis_of(resolved))
         if not (arn := (await self.describe()).stream_arn):
             raise errors.Rejected(f"table {self.name} has no stream")
-        return await Changes._begin(self._nodes, arn, start)
+        return await Changes._begin(self._nodes, arn, start, millis_of(resolved))
 
     async def consume(
         self,
@@ -266,13 +283,16 @@ class Table:
         transactions: bool = False,
         positions: bool = False,
         skip_gaps: bool = False,
+        resolved: timedelta | None = None,
     ) -> Consumer:
         """Joins a consumer. `start` counts only for a new one; a `position` also moves one that has no members.
 
-        `credit`: the most changes that are handed out and not acknowledged, and so the most in a batch."""
+        `credit`: the most changes that are handed out and not acknowledged, and so the most in a batch.
+        `resolved`: how often a batch has a resolved time."""
         request = opening(start, position, filters, projection, names)
         request.table_name, request.name, request.credit = self.name, name, credit
         request.transactions, request.positions = transactions, positions
+        request.resolved_interval_millis = millis_of(resolved)
         consumer = Consumer(self._nodes, request, skip_gaps)
         await consumer._read()
         return consumer

@@ -101,6 +101,7 @@ export class Changes implements AsyncIterableIterator<Change> {
         private readonly arn: string,
         private readonly sinceMillis: number | null,
         shards: Record<string, string>,
+        private readonly resolvedMillis: number,
         private isLatest = false,
     ) {
         this.#link = new Link(nodes, "Streams/Subscribe");
@@ -108,21 +109,26 @@ export class Changes implements AsyncIterableIterator<Change> {
     }
 
     /** @internal */
-    static async begin(nodes: Nodes, arn: string, start: "oldest" | "latest" | Date): Promise<Changes> {
+    static async begin(
+        nodes: Nodes,
+        arn: string,
+        start: "oldest" | "latest" | Date,
+        resolvedMillis: number,
+    ): Promise<Changes> {
         const since =
             typeof start === "object" ? start.getTime() : { oldest: null, latest: Date.now() - MARGIN_MILLIS }[start];
         if (since === undefined) throw new TypeError(`changes start at "oldest", "latest" or a Date, not at ${start}`);
-        const changes = new Changes(nodes, arn, since, {}, start === "latest");
+        const changes = new Changes(nodes, arn, since, {}, resolvedMillis, start === "latest");
         await changes.#read();
         return changes;
     }
 
     /** @internal */
-    static async resume(nodes: Nodes, table: string, position: string): Promise<Changes> {
+    static async resume(nodes: Nodes, table: string, position: string, resolvedMillis: number): Promise<Changes> {
         const saved = position.startsWith("{") ? JSON.parse(position) : {};
         if (typeof saved.stream !== "string" || !saved.shards) throw new TypeError("this is no position of changes");
         if (saved.stream.split("/")[1] !== table) throw new Rejected(`this is no position of table ${table}`);
-        const changes = new Changes(nodes, saved.stream, saved.sinceMs ?? null, saved.shards);
+        const changes = new Changes(nodes, saved.stream, saved.sinceMs ?? null, saved.shards, resolvedMillis);
         await changes.#read();
         return changes;
     }
@@ -141,6 +147,7 @@ export class Changes implements AsyncIterableIterator<Change> {
         const start = this.isLatest ? "LATEST" : since === null ? "TRIM_HORIZON" : "AT_TIMESTAMP";
         return serialize(SubscribeRequest, {
             streamArn: this.arn,
+            resolvedIntervalMs: this.resolvedMillis,
             start: ShardIteratorType[`SHARD_ITERATOR_TYPE_${start}`],
             timestampMs: since === null ? undefined : BigInt(since),
             resume: [...this.#shards].map(([shardId, sequenceNumber]) => ({ shardId, sequenceNumber })),
@@ -181,18 +188,34 @@ export class Changes implements AsyncIterableIterator<Change> {
         for (const { shardId, sequenceNumber } of page.starts)
             this.#shards.set(shardId, this.#shards.get(shardId) ?? sequenceNumber);
         if (page.rootShardIds.length > 0) this.#unended = new Set(page.rootShardIds);
-        this.#unended[page.shardEnd ? "delete" : "add"](page.shardId);
+        if (page.shardId) this.#unended[page.shardEnd ? "delete" : "add"](page.shardId);
     }
 
     async next(): Promise<IteratorResult<Change, undefined>> {
+        let event = await this.#next();
+        while (event instanceof Date) event = await this.#next();
+        return event ? { value: event } : { done: true, value: undefined };
+    }
+
+    /** The changes, and a resolved time every `resolvedMillis`: no later change is `committed` at or before it. */
+    events(): AsyncIterable<Change | Date> {
+        const next = async (): Promise<IteratorResult<Change | Date>> => {
+            const value = await this.#next();
+            return value ? { value } : { done: true, value };
+        };
+        return { [Symbol.asyncIterator]: () => ({ next, return: () => this.return() }) };
+    }
+
+    async #next(): Promise<Change | Date | undefined> {
         while (this.#handedOut === this.#page.records.length) {
             for (const finished of this.#page.superseded) this.#shards.delete(finished);
-            if (this.#isOver) return { done: true, value: undefined };
+            if (this.#isOver) return undefined;
             await this.#read();
+            if (this.#page.resolvedMs && !this.#isOver) return new Date(Number(this.#page.resolvedMs));
         }
         const record = this.#page.records[this.#handedOut++];
         this.#shards.set(this.#page.shardId, record.sequenceNumber);
-        return { value: changeOf(record) };
+        return changeOf(record);
     }
 
     close(): void {
@@ -218,6 +241,8 @@ export class Batch {
     readonly hasGap: boolean;
     /** Where the consumer is after it. Only with `positions`. */
     readonly position: string | undefined;
+    /** Each change that is `committed` up to this time has been handed out here, or is acknowledged. */
+    readonly resolved: Date | undefined;
     /** @internal */
     readonly token: string | undefined;
     readonly #id: { shardId: string; batch: bigint };
@@ -231,7 +256,8 @@ export class Batch {
         this.position = message.position;
         this.token = message.acknowledgement;
         this.#id = { shardId: message.shardId, batch: message.batch };
-        this.#stream = stream;
+        this.resolved = message.resolved && new Date(Number(message.resolved.timeMillis));
+        this.#stream = this.resolved ? undefined : stream;
     }
 
     /** Acknowledges it, and all earlier batches of its shard. */
@@ -265,6 +291,8 @@ export interface ConsumerOptions {
     transactions?: boolean;
     positions?: boolean;
     skipGaps?: boolean;
+    /** How often a batch has a `resolved` time, and no changes. */
+    resolvedMillis?: number;
 }
 
 function startOf({ start = "oldest", position }: ConsumerOptions): Partial<OpenConsumer> {
@@ -305,6 +333,7 @@ export class Consumer implements AsyncIterableIterator<Batch> {
             filters,
             transactions,
             positions,
+            resolvedIntervalMillis: options.resolvedMillis,
             projectionExpression: projection,
             expressionAttributeNames: names,
         });
@@ -343,7 +372,9 @@ export class Consumer implements AsyncIterableIterator<Batch> {
                 this.#link.cancel();
                 throw new Gap(`consumer ${this.open.name} has missed changes; skipGaps goes on`);
             }
-            const isNews = batch && (batch.records.length + batch.copied.length > 0 || batch.gap || batch.copyEnd);
+            const isNews =
+                batch &&
+                (batch.records.length + batch.copied.length > 0 || batch.gap || batch.copyEnd || batch.resolved);
             if (isNews && this.#link.call) return { value: new Batch(batch, this.#link.call.stream) };
         }
         return { done: true, value: undefined };

@@ -46,6 +46,8 @@ export interface Change {
     id: string;
     sequenceNumber: string;
     time: Date;
+    /** When it counts: the same for all changes of a transaction. Resolved times refer to this. */
+    committed: Date;
     isExpiry: boolean;
     transactionId?: string;
 }
@@ -113,6 +115,7 @@ export function changeOf(record: ChangeMessage): Change {
         id: record.eventId,
         sequenceNumber: record.sequenceNumber,
         time: new Date(Number(record.createdMs)),
+        committed: new Date(Number(record.committedMs || record.createdMs)),
         isExpiry: record.isExpiry,
         transactionId: record.transaction?.id,
     };

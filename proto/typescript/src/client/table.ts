@@ -253,14 +253,16 @@ export class Table {
     }
 
     /** Follows the stream from `start`, by default "oldest", or else from a `Changes.position` that was saved. */
-    async changes(options: { start?: "oldest" | "latest" | Date; position?: string } = {}): Promise<Changes> {
+    async changes(
+        options: { start?: "oldest" | "latest" | Date; position?: string; resolvedMillis?: number } = {},
+    ): Promise<Changes> {
         if (typeof options !== "object" || options instanceof Date)
             throw new TypeError("give { start } or { position }");
-        const { start = "oldest", position } = options;
-        if (position) return Changes.resume(this.#nodes, this.name, position);
+        const { start = "oldest", position, resolvedMillis = 0 } = options;
+        if (position) return Changes.resume(this.#nodes, this.name, position, resolvedMillis);
         const { streamArn } = await this.describe();
         if (!streamArn) throw new Rejected(`table ${this.name} has no stream`);
-        return Changes.begin(this.#nodes, streamArn, start);
+        return Changes.begin(this.#nodes, streamArn, start, resolvedMillis);
     }
 
     /** Joins a consumer. */

@@ -259,6 +259,7 @@ fn as_stored(record: &Record) -> Option<streams::Record> {
         event_id: u128::from_str_radix(&record.event_id, 16).ok()?,
         event_name: names.into_iter().find(|it| record.event_name.as_str_name().ends_with(it.name()))?,
         created_ms: record.created_ms,
+        committed_ms: record.committed_ms,
         keys: encoded(&record.keys),
         new_image: record.new_image.as_ref().map(encoded),
         old_image: record.old_image.as_ref().map(encoded),

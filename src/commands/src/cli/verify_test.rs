@@ -13,6 +13,7 @@ fn item(text: &str) -> Item {
 
 fn record(number: u64, event_name: EventName, old: Option<&str>, new: Option<&str>) -> Record {
     Record {
+        committed_ms: 0,
         event_id: format!("{number:032x}"),
         event_name,
         sequence_number: SequenceNumber::new(number.to_string()),

@@ -165,6 +165,32 @@ func follow(ctx context.Context, table *client.Table, start client.Start, count 
 	return items, changes.Position(), err
 }
 
+func resolved(ctx context.Context, table *client.Table) (times [2][]int64, _ error) {
+	changes, err := table.ResolvedChanges(ctx, client.Oldest, 50*time.Millisecond)
+	for event := (client.Event{}); err == nil && event.Resolved.IsZero(); {
+		if event, err = changes.NextEvent(); event.Resolved.IsZero() {
+			times[0] = append(times[0], event.Change.Committed.UnixMilli())
+		} else {
+			times[0] = append(times[0], event.Resolved.UnixMilli())
+		}
+	}
+	if err != nil {
+		return times, err
+	}
+	consumer, err := table.Consume(ctx, "times", client.Consume{Resolved: 50 * time.Millisecond})
+	for err == nil {
+		var batch *client.Batch
+		if batch, err = consumer.Next(); err == nil {
+			times[1] = append(times[1], each(batch.Changes, func(it client.Change) int64 { return it.Committed.UnixMilli() })...)
+			if batch.Acknowledge(); !batch.Resolved.IsZero() {
+				times[1] = append(times[1], batch.Resolved.UnixMilli())
+				break
+			}
+		}
+	}
+	return times, err
+}
+
 func consume(ctx context.Context, table *client.Table, start client.Start, c call) (items []client.Item, position string, _ error) {
 	how := client.Consume{Start: start, Filters: strings.Fields(c.Filter), Credit: c.Count % 1000, Positions: c.Positions}
 	consumer, err := table.Consume(ctx, c.Name, how)
@@ -195,6 +221,8 @@ func answer(ctx context.Context, db *client.Client, c call) (any, error) {
 		stream := map[bool]client.View{true: client.NewImage}[c.Stream]
 		_, err := db.CreateTable(ctx, c.Table, client.NewTable{Key: keyText, Sort: c.Sort, Stream: stream, Partitions: c.Partitions})
 		return nil, err
+	case "resolved":
+		return resolved(ctx, table)
 	case "list":
 		return db.ListTables(ctx)
 	case "describe":

@@ -60,6 +60,20 @@ async function read(table, { call, name, start, position, filter, count, acknowl
     return { items: items.map(shown), position: reader.position ?? last };
 }
 
+async function resolved(table) {
+    const [followed, consumed] = [[], []];
+    for await (const event of (await table.changes({ resolvedMillis: 50 })).events()) {
+        followed.push(event.committed ?? event);
+        if (event instanceof Date) break;
+    }
+    for await (const batch of await table.consume("times", { resolvedMillis: 50 })) {
+        consumed.push(...(batch.resolved ? [batch.resolved] : batch.changes.map((it) => it.committed)));
+        batch.acknowledge();
+        if (batch.resolved) break;
+    }
+    return [followed.map(Number), consumed.map(Number)];
+}
+
 const [accessKey, ca, addresses, seconds] = process.argv.slice(2);
 const client = new Client(addresses, { accessKey, ca: readFileSync(ca), timeoutMillis: seconds * 1000 });
 
@@ -69,6 +83,7 @@ async function answer(call) {
     const options = { condition: call.condition, values: natives(call.values) };
     const calls = {
         create: async () => void (await client.createTable(name, { ...call, stream: call.stream && "NEW_IMAGE" })),
+        resolved: () => resolved(table),
         list: () => client.listTables(),
         describe: () => table.describe().then(({ partitions, stream }) => ({ partitions, stream: Boolean(stream) })),
         drop: () => client.deleteTable(name),

@@ -88,6 +88,23 @@ async def read(table, call):
     return {"items": list(map(shown, items)), "position": getattr(reader, "position", position)}
 
 
+async def resolved(table):
+    interval = datetime.timedelta(milliseconds=50)
+    changes = await done(table.changes(resolved=interval))
+    consumer = await done(table.consume("times", resolved=interval))
+    followed, consumed = [], []
+    async for event in each(changes.events()):
+        followed.append(event.committed if isinstance(event, api.Change) else event)
+        if not isinstance(event, api.Change):
+            break
+    async for batch in each(consumer):
+        consumed += [change.committed for change in batch.changes] + [batch.resolved] * bool(batch.resolved)
+        batch.acknowledge()
+        if batch.resolved:
+            break
+    return [[round(time.timestamp() * 1000) for time in times] for times in (followed, consumed)]
+
+
 async def answer(client, call):
     name, key, keys = (
         call.get("table"),
@@ -138,6 +155,8 @@ async def answer(client, call):
             await done(client.commit(transaction))
         case "transact_get":
             return list(map(shown, await done(client.transact_get([(name, natives(key)) for key in keys]))))
+        case "resolved":
+            return await resolved(table)
         case _:
             return await read(table, call)
 

@@ -9,7 +9,7 @@ use futures::{Stream, TryStreamExt};
 use serde_json::{Value, json};
 use watertable::{
     client::{
-        BatchGet, BatchWrite, Client, Consumed, ConsumerStart, Error, Expression, Kind, NewTable,
+        BatchGet, BatchWrite, Client, Consumed, ConsumerStart, Delivery, Error, Expression, Kind, NewTable,
         OpenConsumer, Options, Page, Query, ReturnValues, Scan, SequenceNumber, Start, StreamViewType,
         WriteOptions,
     },
@@ -85,6 +85,36 @@ async fn follow(client: &Client, table: &TableName, call: &Value) -> Result<Valu
     Ok(json!({ "items": items, "position": position }))
 }
 
+async fn resolved(client: &Client, table: &TableName) -> Result<Value, Error> {
+    let arn = client.describe_table(table).await?.latest_stream_arn.unwrap();
+    let mut changes =
+        client.subscribe_resolved(&arn, Start::TrimHorizon, [].into(), Duration::from_millis(50)).await?;
+    let mut followed = Vec::new();
+    while changes.resolved_ms().is_none() {
+        if let Some(Delivery::Records(_, records)) = changes.next_delivery().await? {
+            followed.extend(records.iter().map(|record| record.committed_ms));
+        }
+    }
+    followed.extend(changes.resolved_ms());
+    let open = OpenConsumer {
+        table_name: table.to_string(),
+        name: "times".to_owned(),
+        credit: 100,
+        resolved_interval_millis: 50,
+        ..Default::default()
+    };
+    let mut consumption = client.consume(open).await?;
+    let mut consumed = Vec::new();
+    loop {
+        let Some(Consumed::Batch(batch)) = consumption.next().await? else { continue };
+        consumed.extend(batch.records.iter().map(|record| record.committed_ms).chain(batch.resolved_ms));
+        consumption.acknowledge(&batch).await;
+        if batch.resolved_ms.is_some() {
+            return Ok(json!([followed, consumed]));
+        }
+    }
+}
+
 async fn consume(client: &Client, table: &TableName, call: &Value) -> Result<Value, Error> {
     let text = |name: &str| call[name].as_str().map(str::to_owned);
     let start = match call["start"].as_str() {
@@ -153,6 +183,7 @@ async fn of_table(client: &Client, table: &TableName, call: &Value) -> Result<Va
         }
         "drop" => drop(client.delete_table(table).await?),
         "stream_off" => drop(client.update_stream(table, None).await?),
+        "resolved" => return resolved(client, table).await,
         "changes" => return follow(client, table, call).await,
         _ => return consume(client, table, call).await,
     }
