@@ -1,6 +1,7 @@
 //! The actors: users of the cluster in a run.
 
 mod archivist;
+mod auditor;
 mod bank;
 mod bookkeeper;
 mod dynamodb;
@@ -99,8 +100,8 @@ pub async fn play(shared: Shared, number: usize, actor: Actor) {
             sdk::shop(cast, sdk::Habits { pace_ms, operations, timeout_ms, attempts, habit }).await;
         }
         Role::Sessions { partitions, pace_ms } => sessions::keep(cast, partitions, pace_ms).await,
-        Role::Bank { partitions, pace_ms, unnamed_percent } => {
-            bank::keep(cast, partitions, pace_ms, unnamed_percent).await
+        Role::Bank { partitions, pace_ms, unnamed_percent, is_audited } => {
+            bank::keep(cast, partitions, pace_ms, unnamed_percent, is_audited).await
         }
         Role::Archivist(habits) => archivist::keep(cast, habits).await,
         Role::Curator { partitions } => archivist::curate(cast, partitions).await,

@@ -2,6 +2,7 @@
 //! it came about.
 
 mod archive;
+mod resolved;
 mod retention;
 pub mod show;
 mod streams;
@@ -13,6 +14,7 @@ use watertable_core::model::{AttributeName, AttributeValue, Item, KeySchema, Num
 
 pub use self::{
     archive::{Archived, Content, Recovery, Restored, Timed},
+    resolved::{Audit, Audited},
     retention::{Period, RetentionChange},
     streams::{LagReport, Lifetime, Listing, Position, Session, SessionEvent},
 };
@@ -444,6 +446,10 @@ pub struct History {
     pub stuck: Vec<String>,
     /// Banks whose consumers reported a gap.
     pub uncounted: BTreeSet<u32>,
+    /// What the auditors of banks got.
+    pub audits: Vec<Audit>,
+    /// Those that got no resolved time at the end.
+    pub unresolved: Vec<&'static str>,
     /// What the archivist did and saw.
     pub archived: Archived,
     /// When faults were active, other than splits and moves: from, until.

@@ -27,6 +27,7 @@ mod no_invention;
 pub mod observer;
 mod order_per_key;
 mod raft;
+mod resolved;
 mod restores;
 mod resumed;
 mod retention;
@@ -55,7 +56,7 @@ use crate::{
 type Check = fn(&History, &mut Marks) -> Result<(), Violation>;
 
 /// Simple checks come first: if several fail, their messages are the most useful.
-const CHECKS: [Check; 26] = [
+const CHECKS: [Check; 27] = [
     expiry::check,
     retention::check,
     sequence_rises::check,
@@ -71,6 +72,7 @@ const CHECKS: [Check; 26] = [
     trimmed_in_order::check,
     time_to_live::check,
     transactions::check,
+    resolved::check,
     restores::check,
     healing::check,
     counted_once::check,

@@ -67,6 +67,7 @@ struct Shard {
 struct Committed {
     cursor: Cursor,
     created_ms: u64,
+    committed_ms: u64,
     change: Change,
     transaction: Option<TransactionInfo>,
     at: Micros,
@@ -148,6 +149,7 @@ impl Log {
             shard.changes.push(Committed {
                 cursor: Cursor { index, ordinal },
                 created_ms: entry.now_ms,
+                committed_ms: entry.side_effects.time_of_change(ordinal, entry.now_ms),
                 change: change.expect("a committed change decodes"),
                 transaction: entry.side_effects.transaction_at(ordinal),
                 at,
@@ -266,6 +268,7 @@ impl Committed {
             old_image: record.old_image.as_deref().map(item),
             size_bytes: record.size_bytes as u64,
             is_expiry: change.is_expiry,
+            committed_ms: self.committed_ms,
             transaction: self.transaction.map(|it| (it.transaction.to_string(), it.changes)),
         }
     }

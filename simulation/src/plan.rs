@@ -189,6 +189,9 @@ pub enum Role {
         /// How many transfers have neither a token nor the id of a call, and are sent only once.
         #[serde(default)]
         unnamed_percent: u64,
+        /// Whether its stream is read with resolved times.
+        #[serde(default)]
+        is_audited: bool,
     },
     /// Writes to two tables of its own, backs them up and restores them.
     Archivist(Archivist),
@@ -426,7 +429,7 @@ impl Plan {
         let mut random = Random::new(self.seed, "bank");
         if random.percent(40) {
             let (partitions, pace_ms) = (random.between(1, 4) as u32, *random.pick(&[2, 20, 100]));
-            let role = Role::Bank { partitions, pace_ms, unnamed_percent: 0 };
+            let role = Role::Bank { partitions, pace_ms, unnamed_percent: 0, is_audited: false };
             self.actors.push(Actor { seed: random.next(), table: 0, role });
         }
         self

@@ -10,6 +10,7 @@ use watertable_core::model::{KeyAttribute, KeySchema, KeyType, TableName};
 
 use super::{
     Cast,
+    auditor::Auditors,
     bookkeeper::{Bookkeeper, counted},
 };
 use crate::{
@@ -46,10 +47,11 @@ struct Clerk {
 }
 
 /// Keeps a bank.
-pub async fn keep(mut cast: Cast, partitions: u32, pace_ms: u64, unnamed_percent: u64) {
+pub async fn keep(mut cast: Cast, partitions: u32, pace_ms: u64, unnamed_percent: u64, is_audited: bool) {
     let table = format!("bank-{}", cast.number);
     let ledger = format!("ledger-{}", cast.number);
-    create(&cast, &table, partitions, Some(StreamViewType::KeysOnly)).await;
+    let view_type = if is_audited { StreamViewType::NewImage } else { StreamViewType::KeysOnly };
+    create(&cast, &table, partitions, Some(view_type)).await;
     create(&cast, &ledger, 1, None).await;
     let [table_name, ledger] = [&table, &ledger].map(|name| TableName::parse(name).expect("a good name"));
     let bookkeepers: Vec<_> = (0..BOOKKEEPERS)
@@ -67,8 +69,18 @@ pub async fn keep(mut cast: Cast, partitions: u32, pace_ms: u64, unnamed_percent
         })
         .collect();
     let client = cast.shared.client(cast.seed);
+    let auditors = Auditors::new(cast.shared.clone(), table_name);
+    let auditing = auditors.read(cast.seed);
+    let time_limit = cast.shared.plan().scaled(LATE);
+    let banking = async {
+        open_and_close(cast, &table, (pace_ms, unnamed_percent), (&client, &ledger)).await;
+        if is_audited {
+            auditors.finish(time_limit).await;
+        }
+    };
     tokio::select! {
-        () = open_and_close(cast, &table, (pace_ms, unnamed_percent), (&client, &ledger)) => {}
+        () = banking => {}
+        () = auditing, if is_audited => unreachable!("auditors read for ever"),
         _ = futures::future::join_all(bookkeepers) => unreachable!("bookkeepers count for ever"),
     }
 }

@@ -76,6 +76,7 @@ pub fn record(view_type: StreamViewType, number: u64, before: Option<Item>, afte
         (Some(_), None) => EventName::Remove,
     };
     Record {
+        committed_ms: 0,
         event_id: format!("e{number}"),
         event_name,
         sequence_number: sequence(number),

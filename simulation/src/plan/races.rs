@@ -105,7 +105,7 @@ impl Race {
     /// Adds a bank, in place of the table.
     fn with_bank(mut self, pace_ms: u64) -> Self {
         self.plan.tables.clear();
-        self.with(1, &Role::Bank { partitions: 3, pace_ms, unnamed_percent: 0 })
+        self.with(1, &Role::Bank { partitions: 3, pace_ms, unnamed_percent: 0, is_audited: false })
     }
 
     /// Adds a fault that lasts all the time.
@@ -405,7 +405,7 @@ fn deaf_coordinators(mut race: Race) -> Race {
     for _ in 0..10 {
         race.plan.faults.push(Fault { at_ms: 2_520, for_ms: 20, kind: splits(&mut race.random) });
     }
-    race.with(3, &Role::Bank { partitions: 1, pace_ms: 2, unnamed_percent: 100 })
+    race.with(3, &Role::Bank { partitions: 1, pace_ms: 2, unnamed_percent: 100, is_audited: false })
 }
 
 /// A retention is raised while a partition's leader may not hear from the catalog's, and a slow trigger is behind.

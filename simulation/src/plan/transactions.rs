@@ -23,10 +23,16 @@ impl Plan {
         }
         faults.iter_mut().for_each(|fault| fault.at_ms += OPENING_MS);
         let partitions = random.between(2, 3) as u32;
+        let is_audited = Random::new(seed, "auditors").percent(60);
         let (tables, roles) = if random.percent(70) {
             (
                 Vec::new(),
-                vec![Role::Bank { partitions, pace_ms: *random.pick(&[50, 200, 400]), unnamed_percent: 20 }],
+                vec![Role::Bank {
+                    partitions,
+                    pace_ms: *random.pick(&[50, 200, 400]),
+                    unnamed_percent: 20,
+                    is_audited,
+                }],
             )
         } else {
             let table = TablePlan { partitions, ..TablePlan::any(&mut random, 0, false) };

@@ -163,6 +163,7 @@ const TRANSACTIONS: &[&str] = &[
     "fault: power_loss_of_all",
     "invariant: exactly_one",
     "invariant: linearizable",
+    "invariant: resolved",
     "invariant: transactions",
     "path: a transfer was done",
 ];
