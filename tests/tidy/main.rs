@@ -68,10 +68,11 @@ const LAYERS: &[(&str, &str)] = &[
     ("terminal", "model stream client import"),
     ("template", ""),
     ("follow", "model catalog::FOLLOWER_TAG sdk"),
+    ("sink", "model stream delivery rpc client http_client"),
     ("bench", "model rpc client terminal"),
     (
         "cli",
-        "model partiql partition stream delivery rpc runtime node recovery feeds server client config terminal bench tls import catalog storage raft http_client archive objects sdk template follow",
+        "model partiql partition stream delivery rpc runtime node recovery feeds server client config terminal bench tls import catalog storage raft http_client archive objects sdk template follow sink",
     ),
 ];
 

@@ -1,0 +1,164 @@
+//! The URL of a destination. No error and no display shows its password.
+
+use std::{collections::BTreeMap, fmt, path::PathBuf};
+
+use percent_encoding::percent_decode_str;
+use watertable_wire::rpc::Authorities;
+
+use crate::Error;
+
+/// The kinds of destinations.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// A table for each table.
+    Postgres,
+    /// A message in JetStream for each change.
+    Nats,
+    /// An index for each table.
+    OpenSearch,
+}
+
+impl Kind {
+    /// Whether it has the items of a table, and not their history.
+    pub fn is_mirror(self) -> bool {
+        self != Self::Nats
+    }
+
+    /// Whether writes and progress become visible together.
+    pub(crate) fn is_transactional(self) -> bool {
+        self == Self::Postgres
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Postgres => "postgres",
+            Self::Nats => "nats",
+            Self::OpenSearch => "opensearch",
+        }
+    }
+}
+
+/// Where a sink writes.
+#[derive(Clone)]
+pub struct Address {
+    /// What is there.
+    pub kind: Kind,
+    /// The password, or NATS's token.
+    pub password: Option<String>,
+    /// A PEM file with the authorities to trust; absent: those of the machine.
+    pub ca: Option<PathBuf>,
+    /// Whether the scheme demands TLS.
+    pub(crate) is_secure: bool,
+    pub(crate) user: Option<String>,
+    /// One or more of `HOST[:PORT]`, separated by commas.
+    pub(crate) hosts: String,
+    /// Without its slashes.
+    pub(crate) path: String,
+    pub(crate) parameters: BTreeMap<String, String>,
+}
+
+impl Address {
+    /// Parses `SCHEME://[USER[:PASSWORD]@]HOSTS[/PATH][?PARAMETERS]`. General parsers of URLs take no list of hosts.
+    pub fn parse(url: &str) -> Result<Self, Error> {
+        let invalid = |why: &str| Error::Invalid(format!("the destination's URL {why}"));
+        let (scheme, rest) = url.trim().split_once("://").unwrap_or_default();
+        let (kind, is_secure) = match scheme {
+            "postgres" | "postgresql" => (Kind::Postgres, false),
+            "nats" => (Kind::Nats, false),
+            "nats+tls" => (Kind::Nats, true),
+            "opensearch+http" => (Kind::OpenSearch, false),
+            "opensearch+https" | "opensearch" => (Kind::OpenSearch, true),
+            _ => {
+                return Err(invalid(
+                    "must begin with postgres://, nats://, nats+tls://, opensearch+https:// or opensearch+http://",
+                ));
+            }
+        };
+        let (login, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
+        if login.contains(['/', '?']) {
+            return Err(invalid(
+                "is ambiguous: in names and passwords, write @ as %40, / as %2F and ? as %3F",
+            ));
+        }
+        let (user, password) = login.split_once(':').unwrap_or((login, ""));
+        let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let (hosts, path) = rest.split_once('/').unwrap_or((rest, ""));
+        let has_bad_port = |host: &str| {
+            !host.ends_with(']')
+                && host.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_err())
+        };
+        if hosts.split(',').any(|host| host.is_empty() || has_bad_port(host)) {
+            return Err(invalid("must name a host, and a port up to 65535 if it names one"));
+        }
+        let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
+        let given = |text: &str| (!text.is_empty()).then(|| decode(text));
+        let pairs = query.split('&').filter(|pair| !pair.is_empty());
+        let pairs = pairs.map(|pair| pair.split_once('=').map(|(name, value)| (decode(name), decode(value))));
+        let mut parameters: BTreeMap<_, _> =
+            pairs.collect::<Option<_>>().ok_or_else(|| invalid("has a parameter without a value"))?;
+        Ok(Self {
+            kind,
+            is_secure,
+            user: parameters.remove("user").or(given(user)),
+            password: parameters.remove("password").or(given(password)),
+            ca: None,
+            hosts: hosts.to_owned(),
+            path: decode(path.trim_end_matches('/')),
+            parameters,
+        })
+    }
+
+    pub(crate) fn allow_parameters(&self, known: &[&str]) -> Result<(), Error> {
+        match self.parameters.keys().find(|name| !known.contains(&name.as_str())) {
+            Some(name) => {
+                Err(Error::Invalid(format!("the destination's URL has the unknown parameter {name}")))
+            }
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) fn authorities(&self) -> Result<Authorities, Error> {
+        let Some(path) = &self.ca else { return Ok(Authorities::of_machine()) };
+        let invalid = |why: &dyn fmt::Display| Error::Invalid(format!("{}: {why}", path.display()));
+        let pem = std::fs::read(path).map_err(|error| invalid(&error))?;
+        Authorities::from_pem(&pem).ok_or_else(|| invalid(&"it has no certificate in PEM"))
+    }
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}://{}", self.kind.name(), self.hosts)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_parts_are_decoded() {
+        let address = Address::parse("postgres://me:p@ss%2F#@a:1,[::1]/my%20db?schema=s").unwrap();
+        assert_eq!((address.user.as_deref(), address.password.as_deref()), (Some("me"), Some("p@ss/#")));
+        assert_eq!(
+            [&address.hosts, &address.path, &address.parameters["schema"]],
+            ["a:1,[::1]", "my db", "s"]
+        );
+    }
+
+    #[test]
+    fn nothing_shows_a_password() {
+        for url in [
+            "postgres://me:hunter@host",
+            "postgres://me:hunter",
+            "postgres://me:1/hunter@host",
+            "postgres://host?password=a@hunter",
+            "postgres://host?password=a&hunter",
+            "nats://hunter@host",
+            "mysql://me:hunter@host",
+            "host=a password=hunter",
+        ] {
+            let shown = Address::parse(url).map_or_else(|error| error.to_string(), |it| it.to_string());
+            assert!(!shown.contains("hunter"), "{shown}");
+        }
+    }
+}
