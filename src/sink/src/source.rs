@@ -1,0 +1,131 @@
+//! The consumers of a session.
+
+use std::time::Duration;
+
+use futures::{FutureExt, future::select_all};
+use watertable_client::{Client, Code, ConsumerStart, Consumption, OpenConsumer};
+use watertable_core::model::{StreamViewType, TableName};
+use watertable_wire::rpc::wire::v1::{self, consume_request::Request, consume_response::Response};
+
+use crate::{
+    Error, Kind, Selection,
+    change::Converter,
+    definition::{Progress, Table},
+};
+
+/// How often each table resolves a time.
+pub(crate) const RESOLVED_INTERVAL: Duration = Duration::from_millis(200);
+/// Records on their way. Their bytes are limited by the connection's window.
+const CREDIT: u32 = 4000;
+
+/// Finds a table. The converter is absent while its stream lacks what the destination needs.
+pub(crate) async fn describe(
+    client: &Client,
+    kind: Kind,
+    name: &TableName,
+    selection: &Selection,
+) -> Result<(Table, Option<Converter>), Error> {
+    let described = client.describe_table(name).await?;
+    let table = Table { name: name.clone(), key: described.key, selection: selection.clone() };
+    let view_type = match described.stream.unwrap_or_default() {
+        v1::StreamViewType::NewImage => StreamViewType::NewImage,
+        v1::StreamViewType::NewAndOldImages => StreamViewType::NewAndOldImages,
+        v1::StreamViewType::OldImage if !kind.is_mirror() => StreamViewType::OldImage,
+        v1::StreamViewType::KeysOnly if !kind.is_mirror() => StreamViewType::KeysOnly,
+        _ => return Ok((table, None)),
+    };
+    let converter = Converter::new(kind, &table, view_type)?;
+    Ok((table, Some(converter)))
+}
+
+/// The error for progress that does not fit the table.
+pub(crate) fn diverged(table: &TableName) -> Error {
+    Error::Stopped(format!(
+        "the destination has followed another table {table}: of another cluster, or from before a deletion or a recovery. It \
+         may have items that this one lacks. --copy-again begins anew"
+    ))
+}
+
+/// The consumers of all tables.
+#[derive(Default)]
+pub(crate) struct Consumers {
+    /// With their tables. They take turns to be first.
+    members: Vec<(usize, Consumption)>,
+    /// The latest time that any table has resolved.
+    latest: v1::ResolvedTime,
+}
+
+impl Consumers {
+    /// Joins the consumer of the next table. Returns its position and its timeline.
+    pub(crate) async fn join(
+        &mut self,
+        client: &Client,
+        kind: Kind,
+        progress: &Progress,
+        start: ConsumerStart,
+    ) -> Result<(String, String), Error> {
+        let resumes = start == ConsumerStart::Position;
+        let open = OpenConsumer {
+            table_name: progress.table.name.to_string(),
+            name: format!("sink-{}-{}", kind.name(), progress.id),
+            start: start.into(),
+            position: progress.position.clone().filter(|_| resumes),
+            credit: CREDIT,
+            positions: true,
+            resolved_interval_millis: RESOLVED_INTERVAL.as_millis() as u32,
+            exclusive: true,
+            ..OpenConsumer::default()
+        };
+        let mut member = match client.consume(open).await {
+            Err(error) if resumes && error.code() == Code::InvalidArgument => {
+                return Err(Error::Stopped(format!(
+                    "{} ({})",
+                    diverged(&progress.table.name),
+                    error.message()
+                )));
+            }
+            member => member?,
+        };
+        let opened = match member.next_undecoded().await? {
+            Some(Response::Opened(opened)) => opened.position.zip(opened.timeline),
+            _ => None,
+        };
+        self.members.push((self.members.len(), member));
+        opened.ok_or_else(|| Error::Stopped("a sink needs nodes of this version of Watertable".to_owned()))
+    }
+
+    /// The next batch of any table. It may be cancelled.
+    pub(crate) async fn next(&mut self) -> Result<(usize, v1::ConsumedBatch), Error> {
+        loop {
+            self.members.rotate_left(1);
+            let reads = self
+                .members
+                .iter_mut()
+                .map(|(table, it)| Box::pin(it.next_undecoded().map(|it| (*table, it))));
+            match select_all(reads).await.0 {
+                (table, Ok(Some(Response::Batch(batch)))) => return Ok((table, batch)),
+                // The next session finds out whether the table is gone, or only the consumer.
+                (_, Err(error)) if error.is_not_found() => return Err(Error::Unavailable(error.to_string())),
+                (_, response) => _ = response?,
+            }
+        }
+    }
+
+    /// Asks for more. That commits nothing: the next session starts at the position in the destination.
+    pub(crate) async fn acknowledge(&mut self, table: usize, batch: &v1::ConsumedBatch) {
+        let Some((_, member)) = self.members.iter_mut().find(|(of, _)| *of == table) else { return };
+        match &batch.resolved {
+            Some(time) if time.time_millis >= self.latest.time_millis => self.latest = time.clone(),
+            Some(_) => member.send(Request::Advance(self.latest.token.clone())).await,
+            None => {
+                let done = v1::Acknowledge {
+                    shard_id: batch.shard_id.clone(),
+                    batch: batch.batch,
+                    committed: false,
+                };
+                member.send(Request::Acknowledge(done)).await;
+                member.send(Request::Credit((batch.records.len() + batch.copied.len()) as u32)).await;
+            }
+        }
+    }
+}
