@@ -38,6 +38,11 @@ impl Authorities {
         Self(Arc::new(self.0.roots.iter().chain(&more.0.roots).cloned().collect()))
     }
 
+    /// For a library that makes its own connections.
+    pub fn roots(&self) -> Arc<RootCertStore> {
+        self.0.clone()
+    }
+
     fn of(certificates: Vec<CertificateDer<'static>>) -> Self {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(certificates);

@@ -1,0 +1,259 @@
+//! PostgreSQL. Rows and progress commit in one transaction; an advisory lock for each table keeps other processes standing by.
+
+mod connection;
+mod sql;
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+};
+
+use async_trait::async_trait;
+use futures::{
+    StreamExt,
+    stream::{self, LocalBoxStream},
+};
+use tokio_postgres::Row;
+use xxhash_rust::xxh3::xxh3_64;
+
+pub(super) use self::connection::Connection;
+use self::{connection::cause, sql::Statements};
+use super::{Context, Destination, Mirror, Refusal};
+use crate::{
+    Error,
+    change::{Change, Key},
+    definition::{Progress, Table},
+};
+
+/// Has the server end the session of a process that hangs, so that its locks are free. The second setting is of version 14.
+const SET_TIMEOUTS: &str = "SELECT set_config(name, '10s', false) FROM pg_settings \
+    WHERE name IN ('idle_in_transaction_session_timeout', 'idle_session_timeout')";
+
+pub(super) struct Postgres<'a> {
+    connection: Connection,
+    tables: &'a [Table],
+    statements: Vec<Statements>,
+    /// Of each table's progress.
+    revisions: RefCell<Vec<i64>>,
+    is_in_transaction: Cell<bool>,
+}
+
+impl<'a> Postgres<'a> {
+    pub(super) async fn connect(context: Context<'a>) -> Result<Self, Error> {
+        context.tables.iter().try_for_each(sql::check)?;
+        let connection = Connection::open(&context.options.address).await?;
+        connection.client.batch_execute(SET_TIMEOUTS).await?;
+        let statements =
+            context.tables.iter().map(|table| Statements::new(&connection.schema, table)).collect();
+        let (revisions, is_in_transaction) = Default::default();
+        Ok(Self { connection, tables: context.tables, statements, revisions, is_in_transaction })
+    }
+
+    async fn begin(&self) -> Result<(), Error> {
+        if !self.is_in_transaction.replace(true) {
+            self.connection.client.batch_execute("BEGIN ISOLATION LEVEL READ COMMITTED").await?;
+        }
+        Ok(())
+    }
+
+    /// Creates a table unless a sink has made it, and raises the revision of its progress.
+    async fn claim(&self, table: &Table, statements: &Statements) -> Result<Progress, Error> {
+        let Connection { client, schema, .. } = &self.connection;
+        let progress = match self.connection.saved(table).await? {
+            Some((progress, true)) => progress,
+            _ if self.connection.exists(&statements.relation).await? => {
+                return Err(Error::Stopped(format!(
+                    "{} exists, and no sink has made it: rename it, or add ?schema=NAME to the URL",
+                    statements.relation
+                )));
+            }
+            saved => {
+                client.batch_execute(&statements.create).await?;
+                saved.map_or(Progress::new(table), |(progress, _)| progress.reset(table))
+            }
+        };
+        let values = [table.name.as_str(), &statements.relation, &progress.encode()];
+        let claimed = client.query_one(&sql::claim(schema), &[&values[0], &values[1], &values[2]]).await?;
+        self.revisions.borrow_mut().push(claimed.try_get(0)?);
+        Ok(progress)
+    }
+
+    /// Executes a statement for some changes. If their values are refused, it halves them until it knows which.
+    async fn execute<'c>(&self, statement: &str, changes: &[&'c Change]) -> Result<Vec<Refusal<'c>>, Error> {
+        let client = &self.connection.client;
+        let mut refusals = Vec::new();
+        let mut parts = vec![changes];
+        while let Some(part) = parts.pop().filter(|part| !part.is_empty()) {
+            self.begin().await?;
+            client.batch_execute("SAVEPOINT part").await?;
+            let [partition, sort] = key_arrays(part.iter().map(|change| &change.key));
+            let items: Vec<_> = part.iter().map(|change| change.body.as_deref()).collect();
+            let Err(error) = client.execute(statement, &[&partition, &sort, &items]).await else {
+                client.batch_execute("RELEASE part").await?;
+                continue;
+            };
+            // The classes of data, of constraints, of limits, and of what a trigger raises.
+            if !error
+                .code()
+                .is_some_and(|it| ["22", "23", "54", "P0"].iter().any(|class| it.code().starts_with(class)))
+            {
+                return Err(error.into());
+            }
+            client.batch_execute("ROLLBACK TO part; RELEASE part").await?;
+            match part.split_at(part.len() / 2) {
+                ([], [change]) => refusals.push(Refusal { change, cause: cause(&error) }),
+                (first, second) => parts.extend([second, first]),
+            }
+        }
+        Ok(refusals)
+    }
+}
+
+fn key_arrays<'a>(keys: impl Iterator<Item = &'a Key> + Clone) -> [Vec<&'a String>; 2] {
+    [0, 1].map(|at| keys.clone().filter_map(|Key(values)| values.get(at)).collect())
+}
+
+/// No row has another key, and a statement cannot even ask for one.
+fn is_storable(Key(values): &Key) -> bool {
+    !values.iter().any(|value| value.contains('\0'))
+}
+
+fn lock_id(relation: &str) -> i64 {
+    xxh3_64(format!("watertable sink {relation}").as_bytes()).cast_signed()
+}
+
+#[async_trait(?Send)]
+impl Destination for Postgres<'_> {
+    async fn acquire(&self) -> Result<Option<Vec<Progress>>, Error> {
+        let Connection { client, schema, .. } = &self.connection;
+        for Statements { relation, .. } in &self.statements {
+            if !client
+                .query_one("SELECT pg_try_advisory_lock($1)", &[&lock_id(relation)])
+                .await?
+                .try_get(0)?
+            {
+                client.batch_execute("SELECT pg_advisory_unlock_all()").await?;
+                return Ok(None);
+            }
+        }
+        // Sinks of other tables may be making the same.
+        let begin = format!(
+            "BEGIN ISOLATION LEVEL READ COMMITTED; SELECT pg_advisory_xact_lock({})",
+            lock_id(schema)
+        );
+        client.batch_execute(&begin).await?;
+        if client.query_one("SELECT to_regnamespace($1) IS NULL", &[schema]).await?.try_get(0)? {
+            client.batch_execute(&format!("CREATE SCHEMA {schema}")).await?;
+        }
+        if !self.connection.exists(&sql::progress_table(schema)).await? {
+            client.batch_execute(&sql::create_progress(schema)).await?;
+        }
+        let mut progress = Vec::new();
+        for (table, statements) in self.tables.iter().zip(&self.statements) {
+            progress.push(self.claim(table, statements).await?);
+        }
+        client.batch_execute("COMMIT").await?;
+        Ok(Some(progress))
+    }
+
+    async fn keep_alive(&self) -> Result<(), Error> {
+        // Unlike any statement, this is allowed after a failed one.
+        Ok(self.connection.client.batch_execute("").await?)
+    }
+
+    async fn begin_copy(&self, table: usize, before: &Progress) -> Result<(), Error> {
+        let relation = &self.statements[table].relation;
+        if before.table.key != self.tables[table].key {
+            return Err(Error::Stopped(format!(
+                "{relation} has another key than the table has now: drop it"
+            )));
+        }
+        self.begin().await?;
+        Ok(self
+            .connection
+            .client
+            .batch_execute(&sql::clear(relation, &before.table, &self.tables[table]))
+            .await?)
+    }
+
+    async fn write<'a>(
+        &self,
+        table: usize,
+        _: &Progress,
+        changes: &'a [Change],
+    ) -> Result<Vec<Refusal<'a>>, Error> {
+        let Statements { delete, insert, upsert, .. } = &self.statements[table];
+        let deleted: Vec<_> = changes.iter().filter(|it| it.body.is_none() && is_storable(&it.key)).collect();
+        let (copied, changed): (Vec<_>, Vec<_>) =
+            changes.iter().filter(|it| it.body.is_some()).partition(|it| it.time_ms.is_none());
+        let mut refusals = self.execute(delete, &deleted).await?;
+        refusals.extend(self.execute(upsert, &changed).await?);
+        refusals.extend(self.execute(insert, &copied).await?);
+        Ok(refusals)
+    }
+
+    async fn commit(&self, progress: &[Progress]) -> Result<(), Error> {
+        let Connection { client, schema, .. } = &self.connection;
+        self.begin().await?;
+        let relations: Vec<_> = self.statements.iter().map(|it| &it.relation).collect();
+        let revisions = self.revisions.replace_with(|revisions| revisions.iter().map(|it| it + 1).collect());
+        let texts: Vec<_> = progress.iter().map(Progress::encode).collect();
+        if client.execute(&sql::save(schema), &[&relations, &revisions, &texts]).await? != texts.len() as u64
+        {
+            return Err(Error::replaced());
+        }
+        self.is_in_transaction.set(false);
+        Ok(client.batch_execute("COMMIT").await?)
+    }
+
+    async fn close(&self) -> Result<(), Error> {
+        Ok(self.connection.client.batch_execute("BEGIN; ROLLBACK; SELECT pg_advisory_unlock_all()").await?)
+    }
+}
+
+impl Connection {
+    async fn exists(&self, relation: &str) -> Result<bool, Error> {
+        Ok(self.client.query_one("SELECT to_regclass($1) IS NOT NULL", &[&relation]).await?.try_get(0)?)
+    }
+
+    /// A table's progress, and whether the table of its name is still the one that was made for it.
+    async fn saved(&self, table: &Table) -> Result<Option<(Progress, bool)>, Error> {
+        let relation = Statements::new(&self.schema, table).relation;
+        let row = self.client.query_opt(&sql::load(&self.schema), &[&table.name.as_str(), &relation]).await?;
+        row.map(|row| Ok((Progress::decode(row.try_get(0)?)?, row.try_get(1)?))).transpose()
+    }
+}
+
+fn key_in(row: &Row) -> Result<Key, Error> {
+    Ok(Key(row.try_get(0)?))
+}
+
+#[async_trait(?Send)]
+impl Mirror for Connection {
+    async fn progress(&self, table: &Table) -> Result<Option<Progress>, Error> {
+        if !self.exists(&sql::progress_table(&self.schema)).await? {
+            return Ok(None);
+        }
+        Ok(self.saved(table).await?.and_then(|(progress, is_own)| is_own.then_some(progress)))
+    }
+
+    fn keys<'a>(&'a self, table: &'a Table) -> LocalBoxStream<'a, Result<Vec<Key>, Error>> {
+        let next = async move |is_first: bool| {
+            if is_first {
+                let keys = Statements::new(&self.schema, table).keys;
+                self.client.batch_execute(&format!("DECLARE keys CURSOR WITH HOLD FOR {keys}")).await?;
+            }
+            let rows = self.client.query("FETCH 1000 FROM keys", &[]).await?;
+            let keys = rows.iter().map(key_in).collect::<Result<Vec<_>, _>>()?;
+            Ok((!keys.is_empty()).then_some((keys, false)))
+        };
+        stream::try_unfold(true, move |is_first| async move { next(is_first).await }).boxed_local()
+    }
+
+    async fn items(&self, table: &Table, keys: &[Key]) -> Result<BTreeMap<Key, String>, Error> {
+        let [partition, sort] = key_arrays(keys.iter().filter(|key| is_storable(key)));
+        let select = Statements::new(&self.schema, table).select;
+        let rows = self.client.query(&select, &[&partition, &sort, &Vec::<&str>::new()]).await?;
+        rows.iter().map(|row| Ok((key_in(row)?, row.try_get(1)?))).collect()
+    }
+}
