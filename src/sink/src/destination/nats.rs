@@ -1,0 +1,283 @@
+//! NATS JetStream: a message for each change, with one under way for each key. The progress is a message, too.
+//!
+//! The four calls of JetStream's API are plain requests here: the library's module for it would lengthen the build.
+
+use std::{cell::Cell, collections::BTreeMap, time::Duration};
+
+use async_nats::{Client, ConnectErrorKind, ConnectOptions, HeaderMap, RequestErrorKind, header};
+use async_trait::async_trait;
+use base64::{Engine, engine::general_purpose::STANDARD};
+use futures::{StreamExt, TryStreamExt, stream};
+use serde_json::{Value, json};
+
+use super::{Context, Destination, Refusal};
+use crate::{
+    Address, Error,
+    change::{Change, Key},
+    definition::{Progress, Table},
+    lease::{Lease, Leases, Store},
+};
+
+const PROGRESS_STREAM: &str = "WATERTABLE_SINKS";
+const PROGRESS_SUBJECT: &str = "_WATERTABLE_SINKS";
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// Keys that have a message under way.
+const KEYS_MAX: usize = 512;
+
+// The server's `err_code`s.
+const NO_MESSAGE: u64 = 10037;
+const TOO_LARGE: u64 = 10054;
+const WRONG_SEQUENCE: u64 = 10071;
+
+pub(super) struct Nats<'a> {
+    context: Context<'a>,
+    leases: Leases<'a, JetStream>,
+    /// For each table: see [`Progress::last_message`].
+    last_messages: Vec<Cell<u64>>,
+}
+
+struct JetStream {
+    client: Client,
+    prefix: String,
+    /// Of the streams that are made here.
+    replicas: u8,
+}
+
+/// The server's answer no.
+struct Rejection {
+    code: u64,
+    description: String,
+}
+
+impl From<Rejection> for Error {
+    fn from(rejection: Rejection) -> Self {
+        Self::Unavailable(format!("NATS: {}", rejection.description))
+    }
+}
+
+impl JetStream {
+    async fn connect(address: &Address) -> Result<Self, Error> {
+        address.allow_parameters(&["replicas"])?;
+        let replicas = address.parameters.get("replicas").map_or(Some(1), |it| it.parse().ok());
+        let replicas = replicas
+            .filter(|it| (1..=5).contains(it))
+            .ok_or(Error::Invalid("replicas is 1 to 5".to_owned()))?;
+        let prefix = if address.path.is_empty() { "watertable" } else { &address.path };
+        let is_word = |word: &str| {
+            !word.is_empty() && word.bytes().all(|it| it.is_ascii_alphanumeric() || b"_-".contains(&it))
+        };
+        if !prefix.split('.').all(is_word) {
+            return Err(Error::Invalid(
+                "the prefix of subjects has letters, digits, _ and -, with dots between".to_owned(),
+            ));
+        }
+        let mut options = match (address.user.clone(), address.password.clone()) {
+            (Some(user), Some(password)) => ConnectOptions::with_user_and_password(user, password),
+            (Some(token), None) | (None, Some(token)) => ConnectOptions::with_token(token),
+            (None, None) => ConnectOptions::new(),
+        };
+        if let Some(path) = &address.ca {
+            address.authorities()?;
+            options = options.add_root_certificates(path.clone());
+        }
+        let options = options.name("watertable-sink").require_tls(address.is_secure || address.ca.is_some());
+        let connecting =
+            options.max_reconnects(1).request_timeout(None).connect(Vec::from_iter(address.hosts.split(',')));
+        let client = connecting.await.map_err(|error| match error.kind() {
+            ConnectErrorKind::Dns
+            | ConnectErrorKind::TimedOut
+            | ConnectErrorKind::Io
+            | ConnectErrorKind::MaxReconnects => Error::Unavailable(format!("{address}: {error}")),
+            _ => Error::Stopped(format!("{address}: {error}")),
+        })?;
+        Ok(Self { client, prefix: prefix.to_owned(), replicas })
+    }
+
+    /// A table's name is one token, also if it has dots.
+    fn subject(&self, table: &Table) -> String {
+        format!("{}.{}", self.prefix, table.name.as_str().replace('.', "~"))
+    }
+
+    async fn request(
+        &self,
+        subject: &str,
+        headers: HeaderMap,
+        body: String,
+    ) -> Result<Result<Value, Rejection>, Error> {
+        let unavailable = |why: &dyn std::fmt::Display| Error::Unavailable(format!("NATS: {subject}: {why}"));
+        let request = self.client.request_with_headers(subject.to_owned(), headers, body.into());
+        let late = |_| unavailable(&"no answer: the server is down, or the user may not publish there");
+        let answer: Value = match tokio::time::timeout(TIMEOUT, request).await.map_err(late)? {
+            Ok(message) => serde_json::from_slice(&message.payload).map_err(|error| unavailable(&error))?,
+            Err(error) if error.kind() == RequestErrorKind::MaxPayloadExceeded => {
+                return Ok(Err(Rejection { code: TOO_LARGE, description: error.to_string() }));
+            }
+            Err(error) if error.kind() == RequestErrorKind::NoResponders => {
+                return Err(unavailable(&"JetStream is off, or has no stream for it"));
+            }
+            Err(error) => return Err(unavailable(&error)),
+        };
+        let Some(error) = answer.get("error") else { return Ok(Ok(answer)) };
+        let description = error["description"].as_str().unwrap_or_default().to_owned();
+        Ok(Err(Rejection { code: error["err_code"].as_u64().unwrap_or(0), description }))
+    }
+
+    async fn call(&self, operation: &str, body: Value) -> Result<Result<Value, Rejection>, Error> {
+        self.request(&format!("$JS.API.STREAM.{operation}"), HeaderMap::new(), body.to_string()).await
+    }
+
+    /// The number of the last message of the stream that takes a subject; `None` if there is no such stream.
+    async fn last_message(&self, subject: &str) -> Result<Option<u64>, Error> {
+        let names = self.call("NAMES", json!({ "subject": subject })).await??;
+        let Some(name) = names["streams"][0].as_str() else { return Ok(None) };
+        number(&self.call(&format!("INFO.{name}"), json!({})).await??["state"]["last_seq"]).map(Some)
+    }
+
+    /// `kept`: the most messages of a subject; -1: all.
+    async fn create(&self, name: &str, subject: &str, kept: i64) -> Result<(), Error> {
+        let config = json!({
+            "name": name, "subjects": [subject], "storage": "file", "num_replicas": self.replicas, "max_msgs_per_subject": kept,
+        });
+        Ok(self.call(&format!("CREATE.{name}"), config).await?.map(drop)?)
+    }
+}
+
+fn number(value: &Value) -> Result<u64, Error> {
+    value.as_u64().ok_or_else(|| Error::Unavailable("NATS: an answer is not JetStream's".to_owned()))
+}
+
+impl Store for JetStream {
+    type Revision = u64;
+
+    async fn load(&self, table: &Table) -> Result<Option<(u64, Lease)>, Error> {
+        let last = json!({ "last_by_subj": format!("{PROGRESS_SUBJECT}.{}", self.subject(table)) });
+        let answer = match self.call(&format!("MSG.GET.{PROGRESS_STREAM}"), last).await? {
+            Err(Rejection { code: NO_MESSAGE, .. }) => return Ok(None),
+            answer => answer?,
+        };
+        let data =
+            STANDARD.decode(answer["message"]["data"].as_str().unwrap_or_default()).unwrap_or_default();
+        let lease = serde_json::from_slice(&data)
+            .map_err(|error| Error::Stopped(format!("{PROGRESS_STREAM}: {error}")))?;
+        Ok(Some((number(&answer["message"]["seq"])?, lease)))
+    }
+
+    async fn save(&self, table: &Table, over: Option<u64>, lease: &Lease) -> Result<u64, Error> {
+        let mut headers = HeaderMap::new();
+        headers.insert(header::NATS_EXPECTED_LAST_SUBJECT_SEQUENCE, over.unwrap_or(0).to_string());
+        let subject = format!("{PROGRESS_SUBJECT}.{}", self.subject(table));
+        match self.request(&subject, headers, json!(lease).to_string()).await? {
+            Err(Rejection { code: WRONG_SEQUENCE, .. }) => Err(Error::replaced()),
+            answer => number(&answer?["seq"]),
+        }
+    }
+}
+
+impl<'a> Nats<'a> {
+    pub(super) async fn connect(context: Context<'a>) -> Result<Self, Error> {
+        let store = JetStream::connect(&context.options.address).await?;
+        let subjects = format!("{PROGRESS_SUBJECT}.>");
+        if store.last_message(&subjects).await?.is_none() {
+            store.create(PROGRESS_STREAM, &subjects, 1).await?;
+        }
+        Ok(Self {
+            context,
+            leases: Leases::new(store, context),
+            last_messages: vec![Cell::new(0); context.tables.len()],
+        })
+    }
+
+    /// Publishes the changes of one key, each after the one before is stored.
+    async fn publish<'c>(
+        &self,
+        table: usize,
+        progress: &Progress,
+        changes: Vec<&'c Change>,
+    ) -> Result<Vec<Refusal<'c>>, Error> {
+        let subject = self.leases.store.subject(&progress.table);
+        let last = &self.last_messages[table];
+        let mut refusals = Vec::new();
+        for change in changes {
+            self.leases.ensure_held().await?;
+            let before = last.get();
+            let mut headers = HeaderMap::new();
+            // Ids count for a whole stream, which may get the same events from another sink, or other clusters' with the same ids.
+            headers.insert(
+                header::NATS_MESSAGE_ID,
+                format!("{:032x}-{}-{}", change.event_id, progress.id, progress.copy),
+            );
+            let stored = match self
+                .leases
+                .store
+                .request(&subject, headers, change.body.clone().unwrap_or_default())
+                .await?
+            {
+                Err(Rejection { code: TOO_LARGE, description }) => {
+                    refusals.push(Refusal { change, cause: description });
+                    // Without a failure table, the message is to come later, and must not be overtaken.
+                    if self.context.options.failure_table.is_some() { continue } else { break }
+                }
+                stored => stored?,
+            };
+            let number = number(&stored["seq"])?;
+            if number <= before && stored["duplicate"] != true {
+                return Err(lost(&subject));
+            }
+            last.set(last.get().max(number));
+        }
+        Ok(refusals)
+    }
+}
+
+fn lost(subject: &str) -> Error {
+    Error::Stopped(format!(
+        "the stream of {subject} has lost messages that it had acknowledged. --copy-again begins anew"
+    ))
+}
+
+#[async_trait(?Send)]
+impl Destination for Nats<'_> {
+    async fn acquire(&self) -> Result<Option<Vec<Progress>>, Error> {
+        let Some(all) = self.leases.acquire().await? else { return Ok(None) };
+        let store = &self.leases.store;
+        for (progress, last) in all.iter().zip(&self.last_messages) {
+            let subject = store.subject(&progress.table);
+            let found = store.last_message(&subject).await?;
+            last.set(found.unwrap_or(0));
+            if last.get() < progress.last_message && !self.context.options.copies_again {
+                return Err(lost(&subject));
+            }
+            if found.is_none() {
+                store.create(&subject.replace('.', "-"), &subject, -1).await?;
+            }
+        }
+        Ok(Some(all))
+    }
+
+    async fn keep_alive(&self) -> Result<(), Error> {
+        self.leases.renew().await
+    }
+
+    async fn write<'a>(
+        &self,
+        table: usize,
+        progress: &Progress,
+        changes: &'a [Change],
+    ) -> Result<Vec<Refusal<'a>>, Error> {
+        let mut by_key: BTreeMap<&Key, Vec<&Change>> = BTreeMap::new();
+        changes.iter().for_each(|change| by_key.entry(&change.key).or_default().push(change));
+        let published =
+            stream::iter(by_key.into_values()).map(|changes| self.publish(table, progress, changes));
+        published.buffer_unordered(KEYS_MAX).try_concat().await
+    }
+
+    async fn commit(&self, progress: &[Progress]) -> Result<(), Error> {
+        let mut progress = progress.to_vec();
+        progress.iter_mut().zip(&self.last_messages).for_each(|(it, last)| it.last_message = last.get());
+        self.leases.commit(&progress).await
+    }
+
+    async fn close(&self) -> Result<(), Error> {
+        self.leases.release().await
+    }
+}
