@@ -11,13 +11,11 @@ use tokio::time::{Instant, sleep};
 use watertable_core::model::TableName;
 use watertable_follow::{self as follow, Begun, Comparison, Follower, Origin, Remote, Report, Status};
 
-use self::{
-    display::Ticker,
-    ends::{Ends, RETRY_TIMEOUT},
-};
+use self::ends::{Ends, RETRY_TIMEOUT};
 use super::{
     Error, Global, Output,
     output::{print_json, print_line, print_table, progress},
+    ticker::{Ticker, seconds},
 };
 
 /// How often a follower prints a line of JSON.
@@ -184,7 +182,7 @@ async fn status(global: &Global, Copy { table, ends }: &Copy, waits: bool) -> Re
         let mut document = json!(report);
         document["running"] = (status != Status::Stopped).into();
         let line = display::line(&report);
-        let age = display::seconds(now_ms.saturating_sub(report.at_ms));
+        let age = seconds(now_ms.saturating_sub(report.at_ms));
         global.output.print(
             document,
             &if status == Status::Stopped && report.at_ms > 0 { format!("{age} ago, {line}") } else { line },

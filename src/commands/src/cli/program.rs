@@ -12,7 +12,7 @@ use super::{
     escape::escape,
     export, follow, hints, item, load,
     node::{proxy, recover, serve},
-    restore, spelling, sql, stream, table, trigger, verify,
+    restore, sink, spelling, sql, stream, table, trigger, verify,
 };
 
 /// An open, self-hosted DynamoDB: tables with every change published in a stream.
@@ -69,6 +69,8 @@ enum Command {
     /// Share the records of a stream among programs; the cluster stores their position.
     #[command(subcommand)]
     Consumer(consumer::Command),
+    /// Send tables and their changes to PostgreSQL, NATS or OpenSearch.
+    Sink(sink::Arguments),
     /// Check that a table matches the replay of its stream.
     Verify(verify::Arguments),
     /// Manage access keys, and what each may do.
@@ -157,6 +159,7 @@ fn run(arguments: Arguments) -> LocalBoxFuture<'static, Result<(), Error>> {
         Command::Stream(command) => Box::pin(async move { stream::run(&global, command).await }),
         Command::Trigger(command) => Box::pin(async move { trigger::run(&global, command).await }),
         Command::Consumer(command) => Box::pin(async move { consumer::run(&global, command).await }),
+        Command::Sink(arguments) => Box::pin(async move { sink::run(&global, arguments).await }),
         Command::Verify(arguments) => Box::pin(async move { verify::run(&global, arguments).await }),
         Command::Key(arguments) => Box::pin(async move { access_key::run(&global, arguments).await }),
         Command::Cluster(command) => Box::pin(async move { cluster::run(&global, command).await }),

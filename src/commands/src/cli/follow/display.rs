@@ -1,54 +1,11 @@
 //! What `follow` and its subcommands show.
 
-use std::{
-    io::{self, IsTerminal},
-    time::Duration,
-};
-
-use indicatif::ProgressBar;
 use serde_json::{Value, json};
-use tokio::time::Instant;
 use watertable_follow::{Compared, Difference, Phase, Report};
 
-use crate::cli::{Output, escape::escape, output::progress};
+use crate::cli::ticker::seconds;
 
-/// How often a line is printed where there is no terminal.
-const LINE_INTERVAL: Duration = Duration::from_secs(10);
 const DIFFERENCES_SHOWN: usize = 20;
-
-/// Shows what goes on: in place at a terminal, and otherwise now and then.
-pub(super) struct Ticker {
-    bar: ProgressBar,
-    /// What the last line began with, and when it was printed.
-    last: Option<(String, Instant)>,
-}
-
-impl Ticker {
-    pub(super) fn new(output: Output) -> Self {
-        Self { bar: progress(output, 0, "{msg}"), last: None }
-    }
-
-    /// A line that differs from the last before its colon is shown at once.
-    pub(super) fn show(&mut self, line: &str) {
-        let topic = line.split(':').next().unwrap_or_default();
-        if io::stderr().is_terminal() {
-            self.bar.set_message(escape(line).into_owned());
-        } else if self.last.as_ref().is_none_or(|(last, at)| last != topic || at.elapsed() >= LINE_INTERVAL) {
-            self.last = Some((topic.to_owned(), Instant::now()));
-            eprintln!("{line}");
-        }
-    }
-}
-
-impl Drop for Ticker {
-    fn drop(&mut self) {
-        self.bar.finish_and_clear();
-    }
-}
-
-pub(super) fn seconds(ms: u64) -> String {
-    format!("{:.1} s", ms as f64 / 1000.0)
-}
 
 pub(super) fn line(report: &Report) -> String {
     let Report { items, items_expected, records, .. } = report;

@@ -8,14 +8,11 @@ use watertable_follow::{
     Report, Stage,
 };
 
-use super::{
-    Copy, compare,
-    display::{self, Ticker, seconds},
-    error_of,
-};
+use super::{Copy, compare, display, error_of};
 use crate::cli::{
     Error, Global, Output,
     output::{print_json, print_table},
+    ticker::{Ticker, seconds},
 };
 
 #[derive(Debug, clap::Args)]

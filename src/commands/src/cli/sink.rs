@@ -1,0 +1,293 @@
+//! `sink`: sends tables to PostgreSQL, NATS or OpenSearch, and compares them with their mirrors.
+
+use std::{net::SocketAddr, path::PathBuf, time::Duration};
+
+use axum::{Router, routing::get};
+use serde_json::json;
+use tokio::{net::TcpListener, sync::watch, time::sleep};
+use watertable_core::{delivery::RecordFormat, model::TableName};
+use watertable_sdk::Settings;
+use watertable_sink::{
+    self as sink, Address, Comparison, End, Kind, Options, Phase, Selection, Status, TableStatus,
+};
+
+use super::{
+    Error, Global, Output,
+    delivery::Format,
+    filters,
+    node::signals::Signals,
+    output::{print_json, print_line, print_table, progress},
+    ticker::{Ticker, seconds},
+    time,
+};
+
+const SHOW_INTERVAL: Duration = Duration::from_secs(1);
+const DIFFERENCES_SHOWN: usize = 20;
+
+#[derive(Debug, clap::Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+#[command(after_help = "Examples:
+  watertable sink orders customers --to postgres://me@localhost/shop --column orders.total:numeric
+  watertable sink orders --to nats://localhost --format plain
+  watertable sink products --to opensearch+https://me@localhost:9200 --password-file password.txt
+  watertable sink verify orders --to postgres://me@localhost/shop
+
+It can be killed and started again, and a second one stands by.")]
+pub(super) struct Arguments {
+    #[command(subcommand)]
+    command: Option<Command>,
+    #[command(flatten)]
+    ends: Ends,
+    /// Send only what matches one of these EventBridge patterns. With several tables, name the table.
+    #[arg(long, value_name = "[TABLE=]PATTERN")]
+    filter: Vec<String>,
+    /// PostgreSQL: give an attribute a column of this type. With several tables, name the table.
+    #[arg(long, value_name = "[TABLE.]ATTRIBUTE:TYPE")]
+    column: Vec<String>,
+    /// NATS: the form of the messages [default: lambda].
+    #[arg(long, value_enum)]
+    format: Option<Format>,
+    /// NATS: begin with the next change, without a message for each item that exists.
+    #[arg(long)]
+    no_copy: bool,
+    /// Keep what the destination refuses in this table, and go on. It is created if it does not exist.
+    #[arg(long, value_name = "table:NAME")]
+    on_failure: Option<String>,
+    /// Begin anew: after a change of --filter, --column or --format, or to repair a mirror.
+    #[arg(long)]
+    copy_again: bool,
+    /// End once the destination has all writes from before this command.
+    #[arg(long)]
+    until_idle: bool,
+    /// Serve Prometheus' /metrics at this address, without a key.
+    #[arg(long, value_name = "IP:PORT")]
+    metrics: Option<SocketAddr>,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Compare tables with their mirrors, also while they change. Exits with 1 if they differ.
+    #[command(
+        after_help = "Example:\n  watertable sink verify orders customers --to postgres://me@localhost/shop"
+    )]
+    Verify(Ends),
+}
+
+// These are parsed later: clap would print a wrong value, with the password in it.
+#[derive(Debug, clap::Args)]
+struct Ends {
+    /// The tables. For a mirror, their streams must have new images.
+    #[arg(required = true, value_name = "TABLE")]
+    tables: Vec<String>,
+    /// The destination: postgres://, nats://, nats+tls://, opensearch+https:// or opensearch+http://.
+    #[arg(long, required = true, value_name = "URL", env = "WATERTABLE_SINK_URL", hide_env_values = true)]
+    to: Option<String>,
+    /// A file with its password [default: that in the URL, or WATERTABLE_SINK_PASSWORD, or PostgreSQL's PGPASSWORD].
+    #[arg(long, value_name = "FILE")]
+    password_file: Option<PathBuf>,
+    /// Use TLS to it, and trust the certificate authorities in this PEM file.
+    #[arg(long, value_name = "FILE")]
+    to_ca: Option<PathBuf>,
+}
+
+impl Ends {
+    fn tables(&self) -> Result<Vec<TableName>, Error> {
+        self.tables.iter().map(|text| table_name(text)).collect()
+    }
+
+    fn address(&self) -> Result<Address, Error> {
+        let mut address = Address::parse(self.to.as_deref().unwrap_or_default()).map_err(error_of)?;
+        if let Some(path) = &self.password_file {
+            let text = std::fs::read_to_string(path).map_err(Error::of_file(path))?;
+            address.password =
+                Some(text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned());
+        }
+        let settings = Settings::of_process();
+        let of_postgres = settings.variable("PGPASSWORD").filter(|_| address.kind == Kind::Postgres);
+        let variable = settings.variable("WATERTABLE_SINK_PASSWORD").or(of_postgres);
+        address.password = address.password.or(variable.map(str::to_owned));
+        address.ca.clone_from(&self.to_ca);
+        Ok(address)
+    }
+}
+
+fn table_name(text: &str) -> Result<TableName, Error> {
+    if text.contains("://") {
+        return Err(Error::Invalid("a URL is no table: the destination follows --to".to_owned()));
+    }
+    TableName::parse(text).map_err(|error| Error::Invalid(error.to_string()))
+}
+
+/// Finds the table that the value of an option begins with. Returns its selection, and the rest of the value.
+fn of_table<'a>(
+    tables: &'a mut [(TableName, Selection)],
+    value: &'a str,
+    separator: char,
+) -> Result<(&'a mut Selection, &'a str), Error> {
+    let is_only = tables.len() == 1;
+    let named = tables.iter_mut().filter_map(|(name, selection)| {
+        let rest = value.strip_prefix(name.as_str()).and_then(|rest| rest.strip_prefix(separator));
+        Some((selection, rest.or(is_only.then_some(value))?))
+    });
+    let unnamed = || Error::Invalid(format!("{value} must begin with one of the tables and \"{separator}\""));
+    named.min_by_key(|(_, rest)| rest.len()).ok_or_else(unnamed)
+}
+
+impl Arguments {
+    fn options(&self) -> Result<Options, Error> {
+        let address = self.ends.address()?;
+        if self.format.is_some() && address.kind.is_mirror() {
+            return Err(Error::Invalid("--format is only for NATS: a mirror has plain JSON".to_owned()));
+        }
+        let format =
+            if self.format == Some(Format::Plain) { RecordFormat::Plain } else { RecordFormat::Lambda };
+        let selection = Selection { format, ..Selection::default() };
+        let mut tables: Vec<_> =
+            self.ends.tables()?.into_iter().map(|name| (name, selection.clone())).collect();
+        for value in &self.filter {
+            let (selection, pattern) = of_table(&mut tables, value, '=')?;
+            selection.filters.push(pattern.to_owned());
+        }
+        for value in &self.column {
+            let (selection, column) = of_table(&mut tables, value, '.')?;
+            selection.columns.push(column.parse().map_err(error_of)?);
+        }
+        tables.iter().try_for_each(|(_, selection)| filters::check(&selection.filters))?;
+        let failure_table = self.on_failure.as_ref().map(|text| {
+            table_name(
+                text.strip_prefix("table:")
+                    .ok_or(Error::Invalid("--on-failure takes table:NAME".to_owned()))?,
+            )
+        });
+        Ok(Options {
+            address,
+            tables,
+            failure_table: failure_table.transpose()?,
+            copies_again: self.copy_again,
+            skips_copy: self.no_copy,
+            until_idle: self.until_idle,
+        })
+    }
+}
+
+fn error_of(error: sink::Error) -> Error {
+    match error {
+        sink::Error::Invalid(why) => Error::Invalid(why),
+        sink::Error::Stopped(why) => Error::Negative(why),
+        sink::Error::Unavailable(why) => Error::Unavailable(why),
+    }
+}
+
+pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Error> {
+    if let Some(Command::Verify(ends)) = &arguments.command {
+        return verify(global, ends).await;
+    }
+    let options = arguments.options()?;
+    let client = global.client()?;
+    let (status, watched) = watch::channel(Status::default());
+    let now = move || watched.borrow().at(time::now_ms());
+    let mut signals = Signals::listen();
+    let end = tokio::select! {
+        biased;
+        Err(error) = serve_metrics(arguments.metrics, now.clone()) => return Err(error),
+        () = show(global.output, &now) => unreachable!("it shows the status for ever"),
+        end = sink::run(&client, options, &status, time::now_ms, signals.next()) => end.map_err(error_of)?,
+    };
+    if arguments.until_idle && end == End::Interrupted {
+        return Err(Error::Negative("the sink was stopped before it had caught up".to_owned()));
+    }
+    let word = if end == End::CaughtUp { "caught up" } else { "stopped" };
+    Ok(print_line(&match global.output {
+        Output::Json => json!(now()).to_string(),
+        Output::Table => format!("{word}: {}", counts(&now())),
+    })?)
+}
+
+async fn serve_metrics(
+    address: Option<SocketAddr>,
+    status: impl Fn() -> Status + Clone + Send + Sync + 'static,
+) -> Result<(), Error> {
+    let Some(address) = address else { return Ok(()) };
+    let failed = |error| Error::Invalid(format!("cannot serve metrics at {address}: {error}"));
+    let routes = Router::new().route("/metrics", get(move || std::future::ready(status().metrics())));
+    axum::serve(TcpListener::bind(address).await.map_err(failed)?, routes).await.map_err(failed)
+}
+
+async fn show(output: Output, status: impl Fn() -> Status) {
+    let mut ticker = Ticker::new(output);
+    loop {
+        sleep(SHOW_INTERVAL).await;
+        match output {
+            Output::Json => _ = print_line(&json!(status()).to_string()), // it goes on all the same
+            Output::Table => ticker.show(&line(&status())),
+        }
+    }
+}
+
+fn counts(status: &Status) -> String {
+    let sum = |count: fn(&TableStatus) -> u64| status.tables.iter().map(count).sum::<u64>();
+    let refused = Some(sum(|it| it.refused)).filter(|count| *count > 0);
+    let refused =
+        refused.map(|count| format!("; {count} of these were refused, and are in the failure table"));
+    format!(
+        "{} items copied, {} changes{}",
+        sum(|it| it.copied),
+        sum(|it| it.changes),
+        refused.unwrap_or_default()
+    )
+}
+
+fn line(status: &Status) -> String {
+    let phase = match status.phase {
+        Phase::Starting => return "connecting".to_owned(),
+        Phase::StandingBy => return "standing by: another process is active".to_owned(),
+        Phase::Copying => "copying",
+        Phase::CatchingUp => "catching up",
+        Phase::Following => "following",
+        Phase::Waiting => "waiting",
+    };
+    let lag = status.lag_millis.map(|ms| format!("{} behind, ", seconds(ms))).unwrap_or_default();
+    let problem = status.problem.as_ref().map(|why| format!("; {why}")).unwrap_or_default();
+    format!("{phase}: {lag}{}{problem}", counts(status))
+}
+
+async fn verify(global: &Global, ends: &Ends) -> Result<(), Error> {
+    let address = ends.address()?;
+    let client = global.client()?;
+    let mut documents = Vec::new();
+    let mut complaints = Vec::new();
+    for table in ends.tables()? {
+        let bar = progress(global.output, 0, "comparing: {human_pos} items read");
+        let compared =
+            sink::verify(&client, &address, &table, |it| bar.set_position(it.table_items + it.mirror_items))
+                .await;
+        bar.finish_and_clear();
+        let Comparison { table_items, mirror_items, differences, is_cut_short, is_behind } =
+            compared.map_err(error_of)?;
+        if global.output == Output::Json {
+            let listed: Vec<_> =
+                differences.iter().map(|(key, how)| json!({ "key": key, "difference": how })).collect();
+            documents.push(json!({
+                "table": table, "equal": listed.is_empty(), "tableItems": table_items, "mirrorItems": mirror_items,
+                "differences": listed,
+            }));
+        } else if differences.is_empty() {
+            print_line(&format!("Table {table} and its mirror are equal: {table_items} items."))?;
+        } else {
+            let rows = differences
+                .iter()
+                .map(|(key, how)| [table.to_string(), format!("{how:?}").to_lowercase(), key.clone()]);
+            print_table(["table", "in the mirror", "key"], rows.take(DIFFERENCES_SHOWN))?;
+        }
+        let at_least = if is_cut_short { "at least " } else { "" };
+        let hint =
+            if is_behind { "no sink is keeping it up to date" } else { "`sink --copy-again` repairs that" };
+        let complaint =
+            format!("{at_least}{} items differ in the mirror of {table}: {hint}", differences.len());
+        complaints.extend((!differences.is_empty()).then_some(complaint));
+    }
+    if global.output == Output::Json {
+        print_json(&json!({ "equal": complaints.is_empty(), "tables": documents }))?;
+    }
+    if complaints.is_empty() { Ok(()) } else { Err(Error::Negative(complaints.join("; "))) }
+}
