@@ -11,6 +11,7 @@ declare -A conda_packages=(
     [cargo-deny]=cargo-deny=0.19.0
     [helm]=kubernetes-helm=4.2.0
     [llvm-profdata]=llvm-tools=22.1.2 # It must be of the LLVM that `rustc -vV` names.
+    [opensearch]=opensearch=3.5.0
     [shellcheck]=shellcheck=0.11.0
     [weed]=seaweedfs=4.18
     [tofu]=opentofu=1.11.5

@@ -1,0 +1,121 @@
+"""A node, destinations and sinks. The tests with `opensearch` in their names are of the long tier."""
+
+import contextlib
+import json
+import pathlib
+import subprocess
+import sys
+
+import pytest
+from boto3.dynamodb.types import TypeDeserializer, TypeSerializer
+
+sys.path.append(str(pathlib.Path(__file__).parent.parent))
+from destinations import PASSWORD, Nats, OpenSearch, Postgres
+from served import PROGRAM, STREAM, Served, new_name, until
+
+
+@pytest.fixture(scope="session")
+def node(tmp_path_factory):
+    with Served(tmp_path_factory.mktemp("node"), "--memory", "--partitions", "2") as served:
+        yield served
+
+
+def shared(kind):
+    @pytest.fixture(scope="session", name=kind.__name__.lower())
+    def fixture():
+        with kind() as server:
+            yield server
+
+    return fixture
+
+
+postgres, nats, opensearch = map(shared, (Postgres, Nats, OpenSearch))
+
+
+@pytest.fixture(params=["postgres", "opensearch"])
+def mirror(request):
+    return request.getfixturevalue(request.param)
+
+
+class Table:
+    def __init__(self, node, *items, keys=(("id", "S"),), name=None):
+        schema = [
+            {"AttributeName": it, "KeyType": role} for (it, _), role in zip(keys, ["HASH", "RANGE"], strict=False)
+        ]
+        types = [{"AttributeName": it, "AttributeType": kind} for it, kind in keys]
+        self.node, self.name = node, name or new_name()
+        node.create(TableName=self.name, StreamSpecification=STREAM, KeySchema=schema, AttributeDefinitions=types)
+        self.put(*items)
+
+    def __str__(self):
+        return self.name
+
+    def put(self, *items):
+        for item in items:
+            self.node.db.put_item(TableName=self.name, Item=TypeSerializer().serialize(item)["M"])
+
+    def delete(self, **key):
+        self.node.db.delete_item(TableName=self.name, Key=TypeSerializer().serialize(key)["M"])
+
+    def items(self):
+        return [TypeDeserializer().deserialize({"M": it}) for it in self.node.scan(self.name, ConsistentRead=True)]
+
+    @contextlib.contextmanager
+    def gap(self):
+        self.node.run("stream", "disable", self)
+        yield
+        self.node.run("stream", "enable", self)
+
+    def sink(self, destination, *flags, code=0):
+        said = self.node.run(
+            "sink", self, "--to", getattr(destination, "url", destination), "--until-idle", *flags, code=code
+        )
+        assert PASSWORD not in said
+        return said
+
+    def verify(self, mirror, code=0):
+        return self.node.run("sink", "verify", self, "--to", mirror.url, code=code)
+
+
+def by_id(items):
+    return sorted(items, key=lambda item: item["id"])
+
+
+class Sink:
+    def __init__(self, path, nodes, words):
+        self.path = path
+        command = [PROGRAM, "sink", *words, "--endpoint", ",".join(node.address for node in nodes)]
+        with open(path, "w") as output:
+            self.process = subprocess.Popen([*map(str, command), "--output", "json", "--timeout", "30s"], stdout=output)
+
+    def reports(self):
+        return [json.loads(line) for line in self.path.read_text().split("\n")[:-1]]
+
+    def reaches(self, *phases):
+        """Returns its next report with one of these."""
+        seen = len(self.reports())
+
+        def look():
+            assert self.process.poll() is None
+            return next((report for report in self.reports()[seen:] if report["phase"] in phases), None)
+
+        return until(f"the sink is {phases}", look)
+
+    def kill(self):
+        self.process.kill()
+        self.process.wait()
+
+
+@pytest.fixture
+def start(tmp_path):
+    """Starts sinks that go on."""
+    sinks = []
+
+    def start(nodes, *words):
+        sinks.append(Sink(tmp_path / f"sink{len(sinks)}", nodes, words))
+        return sinks[-1]
+
+    yield start
+    for sink in sinks:
+        sink.kill()
+        print(sink.path.name, sink.reports()[-1:])
