@@ -29,6 +29,8 @@ pub struct StepContext<'a> {
     pub decision_keys: DecisionKeys,
     /// The time stamp of the entry, ms since 1970.
     pub now_ms: u64,
+    /// The leader's clock, likewise. The stamp may have just leapt far ahead of it, to that of another partition.
+    pub clock_ms: u64,
     /// Whether the stream shows old images.
     pub wants_old: bool,
     /// Whether the partition may have locks.

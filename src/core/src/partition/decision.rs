@@ -5,6 +5,8 @@
 //! Notes that an attempt is finished have the partition's first hash: they only stop late copies of steps, which are
 //! addressed to this very partition.
 
+use std::ops::{Bound, ControlFlow};
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -93,7 +95,8 @@ pub(super) fn is_finished<V: View + ?Sized>(
     attempt: TransactionId,
     context: StepContext<'_>,
 ) -> Result<bool, Error<V::Error>> {
-    for age in 0..=1 {
+    let (table, _) = table_and_hash(key).ok_or(corrupt())?;
+    for age in ages(view, table, context.first_hash, context, context.now_ms)? {
         if view.get(&finished_key(key, attempt, context, age)?).map_err(Error::View)?.is_some() {
             return Ok(true);
         }
@@ -110,14 +113,18 @@ pub(super) fn find_decision<V: View + ?Sized>(
     may_be_aborted: bool,
     since_ms: u64,
 ) -> Result<Option<Decision>, Error<V::Error>> {
-    let age_max = 1 + generation(context.now_ms).saturating_sub(generation(since_ms));
     let aborted = may_be_aborted.then_some(attempt.id);
     let call = attempt.call.map(|(call, _)| TransactionId(call.0)).filter(|call| *call != attempt.token);
     let (table, home) = table_and_hash(&attempt.home).ok_or(corrupt())?;
     let hashes =
         &[home, context.first_hash][..if context.decision_keys == DecisionKeys::ByItem { 1 } else { 2 }];
+    let mut places = Vec::new();
+    for hash in hashes {
+        places.extend(ages(view, table, *hash, context, since_ms)?.map(|age| (age, *hash)));
+    }
+    places.sort_by_key(|(age, _)| *age);
     for id in aborted.into_iter().chain([attempt.token]).chain(call) {
-        for (age, hash) in (0..=age_max).flat_map(|age| hashes.iter().map(move |hash| (age, *hash))) {
+        for &(age, hash) in &places {
             let stored = view.get(&key(table, hash, id, context, age)).map_err(Error::View)?;
             match stored.map(|stored| decode_value(&stored)).transpose()? {
                 Some(Decision::Forbidden(first))
@@ -128,6 +135,37 @@ pub(super) fn find_decision<V: View + ?Sized>(
         }
     }
     Ok(None)
+}
+
+/// The generations that may have decisions with this hash from `since_ms` on, or recent ones by the clock. Of all but the newest
+/// two, only those that have any: a stamp may be years ahead.
+fn ages<V: View + ?Sized>(
+    view: &V,
+    table: TableId,
+    hash: u64,
+    context: StepContext<'_>,
+    since_ms: u64,
+) -> Result<impl Iterator<Item = u32> + use<V>, Error<V::Error>> {
+    let newest = generation(context.now_ms);
+    let first_of = |age| key(table, hash, TransactionId(0), context, age);
+    let mut older = Vec::new();
+    let mut age_max = 1 + newest.saturating_sub(generation(since_ms.min(context.clock_ms)));
+    while age_max.min(newest) > 1 {
+        let mut found = None;
+        let read = view.range(
+            Bound::Included(&first_of(age_max)),
+            Bound::Excluded(&first_of(1)),
+            false,
+            &mut |key, _| {
+                found = generation_of(key).map(|generation| newest - generation);
+                ControlFlow::Break(())
+            },
+        );
+        read.map_err(Error::View)?;
+        older.extend(found);
+        age_max = found.map_or(0, |age| age - 1);
+    }
+    Ok((0..=1).chain(older))
 }
 
 /// The stored key for a decision made now. `home`: the stored key of the transaction's home item.

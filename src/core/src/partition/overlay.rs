@@ -85,7 +85,7 @@ impl<V: View + ?Sized> View for Layered<'_, V> {
         }
     }
 
-    /// Shows the view below, without the overlay: evaluation reads only single items.
+    /// Shows the view below, without the overlay: evaluation searches only for decisions that are applied.
     fn range(
         &self,
         from: Bound<&[u8]>,

@@ -69,6 +69,7 @@ impl<V: View + ?Sized> Traces<'_, V> {
             first_hash: self.first_hash,
             decision_keys: DecisionKeys::Mixed,
             now_ms,
+            clock_ms: now_ms,
             wants_old: false,
             has_locks: true,
             indexes,

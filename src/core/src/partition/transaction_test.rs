@@ -25,8 +25,15 @@ impl View for Store {
         Ok(self.0.get(key).cloned())
     }
 
-    fn range(&self, _: Bound<&[u8]>, _: Bound<&[u8]>, _: bool, _: &mut Visit<'_>) -> Result<(), Infallible> {
-        unreachable!("steps read single keys")
+    fn range(
+        &self,
+        from: Bound<&[u8]>,
+        to: Bound<&[u8]>,
+        _: bool,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), Infallible> {
+        let _ = self.0.range::<[u8], _>((from, to)).try_for_each(|(key, value)| visit(key, value));
+        Ok(())
     }
 }
 
@@ -35,11 +42,16 @@ const DIGEST: u128 = 5;
 
 impl Store {
     fn take_at(&mut self, step: &TransactionStep, now_ms: u64) -> StepResult {
+        self.take_stamped(step, now_ms, now_ms)
+    }
+
+    fn take_stamped(&mut self, step: &TransactionStep, now_ms: u64, clock_ms: u64) -> StepResult {
         let indexes = Indexes::default();
         let (wants_old, has_locks, readers) = (false, true, &self.1.clone());
         let here = StepContext {
             first_hash: 0,
             now_ms,
+            clock_ms,
             wants_old,
             has_locks,
             indexes: &indexes,
@@ -191,6 +203,19 @@ fn a_partition_that_was_away_for_a_day_is_told_what_was_decided() {
         StepResult::Committed { by: TransactionId(1), changes: 2, stamp_ms: Some(NOW_MS) }
     );
     assert_eq!(store.take_at(&asked(2), NOW_MS + day_ms), StepResult::Aborted);
+}
+
+#[test]
+fn a_stamp_that_leaps_ahead_forgets_no_decision() {
+    let mut store = Store::default();
+    let mut take = |step, days: u64| store.take_stamped(&step, NOW_MS + days * 86_400_000, NOW_MS);
+    take(asked(1), 0);
+    assert_eq!(take(commit(attempt(1), vec![put("a")]), 1), StepResult::Aborted);
+    take(commit(attempt(2), vec![put("a")]), 1);
+    take(prepare(4, vec![put("b")]), 1);
+    take(finish(4, &["b"], Some(2)), 1);
+    assert!(matches!(take(commit(attempt(3), vec![put("a")]), 900), StepResult::Committed { .. }));
+    assert_eq!(take(prepare(4, vec![put("b")]), 900), StepResult::Aborted);
 }
 
 #[test]

@@ -66,6 +66,7 @@ impl ReplicaLoop {
                         first_hash: self.range.first,
                         decision_keys: self.decision_keys(),
                         now_ms: self.term.now_ms(),
+                        clock_ms: self.context.environment.now_ms(),
                         wants_old,
                         has_locks,
                         indexes: &indexes,
