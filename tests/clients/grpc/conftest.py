@@ -8,6 +8,7 @@ import contextlib
 import json
 import os
 import pathlib
+import select
 import subprocess
 import sys
 
@@ -29,7 +30,11 @@ class Agent:
     def send(self, call, **members):
         print(json.dumps({"call": call} | members), file=self.process.stdin, flush=True)
 
+    def has_answered(self, seconds):
+        return bool(select.select([self.process.stdout], [], [], seconds)[0])
+
     def receive(self):
+        assert self.has_answered(120), f"the agent for {self.language} hangs"
         return json.loads(self.process.stdout.readline())
 
     def result(self):

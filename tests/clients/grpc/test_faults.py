@@ -31,6 +31,27 @@ def test_a_write_without_an_answer_is_unknown_and_a_read_is_not(cluster, start):
     cluster.level()
 
 
+def test_a_consumer_that_saves_positions_learns_of_an_interruption(cluster, start):
+    node = cluster.nodes[2]
+    writer = start("rust")
+    table = create(writer, stream=True)
+    writer("put", **table, item=item("a"))
+    # With other addresses, one that this node has sent away would never be interrupted.
+    savers = [start(language, [node.address], timeout=100) for language in NEW_CLIENTS]
+    for saver in savers:
+        saver.send("consume", **table, name=saver.language, count=10**6, acknowledge=True, positions=True)
+
+    def has_acknowledged(saver):
+        listed = [it for it in cluster.json("consumer", "list", table["table"]) if it["name"] == saver.language]
+        return saver.has_answered(0) or [shard["lagMillis"] for it in listed for shard in it["shards"]] == [0]
+
+    until("all have joined", lambda: all(map(has_acknowledged, savers)))
+    node.kill()
+    node.start()
+    assert all("interrupted" in saver.receive()["message"] for saver in savers)
+    cluster.level()
+
+
 def test_each_write_counts_once_and_each_change_comes_in_order(cluster, start):
     addresses = [node.address for node in reversed(cluster.nodes)]
     table = create(start("rust"), stream=True)
@@ -38,9 +59,6 @@ def test_each_write_counts_once_and_each_change_comes_in_order(cluster, start):
     for follower, member in zip(followers, members, strict=True):
         follower.send("changes", **table, start="oldest", count=10**6)
         member.send("consume", **table, name=member.language, count=10**6, acknowledge=True)
-    savers = [start(language, addresses) for language in NEW_CLIENTS]
-    for saver in savers:
-        saver.send("consume", **table, name=f"{saver.language}-saver", count=10**6, acknowledge=True, positions=True)
     counts, ending = dict.fromkeys(AGENTS, 0), threading.Event()
 
     def write(agent):
@@ -66,7 +84,6 @@ def test_each_write_counts_once_and_each_change_comes_in_order(cluster, start):
     ending.set()
     for thread in threads:
         thread.join()
-    assert all("interrupted" in saver.receive()["message"] for saver in savers)
     final = {it["id"]["S"]: int(it["n"]["N"]) for it in writers[0]("scan", **table, page_size=100)}
     assert sum(final.values()) == sum(counts.values())
     writers[0]("drop", **table)
