@@ -36,6 +36,7 @@ fn what_is_right_is_accepted_and_judged() {
         "healing",
         "honest",
         "lag",
+        "resolved",
         "restores",
         "resumed",
         "retention",
