@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, fmt, path::PathBuf};
 
 use percent_encoding::percent_decode_str;
 use watertable_wire::rpc::Authorities;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::Error;
 
@@ -106,6 +107,29 @@ impl Address {
             path: decode(path.trim_end_matches('/')),
             parameters,
         })
+    }
+
+    /// Takes from the environment what is not given.
+    pub fn complete<'a>(&mut self, variable: impl Fn(&str) -> Option<&'a str>) {
+        let of_libpq = |name| variable(name).filter(|_| self.kind == Kind::Postgres).map(str::to_owned);
+        let password = variable("WATERTABLE_SINK_PASSWORD").map(str::to_owned).or(of_libpq("PGPASSWORD"));
+        self.password = self.password.take().or(password);
+        self.user = self.user.take().or(of_libpq("PGUSER"));
+        for (parameter, name) in [
+            ("sslmode", "PGSSLMODE"),
+            ("sslrootcert", "PGSSLROOTCERT"),
+            ("channel_binding", "PGCHANNELBINDING"),
+        ] {
+            if let Some(value) = of_libpq(name) {
+                self.parameters.entry(parameter.to_owned()).or_insert(value);
+            }
+        }
+    }
+
+    /// The consumer for a table's progress. A clone of the destination has the same progress, and needs another.
+    pub(crate) fn consumer(&self, progress_id: &str) -> String {
+        let place = xxh3_64(format!("{}/{}/{progress_id}", self.hosts, self.path).as_bytes());
+        format!("sink-{}-{:012x}", self.kind.name(), place >> 16)
     }
 
     pub(crate) fn allow_parameters(&self, known: &[&str]) -> Result<(), Error> {

@@ -122,6 +122,8 @@ impl Options {
                 "the failure table must not be one of the sink's tables"
             } else if kind != Kind::Postgres && !selection.columns.is_empty() {
                 "--column is only for PostgreSQL"
+            } else if !kind.is_mirror() && self.copies_again && at > 0 {
+                "with NATS, --copy-again skips the changes that are not sent yet: run it for one table, with --until-idle"
             } else if kind.is_mirror() && self.skips_copy {
                 "--no-copy is only for NATS: a mirror has all items"
             } else if kind.is_mirror() && !selection.filters.iter().all(is_of_items) {
@@ -165,12 +167,12 @@ pub(crate) struct Progress {
     pub copy: u32,
     /// See `ConsumerOpened.timeline`.
     pub timeline: String,
-    /// The destination has all changes before it, and perhaps later ones. Absent: no copy is begun.
+    /// The destination has all changes before it, and perhaps later ones. Absent: a copy is due.
     pub position: Option<String>,
     /// It has all changes up to this time, ms since 1970. Absent: the copy is not complete.
     pub resolved_ms: Option<u64>,
-    /// The number that a log has given to its last message.
-    pub last_message: u64,
+    /// What shows that a destination without transactions still has all this: see its file.
+    pub witness: u64,
 }
 
 impl Progress {
@@ -183,7 +185,7 @@ impl Progress {
             timeline: String::new(),
             position: None,
             resolved_ms: None,
-            last_message: 0,
+            witness: 0,
         }
     }
 
@@ -217,7 +219,7 @@ mod tests {
 
     #[test]
     fn saved_progress_stays_readable() {
-        let saved = r#"{"version":1,"id":"a","table":{"name":"orders","key":{"partition":{"name":"id","kind":"S"},"sort":null},"selection":{"filters":["{}"],"columns":[{"name":"n","kind":"bigint"}],"format":"Plain"}},"copy":2,"timeline":"t","position":"p","resolved_ms":5,"last_message":7}"#;
+        let saved = r#"{"version":1,"id":"a","table":{"name":"orders","key":{"partition":{"name":"id","kind":"S"},"sort":null},"selection":{"filters":["{}"],"columns":[{"name":"n","kind":"bigint"}],"format":"Plain"}},"copy":2,"timeline":"t","position":"p","resolved_ms":5,"witness":7}"#;
         assert_eq!(Progress::decode(saved).unwrap().encode(), saved);
         assert!(Progress::decode(&saved.replacen('1', "2", 1)).is_err());
     }

@@ -70,6 +70,9 @@ pub(crate) trait Mirror {
     /// `None`: no sink has made it.
     async fn progress(&self, table: &Table) -> Result<Option<Progress>, Error>;
 
+    /// Whether a sink is active, even if it commits nothing.
+    async fn has_sink(&self, table: &Table) -> Result<bool, Error>;
+
     /// All its keys, in pages.
     fn keys<'a>(&'a self, table: &'a Table) -> LocalBoxStream<'a, Result<Vec<Key>, Error>>;
 
@@ -91,4 +94,10 @@ pub(crate) async fn open_mirror(address: &Address) -> Result<Box<dyn Mirror>, Er
         Kind::OpenSearch => Box::new(opensearch::Api::new(address)?),
         Kind::Nats => return Err(Error::Invalid("NATS has messages, and no mirror to compare".to_owned())),
     })
+}
+
+/// Whether a connection has failed for its certificate, so that waiting would not help.
+fn is_of_tls(error: &dyn std::error::Error) -> bool {
+    let cause = error.source().and_then(|cause| cause.downcast_ref::<std::io::Error>());
+    cause.is_some_and(|cause| cause.kind() == std::io::ErrorKind::InvalidData)
 }

@@ -15,6 +15,8 @@ use crate::{
 };
 
 const TIMEOUT: Duration = Duration::from_secs(8);
+/// A process writes nothing without having renewed its leases within this time.
+pub(crate) const RENEWAL_MAX: Duration = Duration::from_secs(4);
 
 /// Keeps a value for each table.
 pub(crate) trait Store {
@@ -88,7 +90,7 @@ impl<'a, S: Store> Leases<'a, S> {
 
     /// To be called before each write: a process that was paused may have been replaced.
     pub(crate) async fn ensure_held(&self) -> Result<(), Error> {
-        if self.renewed.get().elapsed() < TIMEOUT / 2 { Ok(()) } else { self.renew().await }
+        if self.renewed.get().elapsed() < RENEWAL_MAX { Ok(()) } else { self.renew().await }
     }
 
     pub(crate) async fn renew(&self) -> Result<(), Error> {

@@ -29,6 +29,8 @@ use crate::{
 const BUFFER_BYTES: usize = 16 << 20;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
+/// By then, a process that is dead has been replaced.
+const TAKEOVER_MAX: Duration = Duration::from_secs(15);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Why a sink has ended without an error.
@@ -101,8 +103,9 @@ impl Sink<'_> {
         for (name, selection) in &self.options.tables {
             let (table, converter) =
                 source::describe(self.client, self.options.address.kind, name, selection).await?;
-            let why =
-                format!("table {name} needs a stream with new images: `watertable stream enable {name}`");
+            let why = format!(
+                "table {name} needs a stream with new images: `watertable stream enable {name}`, after `disable` if it has another"
+            );
             described.push((table, converter.ok_or(without_stream(why))?));
         }
         Ok(described.into_iter().unzip())
@@ -134,6 +137,7 @@ impl Sink<'_> {
     }
 
     async fn acquire(&self, destination: &dyn Destination) -> Result<Vec<Progress>, Error> {
+        let began = Instant::now();
         loop {
             let progress = destination.acquire().await?;
             self.status.send_modify(|status| {
@@ -143,6 +147,10 @@ impl Sink<'_> {
             });
             if let Some(progress) = progress {
                 return Ok(progress);
+            }
+            if (self.options.until_idle || self.options.copies_again) && began.elapsed() > TAKEOVER_MAX {
+                let why = "another process has one of these tables: stop it for --until-idle or --copy-again";
+                return Err(Error::Stopped(why.to_owned()));
             }
             self.gaps.borrow_mut().clear(); // the active process finds them, too
             self.show(Phase::StandingBy, None);
@@ -158,7 +166,7 @@ impl Sink<'_> {
         saved: &Progress,
         has_gap: bool,
     ) -> Result<Progress, Error> {
-        let is_begun = saved.position.is_some() && !self.options.copies_again;
+        let is_begun = saved.copy > 0 && !self.options.copies_again;
         if is_begun && !saved.table.selection.is_like(&table.selection) {
             return Err(Error::Invalid(format!(
                 "the sink of table {} was begun with other options ({}): give the same, or begin anew with --copy-again",
@@ -166,13 +174,12 @@ impl Sink<'_> {
                 saved.table.selection.flags()
             )));
         }
-        let start = match is_begun && !has_gap {
+        let start = match is_begun && !has_gap && saved.position.is_some() {
             true => ConsumerStart::Position,
             false if self.options.skips_copy => ConsumerStart::Latest,
             false => ConsumerStart::Snapshot,
         };
-        let (position, timeline) =
-            consumers.join(self.client, self.options.address.kind, saved, start).await?;
+        let (position, timeline) = consumers.join(self.client, &self.options.address, saved, start).await?;
         if is_begun && timeline != saved.timeline {
             return Err(source::diverged(&table.name));
         }

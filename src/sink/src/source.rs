@@ -8,7 +8,7 @@ use watertable_core::model::{StreamViewType, TableName};
 use watertable_wire::rpc::wire::v1::{self, consume_request::Request, consume_response::Response};
 
 use crate::{
-    Error, Kind, Selection,
+    Address, Error, Kind, Selection,
     change::Converter,
     definition::{Progress, Table},
 };
@@ -60,14 +60,14 @@ impl Consumers {
     pub(crate) async fn join(
         &mut self,
         client: &Client,
-        kind: Kind,
+        address: &Address,
         progress: &Progress,
         start: ConsumerStart,
     ) -> Result<(String, String), Error> {
         let resumes = start == ConsumerStart::Position;
         let open = OpenConsumer {
             table_name: progress.table.name.to_string(),
-            name: format!("sink-{}-{}", kind.name(), progress.id),
+            name: address.consumer(&progress.id),
             start: start.into(),
             position: progress.position.clone().filter(|_| resumes),
             credit: CREDIT,

@@ -31,7 +31,9 @@ const KEYS_MAX: usize = 100;
 const SUSPECTS_MAX: usize = 5000;
 /// A comparison ends once it has found so many.
 const DIFFERENCES_MAX: usize = 1000;
-/// How long to wait for a time that does not advance.
+/// How long to wait for a sink that is active.
+const CATCH_UP_MAX: Duration = Duration::from_secs(120);
+/// And for one that is not.
 const STALL: Duration = Duration::from_secs(5);
 
 /// How an item is in the mirror.
@@ -209,18 +211,23 @@ impl Verifier<'_> {
         timeout(STALL * 4, first).await.unwrap_or(Err(silent()))
     }
 
-    /// Waits until the mirror has reached a time, unless it stands still.
+    /// Waits until the mirror has reached a time, unless it has no sink.
     async fn reaches(&self, time_ms: u64) -> Result<bool, Error> {
-        let mut last_ms = None;
-        let mut moved = Instant::now();
-        while last_ms < Some(time_ms) && moved.elapsed() < STALL {
-            sleep(RESOLVED_INTERVAL).await;
-            let resolved_ms = self.mirror.progress(self.table).await?.and_then(|it| it.resolved_ms);
-            if std::mem::replace(&mut last_ms, resolved_ms) != resolved_ms {
-                moved = Instant::now();
+        let began = Instant::now();
+        let mut seen = began;
+        while self.mirror.progress(self.table).await?.and_then(|it| it.resolved_ms) < Some(time_ms) {
+            if began.elapsed() > CATCH_UP_MAX {
+                return Err(Error::Unavailable(
+                    "the sink is too far behind for a comparison: try later".to_owned(),
+                ));
+            } else if self.mirror.has_sink(self.table).await? {
+                seen = Instant::now();
+            } else if seen.elapsed() > STALL {
+                return Ok(false);
             }
+            sleep(RESOLVED_INTERVAL).await;
         }
-        Ok(last_ms >= Some(time_ms))
+        Ok(true)
     }
 }
 

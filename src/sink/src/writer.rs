@@ -99,9 +99,15 @@ impl Writer<'_> {
     fn stop_for(&self, table: usize, Refusal { change, cause }: &Refusal<'_>) -> Error {
         let Options { address, .. } = self.options;
         let table = &self.progress[table].table;
-        let cure = if address.kind.is_mirror() { "Correct the item" } else { "Raise the limit" };
+        let cure = match address.kind.is_mirror() {
+            true if self.refused.len() >= REFUSED_MAX => {
+                "Thousands are refused: correct them and give --copy-again"
+            }
+            true => "Correct the item and start again",
+            false => "Raise the limit and start again",
+        };
         Error::Stopped(format!(
-            "{address} refuses the item {} of table {}: {cause}. {cure} and start again, or give --on-failure table:NAME",
+            "{address} refuses the item {} of table {}: {cause}. {cure}, or give --on-failure table:NAME",
             change.key.show(&table.key),
             table.name
         ))

@@ -86,7 +86,9 @@ class Sink:
         self.path = path
         command = [PROGRAM, "sink", *words, "--endpoint", ",".join(node.address for node in nodes)]
         with open(path, "w") as output:
-            self.process = subprocess.Popen([*map(str, command), "--output", "json", "--timeout", "30s"], stdout=output)
+            self.process = subprocess.Popen(
+                [*map(str, command), "--output", "json", "--timeout", "30s"], stdout=output, process_group=0
+            )
 
     def reports(self):
         return [json.loads(line) for line in self.path.read_text().split("\n")[:-1]]

@@ -154,7 +154,11 @@ class OpenSearch(Server):
         self.env = {"PATH": os.defpath, "OPENSEARCH_JAVA_HOME": str(link.parents[1] / "lib/jvm")}
         self.env["OPENSEARCH_JAVA_OPTS"] = "-XX:TieredStopAtLevel=1"
         settings = ["discovery.type=single-node", "network.host=127.0.0.1", f"http.port={self.port}"]
-        settings += ["transport.port=0", "cluster.routing.allocation.disk.threshold_enabled=false"]
+        settings += [
+            "transport.port=0",
+            f"path.repo={self.folder}",
+            "cluster.routing.allocation.disk.threshold_enabled=false",
+        ]
         return [home / "bin/opensearch", *(f"-E{setting}" for setting in settings)]
 
     def call(self, method, path, body=None):

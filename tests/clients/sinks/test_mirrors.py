@@ -6,7 +6,7 @@ import urllib.request
 from decimal import Decimal
 
 from conftest import Table, by_id
-from served import ROOT, Served, free_ports, run
+from served import ROOT, Served, free_ports, run, until
 
 
 def test_the_copy_and_the_stream_spell_values_and_keys_alike(node, mirror):
@@ -131,3 +131,20 @@ def test_in_opensearch_a_repeated_change_does_not_replace_a_newer_one(node, open
     opensearch.call("PUT", progress, earlier)
     assert "1 changes" in table.sink(opensearch)
     assert opensearch.items(table) == [{"id": "a", "n": 3}]
+
+
+def test_in_opensearch_a_restored_or_deleted_index_is_copied_again(node, opensearch, start):
+    table = Table(node, {"id": "a"}, {"id": "b"})
+    table.sink(opensearch)
+    opensearch.call("PUT", "_snapshot/all", {"type": "fs", "settings": {"location": "snapshots"}})
+    opensearch.call("PUT", "_snapshot/all/one?wait_for_completion", {"indices": table.name})
+    table.delete(id="a")
+    table.sink(opensearch)
+    opensearch.call("POST", f"{table}/_close")
+    opensearch.call("POST", "_snapshot/all/one/_restore?wait_for_completion")
+    sink = start([node], table, "--to", opensearch.url)
+    sink.reaches("FOLLOWING")
+    assert opensearch.items(table) == [{"id": "b"}]
+    opensearch.drop(table)
+    table.delete(id="b")
+    until("the index is back", lambda: table.name in opensearch.call("GET", "_alias"))

@@ -32,8 +32,17 @@ def test_a_gap_and_a_lost_stream_stop_it(node, nats):
     assert nats.items(table) == [{"id": "sent"}]
     nats.call(lambda it: it.delete_stream(f"watertable-{table}"))
     assert "has lost messages" in table.sink(nats, *flags, code=1)
+    nats.call(lambda it: it.add_stream(name="shared", subjects=[f"watertable.{table}", "other"]))
+    nats.call(lambda it: it.publish("other"))
+    assert "has lost messages" in table.sink(nats, *flags, code=1)
+    nats.call(lambda it: it.delete_stream("shared"))
+    assert "for one table" in table.sink(nats, Table(node), "--copy-again", code=2)
     table.sink(nats, "--format", "plain", "--copy-again")
     assert len(nats.items(table)) == 3
+
+
+def test_replicas_on_a_single_server_are_not_waited_for(node, nats):
+    assert "replicas" in Table(node).sink(f"{nats.url}?replicas=3", code=1)
 
 
 def test_a_message_that_is_too_large_is_not_overtaken(node, nats):

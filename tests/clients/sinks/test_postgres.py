@@ -42,7 +42,7 @@ def test_a_key_that_the_index_cannot_hold_is_named(node, postgres):
     assert "index row size" in table.sink(postgres, code=1)
 
 
-def test_certificates_and_passwords(node, postgres, tmp_path):
+def test_certificates_and_passwords(node, postgres, tmp_path, monkeypatch):
     table, url = Table(node), postgres.url.replace(f":{PASSWORD}", "")
     (tmp_path / "password").write_text(f"\ufeff{PASSWORD}\r\n")
     trustme.CA().cert_pem.write_to_path(tmp_path / "other.pem")
@@ -55,6 +55,9 @@ def test_certificates_and_passwords(node, postgres, tmp_path):
     assert "certificate" in table.sink(misnamed, *login, code=1)
     table.sink(f"{misnamed}&sslmode=verify-ca", *login)
     assert "follows --to" in table.sink(url, postgres.url, code=2)
+    assert "demands TLS" in table.sink(f"{url}?sslmode=prefer", *login, "--to-ca", postgres.ca, code=2)
+    monkeypatch.setenv("PGSSLMODE", "verify-full")
+    assert "certificate" in table.sink(url, *login, code=1)
 
 
 def test_a_first_copy_goes_on_after_a_kill_and_a_split(node, postgres, start):
@@ -78,3 +81,22 @@ def test_a_first_copy_goes_on_after_a_kill_and_a_split(node, postgres, start):
     node.run("table", "split", table, "--partitions", "4")
     assert f" {60 - len(copied)} items copied" in table.sink(postgres)
     table.verify(postgres)
+
+
+def test_a_constraint_among_rows_costs_no_row(node, postgres):
+    table, flags = Table(node, {"id": "a", "n": 1}, {"id": "b", "n": 2}), ["--column", "n:integer"]
+    table.sink(postgres, *flags)
+    postgres.sql(f"ALTER TABLE {table} ADD CONSTRAINT early UNIQUE (n)")
+    table.put({"id": "a", "n": 3}, {"id": "b", "n": 1}, {"id": "a", "n": 2})
+    assert "DEFERRABLE" in table.sink(postgres, *flags, "--on-failure", "table:failures", code=1)
+    postgres.sql(f"ALTER TABLE {table} DROP CONSTRAINT early, ADD UNIQUE (n) DEFERRABLE INITIALLY DEFERRED")
+    table.sink(postgres, *flags)
+    table.verify(postgres)
+
+
+def test_a_clone_of_the_database_has_its_own_consumer(node, postgres):
+    table, server = Table(node), postgres.url.removesuffix("postgres")
+    for name, template in [("live", "template1"), ("staging", "live")]:
+        postgres.sql(f"CREATE DATABASE {name} TEMPLATE {template}")
+        table.sink(server + name)
+    assert node.run("consumer", "list", table).count("sink-postgres-") == 2

@@ -6,7 +6,7 @@ use watertable_client::{self as client, Client, NewTable, TriggerFilters, Trigge
 use watertable_core::model::{AttributeName, KeyAttribute, KeySchema, KeyType, TableName};
 use watertable_engine::feeds::{FAILURES_PARTITION_KEY, FAILURES_SORT_KEY};
 
-use super::{Error, filters, time};
+use super::{Error, filters, flags, time};
 
 /// The settings of a trigger.
 #[derive(Debug, Default, clap::Args)]
@@ -76,9 +76,8 @@ pub(super) enum Format {
 /// Returns a header a line.
 fn read_headers(text: &str) -> Result<String, String> {
     let Some(path) = text.strip_prefix('@') else { return Ok(text.replace('\n', "\r")) }; // the node refuses that
-    let lines = std::fs::read_to_string(path).map_err(|error| error.to_string())?;
-    let lines = lines.trim_start_matches('\u{feff}').trim();
-    if lines.is_empty() { Err("the file is empty".to_owned()) } else { Ok(lines.to_owned()) }
+    let lines = flags::read_text(path.as_ref()).map_err(|error| error.to_string())?;
+    if lines.trim().is_empty() { Err("the file is empty".to_owned()) } else { Ok(lines) }
 }
 
 fn parse_age(text: &str) -> Result<i32, String> {

@@ -1,5 +1,7 @@
 //! Flags that several commands for items share.
 
+use std::{io, path::Path};
+
 use serde_json::json;
 use watertable_client::{ConsumedCapacity, ReturnConsumedCapacity};
 
@@ -43,4 +45,10 @@ pub(super) fn capacity_json(capacity: &ConsumedCapacity) -> serde_json::Value {
 /// Prints the consumed capacity on standard error.
 pub(super) fn tell_capacity(capacity: &ConsumedCapacity) {
     eprintln!("capacity units of table {}: {}", capacity.table_name, capacity.capacity_units);
+}
+
+/// Reads a file that a person has saved.
+pub(super) fn read_text(path: &Path) -> io::Result<String> {
+    let text = String::from_utf8(std::fs::read(path)?).map_err(|_| io::Error::other("save it as UTF-8"))?;
+    Ok(text.trim_start_matches('\u{feff}').to_owned())
 }

@@ -8,13 +8,13 @@ use tokio::{net::TcpListener, sync::watch, time::sleep};
 use watertable_core::{delivery::RecordFormat, model::TableName};
 use watertable_sdk::Settings;
 use watertable_sink::{
-    self as sink, Address, Comparison, End, Kind, Options, Phase, Selection, Status, TableStatus,
+    self as sink, Address, Comparison, End, Options, Phase, Selection, Status, TableStatus,
 };
 
 use super::{
     Error, Global, Output,
     delivery::Format,
-    filters,
+    filters, flags,
     node::signals::Signals,
     output::{print_json, print_line, print_table, progress},
     ticker::{Ticker, seconds},
@@ -98,14 +98,11 @@ impl Ends {
     fn address(&self) -> Result<Address, Error> {
         let mut address = Address::parse(self.to.as_deref().unwrap_or_default()).map_err(error_of)?;
         if let Some(path) = &self.password_file {
-            let text = std::fs::read_to_string(path).map_err(Error::of_file(path))?;
-            address.password =
-                Some(text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned());
+            let text = flags::read_text(path).map_err(Error::of_file(path))?;
+            address.password = Some(text.trim_end_matches(['\r', '\n']).to_owned());
         }
         let settings = Settings::of_process();
-        let of_postgres = settings.variable("PGPASSWORD").filter(|_| address.kind == Kind::Postgres);
-        let variable = settings.variable("WATERTABLE_SINK_PASSWORD").or(of_postgres);
-        address.password = address.password.or(variable.map(str::to_owned));
+        address.complete(|name| settings.variable(name));
         address.ca.clone_from(&self.to_ca);
         Ok(address)
     }
@@ -150,6 +147,9 @@ impl Arguments {
         }
         for value in &self.column {
             let (selection, column) = of_table(&mut tables, value, '.')?;
+            if column.contains('.') {
+                eprintln!("warning: in --column {value}, a dot is taken for a part of the attribute's name");
+            }
             selection.columns.push(column.parse().map_err(error_of)?);
         }
         tables.iter().try_for_each(|(_, selection)| filters::check(&selection.filters))?;
@@ -240,7 +240,7 @@ fn counts(status: &Status) -> String {
 fn line(status: &Status) -> String {
     let phase = match status.phase {
         Phase::Starting => return "connecting".to_owned(),
-        Phase::StandingBy => return "standing by: another process is active".to_owned(),
+        Phase::StandingBy => return "standing by: another process has one of these tables".to_owned(),
         Phase::Copying => "copying",
         Phase::CatchingUp => "catching up",
         Phase::Following => "following",
@@ -280,10 +280,13 @@ async fn verify(global: &Global, ends: &Ends) -> Result<(), Error> {
             print_table(["table", "in the mirror", "key"], rows.take(DIFFERENCES_SHOWN))?;
         }
         let at_least = if is_cut_short { "at least " } else { "" };
-        let hint =
-            if is_behind { "no sink is keeping it up to date" } else { "`sink --copy-again` repairs that" };
+        let hint = if is_behind {
+            "no sink runs. If one does not level it, look into the failure table, or give --copy-again"
+        } else {
+            "unless they are in the failure table, stop the sink, and start it with --copy-again"
+        };
         let complaint =
-            format!("{at_least}{} items differ in the mirror of {table}: {hint}", differences.len());
+            format!("the mirror of {table} differs in {at_least}{} of its items: {hint}", differences.len());
         complaints.extend((!differences.is_empty()).then_some(complaint));
     }
     if global.output == Output::Json {

@@ -9,8 +9,9 @@ use async_trait::async_trait;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use futures::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
+use tokio_rustls::rustls::ClientConfig;
 
-use super::{Context, Destination, Refusal};
+use super::{Context, Destination, Refusal, is_of_tls};
 use crate::{
     Address, Error,
     change::{Change, Key},
@@ -28,11 +29,12 @@ const KEYS_MAX: usize = 512;
 const NO_MESSAGE: u64 = 10037;
 const TOO_LARGE: u64 = 10054;
 const WRONG_SEQUENCE: u64 = 10071;
+const NOT_CLUSTERED: u64 = 10074;
 
 pub(super) struct Nats<'a> {
     context: Context<'a>,
     leases: Leases<'a, JetStream>,
-    /// For each table: see [`Progress::last_message`].
+    /// The number of each table's last message, which is its [`Progress::witness`].
     last_messages: Vec<Cell<u64>>,
 }
 
@@ -51,7 +53,8 @@ struct Rejection {
 
 impl From<Rejection> for Error {
     fn from(rejection: Rejection) -> Self {
-        Self::Unavailable(format!("NATS: {}", rejection.description))
+        let text = format!("NATS: {}", rejection.description);
+        if rejection.code == NOT_CLUSTERED { Self::Stopped(text) } else { Self::Unavailable(text) }
     }
 }
 
@@ -76,14 +79,15 @@ impl JetStream {
             (Some(token), None) | (None, Some(token)) => ConnectOptions::with_token(token),
             (None, None) => ConnectOptions::new(),
         };
-        if let Some(path) = &address.ca {
-            address.authorities()?;
-            options = options.add_root_certificates(path.clone());
+        if address.ca.is_some() {
+            let tls = ClientConfig::builder().with_root_certificates(address.authorities()?.roots());
+            options = options.tls_client_config(tls.with_no_client_auth());
         }
         let options = options.name("watertable-sink").require_tls(address.is_secure || address.ca.is_some());
         let connecting =
             options.max_reconnects(1).request_timeout(None).connect(Vec::from_iter(address.hosts.split(',')));
         let client = connecting.await.map_err(|error| match error.kind() {
+            _ if is_of_tls(&error) => Error::Stopped(format!("{address}: {error}")),
             ConnectErrorKind::Dns
             | ConnectErrorKind::TimedOut
             | ConnectErrorKind::Io
@@ -126,11 +130,22 @@ impl JetStream {
         self.request(&format!("$JS.API.STREAM.{operation}"), HeaderMap::new(), body.to_string()).await
     }
 
-    /// The number of the last message of the stream that takes a subject; `None` if there is no such stream.
-    async fn last_message(&self, subject: &str) -> Result<Option<u64>, Error> {
-        let names = self.call("NAMES", json!({ "subject": subject })).await??;
-        let Some(name) = names["streams"][0].as_str() else { return Ok(None) };
-        number(&self.call(&format!("INFO.{name}"), json!({})).await??["state"]["last_seq"]).map(Some)
+    /// The stream that takes a subject.
+    async fn stream_of(&self, subject: &str) -> Result<Option<String>, Error> {
+        Ok(self.call("NAMES", json!({ "subject": subject })).await??["streams"][0]
+            .as_str()
+            .map(str::to_owned))
+    }
+
+    /// Whether a stream has a message of this subject and number, or has had one of this number.
+    async fn has_stored(&self, stream: &str, subject: &str, message: u64) -> Result<bool, Error> {
+        match self.call(&format!("MSG.GET.{stream}"), json!({ "seq": message })).await? {
+            Err(Rejection { code: NO_MESSAGE, .. }) => {
+                Ok(number(&self.call(&format!("INFO.{stream}"), json!({})).await??["state"]["last_seq"])?
+                    >= message)
+            }
+            answer => Ok(answer?["message"]["subject"] == subject),
+        }
     }
 
     /// `kept`: the most messages of a subject; -1: all.
@@ -177,7 +192,7 @@ impl<'a> Nats<'a> {
     pub(super) async fn connect(context: Context<'a>) -> Result<Self, Error> {
         let store = JetStream::connect(&context.options.address).await?;
         let subjects = format!("{PROGRESS_SUBJECT}.>");
-        if store.last_message(&subjects).await?.is_none() {
+        if store.stream_of(&subjects).await?.is_none() {
             store.create(PROGRESS_STREAM, &subjects, 1).await?;
         }
         Ok(Self {
@@ -242,13 +257,12 @@ impl Destination for Nats<'_> {
         let store = &self.leases.store;
         for (progress, last) in all.iter().zip(&self.last_messages) {
             let subject = store.subject(&progress.table);
-            let found = store.last_message(&subject).await?;
-            last.set(found.unwrap_or(0));
-            if last.get() < progress.last_message && !self.context.options.copies_again {
-                return Err(lost(&subject));
-            }
-            if found.is_none() {
-                store.create(&subject.replace('.', "-"), &subject, -1).await?;
+            last.set(if self.context.options.copies_again { 0 } else { progress.witness });
+            match (store.stream_of(&subject).await?, last.get()) {
+                (None, 0) => store.create(&subject.replace('.', "-"), &subject, -1).await?,
+                (Some(_), 0) => {}
+                (Some(stream), last) if store.has_stored(&stream, &subject, last).await? => {}
+                _ => return Err(lost(&subject)),
             }
         }
         Ok(Some(all))
@@ -273,7 +287,7 @@ impl Destination for Nats<'_> {
 
     async fn commit(&self, progress: &[Progress]) -> Result<(), Error> {
         let mut progress = progress.to_vec();
-        progress.iter_mut().zip(&self.last_messages).for_each(|(it, last)| it.last_message = last.get());
+        progress.iter_mut().zip(&self.last_messages).for_each(|(it, last)| it.witness = last.get());
         self.leases.commit(&progress).await
     }
 

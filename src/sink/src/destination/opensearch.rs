@@ -6,7 +6,7 @@
 //! | 42 | the index in the partition's log, which a split continues |
 //! | 11 | the place in that entry; the largest for a copied item |
 
-use std::{collections::BTreeMap, fmt::Write, pin::pin, sync::Arc, time::Duration};
+use std::{cell::RefCell, collections::BTreeMap, fmt::Write, pin::pin, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -22,13 +22,14 @@ use watertable_core::{
 };
 use watertable_net::http_client::HttpClient;
 use watertable_wire::rpc::{SecureConnector, TcpConnector};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Context, Destination, Mirror, Refusal};
 use crate::{
     Address, Error,
     change::{Change, Key},
     definition::{Progress, Table},
-    lease::{Lease, Leases, Store},
+    lease::{Lease, Leases, RENEWAL_MAX, Store},
 };
 
 const PROGRESS_INDEX: &str = "watertable-sinks";
@@ -165,6 +166,30 @@ impl Api {
             .map(|it| it[&index]["mappings"]["_meta"]["watertable"].clone()))
     }
 
+    /// The [`Progress::witness`]: it changes when the index is restored from a snapshot.
+    async fn witness(&self, table: &Table) -> Result<u64, Error> {
+        let index = self.index(table);
+        let answer = self.call(Method::GET, &format!("{index}/_settings"), "").await?;
+        let settings = &answer[&index]["settings"]["index"];
+        Ok(xxh3_64(json!([settings["uuid"], settings["history"]["uuid"]]).to_string().as_bytes()))
+    }
+
+    async fn create(&self, table: &Table, owner: &str) -> Result<(), Error> {
+        let name = self.index(table);
+        let alias = alias(&name);
+        // A deletion with a version makes an index of the name that it is sent to, whatever `require_alias` says.
+        if self.get(&format!("{alias}/_count")).await?.is_some_and(|stray| stray["count"] == 0) {
+            self.call(Method::DELETE, &alias, "").await?;
+        }
+        let index = json!({
+            "aliases": { alias: {} },
+            "mappings": { "_meta": { "watertable": owner } },
+            // For so long, the version of a deleted document still keeps older ones out.
+            "settings": { "gc_deletes": "1h" },
+        });
+        self.call(Method::PUT, &name, index).await.map(drop)
+    }
+
     /// Has searches show what is written.
     async fn refresh(&self, table: &Table) -> Result<(), Error> {
         let answer = self.call(Method::POST, &format!("{}/_refresh", self.index(table)), "").await?;
@@ -245,6 +270,12 @@ impl Mirror for Api {
         Ok(progress.filter(|progress| owner == progress.id))
     }
 
+    async fn has_sink(&self, table: &Table) -> Result<bool, Error> {
+        let before = self.load(table).await?.map(|(revision, _)| revision);
+        tokio::time::sleep(RENEWAL_MAX).await;
+        Ok(self.load(table).await?.map(|(revision, _)| revision) != before)
+    }
+
     fn keys<'a>(&'a self, table: &'a Table) -> LocalBoxStream<'a, Result<Vec<Key>, Error>> {
         self.scroll(table).map_ok(|hits| hits.iter().map(|hit| key_of(table, hit)).collect()).boxed_local()
     }
@@ -261,6 +292,7 @@ impl Mirror for Api {
 pub(super) struct OpenSearch<'a> {
     tables: &'a [Table],
     leases: Leases<'a, Api>,
+    witnesses: RefCell<Vec<u64>>,
 }
 
 impl<'a> OpenSearch<'a> {
@@ -271,12 +303,12 @@ impl<'a> OpenSearch<'a> {
             // With such a beginning, a name stands for an API, or for other indexes.
             if index.starts_with(['_', '-', '.']) || indexes.contains(&index) {
                 return Err(Error::Invalid(format!(
-                    "the name of the index {index} is taken or invalid: end the URL in a /PREFIX"
+                    "the name of the index {index} is taken or invalid: give its table a sink with another /PREFIX"
                 )));
             }
             indexes.push(index);
         }
-        Ok(Self { tables: context.tables, leases: Leases::new(api, context) })
+        Ok(Self { tables: context.tables, leases: Leases::new(api, context), witnesses: RefCell::default() })
     }
 }
 
@@ -298,31 +330,35 @@ impl Destination for OpenSearch<'_> {
         for (at, table) in self.tables.iter().enumerate() {
             let name = api.index(table);
             match api.owner(table).await? {
-                Some(owner) if owner == all[at].id => continue,
+                Some(owner) if owner == all[at].id => {}
                 Some(_) => {
                     return Err(Error::Stopped(format!(
                         "index {name} exists, and this sink has not made it: delete it, or end the URL in a /PREFIX"
                     )));
                 }
-                None => all[at] = all[at].reset(table),
+                None => {
+                    all[at] = all[at].reset(table);
+                    self.leases.commit(&all).await?;
+                    api.create(table, &all[at].id).await?;
+                }
             }
-            self.leases.commit(&all).await?;
-            let index = json!({
-                "aliases": { alias(&name): {} },
-                "mappings": { "_meta": { "watertable": all[at].id } },
-                // For so long, the version of a deleted document still keeps older ones out.
-                "settings": { "gc_deletes": "1h" },
-            });
-            api.call(Method::PUT, &name, index).await?;
+            let witness = api.witness(table).await?;
+            if std::mem::replace(&mut all[at].witness, witness) != witness {
+                all[at].position = None;
+                all[at].resolved_ms = None;
+            }
+            self.witnesses.borrow_mut().push(witness);
         }
         Ok(Some(all))
     }
 
     async fn keep_alive(&self) -> Result<(), Error> {
         self.leases.renew().await?;
-        for table in self.tables {
-            let path = format!("_alias/{}", alias(&self.leases.store.index(table)));
-            self.leases.store.call(Method::GET, &path, "").await?; // an idle table's index may be deleted, too
+        for (at, table) in self.tables.iter().enumerate() {
+            let witness = self.leases.store.witness(table).await?;
+            if witness != self.witnesses.borrow()[at] {
+                return Err(Error::Unavailable(format!("the index of table {} was replaced", table.name)));
+            }
         }
         Ok(())
     }

@@ -13,7 +13,7 @@ use futures::{
     StreamExt,
     stream::{self, LocalBoxStream},
 };
-use tokio_postgres::Row;
+use tokio_postgres::{Row, error::SqlState};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub(super) use self::connection::Connection;
@@ -92,6 +92,13 @@ impl<'a> Postgres<'a> {
                 client.batch_execute("RELEASE part").await?;
                 continue;
             };
+            // These depend on other rows, whose changes may be yet to come.
+            let among_rows =
+                [SqlState::UNIQUE_VIOLATION, SqlState::FOREIGN_KEY_VIOLATION, SqlState::EXCLUSION_VIOLATION];
+            if error.code().is_some_and(|code| among_rows.contains(code)) {
+                let advice = "In a mirror, a constraint among rows must be DEFERRABLE INITIALLY DEFERRED";
+                return Err(Error::Stopped(format!("PostgreSQL: {}. {advice}", cause(&error))));
+            }
             // The classes of data, of constraints, of limits, and of what a trigger raises.
             if !error
                 .code()
@@ -235,6 +242,15 @@ impl Mirror for Connection {
             return Ok(None);
         }
         Ok(self.saved(table).await?.and_then(|(progress, is_own)| is_own.then_some(progress)))
+    }
+
+    async fn has_sink(&self, table: &Table) -> Result<bool, Error> {
+        let lock = lock_id(&Statements::new(&self.schema, table).relation);
+        Ok(self
+            .client
+            .query_one("SELECT NOT pg_try_advisory_xact_lock_shared($1)", &[&lock])
+            .await?
+            .try_get(0)?)
     }
 
     fn keys<'a>(&'a self, table: &'a Table) -> LocalBoxStream<'a, Result<Vec<Key>, Error>> {

@@ -29,6 +29,7 @@ impl Authorities {
 
     /// Those in a PEM file; `None` if it has no certificate.
     pub fn from_pem(pem: &[u8]) -> Option<Self> {
+        let pem = pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(pem);
         let found = CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>().ok()?;
         Some(Self::of(found)).filter(|found| !found.0.is_empty())
     }

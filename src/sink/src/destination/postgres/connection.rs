@@ -18,7 +18,7 @@ use tokio_rustls::rustls::{
 };
 
 use super::sql;
-use crate::{Address, Error};
+use crate::{Address, Error, destination::is_of_tls};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a machine may be silent. A statement may take any time.
@@ -74,11 +74,15 @@ fn config_of(address: &Address) -> Result<Config, Error> {
 /// Takes the parameters that the library does not know. Source: PostgreSQL's manual, "SSL Support".
 fn tls_of(address: &mut Address) -> Result<(SslMode, Verifier), Error> {
     let file = address.parameters.remove("sslrootcert");
-    let has_authorities = file.is_some() || address.ca.is_some();
+    let demands_tls = address.ca.is_some();
+    let has_authorities = file.is_some() || demands_tls;
     address.ca = address.ca.take().or(file.filter(|file| file != "system").map(Into::into));
     let name = address.parameters.remove("sslmode");
     let name = name.as_deref().unwrap_or(if has_authorities { "verify-full" } else { "prefer" });
     let mode = match name {
+        "disable" | "allow" | "prefer" if demands_tls => {
+            return Err(Error::Invalid(format!("--to-ca demands TLS, but sslmode is {name}")));
+        }
         "disable" => SslMode::Disable,
         "allow" | "prefer" => SslMode::Prefer,
         "require" | "verify-ca" | "verify-full" => SslMode::Require,
@@ -172,9 +176,7 @@ impl From<tokio_postgres::Error> for Error {
             // The next session makes the table again.
             (Some(&SqlState::UNDEFINED_TABLE), _) => true,
             (Some(code), _) => PASSING.iter().any(|class| code.code().starts_with(class)),
-            (None, Some(source)) => source
-                .downcast_ref::<std::io::Error>()
-                .is_some_and(|it| it.kind() != std::io::ErrorKind::InvalidData),
+            (None, Some(source)) => source.is::<std::io::Error>() && !is_of_tls(&error),
             (None, None) => true,
         };
         let text = format!("PostgreSQL: {}", cause(&error));

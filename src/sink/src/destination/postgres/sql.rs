@@ -58,7 +58,7 @@ fn lifted(row: &str, column: &Column) -> String {
         kind @ ("timestamptz" | "date") => format!(
             "CASE WHEN jsonb_typeof({json}) = 'number' AND {text} ~ '^-?[0-9]{{1,11}}([.]|$)' \
              THEN to_timestamp({text}::float8)::{kind} WHEN {text} ~ '^[0-9]{{4}}-' THEN {text}::{kind} \
-             ELSE ('neither ISO 8601 nor seconds: ' || {text})::{kind} END"
+             ELSE ('neither ISO 8601 nor a number (N) of seconds: ' || {text})::{kind} END"
         ),
         kind => format!("{text}::{kind}"),
     }
