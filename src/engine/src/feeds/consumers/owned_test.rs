@@ -14,7 +14,7 @@ use watertable_core::{
     stream::EventName,
 };
 
-use super::*;
+use super::{super::position::TablePosition, *};
 
 const GROUP: GroupId = GroupId(7);
 const TABLE: TableId = TableId(1);
@@ -91,13 +91,13 @@ impl FakePartition {
     }
 }
 
-fn owned(assigned: &ConsumerShard) -> OwnedShard {
+fn table(parent: Option<ShardId>) -> Table {
     let shard = Shard {
         opened: 1,
         closed: None,
         trimmed: false,
         listed_from: Default::default(),
-        parent: Default::default(),
+        parent,
         changes_end: None,
         rollovers: Vec::new(),
     };
@@ -109,7 +109,7 @@ fn owned(assigned: &ConsumerShard) -> OwnedShard {
         skipped: Default::default(),
         retired: BTreeMap::new(),
     };
-    let table = Table {
+    Table {
         archiving: Default::default(),
         recoveries: 0,
         id: TABLE,
@@ -118,7 +118,7 @@ fn owned(assigned: &ConsumerShard) -> OwnedShard {
         created_ms: 1,
         retention_ms: 1000,
         partitions: vec![GROUP],
-        streams: vec![stream.clone()],
+        streams: vec![stream],
         deleted_ms: None,
         options: Options::default(),
         indexes: BTreeMap::new(),
@@ -126,7 +126,24 @@ fn owned(assigned: &ConsumerShard) -> OwnedShard {
         expiry: None,
         index_of: None,
         parents: Default::default(),
-    };
+    }
+}
+
+#[test]
+fn a_position_at_the_end_of_a_retired_grandparent_has_a_gap() {
+    let shard = |group| ShardKey { stream_ms: STREAM_MS, group };
+    let table = table(Some(shard(GroupId(5)).id()));
+    for (finished, start) in [(5, None), (3, Some(ShardPosition::At(Some(AFTER_GAP))))] {
+        let position = TablePosition {
+            table: TABLE,
+            positions: [(shard(GroupId(finished)), ShardPosition::Done)].into(),
+        };
+        assert_eq!(position.among(&table, Streams::Since(0)).remove(&shard(GROUP)), start);
+    }
+}
+
+fn owned(assigned: &ConsumerShard) -> OwnedShard {
+    let table = table(None);
     let partition = Partition {
         group: GROUP,
         table: TABLE,
@@ -142,7 +159,7 @@ fn owned(assigned: &ConsumerShard) -> OwnedShard {
     OwnedShard::new(
         Streams::Since(STREAM_MS),
         &table,
-        &stream,
+        &table.streams[0],
         &partition,
         Numbering::new(GROUP, 0),
         assigned,
