@@ -132,7 +132,7 @@ impl Auditors {
             table_name: self.table.to_string(),
             name: reader.to_owned(),
             start: if exclusive { ConsumerStart::Snapshot } else { ConsumerStart::TrimHorizon }.into(),
-            credit: *random.pick(&[3, 100]),
+            credit: *random.pick(&[1, 3, 100]),
             resolved_interval_millis: INTERVAL.as_millis() as u32,
             exclusive,
             ..OpenConsumer::default()
@@ -155,6 +155,9 @@ impl Auditors {
                 batch.records.iter().map(changed).chain(batch.resolved_ms.map(Audited::Resolved)),
             );
             times_left -= u64::from(batch.resolved_ms.is_some());
+            if batch.records.len() == 1 {
+                sleep(Duration::from_millis(random.below(60))).await; // so that it is behind the cuts
+            }
             consumption.acknowledge(&batch).await;
         }
         Ok(())
