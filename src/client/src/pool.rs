@@ -80,7 +80,8 @@ impl Node {
 
     /// A new channel, for a stream that may fill the window of its connection.
     pub(super) fn own_channel(&self) -> Channel {
-        self.dialer.channel()
+        // Once the call has begun, the channel is dropped. hyper then takes the connection for idle, and would not ping it.
+        self.dialer.channel_to(&self.dialer.endpoint.clone().keep_alive_while_idle(true))
     }
 }
 
@@ -94,8 +95,12 @@ struct Dialer {
 impl Dialer {
     /// A channel that connects on first use, and again after a failure.
     fn channel(&self) -> Channel {
+        self.channel_to(&self.endpoint)
+    }
+
+    fn channel_to(&self, endpoint: &Endpoint) -> Channel {
         let (connector, address) = (self.connector.clone(), self.address.clone());
-        self.endpoint.connect_with_connector_lazy(service_fn(move |_: Uri| {
+        endpoint.connect_with_connector_lazy(service_fn(move |_: Uri| {
             let connecting = connector.connect(address.clone());
             let address = address.clone();
             async move {
