@@ -299,7 +299,7 @@ mod tests {
     fn shards_descend_by_rollovers_and_splits_and_outlast_their_trim() {
         let mut oracle = Oracle::default();
         let open = Control::OpenShard { stream_ms: 7, view_type: StreamViewType::KeysOnly };
-        let trim = Control::Trim { index: 2, changes_end: None };
+        let trim = Control::Trim { index: 2, changes_end: None, before_ms: None };
         let controls = [open, Control::Rollover, Control::Split { cuts: vec![CUT] }, trim];
         // The second replica adds nothing.
         for _ in 0..2 {

@@ -211,7 +211,7 @@ impl PartitionMachine {
         let is_ahead = are_items_ahead(self.group, state, &self.log)?;
         let Some(at) = state.items_at.filter(|_| is_ahead) else { return Ok(None) };
         state.applied = Some(at);
-        state.trim(at.index, None, readers);
+        state.trim(at.index, None, None, readers);
         self.commit()?;
         aside(|| self.items.flush()).map_err(io::Error::other)?;
         Ok(Some(at))

@@ -71,13 +71,18 @@ fn what_partitions_of_0_1_stored_is_converted() {
     let open = Control::OpenShard { stream_ms: 1000, view_type: StreamViewType::OldImage };
     assert_eq!(
         controls,
-        [open, Control::CloseShard { stream_ms: 1000 }, Control::Trim { index: 9, changes_end: None }]
+        [
+            open,
+            Control::CloseShard { stream_ms: 1000 },
+            Control::Trim { index: 9, changes_end: None, before_ms: None }
+        ]
     );
     let view_type = StreamViewType::NewImage;
     let state = State {
         applied: Some(Position::new(2, 30)),
         items_at: Some(Position::new(1, 12)),
         shards: vec![ShardState {
+            since_ms: None,
             stream_ms: 1000,
             view_type,
             opened: 3,

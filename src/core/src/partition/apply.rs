@@ -81,6 +81,9 @@ pub struct ShardState {
     /// Where clients see it continue under another id, oldest first. Since format 10.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rollovers: Vec<Rollover>,
+    /// It has every change of its keys from this time on, ms since 1970. Absent: unknown, as after a trim by an older version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub since_ms: Option<u64>,
 }
 
 impl ShardState {
@@ -155,10 +158,20 @@ impl State {
         self.trimmed.max(self.offloaded.as_ref().map(|offloaded| offloaded.index))
     }
 
-    /// Moves the trim horizon to `to`, unless it is further. `changes_end`: see [`Control::Trim`].
-    pub fn trim(&mut self, to: u64, changes_end: Option<Offset>, readers: &mut Checkpoints) {
+    /// Moves the trim horizon to `to`, unless it is further. `changes_end`, `before_ms`: see [`Control::Trim`].
+    pub fn trim(
+        &mut self,
+        to: u64,
+        changes_end: Option<Offset>,
+        before_ms: Option<u64>,
+        readers: &mut Checkpoints,
+    ) {
         if self.trimmed < Some(to) {
             (self.trimmed, self.trimmed_end) = (Some(to), changes_end);
+            let last_change = changes_end.map_or(to, |end| end.index);
+            for shard in self.shards.iter_mut().filter(|shard| shard.opened < last_change) {
+                shard.since_ms = before_ms.map(|ms| ms.max(shard.since_ms.unwrap_or(0)));
+            }
         }
         self.offloaded.take_if(|offloaded| offloaded.index <= to);
         self.shards.retain(|shard| shard.closed.is_none_or(|closed| closed > to));
@@ -277,6 +290,7 @@ impl State {
                     closed: None,
                     closed_ms: None,
                     rollovers: Vec::new(),
+                    since_ms: Some(now_ms + 1),
                 });
                 ApplyOutcome::Shards
             }
@@ -288,9 +302,9 @@ impl State {
                 }
                 ApplyOutcome::Shards
             }
-            Control::Trim { index: to, changes_end } => {
+            Control::Trim { index: to, changes_end, before_ms } => {
                 assert!(to < index, "a trim at {index} reaches {to}");
-                self.trim(to, changes_end, readers);
+                self.trim(to, changes_end, before_ms, readers);
                 ApplyOutcome::Trimmed
             }
             Control::Progress(progress) => {

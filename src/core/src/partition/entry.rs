@@ -112,6 +112,9 @@ pub enum Control {
         /// No change from here on is at or below that index; absent: unknown.
         #[serde(default)]
         changes_end: Option<Offset>,
+        /// All that is trimmed was stamped before this time, ms since 1970; absent: unknown.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        before_ms: Option<u64>,
     },
     /// New checkpoints of readers; a reader without one is forgotten. Since format 3.
     Progress(Vec<(ReaderId, Option<Checkpoint>)>),
@@ -572,7 +575,11 @@ mod tests {
         for control in [
             Control::OpenShard { stream_ms: 7, view_type: StreamViewType::OldImage },
             Control::CloseShard { stream_ms: 7 },
-            Control::Trim { index: u64::MAX, changes_end: Some(Offset { index: 8, ordinal: 2 }) },
+            Control::Trim {
+                index: u64::MAX,
+                changes_end: Some(Offset { index: 8, ordinal: 2 }),
+                before_ms: Some(7),
+            },
             Control::Progress(vec![
                 (
                     ReaderId { id: u128::MAX, stream_ms: 7 },

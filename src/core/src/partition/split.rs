@@ -75,7 +75,12 @@ impl State {
     pub(super) fn seal(&mut self, index: u64, now_ms: u64, cuts: Vec<u64>, readers: &Checkpoints) {
         let shard = self.shards.last_mut().filter(|shard| shard.closed.is_none()).map(|open| {
             let first = open.next_rollover(index + 1, now_ms);
-            let inherited = ShardState { opened: index + 1, rollovers: vec![first], ..open.clone() };
+            let inherited = ShardState {
+                opened: index + 1,
+                rollovers: vec![first],
+                since_ms: Some(now_ms + 1),
+                ..open.clone()
+            };
             (open.closed, open.closed_ms) = (Some(index), Some(now_ms));
             inherited
         });

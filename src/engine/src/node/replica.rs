@@ -631,7 +631,7 @@ mod tests {
 
     #[test]
     fn a_full_disk_accepts_entries_that_free_space() {
-        assert!(frees_space(&Control::Trim { index: 7, changes_end: None }));
+        assert!(frees_space(&Control::Trim { index: 7, changes_end: None, before_ms: None }));
         assert!(frees_space(&Control::CloseShard { stream_ms: 7 }));
         assert!(!frees_space(&Control::Progress(Vec::new())));
     }

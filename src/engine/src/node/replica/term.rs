@@ -167,7 +167,15 @@ mod tests {
 
     fn shard(stream_ms: u64) -> ShardState {
         let view_type = StreamViewType::NewImage;
-        ShardState { stream_ms, view_type, opened: 3, closed: None, closed_ms: None, rollovers: Vec::new() }
+        ShardState {
+            stream_ms,
+            view_type,
+            opened: 3,
+            closed: None,
+            closed_ms: None,
+            rollovers: Vec::new(),
+            since_ms: None,
+        }
     }
 
     fn table(streams: &[(u64, Option<u64>)]) -> Table {

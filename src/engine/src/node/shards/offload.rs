@@ -281,7 +281,8 @@ impl PartitionRequest for TrimOffloaded {
         let end =
             timeout(CHANGES_END_TIMEOUT, part.changes_end(first, index)).await.ok().and_then(Result::ok);
         let changes_end = end.and_then(|end| end.or(state.trimmed_end));
-        replica.propose_control(Control::Trim { index, changes_end }).await.map(drop)
+        let before_ms = Some(part.offload.before_ms);
+        replica.propose_control(Control::Trim { index, changes_end, before_ms }).await.map(drop)
     }
 }
 
@@ -354,5 +355,8 @@ async fn trim(
         Err(error @ objects::Error::Unavailable(_)) => return Err(unreadable(error)),
         Err(_) => None,
     };
-    replica.propose_control(Control::Trim { index, changes_end }).await.map(drop)
+    // What the archive has given up may be younger than the cutoff.
+    let is_given_up = node.catalog().archive.kept_after(part.offload.history, group) >= Some(index);
+    let before_ms = Some(if is_given_up { part.offload.before_ms } else { cutoff_ms });
+    replica.propose_control(Control::Trim { index, changes_end, before_ms }).await.map(drop)
 }

@@ -345,10 +345,13 @@ async fn next_horizon(node: &Node, replica: &Replica, old: Cutoff) -> Option<u64
 
 async fn propose_horizon(node: &Node, replica: &Replica, old: Cutoff, index: u64) {
     let group = replica.group.id();
-    let offloaded = if old.offloads {
+    let stamped_before = async |index| {
         let log = node.shared.log.clone();
         let stamp_ms = node.shared.environment.blocking(move || time_of(&log, group, index).ok()?).await;
-        let before_ms = stamp_ms.ok().flatten().map_or(old.before_ms, |stamp_ms| stamp_ms + 1);
+        stamp_ms.ok().flatten().map(|stamp_ms| stamp_ms + 1)
+    };
+    let offloaded = if old.offloads {
+        let before_ms = stamped_before(index).await.unwrap_or(old.before_ms);
         offload(node, group, &replica.state.borrow(), index, before_ms)
     } else {
         Err(index)
@@ -358,7 +361,11 @@ async fn propose_horizon(node: &Node, replica: &Replica, old: Cutoff, index: u64
         Err(index) if !is_birth(&replica.state.borrow(), index) && waits_for_parent(node, replica) => {
             return offload::make_way(node, replica);
         }
-        Err(index) => Control::Trim { index, changes_end: node.changes_end(replica, index).await },
+        Err(index) => Control::Trim {
+            index,
+            changes_end: node.changes_end(replica, index).await,
+            before_ms: stamped_before(index).await,
+        },
     };
     match replica.propose_control(control).await {
         Ok(_) => tracing::debug!(group = group.0, index, "trimmed"),
@@ -555,8 +562,9 @@ mod tests {
         use watertable_log::{MemoryFiles, Options, Writing};
         let options = Options { writing: Writing::Inline, ..Options::default() };
         let log = Log::open(std::sync::Arc::new(MemoryFiles::new()), "/log", options).expect("it opens");
-        let stamped =
-            |now_ms| entry::encode_control(1, now_ms, &Control::Trim { index: 0, changes_end: None });
+        let stamped = |now_ms| {
+            entry::encode_control(1, now_ms, &Control::Trim { index: 0, changes_end: None, before_ms: None })
+        };
         let entries = [stamped(100), stamped(200), bytes::Bytes::from_static(&[0])];
         log.append(GROUP, (0..).map(|index| Position::new(1, index)).zip(entries).collect(), Box::new(drop));
         let state =
