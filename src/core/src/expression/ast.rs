@@ -3,6 +3,7 @@
 //! Expressions and legacy parameters both become this form, and only this form is evaluated. It is sent between nodes
 //! as part of writes and reads, so every node evaluates what the first node parsed.
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{AttributeName, AttributeValue, SharedValue};
@@ -50,6 +51,8 @@ pub enum Condition {
     BeginsWith(Operand, Operand),
     /// `contains(container, member)`
     Contains(Operand, Operand),
+    /// The whole item has this encoding; `None`: there is no item. No expression says this. Since format 15.
+    Is(Option<Bytes>),
 }
 
 /// An operand of a condition.

@@ -10,7 +10,7 @@
 
 use std::cmp::Ordering;
 
-use crate::model::{AttributeValue, Corrupt, Number};
+use crate::model::{AttributeValue, Corrupt, Number, codec};
 
 use super::ast::{Comparator, Condition, Operand};
 use super::comparison::{self, Scalar};
@@ -67,6 +67,11 @@ impl Condition {
                 Ok(scalars.is_some_and(|(whole, prefix)| whole.begins_with(prefix)))
             }),
             Self::Contains(container, member) => both(container, member, subject, comparison::contains),
+            Self::Is(expected) => Ok(match subject {
+                Subject::Nothing => expected.is_none(),
+                Subject::Item(item) => *expected == Some(codec::encoded(item)),
+                Subject::Encoded(item) => expected.as_deref() == Some(item),
+            }),
         }
     }
 }

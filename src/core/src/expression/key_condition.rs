@@ -125,6 +125,7 @@ fn take_terms(condition: Condition, terms: &mut Vec<Term>) -> Result<(), KeyCond
         Condition::And(parts) => return parts.into_iter().try_for_each(|part| take_terms(part, terms)),
         Condition::Or(_) => return operator("OR"),
         Condition::Not(_) => return operator("NOT"),
+        Condition::Is(_) => return operator("IS"),
         Condition::In(..) => return operator("IN"),
         Condition::Compare(_, Comparator::NotEqual, _) => return operator("<>"),
         Condition::Exists(_) => return operator(Function::AttributeExists.name()),
@@ -262,6 +263,7 @@ impl Condition {
         match self {
             Self::And(parts) | Self::Or(parts) => parts.iter().for_each(|part| part.collect_paths(paths)),
             Self::Not(part) => part.collect_paths(paths),
+            Self::Is(_) => {}
             Self::Compare(left, _, right) | Self::BeginsWith(left, right) | Self::Contains(left, right) => {
                 paths.extend([left, right].into_iter().filter_map(path));
             }

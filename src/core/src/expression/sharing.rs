@@ -154,6 +154,7 @@ impl Leaves for Condition {
         match self {
             Self::And(parts) | Self::Or(parts) => parts.visit(visit),
             Self::Not(part) => part.visit(visit),
+            Self::Is(_) => {}
             Self::Compare(left, _, right) | Self::BeginsWith(left, right) | Self::Contains(left, right) => {
                 left.visit(visit);
                 right.visit(visit);

@@ -19,7 +19,9 @@ use serde::{Deserialize, Serialize};
 use super::unpack::Decoder;
 
 /// The newest format that this version knows. It writes all values in this format.
-pub const NEWEST: u8 = RESOLVED;
+pub const NEWEST: u8 = UNDO;
+/// The first format with searches of streams, and conditions on whole items.
+pub const UNDO: u8 = 15;
 /// The first format with resolved times, exclusive members of consumers, and triggers' headers and plain records.
 pub const RESOLVED: u8 = 14;
 /// The first format in which the archive is audited and heals, keeps tables' former settings, merges chunks, and carries streams
