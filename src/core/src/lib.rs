@@ -17,4 +17,6 @@ pub mod model;
 pub mod partiql;
 pub mod partition;
 pub mod planner;
+pub mod search;
 pub mod stream;
+pub mod undo;

@@ -57,6 +57,12 @@ impl Expiry {
         Ok((1.0..1e15).contains(&seconds).then_some(seconds as u64))
     }
 
+    /// Whether an encoded item is due for deletion at a time, seconds since 1970.
+    pub fn has_expired(&self, item: &[u8], now_secs: u64) -> Result<bool, Corrupt> {
+        let due = now_secs.saturating_sub(PAST_SECS_MAX)..=now_secs;
+        Ok(self.time_of(item)?.is_some_and(|secs| due.contains(&secs)))
+    }
+
     /// The value of an item's expiry attribute.
     fn value_of(&self, item: &[u8]) -> Result<Option<AttributeValue>, Corrupt> {
         let value = Entries::of_item(item).find(self.attribute.as_str())?;
