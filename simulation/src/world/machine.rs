@@ -295,6 +295,8 @@ impl Machine {
             monotonic: Arc::new(move || steady.elapsed_ms().unsigned_abs()),
             random: Arc::new(move || Random::new(random.fetch_add(1, Ordering::Relaxed), "random").next()),
             files: Arc::new(self.files.clone()),
+            has_disk: false,
+            is_measured: false,
             writing,
             encryption: None,
             stores: Arc::new(move |_, _| {

@@ -62,6 +62,10 @@ pub struct Environment {
     pub random: Arc<dyn Fn() -> u64 + Send + Sync>,
     /// The disk that holds the log and snapshots in transit.
     pub files: Arc<dyn Files>,
+    /// Whether that is the machine's disk, so that other files can be made there, too.
+    pub has_disk: bool,
+    /// Whether the node runs in a process of a real machine, whose use of CPU and memory can be measured.
+    pub is_measured: bool,
     /// Encrypts what is stored. Known once the data directory is.
     pub encryption: Option<Encryption>,
     /// Where and when the log is written.
@@ -90,6 +94,8 @@ impl Environment {
             monotonic: Arc::new(platform::monotonic_ms),
             random: Arc::new(random),
             files: Arc::new(StdFiles),
+            has_disk: true,
+            is_measured: true,
             encryption: None,
             writing: Writing::Threads,
             stores: Arc::new(move |path, encryption| {
@@ -111,6 +117,7 @@ impl Environment {
     pub fn in_memory() -> Self {
         Self {
             files: Arc::new(MemoryFiles::new()),
+            has_disk: false,
             stores: Arc::new(|_, _| {
                 Ok(Stores {
                     items: MemoryItems::new().items(),
