@@ -39,6 +39,7 @@ pub use lag::Lag;
 pub(crate) use lag::is_at_risk;
 pub(crate) use resolver::{Resolver, check_interval};
 pub use triggers::TriggerDefinition;
+pub(crate) use triggers::check_filter;
 pub use triggers::failures::{
     FailedRecord, PARTITION_KEY as FAILURES_PARTITION_KEY, SORT_KEY as FAILURES_SORT_KEY,
 };

@@ -431,7 +431,7 @@ pub(super) fn find_streams(
 }
 
 /// Checks that a stream shows the images that a filter compares.
-pub(super) fn check_filter(filter: &Filter, view_type: StreamViewType) -> Result<(), Error> {
+pub(crate) fn check_filter(filter: &Filter, view_type: StreamViewType) -> Result<(), Error> {
     if filter.needs_both_images() && view_type != StreamViewType::NewAndOldImages {
         let why =
             "a filter that asks what has \"changed\" needs a stream with the view type NEW_AND_OLD_IMAGES";

@@ -22,7 +22,7 @@ use tokio::{
     time::Instant,
 };
 use watertable_core::{
-    expression::sharing::Leaves,
+    expression::{ast::Condition, sharing::Leaves},
     model::id::TableId,
     partition::{Write, WriteAction},
 };
@@ -40,6 +40,8 @@ pub const REQUEST_MEMORY_MAX: usize = 256 * 1024 * 1024;
 /// Beyond this, only heads and small bodies get memory. A request's table is not known before its body is read, so this is
 /// what keeps a client with large items from shutting out all others.
 const LARGE_BODIES_MAX: usize = REQUEST_MEMORY_MAX / 8 * 7;
+/// Each undo takes up to about 100 MB.
+const UNDOS_MAX: usize = 4;
 const SMALL_BODY_BYTES: usize = 8 * 1024;
 
 /// Reads and writes of items in flight on a node: enough to fill two entries of the log.
@@ -58,6 +60,7 @@ pub struct AdmissionControl {
     large_bodies: Semaphore,
     /// Permits to compress a large response.
     compressions: Arc<Semaphore>,
+    undos: Arc<Semaphore>,
     pages: PageQueue,
     cold_reads: PageQueue,
     large_batches: PageQueue,
@@ -78,6 +81,7 @@ impl AdmissionControl {
         Self {
             memory: Arc::new(Budget { bytes: AtomicUsize::new(0), metrics }),
             large_bodies: Semaphore::new(at_once),
+            undos: Semaphore::new(UNDOS_MAX).into(),
             compressions: Semaphore::new(at_once).into(),
             pages: PageQueue::new(at_once),
             cold_reads: PageQueue::new(COLD_READS_MAX),
@@ -164,7 +168,10 @@ fn queue_deadline() -> Instant {
 
 /// About the bytes that a write takes on its way to the leader.
 fn bytes_of(write: &mut Write) -> usize {
-    write.message_bytes() + if let WriteAction::Put { item } = &write.action { item.len() } else { 0 }
+    let expected = if let Some(Condition::Is(Some(item))) = &write.condition { item.len() } else { 0 };
+    write.message_bytes()
+        + expected
+        + if let WriteAction::Put { item } = &write.action { item.len() } else { 0 }
 }
 
 impl Node {
@@ -248,6 +255,25 @@ impl Node {
     ) -> Result<T, Error> {
         let page = self.read_in_turn(&self.shared.admission.pages, table, read).await;
         page.inspect(|_| self.shared.metrics.record_heavy_work())
+    }
+
+    /// Does other heavy work for a table in the same turns as its pages.
+    pub(crate) async fn work_in_turn<T: Send + 'static>(
+        &self,
+        table: TableId,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        self.read_page(table, |_| work()).await
+    }
+
+    /// The right to plan or run an undo. Errors: `LimitExceeded`.
+    pub(crate) fn admit_undo(&self) -> Result<OwnedSemaphorePermit, Error> {
+        let busy = |_| {
+            Error::LimitExceeded(format!(
+                "a node plans or runs at most {UNDOS_MAX} undos at once: try again later"
+            ))
+        };
+        self.shared.admission.undos.clone().try_acquire_owned().map_err(busy)
     }
 
     async fn read_in_turn<T: Send + 'static>(

@@ -156,6 +156,7 @@ impl PageRequest {
             wait_ms,
             wakes_at_any_entry,
             consistent: false,
+            last_index: None,
         }
     }
 }

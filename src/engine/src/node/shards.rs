@@ -5,6 +5,7 @@ pub(super) mod coverage;
 pub(super) mod follow;
 pub(super) mod offload;
 pub(super) mod reader;
+pub(super) mod search;
 pub(super) mod subscription;
 pub(super) mod trimmer;
 pub(super) mod unlisted;
@@ -144,6 +145,7 @@ impl ShardRef {
             wait_ms: 0,
             wakes_at_any_entry: false,
             consistent: false,
+            last_index: None,
         }
     }
 }

@@ -200,6 +200,9 @@ pub(crate) struct RecordsRequest {
     pub wakes_at_any_entry: bool,
     /// Whether to see every change acknowledged before; only the leader can do that.
     pub consistent: bool,
+    /// No later entry is read. Since format 15.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_index: Option<u64>,
 }
 
 /// Records of a shard, as logged (images encoded).

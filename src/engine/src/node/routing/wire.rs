@@ -34,6 +34,7 @@ use crate::{
             remote::{self, ObjectRequest, ObjectResponse},
         },
         handle::Inventory,
+        shards::search::{Bounds, GetBounds},
     },
     telemetry::{FunctionCall, LoadSample},
 };
@@ -133,6 +134,8 @@ requests! {
         Leader(#[serde(skip)] GetLeader) -> Leader(Option<(NodeId, u64)>),
         // Since format 14:
         Coverage(GetCoverage) -> Coverage(Option<Coverage>),
+        // Since format 15:
+        Bounds(GetBounds) -> Bounds(Bounds),
     }
     remote {
         Object(ObjectRequest) -> Object(Result<ObjectResponse, objects::Error>),

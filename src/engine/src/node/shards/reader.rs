@@ -186,6 +186,7 @@ impl Node {
         let (opened, closed) =
             request.opened.map_or((shard.opened, shard.closed), |it| (it, shard.end_of(it)));
         let (first, last) = readable_range(state, opened, closed);
+        let last = last.min(request.last_index.unwrap_or(u64::MAX));
         let mut cursor = match request.cursor {
             None => Cursor { index: first, ordinal: 0 },
             // Records between the cursor and the oldest record were trimmed.
