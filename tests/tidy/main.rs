@@ -17,11 +17,13 @@ const LAYERS: &[(&str, &str)] = &[
     ("partition", "model expression stream::Rollover"),
     ("access", "stream"),
     ("delivery", "model stream"),
+    ("search", "model stream delivery"),
+    ("undo", "model stream"),
     ("catalog", "model stream delivery access"),
     ("encryption", "model"),
     ("platform", ""),
     ("log", "model::id encryption platform"),
-    ("storage", "model partition encryption platform"),
+    ("storage", "model partition undo encryption platform"),
     ("rpc", "model expression partition stream catalog"),
     ("peers", "model rpc"),
     ("http_client", "rpc"),
@@ -37,7 +39,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("telemetry", "model platform"),
     (
         "node",
-        "model expression partition stream delivery catalog log storage rpc raft runtime health planner access encryption tls telemetry peers http_client archive objects",
+        "model expression partition stream delivery catalog log storage rpc raft runtime health planner access encryption tls telemetry peers http_client archive objects search platform",
     ),
     ("controller", "model catalog planner rpc partition storage raft health node runtime tls peers"),
     ("recovery", "model partition stream catalog log raft rpc runtime storage node"),
@@ -46,11 +48,11 @@ const LAYERS: &[(&str, &str)] = &[
     ("guard", "model stream access catalog rpc tls node feeds"),
     (
         "operations",
-        "model expression partiql partition stream delivery catalog health planner node feeds access rpc tls guard telemetry import backups objects",
+        "model expression partiql partition stream delivery catalog health planner node feeds access rpc tls guard telemetry import backups objects search undo storage::SpillingScratch",
     ),
     (
         "grpc",
-        "model expression partition stream delivery catalog health planner rpc node feeds operations access guard telemetry",
+        "model expression partition stream delivery catalog health planner rpc node feeds operations access guard telemetry search undo",
     ),
     (
         "dynamodb",

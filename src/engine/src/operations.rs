@@ -31,6 +31,7 @@ pub mod policies;
 pub mod query;
 pub mod restores;
 pub mod retention;
+pub mod search;
 mod selects;
 mod source;
 pub mod sources;
@@ -41,6 +42,7 @@ pub mod tables;
 mod target;
 pub mod transactions;
 pub mod triggers;
+pub mod undo;
 
 use crate::node::Error;
 

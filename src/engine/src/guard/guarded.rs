@@ -395,6 +395,13 @@ impl Guarded {
         }
     }
 
+    /// Sets the outcome of an operation that goes on after the head of its response.
+    pub(crate) fn replace_outcome(&self, outcome: AuditOutcome) {
+        if let Some(mut draft) = self.draft() {
+            draft.outcome = Some(outcome);
+        }
+    }
+
     /// As [`record_outcome`](Self::record_outcome), by the HTTP status of the response.
     pub fn record_status(&self, status: u16) {
         self.record_outcome(match status {

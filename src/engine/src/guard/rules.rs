@@ -52,10 +52,11 @@ rules! {
         ListTagsOfResource, GetResourcePolicy, DescribeBackup, DescribeExport, DescribeImport, DescribeRestore as DescribeTable,
         PlanRestore as RestoreTableToPointInTime,
         DescribeKinesisStreamingDestination, DescribeContributorInsights, DescribeTableReplicaAutoScaling,
-        DescribeStream, GetShardIterator, GetRecords, Subscribe as GetRecords, ListItemChanges as GetRecords;
+        DescribeStream, GetShardIterator, GetRecords, Subscribe as GetRecords, ListItemChanges as GetRecords,
+        SearchRecords as GetRecords, PlanUndo as GetRecords;
     "dynamodb", Resources, audited: true =>
         CreateTable, UpdateTable, CreateIndex as UpdateTable, DeleteIndex as UpdateTable, DeleteTable,
-        SplitTable as UpdateTable,
+        SplitTable as UpdateTable, Undo as GetRecords, BeginUndo as GetRecords,
         UpdateTimeToLive, TagResource, UntagResource, PutResourcePolicy, DeleteResourcePolicy,
         CreateBackup, DeleteBackup, UpdateContinuousBackups, RestoreTableFromBackup, RestoreTableToPointInTime,
         CancelRestore as DeleteTable, ExportTableToPointInTime, CancelJobs as ExportTableToPointInTime, ImportTable;
@@ -79,7 +80,7 @@ rules! {
     "lambda", Cluster, audited: true => CreateTrigger as CreateEventSourceMapping;
 
     "watertable", Resources, audited: false => Consume, GetConsumer, ListConsumers;
-    "watertable", Resources, audited: true => DeleteConsumer, DiscardStream;
+    "watertable", Resources, audited: true => RewindConsumer as Consume, DeleteConsumer, DiscardStream;
     "watertable", Cluster, audited: false =>
         GetClusterStatus, GetLoadHistory as GetClusterStatus, GetPlan as GetClusterStatus, GetMetrics, ServerReflectionInfo as DescribeApi;
     "watertable", Cluster, audited: true => RemoveNode, Join, UpdatePlanner, RecoverPartition, ResetArchive;

@@ -1,0 +1,362 @@
+//! Undoes changes: reads the stream into a [`Ledger`], checks all that it plans, and only then writes (`writes`).
+//!
+//! An undo lives as long as its call, and stores nothing. One that is repeated finds its earlier writes in the stream.
+
+mod writes;
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use futures::future::try_join_all;
+use tokio::{
+    sync::mpsc,
+    time::{Instant, sleep, timeout},
+};
+use watertable_core::{
+    catalog::AuditOutcome,
+    model::index::Expiry,
+    search::{Order, Selector, Stretch},
+    stream::{CLOCK_OFFSET_MS_MAX, Record, StreamArn, label_of},
+    undo::{self, Ledger, Outcome, Reversal, Rules},
+};
+use watertable_storage::SpillingScratch;
+
+use self::writes::Writer;
+use super::{
+    invalid,
+    search::{Selection, corrupt},
+    streams,
+    target::Target,
+};
+use crate::{
+    guard::Guarded,
+    node::{Error, Extent, StreamSearch, project},
+};
+
+/// How many items that are put back are shown.
+const EXAMPLES: u64 = 3;
+const REPORT_INTERVAL: Duration = Duration::from_millis(200);
+/// A client that reads nothing for so long loses its undo, of which a node has only a few.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long a step is tried again, and the pause before that.
+const PATIENCE: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+pub struct Request {
+    pub stream_arn: String,
+    pub selection: Selection,
+    pub allows_partial: bool,
+    pub allows_expired: bool,
+    /// False: only the plan is made.
+    pub writes: bool,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub enum Phase {
+    #[default]
+    Reading,
+    Planning,
+    Writing,
+    Complete,
+}
+
+/// How far an undo has come.
+#[derive(Clone, Default)]
+pub struct Report {
+    pub phase: Phase,
+    /// Of the phase, from 0 to 1.
+    pub progress: f32,
+    /// The end of the range, ms since 1970.
+    pub to_ms: u64,
+    pub changes: u64,
+    pub counts: BTreeMap<Outcome, u64>,
+    /// Since the last report: the keys of the items that are left alone, and examples of the others.
+    pub items: Vec<Reversal>,
+}
+
+/// Begins an undo. It stops when the receiver is dropped.
+pub async fn begin(
+    caller: &Guarded,
+    request: Request,
+) -> Result<mpsc::Receiver<Result<Report, Error>>, Error> {
+    let (node, asked_ms) = (caller.node(), caller.now_ms());
+    let arn = streams::authorize(caller, &request.stream_arn)?;
+    let search = StreamSearch::open(node, &arn).await;
+    let search = caller.authorize_stream(&arn).and(search)?;
+    let (selector, hash) = request.selection.bind(&search, &arn)?;
+    let Extent { stretches, newest_ms, .. } = locate(&search, request.selection.from_ms, hash).await?;
+    // A leader's clock may be ahead of this one.
+    let now_ms = if newest_ms > caller.now_ms() { newest_ms } else { asked_ms };
+    let (from_ms, to_ms) = (request.selection.from_ms, request.selection.to_ms.unwrap_or(now_ms));
+    if from_ms > to_ms || to_ms > now_ms + CLOCK_OFFSET_MS_MAX {
+        return Err(invalid(format!("the range reaches into the future: it is {}Z", label_of(now_ms))));
+    }
+    let permit = node.admit_undo()?;
+    let target = Target::look_up(caller, &arn.table).await?;
+    if target.id() != search.table().id {
+        return Err(Error::no_table());
+    }
+    let expiry = search.table().expiry.clone().filter(|_| !request.allows_expired);
+    let expiry = expiry
+        .map(|(attribute, generation)| (Expiry { attribute, generation, first_hash: 0 }, asked_ms / 1000));
+    let directory = node.environment().has_disk.then(|| node.data_dir().to_owned());
+    let scratch = SpillingScratch::new(directory, node.environment().random.clone());
+    let ledger = Ledger::new(Box::new(scratch), Rules { allows_partial: request.allows_partial, expiry });
+    let (reports, receiver) = mpsc::channel(1);
+    let writer = Writer { caller: caller.clone(), target, allows_partial: request.allows_partial };
+    let undo = Undo {
+        caller: caller.clone(),
+        arn,
+        request,
+        search,
+        selector,
+        writer: Arc::new(writer),
+        ledger: Arc::new(Mutex::new(ledger)),
+        report: Report { to_ms, ..Report::default() },
+        reported: Instant::now(),
+        reports,
+    };
+    caller.replace_outcome(AuditOutcome::Unknown);
+    caller.set_audit_resource(undo.range());
+    caller.spawn("undo", async move {
+        undo.run(stretches).await;
+        drop(permit);
+    });
+    Ok(receiver)
+}
+
+/// Finds all changes since a time. Errors: `Invalid` if the stream cannot undo them.
+async fn locate(search: &StreamSearch, from_ms: u64, hash: Option<u64>) -> Result<Extent, Error> {
+    if from_ms == 0 {
+        return Err(invalid("an undo needs the time from which on changes are undone"));
+    } else if search.stream()?.ended_ms.is_some() {
+        return Err(refusal(search, "is off"));
+    } else if !search.stream()?.view_type.shows_old() {
+        return Err(refusal(search, "has no old images"));
+    }
+    let extent = search.locate(from_ms, None, hash).await?;
+    if from_ms < extent.complete_from_ms {
+        let since = label_of(extent.complete_from_ms);
+        return Err(refusal(
+            search,
+            &format!("has all changes only from {since}Z on: earlier ones are trimmed, or were not recorded"),
+        ));
+    }
+    Ok(extent)
+}
+
+fn refusal(search: &StreamSearch, why: &str) -> Error {
+    let table = &search.table().name;
+    invalid(format!(
+        "the stream of table {table} {why}. Nothing was changed. With a backup or point-in-time recovery, `watertable restore` \
+         brings back an earlier state"
+    ))
+}
+
+/// Decides whether to try a step again.
+struct Patience(Instant);
+
+impl Patience {
+    fn new() -> Self {
+        Self(Instant::now())
+    }
+
+    /// Pauses, or returns the error if it is final.
+    async fn bear(&self, error: Error) -> Result<(), Error> {
+        let passes =
+            error.is_unavailable() || matches!(error, Error::Unknown | Error::Conflict | Error::InProgress);
+        if !passes || self.0.elapsed() > PATIENCE {
+            return Err(error);
+        }
+        sleep(RETRY_DELAY).await;
+        Ok(())
+    }
+}
+
+struct Undo {
+    caller: Guarded,
+    arn: StreamArn,
+    request: Request,
+    search: StreamSearch,
+    selector: Arc<Selector>,
+    writer: Arc<Writer>,
+    /// Used only on threads that may block.
+    ledger: Arc<Mutex<Ledger>>,
+    report: Report,
+    reported: Instant,
+    reports: mpsc::Sender<Result<Report, Error>>,
+}
+
+impl Undo {
+    fn range(&self) -> String {
+        format!("{}Z to {}Z", label_of(self.request.selection.from_ms), label_of(self.report.to_ms))
+    }
+
+    async fn run(mut self, stretches: Vec<Stretch>) {
+        let reports = self.reports.clone();
+        let result = tokio::select! {
+            biased;
+            () = reports.closed() => Err(Error::Unknown),
+            result = self.phases(stretches) => result,
+        };
+        let has_written = matches!(self.report.phase, Phase::Writing | Phase::Complete);
+        self.caller.replace_outcome(match &result {
+            Ok(()) => AuditOutcome::Done,
+            Err(_) if has_written => AuditOutcome::Unknown,
+            Err(Error::Denied(_)) => AuditOutcome::Denied,
+            Err(_) => AuditOutcome::Rejected,
+        });
+        if let Some(restored) = self.report.counts.get(&Outcome::Restored).filter(|_| result.is_ok()) {
+            self.caller.set_audit_resource(format!("{}, {restored} put back", self.range()));
+        }
+        if let Err(error) = result {
+            let _ = timeout(CLIENT_TIMEOUT, reports.send(Err(error))).await; // the client may be gone
+        }
+        let ledger = self.ledger;
+        let _ = self.caller.node().run_blocking(move || drop(ledger)).await;
+    }
+
+    async fn phases(&mut self, stretches: Vec<Stretch>) -> Result<(), Error> {
+        self.enter(Phase::Reading).await?;
+        self.read(stretches).await?;
+        self.enter(Phase::Planning).await?;
+        self.plan().await?;
+        if self.request.writes {
+            self.write().await?;
+        }
+        self.enter(Phase::Complete).await
+    }
+
+    /// Reads up to the present: later changes are conflicts, and parts of a transaction are logged after its commit.
+    async fn read(&mut self, stretches: Vec<Stretch>) -> Result<(), Error> {
+        let entries: u64 = stretches.iter().map(Stretch::entries).sum();
+        let mut later = entries;
+        for mut stretch in stretches {
+            later -= stretch.entries();
+            while !stretch.rest.is_empty() {
+                self.report.changes += self.read_page(&mut stretch).await?;
+                self.report.progress = 1.0 - (later + stretch.entries()) as f32 / entries.max(1) as f32;
+                self.report_if_due().await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the number of selected changes.
+    async fn read_page(&self, stretch: &mut Stretch) -> Result<u64, Error> {
+        let patience = Patience::new();
+        let changes = loop {
+            match self.search.read(stretch, Order::OldestFirst).await {
+                Ok(changes) => break changes,
+                Err(Error::Trimmed) => return Err(refusal(&self.search, "was trimmed while it was read")),
+                Err(error) => patience.bear(error).await?,
+            }
+        };
+        if changes.iter().any(|change| change.existed && change.old.is_none()) {
+            return Err(refusal(&self.search, "lacks an old image"));
+        }
+        let (builder, selector) = (self.search.record_builder(stretch.group)?, self.selector.clone());
+        let range = self.request.selection.from_ms..=self.report.to_ms;
+        let add_all = move |ledger: &mut Ledger| {
+            changes.into_iter().try_fold(0, |selected, change| {
+                // The log has the new image even if the stream does not show it.
+                let new_image = change.new.clone();
+                let record = project(&builder, change)?;
+                let is_selected = range.contains(&record.committed_ms) && selector.matches(&record)?;
+                ledger.add(Record { new_image, ..record }, is_selected)?;
+                Ok(selected + u64::from(is_selected))
+            })
+        };
+        self.with_ledger(add_all).await
+    }
+
+    /// Counts the outcomes. Before writes, it also checks that the caller may do all of them.
+    async fn plan(&mut self) -> Result<(), Error> {
+        while !self.with_ledger(Ledger::settle).await? {
+            self.report_if_due().await?;
+        }
+        while let Some(units) = self.next_units().await? {
+            let items = units.into_iter().flatten().map(|(item, _)| item).collect();
+            self.tally(items, !self.request.writes).await?;
+        }
+        Ok(())
+    }
+
+    async fn write(&mut self) -> Result<(), Error> {
+        let planned = std::mem::take(&mut self.report.counts);
+        // The call's own event is logged at its end, which a node that dies never reaches.
+        let begun = self.caller.for_operation("BeginUndo")?;
+        begun.authorize_stream(&self.arn)?;
+        begun.set_audit_resource(self.range());
+        begun.record_outcome(AuditOutcome::Done);
+        drop(begun);
+        self.enter(Phase::Writing).await?;
+        while let Some(units) = self.next_units().await? {
+            let written = try_join_all(units.into_iter().map(|unit| self.writer.apply(unit))).await?;
+            self.report.progress =
+                self.report.counts.values().sum::<u64>() as f32 / planned.values().sum::<u64>() as f32;
+            self.tally(written.concat(), true).await?;
+        }
+        Ok(())
+    }
+
+    async fn next_units(&self) -> Result<Option<Vec<writes::Prepared>>, Error> {
+        let (writer, authorizes) = (self.writer.clone(), self.request.writes);
+        let prepare =
+            move |units: Vec<_>| units.into_iter().map(|unit| writer.prepare(unit, authorizes)).collect();
+        self.with_ledger(|ledger| Ok(ledger.units()?.map(prepare))).await?.transpose()
+    }
+
+    async fn tally(&mut self, items: Vec<Reversal>, lists: bool) -> Result<(), Error> {
+        let shows_new = self.search.stream()?.view_type.shows_new();
+        for item in items {
+            let count = self.report.counts.entry(item.outcome).or_default();
+            *count += 1;
+            if !lists || item.outcome == Outcome::Unchanged {
+                continue;
+            }
+            if item.outcome != Outcome::Restored {
+                self.report.items.push(Reversal { before: None, after: None, ..item });
+            } else if *count <= EXAMPLES {
+                self.report.items.push(Reversal { after: item.after.filter(|_| shows_new), ..item });
+            }
+        }
+        self.report_if_due().await
+    }
+
+    /// Few undos run at once, and each has one such step under way. So they need not wait for turns.
+    async fn with_ledger<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Ledger) -> Result<T, undo::Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        let ledger = self.ledger.clone();
+        let work = move || work(&mut ledger.lock().unwrap_or_else(PoisonError::into_inner));
+        self.caller.node().run_blocking(work).await?.map_err(|error| match error {
+            undo::Error::Scratch(_) => Error::LimitExceeded(error.to_string()),
+            undo::Error::Corrupt(error) => corrupt(error),
+        })
+    }
+
+    async fn enter(&mut self, phase: Phase) -> Result<(), Error> {
+        (self.report.phase, self.report.progress) = (phase, 0.0);
+        self.send_report().await
+    }
+
+    async fn report_if_due(&mut self) -> Result<(), Error> {
+        let is_due = !self.report.items.is_empty() || self.reported.elapsed() >= REPORT_INTERVAL;
+        if is_due { self.send_report().await } else { Ok(()) }
+    }
+
+    /// Authorizes anew: the caller may have lost the right meanwhile.
+    async fn send_report(&mut self) -> Result<(), Error> {
+        self.caller.node().ensure_not_frozen()?;
+        self.caller.authorize_stream(&self.arn)?;
+        let report = Report { items: std::mem::take(&mut self.report.items), ..self.report.clone() };
+        let sent = self.reports.send_timeout(Ok(report), CLIENT_TIMEOUT).await;
+        self.reported = Instant::now();
+        sent.map_err(|_| Error::Unknown)
+    }
+}

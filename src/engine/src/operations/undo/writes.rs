@@ -1,0 +1,139 @@
+//! The writes of an undo: puts and deletions of its caller, on the condition that the whole item is as it was left.
+
+use futures::future::try_join_all;
+use watertable_core::{
+    expression::{Subject, ast::Condition},
+    model::{EncodedItem, codec::decode_item},
+    partition::{CancelReason, ReturnImage, Write, WriteRejection},
+    undo::{Outcome, Reversal, Unit},
+};
+
+use super::Patience;
+use crate::{
+    guard::{Guarded, Verb},
+    node::Error,
+    operations::{
+        coordinator::{Transaction, commit},
+        parameters::Expressions,
+        search::corrupt,
+        target::Target,
+    },
+};
+
+/// A unit, with a write for each item that is to be put back.
+pub(super) type Prepared = Vec<(Reversal, Option<Write>)>;
+
+pub(super) struct Writer {
+    pub caller: Guarded,
+    pub target: Target,
+    pub allows_partial: bool,
+}
+
+impl Writer {
+    /// Errors: `Denied`, if it `authorizes`.
+    pub(super) fn prepare(&self, unit: Unit, authorizes: bool) -> Result<Prepared, Error> {
+        let mut prepared = Prepared::new();
+        for mut item in unit {
+            let is_wanted = item.outcome == Outcome::Restored;
+            let write = if is_wanted { self.write_of(&item, authorizes)? } else { None };
+            if is_wanted && write.is_none() {
+                item.outcome = Outcome::Refused;
+            }
+            prepared.push((item, write));
+        }
+        self.hold_back_parts(&mut prepared);
+        Ok(prepared)
+    }
+
+    /// `None`: the table refuses the item.
+    fn write_of(&self, item: &Reversal, authorizes: bool) -> Result<Option<Write>, Error> {
+        let (verb, written, write) = match &item.before {
+            Some(before) => {
+                (Verb::Put, before, self.target.put(&EncodedItem::parse(before.clone()).map_err(corrupt)?))
+            }
+            None => (Verb::Delete, &item.key, self.target.delete(&decode_item(&item.key).map_err(corrupt)?)),
+        };
+        if authorizes {
+            let (written, none) = (Subject::Encoded(written), Expressions::default());
+            self.target.authorize_write(&self.caller, verb, written, &none, ReturnImage::Nothing, false)?;
+        }
+        let condition = Some(Condition::Is(item.after.clone()));
+        Ok(write.ok().map(|write| Write { condition, returns_item_on_failure: true, ..write }))
+    }
+
+    /// If an item of a unit is not written, nor are the others, unless the user allows that.
+    fn hold_back_parts(&self, unit: &mut Prepared) {
+        if self.allows_partial || unit.iter().all(|(_, write)| write.is_some()) {
+            return;
+        }
+        for (item, write) in unit {
+            if write.take().is_some() {
+                item.outcome = Outcome::PartialTransaction;
+            }
+        }
+    }
+
+    /// Writes a unit, and returns what has become of its items. An attempt whose outcome is unknown can be repeated: if it has
+    /// happened, the next one finds the items unchanged.
+    pub(super) async fn apply(&self, mut unit: Prepared) -> Result<Unit, Error> {
+        let patience = Patience::new();
+        loop {
+            let writes = unit.iter().filter_map(|(_, write)| write.clone()).collect();
+            let rejections = match self.attempt(writes).await {
+                Ok(rejections) if rejections.is_empty() => {
+                    return Ok(unit.into_iter().map(|(item, _)| item).collect());
+                }
+                Ok(rejections) => rejections,
+                Err(error) => {
+                    patience.bear(error).await?;
+                    continue;
+                }
+            };
+            let tried = unit.iter_mut().filter(|(_, write)| write.is_some());
+            for ((item, write), rejection) in tried.zip(rejections) {
+                item.outcome = match rejection {
+                    None => continue,
+                    Some(WriteRejection::Condition { item: now }) if now == item.before => Outcome::Unchanged,
+                    Some(WriteRejection::Condition { .. }) => Outcome::Conflict,
+                    Some(WriteRejection::Invalid(_) | WriteRejection::CollectionFull) => Outcome::Refused,
+                };
+                *write = None;
+            }
+            try_join_all(unit.iter_mut().map(|(item, write)| self.skip_if_back(item, write))).await?;
+            self.hold_back_parts(&mut unit);
+        }
+    }
+
+    /// A cancelled transaction need not have evaluated all its conditions.
+    async fn skip_if_back(&self, item: &mut Reversal, write: &mut Option<Write>) -> Result<(), Error> {
+        let Some(Write { key, .. }) = write else { return Ok(()) };
+        if self.caller.node().get(key.clone(), None, true).await?.map(|found| found.item) == item.before {
+            (item.outcome, *write) = (Outcome::Unchanged, None);
+        }
+        Ok(())
+    }
+
+    /// Does all writes and returns nothing, or does none and returns why for at least one of them.
+    async fn attempt(&self, mut writes: Vec<Write>) -> Result<Vec<Option<WriteRejection>>, Error> {
+        let node = self.caller.node();
+        let result = match writes.len() {
+            0 => Ok(()),
+            1 => node.write(writes.remove(0)).await.map(drop),
+            _ => Box::pin(commit(node, Transaction { writes, token: None, digest: 0, attempt: None }))
+                .await
+                .map(drop),
+        };
+        let rejection =
+            |reason| if let Some(CancelReason::Rejected(why)) = reason { Some(why) } else { None };
+        match result {
+            Ok(()) => Ok(Vec::new()),
+            Err(Error::ConditionFailed { item }) => Ok(vec![Some(WriteRejection::Condition { item })]),
+            Err(Error::CollectionFull) => Ok(vec![Some(WriteRejection::CollectionFull)]),
+            Err(Error::Cancelled(reasons)) => {
+                let rejections: Vec<_> = reasons.into_iter().map(rejection).collect();
+                if rejections.iter().any(Option::is_some) { Ok(rejections) } else { Err(Error::Conflict) }
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
