@@ -53,6 +53,7 @@ mod identity;
 mod in_flight;
 mod join_check;
 mod liveness;
+mod load;
 pub(crate) mod log_reader;
 mod metrics;
 mod pages;
@@ -102,6 +103,7 @@ pub(crate) use routing::request::{
 pub(crate) use shards::coverage::GetCoverage;
 pub(crate) use shards::follow::IndexProgress;
 pub(crate) use shards::reader::time_of;
+pub(crate) use shards::search::{Extent, StreamSearch};
 pub(crate) use shards::trimmer::log_retention_ms;
 pub(crate) use shards::{LOOKUPS_MAX, PAGE_BYTES, project};
 pub(crate) use start::io_error;

@@ -64,13 +64,21 @@ impl cluster_server::Cluster for Services {
         &self,
         request: Request<v1::GetLoadHistoryRequest>,
     ) -> Reply<v1::GetLoadHistoryResponse> {
-        let samples = cluster::load_history(&caller_of(&request)?, request.get_ref().span_ms).await;
-        let sample = |LoadSample { at_ms, writes, reads, records, lag }| v1::LoadSample {
+        let v1::GetLoadHistoryRequest { span_ms, node_id } = *request.get_ref();
+        let samples = cluster::load_history(&caller_of(&request)?, span_ms, node_id).await;
+        let sample = |LoadSample { at_ms, writes, reads, records, lag, node }| v1::LoadSample {
             at_ms,
             writes,
             reads,
             records,
             lag,
+            failed_writes: node.map(|it| it.failed_writes),
+            throttled: node.map(|it| it.throttled),
+            write_p99_ms: node.and_then(|it| it.write_p99_ms),
+            read_p99_ms: node.and_then(|it| it.read_p99_ms),
+            cpu_cores: node.and_then(|it| it.cpu_cores),
+            memory_bytes: node.and_then(|it| it.memory_bytes),
+            disk_free_bytes: node.and_then(|it| it.disk_free_bytes),
         };
         reply(Ok(v1::GetLoadHistoryResponse { samples: samples.into_iter().map(sample).collect() }))
     }
@@ -260,6 +268,8 @@ fn health_out(health: Health, summary: bool) -> v1::Health {
         .into(),
         text: finding.text,
         advice: finding.advice,
+        down_node_id: finding.down.map(|node| node.0),
+        consequence: finding.is_consequence,
     };
     let group = |group: GroupHealth| v1::GroupHealth {
         group_id: group.group.0,

@@ -82,19 +82,14 @@ impl Describer<'_> {
                         format!("{replicas}, {alive} alive: nothing can be written, or read consistently.")
                     }
                 };
-                findings.push(finding(Severity::Critical, text, self.restart_advice(&missing)));
+                findings.push(self.lacking(&missing, Severity::Critical, text));
             } else if one.tolerated_failures() == 0 && self.catalog.nodes.len() > 1 {
                 let then = what.map_or_else(
                     || "no table can be written".to_owned(),
                     |tables| format!("{tables} cannot be written"),
                 );
                 let text = format!("{replicas}, {alive} alive: if one more node fails, {then}.");
-                let advice = if missing.is_empty() {
-                    "Have three nodes at least: start more with --join.".to_owned()
-                } else {
-                    self.restart_advice(&missing)
-                };
-                findings.push(finding(Severity::Warning, text, advice));
+                findings.push(self.lacking(&missing, Severity::Warning, text));
             }
         }
         findings
@@ -157,7 +152,7 @@ impl Describer<'_> {
                 "{alive} of the {count} nodes that keep the catalog are alive: tables, triggers and consumers cannot be \
                  created, changed or deleted."
             );
-            return Some(finding(Severity::Critical, text, self.restart_advice(&missing)));
+            return Some(self.lacking(&missing, Severity::Critical, text));
         }
         if group.leader.is_none() {
             let text = "The catalog has no leader at the moment: tables cannot be created or changed.";
@@ -168,12 +163,7 @@ impl Describer<'_> {
                 "{alive} of the {count} nodes that keep the catalog are alive: if one more of them fails, no table can be \
                  created or changed."
             );
-            let advice = if missing.is_empty() {
-                "Have three nodes at least: start more with --join.".to_owned()
-            } else {
-                self.restart_advice(&missing)
-            };
-            return Some(finding(Severity::Warning, text, advice));
+            return Some(self.lacking(&missing, Severity::Warning, text));
         }
         None
     }
@@ -217,7 +207,8 @@ impl Describer<'_> {
                          `watertable cluster remove {node}`."
                     )
                 };
-                findings.push(finding(Severity::Warning, format!("{name} does not answer."), advice));
+                let text = format!("{name} does not answer.");
+                findings.push(Finding { down: Some(node), ..finding(Severity::Warning, text, advice) });
                 continue;
             }
             match self.view.reports.get(&node) {
@@ -312,7 +303,9 @@ impl Describer<'_> {
                 .chain(catalog.then(|| "no table can be created or changed".to_owned()))
                 .collect();
             let text = format!("If zone {} fails, {}.", zone.name, effects.join(", and "));
-            (!effects.is_empty()).then(|| finding(severity, text, advice))
+            let is_down = |node| !self.view.alive.contains(node);
+            let is_consequence = stopped.iter().all(|group| group.voters.iter().any(is_down));
+            (!effects.is_empty()).then(|| Finding { is_consequence, ..finding(severity, text, advice) })
         };
         zones.iter().filter_map(describe).collect()
     }
@@ -377,6 +370,15 @@ impl Describer<'_> {
         format!("node {node}{}", address.unwrap_or_default())
     }
 
+    /// A finding about groups that have too few voters alive.
+    fn lacking(&self, missing: &BTreeSet<NodeId>, severity: Severity, text: String) -> Finding {
+        if missing.is_empty() {
+            return finding(severity, text, "Have three nodes at least: start more with --join.");
+        }
+        let is_consequence = missing.is_disjoint(&self.view.alive);
+        Finding { is_consequence, ..finding(severity, text, self.restart_advice(missing)) }
+    }
+
     fn restart_advice(&self, missing: &BTreeSet<NodeId>) -> String {
         let names: Vec<String> = missing.iter().map(|node| self.name(*node)).collect();
         format!(
@@ -424,7 +426,7 @@ pub(super) fn finding(severity: Severity, text: impl Into<String>, advice: impl 
     let text = text.into();
     let mut letters = text.chars();
     let text = letters.next().map_or_else(String::new, |first| first.to_uppercase().chain(letters).collect());
-    Finding { severity, text, advice: advice.into() }
+    Finding { severity, text, advice: advice.into(), down: None, is_consequence: false }
 }
 
 /// `a`, `a and b`, `a, b and 7 more`.

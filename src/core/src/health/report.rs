@@ -116,6 +116,10 @@ pub struct Finding {
     pub text: String,
     /// What to do: a sentence, or empty.
     pub advice: String,
+    /// The node that is down, if that is what it says.
+    pub down: Option<NodeId>,
+    /// Whether it only follows from nodes that are down.
+    pub is_consequence: bool,
 }
 
 /// The health of a group.

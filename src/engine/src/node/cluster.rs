@@ -1,10 +1,9 @@
 //! The cluster as one node sees it, and the state of this node's groups: the source of the cluster's health, its status
 //! and the simulator's invariants.
 
-use std::{collections::BTreeMap, sync::PoisonError, time::Duration};
+use std::{collections::BTreeMap, sync::PoisonError};
 
 use bytes::Bytes;
-use tokio::time::Instant;
 use watertable_core::{
     catalog::{Catalog, Command, MemberCommand, Share},
     health::{ClusterView, Health, NodeReport, ReplicaReport, assess},
@@ -24,9 +23,7 @@ use super::{
         request::{GetCondition, GetFunctionCalls, GetInventory, GetLoad, GetVitals, Vitals},
     },
 };
-use crate::telemetry::{
-    FunctionCall, LoadSample, SAMPLE_MS, duration_gauge, gauge, render_process, unlabelled,
-};
+use crate::telemetry::{FunctionCall, LoadSample, duration_gauge, gauge, render_process, unlabelled};
 
 /// The health of more partitions than this is not assessed on the threads of Raft.
 const ASSESSED_INLINE_MAX: usize = 500;
@@ -178,12 +175,6 @@ impl Node {
         health
     }
 
-    /// The total load of all nodes that respond, from this time on, ms since 1970.
-    pub(crate) async fn load_since(&self, since_ms: u64) -> Vec<LoadSample> {
-        let responses = self.broadcast(GetLoad { since_ms }).await;
-        LoadSample::sum(responses.into_iter().flat_map(|(_, samples)| samples))
-    }
-
     /// The latest calls of a trigger's function by all nodes that respond, newest first.
     pub(crate) async fn function_calls(&self, trigger: TriggerId) -> Vec<FunctionCall> {
         let responses = self.broadcast(GetFunctionCalls(trigger)).await;
@@ -191,30 +182,6 @@ impl Node {
         calls.sort_by_key(|call| std::cmp::Reverse(call.at_ms));
         calls.truncate(FunctionCall::KEPT_MAX);
         calls
-    }
-
-    /// Takes samples of the load, and drops the telemetry of deleted tables and triggers, until the node stops.
-    pub(super) async fn sample_load(self) {
-        let (mut before, mut since) = (Vitals::default(), Instant::now());
-        loop {
-            let now_ms = self.now_ms();
-            let at_ms = (now_ms + SAMPLE_MS / 10).next_multiple_of(SAMPLE_MS);
-            tokio::time::sleep(Duration::from_millis(at_ms - now_ms)).await;
-            let (metrics, catalog) = (self.metrics(), self.catalog());
-            let now = metrics.vitals();
-            let rate = |count: u64| count as f32 / since.elapsed().as_secs_f32();
-            metrics.load.add(LoadSample {
-                at_ms,
-                writes: rate(now.writes - before.writes),
-                reads: rate(now.reads - before.reads),
-                records: rate(now.stream_records - before.stream_records),
-                lag: self.max_lag() as f32,
-            });
-            self.replicas().iter().for_each(|replica| replica.load.sample(since.elapsed()));
-            (before, since) = (now, Instant::now());
-            metrics.operations.retain(|table| catalog.tables.contains_key(&table));
-            metrics.function_calls.retain(|trigger| catalog.triggers.contains_key(&trigger));
-        }
     }
 
     /// The metrics of the process and of its disk, in Prometheus' text format.
@@ -230,7 +197,7 @@ impl Node {
         rendered.await.unwrap_or_default()
     }
 
-    fn max_lag(&self) -> u64 {
+    pub(super) fn max_lag(&self) -> u64 {
         self.lags().into_iter().map(|(_, lag)| lag).max().unwrap_or(0)
     }
 

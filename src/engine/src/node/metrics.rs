@@ -13,7 +13,9 @@ use watertable_core::{delivery::Verdict, partition::ItemWriteOutput, stream::Rec
 use watertable_log::WriteBatch;
 
 use super::{Error, routing::request::Vitals};
-use crate::telemetry::{FunctionCalls, Histogram, LoadHistory, OperationCounts, counter, unlabelled};
+use crate::telemetry::{
+    FunctionCalls, Histogram, LoadHistory, OperationCounts, PeerLoads, counter, unlabelled,
+};
 
 /// A node counts as overloaded for this long after it has throttled a request.
 const THROTTLING_FOR: Duration = Duration::from_secs(10);
@@ -27,13 +29,14 @@ pub(crate) struct Metrics {
     pub(crate) function_calls: FunctionCalls,
     /// The load of the last hours.
     pub(super) load: LoadHistory,
-    writes: Histogram,
-    reads: Histogram,
+    pub(super) peer_loads: PeerLoads,
+    pub(super) writes: Histogram,
+    pub(super) reads: Histogram,
     fsyncs: Histogram,
     writes_rejected: AtomicU64,
     writes_unavailable: AtomicU64,
     writes_unknown: AtomicU64,
-    throttled: AtomicU64,
+    pub(super) throttled: AtomicU64,
     last_throttled: Mutex<Option<Instant>>,
     heavy: AtomicU64,
     entries: AtomicU64,

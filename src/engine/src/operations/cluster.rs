@@ -50,9 +50,9 @@ pub async fn status(caller: &Guarded, is_fresh: bool, with_counters: bool) -> Re
     })
 }
 
-/// The load during the last `span_ms`.
-pub async fn load_history(caller: &Guarded, span_ms: u64) -> Vec<LoadSample> {
-    caller.node().load_since(caller.now_ms().saturating_sub(span_ms)).await
+/// The load during the last `span_ms`, of one node or of all.
+pub async fn load_history(caller: &Guarded, span_ms: u64, node: Option<u64>) -> Vec<LoadSample> {
+    caller.node().load_since(caller.now_ms().saturating_sub(span_ms), node.map(NodeId)).await
 }
 
 pub async fn remove_node(caller: &Guarded, id: u64) -> Result<(), Error> {

@@ -22,7 +22,32 @@ pub struct Histogram {
     sum_us: AtomicU64,
 }
 
+/// The counts of a histogram at one moment.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Buckets([u64; BOUNDS_US.len() + 1]);
+
+impl Buckets {
+    /// The 99th percentile of what was counted since an earlier moment, ms. Interpolated within its bucket, as Prometheus does.
+    pub(crate) fn p99_ms_since(&self, earlier: &Self) -> Option<f32> {
+        let counts = self.0.iter().zip(earlier.0).map(|(now, before)| (now - before) as f32);
+        let mut rank = 0.99 * counts.clone().sum::<f32>();
+        for (at, count) in counts.enumerate() {
+            if count > rank {
+                let low = at.checked_sub(1).map_or(0, |below| BOUNDS_US[below]);
+                let width = BOUNDS_US.get(at).map_or(0, |high| high - low);
+                return Some((low as f32 + width as f32 * rank / count) / 1000.0);
+            }
+            rank -= count;
+        }
+        None
+    }
+}
+
 impl Histogram {
+    pub(crate) fn buckets(&self) -> Buckets {
+        Buckets(self.buckets.each_ref().map(|bucket| bucket.load(Ordering::Relaxed)))
+    }
+
     /// Counts one.
     pub(crate) fn record(&self, duration: Duration) {
         let us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
@@ -98,6 +123,16 @@ pub fn unlabelled<T>(value: T) -> [(String, T); 1] {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_percentile_counts_only_what_is_new() {
+        let histogram = Histogram::default();
+        (0..50).for_each(|_| histogram.record(Duration::from_secs(1)));
+        let earlier = histogram.buckets();
+        assert_eq!(earlier.p99_ms_since(&earlier), None);
+        (0..100).for_each(|nth| histogram.record(Duration::from_millis(if nth < 98 { 1 } else { 60 })));
+        assert_eq!(histogram.buckets().p99_ms_since(&earlier).map(f32::round), Some(75.0));
+    }
 
     #[test]
     fn a_duration_is_written_in_both_units() {

@@ -1,4 +1,4 @@
-//! The load of the last six hours, in less than 100 KiB.
+//! The load of the last six hours, in about 300 KiB for each node.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -6,6 +6,7 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
+use watertable_core::model::id::NodeId;
 
 /// The time between two samples. All nodes take theirs at multiples of it, so that they can be added.
 pub(crate) const SAMPLE_MS: u64 = 10_000;
@@ -24,13 +25,35 @@ pub struct LoadSample {
     pub records: f32,
     /// Log entries that were not readable in streams yet.
     pub lag: f32,
+    /// Absent in a sum, and from older versions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<NodeSample>,
+}
+
+/// What is measured of a node, and cannot be added up.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct NodeSample {
+    /// Writes per second that were unavailable, or whose outcome is unknown.
+    pub failed_writes: f32,
+    /// Requests per second that were refused because of overload.
+    pub throttled: f32,
+    /// The 99th percentile of the time of writes, ms.
+    pub write_p99_ms: Option<f32>,
+    /// The same for reads.
+    pub read_p99_ms: Option<f32>,
+    /// CPU time per time.
+    pub cpu_cores: Option<f32>,
+    /// Resident memory.
+    pub memory_bytes: Option<u64>,
+    /// Free space for the data directory.
+    pub disk_free_bytes: Option<u64>,
 }
 
 impl LoadSample {
     /// Adds up the samples of several nodes, oldest first.
     pub(crate) fn sum(samples: impl Iterator<Item = Self>) -> Vec<Self> {
         let mut sums = BTreeMap::new();
-        for Self { at_ms, writes, reads, records, lag } in samples {
+        for Self { at_ms, writes, reads, records, lag, .. } in samples {
             let sum = sums.entry(at_ms).or_insert(Self { at_ms, ..Self::default() });
             sum.writes += writes;
             sum.reads += reads;
@@ -61,6 +84,31 @@ impl LoadHistory {
     pub(crate) fn since(&self, at_ms: u64) -> Vec<LoadSample> {
         let samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         samples.iter().filter(|sample| sample.at_ms >= at_ms).copied().collect()
+    }
+}
+
+/// The samples that other nodes have told this one, so that they outlive those nodes.
+#[derive(Default)]
+pub(crate) struct PeerLoads(Mutex<BTreeMap<(u64, NodeId), LoadSample>>);
+
+impl PeerLoads {
+    /// Adds samples, and forgets those that are too old at this time, or far ahead of it.
+    pub(crate) fn add(&self, told: Vec<(NodeId, Vec<LoadSample>)>, now_ms: u64) {
+        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        for (node, samples) in told {
+            known.extend(samples.into_iter().map(|sample| ((sample.at_ms, node), sample)));
+        }
+        known.retain(|(at_ms, _), _| now_ms.abs_diff(*at_ms) < SAMPLES_MAX as u64 * SAMPLE_MS);
+    }
+
+    /// The samples from this time on, of one node or of all.
+    pub(crate) fn since(&self, at_ms: u64, only: Option<NodeId>) -> Vec<LoadSample> {
+        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let recent = known.range((at_ms, NodeId(0))..);
+        recent
+            .filter(|((_, node), _)| only.is_none_or(|only| only == *node))
+            .map(|(_, sample)| *sample)
+            .collect()
     }
 }
 

@@ -29,7 +29,7 @@ fn unchecked(what: &str, error: &Error) -> Finding {
     Finding {
         severity: severity.into(),
         text: format!("{what} were not checked: {error}"),
-        advice: String::new(),
+        ..Finding::default()
     }
 }
 
@@ -134,7 +134,7 @@ fn of_consumer(consumer: &Consumer) -> Option<Finding> {
 }
 
 fn warning(text: String, advice: String) -> Finding {
-    Finding { severity: Severity::Warning.into(), text, advice }
+    Finding { severity: Severity::Warning.into(), text, advice, ..Finding::default() }
 }
 
 #[cfg(test)]

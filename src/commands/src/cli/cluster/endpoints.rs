@@ -38,9 +38,16 @@ impl Endpoints {
                 Err(_) => (Severity::Note, "it does not answer".to_owned()),
             };
             let text = format!("The endpoint {address} may belong to another cluster: {why}");
-            endpoints
-                .unchecked
-                .push((address, Finding { severity: severity.into(), text, advice: String::new() }));
+            endpoints.unchecked.push((
+                address,
+                Finding {
+                    down_node_id: None,
+                    consequence: false,
+                    severity: severity.into(),
+                    text,
+                    advice: String::new(),
+                },
+            ));
         }
         endpoints
     }
@@ -65,6 +72,8 @@ impl Endpoints {
         let each: Vec<String> =
             self.named.iter().map(|(address, cluster)| format!("{address} to {cluster}")).collect();
         Some(Finding {
+            down_node_id: None,
+            consequence: false,
             severity: Severity::Critical.into(),
             text: format!("The endpoints belong to different clusters: {}.", each.join(", ")),
             advice: "They share no data. Find out which has your tables, and name only its nodes.".to_owned(),
@@ -94,6 +103,8 @@ pub(super) async fn wider_view(
     });
     let (most, address) = join_all(views).await.into_iter().flatten().max()?;
     (most > alive(shown)).then(|| Finding {
+        down_node_id: None,
+        consequence: false,
         severity: Severity::Critical.into(),
         text: format!(
             "This is the view of a node that reaches {} of the nodes, but {address} reaches {most}.",
