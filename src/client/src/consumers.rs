@@ -135,7 +135,7 @@ impl Client {
     /// The consumers of one table or of all tables, ordered by table and name.
     pub async fn list_consumers(&self, table: Option<&TableName>) -> Result<Vec<Consumer>, Error> {
         let table_name = table.map(ToString::to_string).unwrap_or_default();
-        let request = v1::ListConsumersRequest { table_name };
+        let request = v1::ListConsumersRequest { count_records: false, table_name };
         let answer: v1::ListConsumersResponse =
             self.call(Method::LIST_CONSUMERS, Target::Any, &request).await?;
         Ok(answer.consumers)

@@ -142,6 +142,7 @@ async fn windows(
     Ok(v1::ListRecoveryWindowsResponse {
         windows: windows.into_iter().map(window_out).collect(),
         unreadable: backups::unreadable(caller, ManifestKind::Tables),
+        refusal: backups::require_archive(caller, "backups").err().map(|error| error.to_string()),
     })
 }
 

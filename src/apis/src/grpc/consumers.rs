@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use watertable_core::{
-    catalog::ConsumerStart,
+    catalog::{ConsumerStart, StartingPosition},
     delivery::Filter,
     stream::{ShardId, StreamArn},
 };
@@ -144,6 +144,8 @@ fn shard_out(shard: ConsumerShardDescription) -> v1::ConsumerShard {
         phase: phase.into(),
         sequence_number: shard.number.map(|number| number.to_string()),
         lag_millis: shard.lag.age_ms,
+        lag_records: shard.lag_records.map(|(count, _)| count),
+        lag_records_estimated: shard.lag_records.is_some_and(|(_, is_estimate)| is_estimate),
         gap: shard.lag.has_gap,
     }
 }
@@ -261,12 +263,27 @@ impl consumers_server::Consumers for Services {
         &self,
         request: Request<v1::ListConsumersRequest>,
     ) -> Reply<v1::ListConsumersResponse> {
-        let caller = caller_of(&request)?;
-        let listed = consumers::list(&caller, &request.get_ref().table_name).await;
-        reply(listed.map(|listed| {
-            let consumers = listed.into_iter().map(consumer_out).collect();
-            v1::ListConsumersResponse { consumers }
-        }))
+        let (caller, request) = (caller_of(&request)?, request.into_inner());
+        let mut listed =
+            consumers::list(&caller, &request.table_name).await.map_err(|error| status(&error))?;
+        if request.count_records {
+            consumers::count_records(&caller, &mut listed).await;
+        }
+        reply(Ok(v1::ListConsumersResponse { consumers: listed.into_iter().map(consumer_out).collect() }))
+    }
+
+    async fn rewind_consumer(&self, request: Request<v1::RewindConsumerRequest>) -> Reply<v1::Consumer> {
+        let (caller, request) = (caller_of(&request)?, request.into_inner());
+        let start = match (request.start(), request.timestamp_millis) {
+            (v1::ConsumerStart::TrimHorizon, None) => StartingPosition::TrimHorizon,
+            (v1::ConsumerStart::Latest, None) => StartingPosition::Latest,
+            (v1::ConsumerStart::AtTimestamp, Some(ms)) => StartingPosition::Timestamp(ms),
+            _ => {
+                let why = "start must be TRIM_HORIZON or LATEST, or AT_TIMESTAMP with a timestamp_millis";
+                return reply(Err(Error::Invalid(why.to_owned())));
+            }
+        };
+        reply(consumers::rewind(&caller, &request.table_name, &request.name, start).await.map(consumer_out))
     }
 
     async fn delete_consumer(

@@ -123,6 +123,7 @@ fn trigger_out(described: TriggerDescription) -> v1::Trigger {
         created_millis: trigger.created_ms,
         updated_millis: trigger.updated_ms,
         last_result: described.last_result,
+        has_failures: described.has_failures,
         lost_millis: trigger.lost_ms,
         shards: described.shards.into_iter().map(shard_out).collect(),
     }

@@ -12,6 +12,7 @@ use super::{
     Error, Global,
     delivery::Settings,
     dev,
+    json::Form,
     output::{Output, print_json, print_line, print_pairs, print_table, progress},
     tail::parse_start,
     time,
@@ -246,11 +247,17 @@ fn state(trigger: &Trigger) -> &'static str {
 
 /// The last result, and an earlier loss of records that later results would hide.
 fn last_result(trigger: &Trigger) -> String {
-    match trigger.lost_millis {
-        Some(lost_ms) => {
-            format!("{} (lost records at {})", trigger.last_result, time::format_rfc3339(lost_ms))
+    let result = match (trigger.has_failures, trigger.last_result.as_str()) {
+        (Some(true), "OK") => "records given up wait in `trigger failures`".to_owned(),
+        (Some(true), result) => format!("{result} (records given up wait in `trigger failures`)"),
+        (None, "OK") if trigger.settings.as_ref().is_some_and(|it| it.on_failure().starts_with("table:")) => {
+            "OK (its failures could not be read)".to_owned()
         }
-        None => trigger.last_result.clone(),
+        (_, result) => result.to_owned(),
+    };
+    match trigger.lost_millis {
+        Some(lost_ms) => format!("{result} (lost records at {})", time::format_rfc3339(lost_ms)),
+        None => result,
     }
 }
 
@@ -364,6 +371,7 @@ fn to_json(trigger: &Trigger) -> Value {
         "target": trigger.target,
         "enabled": trigger.enabled,
         "lastResult": trigger.last_result,
+        "hasFailures": trigger.has_failures,
         "lostMillis": trigger.lost_millis,
         "settings": {
             "batchSize": settings.batch_size,
@@ -415,8 +423,12 @@ async fn failures(output: Output, client: &Client, id: &str) -> Result<(), Error
         return Ok(print_json(&failed.collect())?);
     }
     let row = |failed: FailedRecord| {
+        let record: Value = serde_json::from_str(&failed.record).unwrap_or_default();
+        let typed = Form::Typed.parse(&record["dynamodb"]["Keys"].to_string());
+        let key = typed.map_or_else(|_| record["keys"].clone(), |key| Form::Plain.write(&key));
         [
             failed.failed_at,
+            key.to_string(),
             failed.condition,
             failed.attempts.to_string(),
             failed.error,
@@ -424,7 +436,7 @@ async fn failures(output: Output, client: &Client, id: &str) -> Result<(), Error
         ]
     };
     Ok(print_table(
-        ["given up", "condition", "calls", "error", "sequence number"],
+        ["given up", "key", "condition", "calls", "error", "sequence number"],
         found.into_iter().map(row),
     )?)
 }

@@ -145,6 +145,46 @@ impl Feeds {
         self.node.command(Command::Consumer(delete)).await.map(drop)
     }
 
+    /// Moves a consumer within its table's newest stream: a member joins at the new position, and leaves.
+    pub(crate) async fn rewind_consumer(
+        &self,
+        table: &TableName,
+        name: &str,
+        start: StartingPosition,
+    ) -> Result<(), Error> {
+        self.node.catch_up().await?;
+        let (consumer, table) = self.consumer(table, name).await?;
+        let (streams, ..) = find_streams(&self.node.catalog(), &table.name, None)?;
+        let is_earlier = |shard: &ShardKey| shard.stream_ms < streams.first_ms();
+        if start != StartingPosition::Latest && consumer.readable_shards(&table).iter().any(is_earlier) {
+            let why = "has not finished an earlier stream of its table, and would skip the rest of that: read it first";
+            return Err(Error::InUse(format!("{name} {why}")));
+        }
+        let starts = self.starts(&table, streams, start).await?;
+        let member = self.node.random();
+        let _registration = Registration::new(self, member);
+        let join = Join {
+            table: table.name.clone(),
+            name: name.to_owned(),
+            member,
+            node: self.node.id(),
+            streams: Some(streams),
+            start: ConsumerStart::Position,
+            positions: starts
+                .into_iter()
+                .map(|(shard, start)| (shard, ShardPosition::At(start.cursor())))
+                .collect(),
+            now_ms: self.node.now_ms(),
+            transactions: false,
+            is_exclusive: false,
+        };
+        self.node.command(Command::Consumer(ConsumerCommand::Join(Box::new(join)))).await?;
+        let leave =
+            ConsumerCommand::Leave { key: (table.id, name.to_owned()), member, positions: Vec::new() };
+        let _ = self.node.command(Command::Consumer(leave)).await; // otherwise it is removed as a lost member
+        Ok(())
+    }
+
     /// Joins a consumer, and creates it if it does not exist.
     pub(crate) async fn open_consumer(&self, options: OpenConsumer) -> Result<Membership, Error> {
         if options.name.is_empty() || options.name.len() > CONSUMER_NAME_BYTES_MAX {

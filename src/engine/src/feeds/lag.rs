@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use watertable_core::{
     catalog::{ShardKey, ShardProgress, Table},
-    stream::{Cursor, StreamArn},
+    stream::{Cursor, Start, StreamArn},
 };
 
 use crate::node::{Error, Node, ShardRef, log_reader::PageRequest};
@@ -50,6 +50,27 @@ impl Lag {
             None => page.is_confirmed.then_some(0),
         });
         Self { age_ms, has_gap }
+    }
+
+    /// How many records follow a cursor, and whether that is estimated from the first page. `None`: unknown at the moment.
+    pub(crate) async fn count(
+        node: &Node,
+        stream: &StreamArn,
+        shard: ShardKey,
+        cursor: Option<Cursor>,
+    ) -> Option<(u64, bool)> {
+        let count = async {
+            let partition = ShardRef::Partition(shard.group);
+            let end = node.locate(stream, partition, Start::Latest).await.ok()??;
+            let page =
+                node.records(stream, partition, PageRequest::at_once(cursor, usize::MAX)).await.ok()?;
+            let (read, first) = (page.records.len() as u64, page.records.first()?.sequence_number.index);
+            Some(match page.next.filter(|next| *next < end) {
+                Some(next) => (read * (end.index - first) / (next.index - first).max(1), true),
+                None => (read, false),
+            })
+        };
+        tokio::time::timeout(TIMEOUT, count).await.ok()?
     }
 
     /// Measures the lag of a trigger. Its delivery may still try records that are trimmed.

@@ -184,7 +184,7 @@ fn home_for(node: &Node, feature: &str) -> Result<Option<watertable_core::model:
 }
 
 /// Errors: `Invalid` if the cluster cannot have an archive. Changes nothing.
-pub(super) fn require_archive(caller: &Guarded, feature: &str) -> Result<(), Error> {
+pub fn require_archive(caller: &Guarded, feature: &str) -> Result<(), Error> {
     home_for(caller.node(), feature).map(drop)
 }
 

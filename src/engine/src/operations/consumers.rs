@@ -1,11 +1,17 @@
 //! Describes consumers to clients.
 
+use std::time::Duration;
+
 use futures::future::join_all;
+use tokio::time::Instant;
 use watertable_core::{
     access::ItemAccess,
-    catalog::{Catalog, Consumer, ConsumerKey, ConsumerShard, ConsumerStart, ShardKey, ShardPosition, Table},
+    catalog::{
+        Catalog, Consumer, ConsumerKey, ConsumerShard, ConsumerStart, ShardKey, ShardPosition,
+        StartingPosition, Table,
+    },
     model::{TableName, id::NodeId},
-    stream::{SequenceNumber, ShardId, StreamArn},
+    stream::{Cursor, SequenceNumber, ShardId, StreamArn},
 };
 
 use super::tables;
@@ -14,6 +20,10 @@ use crate::{
     guard::{Guarded, Verb},
     node::Error,
 };
+
+/// In how many shards records are counted at once, and for how long further ones are begun.
+const COUNTS_AT_ONCE: usize = 8;
+const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A consumer and its current progress.
 pub struct ConsumerDescription {
@@ -51,6 +61,8 @@ pub struct ConsumerShardDescription {
     /// Everything before it is acknowledged; `None`: nothing is.
     pub number: Option<SequenceNumber>,
     pub lag: Lag,
+    /// After [`count_records`]: how many are not acknowledged, and whether that is an estimate.
+    pub lag_records: Option<(u64, bool)>,
 }
 
 /// What the consumer is doing in a shard.
@@ -97,6 +109,38 @@ pub async fn list(caller: &Guarded, table: &str) -> Result<Vec<ConsumerDescripti
     let mut listed: Vec<ConsumerDescription> = join_all(described).await.into_iter().flatten().collect();
     listed.sort_by(|one, other| (&one.table_name, &one.name).cmp(&(&other.table_name, &other.name)));
     Ok(listed)
+}
+
+/// Adds the lags in records.
+pub async fn count_records(caller: &Guarded, consumers: &mut [ConsumerDescription]) {
+    let shards = consumers.iter_mut().flat_map(|it| it.shards.iter_mut().chain(&mut it.later_shards));
+    let mut shards: Vec<_> = shards.filter(|shard| shard.lag.age_ms.is_some()).collect();
+    let started = Instant::now();
+    for some in shards.chunks_mut(COUNTS_AT_ONCE) {
+        let counts = some.iter_mut().map(|shard| async move {
+            if shard.lag.age_ms == Some(0) {
+                shard.lag_records = Some((0, false));
+            } else if started.elapsed() < COUNT_TIMEOUT {
+                let cursor = shard.number.filter(|_| !shard.lag.has_gap).map(Cursor::at);
+                shard.lag_records = Lag::count(caller.node(), &shard.stream, shard.id.into(), cursor).await;
+            }
+        });
+        join_all(counts).await;
+    }
+}
+
+/// Moves a consumer that has no members.
+pub async fn rewind(
+    caller: &Guarded,
+    table: &str,
+    name: &str,
+    start: StartingPosition,
+) -> Result<ConsumerDescription, Error> {
+    caller.set_audit_resource(format!("consumer/{name}"));
+    let table_name = tables::parse_name(table)?;
+    authorize_member(caller, &table_name, false)?;
+    caller.feeds().rewind_consumer(&table_name, name, start).await?;
+    get(caller, table, name).await
 }
 
 /// Deletes a consumer.
@@ -165,5 +209,5 @@ async fn describe_shard(
     let number = next.map(|at| catalog.numbering(stream_ms, group).number(at.index, at.ordinal));
     let lag =
         if phase == Phase::Done { Lag::NONE } else { Lag::measure(caller.node(), table, shard, next).await };
-    ConsumerShardDescription { stream, id, member: assigned.owner, phase, number, lag }
+    ConsumerShardDescription { stream, id, member: assigned.owner, phase, number, lag, lag_records: None }
 }

@@ -1,8 +1,9 @@
 //! Operations on triggers.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use futures::future::join_all;
+use tokio::time::timeout;
 use watertable_core::{
     access::ItemAccess,
     catalog::{Catalog, SettingsChange, ShardKey, StartingPosition, Streams, Table, Trigger, Trouble},
@@ -25,6 +26,8 @@ const NAME_LEN_MAX: usize = 64;
 /// Records in a page of failures: by default, and at most.
 const FAILURES_DEFAULT: u32 = 100;
 const FAILURES_MAX: u32 = 1000;
+/// How long a description waits for the table of failures.
+const FAILURES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Finds a trigger on which the caller may do the operation. A trigger has no rights of its own, so the caller also needs
 /// those that it uses.
@@ -89,6 +92,8 @@ pub struct TriggerDescription {
     /// The stream that feeds it, if it is only this one.
     pub only: Option<StreamArn>,
     pub last_result: String,
+    /// Whether records wait in its table of failures; `None`: that cannot be read.
+    pub has_failures: Option<bool>,
     pub shards: Vec<TriggerShardDescription>,
 }
 
@@ -148,9 +153,16 @@ async fn describe(caller: &Guarded, trigger: Trigger) -> TriggerDescription {
         table_name: arn.as_ref().map(|arn| arn.table.to_string()).unwrap_or_default(),
         only: arn.filter(|_| is_only),
         last_result: if has_gap { result_with_gap(&trigger) } else { last_result(&catalog, &trigger) },
+        has_failures: has_failures(caller, &trigger).await,
         shards,
         trigger,
     }
+}
+
+async fn has_failures(caller: &Guarded, trigger: &Trigger) -> Option<bool> {
+    let Some(Destination::Table(_)) = trigger.settings.on_failure else { return Some(false) };
+    let listed = timeout(FAILURES_TIMEOUT, caller.feeds().failures(trigger.id, None, 1)).await;
+    listed.ok()?.ok().map(|(failures, _)| !failures.is_empty())
 }
 
 async fn describe_shard(

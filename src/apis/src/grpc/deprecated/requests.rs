@@ -37,7 +37,10 @@ conversions! {
     DescribePartitionsRequest from request: OfTable => { table_name: request.table_name }
     GetConsumerRequest from request: OfConsumer => { table_name: request.table_name, name: request.name }
     DeleteConsumerRequest from request: OfConsumer => { table_name: request.table_name, name: request.name }
-    ListConsumersRequest from request: OfAnyTable => { table_name: request.table_name.unwrap_or_default() }
+    ListConsumersRequest from request: OfAnyTable => {
+        table_name: request.table_name.unwrap_or_default(),
+        count_records: false,
+    }
     ListTriggersRequest from request: OfAnyTable => { table_name: request.table_name.unwrap_or_default() }
     GetTriggerRequest from request: OfTrigger => { trigger_id: request.trigger_id }
     DeleteTriggerRequest from request: OfTrigger => { trigger_id: request.trigger_id }
