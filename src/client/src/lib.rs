@@ -58,6 +58,7 @@ mod record;
 mod reopening;
 mod requests;
 mod retry;
+mod search;
 mod statements;
 mod streams;
 mod subscribe;
@@ -90,6 +91,9 @@ pub use options::Options;
 pub use prepared::Prepared;
 pub use query::{Page, Query, Scan};
 pub use record::{Record, SequenceNumber};
+pub use search::{
+    RecordSelection, Search, SearchPage, Undo, UndoItem, UndoOutcome, UndoPhase, UndoReport, UndoRequest,
+};
 pub use statements::{Executed, Statement};
 pub use streams::{RecordsPage, Shard, Start, Stream, StreamName};
 pub use subscribe::{Delivery, Subscription};

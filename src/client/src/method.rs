@@ -95,6 +95,12 @@ methods! {
     GET_RECORDS = "Streams/GetRecords", Read;
     /// Discards the records of a stream.
     DISCARD_STREAM = "Streams/DiscardStream", Write;
+    /// Reads a page of a search.
+    SEARCH_RECORDS = "Streams/SearchRecords", Read;
+    /// Plans an undo.
+    PLAN_UNDO = "Streams/PlanUndo", Read;
+    /// Undoes changes.
+    UNDO = "Streams/Undo", Write;
     /// Follows a stream.
     SUBSCRIBE = "Streams/Subscribe", Read;
     /// Takes part in a consumer.
@@ -189,6 +195,6 @@ mod tests {
             assert!(text.contains(name), "{} is not a method of the API", method.path);
             assert_eq!(method.path().as_str(), method.path);
         }
-        assert_eq!(Method::ALL.len(), 67, "one for each rpc of proto/watertable/v1 that the client calls");
+        assert_eq!(Method::ALL.len(), 70, "one for each rpc of proto/watertable/v1 that the client calls");
     }
 }

@@ -4,6 +4,7 @@
 
 use axum::{Router, body::Body};
 use bytes::{BufMut, Bytes, BytesMut};
+use futures::StreamExt;
 use http_body_util::BodyExt;
 use hyper::{Request, header};
 use prost::Message;
@@ -14,10 +15,10 @@ use tower::ServiceExt;
 use watertable_engine::{guard::Guarded, node::Error};
 use watertable_wire::rpc::{
     DESCRIBED,
-    wire::v1::{access_keys_server, items_server, statements_server, transactions_server},
+    wire::v1::{access_keys_server, items_server, statements_server, streams_server, transactions_server},
 };
 
-use super::error;
+use super::{error, search};
 
 const PACKAGE: &str = "watertable.v1.";
 /// Before each message: whether it is compressed, and its length. Source: gRPC over HTTP2, "Length-Prefixed-Message".
@@ -34,7 +35,7 @@ pub(crate) struct Json {
     services: Router,
 }
 
-/// Finds an operation by its name: `watertable.v1.Triggers.CreateTrigger`. Streaming operations are not available in
+/// Finds an operation by its name: `watertable.v1.Triggers.CreateTrigger`. Subscriptions and consumers are not available in
 /// JSON, nor are items, which DynamoDB's protocol has in its own JSON, nor changes of keys and members.
 pub(crate) fn operation(name: &str) -> Option<MethodDescriptor> {
     let (service, method) = name.rsplit_once('.')?;
@@ -63,7 +64,42 @@ pub(crate) fn operation(name: &str) -> Option<MethodDescriptor> {
     service.methods().find(|it| it.name() == method && !it.is_client_streaming() && !it.is_server_streaming())
 }
 
+/// Finds one of the operations that respond with a line of JSON for each message.
+pub(crate) fn streamed_operation(name: &str) -> Option<MethodDescriptor> {
+    let method =
+        name.strip_prefix("watertable.v1.Streams.").filter(|it| matches!(*it, "PlanUndo" | "Undo"))?;
+    DESCRIBED.get_service_by_name(streams_server::SERVICE_NAME)?.methods().find(|it| it.name() == method)
+}
+
+fn from_json(operation: &MethodDescriptor, request: &[u8]) -> Result<DynamicMessage, Error> {
+    check_length(request)?;
+    let mut reader = Deserializer::from_slice(request);
+    let read = DynamicMessage::deserialize(operation.input(), &mut reader);
+    let read = read.and_then(|message| reader.end().map(|()| message));
+    read.map_err(|error| Error::Invalid(format!("invalid request: {error}")))
+}
+
 impl Json {
+    /// Begins a [`streamed_operation`]. An error after the first line is a last line with the member `error`.
+    pub(crate) async fn stream(
+        caller: &Guarded,
+        operation: &MethodDescriptor,
+        request: &[u8],
+    ) -> Result<Body, Error> {
+        let request = from_json(operation, request)?.transcode_to();
+        let request = request.map_err(|error| Error::Invalid(format!("invalid request: {error}")))?;
+        let reports = search::undo(caller, request, operation.name() == "Undo").await?;
+        let kind = operation.output();
+        Ok(Body::from_stream(reports.map(move |report| {
+            let mut line = match report {
+                Ok(report) => to_json(kind.clone(), report.encode_to_vec().into())?,
+                Err(status) => serde_json::json!({ "error": status.message() }).to_string().into_bytes(),
+            };
+            line.push(b'\n');
+            Ok::<_, Error>(line)
+        })))
+    }
+
     /// JSON for these services of a node.
     pub(crate) fn new(services: Routes) -> Self {
         Self { services: services.into_axum_router() }
@@ -76,11 +112,7 @@ impl Json {
         operation: &MethodDescriptor,
         request: &[u8],
     ) -> Result<Vec<u8>, Error> {
-        check_length(request)?;
-        let mut reader = Deserializer::from_slice(request);
-        let read = DynamicMessage::deserialize(operation.input(), &mut reader);
-        let read = read.and_then(|message| reader.end().map(|()| message));
-        let request = read.map_err(|error| Error::Invalid(format!("invalid request: {error}")))?;
+        let request = from_json(operation, request)?;
         let path = format!("/{}/{}", operation.parent_service().full_name(), operation.name());
         let response = self.exchange(caller, &path, &request.encode_to_vec()).await;
         let response = response.map_err(|status| error::of(&status))?;

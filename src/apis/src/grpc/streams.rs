@@ -19,6 +19,7 @@ use watertable_wire::rpc::{
 use super::{
     error::status,
     items::key_in,
+    search,
     services::{Reply, Services, caller_of, reply},
     subscribe,
     tables::{key_schema_out, view_type_out},
@@ -113,6 +114,23 @@ async fn changes(
 #[tonic::async_trait]
 impl streams_server::Streams for Services {
     type SubscribeStream = ReceiverStream<subscribe::Pushed>;
+    type PlanUndoStream = search::Reports;
+    type UndoStream = search::Reports;
+
+    async fn search_records(
+        &self,
+        request: Request<v1::SearchRecordsRequest>,
+    ) -> Reply<v1::SearchRecordsResponse> {
+        reply(search::page(&caller_of(&request)?, request.into_inner()).await)
+    }
+
+    async fn plan_undo(&self, request: Request<v1::UndoRequest>) -> Reply<search::Reports> {
+        reply(search::undo(&caller_of(&request)?, request.into_inner(), false).await)
+    }
+
+    async fn undo(&self, request: Request<v1::UndoRequest>) -> Reply<search::Reports> {
+        reply(search::undo(&caller_of(&request)?, request.into_inner(), true).await)
+    }
 
     async fn list_item_changes(
         &self,

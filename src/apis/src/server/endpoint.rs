@@ -14,6 +14,7 @@ use axum::{
 };
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use prost_reflect::MethodDescriptor;
 use watertable_core::{access::signature::DYNAMODB, model::id::CallId};
 use watertable_engine::{
     guard::{Guard, Guarded},
@@ -184,6 +185,10 @@ async fn post(endpoint: &Endpoint, request: Request) -> Response<Body> {
     }
     let encoding = accepted(&parts.headers);
     let result = match read(node, DYNAMODB, known, &parts, body).await {
+        Ok(received) if let Some(operation) = grpc::streamed_operation(target(&parts.headers)) => {
+            let streamed = Box::pin(stream(endpoint, &parts, &operation, &received)).await;
+            return streamed.unwrap_or_else(|fault| respond(None, Err(fault)));
+        }
         Ok(received) if received.len() > HEAVY_BYTES_MIN || is_compressed(&parts.headers) => {
             let endpoint = endpoint.clone();
             let work = async move { execute(&endpoint, &parts, received).await };
@@ -207,6 +212,7 @@ async fn post(endpoint: &Endpoint, request: Request) -> Response<Body> {
 fn check_target(target: &str) -> Result<(), Fault> {
     let exists = dynamodb::exists(target)
         || grpc::operation(target).is_some()
+        || grpc::streamed_operation(target).is_some()
         || deprecated::replacement(target).is_some();
     if exists {
         return Ok(());
@@ -231,6 +237,20 @@ async fn execute(endpoint: &Endpoint, parts: &Parts, received: Bytes) -> Result<
         .await;
     caller.record_status(result.as_ref().map_or_else(|fault| fault.exception().status, |_| 200));
     result
+}
+
+/// The same for an operation that responds line by line.
+async fn stream(
+    endpoint: &Endpoint,
+    parts: &Parts,
+    operation: &MethodDescriptor,
+    received: &[u8],
+) -> Result<Response<Body>, Fault> {
+    let principal = verify(endpoint.guard.node(), DYNAMODB, parts, received)?;
+    let caller = endpoint.guard.admit(principal, remote(parts), operation.name())?;
+    let lines = Json::stream(&caller, operation, received).await.map_err(Fault::from);
+    let lines = lines.inspect_err(|fault| caller.record_status(fault.exception().status))?;
+    Ok(([(header::CONTENT_TYPE, "application/x-ndjson")], lines).into_response())
 }
 
 /// Executes one of Watertable's own operations.
