@@ -39,6 +39,7 @@ mod program;
 mod restore;
 mod retention;
 mod sdk;
+mod search;
 mod sink;
 mod spelling;
 mod sql;
@@ -48,7 +49,9 @@ mod tail;
 mod ticker;
 mod transact;
 mod trigger;
+mod undo;
 mod verify;
+mod version;
 
 pub use program::main;
 

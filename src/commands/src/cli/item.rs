@@ -11,7 +11,8 @@ use super::{
     output::{Output, print_line, print_lines},
     pages::{self, PageFlags, SegmentFlags},
     placeholders::{Expressions, Placeholders, SHORT, written_out},
-    transact,
+    search::parse_moment,
+    transact, version,
 };
 
 /// The commands.
@@ -158,6 +159,9 @@ pub(super) struct ReadFlags {
     /// Read from any replica, which is usually only milliseconds behind.
     #[arg(long)]
     eventual: bool,
+    /// Read the item as it was at a time like 2026-01-31T12:00:00Z, or an age like 5m, from the table's stream.
+    #[arg(long, value_name = "TIME", value_parser = parse_moment, conflicts_with_all = ["projection", "eventual", "capacity"])]
+    at: Option<u64>,
     #[command(flatten)]
     placeholders: Placeholders,
     #[command(flatten)]
@@ -261,6 +265,11 @@ async fn get(
 ) -> Result<(), Error> {
     let form = flags.form.form();
     let expressions = flags.placeholders.read(form, flags.projection.is_some())?;
+    if let Some(at_ms) = flags.at {
+        let item = version::at(output, client, table, &form.parse(key)?, at_ms).await?;
+        show(output, form, "item", item.clone(), None)?;
+        return item.map(drop).ok_or_else(|| Error::Negative(format!("table {table} had no such item then")));
+    }
     let options = ReadOptions {
         consistent: !flags.eventual,
         projection: flags.projection.as_ref().map(|text| expressions.of(text)),

@@ -12,7 +12,7 @@ use super::{
     escape::escape,
     export, follow, hints, item, load,
     node::{proxy, recover, serve},
-    restore, sink, spelling, sql, stream, table, trigger, verify,
+    restore, sink, spelling, sql, stream, table, trigger, undo, verify,
 };
 
 /// An open, self-hosted DynamoDB: tables with every change published in a stream.
@@ -58,6 +58,10 @@ enum Command {
     Backup(backup::Command),
     /// Restore tables from a backup, or to a moment.
     Restore(restore::Arguments),
+    /// Put items back as they were before some of their changes, while the table is in use.
+    ///
+    /// Without --yes, it only says what it would do. Items that were changed again are left alone; it then exits with 1.
+    Undo(undo::Arguments),
     /// Keep a copy of a table of DynamoDB, or of another cluster.
     Follow(follow::Arguments),
     /// Turn streams on and off, describe them and follow them.
@@ -151,6 +155,7 @@ fn run(arguments: Arguments) -> LocalBoxFuture<'static, Result<(), Error>> {
         Command::Export(arguments) => Box::pin(async move { export::run(&global, arguments).await }),
         Command::Backup(command) => Box::pin(async move { backup::run(&global, command).await }),
         Command::Restore(arguments) => Box::pin(async move { restore::run(&global, arguments).await }),
+        Command::Undo(arguments) => Box::pin(async move { undo::run(&global, arguments).await }),
         Command::Demo(arguments) => Box::pin(demo::run(arguments)),
         Command::Table(command) => Box::pin(async move { table::run(&global, command).await }),
         Command::Item(command) => Box::pin(async move { item::run(&global, command).await }),

@@ -63,9 +63,10 @@ pub(super) enum Command {
         #[arg(long)]
         yes: bool,
     },
-    /// Print the changes of a table as they happen, one record per line.
+    /// Print the changes of a table as they happen, or search those of a range of time; one record per line.
     #[command(
-        after_help = "Example:\n  watertable stream tail airports --from trim-horizon --until-idle --output json"
+        after_help = "Examples:\n  watertable stream tail airports --from trim-horizon --until-idle --output json\n  \
+        watertable stream tail airports --from 1h --to 30m --key '{\"iata\": \"TXL\"}'"
     )]
     Tail(tail::Arguments),
 }

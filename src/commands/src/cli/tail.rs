@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::time::Instant;
-use watertable_client::{self as client, Client, Delivery, EventName, Record, Start, Subscription};
-use watertable_core::stream::StreamArn;
+use watertable_client::{self as client, Client, Delivery, EventName, Record, Search, Start, Subscription};
+use watertable_core::{model::Item, stream::StreamArn};
 
 use super::{
     Error, Global,
@@ -16,7 +16,9 @@ use super::{
     flags::FormFlag,
     json::Form,
     output::{Output, lines},
-    retention, time, view,
+    retention,
+    search::{self, SelectionFlags},
+    time, view,
 };
 
 /// The arguments.
@@ -25,8 +27,15 @@ pub(super) struct Arguments {
     /// The name of the table, or the ARN of a stream.
     pub table: String,
     /// Where to start: latest, trim-horizon, a time like 2026-01-31T12:00:00Z, or an age like 5m.
-    #[arg(long, value_parser = parse_start, default_value = "latest")]
-    from: Start,
+    ///
+    /// The default is latest, and for a search trim-horizon.
+    #[arg(long, value_parser = parse_start)]
+    from: Option<Start>,
+    /// Search up to and including this time, and exit: now, a time or an age. --key, --filter and --text need it.
+    #[arg(long, value_name = "TIME", value_parser = search::parse_moment)]
+    to: Option<u64>,
+    #[command(flatten)]
+    selection: SelectionFlags,
     /// Exit when all existing records have been printed. Fails if a shard does not respond within the timeout.
     #[arg(long)]
     until_idle: bool,
@@ -35,6 +44,22 @@ pub(super) struct Arguments {
     limit: Option<u64>,
     #[command(flatten)]
     form: FormFlag,
+}
+
+impl Arguments {
+    fn search(&self, arn: &str) -> Result<Search, Error> {
+        if self.to.is_none() && !self.until_idle {
+            let why = "a search needs an end, such as --to now; `consumer read --filter` follows changes as they happen";
+            return Err(Error::Invalid(why.to_owned()));
+        }
+        let from_ms = match self.from {
+            Some(Start::AtTimestamp(from_ms)) => from_ms,
+            Some(Start::Latest) => time::now_ms(),
+            _ => 0,
+        };
+        let selection = Some(self.selection.within(from_ms, self.to, self.form.form())?);
+        Ok(Search { stream_arn: arn.to_owned(), selection, ..Search::default() })
+    }
 }
 
 pub(super) fn parse_start(text: &str) -> Result<Start, String> {
@@ -53,11 +78,16 @@ pub(super) async fn run(
     arn: &str,
     arguments: Arguments,
 ) -> Result<(), Error> {
-    let mut subscription = client.subscribe(arn, arguments.from.clone(), BTreeMap::new()).await?;
-    if let (Start::AtTimestamp(start_ms), Some(stream)) = (&arguments.from, StreamArn::parse(arn)) {
+    if arguments.to.is_some() || !arguments.selection.is_empty() {
+        let (limit, form) = (arguments.limit.unwrap_or(u64::MAX), arguments.form.form());
+        return search::run(global, client, arguments.search(arn)?, limit, form).await;
+    }
+    let from = arguments.from.unwrap_or(Start::Latest);
+    let mut subscription = client.subscribe(arn, from.clone(), BTreeMap::new()).await?;
+    if let (Start::AtTimestamp(start_ms), Some(stream)) = (&from, StreamArn::parse(arn)) {
         retention::warn_of_early_start(client, &stream.table, *start_ms).await;
     }
-    if arguments.until_idle && matches!(arguments.from, Start::Latest) {
+    if arguments.until_idle && matches!(from, Start::Latest) {
         eprintln!("only later changes are printed; --from trim-horizon or --from 5m prints earlier ones");
     }
     let mut left = arguments.limit.unwrap_or(u64::MAX);
@@ -178,20 +208,22 @@ fn changes(form: Form, record: &Record) -> String {
         (Some(old), None) if record.event_name == EventName::Remove => form.write(old).to_string(),
         (Some(old), None) => format!("was {}", form.write(old)),
         (None, None) => String::new(),
-        (Some(old), Some(new)) => {
-            let (Value::Object(old), Value::Object(new)) = (form.write(old), form.write(new)) else {
-                return String::new();
-            };
-            let set = new.iter().filter(|(name, value)| old.get(*name) != Some(value));
-            let set = set.map(|(name, value)| match old.get(name) {
-                Some(before) => format!("{name}: {before} -> {value}"),
-                None => format!("{name}: {value}"),
-            });
-            let removed =
-                old.keys().filter(|name| !new.contains_key(*name)).map(|name| format!("{name} removed"));
-            set.chain(removed).collect::<Vec<_>>().join(", ")
-        }
+        (Some(old), Some(new)) => differences(form, old, new),
     }
+}
+
+/// The attributes in which two items differ, for people.
+pub(super) fn differences(form: Form, old: &Item, new: &Item) -> String {
+    let (Value::Object(old), Value::Object(new)) = (form.write(old), form.write(new)) else {
+        return String::new();
+    };
+    let set = new.iter().filter(|(name, value)| old.get(*name) != Some(value));
+    let set = set.map(|(name, value)| match old.get(name) {
+        Some(before) => format!("{name}: {before} -> {value}"),
+        None => format!("{name}: {value}"),
+    });
+    let removed = old.keys().filter(|name| !new.contains_key(*name)).map(|name| format!("{name} removed"));
+    set.chain(removed).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]

@@ -25,6 +25,11 @@ impl Ticker {
         Self { bar: progress(output, 0, "{msg}"), last: None }
     }
 
+    /// Takes the line away while something else is printed.
+    pub(super) fn suspend<T>(&self, print: impl FnOnce() -> T) -> T {
+        self.bar.suspend(print)
+    }
+
     /// A line that differs from the last before its colon is shown at once.
     pub(super) fn show(&mut self, line: &str) {
         let topic = line.split(':').next().unwrap_or_default();

@@ -1,0 +1,109 @@
+//! The flags that select records, and `stream tail --to`, which has the nodes search for them.
+
+use std::{io::Write, time::Duration};
+
+use tokio::time::{Instant, sleep};
+use watertable_client::{Client, RecordSelection, Search};
+use watertable_core::model::codec;
+use watertable_wire::rpc::item::Item;
+
+use super::{Error, Global, filters, json::Form, output::lines, tail, ticker::Ticker, time};
+
+/// A search shows its progress once it has found nothing for this long.
+const QUIET: Duration = Duration::from_secs(1);
+
+/// Which records are meant, apart from their time.
+#[derive(Debug, clap::Args)]
+#[group(id = "selection", multiple = true)]
+pub(super) struct SelectionFlags {
+    /// Only the item with this key, or the items with this partition key, as JSON.
+    #[arg(long)]
+    key: Option<String>,
+    /// Only records that match a pattern, as for triggers; repeatable, and one must match.
+    #[arg(long, value_name = "PATTERN")]
+    filter: Vec<String>,
+    /// Only records with this text in a name, string or number, in upper or lower case.
+    #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    text: Option<String>,
+}
+
+impl SelectionFlags {
+    pub(super) fn is_empty(&self) -> bool {
+        self.words().is_empty()
+    }
+
+    /// Checks them.
+    pub(super) fn within(
+        &self,
+        from_ms: u64,
+        to_ms: Option<u64>,
+        form: Form,
+    ) -> Result<RecordSelection, Error> {
+        filters::check(&self.filter)?;
+        let key = self.key.as_ref().map(|key| form.parse(key)).transpose()?;
+        Ok(RecordSelection {
+            from_ms,
+            to_ms,
+            key: key.map(|key| Item::from_encoded(codec::encoded(&key))),
+            filters: self.filter.clone(),
+            text: self.text.clone().unwrap_or_default(),
+        })
+    }
+
+    /// The flags as they are typed into a shell.
+    pub(super) fn words(&self) -> Vec<String> {
+        let flags = [("key", self.key.as_slice()), ("filter", &self.filter), ("text", self.text.as_slice())];
+        let quoted = |flag, value: &String| format!("--{flag}='{}'", value.replace('\'', r"'\''"));
+        flags
+            .into_iter()
+            .flat_map(|(flag, values)| values.iter().map(move |value| quoted(flag, value)))
+            .collect()
+    }
+}
+
+/// A time in ms since 1970.
+pub(super) fn parse_moment(text: &str) -> Result<u64, String> {
+    let moment = if text == "now" { Some(time::now_ms()) } else { time::parse_time(text) };
+    moment
+        .ok_or_else(|| format!("{text} is not now, a time like 2026-01-31T14:02:00+01:00 or an age like 5m"))
+}
+
+/// Prints up to `limit` records, oldest first.
+pub(super) async fn run(
+    global: &Global,
+    client: &Client,
+    mut search: Search,
+    mut limit: u64,
+    form: Form,
+) -> Result<(), Error> {
+    let RecordSelection { from_ms, to_ms, .. } = search.selection.clone().unwrap_or_default();
+    if let Some(wait_ms @ 1..) = to_ms.map(|to_ms| to_ms.saturating_sub(time::now_ms())) {
+        eprintln!("waiting {} for the end of the range", time::short_duration(wait_ms));
+        sleep(Duration::from_millis(wait_ms + 1)).await;
+    }
+    let (mut ticker, mut found_at, mut known_ms) = (None, Instant::now(), (from_ms > 0).then_some(from_ms));
+    while limit > 0 {
+        search.limit = if limit < 10_000 { limit as u32 } else { 0 };
+        let page = client.search_records(&search).await?;
+        if page.complete_from_ms > *known_ms.get_or_insert(page.complete_from_ms) {
+            let since = time::format_rfc3339(*known_ms.insert(page.complete_from_ms));
+            eprintln!(
+                "warning: changes before {since} may be missing: they are trimmed, or the stream was off"
+            );
+        }
+        if !page.records.is_empty() {
+            (ticker, found_at) = (None, Instant::now());
+        } else if found_at.elapsed() > QUIET {
+            let line = format!("searching: {:.0} %", 100.0 * page.progress);
+            ticker.get_or_insert_with(|| Ticker::new(global.output)).show(&line);
+        }
+        let mut out = lines();
+        for (shard, record) in &page.records {
+            writeln!(out, "{}", tail::line(global.output, form, shard, record))?;
+        }
+        out.flush()?;
+        limit = if page.next.is_some() { limit.saturating_sub(page.records.len() as u64) } else { 0 };
+        search.page_token = page.next;
+    }
+    Ok(())
+}

@@ -1,0 +1,251 @@
+//! `undo`: has a node plan or run an undo, and prints its reports.
+
+use std::{collections::BTreeMap, io::Write};
+
+use serde_json::json;
+use watertable_client::{Kind, Undo, UndoItem, UndoOutcome, UndoPhase, UndoReport, UndoRequest};
+use watertable_core::model::TableName;
+
+use super::{
+    Error, Global,
+    flags::FormFlag,
+    json::Form,
+    output::{Output, lines, print_line},
+    search::{SelectionFlags, parse_moment},
+    tail::differences,
+    ticker::Ticker,
+    time::format_rfc3339,
+    version::present_stream,
+};
+
+/// How many items with each outcome a plan lists for people.
+const LISTED_MAX: u64 = 10;
+/// How many characters of an example are shown.
+const EXAMPLE_CHARS_MAX: usize = 200;
+
+/// Each outcome, with its names in JSON and for people, and what it means.
+const OUTCOMES: [(UndoOutcome, &str, &str, &str); 7] = [
+    (UndoOutcome::Restored, "restored", "put back", ""),
+    (UndoOutcome::Unchanged, "unchanged", "unchanged", "nothing is left to undo"),
+    (UndoOutcome::Conflict, "conflict", "conflict", "left alone: another change has followed"),
+    (UndoOutcome::Expired, "expired", "expired", "left alone: would expire again (--expired)"),
+    (
+        UndoOutcome::PartialTransaction,
+        "partialTransaction",
+        "partial",
+        "left alone: would undo a part of a transaction (--partial-transactions)",
+    ),
+    (
+        UndoOutcome::LargeGroup,
+        "largeGroup",
+        "large group",
+        "left alone: transactions tie more items together than one can put back (--partial-transactions)",
+    ),
+    (UndoOutcome::Refused, "refused", "refused", "left alone: does not fit an index or a limit of the table"),
+];
+
+/// The arguments.
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Examples:\n  watertable undo airports --from 10m\n  watertable undo airports --from \
+    2026-01-31T14:02:00Z --to 2026-01-31T14:05:00Z --filter '{\"eventName\": [\"REMOVE\"]}' --yes"
+)]
+pub(super) struct Arguments {
+    /// The name of the table. Its stream must have old images.
+    table: TableName,
+    /// Undo the changes from this time on: a time like 2026-01-31T14:02:00Z, or an age like 5m.
+    #[arg(long, value_name = "TIME", value_parser = parse_moment)]
+    from: u64,
+    /// Up to and including this time; by default until now.
+    #[arg(long, value_name = "TIME", value_parser = parse_moment)]
+    to: Option<u64>,
+    #[command(flatten)]
+    selection: SelectionFlags,
+    /// Also put items back if that undoes only a part of a transaction.
+    #[arg(long)]
+    partial_transactions: bool,
+    /// Also put back items whose time to live has passed. They expire again.
+    #[arg(long)]
+    expired: bool,
+    /// Do it.
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    form: FormFlag,
+}
+
+impl Arguments {
+    /// The command that undoes the same changes at any later time.
+    fn command(&self, to_ms: u64) -> String {
+        let (from, to) = (format_rfc3339(self.from), format_rfc3339(to_ms));
+        let mut words = vec![format!("watertable undo {} --from {from} --to {to}", self.table)];
+        words.extend(self.selection.words());
+        let flags = [
+            ("--dynamodb-json", matches!(self.form.form(), Form::Typed)),
+            ("--partial-transactions", self.partial_transactions),
+            ("--expired", self.expired),
+            ("--yes", true),
+        ];
+        words.extend(flags.into_iter().filter(|(_, is_given)| *is_given).map(|(flag, _)| flag.to_owned()));
+        words.join(" ")
+    }
+}
+
+pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Error> {
+    let selection = arguments.selection.within(arguments.from.max(1), arguments.to, arguments.form.form())?;
+    let client = global.client()?;
+    let request = UndoRequest {
+        stream_arn: present_stream(&client, &arguments.table).await?,
+        selection: Some(selection),
+        partial_transactions: arguments.partial_transactions,
+        expired: arguments.expired,
+    };
+    let mut undo =
+        if arguments.yes { client.undo(&request).await? } else { client.plan_undo(&request).await? };
+    let last = undo.report().await?;
+    let command = arguments.command(last.to_ms);
+    if arguments.yes {
+        eprintln!("if this is interrupted, continue with: {command}");
+    }
+    let mut printer = Printer { output: global.output, arguments, command, last, listed: BTreeMap::new() };
+    if global.output == Output::Json {
+        write!(lines(), "{{\"items\":[")?;
+    }
+    let followed = printer.follow(&mut undo).await;
+    drop(undo);
+    printer.finish(followed)
+}
+
+/// Prints items as they come: there may be more than fit into memory.
+struct Printer {
+    output: Output,
+    arguments: Arguments,
+    command: String,
+    last: UndoReport,
+    listed: BTreeMap<UndoOutcome, u64>,
+}
+
+impl Printer {
+    async fn follow(&mut self, undo: &mut Undo) -> Result<(), Error> {
+        let mut ticker = Ticker::new(self.output);
+        while self.last.phase != UndoPhase::Complete {
+            self.last = undo.report().await?;
+            let items = std::mem::take(&mut self.last.items);
+            ticker.suspend(|| items.iter().try_for_each(|item| self.list(item)))?;
+            let percent = 100.0 * self.last.progress;
+            match self.last.phase {
+                UndoPhase::Reading => ticker.show(&format!("reading the stream: {percent:.0} %")),
+                UndoPhase::Writing => ticker.show(&format!("putting items back: {percent:.0} %")),
+                UndoPhase::Planning if self.items() > 0 => {
+                    ticker.show(&format!("planning: {} so far", self.items()))
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn items(&self) -> u64 {
+        self.last.counts.values().sum()
+    }
+
+    fn count(&self, outcome: UndoOutcome) -> u64 {
+        self.last.counts.get(&outcome).copied().unwrap_or(0)
+    }
+
+    fn list(&mut self, item: &UndoItem) -> Result<(), Error> {
+        let (form, comma) = (self.arguments.form.form(), if self.listed.is_empty() { "" } else { "," });
+        let listed = self.listed.entry(item.outcome).or_default();
+        *listed += 1;
+        let known = OUTCOMES.iter().find(|(outcome, ..)| *outcome == item.outcome);
+        let (name, label) = known.map_or(("other", "left alone"), |(_, name, label, _)| (*name, *label));
+        let key = form.write(&item.key);
+        if self.output == Output::Json {
+            let [before, after] = [&item.before, &item.after].map(|it| it.as_ref().map(|it| form.write(it)));
+            write!(
+                lines(),
+                "{comma}{}",
+                json!({ "key": key, "outcome": name, "before": before, "after": after })
+            )?;
+        } else if item.outcome == UndoOutcome::Restored {
+            let change = match (&item.after, &item.before) {
+                (_, None) => "is deleted".to_owned(),
+                (None, Some(before)) => format!("becomes {}", form.write(before)),
+                (Some(after), Some(before)) => differences(form, after, before),
+            };
+            let cut = if change.chars().count() > EXAMPLE_CHARS_MAX { "..." } else { "" };
+            print_line(&format!("for example  {key} {change:.EXAMPLE_CHARS_MAX$}{cut}"))?;
+        } else if self.arguments.yes || *listed <= LISTED_MAX {
+            print_line(&format!("{label:<11}  {key}"))?;
+        } else if *listed == LISTED_MAX + 1 {
+            print_line(&format!("{label:<11}  and more, which --output json lists"))?;
+        }
+        Ok(())
+    }
+
+    fn finish(&self, followed: Result<(), Error>) -> Result<(), Error> {
+        let printed = match self.output {
+            Output::Json => self.end_json(),
+            Output::Table if followed.is_ok() => self.summarize(),
+            Output::Table => Ok(()),
+        };
+        let is_refused = matches!(&followed, Err(Error::Client(it)) if matches!(it.kind(), Kind::Invalid | Kind::Rejected));
+        let may_have_written = self.arguments.yes && (!is_refused || self.last.phase == UndoPhase::Writing);
+        let left = self.items() - self.count(UndoOutcome::Restored) - self.count(UndoOutcome::Unchanged);
+        match followed {
+            Err(error) if may_have_written => Err(Error::Unknown(format!(
+                "the undo has not finished, and may have put some items back ({error}). Continue with: {}",
+                self.command
+            ))),
+            Ok(()) if self.arguments.yes && left > 0 => Err(Error::Negative(format!(
+                "not everything is undone: {} left alone",
+                counted(left, "item")
+            ))),
+            followed => followed.and(printed),
+        }
+    }
+
+    fn end_json(&self) -> Result<(), Error> {
+        let counts: BTreeMap<_, _> =
+            OUTCOMES.iter().map(|(outcome, name, ..)| (*name, self.count(*outcome))).collect();
+        let rest = json!({
+            "tableName": self.arguments.table,
+            "fromMs": self.arguments.from,
+            "toMs": self.last.to_ms,
+            "dryRun": !self.arguments.yes,
+            "complete": self.last.phase == UndoPhase::Complete,
+            "changes": self.last.changes,
+            "counts": counts,
+            "command": self.command,
+        });
+        let mut out = lines();
+        writeln!(out, "],{}", &rest.to_string()[1..])?;
+        Ok(out.flush()?)
+    }
+
+    fn summarize(&self) -> Result<(), Error> {
+        let (changes, items) = (counted(self.last.changes, "change"), counted(self.items(), "item"));
+        let (from, to) = (format_rfc3339(self.arguments.from), format_rfc3339(self.last.to_ms));
+        print_line(&format!("{changes} of {items}, from {from} to {to}"))?;
+        for (outcome, _, label, meaning) in
+            OUTCOMES.into_iter().filter(|(outcome, ..)| self.count(*outcome) > 0)
+        {
+            let label =
+                if outcome == UndoOutcome::Restored && !self.arguments.yes { "to put back" } else { label };
+            print_line(format!("{:>11}  {label:<11}  {meaning}", self.count(outcome)).trim_end())?;
+        }
+        if self.count(UndoOutcome::Restored) == 0 {
+            print_line("There is nothing to put back.")?;
+        } else if !self.arguments.yes {
+            print_line(
+                "Nothing was changed. Triggers and consumers will see the undo as new changes. To do it:",
+            )?;
+            print_line(&format!("  {}", self.command))?;
+        }
+        Ok(())
+    }
+}
+
+fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
