@@ -14,6 +14,7 @@
 //!
 //! Deliberately absent: sessions and cookies (the browser tab keeps the access key), any state of its own.
 
+mod compact;
 mod files;
 mod first;
 

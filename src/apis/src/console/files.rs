@@ -1,6 +1,9 @@
 //! Serves the files of the page.
 
-use std::{io::Write, sync::OnceLock};
+use std::{
+    io::Write,
+    sync::{LazyLock, OnceLock},
+};
 
 use axum::{
     Router,
@@ -14,7 +17,7 @@ use bytes::Bytes;
 use flate2::{Compression, write::GzEncoder};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::first::FIRST;
+use super::{compact::compact, first::FIRST};
 
 macro_rules! files {
     ($($name:literal,)*) => {
@@ -25,12 +28,15 @@ macro_rules! files {
 files! {
     "audit.js",
     "backups.js",
+    "chart.js",
     "cluster.js",
     "consumers.js",
     "dialog.js",
     "dom.js",
     "example.js",
     "expiry.js",
+    "explorer.js",
+    "find.js",
     "grid.js",
     "history.js",
     "index.html",
@@ -41,11 +47,16 @@ files! {
     "lineage.js",
     "logo.svg",
     "merge.js",
+    "node.js",
     "palette.js",
     "placement.js",
+    "plan.js",
     "plot.js",
     "retention.js",
+    "rewind.js",
     "search.js",
+    "selection.js",
+    "settings.js",
     "sign.js",
     "signin.js",
     "snippets.js",
@@ -60,7 +71,9 @@ files! {
     "transfer.js",
     "trigger.js",
     "triggers.js",
+    "undo.js",
     "value.js",
+    "version.js",
 }
 
 /// The routes of the console.
@@ -73,6 +86,14 @@ pub(crate) fn routes() -> Router {
             get(async |Path(name): Path<String>, headers: HeaderMap| file(&name, &headers)),
         )
 }
+
+/// The files as they are served.
+static SERVED: LazyLock<Vec<String>> = LazyLock::new(|| {
+    FILES
+        .iter()
+        .map(|(name, text)| if *name == "index.html" { FIRST.html.clone() } else { compact(text) })
+        .collect()
+});
 
 /// The files compressed with gzip, each when it is first requested.
 static PACKED: [OnceLock<Bytes>; FILES.len()] = [const { OnceLock::new() }; FILES.len()];
@@ -88,7 +109,7 @@ fn file(name: &str, asked: &HeaderMap) -> Response<Body> {
     let Some(at) = FILES.iter().position(|(known, _)| *known == name) else {
         return answer(StatusCode::NOT_FOUND, "text/plain", "there is no such file\n");
     };
-    let text = if name == "index.html" { FIRST.html.as_str() } else { FILES[at].1 };
+    let text = SERVED[at].as_str();
     let kind = match name.rsplit_once('.') {
         Some((_, "html")) => "text/html; charset=utf-8",
         Some((_, "svg")) => "image/svg+xml",
@@ -142,7 +163,7 @@ mod tests {
         assert_eq!(there, served);
         let bytes = FIRST.html.len();
         assert!(bytes < 64 * 1024, "{bytes} bytes are too many for a first page");
-        let bytes: usize = bytes + FILES.iter().map(|(_, text)| text.len()).sum::<usize>();
+        let bytes: usize = SERVED.iter().map(String::len).sum();
         assert!(bytes < 300 * 1024, "{bytes} bytes are too many for all pages");
     }
 

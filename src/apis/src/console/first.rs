@@ -6,6 +6,8 @@ use axum::http::HeaderValue;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use sha2::{Digest, Sha256};
 
+use super::compact::compact;
+
 /// The style, then the modules, each after those that it imports. They become one module, so they must not declare the same
 /// name.
 pub(super) const PARTS: [(&str, &str); 5] = [
@@ -27,8 +29,7 @@ pub(super) struct First {
 
 impl First {
     fn new() -> Self {
-        // Browsers hash the text after they have normalized the ends of its lines.
-        let [style, modules @ ..] = PARTS.map(|(_, text)| text.replace('\r', ""));
+        let [style, modules @ ..] = PARTS.map(|(_, text)| compact(text));
         let script: String = modules.iter().map(|module| without_imports(module)).collect();
         let hash = |text: &str| STANDARD.encode(Sha256::digest(text));
         let policy = format!(
