@@ -1,6 +1,7 @@
 // The shards of a stream as a family tree.
 
-import { badge, dataTable, duration, el, moment, plural, shardName } from "./dom.js";
+import { call, forEach, nodeMillis } from "./cluster.js";
+import { badge, dataTable, duration, el, moment, partitionOf, plural, shardName } from "./dom.js";
 
 /**
  * @typedef {object} Shard As DescribeStream lists it.
@@ -12,7 +13,7 @@ import { badge, dataTable, duration, el, moment, plural, shardName } from "./dom
 /**
  * @typedef {object} Partitions A `DescribePartitionsResponse`. It lacks the partitions that were split.
  * @property {number} retentionMs
- * @property {{partition: {groupId: number, leader: number}, shards: {shardId: string, oldestMs?: number}[]}[]} partitions
+ * @property {{partition: {groupId: number, leader: number}}[]} partitions
  */
 
 /**
@@ -51,17 +52,34 @@ function meter(leftMs, retentionMs) {
 }
 
 /**
+ * When the oldest record of each shard was written; 0: it has none. Shards that do not respond are left out.
+ * @param {string} StreamArn
+ * @param {Shard[]} shards
+ * @param {AbortSignal} signal
+ */
+export async function oldestRecords(StreamArn, shards, signal) {
+    /** @type {Map<string, number>} */
+    const oldest = new Map();
+    /** @param {Shard} shard */
+    const read = async ({ ShardId }) => {
+        const start = await call("GetShardIterator", { StreamArn, ShardId, ShardIteratorType: "TRIM_HORIZON" }, signal);
+        const { records } = await call("Streams.GetRecords", { shardIterator: start.ShardIterator, limit: 1 }, signal);
+        oldest.set(ShardId, records[0]?.createdMs ?? 0);
+    };
+    await forEach(shards, (/** @type {Shard} */ shard) => read(shard).catch(() => {}));
+    return oldest;
+}
+
+/**
  * The shards of a stream, with their partitions and for how long their oldest records are kept.
  * @param {Shard[]} shards
  * @param {Partitions} described
- * @param {number} now
+ * @param {Map<string, number>} oldest
  */
-export function shardsCard(shards, { partitions, retentionMs }, now) {
-    const places = new Map(
-        partitions.flatMap(({ partition, shards }) => shards.map((shard) => [shard.shardId, { partition, ...shard }])),
-    );
+export function shardsCard(shards, { partitions, retentionMs }, oldest) {
+    const leaders = new Map(partitions.map(({ partition }) => [partition.groupId, partition.leader]));
     const rows = family(shards).map(({ shard, lines }) => {
-        const { partition, oldestMs } = places.get(shard.ShardId) ?? {};
+        const [leader, oldestMs] = [leaders.get(partitionOf(shard.ShardId)), oldest.get(shard.ShardId)];
         const isOpen = shard.SequenceNumberRange.EndingSequenceNumber === undefined;
         return {
             key: shard.ShardId,
@@ -69,10 +87,10 @@ export function shardsCard(shards, { partitions, retentionMs }, now) {
                 [el("span.mono.lineage", { "aria-hidden": "true" }, lines), named(shard.ShardId)],
                 badge(isOpen ? "open" : "closed", isOpen ? "ok" : ""),
                 shard.ParentShardId ? named(shard.ParentShardId) : "–",
-                partition?.groupId ?? "split",
-                partition?.leader ? `node ${partition.leader}` : "–",
-                oldestMs ? moment(oldestMs) : "–",
-                oldestMs ? meter(Math.max(0, retentionMs - (now - oldestMs)), retentionMs) : "–",
+                partitionOf(shard.ShardId),
+                leader ? `node ${leader}` : "–",
+                oldestMs ? moment(oldestMs) : oldestMs === 0 ? "none" : "unknown",
+                oldestMs ? meter(Math.max(0, retentionMs - (nodeMillis() - oldestMs)), retentionMs) : "–",
             ],
         };
     });

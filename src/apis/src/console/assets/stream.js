@@ -1,27 +1,22 @@
 // One stream, live: its records as they arrive, what each changed, its shards and what is left of their retention.
 
 import { call, describeStream, poll } from "./cluster.js";
-import { input, segmented } from "./dialog.js";
 import {
     announce, badge, button, count, el, facts, link, moment, pageHead, plural, problem,
     shardName, update,
 } from "./dom.js";
-import { shardsCard } from "./lineage.js";
+import { oldestRecords, shardsCard } from "./lineage.js";
 import { manageStream, stateOf, VIEW_TYPES } from "./streamswitch.js";
 import { followStream } from "./tail.js";
 import { brief, compare, keyText, line } from "./value.js";
+import { restoreButtons } from "./version.js";
 
-const KEPT_MAX = 500;
+export const KEPT_MAX = 500;
 const DRAW_MILLIS = 120;
-/** How old records may be that are shown first: whoever has just changed something finds it. */
-const RECENT_MILLIS = 300_000;
 const EVENT_KINDS = { INSERT: "ok", MODIFY: "warn", REMOVE: "bad" };
 
-/** What a record is searched in. */
-const textOf = (record) => JSON.stringify(record).toLowerCase();
-
 /** What a person wants to know of a change, on one line. */
-function summary({ keys, newImage: fresh, oldImage: old }) {
+export function summary({ keys, newImage: fresh, oldImage: old }) {
     if (fresh && old) {
         const rows = compare(old, fresh).filter(({ change }) => change !== "same");
         return rows.slice(0, 6).map(({ path, old: before, new: after }) => el("span.change",
@@ -62,7 +57,8 @@ export function recordLine({ record, shard }) {
                 shard.ShardId && ["Shard", el("span.mono", { title: shard.ShardId }, shardName(shard.ShardId))],
                 ["Size", `${count(record.sizeBytes)} bytes`],
                 record.transaction && ["Transaction", el("span", el("span.mono", record.transaction.id),
-                    `, ${plural(record.transaction.changes, "change")}`)]), images(record, shard.viewType));
+                    `, ${plural(record.transaction.changes, "change")}`)]), images(record, shard.viewType),
+            restoreButtons(shard.tableName, record));
         }
     };
     return el("details.record", { ontoggle: onToggle },
@@ -97,100 +93,71 @@ function newest(kept, fresh) {
     return [...all.values()].sort(byTime).filter(({ element }, i) => i < KEPT_MAX || element?.open);
 }
 
-/** What has arrived, newest first, as far as it is kept. */
-function createTail(area, filter, earlier) {
+/** What was found or has arrived, newest first, as far as it is kept. `nothing` makes what is shown in its absence. */
+export function createTail(area, { nothing, isNewest, onDraw }) {
     let records = [];
     let waiting = [];
     let isPaused = false;
-    let isOn = true;
     let timer = 0;
     const head = el("div.toolbar");
     const list = el("div.records");
     area.append(head, list);
     const draw = () => {
         timer = 0;
-        const wanted = filter.value.trim().toLowerCase();
-        const shown = records.filter(({ record }) => wanted === "" || textOf(record).includes(wanted));
         if (records.length === 0) {
-            update(list, el("div.empty", { "data-key": `empty-${isOn}` },
-                el("h2", isOn ? "Waiting for changes" : "The stream is off"),
-                el("p", isOn ? "Change an item of the table, here or by any program, and its record appears."
-                    : "Its records stay readable until their retention ends."),
-                earlier()));
+            update(list, nothing());
         } else {
-            arrange(list, shown.map((entry) => (entry.element ??= recordLine(entry))));
+            arrange(list, records.map((entry) => (entry.element ??= recordLine(entry))));
         }
         update(head, records.length > 0 && el("span.muted",
-            records.length < KEPT_MAX ? plural(records.length, "record") : `The newest ${count(KEPT_MAX)} records`,
-            wanted && `, ${count(shown.length)} match`),
-        el("span.grow"), waiting.length > 0 && el("span", `${count(waiting.length)} more wait`));
+            records.length >= KEPT_MAX && isNewest() ? `The newest ${count(KEPT_MAX)} records` : plural(records.length, "record")),
+            el("span.grow"), waiting.length > 0 && el("span", `${count(waiting.length)} more wait`));
+        onDraw();
     };
     const plan = () => { timer ||= setTimeout(draw, DRAW_MILLIS); };
-    filter.addEventListener("input", plan);
-    draw();
+    const show = (entries) => {
+        records = newest(records, entries);
+        plan();
+    };
     return {
-        add(page, shard) {
-            const entries = page.map((record) => ({ record, shard }));
+        show,
+        add(entries) {
             if (isPaused) {
                 const shown = new Set(records.map(({ record }) => record.eventId));
                 waiting = newest(waiting, entries.filter(({ record }) => !shown.has(record.eventId)));
-            } else {
-                records = newest(records, entries);
-                announce(`${plural(page.length, "record")} arrived`);
+                plan();
+            } else if (entries.length > 0) {
+                show(entries);
+                announce(`${plural(entries.length, "record")} arrived`);
             }
-            plan();
         },
         pause(next) {
             isPaused = next;
-            if (!isPaused) {
-                records = newest(records, waiting);
-                waiting = [];
-            }
-            plan();
-        },
-        turn(next) {
-            isOn = next;
-            plan();
+            show(isPaused ? [] : waiting.splice(0));
         },
         clear() {
             [records, waiting] = [[], []];
             plan();
         },
+        isFull: () => records.length >= KEPT_MAX,
+        oldestMs: () => records.slice(0, KEPT_MAX).at(-1)?.record.createdMs,
     };
 }
 
-export function streamPage({ root, signal, query, parts: [arn] }) {
-    const begin = query.has("all") ? "ALL" : "RECENT";
+/** `createExplorer` makes the part that shows the records. */
+export function streamPage({ root, signal, query, parts: [arn] }, createExplorer) {
     const table = arn.split(":table/").at(-1).split("/")[0];
-    const [head, shards, area] = [0, 1, 2].map(() => el("div"));
-    const filter = input("record-filter", {
-        type: "search", placeholder: "Filter: any text", "aria-label": "Filter records", "data-filter": true,
-    });
-    const all = () => root.querySelector("input[value=ALL]");
-    const tail = createTail(area, filter, () => all()?.checked === false
-        && button("Show earlier records", () => all().click(), "", { "data-key": "earlier" }));
-    let following = new AbortController();
-    const failed = el("div");
-    const follow = (from) => {
-        following.abort();
-        following = new AbortController();
-        const until = AbortSignal.any([signal, following.signal]);
-        tail.clear();
-        followStream(arn, from === "ALL" ? Infinity : RECENT_MILLIS, until, {
-            onStream: drawHead,
-            onRecords: (page, shard) => { update(failed); tail.add(page, shard); },
-            onError: (error) => update(failed, problem(error)),
-        });
-    };
-    const pauses = el("input", { type: "checkbox", id: "paused", onchange: ({ target }) => tail.pause(target.checked) });
-    root.append(head, el("section.card", el("div.toolbar",
-        segmented("start", "Show", [["RECENT", "Last 5 minutes"], ["ALL", "All records"]], begin, follow),
-        filter, el("label.check", pauses, " Pause"), el("span.grow"),
-        button("Clear view", () => tail.clear(), "small quiet", { title: "The stream keeps its records" })), failed, area), shards);
-    function drawHead(stream) {
+    const [head, shards, failed] = [0, 1, 2].map(() => el("div"));
+    let explorer = null;
+    root.append(head, shards, failed);
+    function onStream(stream) {
         const isOn = stream.StreamStatus === "ENABLED";
         const view = VIEW_TYPES[stream.StreamViewType];
-        tail.turn(isOn);
+        if (!explorer && stream.StreamStatus !== "ENABLING") {
+            explorer = createExplorer(stream, query, signal);
+            root.append(explorer.element);
+        }
+        explorer?.describe(stream);
         update(head, pageHead([link(`#/tables/${table}`, table), " stream"], facts(
             ["State", stateOf(stream)],
             ["Records show", el("span", { title: view.text }, view.title)],
@@ -198,9 +165,16 @@ export function streamPage({ root, signal, query, parts: [arn] }) {
         [isOn && link(`#/triggers?new=${encodeURIComponent(table)}`, "Create trigger", { class: "button" }),
             button("Manage stream", () => manageStream(table, () => {}), "", { "data-key": "manage" })]));
     }
-    poll(signal, 5000, async () => {
+    const refresh = poll(signal, 5000, async () => {
         const described = await call("Tables.DescribePartitions", { tableName: table }, signal);
-        update(shards, shardsCard((await describeStream(arn, signal)).Shards, described, Date.now()));
+        const { Shards } = await describeStream(arn, signal);
+        const oldest = await oldestRecords(arn, shards.querySelector("details[open]") ? Shards : [], signal);
+        update(shards, shardsCard(Shards, described, oldest));
     });
-    follow(begin);
+    shards.addEventListener("toggle", refresh, true);
+    followStream(arn, signal, {
+        onStream,
+        onRecords: (page, shard) => { update(failed); explorer?.add(page, shard); },
+        onError: (error) => update(failed, error.name !== "NoAnswer" && problem(error)),
+    });
 }

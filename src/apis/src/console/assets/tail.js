@@ -1,6 +1,6 @@
-// Follows all shards of a stream: reads each page by page, and hands on what it reads, the newest records first.
+// Follows all shards of a stream: reads each page by page, and hands on what it reads.
 
-import { call, describeStream, state } from "./cluster.js";
+import { call, describeStream, nodeMillis } from "./cluster.js";
 import { itemFrom } from "./value.js";
 
 const HORIZON = { ShardIteratorType: "TRIM_HORIZON" };
@@ -12,8 +12,8 @@ const RETRY_MILLIS = 2000;
 const PAGE = 500;
 /** A page ends at 1 MiB, too: with fewer bytes it is all there is, unless its last record was a large one. */
 const PAGE_BYTES = 200_000;
-/** How far back enough records are looked for, one after the other. */
-const SPANS_MILLIS = [2000, 20_000, 200_000, 2_000_000, 20_000_000];
+/** Following begins so much before the present, so that it overlaps a search that begins with it. */
+const OVERLAP_MILLIS = 1000;
 
 const pause = (millis, signal) => new Promise((done) => {
     const timer = setTimeout(done, millis);
@@ -47,34 +47,14 @@ async function recordsAt(shardIterator, signal) {
     return { records: page.records.map(recordFrom), next: page.nextShardIterator };
 }
 
-/**
- * Where to begin with a shard: as late as a page of records is behind it, but at most so long ago. What is found on the way is
- * handed on at once, so that the newest records are seen however many there are before them; it is read again later.
- */
-async function beginning(arn, shard, spanMillis, signal, onRecords) {
-    const now = state.cluster?.nowMs ?? (await call("Cluster.GetClusterStatus", {}, signal)).nowMs;
-    const at = (millis) => ({ ShardIteratorType: "AT_TIMESTAMP", Timestamp: (now - millis) / 1000 });
-    for (const millis of SPANS_MILLIS.filter((span) => span < spanMillis)) {
-        const iterator = await iteratorAt(arn, shard, at(millis), signal);
-        const { records } = await recordsAt(iterator, signal);
-        if (isFull(records)) {
-            return at(millis);
-        }
-        if (records.length > 0) {
-            onRecords(records, shard);
-        }
-    }
-    return spanMillis === Infinity ? HORIZON : at(spanMillis);
-}
-
-async function followShard(arn, shard, spanMillis, signal, { onRecords, onError, onGap }, idleMillis) {
-    let place = spanMillis === null ? HORIZON : null;
+async function followShard(arn, shard, sinceMillis, signal, { onRecords, onError, onGap }, idleMillis) {
+    let place = sinceMillis === null ? HORIZON : { ShardIteratorType: "AT_TIMESTAMP", Timestamp: sinceMillis / 1000 };
     let iterator = null;
     while (!signal.aborted) {
         await seen(signal);
         try {
             if (!iterator) {
-                place = onGap ? LATEST : place ?? await beginning(arn, shard, spanMillis, signal, onRecords);
+                place = onGap ? LATEST : place;
                 iterator = await iteratorAt(arn, shard, place, signal);
                 onGap?.();
             }
@@ -100,6 +80,8 @@ async function followShard(arn, shard, spanMillis, signal, { onRecords, onError,
             }
             if (error.name === "TrimmedDataAccessException") {
                 place = HORIZON;
+            } else if (error.name === "ValidationException" && place.Timestamp) {
+                place = LATEST; // this clock is ahead of the node's
             } else if (error.name !== "ExpiredIteratorException") {
                 onError(error);
                 await pause(RETRY_MILLIS, signal);
@@ -110,24 +92,25 @@ async function followShard(arn, shard, spanMillis, signal, { onRecords, onError,
 }
 
 /**
- * Follows a stream until the signal, with the newest records of at most so long ago. `onStream` hears of its description,
+ * Follows a stream from now until the signal. `onStream` hears of its description,
  * `onRecords` of records with their shard, some of them twice, `onError` of what went wrong. Shards that come later are read
  * from their beginnings.
  *
  * A listener with `onGap` wants only the present: it begins after the newest record, skips what it cannot keep up with, and
  * is told so each time.
  */
-export async function followStream(arn, spanMillis, signal, listener) {
+export async function followStream(arn, signal, listener) {
     const followed = new Set();
     while (!signal.aborted) {
         await seen(signal);
         try {
             const stream = await describeStream(arn, signal);
+            const nowMillis = nodeMillis();
             listener.onStream(stream);
             const isFirst = followed.size === 0;
             for (const shard of stream.Shards.filter(({ ShardId }) => !followed.has(ShardId))) {
                 followed.add(shard.ShardId);
-                followShard(arn, { ...shard, viewType: stream.StreamViewType }, isFirst ? spanMillis : null, signal, listener,
+                followShard(arn, { ...shard, viewType: stream.StreamViewType }, isFirst ? nowMillis - OVERLAP_MILLIS : null, signal, listener,
                     Math.max(IDLE_MILLIS, stream.Shards.length * IDLE_MILLIS_PER_SHARD));
             }
         } catch (error) {
