@@ -196,6 +196,27 @@ export async function call(operation, input = {}, /** @type {AbortSignal | undef
     throw error;
 }
 
+/** Calls an operation that responds with a line for each message, and yields these. It has no deadline. */
+export async function* callLines(operation, input, signal) {
+    const body = JSON.stringify(input);
+    const response = await fetch("/", { method: "POST", headers: await headersOf(targetOf(operation), body), body, signal });
+    if (!response.ok) {
+        throw errorOf(response, await response.text());
+    }
+    const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+    let rest = "";
+    for (let part = await reader.read(); !part.done; part = await reader.read()) {
+        const lines = (rest + part.value).split("\n");
+        rest = lines.pop();
+        for (const message of lines.map((line) => JSON.parse(line))) {
+            if (message.error) {
+                throw failure("Interrupted", message.error);
+            }
+            yield message;
+        }
+    }
+}
+
 /** Gathers all pages of a listing. `read` takes an answer apart: its elements, and where the next page starts. */
 async function callPages(operation, input, start, read, signal) {
     const found = [];
@@ -347,6 +368,9 @@ export function watchTriggers(signal) {
 
 /** Whether the function of a trigger does not take what it is called with. */
 export const isFailing = (trigger) => trigger.enabled && trigger.lastResult.startsWith("PROBLEM");
+
+/** Whether a node is known not to answer. */
+export const isDown = (id) => state.cluster?.nodes.some(({ nodeId, alive }) => nodeId === id && !alive) ?? false;
 
 /** What a node is called: its number, and its address in the title. */
 export function nodeLabel(id) {

@@ -5,9 +5,9 @@
 
 import { call, describeStream, listStreams, nodeMillis, poll } from "./cluster.js";
 import { button, el, problem, update } from "./dom.js";
+import { keyMessage } from "./find.js";
 import { recordLine } from "./stream.js";
 import { recordFrom } from "./tail.js";
-import { typed } from "./value.js";
 
 const EVERY_MILLIS = 1500;
 const SHOWN = 30;
@@ -17,14 +17,13 @@ const LATE_MILLIS = 10_000;
 
 /** Yields the changes of an item within a time, page by page. */
 async function* search(stream, key, sinceMs, beforeMs, signal) {
-    const attributes = Object.fromEntries(Object.entries(key).map(([name, value]) =>
-        [name, { [typed(value)[0].toLowerCase()]: typed(value)[1] }]));
+    const shard = { viewType: stream.StreamViewType, tableName: stream.TableName };
     let after;
     do {
         const page = await call("Streams.ListItemChanges", {
-            streamArn: stream.StreamArn, key: { attributes }, sinceMs, beforeMs, exclusiveStartSequenceNumber: after,
+            streamArn: stream.StreamArn, key: keyMessage(key), sinceMs, beforeMs, exclusiveStartSequenceNumber: after,
         }, signal);
-        yield page.records.map((record) => ({ record: recordFrom(record), shard: { viewType: stream.StreamViewType } }));
+        yield page.records.map((record) => ({ record: recordFrom(record), shard }));
         after = page.lastEvaluatedSequenceNumber;
     } while (after);
 }

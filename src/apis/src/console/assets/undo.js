@@ -1,0 +1,160 @@
+// Undoes selected changes: shows the node's plan, and then what has become of the items.
+
+import { callLines } from "./cluster.js";
+import { checkbox, openForm } from "./dialog.js";
+import { badge, count, el, moment, plural, problem, update } from "./dom.js";
+import { summary } from "./stream.js";
+import { itemFrom, keyText } from "./value.js";
+
+/**
+ * @typedef {{attributes: object}} Message An item of gRPC's messages.
+ * @typedef {{key: Message, outcome: string, before?: Message, after?: Message}} UndoItem
+ * @typedef {{phase: string, progress: number, toMs: number, changes: number, counts: {outcome: string, items: number}[],
+ *     items: UndoItem[]}} Report
+ */
+
+/** How many items of each outcome are listed. */
+const LISTED_MAX = 100;
+const RESTORED = "UNDO_OUTCOME_RESTORED";
+const UNCHANGED = "UNDO_OUTCOME_UNCHANGED";
+/** @type {Record<string, [string, string, string]>} */
+const OUTCOMES = {
+    [RESTORED]: ["put back", "ok", "For example:"],
+    [UNCHANGED]: ["unchanged", "", "Nothing is left to undo."],
+    UNDO_OUTCOME_CONFLICT: ["conflict", "warn", "Left alone: another change has followed."],
+    UNDO_OUTCOME_EXPIRED: ["expired", "warn", "Left alone: would expire again."],
+    UNDO_OUTCOME_PARTIAL_TRANSACTION: ["partial", "warn", "Left alone: would undo a part of a transaction."],
+    UNDO_OUTCOME_LARGE_GROUP: [
+        "large group",
+        "warn",
+        "Left alone: transactions tie more items together than one can put back.",
+    ],
+    UNDO_OUTCOME_REFUSED: ["refused", "bad", "Left alone: does not fit an index or a limit of the table."],
+};
+/** @type {Record<string, string>} */
+const PHASES = {
+    PHASE_READING: "Reading the stream…",
+    PHASE_PLANNING: "Planning…",
+    PHASE_WRITING: "Putting items back… Cancel stops that.",
+};
+
+/** @param {Report} report @param {(outcome: string) => boolean} counts */
+const itemsOf = (report, counts) => report.counts.reduce((sum, it) => sum + (counts(it.outcome) ? it.items : 0), 0);
+
+/** @param {UndoItem} item */
+function example({ key, before, after }) {
+    const keys = itemFrom(key);
+    const change = before
+        ? summary({ keys, oldImage: after && itemFrom(after), newImage: itemFrom(before) })
+        : "is deleted";
+    return el("div.summary", el("strong", keyText(keys)), " ", change);
+}
+
+/** @param {Report} report @param {boolean} isPlan */
+function outcomes(report, isPlan) {
+    return report.counts.map(({ outcome, items }) => {
+        const [name, kind, meaning] = OUTCOMES[outcome];
+        const listed = report.items.filter((item) => item.outcome === outcome);
+        const more =
+            items > listed.length &&
+            ` and ${count(items - listed.length)} more, which the command watertable undo lists`;
+        const keys =
+            listed.length > 0 && el("p.mono", listed.map(({ key }) => keyText(itemFrom(key))).join(", "), more);
+        const label = badge(isPlan && outcome === RESTORED ? "to put back" : name, kind);
+        return el(
+            "div.outcome",
+            el("p", label, " ", el("strong", plural(items, "item")), " ", el("span.muted", meaning)),
+            outcome === RESTORED ? listed.map(example) : keys,
+        );
+    });
+}
+
+/**
+ * Shows the progress of a call. Returns its last report, with the first items of all reports.
+ * @param {AsyncIterable<Report>} reports
+ * @param {Element} area
+ * @returns {Promise<Report>}
+ */
+async function follow(reports, area) {
+    /** @type {Record<string, UndoItem[]>} */
+    const listed = {};
+    for await (const report of reports) {
+        for (const item of report.items) {
+            listed[item.outcome] = [...(listed[item.outcome] ?? []), item].slice(0, LISTED_MAX);
+        }
+        if (report.phase === "PHASE_COMPLETE") {
+            return { ...report, items: Object.values(listed).flat() };
+        }
+        update(
+            area,
+            el("p.muted", PHASES[report.phase]),
+            el("progress", { value: report.progress, "aria-label": "Progress" }),
+        );
+    }
+    throw new Error("The node has ended the call.");
+}
+
+/**
+ * @param {string} streamArn
+ * @param {string} tableName
+ * @param {Partial<import("./find.js").Selection>} selected
+ */
+export function openUndo(streamArn, tableName, selected) {
+    const [area, selection] = [el("div.undo"), { ...selected }];
+    const partial = checkbox("undo-partial", "Also undo parts of transactions");
+    const expired = checkbox("undo-expired", "Also put back items that expire again");
+    let running = new AbortController();
+    /** @param {string} operation */
+    const begin = (operation) => {
+        running.abort();
+        running = new AbortController();
+        const request = {
+            streamArn,
+            selection,
+            partialTransactions: partial.box.checked,
+            expired: expired.box.checked,
+        };
+        return follow(callLines(`Streams.${operation}`, request, running.signal), area);
+    };
+    /** @param {Report} report */
+    const showPlan = (report) => {
+        selection.toMs = report.toMs; // what comes while the plan is read is not undone
+        const restored = itemsOf(report, (outcome) => outcome === RESTORED);
+        const items = itemsOf(report, () => true);
+        const what = `${plural(report.changes, "change")} of ${plural(items, "item")}, from `;
+        update(area, el("p", what, moment(selection.fromMs), " to ", moment(report.toMs), "."), outcomes(report, true));
+        Object.assign(action, { disabled: restored === 0, textContent: `Put back ${plural(restored, "item")}` });
+    };
+    const plan = () => {
+        action.disabled = true;
+        begin("PlanUndo").then(showPlan, (error) => error.name === "AbortError" || update(area, problem(error)));
+    };
+    const run = async () => {
+        options.hidden = true;
+        const report = await begin("Undo").catch((error) => {
+            update(area);
+            action.textContent = "Continue";
+            throw new Error(`The undo has not finished, and may have put some items back: ${error.message}`);
+        });
+        const left = itemsOf(report, (outcome) => outcome !== RESTORED && outcome !== UNCHANGED);
+        const verdict =
+            left > 0 ? `Not everything is undone: ${plural(left, "item")} left alone.` : "The changes are undone.";
+        update(
+            area,
+            el("div.notice", { class: left > 0 ? "warn" : "ok", role: "status" }, verdict),
+            outcomes(report, false),
+        );
+        action.hidden = true;
+        action.previousSibling.textContent = "Done";
+        return false;
+    };
+    const note = el("p.hint", "Triggers and consumers will see the undo as new changes. It can be undone, too.");
+    const options = el("div", { onchange: plan }, partial.element, expired.element, note);
+    const { dialog, action } = openForm(`Undo changes of ${tableName}`, [area, options], {
+        submit: "Put back",
+        wide: true,
+        run,
+    });
+    dialog.addEventListener("close", () => running.abort());
+    plan();
+}

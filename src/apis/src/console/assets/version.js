@@ -1,0 +1,67 @@
+// Makes an earlier version of an item the present one, unless what that changes was changed meanwhile.
+
+import { call } from "./cluster.js";
+import { openForm } from "./dialog.js";
+import { button, dataTable, el, tell } from "./dom.js";
+import { changeOf, expectShown } from "./merge.js";
+import { compare, keyText, line } from "./value.js";
+
+/** @typedef {import("./find.js").Item} Item */
+
+/**
+ * @param {string} TableName
+ * @param {Item} Key
+ * @param {Item} version
+ */
+async function restore(TableName, Key, version) {
+    const { Item: now } = await call("GetItem", { TableName, Key, ConsistentRead: true });
+    const [names, title] = [Object.keys(Key), `Item ${keyText(Key)}`];
+    const change =
+        now &&
+        changeOf(
+            now,
+            version,
+            names.map((name) => ({ name })),
+        );
+    if (now && !change) {
+        return tell(`${title} is this version already`);
+    }
+    const differences = compare(now, version).filter((row) => row.change !== "same");
+    const rows = differences.map((row) => ({
+        cells: [row.path, ...[row.old, row.new].map((value) => (value ? line(value) : "–"))],
+    }));
+    const heads = ["Attribute", ...["Now", "Afterwards"].map((text) => ({ text, class: "prose" }))];
+    const run = async () => {
+        const written = now
+            ? call("UpdateItem", { TableName, Key, ...change })
+            : call("PutItem", { TableName, Item: version, Expected: expectShown({}, names) });
+        await written.catch((error) => {
+            const isChanged = error.name === "ConditionalCheckFailedException";
+            throw isChanged
+                ? new Error("Somebody has changed the item meanwhile. Nothing is saved: cancel, and look again.")
+                : error;
+        });
+        tell(`${title} is restored`, "ok");
+        // An editor of the item would show what it was.
+        for (const dialog of document.querySelectorAll("dialog")) {
+            dialog.close();
+        }
+    };
+    const note = "This is a new change of this one item. If its time to live has passed, it expires again.";
+    openForm(`Restore item ${keyText(Key)}`, [dataTable("Differences", heads, rows), el("p.hint", note)], {
+        submit: "Restore",
+        run,
+    });
+}
+
+/**
+ * The buttons for the versions that a record shows.
+ * @param {string} tableName
+ * @param {{keys: Item, oldImage?: Item, newImage?: Item}} record
+ */
+export const restoreButtons = (tableName, { keys, oldImage, newImage }) =>
+    el(
+        "div.actions",
+        oldImage && button("Restore the version before", () => restore(tableName, keys, oldImage), "small"),
+        newImage && button("Restore this version", () => restore(tableName, keys, newImage), "small"),
+    );
