@@ -169,12 +169,15 @@ export function pageHead(title, details = [], actions = []) {
         el("div.actions", actions));
 }
 
+/** In a narrow window, each cell is shown with the name of its column. */
+const labelOf = (column) => (typeof column?.text === "string" && column.text) || null;
+
 /** A table. Heads are texts or `{text, class, title}`; rows are `{key, cells, ...properties of the row}`. */
 export function dataTable(caption, heads, rows) {
     const columns = heads.map((head) => (typeof head === "string" ? { text: head } : head));
     const headCells = columns.map(({ text, ...properties }) => el("th", { scope: "col", ...properties }, text));
     const body = rows.map(({ key, cells, ...properties }) => el("tr", { "data-key": key, ...properties },
-        cells.map((cell, i) => el("td", { class: columns[i]?.class ?? "" }, cell))));
+        cells.map((cell, i) => el("td", { class: columns[i]?.class ?? "", "data-label": labelOf(columns[i]) }, cell))));
     return el("div.scroll", { tabindex: "0", role: "region", "aria-label": caption },
         el("table", el("caption", caption), el("thead", el("tr", headCells)), el("tbody", body)));
 }
@@ -182,8 +185,12 @@ export function dataTable(caption, heads, rows) {
 /** What to say where nothing is yet: what it is, and what to do next. */
 export const empty = (title, text, ...more) => el("div.empty", el("h2", title), el("p", text), more);
 
+/** A text that the node has written for a terminal, with its commands as code. */
+export const prose = (text) => text.replace(/\bdocs\/([\w-]+)\.md\b/g, "the manual's page on $1")
+    .split(/`(watertable .*?)`/).map((part, i) => (i % 2 === 1 ? el("code", part) : part));
+
 /** An error, in the place of what could not be shown. */
-export const problem = (error) => el("div.notice.bad", { role: "alert" }, error.message);
+export const problem = (error) => el("div.notice.bad", { role: "alert" }, prose(error.message));
 
 /** Names with their values. */
 export function facts(...pairs) {
@@ -291,5 +298,8 @@ export function moment(millis) {
     return el("time", { datetime: exact, title: exact }, timeFormat(isToday(date) ? CLOCK : DATE_AND_CLOCK).format(date));
 }
 
-/** The name a shard is known by among those of its stream: its id without what is the same in all. */
-export const shardName = (id) => id.replace(/^shardId-0*/, "").replace(/^(\d+)-/, (_, made) => `${made.slice(-7)}-`);
+/** The partition whose log has a shard. */
+export const partitionOf = (shardId) => Number.parseInt(shardId.slice(-8), 16);
+
+/** The name a shard is known by on all pages: its partition, and the last digits of the time at which it began. */
+export const shardName = (id) => `${partitionOf(id)}/${id.split("-")[1].slice(-7)}`;

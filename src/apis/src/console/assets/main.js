@@ -15,7 +15,10 @@ const PAGES = [
     {
         path: "streams", title: "Streams", key: "s",
         all: async () => (await import("./streams.js")).streamsPage,
-        one: async () => (await import("./stream.js")).streamPage,
+        one: async () => {
+            const [{ streamPage }, { createExplorer }] = await Promise.all([import("./stream.js"), import("./explorer.js")]);
+            return (page) => streamPage(page, createExplorer);
+        },
     },
     {
         path: "triggers", title: "Triggers", key: "r",
@@ -24,8 +27,11 @@ const PAGES = [
     },
     { path: "consumers", title: "Consumers", key: "c", all: async () => (await import("./consumers.js")).consumersPage },
     { path: "backups", title: "Backups", key: "b", all: async () => (await import("./backups.js")).backupsPage },
+    { path: "plan", title: "Plan", key: "p", all: async () => (await import("./plan.js")).planPage },
     { path: "audit", title: "Audit", key: "a", all: async () => (await import("./audit.js")).auditPage },
 ];
+/** The overview lists the nodes. */
+const NODES = { path: "nodes", title: "Nodes", all: PAGES[0].all, one: async () => (await import("./node.js")).nodePage };
 const THEME_STORE = "watertable.theme";
 const THEMES = ["auto", "light", "dark"];
 const KEYS = [
@@ -58,7 +64,7 @@ function open() {
     left = new AbortController();
     document.querySelectorAll("dialog").forEach((dialog) => dialog.close()); // they belong to the page that is left
     const { first, parts, query } = placeOf(location.hash);
-    const found = PAGES.find(({ path }) => path === first);
+    const found = [...PAGES, NODES].find(({ path }) => path === first);
     const root = el("div.page");
     document.getElementById("page").replaceChildren(root);
     drawPages();
@@ -155,9 +161,10 @@ function nextTheme() {
 /** A dot for the health of the cluster. */
 function healthDot() {
     const has = (wanted) => state.cluster.health.findings.some(({ severity }) => severity === wanted);
-    const kind = state.lost || has("CRITICAL") ? "bad" : has("WARNING") ? "warn" : "ok";
+    const isTroubled = state.triggers.some((trigger) => isFailing(trigger) || trigger.hasFailures);
+    const kind = state.lost || has("CRITICAL") ? "bad" : has("WARNING") || isTroubled ? "warn" : "ok";
     const alive = state.cluster.nodes.filter((node) => node.alive).length;
-    const title = { ok: "All is well", warn: "The cluster needs attention", bad: "The cluster has a problem" }[kind];
+    const title = { ok: "All nodes are well", warn: "The cluster needs attention", bad: "The cluster has a problem" }[kind];
     return link("#/", state.lost ? "offline" : `${alive}/${state.cluster.nodes.length} up`, { class: `status ${kind}`, title });
 }
 
@@ -195,7 +202,7 @@ addEventListener("pagehide", () => state.key && signOut()); // the Back button m
 addEventListener("keydown", onKey);
 open();
 // While the first page is looked at, the rest is read, so that it is there even if the node is not.
-const rest = [...PAGES.flatMap(({ all, one }) => [all, one]), () => import("./sign.js"), () => import("./palette.js")];
+const rest = [...PAGES.flatMap(({ all, one }) => [all, one]), NODES.one, () => import("./sign.js"), () => import("./palette.js")];
 const readRest = () => {
     rest.forEach((load) => load?.().catch(() => {}));
     refreshTriggers = watchTriggers(new AbortController().signal);

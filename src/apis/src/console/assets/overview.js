@@ -3,22 +3,30 @@
 import { call, isFailing, listen, poll, state } from "./cluster.js";
 import {
     badge, button, bytes, commandLine, count, dataTable, duration, el, empty, facts, link, pageHead, plural, problem, rate,
-    tellError, update,
+    prose, tellError, update,
 } from "./dom.js";
 
 /** Followers are a few entries behind at any moment of load; this many is worth a look. */
 const LAG_ENTRIES_MAX = 10_000;
 
-/** What a person should know: `[kind, text, what to do]`. The cluster's own judgement first, the worst of it at the top. */
+/** What a person should know: `[kind, text, what to do, what follows]`. Nodes that are down come first, with all that they cause. */
 function findings(cluster, sample) {
     const kinds = { CRITICAL: "bad", WARNING: "warn" };
-    const found = cluster.health.findings.filter(({ severity }) => severity in kinds).map(({ severity, text, advice }) =>
-        [kinds[severity], text, advice]);
-    if (sample?.unavailable > 0) {
-        found.push(["bad", "Some writes fail because their partition has no leader."]);
-    }
-    if (sample?.unknown > 0) {
-        found.push(["bad", "The outcome of some writes is unknown: their leader was lost before it answered."]);
+    const all = [
+        ...cluster.health.findings.filter(({ severity }) => severity in kinds),
+        sample?.unavailable > 0 && { severity: "CRITICAL", consequence: true, text: "Some writes are refused at the moment." },
+        sample?.unknown > 0 && {
+            severity: "CRITICAL", consequence: true, text: "The outcome of some writes is unknown: their leader was lost before it answered.",
+        },
+    ].filter(Boolean);
+    const causes = all.filter(({ downNodeId }) => downNodeId);
+    const effects = all.filter(({ consequence }) => consequence && causes.length > 0);
+    const found = all.filter((finding) => !causes.includes(finding) && !effects.includes(finding))
+        .map(({ severity, text, advice }) => [kinds[severity], prose(text), advice]);
+    if (causes.length > 0) {
+        const worst = effects.find(({ severity }) => severity === "CRITICAL");
+        found.unshift([worst ? "bad" : "warn", causes.map(({ downNodeId, text }) => [link(`#/nodes/${downNodeId}`, text, { class: "strong" }), " "]),
+            worst?.advice ?? causes.map(({ advice }) => advice).join(" "), effects.map(({ text }) => el("div", text))]);
     }
     if (sample?.lag > LAG_ENTRIES_MAX) {
         found.push(["warn", `${count(sample.lag)} log entries are not readable in streams yet.`]);
@@ -32,14 +40,16 @@ function health(cluster, sample) {
         const nodes = cluster.nodes.length;
         return el("p.status.ok", nodes === 1 ? "Healthy: the node answers." : `Healthy: all ${nodes} nodes answer.`);
     }
-    return found.map(([kind, text, advice]) =>
-        el("div.notice", { class: kind }, text, advice ? el("div.muted", advice) : null));
+    return found.map(([kind, text, advice, effects]) =>
+        el("div.notice", { class: kind }, text, effects, advice ? el("div.muted", prose(advice)) : null));
 }
 
 /** Triggers that fail: the cluster is well, but somebody waits for changes. */
-const failures = () => state.triggers.filter(isFailing).map((trigger) => el("div.notice.warn", { "data-key": trigger.triggerId },
-    `A trigger of ${trigger.tableName} is failing: `, link(`#/triggers/${trigger.triggerId}`, trigger.target),
-    `. ${trigger.lastResult.replace(/^PROBLEM: /, "")}`));
+const failures = () => state.triggers.filter((trigger) => isFailing(trigger) || trigger.hasFailures).map((trigger) =>
+    el("div.notice.warn", { "data-key": trigger.triggerId },
+        `A trigger of ${trigger.tableName} ${isFailing(trigger) ? "is failing" : "has given up records"}: `,
+        link(`#/triggers/${trigger.triggerId}`, trigger.name || trigger.target),
+        `. ${isFailing(trigger) ? trigger.lastResult.replace(/^PROBLEM: /, "") : "They wait to be delivered again."}`));
 
 function nodeRow(node, cluster, sample) {
     const rates = sample?.nodes.get(node.nodeId);
@@ -51,7 +61,7 @@ function nodeRow(node, cluster, sample) {
     return {
         key: `node-${node.nodeId}`,
         cells: [
-            [el("strong", `${node.nodeId} `), roles], el("span.mono", node.address), node.zone || "–",
+            [link(`#/nodes/${node.nodeId}`, `node ${node.nodeId}`, { class: "strong" }), " ", roles], el("span.mono", node.address), node.zone || "–",
             node.alive ? badge("alive", "ok") : badge("no answer", "bad"),
             [count(node.leads), el("span.muted", ` of ${count(node.replicas)}`)],
             rate(rates?.writes), rate(rates?.reads), count(counters.streamLagEntries),

@@ -1,7 +1,7 @@
 // Where a table's partitions are: one line of the range of hashes for each node, with the replicas that it holds.
 
-import { nodeLabel, state } from "./cluster.js";
-import { bytes, el, plural, rate } from "./dom.js";
+import { isDown, nodeLabel, state } from "./cluster.js";
+import { bytes, el, link, plural, rate } from "./dom.js";
 
 /**
  * @typedef {object} Description A `PartitionDescription`. Large integers arrive as text.
@@ -13,7 +13,13 @@ import { bytes, el, plural, rate } from "./dom.js";
  * @property {number[]} outgoing
  */
 
-const ROLES = { leader: "Leader", follower: "Follower", incoming: "Being copied", outgoing: "Moving away" };
+const ROLES = {
+    leader: "Leader",
+    follower: "Follower",
+    incoming: "Being copied",
+    outgoing: "Moving away",
+    dead: "No answer",
+};
 
 /**
  * What a node's replica is to a partition; `undefined` if it has none.
@@ -22,6 +28,9 @@ const ROLES = { leader: "Leader", follower: "Follower", incoming: "Being copied"
  * @returns {keyof ROLES | undefined}
  */
 function roleOf({ partition, incoming, outgoing }, node) {
+    if (isDown(node) && [...partition.replicas, ...outgoing].includes(node)) {
+        return "dead";
+    }
     if (incoming.includes(node)) {
         return "incoming";
     }
@@ -46,9 +55,14 @@ const percent = (hash) => (Number(hash) / 2 ** 64) * 100;
  */
 function replica({ partition, itemBytes, logBytes, load }, role) {
     const [from, to] = [percent(partition.firstHash), percent(partition.lastHash)];
-    const usage = `${bytes(itemBytes + logBytes)}, ${rate(load)} requests/s`;
-    const title = `Partition ${partition.groupId}: ${ROLES[role].toLowerCase()}; ${usage}`;
-    return el("li", { class: role, title, vars: { "--from": `${from}%`, "--width": `${to - from}%` } }, usage);
+    const [size, requests] = [bytes(itemBytes + logBytes), role === "leader" ? `, ${rate(load)} requests/s` : ""];
+    const usage = role === "dead" ? "no answer" : [size, el("span.wide-only", requests)];
+    const title = `Partition ${partition.groupId}: ${ROLES[role].toLowerCase()}; ${size}${requests}`;
+    return el(
+        "li",
+        { class: role, title, vars: { "--from": `${from}%`, "--width": `${to - from}%` } },
+        el("div", usage),
+    );
 }
 
 /**
@@ -67,13 +81,16 @@ function line(descriptions, node) {
     return el(
         "div.placement-line",
         { "data-key": `node-${node}` },
-        el("strong", { title }, text),
+        el("strong", { title }, link(`#/nodes/${node}`, text)),
         el(
             "ol",
             { "aria-label": `Replicas on ${text}` },
             held.map(({ description, role }) => replica(description, role)),
         ),
-        el("span.muted", `${plural(held.length, "replica")}, ${bytes(size)}, leads ${rate(load)} requests/s`),
+        el(
+            "span.muted",
+            `${plural(held.length, "replica")}, ${isDown(node) ? "no answer" : `${bytes(size)}, leads ${rate(load)} requests/s`}`,
+        ),
     );
 }
 

@@ -8,7 +8,7 @@ const WIDTH = 600;
 const HEIGHT = 96;
 const GAP_MILLIS = 15_000;
 const MINUTE = 60_000;
-const SPANS = [[10 * MINUTE, "10 min"], [60 * MINUTE, "1 h"], [360 * MINUTE, "6 h"]];
+export const SPANS = [[10 * MINUTE, "10 min"], [60 * MINUTE, "1 h"], [360 * MINUTE, "6 h"]];
 const PLOTS = [
     { name: "writes", title: "Writes", unit: "per second", format: rate },
     { name: "reads", title: "Reads", unit: "per second", format: rate },
@@ -44,7 +44,7 @@ function runs(points) {
  * Makes a plot. `format` writes a value. `draw` takes points `{at, value}`, oldest first, value null if unknown, the end and
  * the length of the time shown, and a note to be shown below.
  */
-function createPlot(title, unit, format) {
+export function createPlot(title, unit, format) {
     const current = el("strong.plot-value", "–");
     const when = el("span.muted");
     const top = el("span.plot-top");
