@@ -1,7 +1,7 @@
 // What can be restored: the windows of point-in-time recovery and the backups; and the restores.
 
-import { call, poll } from "./cluster.js";
-import { confirmByName, field, input, openForm } from "./dialog.js";
+import { call, listTables, poll } from "./cluster.js";
+import { confirmByName, field, input, openForm, select } from "./dialog.js";
 import {
     badge,
     button,
@@ -14,10 +14,11 @@ import {
     moment,
     pageHead,
     problem,
+    prose,
     tell,
     update,
 } from "./dom.js";
-import { openRestore, placeIn, restoreMoment } from "./timeline.js";
+import { backupMarks, openRestore, restoreMoment, untilPresent } from "./timeline.js";
 
 /**
  * @typedef {import("./timeline.js").RecoveryWindow} RecoveryWindow
@@ -32,15 +33,32 @@ import { openRestore, placeIn, restoreMoment } from "./timeline.js";
 const EVERY_MILLIS = 2000;
 const RESTORES_SHOWN = 10;
 
-const tableInput = () => input("backup-table", { required: true, autofocus: true });
+/**
+ * A list of the tables. Who may not list them types the name.
+ * @param {string} [only]
+ */
+async function tableInput(only) {
+    /** @type {string[] | undefined} */
+    const names = only ? [only] : await listTables().catch(() => undefined);
+    const properties = { required: true, autofocus: true };
+    return names
+        ? select(
+              "backup-table",
+              names.map((name) => [name, name]),
+              undefined,
+              properties,
+          )
+        : input("backup-table", properties);
+}
+
 /** @param {unknown[]} buttons */
 const actions = (...buttons) => el("div.actions", buttons);
 /** @param {Backup | RecoveryWindow} record */
 const origin = ({ own, folder }) => !own && badge("other cluster", "", folder);
 
-/** @param {() => void} refresh */
-function backUp(refresh) {
-    const [table, name] = [tableInput(), input("backup-name", { placeholder: "that of the table" })];
+/** @param {() => void} refresh @param {string} [only] */
+async function backUp(refresh, only) {
+    const [table, name] = [await tableInput(only), input("backup-name", { placeholder: "that of the table" })];
     openForm("Back up a table", [field("Table", table), field("Name of the backup", name)], {
         submit: "Back up",
         run: async () => {
@@ -50,9 +68,12 @@ function backUp(refresh) {
     });
 }
 
-/** @param {() => void} refresh */
-function turnOn(refresh) {
-    const [table, days] = [tableInput(), input("recovery-days", { type: "number", min: 1, max: 35, value: 35 })];
+/** @param {() => void} refresh @param {string} [only] */
+async function turnOn(refresh, only) {
+    const [table, days] = [
+        await tableInput(only),
+        input("recovery-days", { type: "number", min: 1, max: 35, value: 35 }),
+    ];
     openForm("Point-in-time recovery", [field("Table", table), field("Days to keep", days)], {
         submit: "Turn on",
         run: async () => {
@@ -70,9 +91,6 @@ function turnOn(refresh) {
  */
 function windowRow(window, backups, refresh) {
     const { tableName, earliestMs, latestMs } = window;
-    const marks = backups
-        .filter((it) => it.tableName === tableName && earliestMs <= it.createdMs && it.createdMs <= latestMs)
-        .map((it) => el("i", { title: it.backupName, style: { "--at": placeIn(window, it.createdMs) } }));
     const text = "The table can then no longer be restored to the moments until now. Its backups stay.";
     const turnOff = () =>
         confirmByName(`Turn off recovery of ${tableName}`, tableName, text, "Turn off", async () => {
@@ -88,11 +106,18 @@ function windowRow(window, backups, refresh) {
     const isCurrent = window.own && !window.deleted && !window.interrupted;
     const cells = [
         [tableName, " ", notes],
-        [el("div.timeline", marks), el("div.timeline-ends", moment(earliestMs), moment(latestMs))],
+        [
+            el("div.timeline", backupMarks(window, backups)),
+            el("div.timeline-ends", moment(earliestMs), isCurrent ? "now" : moment(latestMs)),
+        ],
         count(window.items),
         actions(
             // The button outlives this row's data, so it asks for the window again.
-            button("Pick a moment", async () => restoreMoment(await current(window), refresh), "small"),
+            button(
+                "Pick a moment",
+                async () => restoreMoment(untilPresent(await current(window)), await listBackups(tableName), refresh),
+                "small",
+            ),
             isCurrent && button("Turn off", turnOff, "small quiet"),
         ),
     ];
@@ -176,55 +201,89 @@ const card = (title, heads, rows) =>
     rows.length > 0 &&
     el("section.card", { "data-key": title }, el("div.card-head", el("h2", title)), dataTable(title, heads, rows));
 
-/** @param {AbortSignal} signal */
-async function listBackups(signal) {
+/** @param {string} [tableName] @param {AbortSignal} [signal] */
+async function listBackups(tableName, signal) {
     const all = [];
     for (let request = {}; request; ) {
-        const { backups, lastEvaluatedBackupArn: last } = await call("Backups.ListBackups", request, signal);
+        const { backups, lastEvaluatedBackupArn: last } = await call(
+            "Backups.ListBackups",
+            { tableName, ...request },
+            signal,
+        );
         all.push(...backups);
         request = last && { exclusiveStartBackupArn: last };
     }
     return all.reverse();
 }
 
-/** @param {{root: Element, signal: AbortSignal}} page */
-export function backupsPage({ root, signal }) {
-    const area = el("div", el("p.muted", "Asking the node…"));
+/**
+ * What can be restored of one table or of all, kept up to date; and the buttons that add to it.
+ * @param {string | undefined} tableName
+ * @param {AbortSignal} signal
+ */
+function watch(tableName, signal) {
+    const area = el("div.backups", el("p.muted", "Asking the node…"));
     const draw = async () => {
-        /** @type {[{windows: RecoveryWindow[], unreadable: string[]}, Backup[], {restores: Restore[]}]} */
-        const [{ windows, unreadable }, backups, { restores }] = await Promise.all([
-            call("Backups.ListRecoveryWindows", {}, signal),
-            listBackups(signal),
+        /** @type {[{windows: RecoveryWindow[], unreadable: string[], refusal?: string}, Backup[], {restores: Restore[]}]} */
+        const [{ windows, unreadable, refusal }, backups, { restores }] = await Promise.all([
+            call("Backups.ListRecoveryWindows", { tableName }, signal),
+            listBackups(tableName, signal),
             call("Backups.ListRestores", {}, signal),
         ]);
-        const none = "A backup has a table as it was then. Point-in-time recovery has every moment of up to 35 days.";
+        for (const one of buttons) {
+            one.disabled = Boolean(refusal);
+        }
+        const about = "A backup has a table as it was then. Point-in-time recovery has every moment of up to 35 days.";
+        const none = tableName
+            ? el("p.muted", "It has no backup, and no point-in-time recovery.")
+            : empty("Nothing can be restored yet", about);
+        const shown = restores.filter((it) => !tableName || it.sourceTableName === tableName).slice(0, RESTORES_SHOWN);
         update(
             area,
+            refusal && el("p.caution", "This cluster cannot make backups: ", prose(refusal)),
             unreadable.length > 0 && problem(new Error(`Tables of other clusters may be missing: ${unreadable[0]}`)),
-            windows.length + backups.length === 0 && empty("Nothing can be restored yet", none),
+            windows.length + backups.length === 0 && none,
             card(
                 "Point-in-time recovery",
-                ["Table", "Can be restored", "Items", "Actions"],
-                windows.map((window) => windowRow(window, backups, refresh)),
+                ["Table", "Can be restored", "Items", ""],
+                windows.map((window) => windowRow(untilPresent(window), backups, refresh)),
             ),
             card(
                 "Backups",
-                ["Name", "Table", "Created", "Size", "Status", "Actions"],
+                ["Name", "Table", "Created", "Size", "Status", ""],
                 backups.map((backup) => backupRow(backup, refresh)),
             ),
             card(
                 "Restores",
                 ["New table", "From", "Moment", "Items", "Status"],
-                restores.slice(0, RESTORES_SHOWN).map((restore) => restoreRow(restore, refresh)),
+                shown.map((restore) => restoreRow(restore, refresh)),
             ),
         );
     };
     /** @param {Error} [error] */
-    const onError = (error) => update(area, problem(error));
+    const onError = (error) =>
+        update(area, tableName ? el("p.muted", `They cannot be listed: ${error?.message}`) : problem(error));
     const refresh = poll(signal, EVERY_MILLIS, draw, onError);
     const buttons = [
-        button("Turn on recovery", () => turnOn(refresh)),
-        button("Back up a table", () => backUp(refresh), "primary", { "data-new": "" }),
+        button("Turn on recovery", () => turnOn(refresh, tableName), tableName && "small"),
+        button(
+            tableName ? "Back up now" : "Back up a table",
+            () => backUp(refresh, tableName),
+            tableName ? "small" : "primary",
+            { "data-new": !tableName },
+        ),
     ];
+    return { area, buttons };
+}
+
+/** @param {string} tableName @param {AbortSignal} signal */
+export function tableBackups(tableName, signal) {
+    const { area, buttons } = watch(tableName, signal);
+    return el("section.card", el("div.card-head", el("h2.grow", "Backups"), buttons), area);
+}
+
+/** @param {{root: Element, signal: AbortSignal}} page */
+export function backupsPage({ root, signal }) {
+    const { area, buttons } = watch(undefined, signal);
     root.append(pageHead("Backups", [], buttons), area);
 }

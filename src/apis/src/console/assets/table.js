@@ -1,19 +1,20 @@
 // One table: its items first, then its stream, its indexes, and where its partitions are.
 
-import { call, nodeLabel, poll } from "./cluster.js";
+import { tableBackups } from "./backups.js";
+import { call, isDown, nodeLabel, poll } from "./cluster.js";
 import {
-    button, bytes, count, dataTable, duration, el, facts, link, moment, pageHead, plural, problem, rate, update,
+    button, bytes, count, dataTable, el, facts, link, moment, pageHead, plural, problem, rate, shardName, update,
 } from "./dom.js";
 import { expiryPanel } from "./expiry.js";
 import { indexesCard } from "./indexes.js";
 import { itemsBrowser } from "./items.js";
 import { placementMap } from "./placement.js";
+import { activityCard, settingsCard, tagsOf } from "./settings.js";
 import { statementCard } from "./statement.js";
 import { streamPanel } from "./streamswitch.js";
 import { deleteTable, keyChips, keysOf, statusBadge } from "./tables.js";
 
 const EVERY_MILLIS = 3000;
-const COLOURS = 6;
 
 /** The part of all hashes that a partition has. */
 const share = ({ firstHash, lastHash }) =>
@@ -21,23 +22,10 @@ const share = ({ firstHash, lastHash }) =>
 
 const hashText = (hash) => BigInt(hash).toString(16).padStart(16, "0");
 
-const colourOf = (node) => (node === 0 ? "nobody" : `node-${(node - 1) % COLOURS}`);
-
-function hashMap(partitions) {
-    const segments = partitions.map(({ partition }) => {
-        const { groupId, firstHash, lastHash, leader } = partition;
-        const led = leader === 0 ? "no leader" : `led by node ${leader}`;
-        const title = `Partition ${groupId}: ${hashText(firstHash)} to ${hashText(lastHash)}, ${led}`;
-        return el("li", { class: colourOf(leader), title, vars: { "--share": share(partition) } },
-            el("span", leader === 0 ? "–" : `n${leader}`));
-    });
-    return el("ol.hash-map", { "aria-label": "Partitions on the range of hashes, coloured by leader" }, segments);
-}
-
 function partitionRow({ partition, term, shards, itemBytes, logBytes, load, incoming, outgoing, splitting }) {
     const node = (id) => {
         const { text, title } = nodeLabel(id);
-        return el("span", { title, class: id === partition.leader ? "strong" : "muted" }, text, " ");
+        return el("span", { title, class: isDown(id) ? "down" : id === partition.leader ? "strong" : "muted" }, text);
     };
     const open = shards.find((shard) => shard.open);
     return {
@@ -47,14 +35,15 @@ function partitionRow({ partition, term, shards, itemBytes, logBytes, load, inco
             el("span.mono", `${hashText(partition.firstHash)} – ${hashText(partition.lastHash)}`),
             `${share(partition)} %`, bytes(itemBytes), bytes(logBytes), rate(load),
             partition.leader === 0 ? el("span.badge.bad", "none") : node(partition.leader),
-            [partition.replicas.map(node), incoming.length + outgoing.length > 0 && el("span.badge", "moving"),
+            [partition.replicas.map((id) => [node(id), " "]), incoming.length + outgoing.length > 0 && el("span.badge", "moving"),
                 splitting && el("span.badge", "splitting")], term,
-            open ? el("span.mono", { title: open.shardId }, open.shardId.slice(-8)) : "–",
+            open ? el("span.mono", { title: open.shardId }, shardName(open.shardId)) : "–",
         ],
     };
 }
 
-function partitionsCard({ partitions, retentionMs: retention }) {
+function partitionsCard({ partitions }) {
+    const holders = [...new Set(partitions.flatMap(({ partition }) => partition.replicas))];
     const heads = [
         { text: "Partition", class: "num" }, "Hashes", { text: "Share", class: "num" },
         { text: "Items", class: "num" }, { text: "Log", class: "num", title: "An estimate" },
@@ -63,22 +52,23 @@ function partitionsCard({ partitions, retentionMs: retention }) {
     ];
     return el("details.card", { "data-key": "partitions" },
         el("summary", el("h2", plural(partitions.length, "partition")),
-            el("span.muted", ` spread over ${plural(new Set(partitions.map((it) => it.partition.leader)).size, "node")}; `
-                + `records are kept for ${duration(retention)}`),
-            hashMap(partitions)),
+            el("span.muted", ` with replicas on ${plural(holders.length, "node")} `),
+            holders.filter(isDown).map((node) => el("span.badge.bad", `node ${node}: no answer`))),
         placementMap(partitions),
         dataTable("Partitions", heads, partitions.map(partitionRow)));
 }
 
 export function tablePage({ root, signal, query, parts: [name] }) {
-    const [head, stream, expiry, indexes, partitions, items, statement, end] = Array.from({ length: 8 }, () => el("div"));
-    root.append(head, items, stream, statement, indexes, expiry, partitions, end);
+    const [head, stream, expiry, indexes, partitions, items, statement, end, settings] = Array.from({ length: 9 }, () => el("div"));
+    let [streamArn, load] = [false, null];
+    const [activity, backups] = [activityCard(() => streamArn, signal), tableBackups(name, signal)];
+    root.append(head, items, stream, activity, statement, indexes, expiry, backups, settings, partitions, end);
     update(head, pageHead(name));
     let browser = null;
     const draw = (table) => {
         update(head, pageHead(name, facts(
             ["Status", statusBadge(table.TableStatus)], ["Key", keyChips(table)],
-            ["Items", count(table.ItemCount)], ["Size", bytes(table.TableSizeBytes)])));
+            ["Items", count(table.ItemCount)], ["Size", bytes(table.TableSizeBytes)], ["Requests/s", rate(load)])));
         update(end, el("section.switch-panel", el("div.grow.muted", "Created ", moment(table.CreationDateTime * 1000)),
             button("Delete table", () => deleteTable(name, () => { location.hash = "#/tables"; }), "danger")));
         update(stream, streamPanel(table, refresh));
@@ -99,13 +89,20 @@ export function tablePage({ root, signal, query, parts: [name] }) {
         const { Table: table } = await call("DescribeTable", { TableName: name }, signal);
         draw(table);
         drawMore((await call("Tables.DescribeTable", { tableName: name, measureIndexes: true }, signal)).table);
-        browser?.follow(Boolean(table.StreamSpecification?.StreamEnabled) && table.LatestStreamArn);
-        update(partitions, partitionsCard(await call("Tables.DescribePartitions", { tableName: name }, signal)));
+        streamArn = Boolean(table.StreamSpecification?.StreamEnabled) && table.LatestStreamArn;
+        activity.hidden = !streamArn;
+        browser?.follow(streamArn);
+        const described = await call("Tables.DescribePartitions", { tableName: name }, signal);
+        load = described.partitions.reduce((sum, partition) => sum + partition.load, 0);
+        draw(table);
+        update(partitions, partitionsCard(described));
+        update(settings, settingsCard(table, await tagsOf(table.TableArn, signal).catch((error) => error), described, refresh));
     }, (error) => {
         if (error.name === "ResourceNotFoundException") {
             update(head, pageHead(name));
             update(stream, problem(new Error(`There is no table ${name}.`)), el("p", link("#/tables", "All tables")));
-            [expiry, indexes, partitions, items, statement, end].forEach((area) => area.replaceChildren());
+            [expiry, indexes, partitions, items, statement, end, settings].forEach((area) => area.replaceChildren());
+            activity.hidden = true;
             browser?.follow(false);
             browser = null;
         } else if (!browser) {
