@@ -4,8 +4,9 @@ import { call, poll } from "./cluster.js";
 import { confirmByName } from "./dialog.js";
 import {
     badge, button, commandLine, dataTable, el, empty, facts, lag, link, moment, pageHead, plural, problem,
-    shardName, tell, update,
+    count, partitionOf, tell, update,
 } from "./dom.js";
+import { openRewind } from "./rewind.js";
 
 const EVERY_MILLIS = 2000;
 const PHASES = { PHASE_COPY: ["copying the table", "warn"], PHASE_STREAM: ["following", "ok"], PHASE_DONE: ["done", ""] };
@@ -18,16 +19,22 @@ const none = () => empty("There is no consumer yet",
 
 function shardRow(shard, consumer) {
     const member = consumer.members.find(({ memberId }) => memberId === shard.memberId);
-    const [phase, kind] = PHASES[shard.phase];
+    const [phase, kind] = member || shard.phase === "PHASE_DONE" ? PHASES[shard.phase] : ["waiting", ""];
     return {
         key: `${shard.streamArn} ${shard.shardId}`,
         cells: [
-            el("span.mono", { title: shard.shardId }, shardName(shard.shardId)), badge(phase, kind),
+            el("span", { title: shard.shardId }, partitionOf(shard.shardId)), badge(phase, kind),
             member ? `${memberName(member)} on node ${member.nodeId}` : "nobody",
-            lag(shard.lagMillis),
+            lag(shard.lagMillis), recordsBehind([shard]),
             el("span.mono", shard.sequenceNumber ?? "–"),
         ],
     };
+}
+
+function recordsBehind(shards) {
+    const sum = shards.reduce((total, { lagRecords }) => total + lagRecords, 0);
+    const isEstimate = shards.some((shard) => shard.lagRecordsEstimated);
+    return Number.isNaN(sum) ? "unknown" : isEstimate ? `about ${count(Number(sum.toPrecision(2)))}` : count(sum);
 }
 
 const memberName = ({ memberId }) => `…${String(memberId).slice(-5)}`;
@@ -40,25 +47,31 @@ function consumerCard(consumer, refresh) {
             tell(`Consumer ${name} is deleted`);
             refresh();
         });
+    const rewind = () => openRewind(`Rewind consumer ${name}`, async (place, timestampMillis) => {
+        await call("Consumers.RewindConsumer", { tableName: table, name, start: `CONSUMER_START_${place}`, timestampMillis });
+        tell(`Consumer ${name} is moved`, "ok");
+        refresh();
+    });
     const shards = [...consumer.shards, ...consumer.laterShards];
-    const heads = ["Shard", "Phase", "Read by", "Lag", "Acknowledged before"];
+    const heads = ["Partition", "Phase", "Read by", "Lag", "Records behind", "Acknowledged before"];
     return el("section.card", { "data-key": `${table}/${name}` },
-        el("div.card-head", el("h2", name), el("span.grow"), button("Delete", remove, "small quiet")),
+        el("div.card-head", el("h2", name), el("span.grow"), button("Rewind", rewind, "small"), button("Delete", remove, "small quiet")),
         consumer.atRisk && el("div.notice.bad", { role: "alert" },
             consumer.gap ? "It has lost records: they were trimmed before it acknowledged them."
                 : "It lags by more than half of the stream's retention: it may soon lose records."),
         facts(["Table", link(`#/tables/${table}`, table)], ["Started", consumer.start.replace("CONSUMER_START_", "")],
             ["Created", moment(consumer.createdMillis)],
             ["Members", consumer.members.length === 0 ? badge("nobody reads", "warn") : plural(consumer.members.length, "member")],
-            ["Lag", shards.every(({ lagMillis }) => lagMillis !== undefined) ? lag(consumer.lagMillis) : "unknown"]),
-        dataTable(`Shards of ${name}`, heads, shards.map((shard) => shardRow(shard, consumer))));
+            ["Lag", shards.every(({ lagMillis }) => lagMillis !== undefined) ? lag(consumer.lagMillis) : "unknown"],
+            ["Records behind", recordsBehind(shards)]),
+        dataTable(`Progress of ${name}`, heads, shards.map((shard) => shardRow(shard, consumer))));
 }
 
 export function consumersPage({ root, signal }) {
     const area = el("div", el("p.muted", "Asking the node…"));
     root.append(pageHead("Consumers"), area);
     const refresh = poll(signal, EVERY_MILLIS, async () => {
-        const { consumers } = await call("Consumers.ListConsumers", {}, signal);
+        const { consumers } = await call("Consumers.ListConsumers", { countRecords: true }, signal);
         update(area, consumers.length === 0 ? none() : consumers.map((consumer) => consumerCard(consumer, () => refresh())));
     }, (error) => update(area, problem(error)));
 }

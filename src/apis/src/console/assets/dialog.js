@@ -37,6 +37,7 @@ export function openForm(title, fields, { submit, kind = "primary", run, extra =
             }
         } catch (error) {
             message.replaceChildren(problem(error));
+            dialog.scrollTo(0, dialog.scrollHeight);
         }
         action.disabled = false;
     };

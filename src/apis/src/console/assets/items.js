@@ -211,7 +211,7 @@ export function itemsBrowser(table, query, signal, onChange) {
         following = { arn, stop: new AbortController() };
         const say = (text, kind, title) => update(live, el("span.status", { class: kind, title }, text));
         if (arn) {
-            followStream(arn, 0, AbortSignal.any([signal, following.stop.signal]), {
+            followStream(arn, AbortSignal.any([signal, following.stop.signal]), {
                 onRecords, onGap: readSoon, onError: (error) => say("not live", "warn", error.message),
                 onStream: () => say("live", "live", "Rows change as items change"),
             });
@@ -228,7 +228,8 @@ export function itemsBrowser(table, query, signal, onChange) {
             (chosen) => ask({ columns: chosen.length > 0 ? chosen : keyNames(), after: asked.after }, earlier)),
         Code: () => showSnippets(...requestOf(name, source(), asked), isSortedByNode(source(), asked)),
         Import: () => picker.click(),
-        Export: () => exportItems(name, page.items, columns(), Boolean(asked.index)),
+        Export: () => exportItems(name, page.items, columns(), Boolean(asked.index),
+            (page.next || asked.after) && requestOf(name, source(), asked)),
     };
     const element = el("section.card.items",
         el("div.card-head", el("h2", "Items"), live, el("span.grow"),

@@ -5,7 +5,7 @@ import { checkbox, field, input, openForm, select } from "./dialog.js";
 import { count, dataTable, el, plural, problem, tell } from "./dom.js";
 import { namesOf, valueView } from "./grid.js";
 import { memberOf } from "./merge.js";
-import { idOf, line } from "./value.js";
+import { idOf, line, TYPE_NAMES } from "./value.js";
 
 const FILE_BYTES_MAX = 50 * 2 ** 20;
 /** As much as fits a request in base64. */
@@ -13,7 +13,7 @@ const UPLOAD_BYTES_MAX = 11 * 2 ** 20;
 const BATCH = 25;
 const TRIES = 8;
 const ADVICE = "The command `watertable load` takes folders, and files of any size.";
-const TYPES = [["S", "Text"], ["N", "Number"], ["BOOL", "Boolean"], ["B", "Binary, in base64"], ["JSON", "JSON"], ["TYPED", "Typed JSON or text"]];
+const TYPES = [["S", "string"], ["N", "number"], ["BOOL", "boolean"], ["B", "binary, in base64"], ["JSON", "JSON"], ["TYPED", "typed JSON or string"]];
 const TEXT_SETTINGS = [["Delimiter", "; or tab"], ["Decimal", "point or comma"], ["Encoding", "windows-1250"], ["Sheet", "its name"], ["Missing", "n/a"]];
 const FLAG_SETTINGS = [["NoQuotes", "Quotation marks are ordinary characters (--no-quotes)"], ["KeepSpaces", "Keep spaces around values (--keep-spaces)"]];
 
@@ -53,7 +53,7 @@ function distinct(requests, table) {
 function previewOf(table, page, types, onChange) {
     const first = page.Requests.filter((request) => request.PutRequest).slice(0, 5).map((request) => request.PutRequest.Item);
     const names = namesOf(first, table.keys);
-    const typeOf = ({ Name, Type }, i) => (table.types.has(Name) ? Type : select(`import-type-${i}`, TYPES, Type, {
+    const typeOf = ({ Name, Type }, i) => (table.types.has(Name) ? TYPE_NAMES[Type] : select(`import-type-${i}`, TYPES, Type, {
         "aria-label": `Type of ${Name}`, onchange: ({ target }) => { types.set(Name, target.value); onChange(); },
     }));
     const replaced = `${page.ReplacedIsEstimate ? "About " : ""}${count(page.Replaced)} of ${plural(page.Items, "row")}`;
@@ -119,22 +119,46 @@ const csvField = (value) => (!value ? "" : value.N ? line(value) : csvText(value
 /** Without it, Excel does not read a file as UTF-8. */
 const BYTE_ORDER_MARK = "\ufeff";
 
-/** Saves the items that are shown. */
-export function exportItems(tableName, items, columns, isOfIndex) {
+/** Reads all pages of a query or a scan, and makes a line of each item. `goesOn` hears how many are done. */
+async function linesOfAll([operation, request], lineOf, goesOn) {
+    const lines = [];
+    let [last, length] = [undefined, 0];
+    do {
+        const page = await call(operation, { ...request, ExclusiveStartKey: last, ConsistentRead: !request.IndexName });
+        for (const text of page.Items.map(lineOf)) {
+            lines.push(text);
+            length += text.length;
+        }
+        if (length > FILE_BYTES_MAX) {
+            throw new Error("That is too much for a browser, so nothing is saved. The command `watertable export` takes any size.");
+        }
+        last = page.LastEvaluatedKey;
+    } while (last && goesOn(lines.length));
+    return lines;
+}
+
+/** Saves the items that are shown, or all that `whole` finds: an operation with its request, if there are other pages. */
+export function exportItems(tableName, items, columns, isOfIndex, whole) {
     const formats = {
-        json: ["DynamoDB JSON: all attributes, with their types", () => items.map((Item) => JSON.stringify({ Item }))],
-        csv: ["CSV: the columns shown",
-            () => [columns.map(csvText), ...items.map((item) => columns.map((name) => csvField(memberOf(item, name))))].map(csvLine)],
+        json: ["DynamoDB JSON: all attributes, with their types", "", (Item) => JSON.stringify({ Item })],
+        csv: ["CSV: the columns shown", `${BYTE_ORDER_MARK}${csvLine(columns.map(csvText))}\n`,
+            (item) => csvLine(columns.map((name) => csvField(memberOf(item, name))))],
     };
     const format = select("export-format", Object.entries(formats).map(([ending, [text]]) => [ending, text]));
-    const run = () => {
-        const lines = formats[format.value][1]().map((text) => `${text}\n`);
-        const href = URL.createObjectURL(new Blob([format.value === "csv" ? BYTE_ORDER_MARK : "", ...lines]));
-        el("a", { href, download: `${tableName}.${format.value}` }).click();
-        URL.revokeObjectURL(href);
+    const all = checkbox("export-all", "All pages", Boolean(whole), `otherwise the ${plural(items.length, "item")} shown, in their order`);
+    const progress = el("p.muted", { role: "status" });
+    const run = async () => {
+        const [ending, [, head, lineOf]] = [format.value, formats[format.value]];
+        const goesOn = (done) => { progress.textContent = `${plural(done, "item")} so far`; return dialog.open; };
+        const lines = all.box.checked ? await linesOfAll(whole, lineOf, goesOn) : items.map(lineOf);
+        if (dialog.open) {
+            const href = URL.createObjectURL(new Blob([head, ...lines.map((text) => `${text}\n`)]));
+            el("a", { href, download: `${tableName}.${ending}` }).click();
+            URL.revokeObjectURL(href);
+        }
     };
-    openForm(`Export ${plural(items.length, "item")}`, [
-        field("Format", format, `For the whole table: watertable export --table ${tableName}`),
-        isOfIndex && el("p.caution", "These are entries of an index. They may lack attributes of their items."),
+    const { dialog } = openForm(whole ? "Export items" : `Export ${plural(items.length, "item")}`, [
+        field("Format", format, `For a large table: watertable export --table ${tableName}`), whole && all.element,
+        isOfIndex && el("p.caution", "These are entries of an index. They may lack attributes of their items."), progress,
     ], { submit: "Download", run });
 }

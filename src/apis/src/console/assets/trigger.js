@@ -1,12 +1,13 @@
 // One trigger: what it does, how far it has come, what went wrong, and the records that were given up.
 
 import { call, isFailing, poll } from "./cluster.js";
-import { confirm, field, openForm, select } from "./dialog.js";
+import { confirm } from "./dialog.js";
 import {
-    badge, button, count, dataTable, duration, el, facts, lag, link, moment, pageHead, plural, problem, rate, shardName,
+    badge, button, count, dataTable, duration, el, facts, lag, link, moment, pageHead, plural, problem, rate, partitionOf,
     tell, update,
 } from "./dom.js";
 import { toNumbers, write } from "./json.js";
+import { openRewind } from "./rewind.js";
 import { changeTrigger, lagOf, resultBadge, stateBadge, TABLE_DESTINATION, testTrigger } from "./triggers.js";
 import { keyText } from "./value.js";
 
@@ -30,6 +31,7 @@ function settingsFacts({ settings, headerNames, createdMillis: created, lostMill
         ["Record age", settings.maximumRecordAgeSeconds === -1 ? "no limit"
             : duration(settings.maximumRecordAgeSeconds * 1000)],
         ["Calls per shard", el("span", { title: "At the same time; each key stays in order" }, settings.parallelizationFactor)],
+        ["Calls at once", none(settings.maximumConcurrency)],
         settings.bisectBatchOnFunctionError && ["Failed batches", "are halved"],
         settings.reportBatchItemFailures && ["Answers", "say which records failed"],
         settings.tumblingWindowSeconds > 0 && ["Tumbling window", duration(settings.tumblingWindowSeconds * 1000)],
@@ -51,7 +53,7 @@ function shardRow(shard, trigger) {
     return {
         key: shard.shardId,
         cells: [
-            el("span.mono", { title: shard.shardId }, shardName(shard.shardId)),
+            el("span", { title: shard.shardId }, partitionOf(shard.shardId)),
             shard.done ? badge("done") : shard.nodeId ? `node ${shard.nodeId}` : "–",
             lag(shard.lagMillis), trying(shard, trigger),
             shard.lastError ? [shard.lastError, " ", el("span.muted", moment(shard.lastErrorMillis))] : "–",
@@ -59,8 +61,8 @@ function shardRow(shard, trigger) {
     };
 }
 
-const shardsCard = (trigger) => el("section.card", el("h2", "Shards"), dataTable("Shards", [
-    "Shard", "Delivered by", { text: "Lag", title: "Age of the oldest record that is not delivered" }, "Trying",
+const shardsCard = (trigger) => el("section.card", el("h2", "Progress"), dataTable("Progress", [
+    "Partition", "Delivered by", { text: "Lag", title: "Age of the oldest record that is not delivered" }, "Trying",
     { text: "Last error", class: "prose" },
 ], trigger.shards.map((shard) => shardRow(shard, trigger))));
 
@@ -84,29 +86,19 @@ function callLine({ atMillis, tookMicros, records, payload, status, answer, erro
 const callsCard = (calls) => el("section.card", el("h2", "Last calls"),
     calls.length > 0 ? el("div", calls.map(callLine)) : el("p.muted", "None since the nodes started."));
 
-function rewind(id, onDone) {
-    const place = select("rewind-to", [
-        ["TRIM_HORIZON", "The oldest records kept"],
-        ["LATEST", "After the newest record"],
-    ]);
-    openForm("Rewind the trigger", [
-        field("Continue with", place), el("p.muted", "Records may be delivered again or skipped."),
-    ], {
-        submit: "Rewind",
-        run: async () => {
-            await call("Triggers.RewindTrigger", { triggerId: id, startingPosition: `STARTING_POSITION_${place.value}` });
-            onDone();
-        },
-    });
-}
+const rewind = (triggerId, onDone) => openRewind("Rewind the trigger", async (place, startingTimestampMillis) => {
+    await call("Triggers.RewindTrigger", { triggerId, startingPosition: `STARTING_POSITION_${place}`, startingTimestampMillis });
+    onDone();
+});
 
 function failureRow(failure) {
     const record = JSON.parse(failure.record);
-    const { eventName, dynamodb: { Keys: keys } } = record;
+    const { eventName, dynamodb, keys } = record;
+    const key = dynamodb ? keyText(dynamodb.Keys) : Object.values(keys).join(" · ");
     return {
         key: failure.failureId,
         cells: [
-            el("details", el("summary", badge(eventName.toLowerCase()), " ", el("strong", keyText(keys))),
+            el("details", el("summary", badge(eventName.toLowerCase()), " ", el("strong", key)),
                 el("pre", JSON.stringify(record, null, 2))),
             moment(Date.parse(failure.failedAt)), failure.condition, failure.attempts, failure.error || "–",
         ],

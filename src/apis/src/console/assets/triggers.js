@@ -35,6 +35,9 @@ export function resultBadge(trigger) {
     if (isFailing(trigger)) {
         return el("span.badge.bad", { title: result }, result.replace(/^PROBLEM: /, "").slice(0, 80));
     }
+    if (trigger.hasFailures !== false) {
+        return badge(trigger.hasFailures ? "records given up wait" : "its failures cannot be read", "warn");
+    }
     return el("span.muted", result === "No records processed" ? "nothing delivered" : result.slice(0, 60));
 }
 
@@ -104,8 +107,10 @@ function settingsFields(settings = {}) {
         number("retries", "maximumRetryAttempts", -1, ["Retries", "−1: until records are too old"], { min: -1, max: 10_000 }),
         number("record-age", "maximumRecordAgeSeconds", -1, ["Record age, s", "older ones are given up; −1: no limit"],
             { min: -1, max: 604_800 }),
-        number("parallel", "parallelizationFactor", 1, ["Calls of one shard at once", "each key stays in order"],
+        number("parallel", "parallelizationFactor", 1, ["Calls per shard", "each key stays in order"],
             { min: 1, max: 10 }),
+        number("concurrency", "maximumConcurrency", 0, ["Calls at once", "over all shards; −1: no limit; 0: the default"],
+            { min: -1, max: 1000 }),
         number("tumbling", "tumblingWindowSeconds", 0, ["Tumbling window, s", "its calls pass on a state; 0: no window"],
             { min: 0, max: 900 }),
         number("timeout", "timeoutMillis", 60_000, ["A call may take, ms", "then it has failed"], { min: 1, max: 900_000 }),
@@ -116,12 +121,13 @@ function settingsFields(settings = {}) {
         "batchItemFailures");
     const filters = el("textarea.mono", { id: "filters", rows: 3, spellcheck: "false" });
     filters.value = (settings.filters?.patterns ?? []).join("\n");
+    const secret = input("secret", { type: "password", autocomplete: "new-password", maxlength: 256 });
     const onFailure = onFailureFields(settings.onFailure);
     return {
         elements: [
             el("div.fields", numbers.map(({ element }) => element)), bisect.element, report.element,
             field("Filters, one a line", filters, 'Patterns like {"eventName": ["INSERT"]}; empty: all records.'),
-            onFailure.elements,
+            onFailure.elements, field("Secret", secret, "It signs the calls, and is never shown. Empty: no change."),
         ],
         read: () => ({
             ...Object.fromEntries(numbers.map(({ name, read }) => [name, read()])),
@@ -129,6 +135,7 @@ function settingsFields(settings = {}) {
             reportBatchItemFailures: report.box.checked,
             filters: { patterns: filters.value.split("\n").map((text) => text.trim()).filter(Boolean) },
             onFailure: onFailure.read(),
+            ...secret.value && { secret: secret.value },
         }),
     };
 }

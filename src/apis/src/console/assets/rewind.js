@@ -1,0 +1,35 @@
+// Asks where a trigger or a consumer is to continue.
+
+import { field, openForm, select } from "./dialog.js";
+import { el } from "./dom.js";
+import { presentMs, timeInput } from "./find.js";
+
+const PLACES = [
+    ["TRIM_HORIZON", "The oldest records kept"],
+    ["AT_TIMESTAMP", "The records since a time"],
+    ["LATEST", "After the newest record"],
+];
+
+/**
+ * @param {string} title
+ * @param {(place: string, ms?: number) => Promise<unknown>} rewind
+ */
+export function openRewind(title, rewind) {
+    const [place, time] = [select("rewind-to", PLACES), timeInput("rewind-time", { required: true })];
+    const timeField = field("Since", time.element, "In your time zone. Records that are trimmed do not come again.");
+    const choose = () => {
+        timeField.hidden = time.element.disabled = place.value !== "AT_TIMESTAMP";
+    };
+    time.set(presentMs() - 300_000);
+    place.addEventListener("change", choose);
+    choose();
+    const fields = [
+        field("Continue with", place),
+        timeField,
+        el("p.muted", "Records may be delivered again or skipped."),
+    ];
+    openForm(title, fields, {
+        submit: "Rewind",
+        run: () => rewind(place.value, timeField.hidden ? undefined : time.get()),
+    });
+}
