@@ -26,11 +26,11 @@ test("a backup and a moment on the time line are restored", async () => {
     };
     await page.getByText("Nothing can be restored yet").waitFor();
     await page.getByRole("button", { name: "Turn on recovery" }).click();
-    await dialog.getByLabel("Table").fill("kept");
+    await dialog.getByLabel("Table").selectOption("kept");
     await submit("Turn on");
     await put("after");
     await page.getByRole("button", { name: "Back up a table" }).click();
-    await dialog.getByLabel("Table").fill("kept");
+    await dialog.getByLabel("Table").selectOption("kept");
     await submit("Back up");
 
     await page.getByRole("button", { name: "Restore", exact: true }).click();
@@ -38,6 +38,11 @@ test("a backup and a moment on the time line are restored", async () => {
     assert.deepEqual(await idsOf(origin, "kept_restored"), ["after", "before"]);
 
     await page.getByRole("button", { name: "Pick a moment" }).click();
+    await dialog.getByText("insert 1", { exact: true }).waitFor();
+    assert.ok((await dialog.locator(".timeline i").evaluate((mark) => mark.offsetLeft)) > 0);
+    await dialog.getByLabel("Moment").fill("2101-01-01T00:00");
+    await dialog.getByRole("button", { name: "Restore", exact: true }).click();
+    await dialog.getByText("Choose a moment from").waitFor();
     await dialog.getByLabel("Time line").press("Home");
     await dialog.getByLabel("New table").fill("earliest");
     await stage.browser.picture(page, "time line");

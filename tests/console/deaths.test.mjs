@@ -124,5 +124,4 @@ test("a function, a consumer and a person see every change, whichever node dies"
     await page.getByText("1 member").waitFor();
     await stage.browser.picture(page, "consumer-after-deaths");
     process.stdout.write(`${KEYS * writer.written} changes, ${target.calls.length} calls of the function\n`);
-    assert.deepEqual(stage.browser.faults, []);
 });

@@ -1,5 +1,6 @@
 // A browser, a cluster and a way to write items beside the browser.
 
+import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { mkdirSync, mkdtempSync, rmSync } from "node:fs";
 import { createServer } from "node:http";
@@ -80,12 +81,13 @@ export function linesOf(program) {
 }
 
 /** Starts so many nodes; ends them, and removes what they stored, with `stop`. */
-export async function startCluster(count) {
+export async function startCluster(count, { archive = false } = {}) {
     const root = mkdtempSync(join(tmpdir(), "watertable-console-"));
     const ports = await Promise.all(Array.from({ length: count }, freePort));
     const start = (i) => {
         const listen = `127.0.0.1:${ports[i]}`;
         const flags = i === 0 ? [] : ["--join", `127.0.0.1:${ports[0]}`];
+        flags.push(...archive ? ["--archive", join(root, "archive")] : []);
         const bootstrap = i === 0 && count > 1 ? ["--bootstrap"] : [];
         return startProgram(["serve", "--listen", listen, "--data", join(root, `${i}`), "--partitions", "4", ...flags, ...bootstrap]);
     };
@@ -123,6 +125,12 @@ export async function startFunction() {
     return { url: `http://127.0.0.1:${server.address().port}/hook`, calls, state, stop: () => server.close() };
 }
 
+/** The browser also logs each call that a node refuses, or that finds no node. Pages handle those, and show them. */
+function isOutcomeOfCall(message) {
+    const isRefused = /^Failed to load resource: .* status of (400|503) /.test(message.text()) && new URL(message.location().url).pathname === "/";
+    return isRefused || /^Failed to load resource: net::ERR_(CONNECTION|EMPTY_RESPONSE|SOCKET_NOT_CONNECTED|FAILED)/.test(message.text());
+}
+
 /** A browser whose pages may not complain: what they write into the console as errors is kept in `faults`. */
 export async function startBrowser() {
     mkdirSync(SCREENSHOTS, { recursive: true });
@@ -134,17 +142,17 @@ export async function startBrowser() {
         page.setDefaultTimeout(PATIENCE_MILLIS);
         page.on("pageerror", (error) => faults.push(String(error)));
         page.on("console", (message) => {
-            if (message.type() === "error" && !/Failed to load resource/.test(message.text())) {
-                faults.push(message.text());
+            if (message.type() === "error" && !isOutcomeOfCall(message)) {
+                faults.push(`${message.text()} ${message.location().url}`);
             }
         });
         await page.goto(url);
         return page;
     };
-    const screenshot = (page, name) => page.screenshot({ path: join(SCREENSHOTS, `${name}.png`) });
+    const screenshot = (page, name, options = {}) => page.screenshot({ ...options, path: join(SCREENSHOTS, `${name}.png`) });
     /** Whatever is worth a picture must be accessible, and fit its window. */
-    const picture = async (page, name) => {
-        await screenshot(page, name);
+    const picture = async (page, name, options = {}) => {
+        await screenshot(page, name, options);
         await page.evaluate(axe.source);
         const { violations } = await page.evaluate(() => globalThis.axe.run({ resultTypes: ["violations"], preload: false }));
         faults.push(...violations.filter(({ impact }) => ["serious", "critical"].includes(impact))
@@ -161,11 +169,11 @@ export async function startBrowser() {
     return { open, picture, pictureAll, closeAll, faults, stop: () => browser.close() };
 }
 
-/** A cluster and a browser for the tests of a file; of a test that fails, what its pages show is kept. */
-export function useStage(count) {
+/** A cluster and a browser for the tests of a file. A fault of a page fails its test; of a test that fails, what its pages show is kept. */
+export function useStage(count, options = {}) {
     const stage = {};
     before(async () => {
-        stage.cluster = await startCluster(count);
+        stage.cluster = await startCluster(count, options);
         stage.browser = await startBrowser();
     });
     afterEach(async ({ passed, name }) => {
@@ -173,6 +181,7 @@ export function useStage(count) {
             await stage.browser?.pictureAll(`failed: ${name}`);
         }
         await stage.browser?.closeAll();
+        assert.deepEqual(stage.browser.faults.splice(0), []);
     });
     after(async () => {
         await stage.browser?.stop();

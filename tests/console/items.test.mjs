@@ -37,7 +37,6 @@ test("example data moves by itself", async () => {
         await other.locator(".history").getByText("insert").waitFor();
         await stage.browser.picture(other, `history-${name}`);
     }
-    assert.deepEqual(stage.browser.faults, []);
 });
 
 test("rows and histories follow what others write", async () => {
@@ -58,7 +57,6 @@ test("rows and histories follow what others write", async () => {
     await until("three changes, the newest first", async () => isDeepStrictEqual(
         await page.locator(".history .summary").allTextContents(), ["price 11 → 10", "price 9.5 → 11", "price 9.5"]));
     await stage.browser.picture(page, "history");
-    assert.deepEqual(stage.browser.faults, []);
 });
 
 test("filters, order and columns are in the address, and become code", async () => {
@@ -87,7 +85,6 @@ test("filters, order and columns are in the address, and become code", async () 
     await page.getByLabel("Format").selectOption("csv");
     const [file] = await Promise.all([page.waitForEvent("download"), press(page, "Download")]);
     assert.equal(readFileSync(await file.path(), "utf8"), "\ufeffid,price\nassam,10\nchai,9.75\n");
-    assert.deepEqual(stage.browser.faults, []);
 });
 
 test("no text in a CSV file starts a formula, and JSON stays exact", async () => {
@@ -151,7 +148,6 @@ test("items are edited in place, duplicated, imported and deleted together", asy
     await press(page, "Delete 5 selected…");
     await press(page, "Delete 5 items");
     await shows(page, "chai");
-    assert.deepEqual(stage.browser.faults, []);
 });
 
 test("Ctrl+K leads to items and actions; Escape keeps what is typed, and a reload opens nothing", async () => {
@@ -174,7 +170,6 @@ test("Ctrl+K leads to items and actions; Escape keeps what is typed, and a reloa
     await page.reload();
     await page.getByRole("link", { name: "teas", exact: true }).waitFor();
     assert.equal(await page.getByRole("dialog").count(), 0);
-    assert.deepEqual(stage.browser.faults, []);
 });
 
 test("plots show what happened before the page was opened", async () => {
@@ -183,5 +178,4 @@ test("plots show what happened before the page was opened", async () => {
         await page.getByRole("img", { name: /^Writes: now .*, highest (?!0 )/ }).waitFor();
         await stage.browser.picture(page, name);
     }
-    assert.deepEqual(stage.browser.faults, []);
 });

@@ -48,5 +48,4 @@ test("a cluster with keys shows nothing to whoever has none, and everything to w
     await page.goBack();
     await page.getByText("Sign in to Watertable").waitFor();
     assert.equal(await page.getByText("CreateAccessKey").count(), 0);
-    assert.deepEqual(stage.browser.faults, []);
 });

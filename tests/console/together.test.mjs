@@ -54,7 +54,6 @@ test("two people change one item, and what each has changed is there", async () 
         ...rest, "a.b": { S: "1" }, "new name": { L: [{ N: "1" }] },
         at: { M: { ...item.at.M, city: { S: "Rome" }, zip: { N: "184" } } },
     });
-    assert.deepEqual(stage.browser.faults, []);
 });
 
 test("whoever changes what another has changed meanwhile is asked", async () => {
@@ -83,7 +82,6 @@ test("whoever changes what another has changed meanwhile is asked", async () => 
     await press(third, "Save mine");
     await closed(third);
     assert.deepEqual(await get("shared", "2"), { id: { S: "2" }, price: { N: "8" }, more: { S: "m" } });
-    assert.deepEqual(stage.browser.faults, []);
 });
 
 test("what another has changed is not deleted unseen, and what another has deleted does not come back unseen", async () => {
@@ -120,7 +118,6 @@ test("what another has changed is not deleted unseen, and what another has delet
     await press(third, "Put it back");
     await closed(third);
     assert.deepEqual(await get("shared", "3"), { id: { S: "3" }, price: { N: "2" }, late: { BOOL: true } });
-    assert.deepEqual(stage.browser.faults, []);
 });
 
 test("a new item takes no other one's place", async () => {
@@ -145,7 +142,6 @@ test("a new item takes no other one's place", async () => {
     await press(page, "Save");
     await closed(page);
     assert.deepEqual([(await get("shared", alike)).price.N, (await get("shared", id)).price.N], ["3", "1"]);
-    assert.deepEqual(stage.browser.faults, []);
 });
 
 test("settings of a trigger that others change stay as they have them", async () => {
@@ -164,7 +160,6 @@ test("settings of a trigger that others change stay as they have them", async ()
     assert.deepEqual([settings.batchSize, settings.maximumBatchingWindowMillis, settings.timeoutMillis], [7, 50, 6000]);
     await ask("Triggers.DeleteTrigger", { triggerId });
     target.stop();
-    assert.deepEqual(stage.browser.faults, []);
 });
 
 test("the newest changes are seen first, however many came before, and what is opened stays open", async () => {
@@ -200,5 +195,4 @@ test("the newest changes are seen first, however many came before, and what is o
     await until("as many newer records", async () => (await keys()).every((key) => key.startsWith("old-3")));
     await page.getByText("new-4", { exact: true }).waitFor({ state: "detached" });
     assert.ok(await opened.getByText("Sequence number").isVisible(), "it is open still, though others as old are gone");
-    assert.deepEqual(stage.browser.faults, []);
 });
