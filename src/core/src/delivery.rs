@@ -62,6 +62,7 @@ mod event;
 mod headers;
 mod lane;
 mod matching;
+mod mistakes;
 mod operator;
 mod pattern;
 mod progress;
@@ -74,6 +75,7 @@ mod turns;
 pub use event::{DiscardReport, RecordFormat, event_of};
 pub use headers::{Headers, parse_headers};
 pub use lane::{Batch, DiscardReason, Lane, LaneAction, LaneRecord, LaneSettings, ShortLived};
+pub use mistakes::mistake_in;
 pub use pattern::Filter;
 #[cfg(test)]
 pub(crate) use progress::BatchProgress;

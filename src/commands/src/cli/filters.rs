@@ -1,108 +1,15 @@
-//! Finds the mistakes in patterns of records that a node must accept, because AWS does.
+//! Checks the patterns of triggers and consumers before they are sent.
 
-use serde_json::Value;
-use watertable_core::delivery::Filter;
+use watertable_core::delivery::{Filter, mistake_in};
 
 use super::Error;
 
-const MEMBERS: [&str; 9] = [
-    "awsRegion",
-    "changed",
-    "dynamodb",
-    "eventID",
-    "eventName",
-    "eventSource",
-    "eventSourceARN",
-    "eventVersion",
-    "userIdentity",
-];
-const OF_CHANGE: [&str; 4] = ["ApproximateCreationDateTime", "SequenceNumber", "SizeBytes", "StreamViewType"];
-const IMAGES: [&str; 3] = ["Keys", "NewImage", "OldImage"];
-const EVENTS: [&str; 3] = ["INSERT", "MODIFY", "REMOVE"];
-const TYPES: [&str; 8] = ["S", "N", "B", "BOOL", "NULL", "SS", "NS", "BS"];
-
-/// Warns of patterns that can never match. Errors: one is invalid.
+/// Warns of the mistakes that a node must accept, because AWS does. Errors: a pattern is invalid.
 pub(super) fn check(patterns: &[String]) -> Result<(), Error> {
     Filter::parse(patterns).map_err(|error| Error::Invalid(format!("{error} {}", error.reason)))?;
-    for pattern in patterns {
-        if let Some(why) =
-            serde_json::from_str(pattern).ok().and_then(|value| why_never(&mut Vec::new(), &value))
-        {
-            eprintln!("warning: the filter {pattern} can never match: {why}");
-        }
-    }
+    patterns
+        .iter()
+        .filter_map(|pattern| mistake_in(pattern))
+        .for_each(|mistake| eprintln!("warning: {mistake}"));
     Ok(())
-}
-
-/// `path`: the names that lead to this part of a pattern.
-fn why_never<'a>(path: &mut Vec<&'a str>, part: &'a Value) -> Option<String> {
-    let Value::Object(members) = part else { return why_no_value(path, part.as_array()?) };
-    members.iter().find_map(|(name, member)| {
-        if name == "$or" {
-            let reasons: Option<Vec<_>> = member.as_array()?.iter().map(|it| why_never(path, it)).collect();
-            return reasons?.pop();
-        }
-        let depth = path.len();
-        path.extend(name.split('.'));
-        let why = why_never(path, member);
-        path.truncate(depth);
-        why
-    })
-}
-
-fn why_no_value(path: &[&str], values: &[Value]) -> Option<String> {
-    let is_event = |value: &Value| value.as_str().is_none_or(|name| EVENTS.contains(&name));
-    let is_numeric = |value: &Value| value.is_number() || value.get("numeric").is_some();
-    let name = path.join(".");
-    match path {
-        _ if values.iter().any(|value| value["exists"] == false) => None,
-        [member, ..] if !MEMBERS.contains(member) => {
-            Some(format!("a record has no {member}; an attribute is written as dynamodb.NewImage.{member}.S"))
-        }
-        ["eventName"] if !values.iter().any(is_event) => {
-            Some("eventName is INSERT, MODIFY or REMOVE".to_owned())
-        }
-        ["dynamodb", image, .., last]
-            if IMAGES.contains(image) && (path.len() == 3 || !TYPES.contains(last)) =>
-        {
-            Some(format!("{name} does not end in the type of a value, such as S or N"))
-        }
-        ["dynamodb", _, .., "N"] if values.iter().all(is_numeric) => {
-            Some(format!("{name} is text; compare numbers with {{\"decimal\": [\">\", \"1\"]}}"))
-        }
-        ["dynamodb", member, ..] if !IMAGES.contains(member) && !OF_CHANGE.contains(member) => {
-            Some(format!("dynamodb has no {member}, but Keys, NewImage and OldImage"))
-        }
-        _ => None,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_what_cannot_match_is_named() {
-        let why = |pattern: &str| why_never(&mut Vec::new(), &serde_json::from_str(pattern).unwrap());
-        for (pattern, words) in [
-            (r#"{"eventName":["insert","DELETE"]}"#, "INSERT, MODIFY or REMOVE"),
-            (r#"{"city":["Ulm"]}"#, "dynamodb.NewImage.city.S"),
-            (r#"{"dynamodb":{"NewImage.city":["Ulm"]}}"#, "type of a value"),
-            (r#"{"dynamodb.NewImage.n.N":[{"numeric":[">",1]}]}"#, "decimal"),
-            (r#"{"dynamodb.newImage.n.N":["1"]}"#, "has no newImage"),
-            (r#"{"$or":[{"a":["1"]},{"b":["1"]}]}"#, "a record has no b"),
-        ] {
-            assert!(why(pattern).is_some_and(|why| why.contains(words)), "{pattern}");
-        }
-        for pattern in [
-            r#"{"eventName":["DELETE","REMOVE"]}"#,
-            r#"{"eventName":[{"prefix":"IN"}]}"#,
-            r#"{"dynamodb.NewImage.a.M.b.N":[1,"1"],"changed":["a"]}"#,
-            r#"{"dynamodb.OldImage.city":[{"exists":false}]}"#,
-            r#"{"dynamodb.SizeBytes":[{"numeric":[">",1]}]}"#,
-            r#"{"$or":[{"a":["1"]},{"eventName":["INSERT"]}]}"#,
-        ] {
-            assert_eq!(why(pattern), None, "{pattern}");
-        }
-    }
 }
