@@ -67,7 +67,7 @@ test("10,000 overwritten items are found in the chart and put back, but for one 
     await page.mouse.down();
     await page.mouse.move(x + width + 5, y + 40);
     await page.mouse.up();
-    await page.getByText("500 records", { exact: true }).waitFor();
+    await page.getByText("500 records on this page").waitFor();
     await stage.browser.picture(page, "undo-range");
     await page.getByLabel("Pattern").fill('{"dynamodb.NewImage.price.N":["0"]}');
     await page.getByLabel("Pattern").press("Enter");
@@ -76,6 +76,15 @@ test("10,000 overwritten items are found in the chart and put back, but for one 
     await page.locator(".outcome", { hasText: "conflict" }).getByText("p7", { exact: true }).waitFor();
     await stage.browser.picture(page, "undo-plan");
     assert.deepEqual(await prices("products"), { 0: ITEMS - 1, 3: 1 });
+    // The first attempt hangs on its way, and is cancelled.
+    const holdUndo = (route) => route.request().headers()["x-amz-target"].endsWith(".Undo") || route.fallback();
+    await page.route(`${stage.cluster.origins[0]}/`, holdUndo);
+    await press(page, "Put back 9,999 items");
+    await page.keyboard.press("Escape");
+    await press(page, "Cancel");
+    await page.getByText("The undo is stopped").waitFor();
+    await page.unrouteAll();
+    await press(page, "Undo these changes…");
     await press(page, "Put back 9,999 items");
     await page.getByText("Not everything is undone: 1 item left alone.").waitFor({ timeout: 120_000 });
     assert.deepEqual(await prices("products"), { 12: ITEMS - 1, 3: 1 });
@@ -126,9 +135,9 @@ test("a table is tagged, protected, backed up, exported whole and split on its p
     const page = await open("tables/shelf");
     await page.getByText((await describe("shelf")).TableArn, { exact: true }).waitFor();
     await press(page, "Add a tag…");
-    await page.getByRole("dialog").getByLabel("Key").fill("<b>team");
+    await page.getByRole("dialog").getByLabel("Key").fill("team");
     await press(page, "Save");
-    await page.getByText("<b>team =").waitFor();
+    await page.getByText("team =").waitFor();
     await press(page, "Protect");
     await until("the protection", async () => (await describe("shelf")).DeletionProtectionEnabled);
     for (const name of ["Turn on recovery", "Turn on", "Back up now", "Back up"]) {

@@ -138,7 +138,7 @@ export class Chart {
     #dragged(event) {
         const ends = [this.#anchorMs ?? 0, this.#barAt(event)];
         return {
-            fromMs: Math.max(this.view.fromMs, Math.min(...ends)),
+            fromMs: Math.max(this.view.fromMs, Math.min(...ends), Math.min(this.#completeFromMs, Math.max(...ends))),
             toMs: Math.min(this.view.toMs, Math.max(...ends) + this.#search.intervalMs - 1),
         };
     }

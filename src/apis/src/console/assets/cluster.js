@@ -148,7 +148,7 @@ function errorOf(response, text) {
 
 /** Reads an answer. Integers that a double cannot hold become text; such answers are rare, so others take the fast way. */
 async function valueOf(text) {
-    return /[:,[]\s*-?\d{16}/.test(text) ? (await import("./json.js")).toNumbers(text) : JSON.parse(text);
+    return /[:,[]\s*-?\d{16}/.test(text) ? (await import("./json.js")).toNumbers(text) : JSON.parse(text || "{}");
 }
 
 /** The clock's error, if a signature was refused for its time and the answer tells the right one. */

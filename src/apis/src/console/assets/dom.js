@@ -185,8 +185,9 @@ export function dataTable(caption, heads, rows) {
 /** What to say where nothing is yet: what it is, and what to do next. */
 export const empty = (title, text, ...more) => el("div.empty", el("h2", title), el("p", text), more);
 
-/** A text that the node has written for a terminal, with its commands as code. */
+/** A text that the node has written for a terminal, with its commands as code and its times as local ones. */
 export const prose = (text) => text.replace(/\bdocs\/([\w-]+)\.md\b/g, "the manual's page on $1")
+    .replace(/(?<=(?:only from|table, at|it is) )\d{4}-[\d-]+T[\d:.]+Z/g, (time) => moment(Date.parse(time), true).textContent)
     .split(/`(watertable .*?)`/).map((part, i) => (i % 2 === 1 ? el("code", part) : part));
 
 /** An error, in the place of what could not be shown. */
@@ -236,6 +237,8 @@ function timeFormat(options) {
 
 const CLOCK = { timeStyle: "medium" };
 const DATE_AND_CLOCK = { dateStyle: "medium", timeStyle: "medium" };
+const EXACT_CLOCK = { hour: "numeric", minute: "numeric", second: "numeric", fractionalSecondDigits: 3 };
+const DAY = { month: "short", day: "numeric" };
 const BYTE_UNITS = ["bytes", "KiB", "MiB", "GiB", "TiB", "PiB"];
 const TIME_UNITS = [[86_400_000, "day"], [3_600_000, "h"], [60_000, "min"], [1000, "s"]];
 
@@ -289,13 +292,14 @@ function isToday(date) {
 export const clockText = (millis) => timeFormat(CLOCK).format(millis);
 
 /** A moment in local time; the exact one in the title. `null` for none. */
-export function moment(millis) {
+export function moment(millis, isExact = false) {
     if (millis == null || !Number.isFinite(millis)) {
         return document.createTextNode("–");
     }
     const date = new Date(millis);
     const exact = date.toISOString();
-    return el("time", { datetime: exact, title: exact }, timeFormat(isToday(date) ? CLOCK : DATE_AND_CLOCK).format(date));
+    const format = isExact ? { ...EXACT_CLOCK, ...!isToday(date) && DAY } : isToday(date) ? CLOCK : DATE_AND_CLOCK;
+    return el("time", { datetime: exact, title: exact }, timeFormat(format).format(date));
 }
 
 /** The partition whose log has a shard. */

@@ -70,7 +70,10 @@ export function createExplorer(stream, query, signal) {
     function nothing() {
         const [title, text] =
             isFiltered || !isLive()
-                ? ["No record matches", "All that the stream has in this range was searched."]
+                ? [
+                      "No record matches",
+                      `All that the stream has in this range was searched.${isOn ? "" : " It is off, and lacks later changes."}`,
+                  ]
                 : isOn
                   ? [
                         "Waiting for changes",
@@ -95,7 +98,7 @@ export function createExplorer(stream, query, signal) {
     function drawActions() {
         const { fromMs, toMs } = form.range();
         chart.mark(fromMs || toMs ? { fromMs: fromMs ?? 0, toMs: toMs ?? Infinity } : undefined);
-        const undo = () => openUndo(streamArn, tableName, { ...form.criteria(), ...form.range() });
+        const undo = () => openUndo(streamArn, tableName, { ...form.criteria(), ...form.range() }, pick);
         /** @param {Partial<Selection>} range */
         const zoomTo = (range) => {
             zoom = range;
@@ -191,15 +194,15 @@ export function createExplorer(stream, query, signal) {
         },
         /**
          * Takes records that have just come.
-         * @param {{createdMs: number}[]} records
+         * @param {{committedMs: number}[]} records
          * @param {object} shard
          */
         add(records, shard) {
             for (const search of [listing, counting]) {
-                search.newsMs = Math.min(search.newsMs, records[0].createdMs);
+                search.newsMs = Math.min(search.newsMs, ...records.map(({ committedMs }) => committedMs));
             }
             if (isLive() && !isFiltered) {
-                const wanted = records.filter(({ createdMs }) => createdMs >= (selection?.fromMs ?? 0));
+                const wanted = records.filter(({ committedMs }) => committedMs >= (selection?.fromMs ?? 0));
                 tail.add(wanted.map((record) => ({ record, shard: { ...shard, tableName } })));
             }
         },

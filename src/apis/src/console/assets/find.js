@@ -38,7 +38,7 @@ export function keyMessage(key) {
  */
 export function timeInput(id, properties = {}) {
     /** @type {HTMLInputElement} */
-    const element = input(id, { type: "datetime-local", step: "0.001", ...properties });
+    const element = input(id, { type: "datetime-local", step: "0.001", max: "9999-12-31T00:00", ...properties });
     /** @type {{text: string, ms?: number}} */
     let shown = { text: "" };
     return {
@@ -57,7 +57,7 @@ export function timeInput(id, properties = {}) {
 
 /**
  * Searches, the newest records first, until the end or the search's limit. `status` shows the progress, and why it has paused.
- * Returns the last page, or nothing after the signal.
+ * Returns the last page, or nothing after the signal or if the search is invalid.
  * @param {Search} search
  * @param {Element} status
  * @param {AbortSignal} signal
@@ -81,6 +81,11 @@ export async function runSearch(search, status, signal, onPage) {
             signal,
         ).catch((error) => error);
         if (signal.aborted) {
+            break;
+        }
+        if (page instanceof Error && page.name === "ValidationException") {
+            // A chart stands beside a list with the same mistake, which names it.
+            status.replaceChildren(search.intervalMs ? "Nothing was counted." : problem(page));
             break;
         }
         if (page instanceof Error) {

@@ -7,7 +7,7 @@ import { badge, button, bytes, count, dataTable, el, tell } from "./dom.js";
 /** What names of tables and indexes look like. */
 export const NAME = "[a-zA-Z0-9_.\\-]{3,255}";
 const KEY_TYPES = [["S", "string"], ["N", "number"], ["B", "binary"]];
-export const TYPE_NAMES = Object.fromEntries(KEY_TYPES.map(([type, name]) => [type, name.toLowerCase()]));
+export const TYPE_NAMES = Object.fromEntries(KEY_TYPES);
 const KINDS = [["GLOBAL", "Global: any key"], ["LOCAL", "Local: another sort key"]];
 const CONTENTS = [["ALL", "Whole items"], ["KEYS_ONLY", "Only keys"], ["INCLUDE", "Keys and these attributes"]];
 

@@ -16,6 +16,15 @@ const SPANS = [
 const EVENTS = ["INSERT", "MODIFY", "REMOVE"];
 const TYPING_MILLIS = 300;
 
+/** @param {string} text @param {string} example */
+function readKey(text, example) {
+    try {
+        return keyMessage(parseItem(text, "plain"));
+    } catch (error) {
+        throw new Error(`The key is JSON, like ${example}. ${/** @type {Error} */ (error).message}`);
+    }
+}
+
 /**
  * @param {URLSearchParams} query
  * @param {string} keyName The table's partition key.
@@ -45,7 +54,7 @@ export function selectionForm(query, keyName, onRange, onChange) {
         onchange,
     });
     const pattern = input("record-pattern", {
-        placeholder: '{"dynamodb.NewImage.price.N":["0"]}',
+        placeholder: '{"changed":["price"]}',
         value: query.get("pattern"),
         onchange,
     });
@@ -84,9 +93,12 @@ export function selectionForm(query, keyName, onRange, onChange) {
             setQuery([span !== "RECENT" && span.toLowerCase(), `${given}`].filter(Boolean).join("&"));
             const [wanted, written] = [text.value.trim(), pattern.value.trim()];
             const event = EVENTS.find((name) => name === wanted.toUpperCase());
+            if (event && written.includes('"eventName"')) {
+                throw new Error("Both the text and the pattern name an event: keep one of them.");
+            }
             const filter = event ? JSON.stringify({ ...JSON.parse(written || "{}"), eventName: [event] }) : written;
             return {
-                ...(key.value.trim() && { key: keyMessage(parseItem(key.value, "plain")) }),
+                ...(key.value.trim() && { key: readKey(key.value, key.placeholder) }),
                 ...(filter && { filters: [filter] }),
                 ...(wanted && !event && { text: wanted }),
             };

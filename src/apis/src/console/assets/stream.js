@@ -5,6 +5,7 @@ import {
     announce, badge, button, count, el, facts, link, moment, pageHead, plural, problem,
     shardName, update,
 } from "./dom.js";
+import { presentMs } from "./find.js";
 import { oldestRecords, shardsCard } from "./lineage.js";
 import { manageStream, stateOf, VIEW_TYPES } from "./streamswitch.js";
 import { followStream } from "./tail.js";
@@ -63,7 +64,7 @@ export function recordLine({ record, shard }) {
     };
     return el("details.record", { ontoggle: onToggle },
         el("summary", badge(eventName.toLowerCase(), EVENT_KINDS[eventName]),
-            el("span.when", moment(record.createdMs)),
+            el("span.when", moment(record.committedMs, true)),
             el("strong.record-key", keyText(record.keys)), el("span.summary", summary(record))), body);
 }
 
@@ -97,7 +98,7 @@ function newest(kept, fresh) {
 export function createTail(area, { nothing, isNewest, onDraw }) {
     let records = [];
     let waiting = [];
-    let isPaused = false;
+    let [seenMillis, pausedMillis] = [0, Infinity]; // records after the pause wait
     let timer = 0;
     const head = el("div.toolbar");
     const list = el("div.records");
@@ -110,30 +111,29 @@ export function createTail(area, { nothing, isNewest, onDraw }) {
             arrange(list, records.map((entry) => (entry.element ??= recordLine(entry))));
         }
         update(head, records.length > 0 && el("span.muted",
-            records.length >= KEPT_MAX && isNewest() ? `The newest ${count(KEPT_MAX)} records` : plural(records.length, "record")),
+            records.length < KEPT_MAX ? plural(records.length, "record") : isNewest() ? `The newest ${KEPT_MAX} records` : `${KEPT_MAX} records on this page`),
             el("span.grow"), waiting.length > 0 && el("span", `${count(waiting.length)} more wait`));
         onDraw();
     };
     const plan = () => { timer ||= setTimeout(draw, DRAW_MILLIS); };
     const show = (entries) => {
-        records = newest(records, entries);
+        const waits = ({ record }) => record.createdMs > pausedMillis;
+        waiting = newest(waiting, entries.filter(waits));
+        records = newest(records, entries.filter((entry) => !waits(entry)));
+        seenMillis = Math.max(seenMillis, records[0]?.record.createdMs ?? 0);
         plan();
     };
     return {
         show,
         add(entries) {
-            if (isPaused) {
-                const shown = new Set(records.map(({ record }) => record.eventId));
-                waiting = newest(waiting, entries.filter(({ record }) => !shown.has(record.eventId)));
-                plan();
-            } else if (entries.length > 0) {
-                show(entries);
+            show(entries);
+            if (entries.length > 0 && waiting.length === 0) {
                 announce(`${plural(entries.length, "record")} arrived`);
             }
         },
-        pause(next) {
-            isPaused = next;
-            show(isPaused ? [] : waiting.splice(0));
+        pause(isPaused) {
+            pausedMillis = isPaused ? Math.max(seenMillis, presentMs()) : Infinity;
+            show(waiting.splice(0));
         },
         clear() {
             [records, waiting] = [[], []];

@@ -2,7 +2,7 @@
 
 import { callLines } from "./cluster.js";
 import { checkbox, openForm } from "./dialog.js";
-import { badge, count, el, moment, plural, problem, update } from "./dom.js";
+import { badge, count, el, moment, plural, problem, tell, update } from "./dom.js";
 import { summary } from "./stream.js";
 import { itemFrom, keyText } from "./value.js";
 
@@ -10,7 +10,7 @@ import { itemFrom, keyText } from "./value.js";
  * @typedef {{attributes: object}} Message An item of gRPC's messages.
  * @typedef {{key: Message, outcome: string, before?: Message, after?: Message}} UndoItem
  * @typedef {{phase: string, progress: number, toMs: number, changes: number, counts: {outcome: string, items: number}[],
- *     items: UndoItem[]}} Report
+ *     items: UndoItem[], effects: Record<string, number>}} Report
  */
 
 /** How many items of each outcome are listed. */
@@ -19,7 +19,7 @@ const RESTORED = "UNDO_OUTCOME_RESTORED";
 const UNCHANGED = "UNDO_OUTCOME_UNCHANGED";
 /** @type {Record<string, [string, string, string]>} */
 const OUTCOMES = {
-    [RESTORED]: ["put back", "ok", "For example:"],
+    [RESTORED]: ["put back", "ok", ""],
     [UNCHANGED]: ["unchanged", "", "Nothing is left to undo."],
     UNDO_OUTCOME_CONFLICT: ["conflict", "warn", "Left alone: another change has followed."],
     UNDO_OUTCOME_EXPIRED: ["expired", "warn", "Left alone: would expire again."],
@@ -31,6 +31,11 @@ const OUTCOMES = {
     ],
     UNDO_OUTCOME_REFUSED: ["refused", "bad", "Left alone: does not fit an index or a limit of the table."],
 };
+const EFFECTS = {
+    deleted: "by deletion: not there before",
+    recreated: "by creation: deleted in the range",
+    changedRepeatedly: "past several selected changes: is a good one among them?",
+};
 /** @type {Record<string, string>} */
 const PHASES = {
     PHASE_READING: "Reading the stream…",
@@ -40,6 +45,22 @@ const PHASES = {
 
 /** @param {Report} report @param {(outcome: string) => boolean} counts */
 const itemsOf = (report, counts) => report.counts.reduce((sum, it) => sum + (counts(it.outcome) ? it.items : 0), 0);
+
+/** @param {Report} report */
+const effects = (report) =>
+    Object.entries(EFFECTS).map(
+        ([name, how]) => report.effects[name] > 0 && el("p.caution", `${count(report.effects[name])} of these ${how}`),
+    );
+
+/** @param {Partial<import("./find.js").Selection>} selection */
+function criteria({ key, filters, text }) {
+    const given = Object.entries({
+        key: key && keyText(itemFrom(/** @type {Message} */ (key))),
+        pattern: filters,
+        text,
+    });
+    return given.map(([name, value]) => value && el("p.muted", `Only with the ${name} `, el("span.mono", value)));
+}
 
 /** @param {UndoItem} item */
 function example({ key, before, after }) {
@@ -64,7 +85,7 @@ function outcomes(report, isPlan) {
         return el(
             "div.outcome",
             el("p", label, " ", el("strong", plural(items, "item")), " ", el("span.muted", meaning)),
-            outcome === RESTORED ? listed.map(example) : keys,
+            outcome === RESTORED ? [effects(report), el("p.muted", "For example:"), listed.map(example)] : keys,
         );
     });
 }
@@ -98,8 +119,9 @@ async function follow(reports, area) {
  * @param {string} streamArn
  * @param {string} tableName
  * @param {Partial<import("./find.js").Selection>} selected
+ * @param {(range: {fromMs?: number, toMs?: number}) => void} onBegin Hears of the range that is being undone.
  */
-export function openUndo(streamArn, tableName, selected) {
+export function openUndo(streamArn, tableName, selected, onBegin) {
     const [area, selection] = [el("div.undo"), { ...selected }];
     const partial = checkbox("undo-partial", "Also undo parts of transactions");
     const expired = checkbox("undo-expired", "Also put back items that expire again");
@@ -122,7 +144,12 @@ export function openUndo(streamArn, tableName, selected) {
         const restored = itemsOf(report, (outcome) => outcome === RESTORED);
         const items = itemsOf(report, () => true);
         const what = `${plural(report.changes, "change")} of ${plural(items, "item")}, from `;
-        update(area, el("p", what, moment(selection.fromMs), " to ", moment(report.toMs), "."), outcomes(report, true));
+        update(
+            area,
+            el("p", what, moment(selection.fromMs, true), " to ", moment(report.toMs, true), "."),
+            criteria(selection),
+            outcomes(report, true),
+        );
         Object.assign(action, { disabled: restored === 0, textContent: `Put back ${plural(restored, "item")}` });
     };
     const plan = () => {
@@ -131,7 +158,11 @@ export function openUndo(streamArn, tableName, selected) {
     };
     const run = async () => {
         options.hidden = true;
+        onBegin(selection);
         const report = await begin("Undo").catch((error) => {
+            if (!dialog.open) {
+                tell("The undo is stopped, and may have put some items back. Undo the same range to finish it.", "bad");
+            }
             update(area);
             action.textContent = "Continue";
             throw new Error(`The undo has not finished, and may have put some items back: ${error.message}`);
@@ -153,6 +184,7 @@ export function openUndo(streamArn, tableName, selected) {
     const { dialog, action } = openForm(`Undo changes of ${tableName}`, [area, options], {
         submit: "Put back",
         wide: true,
+        mayClose: () => !(options.hidden && action.disabled),
         run,
     });
     dialog.addEventListener("close", () => running.abort());

@@ -1,6 +1,6 @@
 // Makes an earlier version of an item the present one, unless what that changes was changed meanwhile.
 
-import { call } from "./cluster.js";
+import { call, nodeMillis } from "./cluster.js";
 import { openForm } from "./dialog.js";
 import { button, dataTable, el, tell } from "./dom.js";
 import { changeOf, expectShown } from "./merge.js";
@@ -12,8 +12,9 @@ import { compare, keyText, line } from "./value.js";
  * @param {string} TableName
  * @param {Item} Key
  * @param {Item} version
+ * @param {{changes: number}} [transaction] That of the record.
  */
-async function restore(TableName, Key, version) {
+async function restore(TableName, Key, version, transaction) {
     const { Item: now } = await call("GetItem", { TableName, Key, ConsistentRead: true });
     const [names, title] = [Object.keys(Key), `Item ${keyText(Key)}`];
     const change =
@@ -47,8 +48,19 @@ async function restore(TableName, Key, version) {
             dialog.close();
         }
     };
-    const note = "This is a new change of this one item. If its time to live has passed, it expires again.";
-    openForm(`Restore item ${keyText(Key)}`, [dataTable("Differences", heads, rows), el("p.hint", note)], {
+    const { timeToLive } = (await call("Tables.DescribeTable", { tableName: TableName })).table;
+    const hasExpired = timeToLive?.enabled && 1000 * Number(version[timeToLive.attributeName]?.N) < nodeMillis();
+    const notes = [
+        transaction &&
+            transaction.changes > 1 &&
+            el(
+                "p.caution",
+                `This record is one of ${transaction.changes} changes of a transaction. The others stay as they are.`,
+            ),
+        hasExpired && el("p.caution", "The time to live of this version has passed, so it expires again."),
+        el("p.hint", "This takes back all later changes of this one item, also its parts of transactions."),
+    ];
+    openForm(`Restore item ${keyText(Key)}`, [dataTable("Differences", heads, rows), notes], {
         submit: "Restore",
         run,
     });
@@ -57,11 +69,12 @@ async function restore(TableName, Key, version) {
 /**
  * The buttons for the versions that a record shows.
  * @param {string} tableName
- * @param {{keys: Item, oldImage?: Item, newImage?: Item}} record
+ * @param {{keys: Item, oldImage?: Item, newImage?: Item, transaction?: {changes: number}}} record
  */
-export const restoreButtons = (tableName, { keys, oldImage, newImage }) =>
+export const restoreButtons = (tableName, { keys, oldImage, newImage, transaction }) =>
     el(
         "div.actions",
-        oldImage && button("Restore the version before", () => restore(tableName, keys, oldImage), "small"),
-        newImage && button("Restore this version", () => restore(tableName, keys, newImage), "small"),
+        oldImage &&
+            button("Restore the version before", () => restore(tableName, keys, oldImage, transaction), "small"),
+        newImage && button("Restore this version", () => restore(tableName, keys, newImage, transaction), "small"),
     );
