@@ -34,6 +34,8 @@ pub struct SearchPage {
     pub progress: f32,
     /// Changes before this time may be missing, milliseconds since 1970.
     pub complete_from_ms: u64,
+    /// If the stream has ended: when.
+    pub complete_to_ms: Option<u64>,
 }
 
 /// How far an undo has come.
@@ -50,7 +52,9 @@ pub struct UndoReport {
     pub changes: u64,
     /// How many items have each outcome so far.
     pub counts: BTreeMap<UndoOutcome, u64>,
-    /// Further items: all that are left alone, and the first few that are put back.
+    /// Some kinds of those that are put back.
+    pub effects: v1::UndoEffects,
+    /// Further items: all that are left alone, and a few that are put back.
     pub items: Vec<UndoItem>,
 }
 
@@ -86,6 +90,7 @@ impl Client {
             next: page.next_page_token,
             progress: page.progress,
             complete_from_ms: page.complete_from_ms,
+            complete_to_ms: page.complete_to_ms,
         })
     }
 
@@ -137,6 +142,7 @@ impl Undo {
             progress: response.progress,
             to_ms: response.to_ms,
             changes: response.changes,
+            effects: response.effects.unwrap_or_default(),
             counts: response.counts.iter().map(|count| (count.outcome(), count.items)).collect(),
             items: response.items.iter().map(item).collect::<Result<_, Error>>()?,
         })

@@ -90,6 +90,8 @@ pub struct Reversal {
     pub before: Option<Bytes>,
     /// The item after the last one.
     pub after: Option<Bytes>,
+    /// How many they are.
+    pub changes: u64,
     /// What becomes of it.
     pub outcome: Outcome,
 }
@@ -110,6 +112,7 @@ type TransactionKey = [u8; 24];
 struct Trail {
     before: Option<Bytes>,
     after: Option<Bytes>,
+    changes: u64,
     /// Whether a change that is not selected has followed the first selected one.
     is_overwritten: bool,
     /// Whether a selected one has followed that.
@@ -150,8 +153,7 @@ impl Group {
         if self.missing > 0 || self.is_blocked {
             return Some(Outcome::PartialTransaction);
         }
-        // Each item is there twice.
-        (self.items > TRANSACTION_ITEMS_MAX || self.bytes > 2 * TRANSACTION_BYTES_MAX)
+        (self.items > TRANSACTION_ITEMS_MAX || self.bytes > TRANSACTION_BYTES_MAX)
             .then_some(Outcome::LargeGroup)
     }
 }
@@ -181,6 +183,7 @@ impl Ledger {
             None => Trail {
                 before: record.old_image.clone(),
                 after: None,
+                changes: 0,
                 is_overwritten: false,
                 is_interleaved: false,
                 is_back: false,
@@ -191,6 +194,7 @@ impl Ledger {
         if is_selected {
             trail.is_interleaved = trail.is_overwritten;
             trail.transaction = self.tie(&record, trail.transaction)?;
+            trail.changes += 1;
             trail.after = record.new_image;
         } else {
             trail.is_overwritten = true;
@@ -253,7 +257,8 @@ impl Ledger {
             let (root, mut group) = self.find(transaction)?;
             if reversal.outcome == Outcome::Restored {
                 group.items += 1;
-                group.bytes += reversal.bytes();
+                group.bytes +=
+                    reversal.before.iter().chain(&reversal.after).map(Bytes::len).max().unwrap_or(0);
                 self.scratch.put([MEMBER, &root, &reversal.key].concat(), Bytes::new())?;
             } else {
                 // Also if a later change has brought the item back: that may have been half of another transaction.
@@ -310,6 +315,7 @@ impl Ledger {
     fn judge(&self, key: &[u8]) -> Result<(Trail, Reversal), Error> {
         let trail: Trail = self.load(&[ITEM, key].concat())?.ok_or(DAMAGED)?;
         let outcome = match (&self.rules.expiry, &trail.before) {
+            _ if trail.is_interleaved => Outcome::Conflict,
             _ if trail.is_back || trail.cancels_out() => Outcome::Unchanged,
             _ if trail.is_overwritten => Outcome::Conflict,
             (Some((expiry, now_secs)), Some(item)) if expiry.has_expired(item, *now_secs)? => {
@@ -317,8 +323,8 @@ impl Ledger {
             }
             _ => Outcome::Restored,
         };
-        let (before, after) = (trail.before.clone(), trail.after.clone());
-        Ok((trail, Reversal { key: Bytes::copy_from_slice(key), before, after, outcome }))
+        let (before, after, changes) = (trail.before.clone(), trail.after.clone(), trail.changes);
+        Ok((trail, Reversal { key: Bytes::copy_from_slice(key), before, after, changes, outcome }))
     }
 
     fn load<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, Error> {

@@ -84,6 +84,7 @@ fn an_item_is_put_back_only_if_no_other_change_has_followed() {
         (vec![bad(1), good(1)], Conflict),
         (vec![bad(1), good(1), bad(1)], Conflict),
         (vec![bad(1), good(1), good(-1)], Conflict),
+        (vec![bad(1), good(1), bad(-2)], Conflict),
         (vec![bad(1), good(-1)], Unchanged),
         (vec![bad(1), bad(-1), good(5)], Unchanged),
     ] {

@@ -23,6 +23,31 @@ def test_a_good_write_between_bad_ones_is_a_conflict(table):
             table.put(id, n=number)
     assert table.undo(since, "--filter", BAD, "--yes") == {"restored": 2, "conflict": 2}
     assert table.numbers() == {"plain": 5, "between": 0, "after": 6}
+    assert (table.report["deleted"], table.node.address in table.report["command"]) == (1, True)
+
+
+def test_a_selection_that_catches_good_writes_is_refused_or_named(table):
+    table.put("a", n=5, stock=100)
+    since = mark()
+    table.put("a", n=0, stock=100)
+    table.put("a", n=0, stock=99)
+    assert (table.undo(since, "--filter", BAD), table.report["changedRepeatedly"]) == ({"restored": 1}, 1)
+    assert table.undo(since, "--filter", json.dumps(json.loads(BAD) | {"changed": ["n"]})) == {"conflict": 1}
+    always = '{"dynamodb.NewImage.n":[{"exists":false}]}'
+    assert "every record" in table.node.run("undo", table.name, "--from", since, "--filter", always, "--yes", code=2)
+
+
+def test_a_table_that_was_made_again_does_not_speak_for_the_earlier_one(table):
+    table.put("a", n=1)
+    assert is_refused(table, "1h")
+    since = mark()
+    table.node.run("table", "delete", table.name, "--yes")
+    table.node.run("table", "create", table.name, "--key", "id:S", "--stream", "NEW_AND_OLD_IMAGES")
+    table.put("a", n=2)
+    assert is_refused(table, since)
+    assert "not known" in table.node.run("item", "get", table.name, '{"id":"a"}', "--at", since, code=2)
+    table.node.run("stream", "disable", table.name)
+    assert "has ended" in table.start("stream", "tail", table.name, "--to", "now").communicate()[1]
 
 
 def test_a_part_of_a_transaction_is_undone_only_if_asked(table):

@@ -105,10 +105,13 @@ def test_a_search_finds_what_a_subscriber_gets_in_the_order_of_time(table, tmp_p
     history(table, random.Random(0))
     records = table.tail("--from", "trim-horizon", "--until-idle")
     records.sort(key=lambda it: (it["createdMs"], it["shardId"][-8:]))
-    low, high = records[2900]["createdMs"], records[-50]["createdMs"]
+    low, high = (
+        records[2900]["committedMs"],
+        max(records, key=lambda it: it["createdMs"] - it["committedMs"])["committedMs"],
+    )
     for flags, is_wanted in [
         (["--to", "now"], lambda it: True),
-        (["--from", text_of(low), "--to", text_of(high)], lambda it: low <= it["createdMs"] <= high),
+        (["--from", text_of(low), "--to", text_of(high)], lambda it: low <= it["committedMs"] <= high),
         (["--until-idle", "--key", '{"id":"7"}'], lambda it: it["keys"]["id"] == "7"),
         (["--to", "now", "--filter", '{"eventName":["REMOVE"]}'], lambda it: it["eventName"] == "REMOVE"),
         (["--to", "now", "--text", "äRGER"], lambda it: "Ärger" in str(it)),

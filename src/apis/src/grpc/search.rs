@@ -54,6 +54,7 @@ pub(super) async fn page(
         scanned: page.scanned,
         progress: page.progress,
         complete_from_ms: page.complete_from_ms,
+        complete_to_ms: page.complete_to_ms,
     })
 }
 
@@ -70,7 +71,8 @@ pub(super) async fn undo(caller: &Guarded, request: v1::UndoRequest, writes: boo
 }
 
 fn report_out(report: Report) -> v1::UndoResponse {
-    let Report { phase, progress, to_ms, changes, counts, items } = report;
+    let Report { phase, progress, to_ms, changes, counts, effects, items } = report;
+    let undo::Effects { deleted, recreated, changed_repeatedly } = effects;
     let phase = match phase {
         Phase::Reading => v1::undo_response::Phase::Reading,
         Phase::Planning => v1::undo_response::Phase::Planning,
@@ -93,6 +95,7 @@ fn report_out(report: Report) -> v1::UndoResponse {
         changes,
         counts: counts.collect(),
         items: items.collect(),
+        effects: Some(v1::UndoEffects { deleted, recreated, changed_repeatedly }),
     }
 }
 

@@ -7,7 +7,7 @@ use watertable_client::{Client, RecordSelection, Search};
 use watertable_core::model::codec;
 use watertable_wire::rpc::item::Item;
 
-use super::{Error, Global, filters, json::Form, output::lines, tail, ticker::Ticker, time};
+use super::{Error, Global, json::Form, output::lines, tail, ticker::Ticker, time};
 
 /// A search shows its progress once it has found nothing for this long.
 const QUIET: Duration = Duration::from_secs(1);
@@ -32,14 +32,12 @@ impl SelectionFlags {
         self.words().is_empty()
     }
 
-    /// Checks them.
     pub(super) fn within(
         &self,
         from_ms: u64,
         to_ms: Option<u64>,
         form: Form,
     ) -> Result<RecordSelection, Error> {
-        filters::check(&self.filter)?;
         let key = self.key.as_ref().map(|key| form.parse(key)).transpose()?;
         Ok(RecordSelection {
             from_ms,
@@ -53,12 +51,16 @@ impl SelectionFlags {
     /// The flags as they are typed into a shell.
     pub(super) fn words(&self) -> Vec<String> {
         let flags = [("key", self.key.as_slice()), ("filter", &self.filter), ("text", self.text.as_slice())];
-        let quoted = |flag, value: &String| format!("--{flag}='{}'", value.replace('\'', r"'\''"));
         flags
             .into_iter()
             .flat_map(|(flag, values)| values.iter().map(move |value| quoted(flag, value)))
             .collect()
     }
+}
+
+/// A flag with its value, quoted for a shell.
+pub(super) fn quoted(flag: &str, value: &str) -> String {
+    format!("--{flag}='{}'", value.replace('\'', r"'\''"))
 }
 
 /// A time in ms since 1970.
@@ -96,6 +98,14 @@ pub(super) async fn run(
         } else if found_at.elapsed() > QUIET {
             let line = format!("searching: {:.0} %", 100.0 * page.progress);
             ticker.get_or_insert_with(|| Ticker::new(global.output)).show(&line);
+        }
+        if let Some(ended_ms) =
+            page.complete_to_ms.filter(|ms| search.page_token.is_none() && *ms < to_ms.unwrap_or(u64::MAX))
+        {
+            eprintln!(
+                "warning: changes after {} are missing: the stream has ended",
+                time::format_rfc3339(ended_ms)
+            );
         }
         let mut out = lines();
         for (shard, record) in &page.records {

@@ -190,7 +190,7 @@ pub(super) fn line(output: Output, form: Form, shard: &str, record: &Record) -> 
         })
         .to_string(),
         Output::Table => {
-            let at = time::format_rfc3339(record.created_ms);
+            let at = time::format_rfc3339(record.committed_ms);
             let mut change = changes(form, record);
             if record.is_expiry {
                 change += " (expired)";

@@ -11,7 +11,7 @@ use super::{
     flags::FormFlag,
     json::Form,
     output::{Output, lines, print_line},
-    search::{SelectionFlags, parse_moment},
+    search::{SelectionFlags, parse_moment, quoted},
     tail::differences,
     ticker::Ticker,
     time::format_rfc3339,
@@ -76,10 +76,12 @@ pub(super) struct Arguments {
 
 impl Arguments {
     /// The command that undoes the same changes at any later time.
-    fn command(&self, to_ms: u64) -> String {
+    fn command(&self, global: &Global, to_ms: u64) -> String {
         let (from, to) = (format_rfc3339(self.from), format_rfc3339(to_ms));
         let mut words = vec![format!("watertable undo {} --from {from} --to {to}", self.table)];
         words.extend(self.selection.words());
+        words.push(quoted("endpoint", &global.endpoint.join(",")));
+        words.extend(global.ca.iter().map(|path| quoted("ca", &path.to_string_lossy())));
         let flags = [
             ("--dynamodb-json", matches!(self.form.form(), Form::Typed)),
             ("--partial-transactions", self.partial_transactions),
@@ -103,9 +105,11 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
     let mut undo =
         if arguments.yes { client.undo(&request).await? } else { client.plan_undo(&request).await? };
     let last = undo.report().await?;
-    let command = arguments.command(last.to_ms);
+    let command = arguments.command(global, last.to_ms);
     if arguments.yes {
-        eprintln!("if this is interrupted, continue with: {command}");
+        eprintln!(
+            "to continue or repeat this, use its fixed times; a later --from may undo the undo: {command}"
+        );
     }
     let mut printer = Printer { output: global.output, arguments, command, last, listed: BTreeMap::new() };
     if global.output == Output::Json {
@@ -216,11 +220,29 @@ impl Printer {
             "complete": self.last.phase == UndoPhase::Complete,
             "changes": self.last.changes,
             "counts": counts,
+            "deleted": self.last.effects.deleted,
+            "recreated": self.last.effects.recreated,
+            "changedRepeatedly": self.last.effects.changed_repeatedly,
             "command": self.command,
         });
         let mut out = lines();
         writeln!(out, "],{}", &rest.to_string()[1..])?;
         Ok(out.flush()?)
+    }
+
+    fn print_effects(&self) -> Result<(), Error> {
+        let effects = [
+            (self.last.effects.deleted, "by deletion: not there before"),
+            (self.last.effects.recreated, "by creation: deleted in the range"),
+            (
+                self.last.effects.changed_repeatedly,
+                "past several selected changes: is a good one among them?",
+            ),
+        ];
+        for (count, how) in effects.into_iter().filter(|(count, _)| *count > 0) {
+            print_line(&format!("{:13}{count} of these {how}", ""))?;
+        }
+        Ok(())
     }
 
     fn summarize(&self) -> Result<(), Error> {
@@ -233,6 +255,9 @@ impl Printer {
             let label =
                 if outcome == UndoOutcome::Restored && !self.arguments.yes { "to put back" } else { label };
             print_line(format!("{:>11}  {label:<11}  {meaning}", self.count(outcome)).trim_end())?;
+            if outcome == UndoOutcome::Restored {
+                self.print_effects()?;
+            }
         }
         if self.count(UndoOutcome::Restored) == 0 {
             print_line("There is nothing to put back.")?;

@@ -34,39 +34,39 @@ pub(super) async fn at(
     let search = |from_ms, to_ms, newest_first| {
         let key = Some(item::Item::from_encoded(codec::encoded(key)));
         let selection = Some(RecordSelection { from_ms, to_ms, key, ..RecordSelection::default() });
-        Search { stream_arn: stream_arn.clone(), selection, newest_first, limit: 16, ..Search::default() }
+        Search { stream_arn: stream_arn.clone(), selection, newest_first, limit: 1, ..Search::default() }
     };
     let unknown = |why: &str| {
         Error::Invalid(format!("that version is not known: the stream of table {table} {why}. {ADVICE}"))
     };
-    let (next, complete_from_ms) =
-        first(output, client, search(at_ms + 1, None, false), |it| it.committed_ms > at_ms).await?;
+    let (next, complete_from_ms) = first(output, client, search(at_ms + 1, None, false)).await?;
     if complete_from_ms > at_ms + 1 {
         return Err(unknown(&format!(
             "has all changes only from {} on",
             time::format_rfc3339(complete_from_ms)
         )));
     }
+    let created_ms = client.describe_table(table).await?.created_ms;
+    if at_ms < created_ms {
+        return Err(Error::Negative(format!(
+            "table {table} was created later, at {}",
+            time::format_rfc3339(created_ms)
+        )));
+    }
     let Some(next) = next else { return Ok(present) };
     if next.old_image.is_some() || next.event_name == EventName::Insert {
         return Ok(next.old_image);
     }
-    let (last, _) =
-        first(output, client, search(0, Some(next.created_ms), true), |it| it.committed_ms <= at_ms).await?;
+    let (last, _) = first(output, client, search(0, Some(at_ms), true)).await?;
     last.and_then(|last| last.new_image).map(Some).ok_or_else(|| unknown("has no old images"))
 }
 
-/// The first record that is wanted, and the time before which changes may be missing.
-async fn first(
-    output: Output,
-    client: &Client,
-    mut search: Search,
-    is_wanted: impl Fn(&Record) -> bool,
-) -> Result<(Option<Record>, u64), Error> {
+/// The first record, and the time before which changes may be missing.
+async fn first(output: Output, client: &Client, mut search: Search) -> Result<(Option<Record>, u64), Error> {
     let mut ticker = Ticker::new(output);
     loop {
         let page = client.search_records(&search).await?;
-        let found = page.records.into_iter().map(|(_, record)| record).find(&is_wanted);
+        let found = page.records.into_iter().map(|(_, record)| record).next();
         if found.is_some() || page.next.is_none() {
             return Ok((found, page.complete_from_ms));
         }

@@ -58,11 +58,14 @@ pub enum Step<T> {
     Read(Stretch),
 }
 
-/// The stretches of a search, each with what was found and not yielded yet.
+/// A stretch, with what was found in it and not yielded yet.
+type Lane<T> = (Stretch, VecDeque<Found<T>>);
+
+/// The stretches of a search.
 pub struct Merge<T> {
     order: Order,
     /// The first one is next.
-    lanes: BTreeMap<(u64, u64), (Stretch, VecDeque<Found<T>>)>,
+    lanes: BTreeMap<(u64, u64), Lane<T>>,
 }
 
 impl<T> Merge<T> {
@@ -93,7 +96,7 @@ impl<T> Merge<T> {
 
     /// What is left, the next stretch first. What was not yielded will be read again.
     pub fn suspend(self) -> Vec<Stretch> {
-        let rewind = |(mut stretch, found): (Stretch, VecDeque<Found<T>>)| {
+        let rewind = |(mut stretch, found): Lane<T>| {
             if let Some(next) = found.front() {
                 match self.order {
                     Order::OldestFirst => stretch.rest.start = next.cursor,

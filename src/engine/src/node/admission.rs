@@ -266,14 +266,16 @@ impl Node {
         self.read_page(table, |_| work()).await
     }
 
-    /// The right to plan or run an undo. Errors: `LimitExceeded`.
-    pub(crate) fn admit_undo(&self) -> Result<OwnedSemaphorePermit, Error> {
-        let busy = |_| {
+    /// The right to plan or run an undo. Plans, which any reader may make, leave one over. Errors: `LimitExceeded`.
+    pub(crate) fn admit_undo(&self, writes: bool) -> Result<OwnedSemaphorePermit, Error> {
+        let undos = &self.shared.admission.undos;
+        let may_begin = writes || undos.available_permits() > 1;
+        let busy = || {
             Error::LimitExceeded(format!(
                 "a node plans or runs at most {UNDOS_MAX} undos at once: try again later"
             ))
         };
-        self.shared.admission.undos.clone().try_acquire_owned().map_err(busy)
+        undos.clone().try_acquire_owned().ok().filter(|_| may_begin).ok_or_else(busy)
     }
 
     async fn read_in_turn<T: Send + 'static>(

@@ -113,6 +113,10 @@ impl Metrics {
         add(&self.stream_bytes, bytes);
     }
 
+    pub(super) fn record_searched(&self, records: usize) {
+        add(&self.stream_records, records);
+    }
+
     pub(crate) fn record_trigger_call(&self, elapsed: Duration, records: usize, verdict: &Verdict) {
         self.trigger_calls.record(elapsed);
         match verdict {

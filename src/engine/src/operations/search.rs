@@ -11,7 +11,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use watertable_core::{
-    delivery::Filter,
+    delivery::{Filter, mistake_in},
     model::{Corrupt, Item, ItemKey},
     search::{Found, Merge, Order, Selector, Step, Stretch},
     stream::{Cursor, EventName, Record, ShardId, StreamArn, token},
@@ -32,6 +32,9 @@ const RECORD_BYTES: usize = 200;
 /// Nothing more is read for a page after this time, or while so many bytes wait for other partitions.
 const PAGE_TIME: Duration = Duration::from_millis(500);
 const FOUND_BYTES_MAX: usize = 16 << 20;
+
+/// How long after its commit the part of a transaction is looked for. Leaders finish abandoned ones sooner.
+const LATE_MS: u64 = 30_000;
 
 /// Which records a client wants. Times are ms since 1970, and both are included.
 #[derive(Default)]
@@ -56,6 +59,9 @@ impl Selection {
         }
         let filter =
             Filter::parse(&self.filters).map_err(|error| invalid(format!("{error} {}", error.reason)))?;
+        if let Some(mistake) = self.filters.iter().find_map(|pattern| mistake_in(pattern)) {
+            return Err(invalid(mistake));
+        }
         let (schema, view_type) = (&search.table().key_schema, search.stream()?.view_type);
         check_filter(&filter, view_type)?;
         let hash = match self.key.as_ref().map(|key| (key, key.get(&schema.partition.name))) {
@@ -102,6 +108,8 @@ pub struct Page {
     pub progress: f32,
     /// Earlier changes may be missing.
     pub complete_from_ms: u64,
+    /// When the stream has ended, if it has.
+    pub complete_to_ms: Option<u64>,
 }
 
 /// What is left of a search. The order of its fields is fixed.
@@ -129,12 +137,12 @@ pub async fn page(caller: &Guarded, request: Request) -> Result<Page, Error> {
         Some(text) => token::open(text, &purpose, &secret)
             .ok_or_else(|| invalid("the page token is not of this search"))?,
         None => {
-            let extent = search.locate(from_ms, to_ms, hash).await?;
+            let extent = search.locate(from_ms, to_ms.map(|ms| ms.saturating_add(LATE_MS)), hash).await?;
             let entries = extent.stretches.iter().map(Stretch::entries).sum();
             Token { stretches: extent.stretches, entries, complete_from_ms: extent.complete_from_ms }
         }
     };
-    let page = Page { complete_from_ms, ..Page::default() };
+    let page = Page { complete_from_ms, complete_to_ms: search.stream()?.ended_ms, ..Page::default() };
     let mut pager = Pager { caller, search, selector, hash, request, page };
     let stretches = pager.fill(stretches, limit).await?;
     let left: u64 = stretches.iter().map(Stretch::entries).sum();
@@ -193,7 +201,8 @@ impl Pager<'_> {
     }
 
     fn count(&mut self, record: &Record, interval_ms: NonZeroU64) {
-        let counts = self.page.counts.entry(record.created_ms - record.created_ms % interval_ms).or_default();
+        let counts =
+            self.page.counts.entry(record.committed_ms - record.committed_ms % interval_ms).or_default();
         match record.event_name {
             EventName::Insert => counts.inserts += 1,
             EventName::Modify => counts.modifies += 1,
@@ -203,11 +212,13 @@ impl Pager<'_> {
 
     /// Reads on in a stretch, and returns what matches.
     async fn find(&mut self, stretch: &mut Stretch) -> Result<VecDeque<Hit>, Error> {
-        let changes = match self.search.read(stretch, self.request.order).await {
+        let mut changes = match self.search.read(stretch, self.request.order).await {
             Err(Error::Trimmed) => return self.skip_trimmed(stretch).await.map(|()| VecDeque::new()),
             changes => changes?,
         };
         self.page.scanned += changes.len() as u64;
+        let range = self.request.selection.from_ms..=self.request.selection.to_ms.unwrap_or(u64::MAX);
+        changes.retain(|change| range.contains(&change.committed_ms.unwrap_or(change.now_ms)));
         let (builder, selector) = (self.search.record_builder(stretch.group)?, self.selector.clone());
         let (spans, is_kept) =
             (self.search.stream()?.spans(stretch.group), self.request.interval_ms.is_none());

@@ -6,7 +6,7 @@ mod writes;
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, OnceLock, PoisonError},
     time::Duration,
 };
 
@@ -36,8 +36,8 @@ use crate::{
     node::{Error, Extent, StreamSearch, project},
 };
 
-/// How many items that are put back are shown.
-const EXAMPLES: u64 = 3;
+/// How many items that are put back are shown, besides the first of each effect.
+const EXAMPLES: u64 = 2;
 const REPORT_INTERVAL: Duration = Duration::from_millis(200);
 /// A client that reads nothing for so long loses its undo, of which a node has only a few.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(600);
@@ -73,8 +73,34 @@ pub struct Report {
     pub to_ms: u64,
     pub changes: u64,
     pub counts: BTreeMap<Outcome, u64>,
+    pub effects: Effects,
     /// Since the last report: the keys of the items that are left alone, and examples of the others.
     pub items: Vec<Reversal>,
+}
+
+/// How many of the items that are put back deserve a second look.
+#[derive(Clone, Copy, Default)]
+pub struct Effects {
+    pub deleted: u64,
+    pub recreated: u64,
+    pub changed_repeatedly: u64,
+}
+
+impl Effects {
+    /// Returns whether the item is the first of a kind.
+    fn count(&mut self, item: &Reversal) -> bool {
+        let kinds = [
+            (&mut self.deleted, item.before.is_none()),
+            (&mut self.recreated, item.after.is_none()),
+            (&mut self.changed_repeatedly, item.changes > 1),
+        ];
+        let mut is_first = false;
+        for (count, _) in kinds.into_iter().filter(|(_, applies)| *applies) {
+            *count += 1;
+            is_first |= *count == 1;
+        }
+        is_first
+    }
 }
 
 /// Begins an undo. It stops when the receiver is dropped.
@@ -87,14 +113,14 @@ pub async fn begin(
     let search = StreamSearch::open(node, &arn).await;
     let search = caller.authorize_stream(&arn).and(search)?;
     let (selector, hash) = request.selection.bind(&search, &arn)?;
-    let Extent { stretches, newest_ms, .. } = locate(&search, request.selection.from_ms, hash).await?;
+    let Extent { stretches, newest_ms, .. } = locate(&search, &request.selection, hash).await?;
     // A leader's clock may be ahead of this one.
     let now_ms = if newest_ms > caller.now_ms() { newest_ms } else { asked_ms };
     let (from_ms, to_ms) = (request.selection.from_ms, request.selection.to_ms.unwrap_or(now_ms));
     if from_ms > to_ms || to_ms > now_ms + CLOCK_OFFSET_MS_MAX {
         return Err(invalid(format!("the range reaches into the future: it is {}Z", label_of(now_ms))));
     }
-    let permit = node.admit_undo()?;
+    let permit = node.admit_undo(request.writes)?;
     let target = Target::look_up(caller, &arn.table).await?;
     if target.id() != search.table().id {
         return Err(Error::no_table());
@@ -106,7 +132,12 @@ pub async fn begin(
     let scratch = SpillingScratch::new(directory, node.environment().random.clone());
     let ledger = Ledger::new(Box::new(scratch), Rules { allows_partial: request.allows_partial, expiry });
     let (reports, receiver) = mpsc::channel(1);
-    let writer = Writer { caller: caller.clone(), target, allows_partial: request.allows_partial };
+    let writer = Writer {
+        caller: caller.clone(),
+        transacting: OnceLock::new(),
+        target,
+        allows_partial: request.allows_partial,
+    };
     let undo = Undo {
         caller: caller.clone(),
         arn,
@@ -129,7 +160,9 @@ pub async fn begin(
 }
 
 /// Finds all changes since a time. Errors: `Invalid` if the stream cannot undo them.
-async fn locate(search: &StreamSearch, from_ms: u64, hash: Option<u64>) -> Result<Extent, Error> {
+async fn locate(search: &StreamSearch, selection: &Selection, hash: Option<u64>) -> Result<Extent, Error> {
+    let (from_ms, created_ms) = (selection.from_ms, search.table().created_ms);
+    let selects_all = selection.key.is_none() && selection.filters.is_empty() && selection.text.is_empty();
     if from_ms == 0 {
         return Err(invalid("an undo needs the time from which on changes are undone"));
     } else if search.stream()?.ended_ms.is_some() {
@@ -143,6 +176,13 @@ async fn locate(search: &StreamSearch, from_ms: u64, hash: Option<u64>) -> Resul
         return Err(refusal(
             search,
             &format!("has all changes only from {since}Z on: earlier ones are trimmed, or were not recorded"),
+        ));
+    }
+    if selects_all && from_ms < created_ms {
+        let created = label_of(created_ms);
+        return Err(refusal(
+            search,
+            &format!("begins with the table, at {created}Z: an undo from before that would empty it"),
         ));
     }
     Ok(extent)
@@ -320,7 +360,7 @@ impl Undo {
             }
             if item.outcome != Outcome::Restored {
                 self.report.items.push(Reversal { before: None, after: None, ..item });
-            } else if *count <= EXAMPLES {
+            } else if self.report.effects.count(&item) || *count <= EXAMPLES {
                 self.report.items.push(Reversal { after: item.after.filter(|_| shows_new), ..item });
             }
         }

@@ -133,6 +133,7 @@ fn requests_of_log_readers_keep_their_encoding() {
     let (group, stream_ms, start) = (GroupId(1), 2, Start::Latest);
     check(Locate { stream_ms, start }, In::Locate { stream_ms, start }, Out::Locate(Cursor::default()));
     let records = RecordsRequest {
+        last_index: None,
         wakes_at_any_entry: false,
         group,
         stream_ms,

@@ -144,7 +144,10 @@ impl StreamSearch {
         });
         let all: BTreeMap<GroupId, Option<Bounds>> =
             asked.buffer_unordered(LOOKUPS_MAX).try_collect().await?;
-        let mut extent = Extent::default();
+        let (table, mut extent) = (self.table(), Extent::default());
+        if catalog.tables.values().any(|other| other.name == table.name && other.id < table.id) {
+            extent.complete_from_ms = table.created_ms;
+        }
         for (&group, bounds) in &all {
             let continues_something = match stream.shards[&group].parent {
                 Some(parent) => all.get(&parent.group).is_some_and(Option::is_some),
@@ -223,6 +226,7 @@ impl StreamSearch {
             last_index: Some(last),
         };
         let (page, _) = self.node.read_confirmed_records(request).await?;
+        self.node.metrics().record_searched(page.changes.len());
         if page.next == Some(from) {
             return Err(Error::unavailable(format!(
                 "no replica of partition {group} that responds has these records"

@@ -1,5 +1,7 @@
 //! The writes of an undo: puts and deletions of its caller, on the condition that the whole item is as it was left.
 
+use std::sync::OnceLock;
+
 use futures::future::try_join_all;
 use watertable_core::{
     expression::{Subject, ast::Condition},
@@ -25,6 +27,8 @@ pub(super) type Prepared = Vec<(Reversal, Option<Write>)>;
 
 pub(super) struct Writer {
     pub caller: Guarded,
+    /// The same as the caller of a transaction, which policies can tell apart.
+    pub transacting: OnceLock<Guarded>,
     pub target: Target,
     pub allows_partial: bool,
 }
@@ -32,10 +36,15 @@ pub(super) struct Writer {
 impl Writer {
     /// Errors: `Denied`, if it `authorizes`.
     pub(super) fn prepare(&self, unit: Unit, authorizes: bool) -> Result<Prepared, Error> {
+        if authorizes && unit.len() > 1 && self.transacting.get().is_none() {
+            let _ = self.transacting.set(self.caller.for_operation("TransactWriteItems")?);
+        }
+        let caller =
+            authorizes.then(|| self.transacting.get().filter(|_| unit.len() > 1).unwrap_or(&self.caller));
         let mut prepared = Prepared::new();
         for mut item in unit {
             let is_wanted = item.outcome == Outcome::Restored;
-            let write = if is_wanted { self.write_of(&item, authorizes)? } else { None };
+            let write = if is_wanted { self.write_of(&item, caller)? } else { None };
             if is_wanted && write.is_none() {
                 item.outcome = Outcome::Refused;
             }
@@ -46,16 +55,16 @@ impl Writer {
     }
 
     /// `None`: the table refuses the item.
-    fn write_of(&self, item: &Reversal, authorizes: bool) -> Result<Option<Write>, Error> {
+    fn write_of(&self, item: &Reversal, caller: Option<&Guarded>) -> Result<Option<Write>, Error> {
         let (verb, written, write) = match &item.before {
             Some(before) => {
                 (Verb::Put, before, self.target.put(&EncodedItem::parse(before.clone()).map_err(corrupt)?))
             }
             None => (Verb::Delete, &item.key, self.target.delete(&decode_item(&item.key).map_err(corrupt)?)),
         };
-        if authorizes {
+        if let Some(caller) = caller {
             let (written, none) = (Subject::Encoded(written), Expressions::default());
-            self.target.authorize_write(&self.caller, verb, written, &none, ReturnImage::Nothing, false)?;
+            self.target.authorize_write(caller, verb, written, &none, ReturnImage::Nothing, false)?;
         }
         let condition = Some(Condition::Is(item.after.clone()));
         Ok(write.ok().map(|write| Write { condition, returns_item_on_failure: true, ..write }))
