@@ -8,6 +8,16 @@ import { test } from "node:test";
 import { call, createTable, linesOf, startFunction, startProgram, until, useStage } from "./harness.mjs";
 
 const ITEMS = 10_000;
+const LOOKS = [
+    [1280, "light"],
+    ...(process.env.ALL_LOOKS
+        ? [
+              [1280, "dark"],
+              [390, "light"],
+          ]
+        : []),
+    [390, "dark"],
+];
 const stage = useStage(3, { archive: true });
 const ask = (operation, input) => call(stage.cluster.origins[0], operation, input);
 const open = (place, options) => stage.browser.open(`${stage.cluster.origins[0]}/console/#/${place}`, options);
@@ -237,12 +247,7 @@ test("a dead node is one banner, keeps its past, and every page fits and says so
         await page.getByText("2/3 up").waitFor();
         await page.locator(selector).first().waitFor({ state: "attached" });
         await page.locator("details.card > summary").evaluateAll((cards) => cards.map((card) => card.click()));
-        for (const [width, colorScheme] of [
-            [1280, "light"],
-            [1280, "dark"],
-            [390, "dark"],
-            [390, "light"],
-        ]) {
+        for (const [width, colorScheme] of LOOKS) {
             await page.setViewportSize({ width, height: 820 });
             await page.emulateMedia({ colorScheme, reducedMotion: "reduce" });
             await stage.browser.picture(page, `down ${name} ${width} ${colorScheme}`, { fullPage: true });

@@ -4,7 +4,7 @@ import { call, poll } from "./cluster.js";
 import { badge, dataTable, el, empty, moment, pageHead, problem, update } from "./dom.js";
 
 const EVERY_MILLIS = 2000;
-const HEADS = ["When", "Who", "Operation", "Resource", "Outcome", "From"];
+const HEADS = ["When", "Who", "Operation", { text: "Resource", class: "prose" }, "Outcome", "From"];
 const KINDS = { done: "ok", denied: "bad", rejected: "", unknown: "warn" };
 
 const row = ({ atMs, user, source, operation, resource, outcome }, place) => ({

@@ -17,8 +17,8 @@ const STALE_MILLIS = 15_000;
 const PLOTS = [
     ["writes", "Writes", "per second", rate],
     ["reads", "Reads", "per second", rate],
-    ["writeP99Ms", "Write latency", "ms, 99th percentile", rate],
-    ["readP99Ms", "Read latency", "ms, 99th percentile", rate],
+    ["writeP99Ms", "Write latency", "ms, p99", rate],
+    ["readP99Ms", "Read latency", "ms, p99", rate],
     ["failedWrites", "Write errors", "per second", rate],
     ["throttled", "Throttled requests", "per second", rate],
     ["cpuCores", "CPU", "% of a core", (cores) => rate(cores && 100 * cores)],

@@ -98,7 +98,7 @@ export function createPlot(title, unit, format) {
         const y = (value) => HEIGHT * (1 - value / scale);
         const place = ({ at, value }) => `${x(at).toFixed(1)} ${y(value).toFixed(1)}`;
         const parts = runs(points);
-        line.setAttribute("d", parts.map((run) => `M${run.map(place).join("L")}${run.length < 2 ? "h1" : ""}`).join(""));
+        line.setAttribute("d", parts.map((run) => `M${run.map(place).join("L")}${run.length < 2 ? "h-8" : ""}`).join(""));
         area.setAttribute("d", parts.map((run) => `M${x(run[0].at).toFixed(1)} ${HEIGHT}L${run.map(place).join("L")}`
             + `L${x(run.at(-1).at).toFixed(1)} ${HEIGHT}Z`).join(""));
         top.textContent = format(scale);

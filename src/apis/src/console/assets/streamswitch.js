@@ -119,7 +119,7 @@ function showOn(table, onDone) {
 }
 
 const triggerLink = (trigger) =>
-    [link(`#/triggers/${trigger.triggerId}`, trigger.target), isFailing(trigger) && [" ", badge("failing", "bad", trigger.lastResult)]];
+    [link(`#/triggers/${trigger.triggerId}`, trigger.name || trigger.target), isFailing(trigger) && [" ", badge("failing", "bad", trigger.lastResult)]];
 
 /** Who gets the changes of a table: links to its triggers and consumers. */
 async function readersOf(name) {
