@@ -107,9 +107,7 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
     let last = undo.report().await?;
     let command = arguments.command(global, last.to_ms);
     if arguments.yes {
-        eprintln!(
-            "to continue or repeat this, use its fixed times; a later --from may undo the undo: {command}"
-        );
+        eprintln!("to continue or repeat this, keep its times (a later --from may undo the undo): {command}");
     }
     let mut printer = Printer { output: global.output, arguments, command, last, listed: BTreeMap::new() };
     if global.output == Output::Json {
