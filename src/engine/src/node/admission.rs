@@ -52,6 +52,8 @@ const QUEUE_AGE_MAX: Duration = Duration::from_secs(1);
 const SERVICE_TIME: Duration = Duration::from_millis(500);
 /// Reads of items that may wait for the disk at once. Each takes a thread.
 const COLD_READS_MAX: usize = 32;
+/// How long a write waits for its item. After that it is queued, where overload and a disk that hangs are noticed.
+const PREFETCH_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(100);
 
 /// The limits that all requests to a node share.
 pub struct AdmissionControl {
@@ -219,6 +221,18 @@ impl Node {
             return Ok(read(&*self.shared.items));
         }
         Box::pin(self.read_in_turn(&self.shared.admission.cold_reads, table, read)).await
+    }
+
+    /// While reads wait for the disk: brings the items of writes into the cache, side by side. A partition evaluates its writes
+    /// one after another, and would wait for each. It reads them again, so nothing is stale, and it meets any error itself.
+    pub(super) async fn prefetch(&self, table: TableId, writes: &[Write]) {
+        if !self.shared.items.is_cold() {
+            return;
+        }
+        let keys = writes.iter().map(|write| write.key.clone());
+        let reads = keys.map(|key| self.read_short(table, move |items| drop(items.get(&key))));
+        let reads = Box::pin(tokio::time::timeout(PREFETCH_TIMEOUT, futures::future::join_all(reads)));
+        let _ = reads.await;
     }
 
     /// Reserves memory for a new request whose head takes `head` bytes.
