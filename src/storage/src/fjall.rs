@@ -14,7 +14,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use ::fjall::config::{BlockSizePolicy, BloomConstructionPolicy, FilterPolicy, FilterPolicyEntry};
+use ::fjall::config::{
+    BlockSizePolicy, BloomConstructionPolicy, FilterPolicy, FilterPolicyEntry, PartitioningPolicy,
+};
 use ::fjall::{AbstractTree, Database, Keyspace, KeyspaceCreateOptions, LsmError};
 use bytes::Bytes;
 use watertable_core::partition::Visit;
@@ -165,10 +167,14 @@ impl Tables for Fjall {
     }
 }
 
+/// Indexes and filters are in parts at all levels. A whole one may be too large for a shard of the cache, and every get would
+/// read it again. A directory keeps the options that it was created with.
 fn options() -> KeyspaceCreateOptions {
     KeyspaceCreateOptions::default()
         .data_block_size_policy(BlockSizePolicy::all(BLOCK_BYTES))
         .filter_policy(FilterPolicy::all(FilterPolicyEntry::Bloom(BloomConstructionPolicy::BitsPerKey(10.0))))
+        .index_block_partitioning_policy(PartitioningPolicy::all(true))
+        .filter_block_partitioning_policy(PartitioningPolicy::all(true))
         .compaction_strategy(strategy())
 }
 
@@ -249,6 +255,20 @@ mod tests {
             result.recv_timeout(TIMEOUT)
         });
         assert_eq!(found, Ok((vec![b"bnew".to_vec()], [None, Some("new".into())], true)));
+    }
+
+    #[test]
+    fn only_what_a_round_has_stored_counts_as_flushed() {
+        let directory = tempfile::tempdir().unwrap();
+        let lock = Arc::new(DirectoryLock::take(directory.path()).unwrap());
+        let fjall =
+            Fjall::open(&directory.path().join("fjall"), 1024 * 1024, FreeBytes::of(directory.path()));
+        let rounds = Rounds::new(fjall.unwrap(), lock).unwrap();
+        for (value, flushed) in [("old", None), ("new", Some("old"))] {
+            rounds.write([("a".into(), Some(value.into()))].into()).unwrap();
+            assert_eq!(rounds.flushed(b"a").unwrap(), flushed.map(Bytes::from));
+            rounds.flush().unwrap();
+        }
     }
 
     #[test]
