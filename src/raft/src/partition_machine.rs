@@ -36,11 +36,6 @@ pub fn read_partition_state(view: &dyn ItemsView, group: GroupId) -> io::Result<
     Ok(Persisted::decode(&stored)?.state)
 }
 
-/// The state that a partition would have after a loss of power, if that is known.
-pub fn read_flushed_state(items: &dyn Items, group: GroupId) -> Option<PartitionState> {
-    Some(Persisted::decode(&items.flushed_state(group).ok()??).ok()?.state)
-}
-
 /// Whether a partition's items come from a snapshot that its log does not reach yet.
 pub fn are_items_ahead(group: GroupId, state: &PartitionState, log: &Log) -> io::Result<bool> {
     let floor = log.state(group).and_then(|state| state.floor);

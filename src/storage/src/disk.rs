@@ -24,11 +24,6 @@ pub(super) trait Disk: Send + Sync {
     /// Makes every write so far survive a loss of power.
     fn flush(&self) -> Result<(), Error>;
 
-    /// The value at `key` that would survive one. `None` also if the engine cannot tell.
-    fn flushed(&self, _key: &[u8]) -> Result<Option<Bytes>, Error> {
-        Ok(None)
-    }
-
     /// A view of everything written so far.
     fn view(&self) -> Box<dyn DiskView>;
 

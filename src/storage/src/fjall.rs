@@ -258,20 +258,6 @@ mod tests {
     }
 
     #[test]
-    fn only_what_a_round_has_stored_counts_as_flushed() {
-        let directory = tempfile::tempdir().unwrap();
-        let lock = Arc::new(DirectoryLock::take(directory.path()).unwrap());
-        let fjall =
-            Fjall::open(&directory.path().join("fjall"), 1024 * 1024, FreeBytes::of(directory.path()));
-        let rounds = Rounds::new(fjall.unwrap(), lock).unwrap();
-        for (value, flushed) in [("old", None), ("new", Some("old"))] {
-            rounds.write([("a".into(), Some(value.into()))].into()).unwrap();
-            assert_eq!(rounds.flushed(b"a").unwrap(), flushed.map(Bytes::from));
-            rounds.flush().unwrap();
-        }
-    }
-
-    #[test]
     fn a_large_load_does_not_stop_and_is_dropped_at_once() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let lock = Arc::new(DirectoryLock::take(directory.path()).expect("it is free"));

@@ -29,9 +29,6 @@ pub trait Items: View<Error = Error> + Send + Sync + 'static {
     /// its import is not finished: it must be imported, or replayed from the beginning of its log.
     fn state(&self, group: GroupId) -> Result<Option<Bytes>, Error>;
 
-    /// The state that the group would have after a loss of power. `None` if it would have none, or the engine cannot tell.
-    fn flushed_state(&self, group: GroupId) -> Result<Option<Bytes>, Error>;
-
     /// The groups that have a state, in ascending order.
     fn groups(&self) -> Result<Vec<GroupId>, Error>;
 

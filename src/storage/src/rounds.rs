@@ -222,10 +222,6 @@ impl<T: Tables> Disk for Rounds<T> {
         waited.unwrap_or_else(PoisonError::into_inner).outcome()
     }
 
-    fn flushed(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        self.shared.tables.view().get(key)
-    }
-
     fn view(&self) -> Box<dyn DiskView> {
         let mut recent = self.shared.recent_mut();
         // In this order and under the lock: otherwise commits that leave memory in between would be in neither.

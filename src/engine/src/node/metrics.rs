@@ -43,7 +43,7 @@ pub(crate) struct Metrics {
     entry_changes: AtomicU64,
     entry_bytes: AtomicU64,
     log_frames: AtomicU64,
-    pub(super) log_bytes: AtomicU64,
+    log_bytes: AtomicU64,
     stream_records: AtomicU64,
     stream_bytes: AtomicU64,
     trigger_calls: Histogram,

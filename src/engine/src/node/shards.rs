@@ -2,7 +2,6 @@
 
 pub(super) mod copy;
 pub(super) mod coverage;
-mod flushes;
 pub(super) mod follow;
 pub(super) mod offload;
 pub(super) mod reader;

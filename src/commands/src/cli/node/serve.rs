@@ -320,7 +320,7 @@ pub(crate) async fn start(config: &Config) -> Result<Node, Error> {
 /// that ends with the process.
 pub(crate) async fn start_temporary(data: &Path, store: Store, keys: ArchiveKeys) -> Result<Node, Error> {
     let config = Config { listen: "127.0.0.1:0".to_owned(), data: data.to_owned(), ..Config::default() };
-    let environment = Environment::production(None, config.cache_bytes());
+    let environment = Environment::production(None, config.cache_mib << 20);
     let digits: String = (0..4).map(|_| format!("{:016x}", (environment.random)())).collect();
     let master_keys = (keys.current.is_some() || keys.former.iter().any(Option::is_some))
         .then(|| MasterKeys { current: digits.parse().expect("64 digits"), former: None, envelope: None });
@@ -402,7 +402,7 @@ async fn environment_of(
         };
     }
     let engine: Option<Engine> = config.engine.as_deref().map(str::parse).transpose().map_err(invalid)?;
-    let environment = Environment::production(engine, config.cache_bytes());
+    let environment = Environment::production(engine, config.cache_mib << 20);
     let former = config.former_encryption_key.as_ref();
     let keys = match (&config.encryption_key, engine) {
         (Some(_), Some(engine @ (Engine::Fjall | Engine::Sled))) => {
