@@ -53,7 +53,7 @@ const SERVICE_TIME: Duration = Duration::from_millis(500);
 /// Reads of items that may wait for the disk at once. Each takes a thread.
 const COLD_READS_MAX: usize = 32;
 /// How long a write waits for its item. After that it is queued, where overload and a disk that hangs are noticed.
-const PREFETCH_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(100);
+const PREFETCH_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The limits that all requests to a node share.
 pub struct AdmissionControl {
@@ -225,14 +225,17 @@ impl Node {
 
     /// While reads wait for the disk: brings the items of writes into the cache, side by side. A partition evaluates its writes
     /// one after another, and would wait for each. It reads them again, so nothing is stale, and it meets any error itself.
-    pub(super) async fn prefetch(&self, table: TableId, writes: &[Write]) {
+    /// Returns how long that took, which says nothing of the partition's load.
+    pub(super) async fn prefetch(&self, table: TableId, writes: &[Write]) -> Duration {
         if !self.shared.items.is_cold() {
-            return;
+            return Duration::ZERO;
         }
+        let started = Instant::now();
         let keys = writes.iter().map(|write| write.key.clone());
         let reads = keys.map(|key| self.read_short(table, move |items| drop(items.get(&key))));
         let reads = Box::pin(tokio::time::timeout(PREFETCH_TIMEOUT, futures::future::join_all(reads)));
         let _ = reads.await;
+        started.elapsed()
     }
 
     /// Reserves memory for a new request whose head takes `head` bytes.

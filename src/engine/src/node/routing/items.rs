@@ -107,8 +107,8 @@ impl PartitionRequest for WriteItems {
     ) -> Result<Vec<Result<ItemWriteOutput, Error>>, Error> {
         node.ensure_leader(replica)?;
         let Self(writes) = self;
-        let arrived = Instant::now();
         node.prefetch(replica.table, &writes).await;
+        let arrived = Instant::now();
         let queued: Vec<_> = writes.into_iter().map(|write| replica.write(write, arrived)).collect();
         let results = queued.into_iter().map(|queued| async { queued?.await.unwrap_or(Err(Error::Unknown)) });
         Ok(join_all(results).await)
@@ -348,7 +348,7 @@ impl Node {
                 self.forward(group, ReadFrom::Leader, WriteItems(vec![write]), deadline).await?;
             return results.pop().unwrap_or(Err(Error::Unknown));
         };
-        self.prefetch(replica.table, std::slice::from_ref(&write)).await;
+        let arrived = arrived + self.prefetch(replica.table, std::slice::from_ref(&write)).await;
         // Once the write is queued, only its result says whether it happened.
         let mut queued = replica.write(write, arrived)?;
         loop {
