@@ -48,7 +48,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("guard", "model stream access catalog rpc tls node feeds"),
     (
         "operations",
-        "model expression partiql partition stream delivery catalog health planner node feeds access rpc tls guard telemetry import backups objects search undo storage::SpillingScratch",
+        "model expression partiql partition stream delivery catalog health planner node feeds access rpc tls guard telemetry import backups objects search undo",
     ),
     (
         "grpc",

@@ -83,7 +83,9 @@ pub(super) async fn run(
         eprintln!("waiting {} for the end of the range", time::short_duration(wait_ms));
         sleep(Duration::from_millis(wait_ms + 1)).await;
     }
-    let (mut ticker, mut found_at, mut known_ms) = (None, Instant::now(), (from_ms > 0).then_some(from_ms));
+    let (mut ticker, mut found_at) = (None, Instant::now());
+    // Without a start, only a trim during the search is worth a warning.
+    let mut known_ms = (from_ms > 0).then_some(from_ms);
     while limit > 0 {
         search.limit = if limit < 10_000 { limit as u32 } else { 0 };
         let page = client.search_records(&search).await?;

@@ -26,7 +26,7 @@ use watertable_log::Log;
 use watertable_net::{http_client::HttpClient, peers::Peers, tls::Tls};
 use watertable_raft::{Group, Role, Throttle};
 use watertable_runtime::{Clock, Environment, Identity, Pulse, Readiness, Tasks};
-use watertable_storage::Items;
+use watertable_storage::{Items, SpillingScratch};
 use watertable_wire::rpc::Secrets;
 
 use super::{
@@ -276,6 +276,12 @@ impl Node {
     /// Its TLS, if its connections have any.
     pub fn tls(&self) -> Option<&Tls> {
         self.shared.tls.as_deref()
+    }
+
+    /// An empty temporary store, which spills into its data directory.
+    pub(crate) fn scratch(&self) -> Box<SpillingScratch> {
+        let directory = self.environment().has_disk.then(|| self.data_dir().to_owned());
+        Box::new(SpillingScratch::new(directory, self.environment().random.clone()))
     }
 
     /// Its data directory.

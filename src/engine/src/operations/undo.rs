@@ -22,7 +22,6 @@ use watertable_core::{
     stream::{CLOCK_OFFSET_MS_MAX, Record, StreamArn, label_of},
     undo::{self, Ledger, Outcome, Reversal, Rules},
 };
-use watertable_storage::SpillingScratch;
 
 use self::writes::Writer;
 use super::{
@@ -42,7 +41,7 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(200);
 /// A client that reads nothing for so long loses its undo, of which a node has only a few.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a step is tried again, and the pause before that.
-const PATIENCE: Duration = Duration::from_secs(30);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub struct Request {
@@ -128,9 +127,7 @@ pub async fn begin(
     let expiry = search.table().expiry.clone().filter(|_| !request.allows_expired);
     let expiry = expiry
         .map(|(attribute, generation)| (Expiry { attribute, generation, first_hash: 0 }, asked_ms / 1000));
-    let directory = node.environment().has_disk.then(|| node.data_dir().to_owned());
-    let scratch = SpillingScratch::new(directory, node.environment().random.clone());
-    let ledger = Ledger::new(Box::new(scratch), Rules { allows_partial: request.allows_partial, expiry });
+    let ledger = Ledger::new(node.scratch(), Rules { allows_partial: request.allows_partial, expiry });
     let (reports, receiver) = mpsc::channel(1);
     let writer = Writer {
         caller: caller.clone(),
@@ -197,18 +194,18 @@ fn refusal(search: &StreamSearch, why: &str) -> Error {
 }
 
 /// Decides whether to try a step again.
-struct Patience(Instant);
+struct Retries(Instant);
 
-impl Patience {
+impl Retries {
     fn new() -> Self {
         Self(Instant::now())
     }
 
     /// Pauses, or returns the error if it is final.
-    async fn bear(&self, error: Error) -> Result<(), Error> {
+    async fn on_failure(&self, error: Error) -> Result<(), Error> {
         let passes =
             error.is_unavailable() || matches!(error, Error::Unknown | Error::Conflict | Error::InProgress);
-        if !passes || self.0.elapsed() > PATIENCE {
+        if !passes || self.0.elapsed() > RETRY_TIMEOUT {
             return Err(error);
         }
         sleep(RETRY_DELAY).await;
@@ -287,12 +284,12 @@ impl Undo {
 
     /// Returns the number of selected changes.
     async fn read_page(&self, stretch: &mut Stretch) -> Result<u64, Error> {
-        let patience = Patience::new();
+        let retries = Retries::new();
         let changes = loop {
             match self.search.read(stretch, Order::OldestFirst).await {
                 Ok(changes) => break changes,
                 Err(Error::Trimmed) => return Err(refusal(&self.search, "was trimmed while it was read")),
-                Err(error) => patience.bear(error).await?,
+                Err(error) => retries.on_failure(error).await?,
             }
         };
         if changes.iter().any(|change| change.existed && change.old.is_none()) {

@@ -10,7 +10,7 @@ use watertable_core::{
     undo::{Outcome, Reversal, Unit},
 };
 
-use super::Patience;
+use super::Retries;
 use crate::{
     guard::{Guarded, Verb},
     node::Error,
@@ -85,7 +85,7 @@ impl Writer {
     /// Writes a unit, and returns what has become of its items. An attempt whose outcome is unknown can be repeated: if it has
     /// happened, the next one finds the items unchanged.
     pub(super) async fn apply(&self, mut unit: Prepared) -> Result<Unit, Error> {
-        let patience = Patience::new();
+        let retries = Retries::new();
         loop {
             let writes = unit.iter().filter_map(|(_, write)| write.clone()).collect();
             let rejections = match self.attempt(writes).await {
@@ -94,7 +94,7 @@ impl Writer {
                 }
                 Ok(rejections) => rejections,
                 Err(error) => {
-                    patience.bear(error).await?;
+                    retries.on_failure(error).await?;
                     continue;
                 }
             };
