@@ -10,7 +10,7 @@
 
 use std::cmp::Ordering;
 
-use crate::model::{AttributeValue, Corrupt, Number, codec};
+use crate::model::{AttributeValue, Corrupt, Number};
 
 use super::ast::{Comparator, Condition, Operand};
 use super::comparison::{self, Scalar};
@@ -43,11 +43,7 @@ impl Condition {
             Self::Compare(left, comparator, right) => {
                 Seen::of(left, subject)?.compare(*comparator, Seen::of(right, subject)?)
             }
-            Self::Between(operand, low, high) => {
-                let operand = Seen::of(operand, subject)?;
-                Ok(operand.compare(Comparator::GreaterOrEqual, Seen::of(low, subject)?)?
-                    && operand.compare(Comparator::LessOrEqual, Seen::of(high, subject)?)?)
-            }
+            Self::Between(operand, low, high) => is_between(operand, low, high, subject),
             Self::In(operand, candidates) => {
                 let operand = Seen::of(operand, subject)?;
                 for candidate in candidates {
@@ -67,11 +63,7 @@ impl Condition {
                 Ok(scalars.is_some_and(|(whole, prefix)| whole.begins_with(prefix)))
             }),
             Self::Contains(container, member) => both(container, member, subject, comparison::contains),
-            Self::Is(expected) => Ok(match subject {
-                Subject::Nothing => expected.is_none(),
-                Subject::Item(item) => *expected == Some(codec::encoded(item)),
-                Subject::Encoded(item) => expected.as_deref() == Some(item),
-            }),
+            Self::Is(expected) => Ok(subject.is(expected.as_deref())),
         }
     }
 }
@@ -136,6 +128,18 @@ impl<'a> Seen<'a> {
     fn test(&self, test: impl FnOnce(ValueRef<'_>) -> Result<bool, Corrupt>) -> Result<bool, Corrupt> {
         self.value().map_or(Ok(false), test)
     }
+}
+
+/// Not within [`Condition::holds`], whose frame is on the stack once for each level.
+fn is_between(
+    operand: &Operand,
+    low: &Operand,
+    high: &Operand,
+    subject: Subject<'_>,
+) -> Result<bool, Corrupt> {
+    let operand = Seen::of(operand, subject)?;
+    Ok(operand.compare(Comparator::GreaterOrEqual, Seen::of(low, subject)?)?
+        && operand.compare(Comparator::LessOrEqual, Seen::of(high, subject)?)?)
 }
 
 /// The result of the test on two values; false if one is missing.

@@ -4,7 +4,7 @@
 //! values that paths find are decoded. A decoded item gives the same results; tests compare both.
 
 use crate::model::lookup::{Entries, Stored};
-use crate::model::{AttributeName, AttributeValue, Corrupt, Item, SharedValue};
+use crate::model::{AttributeName, AttributeValue, Corrupt, Item, SharedValue, codec};
 
 use super::ast::{Path, Step};
 
@@ -26,6 +26,15 @@ impl<'a> From<Option<&'a Item>> for Subject<'a> {
 }
 
 impl<'a> Subject<'a> {
+    /// Whether the whole item has this encoding; `None`: whether there is no item.
+    pub(super) fn is(self, expected: Option<&[u8]>) -> bool {
+        match self {
+            Self::Nothing => expected.is_none(),
+            Self::Item(item) => expected == Some(&codec::encoded(item)),
+            Self::Encoded(item) => expected == Some(item),
+        }
+    }
+
     /// The value at the path; `None` if the item has no such path.
     pub(super) fn resolve(self, path: &Path) -> Result<Option<ValueRef<'a>>, Corrupt> {
         match self {
