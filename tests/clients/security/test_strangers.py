@@ -74,6 +74,10 @@ def request_of(method, things):
     }
     if method.name == "Query":
         members |= {"key_condition_expression": "id = :a", "expression_attribute_values": {":a": {"s": "a"}}}
+    if method.name == "RewindConsumer":
+        members["start"] = "CONSUMER_START_LATEST"
+    if method.name in ("PlanUndo", "Undo"):
+        members["selection"] = {"from_ms": 1}
     if method.name == "Subscribe":
         del members["table_name"]
     return json_format.ParseDict(members, message_factory.GetMessageClass(method.input_type)(), ignore_unknown_fields=True)
