@@ -62,9 +62,12 @@ def test_a_consumer_stops_at_its_limit_and_is_rewound(node):
     assert not [it for it in node.json("consumer", "list") if it["name"].startswith("rewind")]
 
 
-def test_a_function_in_development_may_print_and_takes_large_events(node):
+def test_a_function_in_development_may_print_and_takes_large_events(node, tmp_path):
     dev = ["trigger", "dev", "cities", "--from", "trim-horizon", "--until-idle", "--"]
-    assert len(json.loads(errors(node, *dev, "tee", "/dev/stderr").splitlines()[1])["Records"]) == 5
+    shown = errors(node, *dev, "tee", tmp_path / "event").splitlines()
+    event = (tmp_path / "event").read_text().strip()
+    assert len(json.loads(event)["Records"]) == 5
+    assert event in shown
     chatty = "import sys\nfor event in sys.stdin: print('got one'); print('null', flush=True)"
     said = errors(node, *dev, sys.executable, "-c", chatty)
     assert (said.count("\ngot one"), "attempt" in said) == (1, False), said
