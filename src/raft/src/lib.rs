@@ -64,7 +64,9 @@ pub use group::{Group, GroupConfig, PendingProposal, ProposeError, Timing};
 pub use leadership::Leadership;
 pub use log_store::LogStore;
 pub use machine::{Children, LogPoint, Payload, StateMachine};
-pub use partition_machine::{PartitionMachine, PartitionState, are_items_ahead, read_partition_state};
+pub use partition_machine::{
+    PartitionMachine, PartitionState, are_items_ahead, read_flushed_state, read_partition_state,
+};
 pub use snapshot::{Header, SnapshotReceiver, SnapshotSender, Spool, next_snapshot_chunk};
 pub use status::{Role, Status};
 pub use throttle::Throttle;

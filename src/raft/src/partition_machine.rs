@@ -36,6 +36,11 @@ pub fn read_partition_state(view: &dyn ItemsView, group: GroupId) -> io::Result<
     Ok(Persisted::decode(&stored)?.state)
 }
 
+/// The state that a partition would have after a loss of power, if that is known.
+pub fn read_flushed_state(items: &dyn Items, group: GroupId) -> Option<PartitionState> {
+    Some(Persisted::decode(&items.flushed_state(group).ok()??).ok()?.state)
+}
+
 /// Whether a partition's items come from a snapshot that its log does not reach yet.
 pub fn are_items_ahead(group: GroupId, state: &PartitionState, log: &Log) -> io::Result<bool> {
     let floor = log.state(group).and_then(|state| state.floor);
@@ -193,14 +198,14 @@ impl PartitionMachine {
     }
 
     /// Replaces this replica's lost items by those of another replica. The log stays and is applied from its floor on.
-    /// Errors: the other replica's items are older than that floor.
-    pub fn rebuild(&mut self, spool: &Spool) -> io::Result<()> {
+    /// Returns `false`, and changes nothing, if the other replica has not applied the log up to that floor.
+    pub fn rebuild(&mut self, spool: &Spool) -> io::Result<bool> {
         let floor = self.log.state(self.group).and_then(|state| state.floor);
         let imported = Persisted::decode(&spool.header.state)?;
         if imported.state.applied.map(|at| at.index) < floor.map(|floor| floor.index) {
-            return Err(io::Error::other("the other replica is behind this one's log"));
+            return Ok(false);
         }
-        self.replace(spool, imported, spool.header.at.max(floor))
+        self.replace(spool, imported, spool.header.at.max(floor)).map(|()| true)
     }
 
     /// For a replica that will never receive the entries between its log and [its items](are_items_ahead): marks them
@@ -265,7 +270,10 @@ impl PartitionMachine {
     fn replace(&mut self, spool: &Spool, mut imported: Persisted, at: Option<Position>) -> io::Result<()> {
         imported.state.items_at = imported.state.items_at.max(imported.state.applied);
         imported.state.applied = at;
-        imported.memberships = vec![spool.header.membership.clone()];
+        // A replica that is rebuilt may have cut its log further than the sender, and with it changes of the members.
+        let at_floor = &spool.header.membership;
+        let later = imported.memberships.iter().rfind(|(since, _)| at_floor.0 < *since && *since <= at);
+        imported.memberships = vec![later.unwrap_or(at_floor).clone()];
         // The snapshot of a sealed partition has no items. If this replica had some, the children must get theirs elsewhere.
         imported.state.is_hollow = self.persisted.state.is_hollow || imported.state.sealed.is_some();
         let bytes = imported.encode();

@@ -1,6 +1,6 @@
 //! Tests of a partition's state machine whose log and items do not end at the same entry.
 
-use watertable_log::{MemoryFiles, Options, Writing};
+use watertable_log::{Files, MemoryFiles, Options, Writing};
 use watertable_storage::MemoryItems;
 
 use super::*;
@@ -45,4 +45,42 @@ fn a_recovered_replica_continues_after_items_that_are_newer_than_its_log() {
     let stored = read_partition_state(&*ahead.items.view().expect("a view"), GROUP).expect("it decodes");
     assert_eq!((stored.applied, stored.trimmed), (Some(at), Some(9)));
     assert_eq!(ahead.skip_to_items().expect("it is stored"), Some(at), "until the log is cut there");
+}
+
+fn snapshot_of(machine: &PartitionMachine) -> Spool {
+    let mut sender = machine.export().expect("a snapshot");
+    let files = Arc::new(MemoryFiles::new());
+    files.create_dir("/spool".as_ref()).expect("a folder");
+    let mut receiver = crate::SnapshotReceiver::new(files, "/spool/1".into(), None).expect("a file");
+    while let Some(chunk) = crate::next_snapshot_chunk(&mut sender).expect("it is read") {
+        receiver.push(&chunk).expect("it is written");
+    }
+    receiver.finish().expect("it is whole")
+}
+
+#[test]
+fn a_snapshot_that_is_older_than_the_log_is_passed_over() {
+    let mut lost = open(1, None, 9).expect("it opens");
+    lost.log.trim(GROUP, Position::new(1, 5), Box::new(drop));
+    for (applied, is_taken) in [(4, false), (5, true)] {
+        let snapshot = snapshot_of(&open(applied, None, 9).expect("it opens"));
+        assert_eq!(lost.rebuild(&snapshot).expect("no failure"), is_taken);
+        assert_eq!(lost.is_lost(), !is_taken);
+    }
+}
+
+#[test]
+fn a_rebuilt_replica_has_the_members_as_of_its_own_floor() {
+    let members = |index| Members::of_voters(&[watertable_core::model::id::NodeId(index)]);
+    let mut sender = open(1, None, 9).expect("it opens");
+    for index in 2..9 {
+        sender.apply(Position::new(1, index), Payload::Membership(members(index))).expect("it is applied");
+    }
+    sender.set_floor(Position::new(1, 3));
+    sender.commit().expect("it is stored");
+    let mut lost = open(1, None, 9).expect("it opens");
+    let floor = Position::new(1, 5);
+    lost.log.trim(GROUP, floor, Box::new(drop));
+    assert!(lost.rebuild(&snapshot_of(&sender)).expect("no failure"));
+    assert_eq!(lost.applied().membership, (Some(floor), members(5)));
 }

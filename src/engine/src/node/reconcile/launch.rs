@@ -149,7 +149,8 @@ async fn rebuild(node: &Node, group: GroupId, machine: &mut PartitionMachine) ->
         }
         for other in others {
             match node.pull_snapshot(group, *other).await {
-                Ok(spool) => return machine.rebuild(&spool).map(|()| true),
+                Ok(spool) if machine.rebuild(&spool)? => return Ok(true),
+                Ok(_) => tracing::warn!(group = group.0, node = other.0, "a snapshot is too old; retrying"),
                 Err(error) => tracing::debug!(%error, "could not get a snapshot; retrying"),
             }
         }
