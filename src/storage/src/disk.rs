@@ -2,6 +2,8 @@
 
 use std::ops::Bound;
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use watertable_core::partition::Visit;
 
@@ -23,6 +25,16 @@ pub(super) trait Disk: Send + Sync {
 
     /// Makes every write so far survive a loss of power.
     fn flush(&self) -> Result<(), Error>;
+
+    /// The value at `key` that would survive one. `None` also if the engine cannot tell.
+    fn flushed(&self, _key: &[u8]) -> Result<Option<Bytes>, Error> {
+        Ok(None)
+    }
+
+    /// How long a flush that is not urgent should be put off, because the engine does one by itself when that pays.
+    fn flush_delay(&self) -> Duration {
+        Duration::ZERO
+    }
 
     /// A view of everything written so far.
     fn view(&self) -> Box<dyn DiskView>;

@@ -4,9 +4,11 @@
 //!
 //! One keyspace holds everything, because items and states must become visible at the same moment.
 
+pub(super) mod blobs;
 pub(super) mod levels;
 pub(super) mod merger;
 pub(super) mod reaper;
+pub(super) mod relocation;
 pub(super) mod writeback;
 
 use std::path::Path;
@@ -41,6 +43,8 @@ use self::{
 /// Tables not yet merged into the tree's levels. Every read looks into all of them, so beyond this number the next
 /// round waits for merging.
 const UNMERGED_TABLES_MAX: usize = 12;
+/// The same while all tables are merged to collect blobs, which takes long in a large store. fjall can record 255.
+const COLLECTING_TABLES_MAX: usize = 64;
 /// Pause between checks whether tables were merged.
 const PAUSE: Duration = Duration::from_millis(20);
 /// How many table files stay open.
@@ -101,6 +105,11 @@ impl Fjall {
         }
     }
 
+    /// Whether large values are in blob files.
+    pub(crate) fn has_blobs(&self) -> bool {
+        self.keyspace.is_kv_separated()
+    }
+
     fn ingest(&self, round: &Runs, urgency: &dyn Fn() -> Urgency) -> Result<(), ::fjall::Error> {
         let mut ingestion = self.keyspace.start_ingestion()?;
         let mut steps = self.writeback.steps();
@@ -112,6 +121,9 @@ impl Fjall {
                 None => ingestion.write_tombstone(key.clone()),
             }
         })?;
+        if self.has_blobs() {
+            self.writeback.blobs_folder()?.sync_all()?;
+        }
         ingestion.finish()
     }
 }
@@ -120,8 +132,9 @@ impl Tables for Fjall {
     type View = Arc<Levels>;
 
     fn store(&self, round: &Runs, urgency: &dyn Fn() -> Urgency) -> Result<(), Error> {
+        let limit = || if self.merger.is_collecting() { COLLECTING_TABLES_MAX } else { UNMERGED_TABLES_MAX };
         // Not while merges fail: the round may hold the deletions that make room for them.
-        while self.levels.get().unmerged > UNMERGED_TABLES_MAX
+        while self.levels.get().unmerged > limit()
             && urgency() != Urgency::Stopping
             && self.merger.trouble().is_none()
         {
@@ -163,7 +176,7 @@ impl Tables for Fjall {
     }
 
     fn size_bytes(&self) -> u64 {
-        self.levels.get().tables().map(|table| table.metadata.file_size).sum()
+        self.levels.get().size_bytes()
     }
 }
 
@@ -176,6 +189,7 @@ fn options() -> KeyspaceCreateOptions {
         .index_block_partitioning_policy(PartitioningPolicy::all(true))
         .filter_block_partitioning_policy(PartitioningPolicy::all(true))
         .compaction_strategy(strategy())
+        .with_kv_separation(Some(blobs::options()))
 }
 
 impl TablesView for Arc<Levels> {
@@ -255,6 +269,20 @@ mod tests {
             result.recv_timeout(TIMEOUT)
         });
         assert_eq!(found, Ok((vec![b"bnew".to_vec()], [None, Some("new".into())], true)));
+    }
+
+    #[test]
+    fn only_what_a_round_has_stored_counts_as_flushed() {
+        let directory = tempfile::tempdir().unwrap();
+        let lock = Arc::new(DirectoryLock::take(directory.path()).unwrap());
+        let fjall =
+            Fjall::open(&directory.path().join("fjall"), 1024 * 1024, FreeBytes::of(directory.path()));
+        let rounds = Rounds::new(fjall.unwrap(), lock).unwrap();
+        for (value, flushed) in [("old", None), ("new", Some("old"))] {
+            rounds.write([("a".into(), Some(value.into()))].into()).unwrap();
+            assert_eq!(rounds.flushed(b"a").unwrap(), flushed.map(Bytes::from));
+            rounds.flush().unwrap();
+        }
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The interface of the item store, the same for every engine.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use watertable_core::{
@@ -28,6 +29,12 @@ pub trait Items: View<Error = Error> + Send + Sync + 'static {
     /// The state of the group's last committed batch. `None` if the group was never here, was removed, or
     /// its import is not finished: it must be imported, or replayed from the beginning of its log.
     fn state(&self, group: GroupId) -> Result<Option<Bytes>, Error>;
+
+    /// The state that the group would have after a loss of power. `None` if it would have none, or the engine cannot tell.
+    fn flushed_state(&self, group: GroupId) -> Result<Option<Bytes>, Error>;
+
+    /// How long a flush that is not urgent should be put off, because the store does one by itself when that pays.
+    fn flush_delay(&self) -> Duration;
 
     /// The groups that have a state, in ascending order.
     fn groups(&self) -> Result<Vec<GroupId>, Error>;

@@ -7,7 +7,7 @@
 //!   never leaves one. So the state, which says how far the log is applied, always matches the items.
 //! - *Commit does not sync, flush does.* After a crash the store holds a prefix of the commits, with at least
 //!   everything flushed. The log replays the rest, which is safe because images are idempotent. Hence the rule for
-//!   callers: flush before trim. A store that was quarantined, or whose files are damaged, may be older: a group whose
+//!   callers: trim only what is flushed. A store that was quarantined, or whose files are damaged, may be older: a group whose
 //!   state is missing or below its log's floor must be imported.
 //! - *A view shows one moment.* It sees the items and states of all groups as of one point between two commits. Do not
 //!   keep it for long: it delays the freeing of obsolete tables, and sled keeps notes of what is overwritten. When these exceed
@@ -72,6 +72,8 @@ mod sled;
 mod space;
 mod store;
 
+#[cfg(test)]
+mod blobs_test;
 #[cfg(test)]
 mod contract;
 #[cfg(test)]

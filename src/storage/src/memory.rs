@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use bytes::Bytes;
 use watertable_core::partition::Visit;
@@ -136,6 +137,16 @@ impl Disk for Memory {
     fn flush(&self) -> Result<(), Error> {
         self.contents().before.clear();
         Ok(())
+    }
+
+    fn flushed(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        let contents = self.contents();
+        Ok(contents.before.get(key).cloned().unwrap_or_else(|| contents.live.get(key).cloned()))
+    }
+
+    /// Flushes cost nothing here. They wait a little so that simulated crashes meet such waits.
+    fn flush_delay(&self) -> Duration {
+        Duration::from_secs(2)
     }
 
     fn view(&self) -> Box<dyn DiskView> {

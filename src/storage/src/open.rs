@@ -4,6 +4,7 @@
 //! |-----------------------------|--------------------------------------------------------|
 //! | `lock`                      | held by the process that has the store open            |
 //! | `fjall`, `redb`, `sled`     | the engine's files; only one of them                   |
+//! | `sled`, an empty file       | `fjall` has blob files, which older versions misread   |
 //! | `<engine>.condemned`        | the store was found damaged: quarantine it at next open |
 //! | `<engine>.quarantined-<n>`  | a store that did not open; for a human to look at      |
 
@@ -95,11 +96,18 @@ fn condemned(engine: Engine, path: &Path) -> PathBuf {
 fn refuse_other(engine: Engine, path: &Path) -> Result<(), Error> {
     for other in [Engine::Fjall, Engine::Redb, Engine::Sled] {
         let other_path = path.join(other.name());
-        if other != engine && other_path.exists() {
+        if other != engine && other_path.is_dir() {
             return Err(Error::Foreign { path: other_path });
         }
     }
     Ok(())
+}
+
+/// Versions that know no blobs would take the pointers for values. They refuse a directory that has the name of another engine.
+fn keep_older_versions_out(directory: &Path) -> std::io::Result<()> {
+    let mark = directory.with_file_name(Engine::Sled.name());
+    File::create(&mark)?;
+    File::open(mark.with_file_name("."))?.sync_all()
 }
 
 /// Opens an engine. All engines panic on some kinds of damage, so a panic counts as damage.
@@ -113,7 +121,13 @@ fn open_engine(
     let open = || {
         let (free_bytes, lock) = (FreeBytes::of(directory), lock.clone());
         let disk: Box<dyn Disk> = match engine {
-            Engine::Fjall => Box::new(Rounds::new(Fjall::open(directory, cache_bytes, free_bytes)?, lock)?),
+            Engine::Fjall => {
+                let fjall = Fjall::open(directory, cache_bytes, free_bytes)?;
+                if fjall.has_blobs() {
+                    keep_older_versions_out(directory).map_err(io("open"))?;
+                }
+                Box::new(Rounds::new(fjall, lock)?)
+            }
             Engine::Redb => {
                 let encryption = encryption.ok_or(Error::NoKey)?;
                 let redb = Redb::open(directory, cache_bytes, encryption, "items", free_bytes)?;

@@ -34,6 +34,8 @@ const DELAY_MAX: Duration = Duration::from_millis(32_000 / SCALE as u64);
 const DELAY_MIN: Duration = Duration::from_millis(1);
 /// A round hurries once no commit has come during this many of its steps.
 const QUIET_TIMES: u32 = 4;
+/// Small rounds make an engine rewrite its tables again and again.
+const FLUSH_DELAY: Duration = Duration::from_secs(30 * 60);
 /// Pause before another try after a round has failed.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 
@@ -220,6 +222,14 @@ impl<T: Tables> Disk for Rounds<T> {
         let wait = |progress: &mut Progress| progress.ended < needed && progress.failed.is_none();
         let waited = self.shared.changed.wait_while(progress, wait);
         waited.unwrap_or_else(PoisonError::into_inner).outcome()
+    }
+
+    fn flush_delay(&self) -> Duration {
+        FLUSH_DELAY
+    }
+
+    fn flushed(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        self.shared.tables.view().get(key)
     }
 
     fn view(&self) -> Box<dyn DiskView> {

@@ -80,7 +80,7 @@ fn check(items: &dyn Items, numbers: std::ops::Range<u64>) {
 }
 
 /// The disk space of all files below a directory.
-fn used_bytes(directory: &Path) -> u64 {
+pub(super) fn used_bytes(directory: &Path) -> u64 {
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     let sizes = entries.map(|entry| match entry.metadata() {
         Ok(metadata) if metadata.is_dir() => used_bytes(&entry.path()),

@@ -243,6 +243,14 @@ impl Items for Store {
         self.damage.over(self.disk.get(&keys::state(group)))
     }
 
+    fn flush_delay(&self) -> Duration {
+        self.disk.flush_delay()
+    }
+
+    fn flushed_state(&self, group: GroupId) -> Result<Option<Bytes>, Error> {
+        self.damage.over(self.disk.flushed(&keys::state(group)))
+    }
+
     fn groups(&self) -> Result<Vec<GroupId>, Error> {
         self.as_of_now().groups()
     }

@@ -13,10 +13,14 @@ use std::{
 
 use ::fjall::{AbstractTree, Keyspace};
 use lsm_tree::{
-    BoxedIterator, KvPair, Result, SeqNo, Slice, Table, merge::Merger, mvcc_stream::MvccStream,
+    BlobFile, BoxedIterator, InternalValue, KvPair, Result, SeqNo, Slice, Table, ValueType,
+    file::{BLOBS_FOLDER, TABLES_FOLDER},
+    merge::Merger,
+    mvcc_stream::MvccStream,
     table::filter::standard_bloom,
 };
 
+use super::blobs::Blobs;
 use crate::batch::Bounds;
 
 /// The tables as of one moment. Their files stay as long as it does.
@@ -30,6 +34,10 @@ pub(crate) struct Levels {
     pub sizes: Vec<(u8, u64)>,
     /// Newest first. The tables of a run are in the order of their keys, and do not overlap.
     runs: Vec<Vec<Table>>,
+    /// The tables that are merged, but not in the last level.
+    middle: Vec<Table>,
+    /// Absent until the store has changed for the first time.
+    blobs: Option<Blobs>,
 }
 
 /// The newest [`Levels`] that were read from fjall. Cheap to clone.
@@ -54,8 +62,24 @@ impl Published {
             let unmerged = version.iter_levels().next().map_or(0, |level| level.table_count());
             let filled = (0..).zip(version.iter_levels()).filter(|(_, level)| !level.is_empty());
             let sizes = filled.map(|(number, level)| (number, level.size())).collect();
-            let mut levels =
-                Arc::new(Levels { version: version.id(), unmerged, sizes, runs: runs.collect() });
+            let middle = version.iter_levels().take(version.level_count() - 1).skip(1);
+            let middle = middle.flat_map(|level| level.iter()).flat_map(|run| run.to_vec()).collect();
+            let config = keyspace.tree.tree_config();
+            let blobs = Some(Blobs {
+                tree: keyspace.tree.id(),
+                cache: config.cache.clone(),
+                open_files: config.descriptor_table.clone().expect("the open files are limited"),
+                files: version.blob_files.iter().map(|file| (file.id(), file.clone())).collect(),
+                bytes: version.blob_files.on_disk_size(),
+            });
+            let mut levels = Arc::new(Levels {
+                version: version.id(),
+                unmerged,
+                sizes,
+                runs: runs.collect(),
+                middle,
+                blobs,
+            });
             let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
             all.retain(|levels| levels.strong_count() > 0);
             all.push(Arc::downgrade(&levels));
@@ -69,17 +93,59 @@ impl Published {
         self.get()
     }
 
-    /// The numbers of all tables that may still be read.
-    pub(crate) fn in_use(&self) -> BTreeSet<u64> {
+    /// All files that may still be read, by folder and number.
+    pub(crate) fn in_use(&self) -> BTreeSet<(&'static str, u64)> {
         let all = self.all.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let all: Vec<Arc<Levels>> = all.iter().filter_map(Weak::upgrade).collect();
-        all.iter().flat_map(|levels| levels.tables()).map(Table::id).collect()
+        let tables = all.iter().flat_map(|levels| levels.tables()).map(|table| (TABLES_FOLDER, table.id()));
+        let blobs = all.iter().flat_map(|levels| levels.blob_files()).map(|file| (BLOBS_FOLDER, file.id()));
+        tables.chain(blobs).collect()
     }
 }
 
 impl Levels {
     pub(crate) fn tables(&self) -> impl Iterator<Item = &Table> {
         self.runs.iter().flatten()
+    }
+
+    pub(crate) fn blob_files(&self) -> impl Iterator<Item = &BlobFile> {
+        self.blobs.iter().flat_map(|blobs| blobs.files.values())
+    }
+
+    pub(crate) fn blob_bytes(&self) -> u64 {
+        self.blobs.as_ref().map_or(0, |blobs| blobs.bytes)
+    }
+
+    /// The bytes of blobs that no table points to. Reads the disk once for each table.
+    pub(crate) fn blob_garbage_bytes(&self) -> Result<u64> {
+        let referenced = self.tables().map(Table::referenced_blob_bytes).sum::<Result<u64>>()?;
+        Ok(self.blob_bytes().saturating_sub(referenced))
+    }
+
+    /// Whether the store is mostly blobs, and its middle levels may have replaced or deleted an eighth of them. That shows only
+    /// when levels are merged, and fjall does that by the size of their tables, in which a blob hardly counts.
+    pub(crate) fn may_hide_blob_garbage(&self) -> Result<bool> {
+        if self.blob_bytes() <= self.size_bytes() / 2 {
+            return Ok(false);
+        }
+        let blob_bytes = self.middle.iter().map(Table::referenced_blob_bytes).sum::<Result<u64>>()?;
+        let deletions: u64 = self.middle.iter().map(Table::tombstone_count).sum();
+        let keys: u64 = self.tables().map(|table| table.metadata.item_count).sum();
+        Ok(blob_bytes > self.size_bytes() / 8 || deletions > keys / 8)
+    }
+
+    /// The size of tables and blobs.
+    pub(crate) fn size_bytes(&self) -> u64 {
+        self.sizes.iter().map(|(_, bytes)| bytes).sum::<u64>() + self.blob_bytes()
+    }
+
+    /// Follows an entry of a table to its blob, if it has one.
+    fn resolve(&self, InternalValue { key, value }: InternalValue) -> Result<KvPair> {
+        let value = match &self.blobs {
+            Some(blobs) if key.value_type == ValueType::Indirection => blobs.get(&key.user_key, &value)?,
+            _ => value,
+        };
+        Ok((key.user_key, value))
     }
 
     /// How many tables a read may have to look into. It rises while merges are behind.
@@ -89,11 +155,21 @@ impl Levels {
 
     /// The value at `key`.
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Slice>> {
+        self.find(key)?.map(|found| Ok(self.resolve(found)?.1)).transpose()
+    }
+
+    /// The number of the file that has the value at `key`, if that is a blob.
+    pub(crate) fn blob_file_of(&self, key: &[u8]) -> Result<Option<u64>> {
+        let pointer = self.find(key)?.filter(|found| found.key.value_type == ValueType::Indirection);
+        pointer.zip(self.blobs.as_ref()).map(|(pointer, blobs)| blobs.file_of(&pointer.value)).transpose()
+    }
+
+    fn find(&self, key: &[u8]) -> Result<Option<InternalValue>> {
         let hash = standard_bloom::Builder::get_hash(key);
         for run in &self.runs {
             let [table] = within(run, Bound::Included(key), Bound::Included(key)) else { continue };
             if let Some(found) = table.get(key, SeqNo::MAX, hash)? {
-                return Ok((!found.is_tombstone()).then_some(found.value));
+                return Ok((!found.is_tombstone()).then_some(found));
             }
         }
         Ok(None)
@@ -111,7 +187,7 @@ impl Levels {
         let newest = MvccStream::new(Merger::new(runs.collect()));
         newest
             .filter(|found| !found.as_ref().is_ok_and(|found| found.is_tombstone()))
-            .map(|found| found.map(|found| (found.key.user_key, found.value)))
+            .map(|found| self.resolve(found?))
     }
 }
 

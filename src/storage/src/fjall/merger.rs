@@ -17,11 +17,11 @@ use ::fjall::{AbstractTree, Keyspace};
 use lsm_tree::{
     SeqNo,
     compaction::{CompactionStrategy, Leveled, PullDown},
-    file::{CURRENT_VERSION_FILE, TABLES_FOLDER},
+    file::{BLOBS_FOLDER, CURRENT_VERSION_FILE, TABLES_FOLDER},
 };
 
 use super::{
-    failed,
+    blobs, failed,
     levels::Published,
     writeback::{FREE_BYTES_MIN, Writeback},
 };
@@ -76,6 +76,11 @@ struct State {
     reclaim_needs: u64,
     /// The garbage when reclaiming last lacked room. With more, it may need less.
     starved_garbage: u64,
+    /// The bytes of blobs that no table pointed to after the last merge.
+    blob_garbage: u64,
+    is_collecting: bool,
+    /// The free space that the next collection of blobs waits for.
+    collect_needs: u64,
     trouble: Option<Trouble>,
     stopping: bool,
 }
@@ -89,10 +94,13 @@ impl Merger {
         levels: Published,
         writeback: Writeback,
         free_bytes: FreeBytes,
-    ) -> io::Result<Self> {
+    ) -> ::fjall::Result<Self> {
         let (changing, changed) = Default::default();
         let state = Mutex::new(State { is_due: true, ..State::default() });
         let shared = Arc::new(Shared { keyspace, levels, writeback, free_bytes, changing, state, changed });
+        if blobs::skip_used_numbers(&shared.keyspace)? {
+            shared.sweep()?;
+        }
         let merging = shared.clone();
         let thread = std::thread::Builder::new().name("items-merger".to_owned()).spawn(move || {
             if catch_unwind(AssertUnwindSafe(|| merging.run())).is_err() {
@@ -146,6 +154,11 @@ impl Merger {
         unmerged + merged.min(LEVEL_PART_BYTES)
     }
 
+    /// Whether ordinary merges wait for a collection of blobs.
+    pub(crate) fn is_collecting(&self) -> bool {
+        self.shared.state().is_collecting
+    }
+
     /// Why ordinary merges fail.
     pub(crate) fn trouble(&self) -> Option<Trouble> {
         self.shared.state().trouble.clone()
@@ -183,7 +196,9 @@ impl Shared {
                 Some(garbage_bytes) => self.reclaim(garbage_bytes),
                 None => (needs == 0 || self.free_bytes.get() >= needs) && self.merge(),
             };
-            if !is_well {
+            if is_well {
+                self.collect_blobs();
+            } else {
                 let mut state = self.state();
                 state.is_due = true;
                 drop(self.changed.wait_timeout_while(state, RETRY_PAUSE, |state| !state.stopping));
@@ -246,8 +261,56 @@ impl Shared {
         false
     }
 
+    /// Merges all tables at once if much of the store may be garbage in blob files. Keys are hashed, so many tables point into each
+    /// file, and ordinary merges may not reach them all for long.
+    fn collect_blobs(&self) {
+        let State { blob_garbage: before, collect_needs, .. } = *self.state();
+        if self.free_bytes.get() < collect_needs || !self.is_worth_collecting(before) {
+            return;
+        }
+        self.state().is_collecting = true;
+        let merge = || Ok(self.keyspace.tree.major_compact(TABLE_BYTES, ALL_VERSIONS)?);
+        let merged = self.change("collect blobs", merge).and_then(|()| self.drop_dead_blobs());
+        let mut state = self.state();
+        state.is_collecting = false;
+        state.is_due |= state.blob_garbage != before;
+        state.collect_needs = 0;
+        if let Err((error, written_bytes)) = merged
+            && !state.stopping
+        {
+            tracing::warn!(error = &error as &dyn std::error::Error, "old values keep their space for now");
+            state.collect_needs = needs(written_bytes);
+            state.trouble = state.trouble.take().max(Trouble::of(&error).filter(|it| *it != Trouble::Full));
+        }
+    }
+
+    fn is_worth_collecting(&self, garbage_bytes: u64) -> bool {
+        let levels = self.levels.get();
+        // The ordinary merges report a table that cannot be read.
+        levels.may_hide_blob_garbage().unwrap_or(false)
+            || (garbage_bytes > levels.size_bytes() / 2 && self.writeback.relocation().is_some())
+    }
+
     fn compact(&self, strategy: Arc<dyn CompactionStrategy>) -> Result<(), Failure> {
-        self.change("merge tables", || Ok(self.keyspace.tree.compact(strategy, ALL_VERSIONS)?))
+        self.change("merge tables", || Ok(self.keyspace.tree.compact(strategy, ALL_VERSIONS)?))?;
+        self.drop_dead_blobs()
+    }
+
+    /// fjall deletes a blob file only in the merge after the one that has removed the last pointer into it. So this merges a
+    /// level that is empty.
+    fn drop_dead_blobs(&self) -> Result<(), Failure> {
+        let count = || {
+            self.levels.get().blob_garbage_bytes().map_err(|error| (failed("count blobs")(error.into()), 0))
+        };
+        if count()? != self.state().blob_garbage {
+            let sizes = self.levels.get().sizes.clone();
+            let level =
+                (1..LAST_LEVEL).find(|level| sizes.iter().all(|(filled, _)| filled != level)).unwrap_or(1);
+            let nothing = Arc::new(PullDown(level, level));
+            self.change("delete blobs", || Ok(self.keyspace.tree.compact(nothing, ALL_VERSIONS)?))?;
+            self.state().blob_garbage = count()?;
+        }
+        Ok(())
     }
 
     fn change(
@@ -273,7 +336,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Deletes the files of tables that nothing uses. Returns their size.
+    /// Deletes the tables and blob files that nothing uses. Returns their size.
     fn sweep(&self) -> io::Result<u64> {
         let _alone = self.changing.write().unwrap_or_else(PoisonError::into_inner);
         let (path, version) = (self.keyspace.path(), self.levels.update(&self.keyspace).version);
@@ -283,15 +346,20 @@ impl Shared {
             self.state().trouble = Some(Trouble::Failed(reason.to_owned()));
             return Err(io::Error::other(reason));
         }
-        let (in_use, mut bytes) = (self.levels.in_use(), 0);
-        for entry in fs::read_dir(path.join(TABLES_FOLDER))? {
-            let entry = entry?;
-            let number = entry.file_name().to_str().and_then(|name| name.parse().ok());
-            if number.is_some_and(|number| !in_use.contains(&number))
-                && let Ok(metadata) = entry.metadata()
-            {
-                bytes += metadata.len();
-                let _ = fs::remove_file(entry.path()); // fjall may just have deleted an obsolete one
+        let in_use = self.levels.in_use();
+        let mut bytes = 0;
+        for folder in
+            [TABLES_FOLDER].into_iter().chain(self.keyspace.is_kv_separated().then_some(BLOBS_FOLDER))
+        {
+            for entry in fs::read_dir(path.join(folder))? {
+                let entry = entry?;
+                let number = entry.file_name().to_str().and_then(|name| name.parse().ok());
+                if number.is_some_and(|number| !in_use.contains(&(folder, number)))
+                    && let Ok(metadata) = entry.metadata()
+                {
+                    bytes += metadata.len();
+                    let _ = fs::remove_file(entry.path()); // fjall may just have deleted an obsolete one
+                }
             }
         }
         Ok(bytes)

@@ -1,4 +1,4 @@
-//! Frees the files of fjall's obsolete tables, little by little, on a thread of its own.
+//! Frees fjall's obsolete tables and blob files, little by little, on a thread of its own.
 //!
 //! fjall deletes such files while it holds the lock that every read needs. Freeing a file takes the longer the larger it
 //! is, and holds up the syncs of the log, too. But deleting the name of an open file takes no time. So the reaper keeps
@@ -13,17 +13,15 @@ use std::{
     io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
-    sync::{
-        atomic::Ordering,
-        mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel},
-    },
+    sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel},
     thread::JoinHandle,
     time::Duration,
 };
 
 use ::fjall::Keyspace;
+use lsm_tree::{BlobFile, Table};
 
-use super::levels::Published;
+use super::{blobs, levels::Published};
 
 /// Pause between two looks at the tables while there is nothing to free.
 const IDLE: Duration = Duration::from_millis(250);
@@ -62,23 +60,26 @@ impl Drop for Reaper {
 }
 
 fn run(keyspace: &Keyspace, levels: &Published, stopped: &Receiver<()>) {
-    let (mut tables, mut seen, mut obsolete, mut open) = (BTreeMap::new(), None, VecDeque::new(), Vec::new());
+    let mut live = BTreeMap::new();
+    let mut seen = None;
+    let mut obsolete = VecDeque::new();
+    let mut open = Vec::new();
     loop {
         let now = levels.update(keyspace);
         if seen.replace(now.version) != Some(now.version) {
-            tables.extend(now.tables().map(|table| (table.id(), table.clone())));
-        }
-        if tables.len() > now.tables().count() {
-            let deleted = tables.extract_if(.., |_, table| table.is_deleted.load(Ordering::Acquire));
-            obsolete.extend(deleted.map(|(_, table)| table));
+            let files =
+                now.tables().cloned().map(Held::Table).chain(now.blob_files().cloned().map(Held::Blobs));
+            let before =
+                std::mem::replace(&mut live, files.map(|file| (file.path().to_owned(), file)).collect());
+            obsolete.extend(before.into_values().filter(|file| !live.contains_key(file.path())));
         }
         drop(now);
         while open.len() < OPEN_MAX
-            && let Some(table) = obsolete.pop_front()
+            && let Some(file) = obsolete.pop_front()
         {
-            open.extend(Obsolete::open(&table.path)); // after an error, fjall frees the file at once
+            open.extend(Obsolete::open(file.path())); // after an error, fjall frees the file at once
         }
-        let waiting: u64 = obsolete.iter().map(|table| table.metadata.file_size).sum();
+        let waiting: u64 = obsolete.iter().map(Held::bytes).sum();
         let has_room =
             || fs2::available_space(keyspace.path()).is_ok_and(|free| free > ROOM_BYTES_MIN + waiting);
         let step =
@@ -90,7 +91,30 @@ fn run(keyspace: &Keyspace, levels: &Published, stopped: &Receiver<()>) {
     }
 }
 
-/// The file of a table that is no longer in the tree. Views may still read it.
+/// Keeps fjall from deleting a file.
+enum Held {
+    Table(Table),
+    Blobs(BlobFile),
+}
+
+impl Held {
+    fn path(&self) -> &Path {
+        match self {
+            Self::Table(table) => &table.path,
+            Self::Blobs(file) => file.path(),
+        }
+    }
+
+    /// About how large it is.
+    fn bytes(&self) -> u64 {
+        match self {
+            Self::Table(table) => table.metadata.file_size,
+            Self::Blobs(_) => blobs::FILE_BYTES,
+        }
+    }
+}
+
+/// A file that is no longer in the tree. Views may still read it.
 struct Obsolete {
     path: PathBuf,
     file: File,

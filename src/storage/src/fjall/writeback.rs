@@ -20,8 +20,12 @@ use std::{
 use ::fjall::compaction::filter::{
     CompactionFilter, CompactionFilterResult, Context, Factory, ItemAccessor, Verdict,
 };
+use lsm_tree::{
+    Slice,
+    file::{BLOBS_FOLDER, TABLES_FOLDER},
+};
 
-use super::levels::Published;
+use super::{levels::Published, relocation::Relocation};
 use crate::{batch::SCALE, space::FreeBytes};
 
 /// A table is synced whenever this much has been added to it.
@@ -40,7 +44,7 @@ pub(crate) const FREE_BYTES_MIN: u64 = 64 * 1024 * 1024;
 /// Makes the [`Steps`] of a store. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Writeback {
-    /// The directory of the tables. Known once the store is open.
+    /// The directory of the keyspace. Known once the store is open.
     directory: Arc<OnceLock<PathBuf>>,
     levels: Published,
     is_stopping: Arc<AtomicBool>,
@@ -55,6 +59,8 @@ pub(crate) struct Steps {
     unchecked_bytes: usize,
     /// The table that is being written, and its length at the last step.
     table: Option<(File, u64)>,
+    /// The same for blobs.
+    blobs: Option<(File, u64)>,
 }
 
 impl Writeback {
@@ -64,7 +70,7 @@ impl Writeback {
 
     /// Begins to sync the tables of the keyspace at `path`.
     pub(crate) fn begin(&self, path: &Path) {
-        self.directory.get_or_init(|| path.join(lsm_tree::file::TABLES_FOLDER));
+        self.directory.get_or_init(|| path.to_owned());
     }
 
     /// Ends the pauses and merges for good: the store is being closed.
@@ -77,8 +83,20 @@ impl Writeback {
         self.levels.get().depth() < BEHIND_DEPTH
     }
 
+    /// fjall does not sync the names of new blob files, so this must be synced before it lists them.
+    pub(crate) fn blobs_folder(&self) -> io::Result<File> {
+        File::open(self.directory.get().expect("the store is open").join(BLOBS_FOLDER))
+    }
+
+    /// The blobs that a merge would move now.
+    pub(crate) fn relocation(&self) -> Option<Relocation> {
+        let planned =
+            Relocation::plan(self.levels.get(), self.free_bytes.get().saturating_sub(FREE_BYTES_MIN));
+        planned.inspect_err(|error| tracing::warn!(%error, "old values keep their space for now")).ok()?
+    }
+
     pub(crate) fn steps(&self) -> Steps {
-        Steps { writeback: self.clone(), bytes: 0, unchecked_bytes: STEP_BYTES, table: None }
+        Steps { writeback: self.clone(), bytes: 0, unchecked_bytes: STEP_BYTES, table: None, blobs: None }
     }
 }
 
@@ -103,7 +121,11 @@ impl Steps {
         if !self.writeback.syncs_steps() {
             return Ok(());
         }
-        self.growing().map_or(Ok(()), File::sync_data)
+        let Some(directory) = self.writeback.directory.get() else { return Ok(()) };
+        for (last, folder) in [(&mut self.table, TABLES_FOLDER), (&mut self.blobs, BLOBS_FOLDER)] {
+            growing(last, &directory.join(folder)).map_or(Ok(()), File::sync_data)?;
+        }
+        Ok(())
     }
 
     /// Fails if a merge, which has read so many more bytes, must be given up.
@@ -121,19 +143,20 @@ impl Steps {
         }
         Ok(())
     }
-
-    /// The table that is being written. fjall does not say which that is: when one stops growing, it is the newest. If a
-    /// round and a merge run at once, that may be the other's, which does no harm.
-    fn growing(&mut self) -> Option<&File> {
-        let length = |file: &File| file.metadata().map_or(0, |metadata| metadata.len());
-        let grown = self.table.take().filter(|(file, before)| length(file) > *before).map(|(file, _)| file);
-        let file = grown.or_else(|| File::open(newest(self.writeback.directory.get()?)?).ok())?;
-        let length = length(&file);
-        Some(&self.table.insert((file, length)).0)
-    }
 }
 
-/// The table with the highest number.
+/// The file that is being written in a directory, if it has grown since `last`. fjall does not say which that is: when one stops
+/// growing, it is the newest. If a round and a merge run at once, that may be the other's, which does no harm.
+fn growing<'a>(last: &'a mut Option<(File, u64)>, directory: &Path) -> Option<&'a File> {
+    let length = |file: &File| file.metadata().map_or(0, |metadata| metadata.len());
+    let before = last.as_ref().map_or(0, |(_, length)| *length);
+    let grown = last.take().map(|(file, _)| file).filter(|file| length(file) > before);
+    let file = grown.or_else(|| File::open(newest(directory)?).ok())?;
+    let length = length(&file);
+    Some(&last.insert((file, length)).0).filter(|_| length != before)
+}
+
+/// The file with the highest number.
 fn newest(directory: &Path) -> Option<PathBuf> {
     let names = fs::read_dir(directory).ok()?.flatten().map(|entry| entry.file_name());
     let number: u64 = names.filter_map(|name| name.to_str()?.parse().ok()).max()?;
@@ -147,16 +170,38 @@ impl Factory for Writeback {
     }
 
     fn make_filter(&self, _: &Context) -> Box<dyn CompactionFilter> {
-        Box::new(self.steps())
+        Box::new(Merge { steps: self.steps(), relocation: self.relocation(), blobs_folder: None })
     }
 }
 
-impl CompactionFilter for Steps {
+struct Merge {
+    steps: Steps,
+    relocation: Option<Relocation>,
+    /// Open once a blob was moved.
+    blobs_folder: Option<File>,
+}
+
+impl CompactionFilter for Merge {
     fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> CompactionFilterResult {
-        let bytes = item.key().len() + item.value()?.len();
-        self.check_merge(bytes)?;
-        self.add(bytes, &|| true)?;
-        Ok(Verdict::Keep)
+        let is_blob = item.is_indirection();
+        let is_moved = is_blob && self.relocation.as_ref().map_or(Ok(false), |it| it.includes(item.key()))?;
+        if is_moved && self.blobs_folder.is_none() {
+            self.blobs_folder = Some(self.steps.writeback.blobs_folder()?);
+        }
+        // To ask for a blob's value reads it.
+        let written = if is_blob && !is_moved { Slice::empty() } else { item.value()? };
+        let bytes = item.key().len() + written.len();
+        self.steps.check_merge(bytes)?;
+        self.steps.add(bytes, &|| true)?;
+        Ok(if is_moved { Verdict::ReplaceValue(written) } else { Verdict::Keep })
+    }
+
+    /// Only a panic can still give the merge up. The merger catches it, and the node stops as after any failed sync.
+    fn finish(self: Box<Self>) {
+        self.blobs_folder
+            .as_ref()
+            .map_or(Ok(()), File::sync_all)
+            .expect("the names of blob files are synced");
     }
 }
 
@@ -167,7 +212,7 @@ mod tests {
     #[test]
     fn steps_follow_a_table_while_it_grows_and_then_the_newest() -> io::Result<()> {
         let keyspace = tempfile::tempdir()?;
-        let tables = keyspace.path().join(lsm_tree::file::TABLES_FOLDER);
+        let tables = keyspace.path().join(TABLES_FOLDER);
         fs::create_dir(&tables)?;
         let writeback = Writeback::new(Published::default(), FreeBytes::of(keyspace.path()));
         writeback.begin(keyspace.path());
